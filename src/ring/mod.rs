@@ -3,8 +3,8 @@
 //! ```text
 //!             vnode   0    1    2    3    4    5  ...          owners: one node per (zone, vnode)
 //!  eu / a            n1   n4   n4   n1   n1   n4
-//!  eu / b            n2   n5   n2   n2   n5   n5               a zone holds one whole copy of the ring
-//!  eu / c            n6   n3   n6   n3   n6   n3
+//!  eu / b            n2   n5   n5   n2   n2   n5               a zone holds one whole copy of the ring
+//!  eu / c            n3   n6   n6   n3   n3   n6
 //!                     └── the replicas of a token: its column; fewer copies than zones: zones v, v + 1, ... of the column
 //! ```
 //!

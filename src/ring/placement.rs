@@ -3,9 +3,19 @@
 //! Law of [`assign`], a pure function: in each zone every vnode has one owner; two members of a zone differ by at most one
 //! vnode; no assignment that is balanced so moves fewer vnodes; equal arguments give equal answers.
 //!
-//! Among the assignments that keep this law each vnode goes to the member that a hash of (member, vnode) prefers. So the
-//! vnodes of a lost node are spread over all the nodes of the other zones, which share the work of its rebuild, and the
-//! choice is independent of the vnode's number, by which keyspaces with fewer copies than zones rotate.
+//! Among the assignments that keep this law one is taken that has few *copysets*, sets of nodes that hold all copies of
+//! something (decision 0027). All zones deal from one shuffled deck of vnodes, in runs:
+//!
+//! ```text
+//!   deck      812  40  377  5 | 990  61  204  733 | 18  ...
+//!   zone a    n1 ............ | n4 .............. | n7
+//!   zone b    n2 ............ | n5 .............. | n8       n1 shares data with n2 and n3, however large the zones are
+//!   zone c    n3 ............ | n6 .............. | n9
+//! ```
+//!
+//! Who has too many gives up the end of its run. Nothing depends on the id of a member that holds something, so zones
+//! that grow alike stay alike, also after nodes were replaced. The shuffle spreads each node over all tokens, as the
+//! shards of memtables expect, and over the vnode numbers by which keyspaces with fewer copies than zones rotate.
 
 use std::collections::BTreeMap;
 
@@ -38,53 +48,48 @@ pub fn assign(members: &BTreeMap<Zone, Vec<NodeId>>, previous: &Owners, bits: Vn
         .collect()
 }
 
+/// What a member holds, in the order of the deck, and how much it shall.
+struct Hand {
+    member: NodeId,
+    vnodes: Vec<u32>,
+    quota: usize,
+}
+
 fn assign_zone(members: &[NodeId], before: &[NodeId], vnodes: u32) -> Vec<NodeId> {
+    let mut deck: Vec<u32> = (0..vnodes).collect();
+    deck.sort_unstable_by_key(place_in_deck);
     let mut held: BTreeMap<NodeId, Vec<u32>> = members.iter().map(|&id| (id, Vec::new())).collect();
-    let mut free: Vec<u32> = Vec::new();
-    for vnode in 0..vnodes {
-        let owner = before.get(vnode as usize);
-        match owner.and_then(|owner| held.get_mut(owner)) {
-            Some(kept) => kept.push(vnode),
-            None => free.push(vnode),
-        }
+    let mut free = Vec::new();
+    for vnode in deck {
+        let kept = before.get(vnode as usize).and_then(|owner| held.get_mut(owner));
+        kept.unwrap_or(&mut free).push(vnode);
     }
-    let quotas = quotas(&held, vnodes);
-    for (&id, kept) in &mut held {
-        // The vnodes that the hash likes least in their owner's hands are the ones given up.
-        kept.sort_unstable_by_key(|&vnode| (preference(id, vnode), vnode));
-        free.extend(kept.drain(quotas[&id].min(kept.len())..));
+    let mut hands = hands(held, vnodes as usize);
+    for hand in &mut hands {
+        free.extend(hand.vnodes.drain(hand.quota.min(hand.vnodes.len())..));
     }
-    free.sort_unstable();
-    for vnode in free {
-        let open = held.iter_mut().filter(|(id, kept)| kept.len() < quotas[*id]);
-        if let Some((_, kept)) = open.min_by_key(|(id, _)| (preference(**id, vnode), **id)) {
-            kept.push(vnode);
-        }
-    }
-    by_vnode(&held, vnodes)
-}
-
-/// How many vnodes each member shall have. The remainder goes to those that hold the most: they keep one more.
-fn quotas(held: &BTreeMap<NodeId, Vec<u32>>, vnodes: u32) -> BTreeMap<NodeId, usize> {
-    let (share, remainder) = (vnodes as usize / held.len(), vnodes as usize % held.len());
-    let mut by_holding: Vec<(NodeId, usize)> = held.iter().map(|(&id, kept)| (id, kept.len())).collect();
-    by_holding.sort_by_key(|&(id, kept)| (std::cmp::Reverse(kept), id));
-    by_holding.into_iter().enumerate().map(|(rank, (id, _))| (id, share + usize::from(rank < remainder))).collect()
-}
-
-fn by_vnode(held: &BTreeMap<NodeId, Vec<u32>>, vnodes: u32) -> Vec<NodeId> {
+    free.sort_unstable_by_key(place_in_deck);
+    let mut free = free.into_iter();
     let mut owners = vec![NodeId(0); vnodes as usize];
-    for (&id, kept) in held {
-        for &vnode in kept {
-            owners[vnode as usize] = id;
-        }
+    for Hand { member, vnodes, quota } in hands {
+        vnodes.into_iter().chain(&mut free).take(quota).for_each(|vnode| owners[vnode as usize] = member);
     }
     owners
 }
 
-/// How little a hash likes `vnode` at `node` (the finaliser of SplitMix64).
-fn preference(node: NodeId, vnode: u32) -> u64 {
-    let mut bits = (u64::from(node.0) << 32 | u64::from(vnode)).wrapping_add(0x9e37_79b9_7f4a_7c15);
+/// The members in the order in which they are dealt to. The remainder stays with those that have more than their share,
+/// which moves nothing, and else goes to those that have least: so who replaces a node gets just what that one had.
+fn hands(held: BTreeMap<NodeId, Vec<u32>>, vnodes: usize) -> Vec<Hand> {
+    let (quota, remainder) = (vnodes / held.len(), vnodes % held.len());
+    let mut hands: Vec<Hand> = held.into_iter().map(|(member, vnodes)| Hand { member, vnodes, quota }).collect();
+    hands.sort_by_key(|Hand { vnodes, .. }| (vnodes.len() <= quota, vnodes.len(), vnodes.first().map(place_in_deck)));
+    hands[..remainder].iter_mut().for_each(|hand| hand.quota += 1);
+    hands
+}
+
+/// The finaliser of SplitMix64, which gives no two vnodes the same place.
+fn place_in_deck(vnode: &u32) -> u64 {
+    let mut bits = u64::from(*vnode).wrapping_add(0x9e37_79b9_7f4a_7c15);
     bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
     bits ^ (bits >> 31)

@@ -116,16 +116,47 @@ proptest! {
     }
 }
 
+/// Three zones of so many members.
+fn zones_of(sizes: [u32; 3]) -> BTreeMap<Zone, Vec<NodeId>> {
+    let members = |at: usize| (0..sizes[at]).map(|number| NodeId(3 * number + at as u32 + 1)).collect();
+    ["a", "b", "c"].iter().enumerate().map(|(at, name)| (zone(name), members(at))).collect()
+}
+
+/// How many different sets of nodes hold all copies of a vnode.
+fn copysets(owners: &Owners) -> u32 {
+    let of = |vnode| owners.values().map(|zone| zone[vnode as usize]).collect::<Vec<NodeId>>();
+    (0..VnodeBits::DEFAULT.count()).map(of).collect::<BTreeSet<_>>().len() as u32
+}
+
+proptest! {
+    #[test]
+    fn a_new_cluster_has_fewer_copysets_than_nodes(sizes in [1u32..40, 1u32..40, 1u32..40]) {
+        let owners = assign(&zones_of(sizes), &Owners::new(), VnodeBits::DEFAULT);
+        prop_assert!(copysets(&owners) < sizes.iter().sum());
+    }
+
+    #[test]
+    fn zones_that_grow_alike_have_each_node_in_one_copyset_whoever_was_replaced(
+        steps in vec((1u32..9, 0usize..3, any::<prop::sample::Index>()), 1..5),
+    ) {
+        let (mut members, mut owners) = (zones_of([0; 3]), Owners::new());
+        let (mut ids, mut size) = ((1..).map(NodeId), 0);
+        for (more, zone, replaced) in steps {
+            size += more;
+            members.values_mut().for_each(|members| members.extend(ids.by_ref().take(more as usize)));
+            owners = assign(&members, &owners, VnodeBits::DEFAULT);
+            prop_assert_eq!(copysets(&owners), size);
+            *replaced.get_mut(members.values_mut().nth(zone).unwrap()) = ids.next().unwrap();
+            owners = assign(&members, &owners, VnodeBits::DEFAULT);
+            prop_assert_eq!(copysets(&owners), size);
+        }
+    }
+}
+
 #[test]
-fn a_new_cluster_spreads_pairs_of_nodes() {
-    let nodes: Vec<Node> = (0..12).map(|at| node(at + 1, "eu", ["a", "b", "c"][at as usize % 3])).collect();
-    let ring = ring(10, &nodes);
-    let partners: BTreeSet<NodeId> = (0..1024)
-        .map(|vnode| ring.replicas_of(&keyspace(&[]), Vnode(vnode)))
-        .filter(|replicas| replicas.contains(NodeId(1)))
-        .flat_map(|replicas| replicas.nodes.into_iter().map(|replica| replica.node))
-        .collect();
-    assert_eq!(partners.len(), 9, "node 1 shares vnodes with all four nodes of both other zones");
+fn every_node_has_vnodes_all_round_the_ring() {
+    let owners = assign(&zones_of([4; 3]), &Owners::new(), VnodeBits::DEFAULT);
+    assert!(owners[&zone("a")].chunks(64).all(|sixteenth| counts(sixteenth).len() == 4));
 }
 
 #[test]

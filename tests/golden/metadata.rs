@@ -5,18 +5,15 @@ use std::num::{NonZeroU32, NonZeroU64};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use trefoil::metadata::{
-    Applied, Birth, ClusterState, Entry, Epoch, Member, RestoreBegun, RestoredTable, apply, birth,
-};
+use trefoil::metadata::{Applied, ClusterState, Entry, Epoch, RestoreBegun, RestoredTable, apply};
 use trefoil::model::{
     AlterTable, AlterType, Column, ColumnDefinition, ColumnId, ColumnKind, CompactionOptions, CreateKeyspace,
     CreateTable, CreateType, DropKeyspace, DropTable, DropType, Durability, Field, KeyspaceId, NodeId, OptionChanges,
-    Order, Scaling, Table, TableId, TableOptions, TruncateTable, Type, UserType, Vnode, VnodeBits,
+    Order, Scaling, Table, TableId, TableOptions, TruncateTable, Type, UserType, Vnode,
 };
-use trefoil::ring::Zone;
 use uuid::Uuid;
 
-use crate::kept::golden;
+use crate::kept::{golden, kept};
 
 const RESTORE: Uuid = Uuid::from_u128(0x0190_0000_0000_7000_8000_0000_0000_00d1);
 
@@ -132,20 +129,9 @@ fn entries() -> [(&'static str, Entry); 15] {
     ]
 }
 
+/// The cluster `demo` of eight vnodes: nodes 1 and 4 in eu/a, 2 in eu/b, 3 in us/x.
 fn newborn() -> ClusterState {
-    let members =
-        [("eu", "a"), ("eu", "b"), ("us", "x"), ("eu", "a")].iter().zip(1..).map(|((region, zone), at)| Member {
-            zone: Zone { region: region.to_string(), name: zone.to_string() },
-            peer_address: format!("10.0.0.{at}:9441"),
-            client_address: format!("10.0.0.{at}:9440"),
-        });
-    birth(&Birth {
-        cluster: Uuid::from_u128(0x0190_0000_0000_7000_8000_0000_0000_00c1),
-        name: "demo".into(),
-        vnode_bits: VnodeBits::new(3).expect("few"),
-        members: members.collect(),
-    })
-    .expect("a cluster")
+    ClusterState::decode(kept("cluster-state-newborn", &[])).expect("a state")
 }
 
 fn after(state: &ClusterState, index: u64, entry: &Entry) -> ClusterState {
@@ -187,7 +173,7 @@ fn options_of_compaction_are_kept() {
     assert_eq!(Entry::decode(kept).expect("an entry"), entry);
 }
 
-/// The placement of a new cluster is kept with it: nodes of different builds must share the vnodes out alike.
+/// Owners are a part of it: a cluster keeps them, however a later build would share its vnodes out.
 #[test]
 fn a_state_is_kept() {
     let [started, keyspace, orders, _, _, _, _, _, drop, ..] = entries().map(|(_, entry)| entry);
