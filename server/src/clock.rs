@@ -49,3 +49,8 @@ pub fn lately() -> Instant {
 pub fn after(timeout: Duration) -> Instant {
     now().plus_us(u64::try_from(timeout.as_micros()).unwrap_or(u64::MAX))
 }
+
+/// For how long the calling thread has had a processor.
+pub fn thread_cpu() -> Duration {
+    rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime).try_into().unwrap_or_default()
+}

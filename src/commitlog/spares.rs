@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use super::segment::{Header, segment_path};
 use crate::Result;
 use crate::model::Identity;
-use crate::vfs::{File, Vfs};
+use crate::vfs::{File, TRICKLE_BYTES, Vfs};
 
 /// More spare files than this are not kept.
 pub(super) const SPARES_MAX: usize = 4;
@@ -156,6 +156,9 @@ impl Spares {
             let length = (bytes - at).min(FILL_BYTES);
             file.write_at(&zeros[..length as usize], at)?;
             at += length;
+            if at.is_multiple_of(TRICKLE_BYTES) && at < bytes {
+                file.sync()?;
+            }
             if at.is_multiple_of(REST_BYTES) {
                 rest();
             }

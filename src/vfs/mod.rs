@@ -22,6 +22,10 @@ pub mod memory;
 #[cfg(test)]
 mod tests;
 
+/// Whoever writes a large file syncs it each time so many bytes more are written. A disk serves in turn: the log's next sync,
+/// for which writes wait, comes behind all that another sync has handed to it.
+pub const TRICKLE_BYTES: u64 = 4 << 20;
+
 /// A file system. Errors are [`crate::Error::Io`] with the operation and the path.
 pub trait Vfs: Send + Sync + 'static {
     /// Makes an empty file and opens it; an error if the name exists.

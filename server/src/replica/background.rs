@@ -18,8 +18,9 @@ pub(super) const IDLE: Duration = Duration::from_secs(1);
 /// How long to wait after a failure: a full disk is not cured by trying hard.
 pub(super) const AFTER_FAILURE: Duration = Duration::from_secs(5);
 
-/// So many times as long as it takes to fill a MiB of the log's next file is the rest behind it.
-const REST: u64 = 4;
+/// So many times as long as the processor takes to fill a MiB of the log's next file is the rest behind it. Waits do not
+/// count: on a busy node the file would be late, and writes wait while a short one is made.
+const REST: u32 = 4;
 
 /// Whether a call ends a wait. After a failure it does not: every refused write calls, and would make the thread spin.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -148,13 +149,13 @@ pub(super) fn sync(_: &Background, store: &Store) -> Result<(), Error> {
 /// What nobody waits for: the next file of the log is filled, the data of tables that are gone goes, and so do snapshots that have had
 /// their time. One that fails holds up no other: on a full disk what makes room must go on.
 pub(super) fn tend(background: &Background, store: &Store) -> Result<(), Error> {
-    let mut since = clock::now();
+    let mut since = clock::thread_cpu();
     // Whatever its priority, a thread that never rests keeps a processor from all others: the kernel wakes them where they ran.
     let mut rest = || {
         if !background.is_closed() {
-            std::thread::sleep(Duration::from_micros(REST * clock::now().since_us(since)));
+            std::thread::sleep(REST * clock::thread_cpu().saturating_sub(since));
         }
-        since = clock::now();
+        since = clock::thread_cpu();
     };
     let prepared = store.prepare_log(&mut rest);
     let now_us = clock::wall_us();

@@ -1,6 +1,7 @@
 //! Disks that fail, or are full.
 
 use super::*;
+use crate::vfs::TRICKLE_BYTES;
 
 #[test]
 fn what_replay_hands_out_after_a_failed_sync_is_durable() {
@@ -190,4 +191,20 @@ fn the_same_log_on_a_disk() {
         append(&mut log, round * 40..round * 40 + 40, 900).unwrap();
         log.sync().unwrap();
     }
+}
+
+/// One sync of 64 MiB of zeros kept every sync of the log waiting for a tenth of a second and more.
+#[test]
+fn a_spare_is_synced_while_it_is_filled_and_goes_if_any_sync_fails() {
+    let vfs = FaultyVfs::new(Arc::new(MemoryVfs::new()));
+    let options = LogOptions { segment_bytes: 3 * TRICKLE_BYTES, ..options() };
+    let log = CommitLog::open(Arc::new(vfs.clone()), options, Position::default(), &mut |_| Ok(())).unwrap();
+    let files = || vfs.list(Path::new("/log")).unwrap().len();
+    for nth in 1..=3 {
+        vfs.fail(Operation::Sync, nth, Fault::Device);
+        assert!(log.spares().prepare(&mut || ()).is_err(), "sync {nth}");
+        assert_eq!(files(), 1);
+    }
+    log.spares().prepare(&mut || ()).unwrap();
+    assert_eq!(files(), 2);
 }
