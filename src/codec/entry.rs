@@ -232,7 +232,8 @@ fn read_row(reader: &mut Reader, trust: Trust) -> Result<EncodedRow> {
 }
 
 /// As [`read_row`]; a static row has neither marker nor deletion.
-fn read_static_row(reader: &mut Reader, trust: Trust) -> Result<EncodedRow> {
+/// Reads a static row behind its length.
+pub fn read_static_row(reader: &mut Reader, trust: Trust) -> Result<EncodedRow> {
     let row = read_row(reader, trust)?;
     if !row::may_be_static(row.bytes()) {
         return Err(reader.corrupt("a static row with a marker or a deletion").into());

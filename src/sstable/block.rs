@@ -2,9 +2,10 @@
 //!
 //! ```text
 //! block      prologue | entry (codec/entry.rs) ...          at least one entry; a row is never cut
-//! prologue   flags u8 | [key length varint, key | [deletion] | [block varint] | [in force]]
+//! prologue   flags u8 | [key length varint, key | [deletion] | [block varint] | [static row] | [in force]]
 //! flags      01 continued: the block begins within a partition, and what follows is there
-//!            02 that partition is deleted   04 it has a static row   08 a range deletion is in force at the beginning
+//!            02 that partition is deleted   08 a range deletion is in force at the beginning
+//!            04 its static row stands in another block, or   10 is repeated here
 //! deletion, in force   timestamp i64 | ldt varint          block   number of the block that holds the static row
 //! ```
 //!
@@ -17,7 +18,7 @@ use bytes::Bytes;
 use super::order::{Disorder, Order};
 use crate::codec::EncodedRow;
 use crate::codec::entry::{
-    Trust, put_deletion, put_row_bytes, read_deletion, read_entry, read_header_behind_key, walked_row,
+    Trust, put_deletion, put_row_bytes, read_deletion, read_entry, read_header_behind_key, read_static_row, walked_row,
 };
 use crate::codec::skim::{Outline, skim_entry};
 use crate::codec::varint::{Cursor, Reader, put_bytes, put_varint, varint_len};
@@ -26,8 +27,9 @@ use crate::{Corrupt, Result};
 
 const CONTINUED: u8 = 0x01;
 const DELETED: u8 = 0x02;
-const STATIC_ROW: u8 = 0x04;
+const STATIC_ROW_ELSEWHERE: u8 = 0x04;
 const IN_FORCE: u8 = 0x08;
+const STATIC_ROW_HERE: u8 = 0x10;
 
 /// A guess at the size of an entry, for the table of a block's entries.
 const ENTRY_BYTES_USUAL: usize = 128;
@@ -38,10 +40,18 @@ pub(super) struct Continued {
     pub(super) key: PartitionKey,
     /// The partition's own deletion.
     pub(super) deletion: Option<Deletion>,
-    /// The block whose header entry holds the static row, if there is one.
-    pub(super) static_row_in: Option<u32>,
+    pub(super) static_row: Option<StaticRow>,
     /// The range deletion in force before the first entry.
     pub(super) in_force: Option<Deletion>,
+}
+
+/// The static row of a partition that began in an earlier block.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum StaticRow {
+    /// The row once more, so that a lookup needs no other block.
+    Here(EncodedRow),
+    /// It is too large for that: the number of the block with the partition's header.
+    InBlock(u32),
 }
 
 /// A block that is being filled.
@@ -357,7 +367,7 @@ impl<'a> Walk<'a> {
 }
 
 fn put_prologue(out: &mut Vec<u8>, continued: Option<&Continued>) {
-    let Some(Continued { key, deletion, static_row_in, in_force }) = continued else {
+    let Some(Continued { key, deletion, static_row, in_force }) = continued else {
         out.push(0);
         return;
     };
@@ -365,18 +375,23 @@ fn put_prologue(out: &mut Vec<u8>, continued: Option<&Continued>) {
     out.push(
         CONTINUED
             | flag(deletion.is_some(), DELETED)
-            | flag(static_row_in.is_some(), STATIC_ROW)
+            | flag(matches!(static_row, Some(StaticRow::InBlock(_))), STATIC_ROW_ELSEWHERE)
+            | flag(matches!(static_row, Some(StaticRow::Here(_))), STATIC_ROW_HERE)
             | flag(in_force.is_some(), IN_FORCE),
     );
     put_bytes(out, key.bytes());
     deletion.iter().for_each(|deletion| put_deletion(out, *deletion));
-    static_row_in.iter().for_each(|block| put_varint(out, u64::from(*block)));
+    match static_row {
+        Some(StaticRow::InBlock(block)) => put_varint(out, u64::from(*block)),
+        Some(StaticRow::Here(row)) => put_bytes(out, row.bytes()),
+        None => {}
+    }
     in_force.iter().for_each(|deletion| put_deletion(out, *deletion));
 }
 
 fn read_prologue(reader: &mut Reader) -> Result<Option<Continued>> {
     let flags = reader.u8()?;
-    let known = CONTINUED | DELETED | STATIC_ROW | IN_FORCE;
+    let known = CONTINUED | DELETED | STATIC_ROW_ELSEWHERE | IN_FORCE | STATIC_ROW_HERE;
     if flags & !known != 0 || (flags != 0 && flags & CONTINUED == 0) {
         return Err(reader.corrupt(format!("unknown flags {flags:02x}")).into());
     }
@@ -385,7 +400,12 @@ fn read_prologue(reader: &mut Reader) -> Result<Option<Continued>> {
     }
     let key = PartitionKey::from_bytes(reader.bytes()?);
     let deletion = if flags & DELETED != 0 { Some(read_deletion(reader)?) } else { None };
-    let static_row_in = if flags & STATIC_ROW != 0 { Some(reader.varint_u32()?) } else { None };
+    let static_row = match flags & (STATIC_ROW_ELSEWHERE | STATIC_ROW_HERE) {
+        0 => None,
+        STATIC_ROW_ELSEWHERE => Some(StaticRow::InBlock(reader.varint_u32()?)),
+        STATIC_ROW_HERE => Some(StaticRow::Here(read_static_row(reader, Trust::Trusted)?)),
+        _ => return Err(reader.corrupt("a static row both here and elsewhere").into()),
+    };
     let in_force = if flags & IN_FORCE != 0 { Some(read_deletion(reader)?) } else { None };
-    Ok(Some(Continued { key, deletion, static_row_in, in_force }))
+    Ok(Some(Continued { key, deletion, static_row, in_force }))
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::block::{BlockBuilder, Continued};
+use super::block::{BlockBuilder, Continued, StaticRow};
 use super::filter::FilterBuilder;
 use super::format::{self, SECTIONS, Section};
 use super::index::IndexBuilder;
@@ -23,7 +23,7 @@ use crate::codec::entry::{put_change, put_header, row_len};
 use crate::codec::sha256::Sha256;
 use crate::codec::sink::Sink;
 use crate::model::{Bound, Deletion, Fragment, PartitionHeader, PartitionKey};
-use crate::vfs::{File, Vfs};
+use crate::vfs::{File, TRICKLE_BYTES, Vfs};
 use crate::{Error, Result};
 
 mod adopt;
@@ -32,6 +32,9 @@ pub(super) use self::adopt::Fit;
 
 /// Bytes gathered before they are written.
 const WRITE_BYTES: usize = 256 * 1024;
+
+/// A static row is repeated in every block of its partition if a block has room for so many of it.
+const STATIC_ROWS_IN_A_BLOCK: usize = 8;
 
 /// Writes a file, once, in order.
 pub struct Builder {
@@ -157,10 +160,15 @@ impl Builder {
     fn enter_partition(&mut self, header: &PartitionHeader<EncodedRow>) {
         self.leave_partition();
         self.vnodes.partition(header.key.token(), self.output.offset);
+        let static_row = |row: &EncodedRow| match row.bytes().len() <= self.options.block_bytes / STATIC_ROWS_IN_A_BLOCK
+        {
+            true => StaticRow::Here(row.clone()),
+            false => StaticRow::InBlock(self.index.count()),
+        };
         self.partition = Some(Continued {
             key: header.key.clone(),
             deletion: header.deletion,
-            static_row_in: header.static_row.as_ref().map(|_| self.index.count()),
+            static_row: header.static_row.as_ref().map(static_row),
             in_force: None,
         });
     }
@@ -282,17 +290,23 @@ pub(super) struct Output {
     buffer: Vec<u8>,
     /// Everything put so far, the buffer included.
     offset: u64,
+    /// What is durable of it.
+    synced: u64,
     hasher: Sha256,
 }
 
 impl Output {
     pub(super) fn new(file: Arc<dyn File>) -> Output {
-        Output { file, buffer: Vec::with_capacity(WRITE_BYTES), offset: 0, hasher: Sha256::new() }
+        Output { file, buffer: Vec::with_capacity(WRITE_BYTES), offset: 0, synced: 0, hasher: Sha256::new() }
     }
 
     pub(super) fn put(&mut self, bytes: &[u8]) -> Result<()> {
         if !self.buffer.is_empty() && self.buffer.len() + bytes.len() > WRITE_BYTES {
             self.flush()?;
+        }
+        if self.buffer.is_empty() && self.offset - self.synced >= TRICKLE_BYTES {
+            self.file.sync()?;
+            self.synced = self.offset;
         }
         if bytes.len() > WRITE_BYTES {
             // Nothing is gained by gathering it first.

@@ -249,7 +249,7 @@ impl Wanted {
             let range = self.range_from(Token(first)).filter(|range| range.contains(Token(first)));
             range.is_some_and(|range| range.contains(up_to.unwrap_or(Token(i64::MAX))))
         };
-        source.version == format::VERSION
+        source.version >= format::SECTIONS_SINCE
             && bits == options.vnode_bits
             && source.vnodes.spans.iter().all(|span| is_within(span.vnode))
     }

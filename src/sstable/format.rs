@@ -19,12 +19,15 @@ use crate::codec::varint::Reader;
 use crate::{Corrupt, Error, Result};
 
 /// The version this build writes. It reads older ones too.
-pub(super) const VERSION: u32 = 2;
+pub(super) const VERSION: u32 = 3;
 
 /// The first version, whose filters know partitions only.
 pub(super) const OLDEST_VERSION: u32 = 1;
 
-/// The first version whose blocks are as this build writes them: those of older files cannot stand in a new one.
+/// The first version whose index, filter and statistics can stand in a new file.
+pub(super) const SECTIONS_SINCE: u32 = 2;
+
+/// The first version whose blocks can stand in a new file.
 pub(super) const BLOCKS_SINCE: u32 = 1;
 
 const MAGIC: [u8; 8] = *b"TRFLSST1";

@@ -4,7 +4,7 @@
 //! a row are decoded. Whatever is more than that, a range deletion above all, is left to them.
 
 use super::Access;
-use super::block::{Block, Span};
+use super::block::{Block, Span, StaticRow};
 use super::filter::RowHash;
 use super::reader::Sstable;
 use super::rows::seek_block;
@@ -65,7 +65,7 @@ impl Sstable {
         Ok((entry.token, entry.key) == (key.token(), key.bytes()) && entry.place < slice.end.bytes().as_ref())
     }
 
-    /// The partition's deletion and static row. Only the latter may be in another block.
+    /// The partition's deletion and static row. Only the latter may be in another block, if it is large.
     fn header(
         &self,
         number: u32,
@@ -79,7 +79,11 @@ impl Sstable {
         }
         let lost = || self.corrupt(format!("block {number} continues a partition that has no beginning"));
         let continued = block.continued().ok_or_else(lost)?;
-        let Some(beginning) = continued.static_row_in else { return Ok((continued.deletion, None)) };
+        let beginning = match &continued.static_row {
+            None => return Ok((continued.deletion, None)),
+            Some(StaticRow::Here(row)) => return Ok((continued.deletion, Some(row.clone()))),
+            Some(StaticRow::InBlock(beginning)) => *beginning,
+        };
         if beginning >= number {
             return Err(lost());
         }

@@ -15,8 +15,8 @@
 //! partition, scan ──► rows ──► blocks ──► cache of decoded blocks ──► file ◄── ahead ◄── through    (all of it, past the cache)
 //! ```
 //!
-//! A block decodes by itself: one that begins inside a partition says which, whether that is deleted, where its static
-//! row stands, and the range deletion in force. So one index (an entry per block, ordered by token, key and clustering
+//! A block decodes by itself: one that begins inside a partition says which, whether that is deleted, its static row (or, of
+//! a large one, where it stands), and the range deletion in force. So one index (an entry per block, ordered by token, key and clustering
 //! place) serves as partition index and, inside wide partitions, as row index.
 //!
 //! **Invariant:** whatever a stream leaves out lies outside the partitions and slices that were asked for. The filter (by

@@ -5,7 +5,7 @@ use std::sync::atomic::AtomicU64;
 
 use bytes::Bytes;
 
-use super::block::{Block, Span};
+use super::block::{Block, Span, StaticRow};
 use super::blocks::Blocks;
 use super::filter::RowHash;
 use super::reader::Sstable;
@@ -265,7 +265,7 @@ impl Stream<EncodedRow> for Scan {
     }
 }
 
-/// The header of a partition of which block `number` holds `span`. Only a static row may lie in another block.
+/// The header of a partition of which block `number` holds `span`. Only a large static row may lie in another block.
 fn header(blocks: &mut Blocks, number: u32, block: &Block, span: Span) -> Result<PartitionHeader<EncodedRow>> {
     if let Some(entry) = span.header {
         return match block.fragment(entry).map_err(|error| blocks.placed(error, number))? {
@@ -275,9 +275,10 @@ fn header(blocks: &mut Blocks, number: u32, block: &Block, span: Span) -> Result
     }
     let lost = |blocks: &Blocks| blocks.corrupt(format!("block {number} continues a partition that has no beginning"));
     let continued = block.continued().ok_or_else(|| lost(blocks))?;
-    let static_row = match continued.static_row_in {
+    let static_row = match continued.static_row {
         None => None,
-        Some(beginning) => {
+        Some(StaticRow::Here(ref row)) => Some(row.clone()),
+        Some(StaticRow::InBlock(beginning)) => {
             if beginning >= number {
                 return Err(lost(blocks));
             }

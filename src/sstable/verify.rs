@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::READ_AHEAD_BYTES;
 use super::ahead::Ahead;
-use super::block::Block;
+use super::block::{Block, Continued, StaticRow};
 use super::filter::Known;
 use super::format::HEADER_BYTES;
 use super::order::Order;
@@ -15,7 +15,7 @@ use crate::Result;
 use crate::codec::EncodedRow;
 use crate::codec::sha256::Sha256;
 use crate::codec::sink::Sink;
-use crate::model::{Fragment, Stream};
+use crate::model::{Fragment, PartitionHeader, Stream};
 
 impl Sstable {
     /// As [`Sstable::verify_unlisted`], which can name the place of a fault, and compares every byte with `hash`.
@@ -25,7 +25,7 @@ impl Sstable {
     }
 
     /// Verifies a file of which no hash is recorded: compares every byte with its checksum and checks that the blocks
-    /// follow each other as the index says, that all fragments are in order and their rows well-formed, that the filter
+    /// follow each other as the index says and repeat the headers of partitions truly, that all fragments are in order and their rows well-formed, that the filter
     /// admits every partition and row and that the statistics and the vnode directory are true.
     pub fn verify_unlisted(self: &Arc<Self>) -> Result<()> {
         self.verify_index()?;
@@ -56,6 +56,7 @@ impl Sstable {
         let mut ahead = Ahead::new(self, Arc::default());
         let mut vnodes = VnodeBuilder::new(self.vnodes.bits);
         let mut end = HEADER_BYTES as u64;
+        let mut last_header = None;
         for number in 0..self.index.count() {
             let entry = self.index.entry(number)?;
             let block = ahead.block(number, None)?;
@@ -66,7 +67,11 @@ impl Sstable {
             if entry.offset != end || !begins {
                 return Err(self.corrupt(format!("block {number} is not what the index says")));
             }
-            note_vnodes(&mut vnodes, &block, end).map_err(|error| self.placed(error, entry.offset))?;
+            if block.continued().is_some_and(|continued| !repeats(continued, last_header.as_ref())) {
+                return Err(self.corrupt(format!("block {number} contradicts the header of its partition")));
+            }
+            let header = note_vnodes(&mut vnodes, &block, end).map_err(|error| self.placed(error, entry.offset))?;
+            last_header = header.map(|header| (number, header)).or(last_header);
             end += u64::from(entry.len);
             vnodes.block_written(end);
         }
@@ -111,14 +116,28 @@ impl Sstable {
     }
 }
 
-/// Notes what a block that stands at `offset` holds of which vnodes, as the builder did.
-fn note_vnodes(vnodes: &mut VnodeBuilder, block: &Block, offset: u64) -> Result<()> {
+/// Whether a block says of its partition what the header says, which stands in the block of this number. Lookups go by
+/// the one, compactions by the other.
+fn repeats(continued: &Continued, header: Option<&(u32, PartitionHeader<EncodedRow>)>) -> bool {
+    let Some((beginning, header)) = header else { return false };
+    let is_static_row = match (&continued.static_row, &header.static_row) {
+        (None, None) => true,
+        (Some(StaticRow::Here(repeated)), Some(row)) => repeated == row,
+        (Some(StaticRow::InBlock(block)), Some(_)) => block == beginning,
+        _ => false,
+    };
+    is_static_row && continued.deletion == header.deletion
+}
+
+/// Notes what a block that stands at `offset` holds of which vnodes, as the builder did; answers its last header.
+fn note_vnodes(vnodes: &mut VnodeBuilder, block: &Block, offset: u64) -> Result<Option<PartitionHeader<EncodedRow>>> {
+    let mut last = None;
     for entry in 0..block.len() {
         match block.fragment(entry)? {
-            Fragment::Partition(header) => vnodes.partition(header.key.token(), offset),
+            Fragment::Partition(header) => vnodes.partition(last.insert(header).key.token(), offset),
             Fragment::Row(..) => vnodes.row(),
             Fragment::Change(..) => vnodes.touch(),
         }
     }
-    Ok(())
+    Ok(last)
 }

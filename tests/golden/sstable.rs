@@ -1,7 +1,7 @@
 //! A small SSTable; `docs/formats.md` goes through it byte by byte.
 
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
 use sha2::{Digest, Sha256};
@@ -77,25 +77,39 @@ fn read(vfs: &dyn Vfs, path: &Path) -> Vec<u8> {
 
 #[test]
 fn an_sstable_is_written_and_read_as_it_always_was() {
-    let vfs = MemoryVfs::new();
-    vfs.create_dir(Path::new("data")).expect("a directory");
-    let path = Path::new("data").join(file_name(options().id));
-    let fragments = fragments();
-    let mut builder = Builder::create(&vfs, options()).expect("a new file");
-    fragments.iter().for_each(|fragment| builder.add(fragment).expect("in order"));
-    let meta = builder.finish().expect("finished");
-    let kept = golden("sstable-2", &read(&vfs, &path));
-    assert_eq!(Sha256::digest(&kept)[..], meta.hash);
-    vfs.remove(&path).expect("it is there");
-    reads(&vfs, &path, &kept, &fragments);
+    is_kept("sstable-3", options(), &fragments());
 }
 
-/// Format 1: the filter knows no rows, the statistics not which columns rows have.
+/// Blocks so large that the second one repeats the static row.
 #[test]
-fn an_sstable_of_the_first_format_is_read() {
+fn so_is_one_that_repeats_a_static_row() {
+    static LONG: LazyLock<Vec<u8>> = LazyLock::new(|| (100..200).collect());
+    let mut fragments = fragments();
+    fragments[2] = Fragment::Row(ClusteringKey::encode(&day(3), &TYPES).expect("an int"), row(3, 2, &LONG));
+    is_kept("sstable-3-static", BuilderOptions { block_bytes: 160, ..options() }, &fragments);
+}
+
+fn is_kept(name: &str, options: BuilderOptions, fragments: &[Fragment<EncodedRow>]) {
     let vfs = MemoryVfs::new();
     vfs.create_dir(Path::new("data")).expect("a directory");
-    reads(&vfs, &Path::new("data").join(file_name(options().id)), &kept("sstable", &[]), &fragments());
+    let path = Path::new("data").join(file_name(options.id));
+    let mut builder = Builder::create(&vfs, options).expect("a new file");
+    fragments.iter().for_each(|fragment| builder.add(fragment).expect("in order"));
+    let meta = builder.finish().expect("finished");
+    let kept = golden(name, &read(&vfs, &path));
+    assert_eq!(Sha256::digest(&kept)[..], meta.hash);
+    vfs.remove(&path).expect("it is there");
+    reads(&vfs, &path, &kept, fragments);
+}
+
+/// Format 1: the filter knows no rows, the statistics not which columns rows have. Format 2: no static row is repeated.
+#[test]
+fn sstables_of_older_formats_are_read() {
+    for name in ["sstable", "sstable-2"] {
+        let vfs = MemoryVfs::new();
+        vfs.create_dir(Path::new("data")).expect("a directory");
+        reads(&vfs, &Path::new("data").join(file_name(options().id)), &kept(name, &[]), &fragments());
+    }
 }
 
 fn reads(vfs: &MemoryVfs, path: &Path, bytes: &[u8], fragments: &[Fragment<EncodedRow>]) {

@@ -88,7 +88,7 @@ fn replace(vfs: &MemoryVfs, path: &str, bytes: &[u8]) {
 fn a_directory_is_written_and_opened_as_it_always_was() {
     let vfs = written();
     let identity = golden("identity", &read(&vfs, "node/IDENTITY"));
-    let manifest = golden("manifest-sstable-2", &read(&vfs, "node/MANIFEST"));
+    let manifest = golden("manifest-sstable-3", &read(&vfs, "node/MANIFEST"));
     replace(&vfs, "node/IDENTITY", &identity);
     replace(&vfs, "node/MANIFEST", &manifest);
     check(&vfs);
@@ -103,6 +103,10 @@ fn older_manifests_are_read() {
         replace(&vfs, "node/MANIFEST", &kept(name, &[]));
         check(&vfs);
     }
+    // A file of format 2 is as long as today's, and its hash is not looked at before a scrub.
+    let vfs = written();
+    replace(&vfs, "node/MANIFEST", &kept("manifest-sstable-2", &[]));
+    check(&vfs);
 }
 
 /// The path of the one SSTable.
@@ -116,17 +120,19 @@ fn a_snapshot_is_written_and_found_as_it_always_was() {
     let vfs = written();
     let made = open(&vfs).create_snapshot("new year", SnapshotScope::All, NEW_YEAR_US).expect("made");
     let path = format!("node/snapshots/{}/SNAPSHOT", made.id);
-    let manifest = golden("snapshot-sstable-2", &read(&vfs, &path));
+    let manifest = golden("snapshot-sstable-3", &read(&vfs, &path));
     replace(&vfs, &path, &manifest);
     let list = open(&vfs).snapshots();
     assert_eq!(list.whole.get(&made.id), Some(&made));
     assert!(list.damaged.is_empty() && made.files.len() == 1 && made.received.len() == 1);
-    // One of a file of format 1.
-    replace(&vfs, &path, &kept("snapshot", &[]));
-    let list = open(&vfs).snapshots();
-    let older = &list.whole[&made.id];
-    assert_eq!((&older.name, older.position, &older.tables), (&made.name, made.position, &made.tables));
-    assert!(list.damaged.is_empty() && older.files.len() == 1 && older.received == made.received);
+    // Those of files of formats 1 and 2.
+    for name in ["snapshot", "snapshot-sstable-2"] {
+        replace(&vfs, &path, &kept(name, &[]));
+        let list = open(&vfs).snapshots();
+        let older = &list.whole[&made.id];
+        assert_eq!((&older.name, older.position, &older.tables), (&made.name, made.position, &made.tables));
+        assert!(list.damaged.is_empty() && older.files.len() == 1 && older.received == made.received);
+    }
 }
 
 #[test]
@@ -135,10 +141,14 @@ fn a_snapshot_of_a_backup_is_found_as_it_always_was() {
     let backup = Uuid::from_u128(0x0190_0000_0000_7000_8000_0000_0000_00ba);
     let made = open(&vfs).create_backup_snapshot(backup, SnapshotScope::All, NEW_YEAR_US).expect("made");
     let path = format!("node/snapshots/{}/SNAPSHOT", made.id);
-    let manifest = golden("snapshot-backup", &read(&vfs, &path));
+    let manifest = golden("snapshot-backup-sstable-3", &read(&vfs, &path));
     replace(&vfs, &path, &manifest);
     let store = open(&vfs);
     assert_eq!(store.create_backup_snapshot(backup, SnapshotScope::All, 0).expect("the same"), made);
+    drop(store);
+    // One of a file of format 2.
+    replace(&vfs, &path, &kept("snapshot-backup", &[]));
+    assert_eq!(open(&vfs).create_backup_snapshot(backup, SnapshotScope::All, 0).expect("the same").id, made.id);
 }
 
 /// The directory is that of the one row.

@@ -14,7 +14,7 @@ use crate::sstable::block::{Block, Continued};
 pub(in crate::sstable) enum Fit {
     /// It may stand here as it is.
     AsItStands,
-    /// Its entries follow, but it names a block that has another number here.
+    /// Its entries follow, but the static row is found in another way here.
     Anew,
     /// It continues what is not there.
     Not,
@@ -23,11 +23,11 @@ pub(in crate::sstable) enum Fit {
 impl Builder {
     /// See [`Fit`].
     pub(in crate::sstable) fn fit(&self, block: &Block) -> Fit {
-        let unnumbered = |at: &Continued| Continued { static_row_in: at.static_row_in.map(|_| 0), ..at.clone() };
+        let meaning = |at: &Continued| (at.key.clone(), at.deletion, at.static_row.is_some(), at.in_force);
         match (block.continued(), &self.partition) {
             (None, _) => Fit::AsItStands,
             (Some(continued), Some(here)) if continued == here => Fit::AsItStands,
-            (Some(continued), Some(here)) if unnumbered(continued) == unnumbered(here) => Fit::Anew,
+            (Some(continued), Some(here)) if meaning(continued) == meaning(here) => Fit::Anew,
             _ => Fit::Not,
         }
     }

@@ -105,13 +105,13 @@ fn a_file_is_not_taken_for_one_of_another_hash_or_version() {
     file.verify(&meta.hash).unwrap();
     assert_eq!(file.verify(&[0; 32]).unwrap_err().class(), Class::Corrupt);
     let mut newer = bytes_of(&vfs);
-    newer[8] = 3;
+    newer[8] = 9;
     let error = open(&with_bytes(&newer)).map(drop).unwrap_err();
     assert!(matches!(error, crate::Error::Corrupt(_)), "the footer says otherwise: {error}");
     let footer_version = newer.len() - 16;
-    newer[footer_version] = 3;
+    newer[footer_version] = 9;
     let error = open(&with_bytes(&newer)).map(drop).unwrap_err();
-    assert!(matches!(error, crate::Error::Version { found: 3, .. }), "{error}");
+    assert!(matches!(error, crate::Error::Version { found: 9, .. }), "{error}");
 }
 
 /// What a file says of its contents is believed by reads, so it is verified, however right its checksums are.
@@ -133,6 +133,27 @@ fn a_file_that_says_what_is_not_true_of_it_is_found() {
         lie(Arc::get_mut(&mut file).unwrap());
         let error = file.verify_unlisted().unwrap_err().to_string();
         assert!(error.contains(what) && error.contains(path().to_str().unwrap()), "{error}");
+    }
+}
+
+/// A lookup takes deletion and static row from the block that it reads, a compaction from the header.
+#[test]
+fn a_block_that_contradicts_the_header_of_its_partition_is_found() {
+    let block_of = |deleted, static_at| {
+        let (vfs, mut data) = (disk(), Data::default());
+        (0..8).for_each(|a| data.at(0).put(a, 0, 60));
+        (data.at(0).deletion, data.at(0).static_row) = (Some(deletion(deleted)), Some(row(static_at, 8)));
+        data.build(&vfs, 300);
+        let file = open(&vfs).unwrap();
+        let second = file.index.entry(1).unwrap();
+        (bytes_of(&vfs), second.offset as usize..second.offset as usize + second.len as usize)
+    };
+    for (other, there) in [block_of(71, 90), block_of(70, 91)] {
+        let (mut bytes, here) = block_of(70, 90);
+        assert_eq!(here, there, "its checksum holds for this place alone");
+        bytes[here].copy_from_slice(&other[there]);
+        let error = open(&with_bytes(&bytes)).unwrap().verify_unlisted().unwrap_err().to_string();
+        assert!(error.contains("block 1 contradicts the header"), "{error}");
     }
 }
 

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::Class;
+use crate::vfs::TRICKLE_BYTES;
 use crate::vfs::faulty::{Fault, FaultyVfs, Operation};
 
 /// Reads of a slice skipped a file whose rows lay outside it, and with it the partition deletion that the file held; the
@@ -212,5 +213,22 @@ fn a_finished_file_survives_a_power_loss() {
         vfs.sync_dir(&directory()).unwrap();
         vfs.crash(seed);
         open(&vfs).unwrap().verify(&meta.hash).unwrap();
+    }
+}
+
+/// The last sync of a file would succeed after an earlier one has failed, whatever that has lost.
+#[test]
+fn a_large_file_is_synced_while_it_is_written_and_not_finished_if_any_sync_fails() {
+    for row_bytes in [20_000, 1 << 20] {
+        let mut data = Data::default();
+        (0..5 * TRICKLE_BYTES as usize / 2 / row_bytes).for_each(|b| data.at(0).put(1, b as i32, row_bytes));
+        let is_finished = [1, 2, 3, 4].map(|nth| {
+            let vfs = FaultyVfs::new(Arc::new(disk()));
+            vfs.fail(Operation::Sync, nth, Fault::Device);
+            let mut builder = Builder::create(&vfs, options(300)).unwrap();
+            data.all().iter().for_each(|fragment| drop(builder.add(fragment)));
+            builder.finish().is_ok()
+        });
+        assert_eq!(is_finished, [false, false, false, true], "rows of {row_bytes} bytes");
     }
 }

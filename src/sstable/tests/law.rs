@@ -24,7 +24,7 @@ fn contents() -> impl Strategy<Value = Contents> {
         .prop_flat_map(move |count| vec((0..6i32, 0..4i32, len.clone()), count));
     let ranges = prop_oneof![2 => Just(0..1usize), 3 => Just(0..6)]
         .prop_flat_map(|count| vec((bound(), bound(), 0..3i64), count));
-    let fixed = (option::weighted(0.3, 0..9i64), option::weighted(0.4, 0..60usize));
+    let fixed = (option::weighted(0.3, 0..9i64), option::weighted(0.4, prop_oneof![0..4usize, 0..60usize]));
     (fixed, rows, ranges).prop_map(|((deleted, static_len), rows, ranges)| {
         let mut contents = Contents {
             deletion: deleted.map(deletion),

@@ -23,19 +23,16 @@ fn fetched(data: &Data, slices: &[Slice], direction: Direction) -> u64 {
 }
 
 #[test]
-fn a_point_lookup_fetches_one_block_and_one_for_the_static_row() {
+fn a_point_lookup_fetches_one_block_and_a_second_only_for_a_large_static_row() {
     let mut data = wide();
-    for direction in BOTH {
-        for b in 20..100 {
-            let slices = [Slice::one(&clustering(1, b))];
-            assert_eq!(fetched(&data, &slices, direction), 2, "row {b} {direction:?}");
-        }
-    }
-    data.at(0).static_row = None;
-    for direction in BOTH {
-        for b in 0..100 {
-            let slices = [Slice::one(&clustering(1, b))];
-            assert_eq!(fetched(&data, &slices, direction), 1, "row {b} {direction:?}");
+    for (static_row, rows, blocks) in [(None, 0..100, 1), (Some(row(4, 10)), 0..100, 1), (Some(row(4, 40)), 20..100, 2)]
+    {
+        data.at(0).static_row = static_row;
+        for direction in BOTH {
+            for b in rows.clone() {
+                let slices = [Slice::one(&clustering(1, b))];
+                assert_eq!(fetched(&data, &slices, direction), blocks, "row {b} {direction:?}");
+            }
         }
     }
 }
