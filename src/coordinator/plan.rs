@@ -43,7 +43,7 @@ const SLOW: (u64, u64) = (4, 5_000);
 const BUSY: (u64, u64) = (4, 256);
 
 /// As [`nearest_first`], with those that are slow behind the others that are not in another region. Slow is not dead:
-/// they come last, and are asked where nobody else is left.
+/// they come last, the slowest of all at the end, and are asked where nobody else is left.
 pub fn best_first(distances: &[Distance], loads: &[Load], alive: u64, turn: usize) -> Order {
     let mut order = nearest_first(distances, alive, turn);
     let is_remote = |replica: usize| distances[replica] == Distance::Remote;
@@ -60,7 +60,10 @@ pub fn best_first(distances: &[Distance], loads: &[Load], alive: u64, turn: usiz
         loads[replica].usual_us.is_some_and(|us| us > usual) || loads[replica].in_flight > busy
     };
     if order.iter().any(|&replica| is_slow(replica)) {
-        order.sort_by_key(|&replica| (is_remote(replica), is_slow(replica)));
+        // Beside the own replica, which needs no network, all others may be slow: still one is less so.
+        order.sort_by_key(|&replica| {
+            (is_remote(replica), is_slow(replica).then(|| loads[replica].usual_us.unwrap_or(u64::MAX)))
+        });
     }
     order
 }
@@ -87,6 +90,7 @@ mod tests {
         assert_eq!(order([(Some(40_000), 0), fast, fast, fast, fast]), [1, 2, 0, 3, 4]);
         assert_eq!(order([fast, (Some(7_000), 3), fast, (Some(90_000), 3), (Some(70_000), 3)]), [0, 2, 1, 3, 4]);
         assert_eq!(order([fast, (Some(300), 400), fast, (Some(900_000), 3), (Some(70_000), 3)]), [0, 2, 1, 4, 3]);
+        assert_eq!(order([fast, (Some(50_000), 3), (Some(7_000), 3), fast, fast]), [0, 2, 1, 3, 4]);
         let (all, dead) = ([Load::default(); 5], 0b10110);
         assert_eq!(best_first(&distances, &all, dead, 0)[..], [1, 2, 4]);
     }

@@ -307,7 +307,7 @@ impl Lane {
             }
             Event::Failed(node, reason) => {
                 let Some(replica) = round.index_of(node) else { return };
-                if reason == FailureReason::Stale {
+                if matches!(reason, FailureReason::Stale | FailureReason::Storage | FailureReason::Overloaded) {
                     self.haste.lock().refused(node);
                 }
                 round.timed &= !bit(replica);

@@ -133,3 +133,21 @@ async fn a_read_is_made_again_when_metadata_differ() {
     assert_eq!(site::error_of(&answer), (tonic::Code::Aborted, v1::Outcome::NotApplied));
     assert_eq!(site.lane.shared().admission.requests(), 0);
 }
+
+/// A replica that was being rebuilt got every second read all the while, each of which then took a second round.
+#[tokio::test]
+async fn a_replica_that_refuses_reads_is_asked_last() {
+    const READS: usize = 200;
+    for kind in [v1::PeerFailureKind::Unavailable, v1::PeerFailureKind::Overloaded] {
+        let site = Site::new().await;
+        site.peers[0]
+            .does(move |_| Some(PeerResult::Failure(v1::PeerFailure { kind: kind.into(), message: "no".into() })));
+        site.peers[1].does(|_| Some(nothing()));
+        for id in 0..READS as i64 {
+            let read = Operation::Read(Box::new(multi_get("all", id..id + 1, Consistency::Quorum)));
+            assert_eq!(value_of(&site.ask(read, LONG).await), None);
+        }
+        let refused = site.peers[0].peer.asked.lock().len();
+        assert!((1..READS / 3).contains(&refused), "{kind:?}: it was asked for {refused} of {READS}");
+    }
+}
