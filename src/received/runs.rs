@@ -14,9 +14,9 @@ pub(super) type Run = (NodeId, u64);
 /// Those of one run: nearly always one, which needs no memory of its own.
 pub(super) type Intervals = SmallVec<[Interval; 1]>;
 
-/// The intervals of each run, ascending by run.
+/// The intervals of each run, ascending by run. A single one lies in the set itself.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(super) struct Runs(Vec<(Run, Intervals)>);
+pub(super) struct Runs(SmallVec<[(Run, Intervals); 1]>);
 
 impl Runs {
     pub(super) fn len(&self) -> usize {
@@ -34,10 +34,6 @@ impl Runs {
     /// The intervals of a run; none at first.
     pub(super) fn of(&mut self, run: Run) -> &mut Intervals {
         let at = self.place(&run).unwrap_or_else(|vacant| {
-            if self.0.is_empty() {
-                // By far the most have one.
-                self.0.reserve_exact(1);
-            }
             self.0.insert(vacant, (run, Intervals::new()));
             vacant
         });

@@ -15,6 +15,10 @@ use super::{Action, TargetStatus};
 /// What a hint takes in memory beside its record.
 const OVERHEAD_BYTES: usize = 96;
 
+/// For so long hints gather behind the first one, unless there is more to do. Nobody waits for them, and a thread that is
+/// woken for each takes the processor from the lane in the midst of a message.
+const GATHER: Duration = Duration::from_millis(10);
+
 /// What an operator wants, and whom to tell.
 pub(super) struct Wanted {
     pub(super) action: Action,
@@ -33,8 +37,9 @@ pub(super) struct Waiting {
 }
 
 impl Waiting {
-    fn is_empty(&self) -> bool {
-        self.hints.is_empty() && self.outcomes.is_empty() && self.wanted.is_empty()
+    /// Whether there is more than some hints.
+    fn is_urgent(&self, bytes_max: usize) -> bool {
+        !self.outcomes.is_empty() || !self.wanted.is_empty() || self.is_closed || self.bytes > bytes_max / 8
     }
 }
 
@@ -60,7 +65,9 @@ impl Inbox {
         }
         waiting.bytes += size;
         waiting.hints.push((target, hint));
-        self.ready.notify_one();
+        if waiting.hints.len() == 1 || waiting.is_urgent(self.bytes_max) {
+            self.ready.notify_one();
+        }
     }
 
     pub(super) fn push_outcome(&self, target: NodeId, place: Place, outcome: Outcome) {
@@ -86,11 +93,15 @@ impl Inbox {
         self.ready.notify_one();
     }
 
-    /// Everything that waits; waits itself at most `patience` for the first.
+    /// Everything that waits; waits itself at most `patience`.
     pub(super) fn take(&self, patience: Duration) -> Waiting {
         let mut waiting = self.waiting.lock();
-        if waiting.is_empty() && !waiting.is_closed {
-            self.ready.wait_for(&mut waiting, patience);
+        let until = std::time::Instant::now() + patience;
+        if waiting.hints.is_empty() && !waiting.is_urgent(self.bytes_max) {
+            self.ready.wait_until(&mut waiting, until);
+        }
+        if !waiting.is_urgent(self.bytes_max) {
+            self.ready.wait_until(&mut waiting, until.min(std::time::Instant::now() + GATHER));
         }
         let is_closed = waiting.is_closed;
         let taken = std::mem::take(&mut *waiting);
