@@ -4,7 +4,7 @@
 //!   lanes idle for three quarters of their time, or more: no rest        never idle: a rest four times as long as the work
 //! ```
 //!
-//! Whoever loads or uploads much asks here again and again. What is on its way from or to a bucket goes on meanwhile, so that where
+//! Whoever loads, uploads or hands out much asks here again and again. What is on its way from or to a bucket goes on meanwhile, so that where
 //! the bucket sets the pace nothing is lost by a rest.
 
 use std::time::Duration;

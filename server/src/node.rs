@@ -246,7 +246,7 @@ impl Node {
             incarnation,
         });
         let lanes: Vec<Arc<Lane>> = (0..settings.lanes).map(|number| Lane::new(number, shared.clone())).collect();
-        let peering = peering(&shared, &lanes, &rpc, &log, receivers.pop());
+        let peering = peering(&shared, &lanes, &rpc, &log, &foreground, receivers.pop());
         for ((lane, runtime), receiver) in lanes.iter().zip(&runtimes).zip(receivers) {
             tasks.extend(run_lane(lane, runtime, receiver));
         }
@@ -396,6 +396,7 @@ fn peering(
     lanes: &[Arc<Lane>],
     rpc: &Arc<AddressBook>,
     log: &Arc<RaftLog>,
+    foreground: &Arc<Foreground>,
     found: Option<mpsc::UnboundedReceiver<Vec<Completion>>>,
 ) -> Arc<Peering> {
     // There is one more than lanes, so it is always there.
@@ -406,6 +407,7 @@ fn peering(
         rpc: rpc.clone(),
         log: log.clone(),
         intake: Intake::new(lanes.len(), found),
+        foreground: foreground.clone(),
     })
 }
 

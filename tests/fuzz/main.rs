@@ -14,6 +14,7 @@ use trefoil_proto::v1::{self, value};
 use trefoil_server::birth::introduction_again;
 use trefoil_server::restore::share::Order;
 
+mod answers;
 mod changes;
 mod targets;
 mod voters;
@@ -118,7 +119,8 @@ fn samples(target: &str) -> Vec<Vec<u8>> {
         "cql_text" => cql_texts(),
         "paging_state" => paging_states(),
         "pipe_message" => vec![pipe_message()],
-        "read_request" | "write_request" | "schema_request" | "peer_read" => requests(target),
+        "peer_answer" => answers::samples(),
+        "read_request" | "write_request" | "increment_request" | "schema_request" | "peer_read" => requests(target),
         other => panic!("{other} has no samples"),
     }
 }
@@ -237,6 +239,13 @@ fn requests(target: &str) -> Vec<Vec<u8>> {
             }
             .encode_to_vec(),
         ],
+        "increment_request" => {
+            let adds = ["of_row", "of_all"].map(|column| v1::CounterAdd { column: column.into(), add: -3 }).into();
+            let (partition, clustering) = (vec![text("EWR")], vec![number(7)]);
+            let request = v1::IncrementRequest { partition, clustering, adds, ..Default::default() };
+            trefoil_proto::convert::counter::increment(request.clone(), &targets::COUNTERS).unwrap();
+            vec![request.encode_to_vec()]
+        }
         "schema_request" => {
             let statements = cql_texts();
             let parse = |text: &Vec<u8>| trefoil::cql::parse(std::str::from_utf8(text).unwrap()).unwrap();
@@ -411,13 +420,12 @@ fn every_decoder_has_a_target() {
 }
 
 /// Sources that only call decoders of others, or are the reader itself that all of them use.
-const ELSEWHERE: [&str; 7] = [
+const ELSEWHERE: [&str; 6] = [
     "src/codec/varint.rs",
     "src/coordinator/assemble.rs",
     "proto/src/codec.rs",
     "proto/src/convert/answer.rs",
     "server/src/coordinate/counting.rs",
-    "server/src/replication/compare.rs",
     "server/s3/src/repository/mod.rs",
 ];
 

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use prost::Message;
 use trefoil::model::{NodeId, Stamp};
+use trefoil_proto::convert::replication;
 use trefoil_proto::v1;
 use trefoil_server::birth::introduction_again;
 use trefoil_server::ceiling::CeilingFile;
@@ -47,6 +48,12 @@ pub fn restore_order(data: &[u8]) {
     {
         assert_eq!(Order::read(order.message()), Ok(order), "what it wrote itself");
     }
+}
+
+pub fn peer_answer(data: &[u8]) {
+    let _ = v1::Greeted::decode(data).map(replication::greeted);
+    let _ = v1::FoundSet::decode(data).map(replication::found);
+    let _ = v1::DigestAnswer::decode(data).map(|answer| replication::digest_page(&answer));
 }
 
 pub fn wanted(data: &[u8]) {

@@ -22,8 +22,8 @@ use trefoil::coordinator::{PagingState, read_repair};
 use trefoil::hints::HintLog;
 use trefoil::metadata::{ClusterState, Entry, Refusal};
 use trefoil::model::{
-    Bound, ClusteringKey, Direction, Identity, NodeId, Page, PageEnd, PartitionKey, ReadCommand, ScanRange, Slice,
-    Stamp, Stream, Table, Target, TokenRange, Type, Value, VnodeBits,
+    Bound, ClusteringKey, Column, ColumnId, ColumnKind, Direction, Identity, NodeId, Order, Page, PageEnd,
+    PartitionKey, ReadCommand, ScanRange, Slice, Stamp, Stream, Table, Target, TokenRange, Type, Value, VnodeBits,
 };
 use trefoil::received::ReceivedSet;
 use trefoil::received::report::Report;
@@ -40,7 +40,7 @@ use uuid::Uuid;
 // It lies beside this file, whoever has this file for a module.
 #[path = "server.rs"]
 mod server;
-pub use server::{birth, clock_ceiling, heard_clocks, metadata_log, restore_notes, restore_order, wanted};
+pub use server::{birth, clock_ceiling, heard_clocks, metadata_log, peer_answer, restore_notes, restore_order, wanted};
 
 /// A decoder: how it is called, the file it stands in (from the root of the repository), and the function.
 pub type Decoder = (&'static str, &'static [&'static str], fn(&[u8]));
@@ -112,6 +112,8 @@ pub const TARGETS: &[Decoder] = &[
     ("write_request", &["proto/src/convert/mutation.rs", "proto/src/convert/value.rs"], write_request),
     ("schema_request", &["proto/src/convert/schema.rs"], schema_request),
     ("peer_read", &["proto/src/convert/peer.rs"], peer_read),
+    ("peer_answer", &["proto/src/convert/replication.rs"], peer_answer),
+    ("increment_request", &["proto/src/convert/counter.rs"], increment_request),
 ];
 
 /// Far more than any of these decodes to.
@@ -134,6 +136,18 @@ static IDENTITY: LazyLock<Vec<u8>> = LazyLock::new(|| sample(include_str!("../go
 static TABLES: LazyLock<Vec<Arc<Table>>> = LazyLock::new(|| {
     let state = Bytes::from(sample(include_str!("../golden/data/v1/cluster-state.hex")));
     ClusterState::decode(state).expect("the sample is whole").tables().cloned().collect()
+});
+
+/// A table of counters, one of them static.
+pub static COUNTERS: LazyLock<Table> = LazyLock::new(|| {
+    let column = |id, name: &str, ty, kind| Column { id: ColumnId(id), name: name.to_owned(), ty, kind };
+    let columns = vec![
+        column(0, "airport", Type::Text, ColumnKind::PartitionKey),
+        column(1, "day", Type::Int, ColumnKind::Clustering(Order::Ascending)),
+        column(2, "of_all", Type::Counter, ColumnKind::Static),
+        column(3, "of_row", Type::Counter, ColumnKind::Regular),
+    ];
+    Table { columns, ..Table::clone(&TABLES[0]) }
 });
 
 /// Every scalar, and types of each kind around them.
@@ -531,6 +545,11 @@ pub fn write_request(data: &[u8]) {
             decode_mutation(encoded.into()).expect("what a request becomes can be read back");
         }
     }
+}
+
+pub fn increment_request(data: &[u8]) {
+    let Ok(request) = v1::IncrementRequest::decode(data) else { return };
+    let _ = convert::counter::increment(request, &COUNTERS).map(|increment| increment.slice());
 }
 
 pub fn schema_request(data: &[u8]) {

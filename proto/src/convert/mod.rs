@@ -3,7 +3,7 @@
 //! ```text
 //! client request   v1::Mutation ─► mutation ─► model::Mutation          v1::ReadRequest ─► read ─► targets, slices, columns
 //! client answer    model keys, rows ─► answer ─► v1::Row
-//! nodes            model::ReadCommand ◄─► peer ◄─► v1::ReadOperation
+//! nodes            model::ReadCommand ◄─► peer ◄─► v1::ReadOperation         v1::Greeted, FoundSet, DigestAnswer ─► replication
 //! schema           model::Table, DdlStatement ◄─► schema ◄─► v1::Table, v1::Ddl
 //! ```
 //!
@@ -25,6 +25,7 @@ pub mod key;
 pub mod mutation;
 pub mod peer;
 pub mod read;
+pub mod replication;
 pub mod schema;
 #[cfg(test)]
 mod tests;

@@ -12,14 +12,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use bytes::Bytes;
 use prost::Message;
-use trefoil::codec::varint::Reader;
 use trefoil::metadata::{ClusterState, Epoch};
-use trefoil::model::{NodeId, Stamp};
+use trefoil::model::NodeId;
 use trefoil::received::Slice;
-use trefoil::received::told::Told;
 use trefoil::repair::{Copying, Found, Sources};
+use trefoil_proto::convert::replication as convert;
 use trefoil_proto::v1;
 use trefoil_proto::v1::replication_call::Call;
 
@@ -69,14 +67,7 @@ pub(super) async fn found(peering: &Peering, node: NodeId, slice: Slice) -> Resu
     let epoch = found.epoch.as_ref().map(epoch_from_proto).unwrap_or_default();
     peering.log.heard(node, epoch);
     catch_up(&peering.shared.cluster, epoch).await?;
-    let told = (!found.told.is_empty()).then(|| decode_told(found.told)).transpose()?;
-    Ok(Found {
-        placement: found.placement,
-        told,
-        known_through: Stamp(found.known_through),
-        reconciled: Stamp(found.reconciled),
-        purged: Stamp(found.purged_through),
-    })
+    convert::found(found).map_err(|error| error.to_string())
 }
 
 /// Waits until this node goes by metadata as late as `epoch`. A table of which it has yet to hear would be copied by nobody, and the
@@ -89,13 +80,6 @@ pub(super) async fn catch_up(cluster: &ArcSwap<ClusterState>, epoch: Epoch) -> R
     };
     let behind = |_| format!("this node has yet to apply the metadata up to {epoch}");
     tokio::time::timeout(METADATA_PATIENCE, caught_up).await.map_err(behind)
-}
-
-fn decode_told(bytes: Bytes) -> Result<Told, String> {
-    let mut reader = Reader::new("what a replica told", bytes);
-    let told = Told::decode(&mut reader).map_err(|error| error.to_string())?;
-    reader.end().map_err(|error| error.to_string())?;
-    Ok(told)
 }
 
 impl Replication {

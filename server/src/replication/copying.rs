@@ -4,7 +4,6 @@
 //!   Copying ─► pages of the sources, and ours ─► merged ─► what is missing here is logged, what a source lacks is given to it ─► Copying
 //! ```
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -113,22 +112,23 @@ async fn rest(replication: &Replication, bytes: u64) {
     tokio::time::sleep(Duration::from_micros(rest_us)).await;
 }
 
-impl Replication {
-    /// A page for another replica. What it shows is durable: it may be all that is left of it.
-    pub async fn page(self: &Arc<Self>, read: v1::ReadOperation) -> trefoil::Result<v1::ReplicaPage> {
+impl Peering {
+    /// A page for another replica. What it shows is durable: it may be all that is left of it. The busier this node is
+    /// with requests, the later it answers: whoever copies asks for one page after the other.
+    pub async fn page(&self, read: v1::ReadOperation) -> trefoil::Result<v1::ReplicaPage> {
         let command = convert::read_command(read)?;
-        let store = self.store.clone();
+        let (store, foreground) = (self.shared.replica.store().clone(), self.foreground.clone());
         let page = off_runtime(move || {
+            let mut since = clock::now();
             let page = store.read_with_cost(&command, Access::Disk)?;
             store.sync()?;
+            foreground.give_way(&mut since);
             Ok(page)
         });
         let (page, cost) = page.await.unwrap_or(Err(trefoil::Error::Stopped))?;
         Ok(convert::replica_page(page, &cost))
     }
-}
 
-impl Peering {
     /// Takes what another replica gives this one, which lacks it; answers once it is durable and can be read.
     pub async fn take_given(&self, given: v1::GiveRecords) -> Result<(), String> {
         let slice = (KeyspaceId(given.keyspace), Vnode(given.vnode));

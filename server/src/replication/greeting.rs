@@ -24,6 +24,7 @@ use trefoil::received::Slice;
 use trefoil::received::exchange::Greeted;
 use trefoil::received::report::Report;
 use trefoil::ring::Ring;
+use trefoil_proto::convert::replication as convert;
 use trefoil_proto::v1;
 
 use super::heard::HeardClocks;
@@ -149,18 +150,8 @@ async fn ask_part(rpc: &dyn PeerRpc, node: NodeId, begin: Option<Slice>) -> Opti
 }
 
 fn read(answer: Bytes) -> Result<Greeted, String> {
-    let v1::Greeted { clock, remembered, report, rest } =
-        v1::Greeted::decode(answer).map_err(|error| error.to_string())?;
-    let read = |bytes: Bytes| {
-        let report = (!bytes.is_empty()).then(|| Report::decode(bytes)).transpose();
-        report.map_err(|error| error.to_string())
-    };
-    let (remembered, report) = (read(remembered)?, read(report)?);
-    Ok(Greeted { clock: Stamp(clock), remembered, report, rest: rest.as_ref().map(slice_of) })
-}
-
-fn slice_of(told: &v1::ToldSlice) -> Slice {
-    (KeyspaceId(told.keyspace), Vnode(told.vnode))
+    let answer = v1::Greeted::decode(answer).map_err(|error| error.to_string())?;
+    convert::greeted(answer).map_err(|error| error.to_string())
 }
 
 /// What a node answers that starts itself: what its disk has.
@@ -187,7 +178,7 @@ pub async fn take_in(
 impl Replication {
     /// Answers a node that starts.
     pub fn answer_greeting(&self, from: NodeId, greeting: &v1::Greeting) -> v1::Greeted {
-        let (heard, begin) = (self.heard_clocks.of(from), greeting.begin.as_ref().map(slice_of));
+        let (heard, begin) = (self.heard_clocks.of(from), greeting.begin.as_ref().map(convert::slice));
         let Greeted { clock, remembered, report, rest } = self.exchange.lock().answer_greeting(from, heard, begin);
         let encode = |report: Option<Report>| report.map(|report| report.encode()).unwrap_or_default().into();
         let rest = rest.map(|(keyspace, vnode)| v1::ToldSlice { keyspace: keyspace.0, vnode: vnode.0 });

@@ -16,6 +16,7 @@ use super::intake::Intake;
 use super::rebuild::Rebuilding;
 use crate::clock;
 use crate::coordinate::{Lane, Shared};
+use crate::foreground::Foreground;
 use crate::metadata_log::MetadataLog;
 use crate::peer_rpc::PeerRpc;
 use crate::peers::ITEM_BYTES_MAX;
@@ -35,6 +36,8 @@ pub struct Peering {
     pub log: Arc<dyn MetadataLog>,
     /// What was found to be missing here goes through it into the log.
     pub intake: Intake,
+    /// What pages for other replicas give way to.
+    pub foreground: Arc<Foreground>,
 }
 
 /// Runs until it is dropped.

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use prost::Message;
 use tonic::Status;
 use trefoil::model::{NodeId, PartitionKey, Stamp, Timestamp, Vnode};
-use trefoil::store::digest::{DIGEST_BYTES, DigestPage, DigestRange, PartitionDigest, Summary};
-use trefoil_proto::convert::schema as convert;
+use trefoil::store::digest::{DigestPage, DigestRange, PartitionDigest, Summary};
+use trefoil_proto::convert::{replication, schema as convert};
 use trefoil_proto::v1;
 
 use super::Control;
@@ -47,7 +47,9 @@ impl Control {
         } else {
             return Err("it is not seen alive".to_owned());
         };
-        told(answer)
+        let page = replication::digest_page(&answer).map_err(|error| error.to_string())?;
+        let known_through = Stamp(answer.known_through_us);
+        Ok(Told { partitions: answer.partitions, digest: answer.digest, known_through, page })
     }
 
     /// Answers another node, which has sent a [`v1::DigestCall`].
@@ -124,22 +126,4 @@ fn listed(mut page: DigestPage) -> v1::DigestAnswer {
     };
     let keys = page.partitions.into_iter().map(key).collect();
     v1::DigestAnswer { keys, has_more: page.has_more, ..v1::DigestAnswer::default() }
-}
-
-fn told(answer: v1::DigestAnswer) -> Result<Told, String> {
-    let partition = |key: v1::KeyDigest| {
-        let digest: [u8; DIGEST_BYTES] =
-            key.digest.as_ref().try_into().map_err(|_| format!("a digest has {} bytes", key.digest.len()))?;
-        Ok(PartitionDigest { key: PartitionKey::from_bytes(key.key), rows: key.rows, digest })
-    };
-    let partitions = answer.keys.into_iter().map(partition).collect::<Result<Vec<_>, String>>()?;
-    if answer.has_more && partitions.is_empty() {
-        return Err("it says that there is more and tells nothing".to_owned());
-    }
-    if partitions.windows(2).any(|pair| pair[0].key >= pair[1].key) {
-        return Err("its partitions are not in order".to_owned());
-    }
-    let page = DigestPage { partitions, has_more: answer.has_more };
-    let known_through = Stamp(answer.known_through_us);
-    Ok(Told { partitions: answer.partitions, digest: answer.digest, known_through, page })
 }

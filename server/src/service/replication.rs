@@ -3,8 +3,9 @@
 use bytes::Bytes;
 use prost::Message;
 use tonic::Status;
-use trefoil::model::{KeyspaceId, NodeId, Stamp, Vnode};
+use trefoil::model::{NodeId, Stamp, Vnode};
 use trefoil::received::exchange::SliceStatus;
+use trefoil_proto::convert::replication as convert;
 use trefoil_proto::v1;
 use trefoil_proto::v1::replication_call::Call;
 
@@ -40,14 +41,14 @@ impl Control {
                 Ok(found.encode_to_vec().into())
             }
             Some(Call::Told(told)) => {
-                let slice = (KeyspaceId(told.keyspace), Vnode(told.vnode));
+                let slice = convert::slice(&told);
                 let placement = self.state().ring().placement(slice.1);
                 let found = self.shared().replication.told(placement, slice, || self.log().state().epoch()).await;
                 let found = found.map_err(|error| Status::unavailable(error.to_string()))?;
                 Ok(found.encode_to_vec().into())
             }
             Some(Call::Page(read)) => {
-                let page = self.shared().replication.page(read).await;
+                let page = self.peering().page(read).await;
                 let page = page.map_err(|error| Status::unavailable(error.to_string()))?;
                 Ok(page.encode_to_vec().into())
             }

@@ -1,0 +1,58 @@
+//! What replicas answer each other about what they hold. It is checked like bytes from a disk: faults are [`Corrupt`].
+
+use bytes::Bytes;
+use trefoil::codec::varint::Reader;
+use trefoil::model::{KeyspaceId, PartitionKey, Stamp, Vnode};
+use trefoil::received::Slice;
+use trefoil::received::exchange::Greeted;
+use trefoil::received::report::Report;
+use trefoil::received::told::Told;
+use trefoil::repair::Found;
+use trefoil::store::digest::{DigestPage, PartitionDigest};
+use trefoil::{Corrupt, Result};
+
+use crate::v1;
+
+/// One vnode of one keyspace, from its wire form.
+pub fn slice(told: &v1::ToldSlice) -> Slice {
+    (KeyspaceId(told.keyspace), Vnode(told.vnode))
+}
+
+/// What another node answers to one that starts.
+pub fn greeted(v1::Greeted { clock, remembered, report, rest }: v1::Greeted) -> Result<Greeted> {
+    let read = |bytes: Bytes| (!bytes.is_empty()).then(|| Report::decode(bytes)).transpose();
+    let (remembered, report) = (read(remembered)?, read(report)?);
+    Ok(Greeted { clock: Stamp(clock), remembered, report, rest: rest.as_ref().map(slice) })
+}
+
+/// What a replica has of a slice that another one is about to copy.
+pub fn found(found: v1::FoundSet) -> Result<Found> {
+    let mut reader = Reader::new("what a replica told", found.told.clone());
+    let told = (!found.told.is_empty()).then(|| Told::decode(&mut reader)).transpose()?;
+    reader.end()?;
+    Ok(Found {
+        placement: found.placement,
+        told,
+        known_through: Stamp(found.known_through),
+        reconciled: Stamp(found.reconciled),
+        purged: Stamp(found.purged_through),
+    })
+}
+
+/// The partitions that a replica lists with their digests. They ascend, and there is one at least if more follow.
+pub fn digest_page(answer: &v1::DigestAnswer) -> Result<DigestPage> {
+    let corrupt = |reason: &str| Corrupt::new("digests of a replica", reason);
+    let partition = |key: &v1::KeyDigest| {
+        let digest = key.digest.as_ref().try_into();
+        let digest = digest.map_err(|_| corrupt(&format!("a digest has {} bytes", key.digest.len())))?;
+        Ok(PartitionDigest { key: PartitionKey::from_bytes(key.key.clone()), rows: key.rows, digest })
+    };
+    let partitions = answer.keys.iter().map(partition).collect::<Result<Vec<_>>>()?;
+    if answer.has_more && partitions.is_empty() {
+        return Err(corrupt("it says that there is more and tells nothing").into());
+    }
+    if partitions.windows(2).any(|pair| pair[0].key >= pair[1].key) {
+        return Err(corrupt("its partitions are not in order").into());
+    }
+    Ok(DigestPage { partitions, has_more: answer.has_more })
+}

@@ -1,0 +1,29 @@
+//! What replicas answer each other about what they hold.
+
+use prost::Message;
+use trefoil::model::{MutationName, NodeId};
+use trefoil::received::ReceivedSet;
+use trefoil::received::told::Told;
+use trefoil::store::digest::DIGEST_BYTES;
+use trefoil_proto::convert::replication;
+use trefoil_proto::v1;
+
+use super::kept;
+
+/// One of each kind, all of which are accepted.
+pub fn samples() -> Vec<Vec<u8>> {
+    let report = kept(&["report"]).into_iter().max_by_key(Vec::len).unwrap();
+    let mut told = Vec::new();
+    let mut names = ReceivedSet::default();
+    names.add(MutationName { origin: NodeId(2), incarnation: 5, sequence: 3 });
+    Told::new(names, Default::default()).encode(&mut told);
+    let greeted = v1::Greeted { clock: 7, remembered: report.clone().into(), report: report.into(), rest: None };
+    let found = v1::FoundSet { placement: 1, told: told.into(), ..Default::default() };
+    let key = |key: &'static str| v1::KeyDigest { key: key.into(), rows: 1, digest: vec![7; DIGEST_BYTES].into() };
+    let digests = v1::DigestAnswer { keys: vec![key("EWR"), key("JFK")], has_more: true, ..Default::default() };
+    let samples = vec![greeted.encode_to_vec(), found.encode_to_vec(), digests.encode_to_vec()];
+    replication::greeted(greeted).unwrap();
+    replication::found(found).unwrap();
+    replication::digest_page(&digests).unwrap();
+    samples
+}
