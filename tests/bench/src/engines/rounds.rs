@@ -144,7 +144,11 @@ fn say_how(report: &mut Report, rows: u64) {
 fn say_alone(report: &mut Report, compaction: &compaction::Findings, opening: &opening::Findings) {
     let spread = |numbers: &[f64]| Spread::of(numbers.iter().copied());
     let ratio = compaction.compaction.iter().zip(&compaction.lz4).map(|(compaction, lz4)| compaction / lz4);
-    report.goal("compaction ÷ lz4 alone, bytes a second of CPU".to_owned(), Spread::of(ratio), Goal::AtLeast(0.35));
+    report.goals(
+        "compaction ÷ lz4 alone, bytes a second of CPU".to_owned(),
+        Spread::of(ratio),
+        [0.35, 0.45].map(Goal::AtLeast),
+    );
     let (size, files) = (opening.sstable_bytes as f64 / f64::from(1 << 30), opening.sstables);
     let what = format!("opening {size:.2} GiB in {files} files, clean log, seconds");
     report.goal(what, spread(&opening.cold_s), Goal::AtMost(2.0));
@@ -172,11 +176,11 @@ impl Found {
     }
 
     fn goals(&self, report: &mut Report) {
-        let mut compare = |what: &str, theirs: &str, goal: Option<Goal>, figure: &dyn Fn(&Findings) -> f64| {
+        let mut compare = |what: &str, theirs: &str, goals: Option<[Goal; 2]>, figure: &dyn Fn(&Findings) -> f64| {
             let Some(ratio) = self.ratio("trefoil", theirs, figure) else { return };
             let what = format!("{what}, trefoil ÷ {theirs}");
-            match goal {
-                Some(goal) => report.goal(what, ratio, goal),
+            match goals {
+                Some(goals) => report.goals(what, ratio, goals),
                 None => report.ratio(what, ratio),
             }
         };
@@ -184,17 +188,17 @@ impl Found {
         let cpu = |phase: fn(&Findings) -> &Phase| move |found: &Findings| phase(found).cpu_us();
         let [fjall, rocksdb, plain] = ["fjall", "rocksdb", "plain"];
         let load = "load with compaction, rows a second of CPU";
-        compare(load, fjall, Some(Goal::AtLeast(1.2)), &rate(|found| &found.load));
-        compare(load, rocksdb, Some(Goal::AtLeast(1.5)), &rate(|found| &found.load));
+        compare(load, fjall, Some([1.2, 1.8].map(Goal::AtLeast)), &rate(|found| &found.load));
+        compare(load, rocksdb, Some([1.5, 2.3].map(Goal::AtLeast)), &rate(|found| &found.load));
         compare(load, plain, None, &rate(|found| &found.load));
         for theirs in [fjall, rocksdb] {
             compare("overwrites, rows a second of CPU", theirs, None, &rate(|found| &found.overwrite));
         }
-        compare("cached read of a row, CPU", rocksdb, Some(Goal::AtMost(1.3)), &cpu(|found| &found.cached));
+        compare("cached read of a row, CPU", rocksdb, Some([1.3, 1.0].map(Goal::AtMost)), &cpu(|found| &found.cached));
         compare("cached read of a row, CPU", fjall, None, &cpu(|found| &found.cached));
         compare("cached read of a row, CPU", plain, None, &cpu(|found| &found.cached));
         compare("read of a row that is not there, CPU", rocksdb, None, &cpu(|found| &found.absent));
-        compare("scan of 100 rows, CPU", rocksdb, Some(Goal::AtMost(0.8)), &cpu(|found| &found.scan));
+        compare("scan of 100 rows, CPU", rocksdb, Some([0.8, 0.5].map(Goal::AtMost)), &cpu(|found| &found.scan));
         compare("scan of 100 rows, CPU", fjall, None, &cpu(|found| &found.scan));
         compare("scan of 100 rows, CPU", plain, None, &cpu(|found| &found.scan));
         let over_budget = |found: &Findings| {
@@ -202,7 +206,11 @@ impl Found {
         };
         if !self.of("trefoil").is_empty() {
             let measured = Spread::of(self.of("trefoil").iter().map(over_budget));
-            report.ratio("memory at most, overwrites, ÷ write buffers and cache".to_owned(), measured);
+            report.goal(
+                "memory at most, overwrites, ÷ write buffers and cache".to_owned(),
+                measured,
+                Goal::AtMost(1.0),
+            );
         }
     }
 

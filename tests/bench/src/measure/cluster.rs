@@ -76,17 +76,17 @@ impl Found {
             (format!("QUORUM {what} ÷ bidi echo, CPU, 256 in flight"), load.series.cpu_over(echoes))
         };
         let (what, ratio) = cpu("write, periodic, no flush", &self.written, echoes);
-        report.goal(what, ratio, Goal::AtMost(20.0));
+        report.goals(what, ratio, [20.0, 12.0].map(Goal::AtMost));
         let (what, ratio) = cpu("write, commit, no flush", &self.synced, echoes);
         report.ratio(what, ratio);
         let (what, ratio) = cpu("read from memtables", &self.memory, echoes);
-        report.goal(what, ratio, Goal::AtMost(18.0));
+        report.goals(what, ratio, [18.0, 10.0].map(Goal::AtMost));
         let (what, ratio) = cpu("read from cached blocks", &self.cached, &self.echoes_of_files);
-        report.goal(what, ratio, Goal::AtMost(30.0));
+        report.goals(what, ratio, [30.0, 18.0].map(Goal::AtMost));
         let rate = self.synced.series.rate_over(&self.written.series);
-        report.goal("commit ÷ periodic, writes a second, 256 in flight".into(), rate, Goal::AtLeast(0.4));
+        report.goals("commit ÷ periodic, writes a second, 256 in flight".into(), rate, [0.4, 0.55].map(Goal::AtLeast));
         let rate = self.synced_many.series.rate_over(&self.written_many.series);
-        report.goal("commit ÷ periodic, writes a second, 1024 in flight".into(), rate, Goal::AtLeast(0.6));
+        report.goals("commit ÷ periodic, writes a second, 1024 in flight".into(), rate, [0.6, 0.75].map(Goal::AtLeast));
         for (what, load) in [("write, periodic", &self.written), ("read from memtables", &self.memory)] {
             let share = Spread::of(load.client_share.iter().copied());
             report.ratio(format!("client's share of the CPU of a {what}, 256 in flight"), share);
@@ -207,7 +207,7 @@ fn with_flushes(plan: &Plan, binary: &Path, echo: &EchoThread, report: &mut Repo
     let files: u64 = status.nodes.iter().filter_map(|node| node.report.as_ref()).map(|report| report.sstables).sum();
     report.fact(format!("writes with flush and compaction left {files} SSTables on the three nodes"));
     let what = "QUORUM write, periodic, with flush and compaction ÷ bidi echo, CPU, 256 in flight";
-    report.goal(what.into(), written.series.cpu_over(&echoes), Goal::AtMost(35.0));
+    report.goals(what.into(), written.series.cpu_over(&echoes), [35.0, 20.0].map(Goal::AtMost));
     let what = format!("write, periodic, 256 in flight, flushed at {} MiB", SMALL_MIB / 2);
     report.table(TITLE).row_with_latency(what, &written.series, written.percentiles());
     Ok(())

@@ -34,7 +34,11 @@ pub fn measure(plan: &Plan, report: &mut Report) -> Result<()> {
     }
     for (what, load, tails) in [("write", &writes, tails_of_writes), ("read", &reads, tails_of_reads)] {
         report.table(TITLE).row_with_latency(format!("{what}s"), &load.series, load.percentiles());
-        report.goal(format!("p99 ÷ p50 of a QUORUM {what} at half load"), Spread::of(tails), Goal::AtMost(10.0));
+        report.goals(
+            format!("p99 ÷ p50 of a QUORUM {what} at half load"),
+            Spread::of(tails),
+            [10.0, 5.0].map(Goal::AtMost),
+        );
     }
     Ok(())
 }

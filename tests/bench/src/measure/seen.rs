@@ -10,8 +10,8 @@ use crate::report::{Goal, Report, Table};
 /// they turn to others.
 pub const LOST: usize = 2;
 
-/// Of the operations a second that there were before, so much must be left.
-const LEFT: f64 = 0.6;
+/// Of the operations a second that there were before, so much must be left: in the first release, and in 1.0.
+const LEFT: [f64; 2] = [0.6, 0.8];
 
 /// See the module.
 pub struct Seen {
@@ -51,7 +51,7 @@ impl Seen {
     pub fn compare(&self, what: &str, before: &Seen, report: &mut Report) {
         for (kind, now, before) in [("writes", &self.writes, &before.writes), ("reads", &self.reads, &before.reads)] {
             let rate = now.series.rate_over(&before.series);
-            report.goal(format!("{kind} a second, {what} ÷ before"), rate, Goal::AtLeast(LEFT));
+            report.goals(format!("{kind} a second, {what} ÷ before"), rate, LEFT.map(Goal::AtLeast));
         }
     }
 

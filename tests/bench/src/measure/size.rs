@@ -62,7 +62,11 @@ pub fn measure(plan: &Plan, report: &mut Report) -> Result<()> {
     let Some((smallest, larger)) = sizes.split_first() else { return Ok(()) };
     for seen in larger {
         let what = format!("QUORUM write at {} nodes ÷ at 3, CPU, in flight as many more as nodes", seen.nodes);
-        report.goal(what, seen.more_callers.series.cpu_over(&smallest.more_callers.series), Goal::AtMost(1.5));
+        report.goals(
+            what,
+            seen.more_callers.series.cpu_over(&smallest.more_callers.series),
+            [1.5, 1.25].map(Goal::AtMost),
+        );
         let what = format!("QUORUM write at {} nodes ÷ at 3, CPU, 256 in flight", seen.nodes);
         report.ratio(what, seen.same_callers.series.cpu_over(&smallest.same_callers.series));
     }

@@ -50,6 +50,8 @@ struct Ratio {
     what: String,
     value: Spread,
     goal: Option<Goal>,
+    /// The stricter one of release 1.0.
+    later_goal: Option<Goal>,
 }
 
 /// Where a ratio should lie.
@@ -84,12 +86,17 @@ impl Report {
 
     /// Adds a comparison without a goal.
     pub fn ratio(&mut self, what: String, value: Spread) {
-        self.ratios.push(Ratio { what, value, goal: None });
+        self.ratios.push(Ratio { what, value, goal: None, later_goal: None });
     }
 
     /// Adds a comparison with a goal.
     pub fn goal(&mut self, what: String, value: Spread, goal: Goal) {
-        self.ratios.push(Ratio { what, value, goal: Some(goal) });
+        self.ratios.push(Ratio { what, value, goal: Some(goal), later_goal: None });
+    }
+
+    /// Adds a comparison with the goals of the first release and of 1.0.
+    pub fn goals(&mut self, what: String, value: Spread, [first, later]: [Goal; 2]) {
+        self.ratios.push(Ratio { what, value, goal: Some(first), later_goal: Some(later) });
     }
 
     /// Adds what was seen beside the figures, as a sentence without its full stop.
@@ -107,13 +114,9 @@ impl Report {
         let table =
             |table: &Table| json!({ "title": table.title, "rows": table.rows.iter().map(row).collect::<Value>() });
         let ratio = |ratio: &Ratio| {
-            let (at_most, at_least) = match ratio.goal {
-                Some(Goal::AtMost(limit)) => (Some(limit), None),
-                Some(Goal::AtLeast(limit)) => (None, Some(limit)),
-                None => (None, None),
-            };
-            json!({ "what": ratio.what, "value": spread(&ratio.value), "at_most": at_most, "at_least": at_least,
-                    "reached": ratio.goal.map(|goal| goal.is_reached_by(ratio.value.median)) })
+            let goal = |goal: Option<Goal>| goal.map(|goal| goal.json(ratio.value.median));
+            json!({ "what": ratio.what, "value": spread(&ratio.value), "goal": goal(ratio.goal),
+                    "goal_of_1_0": goal(ratio.later_goal) })
         };
         json!({
             "machine": { "cores": self.machine.cores, "processor": self.machine.processor,
@@ -146,6 +149,13 @@ impl Table {
 }
 
 impl Goal {
+    fn json(self, value: f64) -> Value {
+        match self {
+            Goal::AtMost(limit) => json!({ "at_most": limit, "reached": self.is_reached_by(value) }),
+            Goal::AtLeast(limit) => json!({ "at_least": limit, "reached": self.is_reached_by(value) }),
+        }
+    }
+
     fn is_reached_by(self, value: f64) -> bool {
         match self {
             Goal::AtMost(limit) => value <= limit,
