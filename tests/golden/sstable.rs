@@ -77,42 +77,42 @@ fn read(vfs: &dyn Vfs, path: &Path) -> Vec<u8> {
 
 #[test]
 fn an_sstable_is_written_and_read_as_it_always_was() {
-    is_kept("sstable-3", options(), &fragments());
+    reads(&golden("sstable-3", &written(options(), &fragments())), &fragments());
 }
 
-/// Blocks so large that the second one repeats the static row.
+/// Blocks so large that the second one repeats the static row. That one compresses, so it may be written in many ways.
 #[test]
-fn so_is_one_that_repeats_a_static_row() {
+fn an_sstable_that_repeats_a_static_row_is_read() {
     static LONG: LazyLock<Vec<u8>> = LazyLock::new(|| (100..200).collect());
     let mut fragments = fragments();
     fragments[2] = Fragment::Row(ClusteringKey::encode(&day(3), &TYPES).expect("an int"), row(3, 2, &LONG));
-    is_kept("sstable-3-static", BuilderOptions { block_bytes: 160, ..options() }, &fragments);
+    let written = written(BuilderOptions { block_bytes: 160, ..options() }, &fragments);
+    reads(&kept("sstable-3-static", &written), &fragments);
 }
 
-fn is_kept(name: &str, options: BuilderOptions, fragments: &[Fragment<EncodedRow>]) {
+fn written(options: BuilderOptions, fragments: &[Fragment<EncodedRow>]) -> Vec<u8> {
     let vfs = MemoryVfs::new();
     vfs.create_dir(Path::new("data")).expect("a directory");
     let path = Path::new("data").join(file_name(options.id));
     let mut builder = Builder::create(&vfs, options).expect("a new file");
     fragments.iter().for_each(|fragment| builder.add(fragment).expect("in order"));
     let meta = builder.finish().expect("finished");
-    let kept = golden(name, &read(&vfs, &path));
-    assert_eq!(Sha256::digest(&kept)[..], meta.hash);
-    vfs.remove(&path).expect("it is there");
-    reads(&vfs, &path, &kept, fragments);
+    let bytes = read(&vfs, &path);
+    assert_eq!(Sha256::digest(&bytes)[..], meta.hash);
+    bytes
 }
 
 /// Format 1: the filter knows no rows, the statistics not which columns rows have. Format 2: no static row is repeated.
 #[test]
 fn sstables_of_older_formats_are_read() {
     for name in ["sstable", "sstable-2"] {
-        let vfs = MemoryVfs::new();
-        vfs.create_dir(Path::new("data")).expect("a directory");
-        reads(&vfs, &Path::new("data").join(file_name(options().id)), &kept(name, &[]), &fragments());
+        reads(&kept(name, &[]), &fragments());
     }
 }
 
-fn reads(vfs: &MemoryVfs, path: &Path, bytes: &[u8], fragments: &[Fragment<EncodedRow>]) {
+fn reads(bytes: &[u8], fragments: &[Fragment<EncodedRow>]) {
+    let (vfs, path) = (&MemoryVfs::new(), &Path::new("data").join(file_name(options().id)));
+    vfs.create_dir(Path::new("data")).expect("a directory");
     vfs.create(path).and_then(|file| file.write_at(bytes, 0)).expect("written");
     let file = Arc::new(Sstable::open(vfs, path, Arc::new(BlockCache::new(1 << 20))).expect("readable"));
     let hash = Sha256::digest(bytes);
