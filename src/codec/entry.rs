@@ -231,8 +231,7 @@ fn read_row(reader: &mut Reader, trust: Trust) -> Result<EncodedRow> {
     }
 }
 
-/// As [`read_row`]; a static row has neither marker nor deletion.
-/// Reads a static row behind its length.
+/// Reads a static row behind its length: one with neither marker nor deletion.
 pub fn read_static_row(reader: &mut Reader, trust: Trust) -> Result<EncodedRow> {
     let row = read_row(reader, trust)?;
     if !row::may_be_static(row.bytes()) {
