@@ -11,26 +11,44 @@ use crate::clock;
 /// How many times as long as a piece took is the rest behind it.
 const REST: u64 = 2;
 
+/// Pieces are taken together up to this, in microseconds. A runtime rests for a millisecond at least: with one behind each report, most of
+/// which are empty, a second would not suffice for some hundred peers.
+const TOGETHER_US: u64 = 500;
+
 /// One piece at a time.
 #[derive(Debug, Default)]
 pub(super) struct Pieces {
-    turn: tokio::sync::Mutex<()>,
+    /// Since the last rest. Who holds it has the turn.
+    worked_us: tokio::sync::Mutex<u64>,
 }
 
 impl Pieces {
     /// Does a piece, behind those that were asked for before it and their rests.
     pub(super) async fn run<T>(&self, piece: impl FnOnce() -> T) -> T {
-        let _turn = self.turn.lock().await;
+        let mut worked_us = self.worked_us.lock().await;
         let begun = clock::now();
         let done = piece();
-        tokio::time::sleep(Duration::from_micros(REST * clock::now().since_us(begun))).await;
+        *worked_us += clock::now().since_us(begun);
+        if *worked_us >= TOGETHER_US {
+            tokio::time::sleep(Duration::from_micros(REST * std::mem::take(&mut *worked_us))).await;
+        }
         done
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use futures_util::FutureExt;
+
     use super::*;
+
+    /// Half of them may meet a moment in which this thread has no processor.
+    #[tokio::test]
+    async fn empty_reports_of_many_peers_take_no_rest_each() {
+        let pieces = Pieces::default();
+        let at_once = (0..1_000).filter_map(|_| tokio::task::unconstrained(pieces.run(|| ())).now_or_never()).count();
+        assert!(at_once > 500, "{at_once}");
+    }
 
     #[tokio::test]
     async fn a_piece_waits_for_those_before_it_and_their_rests() {

@@ -57,6 +57,8 @@ pub struct Exchange {
     /// The slices by the first report that lists their present state.
     changes: BTreeSet<Change>,
     peers: BTreeMap<NodeId, Peer>,
+    /// Who shares a slice with this node, or has in this run: few, however large the cluster. No change concerns the others.
+    partners: BTreeSet<NodeId>,
     /// So many bytes of slices a report may have; one slice it has in any case.
     part_bytes: usize,
     /// The latest run known of each origin.
@@ -146,6 +148,7 @@ impl Exchange {
             slices: BTreeMap::new(),
             changes: BTreeSet::new(),
             peers: BTreeMap::new(),
+            partners: BTreeSet::new(),
             part_bytes: usize::MAX,
             latest: BTreeMap::from([(own, incarnation)]),
             purge_after_us,
@@ -178,6 +181,7 @@ impl Exchange {
         if self.slices.get(&slice).is_some_and(|state| state.placement >= placement) {
             return;
         }
+        self.partners.extend(replicas);
         let others = replicas.iter().copied().filter(|node| *node != self.own).collect();
         self.change(slice, now, |state| state.place(placement, others));
     }
@@ -233,7 +237,8 @@ impl Exchange {
         let listed = known.and_then(|known| known.parts.get(&base)).copied().unwrap_or((base, LAST));
         let (mut slices, mut bytes, mut last) = (Vec::new(), 0_usize, None);
         let mut is_whole = true;
-        for change in self.changes.range((Bound::Excluded(listed), Bound::Unbounded)) {
+        let is_partner = self.partners.contains(&peer);
+        for change in self.changes.range((Bound::Excluded(listed), Bound::Unbounded)).take_while(|_| is_partner) {
             let Some((slice, told)) = self.told(change.1, peer) else { continue };
             bytes = bytes.saturating_add(told.size(slice));
             is_whole = bytes <= self.part_bytes || slices.is_empty();
