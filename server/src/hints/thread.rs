@@ -11,7 +11,7 @@ use super::target::{SYNC_INTERVAL, Target, TargetStatus};
 use super::{Action, Ground, Hints};
 use crate::clock;
 
-/// How often it is looked who can be reached.
+/// How often it is looked who can be reached, once there have been hints for anybody.
 const LOOK: Duration = Duration::from_millis(100);
 
 /// How soon a log that could not be opened is tried again.
@@ -73,8 +73,8 @@ impl HintThread<'_> {
             if waiting.is_closed {
                 return;
             }
-            let until_wake = wake.map_or(LOOK, |wake| Duration::from_micros(wake.since_us(clock::now())));
-            patience = until_wake.min(LOOK);
+            let look = if self.targets.is_empty() { SYNC_INTERVAL } else { LOOK };
+            patience = wake.map_or(look, |wake| Duration::from_micros(wake.since_us(clock::now())).min(look));
         }
     }
 
