@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   cargo run --release -p trefoil-bench -- report            all of it, into docs/performance.md
-//!   cargo run --release -p trefoil-bench -- report --short    a minute of it, to see that it runs
+//!   cargo run --release -p trefoil-bench -- report --short    two minutes of it, to see that it runs
 //!   cargo run --release -p trefoil-bench --features fjall,rocksdb -- engine   the store beside other engines
 //!   cargo run --release -p trefoil-bench -- backup            what backups cost, and how fast they are
 //!   valgrind --tool=callgrind target/release/trefoil-bench fixed write     instructions, which repeat exactly
@@ -55,7 +55,7 @@ struct Arguments {
 enum Command {
     /// Measures, prints tables, and rewrites the measured part of docs/performance.md.
     Report {
-        /// A minute instead of seven, for a look whether it runs; writes no file unless told to.
+        /// Two minutes instead of ten, for a look whether it runs; writes no file unless told to.
         #[arg(long)]
         short: bool,
         /// Also write everything as JSON into this file.

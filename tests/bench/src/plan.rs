@@ -26,7 +26,7 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// The run whose figures count: about seven minutes.
+    /// The run whose figures count: about ten minutes.
     pub fn full() -> Plan {
         Plan {
             rounds: 3,
@@ -41,7 +41,12 @@ impl Plan {
         }
     }
 
-    /// A look whether everything runs: a minute.
+    /// Rounds of what scatters most: the slowest hundredth of a window, and the cost of many processes that take turns.
+    pub fn many_rounds(&self) -> usize {
+        2 * self.rounds + 1
+    }
+
+    /// A look whether everything runs: two minutes.
     pub fn short() -> Plan {
         Plan {
             rounds: 1,

@@ -2,6 +2,9 @@
 //!
 //! With more nodes the same callers spread over more streams, and fewer operations travel together in a message. So each
 //! size is measured twice: with the callers of the smallest, and with as many more as it has nodes.
+//!
+//! On one machine more nodes are also more processes that take turns and push each other out of the caches. Small clusters side by side
+//! pay for that alone: what the largest costs beyond them is what its size costs.
 
 use super::grpc::USUAL_IN_FLIGHT;
 use super::subject::{ALL_MIB, Subject, WRITTEN};
@@ -13,6 +16,9 @@ use crate::{Result, cluster};
 
 /// Nodes in each of the three zones.
 const NODES_PER_ZONE: [usize; 3] = [1, 2, 4];
+
+/// Clusters of the smallest size that have as many nodes together as the largest.
+const APART: usize = NODES_PER_ZONE[2];
 
 /// What a node has logged that has left its first, short file and is at the first of full length. It fills two of these with zeros
 /// meanwhile, many times what it has taken: later it fills as much as it takes, or uses old ones again.
@@ -32,24 +38,30 @@ struct Seen<'a> {
 pub fn measure(plan: &Plan, report: &mut Report) -> Result<()> {
     let (binary, runtime) = (cluster::binary()?, echo::single_threaded()?);
     let start = |nodes_per_zone: usize| {
-        let subject = Subject::start(plan, &binary, &runtime, (nodes_per_zone, ALL_MIB))?;
+        let mut subject = Subject::start(plan, &binary, &runtime, (nodes_per_zone, ALL_MIB))?;
+        while subject.cluster.metric("trefoil_log_bytes")? < 3.0 * nodes_per_zone as f64 * BEGUN_BYTES {
+            subject.write(WRITTEN, USUAL_IN_FLIGHT, &mut Load::new()?)?;
+        }
+        subject.cluster.await_idle().map(|()| subject)
+    };
+    let seen = |nodes_per_zone: usize| {
+        let subject = start(nodes_per_zone)?;
         Ok(Seen { subject, nodes: 3 * nodes_per_zone, same_callers: Load::new()?, more_callers: Load::new()? })
     };
-    let mut sizes = NODES_PER_ZONE.into_iter().map(start).collect::<Result<Vec<Seen<'_>>>>()?;
-    for seen in &mut sizes {
-        while seen.subject.cluster.metric("trefoil_log_bytes")? < seen.nodes as f64 * BEGUN_BYTES {
-            seen.subject.write(WRITTEN, USUAL_IN_FLIGHT, &mut Load::new()?)?;
-        }
-    }
-    for seen in &sizes {
-        seen.subject.cluster.await_idle()?;
-    }
-    for _ in 0..plan.rounds {
+    let mut sizes = NODES_PER_ZONE.into_iter().map(seen).collect::<Result<Vec<Seen<'_>>>>()?;
+    let (mut small, mut apart) = ((0..APART).map(|_| start(1)).collect::<Result<Vec<_>>>()?, Load::new()?);
+    for _ in 0..plan.many_rounds() {
         for (seen, nodes_per_zone) in sizes.iter_mut().zip(NODES_PER_ZONE) {
             seen.subject.write(WRITTEN, USUAL_IN_FLIGHT, &mut seen.same_callers)?;
             seen.subject.write(WRITTEN, USUAL_IN_FLIGHT * nodes_per_zone, &mut seen.more_callers)?;
         }
+        Subject::write_to_all(&mut small, USUAL_IN_FLIGHT * APART, &mut apart)?;
     }
+    tell(&sizes, &apart, report);
+    Ok(())
+}
+
+fn tell(sizes: &[Seen<'_>], apart: &Load, report: &mut Report) {
     let table = report.table(TITLE);
     for (seen, nodes_per_zone) in sizes.iter().zip(NODES_PER_ZONE) {
         for (load, callers) in
@@ -59,8 +71,10 @@ pub fn measure(plan: &Plan, report: &mut Report) -> Result<()> {
             table.row_with_latency(what, &load.series, load.percentiles());
         }
     }
-    let Some((smallest, larger)) = sizes.split_first() else { return Ok(()) };
-    for seen in larger {
+    let what = format!("{APART} clusters of 3 nodes, {} in flight", USUAL_IN_FLIGHT * APART);
+    table.row_with_latency(what, &apart.series, apart.percentiles());
+    let [smallest, .., largest] = sizes else { return };
+    for seen in &sizes[1..] {
         let what = format!("QUORUM write at {} nodes ÷ at 3, CPU, in flight as many more as nodes", seen.nodes);
         report.goals(
             what,
@@ -70,5 +84,6 @@ pub fn measure(plan: &Plan, report: &mut Report) -> Result<()> {
         let what = format!("QUORUM write at {} nodes ÷ at 3, CPU, 256 in flight", seen.nodes);
         report.ratio(what, seen.same_callers.series.cpu_over(&smallest.same_callers.series));
     }
-    Ok(())
+    let what = format!("QUORUM write at {} nodes ÷ at {APART} clusters of 3 side by side, CPU", largest.nodes);
+    report.ratio(what, largest.more_callers.series.cpu_over(&apart.series));
 }

@@ -86,6 +86,18 @@ impl<'a> Subject<'a> {
         self.checked(done)
     }
 
+    /// A round of writes of new rows of [`WRITTEN`] that are spread over several clusters, as if they were one. All count their rows by the first.
+    pub fn write_to_all(subjects: &mut [Subject<'_>], in_flight: usize, load: &mut Load) -> Result<()> {
+        let first = subjects.first().ok_or("no cluster to write to")?;
+        let nodes = subjects.iter().flat_map(|subject| subject.cluster.pids()).collect();
+        let plan = LoopPlan { nodes, ..first.loop_plan(in_flight) };
+        let clients: Arc<[Client]> = subjects.iter().map(|subject| subject.client.clone()).collect();
+        let write = move |number| put(clients[data::mixed(number) as usize % clients.len()].clone(), WRITTEN, number);
+        let done = first.runtime.block_on(load.round(&plan, &first.written, write));
+        subjects.iter_mut().try_for_each(|subject| subject.cluster.check())?;
+        done
+    }
+
     /// A round of reads of rows of [`WRITTEN`] in random order.
     pub fn read(&mut self, in_flight: usize, load: &mut Load) -> Result<()> {
         let (plan, client, rows) = (self.loop_plan(in_flight), self.client.clone(), self.rows());
@@ -96,15 +108,16 @@ impl<'a> Subject<'a> {
 
     /// A round of writes of new rows of [`WRITTEN`] that begin at a rate; p99 ÷ p50.
     pub fn write_at(&mut self, per_second: f64, load: &mut Load) -> Result<f64> {
-        let write = |number| put(self.client.clone(), WRITTEN, number);
+        let client = self.client.clone();
+        let write = move |number| put(client.clone(), WRITTEN, number);
         let done = self.runtime.block_on(load.paced_round(&self.pace_plan(per_second), &self.written, write));
         self.checked(done).map(|latency_us| tail(&latency_us))
     }
 
     /// A round of reads that begin at a rate; p99 ÷ p50.
     pub fn read_at(&mut self, per_second: f64, load: &mut Load) -> Result<f64> {
-        let rows = self.rows();
-        let read = |number| get(self.client.clone(), data::mixed(number) % rows);
+        let (client, rows) = (self.client.clone(), self.rows());
+        let read = move |number| get(client.clone(), data::mixed(number) % rows);
         let done = self.runtime.block_on(load.paced_round(&self.pace_plan(per_second), &Arc::default(), read));
         self.checked(done).map(|latency_us| tail(&latency_us))
     }

@@ -3,3 +3,4 @@
 pub mod echo;
 pub mod log;
 pub mod memory;
+pub mod stalls;
