@@ -9,10 +9,12 @@
 //! A row is copied into the arena behind its key, and eight bytes say where; a write never holds the message it came in. What a deletion covers is dropped when
 //! it arrives (see `partition.rs`), so that a memtable never yields a row that an enclosing deletion of its own covers.
 
+use std::hint::black_box;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::RwLock;
+use smallvec::SmallVec;
 
 use crate::Result;
 use crate::codec::EncodedRow;
@@ -36,6 +38,9 @@ mod tests;
 /// The number of shards: few enough to walk, many enough that readers rarely meet the writer, and that partitions that are
 /// sorted hold up the others of their shard for well below a millisecond.
 const SHARDS: usize = 64;
+
+/// Tokens that [`Memtable::prefetch`] is best given at once: about as many lines of memory as a processor fetches side by side.
+pub const PREFETCHED: usize = 16;
 
 /// One table's writes since some position of the log. Many readers, one writer at a time per shard.
 #[derive(Debug)]
@@ -75,6 +80,24 @@ impl Memtable {
         let outcome = shard.apply(token, mutation, &ranges);
         self.bytes.fetch_add(shard.arena.held() - before, Ordering::Relaxed);
         outcome
+    }
+
+    /// Brings into the processor's caches what reads or writes of these tokens will look at first. Changes nothing and waits for no lock.
+    ///
+    /// A lookup misses the caches three times, each behind the other: bucket, entry, key. Here each step is taken for all tokens before
+    /// the next, so that their misses overlap (group prefetching: Chen, Ailamaki, Gibbons and Mowry, 2004).
+    pub fn prefetch(&self, tokens: &[Token]) {
+        if self.is_empty() {
+            return;
+        }
+        // All locks first: taking one waits for every load before it.
+        let locked = tokens.iter().filter_map(|token| Some((self.shards[shard_of(*token)].try_read()?, *token)));
+        let locked: SmallVec<[_; PREFETCHED]> = locked.collect();
+        locked.iter().for_each(|(shard, token)| shard.partitions.prefetch(*token));
+        let keys = locked.iter().filter_map(|(shard, token)| Some((&shard.arena, shard.partitions.key_of(*token)?)));
+        for (arena, key) in keys.collect::<SmallVec<[_; PREFETCHED]>>() {
+            black_box(arena.key(key));
+        }
     }
 
     /// Bytes held, overhead included.

@@ -12,12 +12,12 @@ use bytes::Bytes;
 
 use super::arena::{Arena, Place};
 use super::partition::Partition;
-use super::table::Table;
+use super::table::{BUCKETS_BYTES, Table};
 use crate::model::{PartitionKey, Token};
 
-/// What a partition takes beside the bytes of its key, in bytes: its place in the table, the room that a growing table
-/// leaves unused, and its token in the sorted list.
-const PARTITION_OVERHEAD_BYTES: usize = size_of::<(Token, Slot)>() * 3 / 2 + size_of::<Token>();
+/// What a partition takes beside the bytes of its key, in bytes: its entry in the table, its share of the buckets,
+/// and its token in the sorted list.
+const PARTITION_OVERHEAD_BYTES: usize = size_of::<(Token, Slot)>() + BUCKETS_BYTES + size_of::<Token>();
 
 #[derive(Debug, Default)]
 pub(super) struct Partitions {
@@ -52,6 +52,16 @@ impl Partitions {
             slot if arena.key(slot.key) == key => Some(&mut slot.partition),
             _ => self.collided.get_mut(&owned(token, key)),
         }
+    }
+
+    /// The first step of a lookup: see [`Table::prefetch`].
+    pub(super) fn prefetch(&self, token: Token) {
+        self.by_token.prefetch(token);
+    }
+
+    /// The second: where the key is that had the token first.
+    pub(super) fn key_of(&self, token: Token) -> Option<Place> {
+        self.by_token.get(token).map(|slot| slot.key)
     }
 
     /// Adds a partition that is not there yet.

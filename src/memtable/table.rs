@@ -2,32 +2,55 @@
 //!
 //! ```text
 //! parts    0  1  2  3 │ 4  5       four on their way to eight: 0 has given half of what it held to 4, 1 to 5; 2 is next
+//! part     buckets of eight bytes, probed one after the other: a hash and the number of its entry
+//! entries  tokens with their values, as they came; growing moves none
 //! ```
 //!
-//! A table that doubles when it is full moves all it holds while its writer waits, and takes twice the memory in one piece that
-//! nobody has freed before: the kernel zeroes each page of it, which had cost a sixth of the log threads' time. Here
-//! all pieces are of two sizes, and what one part leaves behind the next one takes.
+//! A table that doubles when it is full moves all it holds while its writer waits, and takes twice the memory in one piece, each page of
+//! which the kernel has to zero. Here all pieces are small, and a new token touches one line of memory that is not near: its bucket.
 
-use std::collections::HashMap;
-use std::hash::{BuildHasher, Hasher, RandomState};
+use std::hash::{BuildHasher, RandomState};
+use std::hint::black_box;
+use std::num::NonZeroU32;
 
 use crate::model::Token;
 
-/// Entries for each part, on average: those that were split have half to all of it, the others up to twice as many. That is never
-/// more than a table of 2,048 places takes.
-const PART_ENTRIES: usize = 768;
+/// Entries for each part, on average: those that were split have half to all of it, the others up to twice as many, for which 1,024
+/// buckets suffice.
+const PART_ENTRIES: usize = 384;
+
+/// What the buckets of a large table take for each entry, in bytes.
+pub(super) const BUCKETS_BYTES: usize = (1_024 * size_of::<Option<Bucket>>()).div_ceil(PART_ENTRIES);
+
+/// Entries in one piece of memory.
+const CHUNK_ENTRIES: usize = 64;
 
 /// Values by token.
 #[derive(Debug)]
 pub(super) struct Table<V> {
-    parts: Vec<HashMap<Token, V, TokenHash>>,
-    hash: TokenHash,
+    parts: Vec<Part>,
+    entries: Vec<Vec<(Token, V)>>,
     len: usize,
+    seed: u64,
+}
+
+/// **Invariant:** buckets are a power of two, and an eighth of them at least is free.
+#[derive(Debug)]
+struct Part {
+    buckets: Box<[Option<Bucket>]>,
+    len: usize,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Bucket {
+    /// Its lowest bits choose the part, its highest the bucket.
+    hash: NonZeroU32,
+    entry: u32,
 }
 
 impl<V> Default for Table<V> {
     fn default() -> Self {
-        Table { parts: Vec::new(), hash: TokenHash::default(), len: 0 }
+        Table { parts: Vec::new(), entries: Vec::new(), len: 0, seed: RandomState::new().hash_one(0) }
     }
 }
 
@@ -37,12 +60,19 @@ impl<V> Table<V> {
     }
 
     pub(super) fn get(&self, token: Token) -> Option<&V> {
-        self.parts.get(self.part_of(token))?.get(&token)
+        self.find(token).map(|(chunk, at)| &self.entries[chunk][at].1)
     }
 
     pub(super) fn get_mut(&mut self, token: Token) -> Option<&mut V> {
-        let part = self.part_of(token);
-        self.parts.get_mut(part)?.get_mut(&token)
+        self.find(token).map(|(chunk, at)| &mut self.entries[chunk][at].1)
+    }
+
+    /// Loads the bucket at which the search for a token begins. Nothing depends on it, so the processor goes on meanwhile.
+    pub(super) fn prefetch(&self, token: Token) {
+        let hash = self.hash(token);
+        if let Some(part) = self.parts.get(self.part_of(hash)) {
+            black_box(part.buckets[part.home(hash)]);
+        }
     }
 
     /// Adds the value of a token that has none.
@@ -50,102 +80,119 @@ impl<V> Table<V> {
         if self.len >= self.parts.len() * PART_ENTRIES {
             self.grow();
         }
-        let part = self.part_of(token);
-        self.parts[part].insert(token, value);
+        if self.len.is_multiple_of(CHUNK_ENTRIES) {
+            // The first one grows with what it holds: a hundred idle tables cost little.
+            self.entries.push(Vec::with_capacity(self.len.min(CHUNK_ENTRIES)));
+        }
+        self.entries[self.len / CHUNK_ENTRIES].push((token, value));
+        let entry = u32::try_from(self.len).expect("so many would take a shard hundreds of gigabytes");
+        self.place(Bucket { hash: self.hash(token), entry });
         self.len += 1;
     }
 
-    /// All tokens, in no order.
+    /// All tokens, as they came.
     pub(super) fn tokens(&self) -> impl Iterator<Item = Token> {
-        self.parts.iter().flat_map(HashMap::keys).copied()
+        self.entries.iter().flatten().map(|(token, _)| *token)
+    }
+
+    /// The chunk of a token's entry, and its place in there.
+    fn find(&self, token: Token) -> Option<(usize, usize)> {
+        let hash = self.hash(token);
+        let part = self.parts.get(self.part_of(hash))?;
+        let alike = part.probes(hash).map_while(|at| part.buckets[at]).filter(|bucket| bucket.hash == hash);
+        let mut places =
+            alike.map(|bucket| (bucket.entry as usize / CHUNK_ENTRIES, bucket.entry as usize % CHUNK_ENTRIES));
+        places.find(|(chunk, at)| self.entries[*chunk][*at].0 == token)
+    }
+
+    fn place(&mut self, bucket: Bucket) {
+        let part = self.part_of(bucket.hash);
+        self.parts[part].insert(bucket);
     }
 
     /// Adds a part, which takes over what is its own from the one that had it.
     fn grow(&mut self) {
         let new = self.parts.len();
-        self.parts.push(HashMap::with_hasher(self.hash));
-        if let Some(highest) = new.checked_ilog2() {
-            let split = new ^ 1 << highest;
-            let held = std::mem::replace(&mut self.parts[split], HashMap::with_hasher(self.hash));
-            [split, new].iter().for_each(|part| self.parts[*part].reserve(held.len() / 2));
-            for (token, value) in held {
-                let part = self.part_of(token);
-                self.parts[part].insert(token, value);
-            }
-        }
+        let Some(highest) = new.checked_ilog2() else { return self.parts.push(Part::new(8)) };
+        let split = &mut self.parts[new ^ 1 << highest];
+        let held = std::mem::replace(split, Part::new(split.buckets.len())).buckets;
+        self.parts.push(Part::new(held.len()));
+        held.into_iter().flatten().for_each(|bucket| self.place(bucket));
     }
 
     /// By as many bits as number all parts; by one less where there is no such part yet.
-    fn part_of(&self, token: Token) -> usize {
+    fn part_of(&self, hash: NonZeroU32) -> usize {
         let mask = self.parts.len().next_power_of_two() - 1;
-        // A part's own table goes by the lowest bits and by the highest.
-        let bits = (self.hash.hash_one(token) >> 24) as usize;
-        let part = bits & mask;
-        if part < self.parts.len() { part } else { bits & mask >> 1 }
-    }
-}
-
-/// Spreads tokens over a table. A token is a hash already, but one that whoever chooses keys can compute, and its top
-/// bits are those of the shard: it is mixed with what nobody outside knows.
-#[derive(Debug, Clone, Copy)]
-struct TokenHash {
-    seed: u64,
-}
-
-impl Default for TokenHash {
-    fn default() -> Self {
-        TokenHash { seed: RandomState::new().hash_one(0) }
-    }
-}
-
-impl BuildHasher for TokenHash {
-    type Hasher = TokenHasher;
-
-    fn build_hasher(&self) -> TokenHasher {
-        TokenHasher(self.seed)
-    }
-}
-
-struct TokenHasher(u64);
-
-impl Hasher for TokenHasher {
-    fn write(&mut self, bytes: &[u8]) {
-        for byte in bytes {
-            self.write_u64(u64::from(*byte));
-        }
+        let part = hash.get() as usize & mask;
+        if part < self.parts.len() { part } else { part & mask >> 1 }
     }
 
-    fn write_u64(&mut self, number: u64) {
+    /// A token is a hash already, but one that whoever chooses keys can compute, and its top bits are those of the shard: it is mixed with
+    /// what nobody outside knows. Twice, since neighbours must not stay so where buckets are probed in a row.
+    fn hash(&self, token: Token) -> NonZeroU32 {
         /// Odd, its bits without a pattern: the golden ratio's.
         const FACTOR: u128 = 0x9e37_79b9_7f4a_7c15;
-        let product = u128::from(self.0 ^ number) * FACTOR;
-        self.0 = product as u64 ^ (product >> u64::BITS) as u64;
+        let mix = |number: u64| {
+            let product = u128::from(self.seed ^ number) * FACTOR;
+            product as u64 ^ (product >> u64::BITS) as u64
+        };
+        NonZeroU32::new(mix(mix(token.0 as u64)) as u32).unwrap_or(NonZeroU32::MIN)
+    }
+}
+
+impl Part {
+    fn new(buckets: usize) -> Part {
+        Part { buckets: vec![None; buckets].into(), len: 0 }
     }
 
-    fn write_i64(&mut self, number: i64) {
-        self.write_u64(number as u64);
+    fn home(&self, hash: NonZeroU32) -> usize {
+        ((u64::from(hash.get()) * self.buckets.len() as u64) >> u32::BITS) as usize
     }
 
-    fn finish(&self) -> u64 {
-        self.0
+    /// All buckets from the home of a hash on, round and round.
+    fn probes(&self, hash: NonZeroU32) -> impl Iterator<Item = usize> {
+        (self.home(hash)..).map(|at| at & (self.buckets.len() - 1))
+    }
+
+    fn insert(&mut self, bucket: Bucket) {
+        if self.len >= self.buckets.len() / 8 * 7 {
+            let held = std::mem::replace(self, Part::new(2 * self.buckets.len())).buckets;
+            held.into_iter().flatten().for_each(|bucket| self.insert(bucket));
+        }
+        let free = self.probes(bucket.hash).find(|at| self.buckets[*at].is_none()).expect("probes have no end");
+        self.buckets[free] = Some(bucket);
+        self.len += 1;
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use super::*;
+
+    #[test]
+    fn tokens_of_one_hash_are_told_apart() {
+        let (mut table, mut seen) = (Table::default(), BTreeMap::new());
+        let twins = (0..).map(Token).find_map(|token| Some((seen.insert(table.hash(token), token)?, token)));
+        let (first, second) = twins.expect("hashes are fewer than tokens");
+        table.insert(first, 1);
+        assert_eq!(table.get(second), None);
+        table.insert(second, 2);
+        assert_eq!((table.get(first), table.get(second)), (Some(&1), Some(&2)));
+    }
 
     /// Tokens that count up, as those of one shard would that somebody chose.
     #[test]
     fn what_is_inserted_is_found_and_parts_stay_small() {
-        let mut table = Table::default();
+        let mut table = Table { seed: 7, ..Table::default() };
         assert_eq!((table.get(Token(0)), table.len()), (None, 0));
         for count in 0..50_000 {
             table.insert(Token(count), count);
-            let most = table.parts.iter().map(HashMap::capacity).max();
-            assert!(most <= Some(2_048 / 8 * 7), "{most:?} at {count}");
+            let most = table.parts.iter().map(|part| part.buckets.len()).max();
+            assert!(most <= Some(1_024), "{most:?} at {count}");
         }
-        assert_eq!((table.len(), table.parts.len()), (50_000, 66));
+        assert_eq!((table.len(), table.parts.len()), (50_000, 131));
         for count in 0..50_000 {
             assert_eq!(table.get(Token(count)), Some(&count));
             assert_eq!(table.get_mut(Token(count + 50_000)), None);

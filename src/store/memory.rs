@@ -6,12 +6,14 @@ use std::sync::atomic::{AtomicI64, Ordering};
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
+use smallvec::SmallVec;
 
 use super::names::Names;
 use super::table::{Span, Table};
 use crate::codec::CheckedRecord;
 use crate::commitlog::Position;
-use crate::model::{TableId, VnodeBits};
+use crate::memtable::PREFETCHED;
+use crate::model::{TableId, Token, VnodeBits};
 use crate::received::Slice;
 use crate::{Error, Result};
 
@@ -45,6 +47,21 @@ impl Memory {
         holders
     }
 
+    /// Prepares active memtables for lookups of these partitions, neighbours of one table together.
+    pub(super) fn prefetch(&self, partitions: impl Iterator<Item = (TableId, Token)>) {
+        let mut partitions = partitions.peekable();
+        while let Some((id, _)) = partitions.peek().copied() {
+            let neighbours = std::iter::from_fn(|| partitions.next_if(|(table, _)| *table == id));
+            let tokens: SmallVec<[Token; PREFETCHED]> = neighbours.take(PREFETCHED).map(|(_, token)| token).collect();
+            // A single miss has none to overlap with.
+            if tokens.len() > 1
+                && let Some(table) = self.tables.load().get(&id)
+            {
+                table.view().active.prefetch(&tokens);
+            }
+        }
+    }
+
     /// Applies a logged record, in log order. One of an unknown table has no effect, but its name is received.
     pub(super) fn insert(&self, record: &CheckedRecord, end: Position) -> Result<()> {
         self.insert_all(&[record], &[end]).pop().map_or(Ok(()), |(_, error)| Err(error))
@@ -52,6 +69,7 @@ impl Memory {
 
     /// The same with records that were logged together; answers which of them failed, by their places.
     pub(super) fn insert_all<R: AsRef<CheckedRecord>>(&self, records: &[R], ends: &[Position]) -> Vec<(usize, Error)> {
+        self.prefetch(records.iter().map(AsRef::as_ref).map(|record| (record.table(), record.token())));
         let tables = self.tables.load();
         let mut begin = self.names.lock().inserted();
         let (mut failed, mut last_stamp) = (Vec::new(), i64::MIN);

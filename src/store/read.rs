@@ -25,6 +25,14 @@ use crate::sstable::{Access, FragmentStream, RowHash};
 use crate::{Error, Result};
 
 impl Store {
+    /// Makes reads cheaper that this thread is about to do one after the other: see [`Memtable::prefetch`](crate::memtable::Memtable::prefetch).
+    pub fn prefetch<'a>(&self, commands: impl Iterator<Item = &'a ReadCommand>) {
+        self.memory.prefetch(commands.filter_map(|command| match &command.target {
+            Target::Partition(key) => Some((command.table, key.token())),
+            Target::Scan(_) => None,
+        }));
+    }
+
     /// Answers a read from one view of the table.
     pub fn read(&self, command: &ReadCommand, access: Access) -> Result<Page> {
         self.read_with_cost(command, access).map(|(page, _)| page)

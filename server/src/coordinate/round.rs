@@ -10,7 +10,7 @@ use trefoil::codec::{CheckedRecord, RecordKind};
 use trefoil::coordinator::{
     Digest, FailureReason, ReadAction, ReadAnswer, ReadError, ReadOp, ReplicaMask, Waiting, Want, bit, indices,
 };
-use trefoil::model::{Instant, Mutation, NodeId, Page, ReadCost, Stamp, TokenRange};
+use trefoil::model::{Instant, Mutation, NodeId, Page, ReadCommand, ReadCost, Stamp, TokenRange};
 use trefoil::ring::Replica as RingReplica;
 use trefoil_proto::convert::peer as convert;
 use trefoil_proto::v1;
@@ -89,6 +89,16 @@ enum Acted {
     Events(Vec<Event>),
 }
 
+impl Step {
+    /// The command, if the node is about to be asked for it.
+    fn asked_of(&self, node: NodeId) -> Option<&ReadCommand> {
+        let round = self.session.round.as_ref()?;
+        let asks =
+            |action: &ReadAction| matches!(action, ReadAction::Ask(replica, _) if round.nodes[*replica].node == node);
+        self.actions.iter().any(asks).then(|| &**round.op.command())
+    }
+}
+
 impl Round {
     pub(super) fn new(op: ReadOp, nodes: Vec<RingReplica>, placement: u64, run: Option<TokenRange>) -> Round {
         let timed = op.outstanding();
@@ -121,6 +131,8 @@ impl Lane {
     pub(super) fn carry_out(&self, mut steps: Vec<Step>) -> Vec<Box<ReadSession>> {
         let mut answered = Vec::new();
         while !steps.is_empty() {
+            let own = steps.iter().filter_map(|step| step.asked_of(self.shared.identity.node));
+            self.shared.replica.store().prefetch(own);
             let acted: Vec<(Step, Acted)> = steps.into_iter().map(|step| self.act(step)).collect();
             // The own pages have been read meanwhile.
             clock::tick();

@@ -77,6 +77,12 @@ pub(super) enum Handed {
     Increment(v1::IncrementRequest),
 }
 
+impl Asked {
+    fn command(&self) -> Option<&ReadCommand> {
+        if let Work::Read(command) = &self.work { Some(command) } else { None }
+    }
+}
+
 impl Handed {
     /// Its size.
     pub(super) fn bytes(&self) -> usize {
@@ -136,10 +142,21 @@ impl Lane {
     /// Operations of a peer that have come together; their replies go to `replies`.
     pub fn serve(self: &Arc<Self>, peer: NodeId, operations: Vec<v1::PeerOperation>, replies: &ReplyQueue) {
         clock::tick();
-        operations.into_iter().for_each(|operation| self.serve_one(peer, operation, replies));
+        let (count, mut reads) = (operations.len(), Vec::new());
+        for asked in operations.into_iter().filter_map(|operation| self.asked(peer, operation, replies)) {
+            if asked.command().is_some() {
+                reads.reserve(count - reads.len());
+                reads.push(asked);
+            } else {
+                self.try_serve(asked);
+            }
+        }
+        self.shared.replica.store().prefetch(reads.iter().filter_map(Asked::command));
+        reads.into_iter().for_each(|asked| self.try_serve(asked));
     }
 
-    fn serve_one(self: &Arc<Self>, peer: NodeId, operation: v1::PeerOperation, replies: &ReplyQueue) {
+    /// What an operation asks for; none if it was refused.
+    fn asked(&self, peer: NodeId, operation: v1::PeerOperation, replies: &ReplyQueue) -> Option<Asked> {
         let deadline = clock::lately().plus_us(u64::from(operation.timeout_ms) * 1_000);
         let digest = match &operation.op {
             Some(Operation::Read(read)) => convert::wanted_digest(read),
@@ -151,10 +168,8 @@ impl Lane {
         if let Ok(Work::Read(command)) = &work {
             served.known_through = self.shared.known_through(command);
         }
-        match work {
-            Ok(work) => self.try_serve(Asked { peer, placement: operation.placement, deadline, work, served }),
-            Err(reply) => refuse(peer, &served, reply),
-        }
+        let work = work.map_err(|reply| refuse(peer, &served, reply)).ok()?;
+        Some(Asked { peer, placement: operation.placement, deadline, work, served })
     }
 
     /// Begins what a peer asked, or puts it aside until this node knows the table and its columns.
