@@ -208,6 +208,14 @@ fn files_say_what_they_are_and_are_small() {
 }
 
 #[test]
+fn files_of_tests_are_small_too() {
+    let beside = all_sources().into_iter().filter(|source| source.code.is_empty());
+    let lengths = beside.chain(sources("tests")).map(|source| (source.code.len() + source.test_lines, source.path));
+    let long = lengths.filter(|(lines, _)| *lines > FILE_LINES_MAX);
+    report(long.map(|(lines, path)| format!("{path}: {lines} lines, {FILE_LINES_MAX} at most")).collect());
+}
+
+#[test]
 fn functions_are_small() {
     let mut faults = Vec::new();
     for source in all_sources() {
@@ -447,7 +455,8 @@ fn walk(folder: &Path, paths: &mut Vec<PathBuf>) {
         .map(|entry| entry.expect("a folder that can be listed").path())
         .collect();
     entries.sort();
-    for path in entries {
+    // Fuzz targets are built into a folder of their own.
+    for path in entries.into_iter().filter(|path| !path.ends_with("tests/fuzz/target")) {
         if path.is_dir() {
             walk(&path, paths);
         } else if path.extension().is_some_and(|extension| extension == "rs") {

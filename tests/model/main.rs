@@ -18,6 +18,7 @@ mod random;
 mod read;
 mod run;
 mod select;
+mod source;
 mod steps;
 mod words;
 
@@ -35,7 +36,7 @@ fn soak() {
     let (mut done, mut told) = (0, 0);
     let mut seed = first_seed;
     while done < wanted {
-        let history = steps::history(seed);
+        let history = source::history(seed);
         if let Err(failure) = attempt(&history) {
             fail(seed, done, history, failure);
         }
