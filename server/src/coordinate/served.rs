@@ -36,6 +36,9 @@ const PAGE_FOR_DIGEST_BYTES_MAX: usize = 512;
 /// Records that may wait for the log before hints are refused: some groups of it.
 const HINTS_YIELD_ABOVE: usize = 4_096;
 
+/// Reads of one message that are held back to be prefetched together: how much a peer sends must not decide how much room that takes.
+const READS_TOGETHER_MAX: usize = 64;
+
 /// Work of the own replica for a peer.
 pub(super) struct Served {
     replies: ReplyQueue,
@@ -142,17 +145,25 @@ impl Lane {
     /// Operations of a peer that have come together; their replies go to `replies`.
     pub fn serve(self: &Arc<Self>, peer: NodeId, operations: Vec<v1::PeerOperation>, replies: &ReplyQueue) {
         clock::tick();
-        let (count, mut reads) = (operations.len(), Vec::new());
+        let (together, mut reads) = (operations.len().min(READS_TOGETHER_MAX), Vec::new());
         for asked in operations.into_iter().filter_map(|operation| self.asked(peer, operation, replies)) {
-            if asked.command().is_some() {
-                reads.reserve(count - reads.len());
-                reads.push(asked);
-            } else {
+            if asked.command().is_none() {
                 self.try_serve(asked);
+                continue;
+            }
+            reads.reserve(together - reads.len());
+            reads.push(asked);
+            if reads.len() == together {
+                self.serve_reads(&mut reads);
             }
         }
+        self.serve_reads(&mut reads);
+    }
+
+    /// Takes the reads and begins them, once they have all waited for memory together.
+    fn serve_reads(self: &Arc<Self>, reads: &mut Vec<Asked>) {
         self.shared.replica.store().prefetch(reads.iter().filter_map(Asked::command));
-        reads.into_iter().for_each(|asked| self.try_serve(asked));
+        reads.drain(..).for_each(|asked| self.try_serve(asked));
     }
 
     /// What an operation asks for; none if it was refused.

@@ -1,5 +1,6 @@
 //! A peer that asks things of the node under test.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -40,11 +41,20 @@ impl Asking {
             mutation::mutation(&context, key_of(table, row), site::mutation("all", row, "v").changes).unwrap();
         let kind = RecordKind::Nameless { composer: NodeId(2), known_through: Stamp(0) };
         let record = Record::encode(kind, table.keyspace, stamp, &mutation);
-        self.ask(id, &key_of(table, row), Op::Write(record.bytes), timeout);
+        self.ask(vec![self.operation(id, &key_of(table, row), Op::Write(record.bytes), timeout)]);
     }
 
     /// Asks for row `row` of `all.name`.
     pub fn read(&self, id: u64, name: &str, row: i64, timeout: Duration) {
+        self.ask(vec![self.reading(id, name, row, timeout)]);
+    }
+
+    /// Asks for rows of `all.name` in one message, each under its number.
+    pub fn read_together(&self, name: &str, rows: Range<u64>) {
+        self.ask(rows.map(|row| self.reading(row, name, row as i64, PATIENCE)).collect());
+    }
+
+    fn reading(&self, id: u64, name: &str, row: i64, timeout: Duration) -> v1::PeerOperation {
         let key = key_of(self.table(name), row);
         let command = ReadCommand {
             table: self.table(name).id,
@@ -56,7 +66,7 @@ impl Asking {
             limit_rows: 10,
             limit_bytes: 1 << 20,
         };
-        self.ask(id, &key, Op::Read(Box::new(peer::read_operation(&command))), timeout);
+        self.operation(id, &key, Op::Read(Box::new(peer::read_operation(&command))), timeout)
     }
 
     /// The next reply.
@@ -68,12 +78,15 @@ impl Asking {
         self.got.remove(0)
     }
 
-    fn ask(&self, id: u64, key: &PartitionKey, op: Op, timeout: Duration) {
+    fn operation(&self, id: u64, key: &PartitionKey, op: Op, timeout: Duration) -> v1::PeerOperation {
         let ring = self.state.ring();
         let placement = ring.placement(ring.vnode_bits().vnode(key.token()));
         let timeout_ms = timeout.as_millis() as u32;
-        let operation = v1::PeerOperation { id, timeout_ms, placement, op: Some(op) };
-        self.lane.serve(NodeId(2), vec![operation], &self.queue);
+        v1::PeerOperation { id, timeout_ms, placement, op: Some(op) }
+    }
+
+    fn ask(&self, operations: Vec<v1::PeerOperation>) {
+        self.lane.serve(NodeId(2), operations, &self.queue);
     }
 
     fn table(&self, name: &str) -> &Table {

@@ -157,6 +157,21 @@ async fn what_comes_before_its_table_is_served_once_the_table_is_there() {
     assert!(site.lane.serves_nobody());
 }
 
+/// They are held back in groups: the last of these may be full, or not.
+#[tokio::test]
+async fn each_read_of_a_long_message_is_answered() {
+    let site = Site::new().await;
+    let mut asking =
+        Asking::new(&site.lane, trefoil::metadata::ClusterState::clone(&site.lane.shared().cluster.load()));
+    for count in [128, 150] {
+        asking.read_together("t", 0..count);
+        for id in 0..count {
+            let reply = asking.reply().await;
+            assert!(reply.id == id && matches!(reply.result, Some(PeerResult::Page(_))), "{id}: {reply:?}");
+        }
+    }
+}
+
 /// A write was acknowledged without effect. Where its coordinator was cut off from the leader of the metadata it began after a TRUNCATE had
 /// returned, and was lost.
 #[tokio::test]
