@@ -1,23 +1,17 @@
-//! Huge pages of memory: for nodes that hold much of it.
+//! Huge pages of memory: only where they are asked for.
 //!
-//! The allocator asks the kernel for pages of 2 MiB where it may. By them rows are read a sixth faster from a large cache;
-//! but what is in use is rounded up to them, for each thread and size of piece, to some 50 MiB more than a node needs
-//! that holds next to nothing.
+//! The allocator asks the kernel for pages of 2 MiB where it may. Each is zeroed at once by the thread that first touches it, on a
+//! virtual machine for milliseconds. For memtables that is the thread of the log, and on all replicas at nearly the same write,
+//! so that no quorum hides it (`docs/decisions/0031-no-huge-pages-unless-asked-for.md`).
 
 use crate::config::StorageConfig;
 
-/// Memtables and cache together from which on a node has huge pages.
-const FROM_MIB: u64 = 512;
-
-/// Does without them, from here on, where memtables and cache are small.
+/// Does without them, from here on, unless they are wanted.
 pub fn choose(storage: &StorageConfig) {
-    let budget_mib = storage.memtable_mib + storage.cache_mib;
-    if budget_mib >= FROM_MIB {
-        return;
-    }
-    match rustix::thread::disable_transparent_huge_pages(true) {
-        Ok(()) => tracing::debug!(budget_mib, "small memory budgets: no huge pages"),
-        Err(error) => tracing::debug!(%error, "huge pages stay on"),
+    if !storage.huge_pages
+        && let Err(error) = rustix::thread::disable_transparent_huge_pages(true)
+    {
+        tracing::warn!(%error, "huge pages cannot be turned off for this process: writes may wait for them");
     }
 }
 
@@ -29,11 +23,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_small_node_does_without_huge_pages() {
-        let storage = |cache_mib| StorageConfig { segment_mib: 64, log_kept_mib: 64, memtable_mib: 256, cache_mib };
-        choose(&storage(256));
+    fn a_node_does_without_huge_pages_unless_they_are_asked_for() {
+        choose(&StorageConfig { huge_pages: true, ..StorageConfig::default() });
         assert!(!transparent_huge_pages_are_disabled().unwrap());
-        choose(&storage(255));
+        choose(&StorageConfig::default());
         assert!(transparent_huge_pages_are_disabled().unwrap());
     }
 }

@@ -129,6 +129,7 @@ fn storage(mut section: Section) -> Result<StorageConfig, Problem> {
         log_kept_mib: section.number(&LOG_KEPT_MIB)?,
         memtable_mib: section.number(&MEMTABLE_MIB)?,
         cache_mib: section.number(&CACHE_MIB)?,
+        huge_pages: section.flag("huge_pages", StorageConfig::default().huge_pages)?,
     };
     section.end()?;
     Ok(config)

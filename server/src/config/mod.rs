@@ -110,6 +110,8 @@ pub struct StorageConfig {
     pub memtable_mib: u64,
     /// Memory for decoded blocks.
     pub cache_mib: u64,
+    /// Whether the kernel may give this process transparent huge pages.
+    pub huge_pages: bool,
 }
 
 /// How files are compacted; what becomes of which is an option of each table.
@@ -302,7 +304,7 @@ pub enum Problem {
 impl Config {
     /// The settings of the store, which lives in `store` within the data directory.
     pub fn store(&self) -> StoreOptions {
-        let StorageConfig { segment_mib, log_kept_mib, memtable_mib, cache_mib } = self.storage;
+        let StorageConfig { segment_mib, log_kept_mib, memtable_mib, cache_mib, .. } = self.storage;
         StoreOptions {
             directory: self.node.data_dir.join("store"),
             segment_bytes: segment_mib << 20,

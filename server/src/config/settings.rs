@@ -211,6 +211,7 @@ impl Default for StorageConfig {
             log_kept_mib: LOG_KEPT_MIB.default,
             memtable_mib: MEMTABLE_MIB.default,
             cache_mib: CACHE_MIB.default,
+            huge_pages: false,
         }
     }
 }

@@ -87,6 +87,9 @@ impl Config {
             + &line(&LOG_KEPT_MIB, storage.log_kept_mib)
             + &line(&MEMTABLE_MIB, storage.memtable_mib)
             + &line(&CACHE_MIB, storage.cache_mib)
+            + "# true or false; default false: memory in pages of 2 MiB; a large cache is read faster, \
+               writes wait for each new page.\n"
+            + &format!("huge_pages = {}\n", storage.huge_pages)
     }
 
     fn log_text(&self) -> String {

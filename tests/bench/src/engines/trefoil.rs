@@ -20,9 +20,6 @@ use crate::{Result, engine};
 /// How long a writer waits before it looks again whether a flush has made room.
 const PATIENCE: Duration = Duration::from_micros(200);
 
-/// Memtables and cache together from which on a node has huge pages: `server/src/huge_pages.rs`.
-const HUGE_PAGES_FROM_BYTES: u64 = 512 << 20;
-
 pub struct Trefoil {
     store: Arc<Store>,
     flushing: Worker,
@@ -37,9 +34,8 @@ impl Trefoil {
     pub fn open(directory: &Path, limits: Limits) -> Result<Trefoil> {
         // Flushing begins at half of the budget.
         let memtable_bytes = 2 * limits.write_buffer_bytes;
-        if memtable_bytes + limits.cache_bytes < HUGE_PAGES_FROM_BYTES {
-            rustix::thread::disable_transparent_huge_pages(true)?;
-        }
+        // As a node does: `server/src/huge_pages.rs`.
+        rustix::thread::disable_transparent_huge_pages(true)?;
         let store = engine::store::open_with(directory, memtable_bytes, limits.cache_bytes)?;
         let store = Arc::new(store);
         let compacting = Worker::start(&store, |store| {
