@@ -19,7 +19,7 @@ use trefoil_proto::v1::{self, Consistency, Options, Outcome, pipe_answer, pipe_o
 use crate::error::{Error, Result};
 use crate::node::{CONNECT_TIMEOUT, Node, describe, endpoint};
 use crate::retry::{ATTEMPTS_MAX, Budget, Decision, Failure, Repetition, backoff, decide};
-use crate::routing::{Home, Reach, Topology};
+use crate::routing::{Home, Order, Reach, Topology};
 use crate::schema::SchemaCache;
 
 /// A watch of the topology that says nothing for so long is given up; the cluster speaks every thirty seconds.
@@ -136,8 +136,7 @@ struct View {
 /// The nodes that a request is tried at.
 struct Plan {
     view: Arc<View>,
-    /// Best first.
-    order: Vec<NodeId>,
+    order: Order,
 }
 
 impl Plan {
@@ -263,21 +262,29 @@ impl Shared {
         request: &RequestOptions,
     ) -> Result<pipe_answer::Result> {
         self.budget.deposit();
-        let started = Instant::now();
-        let deadline = self.deadline(request);
+        // The clock is read again only behind a wait.
+        let mut now = Instant::now();
+        let deadline = now + self.timeout(request);
         let reach = match request.consistency.unwrap_or(self.settings.consistency) {
             Consistency::LocalQuorum | Consistency::LocalOne | Consistency::Unspecified => Reach::Region,
             _ => Reach::Anywhere,
         };
-        let mut attempt = Attempts { started, sent: 0, tries: 0, outcome: Outcome::NotApplied };
+        let mut attempt = Attempts { started: now, sent: 0, tries: 0, outcome: Outcome::NotApplied };
         let mut first = Some(op);
         loop {
             // A fresh plan for every round: nodes that were down may be back.
-            let plan = self.plan(target, reach, deadline).await.map_err(|error| attempt.or_no_answer(error))?;
+            let plan = match self.plan_now(target, reach) {
+                Some(plan) => plan,
+                None => {
+                    let plan = Box::pin(self.plan(target, reach, deadline)).await;
+                    now = Instant::now();
+                    plan.map_err(|error| attempt.or_no_answer(error))?
+                }
+            };
             for node in plan.nodes() {
-                let until = deadline.min(Instant::now() + self.settings.attempt_timeout);
+                let until = deadline.min(now + self.settings.attempt_timeout);
                 let op = first.take().map_or_else(&again, Ok)?;
-                let failure = match node.call(op, until).await {
+                let failure = match node.call(op, now..until).await {
                     Ok(answer) => {
                         self.observe(&answer);
                         return Ok(answer);
@@ -286,6 +293,7 @@ impl Shared {
                 };
                 attempt.note(&failure);
                 Box::pin(self.before_next(&mut attempt, failure, request.repetition, deadline)).await?;
+                now = Instant::now();
             }
         }
     }
@@ -297,7 +305,11 @@ impl Shared {
 
     /// The time at which a request that begins now must have ended.
     pub(crate) fn deadline(&self, request: &RequestOptions) -> Instant {
-        Instant::now() + request.timeout.unwrap_or(self.settings.timeout)
+        Instant::now() + self.timeout(request)
+    }
+
+    fn timeout(&self, request: &RequestOptions) -> Duration {
+        request.timeout.unwrap_or(self.settings.timeout)
     }
 
     /// Waits until the next attempt may begin, or says why there is none.
@@ -331,13 +343,6 @@ impl Shared {
 
     /// The nodes to try, at least one. Waits until there is one.
     async fn plan(&self, target: Option<(&str, Token)>, reach: Reach, deadline: Instant) -> Result<Plan> {
-        match self.plan_now(target, reach) {
-            Some(plan) => Ok(plan),
-            None => Box::pin(self.await_plan(target, reach, deadline)).await,
-        }
-    }
-
-    async fn await_plan(&self, target: Option<(&str, Token)>, reach: Reach, deadline: Instant) -> Result<Plan> {
         let mut changed = self.changed.subscribe();
         loop {
             changed.mark_unchanged();

@@ -9,7 +9,7 @@ use trefoil_proto::v1::{Consistency, CounterAdd, IncrementRequest, InvalidDetail
 
 use crate::client::{Client, RequestOptions};
 use crate::error::Result;
-use crate::place::{Equal, locate};
+use crate::place::{Equal, OfKey, locate};
 use crate::retry::Repetition;
 use crate::schema::TableView;
 use crate::value::IntoValue;
@@ -78,7 +78,7 @@ impl Increment {
     }
 
     async fn send_to(&self, view: &TableView) -> Result<WriteResult> {
-        let key: Vec<Equal<'_>> = self.key.iter().map(|(name, value)| (name.as_str(), value)).collect();
+        let key: OfKey<Equal<'_>> = self.key.iter().map(|(name, value)| (name.as_str(), value)).collect();
         let located = locate(view, &key, &[])?;
         let Some((key, partition)) = located.partition else {
             return Err(view.place(InvalidDetail::new("the key is not given")));

@@ -1,5 +1,6 @@
 //! One node: a warm channel with one pipe, kept up for as long as the node is part of the cluster.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -73,10 +74,10 @@ impl Node {
         self.up.load().as_ref().map(|up| up.channel.clone())
     }
 
-    /// Sends an operation and waits for its answer, until `deadline`.
-    pub(crate) async fn call(&self, op: pipe_operation::Op, deadline: Instant) -> Answer {
+    /// See [`Pipe::call`].
+    pub(crate) async fn call(&self, op: pipe_operation::Op, time: Range<Instant>) -> Answer {
         match self.up.load_full() {
-            Some(up) => up.pipe.call(op, deadline).await,
+            Some(up) => up.pipe.call(op, time).await,
             None => Err(Failure::NotSent(format!("no connection to {}", self.address))),
         }
     }

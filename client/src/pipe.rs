@@ -12,6 +12,7 @@
 //! unknown until the answer). When a stream ends, every waiting caller is told which.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
@@ -82,17 +83,18 @@ impl Pipe {
         Outgoing(self.clone())
     }
 
-    /// Sends an operation and waits for its answer, until `deadline`.
-    pub(crate) async fn call(&self, op: pipe_operation::Op, deadline: Instant) -> Answer {
+    /// Sends an operation and waits for its answer. `time` reaches from now to the deadline.
+    pub(crate) async fn call(&self, op: pipe_operation::Op, time: Range<Instant>) -> Answer {
+        let deadline = time.end;
         // Nearly always there is one, and then no timer is needed for it.
-        let _permit = match self.permits.try_acquire() {
-            Ok(permit) => permit,
-            Err(_) => match timeout_at(deadline, self.permits.acquire()).await {
-                Ok(Ok(permit)) => permit,
+        let (_permit, now) = match self.permits.try_acquire() {
+            Ok(permit) => (permit, time.start),
+            Err(_) => match Box::pin(timeout_at(deadline, self.permits.acquire())).await {
+                Ok(Ok(permit)) => (permit, Instant::now()),
                 _ => return Err(Failure::NotSent("too many operations in flight to the node".to_owned())),
             },
         };
-        let Some((mut ticket, mut answer)) = self.enqueue(op, deadline) else {
+        let Some((mut ticket, mut answer)) = self.enqueue(op, deadline.saturating_duration_since(now)) else {
             return Err(Failure::NotSent("the connection has ended".to_owned()));
         };
         match timeout_at(deadline, &mut answer).await {
@@ -109,7 +111,7 @@ impl Pipe {
         }
     }
 
-    fn enqueue(&self, op: pipe_operation::Op, deadline: Instant) -> Option<(Ticket<'_>, oneshot::Receiver<Answer>)> {
+    fn enqueue(&self, op: pipe_operation::Op, wait: Duration) -> Option<(Ticket<'_>, oneshot::Receiver<Answer>)> {
         let (caller, answer) = oneshot::channel();
         let mut state = self.state.lock();
         if state.closed {
@@ -119,7 +121,7 @@ impl Pipe {
         let generation = state.generation;
         let slot = state.slots.insert(Slot { generation, progress: Progress::Queued, caller });
         let id = u64::from(generation) << 32 | slot as u64;
-        let timeout_ms = server_timeout_ms(deadline.saturating_duration_since(Instant::now()));
+        let timeout_ms = server_timeout_ms(wait);
         state.queue.push_back(PipeOperation { id, timeout_ms, op: Some(op) });
         let sender = state.sender.take();
         drop(state);

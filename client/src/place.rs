@@ -1,12 +1,16 @@
 //! Which partition and which of its rows, said by column names.
 
 use bytes::Bytes;
+use smallvec::SmallVec;
 use trefoil::model::{Column, Order, PartitionKey, Value};
 use trefoil_proto::convert::value;
 use trefoil_proto::v1::{self, ClusteringRange, InvalidDetail};
 
 use crate::error::{Error, Result};
 use crate::schema::TableView;
+
+/// Something of each column of a key: few enough, mostly, to take no memory of their own.
+pub(crate) type OfKey<T> = SmallVec<[T; 4]>;
 
 /// A key column and the value that is given for it.
 pub(crate) type Equal<'a> = (&'a str, &'a Option<Value>);
@@ -47,8 +51,8 @@ struct Conditions<'a> {
 impl Conditions<'_> {
     fn locate(&self, view: &TableView) -> Result<Located> {
         let table = &view.table;
-        let partition_columns: Vec<&Column> = table.partition_key().collect();
-        let clustering: Vec<(&Column, Order)> = table.clustering().collect();
+        let partition_columns: OfKey<&Column> = table.partition_key().collect();
+        let clustering: OfKey<(&Column, Order)> = table.clustering().collect();
         self.check_names(view, &partition_columns, &clustering)?;
         let partition = self.partition(view, &partition_columns)?;
         let mut prefix = Vec::new();
@@ -90,7 +94,7 @@ impl Conditions<'_> {
     }
 
     fn partition(&self, view: &TableView, columns: &[&Column]) -> Result<Option<(PartitionKey, Vec<v1::Value>)>> {
-        let mut components: Vec<Bytes> = Vec::with_capacity(columns.len());
+        let mut components = OfKey::new();
         let mut missing = None;
         for column in columns {
             match self.equal_to(&column.name) {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use smallvec::SmallVec;
 use trefoil::model::{Keyspace, KeyspaceId, NodeId, Token, VnodeBits};
 use trefoil::ring::{Node, NodeState, Ring, Zone};
 use trefoil_proto::v1;
@@ -10,6 +11,12 @@ use trefoil_proto::v1;
 /// How many nodes a plan holds at least, if there are so many: a request whose replicas are out of reach goes to others,
 /// which pass it on.
 const PLAN_MIN: usize = 3;
+
+/// So many nodes of a plan take no memory of their own: the replicas of two regions.
+const PLAN_USUAL: usize = 6;
+
+/// Nodes to try, best first.
+pub(crate) type Order = SmallVec<[NodeId; PLAN_USUAL]>;
 
 /// Nodes and owners, immutable; a change makes a new one.
 #[derive(Debug, Clone, PartialEq)]
@@ -101,7 +108,7 @@ impl Topology {
         target: Option<(&str, Token)>,
         usable: impl Fn(NodeId) -> bool,
         turn: u64,
-    ) -> Vec<NodeId> {
+    ) -> Order {
         let near = |id: NodeId| self.ring.node(id).is_some_and(|node| home.distance(&node.zone) < 2);
         let usable = |id| usable(id) && (reach == Reach::Anywhere || near(id));
         let replicas = target.and_then(|(keyspace, token)| {
@@ -123,12 +130,12 @@ impl Topology {
         nodes: impl Iterator<Item = NodeId>,
         usable: &impl Fn(NodeId) -> bool,
         turn: u64,
-    ) -> Vec<NodeId> {
+    ) -> Order {
         let rank = |id: NodeId| {
             let distance = self.ring.node(id).map_or(u8::MAX, |node| home.distance(&node.zone));
             (self.dead.contains(&id), distance)
         };
-        let mut nodes: Vec<_> = nodes.filter(|id| usable(*id)).map(|id| (rank(id), id)).collect();
+        let mut nodes: SmallVec<[_; PLAN_USUAL]> = nodes.filter(|id| usable(*id)).map(|id| (rank(id), id)).collect();
         if !nodes.is_empty() {
             let first = (turn % nodes.len() as u64) as usize;
             nodes.rotate_left(first);

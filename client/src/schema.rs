@@ -3,7 +3,7 @@
 //! Every request names the id and version it was built by, so that a table that was changed or made anew is noticed by
 //! the cluster; the table is then fetched again and the request built anew.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::RwLock;
@@ -65,7 +65,7 @@ impl TableView {
 /// Tables by `keyspace.table`.
 #[derive(Debug, Default)]
 pub(crate) struct SchemaCache {
-    tables: RwLock<HashMap<String, Arc<TableView>>>,
+    tables: RwLock<BTreeMap<String, Arc<TableView>>>,
 }
 
 /// How often a table is looked at anew for one request.

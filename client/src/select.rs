@@ -16,7 +16,7 @@ use trefoil_proto::v1::{
 
 use crate::client::{Client, RequestOptions};
 use crate::error::Result;
-use crate::place::{Comparison, Equal, Limit, Located, locate};
+use crate::place::{Comparison, Equal, Limit, Located, OfKey, locate};
 use crate::row::{FromRow, Heading, Row};
 use crate::schema::TableView;
 use crate::value::IntoValue;
@@ -280,7 +280,7 @@ impl Select {
 
     /// What is sent for every page, but for options and paging state; with the token of the partition, if it is one.
     fn request(&self, view: &TableView) -> Result<(Option<Token>, ReadRequest)> {
-        let equal: Vec<Equal<'_>> = self.equal.iter().map(|(name, value)| (name.as_str(), value)).collect();
+        let equal: OfKey<Equal<'_>> = self.equal.iter().map(|(name, value)| (name.as_str(), value)).collect();
         let Located { partition, range, .. } = locate(view, &equal, &self.limits)?;
         let (token, target) = match partition {
             Some((key, partition)) => {

@@ -19,7 +19,7 @@ use trefoil_proto::v1::{
 
 use crate::client::{Client, RequestOptions};
 use crate::error::{Error, Result};
-use crate::place::{Comparison, Equal, Limit, encode, locate};
+use crate::place::{Comparison, Equal, Limit, OfKey, encode, locate};
 use crate::retry::{Decision, Failure, Repetition, backoff, decide};
 use crate::schema::TableView;
 use crate::value::IntoValue;
@@ -249,8 +249,9 @@ impl Write {
 
     /// The mutation, and the token of its partition.
     fn build(&self, view: &TableView) -> Result<(Token, Mutation)> {
-        let mut key: Vec<Equal<'_>> = Vec::with_capacity(self.values.len());
-        let mut cells = Vec::with_capacity(self.values.len() + self.deleted_columns.len());
+        let mut key: OfKey<Equal<'_>> = OfKey::new();
+        // One of the values at least is of the key.
+        let mut cells = Vec::with_capacity(self.values.len().saturating_sub(1) + self.deleted_columns.len());
         for (name, value) in &self.values {
             let column = view.column(name)?;
             if matches!(column.kind, ColumnKind::PartitionKey | ColumnKind::Clustering(_)) {

@@ -16,8 +16,8 @@ fn op(bytes: usize) -> pipe_operation::Op {
     pipe_operation::Op::Mutate(Box::new(MutateRequest { options: None, mutation: Some(mutation) }))
 }
 
-fn soon() -> Instant {
-    Instant::now() + Duration::from_secs(20)
+fn soon() -> Range<Instant> {
+    Instant::now()..Instant::now() + Duration::from_secs(20)
 }
 
 fn written(id: u64, stamp: i64) -> PipeAnswer {
@@ -144,12 +144,31 @@ async fn in_time_or_not_at_all() {
     let pipe = Pipe::new(1);
     let mut outgoing = pipe.outgoing();
     let deadline = Instant::now() + Duration::from_secs(1);
-    assert!(matches!(pipe.call(op(1), deadline).await, Err(Failure::NotSent(_))), "nobody polled the stream");
+    assert!(
+        matches!(pipe.call(op(1), Instant::now()..deadline).await, Err(Failure::NotSent(_))),
+        "nobody polled the stream"
+    );
     assert!(poll_immediate(outgoing.next()).await.is_none(), "what its caller gave up is not sent");
     let deadline = Instant::now() + Duration::from_secs(1);
-    let (sent, refused, message) =
-        tokio::join!(pipe.call(op(1), deadline), pipe.call(op(2), deadline), outgoing.next());
+    let (sent, refused, message) = tokio::join!(
+        pipe.call(op(1), Instant::now()..deadline),
+        pipe.call(op(2), Instant::now()..deadline),
+        outgoing.next()
+    );
     assert_eq!(sent, Err(Failure::NoAnswer));
     assert!(matches!(refused, Err(Failure::NotSent(_))), "one at a time: the second never had its turn");
     assert_eq!(message.unwrap().decode().unwrap()[0].timeout_ms, 900);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_node_is_told_what_time_is_left_after_the_wait_for_a_turn() {
+    let pipe = Pipe::new(1);
+    let mut outgoing = pipe.outgoing();
+    let within = |seconds| Instant::now()..Instant::now() + Duration::from_secs(seconds);
+    let node = async {
+        outgoing.next().await.unwrap();
+        outgoing.next().await.unwrap().decode().unwrap()[0].timeout_ms
+    };
+    let (_, _, timeout_ms) = tokio::join!(pipe.call(op(1), within(1)), pipe.call(op(2), within(3)), node);
+    assert_eq!(timeout_ms, 1_900);
 }
