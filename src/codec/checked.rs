@@ -74,9 +74,14 @@ impl CheckedRecord {
     /// Its slice and its name there, if it has one.
     pub fn name(&self, bits: VnodeBits) -> Option<((KeyspaceId, Vnode), MutationName)> {
         match self.kind {
-            RecordKind::Named(name) => Some(((self.keyspace, bits.vnode(self.token)), name)),
+            RecordKind::Named(name) => Some((self.slice(bits), name)),
             RecordKind::Nameless { .. } => None,
         }
+    }
+
+    /// Its keyspace and the vnode of its token.
+    pub fn slice(&self, bits: VnodeBits) -> (KeyspaceId, Vnode) {
+        (self.keyspace, bits.vnode(self.token))
     }
 
     /// Whether it has a name, or what it is known by instead.

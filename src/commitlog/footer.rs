@@ -34,6 +34,12 @@ impl Contents {
         }
     }
 
+    /// The same with records that were logged together.
+    pub(super) fn add_all<R: AsRef<CheckedRecord>>(&mut self, records: &[R], vnode_bits: VnodeBits) {
+        self.names.prefetch(records.iter().map(|record| record.as_ref().slice(vnode_bits)));
+        records.iter().for_each(|record| self.add(record.as_ref(), vnode_bits));
+    }
+
     /// Whether any of the names may be stamped behind what is everywhere; a slice that `everywhere` does not have is
     /// nobody else's.
     pub(super) fn may_be_lacked(&self, everywhere: &Everywhere) -> bool {

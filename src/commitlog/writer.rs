@@ -324,8 +324,7 @@ impl CommitLog {
         let whole = end.offset.next_multiple_of(BLOCK_BYTES).min(self.active.capacity);
         buffer.resize((whole - start.offset) as usize, 0);
         self.active.file.file.write_at(&buffer, start.offset).inspect_err(|_| self.active.next = Next::Seal)?;
-        let vnode_bits = self.options.owner.vnode_bits;
-        records[..count].iter().for_each(|record| self.active.contents.add(record.as_ref(), vnode_bits));
+        self.active.contents.add_all(&records[..count], self.options.owner.vnode_bits);
         self.active.end = end;
         self.buffer = buffer;
         Ok(count)

@@ -11,6 +11,7 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use prefetch_index::prefetch_index;
 
 use crate::codec::EncodedRow;
 use crate::codec::varint::{Cursor, VARINT_MAX_BYTES, put_bytes};
@@ -28,6 +29,12 @@ const LARGE_SHARE: usize = 4;
 
 /// What an allocation of its own takes beside its bytes, about, in bytes.
 const ALLOCATION_BYTES: usize = 48;
+
+/// What a processor fetches at once, in bytes.
+const LINE_BYTES: usize = 64;
+
+/// Lines of the room that are asked for ahead of a write: those of a small row. Along a larger one the processor finds its way.
+const LINES_AHEAD: usize = 4;
 
 /// Where a piece begins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -57,6 +64,11 @@ impl Arena {
     /// Stores the key of a partition.
     pub(super) fn put_key(&mut self, key: &[u8]) -> Place {
         self.put(&[key])
+    }
+
+    /// Asks for the memory where the next piece will lie. The processor goes on meanwhile.
+    pub(super) fn prefetch_room(&self) {
+        (0..LINES_AHEAD).for_each(|line| prefetch_index(&self.room, self.room.len() + line * LINE_BYTES));
     }
 
     fn put(&mut self, fields: &[&[u8]]) -> Place {

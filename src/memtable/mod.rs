@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::RwLock;
+use prefetch_index::prefetch_index;
 use smallvec::SmallVec;
 
 use crate::Result;
@@ -25,6 +26,7 @@ use arena::Arena;
 use iter::{PartitionStream, ScanStream};
 use partition::Partition;
 use partitions::Partitions;
+use table::Home;
 
 mod arena;
 mod iter;
@@ -41,6 +43,15 @@ const SHARDS: usize = 64;
 
 /// Tokens that [`Memtable::prefetch`] is best given at once: about as many lines of memory as a processor fetches side by side.
 pub const PREFETCHED: usize = 16;
+
+/// What [`Memtable::prefetch`] prepares for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Intent {
+    /// Lookups.
+    Read,
+    /// Lookups, and stores into room that nobody has touched yet: the release of a shard's lock would wait for those.
+    Write,
+}
 
 /// One table's writes since some position of the log. Many readers, one writer at a time per shard.
 #[derive(Debug)]
@@ -86,14 +97,23 @@ impl Memtable {
     ///
     /// A lookup misses the caches three times, each behind the other: bucket, entry, key. Here each step is taken for all tokens before
     /// the next, so that their misses overlap (group prefetching: Chen, Ailamaki, Gibbons and Mowry, 2004).
-    pub fn prefetch(&self, tokens: &[Token]) {
-        if self.is_empty() {
+    pub fn prefetch(&self, tokens: &[Token], intent: Intent) {
+        if tokens.len() < 2 || self.is_empty() {
             return;
         }
+        tokens.iter().for_each(|token| prefetch_index(&self.shards, shard_of(*token)));
         // All locks first: taking one waits for every load before it.
         let locked = tokens.iter().filter_map(|token| Some((self.shards[shard_of(*token)].try_read()?, *token)));
         let locked: SmallVec<[_; PREFETCHED]> = locked.collect();
-        locked.iter().for_each(|(shard, token)| shard.partitions.prefetch(*token));
+        // Hashes apart: with them in the loop the processor would not look far enough ahead to translate many addresses at once.
+        let homes = locked.iter().filter_map(|(shard, token)| shard.partitions.home(*token));
+        homes.collect::<SmallVec<[_; PREFETCHED]>>().iter().for_each(Home::prefetch);
+        if intent == Intent::Write {
+            for (shard, _) in &locked {
+                shard.arena.prefetch_room();
+                shard.partitions.prefetch_room();
+            }
+        }
         let keys = locked.iter().filter_map(|(shard, token)| Some((&shard.arena, shard.partitions.key_of(*token)?)));
         for (arena, key) in keys.collect::<SmallVec<[_; PREFETCHED]>>() {
             black_box(arena.key(key));

@@ -12,7 +12,7 @@ use bytes::Bytes;
 
 use super::arena::{Arena, Place};
 use super::partition::Partition;
-use super::table::{BUCKETS_BYTES, Table};
+use super::table::{BUCKETS_BYTES, Home, Table};
 use crate::model::{PartitionKey, Token};
 
 /// What a partition takes beside the bytes of its key, in bytes: its entry in the table, its share of the buckets,
@@ -54,14 +54,19 @@ impl Partitions {
         }
     }
 
-    /// The first step of a lookup: see [`Table::prefetch`].
-    pub(super) fn prefetch(&self, token: Token) {
-        self.by_token.prefetch(token);
+    /// The first step of a lookup.
+    pub(super) fn home(&self, token: Token) -> Option<Home<'_>> {
+        self.by_token.home(token)
     }
 
     /// The second: where the key is that had the token first.
     pub(super) fn key_of(&self, token: Token) -> Option<Place> {
         self.by_token.get(token).map(|slot| slot.key)
+    }
+
+    /// See [`Table::prefetch_room`].
+    pub(super) fn prefetch_room(&self) {
+        self.by_token.prefetch_room();
     }
 
     /// Adds a partition that is not there yet.

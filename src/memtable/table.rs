@@ -10,8 +10,9 @@
 //! which the kernel has to zero. Here all pieces are small, and a new token touches one line of memory that is not near: its bucket.
 
 use std::hash::{BuildHasher, RandomState};
-use std::hint::black_box;
 use std::num::NonZeroU32;
+
+use prefetch_index::prefetch_index;
 
 use crate::model::Token;
 
@@ -29,8 +30,10 @@ const CHUNK_ENTRIES: usize = 64;
 #[derive(Debug)]
 pub(super) struct Table<V> {
     parts: Vec<Part>,
-    entries: Vec<Vec<(Token, V)>>,
-    len: usize,
+    /// Chunks of entries.
+    full: Vec<Vec<(Token, V)>>,
+    /// The chunk behind them.
+    filling: Vec<(Token, V)>,
     seed: u64,
 }
 
@@ -48,51 +51,64 @@ struct Bucket {
     entry: u32,
 }
 
+/// The bucket at which the search for a token begins.
+pub(super) struct Home<'a>(&'a Option<Bucket>);
+
+impl Home<'_> {
+    /// Asks for its memory. The processor goes on meanwhile.
+    pub(super) fn prefetch(&self) {
+        prefetch_index(std::slice::from_ref(self.0), 0);
+    }
+}
+
 impl<V> Default for Table<V> {
     fn default() -> Self {
-        Table { parts: Vec::new(), entries: Vec::new(), len: 0, seed: RandomState::new().hash_one(0) }
+        Table { parts: Vec::new(), full: Vec::new(), filling: Vec::new(), seed: RandomState::new().hash_one(0) }
     }
 }
 
 impl<V> Table<V> {
     pub(super) fn len(&self) -> usize {
-        self.len
+        self.full.len() * CHUNK_ENTRIES + self.filling.len()
     }
 
     pub(super) fn get(&self, token: Token) -> Option<&V> {
-        self.find(token).map(|(chunk, at)| &self.entries[chunk][at].1)
+        self.find(token).map(|(chunk, at)| &self.chunk(chunk)[at].1)
     }
 
     pub(super) fn get_mut(&mut self, token: Token) -> Option<&mut V> {
-        self.find(token).map(|(chunk, at)| &mut self.entries[chunk][at].1)
+        self.find(token).map(|(chunk, at)| &mut self.full.get_mut(chunk).unwrap_or(&mut self.filling)[at].1)
     }
 
-    /// Loads the bucket at which the search for a token begins. Nothing depends on it, so the processor goes on meanwhile.
-    pub(super) fn prefetch(&self, token: Token) {
+    /// None while the table is empty.
+    pub(super) fn home(&self, token: Token) -> Option<Home<'_>> {
         let hash = self.hash(token);
-        if let Some(part) = self.parts.get(self.part_of(hash)) {
-            black_box(part.buckets[part.home(hash)]);
-        }
+        self.parts.get(self.part_of(hash)).map(|part| Home(&part.buckets[part.home(hash)]))
+    }
+
+    /// Asks for the place where the next entry will lie, which may reach into a second line of memory.
+    pub(super) fn prefetch_room(&self) {
+        prefetch_index(&self.filling, self.filling.len());
+        prefetch_index(&self.filling, self.filling.len() + 1);
     }
 
     /// Adds the value of a token that has none.
     pub(super) fn insert(&mut self, token: Token, value: V) {
-        if self.len >= self.parts.len() * PART_ENTRIES {
+        if self.len() >= self.parts.len() * PART_ENTRIES {
             self.grow();
         }
-        if self.len.is_multiple_of(CHUNK_ENTRIES) {
-            // The first one grows with what it holds: a hundred idle tables cost little.
-            self.entries.push(Vec::with_capacity(self.len.min(CHUNK_ENTRIES)));
+        let entry = u32::try_from(self.len()).expect("so many would take a shard hundreds of gigabytes");
+        // The first chunk grows with what it holds: a hundred idle tables cost little.
+        self.filling.push((token, value));
+        if self.filling.len() == CHUNK_ENTRIES {
+            self.full.push(std::mem::replace(&mut self.filling, Vec::with_capacity(CHUNK_ENTRIES)));
         }
-        self.entries[self.len / CHUNK_ENTRIES].push((token, value));
-        let entry = u32::try_from(self.len).expect("so many would take a shard hundreds of gigabytes");
         self.place(Bucket { hash: self.hash(token), entry });
-        self.len += 1;
     }
 
     /// All tokens, as they came.
     pub(super) fn tokens(&self) -> impl Iterator<Item = Token> {
-        self.entries.iter().flatten().map(|(token, _)| *token)
+        self.full.iter().flatten().chain(&self.filling).map(|(token, _)| *token)
     }
 
     /// The chunk of a token's entry, and its place in there.
@@ -102,7 +118,11 @@ impl<V> Table<V> {
         let alike = part.probes(hash).map_while(|at| part.buckets[at]).filter(|bucket| bucket.hash == hash);
         let mut places =
             alike.map(|bucket| (bucket.entry as usize / CHUNK_ENTRIES, bucket.entry as usize % CHUNK_ENTRIES));
-        places.find(|(chunk, at)| self.entries[*chunk][*at].0 == token)
+        places.find(|(chunk, at)| self.chunk(*chunk)[*at].0 == token)
+    }
+
+    fn chunk(&self, number: usize) -> &[(Token, V)] {
+        self.full.get(number).unwrap_or(&self.filling)
     }
 
     fn place(&mut self, bucket: Bucket) {

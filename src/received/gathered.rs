@@ -5,6 +5,7 @@
 
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
+use std::hint::black_box;
 
 use super::ReceivedSet;
 use crate::model::{KeyspaceId, MutationName, Vnode};
@@ -20,6 +21,14 @@ impl Gathered {
     /// Adds a name; whether it is new.
     pub fn add(&mut self, slice: (KeyspaceId, Vnode), name: MutationName) -> bool {
         self.sets.entry(slice).or_default().add(name)
+    }
+
+    /// Brings the sets of these slices into the processor's caches. In a loop so short many misses overlap, which they do not while
+    /// names are added.
+    pub fn prefetch(&self, slices: impl Iterator<Item = (KeyspaceId, Vnode)>) {
+        for slice in slices {
+            black_box(self.sets.get(&slice).map(ReceivedSet::is_empty));
+        }
     }
 
     /// Adds all names of a set that is not empty.

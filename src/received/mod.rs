@@ -117,6 +117,7 @@ impl ReceivedSet {
     }
 
     /// Whether it holds no name.
+    #[inline]
     pub fn is_empty(&self) -> bool {
         self.runs.is_empty()
     }

@@ -23,6 +23,7 @@ impl Runs {
         self.0.len()
     }
 
+    #[inline]
     pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }

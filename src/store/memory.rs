@@ -12,7 +12,7 @@ use super::names::Names;
 use super::table::{Span, Table};
 use crate::codec::CheckedRecord;
 use crate::commitlog::Position;
-use crate::memtable::PREFETCHED;
+use crate::memtable::{Intent, PREFETCHED};
 use crate::model::{TableId, Token, VnodeBits};
 use crate::received::Slice;
 use crate::{Error, Result};
@@ -57,7 +57,7 @@ impl Memory {
             if tokens.len() > 1
                 && let Some(table) = self.tables.load().get(&id)
             {
-                table.view().active.prefetch(&tokens);
+                table.view().active.prefetch(&tokens, Intent::Read);
             }
         }
     }
@@ -69,21 +69,26 @@ impl Memory {
 
     /// The same with records that were logged together; answers which of them failed, by their places.
     pub(super) fn insert_all<R: AsRef<CheckedRecord>>(&self, records: &[R], ends: &[Position]) -> Vec<(usize, Error)> {
-        self.prefetch(records.iter().map(AsRef::as_ref).map(|record| (record.table(), record.token())));
         let tables = self.tables.load();
         let mut begin = self.names.lock().inserted();
         let (mut failed, mut last_stamp) = (Vec::new(), i64::MIN);
-        for (at, (record, end)) in records.iter().map(AsRef::as_ref).zip(ends).enumerate() {
-            let table = tables.get(&record.table());
-            match table.map_or(Ok(()), |table| table.insert(record, Span { begin, end: *end })) {
-                Ok(()) => last_stamp = last_stamp.max(record.stamp().0),
-                Err(error) => failed.push((at, error)),
+        let mut ends_left = ends.iter().enumerate();
+        let of_one_table = records.chunk_by(|a, b| a.as_ref().table() == b.as_ref().table());
+        for group in of_one_table.flat_map(|records| records.chunks(PREFETCHED)) {
+            let tokens: SmallVec<[Token; PREFETCHED]> = group.iter().map(|record| record.as_ref().token()).collect();
+            let mut writer = tables.get(&group[0].as_ref().table()).map(|table| table.writer(&tokens));
+            for (record, (at, end)) in group.iter().map(AsRef::as_ref).zip(&mut ends_left) {
+                match writer.as_mut().map_or(Ok(()), |writer| writer.insert(record, Span { begin, end: *end })) {
+                    Ok(()) => last_stamp = last_stamp.max(record.stamp().0),
+                    Err(error) => failed.push((at, error)),
+                }
+                begin = begin.max(*end);
             }
-            begin = begin.max(*end);
         }
         self.last_stamp.fetch_max(last_stamp, Ordering::Relaxed);
         // All names behind all rows: each of the two is found by hash, and what the one needs is not near any more behind the other.
         let mut names = self.names.lock();
+        names.prefetch(begin, records.iter().map(|record| record.as_ref().slice(self.vnode_bits)));
         for (at, (record, end)) in records.iter().map(AsRef::as_ref).zip(ends).enumerate() {
             if failed.iter().all(|(failed, _)| *failed != at) {
                 names.on_inserted(*end, record.name(self.vnode_bits));

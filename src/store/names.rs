@@ -152,9 +152,18 @@ impl Names {
         if self.is_passed_over(place, end) {
             return;
         }
+        self.stage(end).add(place, name);
+    }
+
+    /// Prepares for the names of records that end at `end` or just before: see [`Gathered::prefetch`].
+    pub(super) fn prefetch(&mut self, end: Position, slices: impl Iterator<Item = Slice>) {
+        self.stage(end).prefetch(slices);
+    }
+
+    /// Where the name of an inserted record belongs that ends there.
+    fn stage(&mut self, end: Position) -> &mut Gathered {
         let syncing = self.syncing.iter_mut().find(|(to, _)| end <= *to).map(|(_, names)| names);
-        let names = if end <= self.synced { &mut self.fresh } else { syncing.unwrap_or(&mut self.pending) };
-        names.add(place, name);
+        if end <= self.synced { &mut self.fresh } else { syncing.unwrap_or(&mut self.pending) }
     }
 
     /// Whether the name of a record that ends there does not count.

@@ -7,21 +7,22 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use arc_swap::ArcSwap;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::TableSpec;
 use super::view::{Frozen, LiveFile, View};
 use crate::Result;
 use crate::codec::CheckedRecord;
 use crate::commitlog::Position;
-use crate::model::Stamp;
+use crate::memtable::{Intent, Memtable};
+use crate::model::{Stamp, Token};
 
 pub(super) struct Table {
     spec: ArcSwap<TableSpec>,
     view: ArcSwap<View>,
     /// What flushes and compactions have written.
     pub(super) work: Work,
-    /// Held while a record is inserted and while the view is changed.
+    /// Held while records are inserted and while the view is changed.
     active: Mutex<Active>,
 }
 
@@ -84,6 +85,37 @@ pub(super) struct Span {
     pub(super) end: Position,
 }
 
+/// Inserts records into the active memtable.
+pub(super) struct Writer<'a> {
+    active: MutexGuard<'a, Active>,
+    memtable: Arc<Memtable>,
+}
+
+impl Writer<'_> {
+    /// Inserts a record, in log order. What ends at the last position or before is in already: replay meets records that
+    /// were flushed.
+    pub(super) fn insert(&mut self, record: &CheckedRecord, span: Span) -> Result<()> {
+        let Writer { active, memtable } = self;
+        if span.end <= active.last || active.is_closed {
+            return Ok(());
+        }
+        memtable.insert(record.token(), &record.mutation()?)?;
+        active.last = span.end;
+        if memtable.is_empty() {
+            return Ok(());
+        }
+        let stamp = record.stamp();
+        match active.begin {
+            Some(_) => active.stamps = (active.stamps.0.min(stamp), active.stamps.1.max(stamp)),
+            None => {
+                active.begin = Some(span.begin);
+                active.stamps = (stamp, stamp);
+            }
+        }
+        Ok(())
+    }
+}
+
 impl Table {
     /// A table whose records up to `flushed` are all in `files`.
     pub(super) fn new(spec: TableSpec, files: Vec<Arc<LiveFile>>, flushed: Position) -> Table {
@@ -104,28 +136,12 @@ impl Table {
         self.view.load_full()
     }
 
-    /// Inserts a record, in log order. What ends at the last position or before is in already: replay meets records that
-    /// were flushed.
-    pub(super) fn insert(&self, record: &CheckedRecord, span: Span) -> Result<()> {
-        let mut active = self.active.lock();
-        if span.end <= active.last || active.is_closed {
-            return Ok(());
-        }
-        let memtable = &self.view.load().active;
-        memtable.insert(record.token(), &record.mutation()?)?;
-        active.last = span.end;
-        if memtable.is_empty() {
-            return Ok(());
-        }
-        let stamp = record.stamp();
-        match active.begin {
-            Some(_) => active.stamps = (active.stamps.0.min(stamp), active.stamps.1.max(stamp)),
-            None => {
-                active.begin = Some(span.begin);
-                active.stamps = (stamp, stamp);
-            }
-        }
-        Ok(())
+    /// The right to insert, with the memtable prepared for these tokens. Until it is dropped the view stays as it is.
+    pub(super) fn writer(&self, tokens: &[Token]) -> Writer<'_> {
+        let active = self.active.lock();
+        let memtable = self.view.load().active.clone();
+        memtable.prefetch(tokens, Intent::Write);
+        Writer { active, memtable }
     }
 
     /// The table takes no more writes: whoever is about to insert one inserts it before, or without effect.

@@ -30,6 +30,7 @@ mod expiry;
 mod faults;
 mod files;
 mod gone;
+mod groups;
 mod law;
 mod load;
 mod paging;
