@@ -72,6 +72,8 @@ pub struct Settings {
     pub nodes_per_zone: usize,
     /// Memory of all memtables.
     pub memtable_mib: u64,
+    /// Memory of the cache of blocks, unless it is what nodes have by themselves.
+    pub cache_mib: Option<u64>,
     /// Sections of their own.
     pub sections: String,
     /// What their environment has beside that of this process.
@@ -80,19 +82,20 @@ pub struct Settings {
 
 impl Default for Settings {
     fn default() -> Settings {
-        Settings { nodes_per_zone: 1, memtable_mib: 0, sections: String::new(), variables: Vec::new() }
+        Settings { nodes_per_zone: 1, memtable_mib: 0, cache_mib: None, sections: String::new(), variables: Vec::new() }
     }
 }
 
 impl Node {
     fn settings(&self, members: &str, settings: &Settings) -> String {
         let Node { zone, name, client_address, peer_address, http_address, .. } = self;
-        let Settings { memtable_mib, sections, .. } = settings;
+        let Settings { memtable_mib, cache_mib, sections, .. } = settings;
+        let cache = cache_mib.map(|mib| format!("cache_mib = {mib}\n")).unwrap_or_default();
         format!(
             "[cluster]\nname = \"bench\"\ninitial_members = [{members}]\n[node]\ndata_dir = \"{name}\"\n\
              region = \"local\"\nzone = \"{zone}\"\nclient_address = \"{client_address}\"\n\
              peer_address = \"{peer_address}\"\nhttp_address = \"{http_address}\"\n\
-             [storage]\nmemtable_mib = {memtable_mib}\n[log]\nlevel = \"warn\"\n{sections}"
+             [storage]\nmemtable_mib = {memtable_mib}\n{cache}[log]\nlevel = \"warn\"\n{sections}"
         )
     }
 }

@@ -10,7 +10,7 @@ use super::grpc::USUAL_IN_FLIGHT;
 use super::subject::{ALL_MIB, MANY_IN_FLIGHT, SYNCED, Subject, WRITTEN, put};
 use crate::Result;
 use crate::cluster::load::Load;
-use crate::cluster::{self, connections};
+use crate::cluster::{self, Settings, connections};
 use crate::plan::Plan;
 use crate::report::{Goal, Report};
 use crate::sample::{Series, Spread};
@@ -21,6 +21,12 @@ const OFFERED: u64 = 20_000;
 
 /// The smallest memtables there are: flushed at half of this.
 const SMALL_MIB: u64 = 32;
+
+/// A cache for all that is written here: some two million rows, the more the faster they are written.
+const CACHE_MIB: u64 = 1024;
+
+const CACHE_BYTES: &str = "trefoil_cache_bytes";
+const CACHE_MISSES: &str = "trefoil_cache_misses_total";
 
 /// Writes and reads at QUORUM.
 pub fn measure(plan: &Plan, report: &mut Report) -> Result<()> {
@@ -114,7 +120,8 @@ impl Found {
 /// Nothing is flushed while it is measured; then everything is, and read again.
 fn in_memory(plan: &Plan, binary: &Path, echo: &EchoThread, report: &mut Report) -> Result<()> {
     let runtime = echo::single_threaded()?;
-    let mut subject = Subject::start(plan, binary, &runtime, (1, ALL_MIB))?;
+    let settings = Settings { memtable_mib: ALL_MIB, cache_mib: Some(CACHE_MIB), ..Settings::default() };
+    let mut subject = Subject::start_with(plan, binary, &runtime, &settings)?;
     let mut found = Found::nothing()?;
     for _ in 0..plan.rounds {
         echo_again(plan, echo, &mut found.echoes)?;
@@ -127,11 +134,17 @@ fn in_memory(plan: &Plan, binary: &Path, echo: &EchoThread, report: &mut Report)
     }
     offer_many(&subject, report)?;
     subject.flush_and_warm()?;
+    let missed_before = subject.cluster.metric(CACHE_MISSES)?;
     for _ in 0..plan.rounds {
         echo_again(plan, echo, &mut found.echoes_of_files)?;
         subject.read(USUAL_IN_FLIGHT, &mut found.cached)?;
         subject.read(MANY_IN_FLIGHT, &mut found.cached_many)?;
     }
+    let missed = subject.cluster.metric(CACHE_MISSES)? - missed_before;
+    let held_mib = subject.cluster.metric(CACHE_BYTES)? / f64::from(1 << 20);
+    report.fact(format!(
+        "reads from cached blocks missed the cache {missed} times; the three caches held {held_mib:.0} MiB"
+    ));
     found.compare(report);
     found.list(report);
     Ok(())

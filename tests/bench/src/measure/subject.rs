@@ -25,7 +25,7 @@ pub const MANY_IN_FLIGHT: usize = 1024;
 /// Memtables that hold everything written here.
 pub const ALL_MIB: u64 = 4096;
 
-/// Rows that are read, once they are in files: all their blocks find room in the cache of a node.
+/// Rows that are read. In a file they lie among all that were written, so that nearly every block has some.
 const READ_ROWS: u64 = 100_000;
 
 const SCHEMA: &str = "
@@ -55,7 +55,12 @@ impl<'a> Subject<'a> {
         runtime: &'a Runtime,
         (nodes_per_zone, memtable_mib): (usize, u64),
     ) -> Result<Subject<'a>> {
-        let mut cluster = Cluster::start(binary, &Settings { nodes_per_zone, memtable_mib, ..Settings::default() })?;
+        Subject::start_with(plan, binary, runtime, &Settings { nodes_per_zone, memtable_mib, ..Settings::default() })
+    }
+
+    /// The same with any settings.
+    pub fn start_with(plan: &Plan, binary: &Path, runtime: &'a Runtime, settings: &Settings) -> Result<Subject<'a>> {
+        let mut cluster = Cluster::start(binary, settings)?;
         let client = runtime.block_on(async {
             let client = cluster.connect(MANY_IN_FLIGHT).await?;
             for statement in cql::parse(SCHEMA)? {
