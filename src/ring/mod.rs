@@ -15,6 +15,8 @@
 
 use std::collections::BTreeMap;
 
+use smallvec::SmallVec;
+
 use crate::model::{Keyspace, NodeId, Token, TokenRange, Vnode, VnodeBits};
 use crate::{Error, Result};
 
@@ -45,6 +47,9 @@ pub struct Replica {
     pub zone: ZoneNumber,
 }
 
+/// Some holders of a vnode. Those of two regions take no memory of their own: every request makes such a list.
+pub type ReplicaList = SmallVec<[Replica; 6]>;
+
 /// The holders of one vnode for one keyspace, numbered. Ordered by region, so that the replicas of a region are one run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Replicas {
@@ -53,7 +58,7 @@ pub struct Replicas {
     /// The number of this placement of the vnode: 1 at birth, higher with every change of its owners.
     pub placement: u64,
     /// One per zone at most.
-    pub nodes: Vec<Replica>,
+    pub nodes: ReplicaList,
 }
 
 impl Replicas {
@@ -201,7 +206,7 @@ impl Ring {
 
     /// The holders of `vnode` in `keyspace`; none if there is no such vnode.
     pub fn replicas_of(&self, keyspace: &Keyspace, vnode: Vnode) -> Replicas {
-        let mut nodes = Vec::with_capacity(self.owners.len());
+        let mut nodes = ReplicaList::new();
         for (number, region) in self.regions.iter().enumerate() {
             let zones = region.zones.len();
             for turn in 0..copies(keyspace, region) {

@@ -12,7 +12,7 @@ use trefoil::coordinator::{
 use trefoil::model::{
     LiveColumns, Mutation, NodeId, PagePosition, ReadCommand, Slice, Stamp, Target, Token, TokenRange, Vnode,
 };
-use trefoil::ring::{Replica, Replicas, Ring};
+use trefoil::ring::{Replica, ReplicaList, Replicas, Ring};
 
 use super::event::{Answer, Event, Message, Read, ReadTarget};
 use super::log::{Job, Ticket};
@@ -45,7 +45,7 @@ pub struct ReadSession {
 /// One command and the replicas it is asked of.
 struct Round {
     op: ReadOp,
-    nodes: Vec<Replica>,
+    nodes: ReplicaList,
     placement: u64,
     run: Option<TokenRange>,
     /// Writes back to each replica that are not acknowledged yet.

@@ -6,7 +6,7 @@ use trefoil::coordinator::{Consistency, FailureReason, Requirement, WriteError, 
 use trefoil::model::{MutationName, NodeId, Stamp};
 use trefoil::received::Slice;
 use trefoil::received::namer::Tick;
-use trefoil::ring::{Replica, Replicas};
+use trefoil::ring::{ReplicaList, Replicas};
 
 use super::event::{Answer, Event, Message};
 use super::log::{Job, Ticket};
@@ -21,7 +21,7 @@ pub const TIMEOUT_US: u64 = 2_000_000;
 /// A write under way.
 pub struct Write {
     pub op: WriteOp,
-    pub nodes: Vec<Replica>,
+    pub nodes: ReplicaList,
     pub slice: Slice,
     pub record: Bytes,
     /// Whom to answer; `None` once that was done.

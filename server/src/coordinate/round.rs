@@ -11,7 +11,7 @@ use trefoil::coordinator::{
     Digest, FailureReason, ReadAction, ReadAnswer, ReadError, ReadOp, ReplicaMask, Waiting, Want, bit, indices,
 };
 use trefoil::model::{Instant, Mutation, NodeId, Page, ReadCommand, ReadCost, Stamp, TokenRange};
-use trefoil::ring::Replica as RingReplica;
+use trefoil::ring::ReplicaList;
 use trefoil_proto::convert::peer as convert;
 use trefoil_proto::v1;
 
@@ -29,7 +29,7 @@ const WIDEN_US_MAX: u64 = 200_000;
 /// One command and the replicas it is asked of.
 pub(super) struct Round {
     op: ReadOp,
-    pub(super) nodes: Vec<RingReplica>,
+    pub(super) nodes: ReplicaList,
     placement: u64,
     /// For a scan: the tokens it covers.
     pub(super) run: Option<TokenRange>,
@@ -100,7 +100,7 @@ impl Step {
 }
 
 impl Round {
-    pub(super) fn new(op: ReadOp, nodes: Vec<RingReplica>, placement: u64, run: Option<TokenRange>) -> Round {
+    pub(super) fn new(op: ReadOp, nodes: ReplicaList, placement: u64, run: Option<TokenRange>) -> Round {
         let timed = op.outstanding();
         Round {
             op,

@@ -8,7 +8,7 @@ use prost::Message;
 use trefoil::codec::{CheckedRecord, RecordKind};
 use trefoil::coordinator::{FailureReason, WriteError, WriteOp, indices};
 use trefoil::model::{Durability, Instant, KeyspaceId, NodeId, PartitionKey, Stamp, TableId, Timestamp, Vnode};
-use trefoil::ring::{Replica as RingReplica, Replicas};
+use trefoil::ring::{ReplicaList, Replicas};
 use trefoil_proto::convert::{key, mutation};
 use trefoil_proto::v1;
 use trefoil_proto::v1::pipe_answer::Result as Answer;
@@ -29,7 +29,7 @@ pub(super) const HOPS_MAX: u32 = 3;
 /// A write under way.
 pub(super) struct Write {
     pub(super) op: WriteOp,
-    pub(super) nodes: Vec<RingReplica>,
+    pub(super) nodes: ReplicaList,
     pub(super) placement: u64,
     pub(super) request: Option<Request>,
     pub(super) level: trefoil::coordinator::Consistency,
