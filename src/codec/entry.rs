@@ -148,6 +148,23 @@ pub fn walked_row(
     Ok(Some((key, EncodedRow::trusted(bytes.slice(end - row_len..end)))))
 }
 
+/// A row and its key, which lie in `memory`, for a reader that takes nothing else from there.
+///
+/// Small ones are copied. Sharing counts the owners of `memory`, in a line that is in no cache of the processor or in that of another one.
+pub fn lone_row(memory: &Bytes, key: &[u8], row: &[u8]) -> Result<(ClusteringKey, EncodedRow)> {
+    const COPIED_BYTES_MAX: usize = 1_024;
+    let take = |part: &[u8]| match part.len() <= COPIED_BYTES_MAX {
+        true => Bytes::copy_from_slice(part),
+        false => memory.slice_ref(part),
+    };
+    Ok((ClusteringKey::from_bytes(take(key))?, EncodedRow::trusted(take(row))))
+}
+
+/// Whether what stands behind the key of a header tells of neither deletion nor static row.
+pub fn is_bare_header(behind_key: &[u8]) -> bool {
+    behind_key == [0]
+}
+
 /// The encoded row in what stands behind the key of an entry that [`super::skim::skim_entry`] found to be a row.
 #[inline]
 pub fn row_behind_key(bytes: &[u8]) -> Result<&[u8]> {

@@ -14,6 +14,7 @@ use bytes::Bytes;
 use prefetch_index::prefetch_index;
 
 use crate::codec::EncodedRow;
+use crate::codec::entry::lone_row;
 use crate::codec::varint::{Cursor, VARINT_MAX_BYTES, put_bytes};
 use crate::model::{ClusteringKey, PartitionKey, Token};
 
@@ -33,7 +34,7 @@ const ALLOCATION_BYTES: usize = 48;
 /// What a processor fetches at once, in bytes.
 const LINE_BYTES: usize = 64;
 
-/// Lines of the room that are asked for ahead of a write: those of a small row. Along a larger one the processor finds its way.
+/// Lines that are asked for ahead of a read or a write: those of a small row. Along a larger one the processor finds its way.
 const LINES_AHEAD: usize = 4;
 
 /// Where a piece begins.
@@ -69,6 +70,17 @@ impl Arena {
     /// Asks for the memory where the next piece will lie. The processor goes on meanwhile.
     pub(super) fn prefetch_room(&self) {
         (0..LINES_AHEAD).for_each(|line| prefetch_index(&self.room, self.room.len() + line * LINE_BYTES));
+    }
+
+    /// The same for the beginning of a piece.
+    pub(super) fn prefetch_key(&self, place: Place) {
+        prefetch_index(self.chunk(place), place.at as usize);
+    }
+
+    /// The same for a piece that has a row.
+    pub(super) fn prefetch_row(&self, place: Place) {
+        let chunk = self.chunk(place);
+        (0..LINES_AHEAD).for_each(|line| prefetch_index(chunk, place.at as usize + line * LINE_BYTES));
     }
 
     fn put(&mut self, fields: &[&[u8]]) -> Place {
@@ -132,6 +144,13 @@ impl Arena {
         (ClusteringKey::from_bytes(key).expect("it was a key when it was put"), EncodedRow::trusted(row))
     }
 
+    /// The same for a reader that takes no other: see [`lone_row`].
+    pub(super) fn lone_row(&self, place: Place) -> (ClusteringKey, EncodedRow) {
+        let Some(chunk) = self.full(place) else { return self.row(place) };
+        let (key, row) = self.fields(place);
+        lone_row(chunk, key, row).expect("it was a key when it was put")
+    }
+
     /// The bytes of a piece's row.
     pub(super) fn row_bytes(&self, place: Place) -> &[u8] {
         self.fields(place).1
@@ -146,8 +165,12 @@ impl Arena {
 
     #[inline]
     fn cursor(&self, place: Place) -> Cursor<'_> {
-        let chunk = self.full(place).map_or(&self.room[..], |chunk| chunk);
-        Cursor::new("memtable", &chunk[place.at as usize..])
+        Cursor::new("memtable", &self.chunk(place)[place.at as usize..])
+    }
+
+    #[inline]
+    fn chunk(&self, place: Place) -> &[u8] {
+        self.full(place).map_or(&self.room[..], |chunk| chunk)
     }
 
     /// The chunk of a piece, unless it is being filled.

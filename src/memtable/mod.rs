@@ -9,7 +9,6 @@
 //! A row is copied into the arena behind its key, and eight bytes say where; a write never holds the message it came in. What a deletion covers is dropped when
 //! it arrives (see `partition.rs`), so that a memtable never yields a row that an enclosing deletion of its own covers.
 
-use std::hint::black_box;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -95,7 +94,7 @@ impl Memtable {
 
     /// Brings into the processor's caches what reads or writes of these tokens will look at first. Changes nothing and waits for no lock.
     ///
-    /// A lookup misses the caches three times, each behind the other: bucket, entry, key. Here each step is taken for all tokens before
+    /// A lookup misses the caches three times, each behind the other: bucket, entry, key and row. Here each step is taken for all tokens before
     /// the next, so that their misses overlap (group prefetching: Chen, Ailamaki, Gibbons and Mowry, 2004).
     pub fn prefetch(&self, tokens: &[Token], intent: Intent) {
         if tokens.len() < 2 || self.is_empty() {
@@ -114,9 +113,9 @@ impl Memtable {
                 shard.partitions.prefetch_room();
             }
         }
-        let keys = locked.iter().filter_map(|(shard, token)| Some((&shard.arena, shard.partitions.key_of(*token)?)));
-        for (arena, key) in keys.collect::<SmallVec<[_; PREFETCHED]>>() {
-            black_box(arena.key(key));
+        let slots = locked.iter().filter_map(|(shard, token)| Some((shard, shard.partitions.prefetch_likely(*token)?)));
+        for (shard, slot) in slots.collect::<SmallVec<[_; PREFETCHED]>>() {
+            slot.prefetch(&shard.arena);
         }
     }
 

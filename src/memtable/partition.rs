@@ -9,7 +9,7 @@ use std::iter::Peekable;
 
 use bytes::Bytes;
 
-use super::arena::Arena;
+use super::arena::{Arena, Place};
 use super::rows::{Rows, RowsWithin};
 use crate::Result;
 use crate::codec::mutation::view::MutationView;
@@ -160,7 +160,12 @@ impl Partition {
             return Glance::More;
         }
         let static_row = rare.and_then(|rare| rare.static_row.clone());
-        Glance::Lone(Lone { deletion: self.deletion(), static_row, row: row.map(|place| arena.row(place)) })
+        Glance::Lone(Lone { deletion: self.deletion(), static_row, row: row.map(|place| arena.lone_row(place)) })
+    }
+
+    /// Where its row is, if it has one that is found without a search.
+    pub(super) fn only_row(&self) -> Option<Place> {
+        if let Rows::One(place) = self.rows { Some(place) } else { None }
     }
 
     /// Pushes all of it, if there is anything.

@@ -29,10 +29,21 @@ pub(super) struct Partitions {
     sorted: OnceLock<Arc<[Token]>>,
 }
 
+/// The partition that had a token first.
 #[derive(Debug)]
-struct Slot {
+pub(super) struct Slot {
     key: Place,
     partition: Partition,
+}
+
+impl Slot {
+    /// The last step of a lookup: asks for the key, and for the row if there is but one.
+    pub(super) fn prefetch(&self, arena: &Arena) {
+        arena.prefetch_key(self.key);
+        if let Some(row) = self.partition.only_row() {
+            arena.prefetch_row(row);
+        }
+    }
 }
 
 impl Partitions {
@@ -59,9 +70,9 @@ impl Partitions {
         self.by_token.home(token)
     }
 
-    /// The second: where the key is that had the token first.
-    pub(super) fn key_of(&self, token: Token) -> Option<Place> {
-        self.by_token.get(token).map(|slot| slot.key)
+    /// The second: see [`Table::prefetch_likely`].
+    pub(super) fn prefetch_likely(&self, token: Token) -> Option<&Slot> {
+        self.by_token.prefetch_likely(token)
     }
 
     /// See [`Table::prefetch_room`].

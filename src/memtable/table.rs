@@ -86,6 +86,15 @@ impl<V> Table<V> {
         self.parts.get(self.part_of(hash)).map(|part| Home(&part.buckets[part.home(hash)]))
     }
 
+    /// The value that is most likely the token's, and its memory is asked for: which token it has is not looked at.
+    pub(super) fn prefetch_likely(&self, token: Token) -> Option<&V> {
+        let (chunk, at) = self.candidates(token)?.next()?;
+        // It may reach into the line of the next one.
+        prefetch_index(self.chunk(chunk), at);
+        prefetch_index(self.chunk(chunk), at + 1);
+        Some(&self.chunk(chunk)[at].1)
+    }
+
     /// Asks for the place where the next entry will lie, which may reach into a second line of memory.
     pub(super) fn prefetch_room(&self) {
         prefetch_index(&self.filling, self.filling.len());
@@ -113,12 +122,16 @@ impl<V> Table<V> {
 
     /// The chunk of a token's entry, and its place in there.
     fn find(&self, token: Token) -> Option<(usize, usize)> {
+        self.candidates(token)?.find(|(chunk, at)| self.chunk(*chunk)[*at].0 == token)
+    }
+
+    /// The same of all entries that have the token's hash; none while the table is empty.
+    #[inline]
+    fn candidates(&self, token: Token) -> Option<impl Iterator<Item = (usize, usize)>> {
         let hash = self.hash(token);
         let part = self.parts.get(self.part_of(hash))?;
-        let alike = part.probes(hash).map_while(|at| part.buckets[at]).filter(|bucket| bucket.hash == hash);
-        let mut places =
-            alike.map(|bucket| (bucket.entry as usize / CHUNK_ENTRIES, bucket.entry as usize % CHUNK_ENTRIES));
-        places.find(|(chunk, at)| self.chunk(*chunk)[*at].0 == token)
+        let alike = part.probes(hash).map_while(|at| part.buckets[at]).filter(move |bucket| bucket.hash == hash);
+        Some(alike.map(|bucket| (bucket.entry as usize / CHUNK_ENTRIES, bucket.entry as usize % CHUNK_ENTRIES)))
     }
 
     fn chunk(&self, number: usize) -> &[(Token, V)] {
