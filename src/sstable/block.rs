@@ -10,15 +10,20 @@
 //! ```
 //!
 //! Entries have no table of offsets in the file: whoever reads a block walks over it once (which also checks that it is
-//! whole and in order), and what is cached has the table made by that walk. So a row or partition is found by binary
+//! whole and in order), and what is cached has the table made by that walk. So a row or partition is found by a
 //! search, and no row but the wanted one is decoded.
 
-use bytes::Bytes;
+use std::convert::Infallible;
 
+use bytes::Bytes;
+use prefetch_index::prefetch_index;
+
+use super::near::Spread;
 use super::order::{Disorder, Order};
 use crate::codec::EncodedRow;
 use crate::codec::entry::{
-    Trust, put_deletion, put_row_bytes, read_deletion, read_entry, read_header_behind_key, read_static_row, walked_row,
+    Trust, is_bare_header, lone_row, put_deletion, put_row_bytes, read_deletion, read_entry, read_header_behind_key,
+    read_static_row, row_behind_key, walked_row,
 };
 use crate::codec::skim::{Outline, skim_entry};
 use crate::codec::varint::{Cursor, Reader, put_bytes, put_varint, varint_len};
@@ -33,6 +38,12 @@ const STATIC_ROW_HERE: u8 = 0x10;
 
 /// A guess at the size of an entry, for the table of a block's entries.
 const ENTRY_BYTES_USUAL: usize = 128;
+
+/// What a processor fetches at once, in bytes.
+const LINE_BYTES: usize = 64;
+
+/// Lines that are asked for ahead of a lookup: those of a header with a small row, or of the tokens around a guess.
+const LINES_AHEAD: usize = 4;
 
 /// The partition that a block begins within, and how things stand there.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -104,6 +115,8 @@ pub(super) struct Block {
     entries: Box<[Entry]>,
     /// The headers in it: tokens, and which entries they are.
     partitions: Box<[(Token, u32)]>,
+    /// The tokens of those.
+    tokens: Spread,
     /// The changes of range deletions in it, by entry.
     changes: Box<[(u32, Option<Deletion>)]>,
 }
@@ -146,8 +159,12 @@ impl Block {
             return Err(reader.corrupt("it continues a partition of which nothing follows").into());
         }
         let Walk { entries, partitions, changes, .. } = walk;
+        let tokens = match (partitions.first(), partitions.last()) {
+            (Some((first, _)), Some((last, _))) => Spread { count: partitions.len() as u32, ends: (*first, *last) },
+            _ => Spread::EMPTY,
+        };
         let (entries, partitions, changes) = (entries.into(), partitions.into(), changes.into());
-        Ok(Block { bytes, continued, entries, partitions, changes })
+        Ok(Block { bytes, continued, entries, partitions, tokens, changes })
     }
 
     /// What it was decoded from.
@@ -220,6 +237,11 @@ impl Block {
         }
     }
 
+    /// An entry that is a row, for a reader that takes no other: see [`lone_row`].
+    pub(super) fn lone_row(&self, entry: u32) -> Result<(ClusteringKey, EncodedRow)> {
+        lone_row(&self.bytes, self.key(entry), row_behind_key(self.entry(entry).1)?)
+    }
+
     /// Whether range deletions begin or end among these entries.
     pub(super) fn has_changes(&self, span: Span) -> bool {
         let before = self.changes.partition_point(|(at, _)| *at < span.start);
@@ -239,8 +261,11 @@ impl Block {
     /// Deletion and static row of the partition whose header an entry is.
     pub(super) fn header(&self, entry: u32) -> Result<(Option<Deletion>, Option<EncodedRow>)> {
         let Entry { end, key_end, .. } = self.entries[entry as usize];
-        let behind_key = self.bytes.slice(key_end as usize..end as usize);
-        read_header_behind_key(&mut Reader::new("SSTable block entry", behind_key), Trust::Trusted)
+        let behind_key = key_end as usize..end as usize;
+        if is_bare_header(&self.bytes[behind_key.clone()]) {
+            return Ok((None, None));
+        }
+        read_header_behind_key(&mut Reader::new("SSTable block entry", self.bytes.slice(behind_key)), Trust::Trusted)
     }
 
     #[inline]
@@ -294,9 +319,35 @@ impl Block {
     }
 
     fn partitions_up_to(&self, token: Token, key: Option<&[u8]>) -> usize {
-        self.partitions.partition_point(|(other, header)| {
-            *other < token || (*other == token && key.is_none_or(|key| self.key(*header) <= key))
-        })
+        let token_at = |at: u32| Ok::<_, Infallible>(self.partitions[at as usize].0);
+        let is_wanted = |at: u32| Ok(key.is_none_or(|key| self.key(self.partitions[at as usize].1) <= key));
+        let Ok(count) = self.tokens.leading(token, token_at, is_wanted);
+        count as usize
+    }
+
+    /// The header of the last partition of this token that begins here. No key is looked at.
+    pub(super) fn header_of(&self, token: Token) -> Option<u32> {
+        let (found, header) = self.partitions[self.partitions_up_to(token, None).checked_sub(1)?];
+        (found == token).then_some(header)
+    }
+
+    /// Asks for the memory where the search for a token will look. The processor goes on meanwhile.
+    pub(super) fn prefetch_token(&self, token: Token) {
+        const IN_A_LINE: usize = LINE_BYTES / size_of::<(Token, u32)>();
+        let first = (self.tokens.guess(token) as usize).saturating_sub((LINES_AHEAD - 1) * IN_A_LINE / 2);
+        (0..LINES_AHEAD).for_each(|line| prefetch_index(&self.partitions, first + line * IN_A_LINE));
+    }
+
+    /// The same for what says where an entry and the next one stand.
+    pub(super) fn prefetch_place(&self, entry: u32) {
+        prefetch_index(&self.entries, entry as usize);
+        prefetch_index(&self.entries, entry as usize + 2);
+    }
+
+    /// The same for the bytes from an entry's key on.
+    pub(super) fn prefetch_bytes(&self, entry: u32) {
+        let at = self.entries[entry as usize].key_at as usize;
+        (0..LINES_AHEAD).for_each(|line| prefetch_index(&self.bytes, at + line * LINE_BYTES));
     }
 
     /// The first entry of `span` for which `before` does not hold; it must hold for a leading run only.

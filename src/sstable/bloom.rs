@@ -16,6 +16,7 @@
 //! line is a scaled hash, that is the filter that the smaller number would have given.
 
 use bytes::Bytes;
+use prefetch_index::prefetch_index;
 
 use crate::{Corrupt, Result};
 
@@ -116,6 +117,13 @@ impl Bloom {
     /// The section's bytes.
     pub(super) fn bytes(&self) -> &[u8] {
         &self.bytes
+    }
+
+    /// Asks for the line of a hash, which in a mapped file may lie across two of the processor's.
+    pub(super) fn prefetch(&self, hash: u64) {
+        let (line, _) = place(hash, self.bytes.len() / LINE_BYTES);
+        prefetch_index(&self.bytes, line * LINE_BYTES);
+        prefetch_index(&self.bytes, (line + 1) * LINE_BYTES - 1);
     }
 
     /// `false`: this hash was not added. `true`: perhaps it was.

@@ -96,6 +96,11 @@ impl BlockCache {
         found
     }
 
+    /// As [`BlockCache::get`], but it counts neither as a hit or a miss nor as a use of the block.
+    pub(super) fn peek(&self, id: &BlockId) -> Option<Arc<Block>> {
+        self.blocks.peek(id)
+    }
+
     pub(super) fn insert(&self, id: BlockId, block: Arc<Block>) {
         self.blocks.insert(id, block);
     }

@@ -65,6 +65,11 @@ impl Filter {
         self.bloom.bytes()
     }
 
+    /// Asks for what is looked at first about a row of the partition, or without one about the partition.
+    pub(super) fn prefetch(&self, partition: Token, row: Option<RowHash>) {
+        self.bloom.prefetch(row.filter(|_| self.knows == Knows::Rows).map_or(partition.0 as u64, |row| row.0));
+    }
+
     /// `false`: nothing of the partition is in the file.
     pub(super) fn may_hold_partition(&self, partition: Token) -> bool {
         self.bloom.may_contain(partition.0 as u64)

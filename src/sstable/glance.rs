@@ -10,25 +10,32 @@ use super::reader::Sstable;
 use super::rows::seek_block;
 use crate::Result;
 use crate::codec::EncodedRow;
-use crate::model::{Deletion, Direction, Fragment, Glance, Lone, PartitionKey, ReadCost, Slice};
+use crate::model::{Deletion, Direction, Glance, Lone, PartitionKey, ReadCost, Slice};
+
+/// What a lookup asks for.
+#[derive(Debug, Clone)]
+pub struct Point<'a> {
+    /// The partition.
+    pub key: &'a PartitionKey,
+    /// Its rows, of which one is expected at most.
+    pub slice: Slice,
+    /// The only row that can lie in the slice, if there is but one.
+    pub row: Option<RowHash>,
+}
 
 impl Sstable {
-    /// What it holds of the partition within the slice, as [`Sstable::partition`] would yield it, unless that changes nothing
-    /// of what was `seen` in other places. `row`: the only one that can lie in the slice, if there is but one.
+    /// What it holds at the point, as [`Sstable::partition`] would yield it, unless that changes nothing of what was `seen` in other
+    /// places.
     pub fn glance(
         &self,
-        key: &PartitionKey,
-        slice: &Slice,
-        row: Option<RowHash>,
+        point: &Point<'_>,
         seen: &Glance<EncodedRow>,
         access: Access,
         cost: &mut ReadCost,
     ) -> Result<Glance<EncodedRow>> {
+        let Point { key, slice, row } = point;
         let is_seen = || Ok::<_, crate::Error>(row.is_some() && !self.may_change(seen)?);
-        let first = match self.may_matter(key, std::slice::from_ref(slice), row.as_slice()) && !is_seen()? {
-            true => seek_block(&self.index, key, slice, Direction::Forward)?,
-            false => None,
-        };
+        let first = if self.may_matter_to(point) && !is_seen()? { self.block_of(point)? } else { None };
         let Some(number) = first else {
             cost.sstables_skipped += 1;
             return Ok(Glance::Absent);
@@ -44,16 +51,24 @@ impl Sstable {
         if to > from + 1 || (to == block.len() && self.goes_on_within(number + 1, key, slice)?) {
             return Ok(Glance::More);
         }
-        let row = match to > from {
-            false => None,
-            true => match block.fragment(from).map_err(|error| self.placed_in_block(error, number))? {
-                Fragment::Row(key, row) => Some((key, row)),
-                _ => return Ok(Glance::More),
-            },
-        };
+        if block.has_changes(Span { start: from, end: to, ..span }) {
+            return Ok(Glance::More);
+        }
+        let row = (to > from).then(|| block.lone_row(from)).transpose();
+        let row = row.map_err(|error| self.placed_in_block(error, number))?;
         cost.rows += u64::from(row.is_some());
         let (deletion, static_row) = self.header(number, &block, span, access, cost)?;
         Lone { deletion, static_row, row }.shadowed().map(Glance::Lone)
+    }
+
+    /// Whether a lookup can see anything of this file, by its statistics and its filter.
+    pub(super) fn may_matter_to(&self, point: &Point<'_>) -> bool {
+        self.may_matter(point.key, std::slice::from_ref(&point.slice), point.row.as_slice())
+    }
+
+    /// The block in which a lookup begins; none if the point lies before the first.
+    pub(super) fn block_of(&self, point: &Point<'_>) -> Result<Option<u32>> {
+        seek_block(&self.index, point.key, &point.slice, Direction::Forward)
     }
 
     /// Whether the next block begins within the partition, and within the slice.

@@ -9,10 +9,9 @@
 //! Entries ascend by (token, key, place), and the empty place comes before every other, so that one binary search finds
 //! the block of a partition as well as the block of a row in a wide partition. It is searched as it stands in the file.
 
-use std::cmp::Ordering;
-
 use bytes::Bytes;
 
+use super::near::Spread;
 use crate::codec::varint::{Cursor, put_bytes, put_varint};
 use crate::model::{PartitionKey, Token};
 use crate::{Corrupt, Error, Result};
@@ -20,9 +19,6 @@ use crate::{Corrupt, Error, Result};
 const WHAT: &str = "SSTable index";
 const COUNT_BYTES: usize = 4;
 const OFFSET_BYTES: usize = 4;
-
-/// So many times a block is looked for where its token says; from then on what is left is halved.
-const GUESSES_MAX: u32 = 6;
 
 /// An index that is being written.
 #[derive(Default)]
@@ -65,9 +61,8 @@ impl IndexBuilder {
 pub(super) struct Index {
     bytes: Bytes,
     offsets_at: usize,
-    count: u32,
-    /// The tokens at which the first and the last block begin.
-    ends: (Token, Token),
+    /// The tokens at which blocks begin.
+    tokens: Spread,
     /// Where the blocks end in the file.
     blocks_end: u64,
 }
@@ -98,9 +93,9 @@ impl Index {
             .checked_mul(OFFSET_BYTES)
             .and_then(|len| rest.len().checked_sub(len))
             .ok_or_else(|| corrupt("it is shorter than its count says"))?;
-        let mut index = Index { bytes, offsets_at, count, ends: (Token(0), Token(0)), blocks_end };
+        let mut index = Index { bytes, offsets_at, tokens: Spread::EMPTY, blocks_end };
         if let Some(last) = count.checked_sub(1) {
-            index.ends = (index.token(0)?, index.token(last)?);
+            index.tokens = Spread { count, ends: (index.token(0)?, index.token(last)?) };
         }
         Ok(index)
     }
@@ -112,7 +107,7 @@ impl Index {
 
     /// How many blocks there are.
     pub(super) fn count(&self) -> u32 {
-        self.count
+        self.tokens.count
     }
 
     /// The entry of a block; `block` is below the count.
@@ -133,36 +128,8 @@ impl Index {
 
     /// As [`Index::leading`], where every block that begins before `token` is wanted and none behind it: only those that
     /// begin at the token are decoded and asked about.
-    ///
-    /// Tokens are hashes, spread evenly over a file, so that a block stands about where its token says: a few looks find
-    /// it, where halving takes one for each doubling of the file, nearly all of which miss the processor's cache. What is
-    /// spread otherwise, a wide partition above all, is halved.
     pub(super) fn leading_near(&self, token: Token, wanted: impl Fn(&IndexEntry<'_>) -> bool) -> Result<u32> {
-        let (mut low, mut high) = (0, self.count);
-        let (mut below, mut above) = self.ends;
-        let mut guesses = GUESSES_MAX;
-        while low < high {
-            let middle = match guesses {
-                0 => low + (high - low) / 2,
-                _ => low + share(below, token, above, high - low),
-            };
-            guesses = guesses.saturating_sub(1);
-            let found = self.token(middle)?;
-            let is_wanted = match found.cmp(&token) {
-                Ordering::Less => true,
-                Ordering::Equal => {
-                    guesses = 0;
-                    wanted(&self.entry(middle)?)
-                }
-                Ordering::Greater => false,
-            };
-            if is_wanted {
-                (low, below) = (middle + 1, found);
-            } else {
-                (high, above) = (middle, found);
-            }
-        }
-        Ok(low)
+        self.tokens.leading(token, |block| self.token(block), |block| Ok(wanted(&self.entry(block)?)))
     }
 
     /// The token at which a block begins; `block` is below the count.
@@ -181,7 +148,7 @@ impl Index {
 
     /// How many blocks from the first on satisfy `wanted`, which must hold for a leading run of them only.
     pub(super) fn leading(&self, wanted: impl Fn(&IndexEntry<'_>) -> bool) -> Result<u32> {
-        let (mut low, mut high) = (0, self.count);
+        let (mut low, mut high) = (0, self.count());
         while low < high {
             let middle = low + (high - low) / 2;
             if wanted(&self.entry(middle)?) {
@@ -192,21 +159,6 @@ impl Index {
         }
         Ok(low)
     }
-}
-
-/// How many of `count` blocks, fewer than all, probably begin before `token`, if what stands before them begins at `below`
-/// and what follows them at `above`.
-fn share(below: Token, token: Token, above: Token, count: u32) -> u32 {
-    if token <= below {
-        return 0;
-    }
-    if token >= above {
-        return count - 1;
-    }
-    let distance = |to: Token| (to.0 as u64).wrapping_sub(below.0 as u64);
-    // The highest 32 bits of both say enough, and their products fit.
-    let shift = 32_u32.saturating_sub(distance(above).leading_zeros());
-    ((distance(token) >> shift) * u64::from(count) / ((distance(above) >> shift) + 1)) as u32
 }
 
 fn corrupt(reason: impl Into<String>) -> Corrupt {

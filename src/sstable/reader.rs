@@ -94,8 +94,12 @@ impl Sstable {
 
     /// Whether the file may hold anything of the partition: surely not if this says no.
     pub fn may_hold_partition(&self, key: &PartitionKey) -> bool {
-        let within = self.stats.keys.as_ref().is_some_and(|(first, last)| (first..=last).contains(&key));
-        within && self.filter.may_hold_partition(key.token())
+        self.spans(key) && self.filter.may_hold_partition(key.token())
+    }
+
+    /// Whether the partition lies between its first and its last one.
+    pub(super) fn spans(&self, key: &PartitionKey) -> bool {
+        self.stats.keys.as_ref().is_some_and(|(first, last)| (first..=last).contains(&key))
     }
 
     /// Where each vnode stands in it.

@@ -25,12 +25,11 @@ impl Sstable {
     /// Whether a read of these slices of the partition can see anything of this file. `rows`: which rows the slices are, if
     /// each of them is one.
     pub(super) fn may_matter(&self, key: &PartitionKey, slices: &[Slice], rows: &[RowHash]) -> bool {
-        let is_within = self.stats.keys.as_ref().is_some_and(|(first, last)| first <= key && key <= last);
         let is_known = || match rows {
             [] => self.filter.may_hold_partition(key.token()),
             rows => self.filter.may_concern_rows(key.token(), rows),
         };
-        is_within && is_known() && self.may_hold(slices)
+        self.spans(key) && is_known() && self.may_hold(slices)
     }
 
     /// Whether it may have anything of the partition but rows. Most files have nothing but rows of any, which their

@@ -12,7 +12,7 @@ use super::names::Names;
 use super::table::{Span, Table};
 use crate::codec::CheckedRecord;
 use crate::commitlog::Position;
-use crate::memtable::{Intent, PREFETCHED};
+use crate::memtable::PREFETCHED;
 use crate::model::{TableId, Token, VnodeBits};
 use crate::received::Slice;
 use crate::{Error, Result};
@@ -45,21 +45,6 @@ impl Memory {
         let mut holders: Vec<_> = self.tables.load().values().cloned().collect();
         holders.extend(self.leaving.lock().values().cloned());
         holders
-    }
-
-    /// Prepares active memtables for lookups of these partitions, neighbours of one table together.
-    pub(super) fn prefetch(&self, partitions: impl Iterator<Item = (TableId, Token)>) {
-        let mut partitions = partitions.peekable();
-        while let Some((id, _)) = partitions.peek().copied() {
-            let neighbours = std::iter::from_fn(|| partitions.next_if(|(table, _)| *table == id));
-            let tokens: SmallVec<[Token; PREFETCHED]> = neighbours.take(PREFETCHED).map(|(_, token)| token).collect();
-            // A single miss has none to overlap with.
-            if tokens.len() > 1
-                && let Some(table) = self.tables.load().get(&id)
-            {
-                table.view().active.prefetch(&tokens, Intent::Read);
-            }
-        }
     }
 
     /// Applies a logged record, in log order. One of an unknown table has no effect, but its name is received.

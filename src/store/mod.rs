@@ -53,6 +53,7 @@ mod memory;
 mod names;
 mod page;
 mod point;
+mod prefetch;
 mod quarantine;
 mod read;
 mod recovery;

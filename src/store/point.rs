@@ -6,20 +6,22 @@ use super::view::View;
 use crate::Result;
 use crate::codec::EncodedRow;
 use crate::model::{Direction, Glance, Order, PartitionKey, ReadCommand, ReadCost, Slice, Target, Type};
-use crate::sstable::{Access, RowHash};
+use crate::sstable::{Access, Point, RowHash};
 
-/// The partition and the slice of a read that begins at the slice's start and may find no more than one row, by the form
-/// of the slice: from before to after one key. It may be the key's beginning, and then there may be more.
-pub(super) fn sought(command: &ReadCommand) -> Option<(&PartitionKey, Slice)> {
+/// What a read asks for that begins at its slice's start and may find no more than one row, by the form of the slice: from
+/// before to after one key. It may be the key's beginning, and then there may be more.
+pub(super) fn sought<'a>(command: &'a ReadCommand, types: &[(Type, Order)]) -> Option<Point<'a>> {
     let (Target::Partition(key), None, Direction::Forward) = (&command.target, &command.after, command.direction)
     else {
         return None;
     };
-    match command.slices.as_slice() {
-        [] => Some((key, Slice::all())),
-        [slice] if slice.surrounds_one_prefix() => Some((key, slice.clone())),
-        _ => None,
-    }
+    let slice = match command.slices.as_slice() {
+        [] => Slice::all(),
+        [slice] if slice.surrounds_one_prefix() => slice.clone(),
+        _ => return None,
+    };
+    let row = slice.only_row(types).map(|components| RowHash::of(key, components));
+    Some(Point { key, slice, row })
 }
 
 /// The most rows that a read looks for in the filters of files one by one.
@@ -34,18 +36,16 @@ pub(super) fn rows_sought(key: &PartitionKey, slices: &[Slice], types: &[(Type, 
     slices.iter().map(row).collect::<Option<_>>().unwrap_or_default()
 }
 
-/// What the view holds of the partition within the slice. `row`: the only one that can lie in it, if there is but one.
+/// What the view holds at the point.
 pub(super) fn glance(
     view: &View,
-    key: &PartitionKey,
-    slice: &Slice,
-    row: Option<RowHash>,
+    point: &Point<'_>,
     access: Access,
     cost: &mut ReadCost,
 ) -> Result<Glance<EncodedRow>> {
     let mut glance = Glance::Absent;
     for memtable in view.memtables() {
-        glance = glance.merge(memtable.glance(key, slice))?;
+        glance = glance.merge(memtable.glance(point.key, &point.slice))?;
         if matches!(glance, Glance::More) {
             return Ok(glance);
         }
@@ -58,7 +58,7 @@ pub(super) fn glance(
             cost.sstables_skipped += (view.files.len() - at) as u64;
             break;
         }
-        let found = file.sstable.glance(key, slice, row, &glance, access, cost)?;
+        let found = file.sstable.glance(point, &glance, access, cost)?;
         glance = glance.merge(found)?;
         if matches!(glance, Glance::More) {
             break;

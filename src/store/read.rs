@@ -21,18 +21,10 @@ use crate::model::{
     Bound, Direction, Glance, Merge, Page, PageEnd, PagePosition, PartitionKey, ReadCommand, ReadCost, RowPosition,
     ScanRange, Slice, Stream, Target, TokenRange,
 };
-use crate::sstable::{Access, FragmentStream, RowHash};
+use crate::sstable::{Access, FragmentStream, Point};
 use crate::{Error, Result};
 
 impl Store {
-    /// Makes reads cheaper that this thread is about to do one after the other: see [`Memtable::prefetch`](crate::memtable::Memtable::prefetch).
-    pub fn prefetch<'a>(&self, commands: impl Iterator<Item = &'a ReadCommand>) {
-        self.memory.prefetch(commands.filter_map(|command| match &command.target {
-            Target::Partition(key) => Some((command.table, key.token())),
-            Target::Scan(_) => None,
-        }));
-    }
-
     /// Answers a read from one view of the table.
     pub fn read(&self, command: &ReadCommand, access: Access) -> Result<Page> {
         self.read_with_cost(command, access).map(|(page, _)| page)
@@ -50,8 +42,8 @@ impl Store {
 }
 
 fn answer(view: &View, command: &ReadCommand, spec: &TableSpec, access: Access) -> Result<(Page, ReadCost)> {
-    if let Some((key, slice)) = point::sought(command)
-        && let Some(answer) = read_lone(view, command, spec, key, &slice, access)?
+    if let Some(point) = point::sought(command, &spec.clustering)
+        && let Some(answer) = read_lone(view, command, spec, &point, access)?
     {
         return Ok(answer);
     }
@@ -68,13 +60,12 @@ fn read_lone(
     view: &View,
     command: &ReadCommand,
     spec: &TableSpec,
-    key: &PartitionKey,
-    slice: &Slice,
+    point: &Point<'_>,
     access: Access,
 ) -> Result<Option<(Page, ReadCost)>> {
+    let Point { key, slice, .. } = point;
     let mut cost = ReadCost::default();
-    let row = slice.only_row(&spec.clustering).map(|components| RowHash::of(key, components));
-    let lone = match point::glance(view, key, slice, row, access, &mut cost)? {
+    let lone = match point::glance(view, point, access, &mut cost)? {
         Glance::More => return Ok(None),
         Glance::Absent => return Ok(Some((Page { entries: Bytes::new(), end: PageEnd::Complete }, cost))),
         Glance::Lone(lone) => lone,

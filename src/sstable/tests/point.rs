@@ -3,6 +3,7 @@
 use super::*;
 use crate::Error;
 use crate::model::Glance;
+use crate::sstable::Point;
 
 /// Partition 0: 100 rows in many blocks, under one long range deletion, with a static row in the first block.
 fn wide() -> Data {
@@ -64,7 +65,7 @@ fn a_row_that_is_not_there_costs_nothing_unless_the_file_says_more_of_the_partit
         let is_read = |b: &i32| {
             let (slice, mut cost) = (Slice::one(&clustering(1, *b)), ReadCost::default());
             let row = rows_sought(&key, std::slice::from_ref(&slice)).pop();
-            file.glance(&key, &slice, row, &Glance::Absent, Access::Disk, &mut cost).unwrap();
+            file.glance(&Point { key: &key, slice, row }, &Glance::Absent, Access::Disk, &mut cost).unwrap();
             cost.sstables_read > 0
         };
         assert!((0..100).map(|b| b * 2).all(|b| is_read(&b)), "a row is hidden");
@@ -79,6 +80,42 @@ fn a_row_that_is_not_there_costs_nothing_unless_the_file_says_more_of_the_partit
     assert_eq!(looked_into(&deleted), 99);
     data.at(0).delete(before(&[1, 10]), after(&[1, 20]), 3);
     assert_eq!(looked_into(&data), 99);
+}
+
+#[test]
+fn prefetching_finds_the_headers_of_what_is_cached_and_changes_nothing() {
+    let mut data = Data::default();
+    (0..200).for_each(|key| data.at(key).put(1, 1, 50));
+    let file = data.file(1_000);
+    let keys: Vec<PartitionKey> = (0..400).map(partition_key).collect();
+    let points: Vec<Point<'_>> = keys.iter().map(|key| Point { key, slice: Slice::all(), row: None }).collect();
+    file.prefetch(&points);
+    assert!(file.cached_blocks(&points).is_empty());
+    assert_eq!(file.cache_usage(), (0, 0, 0), "a block was read, or counted as missed");
+
+    for point in &points {
+        file.glance(point, &Glance::Absent, Access::Disk, &mut ReadCost::default()).unwrap();
+    }
+    let usage = file.cache_usage();
+    file.prefetch(&points);
+    let blocks = file.cached_blocks(&points);
+    let headers = blocks.iter().filter_map(|(block, token)| Some(block.key(block.header_of(*token)?)));
+    assert!(headers.eq(keys[..200].iter().map(|key| &key.bytes()[..])));
+    assert_eq!(file.cache_usage(), usage);
+}
+
+#[test]
+fn a_lookup_answers_rows_that_are_copied_and_rows_that_share_their_block() {
+    let lengths = [0, 100, 1_000, 1_024, 5_000, 20_000];
+    let mut data = Data::default();
+    (0..).zip(lengths).for_each(|(b, len)| data.at(0).put(1, b, len));
+    let (file, key) = (data.file(16 << 10), partition_key(0));
+    for (b, len) in (0..).zip(lengths) {
+        let point = Point { key: &key, slice: Slice::one(&clustering(1, b)), row: None };
+        let found = file.glance(&point, &Glance::Absent, Access::Disk, &mut ReadCost::default()).unwrap();
+        let Glance::Lone(lone) = found else { panic!("{len} bytes: {found:?}") };
+        assert_eq!(lone.row, Some((clustering(1, b), row(5, len))));
+    }
 }
 
 #[test]

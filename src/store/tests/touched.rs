@@ -301,6 +301,34 @@ fn what_a_read_has_touched_is_told() {
     assert_eq!(warm, ReadCost { blocks_cached: 1, blocks_read: 0, ..expected });
 }
 
+/// It runs on threads that must not wait for the disk, before anybody has looked whether the commands make sense.
+#[test]
+fn prefetching_any_reads_fetches_no_block_and_changes_no_answer() {
+    let mut node = roomy();
+    for timestamp in 1..=3 {
+        node.flush();
+        (0..20).for_each(|number| node.write(&rows(number, [(i32::from(number % 3), value("v", timestamp))])));
+    }
+    let slices = |number: u8| if number < 20 { vec![Slice::one(&row_key(1))] } else { Vec::new() };
+    let mut commands: Vec<_> = (0..50).map(|n| read_partition(n % 25, slices(n), Direction::Forward)).collect();
+    commands.insert(7, scan());
+    let unknown = [ReadCommand { table: OTHER, ..scan() }, ReadCommand { table: OTHER, ..scan() }];
+    let prefetch = || node.store.prefetch(commands.iter().chain(&unknown).chain(&commands));
+    let cache = || {
+        let status = node.store.status();
+        (status.cache_bytes, status.cache_hits, status.cache_misses)
+    };
+    let pages = || commands.iter().map(|command| read(&node, command).0).collect::<Vec<_>>();
+
+    prefetch();
+    assert_eq!(cache(), (0, 0, 0));
+    let (answered, used) = (pages(), cache());
+    assert!(used.0 > 0, "no file was read");
+    prefetch();
+    assert_eq!(cache(), used);
+    assert_eq!(pages(), answered);
+}
+
 #[test]
 fn large_partitions_are_told_of_when_they_are_written() {
     let mut node = Node::new();

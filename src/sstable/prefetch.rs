@@ -1,0 +1,44 @@
+//! Lookups that come together wait for memory together.
+//!
+//! ```text
+//!   filter ─► index ─► cache ─► the block's tokens ─► its table of entries ─► the row
+//! ```
+//!
+//! In a large cache each of these steps misses the processor's caches, and none can begin before the one before it has ended. Here
+//! a step is taken for all lookups before the next, as [`crate::memtable::Memtable::prefetch`] does.
+//!
+//! **Invariant:** it changes nothing: no block is read, none counts as used, and what is damaged is left for the lookup to tell.
+
+use std::sync::Arc;
+
+use smallvec::SmallVec;
+
+use super::block::Block;
+use super::glance::Point;
+use super::reader::Sstable;
+use crate::model::Token;
+
+/// Something of each lookup; so many take no memory of their own.
+type OfEach<T> = SmallVec<[T; 16]>;
+
+impl Sstable {
+    /// Brings into the processor's caches what [`Sstable::glance`] will look at for these points, as far as their blocks are cached.
+    pub fn prefetch(&self, points: &[Point<'_>]) {
+        let blocks = self.cached_blocks(points);
+        blocks.iter().for_each(|(block, token)| block.prefetch_token(*token));
+        let headers = blocks.iter().filter_map(|(block, token)| Some((block, block.header_of(*token)?)));
+        let headers: OfEach<_> = headers.inspect(|(block, header)| block.prefetch_place(*header)).collect();
+        headers.iter().for_each(|(block, header)| block.prefetch_bytes(*header));
+    }
+
+    /// The blocks in which these points will be looked for, each with the point's token.
+    pub(super) fn cached_blocks(&self, points: &[Point<'_>]) -> OfEach<(Arc<Block>, Token)> {
+        let within: OfEach<&Point<'_>> = points.iter().filter(|point| self.spans(point.key)).collect();
+        within.iter().for_each(|point| self.filter.prefetch(point.key.token(), point.row));
+        let known = within.into_iter().filter(|point| self.may_matter_to(point));
+        let numbers = known.filter_map(|point| Some((self.block_of(point).ok()??, point.key.token())));
+        // All numbers first: the cache's lock waits for every load before it.
+        let numbers: OfEach<_> = numbers.collect();
+        numbers.into_iter().filter_map(|(number, token)| Some((self.cache.peek(&(self.id, number))?, token))).collect()
+    }
+}

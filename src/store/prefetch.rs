@@ -1,0 +1,44 @@
+//! Reads that have come together are prepared together: memtable and files fetch what all of them will look at.
+
+use smallvec::SmallVec;
+
+use super::table::Table;
+use super::{Store, point};
+use crate::memtable::{Intent, PREFETCHED};
+use crate::model::{ReadCommand, Target};
+
+/// Something of each of the reads that are prepared together.
+type OfEach<T> = SmallVec<[T; PREFETCHED]>;
+
+impl Store {
+    /// Makes reads cheaper that this thread is about to do one after the other. Changes nothing and reads no block: see
+    /// [`Memtable::prefetch`](crate::memtable::Memtable::prefetch) and [`Sstable::prefetch`](crate::sstable::Sstable::prefetch).
+    pub fn prefetch<'a>(&self, commands: impl Iterator<Item = &'a ReadCommand>) {
+        let mut commands = commands.peekable();
+        while let Some(id) = commands.peek().map(|command| command.table) {
+            let neighbours = std::iter::from_fn(|| commands.next_if(|command| command.table == id));
+            let neighbours: OfEach<&ReadCommand> = neighbours.take(PREFETCHED).collect();
+            // A single miss has none to overlap with.
+            if neighbours.len() > 1
+                && let Some(table) = self.memory.tables.load().get(&id)
+            {
+                prefetch(table, &neighbours);
+            }
+        }
+    }
+}
+
+fn prefetch(table: &Table, commands: &[&ReadCommand]) {
+    let view = table.view();
+    let tokens = commands.iter().filter_map(|command| match &command.target {
+        Target::Partition(key) => Some(key.token()),
+        Target::Scan(_) => None,
+    });
+    view.active.prefetch(&tokens.collect::<OfEach<_>>(), Intent::Read);
+    if !view.files.is_empty() {
+        let spec = table.spec();
+        let points: OfEach<_> =
+            commands.iter().filter_map(|command| point::sought(command, &spec.clustering)).collect();
+        view.files.iter().for_each(|file| file.sstable.prefetch(&points));
+    }
+}
