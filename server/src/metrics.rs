@@ -17,6 +17,7 @@ use trefoil::model::ReadCost;
 use trefoil::ring::NodeState;
 use trefoil::store::{CompactionStatus, ScrubStatus};
 
+use crate::alarms;
 use crate::clock;
 use crate::coordinate::{Guardrail, Kind, Shared};
 use crate::hints::{Hints, TargetStatus};
@@ -68,6 +69,7 @@ const SSTABLE_BYTES: &str = "trefoil_sstable_bytes";
 const QUARANTINED: &str = "trefoil_sstables_quarantined";
 const LOG_FAILED: &str = "trefoil_log_failed";
 const STORAGE_FAILED: &str = "trefoil_storage_failed";
+const ALARMS: &str = "trefoil_alarms";
 const SNAPSHOTS: &str = "trefoil_snapshots";
 const SNAPSHOT_ONLY_BYTES: &str = "trefoil_snapshot_only_bytes";
 const TABLES_LEAVING: &str = "trefoil_tables_leaving";
@@ -244,6 +246,7 @@ fn look_at(shared: &Shared) {
     gauge!(QUARANTINED).set(store.sstables_quarantined as f64);
     gauge!(LOG_FAILED).set(if shared.replica.store().log_failure().is_some() { 1.0 } else { 0.0 });
     gauge!(STORAGE_FAILED).set(if shared.storage_failure().is_some() { 1.0 } else { 0.0 });
+    gauge!(ALARMS).set(alarms::active(shared).len() as f64);
     gauge!(SNAPSHOTS).set(store.snapshots as f64);
     gauge!(SNAPSHOT_ONLY_BYTES).set(store.snapshot_only_bytes as f64);
     gauge!(TABLES_LEAVING).set(store.tables_leaving as f64);
@@ -405,6 +408,7 @@ fn describe() {
     describe_gauge!(QUARANTINED, "Files that are damaged or missing, and answer nothing");
     describe_gauge!(LOG_FAILED, "1 if the commit log takes no more writes until the node is started again");
     describe_gauge!(STORAGE_FAILED, "1 while files cannot be written, or once the metadata log has stopped here");
+    describe_gauge!(ALARMS, "Alarms that are raised; `trefoil status` shows their causes");
     describe_gauge!(SNAPSHOTS, "Snapshots, damaged ones included");
     describe_gauge!(SNAPSHOT_ONLY_BYTES, Unit::Bytes, "Files that only snapshots hold");
     describe_gauge!(TABLES_LEAVING, "Tables that are gone and whose data has not followed yet");

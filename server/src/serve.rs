@@ -22,7 +22,7 @@ use crate::coordinate::Shared;
 use crate::http::{self, Condition, Health, Trouble};
 use crate::node::{Node, NodeSettings, StartError};
 use crate::signal::StopSignals;
-use crate::{huge_pages, metrics};
+use crate::{alarms, huge_pages, metrics};
 
 /// Threads of the runtime that everything but the data path runs on.
 const CONTROL_THREADS: usize = 2;
@@ -173,7 +173,8 @@ fn trouble(shared: &Shared) -> Trouble {
         format!("{} of {keyspace}.{table} is quarantined: {}", file.path.display(), file.reason)
     });
     let fatal = store.log_failure().map(|cause| format!("the commit log takes no more writes since {cause}"));
-    Trouble { fatal, warnings: shared.storage_failure().into_iter().chain(quarantined).collect() }
+    let alarms = alarms::active(shared).into_iter().map(|alarm| format!("alarm {}: {}", alarm.name, alarm.message));
+    Trouble { fatal, warnings: alarms.chain(shared.storage_failure()).chain(quarantined).collect() }
 }
 
 /// Done when standard input ends, if that is to stop the node.

@@ -1,7 +1,9 @@
 //! `trefoil status`: the nodes as one of them sees them.
 
 use serde_json::{Value as Json, json};
-use trefoil_proto::v1::{ArchiveStanding, Epoch, NodeState, NodeStatus, PeerView, QuarantinedFile, StatusResponse};
+use trefoil_proto::v1::{
+    Alarm, ArchiveStanding, Epoch, NodeState, NodeStatus, PeerView, QuarantinedFile, StatusResponse,
+};
 
 use super::error::Result;
 use super::output::{Align, bytes};
@@ -99,7 +101,8 @@ fn cells(status: &NodeStatus) -> Vec<String> {
 fn troubles(status: &NodeStatus) -> Vec<String> {
     let id = status.node.as_ref().map_or(0, |node| node.id);
     let Some(report) = &status.report else { return Vec::new() };
-    let mut lines = Vec::new();
+    let alarm = |alarm: &Alarm| format!("node {id}: ALARM {}: {}", alarm.name, alarm.message);
+    let mut lines: Vec<String> = report.alarms.iter().map(alarm).collect();
     if !report.log_failure.is_empty() {
         lines.push(format!("node {id}: the commit log takes no more writes since {}", report.log_failure));
     }
@@ -197,6 +200,10 @@ fn peer_json(peer: &PeerView) -> Json {
     })
 }
 
+fn alarm_json(alarm: &Alarm) -> Json {
+    json!({ "name": alarm.name, "message": alarm.message })
+}
+
 fn quarantined_json(file: &QuarantinedFile) -> Json {
     json!({
         "path": file.path,
@@ -237,6 +244,7 @@ fn node_json(status: &NodeStatus) -> Json {
             "snapshot_only_bytes": report.snapshot_only_bytes,
             "tables_leaving": report.tables_leaving,
             "quarantined": report.quarantined.iter().map(quarantined_json).collect::<Vec<_>>(),
+            "alarms": report.alarms.iter().map(alarm_json).collect::<Vec<_>>(),
             "hint_bytes": report.hint_bytes,
             "hint_oldest_s": report.hint_oldest_s,
             "hints_refused": report.hints_refused,

@@ -15,6 +15,7 @@ use trefoil::store::QuarantinedFile;
 use trefoil_proto::convert::schema as convert;
 use trefoil_proto::v1;
 
+use crate::alarms;
 use crate::backup::Crew;
 use crate::clock;
 use crate::coordinate::Shared;
@@ -134,6 +135,7 @@ impl Control {
             peers: self.shared.peers.views().iter().map(peer_view).collect(),
             clock_off_us: self.shared.peers.own_clock_off(),
             clock_us: clock::wall_us(),
+            alarms: alarms::active(&self.shared),
             ..v1::NodeReport::default()
         };
         self.report_hints(&mut report);
