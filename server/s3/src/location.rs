@@ -14,7 +14,7 @@ pub struct Location {
     pub region: String,
     /// The bucket.
     pub bucket: String,
-    /// What all keys begin with, without slashes at its ends; may be empty.
+    /// What all keys begin with, without a leading slash; a trailing one is ignored. May be empty.
     pub prefix: String,
     /// Whether the bucket stands in the path, not in the host: what most stores other than AWS want.
     pub path_style: bool,
@@ -28,7 +28,8 @@ impl Location {
     pub fn check(&self) -> Result<()> {
         let refuse = |reason: String| Err(Error::new(Class::Invalid, "location", self.to_string(), reason));
         let is_name = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-' || c == '.';
-        let Location { bucket, prefix, endpoint, region, .. } = self;
+        let Location { bucket, endpoint, region, .. } = self;
+        let prefix = self.bare_prefix();
         if !(3..=63).contains(&bucket.len()) || !bucket.chars().all(is_name) {
             return refuse(format!(
                 "bucket {bucket:?} must have 3 to 63 characters, small letters, digits, dots and hyphens"
@@ -54,7 +55,13 @@ impl Location {
 
     /// The whole key of what is called `key` here.
     pub(crate) fn key(&self, key: &str) -> String {
-        if self.prefix.is_empty() { key.to_owned() } else { format!("{}/{key}", self.prefix) }
+        let prefix = self.bare_prefix();
+        if prefix.is_empty() { key.to_owned() } else { format!("{prefix}/{key}") }
+    }
+
+    /// The prefix without its trailing slash.
+    fn bare_prefix(&self) -> &str {
+        self.prefix.strip_suffix('/').unwrap_or(&self.prefix)
     }
 }
 
@@ -73,6 +80,6 @@ fn is_endpoint(endpoint: &str) -> bool {
 impl fmt::Display for Location {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "s3://{}", self.bucket)?;
-        if self.prefix.is_empty() { Ok(()) } else { write!(f, "/{}", self.prefix) }
+        if self.bare_prefix().is_empty() { Ok(()) } else { write!(f, "/{}", self.bare_prefix()) }
     }
 }

@@ -6,7 +6,7 @@
 //!     behind     the log behind a part, as far as it is needed
 //!     read       a table at that time: merged files, records of the logs, both       extract   files that need no merging
 //!     verify     is a backup whole     prune   what no kept one needs goes     mirror   a second copy of all
-//!     lease      one run at a time does either
+//!     lease      one run at a time does either          discovery   the clusters that have backups in a bucket
 //! ```
 //!
 //! **Invariant:** nothing is read of an object of another cluster, of a damaged one, or of one that a later build wrote; the
@@ -14,6 +14,7 @@
 
 mod behind;
 mod choice;
+mod discovery;
 mod extract;
 mod lease;
 mod mirror;
@@ -35,6 +36,7 @@ use trefoil::model::NodeId;
 use uuid::Uuid;
 
 pub use self::choice::{Wanted, When};
+pub use self::discovery::{Discovery, FoundCluster, Overview, describe_clusters, discover};
 pub use self::extract::Extract;
 pub use self::mirror::{Mirror, Mirrored};
 pub use self::moment::{CHOICE_VERSION, Moment, Source};
