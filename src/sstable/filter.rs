@@ -29,7 +29,7 @@ impl RowHash {
         RowHash::new(partition.token(), components)
     }
 
-    fn new(partition: Token, components: &[u8]) -> RowHash {
+    pub(super) fn new(partition: Token, components: &[u8]) -> RowHash {
         match components {
             [] => RowHash(partition.0 as u64),
             components => RowHash(beyond_rows(partition) ^ Token::of(components).0 as u64),
@@ -73,6 +73,11 @@ impl Filter {
     /// `false`: nothing of the partition is in the file.
     pub(super) fn may_hold_partition(&self, partition: Token) -> bool {
         self.bloom.may_contain(partition.0 as u64)
+    }
+
+    /// `false`: the row itself is not in the file.
+    pub(super) fn may_hold_row(&self, partition: Token, row: RowHash) -> bool {
+        self.may_hold_partition(partition) && (self.knows == Knows::Partitions || self.bloom.may_contain(row.0))
     }
 
     /// `false`: nothing in the file concerns these rows of the partition.

@@ -1,8 +1,9 @@
 //! What compaction is doing, what waits for it, and what the files cost: numbers for people, metrics and whoever steers.
 
 use super::Store;
-use crate::compaction::{Action, overlap, settled_bytes};
+use crate::compaction::{Action, overlap};
 use crate::model::TableId;
+use crate::sstable::distinct_bytes;
 
 /// Flushes wait for compaction where so many files of a table hold one token: reads would open all of them.
 pub const OVERLAP_MAX: usize = 200;
@@ -106,7 +107,7 @@ impl Store {
                 aside_files: facts.iter().filter(|file| busy.aside.contains(&file.id)).count() as u64,
                 read_amplification: overlap(&facts) as u64,
                 write_amplification: ratio(flushed + compacted, flushed),
-                space_amplification: ratio(bytes, settled_bytes(&facts, self.identity.vnode_bits)),
+                space_amplification: ratio(bytes, distinct_bytes(view.files.iter().map(|file| &*file.sstable))),
             })
         });
         CompactionStatus { running, tables: tables.collect() }

@@ -38,6 +38,7 @@ mod quarantine;
 mod replication;
 mod scrub;
 mod snapshots;
+mod space;
 mod straight;
 mod threads;
 mod touched;

@@ -1,0 +1,47 @@
+//! An estimate of how much of a table's SSTables is rows that another of its SSTables also holds.
+//!
+//! The first key of each block is a sample of a file's rows, weighted by size. It is looked up in the bloom filters of the
+//! larger files, so no block is read.
+
+use std::cmp::Reverse;
+
+use super::filter::RowHash;
+use super::index::IndexEntry;
+use super::reader::Sstable;
+
+/// Keys sampled for one estimate, shared among the files by size; every file gets at least one.
+const SAMPLES: u64 = 256;
+
+/// The estimated size in bytes of `files` if every row were in only one of them.
+pub(crate) fn distinct_bytes<'a>(files: impl IntoIterator<Item = &'a Sstable>) -> u64 {
+    let mut files: Vec<&Sstable> = files.into_iter().collect();
+    files.sort_by_key(|file| (Reverse(file.bytes), file.id));
+    let total_bytes = files.iter().map(|file| file.bytes).sum::<u64>().max(1);
+    let distinct = files.iter().enumerate().map(|(at, file)| {
+        let larger: Vec<&Sstable> = files[..at].iter().copied().filter(|other| may_share_rows(file, other)).collect();
+        let blocks = u64::from(file.blocks());
+        let samples = SAMPLES.saturating_mul(file.bytes).div_ceil(total_bytes).min(blocks);
+        if larger.is_empty() || samples == 0 {
+            return file.bytes;
+        }
+        let entries = (0..samples).filter_map(|sample| file.index.entry((sample * blocks / samples) as u32).ok());
+        let duplicates = entries.filter(|entry| larger.iter().any(|other| may_hold(other, entry))).count() as u64;
+        file.bytes - file.bytes.saturating_mul(duplicates) / samples
+    });
+    distinct.sum()
+}
+
+/// Whether the partition ranges and the clustering ranges of two files overlap.
+fn may_share_rows(one: &Sstable, other: &Sstable) -> bool {
+    fn are_disjoint<T: Ord>(one: Option<&(T, T)>, other: Option<&(T, T)>) -> bool {
+        one.zip(other).is_some_and(|(one, other)| one.1 < other.0 || other.1 < one.0)
+    }
+    !are_disjoint(one.stats.keys.as_ref(), other.stats.keys.as_ref())
+        && !are_disjoint(one.stats.clustering.as_ref(), other.stats.clustering.as_ref())
+}
+
+/// Whether `file` may hold the row that a block starts with; for a block that starts with a partition, that partition.
+fn may_hold(file: &Sstable, entry: &IndexEntry<'_>) -> bool {
+    let components = entry.place.split_last().map_or(&[][..], |(_, components)| components);
+    file.filter.may_hold_row(entry.token, RowHash::new(entry.token, components))
+}
