@@ -4,6 +4,7 @@
 //!   kept backups      by age, by count among those of the same, by tag; always the newest of everything, and of what is newer
 //!     their objects   manifest, parts, files, pieces up to the cut
 //!     their logs      every later piece, so that any time since the oldest of them can be had (not for those kept by a tag alone)
+//!                     by the time of the cut and by the time of the upload, since the nodes' clocks may have been wrong
 //!   being restored    the same, of whichever backup
 //!   under way         whatever the parts of a running or paused backup list, and the logs behind them
 //!   young             everything that was made within the grace period: uploaded, and not yet listed by anybody
@@ -87,15 +88,20 @@ pub struct Marks {
 impl Retention {
     /// The backups that are kept, and how.
     pub fn kept(&self, manifests: &[Manifest], now: Stamp) -> BTreeMap<Uuid, Kept> {
+        self.kept_by(manifests, now, |manifest| manifest.cut)
+    }
+
+    /// The same, where `time` gives the age and order of backups.
+    fn kept_by(&self, manifests: &[Manifest], now: Stamp, time: impl Fn(&Manifest) -> Stamp) -> BTreeMap<Uuid, Kept> {
         let mut newest_first: Vec<&Manifest> = manifests.iter().collect();
-        newest_first.sort_by_key(|manifest| std::cmp::Reverse((manifest.cut, manifest.backup)));
+        newest_first.sort_by_key(|manifest| std::cmp::Reverse((time(manifest), manifest.cut, manifest.backup)));
         let mut kept = BTreeMap::new();
         // So many newer ones there are of the same. Frequent backups of one table do not push out those of everything.
         let mut newer: BTreeMap<Scope, usize> = BTreeMap::new();
         for manifest in newest_first {
             let is_held_by_newer = newer.contains_key(&Scope::All) || newer.contains_key(&manifest.scope);
             let rank = newer.entry(manifest.scope).or_default();
-            let young = |days: u32| now.0.saturating_sub(manifest.cut.0) <= i64::from(days).saturating_mul(DAY_US);
+            let young = |days: u32| now.0.saturating_sub(time(manifest).0) <= i64::from(days).saturating_mul(DAY_US);
             let by_age = self.days.is_some_and(young);
             let by_count = self.count.is_some_and(|count| *rank < count as usize);
             *rank += 1;
@@ -113,8 +119,28 @@ impl Retention {
 impl Facts {
     /// The backups that stay, and how: those that are kept, and those that are being restored from.
     pub fn kept(&self, retention: &Retention, now: Stamp) -> BTreeMap<Uuid, Kept> {
+        self.kept_with_grace(retention, now, 0)
+    }
+
+    /// The same, and also the backups whose manifest or hold was uploaded less than `grace_us` ago.
+    ///
+    /// A node's clock dates a backup's cut and the bucket's clock dates its upload. The retention rules are applied to
+    /// both dates, and a backup stays if either keeps it.
+    pub fn kept_with_grace(&self, retention: &Retention, now: Stamp, grace_us: i64) -> BTreeMap<Uuid, Kept> {
+        let dated = self
+            .objects
+            .iter()
+            .filter(|seen| [layout::BACKUPS, layout::HOLDS].iter().any(|prefix| seen.key.starts_with(prefix)));
+        let uploads: BTreeMap<&str, Stamp> = dated.map(|seen| (seen.key.as_str(), seen.modified_at)).collect();
+        // An object that is missing from the listing was uploaded after it.
+        let uploaded_at = |key: String| uploads.get(key.as_str()).copied().unwrap_or(now);
+        let is_young = |key: String| now.0.saturating_sub(uploaded_at(key).0) < grace_us;
         let mut kept = retention.kept(&self.manifests, now);
-        for hold in self.holds.iter().filter(|hold| hold.until > now) {
+        let by_upload = retention.kept_by(&self.manifests, now, |manifest| uploaded_at(manifest.key()));
+        kept.extend(by_upload.into_iter().filter(|(_, how)| *how == Kept::Whole));
+        let young = self.manifests.iter().filter(|manifest| is_young(manifest.key()));
+        kept.extend(young.map(|manifest| (manifest.backup, Kept::Whole)));
+        for hold in self.holds.iter().filter(|hold| hold.until > now || is_young(hold.key())) {
             if self.manifests.iter().any(|manifest| manifest.backup == hold.backup) {
                 kept.insert(hold.backup, Kept::Whole);
             }
@@ -123,7 +149,7 @@ impl Facts {
     }
 }
 
-/// The backups whose parts [`mark`] must know: kept ones and those under way.
+/// The backups whose parts [`mark`] must know, beside those of [`Facts::kept_with_grace`]: kept ones and those under way.
 pub fn parts_of(facts: &Facts, retention: &Retention, now: Stamp) -> BTreeSet<Uuid> {
     let under_way = facts.intents.iter().filter(|intent| intent.may_complete(now)).map(|intent| intent.backup);
     facts.kept(retention, now).into_keys().chain(under_way).collect()
@@ -131,7 +157,7 @@ pub fn parts_of(facts: &Facts, retention: &Retention, now: Stamp) -> BTreeSet<Uu
 
 /// Tells what is needed. `grace_us`: nothing younger than that goes.
 pub fn mark(facts: &Facts, retention: &Retention, now: Stamp, grace_us: i64) -> Marks {
-    let needed = Needed::of(facts, retention, now);
+    let needed = Needed::of(facts, retention, now, grace_us);
     let mut marks = Marks::default();
     for object in &facts.objects {
         let Some(key) = Key::parse(&object.key) else {
@@ -163,8 +189,8 @@ struct Needed {
 }
 
 impl Needed {
-    fn of(facts: &Facts, retention: &Retention, now: Stamp) -> Needed {
-        let kept = facts.kept(retention, now);
+    fn of(facts: &Facts, retention: &Retention, now: Stamp, grace_us: i64) -> Needed {
+        let kept = facts.kept_with_grace(retention, now, grace_us);
         let running = facts.intents.iter().filter(|intent| intent.may_complete(now));
         let under_way: BTreeSet<Uuid> = running.map(|intent| intent.backup).collect();
         let mut keys = BTreeSet::new();

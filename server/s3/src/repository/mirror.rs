@@ -75,6 +75,11 @@ impl Repository {
         right: &Right<'_>,
         progress: &(dyn Fn(u64, u64) + Sync),
     ) -> Result<Mirrored> {
+        // The lease identifies the place, whichever host name or path style leads to it.
+        if self.is_leased_by(right.run).await {
+            let reason = "the target is the source itself; name another bucket or prefix";
+            return Err(Error::new(Class::Invalid, "mirror", format!("cluster {}", self.cluster), reason));
+        }
         let index = self.index().await?;
         let mut manifests = Vec::new();
         for entry in &index.entries {

@@ -56,12 +56,21 @@ pub(crate) const AT_ONCE: usize = 16;
 pub struct Repository {
     store: Arc<dyn ObjectStore>,
     cluster: Uuid,
+    checks_clock: bool,
 }
 
 impl Repository {
     /// The objects of `cluster` in `bucket`.
     pub fn new(bucket: Arc<dyn ObjectStore>, cluster: Uuid) -> Repository {
-        Repository { store: Arc::new(Below::new(bucket, &layout::cluster_prefix(cluster))), cluster }
+        let store = Arc::new(Below::new(bucket, &layout::cluster_prefix(cluster)));
+        Repository { store, cluster, checks_clock: false }
+    }
+
+    /// Makes [`Repository::prune`], and [`Repository::mirror`] into this repository, refuse a clock that disagrees with the
+    /// bucket's. Without this they trust the clock that they are given, which suits only a simulated one.
+    #[must_use]
+    pub fn with_clock_check(self) -> Repository {
+        Repository { checks_clock: true, ..self }
     }
 
     /// The cluster.

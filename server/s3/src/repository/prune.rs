@@ -23,7 +23,7 @@ use trefoil::model::Stamp;
 use uuid::Uuid;
 
 use super::layout::{self, Key};
-use super::lease::{Clock, Right};
+use super::lease::Right;
 use super::{AT_ONCE, Repository, decoded};
 use crate::{Class, Creation, Error, Result, UnfinishedUpload};
 
@@ -37,7 +37,7 @@ pub struct Prune {
     pub id: Uuid,
     /// Which backups stay.
     pub retention: Retention,
-    /// Nothing younger than this goes, in microseconds.
+    /// No backup or object that was uploaded less than this long ago is removed, in microseconds.
     pub grace_us: i64,
 }
 
@@ -66,11 +66,12 @@ impl Repository {
         self.found(prune, &facts, &lists, now).await
     }
 
-    /// Does what is to be done now; `clock` tells the time. The same call again goes on with it.
+    /// Does what is to be done now; `clock` tells the time. The same call again goes on with it. With a wall clock,
+    /// call this on a repository [with the clock check](Repository::with_clock_check).
     pub async fn prune(&self, prune: &Prune, clock: &(dyn Fn() -> Stamp + Sync)) -> Result<Pruned> {
         let right = self.right_to_prune(prune.id, clock).await?;
         let outcome = {
-            let mut pruning = pin!(self.prune_by(&right, prune, clock));
+            let mut pruning = pin!(self.prune_by(&right, prune));
             // Whenever it goes on: a request is made again, too, by a run that was held up in its midst.
             let checked = poll_fn(|context| match right.check() {
                 Ok(()) => pruning.as_mut().poll(context),
@@ -85,8 +86,8 @@ impl Repository {
         outcome.and_then(|pruned| back.map(|()| pruned))
     }
 
-    async fn prune_by(&self, right: &Right<'_>, prune: &Prune, clock: Clock<'_>) -> Result<Pruned> {
-        let now = clock();
+    async fn prune_by(&self, right: &Right<'_>, prune: &Prune) -> Result<Pruned> {
+        let now = right.since;
         let facts = self.facts(prune, now).await?;
         let lists = self.condemned().await?;
         let mut pruned = self.found(prune, &facts, &lists, now).await?;
@@ -110,7 +111,7 @@ impl Repository {
             pruned.removed = (pruned.removed.0 + 1, pruned.removed.1.saturating_add(seen.bytes));
         }
         // What is needed again is no longer condemned either.
-        for list in lists.iter().filter(|list| is_due(list, now)) {
+        for list in lists.iter().filter(|list| is_due(list, &facts, now)) {
             right.check()?;
             self.store.delete(&list.key()).await?;
         }
@@ -122,11 +123,11 @@ impl Repository {
 
     async fn found(&self, prune: &Prune, facts: &Facts, lists: &[Condemned], now: Stamp) -> Result<Pruned> {
         let marks = mark(facts, &prune.retention, now, prune.grace_us);
-        let kept = facts.kept(&prune.retention, now);
+        let kept = facts.kept_with_grace(&prune.retention, now, prune.grace_us);
         let backups =
             facts.manifests.iter().map(|manifest| manifest.backup).filter(|id| !kept.contains_key(id)).collect();
         let due_keys: BTreeSet<&String> =
-            lists.iter().filter(|list| is_due(list, now)).flat_map(|list| &list.keys).collect();
+            lists.iter().filter(|list| is_due(list, facts, now)).flat_map(|list| &list.keys).collect();
         let waiting_keys: BTreeSet<&String> = lists.iter().flat_map(|list| &list.keys).collect();
         let mut due: Vec<Seen> = marks.unneeded.iter().filter(|seen| due_keys.contains(&seen.key)).cloned().collect();
         due.sort_by_key(|seen| (order(&seen.key), seen.key.clone()));
@@ -153,13 +154,15 @@ impl Repository {
         facts.intents = self.all(layout::INTENTS, Intent::decode).await?;
         facts.holds = self.all(layout::HOLDS, Hold::decode).await?;
         facts.manifests = self.all(layout::BACKUPS, Manifest::decode).await?;
-        for backup in parts_of(&facts, &prune.retention, now) {
+        let kept = facts.kept_with_grace(&prune.retention, now, prune.grace_us);
+        let mut needed = parts_of(&facts, &prune.retention, now);
+        needed.extend(kept.keys());
+        for backup in needed {
             let parts: Vec<Part> = self.all(&format!("{}{backup}/", layout::PARTS), Part::decode).await?;
             facts.parts.extend(parts);
         }
         let missing =
             facts.manifests.iter().flat_map(|manifest| manifest.parts.iter().map(|part| (manifest.backup, part.node)));
-        let kept = facts.kept(&prune.retention, now);
         for (backup, node) in missing.filter(|(backup, _)| kept.contains_key(backup)) {
             if !facts.parts.iter().any(|part| (part.backup, part.node) == (backup, node)) {
                 let reason =
@@ -206,8 +209,11 @@ impl Repository {
     }
 }
 
-fn is_due(list: &Condemned, now: Stamp) -> bool {
-    now.0.saturating_sub(list.published_at.0) >= CONDEMNED_US
+/// Whether the list has waited long enough, both by the clock of the run that published it and by the bucket's.
+fn is_due(list: &Condemned, facts: &Facts, now: Stamp) -> bool {
+    let key = list.key();
+    let uploaded_at = facts.objects.iter().find(|seen| seen.key == key).map_or(now, |seen| seen.modified_at);
+    now.0.saturating_sub(list.published_at.max(uploaded_at).0) >= CONDEMNED_US
 }
 
 /// Manifests go first, then what they list, so that none is ever there without what it lists.

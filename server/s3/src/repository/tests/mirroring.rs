@@ -97,3 +97,10 @@ fn a_mirror_copies_no_damage() {
     let error = mirror(&world, &copy).unwrap_err();
     assert_eq!(error.place, file, "{error}");
 }
+
+#[test]
+fn a_mirror_onto_its_own_source_is_refused() {
+    let world = world(14, 40);
+    let error = mirror(&world, &Repository::new(world.bucket.clone(), CLUSTER)).unwrap_err();
+    assert!(error.reason.contains("the target is the source itself"), "{error}");
+}
