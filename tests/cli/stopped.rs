@@ -497,6 +497,9 @@ fn rows_come_back_from_the_directories_of_snapshots() {
     let merged = export(&[&first, &second, "--format", "jsonl"]);
     let places: Vec<i64> = merged.lines().map(|line| json(line)["c"].as_i64().unwrap()).collect();
     assert_eq!(places, [1, 2, 3, 7]);
+    let file = node.folder("rows.jsonl");
+    assert_eq!(export(&[&first, &second, "--output", &file]), "");
+    assert_eq!(std::fs::read_to_string(&file).unwrap(), merged);
     let schema = export(&[&second, "--schema"]);
     assert!(schema.starts_with("CREATE TABLE demo.t (\n    p text,\n    c int,\n"), "{schema}");
 
@@ -507,4 +510,6 @@ fn rows_come_back_from_the_directories_of_snapshots() {
     // A damaged file gives no rows of its own, and the command fails.
     damage(&Path::new(&first).join(format!("{}.sst", made.files[0].id)), 60);
     fails(&["snapshot", "export", "--table", "demo.t", &first]);
+    fails(&["snapshot", "export", "--table", "demo.t", &first, "--output", &file]);
+    assert_eq!(std::fs::read_to_string(&file).unwrap(), merged, "the previous export stays");
 }

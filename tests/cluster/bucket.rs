@@ -13,8 +13,8 @@ use trefoil_s3::local::{Credentials, HttpFault, LocalS3, Request};
 use crate::process::{Process, Settings};
 
 const NAME: &str = "backups";
-const ACCESS_KEY: &str = "test";
-const SECRET_KEY: &str = "nobody-is-told-this";
+pub const ACCESS_KEY: &str = "test";
+pub const SECRET_KEY: &str = "nobody-is-told-this";
 
 /// Decides what becomes of a request.
 type Hook = dyn Fn(&Request) -> Option<HttpFault> + Send;

@@ -63,6 +63,10 @@ pub enum Error {
     #[error("{0}")]
     Usage(&'static str),
 
+    /// The same, where the message names a value.
+    #[error("{0}")]
+    Arguments(String),
+
     /// A store's files, read without a cluster.
     #[error(transparent)]
     Store(#[from] trefoil::Error),
@@ -199,6 +203,6 @@ impl Error {
 
     /// What the process ends with: 1, or 2 where the command line is at fault.
     pub fn exit_code(&self) -> u8 {
-        if matches!(self, Error::Usage(_)) { 2 } else { 1 }
+        if matches!(self, Error::Usage(_) | Error::Arguments(_)) { 2 } else { 1 }
     }
 }

@@ -1,16 +1,13 @@
 //! `trefoil export`: a table as a file.
 
-use std::fs::File;
-use std::io::{self, Write};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Instant;
 
 use clap::Args;
-use flate2::Compression;
-use flate2::write::GzEncoder;
 use futures_util::TryStreamExt;
 
-use super::error::{Error, Result};
+use super::destination::Destination;
+use super::error::Result;
 use super::progress::{Progress, Summary};
 use super::rows::{Format, Printer};
 use super::table_name::TableName;
@@ -21,7 +18,7 @@ use super::{Global, output, scan};
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   trefoil export demo.flights flights.csv.gz --null NA
-  trefoil export demo.flights --format jsonl > flights.jsonl")]
+  trefoil export demo.flights flights.jsonl")]
 pub struct Export {
     /// The table
     #[arg(value_name = "KS.TABLE")]
@@ -29,9 +26,9 @@ pub struct Export {
     /// The file, compressed if its name ends in .gz
     #[arg(value_name = "FILE[.gz]")]
     file: Option<PathBuf>,
-    /// How to write rows
-    #[arg(long, default_value = "csv")]
-    format: Format,
+    /// How to write rows; by default as the file's name says (.csv, .jsonl), else csv
+    #[arg(long)]
+    format: Option<Format>,
     /// Only these columns, in this order
     #[arg(long, value_name = "A,B", value_delimiter = ',')]
     columns: Option<Vec<String>>,
@@ -43,40 +40,23 @@ pub struct Export {
 impl Export {
     /// Does it.
     pub async fn run(self, global: &Global) -> Result<()> {
-        let Some(file) = &self.file else {
-            let (summary, _) = self.write(global, io::stdout().lock()).await?;
-            output::note(&if global.json { summary.json().to_string() } else { summary.text() });
-            return Ok(());
-        };
-        let part = part_of(file);
-        let created = File::create(&part).map_err(|source| Error::file("create", &part, source))?;
-        let done = if file.extension().is_some_and(|extension| extension == "gz") {
-            let gzip = GzEncoder::new(created, Compression::fast());
-            match self.write(global, gzip).await {
-                Ok((summary, gzip)) => gzip.finish().map(|file| (summary, file)).map_err(|error| failed(&part, error)),
-                Err(error) => Err(error),
-            }
-        } else {
-            self.write(global, created).await
-        };
-        let named = done.and_then(|(summary, created)| {
-            created.sync_all().and_then(|()| std::fs::rename(&part, file)).map_err(|error| failed(file, error))?;
-            Ok(summary)
-        });
-        if named.is_err() {
-            // What is left is not whole and would only be taken for it.
-            let _ = std::fs::remove_file(&part);
+        let out = Destination::open(self.file.as_deref())?;
+        let is_file = out.is_file();
+        let summary = self.write(global, out).await?;
+        let text = if global.json { summary.json().to_string() } else { summary.text() };
+        if is_file {
+            return output::line(&text);
         }
-        let summary = named?;
-        output::line(&if global.json { summary.json().to_string() } else { summary.text() })
+        output::note(&text);
+        Ok(())
     }
 
-    async fn write<W: Write>(&self, global: &Global, out: W) -> Result<(Summary, W)> {
+    async fn write(&self, global: &Global, out: Destination) -> Result<Summary> {
         let started = Instant::now();
         let client = global.connect().await?;
         let name = self.table.to_string();
         let view = client.table(&name).await?;
-        let form = scan::form(self.format, &self.null)?;
+        let form = scan::form(Format::for_output(self.format, self.file.as_deref(), Format::Csv), &self.null)?;
         let columns = self.columns.as_deref();
         let mut rows = scan::rows(&client, &name, &view.table, columns)?;
         let mut printer = Printer::new(&view.table, columns, form, out)?;
@@ -89,18 +69,7 @@ impl Export {
         }
         progress.clear();
         let bytes = printer.bytes;
-        let out = printer.finish()?;
-        Ok((Summary { rows: count, bytes, elapsed: started.elapsed() }, out))
+        printer.finish()?.finish()?;
+        Ok(Summary { rows: count, bytes, elapsed: started.elapsed() })
     }
-}
-
-/// Where a file is written before it is whole.
-fn part_of(file: &Path) -> PathBuf {
-    let mut name = file.as_os_str().to_owned();
-    name.push(".part");
-    PathBuf::from(name)
-}
-
-fn failed(path: &Path, source: io::Error) -> Error {
-    Error::file("write to", path, source)
 }

@@ -9,6 +9,7 @@
 //! that come and go, and may be begun again at any line.
 
 mod load;
+mod rejects;
 mod source;
 
 use std::fmt;
@@ -24,6 +25,7 @@ use super::rows::Format;
 use super::table_name::TableName;
 use super::{Global, output, scan};
 use load::{Load, Loaded, Target};
+use rejects::RejectFile;
 use source::{Rejects, Source};
 
 /// Requests in flight, unless said otherwise.
@@ -57,7 +59,7 @@ pub struct Import {
     /// Go on after so many bad lines
     #[arg(long, value_name = "N", default_value_t = 0)]
     max_errors: u64,
-    /// Where bad lines are written as they were
+    /// Where bad lines are written as they were; with --skip-lines they are appended
     #[arg(long, value_name = "FILE", requires = "max_errors")]
     reject: Option<PathBuf>,
     /// Requests in flight
@@ -100,11 +102,16 @@ impl Import {
         let started = Instant::now();
         let format = self.format()?;
         scan::form(format, &self.null)?;
+        if let Some(reject) = &self.reject {
+            rejects::check_is_not_input(reject, &self.file)?;
+        }
         let client = global.connect_with(load::TIMEOUT, self.in_flight as usize).await?;
         let name = self.table.to_string();
         let view = client.table(&name).await?;
-        let rejects = Rejects::new(self.max_errors, self.reject.as_deref())?;
         let source = Source::open(&self.file, format, view.table.clone().into(), self.null, self.skip_lines)?;
+        // After the input, so that an import that cannot start leaves the file alone.
+        let reject_file = self.reject.as_deref().map(|path| RejectFile::open(path, self.skip_lines > 0)).transpose()?;
+        let rejects = Rejects::new(self.max_errors, reject_file.clone());
         let progress = Progress::of_file(source.file_bytes());
         let position = source.position();
         let (chunks, thread) = source.start(rejects, progress.clone());
@@ -112,21 +119,17 @@ impl Import {
         let load = Load::new(target, self.in_flight as usize, self.skip_lines, progress.clone(), position.clone());
         let loaded = load.run(chunks).await;
         progress.clear();
+        if let (Err(stopped), Some(file)) = (&loaded, &reject_file) {
+            file.stop_after(stopped.done_through);
+        }
         let (loaded, rejected) = source::ended(loaded, thread)?;
         let summary = Summary { rows: loaded.rows, bytes: position.unpacked(), elapsed: started.elapsed() };
         print_summary(global, &summary, &loaded, rejected)
     }
 
     fn format(&self) -> Result<Format> {
-        if let Some(format) = self.format {
-            return Ok(format);
-        }
-        let name = self.file.to_string_lossy();
-        match name.trim_end_matches(".gz").rsplit_once('.') {
-            Some((_, "csv")) => Ok(Format::Csv),
-            Some((_, "jsonl" | "ndjson")) => Ok(Format::Jsonl),
-            _ => Err(Error::Usage("the name of the file does not say what it is; add --format csv or --format jsonl")),
-        }
+        let unknown = Error::Usage("the name of the file does not say what it is; add --format csv or --format jsonl");
+        self.format.or_else(|| Format::of_file(&self.file)).ok_or(unknown)
     }
 }
 

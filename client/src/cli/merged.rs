@@ -1,6 +1,5 @@
 //! Rows of a stream that was merged without a cluster, printed as those that a cluster answers.
 
-use std::io;
 use std::sync::Arc;
 
 use trefoil::codec::EncodedRow;
@@ -10,16 +9,23 @@ use trefoil_proto::convert::answer::Projector;
 use trefoil_proto::convert::read::projection;
 use trefoil_proto::v1;
 
+use super::destination::Destination;
 use super::error::Result;
 use super::rows::{Form, Printer};
 
-/// Prints the rows of a merged stream that are visible at `now_s`, to the standard output; how many they were.
-pub fn print(table: &Table, mut merged: impl Stream<EncodedRow>, form: Form<'_>, now_s: i64) -> Result<u64> {
+/// Prints the rows of a merged stream that are visible at `now_s`, and completes `out`; how many they were.
+pub fn print(
+    table: &Table,
+    mut merged: impl Stream<EncodedRow>,
+    form: Form<'_>,
+    now_s: i64,
+    out: Destination,
+) -> Result<u64> {
     let raw = v1::Projection { value_form: v1::ValueForm::Raw.into(), ..v1::Projection::default() };
     let parts = projection(raw, table).map_err(|detail| trefoil::Error::invalid("table", detail.reason))?;
     let projector = Projector::new(table, &parts, now_s);
     let heading = Arc::new(Heading::of(table));
-    let mut printer = Printer::new(table, None, form, io::stdout().lock())?;
+    let mut printer = Printer::new(table, None, form, out)?;
     let mut count = 0;
     let mut partition: Option<Partition> = None;
     while let Some(fragment) = merged.next()? {
@@ -46,7 +52,7 @@ pub fn print(table: &Table, mut merged: impl Stream<EncodedRow>, form: Form<'_>,
         printer.print(&Row::new(&heading, row)?)?;
         count += 1;
     }
-    drop(printer.finish()?);
+    printer.finish()?.finish()?;
     Ok(count)
 }
 

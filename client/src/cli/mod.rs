@@ -13,6 +13,7 @@ mod check;
 mod compaction;
 mod csv;
 mod delete;
+mod destination;
 mod duration;
 mod element;
 mod error;

@@ -418,9 +418,6 @@ fn id(bytes: &[u8]) -> String {
 }
 
 fn parse_time(text: &str) -> std::result::Result<i64, String> {
-    if let Ok(us) = text.parse() {
-        return Ok(us);
-    }
     moment::time(text).map(|at| at.0)
 }
 

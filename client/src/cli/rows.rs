@@ -1,6 +1,7 @@
 //! Rows as lines of text: CSV or JSON, to any writer.
 
 use std::io::{BufWriter, Write};
+use std::path::Path;
 
 use clap::ValueEnum;
 use trefoil::model::{Column, Table, Type, Value};
@@ -17,6 +18,28 @@ pub enum Format {
     Jsonl,
     /// CSV with a header
     Csv,
+}
+
+impl Format {
+    /// The format that a file's name indicates, with or without `.gz`. Every command that reads or writes rows uses this.
+    pub fn of_file(path: &Path) -> Option<Format> {
+        let name = if is_gzip(path) { Path::new(path.file_stem()?) } else { path };
+        match name.extension()?.to_str()?.to_ascii_lowercase().as_str() {
+            "csv" => Some(Format::Csv),
+            "jsonl" | "ndjson" | "json" => Some(Format::Jsonl),
+            _ => None,
+        }
+    }
+
+    /// The format to write: that of `--format`, else that of the file's name, else the command's `default`.
+    pub fn for_output(option: Option<Format>, file: Option<&Path>, default: Format) -> Format {
+        option.or_else(|| file.and_then(Format::of_file)).unwrap_or(default)
+    }
+}
+
+/// Whether a file's name says that it is compressed.
+pub fn is_gzip(path: &Path) -> bool {
+    path.extension().is_some_and(|extension| extension == "gz")
 }
 
 /// How rows are printed.

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use clap::Args;
 use trefoil::model::Stamp;
 use trefoil_proto::v1::BackupLocation;
-use trefoil_s3::repository::Repository;
-use trefoil_s3::{Limits, Location, ObjectStore, S3};
+use trefoil_s3::repository::{Discovery, Repository, describe_clusters, discover};
+use trefoil_s3::{Class, Limits, Location, ObjectStore, S3};
 use uuid::Uuid;
 
 use super::super::Global;
@@ -17,7 +17,7 @@ use super::super::error::{Error, Result};
 #[derive(Debug, Clone, Args)]
 pub struct Bucket {
     /// The bucket
-    #[arg(long, env = "TREFOIL_BACKUP_BUCKET", value_name = "NAME", requires = "cluster")]
+    #[arg(long, env = "TREFOIL_BACKUP_BUCKET", value_name = "NAME")]
     bucket: Option<String>,
     /// What all keys begin with
     #[arg(long, env = "TREFOIL_BACKUP_PREFIX", default_value = "", hide_default_value = true, value_name = "PREFIX")]
@@ -31,13 +31,13 @@ pub struct Bucket {
     /// The bucket stands in the path, not in the host
     #[arg(long, env = "TREFOIL_BACKUP_PATH_STYLE")]
     path_style: bool,
-    /// The id of the cluster whose backups they are
+    /// The id of the cluster whose backups they are; `trefoil backup list --bucket NAME` shows the ids
     #[arg(long, env = "TREFOIL_BACKUP_CLUSTER", value_name = "ID")]
     cluster: Option<Uuid>,
 }
 
 impl Bucket {
-    /// The backups there.
+    /// The backups there. Fails if the bucket or the cluster is not there.
     pub async fn open(&self, global: &Global) -> Result<Repository> {
         Ok(self.open_with_settings(global).await?.0)
     }
@@ -45,17 +45,37 @@ impl Bucket {
     /// The same, and what the cluster says of its backups, if it was asked.
     pub async fn open_with_settings(&self, global: &Global) -> Result<(Repository, Option<BackupLocation>)> {
         let (location, cluster, told) = self.place(global).await?;
-        Ok((Repository::new(connect(location).await?, cluster), told))
+        let repository = Repository::new(connect(location.clone()).await?, cluster).with_clock_check();
+        // A running cluster may not have uploaded anything yet.
+        let is_running = told.as_ref().is_some_and(|told| told.cluster_id[..] == cluster.as_bytes()[..]);
+        if repository.exists().await.map_err(|error| explain(error, &location))? || is_running {
+            return Ok((repository, told));
+        }
+        let clusters = describe_clusters(&connect_to_root(&location).await?, &location.prefix).await;
+        Err(not_found(&location, format!("cluster {cluster} has no backups {}; {clusters}", under(&location))))
+    }
+
+    /// The location, if the options name a bucket but no cluster.
+    pub fn without_cluster(&self) -> Option<Location> {
+        self.location().filter(|_| self.cluster.is_none())
+    }
+
+    fn location(&self) -> Option<Location> {
+        Some(Location {
+            endpoint: self.s3_endpoint.clone(),
+            region: self.s3_region.clone(),
+            bucket: self.bucket.clone()?,
+            prefix: self.prefix.clone(),
+            path_style: self.path_style,
+        })
     }
 
     async fn place(&self, global: &Global) -> Result<(Location, Uuid, Option<BackupLocation>)> {
-        if let (Some(bucket), Some(cluster)) = (&self.bucket, self.cluster) {
-            let location = Location {
-                endpoint: self.s3_endpoint.clone(),
-                region: self.s3_region.clone(),
-                bucket: bucket.clone(),
-                prefix: self.prefix.clone(),
-                path_style: self.path_style,
+        if let Some(location) = self.location() {
+            let Some(cluster) = self.cluster else {
+                let (bucket, _) = find_clusters(&location).await?;
+                let clusters = describe_clusters(&bucket, &location.prefix).await;
+                return Err(Error::Arguments(format!("--bucket needs --cluster; {clusters}")));
             };
             return Ok((location, cluster, None));
         }
@@ -77,6 +97,52 @@ impl Bucket {
 /// A bucket.
 pub async fn connect(location: Location) -> Result<Arc<dyn ObjectStore>> {
     Ok(Arc::new(S3::connect(location, Limits::default()).await?))
+}
+
+/// The whole bucket of `location`, without its prefix.
+async fn connect_to_root(location: &Location) -> Result<Arc<dyn ObjectStore>> {
+    location.check()?;
+    connect(Location { prefix: String::new(), ..location.clone() }).await
+}
+
+/// The whole bucket, and the clusters at or below the prefix. Fails if there are none.
+pub async fn find_clusters(location: &Location) -> Result<(Arc<dyn ObjectStore>, Discovery)> {
+    let bucket = connect_to_root(location).await?;
+    let discovery = discover(&bucket, &location.prefix).await.map_err(|error| explain(error, location))?;
+    if !discovery.clusters.is_empty() {
+        return Ok((bucket, discovery));
+    }
+    let reason = match (location.prefix.is_empty(), discovery.is_complete) {
+        (_, false) => {
+            "no cluster was found, but there are too many objects to search; name the cluster's --prefix".to_owned()
+        }
+        (true, true) => "the bucket holds no backups of any cluster; check its name and the endpoint".to_owned(),
+        (false, true) => format!("there are no backups {}; {}", under(location), describe_clusters(&bucket, "").await),
+    };
+    Err(not_found(location, reason))
+}
+
+/// Explains the failure of a listing, where "not found" means the bucket itself.
+pub fn explain(error: trefoil_s3::Error, location: &Location) -> Error {
+    if !error.is_not_found() {
+        return error.into();
+    }
+    let (bucket, store) = (&location.bucket, location.endpoint.as_deref().unwrap_or("AWS"));
+    not_found(
+        location,
+        format!("there is no bucket {bucket} at {store} ({}); check its name and the endpoint", error.reason),
+    )
+}
+
+fn not_found(location: &Location, reason: String) -> Error {
+    trefoil_s3::Error::new(Class::NotFound, "open", location.to_string(), reason).into()
+}
+
+fn under(location: &Location) -> String {
+    match location.prefix.as_str() {
+        "" => "at the top of the bucket".to_owned(),
+        prefix => format!("under prefix {prefix}"),
+    }
 }
 
 /// The time.

@@ -1,30 +1,33 @@
 //! `trefoil backup export` and `get`: rows straight from the bucket, as they were at a time.
 
+use std::path::PathBuf;
 use std::str::FromStr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use clap::{Args, ValueEnum};
+use clap::Args;
 use tokio::runtime::Handle;
 use trefoil::codec::EncodedRow;
 use trefoil::model::{
-    Bound, Fragment, Order, PartitionKey, Stamp, Stream, Table, Token, TokenRange, Type, Value, Vnode, VnodeBits,
+    Bound, Direction, Fragment, Merge, Order, PartitionKey, Stamp, Stream, Table, Token, TokenRange, Type, Value,
+    Vnode, VnodeBits,
 };
 use trefoil::sstable::FragmentStream;
 use trefoil_s3::repository::{TableAt, Wanted, When};
 use uuid::Uuid;
 
+use super::super::destination::Destination;
 use super::super::error::{Error, Result};
 use super::super::moment::time;
-use super::super::rows::Form;
+use super::super::rows::{Form, Format};
 use super::super::table_name::TableName;
-use super::super::{Global, json, merged, output};
+use super::super::{Global, json, merged, output, scan};
 use super::bucket::Bucket;
 
 /// Prints the rows that a table had at a time, all replicas merged, straight from the bucket: no cluster takes part.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  trefoil backup export --at 2026-01-31T12:30:00Z demo.flights > flights.jsonl
+  trefoil backup export --at 2026-01-31T12:30:00Z demo.flights --output flights.jsonl.gz
   trefoil backup export --at 2026-01-31T12:30:00Z demo.flights --part 2/8 > flights-2.jsonl")]
 pub struct ExportBackup {
     /// The table, as it was called then
@@ -32,9 +35,15 @@ pub struct ExportBackup {
     table: TableName,
     #[command(flatten)]
     moment: At,
-    /// How to write rows
-    #[arg(long, default_value = "jsonl")]
-    format: Rows,
+    /// Write the rows to this file, which is replaced only once they are complete; compressed if its name ends in .gz
+    #[arg(long, short, value_name = "FILE[.gz]")]
+    output: Option<PathBuf>,
+    /// How to write rows; by default as the file's name says (.csv, .jsonl), else jsonl
+    #[arg(long)]
+    format: Option<Format>,
+    /// The word for null in CSV
+    #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
+    null: String,
     /// Only the i-th of n parts of the ring: together they are the table
     #[arg(long, value_name = "I/N", default_value = "1/1", hide_default_value = true)]
     part: PartOf,
@@ -56,7 +65,7 @@ pub struct GetBackup {
 /// Which time, of which backups.
 #[derive(Debug, Args)]
 struct At {
-    /// The time; everything stamped at it or before counts
+    /// The time, inclusive: 2026-03-01T12:00:00.250Z, or microseconds since 1970
     #[arg(long, value_name = "TIME", value_parser = time)]
     at: Stamp,
     /// The backup to begin with, instead of the newest that fits
@@ -64,21 +73,6 @@ struct At {
     backup: Option<Uuid>,
     #[command(flatten)]
     bucket: Bucket,
-}
-
-/// How rows are written. Other forms would have their place here.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum Rows {
-    /// One JSON object per line
-    Jsonl,
-}
-
-impl Rows {
-    fn form(self) -> Form<'static> {
-        match self {
-            Rows::Jsonl => Form::JsonLines,
-        }
-    }
 }
 
 /// `i/n`.
@@ -113,12 +107,17 @@ impl PartOf {
 impl ExportBackup {
     /// Does it.
     pub async fn run(self, global: &Global) -> Result<()> {
-        let ExportBackup { table, moment, format, part } = self;
+        let ExportBackup { table, moment, output: file, format, null, part } = self;
+        let format = Format::for_output(format, file.as_deref(), Format::Jsonl);
         let at = moment.at;
         let (source, table) = moment.open(&table, global).await?;
         let count = blocking(move || {
-            let Some(range) = part.tokens(source.moment().vnode_bits()) else { return Ok(0) };
-            merged::print(&table, source.rows(range), format.form(), at.seconds())
+            let rows: FragmentStream = match part.tokens(source.moment().vnode_bits()) {
+                Some(range) => source.rows(range),
+                // A part without vnodes still gets its file.
+                None => Box::new(Merge::new(Vec::<FragmentStream>::new(), Direction::Forward)),
+            };
+            merged::print(&table, rows, scan::form(format, &null)?, at.seconds(), Destination::open(file.as_deref())?)
         })
         .await?;
         let text = format!("{count} rows as of {at}");
@@ -145,7 +144,7 @@ impl GetBackup {
         let count = blocking(move || {
             let stream = source.rows(range);
             let only = Only { stream, partition, rows, is_inside: false };
-            merged::print(&table, only, Form::JsonLines, at.seconds())
+            merged::print(&table, only, Form::JsonLines, at.seconds(), Destination::open(None)?)
         })
         .await?;
         // As for `trefoil get` that is no failure; but here somebody looks for what was lost.
@@ -248,6 +247,7 @@ mod tests {
         assert_eq!(at("2026-01-01T00:00:00Z"), 1_767_225_600_000_999);
         assert_eq!(at("2026-01-01T00:00:00.250Z"), 1_767_225_600_250_999);
         assert_eq!(at("2026-01-01T01:00:00.250001+01:00"), 1_767_225_600_250_001);
+        assert_eq!(at("1767225600250000"), 1_767_225_600_250_000);
         assert!(time("yesterday").is_err());
     }
 }

@@ -10,8 +10,9 @@ use super::super::error::Result;
 use super::super::output::{Align, bytes};
 use super::super::{Global, output};
 use super::bucket::Bucket;
+use super::clusters;
 
-/// Shows the complete backups in a bucket: one request.
+/// Shows the complete backups of a cluster. With --bucket and without --cluster it shows the clusters in that bucket.
 #[derive(Debug, Args)]
 pub struct List {
     #[command(flatten)]
@@ -30,6 +31,9 @@ pub struct Show {
 impl List {
     /// Does it.
     pub async fn run(self, global: &Global) -> Result<()> {
+        if let Some(location) = self.bucket.without_cluster() {
+            return clusters::list(&location, global).await;
+        }
         let index = self.bucket.open(global).await?.index().await?;
         if global.json {
             return index.entries.iter().try_for_each(|entry| output::line(&entry_json(entry).to_string()));
@@ -56,7 +60,11 @@ impl List {
                 entry.backup.to_string(),
             ]
         });
-        output::line(&output::table(&columns, rows.collect()))
+        output::line(&output::table(&columns, rows.collect()))?;
+        if index.entries.is_empty() {
+            output::note(&format!("cluster {} has no complete backup here yet", index.cluster));
+        }
+        Ok(())
     }
 }
 
@@ -95,7 +103,8 @@ impl Show {
     }
 }
 
-fn entry_json(entry: &IndexEntry) -> Json {
+/// A backup as `--json` prints it.
+pub fn entry_json(entry: &IndexEntry) -> Json {
     json!({
         "id": entry.backup.to_string(),
         "name": entry.name,

@@ -3,6 +3,8 @@
 #[cfg(feature = "backup")]
 mod bucket;
 #[cfg(feature = "backup")]
+mod clusters;
+#[cfg(feature = "backup")]
 mod export;
 mod job;
 #[cfg(feature = "backup")]
@@ -32,7 +34,7 @@ pub enum BackupCommand {
     Resume(Named),
     /// Give a backup up
     Cancel(Named),
-    /// Show the complete backups in the bucket
+    /// Show the complete backups in the bucket, or the clusters that have backups there
     #[cfg(feature = "backup")]
     List(list::List),
     /// Show what a backup holds

@@ -12,7 +12,7 @@ use super::super::error::{Error, Result};
 use super::super::output::bytes;
 use super::super::progress::Progress;
 use super::super::{Global, output};
-use super::bucket::{Bucket, connect, now};
+use super::bucket::{Bucket, connect, explain, now};
 
 const HOUR_US: i64 = 3_600 * 1_000_000;
 
@@ -44,7 +44,7 @@ pub struct PruneBackups {
     /// Keep those with this tag, as of their cuts; may be said more than once
     #[arg(long, value_name = "TAG")]
     keep_tag: Vec<String>,
-    /// Nothing younger goes
+    /// Keep every backup and object that was uploaded within this many hours, whatever the other rules say
     #[arg(long, value_name = "HOURS", default_value_t = 48, value_parser = clap::value_parser!(u32).range(25..))]
     grace_h: u32,
     /// Do it
@@ -106,7 +106,7 @@ impl PruneBackups {
         let prune = Prune { id: Uuid::now_v7(), retention, grace_us: i64::from(self.grace_h) * HOUR_US };
         let found =
             if self.run { repository.prune(&prune, &now).await? } else { repository.look(&prune, now()).await? };
-        tell(&found, &prune.retention, self.run, global)
+        tell(&found, &prune.retention, self.grace_h, self.run, global)
     }
 
     /// What is kept: as it is said, else as the cluster's settings have it.
@@ -121,7 +121,7 @@ impl PruneBackups {
 }
 
 /// What stays, in words.
-fn kept(retention: &Retention) -> String {
+fn kept(retention: &Retention, grace_h: u32) -> String {
     let Retention { days, count, tags } = retention;
     if days.is_none() && count.is_none() {
         return "all backups are kept".to_owned();
@@ -129,11 +129,12 @@ fn kept(retention: &Retention) -> String {
     let days = days.map(|days| format!("those of the last {days} days"));
     let count = count.map(|count| format!("the newest {count} of the same"));
     let tags = tags.iter().map(|tag| format!("those tagged {tag}"));
-    format!("kept: {}", days.into_iter().chain(count).chain(tags).collect::<Vec<_>>().join(", "))
+    let young = format!("all that were uploaded in the last {grace_h} hours (--grace-h)");
+    format!("kept: {}", days.into_iter().chain(count).chain(tags).chain([young]).collect::<Vec<_>>().join(", "))
 }
 
 /// Each backup that goes, then sums.
-fn tell(found: &Pruned, retention: &Retention, run: bool, global: &Global) -> Result<()> {
+fn tell(found: &Pruned, retention: &Retention, grace_h: u32, run: bool, global: &Global) -> Result<()> {
     let sum =
         |seen: &[trefoil::backup::mark::Seen]| (seen.len() as u64, seen.iter().map(|seen| seen.bytes).sum::<u64>());
     let (unneeded, due) = (sum(&found.marks.unneeded), sum(&found.due));
@@ -143,6 +144,7 @@ fn tell(found: &Pruned, retention: &Retention, run: bool, global: &Global) -> Re
             "keep_days": retention.days,
             "keep_count": retention.count,
             "keep_tags": retention.tags,
+            "grace_h": grace_h,
             "backups": found.backups.iter().map(Uuid::to_string).collect::<Vec<_>>(),
             "needed": found.marks.needed,
             "young": found.marks.young,
@@ -155,8 +157,12 @@ fn tell(found: &Pruned, retention: &Retention, run: bool, global: &Global) -> Re
         });
         return output::line(&told.to_string());
     }
-    output::line(&kept(retention))?;
-    found.backups.iter().try_for_each(|backup| output::line(&format!("backup {backup} goes")))?;
+    output::line(&kept(retention, grace_h))?;
+    let fate = if run { "is off the list" } else { "would be taken off the list" };
+    found.backups.iter().try_for_each(|backup| output::line(&format!("backup {backup} {fate}")))?;
+    if found.backups.is_empty() {
+        output::line("no backup has expired")?;
+    }
     let lines = [
         ("needed", found.marks.needed),
         ("too young to go", found.marks.young),
@@ -187,7 +193,9 @@ impl MirrorBackups {
             prefix: self.to_prefix,
             path_style: self.to_path_style,
         };
-        let to = Repository::new(connect(location).await?, from.cluster());
+        let to = Repository::new(connect(location.clone()).await?, from.cluster()).with_clock_check();
+        // An empty target is fine; a missing bucket is not.
+        to.exists().await.map_err(|error| explain(error, &location))?;
         let progress = Progress::objects();
         let told = |done, all| progress.objects_done(done, all);
         let run = Mirror { id: Uuid::now_v7(), clock: &now, progress: &told };

@@ -1,7 +1,7 @@
 //! The file of an import: read, unpacked and parsed on a thread of its own, a few chunks ahead of the load.
 
 use std::fs::File;
-use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
+use std::io::{self, BufRead, BufReader, Read};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,11 +12,12 @@ use flate2::bufread::MultiGzDecoder;
 use tokio::sync::mpsc;
 use trefoil::model::Table;
 
+use super::rejects::RejectFile;
 use crate::cli::csv::{self, Next, Record};
 use crate::cli::error::{Error, Result};
 use crate::cli::progress::Progress;
 use crate::cli::row::{Fault, Given, RowInput, checked, place_of};
-use crate::cli::rows::Format;
+use crate::cli::rows::{Format, is_gzip};
 use crate::cli::{json, text};
 
 /// Lines handed on together, at most: among them rows of one partition find each other.
@@ -89,29 +90,24 @@ type Input = Box<dyn BufRead + Send>;
 pub struct Rejects {
     left: u64,
     count: u64,
-    file: Option<BufWriter<File>>,
+    file: Option<RejectFile>,
 }
 
 impl Rejects {
     /// Forgives so many lines; they are written to a file, if there is one.
-    pub fn new(max: u64, path: Option<&Path>) -> Result<Rejects> {
-        let create = |path: &Path| File::create(path).map_err(|source| Error::file("create", path, source));
-        Ok(Rejects { left: max, count: 0, file: path.map(create).transpose()?.map(BufWriter::new) })
+    pub fn new(max: u64, file: Option<RejectFile>) -> Rejects {
+        Rejects { left: max, count: 0, file }
     }
 
     /// Whether one more is forgiven; it is then written.
-    fn take(&mut self, raw: &[u8]) -> io::Result<bool> {
+    fn take(&mut self, line: u64, raw: &[u8]) -> io::Result<bool> {
         if self.left == 0 {
             return Ok(false);
         }
         self.left -= 1;
         self.count += 1;
-        if let Some(file) = &mut self.file {
-            file.write_all(raw)?;
-            if !raw.ends_with(b"\n") {
-                file.write_all(b"\n")?;
-            }
-            file.flush()?;
+        if let Some(file) = &self.file {
+            file.write(line, raw)?;
         }
         Ok(true)
     }
@@ -155,7 +151,7 @@ impl Source {
             (Box::new(file), bytes)
         };
         let counted = BufReader::with_capacity(1 << 16, Counting { input, bytes: position.packed.clone() });
-        let input: Input = if path.extension().is_some_and(|extension| extension == "gz") {
+        let input: Input = if is_gzip(path) {
             Box::new(BufReader::with_capacity(1 << 16, MultiGzDecoder::new(counted)))
         } else {
             Box::new(counted)
@@ -228,7 +224,7 @@ impl Source {
                     self.last_timestamp_us = now_us().max(self.last_timestamp_us + 1);
                     rows.push(NumberedRow { line, timestamp_us: self.last_timestamp_us, bytes: length, row });
                 }
-                Err(fault) => match rejects.take(self.raw()) {
+                Err(fault) => match rejects.take(line, self.raw()) {
                     Ok(true) => progress.note(&format!("line {line} left out: {fault}")),
                     Ok(false) => return End::Bad(Some(line), fault.to_string()),
                     Err(error) => return End::Bad(None, format!("cannot write the file of rejects: {error}")),

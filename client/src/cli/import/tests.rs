@@ -34,7 +34,7 @@ fn read(name: &str, content: &[u8], skip: u64, rejects: Rejects) -> (Vec<Numbere
 }
 
 fn none() -> Rejects {
-    Rejects::new(0, None).unwrap()
+    Rejects::new(0, None)
 }
 
 fn lines(rows: &[NumberedRow]) -> Vec<u64> {
@@ -101,7 +101,8 @@ fn forgiven_lines_are_kept_as_they_were() {
     let directory = tempfile::tempdir().unwrap();
     let reject = directory.path().join("bad.csv");
     let content = format!("{HEADER}1,x,1\n1,y,2,2013-01-31,\"b\"\"ad\"\r\n1,z,3,2013-01-31,1\n1,last\n");
-    let (rows, bad, count) = read("rows.csv", content.as_bytes(), 0, Rejects::new(2, Some(&reject)).unwrap());
+    let (rows, bad, count) =
+        read("rows.csv", content.as_bytes(), 0, Rejects::new(2, Some(RejectFile::open(&reject, false).unwrap())));
     assert_eq!((lines(&rows), count), (vec![4], 2));
     assert_eq!(bad, Some((Some(5), "2 fields, the header has 5".to_owned())));
     let kept = std::fs::read(&reject).unwrap();

@@ -11,15 +11,16 @@ use trefoil::snapshot::{self, Snapshot, TableInfo};
 use trefoil::sstable::{FragmentStream, file_name};
 use trefoil::vfs::disk::ReadOnlyDiskVfs;
 
+use super::super::destination::Destination;
 use super::super::error::{Error, Result};
 use super::super::rows::Format;
 use super::super::table_name::TableName;
 use super::super::{Global, merged, output, scan, stopped};
 
-/// Prints the rows of a table from the directories of snapshots, to the standard output. The nodes may be running.
+/// Prints the rows of a table from the directories of snapshots, to the standard output or a file. The nodes may be running.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  trefoil snapshot export --table demo.kv node-*/data/store/snapshots/ID > kv.csv
+  trefoil snapshot export --table demo.kv node-*/data/store/snapshots/ID --output kv.csv
   trefoil snapshot export --schema --table demo.kv node-1/data/store/snapshots/ID")]
 pub struct Export {
     /// Directories of snapshots of the same table, of as many nodes as there are; copies will do
@@ -31,9 +32,12 @@ pub struct Export {
     /// Print the statements that make the table and the types it is made of, instead of its rows
     #[arg(long)]
     schema: bool,
-    /// How to write rows
-    #[arg(long, default_value = "csv")]
-    format: Format,
+    /// Write the rows to this file, which is replaced only once they are complete; compressed if its name ends in .gz
+    #[arg(long, short, value_name = "FILE[.gz]", conflicts_with = "schema")]
+    output: Option<PathBuf>,
+    /// How to write rows; by default as the file's name says (.csv, .jsonl), else csv
+    #[arg(long)]
+    format: Option<Format>,
     /// The word for null in CSV
     #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
     null: String,
@@ -59,8 +63,10 @@ impl Export {
             }
         }
         let now_s = jiff::Timestamp::now().as_second();
-        let form = scan::form(self.format, &self.null)?;
-        let rows = merged::print(&table, Merge::new(sources, Direction::Forward), form, now_s)?;
+        let file = self.output.as_deref();
+        let form = scan::form(Format::for_output(self.format, file, Format::Csv), &self.null)?;
+        let rows =
+            merged::print(&table, Merge::new(sources, Direction::Forward), form, now_s, Destination::open(file)?)?;
         let text = format!("{rows} rows of {} snapshots", snapshots.len());
         output::note(&if global.json { serde_json::json!({ "rows": rows }).to_string() } else { text });
         Ok(())
