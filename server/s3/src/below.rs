@@ -39,6 +39,10 @@ impl ObjectStore for Below {
         Box::pin(async move { self.store.head(&self.key(key)).await })
     }
 
+    fn head_readable<'a>(&'a self, key: &'a str) -> BoxFuture<'a, Result<Option<ObjectMeta>>> {
+        Box::pin(async move { self.store.head_readable(&self.key(key)).await })
+    }
+
     fn create<'a>(&'a self, key: &'a str, body: Bytes) -> BoxFuture<'a, Result<Creation>> {
         Box::pin(async move { self.store.create(&self.key(key), body).await })
     }

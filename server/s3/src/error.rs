@@ -5,6 +5,9 @@ use std::time::Duration;
 /// The result of everything here that can fail.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
+/// How the reason begins when an object is archived.
+const ARCHIVED: &str = "the object is archived";
+
 /// What to do about an [`Error`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Class {
@@ -42,6 +45,20 @@ impl Error {
     /// An error of which no delay is known.
     pub fn new(class: Class, call: &'static str, place: impl Into<String>, reason: impl Into<String>) -> Error {
         Error { class, call, place: place.into(), reason: reason.into(), retry_after: None }
+    }
+
+    /// The error for an object in Glacier or in an archive tier of Intelligent-Tiering; `answer` is the store's.
+    pub(crate) fn archived(call: &'static str, place: String, answer: &str) -> Error {
+        let reason = format!(
+            "{ARCHIVED} (Glacier or an archive tier) and cannot be read: {answer}; restore it with S3 RestoreObject, and \
+             exclude the backup prefix from lifecycle rules that archive"
+        );
+        Error::new(Class::Damaged, call, place, reason)
+    }
+
+    /// Whether the object exists but is archived, so that it cannot be read until the store has restored it.
+    pub fn is_archived(&self) -> bool {
+        self.class == Class::Damaged && self.reason.starts_with(ARCHIVED)
     }
 
     /// Whether the object is not there.

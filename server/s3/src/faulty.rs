@@ -100,6 +100,10 @@ impl ObjectStore for Faulty {
         Box::pin(self.run(Call::Head, key, self.store.head(key)))
     }
 
+    fn head_readable<'a>(&'a self, key: &'a str) -> BoxFuture<'a, Result<Option<ObjectMeta>>> {
+        Box::pin(self.run(Call::Head, key, self.store.head_readable(key)))
+    }
+
     fn create<'a>(&'a self, key: &'a str, body: Bytes) -> BoxFuture<'a, Result<Creation>> {
         Box::pin(self.run(Call::Create, key, self.store.create(key, body)))
     }

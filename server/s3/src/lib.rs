@@ -18,6 +18,7 @@
 //! was asked for · an error names the object, what was tried and what to do · credentials appear nowhere.
 
 mod below;
+mod encryption;
 mod error;
 mod faulty;
 mod files;
@@ -33,6 +34,7 @@ mod store;
 mod tests;
 
 pub use below::Below;
+pub use encryption::Encryption;
 pub use error::{Class, Error, Result};
 pub use faulty::{Call, Fault, Faulty};
 pub use files::{Ahead, ObjectFiles, Whereabouts};

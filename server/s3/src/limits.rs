@@ -54,7 +54,15 @@ impl Default for Limits {
 /// Parts of one upload, as S3 allows them.
 const PARTS_MAX: u64 = 10_000;
 
+/// CompleteMultipartUpload may take as long as this many ordinary attempts: 15 minutes by default.
+const COMPLETION_ATTEMPTS: u32 = 30;
+
 impl Limits {
+    /// How long the store may take to join the parts of an upload.
+    pub(crate) fn completion_deadline(&self) -> Duration {
+        self.attempt.saturating_mul(COMPLETION_ATTEMPTS)
+    }
+
     /// How long an attempt at `bytes` may take.
     pub(crate) fn deadline(&self, bytes: u64) -> Duration {
         self.attempt + Duration::from_secs(bytes / self.slowest_bytes_per_s.get())

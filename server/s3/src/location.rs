@@ -8,7 +8,7 @@ use crate::{Class, Error, Result};
 /// of environment, profile, web identity and instance role.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Location {
-    /// `http://` or `https://`, host and port; none: AWS itself.
+    /// `http://` or `https://`, host and port; none: the endpoint that the AWS environment names, or AWS itself.
     pub endpoint: Option<String>,
     /// The region that requests are signed for.
     pub region: String,
@@ -70,7 +70,7 @@ fn is_key(c: char) -> bool {
 }
 
 /// A scheme and an authority without anything secret in it.
-fn is_endpoint(endpoint: &str) -> bool {
+pub(crate) fn is_endpoint(endpoint: &str) -> bool {
     let rest = endpoint.strip_prefix("http://").or_else(|| endpoint.strip_prefix("https://"));
     rest.is_some_and(|host| {
         !host.is_empty() && host.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '.' | ':' | '[' | ']'))

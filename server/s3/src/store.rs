@@ -28,6 +28,12 @@ pub trait ObjectStore: Send + Sync + 'static {
     /// What is known of the object, if it is there.
     fn head<'a>(&'a self, key: &'a str) -> BoxFuture<'a, Result<Option<ObjectMeta>>>;
 
+    /// As [`ObjectStore::head`], for callers that rely on reading the object later: an archived object is an error
+    /// ([`Error::is_archived`]).
+    fn head_readable<'a>(&'a self, key: &'a str) -> BoxFuture<'a, Result<Option<ObjectMeta>>> {
+        self.head(key)
+    }
+
     /// Makes the object, unless one is there already: then that stays as it is, and nobody has compared them.
     fn create<'a>(&'a self, key: &'a str, body: Bytes) -> BoxFuture<'a, Result<Creation>>;
 
@@ -38,7 +44,8 @@ pub trait ObjectStore: Send + Sync + 'static {
     /// [`crate::Class::Conflict`].
     fn replace<'a>(&'a self, key: &'a str, body: Bytes, expected: Option<&'a Tag>) -> BoxFuture<'a, Result<Tag>>;
 
-    /// The keys that begin with `prefix` and come after `after`, ascending, a page of them.
+    /// The keys that begin with `prefix` and come after `after`, ascending, a page of them. Only the last page can
+    /// be empty.
     fn list<'a>(&'a self, prefix: &'a str, after: Option<&'a str>) -> BoxFuture<'a, Result<KeyPage>>;
 
     /// Removes the object; that there is none is fine.

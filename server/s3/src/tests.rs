@@ -1,6 +1,11 @@
 //! One suite for every store, and what only a store behind a network can do wrong.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
+mod emulated;
+mod environment;
+mod responses;
+mod stores;
+
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;

@@ -27,6 +27,17 @@ pub struct Request {
     pub body_bytes: u64,
 }
 
+impl Request {
+    pub(super) fn of(request: &hyper::Request<Incoming>) -> Request {
+        Request {
+            method: request.method().clone(),
+            path: request.uri().path().to_owned(),
+            query: request.uri().query().unwrap_or_default().to_owned(),
+            body_bytes: length(request).unwrap_or(0),
+        }
+    }
+}
+
 /// What becomes of a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum HttpFault {
@@ -50,6 +61,7 @@ pub enum HttpFault {
 pub type Hook = dyn Fn(&Request) -> Option<HttpFault> + Send + Sync;
 
 /// A server behind a hook.
+#[derive(Clone)]
 pub(super) struct Hooked {
     pub service: S3Service,
     pub hook: Option<Arc<Hook>>,
@@ -61,12 +73,7 @@ impl Service<hyper::Request<Incoming>> for Hooked {
     type Future = BoxFuture<'static, io::Result<HttpResponse>>;
 
     fn call(&self, request: hyper::Request<Incoming>) -> Self::Future {
-        let seen = Request {
-            method: request.method().clone(),
-            path: request.uri().path().to_owned(),
-            query: request.uri().query().unwrap_or_default().to_owned(),
-            body_bytes: length(&request).unwrap_or(0),
-        };
+        let seen = Request::of(&request);
         let fault = self.hook.as_ref().and_then(|hook| hook(&seen));
         let service = self.service.clone();
         Box::pin(async move {

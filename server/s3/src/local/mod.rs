@@ -7,6 +7,7 @@
 //! It serves one pair of credentials from a directory. What it stores is as durable as files that nobody syncs: it is for
 //! trying things out, not for backups that matter.
 
+mod emulation;
 mod hook;
 
 use std::io;
@@ -14,14 +15,18 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use hyper::body::Incoming;
+use hyper::service::Service;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto;
+use s3s::HttpResponse;
 use s3s::auth::SimpleAuth;
-use s3s::service::{S3Service, S3ServiceBuilder};
+use s3s::service::S3ServiceBuilder;
 use s3s_fs::FileSystem;
 use tokio::net::TcpListener;
 use tokio::task::{JoinHandle, JoinSet};
 
+pub use emulation::{Emulation, Exchange};
 pub use hook::{Hook, HttpFault, Request};
 
 /// Who may use it.
@@ -48,12 +53,18 @@ impl LocalS3 {
         hook: Option<Arc<Hook>>,
     ) -> io::Result<LocalS3> {
         let address = listener.local_addr()?;
-        std::fs::create_dir_all(directory)?;
-        let files = FileSystem::new(directory).map_err(|error| io::Error::other(format!("{error:?}")))?;
-        let mut builder = S3ServiceBuilder::new(files);
+        let mut builder = service_of(directory)?;
         builder.set_auth(SimpleAuth::from_single(credentials.access_key.as_str(), credentials.secret_key.as_str()));
-        let task = tokio::spawn(accept(listener, builder.build(), hook));
+        let task = tokio::spawn(accept(listener, hook::Hooked { service: builder.build(), hook }));
         Ok(LocalS3 { address, task })
+    }
+
+    /// Serves `directory` like another store: `emulation` sees each request first and may change it. Signatures are not
+    /// checked.
+    pub fn emulate(listener: TcpListener, directory: &Path, emulation: Arc<Emulation>) -> io::Result<LocalS3> {
+        let address = listener.local_addr()?;
+        let service = service_of(directory)?.build();
+        Ok(LocalS3 { address, task: tokio::spawn(accept(listener, emulation::Emulated { service, emulation })) })
     }
 
     /// Makes a bucket in the directory of a server, unless it is there.
@@ -80,8 +91,18 @@ impl Drop for LocalS3 {
     }
 }
 
+fn service_of(directory: &Path) -> io::Result<S3ServiceBuilder> {
+    std::fs::create_dir_all(directory)?;
+    let files = FileSystem::new(directory).map_err(|error| io::Error::other(format!("{error:?}")))?;
+    Ok(S3ServiceBuilder::new(files))
+}
+
 /// Connections end with the task that accepts them.
-async fn accept(listener: TcpListener, service: S3Service, hook: Option<Arc<Hook>>) {
+async fn accept<S>(listener: TcpListener, service: S)
+where
+    S: Service<hyper::Request<Incoming>, Response = HttpResponse, Error = io::Error> + Clone + Send + 'static,
+    S::Future: Send + 'static,
+{
     let mut connections = JoinSet::new();
     loop {
         let accepted = match listener.accept().await {
@@ -96,9 +117,8 @@ async fn accept(listener: TcpListener, service: S3Service, hook: Option<Arc<Hook
         // A client may be gone before anything was said.
         let Ok(stream) = accepted else { continue };
         while connections.try_join_next().is_some() {}
-        let (service, hook) = (service.clone(), hook.clone());
+        let service = service.clone();
         connections.spawn(async move {
-            let service = hook::Hooked { service, hook };
             let connection = auto::Builder::new(TokioExecutor::new());
             // A client that goes away in the middle is nothing to tell of.
             let _ = connection.serve_connection(TokioIo::new(stream), service).await;

@@ -120,7 +120,11 @@ impl Repository {
 
     /// What is wrong with a file, if anything is.
     async fn verify_file(&self, key: &str, bytes: u64, hash: &[u8; 32], how: Thoroughness) -> Result<Option<String>> {
-        let Some(meta) = self.store.head(key).await? else { return Ok(Some("it is not there".to_owned())) };
+        let meta = match self.store.head_readable(key).await {
+            Err(error) if error.is_archived() => return Ok(Some(error.reason)),
+            meta => meta?,
+        };
+        let Some(meta) = meta else { return Ok(Some("it is not there".to_owned())) };
         if meta.bytes != bytes {
             return Ok(Some(format!("it has {} bytes, and should have {bytes}", meta.bytes)));
         }

@@ -14,6 +14,9 @@ use crate::{Class, Error, Result};
 /// Longest delay that is granted to a store that asks for one.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(60);
 
+/// What precedes the store's request id in a reason.
+const REQUEST_ID: &str = " (request ";
+
 /// What is asked.
 #[derive(Clone, Copy)]
 pub(super) struct Ask<'a> {
@@ -26,14 +29,27 @@ pub(super) struct Ask<'a> {
 impl S3 {
     /// Runs `once` until it succeeds, fails for good, or was tried as often as the limits allow. It is told how many attempts
     /// there were before.
-    pub(super) async fn attempts<T, F>(&self, ask: Ask<'_>, mut once: impl FnMut(u32) -> F) -> Result<T>
+    pub(super) async fn attempts<T, F>(&self, ask: Ask<'_>, once: impl FnMut(u32) -> F) -> Result<T>
     where
         F: Future<Output = Result<T>>,
     {
-        let mut attempt = 0;
+        self.attempts_within(self.limits.deadline(ask.bytes), ask, once).await
+    }
+
+    /// As [`S3::attempts`], with this deadline for each attempt.
+    pub(super) async fn attempts_within<T, F>(
+        &self,
+        deadline: Duration,
+        ask: Ask<'_>,
+        mut once: impl FnMut(u32) -> F,
+    ) -> Result<T>
+    where
+        F: Future<Output = Result<T>>,
+    {
+        let (mut attempt, mut first) = (0, None);
         self.budget.earn();
         loop {
-            let done = self.attempt(ask, once(attempt)).await;
+            let done = self.attempt(deadline, ask, once(attempt)).await;
             self.traffic.note(ask, attempt, done.as_ref().err());
             let error = match done {
                 Ok(done) => return Ok(done),
@@ -41,21 +57,27 @@ impl S3 {
             };
             attempt += 1;
             if error.class != Class::Retry || attempt >= self.limits.attempts {
-                return Err(error);
+                return Err(with_first(error, first));
             }
             if !self.budget.spend() {
+                let error = with_first(error, first);
                 let reason = format!("{}; it was not tried again, since so many requests fail", error.reason);
                 return Err(Error { reason, ..error });
             }
             tracing::debug!(%error, attempt, "a request to the object store is tried again");
+            first.get_or_insert_with(|| error.reason.clone());
             let pause = self.limits.pause_before(attempt, rand::random::<f64>());
             sleep(error.retry_after.map_or(pause, |asked| pause.max(asked.min(RETRY_AFTER_MAX)))).await;
         }
     }
 
-    async fn attempt<T>(&self, ask: Ask<'_>, once: impl Future<Output = Result<T>>) -> Result<T> {
+    pub(super) async fn attempt<T>(
+        &self,
+        deadline: Duration,
+        ask: Ask<'_>,
+        once: impl Future<Output = Result<T>>,
+    ) -> Result<T> {
         let _permit = self.gate.enter(ask.bytes).await;
-        let deadline = self.limits.deadline(ask.bytes);
         timeout(deadline, once).await.unwrap_or_else(|_| {
             let reason = format!("no answer within {} s", deadline.as_secs_f64());
             Err(Error::new(Class::Retry, ask.call, self.place(ask.key), reason))
@@ -77,8 +99,17 @@ impl S3 {
             self.credentials.forget();
         }
         let mut reason = format!("{status} {code} {message}").trim().to_owned();
+        if code.is_empty() && response.status().is_success() {
+            reason.push_str(&format!(", but the response is malformed: {}", causes(failed)));
+        }
+        if let Some(region) = response.headers().get("x-amz-bucket-region").filter(|at| *at != self.location.region) {
+            reason.push_str(&format!("; the bucket is in region {region}"));
+        }
         if let Some(id) = response.request_id() {
-            reason.push_str(&format!(" (request {id})"));
+            reason.push_str(&format!("{REQUEST_ID}{id})"));
+        }
+        if code == "InvalidObjectState" {
+            return Error::archived(call, self.place(key), &reason);
         }
         let retry_after = response.headers().get("retry-after").and_then(|value| value.trim().parse().ok());
         Error {
@@ -88,15 +119,28 @@ impl S3 {
     }
 }
 
+/// The last error, with the reason of the first attempt if that was another: it is often the cause of the later ones.
+fn with_first(mut error: Error, first: Option<String>) -> Error {
+    let differs = |first: &String| first.split(REQUEST_ID).next() != error.reason.split(REQUEST_ID).next();
+    if let Some(first) = first.filter(differs) {
+        error.reason.push_str(&format!("; the first attempt failed with: {first}"));
+    }
+    error
+}
+
 /// What a status means, together with the code that comes with it.
 fn class_of(status: u16, code: &str) -> Class {
     match (status, code) {
         // Those that are fetched for the next attempt are newer.
         (_, "ExpiredToken" | "ExpiredTokenException" | "RequestTimeTooSkewed" | "RequestTimeout") => Class::Retry,
-        // Another request for the same key was under way, perhaps one that removes: nothing is known of what is there now.
-        (409, "ConditionalRequestConflict" | "OperationAborted") => Class::Retry,
+        // The body was corrupted in transit.
+        (_, "BadDigest") => Class::Retry,
         (404, _) => Class::NotFound,
-        (409 | 412, _) => Class::Conflict,
+        (412, _) => Class::Conflict,
+        (409, _) if code.ends_with("AlreadyExists") || code == "PreconditionFailed" => Class::Conflict,
+        // Another request for the same key was under way, perhaps one that removes: nothing is known of what is there now.
+        (409, _) => Class::Retry,
+        (501, _) => Class::Invalid,
         (401 | 403, _) => Class::Denied,
         (416, _) => Class::Damaged,
         (408 | 429 | 500.., _) => Class::Retry,
@@ -106,7 +150,7 @@ fn class_of(status: u16, code: &str) -> Class {
 }
 
 /// An error with all that caused it, since the library's own texts say hardly more than that there was one.
-fn causes(error: &dyn std::error::Error) -> String {
+pub(super) fn causes(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut next = error.source();
     while let Some(cause) = next {

@@ -2,98 +2,62 @@
 
 use std::ops::Range;
 
-use aws_sdk_s3::error::SdkError;
-use aws_sdk_s3::primitives::ByteStream;
-use bytes::{Bytes, BytesMut};
+use aws_sdk_s3::types::StorageClass;
+use bytes::BytesMut;
 use tokio::time::timeout;
 
 use super::S3;
-use super::attempt::Ask;
-use crate::store::KEYS_PER_PAGE;
-use crate::{Class, Error, KeyPage, Listed, Object, ObjectMeta, Result, Tag, UnfinishedUpload};
+use crate::{Class, Error, Object, ObjectMeta, Result, Tag};
 
 /// Most bytes for which there is room before they have come.
 const ROOM_BYTES_MAX: u64 = 64 << 20;
 
+/// The answer to a HEAD request.
+pub(super) struct Head {
+    pub meta: ObjectMeta,
+    /// Whether the object is in a storage class or tier that can be read only after RestoreObject.
+    pub is_in_archive: bool,
+}
+
 impl S3 {
     pub(super) async fn get_once(&self, key: &str, range: Range<u64>) -> Result<Object> {
+        let fail = |reason: String| Error::new(Class::Retry, "GET", self.place(key), reason);
         let request = self.client.get_object().bucket(&self.location.bucket).key(self.location.key(key));
         let request = request.range(format!("bytes={}-{}", range.start, range.end.saturating_sub(1)));
         let answer = request.send().await.map_err(|failed| self.failed("GET", key, &failed))?;
         let tag = Tag(answer.e_tag.unwrap_or_default());
-        let told = answer.content_length.and_then(|length| u64::try_from(length).ok());
-        let whole = match answer.content_range.as_deref() {
-            Some(range) => range.rsplit('/').next().and_then(|whole| whole.parse().ok()),
-            // The store has not looked at the range.
-            None => told,
-        };
-        let expected = whole.map(|whole: u64| range.end.min(whole).saturating_sub(range.start));
+        let whole = whole_bytes(&range, answer.content_range.as_deref(), answer.content_length).map_err(fail)?;
+        let expected = whole.map(|whole| range.end.min(whole).saturating_sub(range.start));
+        let bytes_max = expected.unwrap_or(range.end);
         let mut body = BytesMut::with_capacity(expected.unwrap_or(0).min(ROOM_BYTES_MAX) as usize);
         let mut stream = answer.body;
         // The time that an attempt may take grows with its bytes; a transfer that has stopped is not waited for so long.
-        let silent = |_| Error::new(Class::Retry, "GET", self.place(key), "nothing more came of it");
+        let silent = |_| fail("nothing more came of it".to_owned());
         while let Some(piece) = timeout(self.limits.attempt, stream.next()).await.map_err(silent)? {
-            let cut = |cause| Error::new(Class::Retry, "GET", self.place(key), format!("cut short: {cause}"));
-            body.extend_from_slice(&piece.map_err(cut)?);
+            let piece = piece.map_err(|cause| fail(format!("cut short: {cause}")))?;
+            if (body.len() + piece.len()) as u64 > bytes_max {
+                return Err(fail(format!("the store sent more than the {bytes_max} bytes requested")));
+            }
+            body.extend_from_slice(&piece);
         }
         let came = body.len() as u64;
         if expected.is_some_and(|expected| expected != came) {
-            let reason = format!("{came} bytes came of {}", expected.unwrap_or(0));
-            // The store said so itself, or it gave what nobody asked for.
-            let class = if told == Some(came) { Class::Damaged } else { Class::Retry };
-            return Err(Error::new(class, "GET", self.place(key), reason));
+            return Err(fail(format!("{came} bytes came of {bytes_max}")));
         }
         Ok(Object { bytes: body.freeze(), whole_bytes: whole.unwrap_or(came), tag })
     }
 
-    pub(super) async fn head_once(&self, key: &str) -> Result<ObjectMeta> {
+    pub(super) async fn head_once(&self, key: &str) -> Result<Head> {
         let request = self.client.head_object().bucket(&self.location.bucket).key(self.location.key(key));
         let answer = request.send().await.map_err(|failed| self.failed("HEAD", key, &failed))?;
-        Ok(ObjectMeta {
-            bytes: answer.content_length.and_then(|length| u64::try_from(length).ok()).unwrap_or(0),
+        let no_length = || Error::new(Class::Retry, "HEAD", self.place(key), "the store sent no valid Content-Length");
+        let is_glacier = matches!(answer.storage_class, Some(StorageClass::Glacier | StorageClass::DeepArchive));
+        let meta = ObjectMeta {
+            bytes: answer.content_length.and_then(|length| u64::try_from(length).ok()).ok_or_else(no_length)?,
             tag: Tag(answer.e_tag.unwrap_or_default()),
             modified_at_s: answer.last_modified.map_or(0, |at| at.secs()),
-        })
-    }
-
-    pub(super) async fn create_once(&self, key: &str, body: Bytes) -> Result<Tag> {
-        self.put_once(key, body, None).await
-    }
-
-    pub(super) async fn replace_once(&self, key: &str, body: Bytes, expected: Option<&Tag>) -> Result<Tag> {
-        self.put_once(key, body, expected).await
-    }
-
-    async fn put_once(&self, key: &str, body: Bytes, expected: Option<&Tag>) -> Result<Tag> {
-        let request = self.client.put_object().bucket(&self.location.bucket).key(self.location.key(key));
-        let request = match expected {
-            None => request.if_none_match("*"),
-            Some(tag) => request.if_match(&tag.0),
         };
-        match request.body(ByteStream::from(body)).send().await {
-            Ok(answer) => Ok(Tag(answer.e_tag.unwrap_or_default())),
-            // What was to be replaced is gone: no less a conflict than if it were another.
-            Err(failed) => {
-                let error = self.failed("PUT", key, &failed);
-                let is_gone = expected.is_some() && error.reason.contains("NoSuchKey");
-                Err(if is_gone { Error { class: Class::Conflict, ..error } } else { error })
-            }
-        }
-    }
-
-    pub(super) async fn list_once(&self, prefix: &str, after: Option<&str>) -> Result<KeyPage> {
-        let request = self.client.list_objects_v2().bucket(&self.location.bucket).prefix(self.location.key(prefix));
-        let request = request.max_keys(KEYS_PER_PAGE as i32).set_start_after(after.map(|key| self.location.key(key)));
-        let answer = request.send().await.map_err(|failed| self.failed("LIST", prefix, &failed))?;
-        let cut = self.location.key("").len();
-        let listed = answer.contents.unwrap_or_default().into_iter().filter_map(|object| {
-            Some(Listed {
-                key: object.key?.get(cut..)?.to_owned(),
-                bytes: object.size.and_then(|size| u64::try_from(size).ok()).unwrap_or(0),
-                modified_at_s: object.last_modified.map_or(0, |at| at.secs()),
-            })
-        });
-        Ok(KeyPage { objects: listed.collect(), more: answer.is_truncated.unwrap_or(false) })
+        Ok(Head { meta, is_in_archive: is_glacier || answer.archive_status.is_some() })
     }
 
     pub(super) async fn delete_once(&self, key: &str) -> Result<()> {
@@ -106,32 +70,34 @@ impl S3 {
         let request = request.key(self.location.key(key)).upload_id(id);
         request.send().await.map(drop).map_err(|failed| self.failed("DELETE", key, &failed))
     }
+}
 
-    pub(super) async fn list_uploads(&self, prefix: &str) -> Result<Vec<UnfinishedUpload>> {
-        let ask = Ask { call: "LIST", key: prefix, bytes: 0 };
-        let listed = self.attempts(ask, |_| self.list_uploads_once(prefix)).await;
-        match listed {
-            // 501: the store has no such listing.
-            Err(error) if error.reason.starts_with("501") => Ok(Vec::new()),
-            listed => listed,
-        }
+/// The length of the whole object according to the headers of a GET response, if they state it. An error if they do not
+/// describe the range that was requested.
+fn whole_bytes(asked: &Range<u64>, content_range: Option<&str>, length: Option<i64>) -> Result<Option<u64>, String> {
+    let mismatch = || {
+        let range = content_range.map_or("none".to_owned(), |range| format!("{range:.80}"));
+        let length = length.map_or("none".to_owned(), |length| length.to_string());
+        let Range { start, end } = asked;
+        format!(
+            "bytes {start}..{end} were requested, but the response has Content-Range {range}, Content-Length {length}"
+        )
+    };
+    let length = length.map(u64::try_from).transpose().map_err(|_| mismatch())?;
+    let (start, whole) = match content_range {
+        Some(text) => parse_content_range(text).map(|(start, whole)| (start, Some(whole))).ok_or_else(mismatch)?,
+        // The store ignored the range and sends the whole object.
+        None => (0, length),
+    };
+    let expected = whole.map(|whole| asked.end.min(whole).saturating_sub(asked.start));
+    if start != asked.start || (length.is_some() && length != expected) {
+        return Err(mismatch());
     }
+    Ok(whole)
+}
 
-    async fn list_uploads_once(&self, prefix: &str) -> Result<Vec<UnfinishedUpload>> {
-        let request = self.client.list_multipart_uploads().bucket(&self.location.bucket);
-        let sent = request.prefix(self.location.key(prefix)).send().await;
-        let answer = sent.map_err(|failed: SdkError<_, _>| {
-            let error = self.failed("LIST", prefix, &failed);
-            if error.reason.starts_with("501") { Error { class: Class::Invalid, ..error } } else { error }
-        })?;
-        let cut = self.location.key("").len();
-        let found = answer.uploads.unwrap_or_default().into_iter().filter_map(|upload| {
-            Some(UnfinishedUpload {
-                key: upload.key?.get(cut..)?.to_owned(),
-                id: upload.upload_id?,
-                begun_at_s: upload.initiated.map_or(0, |at| at.secs()),
-            })
-        });
-        Ok(found.collect())
-    }
+/// The first position and the total of `bytes 0-99/1000`.
+fn parse_content_range(text: &str) -> Option<(u64, u64)> {
+    let (range, whole) = text.trim_start_matches("bytes").trim_start_matches([' ', '=']).split_once('/')?;
+    Some((range.split_once('-')?.0.parse().ok()?, whole.parse().ok()?))
 }

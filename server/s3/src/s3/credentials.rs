@@ -55,12 +55,14 @@ impl Held {
         let told = provider.provide_credentials().await.and_then(|told| checked(told, now));
         match (told, &*last) {
             (Ok(told), _) => {
-                let expires = told.expiry().and_then(|expiry| expiry.checked_sub(BEFORE_EXPIRY));
-                *last = Some((told.clone(), expires.unwrap_or(now + HELD_AT_MOST)));
+                let left = told.expiry().map(|expiry| expiry.duration_since(now).unwrap_or_default());
+                // Short-lived credentials are held for half their life, or every request would ask the provider.
+                let held = left.map_or(HELD_AT_MOST, |left| left.saturating_sub(BEFORE_EXPIRY).max(left / 2));
+                *last = Some((told.clone(), now + held));
                 Ok(told)
             }
             // It is asked before they expire, and need not answer at once.
-            (Err(_), Some((before, _))) if before.expiry().is_some_and(|expiry| now < expiry) => Ok(before.clone()),
+            (Err(_), Some((before, _))) if before.expiry().is_none_or(|expiry| now < expiry) => Ok(before.clone()),
             (Err(error), _) => Err(error),
         }
     }

@@ -12,7 +12,11 @@
 
 mod attempt;
 mod call;
+mod conditional;
 mod credentials;
+mod environment;
+mod list;
+mod put;
 mod streamed;
 mod traffic;
 mod upload;
@@ -20,6 +24,7 @@ mod whole;
 
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use aws_sdk_s3::Client;
 use aws_sdk_s3::config::retry::RetryConfig;
@@ -28,20 +33,21 @@ use aws_sdk_s3::config::{
     BehaviorVersion, IdentityCache, ProvideCredentials, Region, RequestChecksumCalculation, ResponseChecksumValidation,
     SharedHttpClient, StalledStreamProtectionConfig,
 };
-use aws_smithy_http_client::Builder;
-use aws_smithy_http_client::tls::Provider;
-use aws_smithy_http_client::tls::rustls_provider::CryptoMode;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 
 use self::attempt::Ask;
+use self::call::Head;
+use self::conditional::Probe;
 use self::credentials::Held;
+use self::environment::{Environment, direct_client, proxied_client};
+use self::put::Condition;
 use self::traffic::Budget;
 pub use self::traffic::{Asked, Traffic};
 use crate::limits::Gate;
 use crate::{
-    Class, Creation, Error, KeyPage, Limits, Location, Object, ObjectMeta, ObjectStore, Result, Source, Tag,
-    UnfinishedUpload,
+    Class, Creation, Encryption, Error, KeyPage, Limits, Location, Object, ObjectMeta, ObjectStore, Result, Source,
+    Tag, UnfinishedUpload,
 };
 
 /// The door to one location.
@@ -53,39 +59,64 @@ pub struct S3 {
     credentials: Held,
     budget: Budget,
     traffic: Arc<Traffic>,
+    encryption: Encryption,
+    /// None: conditional writes are not probed.
+    probe: Option<Probe>,
+    /// Whether the store wants the ETag in `If-Match` without its quotes.
+    unquotes_tags: AtomicBool,
+    /// Whether the store has rejected `x-amz-checksum-sha256` and accepted `Content-MD5` instead.
+    needs_md5: AtomicBool,
 }
 
 impl S3 {
-    /// Opens the door with credentials of the standard chain: environment, profile, web identity, instance role. No request is
-    /// made, save those that the chain needs to find out where credentials come from.
+    /// Opens the bucket as the AWS tools would: credentials from the standard chain (environment, profile with
+    /// `credential_process` or SSO, web identity, container or instance role), proxies from the environment, and the
+    /// configured AWS endpoint if `location` names none. No request is made. Before the first write, the store is probed
+    /// for conditional writes.
     pub async fn connect(location: Location, limits: Limits) -> Result<S3> {
-        let shared = aws_config::defaults(BehaviorVersion::latest())
-            .http_client(http_client())
-            .region(Region::new(location.region.clone()))
-            .load()
-            .await;
-        let none =
-            || Error::new(Class::Denied, "connect", location.to_string(), "the environment names no credentials");
-        let credentials = shared.credentials_provider().ok_or_else(none)?;
-        S3::new(location, limits, credentials)
+        S3::connect_with_profile(location, limits, None).await
+    }
+
+    /// As [`S3::connect`]. With a `profile`, credentials come from that profile of the AWS configuration files alone,
+    /// even if the environment holds keys.
+    pub async fn connect_with_profile(mut location: Location, limits: Limits, profile: Option<&str>) -> Result<S3> {
+        let environment = Environment::new(&location, profile);
+        if location.endpoint.is_none() {
+            location.endpoint = environment.endpoint(&location).await?;
+        }
+        Ok(S3::open(location, limits, Held::new(environment), proxied_client())?.with_probe())
     }
 
     /// Opens the door with the credentials that `provider` tells; it is asked when they are needed and again before they
-    /// expire (B086). No request is made.
+    /// expire (B086). No request is made. The environment is not read, and the store is not probed.
     pub fn new(location: Location, limits: Limits, provider: impl ProvideCredentials + 'static) -> Result<S3> {
+        S3::open(location, limits, Held::new(provider), direct_client())
+    }
+
+    /// Requests this server-side encryption for every object that is written.
+    #[must_use]
+    pub fn with_encryption(self, encryption: Encryption) -> S3 {
+        S3 { encryption, ..self }
+    }
+
+    /// Probes the store for conditional writes before the first write.
+    pub(crate) fn with_probe(self) -> S3 {
+        S3 { probe: Some(Probe::default()), ..self }
+    }
+
+    fn open(location: Location, limits: Limits, credentials: Held, http: SharedHttpClient) -> Result<S3> {
         location.check()?;
-        let credentials = Held::new(provider);
         let mut config = aws_sdk_s3::Config::builder()
             .behavior_version(BehaviorVersion::latest())
             .credentials_provider(credentials.clone())
             // Ours are held, and let go where a store says that they have expired.
             .identity_cache(IdentityCache::no_cache())
             .region(Region::new(location.region.clone()))
-            .http_client(http_client())
+            .http_client(http)
             .force_path_style(location.path_style)
             .retry_config(RetryConfig::disabled())
             .timeout_config(TimeoutConfig::builder().connect_timeout(limits.connect).build())
-            // Chunked trailers are refused by some stores; our own hashes are checked in any case.
+            // Chunked trailers are refused by some stores; each upload sets a checksum header itself.
             .request_checksum_calculation(RequestChecksumCalculation::WhenRequired)
             .response_checksum_validation(ResponseChecksumValidation::WhenRequired)
             // Our deadlines know how many bytes are moved, and do not end an upload on a machine that is busy.
@@ -95,8 +126,19 @@ impl S3 {
         }
         let gate = Gate::new(&limits);
         let client = Client::from_conf(config.build());
-        let (budget, traffic) = (Budget::full(), Arc::default());
-        Ok(S3 { client, location, limits, gate, credentials, budget, traffic })
+        Ok(S3 {
+            client,
+            location,
+            limits,
+            gate,
+            credentials,
+            budget: Budget::full(),
+            traffic: Arc::default(),
+            encryption: Encryption::default(),
+            probe: None,
+            unquotes_tags: AtomicBool::new(false),
+            needs_md5: AtomicBool::new(false),
+        })
     }
 
     /// What was asked through it so far.
@@ -107,6 +149,15 @@ impl S3 {
     /// Where it leads.
     pub fn location(&self) -> &Location {
         &self.location
+    }
+
+    async fn find_head(&self, key: &str) -> Result<Option<Head>> {
+        let ask = Ask { call: "HEAD", key, bytes: 0 };
+        match self.attempts(ask, |_| self.head_once(key)).await {
+            Ok(head) => Ok(Some(head)),
+            Err(error) if error.is_not_found() => Ok(None),
+            Err(error) => Err(error),
+        }
     }
 
     fn place(&self, key: &str) -> String {
@@ -133,50 +184,43 @@ impl ObjectStore for S3 {
     }
 
     fn head<'a>(&'a self, key: &'a str) -> BoxFuture<'a, Result<Option<ObjectMeta>>> {
+        Box::pin(async move { Ok(self.find_head(key).await?.map(|head| head.meta)) })
+    }
+
+    fn head_readable<'a>(&'a self, key: &'a str) -> BoxFuture<'a, Result<Option<ObjectMeta>>> {
         Box::pin(async move {
-            let ask = Ask { call: "HEAD", key, bytes: 0 };
-            match self.attempts(ask, |_| self.head_once(key)).await {
-                Ok(meta) => Ok(Some(meta)),
-                Err(error) if error.is_not_found() => Ok(None),
-                Err(error) => Err(error),
+            let Some(head) = self.find_head(key).await? else { return Ok(None) };
+            if head.is_in_archive {
+                // Only a read decides: there may be a restored copy, and some stores serve these classes at once.
+                self.get_first(key, 1).await?;
             }
+            Ok(Some(head.meta))
         })
     }
 
     fn create<'a>(&'a self, key: &'a str, body: Bytes) -> BoxFuture<'a, Result<Creation>> {
         Box::pin(async move {
-            let ask = Ask { call: "PUT", key, bytes: body.len() as u64 };
-            let made = self.attempts(ask, |_| self.create_once(key, body.clone())).await;
-            created(made.map(drop))
+            self.check_conditional_writes(key).await?;
+            created(self.put(key, &body, Condition::Absent).await.map(drop))
         })
     }
 
     fn upload<'a>(&'a self, key: &'a str, source: Arc<dyn Source>) -> BoxFuture<'a, Result<Creation>> {
-        Box::pin(self.upload_source(key, source))
+        Box::pin(async move {
+            self.check_conditional_writes(key).await?;
+            self.upload_source(key, source).await
+        })
     }
 
     fn replace<'a>(&'a self, key: &'a str, body: Bytes, expected: Option<&'a Tag>) -> BoxFuture<'a, Result<Tag>> {
         Box::pin(async move {
-            let ask = Ask { call: "PUT", key, bytes: body.len() as u64 };
-            let put = self.attempts(ask, |_| self.replace_once(key, body.clone(), expected)).await;
-            match put {
-                // It may be our own, of an attempt whose answer was lost.
-                Err(error) if error.is_conflict() => match self.get(key, None).await {
-                    Ok(found) if found.bytes == body => Ok(found.tag),
-                    Ok(_) => Err(error),
-                    Err(unread) if unread.is_not_found() => Err(error),
-                    Err(unread) => Err(unread),
-                },
-                put => put,
-            }
+            self.check_conditional_writes(key).await?;
+            self.swap(key, &body, expected).await
         })
     }
 
     fn list<'a>(&'a self, prefix: &'a str, after: Option<&'a str>) -> BoxFuture<'a, Result<KeyPage>> {
-        Box::pin(async move {
-            let ask = Ask { call: "LIST", key: prefix, bytes: 0 };
-            self.attempts(ask, |_| self.list_once(prefix, after)).await
-        })
+        Box::pin(self.list_page(prefix, after))
     }
 
     fn delete<'a>(&'a self, key: &'a str) -> BoxFuture<'a, Result<()>> {
@@ -202,10 +246,6 @@ impl ObjectStore for S3 {
             }
         })
     }
-}
-
-fn http_client() -> SharedHttpClient {
-    Builder::new().tls_provider(Provider::Rustls(CryptoMode::Ring)).build_https()
 }
 
 /// That another object is there is no failure of making one.

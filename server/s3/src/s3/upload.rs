@@ -6,17 +6,23 @@
 //! ```
 //!
 //! Parts are read one after the other and sent beside each other: the last one is sent only if the hash of all is what it must be.
+//!
+//! Every body carries a checksum header, as Object Lock requires. A streamed one carries its known SHA-256, because an MD5 would
+//! need a second read. If the store rejects that header, bodies are buffered and carry `Content-MD5` like all others.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use aws_sdk_s3::primitives::ByteStream;
 use aws_sdk_s3::types::{CompletedMultipartUpload, CompletedPart};
+use aws_smithy_types::base64;
 use bytes::Bytes;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use parking_lot::Mutex;
 use tokio::task::{JoinError, spawn_blocking};
 
 use super::attempt::Ask;
+use super::put::Condition;
 use super::streamed::{SignedAs, Streamed, while_it_moves};
 use super::{S3, created};
 use crate::store::{InOrder, unread};
@@ -28,28 +34,44 @@ const PARTS_AT_ONCE: usize = 4;
 impl S3 {
     pub(super) async fn upload_source(&self, key: &str, source: Arc<dyn Source>) -> Result<Creation> {
         let bytes = source.bytes();
+        let is_streamed = bytes <= self.limits.streamed_bytes && !self.needs_md5.load(Ordering::Relaxed);
+        let Some(sha256) = source.sha256().filter(|_| is_streamed) else {
+            return self.upload_buffered(key, source).await;
+        };
         let ask = Ask { call: "PUT", key, bytes };
-        match source.sha256() {
-            Some(sha256) if bytes <= self.limits.streamed_bytes => {
-                return created(self.attempts(ask, |_| self.stream_once(key, source.clone(), sha256)).await);
+        match self.attempts(ask, |_| self.stream_once(key, source.clone(), sha256)).await {
+            // Stores share no error code for an unsupported checksum. The status tells a rejection from a failed read.
+            Err(error)
+                if error.class == Class::Invalid && ["400", "501"].iter().any(|s| error.reason.starts_with(s)) =>
+            {
+                let made = self.upload_buffered(key, source).await?;
+                self.needs_md5.store(true, Ordering::Relaxed);
+                tracing::info!(%error, "the store rejected a SHA-256 checksum; uploads use Content-MD5 from now on");
+                Ok(made)
             }
-            None if bytes <= self.limits.part_bytes(bytes) => {
-                let body = self.off_runtime(key, move || source.read(0..bytes)).await?;
-                return created(self.attempts(ask, |_| self.create_once(key, body.clone())).await.map(drop));
-            }
-            _ => {}
+            sent => created(sent),
+        }
+    }
+
+    async fn upload_buffered(&self, key: &str, source: Arc<dyn Source>) -> Result<Creation> {
+        let bytes = source.bytes();
+        if bytes <= self.limits.part_bytes(bytes) {
+            let body = self.off_runtime(key, move || InOrder::new(source).next(bytes)).await?;
+            return created(self.put(key, &body, Condition::Absent).await.map(drop));
         }
         let ask = Ask { call: "PUT", key, bytes: 0 };
         let id = self.attempts(ask, |_| self.begin_once(key)).await?;
         let done = self.send_parts(key, &id, source).await;
         let made = match done {
             Ok(parts) => {
-                created(self.attempts(ask, |before| self.complete_once(key, &id, parts.clone(), before)).await)
+                let complete = |before| self.complete_once(key, &id, parts.clone(), before);
+                created(self.attempts_within(self.limits.completion_deadline(), ask, complete).await)
             }
             Err(error) => Err(error),
         };
+        let abort = Ask { call: "DELETE", ..ask };
         if !matches!(made, Ok(Creation::New))
-            && let Err(error) = self.give_up_once(key, &id).await
+            && let Err(error) = self.attempt(self.limits.attempt, abort, self.give_up_once(key, &id)).await
             && !error.is_not_found()
         {
             tracing::warn!(%error, "an upload in parts could not be given up; its parts stay until prune finds them");
@@ -59,8 +81,8 @@ impl S3 {
 
     async fn stream_once(&self, key: &str, source: Arc<dyn Source>, sha256: [u8; 32]) -> Result<()> {
         let (body, left, unread) = Streamed::begin(source, self.place(key));
-        let request = self.client.put_object().bucket(&self.location.bucket).key(self.location.key(key));
-        let request = request.if_none_match("*").body(ByteStream::from_body_1_x(body));
+        let request = self.put_request(key, Condition::Absent).checksum_sha256(base64::encode(sha256));
+        let request = request.body(ByteStream::from_body_1_x(body));
         let sent = request.customize().interceptor(SignedAs(sha256)).send();
         // The time that an attempt may take grows with its bytes; a transfer that has stopped is not waited for so long.
         let stopped = || Error::new(Class::Retry, "PUT", self.place(key), "nothing more of it was taken");
@@ -70,6 +92,8 @@ impl S3 {
 
     async fn begin_once(&self, key: &str) -> Result<String> {
         let request = self.client.create_multipart_upload().bucket(&self.location.bucket).key(self.location.key(key));
+        let request = request.set_server_side_encryption(self.encryption_header());
+        let request = request.set_ssekms_key_id(self.encryption.kms_key_id().map(str::to_owned));
         let answer = request.send().await.map_err(|failed| self.failed("PUT", key, &failed))?;
         let none = || Error::new(Class::Damaged, "PUT", self.place(key), "the store began an upload without an id");
         answer.upload_id.ok_or_else(none)
@@ -90,13 +114,14 @@ impl S3 {
     async fn send_next(&self, key: &str, id: &str, reading: Arc<Mutex<InOrder>>, size: u64) -> Result<CompletedPart> {
         let (number, body) = self.read(key, reading, size).await?;
         let ask = Ask { call: "PUT", key, bytes: body.len() as u64 };
-        let tag = self.attempts(ask, |_| self.part_once(key, id, number, body.clone())).await?;
+        let md5 = self.content_md5(key, &body).await?;
+        let tag = self.attempts(ask, |_| self.part_once(key, id, number, body.clone(), &md5)).await?;
         Ok(CompletedPart::builder().part_number(number).e_tag(tag).build())
     }
 
-    async fn part_once(&self, key: &str, id: &str, number: i32, body: Bytes) -> Result<String> {
+    async fn part_once(&self, key: &str, id: &str, number: i32, body: Bytes, md5: &str) -> Result<String> {
         let request = self.client.upload_part().bucket(&self.location.bucket).key(self.location.key(key));
-        let request = request.upload_id(id).part_number(number).body(ByteStream::from(body));
+        let request = request.upload_id(id).part_number(number).content_md5(md5).body(ByteStream::from(body));
         let answer = request.send().await.map_err(|failed| self.failed("PUT", key, &failed))?;
         Ok(answer.e_tag.unwrap_or_default())
     }
@@ -135,7 +160,7 @@ impl S3 {
     }
 
     /// Reads away from the runtime's threads.
-    async fn off_runtime<T: Send + 'static>(
+    pub(super) async fn off_runtime<T: Send + 'static>(
         &self,
         key: &str,
         read: impl FnOnce() -> trefoil::Result<T> + Send + 'static,

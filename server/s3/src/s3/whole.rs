@@ -13,6 +13,13 @@ use crate::{Class, Error, Object, ObjectStore, Result};
 /// What is asked for first of an object that is wanted whole.
 const FIRST_BYTES: u64 = 1 << 20;
 
+/// The rest is requested in ranges of this size. The rate limit charges a request before it is made, so a false length
+/// must not become the size of one.
+const RANGE_BYTES: u64 = 16 << 20;
+
+/// Largest object that is read into memory whole.
+const WHOLE_BYTES_MAX: u64 = 4 << 30;
+
 impl S3 {
     pub(super) async fn get_whole(&self, key: &str) -> Result<Object> {
         for _ in 0..self.limits.attempts.max(1) {
@@ -20,16 +27,32 @@ impl S3 {
             if first.bytes.len() as u64 == first.whole_bytes {
                 return Ok(first);
             }
-            let ask = Ask { call: "GET", key, bytes: first.whole_bytes - FIRST_BYTES };
-            let rest = self.attempts(ask, |_| self.get_once(key, FIRST_BYTES..first.whole_bytes)).await?;
-            if rest.tag == first.tag && rest.whole_bytes == first.whole_bytes {
-                let mut bytes = BytesMut::with_capacity(first.bytes.len() + rest.bytes.len());
-                bytes.extend_from_slice(&first.bytes);
-                bytes.extend_from_slice(&rest.bytes);
-                return Ok(Object { bytes: bytes.freeze(), ..first });
+            if let Some(whole) = self.get_rest(key, first).await? {
+                return Ok(whole);
             }
         }
         Err(Error::new(Class::Retry, "GET", self.place(key), "it was replaced again and again while it was read"))
+    }
+
+    /// The object that begins with `first`; none if it was replaced meanwhile.
+    async fn get_rest(&self, key: &str, first: Object) -> Result<Option<Object>> {
+        if first.whole_bytes > WHOLE_BYTES_MAX {
+            let length = first.whole_bytes;
+            let reason =
+                format!("the store reports {length} bytes, above the limit of {WHOLE_BYTES_MAX} for such an object");
+            return Err(Error::new(Class::Retry, "GET", self.place(key), reason));
+        }
+        let mut bytes = BytesMut::from(&first.bytes[..]);
+        while (bytes.len() as u64) < first.whole_bytes {
+            let range = bytes.len() as u64..first.whole_bytes.min(bytes.len() as u64 + RANGE_BYTES);
+            let ask = Ask { call: "GET", key, bytes: range.end - range.start };
+            let next = self.attempts(ask, |_| self.get_once(key, range.clone())).await?;
+            if next.tag != first.tag || next.whole_bytes != first.whole_bytes {
+                return Ok(None);
+            }
+            bytes.extend_from_slice(&next.bytes);
+        }
+        Ok(Some(Object { bytes: bytes.freeze(), ..first }))
     }
 
     /// So many bytes, or all there are: only what comes is counted, which may be much less.
@@ -42,7 +65,7 @@ impl S3 {
                 Ok(object)
             }
             // No range begins inside an empty object: the store refuses them all.
-            Err(error) if error.class == Class::Damaged => match self.head(key).await? {
+            Err(error) if error.class == Class::Damaged && !error.is_archived() => match self.head(key).await? {
                 Some(meta) if meta.bytes == 0 => Ok(Object { bytes: Bytes::new(), whole_bytes: 0, tag: meta.tag }),
                 _ => Err(error),
             },

@@ -1,0 +1,82 @@
+//! PUT of an object in memory, with its condition, checksum and encryption.
+
+use aws_sdk_s3::operation::put_object::builders::PutObjectFluentBuilder;
+use aws_sdk_s3::primitives::ByteStream;
+use aws_sdk_s3::types::ServerSideEncryption;
+use aws_smithy_types::base64;
+use bytes::Bytes;
+use md5::{Digest, Md5};
+
+use super::S3;
+use super::attempt::Ask;
+use crate::{Class, Encryption, Error, Result, Tag};
+
+/// Larger bodies are hashed on a blocking thread.
+const HASHED_INLINE_BYTES_MAX: usize = 256 << 10;
+
+/// When the store is to accept a PUT.
+#[derive(Clone, Copy)]
+pub(super) enum Condition<'a> {
+    Always,
+    /// `If-None-Match: *`.
+    Absent,
+    /// `If-Match` with this value.
+    Matches(&'a str),
+}
+
+impl S3 {
+    /// Writes the object, with retries. A condition that does not hold is [`Class::Conflict`].
+    pub(super) async fn put(&self, key: &str, body: &Bytes, condition: Condition<'_>) -> Result<Tag> {
+        let ask = Ask { call: "PUT", key, bytes: body.len() as u64 };
+        let md5 = self.content_md5(key, body).await?;
+        self.attempts(ask, |_| self.put_once(key, body.clone(), &md5, condition)).await
+    }
+
+    async fn put_once(&self, key: &str, body: Bytes, md5: &str, condition: Condition<'_>) -> Result<Tag> {
+        let request = self.put_request(key, condition).content_md5(md5).body(ByteStream::from(body));
+        let answer = request.send().await.map_err(|failed| {
+            let error = self.failed("PUT", key, &failed);
+            // The object to be replaced was deleted, which is a conflict like any other change.
+            let is_gone = matches!(condition, Condition::Matches(_)) && error.reason.contains("NoSuchKey");
+            if is_gone { Error { class: Class::Conflict, ..error } } else { error }
+        })?;
+        if self.encryption != Encryption::BucketDefault && answer.server_side_encryption != self.encryption_header() {
+            let reason = format!(
+                "the store did not confirm the server-side encryption {}; enable it in the store, or use bucket-default",
+                self.encryption.mode()
+            );
+            return Err(Error::new(Class::Invalid, "PUT", self.place(key), reason));
+        }
+        Ok(Tag(answer.e_tag.unwrap_or_default()))
+    }
+
+    /// A PutObject request that still lacks its body and checksum.
+    pub(super) fn put_request(&self, key: &str, condition: Condition<'_>) -> PutObjectFluentBuilder {
+        let request = self.client.put_object().bucket(&self.location.bucket).key(self.location.key(key));
+        let request = request.set_server_side_encryption(self.encryption_header());
+        let request = request.set_ssekms_key_id(self.encryption.kms_key_id().map(str::to_owned));
+        match condition {
+            Condition::Always => request,
+            Condition::Absent => request.if_none_match("*"),
+            Condition::Matches(tag) => request.if_match(tag),
+        }
+    }
+
+    pub(super) fn encryption_header(&self) -> Option<ServerSideEncryption> {
+        match self.encryption {
+            Encryption::BucketDefault => None,
+            Encryption::S3 => Some(ServerSideEncryption::Aes256),
+            Encryption::Kms(_) => Some(ServerSideEncryption::AwsKms),
+        }
+    }
+
+    /// The `Content-MD5` header of a body. Buckets with Object Lock require a checksum, and every store accepts this one.
+    pub(super) async fn content_md5(&self, key: &str, body: &Bytes) -> Result<String> {
+        let hash = |body: &[u8]| base64::encode(Md5::digest(body));
+        if body.len() <= HASHED_INLINE_BYTES_MAX {
+            return Ok(hash(body));
+        }
+        let body = body.clone();
+        self.off_runtime(key, move || Ok(hash(&body))).await
+    }
+}
