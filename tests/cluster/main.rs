@@ -46,6 +46,7 @@ mod proxy;
 mod repair;
 mod replication;
 mod restore;
+mod s3_stores;
 mod schema;
 mod slow_disk;
 mod small_disk;

@@ -186,7 +186,12 @@ impl Job {
     }
 
     /// What there is does not suffice: nodes that are away may come back, others will have no more than now.
-    fn short_of(&self, reason: String) -> Step {
+    fn short_of(&self, mut reason: String) -> Step {
+        for (node, seen) in self.nodes.iter().filter(|(_, seen)| !seen.is_away()) {
+            if seen.answer.as_ref().is_some_and(|answer| answer.stage() == v1::BackupPartStage::Failed) {
+                reason.push_str(&format!("; node {}: {}", node.0, seen.trouble()));
+            }
+        }
         let away = self.nodes.iter().filter(|(_, seen)| seen.is_away());
         let away: Vec<String> = away.map(|(node, seen)| format!("node {}: {}", node.0, seen.trouble())).collect();
         if away.is_empty() { Step::Fails(reason) } else { Step::Waits(format!("{reason}; {}", away.join("; "))) }

@@ -132,8 +132,9 @@ impl Archive {
         Ok(off_runtime(move || store.scrub_file(id)).await?.is_none_or(|is_whole| !is_whole))
     }
 
+    /// Whether the bucket has the object. An archived one is an error: a backup that reused it could not be restored.
     async fn has(&self, key: &str, bytes: u64) -> Result<bool, Trouble> {
-        match self.door.head(key).await? {
+        match self.door.head_readable(key).await? {
             None => Ok(false),
             Some(found) if found.bytes == bytes => Ok(true),
             Some(found) => Err(Trouble::OtherLength(key.to_owned(), found.bytes, bytes)),

@@ -116,14 +116,17 @@ pub struct Archive {
 impl Archive {
     /// Opens the door to the bucket. No request is made. `states`: those that it does not know yet.
     pub async fn open(
-        settings: BackupSettings,
+        mut settings: BackupSettings,
         identity: Identity,
         foreground: Arc<Foreground>,
         states: States,
     ) -> trefoil_s3::Result<Archive> {
-        let (bucket, traffic): (Arc<dyn ObjectStore>, _) = match &settings.bucket {
-            Bucket::At(location, limits) => {
-                let door = S3::connect(location.clone(), limits.clone()).await?;
+        let encryption = settings.bucket.encryption();
+        let (bucket, traffic): (Arc<dyn ObjectStore>, _) = match &mut settings.bucket {
+            Bucket::At(location, limits) | Bucket::Encrypted(location, limits, _) => {
+                let door = S3::connect(location.clone(), limits.clone()).await?.with_encryption(encryption);
+                // The endpoint may come from this node's environment; clients that ask for the location need it too.
+                location.clone_from(door.location());
                 let traffic = door.traffic().clone();
                 (Arc::new(door), Some(traffic))
             }
@@ -156,7 +159,7 @@ impl Archive {
     /// Where the bucket is, if it is one that others can reach.
     pub fn location(&self) -> Option<&Location> {
         match &self.settings.bucket {
-            Bucket::At(location, _) => Some(location),
+            Bucket::At(location, _) | Bucket::Encrypted(location, ..) => Some(location),
             Bucket::Given(_) => None,
         }
     }

@@ -242,7 +242,7 @@ fn is_final(error: &Trouble) -> bool {
         Trouble::Store(trefoil::Error::Quarantined { .. } | trefoil::Error::Withdrawn { .. })
             | Trouble::FileGone(_)
             | Trouble::Damaged(_)
-    )
+    ) || matches!(error, Trouble::Bucket(error) if error.is_archived())
 }
 
 fn snapshot_scope(scope: Scope) -> SnapshotScope {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use trefoil_s3::{Limits, Location, ObjectStore};
+use trefoil_s3::{Encryption, Limits, Location, ObjectStore};
 
 /// How a node backs up.
 #[derive(Clone)]
@@ -31,6 +31,18 @@ pub struct BackupSettings {
 pub enum Bucket {
     /// One of an S3-compatible store.
     At(Location, Limits),
+    /// The same, with server-side encryption requested for every object.
+    Encrypted(Location, Limits, Encryption),
     /// A door that is open already.
     Given(Arc<dyn ObjectStore>),
+}
+
+impl Bucket {
+    /// The server-side encryption of the objects that this node writes.
+    pub(crate) fn encryption(&self) -> Encryption {
+        match self {
+            Bucket::Encrypted(_, _, encryption) => encryption.clone(),
+            Bucket::At(..) | Bucket::Given(_) => Encryption::BucketDefault,
+        }
+    }
 }

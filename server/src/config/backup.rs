@@ -5,7 +5,7 @@ use std::num::NonZeroU64;
 use std::time::Duration;
 
 use toml::Value;
-use trefoil_s3::{Limits, Location};
+use trefoil_s3::{Encryption, Limits, Location};
 
 use super::Problem;
 use super::section::Section;
@@ -59,7 +59,10 @@ const GIVE_UP_S: Number = number(
 const REGION: &str = "a region of the store, as \"eu-west-1\"";
 const BUCKET: &str = "the bucket, which must exist";
 const PREFIX: &str = "what all keys begin with, as \"trefoil/production\"";
-const ENDPOINT: &str = "http:// or https://, a host and perhaps a port; left out: AWS itself";
+const ENDPOINT: &str =
+    "http:// or https://, a host and perhaps a port; left out: AWS_ENDPOINT_URL_S3, AWS_ENDPOINT_URL or AWS itself";
+const ENCRYPTION: &str = "one of \"bucket-default\", \"sse-s3\", \"sse-kms\"";
+const KMS_KEY_ID: &str = "the id, ARN or alias of a KMS key";
 
 /// Where backups go, how often, how fast.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -92,6 +95,8 @@ pub struct BackupConfig {
     pub absent_after_s: u64,
     /// How long a backup takes at most.
     pub give_up_s: u64,
+    /// The settings `encryption` and `kms_key_id`.
+    pub encryption: Encryption,
 }
 
 impl BackupConfig {
@@ -113,6 +118,7 @@ impl BackupConfig {
             attempt_s: ATTEMPT_S.default,
             absent_after_s: ABSENT_AFTER_S.default,
             give_up_s: GIVE_UP_S.default,
+            encryption: Encryption::default(),
         }
     }
 
@@ -139,7 +145,10 @@ impl BackupConfig {
     /// The settings of a node; `closed_behind` as those of replication have it.
     pub fn of_nodes(&self, closed_behind: Duration) -> BackupSettings {
         BackupSettings {
-            bucket: Bucket::At(self.location(), self.limits()),
+            bucket: match &self.encryption {
+                Encryption::BucketDefault => Bucket::At(self.location(), self.limits()),
+                encryption => Bucket::Encrypted(self.location(), self.limits(), encryption.clone()),
+            },
             log_every: Duration::from_secs(self.log_every_s),
             closed_behind,
             every: (self.every_h > 0).then(|| Duration::from_secs(self.every_h * 3_600)),
@@ -168,12 +177,31 @@ pub(super) fn load(mut section: Section) -> Result<BackupConfig, Problem> {
         attempt_s: section.number(&ATTEMPT_S)?,
         absent_after_s: section.number(&ABSENT_AFTER_S)?,
         give_up_s: section.number(&GIVE_UP_S)?,
+        encryption: encryption(&mut section)?,
     };
     if let Err(error) = config.location().check() {
         return Err(section.wrong("bucket", &Value::String(config.bucket), error.reason));
     }
     section.end()?;
     Ok(config)
+}
+
+fn encryption(section: &mut Section) -> Result<Encryption, Problem> {
+    let mode = section.text_or_none("encryption", ENCRYPTION, |mode| Encryption::parse(mode, None).is_ok())?;
+    let key = section.text_or_none("kms_key_id", KMS_KEY_ID, |_| true)?;
+    Encryption::parse(&mode.unwrap_or_default(), key.as_deref())
+        .map_err(|error| section.wrong("kms_key_id", &Value::String(key.unwrap_or_default()), error.reason))
+}
+
+fn encryption_text(encryption: &Encryption) -> String {
+    let key = encryption.kms_key_id().map(|key| format!("kms_key_id = {}\n", quoted(key)));
+    format!(
+        "# Server-side encryption of every object: {ENCRYPTION}; default \"bucket-default\".\n\
+         # With \"sse-kms\", kms_key_id is {KMS_KEY_ID}; left out: the store's default key.\n\
+         encryption = {}\n{}",
+        quoted(encryption.mode()),
+        key.unwrap_or_default()
+    )
 }
 
 /// The section as text.
@@ -202,6 +230,7 @@ pub(super) fn text(config: &BackupConfig) -> String {
         + &line(&ATTEMPT_S, config.attempt_s)
         + &line(&ABSENT_AFTER_S, config.absent_after_s)
         + &line(&GIVE_UP_S, config.give_up_s)
+        + &encryption_text(&config.encryption)
 }
 
 /// What stands in the place of the section where there are no backups: the section with an example, commented out.

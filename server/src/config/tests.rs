@@ -89,6 +89,30 @@ fn what_is_written_reads_back() {
     assert_eq!(parse(&config.to_toml()).unwrap(), config);
 }
 
+#[test]
+fn backup_encryption_is_checked_and_reads_back() {
+    use trefoil_s3::Encryption;
+
+    let file = |lines: &str| format!("{LEAST}\n[backup]\nregion = \"r\"\nbucket = \"backups\"\n{lines}\n");
+    for (lines, expected) in [
+        ("", Encryption::BucketDefault),
+        ("encryption = \"sse-s3\"", Encryption::S3),
+        ("encryption = \"sse-kms\"", Encryption::Kms(None)),
+        ("encryption = \"sse-kms\"\nkms_key_id = \"alias/a\"", Encryption::Kms(Some("alias/a".to_owned()))),
+    ] {
+        let config = parse(&file(lines)).unwrap();
+        assert_eq!(config.backup_of_nodes().unwrap().bucket.encryption(), expected);
+        assert_eq!(parse(&config.to_toml()).unwrap(), config);
+    }
+    for (lines, expected) in [
+        ("encryption = \"aes\"", "backup.encryption = \"aes\": must be one of \"bucket-default\""),
+        ("kms_key_id = \"k\"", "backup.kms_key_id = \"k\": a KMS key id needs the encryption sse-kms"),
+        ("encryption = \"sse-kms\"\nkms_key_id = \"\"", "backup.kms_key_id = \"\": the KMS key must be"),
+    ] {
+        assert!(message(&file(lines)).starts_with(expected), "{}", message(&file(lines)));
+    }
+}
+
 /// Each line is put into its section of a file that is right without it.
 #[test]
 fn a_wrong_setting_is_named() {

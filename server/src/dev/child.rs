@@ -12,8 +12,12 @@ use super::{DevError, io_error};
 
 /// What a node finds in its environment beside that of the parent.
 #[cfg(feature = "dev-s3")]
-const VARIABLES: [(&str, &str); 2] =
-    [("AWS_ACCESS_KEY_ID", super::bucket::ACCESS_KEY), ("AWS_SECRET_ACCESS_KEY", super::bucket::SECRET_KEY)];
+const VARIABLES: [(&str, &str); 3] = [
+    ("AWS_ACCESS_KEY_ID", super::bucket::ACCESS_KEY),
+    ("AWS_SECRET_ACCESS_KEY", super::bucket::SECRET_KEY),
+    // A proxy could not reach the bucket on loopback.
+    ("NO_PROXY", "127.0.0.1"),
+];
 #[cfg(not(feature = "dev-s3"))]
 const VARIABLES: [(&str, &str); 0] = [];
 

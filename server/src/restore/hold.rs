@@ -8,7 +8,7 @@ use prost::Message;
 use trefoil::model::{Instant, Stamp};
 use trefoil_proto::v1;
 use trefoil_s3::repository::Repository;
-use trefoil_s3::{Limits, S3};
+use trefoil_s3::{Limits, Location, S3};
 use uuid::Uuid;
 
 use super::plan::{failed, id, location};
@@ -41,7 +41,7 @@ pub async fn run(control: Arc<Control>) {
             let Ok(v1::RestoreRecord { order: Some(order), .. }) = v1::RestoreRecord::decode(known.plan.clone()) else {
                 continue;
             };
-            if let Err(error) = hold(*restore, &order).await {
+            if let Err(error) = hold(&control, *restore, &order).await {
                 let reason = error.message;
                 tracing::warn!(%restore, reason, "the bucket is not told that a restore reads it: nobody should prune there until it is done");
             }
@@ -55,9 +55,13 @@ pub async fn run(control: Arc<Control>) {
     }
 }
 
-async fn hold(restore: Uuid, order: &v1::RestoreOrder) -> Result<(), v1::Error> {
+async fn hold(control: &Control, restore: Uuid, order: &v1::RestoreOrder) -> Result<(), v1::Error> {
     let place = order.place.clone().unwrap_or_default();
     let bucket = S3::connect(location(&place), Limits::default()).await.map_err(failed)?;
+    // The policy of this node's own bucket may refuse objects without its encryption.
+    let is_same = |own: &Location| (&own.endpoint, &own.bucket) == (&bucket.location().endpoint, &place.bucket);
+    let own = control.crew().map(|crew| crew.archive()).filter(|archive| archive.location().is_some_and(is_same));
+    let bucket = bucket.with_encryption(own.map(|archive| archive.settings().bucket.encryption()).unwrap_or_default());
     let repository = Repository::new(Arc::new(bucket), id("cluster", &order.cluster)?);
     let until = Stamp(clock::wall_us() + LASTS.as_micros() as i64);
     repository.hold(restore, id("backup", &order.backup)?, until).await.map_err(failed)

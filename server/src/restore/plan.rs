@@ -201,7 +201,7 @@ fn name_types(ty: &Type, named: &mut BTreeSet<(String, String)>) {
     ty.parts().into_iter().for_each(|part| name_types(part, named));
 }
 
-/// Every file is there, as long as it should be: nothing is begun that cannot be finished.
+/// Every file is there, not archived, as long as it should be: nothing is begun that cannot be finished.
 async fn check_objects(repository: &Repository, moment: &Moment, wanted: &Wanted) -> Result<(), v1::Error> {
     let files: BTreeMap<String, u64> = wanted.files(moment).map(|(_, file)| (file.key(), file.meta.bytes)).collect();
     let checks = files.into_iter().map(|(key, bytes)| check_object(repository.store().clone(), key, bytes));
@@ -209,7 +209,7 @@ async fn check_objects(repository: &Repository, moment: &Moment, wanted: &Wanted
 }
 
 async fn check_object(store: Arc<dyn ObjectStore>, key: String, bytes: u64) -> Result<(), v1::Error> {
-    let text = match store.head(&key).await.map_err(failed)? {
+    let text = match store.head_readable(&key).await.map_err(failed)? {
         Some(meta) if meta.bytes == bytes => return Ok(()),
         Some(meta) => format!("object {key} has {} bytes and should have {bytes}: it is damaged", meta.bytes),
         None => format!("object {key} is missing, though the backup lists it"),

@@ -127,6 +127,8 @@ impl Backup for BackupService {
             keep_days: settings.keep_days,
             keep_count: settings.keep_count,
             give_up_s: settings.give_up.as_secs(),
+            encryption: settings.bucket.encryption().mode().to_owned(),
+            kms_key_id: settings.bucket.encryption().kms_key_id().unwrap_or_default().to_owned(),
         }))
     }
 }

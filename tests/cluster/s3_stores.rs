@@ -1,0 +1,157 @@
+//! Backups and restores against emulations of real stores: Ceph RGW, Backblaze B2, Object Lock, SSE-KMS and Glacier.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+
+use tempfile::TempDir;
+use tokio::net::TcpListener;
+use tokio::process::Command;
+use trefoil_client::Client;
+use trefoil_proto::v1::Consistency::All;
+use trefoil_s3::local::{Exchange, LocalS3};
+use uuid::Uuid;
+
+use crate::cluster::Cluster;
+use crate::process::Settings;
+
+const SSE: &str = "x-amz-server-side-encryption";
+const KMS_KEY: &str = "x-amz-server-side-encryption-aws-kms-key-id";
+
+/// A cluster that backs up to an emulated store.
+struct Site {
+    cluster: Cluster,
+    _server: LocalS3,
+    directory: TempDir,
+}
+
+impl Site {
+    /// `settings` are further lines of `[backup]`.
+    async fn start(settings: &str, emulation: impl Fn(&mut Exchange) + Send + Sync + 'static) -> Site {
+        let directory = tempfile::tempdir().unwrap();
+        for bucket in ["backups", "copy"] {
+            LocalS3::make_bucket(directory.path(), bucket).unwrap();
+        }
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let server = LocalS3::emulate(listener, directory.path(), Arc::new(emulation)).unwrap();
+        let backup = format!(
+            "[backup]\nendpoint = \"{}\"\nregion = \"us-east-1\"\nbucket = \"backups\"\npath_style = true\nlog_every_s = 5\n\
+             every_h = 0\n{settings}",
+            server.endpoint()
+        );
+        let replication = "report_ms = 200\nclosed_behind_s = 2\n".to_owned();
+        let cluster = Cluster::start_with(1, Settings { backup, replication, ..Settings::default() }).await;
+        cluster.door(1).write(1, 4_711, All).await.unwrap();
+        Site { cluster, _server: server, directory }
+    }
+
+    /// Runs `trefoil LINE`; returns whether it succeeded, and all that it printed.
+    async fn run(&self, line: &str) -> (bool, String) {
+        let mut command = Command::new(Path::new(env!("CARGO_BIN_EXE_trefoild")).with_file_name("trefoil"));
+        command.args(line.split(' ')).env_clear().env("HOME", self.directory.path()).envs([
+            ("AWS_ACCESS_KEY_ID", "key"),
+            ("AWS_SECRET_ACCESS_KEY", "secret"),
+            ("AWS_EC2_METADATA_DISABLED", "true"),
+            ("TREFOIL_ENDPOINT", &self.cluster.endpoints()[0]),
+        ]);
+        let output = command.kill_on_drop(true).output().await.unwrap();
+        (output.status.success(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
+    }
+
+    async fn succeeds(&self, line: &str) -> String {
+        let (is_success, output) = self.run(line).await;
+        assert!(is_success, "{line}: {output}");
+        output
+    }
+
+    async fn fails(&self, line: &str, expected: &str) {
+        let (is_success, output) = self.run(line).await;
+        assert!(!is_success && output.contains(expected), "{line}: {output}");
+    }
+
+    async fn back_up(&self) -> Uuid {
+        self.succeeds("backup create --wait").await;
+        let client = Client::connect(self.cluster.endpoints().remove(0)).await.unwrap();
+        Uuid::from_slice(&client.backups_complete().await.unwrap().pop().unwrap().backup).unwrap()
+    }
+
+    async fn restores_as(&self, name: &str) {
+        self.succeeds(&format!("restore run --table app.kv --as {name} --yes")).await;
+        let rows = self.succeeds(&format!("scan app.{name} --consistency QUORUM")).await;
+        assert!(rows.contains("4711"), "{rows}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn ceph_with_object_lock_and_mandatory_kms_backs_up_and_restores() {
+    let refused = Arc::new(AtomicU64::new(0));
+    let count = refused.clone();
+    let site = Site::start("encryption = \"sse-kms\"\nkms_key_id = \"alias/backups\"\n", move |exchange| {
+        if exchange.request.method != "PUT" {
+            return;
+        }
+        let has_checksum =
+            ["content-md5", "x-amz-checksum-sha256"].iter().any(|name| exchange.headers.contains_key(*name));
+        if !has_checksum || exchange.headers.get(KMS_KEY).is_none_or(|key| key != "alias/backups") {
+            count.fetch_add(1, Relaxed);
+            return exchange.refuse(400, "InvalidRequest");
+        }
+        exchange.response_headers.push((SSE, "aws:kms".to_owned()));
+        match exchange.headers.get_mut("if-match") {
+            Some(tag) if tag.starts_with('"') => exchange.refuse(412, "PreconditionFailed"),
+            Some(tag) => *tag = format!("\"{tag}\""),
+            None => {}
+        }
+    })
+    .await;
+    let backup = site.back_up().await;
+    site.succeeds(&format!("backup verify {backup}")).await;
+    site.restores_as("copy").await;
+    assert_eq!(refused.load(Relaxed), 0, "a write lacked its checksum or its encryption");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_store_without_conditional_writes_refuses_a_backup_by_name() {
+    let site = Site::start("", |exchange| {
+        if exchange.headers.contains_key("if-none-match") || exchange.headers.contains_key("if-match") {
+            exchange.refuse(501, "NotImplemented");
+        }
+    })
+    .await;
+    site.fails("backup create --wait", "does not support conditional writes").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn archived_files_are_faults_until_they_are_restored_and_reading_needs_no_write_permission() {
+    let flags = Arc::new([AtomicBool::new(false), AtomicBool::new(false), AtomicBool::new(false)]);
+    let shared = flags.clone();
+    let site = Site::start("", move |exchange| {
+        let [is_archived, has_copy, is_read_only] = [0, 1, 2].map(|at| shared[at].load(Relaxed));
+        let is_read = exchange.request.method == "GET" || exchange.request.method == "HEAD";
+        if is_read_only && !is_read {
+            exchange.refuse(403, "AccessDenied");
+        } else if is_archived && is_read && exchange.request.path.contains("/obj/") {
+            exchange.response_headers.push(("x-amz-storage-class", "GLACIER".to_owned()));
+            if has_copy {
+                exchange.response_headers.push(("x-amz-restore", "ongoing-request=\"false\"".to_owned()));
+            } else if exchange.request.method == "GET" {
+                exchange.refuse(403, "InvalidObjectState");
+            }
+        }
+    })
+    .await;
+    let [is_archived, has_copy, is_read_only] = &*flags;
+    let backup = site.back_up().await;
+    let verify = format!("backup verify {backup} --quick");
+
+    is_archived.store(true, Relaxed);
+    for line in [verify.as_str(), "restore plan --table app.kv --as copy", "backup create --wait"] {
+        site.fails(line, "the object is archived").await;
+    }
+
+    has_copy.store(true, Relaxed);
+    is_read_only.store(true, Relaxed);
+    site.succeeds(&verify).await;
+    assert!(site.succeeds("backup list").await.contains(&backup.to_string()));
+    site.restores_as("copy").await;
+}
