@@ -61,6 +61,11 @@ impl Bucket {
         std::fs::read(self.directory.path().join(NAME).join(key)).ok().map(Bytes::from)
     }
 
+    /// The directory that the S3 serves.
+    pub fn root(&self) -> &std::path::Path {
+        self.directory.path()
+    }
+
     /// Where it is, as a request names it.
     pub fn place(&self) -> BackupPlace {
         BackupPlace {

@@ -13,14 +13,14 @@ use crate::wait::until;
 const PORTS: u16 = 23;
 
 /// `trefoild dev` with what it says in a file.
-struct Dev {
+pub struct Dev {
     child: Child,
     output: PathBuf,
     port: u16,
 }
 
 impl Dev {
-    fn start(directory: &Path, port: u16, more: &[&str]) -> Dev {
+    pub fn start(directory: &Path, port: u16, more: &[&str]) -> Dev {
         let output = directory.join("output.txt");
         let file = std::fs::File::create(&output).unwrap();
         let child = Command::new(env!("CARGO_BIN_EXE_trefoild"))
@@ -40,7 +40,7 @@ impl Dev {
         std::fs::read_to_string(&self.output).unwrap()
     }
 
-    async fn says(&self, line: &str) {
+    pub async fn says(&self, line: &str) {
         until(&format!("it says {line:?}"), async || {
             let said = self.said();
             if said.lines().any(|found| found.starts_with(line)) { Ok(()) } else { Err(said) }

@@ -9,7 +9,7 @@ use crate::replication::{all_gone, delete_request, fast, metric, start, until_go
 use crate::verify::verify;
 use crate::wait::until;
 
-fn copy(from: &Path, to: &Path) {
+pub fn copy(from: &Path, to: &Path) {
     std::fs::create_dir_all(to).unwrap();
     for entry in std::fs::read_dir(from).unwrap().map(Result::unwrap) {
         match entry.file_type().unwrap().is_dir() {

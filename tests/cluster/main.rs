@@ -43,6 +43,7 @@ mod partial;
 mod peer_port;
 mod process;
 mod proxy;
+mod releases;
 mod repair;
 mod replication;
 mod restore;

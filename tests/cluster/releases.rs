@@ -1,0 +1,125 @@
+//! Data that a release has stored opens in this build. `tests/releases/make.sh` describes the fixtures.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use serde_json::Value;
+use tempfile::TempDir;
+
+use crate::bucket::Bucket;
+use crate::cluster::Cluster;
+use crate::dev::Dev;
+use crate::loss::copy;
+use crate::process::get;
+use crate::wait::until;
+
+const RELEASES: [&str; 1] = ["0ae2ea8"];
+const TABLES: [&str; 3] = ["events", "users", "hits"];
+
+/// The first port of the fixtures' clusters; a node keeps its addresses.
+const PORT: u16 = 11_440;
+
+fn unpack(release: &str) -> TempDir {
+    let directory = tempfile::tempdir().unwrap();
+    let archive = format!("{}/../tests/releases/{release}.tar.gz", env!("CARGO_MANIFEST_DIR"));
+    assert!(Command::new("tar").args(["-xzf", &archive, "-C"]).arg(directory.path()).status().unwrap().success());
+    directory
+}
+
+fn expected(fixture: &TempDir, when: &str, table: &str) -> String {
+    std::fs::read_to_string(fixture.path().join(format!("expected/{when}/{table}.jsonl"))).unwrap()
+}
+
+/// The entries of a directory.
+fn entries(directory: &Path) -> Vec<PathBuf> {
+    std::fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()).collect()
+}
+
+/// Runs the command line; an error is its standard error.
+async fn trefoil(endpoint: &str, arguments: &[&str]) -> Result<String, String> {
+    let program = Path::new(env!("CARGO_BIN_EXE_trefoild")).with_file_name("trefoil");
+    let mut command = tokio::process::Command::new(program);
+    let output = command.args(arguments).env("TREFOIL_ENDPOINT", endpoint).kill_on_drop(true).output().await.unwrap();
+    let text = |bytes| String::from_utf8(bytes).unwrap();
+    if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
+}
+
+async fn scan(endpoint: &str, table: &str) -> String {
+    let arguments = ["scan", table, "--consistency", "ALL"];
+    until("all replicas answer", async || trefoil(endpoint, &arguments).await).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_files_and_snapshots_of_each_release_are_read_offline() {
+    for release in RELEASES {
+        let fixture = unpack(release);
+        for node in 1..=3 {
+            let data = fixture.path().join(format!("cluster/node-{node}/data"));
+            let report = trefoil("", &["check", "--json", "--dir", data.to_str().unwrap()]).await.unwrap();
+            let report: Value = serde_json::from_str(&report).unwrap();
+            let count = |key: &str| report[key].as_u64().unwrap();
+            assert_eq!(report["findings"], serde_json::json!([]));
+            assert!(count("sstables") > 0 && count("log_records") > 0 && count("snapshots") == 1, "{report}");
+            assert_eq!(count("hints") > 0, node != 3, "{report}");
+            let snapshot = entries(&data.join("store/snapshots")).remove(0);
+            for table in TABLES {
+                let (name, snapshot) = (format!("app.{table}"), snapshot.to_str().unwrap());
+                let rows = trefoil("", &["snapshot", "export", "--format", "jsonl", "--table", &name, snapshot]).await;
+                assert_eq!(rows.unwrap(), expected(&fixture, "backup", table), "{release}, node {node}");
+            }
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_killed_cluster_of_each_release_starts_with_all_its_rows() {
+    for release in RELEASES {
+        let fixture = unpack(release);
+        std::fs::rename(fixture.path().join("cluster"), fixture.path().join("dev")).unwrap();
+        let (dev, endpoint) = (Dev::start(fixture.path(), PORT, &[]), format!("127.0.0.1:{PORT}"));
+        dev.says("ready").await;
+        for http in [PORT + 2, PORT + 12] {
+            // They are delivered for a year after the fixture was written, and expire later.
+            until("the hints are read and done with", async || {
+                let metrics = get(([127, 0, 0, 1], http).into(), "/metrics").await.unwrap();
+                let ended = metrics.lines().filter(|line| line.starts_with("trefoil_hints_ended_total{"));
+                let ended: Vec<&str> = ended.filter(|line| !line.ends_with(" 0")).collect();
+                assert!(!ended.concat().contains("unacceptable"), "{ended:?}");
+                if !ended.is_empty() && metrics.contains("\ntrefoil_hint_bytes 0\n") { Ok(()) } else { Err(metrics) }
+            })
+            .await;
+        }
+        for table in TABLES {
+            assert_eq!(scan(&endpoint, &format!("app.{table}")).await, expected(&fixture, "live", table), "{release}");
+        }
+        assert!(trefoil(&endpoint, &["snapshot", "list"]).await.unwrap().contains("released"));
+        let increment = ["increment", "app.hits", r#"{"page":"home"}"#, "count=90", "--consistency", "ALL"];
+        trefoil(&endpoint, &increment).await.unwrap();
+        assert_eq!(scan(&endpoint, "app.hits").await, "{\"page\":\"home\",\"count\":100}\n");
+        let statement = fixture.path().join("upgrade.cql");
+        std::fs::write(&statement, "CREATE KEYSPACE IF NOT EXISTS upgraded;").unwrap();
+        let apply = ["schema", "apply", statement.to_str().unwrap()];
+        until("the schema changes", async || trefoil(&endpoint, &apply).await).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_backup_of_each_release_is_restored_at_its_cut_and_from_its_logs() {
+    for release in RELEASES {
+        let (fixture, bucket) = (unpack(release), Bucket::serve().await);
+        copy(&fixture.path().join("cluster/s3"), bucket.root());
+        let source = entries(&bucket.root().join("backups")).remove(0);
+        let source = source.file_name().unwrap().to_str().unwrap();
+        let mut cluster = Cluster::prepare(1, bucket.settings());
+        cluster.start_all().await;
+        let endpoint = cluster.endpoints().join(",");
+        let restore = ["restore", "run", "--yes", "--cluster", source];
+        trefoil(&endpoint, &[&restore[..], &["--all", "--latest"]].concat()).await.unwrap();
+        for table in TABLES {
+            let (name, at_cut) = (format!("app.{table}"), format!("{table}_at_cut"));
+            assert_eq!(scan(&endpoint, &name).await, expected(&fixture, "latest", table), "{release}");
+            trefoil(&endpoint, &[&restore[..], &["--table", &name, "--as", &at_cut]].concat()).await.unwrap();
+            assert_eq!(scan(&endpoint, &format!("app.{at_cut}")).await, expected(&fixture, "backup", table));
+        }
+    }
+}

@@ -1,0 +1,82 @@
+#!/usr/bin/env bash
+# Writes the fixture of a release: make.sh DIRECTORY_OF_ITS_BINARIES NAME
+#
+# NAME.tar.gz holds the directory of a `trefoild dev` cluster that was killed (SSTables, unflushed commit logs, hints for
+# node 3, a snapshot, and a bucket with a backup and archived logs), and the rows that the release itself returned:
+# `expected/backup` at the backup's cut, `expected/latest` at the end of the archive, `expected/live` before the kill.
+# tests/cluster/releases.rs opens it. A committed fixture is never written again.
+set -euo pipefail
+PATH=$(realpath "$1"):$PATH
+fixture=$(realpath "$(dirname "$0")")/$2.tar.gz
+[ ! -e "$fixture" ] || { echo "$fixture exists" >&2; exit 1; }
+export AWS_EC2_METADATA_DISABLED=true TREFOIL_ENDPOINT=http://127.0.0.1:11440
+work=$(mktemp -d)
+cd "$work"
+
+start() {
+    trefoild dev --dir cluster --port 11440 >dev.log 2>&1 &
+    dev=$!
+    until grep -q '^ready' dev.log; do kill -0 "$dev"; sleep 0.2; done
+}
+pid_of() { grep -o 'pid [0-9]*' dev.log | sed -n "$1s/pid //p"; }
+expect() {
+    mkdir -p "expected/$1"
+    for table in events users hits; do
+        trefoil scan "app.$table" --consistency QUORUM >"expected/$1/$table.jsonl"
+    done
+}
+# round NUMBER LEVEL: inserts, overwrites, and deletes a row, a range and a partition.
+round() {
+    local n=$1 level=(--consistency "$2") day seq
+    for day in 1 2 3; do
+        for seq in 1 2 3 4; do
+            echo "{\"device\":\"d$((n + day))\",\"day\":$day,\"seq\":$seq,\"owner\":\"o$n\",\"value\":$n.$seq,\"note\":\"é $n\"}"
+        done
+    done >rows.jsonl
+    trefoil import app.events rows.jsonl "${level[@]}"
+    trefoil delete app.events "{\"device\":\"d$((n + 1))\",\"day\":1,\"seq\":2}" "${level[@]}"
+    trefoil delete app.events "{\"device\":\"d$n\",\"day\":2}" "${level[@]}"
+    trefoil put app.users "{\"id\":$n,\"born\":\"1969-07-2$n\",\"home\":{\"city\":\"c$n\",\"zip\":$n},\"tags\":[\"a\",\"t$n\"],\"scores\":[$n,1,$n],\"price\":\"$n.50\"}" "${level[@]}"
+    trefoil put app.users "{\"id\":$((100 + n)),\"tags\":[\"expires in twenty years\"]}" --ttl 630720000 "${level[@]}"
+    trefoil put app.users "{\"id\":$((200 + n)),\"tags\":[\"deleted in the next round\"]}" "${level[@]}"
+    trefoil delete app.users "{\"id\":$((199 + n))}" "${level[@]}"
+    trefoil increment app.hits '{"page":"home"}' "count=$n" "${level[@]}"
+}
+
+start
+trap 'kill "$dev" 2>/dev/null || true' EXIT
+kill "$dev" && wait "$dev"
+sed -i -e 's/^closed_behind_s = .*/closed_behind_s = 5/' -e 's/^log_every_s = .*/log_every_s = 5/' \
+    -e 's/^every_h = .*/every_h = 0/' -e 's/^kept_s = .*/kept_s = 31536000/' cluster/node-*/node.toml
+start
+cat >schema.cql <<'CQL'
+CREATE KEYSPACE app;
+CREATE TYPE app.address (city text, zip int);
+CREATE TABLE app.events (device text, day int, seq int, owner text STATIC, value double, note text, dropped int,
+    PRIMARY KEY (device, day, seq)) WITH CLUSTERING ORDER BY (day DESC, seq ASC);
+CREATE TABLE app.users (id bigint PRIMARY KEY, born date, home frozen<address>, tags set<text>, scores list<int>, price decimal);
+CREATE TABLE app.hits (page text PRIMARY KEY, count counter);
+ALTER TABLE app.events DROP dropped;
+CQL
+trefoil schema apply schema.cql
+round 1 ALL
+trefoil flush
+round 2 ALL
+trefoil snapshot create released
+expect backup
+trefoil backup create --wait
+round 3 ALL
+expect latest
+now=$(date +%s%6N)
+until trefoil restore plan --table app.users --as probe --at "$now" >/dev/null 2>&1; do sleep 1; done
+# Nothing later may reach the archive, so the S3 is paused while the last round is written.
+kill -STOP "$dev"
+kill -9 "$(pid_of 3)"
+round 4 QUORUM
+expect live
+until [ "$(trefoil status --json | grep -c '"hint_bytes":[1-9]')" = 1 ]; do sleep 0.2; done
+sleep 2 # Hints are synced in the background.
+kill -9 "$(pid_of 1)" "$(pid_of 2)" "$dev"
+rm cluster/node-*/node.log
+tar --create --owner=0 --group=0 --numeric-owner --sort=name cluster expected | gzip -9n >"$fixture"
+rm -r "$work"
