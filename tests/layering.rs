@@ -78,7 +78,11 @@ const SERVER_NAMES_CLIENT_IN: &str = "server/src/dev";
 /// What the core must not name in its code, the one module that may, and why.
 const BACK_DOORS: &[(&str, Option<&str>, &str)] = &[
     ("std::fs", Some("vfs"), "files only via vfs, so that tests can lose power"),
-    ("std::time", None, "time is handed in, so that a simulation can turn it"),
+    (
+        "std::time",
+        Some("vfs"),
+        "time is handed in, so that a simulation can turn it; vfs reads creation times of files",
+    ),
     ("std::thread", None, "threads belong to the server"),
     ("std::net::Tcp", None, "sockets belong to the server"),
     ("std::net::Udp", None, "sockets belong to the server"),

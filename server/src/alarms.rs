@@ -11,7 +11,10 @@ use crate::coordinate::Shared;
 type Check = fn(&Shared) -> Option<String>;
 
 /// Every alarm by its name, which is stable.
-const ALARMS: &[(&str, Check)] = &[];
+const ALARMS: &[(&str, Check)] = &[
+    ("metadata_mismatch", |shared| shared.peers.agreement().mismatch()),
+    ("metadata_recovery", |shared| shared.peers.agreement().recovery()),
+];
 
 /// The alarms that are raised now.
 pub(crate) fn active(shared: &Shared) -> Vec<Alarm> {

@@ -196,6 +196,19 @@ pub async fn enter(
     rpc: Arc<dyn PeerRpc>,
     timing: Timing,
 ) -> Result<Arc<RaftLog>, BirthError> {
+    let log = enter_unchecked(desk, vfs, data_directory, rpc, timing).await?;
+    log.directory_checked(false, false);
+    Ok(log)
+}
+
+/// Like [`enter`], for a caller that calls [`MetadataLog::directory_checked`] itself.
+pub(crate) async fn enter_unchecked(
+    desk: &Desk,
+    vfs: Arc<dyn Vfs>,
+    data_directory: &std::path::Path,
+    rpc: Arc<dyn PeerRpc>,
+    timing: Timing,
+) -> Result<Arc<RaftLog>, BirthError> {
     let files = Files::open(vfs, data_directory)?;
     let saved = match files.read_state()? {
         Some(saved) => saved,

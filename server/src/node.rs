@@ -211,10 +211,11 @@ impl Node {
         let (stop_peers, stop_clients) = (watch::channel(false).0, watch::channel(false).0);
         let mut tasks = vec![serve_peers(peer_listener, &runtimes, &door, &stop_peers)];
         let rpc = Arc::new(AddressBook::new(door.desk.clone()));
-        let log =
-            birth::enter(&door.desk, vfs.clone(), &settings.data_directory, rpc.clone(), Timing::default()).await?;
         let heard = Arc::new(HeardClocks::open(vfs.clone(), &settings.data_directory)?);
-        let _ = door.heard.set(heard.clone()); // Set once, here.
+        let _ = door.heard.set(heard.clone()); // Set once, and early: voters need a handshake before they vote.
+        let log =
+            birth::enter_unchecked(&door.desk, vfs.clone(), &settings.data_directory, rpc.clone(), Timing::default());
+        let log = log.await?;
         let ceiling = Arc::new(CeilingFile::new(vfs.clone(), &settings.data_directory));
         greeting::learn_metadata(&*rpc, &*log, &heard, ceiling.read()?, settings.replication.without_others).await?;
         let state = log.state();
@@ -543,6 +544,10 @@ impl PeerEvents for LaneDoor {
     fn hello(&self) -> Result<v1::Hello, Status> {
         let lanes = self.door.lanes.get().ok_or_else(|| Status::unavailable("this node is starting"))?;
         Ok(lanes[self.lane].shared().hello())
+    }
+
+    fn state_hash(&self) -> Option<v1::StateHash> {
+        self.door.lanes.get()?[self.lane].shared().peers.agreement().own()
     }
 
     fn cluster(&self) -> Option<uuid::Uuid> {

@@ -3,9 +3,10 @@
 
 use std::fs::{self, OpenOptions, TryLockError};
 use std::io;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::UNIX_EPOCH;
 
 use bytes::Bytes;
 
@@ -105,6 +106,13 @@ impl Vfs for DiskVfs {
 
     fn lock(&self, path: &Path) -> Result<Box<dyn Lock>> {
         take_lock(OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path), path)
+    }
+
+    /// The creation time where the file system keeps one, since inode numbers are reused; else the inode number.
+    fn file_identity(&self, path: &Path) -> Result<u64> {
+        let metadata = fs::metadata(path).map_err(|e| Error::io("look at", path, e))?;
+        let created = metadata.created().ok().and_then(|at| at.duration_since(UNIX_EPOCH).ok());
+        Ok(created.map(|since| since.as_nanos() as u64).filter(|nanos| *nanos != 0).unwrap_or(metadata.ino()))
     }
 }
 

@@ -61,6 +61,12 @@ pub trait Vfs: Send + Sync + 'static {
     /// Takes an exclusive lock by this file name, held until the guard is dropped or the process ends, and says so with
     /// [`crate::Error::Locked`] (naming the directory of `path`) if another holder has it.
     fn lock(&self, path: &Path) -> Result<Box<dyn Lock>>;
+
+    /// A number that stays with a file when it is written or renamed, and differs for a copy of it. File systems that
+    /// cannot tell copies apart return 0.
+    fn file_identity(&self, _path: &Path) -> Result<u64> {
+        Ok(0)
+    }
 }
 
 /// The directory that a name is in.

@@ -56,6 +56,7 @@ mod steps;
 mod stopping;
 mod types;
 mod verify;
+mod voters;
 mod wait;
 mod whole;
 mod wide;

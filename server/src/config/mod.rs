@@ -143,7 +143,7 @@ pub struct ReplicationConfig {
     pub purge_after_s: u64,
     /// What is fetched from other replicas in a second.
     pub fetch_mib_per_s: u64,
-    /// Whether the node starts though no other one answers.
+    /// Whether the node starts, and votes from a copied directory, without the nodes that do not answer.
     pub start_alone: bool,
 }
 

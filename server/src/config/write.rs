@@ -111,7 +111,7 @@ fn replication_text(replication: &ReplicationConfig) -> String {
         + &line(&settings::CLOSED_BEHIND_S, replication.closed_behind_s)
         + &line(&settings::PURGE_AFTER_S, replication.purge_after_s)
         + &line(&settings::FETCH_MIB_PER_S, replication.fetch_mib_per_s)
-        + "# true or false; default false: the node starts though no other one answers. Only where none is left for good.\n"
+        + "# true or false; default false: start and vote without the nodes that do not answer. Only if those are lost permanently.\n"
         + &format!("start_alone = {}\n", replication.start_alone)
 }
 

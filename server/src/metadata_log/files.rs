@@ -3,6 +3,7 @@
 //! ```text
 //!  state   frame: version u8 | node varint | Raft's position | cluster state     replaced whole after every change
 //!  vote    frame: version u8 | vote                                              replaced whole
+//!  origin, recovering    whether the directory may be an older copy; see `files/origin.rs`
 //!  log     "TRFLMLG1" | version u8 | frames, each salted with its offset:
 //!            1 | list of entries     appended at once, fsynced at once
 //!            2 | index varint        entries from here on were taken back
@@ -28,6 +29,8 @@ use trefoil::{Corrupt, Error, Result};
 
 use super::types::{Entry, LogId, StoredMembership, Vote};
 use super::wire::Wire;
+
+mod origin;
 
 /// How often a full disk, or a process without a file handle left, is tried again.
 const ROOM_PAUSE: Duration = Duration::from_millis(200);
@@ -156,16 +159,21 @@ impl Files {
 
     /// Writes a new file beside the old one, then puts it in its place: at any time one of the two is whole.
     fn replace_bytes(&self, name: &str, bytes: &[u8]) -> Result<Arc<dyn File>> {
-        self.with_room(|| self.try_replace(name, bytes))
+        self.replace_with(name, |_| Ok(bytes))
     }
 
-    fn try_replace(&self, name: &str, bytes: &[u8]) -> Result<Arc<dyn File>> {
+    /// The same, with contents that depend on the new file, whose path `contents` is given.
+    fn replace_with<B: AsRef<[u8]>>(&self, name: &str, contents: impl Fn(&Path) -> Result<B>) -> Result<Arc<dyn File>> {
+        self.with_room(|| self.try_replace(name, &contents))
+    }
+
+    fn try_replace<B: AsRef<[u8]>>(&self, name: &str, contents: impl Fn(&Path) -> Result<B>) -> Result<Arc<dyn File>> {
         let (path, fresh) = (self.directory.join(name), self.directory.join(format!("{name}.new")));
         if self.vfs.exists(&fresh)? {
             self.vfs.remove(&fresh)?;
         }
         let file = self.vfs.create(&fresh)?;
-        file.write_at(bytes, 0)?;
+        file.write_at(contents(&fresh)?.as_ref(), 0)?;
         file.sync()?;
         self.vfs.rename(&fresh, &path)?;
         self.vfs.sync_dir(&self.directory)?;

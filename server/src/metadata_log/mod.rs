@@ -10,7 +10,8 @@
 //! knows on disk and serves from it without asking anyone.
 //!
 //! Invariants: a state is visible only once it is durable here; its epoch only rises; a voter answers for a vote or an
-//! entry only once it is durable; nothing but [`MetadataLog::propose`] waits for a quorum.
+//! entry only once it is durable; nothing but [`MetadataLog::propose`] waits for a quorum; a voter that may have
+//! lost state takes no part until it has recovered (`recovery.rs`).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,6 +28,7 @@ use crate::peer_rpc::CallError;
 mod files;
 #[doc(hidden)]
 pub mod foreign;
+mod gate;
 mod held;
 mod log_store;
 mod machine;
@@ -34,6 +36,7 @@ mod network;
 mod propose;
 mod pull;
 mod raft_log;
+mod recovery;
 #[cfg(test)]
 mod tests;
 mod types;
@@ -67,6 +70,10 @@ pub trait MetadataLog: Send + Sync {
 
     /// Tells the log that `peer` has been heard to be at `epoch`: if that is later than the state here, it is fetched.
     fn heard(&self, peer: NodeId, epoch: Epoch);
+
+    /// Reports the result of the handshake at the start: whether a peer knows that the data directory is an older copy,
+    /// and whether the operator accepts that voters which do not answer are gone. A voter takes no part before this call.
+    fn directory_checked(&self, _is_older: bool, _quorum_suffices: bool) {}
 
     /// Answers a question of another node.
     fn handle(&self, kind: CallKind, body: Bytes) -> BoxFuture<'_, Result<Bytes, CallError>>;

@@ -175,6 +175,7 @@ impl RaftLog {
                         return Some(leader);
                     }
                 }
+                Ok(Reply::NotNow(reason)) => drop(findings.insert(voter, reason)),
                 Ok(_) => drop(findings.insert(voter, "knows no leader".into())),
                 Err(error) => drop(findings.insert(voter, format!("is {error}"))),
             }
@@ -195,6 +196,9 @@ impl RaftLog {
     pub(super) async fn propose_here(&self, entry: Bytes, wait: Duration) -> Reply {
         let until = Instant::now() + wait;
         let Some(raft) = self.raft() else { return Reply::NotLeader(None) };
+        if let Some(reason) = self.recovery() {
+            return Reply::NotNow(format!("reports: {reason}"));
+        }
         let leader = raft.metrics().borrow().current_leader.map(NodeId::from);
         if leader != Some(self.id()) || entry.is_empty() {
             return Reply::NotLeader(leader);

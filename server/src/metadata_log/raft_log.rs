@@ -8,6 +8,7 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use openraft::error::{Fatal, InitializeError, RaftError};
+use openraft::raft::{AppendEntriesRequest, VoteRequest};
 use openraft::{Config, EmptyNode, RaftMetrics, SnapshotPolicy};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
@@ -17,11 +18,13 @@ use trefoil::{Error, Result};
 use trefoil_proto::v1::CallKind;
 
 use super::files::{Files, Saved};
+use super::gate::{self, DirectoryCheck, Gate};
 use super::held::Held;
 use super::log_store::LogStore;
 use super::machine::Machine;
 use super::network::Network;
-use super::types::{Raft, VoterId};
+use super::recovery::Standing;
+use super::types::{Raft, Types, Vote, VoterId};
 use super::wire::{SnapshotMessage, Wire};
 use super::{MetadataLog, ProposeError, Proposed, Timing, propose, pull, voters};
 use crate::peer_rpc::{CallError, PeerRpc};
@@ -46,7 +49,7 @@ pub struct RaftLog {
 
 /// What a node does for the log.
 enum Part {
-    Voter { raft: Raft, files: Files },
+    Voter { raft: Raft, files: Files, gate: Arc<Gate>, recovery: OnceLock<JoinHandle<Option<()>>> },
     Follower { heard: mpsc::Sender<(NodeId, Epoch)>, task: JoinHandle<()> },
 }
 
@@ -54,9 +57,9 @@ impl RaftLog {
     /// Stands for election until there is a leader, in the first term of a cluster: everybody waits for one, and nobody
     /// has heard of another. Waits longer from time to time, from `first` to `longest`.
     pub(crate) async fn campaign(&self, first: Duration, longest: Duration) {
-        let Part::Voter { raft, .. } = &self.part else { return };
+        let Part::Voter { raft, gate, .. } = &self.part else { return };
         let mut pause = first;
-        while raft.metrics().borrow().current_leader.is_none() {
+        while gate.is_open() && raft.metrics().borrow().current_leader.is_none() {
             // A refusal says that Raft has stopped: then nothing is left to be won.
             if raft.trigger().elect().await.is_err() {
                 return;
@@ -77,23 +80,37 @@ impl RaftLog {
         let (held, position) = Held::new(files.clone(), saved);
         let dropped_out = Arc::<OnceLock<String>>::default();
         let part = if voters.contains(&held.me()) {
+            let gate = Arc::new(prepare_start(&files, &held, voters.len(), timing)?);
             let store = LogStore::open(files.clone())?;
             let machine = Machine::new(Arc::clone(&held), position);
-            let config = Arc::new(raft_config(&held.state(), timing)?);
+            let config = Arc::new(Config { enable_elect: gate.is_open(), ..raft_config(&held.state(), timing)? });
             let network = Network(Arc::clone(&rpc));
             let raft = Raft::new(held.me().into(), config, network, store, machine).await.map_err(not_started)?;
             tokio::spawn(notice_end(raft.metrics(), Arc::clone(&dropped_out)));
-            if held.me() == FOUNDER {
+            if held.me() == FOUNDER && gate.is_open() {
                 found(&raft, &voters).await?;
             }
             files.wait_for_room(true);
-            Part::Voter { raft, files }
+            Part::Voter { raft, files, gate, recovery: OnceLock::new() }
         } else {
             let (heard, news) = mpsc::channel(HEARD_MAX);
             let task = tokio::spawn(pull::follow(Arc::clone(&held), Arc::clone(&rpc), timing.pull, news));
             Part::Follower { heard, task }
         };
-        Ok(Arc::new(RaftLog { held, rpc, voters, part, dropped_out }))
+        let log = Arc::new(RaftLog { held, rpc, voters, part, dropped_out });
+        if let Part::Voter { raft, files, gate, recovery } = &log.part
+            && !gate.is_open()
+        {
+            recovery
+                .get_or_init(|| tokio::spawn(gate::recover(log.clone(), raft.clone(), files.clone(), gate.clone())));
+        }
+        Ok(log)
+    }
+
+    /// Why this voter does not vote, while it recovers from a data directory that may be an older copy.
+    pub(crate) fn recovery(&self) -> Option<String> {
+        let Part::Voter { gate, .. } = &self.part else { return None };
+        gate.waits_for().map(|event| gate::explain(&event))
     }
 
     /// Why this node votes no more and follows no more though it should: set if that happens, and then until a restart.
@@ -159,15 +176,27 @@ impl RaftLog {
 
     async fn answer_voter(&self, kind: CallKind, body: Bytes) -> Result<Bytes, CallError> {
         let garbled = |error: Error| CallError::Refused(error.to_string());
-        let raft = self.raft().ok_or_else(|| CallError::Refused(format!("{} does not vote", self.id())))?;
+        let Part::Voter { raft, gate, .. } = &self.part else {
+            return Err(CallError::Refused(format!("{} does not vote", self.id())));
+        };
         match kind {
             CallKind::RaftAppend => {
-                let request = Wire::decode(body).map_err(garbled)?;
+                let request: AppendEntriesRequest<Types> = Wire::decode(body).map_err(garbled)?;
+                gate.admit(|permit| permit.follows(request.vote.leader_id)).await?;
                 Ok(raft.append_entries(request).await.map_err(refused)?.encode())
             }
             CallKind::RaftVote => {
-                let request = Wire::decode(body).map_err(garbled)?;
-                Ok(raft.vote(request).await.map_err(refused)?.encode())
+                let request: VoteRequest<VoterId> = Wire::decode(body).map_err(garbled)?;
+                let is_probe = request == gate::probe();
+                if !is_probe {
+                    let candidate = Standing { ballot: request.vote.leader_id, last: request.last_log_id };
+                    gate.admit(|permit| permit.considers(&candidate)).await?;
+                }
+                // Read first: the answer must not pair the log from before a recovery with the verdict after it.
+                let is_suspect = gate.waits_for().is_some();
+                let mut response = raft.vote(request).await.map_err(refused)?;
+                response.vote_granted |= is_probe && is_suspect;
+                Ok(response.encode())
             }
             CallKind::RaftSnapshot => {
                 let SnapshotMessage { vote, snapshot } = Wire::decode(body).map_err(garbled)?;
@@ -175,11 +204,33 @@ impl RaftLog {
                 let (held, state) = (Arc::clone(&self.held), Bytes::clone(&snapshot.snapshot));
                 let read = tokio::task::spawn_blocking(move || held.read(state).map(drop)).await;
                 read.map_err(refused)?.map_err(garbled)?;
+                gate.admit(|permit| permit.follows(vote.leader_id)).await?;
                 Ok(raft.install_full_snapshot(vote, snapshot).await.map_err(refused)?.encode())
             }
             _ => Err(CallError::Refused(format!("{} is not for the metadata log", kind.as_str_name()))),
         }
     }
+}
+
+/// Prepares a voter's files for its start, and returns the gate that it starts with.
+fn prepare_start(files: &Files, held: &Held, voters: usize, timing: Timing) -> Result<Gate> {
+    if voters == 1 {
+        return Ok(Gate::open(timing));
+    }
+    // Raft would resume a former leader in its old term, where it could give used log ids to new entries.
+    let me = VoterId::from(held.me());
+    if let Some(vote) = files.read_vote()?.filter(|vote| vote.committed && vote.leader_id.node_id == me) {
+        files.write_vote(&Vote { committed: false, ..vote })?;
+    }
+    let is_suspect = files.is_suspect()?;
+    files.mark_suspect(is_suspect)?;
+    // The cluster is still forming if this node's first start is not in the log. Its handshake comes after that entry.
+    let is_new = !held.state().has_started(held.me());
+    let gate = if is_new && !is_suspect { Gate::open(timing) } else { Gate::closed(is_suspect, timing) };
+    if is_new {
+        gate.checked(DirectoryCheck::default());
+    }
+    Ok(gate)
 }
 
 fn refused(error: impl std::fmt::Display) -> CallError {
@@ -257,6 +308,12 @@ impl MetadataLog for RaftLog {
         self.hear(peer, epoch);
     }
 
+    fn directory_checked(&self, is_older: bool, quorum_suffices: bool) {
+        if let Part::Voter { gate, .. } = &self.part {
+            gate.checked(DirectoryCheck { is_older, quorum_suffices });
+        }
+    }
+
     fn handle(&self, kind: CallKind, body: Bytes) -> BoxFuture<'_, Result<Bytes, CallError>> {
         self.answer(kind, body).boxed()
     }
@@ -264,7 +321,8 @@ impl MetadataLog for RaftLog {
     fn shutdown(&self) -> BoxFuture<'_, ()> {
         async move {
             match &self.part {
-                Part::Voter { raft, files } => {
+                Part::Voter { raft, files, recovery, .. } => {
+                    recovery.get().inspect(|task| task.abort());
                     files.wait_for_room(false);
                     if let Err(error) = raft.shutdown().await {
                         tracing::warn!(%error, "the metadata log did not stop cleanly");

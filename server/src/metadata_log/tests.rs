@@ -25,6 +25,7 @@ use super::wire::{SnapshotMessage, Wire};
 use super::*;
 use crate::in_process::{Nodes, PATIENCE, keyspace};
 
+mod restored;
 mod trouble;
 
 const WAIT: Duration = Duration::from_secs(10);

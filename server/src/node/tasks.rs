@@ -139,6 +139,7 @@ pub(super) async fn watch_peers(shared: Arc<Shared>, log: Arc<RaftLog>) {
                 }
             }
         }
+        shared.peers.agreement().update(&log.state(), log.recovery());
         let own = log.state().epoch();
         for node in shared.peers.alive().iter() {
             if let Some(epoch) = shared.peers.epoch_of(*node).filter(|epoch| *epoch > own) {

@@ -197,6 +197,9 @@ async fn receive(
                     if let Some(epoch) = ping.epoch {
                         peers.told(link.node, epoch_from_proto(&epoch));
                     }
+                    if let Some(theirs) = ping.state_hash {
+                        peers.agreement().compare(link.node, theirs);
+                    }
                     // The peer's other links may be well: this one is judged by itself.
                     if let Some(fault) = peers.fault(link.node, id) {
                         return fault;

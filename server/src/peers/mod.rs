@@ -8,6 +8,7 @@
 //! A link sends whatever is queued in one message each time it can write, and never waits for more. Its queue is bounded
 //! in bytes: a slow peer is answered "overloaded" and does not hold up the others.
 
+mod agreement;
 mod link;
 mod pulse;
 mod queue;
@@ -28,6 +29,7 @@ use trefoil::ring::Ring;
 use trefoil_proto::v1;
 
 use crate::clock;
+use agreement::Agreement;
 
 pub use link::{Link, LinkEvents, run_link};
 pub use queue::{ITEM_BYTES_MAX, OutgoingReplies, ReplyQueue};
@@ -46,6 +48,7 @@ pub struct Peers {
     alive: ArcSwap<BTreeSet<NodeId>>,
     own_clock: AtomicI64,
     epochs: Mutex<BTreeMap<NodeId, Epoch>>,
+    agreement: Agreement,
     /// Rises whenever a peer comes, goes or tells a new epoch.
     changes: watch::Sender<u64>,
 }
@@ -59,6 +62,7 @@ impl Peers {
             alive: ArcSwap::from_pointee(BTreeSet::from([own])),
             own_clock: AtomicI64::new(0),
             epochs: Mutex::default(),
+            agreement: Agreement::default(),
             changes: watch::channel(0).0,
         }
     }
@@ -71,6 +75,11 @@ impl Peers {
     /// Told whenever a peer comes, goes or tells a new metadata epoch.
     pub fn changes(&self) -> watch::Receiver<u64> {
         self.changes.subscribe()
+    }
+
+    /// Whether this node's metadata agrees with its peers'.
+    pub(crate) fn agreement(&self) -> &Agreement {
+        &self.agreement
     }
 
     /// The newest metadata epoch a peer has told.

@@ -68,6 +68,7 @@ impl Pulse {
             unheard_us: Some(now.since_us(state.heard)),
             sent_us: Some(now.0),
             echo_us: state.echo_us,
+            state_hash: None,
         }
     }
 

@@ -35,6 +35,11 @@ pub trait PeerEvents: Send + Sync + 'static {
     /// This node as it greets others now; an error while it does not serve yet.
     fn hello(&self) -> Result<v1::Hello, Status>;
 
+    /// The hash of this node's metadata, for its heartbeats.
+    fn state_hash(&self) -> Option<v1::StateHash> {
+        None
+    }
+
     /// The cluster that this node belongs to. It answers others long before it serves, and is to know from the first of
     /// them on.
     fn cluster(&self) -> Option<Uuid>;
@@ -103,6 +108,7 @@ async fn serve<E: PeerEvents>(
     mut stop: watch::Receiver<bool>,
 ) {
     let (outbox, pulse) = (&replies.0, Pulse::new());
+    let heartbeat = |hello: v1::Hello| v1::Ping { state_hash: events.state_hash(), ..pulse.beat(hello.epoch) };
     let mut pings = in_step(link::PING_INTERVAL);
     let mut stopped = pin!(stop.wait_for(|stop| *stop));
     loop {
@@ -116,7 +122,7 @@ async fn serve<E: PeerEvents>(
                         pulse.heard(&ping);
                         // The first is answered at once: a node that starts should know soon whether its clock is right.
                         if is_first && let Ok(hello) = events.hello() {
-                            outbox.ping(pulse.beat(hello.epoch));
+                            outbox.ping(heartbeat(hello));
                         }
                         if let Some(epoch) = ping.epoch {
                             events.told(peer, epoch_from_proto(&epoch));
@@ -133,7 +139,7 @@ async fn serve<E: PeerEvents>(
             },
             _ = pings.tick() => {
                 if let Ok(hello) = events.hello() {
-                    outbox.ping(pulse.beat(hello.epoch));
+                    outbox.ping(heartbeat(hello));
                 }
             }
             // An error says that the node is gone.

@@ -58,8 +58,10 @@ pub async fn learn_metadata(
     ceiling: Stamp,
     without_others: WithoutOthers,
 ) -> trefoil::Result<()> {
+    let quorum_suffices = without_others == WithoutOthers::Start;
     // A directory that never was a node's has told nothing.
     if ceiling == Stamp::default() {
+        log.directory_checked(false, quorum_suffices);
         return Ok(());
     }
     let own = log.me();
@@ -67,7 +69,9 @@ pub async fn learn_metadata(
     // Kept until the ceiling is above it: whoever has told it may be gone when the losses are withdrawn.
     let told = greeted.into_iter().map(|(_, greeted)| (own, greeted.clock));
     heard.learn(told.filter(|(_, clock)| *clock > ceiling))?;
-    if heard.of(own) <= ceiling {
+    let is_older = heard.of(own) > ceiling;
+    log.directory_checked(is_older, quorum_suffices);
+    if !is_older {
         return Ok(());
     }
     tracing::warn!("this data directory is an older one: its metadata are made the latest before it is used");

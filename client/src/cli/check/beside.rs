@@ -77,6 +77,9 @@ fn check_folder(directory: &Path, folder: &str, report: &mut CheckReport, framed
                 Err(error) => report.findings.push(error),
             },
             None if folder.is_empty() && NO_FILES.contains(&name.as_str()) => {}
+            None if (folder, name.as_str()) == ("metadata", "recovering") => {
+                report.notes.push(format!("{}: the node recovers its metadata log at its next start", path.display()));
+            }
             None if name.ends_with(".new") => report.notes.push(unfinished(&path)),
             None => report.unknown.push(path),
         }
@@ -150,6 +153,7 @@ impl Layout {
             ("", "heard") => Layout::new("clocks of other nodes", &["TRFLHRD1"], Some(2)),
             ("metadata", "state") => Layout::new("metadata state", &[""], Some(u64::from_le_bytes(*b"metastat"))),
             ("metadata", "vote") => Layout::new("metadata vote", &[""], Some(u64::from_le_bytes(*b"metavote"))),
+            ("metadata", "origin") => Layout::new("metadata origin", &[""], Some(u64::from_le_bytes(*b"metaorig"))),
             ("metadata", "log") => Layout::new("metadata log", &["TRFLMLG1\x01"], None),
             ("restore", id) if Uuid::try_parse(id).is_ok() => {
                 Layout::new("notes of a restore", &["TRFLRST1\x01\0\0\0", "TRFLRST1\x02\0\0\0"], Some(1))

@@ -1,0 +1,175 @@
+//! Holds Raft's messages and elections back after a start, as [`Recovery`] decides, and asks the other voters for it.
+//!
+//! The question is a *probe*: a request for a vote in term 0 with an empty log. No voter with a log grants it, and the
+//! refusal carries its ballot and the end of its log. A suspect voter answers "granted" to say that it cannot be relied on.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use openraft::raft::{VoteRequest, VoteResponse};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
+use trefoil::metadata::Entry;
+use trefoil::model::NodeId;
+use trefoil_proto::v1::CallKind;
+
+use super::Timing;
+use super::files::Files;
+use super::raft_log::RaftLog;
+use super::recovery::{Answer, Permit, Recovery, Standing};
+use super::types::{Raft, Vote, VoterId};
+use super::wire::Wire;
+use crate::peer_rpc::CallError;
+
+/// How long a voter may take to answer a probe.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The result of the node's handshake with its peers.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct DirectoryCheck {
+    pub(super) is_older: bool,
+    pub(super) quorum_suffices: bool,
+}
+
+/// A voter's present restrictions.
+pub(super) struct Gate {
+    permit: watch::Sender<Permit>,
+    check: watch::Sender<Option<DirectoryCheck>>,
+    /// While the voter is suspect: the event that it waits for.
+    waits_for: watch::Sender<Option<String>>,
+    timing: Timing,
+}
+
+impl Gate {
+    /// A gate without restrictions.
+    pub(super) fn open(timing: Timing) -> Gate {
+        let gate = Gate::closed(false, timing);
+        gate.permit.send_replace(Permit::unrestricted());
+        gate
+    }
+
+    /// A gate that admits nothing until [`recover`] says so.
+    pub(super) fn closed(is_suspect: bool, timing: Timing) -> Gate {
+        let waits_for = watch::Sender::new(is_suspect.then(|| "the other voters have answered".to_owned()));
+        Gate { permit: watch::Sender::default(), check: watch::Sender::new(None), waits_for, timing }
+    }
+
+    pub(super) fn is_open(&self) -> bool {
+        self.permit.borrow().is_final
+    }
+
+    pub(super) fn waits_for(&self) -> Option<String> {
+        self.waits_for.borrow().clone()
+    }
+
+    /// Lets [`recover`] begin.
+    pub(super) fn checked(&self, check: DirectoryCheck) {
+        self.check.send_replace(Some(check));
+    }
+
+    /// Passes a message that the permit allows. It waits a little for that, since Raft repeats a refused message at once.
+    pub(super) async fn admit(&self, allows: impl FnMut(&Permit) -> bool) -> Result<(), CallError> {
+        let mut permits = self.permit.subscribe();
+        match timeout(self.timing.heartbeat / 2, permits.wait_for(allows)).await {
+            Ok(Ok(_)) => Ok(()),
+            _ => Err(CallError::Refused("this voter is still comparing its metadata log with the others".to_owned())),
+        }
+    }
+}
+
+pub(super) fn probe() -> VoteRequest<VoterId> {
+    VoteRequest::new(Vote::default(), None)
+}
+
+/// Opens the gate step by step, and ends when it is open or Raft has stopped.
+pub(super) async fn recover(log: Arc<RaftLog>, raft: Raft, files: Files, gate: Arc<Gate>) -> Option<()> {
+    let check = (*gate.check.subscribe().wait_for(Option::is_some).await.ok()?)?;
+    let is_suspect = gate.waits_for().is_some() || check.is_older;
+    let own = own_standing(&raft).await?;
+    let mut recovery = Recovery::new(log.id(), log.voters().len(), own, is_suspect, check.quorum_suffices);
+    let (mut is_marked, mut pause, mut nudged) = (false, gate.timing.birth_retry / 4, Instant::now());
+    loop {
+        let round = probe_others(&log).await;
+        let own = own_standing(&raft).await?;
+        let permit = recovery.record(own, round);
+        if recovery.is_suspect() {
+            report(&gate, waiting_for(&log, &recovery, &permit));
+            // A restart must not forget the suspicion. If the mark cannot be removed, the next start recovers once more.
+            if permit.is_final || !is_marked {
+                is_marked = mark(&files, !permit.is_final).await;
+            }
+        }
+        raft.runtime_config().elect(permit.campaigns);
+        gate.permit.send_replace(permit);
+        if permit.is_final {
+            return Some(());
+        }
+        if permit.follows && own.ballot < permit.floor.ballot {
+            // Accepts the highest ballot, which it may have accepted before. The grant is sent to no candidate.
+            let vote = Vote { leader_id: permit.floor.ballot, committed: false };
+            raft.vote(VoteRequest::new(vote, own.last)).await.ok()?;
+        }
+        if permit.follows && own.last < permit.floor.last && nudged.elapsed() >= gate.timing.election_max {
+            // An idle leader does not notice that a follower has lost entries. This entry changes nothing.
+            drop(log.propose_anywhere(&Entry::NodeStarted(log.id()), gate.timing.election_min).await);
+            nudged = Instant::now();
+        }
+        sleep(pause).await;
+        pause = (pause * 2).min(gate.timing.heartbeat);
+    }
+}
+
+async fn own_standing(raft: &Raft) -> Option<Standing> {
+    raft.vote(probe()).await.ok().map(|response| answer(&response).standing)
+}
+
+fn answer(response: &VoteResponse<VoterId>) -> Answer {
+    let standing = Standing { ballot: response.vote.leader_id, last: response.last_log_id };
+    Answer { standing, is_intact: !response.vote_granted }
+}
+
+async fn probe_others(log: &RaftLog) -> BTreeMap<NodeId, Answer> {
+    let ask = async |voter: NodeId| {
+        let bytes = log.rpc().call(voter, CallKind::RaftVote, probe().encode(), PROBE_TIMEOUT).await.ok()?;
+        Some((voter, answer(&Wire::decode(bytes).ok()?)))
+    };
+    let others: Vec<NodeId> = log.voters().iter().copied().filter(|voter| *voter != log.id()).collect();
+    join_all(others.into_iter().map(ask)).await.into_iter().flatten().collect()
+}
+
+fn waiting_for(log: &RaftLog, recovery: &Recovery, permit: &Permit) -> Option<String> {
+    if permit.follows {
+        return (!permit.is_final).then(|| "a leader has sent it the entries that it lacks".to_owned());
+    }
+    let silent = log.voters().iter().filter(|voter| **voter != log.id() && !recovery.has_heard(**voter));
+    let silent: Vec<String> = silent.map(|voter| format!("node {}", voter.0)).collect();
+    Some(format!(
+        "it has heard from {} (if that cannot happen any more, restart this node with replication.start_alone = true)",
+        silent.join(" and ")
+    ))
+}
+
+fn report(gate: &Gate, waits_for: Option<String>) {
+    if gate.waits_for.send_replace(waits_for.clone()) == waits_for {
+        return;
+    }
+    match waits_for {
+        Some(event) => tracing::warn!("{}", explain(&event)),
+        None => tracing::info!("this node has recovered its metadata log and votes again"),
+    }
+}
+
+/// The message for an operator about a suspect voter that waits for `event`.
+pub(super) fn explain(event: &str) -> String {
+    format!("this node's data directory may be an older copy, so it does not vote on schema changes until {event}")
+}
+
+/// Records on disk whether the voter is suspect; false if that failed.
+async fn mark(files: &Files, is_suspect: bool) -> bool {
+    let files = files.clone();
+    let marked = tokio::task::spawn_blocking(move || files.mark_suspect(is_suspect)).await;
+    let marked = marked.map_err(|error| error.to_string()).and_then(|done| done.map_err(|error| error.to_string()));
+    marked.inspect_err(|error| tracing::error!(error, "cannot record the recovery of the metadata log")).is_ok()
+}

@@ -1,0 +1,131 @@
+//! Decides how far a voter that has started may take part in Raft, from the answers of the other voters.
+//!
+//! Raft assumes that a voter never forgets a vote or an entry. A data directory that was restored from a copy has
+//! forgotten both. So every voter asks the others for their ballot and the end of their log when it starts, and takes the
+//! highest of each as its *floor*: it follows no leader and votes for no candidate below the floor, and does not campaign
+//! until it has reached the floor itself.
+//!
+//! A voter with evidence of a restored directory is *suspect*. It takes no part at all until so many voters have answered
+//! that one of them was in every quorum it can have been in. Any other voter goes by those that answer at present, so that
+//! an ordinary restart needs no more than a quorum. See `docs/decisions/0033`.
+
+use std::collections::BTreeMap;
+
+use trefoil::model::NodeId;
+
+use super::types::{LogId, VoterId};
+
+/// A term and the candidate in it, totally ordered.
+pub(super) type Ballot = openraft::LeaderId<VoterId>;
+
+/// The highest ballot that a voter has accepted, and the end of its log.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Standing {
+    pub(super) ballot: Ballot,
+    pub(super) last: Option<LogId>,
+}
+
+/// Another voter's answer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Answer {
+    pub(super) standing: Standing,
+    /// False if that voter is suspect itself.
+    pub(super) is_intact: bool,
+}
+
+/// The parts of Raft that a voter may take part in.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Permit {
+    pub(super) floor: Standing,
+    pub(super) follows: bool,
+    pub(super) votes: bool,
+    pub(super) campaigns: bool,
+    /// Recovery is over, and there are no more restrictions.
+    pub(super) is_final: bool,
+}
+
+/// One voter's recovery, from its start until [`Permit::is_final`].
+#[derive(Debug)]
+pub(super) struct Recovery {
+    me: NodeId,
+    voters: usize,
+    last_at_start: Option<LogId>,
+    is_suspect: bool,
+    /// The operator has said that the missing voters will not return.
+    quorum_suffices: bool,
+    answers: BTreeMap<NodeId, Answer>,
+}
+
+impl Standing {
+    fn reaches(&self, floor: &Standing) -> bool {
+        self.ballot >= floor.ballot && self.last >= floor.last
+    }
+
+    /// Whether this standing of another voter contains a ballot or an entry that `me` made and does not have now.
+    fn proves_loss(&self, me: NodeId, own: &Standing) -> bool {
+        let is_mine = |ballot: &Ballot| ballot.node_id == VoterId::from(me);
+        (is_mine(&self.ballot) && self.ballot > own.ballot)
+            || (self.last.is_some_and(|last| is_mine(&last.leader_id)) && self.last > own.last)
+    }
+}
+
+impl Permit {
+    pub(super) fn unrestricted() -> Permit {
+        Permit { floor: Standing::default(), follows: true, votes: true, campaigns: true, is_final: true }
+    }
+
+    /// Whether entries and snapshots of this leader are accepted.
+    pub(super) fn follows(&self, leader: Ballot) -> bool {
+        self.follows && leader >= self.floor.ballot
+    }
+
+    /// Whether this candidate's request for a vote is considered.
+    pub(super) fn considers(&self, candidate: &Standing) -> bool {
+        self.votes && candidate.reaches(&self.floor)
+    }
+}
+
+impl Recovery {
+    pub(super) fn new(me: NodeId, voters: usize, own: Standing, is_suspect: bool, quorum_suffices: bool) -> Recovery {
+        Recovery { me, voters, last_at_start: own.last, is_suspect, quorum_suffices, answers: BTreeMap::new() }
+    }
+
+    pub(super) fn is_suspect(&self) -> bool {
+        self.is_suspect
+    }
+
+    pub(super) fn has_heard(&self, voter: NodeId) -> bool {
+        self.answers.contains_key(&voter)
+    }
+
+    /// Takes in one round of answers. `own` must have been read after them.
+    pub(super) fn record(&mut self, own: Standing, round: BTreeMap<NodeId, Answer>) -> Permit {
+        self.is_suspect |= round.values().any(|answer| answer.standing.proves_loss(self.me, &own));
+        let is_strict = self.is_suspect && !self.quorum_suffices;
+        // One intact answer covers everything from before this start, and a floor that stays put can be reached.
+        self.answers.retain(|voter, answer| is_strict && (answer.is_intact || !round.contains_key(voter)));
+        for (voter, answer) in round {
+            self.answers.entry(voter).or_insert(answer);
+        }
+        let standings = || self.answers.values().map(|answer| answer.standing);
+        let floor = Standing {
+            ballot: standings().map(|standing| standing.ballot).max().unwrap_or_default(),
+            last: standings().map(|standing| standing.last).max().flatten(),
+        };
+        let quorum = self.voters / 2 + 1;
+        let intact = self.answers.values().filter(|answer| answer.is_intact).count();
+        let covers_every_quorum = intact > self.voters - quorum || self.answers.len() + 1 == self.voters;
+        let has_quorum = self.answers.len() + 1 >= quorum;
+        let is_caught_up = own.reaches(&floor);
+        let has_followed = !self.is_suspect && own.last > self.last_at_start;
+        if is_caught_up && (covers_every_quorum || (has_quorum && (has_followed || self.quorum_suffices))) {
+            Permit::unrestricted()
+        } else if is_strict {
+            // It votes only where the intact voters cannot elect a leader without it.
+            let votes = covers_every_quorum && intact < quorum;
+            Permit { floor, follows: covers_every_quorum, votes, campaigns: false, is_final: false }
+        } else {
+            Permit { floor, follows: true, votes: has_quorum, campaigns: has_quorum && is_caught_up, is_final: false }
+        }
+    }
+}

@@ -1,0 +1,73 @@
+//! Compares this node's metadata with its peers'. Heartbeats carry a hash of the cluster state along with its epoch; two
+//! nodes with different hashes at one epoch have applied different entries, which Raft cannot repair.
+
+use std::collections::BTreeMap;
+
+use parking_lot::Mutex;
+use trefoil::codec::sha256::Sha256;
+use trefoil::metadata::{ClusterState, Epoch};
+use trefoil::model::NodeId;
+use trefoil_proto::v1::StateHash;
+
+use super::{epoch_from_proto, epoch_to_proto};
+
+/// The result of the comparison so far.
+#[derive(Default)]
+pub(crate) struct Agreement(Mutex<State>);
+
+#[derive(Default)]
+struct State {
+    own: Option<StateHash>,
+    /// Peers that differed when they were last at the same epoch as this node.
+    differing: BTreeMap<NodeId, Epoch>,
+    recovery: Option<String>,
+}
+
+impl Agreement {
+    /// Records this node's state, and the reason why it does not vote if it is recovering its metadata log.
+    pub(crate) fn update(&self, state: &ClusterState, recovery: Option<String>) {
+        let epoch = Some(epoch_to_proto(state.epoch()));
+        let own = self.own().filter(|own| own.epoch == epoch).unwrap_or_else(|| {
+            let digest = Sha256::of(state.encode());
+            StateHash { epoch, hash: u64::from_le_bytes(std::array::from_fn(|at| digest[at])) }
+        });
+        let mut known = self.0.lock();
+        (known.own, known.recovery) = (Some(own), recovery);
+    }
+
+    /// The hash for this node's heartbeats.
+    pub(crate) fn own(&self) -> Option<StateHash> {
+        self.0.lock().own
+    }
+
+    /// Takes in the hash of a peer's heartbeat.
+    pub(crate) fn compare(&self, peer: NodeId, theirs: StateHash) {
+        let mut known = self.0.lock();
+        let Some(own) = known.own.filter(|own| own.epoch == theirs.epoch) else { return };
+        let epoch = epoch_from_proto(&own.epoch.unwrap_or_default());
+        if own.hash == theirs.hash {
+            known.differing.remove(&peer);
+        } else if known.differing.insert(peer, epoch).is_none() {
+            tracing::error!(peer = peer.0, %epoch, "this node's metadata differs from the peer's at the same epoch");
+        }
+    }
+
+    /// The message of the alarm `metadata_mismatch`.
+    pub(crate) fn mismatch(&self) -> Option<String> {
+        let known = self.0.lock();
+        let peers: Vec<String> =
+            known.differing.iter().map(|(peer, epoch)| format!("node {} at epoch {epoch}", peer.0)).collect();
+        (!peers.is_empty()).then(|| {
+            format!(
+                "its metadata differs from that of {}; make no schema changes, and see \"Nodes disagree about the \
+                 schema\" in docs/operations.md",
+                peers.join(" and of ")
+            )
+        })
+    }
+
+    /// The message of the alarm `metadata_recovery`.
+    pub(crate) fn recovery(&self) -> Option<String> {
+        self.0.lock().recovery.clone()
+    }
+}
