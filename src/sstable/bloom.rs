@@ -119,7 +119,7 @@ impl Bloom {
         &self.bytes
     }
 
-    /// Asks for the line of a hash, which in a mapped file may lie across two of the processor's.
+    /// Asks for the line of a hash, which may lie across two of the processor's.
     pub(super) fn prefetch(&self, hash: u64) {
         let (line, _) = place(hash, self.bytes.len() / LINE_BYTES);
         prefetch_index(&self.bytes, line * LINE_BYTES);

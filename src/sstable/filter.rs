@@ -10,7 +10,7 @@
 //! concerns rows that are not there; only if neither is known is the file passed over. So a partition that is in every
 //! file costs a lookup no more than the files that have the row, as long as nothing wider was deleted in it.
 //!
-//! Ten bits for each, 1.25 bytes a row: 0.7 % of a row of 190 bytes, mapped and not held. Files of format 1 know no rows.
+//! Ten bits for each, 1.25 bytes a row: 0.7 % of a row of 190 bytes, held in memory. Files of format 1 know no rows.
 
 use bytes::Bytes;
 

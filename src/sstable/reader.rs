@@ -19,10 +19,7 @@ use crate::model::{PartitionKey, ReadCost};
 use crate::vfs::{File, Vfs};
 use crate::{Corrupt, Error, Result};
 
-/// So much of a section is held while it is checked.
-const CHECKED_AT_ONCE: u64 = 256 << 10;
-
-/// An open file. Index and filter are mapped; everything else but the blocks is decoded.
+/// An open file. Everything but its blocks is held in memory.
 pub struct Sstable {
     pub(super) id: Uuid,
     pub(super) version: u32,
@@ -39,7 +36,7 @@ pub struct Sstable {
 impl Sstable {
     /// Opens a file and checks header, footer, index, filter and statistics against their checksums.
     pub fn open(vfs: &dyn Vfs, path: &Path, cache: Arc<BlockCache>) -> Result<Sstable> {
-        let file = vfs.open(path)?;
+        let file = vfs.open_immutable(path)?;
         let bytes = file.len()?;
         let Some(footer_at) = bytes.checked_sub(FOOTER_BYTES as u64).filter(|at| *at >= HEADER_BYTES as u64) else {
             let reason = format!("{bytes} bytes are too few for header and footer");
@@ -75,6 +72,19 @@ impl Sstable {
     /// Its length.
     pub fn bytes(&self) -> u64 {
         self.bytes
+    }
+
+    /// The memory held for its index and filter, in bytes.
+    pub(crate) fn index_bytes(&self) -> u64 {
+        (self.index.bytes().len() + self.filter.bytes().len()) as u64
+    }
+
+    /// Checks that the file still has the length it was opened with.
+    pub(crate) fn check_length(&self) -> Result<()> {
+        match self.file.len()? {
+            found if found == self.bytes => Ok(()),
+            found => Err(self.corrupt(format!("its length changed from {} to {found} bytes", self.bytes))),
+        }
     }
 
     /// How many blocks it has.
@@ -176,25 +186,13 @@ fn section<T>(
 ) -> Result<T> {
     let too_long = || Corrupt::new("SSTable footer", "a section is larger than memory").at(path, section.offset);
     let len = usize::try_from(section.len).map_err(|_| too_long())?;
-    let computed = computed_crc(file, id, section)?;
+    let bytes = file.map(section.offset, len)?;
+    let mut hasher = format::section_hasher(id);
+    hasher.update(&bytes);
+    let computed = hasher.finalize();
     if computed != section.crc {
         let reason = format!("a section's checksum is {:08x}, its bytes give {computed:08x}", section.crc);
         return Err(Corrupt::new("SSTable", reason).at(path, section.offset).into());
     }
-    decode(file.map(section.offset, len)?).map_err(|error| error.in_file(path, section.offset))
-}
-
-/// What the bytes of a section give. They are read before they are mapped: where the disk cannot read them that is an error,
-/// and touching them mapped would end the process, at each start again.
-fn computed_crc(file: &dyn File, id: Uuid, section: Section) -> Result<u32> {
-    let mut hasher = format::section_hasher(id);
-    let mut buffer = vec![0; section.len.min(CHECKED_AT_ONCE) as usize];
-    let (mut offset, end) = (section.offset, section.offset + section.len);
-    while offset < end {
-        let piece = &mut buffer[..(end - offset).min(CHECKED_AT_ONCE) as usize];
-        file.read_at(piece, offset)?;
-        hasher.update(piece);
-        offset += piece.len() as u64;
-    }
-    Ok(hasher.finalize())
+    decode(bytes).map_err(|error| error.in_file(path, section.offset))
 }

@@ -85,6 +85,12 @@ impl Store {
         metas.map(|meta| (meta.clone(), self.file_path(meta.id))).collect()
     }
 
+    /// The memory held for the indexes and filters of the files in use, in bytes.
+    pub fn index_bytes(&self) -> u64 {
+        let views: Vec<_> = self.memory.holders().iter().map(|table| table.view()).collect();
+        views.iter().flat_map(|view| &view.files).map(|file| file.sstable.index_bytes()).sum()
+    }
+
     /// Opens a file to be read to its end, though it goes meanwhile; one that is not in use may still be in a snapshot.
     /// `None` if it is nowhere.
     pub fn open_sealed(&self, id: Uuid) -> Result<Option<Arc<dyn File>>> {

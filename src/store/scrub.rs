@@ -106,6 +106,18 @@ impl Store {
         self.is_whole(table, verified).map(Some)
     }
 
+    /// Quarantines every live file whose length has changed. It reads no data, so it finds a truncated file long before
+    /// the file's turn to be scrubbed. Returns the first error that is no sign of damage, after checking all files.
+    pub fn check_file_lengths(&self) -> Result<()> {
+        let mut outcome = Ok(());
+        for table in self.memory.tables.load_full().values() {
+            for file in &table.view().files {
+                outcome = outcome.and(self.is_whole(table, file.sstable.check_length()).map(drop));
+            }
+        }
+        outcome
+    }
+
     /// What came of a file's reading; damage is dealt with here.
     fn is_whole(&self, table: &Arc<Table>, verified: Result<()>) -> Result<bool> {
         let Err(error) = verified else { return Ok(true) };

@@ -10,10 +10,10 @@ use std::time::UNIX_EPOCH;
 
 use bytes::Bytes;
 
-use super::{File, Lock, Vfs, map};
+use super::{File, Lock, Vfs};
 use crate::{Error, Result};
 
-/// Files of the operating system. Sync is `fdatasync`, maps are `mmap`, locks are `flock`.
+/// Files of the operating system. Sync is `fdatasync` (on macOS `F_FULLFSYNC`), locks are `flock`.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct DiskVfs;
 
@@ -203,6 +203,14 @@ impl File for DiskFile {
     }
 
     fn map(&self, offset: u64, len: usize) -> Result<Bytes> {
-        map::map(&self.file, offset, len).map_err(self.failed("map"))
+        let file_len = self.len()?;
+        if len > 0 && offset.checked_add(len as u64).is_none_or(|end| end > file_len) {
+            return Err(self.failed("read")(io::ErrorKind::UnexpectedEof.into()));
+        }
+        let mut bytes = Vec::new();
+        bytes.try_reserve_exact(len).map_err(|_| self.failed("read")(io::ErrorKind::OutOfMemory.into()))?;
+        bytes.resize(len, 0);
+        self.read_at(&mut bytes, offset)?;
+        Ok(bytes.into())
     }
 }

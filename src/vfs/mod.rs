@@ -2,7 +2,7 @@
 //!
 //! Everything durable goes through [`Vfs`], so that the same storage code runs on a disk ([`disk`]), on memory that
 //! forgets what was not synced ([`memory`]), and under a layer that fails the n-th call ([`faulty`]). One suite of tests
-//! runs on all of them.
+//! runs on all of them. The layer [`cached`] bounds the number of open descriptors.
 //!
 //! The contract is that of a POSIX file system at its worst: a write may survive a power loss in part, in any order and
 //! torn in the middle until [`File::sync`] returned; a created, renamed, linked or removed name may be undone until
@@ -15,9 +15,9 @@ use bytes::Bytes;
 
 use crate::Result;
 
+pub mod cached;
 pub mod disk;
 pub mod faulty;
-mod map;
 pub mod memory;
 #[cfg(test)]
 mod tests;
@@ -33,6 +33,12 @@ pub trait Vfs: Send + Sync + 'static {
 
     /// Opens an existing file for reading and writing.
     fn open(&self, path: &Path) -> Result<Arc<dyn File>>;
+
+    /// Opens a file that never changes again, for reading only. It must not be renamed, nor its name be used again.
+    /// An implementation may close the file between reads, and defer its removal until the last handle is dropped.
+    fn open_immutable(&self, path: &Path) -> Result<Arc<dyn File>> {
+        self.open(path)
+    }
 
     /// Whether there is a file or directory of this name.
     fn exists(&self, path: &Path) -> Result<bool>;
@@ -96,8 +102,8 @@ pub trait File: Send + Sync {
     /// Cuts or grows (with zeros) the file to `len` bytes.
     fn set_len(&self, len: u64) -> Result<()>;
 
-    /// The bytes of `offset..offset + len` for as long as they are held: mapped where the system can, else copied. Only
-    /// for files that never change again.
+    /// The bytes of `offset..offset + len`, in memory for as long as they are held; an error if the file ends before.
+    /// They are never a memory mapping: that would turn a truncated file or a failing disk into SIGBUS.
     fn map(&self, offset: u64, len: usize) -> Result<Bytes>;
 }
 

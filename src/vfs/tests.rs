@@ -5,6 +5,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use super::cached::CachedVfs;
 use super::disk::{DiskVfs, ReadOnlyDiskVfs};
 use super::faulty::{Fault, FaultyVfs, Operation};
 use super::memory::MemoryVfs;
@@ -14,6 +15,7 @@ use crate::Error;
 fn on_all(test: fn(&dyn Vfs, &Path)) {
     let directory = tempfile::tempdir().unwrap();
     test(&DiskVfs, directory.path());
+    test(&CachedVfs::new(Arc::new(DiskVfs), 1), tempfile::tempdir().unwrap().path());
     let memory = MemoryVfs::new();
     memory.create_dir(Path::new("/data")).unwrap();
     test(&memory, Path::new("/data"));
@@ -54,6 +56,20 @@ fn reads_what_was_written() {
         again.set_len(3).unwrap();
         again.set_len(5).unwrap();
         assert_eq!(contents(&*file), b"hel\0\0");
+    });
+}
+
+/// A memory mapping would show the change, and end the process with SIGBUS after the truncation.
+#[test]
+fn bytes_that_are_held_outlive_changes_of_their_file() {
+    on_all(|vfs, directory| {
+        let file = vfs.create(&directory.join("a")).unwrap();
+        file.write_at(b"hello", 0).unwrap();
+        let held = vfs.open_immutable(&directory.join("a")).unwrap().map(0, 5).unwrap();
+        file.write_at(b"j", 0).unwrap();
+        assert_eq!(&held[..], b"hello");
+        file.set_len(0).unwrap();
+        assert_eq!(&held[..], b"hello");
     });
 }
 

@@ -513,3 +513,31 @@ fn rows_come_back_from_the_directories_of_snapshots() {
     fails(&["snapshot", "export", "--table", "demo.t", &first, "--output", &file]);
     assert_eq!(std::fs::read_to_string(&file).unwrap(), merged, "the previous export stays");
 }
+
+#[test]
+fn the_offline_tools_read_more_files_than_they_may_open() {
+    const OPEN_MAX: i32 = 100;
+    const ROWS: i32 = 120;
+    let mut node = Node::stopped();
+    node.start();
+    for number in 4..=ROWS {
+        node.write(row(number));
+        node.flush();
+    }
+    let made = node.store.take().unwrap().create_snapshot("one", SnapshotScope::All, 1).unwrap();
+    assert!(made.files.len() > OPEN_MAX as usize);
+    let snapshot = node.folder(&format!("store/snapshots/{}", made.id));
+    let limited = |arguments: &[&str]| {
+        let mut command = Command::new("sh");
+        command.arg("-c").arg(format!("ulimit -n {OPEN_MAX} && exec \"$0\" \"$@\""));
+        let output = command.arg(env!("CARGO_BIN_EXE_trefoil")).args(arguments).output().unwrap();
+        let (out, err) = texts(&output);
+        assert!(output.status.success(), "{arguments:?}: {out}{err}");
+        out
+    };
+    limited(&["check", "--dir", &node.folder("store")]);
+    limited(&["sstable", "verify", &snapshot]);
+    limited(&["sstable", "stats", &snapshot]);
+    let rows = limited(&["snapshot", "export", "--table", "demo.t", "--format", "jsonl", &snapshot]);
+    assert_eq!(rows.lines().count(), ROWS as usize);
+}

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use serde_json::{Value as Json, json};
 use trefoil::metadata::decode_table;
@@ -11,6 +11,7 @@ use trefoil::model::{Table, TableId};
 use trefoil::snapshot::{self, Snapshot, TableInfo};
 use trefoil::sstable::{BlockCache, Sstable, SstableMeta};
 use trefoil::store::Stopped;
+use trefoil::vfs::cached::CachedVfs;
 use trefoil::vfs::disk::ReadOnlyDiskVfs;
 use uuid::Uuid;
 
@@ -18,6 +19,11 @@ use super::error::{Error, Result};
 
 /// Everything is read once, so there is little to keep.
 const CACHE_BYTES: u64 = 4 << 20;
+
+/// SSTables kept open at once. An export merges any number of them, under whatever descriptor limit the shell has.
+const OPEN_FILES_MAX: usize = 64;
+
+static SSTABLES: LazyLock<CachedVfs> = LazyLock::new(|| CachedVfs::new(Arc::new(ReadOnlyDiskVfs), OPEN_FILES_MAX));
 
 /// Whether `directory` is a node's data directory: its store is a folder in it, beside other files.
 pub fn is_node(directory: &Path) -> Result<bool> {
@@ -109,7 +115,7 @@ fn list(directory: &Path) -> Result<Vec<PathBuf>> {
 
 /// Opens one.
 pub fn open(path: &Path) -> trefoil::Result<Arc<Sstable>> {
-    let sstable = Sstable::open(&ReadOnlyDiskVfs, path, Arc::new(BlockCache::new(CACHE_BYTES)));
+    let sstable = Sstable::open(&*SSTABLES, path, Arc::new(BlockCache::new(CACHE_BYTES)));
     sstable.map(Arc::new).map_err(|error| error.in_file(path, 0))
 }
 

@@ -297,3 +297,14 @@ fn a_compaction_and_a_start_meet_a_device_that_cannot_read_alike() {
     }
     assert!(quarantined >= 3, "each of the files, at the least");
 }
+
+#[test]
+fn a_truncated_file_is_found_by_its_length_without_being_read() {
+    let (mut node, path) = node();
+    node.store.check_file_lengths().unwrap();
+    assert!(node.store.quarantined().is_empty());
+    node.vfs.open(&path).unwrap().set_len(40).unwrap();
+    node.store.check_file_lengths().unwrap();
+    assert!(node.store.quarantined()[0].reason.contains("to 40 bytes"), "{:?}", node.store.quarantined());
+    is_out_of_use(&mut node, &path);
+}
