@@ -53,7 +53,8 @@ pub struct Exchange {
     published: Stamp,
     /// Told: what is stamped so or before is in the sets, if it is here.
     closed: Stamp,
-    slices: BTreeMap<Slice, SliceState>,
+    /// Boxed, because a tree that is filled in order leaves half of each node unused.
+    slices: BTreeMap<Slice, Box<SliceState>>,
     /// The slices by the first report that lists their present state.
     changes: BTreeSet<Change>,
     peers: BTreeMap<NodeId, Peer>,
@@ -168,7 +169,7 @@ impl Exchange {
         learn(&mut self.latest, &set);
         self.published = self.published.max(reconciled.through).max(purged);
         self.age(vec![(slice, reconciled.through)], now);
-        self.slices.insert(slice, SliceState::restored(set, reconciled, purged));
+        self.slices.insert(slice, Box::new(SliceState::restored(set, reconciled, purged)));
     }
 
     /// The owners of a slice, and their number: serving, pending, and old ones until they are dropped. A number that is
@@ -412,7 +413,7 @@ impl Exchange {
 
     /// The names that others have told of a slice and this replica lacks, by who has them. Most are on their way.
     pub fn holes(&self, slice: Slice) -> Vec<(NodeId, ReceivedSet)> {
-        self.slices.get(&slice).map(SliceState::holes).unwrap_or_default()
+        self.slices.get(&slice).map(|state| state.holes()).unwrap_or_default()
     }
 
     /// The placed slices in which this replica has lacked names for longer than `age_us`: these are not on their way any more.

@@ -116,7 +116,11 @@ impl SliceState {
     pub(super) fn hear(&mut self, from: NodeId, report: SliceReport) {
         match self.heard.iter_mut().find(|(node, _)| *node == from) {
             Some((_, heard)) => *heard = report,
-            None => self.heard.push((from, report)),
+            None => {
+                // There is one such list per keyspace and vnode, and it hardly ever grows: spare capacity adds up.
+                self.heard.reserve_exact(1);
+                self.heard.push((from, report));
+            }
         }
     }
 
