@@ -7,6 +7,7 @@
 use crate::config::StorageConfig;
 
 /// Does without them, from here on, unless they are wanted.
+#[cfg(target_os = "linux")]
 pub fn choose(storage: &StorageConfig) {
     if !storage.huge_pages
         && let Err(error) = rustix::thread::disable_transparent_huge_pages(true)
@@ -15,7 +16,12 @@ pub fn choose(storage: &StorageConfig) {
     }
 }
 
+/// Does nothing: only Linux has transparent huge pages to turn off.
+#[cfg(not(target_os = "linux"))]
+pub fn choose(_storage: &StorageConfig) {}
+
 #[cfg(test)]
+#[cfg(target_os = "linux")]
 #[allow(clippy::unwrap_used, reason = "tests")]
 mod tests {
     use rustix::thread::transparent_huge_pages_are_disabled;

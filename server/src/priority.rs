@@ -14,8 +14,12 @@ pub enum Behind {
     Long,
 }
 
-/// Lets threads that answer requests go first, from here on.
+/// Lets threads that answer requests go first, from here on. Does nothing on other systems than Linux, where the call
+/// would lower the priority of the whole process.
 pub fn step_back(behind: Behind) {
+    if !cfg!(target_os = "linux") {
+        return;
+    }
     let niceness = match behind {
         Behind::Short => 5,
         Behind::Long => 10,
@@ -27,6 +31,7 @@ pub fn step_back(behind: Behind) {
 }
 
 #[cfg(test)]
+#[cfg(target_os = "linux")]
 #[allow(clippy::unwrap_used, reason = "tests")]
 mod tests {
     use rustix::process::getpriority_process;

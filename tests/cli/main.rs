@@ -164,7 +164,7 @@ async fn what_is_exported_can_be_imported_and_is_the_same() {
     let summary = json(&imported);
     assert_eq!(summary["rows"], 1_000);
     assert!(summary["requests"].as_u64().unwrap() < 100, "rows of one partition share requests: {summary}");
-    assert!(summary["peak_memory_bytes"].as_u64().unwrap() > 0);
+    assert_eq!(summary["peak_memory_bytes"].as_u64().is_some_and(|bytes| bytes > 0), cfg!(target_os = "linux"));
     assert_eq!(cli.count().await, "1000");
 
     for (name, format) in [("out.csv.gz", "csv"), ("out.jsonl", "jsonl")] {

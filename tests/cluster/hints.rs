@@ -248,6 +248,7 @@ fn large(key: i64, bytes: usize) -> MutateRequest {
 /// A test whether too much is in flight always said no for other nodes, and memory grew without bound. A replica that takes
 /// nothing with its connections open makes nobody else grow here.
 #[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(not(target_os = "linux"), ignore = "reads /proc")]
 async fn b119_a_node_that_hangs_costs_others_bounded_memory() {
     const ROUND: i64 = 1_200;
     let cluster = start(Settings::default()).await;

@@ -24,6 +24,9 @@ pub struct SlowDisk {
 impl SlowDisk {
     /// Made in `directory`; the reason, where there is no C compiler.
     pub fn make(directory: &Path) -> Result<SlowDisk, String> {
+        if !cfg!(target_os = "linux") {
+            return Err("LD_PRELOAD is Linux's".to_owned());
+        }
         let (source, library) = (directory.join("slow_disk.c"), directory.join("slow_disk.so"));
         let disk = SlowDisk { library, longer: directory.join("slow_disk") };
         fs::write(&source, SOURCE).unwrap();

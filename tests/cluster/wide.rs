@@ -160,6 +160,7 @@ impl Measured {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(not(target_os = "linux"), ignore = "reads /proc")]
 async fn a_wide_partition_takes_no_more_memory_than_its_budgets() {
     let count = rows();
     let directory = tempfile::tempdir().unwrap();

@@ -145,6 +145,9 @@ fn rate(rows: u64, elapsed: Duration) -> u64 {
 
 /// The most memory this process has held so far, where the system tells.
 fn peak_memory_bytes() -> Option<u64> {
+    if !cfg!(target_os = "linux") {
+        return None;
+    }
     let status = std::fs::read_to_string("/proc/self/status").ok()?;
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"))?;
     let kib: u64 = line.trim().strip_suffix("kB")?.trim().parse().ok()?;

@@ -6,13 +6,16 @@
 //! many callers as operations were ever under way, and the one that ended last begins the next.
 
 use std::future::Future;
+#[cfg(target_os = "linux")]
 use std::os::fd::OwnedFd;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
+#[cfg(target_os = "linux")]
 use rustix::time::{Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, timerfd_create, timerfd_settime};
+#[cfg(target_os = "linux")]
 use tokio::io::unix::AsyncFd;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
@@ -137,8 +140,26 @@ impl Round {
 }
 
 /// A timer of the kernel that ticks at each [`STEP`]: those of a runtime tick in milliseconds.
+#[cfg(target_os = "linux")]
 struct Steps(AsyncFd<OwnedFd>);
 
+/// Without `timerfd` the steps are as coarse as the runtime's timer.
+#[cfg(not(target_os = "linux"))]
+struct Steps;
+
+#[cfg(not(target_os = "linux"))]
+impl Steps {
+    fn new() -> Result<Steps> {
+        Ok(Steps)
+    }
+
+    async fn next(&self) -> Result<()> {
+        tokio::time::sleep(STEP).await;
+        Ok(())
+    }
+}
+
+#[cfg(target_os = "linux")]
 impl Steps {
     #[allow(deprecated, reason = "it is for descriptors that others may close; this one is owned")]
     fn new() -> Result<Steps> {

@@ -4,7 +4,6 @@ use std::fs::{self, File};
 use std::path::Path;
 use std::time::Duration;
 
-use rustix::fs::{Advice, fadvise};
 use rustix::time::{ClockId, clock_gettime};
 
 use super::files_below;
@@ -53,7 +52,8 @@ pub fn forget_pages(directory: &Path) -> Result<()> {
     for file in files_below(directory)? {
         let file = File::open(file)?;
         file.sync_all()?;
-        fadvise(&file, 0, None, Advice::DontNeed)?;
+        #[cfg(target_os = "linux")]
+        rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed)?;
     }
     Ok(())
 }

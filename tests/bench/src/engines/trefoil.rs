@@ -35,6 +35,7 @@ impl Trefoil {
         // Flushing begins at half of the budget.
         let memtable_bytes = 2 * limits.write_buffer_bytes;
         // As a node does: `server/src/huge_pages.rs`.
+        #[cfg(target_os = "linux")]
         rustix::thread::disable_transparent_huge_pages(true)?;
         let store = engine::store::open_with(directory, memtable_bytes, limits.cache_bytes)?;
         let store = Arc::new(store);
