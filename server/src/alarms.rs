@@ -12,6 +12,7 @@ type Check = fn(&Shared) -> Option<String>;
 
 /// Every alarm by its name, which is stable.
 const ALARMS: &[(&str, Check)] = &[
+    ("connections_refused", |_| crate::connections::alarm()),
     ("metadata_mismatch", |shared| shared.peers.agreement().mismatch()),
     ("metadata_recovery", |shared| shared.peers.agreement().recovery()),
 ];

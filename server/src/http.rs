@@ -15,8 +15,12 @@ use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::IntoResponse;
 use axum::routing::get;
+use axum::serve::Listener;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
+
+use crate::connections::{self, Connection};
+use crate::runtime;
 
 /// How long a node may take to say how it is.
 const ASK_TIMEOUT: Duration = Duration::from_secs(2);
@@ -88,7 +92,31 @@ pub async fn serve(
     render: Render,
     stop: impl Future<Output = ()> + Send + 'static,
 ) -> io::Result<()> {
-    axum::serve(listener, router(health, look, render)).with_graceful_shutdown(stop).await
+    axum::serve(Limited(listener), router(health, look, render)).with_graceful_shutdown(stop).await
+}
+
+/// A listener that closes the connections beyond the limit of the HTTP port.
+struct Limited(TcpListener);
+
+impl Listener for Limited {
+    type Io = Connection;
+    type Addr = SocketAddr;
+
+    async fn accept(&mut self) -> (Connection, SocketAddr) {
+        loop {
+            let (stream, address) = Listener::accept(&mut self.0).await;
+            // Without keepalive a connection whose other side has vanished would hold its slot for ever.
+            if runtime::set_up(&stream).is_ok()
+                && let Some(slot) = connections::HTTP.admit()
+            {
+                return (Connection::new(stream, slot), address);
+            }
+        }
+    }
+
+    fn local_addr(&self) -> io::Result<SocketAddr> {
+        self.0.local_addr()
+    }
 }
 
 fn router(health: Arc<Health>, look: Look, render: Render) -> Router {

@@ -25,6 +25,7 @@ use crate::service::compaction::table_name;
 
 mod backup;
 mod buckets;
+mod process;
 mod replication;
 
 use buckets::{About, Buckets};
@@ -66,6 +67,7 @@ const TABLE_WRITE_AMPLIFICATION: &str = "trefoil_table_write_amplification";
 const TABLE_SPACE_AMPLIFICATION: &str = "trefoil_table_space_amplification";
 const SSTABLES: &str = "trefoil_sstables";
 const SSTABLE_BYTES: &str = "trefoil_sstable_bytes";
+const SSTABLE_INDEX_BYTES: &str = "trefoil_sstable_index_bytes";
 const QUARANTINED: &str = "trefoil_sstables_quarantined";
 const LOG_FAILED: &str = "trefoil_log_failed";
 const STORAGE_FAILED: &str = "trefoil_storage_failed";
@@ -129,6 +131,9 @@ static GUARDRAIL_METRICS: LazyLock<Vec<(Counter, Counter)>> = LazyLock::new(|| {
     Guardrail::ALL.into_iter().map(one).collect()
 });
 
+static KEYSPACE_REFUSALS: LazyLock<Counter> =
+    LazyLock::new(|| counter!(GUARDRAIL_REFUSALS, "guardrail" => "keyspaces"));
+
 static READ_COST_METRICS: LazyLock<[Buckets; 4]> = LazyLock::new(|| READ_COSTS.map(|_| Buckets::new(&COUNTS)));
 
 static READ_REPAIR_METRIC: LazyLock<Counter> = LazyLock::new(|| counter!(READ_REPAIRS));
@@ -169,6 +174,11 @@ pub fn guardrail_refusal(guardrail: Guardrail) {
     GUARDRAIL_METRICS[guardrail as usize].1.increment(1);
 }
 
+/// A keyspace was refused because of `guardrails.keyspaces_max`.
+pub(crate) fn keyspace_refusal() {
+    KEYSPACE_REFUSALS.increment(1);
+}
+
 /// A read is done that has cost so much.
 pub fn read_cost(cost: &ReadCost) {
     let numbers = [cost.sstables_read, cost.blocks_cached + cost.blocks_read, cost.rows, cost.tombstones];
@@ -203,11 +213,13 @@ pub fn install() -> io::Result<PrometheusHandle> {
     let handle = recorder.handle();
     metrics::set_global_recorder(recorder).map_err(io::Error::other)?;
     describe();
+    process::describe();
     // Counters that stand at 0 are shown from the first moment on.
     LazyLock::force(&REQUEST_METRICS);
     LazyLock::force(&READ_REPAIR_METRIC);
     LazyLock::force(&READ_ROUND_METRICS);
     LazyLock::force(&GUARDRAIL_METRICS);
+    LazyLock::force(&KEYSPACE_REFUSALS);
     gauge!(BUILD, "version" => env!("CARGO_PKG_VERSION")).set(1.0);
     Ok(handle)
 }
@@ -218,7 +230,9 @@ pub fn render(handle: &PrometheusHandle, node: &OnceLock<Arc<Shared>>) -> String
     if let Some(shared) = node.get() {
         look_at(shared);
     }
+    process::look_at_connections();
     let mut text = handle.render();
+    process::show(&mut text);
     let of_kind = |kind: &Kind| (format!("kind=\"{}\"", kind.name()), &REQUEST_METRICS[*kind as usize].took_us);
     buckets::show(&REQUEST_SECONDS, KINDS.iter().map(of_kind), &mut text);
     for (about, cost) in READ_COSTS.iter().zip(&*READ_COST_METRICS) {
@@ -243,6 +257,7 @@ fn look_at(shared: &Shared) {
     gauge!(MEMTABLES_FROZEN).set(store.memtables_frozen as f64);
     gauge!(SSTABLES).set(store.sstables as f64);
     gauge!(SSTABLE_BYTES).set(store.sstable_bytes as f64);
+    gauge!(SSTABLE_INDEX_BYTES).set(shared.replica.store().index_bytes() as f64);
     gauge!(QUARANTINED).set(store.sstables_quarantined as f64);
     gauge!(LOG_FAILED).set(if shared.replica.store().log_failure().is_some() { 1.0 } else { 0.0 });
     gauge!(STORAGE_FAILED).set(if shared.storage_failure().is_some() { 1.0 } else { 0.0 });
@@ -405,6 +420,7 @@ fn describe() {
     describe_counter!(COMPACTIONS, "Compactions finished");
     describe_gauge!(SSTABLES, "Live SSTables");
     describe_gauge!(SSTABLE_BYTES, Unit::Bytes, "Their size");
+    describe_gauge!(SSTABLE_INDEX_BYTES, Unit::Bytes, "Memory held for their indexes and filters");
     describe_gauge!(QUARANTINED, "Files that are damaged or missing, and answer nothing");
     describe_gauge!(LOG_FAILED, "1 if the commit log takes no more writes until the node is started again");
     describe_gauge!(STORAGE_FAILED, "1 while files cannot be written, or once the metadata log has stopped here");

@@ -39,6 +39,7 @@ use crate::birth::{self, BirthConfig, BirthError, Desk, InitialMember};
 use crate::ceiling::{CeilingFile, keep_raised};
 use crate::clock;
 use crate::config::{Config, MemberConfig};
+use crate::connections;
 use crate::coordinate::{Admission, CounterTurns, Guardrails, Lane, LanePostman, Limits, Shared};
 use crate::foreground::Foreground;
 use crate::hints::{Ground, HintSettings, Hints};
@@ -49,9 +50,10 @@ use crate::replica::{CompactionSettings, Completion, Completions, Replica, Scrub
 use crate::replication::{self, HeardClocks, Intake, Peering, Replication, ReplicationSettings, greeting};
 use crate::restore;
 use crate::restore::share::{self, OfS3, Shares};
-use crate::runtime::{ThreadRuntime, accept};
+use crate::runtime::{ThreadRuntime, accept_within};
 use crate::service;
 use beginning::{Before, Begun};
+use client_port::ClientPort;
 use tasks::{Follower, run_lane, watch_peers};
 
 pub use address_book::AddressBook;
@@ -164,7 +166,7 @@ pub struct Node {
     runtimes: Vec<ThreadRuntime>,
     /// Where replicas are kept informed of each other.
     replicating: ThreadRuntime,
-    stop_clients: watch::Sender<bool>,
+    clients: ClientPort,
     stop_peers: watch::Sender<bool>,
     tasks: Vec<JoinHandle<()>>,
 }
@@ -208,7 +210,7 @@ impl Node {
         let replicating = ThreadRuntime::start_behind("replication", Behind::Short).map_err(StartError::Thread)?;
         let door = Arc::new(Door::new(Desk::new(settings.birth.clone()), replicating.handle().clone()));
         let runtimes = start_runtimes(settings.lanes)?;
-        let (stop_peers, stop_clients) = (watch::channel(false).0, watch::channel(false).0);
+        let (stop_peers, clients) = (watch::channel(false).0, ClientPort::default());
         let mut tasks = vec![serve_peers(peer_listener, &runtimes, &door, &stop_peers)];
         let rpc = Arc::new(AddressBook::new(door.desk.clone()));
         let heard = Arc::new(HeardClocks::open(vfs.clone(), &settings.data_directory)?);
@@ -261,7 +263,7 @@ impl Node {
         let control = Arc::new(control);
         let _ = door.lanes.set(lanes.clone()); // Both are set once, here.
         let _ = door.control.set(control.clone());
-        let mut node = Node { shared, shares, log, lanes, runtimes, replicating, stop_clients, stop_peers, tasks };
+        let mut node = Node { shared, shares, log, lanes, runtimes, replicating, clients, stop_peers, tasks };
         node.keep_up(ceiling, peering);
         node.tasks.push(tokio::spawn(restore::run(control.clone())));
         node.tasks.push(tokio::spawn(service::compare_lost(control.clone(), settings.replication.closed_behind)));
@@ -288,24 +290,10 @@ impl Node {
         self.tasks.push(self.replicating.handle().spawn(replication::run(peering)));
     }
 
-    fn serve_clients(&mut self, listener: TcpListener, control: &Arc<service::Control>) {
-        let mut sockets = Vec::new();
-        for (lane, runtime) in self.lanes.iter().zip(&self.runtimes) {
-            let (sender, receiver) = mpsc::unbounded_channel();
-            runtime.serve(
-                service::client_routes(lane.clone(), control.clone()),
-                receiver,
-                self.stop_clients.subscribe(),
-            );
-            sockets.push(sender);
-        }
-        self.tasks.push(tokio::spawn(accept(listener, sockets)));
-    }
-
     /// Stops taking requests, finishes what is under way, writes memtables to files and ends all threads.
     pub async fn stop(self) -> Result<(), trefoil::Error> {
         let patience = clock::after(STOP_PATIENCE);
-        self.stop_clients.send_replace(true);
+        self.clients.close().await;
         self.shared.admission.close();
         until(patience, || self.shared.admission.requests() == 0).await;
         // Only now, since until now the others' answers were needed; their requests end with their replies.
@@ -385,10 +373,10 @@ fn serve_peers(
         let service = v1::peer_server::PeerServer::new(PeerService::new(events, stop.subscribe()))
             .max_decoding_message_size(trefoil_proto::MESSAGE_BYTES_MAX)
             .max_encoding_message_size(trefoil_proto::MESSAGE_BYTES_MAX);
-        runtime.serve(Routes::new(service), receiver, stop.subscribe());
+        runtime.serve_counted(Routes::new(service), receiver, stop.subscribe());
         sockets.push(sender);
     }
-    tokio::spawn(accept(listener, sockets))
+    tokio::spawn(accept_within(&connections::PEER, listener, sockets))
 }
 
 /// What replicas need to ask each other and to log what they get. `found`: where that completes, behind the lanes.
@@ -562,6 +550,7 @@ impl PeerEvents for LaneDoor {
 mod address_book;
 mod beginning;
 mod catch_up;
+mod client_port;
 mod right_time;
 mod tasks;
 #[cfg(test)]

@@ -7,16 +7,19 @@ use std::io;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use futures_util::StreamExt;
+use futures_util::{Stream, StreamExt};
 use rustix::net::sockopt;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Builder;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::service::Routes;
 use tonic::transport::Server;
+use tonic::transport::server::Connected;
 
 use crate::allocator::shelf;
+use crate::connections::{Connection, Port, Slot};
 use crate::priority::{Behind, step_back};
 
 /// Windows of HTTP/2, as on the client side: fixed, never adaptive.
@@ -31,6 +34,9 @@ const STREAMS_MAX: u32 = 1_024;
 
 /// What a runtime's server takes sockets from. They belong to no runtime on the way.
 pub type Sockets = mpsc::UnboundedReceiver<std::net::TcpStream>;
+
+/// An accepted socket with its place in the port's limit.
+pub(crate) type Counted = (std::net::TcpStream, Slot);
 
 /// A thread with a runtime on which tasks can be started from anywhere.
 pub struct ThreadRuntime {
@@ -76,7 +82,27 @@ impl ThreadRuntime {
     }
 
     /// Serves `routes` on the sockets that come, until `stop` turns true.
-    pub fn serve(&self, routes: Routes, sockets: Sockets, mut stop: watch::Receiver<bool>) {
+    pub fn serve(&self, routes: Routes, sockets: Sockets, stop: watch::Receiver<bool>) {
+        self.serve_incoming(routes, UnboundedReceiverStream::new(sockets).map(TcpStream::from_std), stop);
+    }
+
+    /// As [`ThreadRuntime::serve`], for the sockets of [`accept_within`].
+    pub(crate) fn serve_counted(
+        &self,
+        routes: Routes,
+        sockets: mpsc::UnboundedReceiver<Counted>,
+        stop: watch::Receiver<bool>,
+    ) {
+        let register = |(socket, slot)| TcpStream::from_std(socket).map(|stream| Connection::new(stream, slot));
+        self.serve_incoming(routes, UnboundedReceiverStream::new(sockets).map(register), stop);
+    }
+
+    fn serve_incoming<T: AsyncRead + AsyncWrite + Connected + Unpin + Send + 'static>(
+        &self,
+        routes: Routes,
+        incoming: impl Stream<Item = io::Result<T>> + Send + 'static,
+        mut stop: watch::Receiver<bool>,
+    ) {
         self.handle.spawn(async move {
             let stopped = async move {
                 // An error says that the node is gone.
@@ -87,7 +113,7 @@ impl ThreadRuntime {
                 .initial_connection_window_size(CONNECTION_WINDOW)
                 .max_concurrent_streams(STREAMS_MAX)
                 .add_routes(routes)
-                .serve_with_incoming_shutdown(UnboundedReceiverStream::new(sockets).map(TcpStream::from_std), stopped)
+                .serve_with_incoming_shutdown(incoming, stopped)
                 .await;
             if let Err(error) = served {
                 tracing::error!(%error, "a server ended");
@@ -110,13 +136,14 @@ impl Drop for ThreadRuntime {
 }
 
 /// Has the system find out that the other side is gone: HTTP/2 could, at the cost of a lock and a look at the clock for every frame.
-fn set_up(socket: &TcpStream) -> io::Result<()> {
+pub(crate) fn set_up(socket: &TcpStream) -> io::Result<()> {
     socket.set_nodelay(true)?;
     sockopt::set_socket_keepalive(socket, true)?;
     sockopt::set_tcp_keepidle(socket, SILENCE / 2)?;
     sockopt::set_tcp_keepintvl(socket, SILENCE / 4)?;
     sockopt::set_tcp_keepcnt(socket, 2)?;
     // What was sent and nobody takes.
+    #[cfg(target_os = "linux")]
     sockopt::set_tcp_user_timeout(socket, SILENCE.as_millis() as u32)?;
     Ok(())
 }
@@ -124,6 +151,23 @@ fn set_up(socket: &TcpStream) -> io::Result<()> {
 /// Accepts sockets and deals them out to the lanes in turn, until the task is dropped. A listener that cannot accept (no
 /// file descriptors left) is tried again.
 pub async fn accept(listener: TcpListener, lanes: Vec<mpsc::UnboundedSender<std::net::TcpStream>>) {
+    deal(listener, lanes, Some).await;
+}
+
+/// As [`accept`], but closes the connections that are beyond the port's limit.
+pub(crate) async fn accept_within(
+    port: &'static Port,
+    listener: TcpListener,
+    lanes: Vec<mpsc::UnboundedSender<Counted>>,
+) {
+    deal(listener, lanes, |socket| Some((socket, port.admit()?))).await;
+}
+
+async fn deal<T>(
+    listener: TcpListener,
+    lanes: Vec<mpsc::UnboundedSender<T>>,
+    admit: impl Fn(std::net::TcpStream) -> Option<T>,
+) {
     for lane in lanes.iter().cycle() {
         let accepted = match listener.accept().await {
             Ok((socket, _)) => set_up(&socket).and_then(|()| socket.into_std()),
@@ -135,7 +179,7 @@ pub async fn accept(listener: TcpListener, lanes: Vec<mpsc::UnboundedSender<std:
         };
         match accepted {
             Ok(socket) => {
-                if lane.send(socket).is_err() {
+                if admit(socket).is_some_and(|socket| lane.send(socket).is_err()) {
                     return;
                 }
             }
@@ -145,6 +189,7 @@ pub async fn accept(listener: TcpListener, lanes: Vec<mpsc::UnboundedSender<std:
 }
 
 #[cfg(test)]
+#[cfg(target_os = "linux")]
 #[allow(clippy::unwrap_used, reason = "tests")]
 mod tests {
     use rustix::process::getpriority_process;

@@ -15,14 +15,16 @@ use tokio::sync::oneshot;
 use tracing::Level;
 use tracing_subscriber::EnvFilter;
 use trefoil::snapshot::TableLabel;
+use trefoil::vfs::cached::CachedVfs;
 use trefoil::vfs::disk::DiskVfs;
 
 use crate::config::{Config, ConfigError, LogConfig, LogFormat};
 use crate::coordinate::Shared;
+use crate::descriptors::Budget;
 use crate::http::{self, Condition, Health, Trouble};
 use crate::node::{Node, NodeSettings, StartError};
 use crate::signal::StopSignals;
-use crate::{alarms, huge_pages, metrics};
+use crate::{alarms, connections, huge_pages, metrics};
 
 /// Threads of the runtime that everything but the data path runs on.
 const CONTROL_THREADS: usize = 2;
@@ -108,12 +110,13 @@ async fn run(config: &Config, handle: &PrometheusHandle, stop_when: StopWhen) ->
     let mut signals =
         StopSignals::take_over().map_err(|source| ServeError::Process { what: "take over signals", source })?;
     let mut input = input_end(stop_when);
+    let vfs = Arc::new(limit_descriptors(config));
     let health = Health::starting();
     let parts = Arc::new(OnceLock::new());
     let stop_http = start_http(config, handle, &health, &parts).await?;
     health.set(Condition::Starting("other members are asked who this node is, then the log is replayed".to_owned()));
     let started = tokio::select! {
-        started = Node::start(NodeSettings::new(config), Arc::new(DiskVfs)) => started?,
+        started = Node::start(NodeSettings::new(config), vfs) => started?,
         signal = signals.next_signal() => {
             tracing::info!(signal, "stopped before the node had started");
             return Ok(());
@@ -144,6 +147,15 @@ async fn run(config: &Config, handle: &PrometheusHandle, stop_when: StopWhen) ->
     Ok(())
 }
 
+/// Gives each port its share of the file descriptors, and returns the file system with the share for SSTables.
+fn limit_descriptors(config: &Config) -> CachedVfs {
+    let budget = Budget::claim(config);
+    connections::CLIENT.limit_to(budget.client_connections);
+    connections::PEER.limit_to(budget.peer_connections);
+    connections::HTTP.limit_to(budget.http_connections);
+    CachedVfs::new(Arc::new(DiskVfs), budget.sstables as usize)
+}
+
 async fn start_http(
     config: &Config,
     handle: &PrometheusHandle,
@@ -172,7 +184,7 @@ fn trouble(shared: &Shared) -> Trouble {
         let TableLabel { keyspace, table, .. } = &file.label;
         format!("{} of {keyspace}.{table} is quarantined: {}", file.path.display(), file.reason)
     });
-    let fatal = store.log_failure().map(|cause| format!("the commit log takes no more writes since {cause}"));
+    let fatal = shared.write_failure();
     let alarms = alarms::active(shared).into_iter().map(|alarm| format!("alarm {}: {}", alarm.name, alarm.message));
     Trouble { fatal, warnings: alarms.chain(shared.storage_failure()).chain(quarantined).collect() }
 }

@@ -77,7 +77,7 @@ async fn refuses_writes_and_says_why(cluster: &Cluster) {
     assert!(error.message.contains("n2: disk full"), "{error:?}");
     assert!(report(cluster, 3, 2).await.storage_failure.contains("No space left"));
     let health = get(cluster.node(2).place.http, "/healthz").await.unwrap();
-    assert!(health.starts_with("HTTP/1.1 200") && health.contains("No space left"), "{health}");
+    assert!(health.starts_with("HTTP/1.1 503") && health.contains("No space left"), "{health}");
     let metrics = get(cluster.node(2).place.http, "/metrics").await.unwrap();
     assert!(metrics.contains("trefoil_storage_failed 1"), "{metrics}");
 }

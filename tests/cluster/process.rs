@@ -82,6 +82,8 @@ pub struct Process {
     slow_disk: Option<SlowDisk>,
     /// What its environment has beside that of the test.
     variables: BTreeMap<String, String>,
+    /// Arguments of the shell's `ulimit`, if it is started after one.
+    ulimit: Option<String>,
 }
 
 impl Place {
@@ -135,8 +137,15 @@ impl Process {
     /// A node that is not started yet, with a directory of its own.
     pub fn new(directory: PathBuf, place: Place, settings: &str) -> Process {
         fs::create_dir_all(&directory).unwrap();
-        let process =
-            Process { place, directory, child: None, disk: None, slow_disk: None, variables: BTreeMap::new() };
+        let process = Process {
+            place,
+            directory,
+            child: None,
+            disk: None,
+            slow_disk: None,
+            variables: BTreeMap::new(),
+            ulimit: None,
+        };
         process.configure(settings);
         process
     }
@@ -160,6 +169,10 @@ impl Process {
         let log = OpenOptions::new().create(true).append(true).open(self.log_file()).unwrap();
         let program = env!("CARGO_BIN_EXE_trefoild");
         let mut command = self.disk.as_ref().map_or_else(|| Command::new(program), |disk| disk.command(program));
+        if let Some(arguments) = &self.ulimit {
+            command = Command::new("sh");
+            command.arg("-c").arg(format!("ulimit {arguments} && exec \"$0\" \"$@\"")).arg(program);
+        }
         command.envs(&self.variables);
         self.child = Some(serve(command, &self.settings_file(), &log));
     }
@@ -167,6 +180,11 @@ impl Process {
     /// Sets a variable of its environment; counts from the next start on.
     pub fn set_variable(&mut self, name: &str, value: &str) {
         self.variables.insert(name.to_owned(), value.to_owned());
+    }
+
+    /// From its next start on it runs after `ulimit` with these arguments. Not together with a small disk.
+    pub fn set_ulimit(&mut self, arguments: &str) {
+        self.ulimit = Some(arguments.to_owned());
     }
 
     /// Puts its data, of which there is none yet, on a disk of so many bytes; the reason where that cannot be.

@@ -217,6 +217,7 @@ fn guardrails(mut section: Section) -> Result<GuardrailsConfig, Problem> {
         batch_mutations_warn: section.number(&settings::BATCH_MUTATIONS_WARN)?,
         batch_mutations_max: section.number(&settings::BATCH_MUTATIONS_MAX)?,
         batch_kib_warn: section.number(&settings::BATCH_KIB_WARN)?,
+        keyspaces_max: section.number(&settings::KEYSPACES_MAX)?,
         tables_max: section.number(&settings::TABLES_MAX)?,
         tables_per_keyspace_max: section.number(&settings::TABLES_PER_KEYSPACE_MAX)?,
         columns_max: section.number(&settings::COLUMNS_MAX)?,

@@ -221,6 +221,8 @@ pub struct GuardrailsConfig {
     pub batch_mutations_max: u64,
     /// A larger batch is told of.
     pub batch_kib_warn: u64,
+    /// Keyspaces of the cluster.
+    pub keyspaces_max: u64,
     /// Tables of the cluster.
     pub tables_max: u64,
     /// Tables of a keyspace.
@@ -408,6 +410,7 @@ impl GuardrailsConfig {
             batch_mutations_warn: self.batch_mutations_warn,
             batch_mutations_max: self.batch_mutations_max,
             batch_bytes_warn: self.batch_kib_warn << 10,
+            keyspaces_max: self.keyspaces_max,
             tables_max: self.tables_max,
             tables_per_keyspace_max: self.tables_per_keyspace_max,
             columns_max: self.columns_max,

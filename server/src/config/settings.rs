@@ -166,6 +166,8 @@ pub(super) const BATCH_MUTATIONS_WARN: Number =
 pub(super) const BATCH_MUTATIONS_MAX: Number =
     number("batch_mutations_max", 1, 1_000_000, 20_000, "a batch of more is refused");
 pub(super) const BATCH_KIB_WARN: Number = number("batch_kib_warn", 1, 20_480, 5120, "a larger batch is told of");
+pub(super) const KEYSPACES_MAX: Number =
+    number("keyspaces_max", 1, 1000, 100, "with this many in the cluster no more are created");
 pub(super) const TABLES_MAX: Number =
     number("tables_max", 1, 5000, 1000, "with so many in the cluster no more are made");
 pub(super) const TABLES_PER_KEYSPACE_MAX: Number =
@@ -292,6 +294,7 @@ impl Default for GuardrailsConfig {
             batch_mutations_warn: BATCH_MUTATIONS_WARN.default,
             batch_mutations_max: BATCH_MUTATIONS_MAX.default,
             batch_kib_warn: BATCH_KIB_WARN.default,
+            keyspaces_max: KEYSPACES_MAX.default,
             tables_max: TABLES_MAX.default,
             tables_per_keyspace_max: TABLES_PER_KEYSPACE_MAX.default,
             columns_max: COLUMNS_MAX.default,

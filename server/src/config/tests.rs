@@ -59,6 +59,7 @@ fn every_guardrail_is_on_by_default() {
         settings::BATCH_MUTATIONS_WARN,
         settings::BATCH_MUTATIONS_MAX,
         settings::BATCH_KIB_WARN,
+        settings::KEYSPACES_MAX,
         settings::TABLES_MAX,
         settings::TABLES_PER_KEYSPACE_MAX,
         settings::COLUMNS_MAX,

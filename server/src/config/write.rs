@@ -172,6 +172,7 @@ fn guardrails_text(guardrails: &GuardrailsConfig) -> String {
         + &line(&settings::BATCH_MUTATIONS_WARN, guardrails.batch_mutations_warn)
         + &line(&settings::BATCH_MUTATIONS_MAX, guardrails.batch_mutations_max)
         + &line(&settings::BATCH_KIB_WARN, guardrails.batch_kib_warn)
+        + &line(&settings::KEYSPACES_MAX, guardrails.keyspaces_max)
         + &line(&settings::TABLES_MAX, guardrails.tables_max)
         + &line(&settings::TABLES_PER_KEYSPACE_MAX, guardrails.tables_per_keyspace_max)
         + &line(&settings::COLUMNS_MAX, guardrails.columns_max)

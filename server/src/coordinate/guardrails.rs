@@ -7,7 +7,8 @@
 //! read    ranges               before it is begun
 //!         tombstones, rows     while the page is put together; a page with too many tombstones is an error, never less
 //! flush   partitions           when they are written to a file, which alone knows their size: by the store
-//! schema  tables, columns      before the change is proposed; and a lateness that no write could meet
+//! schema  keyspaces, tables,   before the change is proposed; and a lateness that no write could meet
+//!         columns
 //! ```
 
 use trefoil::coordinator::{Assembler, ReadGuards};
@@ -50,6 +51,8 @@ pub struct Guardrails {
     pub batch_mutations_max: u64,
     /// A larger batch is told of.
     pub batch_bytes_warn: u64,
+    /// With this many keyspaces in the cluster no more are created.
+    pub keyspaces_max: u64,
     /// With so many tables in the cluster no more are made.
     pub tables_max: u64,
     /// With so many tables in a keyspace no more are made in it.
@@ -277,6 +280,7 @@ impl Guardrails {
     /// Whether the schema may be changed so.
     pub fn check_schema(&self, statement: &DdlStatement, state: &ClusterState) -> Result<(), v1::InvalidDetail> {
         let create = match statement {
+            DdlStatement::CreateKeyspace(create) => return self.check_keyspace(&create.name, state),
             DdlStatement::CreateTable(create) => create,
             DdlStatement::AlterTable(AlterTable { keyspace, name, add, drop, .. }) if !add.is_empty() => {
                 let present = state.table_named(keyspace, name).map_or(0, |table| table.columns.len());
@@ -306,6 +310,19 @@ impl Guardrails {
             }
         }
         Ok(())
+    }
+
+    fn check_keyspace(&self, name: &str, state: &ClusterState) -> Result<(), v1::InvalidDetail> {
+        let (count, max) = (state.keyspaces().count() as u64, self.keyspaces_max);
+        if count < max || state.keyspace_named(name).is_some() {
+            return Ok(());
+        }
+        metrics::keyspace_refusal();
+        let reason = format!(
+            "there are {count} keyspaces; at most {max} are possible (guardrails.keyspaces_max). Each takes memory on \
+             every node: drop one, or raise the setting"
+        );
+        Err(v1::InvalidDetail::new(reason).table(name, ""))
     }
 
     fn check_columns(&self, columns: usize) -> Result<(), v1::InvalidDetail> {

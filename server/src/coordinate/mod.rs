@@ -167,9 +167,19 @@ impl Shared {
     /// What cannot be written to the disk, and what that means, if there is something: a full disk heals without a
     /// restart, a metadata log that has stopped does not.
     pub fn storage_failure(&self) -> Option<String> {
-        let failure = self.replica.storage_failure().map(|error| error.to_string()).or_else(|| self.naming.obstacle());
+        let failure = self.replica.storage_failure().or_else(|| self.replica.write_refusal());
+        let failure = failure.map(|error| error.to_string()).or_else(|| self.naming.obstacle());
         let text = |reason: String| format!("files cannot be written, writes are refused meanwhile: {reason}");
         failure.map(text).or_else(|| self.dropped_out.get().cloned())
+    }
+
+    /// Why this node's storage makes it refuse writes, if it does. The health checks fail meanwhile. May block.
+    pub(crate) fn write_failure(&self) -> Option<String> {
+        if let Some(cause) = self.replica.store().log_failure() {
+            return Some(format!("the commit log takes no more writes since {cause}"));
+        }
+        let cause = self.naming.obstacle().or_else(|| self.replica.write_refusal().map(|error| error.to_string()))?;
+        Some(format!("writes are refused: {cause}"))
     }
 
     fn alive_mask(&self, replicas: &Replicas) -> ReplicaMask {

@@ -25,6 +25,9 @@ const BUSY_WAIT: Duration = Duration::from_millis(20);
 /// is, and take it away again.
 const FULL_PAUSE: Duration = Duration::from_secs(1);
 
+/// How long a write that was refused for an I/O error marks the node as failed, unless another one succeeds.
+const REFUSAL_REMEMBERED: Duration = Duration::from_secs(10);
+
 /// Bytes of records that may wait for the log thread: what it writes in some tenths of a second. While it waits for a
 /// flush, the writes of all coordinators gather here, and those that were given up are only dropped when it goes on.
 const QUEUE_BYTES_MAX: usize = 64 << 20;
@@ -38,6 +41,7 @@ pub(super) struct LogQueue {
     state: Mutex<State>,
     ready: Arc<Condvar>,
     len: AtomicUsize,
+    refusal: Mutex<Option<(Instant, Error)>>,
 }
 
 #[derive(Default)]
@@ -87,6 +91,11 @@ impl LogQueue {
 
     pub(super) fn len(&self) -> usize {
         self.len.load(Ordering::Relaxed)
+    }
+
+    /// The I/O error that the last group was refused with, and until when it counts.
+    pub(super) fn refusal(&self) -> Option<(Instant, Error)> {
+        self.refusal.lock().clone()
     }
 
     pub(super) fn close(&self) {
@@ -144,7 +153,7 @@ impl LogThread {
         let mut jobs = Vec::new();
         loop {
             match queue.take(Duration::from_millis(500), &mut jobs) {
-                Wake::Jobs => self.write(&mut jobs),
+                Wake::Jobs => self.write(&mut jobs, queue),
                 Wake::Idle => {}
                 Wake::Closed => break,
             }
@@ -155,10 +164,14 @@ impl LogThread {
     ///
     /// Records are inserted strictly in log order, across tables too: what is flushed is known by position. So a
     /// `periodic` record that shares its group with a `commit` one waits for the sync as well.
-    fn write(&mut self, jobs: &mut Vec<WriteJob>) {
+    fn write(&mut self, jobs: &mut Vec<WriteJob>, queue: &LogQueue) {
         let mut logged = self.append(jobs);
         if logged.is_ok() && jobs.iter().any(|job| job.durability == Durability::Commit) {
             logged = self.store.sync().map(|_| ());
+        }
+        if !jobs.is_empty() {
+            let failure = logged.as_ref().err().filter(|error| matches!(error, Error::Io { .. }));
+            *queue.refusal.lock() = failure.map(|error| (clock::after(REFUSAL_REMEMBERED), error.clone()));
         }
         match logged {
             Ok(()) => self.insert(jobs),

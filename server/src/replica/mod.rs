@@ -31,6 +31,7 @@ use trefoil::model::{Durability, Instant, Page, ReadCommand, ReadCost, TableId};
 use trefoil::store::{Access, ScrubStatus, Store};
 use trefoil::{Class, Error};
 
+use crate::clock;
 use crate::priority::Behind;
 
 pub use arrivals::{Arrivals, Judgement, NOT_WHOLE, TOO_LATE, judge};
@@ -214,6 +215,13 @@ impl Replica {
     /// Why files cannot be written at present, if they cannot: a full disk, a failing one. Healed without a restart.
     pub fn storage_failure(&self) -> Option<Error> {
         self.flushing.failure().or_else(|| self.tending.failure())
+    }
+
+    /// The I/O error for which the latest writes were refused. It is forgotten when a write succeeds, or after a while
+    /// if nothing else fails: a load balancer sends no write that could clear it to a node that reports it.
+    pub(crate) fn write_refusal(&self) -> Option<Error> {
+        let (forgotten, error) = self.log.refusal()?;
+        (clock::now() < forgotten || self.storage_failure().is_some()).then_some(error)
     }
 
     /// How far the reading of files that nobody asks for has come.

@@ -12,7 +12,7 @@ use super::background::{AFTER_FAILURE, Background, Hear};
 use crate::clock;
 use crate::priority::{Behind, step_back};
 
-/// How often it is looked whether a file's turn has come.
+/// How often it is looked whether a file's turn has come, and the lengths of all files are checked.
 const LOOK: Duration = Duration::from_secs(5);
 
 /// How often files are read, and how fast.
@@ -58,8 +58,14 @@ impl Scrubber {
 
     fn run(&self) {
         step_back(Behind::Long);
-        let mut pause = Duration::ZERO;
+        let (mut pause, mut lengths_due) = (Duration::ZERO, clock::after(LOOK));
         while self.background.wait(pause, Hear::Nothing) {
+            if clock::now() >= lengths_due {
+                if let Err(error) = self.store.check_file_lengths() {
+                    tracing::warn!(%error, "cannot check the length of an SSTable; it is retried");
+                }
+                lengths_due = clock::after(LOOK);
+            }
             pause = match self.store.scrub_next(now_s(), self.settings.period_s, self) {
                 Ok(true) => Duration::ZERO,
                 Ok(false) | Err(Error::Stopped) => LOOK,

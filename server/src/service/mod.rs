@@ -1,7 +1,7 @@
 //! The services that clients call: decode, call one function, encode. Nothing is decided here.
 //!
 //! ```text
-//!   Data     ─► Lane (of the connection's runtime)             health, reflection: the libraries' own
+//!   Data     ─► Lane (of the connection's runtime)             reflection: the library's own
 //!   Schema   ─► MetadataLog, then wait for the nodes seen alive
 //!   Cluster  ─► ClusterState, Peers, and single questions to other nodes ◄─ Control::answer on their side
 //!   Backup   ─► Crew, which sees to the archive and to jobs
@@ -16,6 +16,7 @@ mod data;
 mod deadline;
 mod digests;
 mod each;
+mod health;
 mod hints;
 mod rebuild;
 mod replication;
@@ -29,11 +30,9 @@ mod verify;
 
 use std::sync::Arc;
 
-use futures_util::FutureExt;
 use tonic::codec::CompressionEncoding;
 use tonic::service::{Routes, RoutesBuilder};
-use tonic_health::ServingStatus;
-use tonic_health::server::{HealthReporter, HealthService};
+use tonic_health::pb::health_server::HealthServer;
 use trefoil_proto::v1::backup_server::BackupServer;
 use trefoil_proto::v1::cluster_server::ClusterServer;
 use trefoil_proto::v1::data_server::DataServer;
@@ -45,6 +44,7 @@ use crate::coordinate::Lane;
 
 pub use compared::compare_lost;
 pub use control::Control;
+pub(crate) use health::HealthService;
 
 /// The services that reflection lists: those of the client port.
 const SERVICES: [&str; 6] = [
@@ -56,8 +56,14 @@ const SERVICES: [&str; 6] = [
     "grpc.health.v1.Health",
 ];
 
-/// Everything that is served on the client port, for the connections of one lane.
+/// Everything that is served on the client port, for the connections of one lane. Their health service always answers
+/// SERVING; that of a [`Node`](crate::node::Node) follows the node.
 pub fn client_routes(lane: Arc<Lane>, control: Arc<Control>) -> Routes {
+    routes(lane, control, HealthService::default())
+}
+
+/// As [`client_routes`], with a health service that the caller keeps up to date.
+pub(crate) fn routes(lane: Arc<Lane>, control: Arc<Control>, health: HealthService) -> Routes {
     macro_rules! limited {
         ($server:expr) => {
             $server
@@ -73,7 +79,7 @@ pub fn client_routes(lane: Arc<Lane>, control: Arc<Control>) -> Routes {
         .add_service(limited!(ClusterServer::new(cluster::ClusterService::new(control.clone()))))
         .add_service(limited!(BackupServer::new(backup::BackupService::new(control.clone()))))
         .add_service(limited!(RestoreServer::new(restore::RestoreService::new(control))))
-        .add_service(tonic_health::pb::health_server::HealthServer::new(health()));
+        .add_service(HealthServer::new(health));
     // The descriptors are made with the program: whether they can be read is tested, and nobody depends on them.
     let (v1, v1alpha) = (reflection().build_v1(), reflection().build_v1alpha());
     match (v1, v1alpha) {
@@ -83,16 +89,6 @@ pub fn client_routes(lane: Arc<Lane>, control: Arc<Control>) -> Routes {
         (Err(error), _) | (_, Err(error)) => tracing::error!(%error, "reflection is not served"),
     }
     routes.routes()
-}
-
-/// The client port is open only while the node serves, so that whoever can ask is told so.
-fn health() -> HealthService {
-    let reporter = HealthReporter::new();
-    for service in SERVICES {
-        // Nobody else holds the reporter's lock yet: this never waits.
-        let _ = reporter.set_service_status(service, ServingStatus::Serving).now_or_never();
-    }
-    HealthService::from_health_reporter(reporter)
 }
 
 fn reflection() -> tonic_reflection::server::Builder<'static> {

@@ -1,0 +1,163 @@
+//! Incoming connections, counted per port so that they cannot use up the process's file descriptors.
+//!
+//! A connection beyond its port's limit is closed at once: its client can turn to another node, where one that waited
+//! in the backlog would hang. The counts are statics because the descriptors belong to the process.
+
+use std::io::{self, IoSlice};
+use std::pin::Pin;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::TcpStream;
+use tonic::transport::server::Connected;
+
+use crate::clock;
+
+/// A refusal keeps the alarm raised for this long, and further ones out of the log.
+const REMEMBERED: Duration = Duration::from_secs(30);
+
+pub(crate) static CLIENT: Port = Port::new("client");
+pub(crate) static PEER: Port = Port::new("peer");
+pub(crate) static HTTP: Port = Port::new("http");
+
+/// All ports of a node.
+pub(crate) static PORTS: [&Port; 3] = [&CLIENT, &PEER, &HTTP];
+
+/// The connections of one port; unlimited until [`Port::limit_to`].
+pub(crate) struct Port {
+    pub(crate) name: &'static str,
+    open: AtomicU64,
+    max: AtomicU64,
+    refused: AtomicU64,
+    /// Until when the last refusal is remembered, in microseconds of the monotonic clock.
+    alarm_until_us: AtomicU64,
+    /// Until when refusals are not logged, on the same clock.
+    quiet_until_us: AtomicU64,
+}
+
+/// Counts one connection until it is dropped.
+pub(crate) struct Slot(&'static Port);
+
+/// A socket that counts against its port's limit.
+pub(crate) struct Connection {
+    stream: TcpStream,
+    _slot: Slot,
+}
+
+impl Port {
+    const fn new(name: &'static str) -> Port {
+        Port {
+            name,
+            open: AtomicU64::new(0),
+            max: AtomicU64::new(u64::MAX),
+            refused: AtomicU64::new(0),
+            alarm_until_us: AtomicU64::new(0),
+            quiet_until_us: AtomicU64::new(0),
+        }
+    }
+
+    pub(crate) fn limit_to(&self, connections: u64) {
+        self.max.store(connections, Ordering::Relaxed);
+    }
+
+    /// A slot for a new connection; `None` if the port is at its limit.
+    pub(crate) fn admit(&'static self) -> Option<Slot> {
+        let max = self.max();
+        if self.open.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |open| (open < max).then_some(open + 1)).is_ok()
+        {
+            return Some(Slot(self));
+        }
+        self.refused.fetch_add(1, Ordering::Relaxed);
+        let until_us = clock::after(REMEMBERED).0;
+        self.alarm_until_us.store(until_us, Ordering::Relaxed);
+        if clock::now().0 >= self.quiet_until_us.load(Ordering::Relaxed) {
+            self.quiet_until_us.store(until_us, Ordering::Relaxed);
+            tracing::warn!("{}", self.refusal());
+        }
+        None
+    }
+
+    pub(crate) fn open(&self) -> u64 {
+        self.open.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn max(&self) -> u64 {
+        self.max.load(Ordering::Relaxed)
+    }
+
+    /// Connections refused since the start.
+    pub(crate) fn refused(&self) -> u64 {
+        self.refused.load(Ordering::Relaxed)
+    }
+
+    fn refusal(&self) -> String {
+        format!(
+            "the {} port refused connections beyond its limit of {}; open fewer connections, or raise the hard limit \
+             on open files and restart the node",
+            self.name,
+            self.max()
+        )
+    }
+}
+
+/// Describes the ports that have recently refused a connection, if any has.
+pub(crate) fn alarm() -> Option<String> {
+    let now_us = clock::now().0;
+    let refusing = PORTS.iter().filter(|port| now_us < port.alarm_until_us.load(Ordering::Relaxed));
+    let messages: Vec<String> = refusing.map(|port| port.refusal()).collect();
+    (!messages.is_empty()).then(|| messages.join("; "))
+}
+
+impl Drop for Slot {
+    fn drop(&mut self) {
+        self.0.open.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+impl Connection {
+    pub(crate) fn new(stream: TcpStream, slot: Slot) -> Connection {
+        Connection { stream, _slot: slot }
+    }
+}
+
+impl Connected for Connection {
+    type ConnectInfo = <TcpStream as Connected>::ConnectInfo;
+
+    fn connect_info(&self) -> Self::ConnectInfo {
+        self.stream.connect_info()
+    }
+}
+
+impl AsyncRead for Connection {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_read(cx, buffer)
+    }
+}
+
+impl AsyncWrite for Connection {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write(cx, bytes)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        slices: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write_vectored(cx, slices)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(cx)
+    }
+}

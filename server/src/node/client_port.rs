@@ -1,0 +1,41 @@
+//! The client port: opened last, closed first.
+
+use std::sync::Arc;
+
+use tokio::net::TcpListener;
+use tokio::sync::{mpsc, watch};
+
+use super::Node;
+use crate::connections;
+use crate::runtime::accept_within;
+use crate::service::{self, Control, HealthService};
+
+/// What ends the service to clients.
+#[derive(Default)]
+pub(super) struct ClientPort {
+    stop: watch::Sender<bool>,
+    health: HealthService,
+}
+
+impl ClientPort {
+    /// Reports NOT_SERVING to health watchers, then takes no more calls.
+    pub(super) async fn close(&self) {
+        self.health.stop().await;
+        self.stop.send_replace(true);
+    }
+}
+
+impl Node {
+    pub(super) fn serve_clients(&mut self, listener: TcpListener, control: &Arc<Control>) {
+        let ClientPort { stop, health } = &self.clients;
+        let mut sockets = Vec::new();
+        for (lane, runtime) in self.lanes.iter().zip(&self.runtimes) {
+            let (sender, receiver) = mpsc::unbounded_channel();
+            let routes = service::routes(lane.clone(), control.clone(), health.clone());
+            runtime.serve_counted(routes, receiver, stop.subscribe());
+            sockets.push(sender);
+        }
+        self.tasks.push(tokio::spawn(health.clone().follow(self.shared.clone())));
+        self.tasks.push(tokio::spawn(accept_within(&connections::CLIENT, listener, sockets)));
+    }
+}

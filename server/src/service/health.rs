@@ -1,0 +1,101 @@
+//! The service `grpc.health.v1.Health`: NOT_SERVING whenever `/healthz` answers 503.
+//!
+//! The service of `tonic-health` never ends a `Watch`, so a stopping node could not know that its watchers were told.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::stream::{self, BoxStream};
+use tokio::sync::watch;
+use tonic::{Request, Response, Status};
+use tonic_health::pb::health_check_response::ServingStatus;
+use tonic_health::pb::health_server::Health;
+use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
+
+use super::SERVICES;
+use crate::coordinate::Shared;
+
+/// How often the node's state is polled.
+const POLL: Duration = Duration::from_millis(200);
+
+/// How long a stopping node waits for its watchers to take the last status.
+const WATCHER_PATIENCE: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+enum State {
+    #[default]
+    Serving,
+    Failed,
+    /// Final.
+    Stopping,
+}
+
+/// The service; all clones report the same status, for every service name.
+#[derive(Clone, Default)]
+pub(crate) struct HealthService {
+    state: watch::Sender<State>,
+}
+
+impl HealthService {
+    /// Keeps the status in line with the node, until the task is dropped.
+    pub(crate) async fn follow(self, shared: Arc<Shared>) {
+        loop {
+            let shared = shared.clone();
+            // It takes the lock of the commit log, which a slow disk can hold for long.
+            if let Ok(failure) = tokio::task::spawn_blocking(move || shared.write_failure()).await {
+                self.set(if failure.is_some() { State::Failed } else { State::Serving });
+            }
+            tokio::time::sleep(POLL).await;
+        }
+    }
+
+    /// Reports NOT_SERVING for good, and waits until every `Watch` has sent that and ended.
+    pub(crate) async fn stop(&self) {
+        self.set(State::Stopping);
+        // A watcher that does not read must not keep the node from stopping.
+        let _ = tokio::time::timeout(WATCHER_PATIENCE, self.state.closed()).await;
+    }
+
+    fn set(&self, new: State) {
+        self.state.send_if_modified(|state| *state != State::Stopping && std::mem::replace(state, new) != new);
+    }
+}
+
+impl State {
+    fn response(self) -> HealthCheckResponse {
+        let status = if self == State::Serving { ServingStatus::Serving } else { ServingStatus::NotServing };
+        HealthCheckResponse { status: status.into() }
+    }
+}
+
+/// The empty name stands for the whole server.
+fn check_name(request: &HealthCheckRequest) -> Result<(), Status> {
+    let name = request.service.as_str();
+    if name.is_empty() || SERVICES.contains(&name) { Ok(()) } else { Err(Status::not_found("service not registered")) }
+}
+
+#[tonic::async_trait]
+impl Health for HealthService {
+    type WatchStream = BoxStream<'static, Result<HealthCheckResponse, Status>>;
+
+    async fn check(&self, request: Request<HealthCheckRequest>) -> Result<Response<HealthCheckResponse>, Status> {
+        check_name(request.get_ref())?;
+        Ok(Response::new(self.state.borrow().response()))
+    }
+
+    async fn watch(&self, request: Request<HealthCheckRequest>) -> Result<Response<Self::WatchStream>, Status> {
+        check_name(request.get_ref())?;
+        let mut receiver = self.state.subscribe();
+        receiver.mark_changed();
+        let statuses = stream::unfold((receiver, false), |(mut receiver, has_ended)| async move {
+            if has_ended {
+                return None;
+            }
+            receiver.changed().await.ok()?;
+            let state = *receiver.borrow_and_update();
+            Some((Ok(state.response()), (receiver, state == State::Stopping)))
+        });
+        Ok(Response::new(statuses.boxed()))
+    }
+}
