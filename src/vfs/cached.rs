@@ -55,6 +55,8 @@ impl CachedVfs {
     }
 }
 
+// A default method that is not forwarded would silently hide the inner file system's answer.
+#[warn(clippy::missing_trait_methods)]
 impl Vfs for CachedVfs {
     fn open_immutable(&self, path: &Path) -> Result<Arc<dyn File>> {
         let files = &self.0;
@@ -111,6 +113,10 @@ impl Vfs for CachedVfs {
 
     fn lock(&self, path: &Path) -> Result<Box<dyn Lock>> {
         self.0.inner.lock(path)
+    }
+
+    fn file_identity(&self, path: &Path) -> Result<u64> {
+        self.0.inner.file_identity(path)
     }
 }
 
