@@ -33,6 +33,10 @@ impl Offsets {
         self.count += 1;
     }
 
+    pub(super) fn own_clock_stepped(&mut self, step_us: i64) {
+        self.recent.iter_mut().for_each(|offset_us| *offset_us = offset_us.saturating_sub(step_us));
+    }
+
     /// The median of the last measurements, of which one or two may have been held up on the way; `None` before the first.
     pub fn now(&self) -> Option<i64> {
         let mut recent = self.recent;

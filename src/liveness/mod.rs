@@ -12,8 +12,10 @@
 
 mod accrual;
 mod clocks;
+mod steps;
 #[cfg(test)]
 mod tests;
+mod trusted;
 
 use std::collections::BTreeMap;
 
@@ -21,6 +23,8 @@ use crate::model::{Instant, NodeId};
 
 pub use accrual::{Accrual, HEARTBEAT_US, LOOK_MAX_US, SILENCE_MAX_US};
 pub use clocks::{OFF_US, Offsets, OwnClock, RIGHT_US};
+pub use steps::{PeerClock, STEP_FOLLOWED_MAX_US, STEP_HELD_US, StepGuard, StepVerdict};
+pub use trusted::{GAIN_TRUSTED_MAX_US, PROBATION_US, TrustedTime, majority_ahead_us};
 
 /// A peer that says twice in a row that it has heard nothing on a link for longer does not hear it, in microseconds.
 pub const DEAF_US: u64 = 1_500_000;
@@ -186,6 +190,14 @@ impl Liveness {
         }
         self.own_clock = self.own_clock.judge(&offsets);
         alive
+    }
+
+    /// This node's clock has moved ahead by `step_us`: earlier measurements are corrected for that.
+    pub fn own_clock_stepped(&mut self, step_us: i64) {
+        self.peers.values_mut().for_each(|peer| peer.offsets.own_clock_stepped(step_us));
+        if let OwnClock::Off(off_us) = &mut self.own_clock {
+            *off_us = off_us.saturating_add(step_us);
+        }
     }
 
     /// What was found of the own clock when it was looked at last.

@@ -21,6 +21,7 @@ use crate::Result;
 use crate::codec::varint::{Reader, put_varint};
 use crate::model::{KeyspaceId, MutationName, NodeId, Vnode};
 
+pub mod catch_up;
 pub mod exchange;
 pub mod gathered;
 pub mod namer;
