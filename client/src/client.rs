@@ -16,6 +16,7 @@ use trefoil_proto::MESSAGE_BYTES_MAX;
 use trefoil_proto::v1::cluster_client::ClusterClient;
 use trefoil_proto::v1::{self, Consistency, Options, Outcome, pipe_answer, pipe_operation};
 
+use crate::clock::Timestamps;
 use crate::error::{Error, Result};
 use crate::node::{CONNECT_TIMEOUT, Node, describe, endpoint};
 use crate::retry::{ATTEMPTS_MAX, Budget, Decision, Failure, Repetition, backoff, decide};
@@ -118,8 +119,7 @@ pub(crate) struct Shared {
     turn: AtomicU64,
     /// The greatest stamp seen in an answer.
     observed_stamp: AtomicI64,
-    /// The last timestamp given out.
-    last_timestamp: AtomicI64,
+    timestamps: Timestamps,
     request_prefix: u64,
     requests: AtomicU64,
     pub(crate) schema: SchemaCache,
@@ -188,7 +188,7 @@ impl Client {
             retried: AtomicU64::new(0),
             turn: AtomicU64::new(rand::random()),
             observed_stamp: AtomicI64::new(0),
-            last_timestamp: AtomicI64::new(0),
+            timestamps: Timestamps::default(),
             request_prefix: rand::random(),
             requests: AtomicU64::new(0),
             schema: SchemaCache::default(),
@@ -249,7 +249,7 @@ impl Shared {
     /// Microseconds since 1970, later than any this client has given out and than any stamp it has seen.
     pub(crate) fn next_timestamp(&self) -> i64 {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_micros() as i64);
-        rising(&self.last_timestamp, now.max(self.observed_stamp.load(Ordering::Relaxed).saturating_add(1)))
+        self.timestamps.next(now, self.observed_stamp.load(Ordering::Relaxed))
     }
 
     /// Sends a request until it succeeds, cannot succeed, or time is up. `again` makes the same operation for another
@@ -372,12 +372,16 @@ impl Shared {
     }
 
     fn observe(&self, answer: &pipe_answer::Result) {
+        let written = |write: &v1::WriteResult| {
+            self.timestamps.acknowledged(write.timestamp_us);
+            write.stamp
+        };
         let stamp = match answer {
-            pipe_answer::Result::Write(write) => write.stamp,
+            pipe_answer::Result::Write(write) => written(write),
             pipe_answer::Result::Page(page) => page.stamp,
             pipe_answer::Result::Batch(batch) => {
                 let stamp = |item: &v1::BatchItem| match &item.result {
-                    Some(v1::batch_item::Result::Write(write)) => write.stamp,
+                    Some(v1::batch_item::Result::Write(write)) => written(write),
                     _ => 0,
                 };
                 batch.items.iter().map(stamp).max().unwrap_or(0)
@@ -474,14 +478,6 @@ impl Attempts {
     }
 }
 
-/// The next number of a clock that never stands still.
-fn rising(last: &AtomicI64, now: i64) -> i64 {
-    let next = |last: i64| Some(now.max(last.saturating_add(1)));
-    match last.fetch_update(Ordering::Relaxed, Ordering::Relaxed, next) {
-        Ok(before) | Err(before) => now.max(before.saturating_add(1)),
-    }
-}
-
 /// Keeps the view what the cluster says it is, by watching one node after the other.
 async fn follow_topology(shared: Arc<Shared>) {
     loop {
@@ -506,7 +502,10 @@ async fn watch_topology(shared: &Shared, address: &str) -> String {
     };
     let mut client = ClusterClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
     let mut topologies = match timeout(CONNECT_TIMEOUT, client.watch(v1::WatchRequest {})).await {
-        Ok(Ok(response)) => response.into_inner(),
+        Ok(Ok(response)) => {
+            shared.timestamps.learn(response.metadata());
+            response.into_inner()
+        }
         Ok(Err(status)) => return status.message().to_owned(),
         Err(_) => return "the node takes no watch".to_owned(),
     };

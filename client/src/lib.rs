@@ -36,6 +36,7 @@
 mod admin;
 mod backup;
 mod client;
+mod clock;
 mod error;
 mod increment;
 mod node;

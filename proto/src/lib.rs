@@ -27,6 +27,9 @@ pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "
 /// The largest message that client and server take, in bytes.
 pub const MESSAGE_BYTES_MAX: usize = 20 << 20;
 
+/// The response header of `Cluster.Watch` that holds the end of a catch-up, in microseconds since 1970 (`clock.proto`).
+pub const CATCH_UP_HEADER: &str = "trefoil-catch-up-end-us";
+
 /// The largest mutation of one partition, in bytes as encoded by the core.
 pub const MUTATION_BYTES_MAX: usize = 16 << 20;
 

@@ -13,6 +13,8 @@ type Check = fn(&Shared) -> Option<String>;
 /// Every alarm by its name, which is stable.
 const ALARMS: &[(&str, Check)] = &[
     ("connections_refused", |_| crate::connections::alarm()),
+    ("clock_behind", crate::timekeeper::behind_alarm),
+    ("clock_stepped", crate::timekeeper::stepped_alarm),
     ("metadata_mismatch", |shared| shared.peers.agreement().mismatch()),
     ("metadata_recovery", |shared| shared.peers.agreement().recovery()),
 ];

@@ -97,17 +97,23 @@ impl Jumps {
 pub struct CeilingFile {
     vfs: Arc<dyn Vfs>,
     directory: PathBuf,
+    name: &'static str,
 }
 
 impl CeilingFile {
     /// The file in a data directory.
     pub fn new(vfs: Arc<dyn Vfs>, directory: &Path) -> CeilingFile {
-        CeilingFile { vfs, directory: directory.to_owned() }
+        CeilingFile::named(vfs, directory, NAME)
+    }
+
+    /// Another file that holds one time in the same format.
+    pub(crate) fn named(vfs: Arc<dyn Vfs>, directory: &Path, name: &'static str) -> CeilingFile {
+        CeilingFile { vfs, directory: directory.to_owned(), name }
     }
 
     /// The ceiling of the runs before; `Stamp(0)` if there were none.
     pub fn read(&self) -> Result<Stamp> {
-        let path = self.directory.join(NAME);
+        let path = self.directory.join(self.name);
         if !self.vfs.exists(&path)? {
             return Ok(Stamp(0));
         }
@@ -120,15 +126,20 @@ impl CeilingFile {
 
     /// Makes a ceiling durable. Blocks.
     pub fn write(&self, ceiling: Stamp) -> Result<()> {
-        let temporary = self.directory.join("clock.new");
+        let temporary = self.directory.join(format!("{}.new", self.name));
         if self.vfs.exists(&temporary)? {
             self.vfs.remove(&temporary)?;
         }
         let file = self.vfs.create(&temporary)?;
         file.write_at(&encode(ceiling), 0)?;
         file.sync()?;
-        self.vfs.rename(&temporary, &self.directory.join(NAME))?;
+        self.vfs.rename(&temporary, &self.directory.join(self.name))?;
         self.vfs.sync_dir(&self.directory)
+    }
+
+    /// Another such file in the same directory.
+    pub(crate) fn sibling(&self, name: &'static str) -> CeilingFile {
+        CeilingFile::named(self.vfs.clone(), &self.directory, name)
     }
 }
 

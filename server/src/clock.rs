@@ -1,17 +1,165 @@
 //! The only place that asks what time it is.
+//!
+//! ```text
+//! now()            monotonic: deadlines and timers
+//! wall_us()        the node's time: the system clock, without the steps that the node holds (timekeeper.rs)
+//! stamp_us()       the physical part of HLC timestamps: wall_us(), or ahead of it during a catch-up
+//! TrustedClock     never ahead of wall_us(): the only time by which anything is removed
+//! ```
 
 use std::cell::Cell;
-use std::sync::{LazyLock, OnceLock};
+use std::sync::atomic::AtomicI64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, LazyLock, OnceLock};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use rustix::time::{ClockId, clock_gettime};
 use trefoil::model::Instant;
+use trefoil::received::catch_up::CatchUp;
 
 /// Sets the wall clock of a process off by so many milliseconds: for tests, since there is no other way to give two
 /// processes of one machine different clocks.
 const OFFSET: &str = "TREFOIL_CLOCK_OFFSET_MS";
 
-/// Microseconds since 1970 by the wall clock; 0 if it stands before 1970.
+/// The node's time is the system clock itself while the two differ by no more than this, in microseconds.
+pub(crate) const DRIFT_MAX_US: u64 = 100_000;
+
+/// The offset before a node has started in this process.
+const UNGUARDED: i64 = i64::MIN;
+
+/// The node's time minus the steady clock.
+static NODE_OFFSET_US: AtomicI64 = AtomicI64::new(UNGUARDED);
+
+/// The step of the system clock that the node does not follow; 0 for none.
+static HELD_STEP_US: AtomicI64 = AtomicI64::new(0);
+
+/// [`CatchUp::end_us`].
+static CATCH_UP_END_US: AtomicI64 = AtomicI64::new(0);
+
+/// The node's time in microseconds since 1970: the system clock, unless that has made a step which the node has not
+/// accepted. Then the time runs on by the steady clock, from the very moment of the step.
 pub fn wall_us() -> i64 {
+    let (system_us, offset_us) = (system_us(), NODE_OFFSET_US.load(Relaxed));
+    if offset_us == UNGUARDED {
+        return system_us;
+    }
+    let own_us = steady_us().saturating_add(offset_us);
+    if own_us.abs_diff(system_us) <= DRIFT_MAX_US { system_us } else { own_us }
+}
+
+/// The physical part of HLC timestamps, in microseconds since 1970.
+pub(crate) fn stamp_us() -> i64 {
+    catch_up().stamp_us(wall_us())
+}
+
+/// How timestamps relate to the node's time.
+pub(crate) fn catch_up() -> CatchUp {
+    CatchUp { end_us: CATCH_UP_END_US.load(Relaxed) }
+}
+
+/// Adopts a catch-up if it ends later than the present one; returns whether it does.
+pub(crate) fn extend_catch_up(catch_up: CatchUp) -> bool {
+    CATCH_UP_END_US.fetch_max(catch_up.end_us, Relaxed) < catch_up.end_us
+}
+
+/// Microseconds on a clock that never steps, and that counts the time for which the machine was suspended.
+pub(crate) fn steady_us() -> i64 {
+    #[cfg(target_os = "linux")]
+    let time = clock_gettime(ClockId::Boottime);
+    #[cfg(not(target_os = "linux"))]
+    let time = clock_gettime(ClockId::Monotonic);
+    Duration::try_from(time).map_or(0, |time| time.as_micros() as i64)
+}
+
+/// The system clock minus the steady clock.
+pub(crate) fn system_offset_us() -> i64 {
+    // The thread may be preempted between two readings: the quickest of three measurements counts.
+    let measure = || {
+        let (before_us, system_us, after_us) = (steady_us(), system_us(), steady_us());
+        (after_us - before_us, system_us.saturating_sub(after_us))
+    };
+    measure().min(measure()).min(measure()).1
+}
+
+/// The node's time minus the steady clock, as [`set_offset`] has set it.
+pub(crate) fn offset_us() -> i64 {
+    NODE_OFFSET_US.load(Relaxed)
+}
+
+/// Sets the node's time.
+pub(crate) fn set_offset(offset_us: i64) {
+    NODE_OFFSET_US.store(offset_us, Relaxed);
+}
+
+/// How far the system clock has stepped ahead, while the node does not follow that step.
+pub(crate) fn held_step_us() -> Option<i64> {
+    Some(HELD_STEP_US.load(Relaxed)).filter(|step_us| *step_us != 0)
+}
+
+/// Sets the held step, 0 for none; returns the previous one.
+pub(crate) fn hold_step(step_us: i64) -> i64 {
+    HELD_STEP_US.swap(step_us, Relaxed)
+}
+
+/// A step for messages, such as "7200 s ahead".
+pub(crate) fn describe_step(step_us: i64) -> String {
+    let seconds = step_us.unsigned_abs().saturating_add(500_000) / 1_000_000;
+    format!("{seconds} s {}", if step_us > 0 { "ahead" } else { "back" })
+}
+
+/// A node's handle on its [`trefoil::liveness::TrustedTime`]. The default trusts the node's time.
+#[derive(Debug, Clone)]
+pub(crate) struct TrustedClock(Arc<Trusted>);
+
+#[derive(Debug)]
+struct Trusted {
+    offset_us: AtomicI64,
+    latest_offset_us: AtomicI64,
+    step_on_probation_us: AtomicI64,
+}
+
+impl Default for TrustedClock {
+    fn default() -> TrustedClock {
+        let (offset_us, latest_offset_us) = (AtomicI64::new(i64::MAX), AtomicI64::new(i64::MIN));
+        TrustedClock(Arc::new(Trusted { offset_us, latest_offset_us, step_on_probation_us: AtomicI64::new(0) }))
+    }
+}
+
+impl TrustedClock {
+    /// A time that has surely passed, in microseconds since 1970.
+    pub(crate) fn now_us(&self) -> i64 {
+        wall_us().min(steady_us().saturating_add(self.0.offset_us.load(Relaxed)))
+    }
+
+    /// The same in seconds.
+    pub(crate) fn now_s(&self) -> i64 {
+        self.now_us().div_euclid(1_000_000)
+    }
+
+    /// The time from which a retention period is counted: the node's time, unless that is known to be behind.
+    pub(crate) fn latest_us(&self) -> i64 {
+        wall_us().max(steady_us().saturating_add(self.0.latest_offset_us.load(Relaxed)))
+    }
+
+    /// Sets both times, as offsets from the steady clock.
+    pub(crate) fn publish(&self, offset_us: i64, latest_offset_us: i64) {
+        self.0.offset_us.store(offset_us, Relaxed);
+        self.0.latest_offset_us.store(latest_offset_us, Relaxed);
+    }
+
+    /// A step that the node has followed only because it lasted, and that is not trusted yet.
+    pub(crate) fn step_on_probation_us(&self) -> Option<i64> {
+        Some(self.0.step_on_probation_us.load(Relaxed)).filter(|step_us| *step_us != 0)
+    }
+
+    /// Sets that step, 0 for none.
+    pub(crate) fn set_step_on_probation(&self, step_us: i64) {
+        self.0.step_on_probation_us.store(step_us, Relaxed);
+    }
+}
+
+/// Microseconds since 1970 by the system clock; 0 if it stands before 1970.
+fn system_us() -> i64 {
     static OFFSET_US: LazyLock<i64> = LazyLock::new(|| {
         let offset_ms = std::env::var(OFFSET).ok().and_then(|text| text.parse::<i64>().ok());
         offset_ms.map_or(0, |offset_ms| offset_ms.saturating_mul(1_000))
@@ -52,5 +200,5 @@ pub fn after(timeout: Duration) -> Instant {
 
 /// For how long the calling thread has had a processor.
 pub fn thread_cpu() -> Duration {
-    rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime).try_into().unwrap_or_default()
+    clock_gettime(ClockId::ThreadCPUTime).try_into().unwrap_or_default()
 }

@@ -37,3 +37,4 @@ pub mod runtime;
 pub mod serve;
 pub mod service;
 pub mod signal;
+mod timekeeper;

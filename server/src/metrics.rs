@@ -273,12 +273,12 @@ fn look_at(shared: &Shared) {
     counter!(LARGE_PARTITIONS).absolute(store.large_partitions);
     look_at_hints(&shared.hints);
     let state = shared.cluster.load();
-    look_at_compaction(&state, &shared.replica.store().compaction_status(clock::wall_us().div_euclid(1_000_000)));
+    look_at_compaction(&state, &shared.replica.store().compaction_status(shared.replica.trusted_clock().now_s()));
     look_at_scrub(&shared.replica.scrub_status());
     let nodes = state.ring().nodes().filter(|node| node.state != NodeState::Gone);
     gauge!(NODES).set(nodes.count() as f64);
     gauge!(NODES_ALIVE).set(shared.peers.alive().len() as f64);
-    gauge!(CLOCK_OFF_SECONDS).set(shared.peers.own_clock_off().unwrap_or(0) as f64 / 1e6);
+    gauge!(CLOCK_OFF_SECONDS).set(shared.peers.system_clock_off().unwrap_or(0) as f64 / 1e6);
     look_at_peers(shared);
     gauge!(EPOCH).set(state.epoch().index as f64);
     gauge!(GENERATION).set(f64::from(state.epoch().generation));

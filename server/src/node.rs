@@ -52,6 +52,7 @@ use crate::restore;
 use crate::restore::share::{self, OfS3, Shares};
 use crate::runtime::{ThreadRuntime, accept_within};
 use crate::service;
+use crate::timekeeper::Timekeeper;
 use beginning::{Before, Begun};
 use client_port::ClientPort;
 use tasks::{Follower, run_lane, watch_peers};
@@ -223,7 +224,7 @@ impl Node {
         let state = log.state();
         let identity = Identity { cluster: state.cluster(), node: log.me(), vnode_bits: state.ring().vnode_bits() };
         let store = open_store(vfs.clone(), &settings, identity, &state).await?;
-        right_time::wait(&*rpc, state.ring(), identity.node).await;
+        let timekeeper = right_time::start_clock(&*rpc, state.ring(), identity.node, &ceiling).await?;
         let before = Before { identity, store: &store, ceiling: &ceiling, heard };
         let Begun { naming, incarnation, replication } = before.begin(&*rpc, &state, &settings.replication).await?;
         let foreground = Arc::new(Foreground::new(runtimes.iter().map(|runtime| runtime.handle().clone()).collect()));
@@ -236,13 +237,13 @@ impl Node {
             identity,
             cluster: ArcSwap::new(state),
             peers: Arc::new(Peers::new(identity.node)),
-            replica: start_replica(store, completions, &settings, &replication)?,
+            replica: start_replica(store, completions, &settings, &replication, &timekeeper)?,
             replication,
             naming,
             admission: settings.admission.clone(),
             limits: settings.limits.clone(),
             guardrails: settings.guardrails.clone(),
-            hints: Arc::new(Hints::new(settings.hints)),
+            hints: Arc::new(Hints::new(settings.hints).with_clock(timekeeper.trusted())),
             counters: CounterTurns::default(),
             archive,
             dropped_out: log.dropped_out().clone(),
@@ -264,7 +265,7 @@ impl Node {
         let _ = door.lanes.set(lanes.clone()); // Both are set once, here.
         let _ = door.control.set(control.clone());
         let mut node = Node { shared, shares, log, lanes, runtimes, replicating, clients, stop_peers, tasks };
-        node.keep_up(ceiling, peering);
+        node.keep_up(ceiling, timekeeper, peering);
         node.tasks.push(tokio::spawn(restore::run(control.clone())));
         node.tasks.push(tokio::spawn(service::compare_lost(control.clone(), settings.replication.closed_behind)));
         node.catch_up().await;
@@ -281,11 +282,12 @@ impl Node {
     }
 
     /// The tasks that follow the metadata, the peers and the clock.
-    fn keep_up(&mut self, ceiling: Arc<CeilingFile>, peering: Arc<Peering>) {
+    fn keep_up(&mut self, ceiling: Arc<CeilingFile>, timekeeper: Timekeeper, peering: Arc<Peering>) {
         let runtimes = self.runtimes.iter().map(|runtime| runtime.handle().clone()).collect();
         let follower = Follower::new(self.shared.clone(), self.log.clone(), self.lanes.clone(), runtimes);
         self.tasks.push(tokio::spawn(follower.run()));
         self.tasks.push(tokio::spawn(watch_peers(self.shared.clone(), self.log.clone())));
+        self.tasks.push(tokio::spawn(timekeeper.run(self.shared.clone())));
         self.tasks.push(tokio::spawn(keep_raised(ceiling, self.shared.clone())));
         self.tasks.push(self.replicating.handle().spawn(replication::run(peering)));
     }
@@ -487,9 +489,11 @@ fn start_replica(
     lanes: Vec<Completions>,
     settings: &NodeSettings,
     replication: &Arc<Replication>,
+    timekeeper: &Timekeeper,
 ) -> Result<Arc<Replica>, StartError> {
     let (compaction, scrub) = (settings.compaction, settings.scrub);
-    Replica::start(store, lanes, compaction, scrub, replication.clone()).map(Arc::new).map_err(StartError::Thread)
+    let started = Replica::start_with_clock(store, lanes, compaction, scrub, replication.clone(), timekeeper.trusted());
+    started.map(Arc::new).map_err(StartError::Thread)
 }
 
 #[tonic::async_trait]
@@ -525,6 +529,7 @@ impl PeerEvents for LaneDoor {
         let own = if is_own { self.door.control.get() } else { None };
         match own {
             Some(control) => control.answer(kind, body).await,
+            None if kind == K::Report => Ok(right_time::report_while_starting()),
             None => self.door.desk.handle(kind, body).await.map_err(Status::from),
         }
     }

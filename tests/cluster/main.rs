@@ -6,6 +6,7 @@
 //!   small_disk.rs  a disk that can be filled                  proxy.rs     links that can be cut, one way or both
 //!   slow_disk.rs   a disk that can be made slow               bucket.rs    an S3 that can be made to fail
 //!   partial.rs     a table of which parts of rows are written
+//!   system_clock.rs  a system clock that can be stepped
 //!   own.rs         what a stopped node has in its own files
 //! ```
 //!
@@ -21,6 +22,7 @@ mod bad_starts;
 mod basics;
 mod bucket;
 mod chaos;
+mod clocks;
 mod cluster;
 mod collections;
 mod compaction;
@@ -56,6 +58,7 @@ mod small_disk;
 mod snapshots;
 mod steps;
 mod stopping;
+mod system_clock;
 mod types;
 mod verify;
 mod voters;

@@ -10,6 +10,7 @@
 mod backup;
 mod bench;
 mod check;
+mod clock;
 mod compaction;
 mod csv;
 mod delete;
@@ -140,6 +141,8 @@ enum Command {
     Hints(hints::Hints),
     /// Show what nodes have lost and cannot get from others, or accept the loss
     Rebuild(rebuild::Rebuild),
+    /// Show the timestamps of the cluster, or resume writes after its clocks were far ahead
+    Clock(clock::Clock),
     /// Make, list and remove snapshots
     #[command(subcommand)]
     Snapshot(snapshot::SnapshotCommand),
@@ -216,6 +219,7 @@ impl Command {
             Command::Compaction(command) => command.run(global).await,
             Command::Hints(command) => command.run(global).await,
             Command::Rebuild(command) => command.run(global).await,
+            Command::Clock(command) => command.run(global).await,
             Command::Snapshot(command) => command.run(global).await,
             Command::Backup(command) => command.run(global).await,
             Command::Restore(command) => command.run(global).await,

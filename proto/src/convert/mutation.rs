@@ -45,11 +45,22 @@ impl WriteContext<'_> {
 
 /// The mutation of `key` that makes these changes. Errors name the change by its index.
 pub fn mutation(context: &WriteContext<'_>, key: PartitionKey, changes: Vec<Change>) -> Result<Mutation> {
+    mutation_at(context, context.stamp.seconds(), key, changes)
+}
+
+/// As [`mutation`], with expiries and local deletion times counted from `now_s`: for stamps that run ahead of the clock.
+pub fn mutation_at(
+    context: &WriteContext<'_>,
+    now_s: i64,
+    key: PartitionKey,
+    changes: Vec<Change>,
+) -> Result<Mutation> {
     if changes.is_empty() {
         return Err(InvalidDetail::new("the mutation changes nothing"));
     }
     let mut writer = Writer {
         context,
+        now_s,
         clustering: Clustering::new(context.table),
         builder: MutationBuilder::new(context.table.id, key),
         paths: ListPaths::new(context.request_id),
@@ -62,6 +73,7 @@ pub fn mutation(context: &WriteContext<'_>, key: PartitionKey, changes: Vec<Chan
 
 struct Writer<'a> {
     context: &'a WriteContext<'a>,
+    now_s: i64,
     clustering: Clustering<'a>,
     builder: MutationBuilder,
     paths: ListPaths,
@@ -190,7 +202,7 @@ impl Writer<'_> {
     }
 
     fn deletion(&self, timestamp: Timestamp) -> Deletion {
-        Deletion { timestamp, ldt_s: self.context.stamp.seconds() }
+        Deletion { timestamp, ldt_s: self.now_s }
     }
 
     /// The timestamp of a change, within the bounds that a table and the clock set.
@@ -217,7 +229,7 @@ impl Writer<'_> {
     }
 
     fn validity(&self, timestamp: Timestamp, own_ttl_s: Option<u32>) -> Result<Validity> {
-        let now_s = self.context.stamp.seconds();
+        let now_s = self.now_s;
         let ttl_s = own_ttl_s.unwrap_or(self.context.table.options.default_ttl_s);
         if ttl_s == 0 {
             return Ok(Validity { timestamp, expiry: None, now_s });

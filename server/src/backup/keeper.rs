@@ -255,7 +255,9 @@ impl Crew {
     fn is_due(&self, newest: Option<Stamp>, intents: &[Intent]) -> bool {
         let Some(every) = self.archive.settings.every else { return false };
         let now_us = clock::wall_us();
-        let within = |at: Stamp, time: Duration| now_us.saturating_sub(at.0) < time.as_micros() as i64;
+        // A time far in the future comes from a wrong clock, and must not postpone backups.
+        let newest = newest.map(|cut| Stamp(clock::catch_up().wall_us(cut)));
+        let within = |at: Stamp, time: Duration| u128::from(now_us.abs_diff(at.0)) < time.as_micros();
         let is_under_way = |intent: &&Intent| {
             let is_young = within(intent.began_at, every.min(DUE_AGAIN));
             intent.scope == Scope::All && (intent.may_complete(Stamp(now_us)) || is_young)

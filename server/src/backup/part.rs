@@ -144,7 +144,7 @@ impl Archive {
         let condemned = self.condemned().await?;
         self.upload(shared, backup, &snapshot, &condemned).await?;
         // A stamp like those of mutations: no earlier than the one since which the state is in force.
-        let now = || shared.naming.turn(Stamp::default()).map(|turn| turn.stamp).unwrap_or(Stamp(clock::wall_us()));
+        let now = || shared.naming.turn(Stamp::default()).map(|turn| turn.stamp).unwrap_or(Stamp(clock::stamp_us()));
         let part = self.part_of(backup, &snapshot, &condemned, &shared.cluster, now).await?;
         self.door.create(&key, part.encode()).await?;
         Ok(())

@@ -45,13 +45,14 @@ impl Archive {
     /// How it stands.
     pub fn standing(&self) -> Standing {
         let now_us = clock::wall_us();
-        let since = |us: i64| Duration::from_micros(now_us.saturating_sub(us).max(0) as u64);
+        let catch_up = clock::catch_up();
+        let since = |stamp| Duration::from_micros(now_us.saturating_sub(catch_up.wall_us(stamp)).max(0) as u64);
         let told = self.end().map(|end| end.told).filter(|told| told.0 > 0);
         let up = self.opened.elapsed();
         Standing {
-            rpo: told.map_or(up, |told| since(told.0)),
+            rpo: told.map_or(up, since),
             rpo_max: self.rpo_max(),
-            newest_age: self.newest.lock().map(|cut| since(cut.0)),
+            newest_age: self.newest.lock().map(since),
             newest_age_max: self.settings.every.map(|every| every * AGE_MAX),
             up,
             files_waiting: self.files_waiting.load(Ordering::Relaxed),

@@ -139,7 +139,8 @@ pub(super) fn no_stamp(no_stamp: &NoStamp) -> v1::Error {
         }
         NoStamp::Behind(micros) => {
             let message = format!(
-                "this node's clock is {} ms behind what it has promised or seen; writes wait until it has caught up",
+                "this node's clock is {} ms behind what it has promised or seen; writes wait until it has caught up \
+                 (if that takes too long, see `trefoil clock`)",
                 micros / 1_000
             );
             v1::Error::new(tonic::Code::Unavailable, message, v1::Outcome::NotApplied)

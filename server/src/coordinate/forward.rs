@@ -18,7 +18,8 @@ use super::ops::Op;
 use super::request::Request;
 use super::write::{HOPS_MAX, timeout_ms};
 use super::{Lane, Place, failure};
-use crate::peers::ITEM_BYTES_MAX;
+use crate::clock;
+use crate::peers::{ITEM_BYTES_MAX, Peers};
 
 /// A mutation that another node coordinates for this one.
 pub(super) struct Forward {
@@ -77,13 +78,18 @@ fn after(observed: i64, wall_us: i64) -> i64 {
     if is_credible { wall_us.max(observed.saturating_add(1)) } else { wall_us }
 }
 
-/// Why this node does not name a mutation although it is a replica.
-fn clock_off(off_us: i64) -> String {
+/// Why this node does not name a mutation although it is a replica, if its clock is the reason.
+fn clock_off(peers: &Peers) -> Option<String> {
+    if let Some(step_us) = clock::held_step_us() {
+        let step = clock::describe_step(step_us);
+        return Some(format!("this node's system clock has stepped {step}, and no other replica can coordinate"));
+    }
+    let off_us = peers.own_clock_off()?;
     let direction = if off_us > 0 { "ahead of" } else { "behind" };
-    format!(
+    Some(format!(
         "this node's clock is {} ms {direction} the others', and no other replica can be reached",
         off_us.abs() / 1_000
-    )
+    ))
 }
 
 impl Lane {
@@ -102,7 +108,7 @@ impl Lane {
     ) {
         let level = failure::level(&options);
         if options.default_timestamp_us.is_none() {
-            let timestamp = after(options.observed_stamp, self.shared.peers.wall_us());
+            let timestamp = after(options.observed_stamp, self.shared.peers.stamp_us());
             options.default_timestamp_us = Some(timestamp);
             // The caller is told the stamp alone: what it writes behind that must not be older than this.
             options.observed_stamp = timestamp;
@@ -125,10 +131,9 @@ impl Lane {
         hops: u32,
     ) {
         if hops >= HOPS_MAX {
-            let text = match self.shared.peers.own_clock_off() {
-                Some(off_us) => clock_off(off_us),
-                None => "the request was handed on too often; the nodes do not agree on the ring".to_owned(),
-            };
+            let text = clock_off(&self.shared.peers).unwrap_or_else(|| {
+                "the request was handed on too often; the nodes do not agree on the ring".to_owned()
+            });
             return request.fail(v1::Error::new(Code::Unavailable, text, v1::Outcome::NotApplied));
         }
         let distances = self.shared.distances(&place.state, replicas);
@@ -139,9 +144,8 @@ impl Lane {
         let may = |at: &usize| replicas.nodes[*at].node != own && !(is_local && distances[*at] == Distance::Remote);
         let mut others: Vec<NodeId> = order.into_iter().rev().filter(may).map(|at| replicas.nodes[at].node).collect();
         let Some(node) = others.pop() else {
-            return match (level, self.shared.peers.own_clock_off()) {
-                (_, Some(off_us)) if replicas.contains(own) => {
-                    let text = clock_off(off_us);
+            return match (level, clock_off(&self.shared.peers)) {
+                (_, Some(text)) if replicas.contains(own) => {
                     request.fail(v1::Error::new(Code::Unavailable, text, v1::Outcome::NotApplied));
                 }
                 (Ok(level), _) => request.fail(self.nobody_alive(level, replicas, place)),

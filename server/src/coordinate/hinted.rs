@@ -146,10 +146,17 @@ impl Lane {
         let record = CheckedRecord::trusted(hint.record.clone()).map_err(|_| Outcome::Unacceptable)?;
         let table = state.table(record.table()).ok_or(Outcome::TooLate)?;
         let whereabouts = self.shared.replication.whereabouts(&record, hinted.node);
-        let remedy = remedy(whereabouts, &record, Stamp(clock::wall_us()), table.options.lateness_s);
-        match remedy.map_err(|_| Outcome::Unacceptable)? {
+        let remedy_at = |wall_us: i64| {
+            let stamp = Stamp(clock::catch_up().stamp_us(wall_us));
+            remedy(whereabouts, &record, stamp, table.options.lateness_s).map_err(|_| Outcome::Unacceptable)
+        };
+        match remedy_at(clock::wall_us())? {
             Remedy::Leave => Err(Outcome::TooLate),
             Remedy::NameAnew => self.name_late_anew(hinted, hint, &record, table.options.durability),
+            // The hint may be the last copy of a write: only the trusted time gives it up.
+            Remedy::GiveUp if remedy_at(self.shared.replica.trusted_clock().now_us())? != Remedy::GiveUp => {
+                Err(Outcome::NotNow)
+            }
             Remedy::GiveUp => {
                 let (table, stamp) = (&table.name, record.stamp().0);
                 tracing::warn!(

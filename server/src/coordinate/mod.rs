@@ -192,6 +192,7 @@ impl Shared {
     fn may_coordinate(&self, keyspace: KeyspaceId, replicas: &Replicas) -> bool {
         replicas.contains(self.identity.node)
             && self.peers.own_clock_off().is_none()
+            && clock::held_step_us().is_none()
             && self.replication.is_whole((keyspace, replicas.vnode))
     }
 
@@ -214,7 +215,7 @@ impl Shared {
     /// Now, and not before anything that a reader is shown here: what it writes then is later. Stamps that only a wrong clock can have
     /// given are left out.
     fn now_seen(&self) -> Stamp {
-        let (wall_us, seen) = (self.peers.wall_us(), self.naming.seen());
+        let (wall_us, seen) = (self.peers.stamp_us(), self.naming.seen());
         let is_credible = seen.0 <= wall_us.saturating_add(AHEAD_MAX_US);
         if is_credible { seen.max(Stamp(wall_us)) } else { Stamp(wall_us) }
     }

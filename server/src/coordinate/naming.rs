@@ -2,7 +2,7 @@
 
 use parking_lot::{Mutex, MutexGuard};
 use trefoil::model::{KeyspaceId, MutationName, Stamp, Vnode};
-use trefoil::received::namer::{ClockAhead, HybridClock, Namer, Tick};
+use trefoil::received::namer::{CEILING_STEP_US_MAX, ClockAhead, HybridClock, Namer, Tick};
 
 use crate::clock;
 
@@ -50,7 +50,7 @@ impl Naming {
     /// Takes the next stamp, later than `observed` if that is credible.
     pub fn turn(&self, observed: Stamp) -> Result<Turn<'_>, NoStamp> {
         let mut state = self.state.lock();
-        let wall_us = clock::wall_us();
+        let wall_us = clock::stamp_us();
         // A client's word that is too far ahead is not taken into the clock: it may come from a node that is wrong.
         let _ = state.clock.observe(observed, wall_us);
         match state.clock.next(wall_us) {
@@ -64,9 +64,23 @@ impl Naming {
         }
     }
 
-    /// Takes note of a stamp from elsewhere; an error if it is too far ahead of this node's clock.
+    /// Takes note of a stamp from elsewhere; an error if it is too far ahead of this node's clock and of every stamp
+    /// that the node already knows.
     pub fn observe(&self, stamp: Stamp) -> Result<(), ClockAhead> {
-        self.state.lock().clock.observe(stamp, clock::wall_us())
+        let mut state = self.state.lock();
+        if stamp <= state.clock.last() { Ok(()) } else { state.clock.observe(stamp, clock::stamp_us()) }
+    }
+
+    /// Takes note of the stamp of a mutation that another replica has stored. A node that is stalled by timestamps far
+    /// in the future accepts it too, if it is at most twice as far ahead: it serves no reads while it lacks the mutation.
+    pub(crate) fn observe_stored(&self, stamp: Stamp) {
+        let mut state = self.state.lock();
+        let last = state.clock.last();
+        let stalled_us = last.0.saturating_sub(clock::stamp_us());
+        if stalled_us > CEILING_STEP_US_MAX {
+            // A refusal shows again when the mutation is checked.
+            let _ = state.clock.observe(stamp, last.0.saturating_add(stalled_us));
+        }
     }
 
     /// The latest stamp that was given here or seen.
@@ -74,15 +88,20 @@ impl Naming {
         self.state.lock().clock.last()
     }
 
+    /// The persisted clock bound.
+    pub(crate) fn ceiling(&self) -> Stamp {
+        self.state.lock().clock.ceiling()
+    }
+
     /// Up to which stamp it can be promised now to take nothing new. Whatever is named from now on
     /// is stamped later, and what was named before is in the queue of the log.
     pub fn closable(&self) -> Stamp {
-        self.state.lock().clock.closable(clock::wall_us())
+        self.state.lock().clock.closable(clock::stamp_us())
     }
 
     /// The ceiling that should be made durable now, if any.
     pub fn ceiling_wanted(&self) -> Option<Stamp> {
-        self.state.lock().clock.wants_ceiling(clock::wall_us())
+        self.state.lock().clock.wants_ceiling(clock::stamp_us())
     }
 
     /// The ceiling is on disk; it took so many microseconds.

@@ -284,6 +284,7 @@ impl Lane {
     /// Queues a record of this node's that was found elsewhere, if it is in order; nobody waits for it.
     pub fn take_found(&self, record: Bytes) -> bool {
         let Ok((record, last)) = CheckedRecord::check(record) else { return false };
+        self.shared.naming.observe_stored(record.stamp());
         let state = self.shared.cluster.load();
         let placement = state.ring().placement(state.ring().vnode_bits().vnode(record.token()));
         let Ok(durability) = self.check_write(&record, last, placement, Dropped::Received) else { return false };

@@ -8,6 +8,7 @@ use prost::Message;
 use trefoil::codec::{CheckedRecord, RecordKind};
 use trefoil::coordinator::{FailureReason, WriteError, WriteOp, indices};
 use trefoil::model::{Durability, Instant, KeyspaceId, NodeId, PartitionKey, Stamp, TableId, Timestamp, Vnode};
+use trefoil::received::catch_up::CatchUp;
 use trefoil::ring::{ReplicaList, Replicas};
 use trefoil_proto::convert::{key, mutation};
 use trefoil_proto::v1;
@@ -233,7 +234,10 @@ impl Lane {
             default_timestamp: options.default_timestamp_us.map(Timestamp),
             request_id: if options.request_id.is_empty() { &own_id } else { &options.request_id },
         };
-        let mutation = mutation::mutation(&context, key, changes)
+        let catch_up = clock::catch_up();
+        let now_s = catch_up.wall_us(turn.stamp).div_euclid(1_000_000);
+        let mutation = check_catch_up(catch_up, &context, &changes)
+            .and_then(|()| mutation::mutation_at(&context, now_s, key, changes))
             .map_err(|invalid| v1::Error::invalid(invalid.table(&place.keyspace.name, &place.table.name)))?;
         let warnings = self.shared.guardrails.check_write(&mutation, &place.table);
         let warnings =
@@ -371,6 +375,23 @@ impl Lane {
         }
         is_over.is_some()
     }
+}
+
+/// While timestamps run ahead of the clock, refuses one that comes from a client's wall clock.
+fn check_catch_up(
+    catch_up: CatchUp,
+    context: &mutation::WriteContext<'_>,
+    changes: &[v1::Change],
+) -> Result<(), v1::InvalidDetail> {
+    let Some(lowest_us) = catch_up.lowest_timestamp_us(context.stamp) else { return Ok(()) };
+    let mut timestamps = changes.iter().map(|change| change.timestamp_us.unwrap_or(context.timestamp().0));
+    let Some(timestamp_us) = timestamps.find(|timestamp_us| *timestamp_us < lowest_us) else { return Ok(()) };
+    Err(v1::InvalidDetail::new(format!(
+        "timestamp {timestamp_us} µs would lose against earlier writes: the cluster's timestamps (now {} µs) run ahead of \
+         the clock until {}; omit the timestamp, or see `trefoil clock`",
+        context.stamp.0,
+        Stamp(catch_up.end_us)
+    )))
 }
 
 /// What tells a request that has no id from others: no node gives one stamp twice.

@@ -26,7 +26,7 @@ use trefoil::hints::delivery::Outcome;
 use trefoil::model::{Identity, KeyspaceId, NodeId, Vnode};
 use trefoil::vfs::Vfs;
 
-use crate::clock;
+use crate::clock::TrustedClock;
 use inbox::{Inbox, Wanted};
 
 pub use target::TargetStatus;
@@ -84,6 +84,7 @@ pub struct Ground {
 /// The hints that a node keeps for others.
 pub struct Hints {
     settings: HintSettings,
+    clock: TrustedClock,
     inbox: Inbox,
     told: Mutex<BTreeMap<NodeId, TargetStatus>>,
     thread: Mutex<Option<JoinHandle<()>>>,
@@ -93,7 +94,12 @@ impl Hints {
     /// No hints yet; they gather in memory, within their bound, until [`Hints::start`].
     pub fn new(settings: HintSettings) -> Hints {
         let inbox = Inbox::new(settings.queue_bytes);
-        Hints { settings, inbox, told: Mutex::default(), thread: Mutex::default() }
+        Hints { settings, clock: TrustedClock::default(), inbox, told: Mutex::default(), thread: Mutex::default() }
+    }
+
+    /// The same hints, which expire by `clock`.
+    pub(crate) fn with_clock(self, clock: TrustedClock) -> Hints {
+        Hints { clock, ..self }
     }
 
     /// Starts the thread, which takes up what earlier runs have left.
@@ -106,7 +112,7 @@ impl Hints {
 
     /// Keeps a record for a node that has missed it. Never blocks.
     pub fn keep(&self, target: NodeId, keyspace: KeyspaceId, vnode: Vnode, record: Bytes) {
-        let hint = trefoil::hints::Hint { written_at_us: clock::wall_us(), keyspace, vnode, record };
+        let hint = trefoil::hints::Hint { written_at_us: self.clock.latest_us(), keyspace, vnode, record };
         self.inbox.push_hint(target, hint);
     }
 

@@ -8,7 +8,7 @@ use trefoil::hints::{Bound, Hint, HintLog, LogOptions, Place};
 use trefoil::model::{Instant, NodeId};
 
 use super::{Ground, HintSettings, Postman};
-use crate::clock;
+use crate::clock::{self, TrustedClock};
 
 /// Hints sent to one node and not acknowledged yet, and their bytes.
 const WINDOW_HINTS: usize = 256;
@@ -79,6 +79,7 @@ impl TargetStatus {
 /// The hints for one node.
 pub(super) struct Target {
     node: NodeId,
+    trusted: TrustedClock,
     log: HintLog,
     delivery: Delivery,
     reach: Reach,
@@ -92,6 +93,7 @@ impl Target {
     pub(super) fn open(
         ground: &Ground,
         settings: &HintSettings,
+        trusted: TrustedClock,
         node: NodeId,
         refused: u64,
     ) -> trefoil::Result<Target> {
@@ -115,12 +117,12 @@ impl Target {
         };
         let delivery = Delivery::new(limits, log.acknowledged());
         let status = TargetStatus { refused_disk: refused, ..TargetStatus::default() };
-        Ok(Target { node, log, delivery, reach: Reach::Away, status, is_failing: false })
+        Ok(Target { node, trusted, log, delivery, reach: Reach::Away, status, is_failing: false })
     }
 
     /// Writes hints to the log.
     pub(super) fn keep(&mut self, hints: &[Hint]) {
-        let appended = self.log.append(hints, clock::wall_us());
+        let appended = self.log.append(hints, self.trusted.now_us());
         self.status.written += appended.written;
         self.status.refused_disk += appended.failed;
         match appended.refused {
@@ -185,7 +187,7 @@ impl Target {
 
     fn steps(&mut self, postman: &dyn Postman) -> Option<Instant> {
         for _ in 0..STEPS_MAX {
-            let now = Now { instant: clock::now(), wall_us: clock::wall_us() };
+            let now = Now { instant: clock::now(), wall_us: self.trusted.now_us() };
             match self.delivery.step(self.log.end(), self.reach, now) {
                 Step::Wait(until) => return until,
                 Step::Send(place, hint) => {

@@ -99,7 +99,7 @@ impl HintThread<'_> {
         if self.targets.contains_key(&node) || clock::now() < next {
             return;
         }
-        match Target::open(&self.ground, &self.hints.settings, node, refused) {
+        match Target::open(&self.ground, &self.hints.settings, self.hints.clock.clone(), node, refused) {
             Ok(mut target) => {
                 target.pause(self.is_paused);
                 self.unopened.remove(&node);

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use trefoil::metadata::ClusterState;
 use trefoil::model::{Identity, Stamp};
-use trefoil::received::namer::{HybridClock, Namer, Tick};
+use trefoil::received::namer::{CEILING_STEP_US_MAX, HybridClock, Namer, Tick};
 use trefoil::store::Store;
 
 use super::{LOOK, StartError};
@@ -14,6 +14,9 @@ use crate::clock;
 use crate::coordinate::Naming;
 use crate::peer_rpc::PeerRpc;
 use crate::replication::{HeardClocks, Replication, ReplicationSettings, greeting};
+
+/// The longest wait for the clock to pass the persisted bound, in microseconds. No crash leaves the bound further ahead.
+const WAIT_MAX_US: i64 = CEILING_STEP_US_MAX;
 
 /// What is on the disk.
 pub(super) struct Before<'a> {
@@ -56,7 +59,7 @@ impl Before<'_> {
         let to = clock.ceiling();
         raise(&mut clock, ceiling, to)?;
         // A disk on which that took so long that much of it is used up: the first writes are not to wait for the next one.
-        if let Some(to) = clock.wants_ceiling(clock::wall_us()) {
+        if let Some(to) = clock.wants_ceiling(clock::stamp_us()) {
             raise(&mut clock, ceiling, to)?;
         }
         Ok(Begun { naming: Naming::new(clock, namer), incarnation, replication })
@@ -69,11 +72,19 @@ async fn first_stamp(reached: Stamp, store: &Store, behind: Duration) -> (Hybrid
     let behind_us = i64::try_from(behind.as_micros()).unwrap_or(i64::MAX);
     let mut hybrid = HybridClock::new(reached, store.last_stamp()).closing_behind(behind_us);
     let closed = hybrid.closed_at_start();
-    let mut reported = false;
+    let (mut reported, mut skipped_us) = (false, 0);
     loop {
-        match hybrid.next(clock::wall_us()) {
+        match hybrid.next(clock::stamp_us().saturating_add(skipped_us)) {
             Tick::Stamp(start) => return (hybrid, closed, start),
             Tick::Raise(to) => hybrid.raised(to),
+            // The run begins above the old timestamps, so that it serves reads; it issues no others before they pass.
+            Tick::Ahead(behind_us) if behind_us > WAIT_MAX_US && skipped_us == 0 => {
+                tracing::error!(
+                    behind_s = behind_us / 1_000_000,
+                    "the clock is behind timestamps that this node has issued; it serves reads only; see `trefoil clock`"
+                );
+                skipped_us = behind_us;
+            }
             Tick::Ahead(behind_us) => {
                 if !std::mem::replace(&mut reported, true) {
                     tracing::warn!(behind_ms = behind_us / 1_000, "waiting until the clock passes what was promised");

@@ -9,12 +9,14 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use prost::Message;
 use trefoil::liveness::OwnClock;
-use trefoil::model::NodeId;
+use trefoil::model::{NodeId, Stamp};
 use trefoil::ring::Ring;
 use trefoil_proto::v1;
 
+use crate::ceiling::CeilingFile;
 use crate::clock;
 use crate::peer_rpc::PeerRpc;
+use crate::timekeeper::Timekeeper;
 
 /// How far ahead a clock may be that a node starts with: what it then promises lies in the past all the same.
 const AHEAD_MAX_US: i64 = 30_000_000;
@@ -25,23 +27,48 @@ const ASK_PATIENCE: Duration = Duration::from_secs(1);
 /// How soon they are asked again.
 const AGAIN: Duration = Duration::from_secs(1);
 
-/// Waits while most of the nodes say that this one's clock is far ahead. Those that do not answer are not waited for.
-pub(super) async fn wait(rpc: &dyn PeerRpc, ring: &Ring, own: NodeId) {
+/// Starts the node's time, once its clock is not far ahead.
+pub(super) async fn start_clock(
+    rpc: &dyn PeerRpc,
+    ring: &Ring,
+    own: NodeId,
+    file: &CeilingFile,
+) -> trefoil::Result<Timekeeper> {
+    let ceiling = file.read()?;
+    wait(rpc, ring, own, ceiling).await;
+    Ok(Timekeeper::open(file, ceiling))
+}
+
+/// Waits while this node's clock is far ahead of those of the nodes that answer. `ceiling` is its persisted clock bound.
+async fn wait(rpc: &dyn PeerRpc, ring: &Ring, own: NodeId, ceiling: Stamp) {
     loop {
         let others: Vec<NodeId> = ring.nodes().map(|node| node.id).filter(|id| *id != own).collect();
         let answers = join_all(others.into_iter().map(|node| ahead_us(rpc, node))).await;
         let offsets: Vec<i64> = answers.into_iter().flatten().collect();
-        match OwnClock::Right.judge(&offsets) {
-            OwnClock::Off(off_us) if off_us > AHEAD_MAX_US => {
-                tracing::error!(
-                    ahead_ms = off_us / 1_000,
-                    "this node's clock is ahead of the others'; it starts once that is corrected"
-                );
-                tokio::time::sleep(AGAIN).await;
-            }
-            OwnClock::Off(_) | OwnClock::Right => return,
-        }
+        let Some(off_us) = too_far_ahead(&offsets, clock::wall_us().saturating_sub(ceiling.0)) else { return };
+        tracing::error!(
+            ahead_ms = off_us / 1_000,
+            "this node's clock is ahead of the others'; it starts once that is corrected"
+        );
+        tokio::time::sleep(AGAIN).await;
     }
+}
+
+/// How far this node's clock is ahead, if that forbids the start. `down_us` is how long the node was down by that clock.
+///
+/// A single peer is no majority. It is believed all the same, unless its time is before this node's last stop.
+fn too_far_ahead(offsets: &[i64], down_us: i64) -> Option<i64> {
+    let off_us = match (offsets, OwnClock::Right.judge(offsets)) {
+        ([only], _) if down_us.saturating_add(*only) > -AHEAD_MAX_US => only.saturating_neg(),
+        (_, OwnClock::Off(off_us)) => off_us,
+        (_, OwnClock::Right) => 0,
+    };
+    (off_us > AHEAD_MAX_US).then_some(off_us)
+}
+
+/// The report of a node that is starting: its clock alone, for others that start at the same time.
+pub(super) fn report_while_starting() -> Bytes {
+    v1::NodeReport { clock_us: clock::wall_us(), ..v1::NodeReport::default() }.encode_to_vec().into()
 }
 
 /// How far the clock of a node is ahead, half a round trip taken into account.
@@ -51,4 +78,21 @@ async fn ahead_us(rpc: &dyn PeerRpc, node: NodeId) -> Option<i64> {
     let their_us = v1::NodeReport::decode(body).ok()?.clock_us;
     let way_us = clock::now().since_us(asked) as i64 / 2;
     Some(their_us.saturating_add(way_us).saturating_sub(clock::wall_us()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const HOUR_US: i64 = 3_600_000_000;
+
+    #[test]
+    fn a_majority_or_a_plausible_single_peer_forbids_the_start() {
+        assert_eq!(too_far_ahead(&[], HOUR_US), None);
+        assert_eq!(too_far_ahead(&[-HOUR_US, -HOUR_US], 0), Some(HOUR_US));
+        assert_eq!(too_far_ahead(&[-HOUR_US, 0], HOUR_US), None);
+        assert_eq!(too_far_ahead(&[-20_000_000, -20_000_000], HOUR_US), None);
+        assert_eq!(too_far_ahead(&[-HOUR_US], HOUR_US), Some(HOUR_US));
+        assert_eq!(too_far_ahead(&[-HOUR_US], 0), None, "the peer's time is before this node's last stop");
+    }
 }

@@ -99,7 +99,7 @@ impl Follower {
             let Some(archive) = &shared.archive else { return Ok(()) };
             // Whatever is named from now on is stamped later.
             let before = shared.naming.turn(Stamp::default()).map(|turn| turn.stamp);
-            archive.learned(&state, before.unwrap_or(Stamp(clock::wall_us())))
+            archive.learned(&state, before.unwrap_or(shared.naming.seen().max(Stamp(clock::stamp_us()))))
         });
         learned.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
     }

@@ -193,6 +193,7 @@ async fn receive(
             Ok(Some(message)) => {
                 peers.heard(link.node, id);
                 if let Some(ping) = message.ping {
+                    peers.heard_clock(link.node, &ping);
                     peers.heartbeat(link.node, id, pulse.heard(&ping));
                     if let Some(epoch) = ping.epoch {
                         peers.told(link.node, epoch_from_proto(&epoch));

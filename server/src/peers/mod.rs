@@ -9,6 +9,7 @@
 //! in bytes: a slow peer is answered "overloaded" and does not hold up the others.
 
 mod agreement;
+mod clocks;
 mod link;
 mod pulse;
 mod queue;
@@ -47,6 +48,7 @@ pub struct Peers {
     liveness: Mutex<Liveness>,
     alive: ArcSwap<BTreeSet<NodeId>>,
     own_clock: AtomicI64,
+    steps: clocks::Steps,
     epochs: Mutex<BTreeMap<NodeId, Epoch>>,
     agreement: Agreement,
     /// Rises whenever a peer comes, goes or tells a new epoch.
@@ -61,6 +63,7 @@ impl Peers {
             liveness: Mutex::default(),
             alive: ArcSwap::from_pointee(BTreeSet::from([own])),
             own_clock: AtomicI64::new(0),
+            steps: clocks::Steps::default(),
             epochs: Mutex::default(),
             agreement: Agreement::default(),
             changes: watch::channel(0).0,

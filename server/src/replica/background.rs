@@ -9,7 +9,7 @@ use parking_lot::{Condvar, Mutex};
 use trefoil::Error;
 use trefoil::store::Store;
 
-use crate::clock;
+use crate::clock::{self, TrustedClock};
 use crate::priority::{Behind, step_back};
 
 /// How long to wait before looking again when there was nothing to do: compaction is noticed by looking.
@@ -97,12 +97,13 @@ impl Background {
 }
 
 /// What one of the threads does until there is nothing left to do.
-pub(super) type Work = fn(&Background, &Store) -> Result<(), Error>;
+pub(super) type Work = fn(&Background, &Store, &TrustedClock) -> Result<(), Error>;
 
 pub(super) fn start(
     name: &'static str,
     background: Arc<Background>,
     store: Arc<Store>,
+    trusted: TrustedClock,
     behind: Option<Behind>,
     work: Work,
 ) -> std::io::Result<JoinHandle<()>> {
@@ -110,7 +111,7 @@ pub(super) fn start(
         behind.into_iter().for_each(step_back);
         let mut pause = (IDLE, Hear::Calls);
         while background.wait(pause.0, pause.1) {
-            let outcome = work(&background, &store);
+            let outcome = work(&background, &store, &trusted);
             background.attempted(&outcome);
             pause = match outcome {
                 Ok(()) => (IDLE, Hear::Calls),
@@ -123,9 +124,9 @@ pub(super) fn start(
     })
 }
 
-pub(super) fn flush(background: &Background, store: &Store) -> Result<(), Error> {
+pub(super) fn flush(background: &Background, store: &Store, trusted: &TrustedClock) -> Result<(), Error> {
     // Where too many files wait to be compacted, writers must: memtables fill up, and then they are told so.
-    while store.wants_flush() && !store.must_compact(clock::wall_us() / 1_000_000) {
+    while store.wants_flush() && !store.must_compact(trusted.now_s()) {
         match store.flush_next() {
             Ok(true) => background.progress.notify_all(),
             Ok(false) => break,
@@ -142,13 +143,13 @@ fn made_room(error: Error, store: &Store) -> Error {
 }
 
 /// Makes durable what no write has waited for: the records of `periodic` tables, once a second.
-pub(super) fn sync(_: &Background, store: &Store) -> Result<(), Error> {
+pub(super) fn sync(_: &Background, store: &Store, _: &TrustedClock) -> Result<(), Error> {
     store.sync().map(|_| ())
 }
 
 /// What nobody waits for: the next file of the log is filled, the data of tables that are gone goes, and so do snapshots that have had
 /// their time. One that fails holds up no other: on a full disk what makes room must go on.
-pub(super) fn tend(background: &Background, store: &Store) -> Result<(), Error> {
+pub(super) fn tend(background: &Background, store: &Store, trusted: &TrustedClock) -> Result<(), Error> {
     let mut since = clock::thread_cpu();
     // Whatever its priority, a thread that never rests keeps a processor from all others: the kernel wakes them where they ran.
     let mut rest = || {
@@ -158,7 +159,7 @@ pub(super) fn tend(background: &Background, store: &Store) -> Result<(), Error> 
         since = clock::thread_cpu();
     };
     let prepared = store.prepare_log(&mut rest);
-    let now_us = clock::wall_us();
-    let tended = [prepared, store.save_quarantines(), store.let_go(now_us), store.expire_snapshots(now_us)];
+    let (made_at_us, now_us) = (trusted.latest_us(), trusted.now_us());
+    let tended = [prepared, store.save_quarantines(), store.let_go(made_at_us), store.expire_snapshots(now_us)];
     tended.into_iter().collect::<Result<(), Error>>().map_err(|error| made_room(error, store))
 }

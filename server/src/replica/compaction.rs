@@ -20,7 +20,7 @@ use trefoil::model::TableId;
 use trefoil::store::Store;
 
 use super::background::{AFTER_FAILURE, Background, Hear, IDLE};
-use crate::clock;
+use crate::clock::{self, TrustedClock};
 use crate::priority::{Behind, step_back};
 
 /// The rate rises so far that the backlog would be read within this time.
@@ -51,6 +51,8 @@ pub struct CompactionSettings {
 pub(super) struct Pool {
     settings: CompactionSettings,
     store: Arc<Store>,
+    /// Expiry destroys values, so it goes by this time.
+    trusted: TrustedClock,
     background: Background,
     state: Mutex<State>,
     /// Tables that somebody wants to be compacted whole.
@@ -66,9 +68,9 @@ struct State {
 }
 
 impl Pool {
-    pub(super) fn new(settings: CompactionSettings, store: Arc<Store>) -> Arc<Pool> {
+    pub(super) fn new(settings: CompactionSettings, store: Arc<Store>, trusted: TrustedClock) -> Arc<Pool> {
         let (state, requested) = (Mutex::default(), Mutex::default());
-        Arc::new(Pool { settings, store, background: Background::default(), state, requested })
+        Arc::new(Pool { settings, store, trusted, background: Background::default(), state, requested })
     }
 
     pub(super) fn start(self: &Arc<Pool>) -> std::io::Result<Vec<JoinHandle<()>>> {
@@ -111,8 +113,8 @@ impl Pool {
         while !self.background.is_closed() {
             let requested = self.requested.lock().pop_front();
             if let Some(table) = requested {
-                self.store.compact_table(table, now_s(), self)?;
-            } else if !self.is_wanted(number) || !self.store.compact_next(now_s(), self)? {
+                self.store.compact_table(table, self.trusted.now_s(), self)?;
+            } else if !self.is_wanted(number) || !self.store.compact_next(self.trusted.now_s(), self)? {
                 break;
             }
         }
@@ -132,7 +134,7 @@ impl Pool {
             state.looked_at_us = Some(now_us);
             // Whoever asks meanwhile makes do with what was seen last.
             drop(state);
-            let backlog_bytes = self.store.compaction_backlog_bytes(now_s());
+            let backlog_bytes = self.store.compaction_backlog_bytes(self.trusted.now_s());
             state = self.state.lock();
             state.backlog_bytes = backlog_bytes;
         }
@@ -162,11 +164,6 @@ impl Pace for Pool {
     }
 }
 
-/// The present second.
-fn now_s() -> i64 {
-    clock::wall_us().div_euclid(1_000_000)
-}
-
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
@@ -189,7 +186,7 @@ mod tests {
         let identity =
             Identity { cluster: uuid::Uuid::from_u128(1), node: NodeId(1), vnode_bits: VnodeBits::new(1).unwrap() };
         let store = Arc::new(Store::open(Arc::new(MemoryVfs::new()), options, identity, &[]).unwrap());
-        Pool::new(CompactionSettings { threads: 2, bytes_per_s }, store)
+        Pool::new(CompactionSettings { threads: 2, bytes_per_s }, store, TrustedClock::default())
     }
 
     #[test]

@@ -31,7 +31,7 @@ use trefoil::model::{Durability, Instant, Page, ReadCommand, ReadCost, TableId};
 use trefoil::store::{Access, ScrubStatus, Store};
 use trefoil::{Class, Error};
 
-use crate::clock;
+use crate::clock::{self, TrustedClock};
 use crate::priority::Behind;
 
 pub use arrivals::{Arrivals, Judgement, NOT_WHOLE, TOO_LATE, judge};
@@ -113,6 +113,7 @@ pub struct Replica {
     compacting: Arc<Pool>,
     tending: Arc<Background>,
     scrubbing: Arc<Scrubber>,
+    clock: TrustedClock,
     threads: Mutex<Threads>,
 }
 
@@ -134,24 +135,44 @@ impl Replica {
         scrub: ScrubSettings,
         arrivals: Arc<dyn Arrivals>,
     ) -> std::io::Result<Replica> {
+        Replica::start_with_clock(store, lanes, compaction, scrub, arrivals, TrustedClock::default())
+    }
+
+    /// As [`Replica::start`]; data and snapshots expire by `clock`.
+    pub(crate) fn start_with_clock(
+        store: Arc<Store>,
+        lanes: Vec<Completions>,
+        compaction: CompactionSettings,
+        scrub: ScrubSettings,
+        arrivals: Arc<dyn Arrivals>,
+        clock: TrustedClock,
+    ) -> std::io::Result<Replica> {
         let log = Arc::new(LogQueue::default());
         let readers = Arc::new(ReaderQueue::default());
         let [syncing, flushing, tending] = std::array::from_fn(|_| Arc::new(Background::default()));
-        let compacting = Pool::new(compaction, store.clone());
+        let compacting = Pool::new(compaction, store.clone(), clock.clone());
         let scrubbing = Scrubber::new(scrub, store.clone());
         let mut working =
             vec![log_thread::start(log.clone(), store.clone(), flushing.clone(), lanes.clone(), arrivals.clone())?];
         working.extend(readers::start(&readers, &store, &lanes)?);
+        let start = |name, background: &Arc<Background>, behind, work: background::Work| {
+            background::start(name, background.clone(), store.clone(), clock.clone(), behind, work)
+        };
         let mut background = vec![
-            background::start("sync", syncing.clone(), store.clone(), None, background::sync)?,
-            background::start("flush", flushing.clone(), store.clone(), Some(Behind::Short), background::flush)?,
-            background::start("upkeep", tending.clone(), store.clone(), Some(Behind::Long), background::tend)?,
+            start("sync", &syncing, None, background::sync)?,
+            start("flush", &flushing, Some(Behind::Short), background::flush)?,
+            start("upkeep", &tending, Some(Behind::Long), background::tend)?,
         ];
         background.extend(compacting.start()?);
         background.extend(scrubbing.start()?);
         let threads = Threads { working, background };
         let threads = Mutex::new(threads);
-        Ok(Replica { store, arrivals, log, readers, syncing, flushing, compacting, tending, scrubbing, threads })
+        Ok(Replica { store, arrivals, log, readers, syncing, flushing, compacting, tending, scrubbing, clock, threads })
+    }
+
+    /// The time by which data expires.
+    pub(crate) fn trusted_clock(&self) -> &TrustedClock {
+        &self.clock
     }
 
     /// The data.

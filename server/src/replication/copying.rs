@@ -55,7 +55,7 @@ pub(super) async fn copy(peering: &Peering, slice: Slice, copying: &mut Copying)
                     known_through: copying.known_through(),
                 };
                 for (node, mutations) in lacking {
-                    let made_at = Stamp(clock::wall_us());
+                    let made_at = Stamp(peering.shared.peers.stamp_us());
                     let encode = |mutation| CheckedRecord::encode(kind, slice.0, made_at, mutation);
                     let records = mutations.iter().map(encode).collect();
                     match node == peering.shared.identity.node {

@@ -182,7 +182,8 @@ async fn rebuild_keyspace(
     }
     if !ready.is_empty() {
         let (store, vnodes, quarantined) = (replication.store.clone(), ready.clone(), quarantined.clone());
-        let clear = move || store.clear_withdrawn(keyspace, &vnodes, &quarantined, clock::wall_us(), &Unpaced);
+        let now_us = peering.shared.replica.trusted_clock().latest_us();
+        let clear = move || store.clear_withdrawn(keyspace, &vnodes, &quarantined, now_us, &Unpaced);
         let cleared = off_runtime(clear);
         match cleared.await.ok_or("it was not finished")?.map_err(|error| error.to_string())? {
             Cleared::Whole => {}

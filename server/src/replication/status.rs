@@ -56,7 +56,7 @@ pub struct Other {
 impl Replication {
     /// How each keyspace stands. `whole`: one of which all vnodes are wanted, not only the worst.
     pub fn summaries(&self, whole: Option<KeyspaceId>) -> BTreeMap<KeyspaceId, Summary> {
-        let now_us = clock::wall_us();
+        let now_us = clock::stamp_us();
         let mut summaries: BTreeMap<KeyspaceId, Summary> = BTreeMap::new();
         for status in self.status() {
             summaries.entry(status.slice.0).or_default().add(status, now_us);

@@ -74,13 +74,17 @@ impl Cluster for ClusterService {
     }
 
     async fn watch(&self, _request: Request<v1::WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
+        let catch_up_end_us = clock::catch_up().end_us;
         let watcher = Watcher {
+            catch_up_end_us,
             control: self.control.clone(),
             peers: self.control.shared().peers.changes(),
             epochs: self.control.log().watch(),
             told: None,
         };
-        Ok(Response::new(Box::pin(stream::unfold(watcher, Watcher::next))))
+        let mut response = Response::<Self::WatchStream>::new(Box::pin(stream::unfold(watcher, Watcher::next)));
+        response.metadata_mut().insert(trefoil_proto::CATCH_UP_HEADER, catch_up_end_us.into());
+        Ok(response)
     }
 
     async fn flush(&self, request: Request<v1::FlushRequest>) -> Result<Response<v1::FlushResponse>, Status> {
@@ -232,6 +236,8 @@ fn known_node(state: &ClusterState, id: u32) -> Result<NodeId, Status> {
 
 /// Tells one client of changes.
 struct Watcher {
+    /// As the response header has it. The watch ends when it changes, so that the client learns the new one.
+    catch_up_end_us: i64,
     control: Arc<Control>,
     peers: watch::Receiver<u64>,
     epochs: watch::Receiver<Epoch>,
@@ -243,6 +249,9 @@ impl Watcher {
     async fn next(mut self) -> Option<(Result<v1::Topology, Status>, Watcher)> {
         let until = Instant::now() + WATCH_INTERVAL;
         loop {
+            if clock::catch_up().end_us != self.catch_up_end_us {
+                return None;
+            }
             let now = topology_now(&self.control);
             if self.told.as_ref() != Some(&now) {
                 self.told = Some(now.clone());

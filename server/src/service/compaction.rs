@@ -12,7 +12,6 @@ use trefoil_proto::v1;
 
 use super::Control;
 use super::control::REPORT_TIMEOUT;
-use crate::clock;
 
 impl Control {
     /// What each of these nodes tells of its compaction, in their order, once it has begun to compact `table` if one is
@@ -43,7 +42,7 @@ impl Control {
         let replica = self.shared().replica.clone();
         let looked = tokio::task::spawn_blocking(move || {
             table.into_iter().for_each(|table| replica.compact(table));
-            (replica.store().compaction_status(clock::wall_us().div_euclid(1_000_000)), replica.scrub_status())
+            (replica.store().compaction_status(replica.trusted_clock().now_s()), replica.scrub_status())
         });
         let (status, scrub) = looked.await.map_err(|error| Status::internal(error.to_string()))?;
         Ok(v1::NodeCompaction { scrub: Some(scrub_status(&scrub)), ..told(&self.state(), &status) })

@@ -133,7 +133,10 @@ impl Control {
             log_failure: self.shared.replica.store().log_failure().unwrap_or_default(),
             storage_failure: self.shared.storage_failure().unwrap_or_default(),
             peers: self.shared.peers.views().iter().map(peer_view).collect(),
-            clock_off_us: self.shared.peers.own_clock_off(),
+            clock_off_us: self.shared.peers.system_clock_off(),
+            clock_step_us: clock::held_step_us(),
+            stalled_below_us: crate::timekeeper::stalled_below(&self.shared).map(|bound| bound.0),
+            catch_up_end_us: clock::catch_up().end_us,
             clock_us: clock::wall_us(),
             alarms: alarms::active(&self.shared),
             ..v1::NodeReport::default()
@@ -152,7 +155,8 @@ impl Control {
                 return Some(self.report(asked_for));
             }
             let answer = self.rpc.call(node, v1::CallKind::Report, body, REPORT_TIMEOUT).await;
-            answer.ok().and_then(|body| v1::NodeReport::decode(body).ok())
+            // A node that is starting reports its clock alone.
+            answer.ok().and_then(|body| v1::NodeReport::decode(body).ok()).filter(|report| !report.version.is_empty())
         };
         join_all(nodes.iter().map(|node| ask(*node, body.clone()))).await
     }

@@ -8,6 +8,7 @@
 //! ```
 
 mod backup;
+mod clock;
 mod cluster;
 pub(crate) mod compaction;
 mod compared;
@@ -34,6 +35,7 @@ use tonic::codec::CompressionEncoding;
 use tonic::service::{Routes, RoutesBuilder};
 use tonic_health::pb::health_server::HealthServer;
 use trefoil_proto::v1::backup_server::BackupServer;
+use trefoil_proto::v1::clock_server::ClockServer;
 use trefoil_proto::v1::cluster_server::ClusterServer;
 use trefoil_proto::v1::data_server::DataServer;
 use trefoil_proto::v1::restore_server::RestoreServer;
@@ -47,12 +49,13 @@ pub use control::Control;
 pub(crate) use health::HealthService;
 
 /// The services that reflection lists: those of the client port.
-const SERVICES: [&str; 6] = [
+const SERVICES: [&str; 7] = [
     "trefoil.v1.Data",
     "trefoil.v1.Schema",
     "trefoil.v1.Cluster",
     "trefoil.v1.Restore",
     "trefoil.v1.Backup",
+    "trefoil.v1.Clock",
     "grpc.health.v1.Health",
 ];
 
@@ -77,6 +80,7 @@ pub(crate) fn routes(lane: Arc<Lane>, control: Arc<Control>, health: HealthServi
         .add_service(limited!(DataServer::new(data::DataService::new(lane))))
         .add_service(limited!(SchemaServer::new(schema::SchemaService::new(control.clone()))))
         .add_service(limited!(ClusterServer::new(cluster::ClusterService::new(control.clone()))))
+        .add_service(limited!(ClockServer::new(clock::ClockService::new(control.clone()))))
         .add_service(limited!(BackupServer::new(backup::BackupService::new(control.clone()))))
         .add_service(limited!(RestoreServer::new(restore::RestoreService::new(control))))
         .add_service(HealthServer::new(health));

@@ -83,7 +83,7 @@ fn replica_view(node: NodeId, other: &Other) -> v1::ReplicaView {
 }
 
 fn vnode_replication(vnode: Vnode, status: &SliceStatus) -> v1::VnodeReplication {
-    let age_ms = |stamp: Stamp| (stamp > Stamp(0)).then(|| millis(age_s(stamp, clock::wall_us())));
+    let age_ms = |stamp: Stamp| (stamp > Stamp(0)).then(|| millis(age_s(stamp, clock::stamp_us())));
     let is_waited_for = |(_, lacks): &&(NodeId, Option<u64>)| *lacks != Some(0);
     v1::VnodeReplication {
         vnode: vnode.0,

@@ -28,7 +28,6 @@ use trefoil_proto::v1::ValueForm;
 
 use super::Control;
 use super::digests::{KEYS_MAX, Told};
-use crate::clock;
 
 /// Vnodes that are compared at once: so that one is asked for while another is read.
 const AT_ONCE: usize = 4;
@@ -139,7 +138,7 @@ impl Verified {
         let mut call = v1::DigestCall {
             table: convert::table_id(self.table.id),
             vnode: vnode.0,
-            now_s: clock::wall_us().div_euclid(1_000_000),
+            now_s: self.control.shared().peers.wall_us().div_euclid(1_000_000),
             ..v1::DigestCall::default()
         };
         let (mut nodes, mut summaries, mut missing) = self.ask(nodes, &call).await;
@@ -161,7 +160,7 @@ impl Verified {
                 break;
             }
             tokio::time::sleep(SETTLE).await;
-            call.now_s = clock::wall_us().div_euclid(1_000_000);
+            call.now_s = self.control.shared().peers.wall_us().div_euclid(1_000_000);
             before = std::mem::take(&mut found.differing);
             let missing = std::mem::take(&mut found.missing);
             found = self.partitions(found.nodes, &call).await;

@@ -1,0 +1,110 @@
+//! The service `Clock`: shows the cluster's timestamps, and resumes writes after the clocks were far ahead.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tonic::{Request, Response, Status};
+use trefoil::model::{NodeId, Stamp};
+use trefoil::received::catch_up::CatchUp;
+use trefoil::ring::NodeState;
+use trefoil_proto::v1;
+use trefoil_proto::v1::clock_server::Clock;
+
+use super::Control;
+use crate::clock;
+
+/// How long the answer waits for heartbeats to carry a catch-up to the other nodes.
+const SPREAD_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How often the nodes are asked meanwhile.
+const SPREAD_POLL: Duration = Duration::from_millis(100);
+
+/// The service.
+pub(super) struct ClockService {
+    control: Arc<Control>,
+}
+
+/// The reports of the members that answered, and the numbers of the others.
+struct Survey {
+    reports: Vec<(u32, v1::NodeReport)>,
+    unreachable: Vec<u32>,
+}
+
+impl ClockService {
+    pub(super) fn new(control: Arc<Control>) -> ClockService {
+        ClockService { control }
+    }
+
+    async fn survey(&self) -> Survey {
+        let state = self.control.state();
+        let members = state.ring().nodes().filter(|node| node.state != NodeState::Gone);
+        let members: Vec<NodeId> = members.map(|node| node.id).collect();
+        let reports = self.control.reports(&members, &v1::StatusRequest::default()).await;
+        let mut survey = Survey { reports: Vec::new(), unreachable: Vec::new() };
+        for (node, report) in members.into_iter().zip(reports) {
+            match report {
+                Some(report) => survey.reports.push((node.0, report)),
+                None => survey.unreachable.push(node.0),
+            }
+        }
+        survey
+    }
+}
+
+impl Survey {
+    fn status(self) -> v1::ClockStatus {
+        let (clock_us, catch_up) = (clock::wall_us(), clock::catch_up());
+        let stalled = |(node, report): &(u32, v1::NodeReport)| {
+            Some(v1::StalledNode { node: *node, bound_us: report.stalled_below_us? })
+        };
+        v1::ClockStatus {
+            clock_us,
+            timestamp_us: catch_up.stamp_us(clock_us),
+            catch_up_end_us: Some(catch_up.end_us).filter(|end_us| *end_us > clock_us),
+            stalled: self.reports.iter().filter_map(stalled).collect(),
+            unreachable: self.unreachable,
+        }
+    }
+
+    /// A catch-up that is computed from a wrong clock would put the timestamps further ahead, for good.
+    fn check_clocks(&self) -> Result<(), Status> {
+        if self.reports.len() <= self.unreachable.len() {
+            let nodes = &self.unreachable;
+            return Err(Status::unavailable(format!(
+                "cannot resume writes: nodes {nodes:?} do not answer; start them"
+            )));
+        }
+        let is_unsettled = |report: &v1::NodeReport| report.clock_off_us.or(report.clock_step_us).is_some();
+        match self.reports.iter().find(|(_, report)| is_unsettled(report)) {
+            Some((node, _)) => Err(Status::failed_precondition(format!(
+                "cannot resume writes: the clock of node {node} is off or has just stepped; correct it, and wait until \
+                 `trefoil status` no longer reports that"
+            ))),
+            None => Ok(()),
+        }
+    }
+}
+
+#[tonic::async_trait]
+impl Clock for ClockService {
+    async fn show(&self, _: Request<v1::ShowClockRequest>) -> Result<Response<v1::ClockStatus>, Status> {
+        Ok(Response::new(self.survey().await.status()))
+    }
+
+    async fn resume_writes(&self, _: Request<v1::ResumeWritesRequest>) -> Result<Response<v1::ClockStatus>, Status> {
+        let survey = self.survey().await;
+        survey.check_clocks()?;
+        let Some(bound_us) = survey.reports.iter().filter_map(|(_, report)| report.stalled_below_us).max() else {
+            return Ok(Response::new(survey.status()));
+        };
+        self.control.shared().peers.extend_catch_up(CatchUp::from_bound(Stamp(bound_us), clock::wall_us()));
+        let (end_us, deadline) = (clock::catch_up().end_us, clock::after(SPREAD_TIMEOUT));
+        loop {
+            let survey = self.survey().await;
+            if survey.reports.iter().all(|(_, report)| report.catch_up_end_us >= end_us) || clock::now() >= deadline {
+                return Ok(Response::new(survey.status()));
+            }
+            tokio::time::sleep(SPREAD_POLL).await;
+        }
+    }
+}
