@@ -98,6 +98,9 @@ async fn the_cluster_is_discovered(operator: &Operator) -> i64 {
     for value in [&found["cluster"], &found["cluster_id"], &newest["cut"], &found["latest_restorable"]] {
         assert!(table.contains(value.as_str().unwrap()), "{value}: {table}");
     }
+    operator
+        .ok(&format!("export app.kv {} --at {}", operator.place(), found["latest_restorable"].as_str().unwrap()))
+        .await;
     let latest_us = found["latest_restorable_us"].as_i64().unwrap();
     assert!(latest_us >= newest["cut_us"].as_i64().unwrap());
     latest_us

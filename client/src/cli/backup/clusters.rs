@@ -55,6 +55,12 @@ pub async fn list(location: &Location, global: &Global) -> Result<()> {
     }
 }
 
+/// The latest time in a form that `--at` accepts. A whole millisecond would mean its end, which the logs do not reach.
+fn as_option(latest: Stamp) -> String {
+    let us = latest.0.saturating_sub(i64::from(latest.0 % 1_000 == 0));
+    jiff::Timestamp::from_microsecond(us).map_or_else(|_| latest.0.to_string(), |time| format!("{time:.6}"))
+}
+
 impl Summary {
     async fn read(bucket: &Arc<dyn ObjectStore>, found: FoundCluster) -> Summary {
         let repository = found.repository(bucket);
@@ -84,7 +90,7 @@ impl Summary {
             self.found.prefix.clone(),
             cell(overview.map(|overview| overview.backups.len().to_string())),
             cell(overview.and_then(|overview| overview.backups.last()).map(|newest| newest.cut.to_string())),
-            cell(self.latest.map(|latest| latest.to_string())),
+            cell(self.latest.map(as_option)),
         ]
     }
 
@@ -96,7 +102,7 @@ impl Summary {
             "prefix": self.found.prefix,
             "backups": overview.map(|overview| overview.backups.len()),
             "newest_backup": overview.and_then(|overview| overview.backups.last()).map(entry_json),
-            "latest_restorable": self.latest.map(|latest| latest.to_string()),
+            "latest_restorable": self.latest.map(as_option),
             "latest_restorable_us": self.latest.map(|latest| latest.0),
             "error": self.error,
             "search_complete": is_search_complete,
