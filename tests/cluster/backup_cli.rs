@@ -6,8 +6,10 @@ use std::time::{Duration, SystemTime};
 
 use serde_json::Value as Json;
 use tempfile::TempDir;
+use tokio::net::TcpListener;
 use tokio::process::Command;
 use trefoil_proto::v1::Consistency::Quorum;
+use trefoil_s3::local::{Credentials, LocalS3};
 use uuid::Uuid;
 
 use crate::bucket::{ACCESS_KEY, Bucket, SECRET_KEY};
@@ -144,6 +146,18 @@ async fn backups_are_mirrored(operator: &Operator) {
     let endpoint = operator.bucket.place().endpoint;
     operator.fails(&mirror(&endpoint, "backups --to-prefix site/prod"), 1, &["the target is the source itself"]).await;
     operator.fails(&mirror(&endpoint, "missing"), 1, &["there is no bucket missing"]).await;
+
+    let directory = tempfile::tempdir().unwrap();
+    let copy = LocalS3::make_bucket(directory.path(), "vault").unwrap().join("copy").join(&operator.cluster);
+    let credentials = Credentials { access_key: "other".to_owned(), secret_key: "another-secret".to_owned() };
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let vault = LocalS3::serve(listener, directory.path(), &credentials, None).unwrap();
+    let profile = "[second]\naws_access_key_id = other\naws_secret_access_key = another-secret\n";
+    fs::write(operator.directory.path().join("credentials"), profile).unwrap();
+    let to_vault = mirror(&vault.endpoint(), "vault --to-prefix copy/");
+    operator.fails(&to_vault, 1, &["s3://vault/copy", "403"]).await;
+    assert!(operator.ok(&format!("{to_vault} --to-profile second")).await.starts_with("2 backups"));
+    assert!(copy.join("index").exists());
 }
 
 async fn prune_keeps_young_backups_and_checks_the_clock(operator: &Operator) {

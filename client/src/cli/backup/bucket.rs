@@ -95,7 +95,7 @@ impl Bucket {
 }
 
 /// A bucket.
-pub async fn connect(location: Location) -> Result<Arc<dyn ObjectStore>> {
+async fn connect(location: Location) -> Result<Arc<dyn ObjectStore>> {
     Ok(Arc::new(S3::connect(location, Limits::default()).await?))
 }
 
@@ -127,7 +127,7 @@ pub fn explain(error: trefoil_s3::Error, location: &Location) -> Error {
     if !error.is_not_found() {
         return error.into();
     }
-    let (bucket, store) = (&location.bucket, location.endpoint.as_deref().unwrap_or("AWS"));
+    let (bucket, store) = (&location.bucket, location.endpoint.as_deref().unwrap_or("the default endpoint"));
     not_found(
         location,
         format!("there is no bucket {bucket} at {store} ({}); check its name and the endpoint", error.reason),

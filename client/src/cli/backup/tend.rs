@@ -1,18 +1,20 @@
 //! `trefoil backup verify`, `prune` and `mirror`: what is done to whole backups, in the bucket.
 
+use std::sync::Arc;
+
 use clap::Args;
 use serde_json::json;
 use trefoil::backup::mark::Retention;
 use trefoil_proto::v1::BackupLocation;
-use trefoil_s3::Location;
 use trefoil_s3::repository::{Mirror, Prune, Pruned, Repository, Thoroughness};
+use trefoil_s3::{Limits, Location, S3};
 use uuid::Uuid;
 
 use super::super::error::{Error, Result};
 use super::super::output::bytes;
 use super::super::progress::Progress;
 use super::super::{Global, output};
-use super::bucket::{Bucket, connect, explain, now};
+use super::bucket::{Bucket, explain, now};
 
 const HOUR_US: i64 = 3_600 * 1_000_000;
 
@@ -72,6 +74,9 @@ pub struct MirrorBackups {
     /// It stands in the path, not in the host
     #[arg(long)]
     to_path_style: bool,
+    /// The AWS profile whose credentials are used for it; by default those of the source
+    #[arg(long, value_name = "NAME")]
+    to_profile: Option<String>,
     #[command(flatten)]
     bucket: Bucket,
 }
@@ -193,7 +198,8 @@ impl MirrorBackups {
             prefix: self.to_prefix,
             path_style: self.to_path_style,
         };
-        let to = Repository::new(connect(location.clone()).await?, from.cluster()).with_clock_check();
+        let target = S3::connect_with_profile(location.clone(), Limits::default(), self.to_profile.as_deref()).await?;
+        let to = Repository::new(Arc::new(target), from.cluster()).with_clock_check();
         // An empty target is fine; a missing bucket is not.
         to.exists().await.map_err(|error| explain(error, &location))?;
         let progress = Progress::objects();
