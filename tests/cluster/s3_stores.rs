@@ -21,7 +21,7 @@ const KMS_KEY: &str = "x-amz-server-side-encryption-aws-kms-key-id";
 /// A cluster that backs up to an emulated store.
 struct Site {
     cluster: Cluster,
-    _server: LocalS3,
+    server: LocalS3,
     directory: TempDir,
 }
 
@@ -42,7 +42,7 @@ impl Site {
         let replication = "report_ms = 200\nclosed_behind_s = 2\n".to_owned();
         let cluster = Cluster::start_with(1, Settings { backup, replication, ..Settings::default() }).await;
         cluster.door(1).write(1, 4_711, All).await.unwrap();
-        Site { cluster, _server: server, directory }
+        Site { cluster, server, directory }
     }
 
     /// Runs `trefoil LINE`; returns whether it succeeded, and all that it printed.
@@ -69,10 +69,13 @@ impl Site {
         assert!(!is_success && output.contains(expected), "{line}: {output}");
     }
 
+    async fn client(&self) -> Client {
+        Client::connect(self.cluster.endpoints().remove(0)).await.unwrap()
+    }
+
     async fn back_up(&self) -> Uuid {
         self.succeeds("backup create --wait").await;
-        let client = Client::connect(self.cluster.endpoints().remove(0)).await.unwrap();
-        Uuid::from_slice(&client.backups_complete().await.unwrap().pop().unwrap().backup).unwrap()
+        Uuid::from_slice(&self.client().await.backups_complete().await.unwrap().pop().unwrap().backup).unwrap()
     }
 
     async fn restores_as(&self, name: &str) {
@@ -107,6 +110,14 @@ async fn ceph_with_object_lock_and_mandatory_kms_backs_up_and_restores() {
     let backup = site.back_up().await;
     site.succeeds(&format!("backup verify {backup}")).await;
     site.restores_as("copy").await;
+    site.succeeds("backup prune --run").await;
+    let (endpoint, key) = (site.server.endpoint(), "alias/backups");
+    let target = format!("--to copy --to-endpoint {endpoint} --to-path-style");
+    site.succeeds(&format!("backup mirror {target} --to-encryption sse-kms --to-kms-key-id {key}")).await;
+    site.fails(&format!("backup mirror {target} --to-kms-key-id {key}"), "needs the encryption sse-kms").await;
+    let cluster = Uuid::from_slice(&site.client().await.status().await.unwrap().cluster_id).unwrap();
+    let copy = format!("--bucket copy --s3-endpoint {endpoint} --path-style --cluster {cluster}");
+    site.succeeds(&format!("backup prune --run {copy} --encryption sse-kms --kms-key-id {key}")).await;
     assert_eq!(refused.load(Relaxed), 0, "a write lacked its checksum or its encryption");
 }
 

@@ -6,7 +6,7 @@ use clap::Args;
 use trefoil::model::Stamp;
 use trefoil_proto::v1::BackupLocation;
 use trefoil_s3::repository::{Discovery, Repository, describe_clusters, discover};
-use trefoil_s3::{Class, Limits, Location, ObjectStore, S3};
+use trefoil_s3::{Class, Encryption, Limits, Location, ObjectStore, S3};
 use uuid::Uuid;
 
 use super::super::Global;
@@ -39,13 +39,25 @@ pub struct Bucket {
 impl Bucket {
     /// The backups there. Fails if the bucket or the cluster is not there.
     pub async fn open(&self, global: &Global) -> Result<Repository> {
-        Ok(self.open_with_settings(global).await?.0)
+        Ok(self.open_with_settings(global, None).await?.0)
     }
 
-    /// The same, and what the cluster says of its backups, if it was asked.
-    pub async fn open_with_settings(&self, global: &Global) -> Result<(Repository, Option<BackupLocation>)> {
+    /// The same, and what the cluster says of its backups, if it was asked. Writes request `encryption`, or else the
+    /// cluster's.
+    pub async fn open_with_settings(
+        &self,
+        global: &Global,
+        encryption: Option<Encryption>,
+    ) -> Result<(Repository, Option<BackupLocation>)> {
         let (location, cluster, told) = self.place(global).await?;
-        let repository = Repository::new(connect(location.clone()).await?, cluster).with_clock_check();
+        let encryption = match (encryption, &told) {
+            (None, Some(told)) => {
+                Encryption::parse(&told.encryption, Some(told.kms_key_id.as_str()).filter(|id| !id.is_empty()))?
+            }
+            (encryption, _) => encryption.unwrap_or_default(),
+        };
+        let store = S3::connect(location.clone(), Limits::default()).await?.with_encryption(encryption);
+        let repository = Repository::new(Arc::new(store), cluster).with_clock_check();
         // A running cluster may not have uploaded anything yet.
         let is_running = told.as_ref().is_some_and(|told| told.cluster_id[..] == cluster.as_bytes()[..]);
         if repository.exists().await.map_err(|error| explain(error, &location))? || is_running {

@@ -7,7 +7,7 @@ use serde_json::json;
 use trefoil::backup::mark::Retention;
 use trefoil_proto::v1::BackupLocation;
 use trefoil_s3::repository::{Mirror, Prune, Pruned, Repository, Thoroughness};
-use trefoil_s3::{Limits, Location, S3};
+use trefoil_s3::{Encryption, Limits, Location, S3};
 use uuid::Uuid;
 
 use super::super::error::{Error, Result};
@@ -49,6 +49,13 @@ pub struct PruneBackups {
     /// Keep every backup and object that was uploaded within this many hours, whatever the other rules say
     #[arg(long, value_name = "HOURS", default_value_t = 48, value_parser = clap::value_parser!(u32).range(25..))]
     grace_h: u32,
+    /// Server-side encryption of the objects that prune writes: bucket-default, sse-s3 or sse-kms; by default the cluster's,
+    /// unless --bucket is given
+    #[arg(long, value_name = "MODE")]
+    encryption: Option<String>,
+    /// The KMS key for sse-kms
+    #[arg(long, value_name = "KEY", requires = "encryption")]
+    kms_key_id: Option<String>,
     /// Do it
     #[arg(long)]
     run: bool,
@@ -71,6 +78,12 @@ pub struct MirrorBackups {
     /// Its region
     #[arg(long, default_value = "us-east-1", value_name = "NAME")]
     to_region: String,
+    /// Server-side encryption of the copies: bucket-default, sse-s3 or sse-kms
+    #[arg(long, default_value = "bucket-default", value_name = "MODE")]
+    to_encryption: String,
+    /// The KMS key for sse-kms
+    #[arg(long, value_name = "KEY")]
+    to_kms_key_id: Option<String>,
     /// It stands in the path, not in the host
     #[arg(long)]
     to_path_style: bool,
@@ -106,7 +119,8 @@ impl VerifyBackup {
 impl PruneBackups {
     /// Does it.
     pub async fn run(self, global: &Global) -> Result<()> {
-        let (repository, settings) = self.bucket.open_with_settings(global).await?;
+        let encryption = self.encryption.as_deref().map(|mode| encryption(mode, self.kms_key_id.as_deref()));
+        let (repository, settings) = self.bucket.open_with_settings(global, encryption.transpose()?).await?;
         let retention = self.retention(settings.as_ref());
         let prune = Prune { id: Uuid::now_v7(), retention, grace_us: i64::from(self.grace_h) * HOUR_US };
         let found =
@@ -123,6 +137,10 @@ impl PruneBackups {
         }
         Retention { days, count, tags: self.keep_tag.clone() }
     }
+}
+
+fn encryption(mode: &str, kms_key_id: Option<&str>) -> Result<Encryption> {
+    Encryption::parse(mode, kms_key_id).map_err(|error| Error::Arguments(error.to_string()))
 }
 
 /// What stays, in words.
@@ -190,6 +208,7 @@ fn tell(found: &Pruned, retention: &Retention, grace_h: u32, run: bool, global: 
 impl MirrorBackups {
     /// Does it.
     pub async fn run(self, global: &Global) -> Result<()> {
+        let encryption = encryption(&self.to_encryption, self.to_kms_key_id.as_deref())?;
         let from = self.bucket.open(global).await?;
         let location = Location {
             endpoint: self.to_endpoint,
@@ -199,7 +218,7 @@ impl MirrorBackups {
             path_style: self.to_path_style,
         };
         let target = S3::connect_with_profile(location.clone(), Limits::default(), self.to_profile.as_deref()).await?;
-        let to = Repository::new(Arc::new(target), from.cluster()).with_clock_check();
+        let to = Repository::new(Arc::new(target.with_encryption(encryption)), from.cluster()).with_clock_check();
         // An empty target is fine; a missing bucket is not.
         to.exists().await.map_err(|error| explain(error, &location))?;
         let progress = Progress::objects();
