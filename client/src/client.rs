@@ -7,8 +7,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use bytes::Bytes;
-use tokio::sync::watch;
-use tokio::task::JoinHandle;
+use tokio::sync::{Semaphore, watch};
+use tokio::task::coop::unconstrained;
+use tokio::task::{JoinHandle, yield_now};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tonic::transport::Channel;
 use trefoil::model::{NodeId, Token};
@@ -19,6 +20,7 @@ use trefoil_proto::v1::{self, Consistency, Options, Outcome, pipe_answer, pipe_o
 use crate::clock::Timestamps;
 use crate::error::{Error, Result};
 use crate::node::{CONNECT_TIMEOUT, Node, describe, endpoint};
+use crate::pipe::Deadlines;
 use crate::retry::{ATTEMPTS_MAX, Budget, Decision, Failure, Repetition, backoff, decide};
 use crate::routing::{Home, Order, Reach, Topology};
 use crate::schema::SchemaCache;
@@ -38,6 +40,7 @@ pub struct ClientBuilder {
     timeout: Duration,
     attempt_timeout: Duration,
     in_flight_max: usize,
+    requests_max: usize,
 }
 
 impl ClientBuilder {
@@ -66,15 +69,25 @@ impl ClientBuilder {
         self
     }
 
-    /// How long one attempt may take; 3 s if it is not set.
+    /// How long one attempt may take, not counting its wait for a turn; 3 s if it is not set.
     pub fn attempt_timeout(mut self, timeout: Duration) -> ClientBuilder {
         self.attempt_timeout = timeout;
         self
     }
 
     /// How many operations may be in flight to one node; more wait their turn. 1,024 if it is not set.
+    ///
+    /// A request waits for one node at most the attempt timeout, then tries the next. It fails unsent when the time left
+    /// is less than both the attempt timeout and half of its own timeout.
     pub fn in_flight_max(mut self, operations: usize) -> ClientBuilder {
-        self.in_flight_max = operations.max(1);
+        self.in_flight_max = operations.clamp(1, Semaphore::MAX_PERMITS);
+        self
+    }
+
+    /// How many requests may be in flight or waiting, over all nodes; more fail at once with [`Error::Overloaded`].
+    /// 250,000 if it is not set.
+    pub fn requests_max(mut self, requests: usize) -> ClientBuilder {
+        self.requests_max = requests.clamp(1, Semaphore::MAX_PERMITS);
         self
     }
 
@@ -112,6 +125,8 @@ pub(crate) struct Shared {
     /// The last failure to learn the topology.
     trouble: ArcSwap<String>,
     budget: Budget,
+    /// One permit per unfinished request.
+    admission: Semaphore,
     /// Attempts beyond the first of their request.
     retries: AtomicU64,
     /// Requests that needed any.
@@ -167,6 +182,7 @@ impl Client {
             timeout: Duration::from_secs(15),
             attempt_timeout: Duration::from_secs(3),
             in_flight_max: 1_024,
+            requests_max: 250_000,
         }
     }
 
@@ -179,6 +195,7 @@ impl Client {
         let deadline = Instant::now() + settings.timeout;
         let budget = u32::try_from(settings.in_flight_max).unwrap_or(u32::MAX).saturating_mul(2);
         let shared = Arc::new(Shared {
+            admission: Semaphore::new(settings.requests_max),
             settings,
             view: ArcSwapOption::empty(),
             changed: watch::Sender::new(()),
@@ -252,50 +269,71 @@ impl Shared {
         self.timestamps.next(now, self.observed_stamp.load(Ordering::Relaxed))
     }
 
-    /// Sends a request until it succeeds, cannot succeed, or time is up. `again` makes the same operation for another
-    /// attempt: few need one, so none is kept for it. `target` says whose key it is about.
-    pub(crate) async fn execute(
+    /// [`Shared::execute_until`] for a request whose timeout starts now.
+    pub(crate) fn execute(
         &self,
         op: pipe_operation::Op,
         again: impl Fn() -> Result<pipe_operation::Op>,
         target: Option<(&str, Token)>,
         request: &RequestOptions,
-    ) -> Result<pipe_answer::Result> {
-        self.budget.deposit();
-        // The clock is read again only behind a wait.
-        let mut now = Instant::now();
-        let deadline = now + self.timeout(request);
-        let reach = match request.consistency.unwrap_or(self.settings.consistency) {
-            Consistency::LocalQuorum | Consistency::LocalOne | Consistency::Unspecified => Reach::Region,
-            _ => Reach::Anywhere,
-        };
-        let mut attempt = Attempts { started: now, sent: 0, tries: 0, outcome: Outcome::NotApplied };
+    ) -> impl Future<Output = Result<pipe_answer::Result>> {
+        self.execute_until(op, again, target, request, self.deadline(request))
+    }
+
+    /// Sends a request until it succeeds, cannot succeed, or time is up. `again` makes the same operation for another
+    /// attempt: few need one, so none is kept for it. `target` says whose key it is about.
+    ///
+    /// The request is exempt from Tokio's cooperative budget. A task that drives many requests (`join_all`,
+    /// `buffer_unordered`) would otherwise finish 128 per poll and poll all other ready ones in vain, at a quadratic
+    /// cost. A request that is refused or late yields instead, so that a loop of them cannot starve the connections.
+    pub(crate) fn execute_until(
+        &self,
+        op: pipe_operation::Op,
+        again: impl Fn() -> Result<pipe_operation::Op>,
+        target: Option<(&str, Token)>,
+        request: &RequestOptions,
+        deadline: Instant,
+    ) -> impl Future<Output = Result<pipe_answer::Result>> {
+        let deadlines = Deadlines::new(deadline, self.timeout(request), self.settings.attempt_timeout);
         let mut first = Some(op);
-        loop {
-            // A fresh plan for every round: nodes that were down may be back.
-            let plan = match self.plan_now(target, reach) {
-                Some(plan) => plan,
-                None => {
-                    let plan = Box::pin(self.plan(target, reach, deadline)).await;
-                    now = Instant::now();
-                    plan.map_err(|error| attempt.or_no_answer(error))?
-                }
+        unconstrained(async move {
+            // The clock is read again only behind a wait.
+            let mut now = Instant::now();
+            let Ok(_permit) = self.admission.try_acquire() else {
+                yield_now().await;
+                return Err(Error::Overloaded { requests_max: self.settings.requests_max });
             };
-            for node in plan.nodes() {
-                let until = deadline.min(now + self.settings.attempt_timeout);
-                let op = first.take().map_or_else(&again, Ok)?;
-                let failure = match node.call(op, now..until).await {
-                    Ok(answer) => {
-                        self.observe(&answer);
-                        return Ok(answer);
+            self.budget.deposit();
+            let reach = match request.consistency.unwrap_or(self.settings.consistency) {
+                Consistency::LocalQuorum | Consistency::LocalOne | Consistency::Unspecified => Reach::Region,
+                _ => Reach::Anywhere,
+            };
+            let mut attempt = Attempts { started: now, sent: 0, tries: 0, outcome: Outcome::NotApplied };
+            loop {
+                // A fresh plan for every round: nodes that were down may be back.
+                let plan = match self.plan_now(target, reach) {
+                    Some(plan) => plan,
+                    None => {
+                        let plan = Box::pin(self.plan(target, reach, deadlines.request)).await;
+                        now = Instant::now();
+                        plan.map_err(|error| attempt.or_no_answer(error))?
                     }
-                    Err(failure) => failure,
                 };
-                attempt.note(&failure);
-                Box::pin(self.before_next(&mut attempt, failure, request.repetition, deadline)).await?;
-                now = Instant::now();
+                for node in plan.nodes() {
+                    let op = first.take().map_or_else(&again, Ok)?;
+                    let failure = match node.call(op, now, &deadlines).await {
+                        Ok(answer) => {
+                            self.observe(&answer);
+                            return Ok(answer);
+                        }
+                        Err(failure) => failure,
+                    };
+                    attempt.note(&failure);
+                    Box::pin(self.before_next(&mut attempt, failure, request.repetition, &deadlines)).await?;
+                    now = Instant::now();
+                }
             }
-        }
+        })
     }
 
     /// Whether the budget allows one more attempt.
@@ -318,8 +356,9 @@ impl Shared {
         attempt: &mut Attempts,
         failure: Failure,
         repetition: Repetition,
-        deadline: Instant,
+        deadlines: &Deadlines,
     ) -> Result<()> {
+        let deadline = if failure == Failure::QueueTimeout { deadlines.queue } else { deadlines.request };
         let delay = match decide(&failure, repetition) {
             Decision::GiveUp => return Err(attempt.give_up(failure)),
             Decision::NextNode if attempt.tries < ATTEMPTS_MAX => Duration::ZERO,
@@ -329,6 +368,8 @@ impl Shared {
             Decision::NextNode | Decision::Later { .. } => return Err(attempt.give_up(failure)),
         };
         if Instant::now() + delay >= deadline {
+            // A request that starts too late gets here without having waited for anything.
+            yield_now().await;
             return Err(attempt.give_up(failure));
         }
         if !delay.is_zero() {
@@ -453,7 +494,7 @@ struct Attempts {
 impl Attempts {
     fn note(&mut self, failure: &Failure) {
         self.tries += 1;
-        self.sent += u32::from(!matches!(failure, Failure::NotSent(_)));
+        self.sent += u32::from(!matches!(failure, Failure::NotSent(_) | Failure::QueueTimeout));
         if failure.outcome() != Outcome::NotApplied {
             self.outcome = Outcome::Unknown;
         }

@@ -50,6 +50,13 @@ pub enum Error {
         reason: String,
     },
 
+    /// The client already has [`crate::ClientBuilder::requests_max`] unfinished requests. Nothing was sent.
+    #[error("the client already has {requests_max} unfinished requests; send fewer at once, or raise requests_max")]
+    Overloaded {
+        /// The limit.
+        requests_max: usize,
+    },
+
     /// A column of an answer is not what the caller takes it for.
     #[error("column {column}: {reason}")]
     Column {
@@ -64,7 +71,9 @@ impl Error {
     /// For writes: whether anything may have happened. [`Outcome::Unknown`] unless it is certain that nothing did.
     pub fn outcome(&self) -> Outcome {
         match self {
-            Error::Unreachable { .. } | Error::Invalid(_) | Error::Column { .. } => Outcome::NotApplied,
+            Error::Unreachable { .. } | Error::Invalid(_) | Error::Overloaded { .. } | Error::Column { .. } => {
+                Outcome::NotApplied
+            }
             Error::Refused { outcome, .. } | Error::NoAnswer { outcome, .. } => *outcome,
         }
     }
@@ -76,6 +85,7 @@ impl Error {
             Error::Invalid(_) | Error::Column { .. } => Code::InvalidArgument,
             Error::Refused { error, .. } => error.status_code(),
             Error::NoAnswer { .. } => Code::DeadlineExceeded,
+            Error::Overloaded { .. } => Code::ResourceExhausted,
         }
     }
 
@@ -102,7 +112,12 @@ impl Error {
             Error::Unreachable { reason, .. } => {
                 Error::NoAnswer { outcome, waited: Duration::ZERO, attempts: 1, reason }
             }
-            other => other,
+            Error::Invalid(invalid) => {
+                Error::Refused { error: Box::new(v1::Error::invalid(invalid)), outcome, attempts: 1 }
+            }
+            other @ (Error::Overloaded { .. } | Error::Column { .. }) => {
+                Error::NoAnswer { outcome, waited: Duration::ZERO, attempts: 1, reason: other.to_string() }
+            }
         }
     }
 

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use tokio::time::Instant;
 use trefoil::model::Value;
 use trefoil_proto::v1::pipe_answer::Result as Answer;
 use trefoil_proto::v1::pipe_operation::Op;
@@ -11,7 +12,7 @@ use crate::client::{Client, RequestOptions};
 use crate::error::Result;
 use crate::place::{Equal, OfKey, locate};
 use crate::retry::Repetition;
-use crate::schema::TableView;
+use crate::schema::{Sight, TableView};
 use crate::value::IntoValue;
 use crate::write::unexpected;
 
@@ -65,9 +66,9 @@ impl Increment {
     /// Sends it.
     pub async fn send(self) -> Result<WriteResult> {
         let deadline = self.client.shared.deadline(&self.options);
-        let mut sight = self.client.sight(&self.table).await?;
+        let mut sight = Sight::new(self.client.table_until(&self.table, Some(deadline)).await?);
         loop {
-            match self.send_to(&sight.view).await {
+            match self.send_to(&sight.view, deadline).await {
                 // A view that is out of date heals only what was surely not done.
                 Err(error) if error.outcome() == trefoil_proto::v1::Outcome::NotApplied => {
                     sight.renew(&self.client, error, deadline).await?;
@@ -77,7 +78,7 @@ impl Increment {
         }
     }
 
-    async fn send_to(&self, view: &TableView) -> Result<WriteResult> {
+    async fn send_to(&self, view: &TableView, deadline: Instant) -> Result<WriteResult> {
         let key: OfKey<Equal<'_>> = self.key.iter().map(|(name, value)| (name.as_str(), value)).collect();
         let located = locate(view, &key, &[])?;
         let Some((key, partition)) = located.partition else {
@@ -95,7 +96,7 @@ impl Increment {
             }))
         };
         let target = Some((view.keyspace.as_str(), key.token()));
-        match shared.execute(op(), || Ok(op()), target, &self.options).await? {
+        match shared.execute_until(op(), || Ok(op()), target, &self.options, deadline).await? {
             Answer::Write(result) => Ok(result),
             other => Err(unexpected(&other)),
         }

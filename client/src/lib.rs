@@ -47,6 +47,7 @@ mod retry;
 mod routing;
 mod row;
 mod schema;
+mod schema_fetch;
 mod select;
 #[cfg(test)]
 mod tests;

@@ -1,6 +1,5 @@
 //! One node: a warm channel with one pipe, kept up for as long as the node is part of the cluster.
 
-use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,7 +12,7 @@ use trefoil_proto::MESSAGE_BYTES_MAX;
 use trefoil_proto::v1::data_client::DataClient;
 use trefoil_proto::v1::{PipeResponse, pipe_operation};
 
-use crate::pipe::{Answer, Pipe};
+use crate::pipe::{Answer, Deadlines, Pipe};
 use crate::retry::{Failure, backoff};
 
 /// Windows, fixed on both sides: with small or adaptive ones the transport takes many small answers for an attack.
@@ -75,9 +74,9 @@ impl Node {
     }
 
     /// See [`Pipe::call`].
-    pub(crate) async fn call(&self, op: pipe_operation::Op, time: Range<Instant>) -> Answer {
+    pub(crate) async fn call(&self, op: pipe_operation::Op, now: Instant, deadlines: &Deadlines) -> Answer {
         match self.up.load_full() {
-            Some(up) => up.pipe.call(op, time).await,
+            Some(up) => up.pipe.call(op, now, deadlines).await,
             None => Err(Failure::NotSent(format!("no connection to {}", self.address))),
         }
     }

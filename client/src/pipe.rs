@@ -9,10 +9,11 @@
 //! and is dropped. No task and no map lookup per operation; its deadline is one timer of the runtime.
 //!
 //! **Invariant:** an operation is either in the queue (not sent, nothing can have happened), or sent (the outcome is
-//! unknown until the answer). When a stream ends, every waiting caller is told which.
+//! unknown until the answer). When a stream ends, every waiting caller is told which. No operation is sent after its
+//! deadline.
 
+use std::cell::LazyCell;
 use std::collections::VecDeque;
-use std::ops::Range;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
@@ -21,7 +22,7 @@ use std::time::Duration;
 use futures_util::Stream;
 use parking_lot::Mutex;
 use slab::Slab;
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::{Semaphore, SemaphorePermit, oneshot};
 use tokio::time::{Instant, timeout_at};
 use trefoil_proto::MESSAGE_BYTES_MAX;
 use trefoil_proto::sequence::SequenceBuilder;
@@ -37,6 +38,27 @@ const MESSAGE_BYTES_FULL: usize = 64 << 10;
 
 /// The answer of one operation, or how it failed.
 pub(crate) type Answer = Result<pipe_answer::Result, Failure>;
+
+/// The time limits of one request.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Deadlines {
+    /// The request has ended by this time, with all its attempts.
+    pub(crate) request: Instant,
+    /// It waits for a free slot no longer than this.
+    pub(crate) queue: Instant,
+    /// The limit for one attempt, and separately for one wait in a node's queue.
+    attempt: Duration,
+}
+
+impl Deadlines {
+    /// The limits of a request whose `timeout` ends at `request`.
+    ///
+    /// Queueing stops early enough to leave a full attempt, or half of the timeout. Under sustained overload the head of
+    /// a queue is always about to expire: without that reserve, every request sent would time out on the node.
+    pub(crate) fn new(request: Instant, timeout: Duration, attempt: Duration) -> Deadlines {
+        Deadlines { request, queue: request - attempt.min(timeout / 2), attempt }
+    }
+}
 
 /// One stream's operations. Shared by callers, the request stream and the reader of answers.
 #[derive(Debug)]
@@ -63,6 +85,7 @@ struct State {
 struct Slot {
     generation: u32,
     progress: Progress,
+    deadline: Instant,
     caller: oneshot::Sender<Answer>,
 }
 
@@ -83,18 +106,15 @@ impl Pipe {
         Outgoing(self.clone())
     }
 
-    /// Sends an operation and waits for its answer. `time` reaches from now to the deadline.
-    pub(crate) async fn call(&self, op: pipe_operation::Op, time: Range<Instant>) -> Answer {
-        let deadline = time.end;
+    /// Sends an operation and waits for its answer. The attempt's time starts once it has a slot.
+    pub(crate) async fn call(&self, op: pipe_operation::Op, now: Instant, deadlines: &Deadlines) -> Answer {
         // Nearly always there is one, and then no timer is needed for it.
         let (_permit, now) = match self.permits.try_acquire() {
-            Ok(permit) => (permit, time.start),
-            Err(_) => match Box::pin(timeout_at(deadline, self.permits.acquire())).await {
-                Ok(Ok(permit)) => (permit, Instant::now()),
-                _ => return Err(Failure::NotSent("too many operations in flight to the node".to_owned())),
-            },
+            Ok(permit) => (permit, now),
+            Err(_) => Box::pin(self.wait_for_permit(deadlines.queue.min(now + deadlines.attempt))).await?,
         };
-        let Some((mut ticket, mut answer)) = self.enqueue(op, deadline.saturating_duration_since(now)) else {
+        let deadline = deadlines.request.min(now + deadlines.attempt);
+        let Some((mut ticket, mut answer)) = self.enqueue(op, deadline) else {
             return Err(Failure::NotSent("the connection has ended".to_owned()));
         };
         match timeout_at(deadline, &mut answer).await {
@@ -111,7 +131,16 @@ impl Pipe {
         }
     }
 
-    fn enqueue(&self, op: pipe_operation::Op, wait: Duration) -> Option<(Ticket<'_>, oneshot::Receiver<Answer>)> {
+    /// A permit, and the time at which it was obtained.
+    async fn wait_for_permit(&self, until: Instant) -> Result<(SemaphorePermit<'_>, Instant), Failure> {
+        match (timeout_at(until, self.permits.acquire()).await, Instant::now()) {
+            (Ok(Ok(permit)), now) if now < until => Ok((permit, now)),
+            (Ok(Err(_)), _) => Err(Failure::NotSent("the connection has ended".to_owned())),
+            _ => Err(Failure::QueueTimeout),
+        }
+    }
+
+    fn enqueue(&self, op: pipe_operation::Op, deadline: Instant) -> Option<(Ticket<'_>, oneshot::Receiver<Answer>)> {
         let (caller, answer) = oneshot::channel();
         let mut state = self.state.lock();
         if state.closed {
@@ -119,10 +148,10 @@ impl Pipe {
         }
         state.generation = state.generation.wrapping_add(1);
         let generation = state.generation;
-        let slot = state.slots.insert(Slot { generation, progress: Progress::Queued, caller });
+        let slot = state.slots.insert(Slot { generation, progress: Progress::Queued, deadline, caller });
         let id = u64::from(generation) << 32 | slot as u64;
-        let timeout_ms = server_timeout_ms(wait);
-        state.queue.push_back(PipeOperation { id, timeout_ms, op: Some(op) });
+        state.queue.push_back(PipeOperation { id, timeout_ms: 0, op: Some(op) });
+        state.trim_queue();
         let sender = state.sender.take();
         drop(state);
         if let Some(sender) = sender {
@@ -153,6 +182,7 @@ impl Pipe {
         let slots = std::mem::take(&mut state.slots);
         let sender = state.sender.take();
         drop(state);
+        self.permits.close();
         for (_, slot) in slots {
             let failure = match slot.progress {
                 Progress::Queued => Failure::NotSent(reason.to_owned()),
@@ -169,9 +199,15 @@ impl Pipe {
 impl State {
     /// Ends the use of a slot, if the id is that of its present use.
     fn take(&mut self, id: u64) -> Option<Slot> {
-        let at = (id & u64::from(u32::MAX)) as usize;
-        let current = self.slots.get(at).is_some_and(|slot| u64::from(slot.generation) == id >> 32);
-        current.then(|| self.slots.remove(at))
+        slot_of(&self.slots, id).map(|at| self.slots.remove(at))
+    }
+
+    /// Removes abandoned operations once they are most of the queue, so that it stays bounded while the stream is
+    /// stalled. The amortized cost per operation is constant.
+    fn trim_queue(&mut self) {
+        if self.queue.len() > 2 * self.slots.len() {
+            self.queue.retain(|queued| slot_of(&self.slots, queued.id).is_some());
+        }
     }
 
     fn refuse(&mut self, id: u64, error: v1::Error) {
@@ -182,14 +218,15 @@ impl State {
     }
 
     fn next_message(&mut self) -> Option<PipeRequest> {
+        let now = LazyCell::new(Instant::now);
         while self.message.count() < MESSAGE_OPERATIONS_MAX
             && self.message.bytes() < MESSAGE_BYTES_FULL
-            && let Some(next) = self.queue.pop_front()
+            && let Some(mut next) = self.queue.pop_front()
         {
-            let at = (next.id & u64::from(u32::MAX)) as usize;
-            let slot = self.slots.get_mut(at).filter(|slot| u64::from(slot.generation) == next.id >> 32);
-            // Its caller may have gone.
-            let Some(slot) = slot else { continue };
+            // Its caller may have left, or may not have noticed yet that the deadline has passed.
+            let slot = slot_of(&self.slots, next.id).map(|at| &mut self.slots[at]);
+            let Some(slot) = slot.filter(|slot| *now < slot.deadline) else { continue };
+            next.timeout_ms = server_timeout_ms(slot.deadline - *now);
             let is_first = self.message.count() == 0;
             let room = if is_first { MESSAGE_BYTES_MAX } else { MESSAGE_BYTES_FULL - self.message.bytes() };
             match self.message.push(&next, room) {
@@ -204,6 +241,12 @@ impl State {
         }
         (self.message.count() > 0).then(|| self.message.take())
     }
+}
+
+/// The index of the slot that `id` names, unless the slot was freed or reused since.
+fn slot_of(slots: &Slab<Slot>, id: u64) -> Option<usize> {
+    let at = (id & u64::from(u32::MAX)) as usize;
+    slots.get(at).is_some_and(|slot| u64::from(slot.generation) == id >> 32).then_some(at)
 }
 
 fn too_large(bytes: usize) -> v1::Error {

@@ -26,6 +26,8 @@ const BACKOFF_MAX: Duration = Duration::from_secs(1);
 pub(crate) enum Failure {
     /// It was never handed to the connection.
     NotSent(String),
+    /// It was never handed to the connection, because no slot became free in time.
+    QueueTimeout,
     /// The connection ended between the request and its answer.
     Lost,
     /// There was no answer in time.
@@ -38,7 +40,7 @@ impl Failure {
     /// What became of a write.
     pub(crate) fn outcome(&self) -> Outcome {
         match self {
-            Failure::NotSent(_) => Outcome::NotApplied,
+            Failure::NotSent(_) | Failure::QueueTimeout => Outcome::NotApplied,
             Failure::Lost | Failure::NoAnswer => Outcome::Unknown,
             Failure::Refused(error) => error.outcome(),
         }
@@ -48,6 +50,9 @@ impl Failure {
     pub(crate) fn reason(&self) -> String {
         match self {
             Failure::NotSent(reason) => reason.clone(),
+            Failure::QueueTimeout => {
+                "timed out in the client's queue for an overloaded node; send fewer requests at once".to_owned()
+            }
             Failure::Lost => "the connection was lost".to_owned(),
             Failure::NoAnswer => "the node did not answer in time".to_owned(),
             Failure::Refused(error) => error.message.clone(),
@@ -85,7 +90,7 @@ pub(crate) fn decide(failure: &Failure, repetition: Repetition) -> Decision {
     let later = Decision::Later { at_least: Duration::ZERO };
     let safe = repetition == Repetition::Safe || failure.outcome() == Outcome::NotApplied;
     match failure {
-        Failure::NotSent(_) => Decision::NextNode,
+        Failure::NotSent(_) | Failure::QueueTimeout => Decision::NextNode,
         _ if !safe => Decision::GiveUp,
         Failure::Lost | Failure::NoAnswer => later,
         Failure::Refused(error) => match (error.status_code(), error.kind()) {
@@ -154,6 +159,7 @@ mod tests {
         let aborted = || Failure::Refused(v1::Error::new(Code::Aborted, "", Outcome::Unknown));
         let cases = [
             (Failure::NotSent(String::new()), Decision::NextNode, Decision::NextNode),
+            (Failure::QueueTimeout, Decision::NextNode, Decision::NextNode),
             (Failure::Lost, later(0), Decision::GiveUp),
             (Failure::NoAnswer, later(0), Decision::GiveUp),
             (timeout(), later(0), Decision::GiveUp),

@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::RwLock;
-use tokio::time::{Instant, sleep};
+use tokio::task::coop::unconstrained;
+use tokio::time::{Instant, sleep_until};
 use tonic::Code;
 use trefoil::model::{Column, Table, UserTypes};
 use trefoil_proto::MESSAGE_BYTES_MAX;
@@ -20,6 +21,7 @@ use crate::client::Client;
 use crate::error::{Error, Result};
 use crate::retry::backoff;
 use crate::row::Heading;
+use crate::schema_fetch::Fetches;
 
 /// A table as the client has seen it last.
 #[derive(Debug)]
@@ -66,6 +68,7 @@ impl TableView {
 #[derive(Debug, Default)]
 pub(crate) struct SchemaCache {
     tables: RwLock<BTreeMap<String, Arc<TableView>>>,
+    pub(crate) fetches: Fetches,
 }
 
 /// How often a table is looked at anew for one request.
@@ -81,6 +84,10 @@ pub(crate) struct Sight {
 }
 
 impl Sight {
+    pub(crate) fn new(view: Arc<TableView>) -> Sight {
+        Sight { view, renewals: 0, doubtful: false }
+    }
+
     /// Fetches the table anew if that may heal the error, else gives the error back.
     ///
     /// While a change of the schema spreads, the node that was asked for the table may be ahead of the one that takes the
@@ -93,12 +100,13 @@ impl Sight {
             return Err(self.doubt(error));
         }
         self.renewals += 1;
-        let fetched = Box::pin(client.refresh_table(&self.view.name())).await.map_err(|error| self.doubt(error))?;
+        let fetched =
+            Box::pin(client.fetch_table(&self.view.name(), Some(deadline))).await.map_err(|error| self.doubt(error))?;
         if fetched.reference == self.view.reference {
             if is_local {
                 return Err(self.doubt(error));
             }
-            sleep(backoff(self.renewals, 1.0)).await;
+            unconstrained(sleep_until(deadline.min(Instant::now() + backoff(self.renewals, 1.0)))).await;
         }
         self.view = fetched;
         Ok(())
@@ -111,16 +119,21 @@ impl Sight {
 
 impl Client {
     pub(crate) async fn sight(&self, name: &str) -> Result<Sight> {
-        Ok(Sight { view: self.table(name).await?, renewals: 0, doubtful: false })
+        self.table_until(name, None).await.map(Sight::new)
     }
 
     /// The table called `keyspace.table`, as seen last; fetched if it has not been seen yet.
     pub async fn table(&self, name: &str) -> Result<Arc<TableView>> {
+        self.table_until(name, None).await
+    }
+
+    /// [`Client::table`] within a request's deadline, or else within the client's timeout.
+    pub(crate) async fn table_until(&self, name: &str, deadline: Option<Instant>) -> Result<Arc<TableView>> {
         if let Some(table) = self.shared.schema.tables.read().get(name) {
             return Ok(table.clone());
         }
         // Apart, so that whoever waits for an answer does not carry along what a look at the schema takes.
-        Box::pin(self.refresh_table(name)).await
+        Box::pin(self.fetch_table(name, deadline)).await
     }
 
     /// The table called `keyspace.table`, as it is now.

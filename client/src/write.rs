@@ -4,6 +4,7 @@ use std::cell::LazyCell;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use tokio::task::coop::unconstrained;
 use tokio::time::{Instant, sleep};
 use trefoil::model::{ColumnKind, Token, Value};
 use trefoil_proto::convert::value;
@@ -21,7 +22,7 @@ use crate::client::{Client, RequestOptions};
 use crate::error::{Error, Result};
 use crate::place::{Comparison, Equal, Limit, OfKey, encode, locate};
 use crate::retry::{Decision, Failure, Repetition, backoff, decide};
-use crate::schema::TableView;
+use crate::schema::{Sight, TableView};
 use crate::value::IntoValue;
 
 /// How many times the failed writes of a batch are sent, at most.
@@ -222,16 +223,16 @@ impl Write {
         let timestamp_us = self.timestamp_us.unwrap_or_else(|| self.client.shared.next_timestamp());
         let id = self.request_id.unwrap_or_else(|| self.client.shared.next_request_id());
         let deadline = self.client.shared.deadline(&self.options);
-        let mut sight = self.client.sight(&self.table).await?;
+        let mut sight = Sight::new(self.client.table_until(&self.table, Some(deadline)).await?);
         loop {
-            match self.send_to(&sight.view, id, timestamp_us).await {
+            match self.send_to(&sight.view, id, timestamp_us, deadline).await {
                 Err(error) => sight.renew(&self.client, error, deadline).await?,
                 result => return result,
             }
         }
     }
 
-    async fn send_to(&self, view: &TableView, id: u128, timestamp_us: i64) -> Result<WriteResult> {
+    async fn send_to(&self, view: &TableView, id: u128, timestamp_us: i64, deadline: Instant) -> Result<WriteResult> {
         let shared = &self.client.shared;
         let operation = || {
             let (token, mutation) = self.build(view)?;
@@ -241,7 +242,7 @@ impl Write {
         };
         let (token, op) = operation()?;
         let again = || operation().map(|(_, op)| op);
-        match shared.execute(op, again, Some((&view.keyspace, token)), &self.options).await? {
+        match shared.execute_until(op, again, Some((&view.keyspace, token)), &self.options, deadline).await? {
             Answer::Write(result) => Ok(result),
             other => Err(unexpected(&other)),
         }
@@ -358,21 +359,28 @@ impl Batch {
                 Err(error) => pending.iter().map(|_| Err(error.clone())).collect(),
             };
             pending = self.sort_out(&pending, items, &mut progress);
-            if progress.stale && !pending.is_empty() {
-                Box::pin(self.refresh_tables(&pending)).await?;
-                progress.stale = false;
+            if progress.stale
+                && let Err(error) = Box::pin(self.refresh_tables(&pending, deadline)).await
+            {
+                // An error for the whole batch would say that none of it was applied.
+                if progress.is_untouched() {
+                    return Err(error);
+                }
+                break;
             }
-            if Instant::now() + progress.delay < deadline && !pending.is_empty() {
-                sleep(progress.delay).await;
+            progress.stale = false;
+            if pending.is_empty() || Instant::now() + progress.delay >= deadline {
+                break;
             }
+            unconstrained(sleep(progress.delay)).await;
         }
         Ok(progress.results.into_iter().flatten().collect())
     }
 
-    async fn refresh_tables(&self, places: &[usize]) -> Result<()> {
+    async fn refresh_tables(&self, places: &[usize], deadline: Instant) -> Result<()> {
         let tables: BTreeSet<&str> = places.iter().map(|place| self.writes[*place].table.as_str()).collect();
         for table in tables {
-            self.client.refresh_table(table).await?;
+            self.client.fetch_table(table, Some(deadline)).await?;
         }
         Ok(())
     }
@@ -389,16 +397,14 @@ impl Batch {
         let mut target = None;
         for &place in places {
             let write = &self.writes[place];
-            let view = self.client.table(&write.table).await?;
+            let view = self.client.table_until(&write.table, Some(deadline)).await?;
             let (token, mutation) = write.build(&view).map_err(|error| at_index(error, place))?;
             target.get_or_insert_with(|| (view.keyspace.clone(), token));
             mutations.push(mutation);
         }
         let op = Op::Batch(Box::new(BatchRequest { options: Some(options.clone()), mutations }));
         let target = target.as_ref().map(|(keyspace, token)| (keyspace.as_str(), *token));
-        let timeout = Some(deadline.saturating_duration_since(Instant::now()));
-        match shared.execute(op.clone(), || Ok(op.clone()), target, &RequestOptions { timeout, ..self.options }).await?
-        {
+        match shared.execute_until(op.clone(), || Ok(op.clone()), target, &self.options, deadline).await? {
             Answer::Batch(batch) if batch.items.len() == places.len() => {
                 Ok(batch.items.into_iter().map(|item| item_result(item.result)).collect())
             }
@@ -406,7 +412,7 @@ impl Batch {
         }
     }
 
-    /// Keeps what is final; the places of what is to be sent again.
+    /// Records the latest result of each write; returns the places of those to retry.
     fn sort_out(&self, places: &[usize], items: Vec<Result<WriteResult>>, progress: &mut Progress) -> Vec<usize> {
         let mut at_least = Duration::ZERO;
         let mut again = Vec::new();
@@ -433,8 +439,9 @@ impl Batch {
                     at_least = at_least.max(asked);
                     again.push(place);
                 }
-                _ => progress.results[place] = Some(item),
+                _ => {}
             }
+            progress.results[place] = Some(item);
         }
         progress.delay = at_least + backoff(progress.round, rand::random_range(0.0..=1.0));
         again
@@ -458,6 +465,11 @@ impl Progress {
     fn new(writes: usize) -> Progress {
         let results = (0..writes).map(|_| None).collect();
         Progress { round: 0, results, doubtful: vec![false; writes], stale: false, delay: Duration::ZERO }
+    }
+
+    /// Whether it is certain that no write was applied.
+    fn is_untouched(&self) -> bool {
+        !self.doubtful.contains(&true) && self.results.iter().flatten().all(Result::is_err)
     }
 }
 

@@ -22,11 +22,16 @@ use trefoil_proto::v1::{ColumnKind, PipeAnswer, PipeRequest, PipeResponse, Scala
 
 use crate::Client;
 
+/// The version of a table that no longer exists.
+pub(super) const DROPPED: u64 = 0;
+
 /// What a node does with an operation.
 pub(super) enum Reply {
     Answer(Answer),
     /// Ends the stream without an answer.
     HangUp,
+    /// Never answers.
+    Silence,
 }
 
 /// (node, operation, how many came before it at all nodes)
@@ -35,6 +40,7 @@ type Handler = dyn Fn(u32, &Op, u64) -> Reply + Send + Sync;
 struct Script {
     handler: Box<Handler>,
     seen: Mutex<Vec<(u32, Op)>>,
+    describes: AtomicU64,
 }
 
 pub(super) struct Cluster {
@@ -56,7 +62,8 @@ struct FakeNode {
 
 impl Cluster {
     pub(super) async fn start(handler: impl Fn(u32, &Op, u64) -> Reply + Send + Sync + 'static) -> Cluster {
-        let script = Arc::new(Script { handler: Box::new(handler), seen: Mutex::default() });
+        let script =
+            Arc::new(Script { handler: Box::new(handler), seen: Mutex::default(), describes: AtomicU64::new(0) });
         let (table_version, pipes) = (Arc::new(AtomicU64::new(1)), Arc::new(AtomicU64::new(0)));
         let (topology, receiver) = watch::channel(Topology::default());
         let mut nodes = Vec::new();
@@ -89,6 +96,11 @@ impl Cluster {
     /// The operations that came, with the node each came to.
     pub(super) fn seen(&self) -> Vec<(u32, Op)> {
         self.script.seen.lock().clone()
+    }
+
+    /// How many times a table was fetched.
+    pub(super) fn describes(&self) -> u64 {
+        self.script.describes.load(Ordering::Relaxed)
     }
 
     pub(super) fn change(&self, change: impl FnOnce(&mut Topology)) {
@@ -160,6 +172,7 @@ impl FakeNode {
                         response.push(PipeAnswer { id: operation.id, result: Some(result) });
                     }
                     Reply::HangUp => return,
+                    Reply::Silence => {}
                 }
             }
             if answers.send(Ok(response.into_iter().collect())).await.is_err() {
@@ -271,9 +284,13 @@ impl v1::schema_server::Schema for FakeNode {
         Err(Status::unimplemented("not needed"))
     }
 
-    /// `ks.t (p text, c int, s text static, v int, primary key (p, c))`, c descending.
+    /// `ks.t (p text, c int, s text static, v int, primary key (p, c))`, c descending. A fetch of `ks.hung` never ends.
     async fn describe(&self, request: Request<v1::DescribeRequest>) -> Result<Response<v1::DescribeResponse>, Status> {
-        if request.get_ref().table != "t" {
+        self.script.describes.fetch_add(1, Ordering::Relaxed);
+        if request.get_ref().table == "hung" {
+            std::future::pending::<()>().await;
+        }
+        if request.get_ref().table != "t" || self.table_version.load(Ordering::Relaxed) == DROPPED {
             return Ok(Response::new(v1::DescribeResponse::default()));
         }
         let column = |id, name: &str, scalar: Scalar, kind: ColumnKind| v1::Column {

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 mod fake;
+mod overload;
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
