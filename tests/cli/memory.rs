@@ -36,6 +36,8 @@ pub enum Fate {
     Unavailable,
     /// It is done, but the connection ends before the answer.
     Lost,
+    /// It is neither done nor answered.
+    Ignored,
 }
 
 /// What happens to the n-th operation.
@@ -96,6 +98,7 @@ impl Memory {
             for operation in request.decode().unwrap() {
                 let id = operation.id;
                 let result = match (self.fates)(self.operations.fetch_add(1, Ordering::Relaxed)) {
+                    Fate::Ignored => continue,
                     Fate::Unavailable => {
                         Answer::Error(Box::new(v1::Error::new(Code::Unavailable, "not now", Outcome::NotApplied)))
                     }

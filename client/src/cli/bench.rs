@@ -1,7 +1,7 @@
 //! `trefoil bench`: reads and writes of single rows at random, timed.
 //!
 //! With `--rate` the loop is open: operation i begins at i / rate whether or not the cluster keeps up, and its time counts
-//! from then, so that a stall shows in all the operations it delays. With `--in-flight` the loop is closed: so many workers
+//! from then, so that a stall shows in all the operations it delays; those more than a second late are shed. With `--in-flight` the loop is closed: so many workers
 //! do one operation after the other.
 
 mod load;
@@ -26,6 +26,8 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 const IN_FLIGHT: u32 = 256;
 /// Operations in flight of an open loop, at most; those that come later wait, and their time runs.
 const OPEN_IN_FLIGHT_MAX: u32 = 8_192;
+/// Operations sent to one node at once, as in a client with default settings; more wait in the client.
+const NODE_IN_FLIGHT_MAX: usize = 1_024;
 
 /// What is done.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -54,11 +56,12 @@ pub enum Durable {
   trefoil bench write --in-flight 256 --duration 20s
   trefoil bench mixed --rate 5000 --consistency QUORUM --json
 
-JSON fields: ops, errors, retries, ops_per_s, p50_us, p90_us, p99_us, p999_us, max_us, cpu_us_per_op (this process alone).")]
+JSON fields: ops, errors, shed (never sent), unfinished (abandoned 2 s after the end), retries, ops_per_s, p50_us,
+p90_us, p99_us, p999_us, max_us, cpu_us_per_op (this process alone).")]
 pub struct Bench {
     /// What to do
     kind: Kind,
-    /// Operations per second that are begun, come what may
+    /// Operations per second to begin; those more than a second late are shed
     #[arg(long, value_name = "R", conflicts_with = "in_flight", value_parser = clap::value_parser!(u32).range(1..=10_000_000))]
     rate: Option<u32>,
     /// Operations in flight at any time [default: 256, unless there is a rate]
@@ -94,15 +97,15 @@ impl Bench {
     /// Does it.
     pub async fn run(self, global: &Global) -> Result<()> {
         let in_flight = self.in_flight.unwrap_or(if self.rate.is_some() { OPEN_IN_FLIGHT_MAX } else { IN_FLIGHT });
-        let client = global.connect_with(TIMEOUT, in_flight as usize).await?;
+        let client = global.connect_with(TIMEOUT, NODE_IN_FLIGHT_MAX).await?;
         let table = self.make_table(&client).await?;
         let workload = Workload::new(&client, table, self.keys, self.value_bytes as usize);
         if self.kind != Kind::Write && !self.no_fill {
             output::note(&format!("writing {} keys", self.keys));
             let filled = workload.fill(in_flight.min(IN_FLIGHT)).await;
-            if let Some(last) = filled.last_error {
+            if filled.ops < self.keys {
                 // Reads of what is not there would be measured as if they had found something.
-                return Err(Error::Fill { errors: filled.errors, keys: self.keys, last });
+                return Err(Error::Fill { errors: self.keys - filled.ops, keys: self.keys, last: filled.failure() });
             }
         }
         let how = match self.rate {
@@ -112,8 +115,9 @@ impl Bench {
         output::note(&format!("{how} for {:?}", self.duration));
         let pace = Pace::new(self.rate, self.duration);
         let measured = workload.measure(self.kind, pace, in_flight).await;
-        if let (Some(last), 0) = (&measured.last_error, measured.ops) {
-            return Err(Error::Bench { errors: measured.errors, last: last.clone() });
+        let errors = measured.errors + measured.shed + measured.unfinished;
+        if measured.ops == 0 && errors > 0 {
+            return Err(Error::Bench { errors, last: measured.failure() });
         }
         output::line(&if global.json { self.as_json(&measured).to_string() } else { text(&measured) })
     }
@@ -146,6 +150,8 @@ impl Bench {
             "elapsed_ms": measured.elapsed.as_millis() as u64,
             "ops": measured.ops,
             "errors": measured.errors,
+            "shed": measured.shed,
+            "unfinished": measured.unfinished,
             "last_error": measured.last_error,
             "retries": measured.retries,
             "ops_per_s": round(measured.ops_per_s()),
@@ -166,7 +172,7 @@ fn round(value: f64) -> f64 {
 fn text(measured: &Measured) -> String {
     let at = |quantile: f64| measured.latency_us.value_at_quantile(quantile);
     let mut text = format!(
-        "{} operations in {:.1} s: {:.0}/s, {} errors, {} retries\n\
+        "{} operations in {:.1} s: {:.0}/s, {} errors, {} retries, {} shed, {} unfinished\n\
          latency  p50 {} us, p90 {} us, p99 {} us, p99.9 {} us, max {} us\n\
          CPU of this process  {:.1} us per operation",
         measured.ops,
@@ -174,6 +180,8 @@ fn text(measured: &Measured) -> String {
         measured.ops_per_s(),
         measured.errors,
         measured.retries,
+        measured.shed,
+        measured.unfinished,
         at(0.5),
         at(0.9),
         at(0.99),

@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use hdrhistogram::Histogram;
+use tokio::time::timeout;
 use trefoil_client::{Client, Error as ClientError};
 
 use super::Kind;
@@ -16,6 +17,9 @@ use super::process::cpu_time;
 const POOL_BYTES: usize = 4 << 20;
 /// The longest time that is told apart; longer ones count as this.
 const LATENCY_US_MAX: u64 = 600_000_000;
+
+/// How long after the end of a run its operations are still waited for.
+const GRACE: Duration = Duration::from_secs(2);
 
 /// Rows to read and write.
 pub struct Workload<'a> {
@@ -35,6 +39,10 @@ pub struct Measured {
     pub errors: u64,
     /// Why the last one did.
     pub last_error: Option<String>,
+    /// How many were never sent, because the cluster did not keep up.
+    pub shed: u64,
+    /// How many had begun and were abandoned at the end of the run.
+    pub unfinished: u64,
     /// Attempts beyond the first.
     pub retries: u64,
     /// From the first begin to the last end.
@@ -49,6 +57,11 @@ impl Measured {
     /// Operations that succeeded, by the time all took.
     pub fn ops_per_s(&self) -> f64 {
         self.ops as f64 / self.elapsed.as_secs_f64().max(0.001)
+    }
+
+    /// Why operations did not succeed.
+    pub fn failure(&self) -> String {
+        self.last_error.clone().unwrap_or_else(|| "the cluster did not answer in time; see `trefoil status`".to_owned())
     }
 
     /// What one operation cost this process.
@@ -96,15 +109,22 @@ impl<'a> Workload<'a> {
             ops: 0,
             errors: 0,
             last_error: None,
+            shed: 0,
+            unfinished: 0,
             retries: 0,
             elapsed: Duration::ZERO,
             latency_us: histogram(),
             cpu: Duration::ZERO,
         });
         let clock = pace.start();
-        join_all((0..in_flight).map(|_| self.work(&clock, &choose, &measured))).await;
+        let workers = join_all((0..in_flight).map(|_| self.work(&clock, &choose, &measured)));
+        // Workers that are cut off have counted their operations as unfinished.
+        let _ = timeout(pace.duration().map_or(Duration::MAX, |duration| duration + GRACE), workers).await;
         let mut measured = measured.into_inner();
         measured.elapsed = clock.started.elapsed();
+        if let Pace::Open { operations, .. } = pace {
+            measured.shed = operations - measured.ops - measured.errors - measured.unfinished;
+        }
         measured.retries = self.client.retries() - retries;
         measured.cpu = cpu_time().saturating_sub(cpu);
         measured
@@ -113,13 +133,16 @@ impl<'a> Workload<'a> {
     /// One worker: one operation after the other.
     async fn work(&self, clock: &Clock, choose: &impl Fn(u64) -> Operation, measured: &RefCell<Measured>) {
         while let Some((number, begin)) = clock.next().await {
+            measured.borrow_mut().unfinished += 1;
             let result = self.operate(choose(number)).await;
             let mut measured = measured.borrow_mut();
+            measured.unfinished -= 1;
             match result {
                 Ok(()) => {
                     measured.ops += 1;
                     measured.latency_us.saturating_record(begin.elapsed().as_micros() as u64);
                 }
+                Err(ClientError::NoAnswer { attempts: 0, .. } | ClientError::Overloaded { .. }) => measured.shed += 1,
                 Err(error) => {
                     measured.errors += 1;
                     measured.last_error = Some(error.to_string());

@@ -1,13 +1,20 @@
 //! When operations begin.
 
+use std::cell::Cell;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use tokio::sync::Semaphore;
+use tokio::task::coop::unconstrained;
 
 /// The clock of the runtime ticks in milliseconds, too coarse for latencies; a thread can sleep for less.
 const STEP: Duration = Duration::from_micros(250);
+
+/// An operation of an open loop that is later than this is shed.
+const LAG_MAX: Duration = Duration::from_secs(1);
+
+/// At the end of an open loop, a backlog of more operations than this is shed.
+const FINAL_BACKLOG_MAX: u64 = 1_024;
 
 /// When operations begin.
 #[derive(Debug, Clone, Copy)]
@@ -34,23 +41,30 @@ impl Pace {
         }
     }
 
+    /// For how long operations begin, if that is limited.
+    pub fn duration(self) -> Option<Duration> {
+        match self {
+            Pace::Closed(duration) => Some(duration),
+            Pace::Open { rate, operations } => Some(offset(operations, rate)),
+            Pace::Counted(_) => None,
+        }
+    }
+
     /// Starts the clock.
     pub fn start(self) -> Clock {
-        let started = Instant::now();
-        let due = Arc::new(Semaphore::new(0));
-        let stop = Arc::new(AtomicBool::new(false));
+        let clock = Clock::new(self, Instant::now());
         if let Pace::Open { rate, operations } = self {
-            let (due, stop) = (due.clone(), stop.clone());
-            std::thread::spawn(move || release(started, rate, operations, &due, &stop));
+            let (started, due) = (clock.started, clock.due.clone());
+            std::thread::spawn(move || release(started, rate, operations, &due));
         }
-        Clock { pace: self, started, due, stop, next: std::cell::Cell::new(0) }
+        clock
     }
 }
 
 /// Lets operations begin as their time comes.
-fn release(started: Instant, rate: u32, operations: u64, due: &Semaphore, stop: &AtomicBool) {
+fn release(started: Instant, rate: u32, operations: u64, due: &Semaphore) {
     let mut released = 0;
-    while released < operations && !stop.load(Ordering::Relaxed) {
+    while released < operations && !due.is_closed() {
         let elapsed = started.elapsed();
         let reached = ((elapsed.as_secs_f64() * f64::from(rate)) as u64 + 1).min(operations);
         due.add_permits((reached - released) as usize);
@@ -70,32 +84,48 @@ pub struct Clock {
     pace: Pace,
     /// When it was started.
     pub started: Instant,
+    /// One permit per operation that is due; closed when no more are to begin.
     due: Arc<Semaphore>,
-    stop: Arc<AtomicBool>,
-    next: std::cell::Cell<u64>,
+    next: Cell<u64>,
 }
 
 impl Drop for Clock {
     fn drop(&mut self) {
-        self.stop.store(true, Ordering::Relaxed);
+        self.due.close();
     }
 }
 
 impl Clock {
+    fn new(pace: Pace, started: Instant) -> Clock {
+        Clock { pace, started, due: Arc::new(Semaphore::new(0)), next: Cell::new(0) }
+    }
+
     /// Waits for the turn of the next operation: its number, and when it should have begun. `None` when there are no more.
     pub async fn next(&self) -> Option<(u64, Instant)> {
-        let number = self.next.get();
-        self.next.set(number + 1);
         match self.pace {
             Pace::Closed(duration) if self.started.elapsed() >= duration => None,
-            Pace::Counted(operations) if number >= operations => None,
-            Pace::Closed(_) | Pace::Counted(_) => Some((number, Instant::now())),
-            Pace::Open { operations, .. } if number >= operations => None,
-            Pace::Open { rate, .. } => {
-                self.due.acquire().await.ok()?.forget();
+            Pace::Counted(operations) if self.next.get() >= operations => None,
+            Pace::Closed(_) | Pace::Counted(_) => Some((self.next.replace(self.next.get() + 1), Instant::now())),
+            Pace::Open { rate, operations } => {
+                // All workers share one task; with a cooperative budget most of them would be polled in vain.
+                unconstrained(self.due.acquire()).await.ok()?.forget();
+                let number = self.skip_late(rate, operations, self.started.elapsed())?;
                 Some((number, self.started + offset(number, rate)))
             }
         }
+    }
+
+    /// The number of the next operation of an open loop that is not too late, for a worker that has taken a permit.
+    fn skip_late(&self, rate: u32, operations: u64, elapsed: Duration) -> Option<u64> {
+        let in_time = (elapsed.saturating_sub(LAG_MAX).as_secs_f64() * f64::from(rate)) as u64;
+        let late = in_time.saturating_sub(self.next.get());
+        let number = self.next.get() + self.due.forget_permits(late as usize) as u64;
+        self.next.set(number + 1);
+        let backlog = operations.saturating_sub(number + 1);
+        if backlog == 0 || (elapsed >= offset(operations, rate) && backlog > FINAL_BACKLOG_MAX) {
+            self.due.close();
+        }
+        (in_time < operations).then_some(number)
     }
 }
 
@@ -116,6 +146,36 @@ mod tests {
         }
         let expected: Vec<Duration> = (0..20).map(Duration::from_millis).collect();
         assert_eq!(intended, expected);
+    }
+
+    /// An open loop of 10,000 operations per second for ten seconds, with `due` of them released.
+    fn open_loop(due: usize) -> Clock {
+        let clock = Clock::new(Pace::new(Some(10_000), Duration::from_secs(10)), Instant::now());
+        clock.due.add_permits(due);
+        clock
+    }
+
+    /// What a worker gets at `elapsed_ms`.
+    fn take(clock: &Clock, elapsed_ms: u64) -> Option<u64> {
+        clock.due.try_acquire().ok()?.forget();
+        clock.skip_late(10_000, 100_000, Duration::from_millis(elapsed_ms))
+    }
+
+    #[test]
+    fn operations_more_than_a_second_late_are_skipped() {
+        let clock = open_loop(50_000);
+        assert_eq!([900, 1_000, 5_000, 5_000].map(|ms| take(&clock, ms)), [0, 1, 40_000, 40_001].map(Some));
+        assert_eq!(clock.due.available_permits(), 50_000 - 40_002, "skipped operations are no longer due");
+    }
+
+    #[test]
+    fn only_a_small_backlog_begins_after_the_end() {
+        let begun_at = |elapsed_ms, next: u64| {
+            let clock = open_loop(100_000 - next as usize);
+            clock.next.set(next);
+            std::iter::from_fn(|| take(&clock, elapsed_ms)).count()
+        };
+        assert_eq!([begun_at(10_001, 99_900), begun_at(10_001, 50_000), begun_at(12_000, 99_900)], [100, 1, 0]);
     }
 
     #[tokio::test]
