@@ -7,10 +7,12 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use super::manifest::Scope;
 use super::part::Part;
 use super::piece::PieceHead;
 use crate::metadata::ClusterState;
 use crate::model::{Keyspace, NodeId, Stamp, Vnode};
+use crate::received::namer::AHEAD_MAX_US;
 
 /// Why a cut is not complete.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -87,6 +89,30 @@ impl Chain {
         }
         Err(Incomplete::NotClosed { node, told: heads.last().map(|head| head.told) })
     }
+}
+
+/// Whether the node of `part` had yet to load an open, restored table of `scope` at some moment since the backup began. Its
+/// files then lack data that no mutation ID accounts for, so the part must not count. `heads` are the node's, from the part's
+/// first piece on; `at_cut` is the newest state that any node knew at the cut.
+pub fn lacks_restored_data(
+    part: &Part,
+    heads: &[PieceHead],
+    at_cut: &ClusterState,
+    (scope, began_at): (Scope, Stamp),
+) -> crate::Result<bool> {
+    let is_pending = |state: &ClusterState| {
+        state.tables_to_catch_up(part.node).any(|table| scope.covers(Scope::Table(table), state))
+    };
+    // `began_at` is by another node's clock.
+    let since = Stamp(began_at.0.saturating_sub(2 * AHEAD_MAX_US));
+    let mut states = heads.iter().flat_map(|head| &head.states).peekable();
+    while let Some(known) = states.next() {
+        let was_in_force = states.peek().is_none_or(|next| next.applied_at > since);
+        if was_in_force && is_pending(&ClusterState::decode(known.state.clone())?) {
+            return Ok(true);
+        }
+    }
+    Ok(is_pending(at_cut) || is_pending(&ClusterState::decode(part.state.clone())?))
 }
 
 /// Checks that the nodes that are `present`, each with a part and a whole chain, are a quorum of every vnode of `keyspaces`.

@@ -32,7 +32,7 @@ mod source;
 #[cfg(test)]
 mod tests;
 
-pub use complete::{Chain, Incomplete, check};
+pub use complete::{Chain, Incomplete, check, lacks_restored_data};
 pub use condemned::{Condemned, Hold, Lease};
 pub use index::{Index, IndexEntry};
 pub use intent::{Intent, LASTS_MAX_US, Phase};

@@ -51,6 +51,7 @@ pub fn birth(birth: &Birth) -> Result<ClusterState, Refusal> {
         types: UserTypes::new(),
         dropped: BTreeSet::new(),
         restores: BTreeMap::new(),
+        catch_ups: BTreeMap::new(),
         started: BTreeSet::new(),
         compared: BTreeSet::new(),
         next_keyspace: 1,
@@ -81,6 +82,7 @@ pub fn apply(state: &ClusterState, epoch: Epoch, entry: &Entry) -> (ClusterState
     };
     if verdict == Ok(Applied::Changed) {
         next.index_names();
+        next.forget_finished_catch_ups();
         let ClusterState { compared, keyspaces, .. } = &mut next;
         compared.retain(|(keyspace, _)| keyspaces.contains_key(keyspace));
     }

@@ -62,7 +62,8 @@ pub enum Entry {
     DropType(DropType),
     /// Tables come back, and are open to nobody until they are restored.
     RestoreBegun(RestoreBegun),
-    /// All nodes have loaded what a restore brings: its tables are as any other.
+    /// All nodes have loaded what a restore brings: its tables are as any other. With the id of one node's task
+    /// ([`Entry::task_restored`]): that node has.
     Restored(Uuid),
     /// A restore will not be finished: what it has made goes.
     RestoreGivenUp(Uuid),

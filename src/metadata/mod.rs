@@ -26,10 +26,12 @@ use crate::{Error, Result};
 
 mod alter;
 mod apply;
+mod catch_up;
 mod entry;
 mod parts;
 mod refusal;
 mod restore;
+mod restored_types;
 mod snapshot;
 #[cfg(test)]
 mod tests;
@@ -37,6 +39,7 @@ mod types;
 mod validate;
 
 pub use apply::{Applied, Verdict, apply, birth};
+pub use catch_up::CatchUp;
 pub use entry::{Birth, Entry, Member};
 pub use refusal::{Reason, Refusal};
 pub use restore::{Restore, RestoreBegun, RestoredTable};
@@ -73,6 +76,8 @@ pub struct ClusterState {
     types: UserTypes,
     dropped: BTreeSet<TableId>,
     restores: BTreeMap<Uuid, Restore>,
+    /// Restores that only some nodes have loaded. The tables of those that are not in `restores` are open.
+    catch_ups: BTreeMap<Uuid, CatchUp>,
     started: BTreeSet<NodeId>,
     /// Of vnodes whose placements were renumbered: the keyspaces of which all replicas have been found to hold the same since.
     compared: BTreeSet<(KeyspaceId, Vnode)>,
@@ -219,9 +224,9 @@ impl ClusterState {
                 return broken(format!("columns of table {} share a number or have it too early", table.name));
             }
         }
-        if let Some(table) =
-            self.restores.values().flat_map(|restore| &restore.tables).find(|id| self.table(**id).is_none())
-        {
+        let restored = self.restores.values().flat_map(|restore| &restore.tables);
+        let mut restored = restored.chain(self.catch_ups.values().flat_map(|catch_up| &catch_up.tables));
+        if let Some(table) = restored.find(|id| self.table(**id).is_none()) {
             return broken(format!("table {table} is under restore and not there"));
         }
         self.check_types()?;

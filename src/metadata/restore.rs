@@ -1,5 +1,5 @@
 //! Tables under restore: made whole by one entry, with data that every node loads for itself, and open to nobody until another
-//! entry says that all is there.
+//! entry says that all is there, or that a quorum has it (`catch_up.rs`).
 //!
 //! ```text
 //! begun     restore 16 | plan bytes | keyspaces varint | (name text | replication) ... | types varint | type ... | tables varint | table ...
@@ -261,9 +261,9 @@ impl ClusterState {
     }
 
     pub(super) fn end_restore(&mut self, restore: Uuid) -> Verdict {
-        match self.restores.remove(&restore) {
-            Some(_) => Ok(Applied::Changed),
-            None => Ok(Applied::AlreadySo),
+        match (self.restores.remove(&restore), self.catch_ups.remove(&restore)) {
+            (None, None) => self.end_task(restore),
+            _ => Ok(Applied::Changed),
         }
     }
 

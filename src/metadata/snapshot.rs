@@ -2,7 +2,8 @@
 //!
 //! ```text
 //!  "TRFLMET1" | format version u8 | epoch | cluster | nodes | owners | placements | keyspaces | tables | dropped | started
-//!             | from version 2 on: types | from version 3 on: restores | version 4: compared
+//!             | from version 2 on: types | from version 3 on: restores | from version 4 on: compared
+//!             | version 5: catch-ups
 //! ```
 //!
 //! A state is written in the lowest version that has room for what it holds.
@@ -14,6 +15,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::catch_up::{catch_ups, put_catch_ups};
 use super::restore::{put_restores, restores};
 use super::{ClusterState, Epoch, KnownTable, parts, types};
 use crate::codec::varint::{Reader, put_varint};
@@ -28,6 +30,7 @@ const FORMAT_VERSION: u8 = 1;
 const FORMAT_VERSION_WITH_TYPES: u8 = 2;
 const FORMAT_VERSION_WITH_RESTORES: u8 = 3;
 const FORMAT_VERSION_WITH_COMPARED: u8 = 4;
+const FORMAT_VERSION_WITH_CATCH_UPS: u8 = 5;
 
 impl ClusterState {
     /// The state's bytes.
@@ -74,10 +77,16 @@ impl ClusterState {
                 put_varint(&mut out, u64::from(vnode.0));
             }
         }
+        if version >= FORMAT_VERSION_WITH_CATCH_UPS {
+            put_catch_ups(&mut out, &self.catch_ups);
+        }
         out
     }
 
     fn format_version(&self) -> u8 {
+        if !self.catch_ups.is_empty() {
+            return FORMAT_VERSION_WITH_CATCH_UPS;
+        }
         match (self.compared.is_empty(), self.restores.is_empty(), self.types.is_empty()) {
             (false, _, _) => FORMAT_VERSION_WITH_COMPARED,
             (true, false, _) => FORMAT_VERSION_WITH_RESTORES,
@@ -93,9 +102,9 @@ impl ClusterState {
             return Err(reader.corrupt("it does not begin with TRFLMET1").into());
         }
         let version = reader.u8()?;
-        if !(FORMAT_VERSION..=FORMAT_VERSION_WITH_COMPARED).contains(&version) {
+        if !(FORMAT_VERSION..=FORMAT_VERSION_WITH_CATCH_UPS).contains(&version) {
             let reason = format!(
-                "it has format version {version}, this build reads {FORMAT_VERSION} to {FORMAT_VERSION_WITH_COMPARED}"
+                "it has format version {version}, this build reads {FORMAT_VERSION} to {FORMAT_VERSION_WITH_CATCH_UPS}"
             );
             return Err(reader.corrupt(reason).into());
         }
@@ -112,6 +121,7 @@ impl ClusterState {
             started: set(&mut reader, |reader| Ok(NodeId(reader.varint_u32()?)))?,
             types: UserTypes::new(),
             restores: BTreeMap::new(),
+            catch_ups: BTreeMap::new(),
             compared: BTreeSet::new(),
             names: BTreeMap::new(),
         };
@@ -124,6 +134,9 @@ impl ClusterState {
         if version >= FORMAT_VERSION_WITH_COMPARED {
             state.compared =
                 set(&mut reader, |reader| Ok((KeyspaceId(reader.varint_u32()?), Vnode(reader.varint_u32()?))))?;
+        }
+        if version >= FORMAT_VERSION_WITH_CATCH_UPS {
+            state.catch_ups = catch_ups(&mut reader)?;
         }
         if state.format_version() != version {
             return Err(reader.corrupt("its version is not that of what it holds").into());

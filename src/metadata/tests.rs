@@ -19,7 +19,9 @@ use crate::model::{
 use crate::ring::Zone;
 
 mod alter;
+mod catch_up;
 mod restore;
+mod restored_types;
 mod types;
 
 fn member(number: u32, region: &str, zone: &str) -> Member {

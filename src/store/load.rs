@@ -6,8 +6,8 @@
 //!              nothing lists them yet: garbage if the node stops here
 //! ```
 //!
-//! Only a table that is being loaded takes them ([`super::Content::Loading`]): nobody writes to it, and nothing of it is purged
-//! meanwhile, since a deletion in one file may be met by what it deletes in a later one.
+//! Only a table that is being loaded takes them ([`super::Content::Loading`]). It may take writes meanwhile, but nothing of it
+//! is purged, since a deletion may be met by what it deletes in a later file.
 //!
 //! **Invariant:** either all files of a load are live or none, and then they are removed; what was live stays.
 
@@ -91,6 +91,11 @@ impl Store {
         self.memory.last_stamp.fetch_max(last, Ordering::Relaxed);
         self.loads.fetch_add(1, Ordering::Relaxed);
         Ok(())
+    }
+
+    /// Whether the table is being loaded, so that a read of it would miss data.
+    pub fn is_loading(&self, table: TableId) -> bool {
+        self.memory.tables.load().get(&table).is_some_and(|table| table.spec().content == Content::Loading)
     }
 
     fn loading(&self, id: TableId) -> Result<Arc<Table>> {

@@ -219,3 +219,17 @@ fn a_state_under_restore_is_kept() {
     let kept = golden("cluster-state-restore", &state.encode());
     assert_eq!(ClusterState::decode(kept).expect("a state"), state);
 }
+
+/// And one whose restored table is open while node 3 catches up.
+#[test]
+fn a_state_with_a_catch_up_is_kept() {
+    let entry = Entry::task_restored(RESTORE, NodeId(1));
+    assert_eq!(Entry::decode(golden("metadata-task-restored", &entry.encode())).expect("an entry"), entry);
+    let mut state = after(&after(&newborn(), 3, &Entry::RestoreBegun(restore())), 4, &entry);
+    for node in [2, 4] {
+        state = after(&state, 3 + u64::from(node), &Entry::task_restored(RESTORE, NodeId(node)));
+    }
+    assert_eq!(state.catch_ups().count(), 1);
+    let kept = golden("cluster-state-catch-up", &state.encode());
+    assert_eq!(ClusterState::decode(kept).expect("a state"), state);
+}

@@ -6,7 +6,7 @@ use crate::model::{AlterType, CreateType, Field, UserType};
 
 const RESTORE: Uuid = Uuid::from_u128(0xbeef);
 
-fn after(state: &ClusterState, index: u64, entry: &Entry) -> ClusterState {
+pub(super) fn after(state: &ClusterState, index: u64, entry: &Entry) -> ClusterState {
     let entry = Entry::decode(entry.encode().into()).unwrap();
     let (next, verdict) = apply(state, at(index), &entry);
     assert_eq!(verdict, Ok(Applied::Changed), "{entry:?}");
@@ -43,7 +43,7 @@ fn table(name: &str, id: u128) -> RestoredTable {
     RestoredTable { keyspace: "old".to_owned(), table, next_column }
 }
 
-fn begun() -> RestoreBegun {
+pub(super) fn begun() -> RestoreBegun {
     RestoreBegun {
         restore: RESTORE,
         plan: Bytes::from_static(b"a plan"),

@@ -1,0 +1,153 @@
+//! Restores that finish on a quorum: which nodes have loaded the tables, and which still have to catch up.
+//!
+//! ```text
+//!   task restored, node by node ─► a quorum of every vnode: the tables open ─► the last node: the restore is forgotten
+//!
+//! catch-up   restore 16 | plan bytes | tables varint | table id 16 ... | pending varint | node varint ...
+//! ```
+//!
+//! Each node's restore task has an id of its own, derived from the restore's, and [`Entry::Restored`] ends either a whole
+//! restore or one task.
+//!
+//! **Invariants:** a node only ever leaves the pending set, so a late or repeated entry cannot make it load a second time ·
+//! the nodes that have loaded an open table are a quorum of every vnode in each region, as for a write at EACH_QUORUM.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use uuid::Uuid;
+
+use super::apply::{Applied, Verdict};
+use super::{ClusterState, Entry, parts};
+use crate::Result;
+use crate::codec::varint::{Reader, put_bytes, put_varint};
+use crate::model::{KeyspaceId, NodeId, TableId, Vnode};
+
+/// A restore that some nodes have loaded and others have not.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct CatchUp {
+    /// The plan of the restore.
+    pub plan: Bytes,
+    /// Its tables, without those that were dropped or truncated since.
+    pub tables: BTreeSet<TableId>,
+    /// The nodes that have not loaded them.
+    pub pending: BTreeSet<NodeId>,
+}
+
+/// The id of one node's task of a restore.
+fn task_id(restore: Uuid, node: NodeId) -> Uuid {
+    Uuid::from_u128(restore.as_u128() ^ (u128::from(node.0) << 96))
+}
+
+impl Entry {
+    /// The entry that records that `node` has loaded its vnodes of a restore.
+    pub fn task_restored(restore: Uuid, node: NodeId) -> Entry {
+        Entry::Restored(task_id(restore, node))
+    }
+}
+
+impl ClusterState {
+    /// The restores whose tables are open although some nodes have not loaded them.
+    pub fn catch_ups(&self) -> impl Iterator<Item = (Uuid, &CatchUp)> {
+        let open = self.catch_ups.iter().filter(|(restore, _)| !self.restores.contains_key(restore));
+        open.map(|(restore, catch_up)| (*restore, catch_up))
+    }
+
+    /// The restore with this id, if it is one of [`ClusterState::catch_ups`].
+    pub fn catch_up(&self, restore: Uuid) -> Option<&CatchUp> {
+        self.catch_ups.get(&restore).filter(|_| !self.restores.contains_key(&restore))
+    }
+
+    /// The open tables that `node` has not loaded.
+    pub fn tables_to_catch_up(&self, node: NodeId) -> impl Iterator<Item = TableId> {
+        let pending = self.catch_ups().filter(move |(_, catch_up)| catch_up.pending.contains(&node));
+        pending.flat_map(|(_, catch_up)| catch_up.tables.iter().copied())
+    }
+
+    /// Whether `table` is open and `node` has not loaded it.
+    pub fn is_catching_up(&self, node: NodeId, table: TableId) -> bool {
+        self.catch_ups().any(|(_, catch_up)| catch_up.pending.contains(&node) && catch_up.tables.contains(&table))
+    }
+
+    /// Whether an entry has recorded that `node` has loaded a restore that other nodes have not.
+    pub fn has_loaded(&self, restore: Uuid, node: NodeId) -> bool {
+        self.catch_ups.get(&restore).is_some_and(|catch_up| !catch_up.pending.contains(&node))
+    }
+
+    /// The `absent` nodes that are replicas of a vnode of `tables` in a region where the others are no quorum. The tables
+    /// can open without the absent nodes if there is none.
+    pub fn needed_for_quorum(&self, tables: &BTreeSet<TableId>, absent: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
+        let keyspaces: BTreeSet<KeyspaceId> = tables.iter().filter_map(|id| Some(self.table(*id)?.keyspace)).collect();
+        let mut needed = BTreeSet::new();
+        for keyspace in keyspaces.into_iter().filter_map(|id| self.keyspace(id)) {
+            for vnode in (0..self.ring.vnode_bits().count()).map(Vnode) {
+                let replicas = self.ring.replicas_of(keyspace, vnode).nodes;
+                for region in replicas.chunk_by(|one, next| one.region == next.region) {
+                    let missing = || region.iter().map(|replica| replica.node).filter(|node| absent.contains(node));
+                    if 2 * missing().count() >= region.len() {
+                        needed.extend(missing());
+                    }
+                }
+            }
+        }
+        needed
+    }
+
+    /// Records that the task with this id is done, and opens the tables if that completes a quorum.
+    pub(super) fn end_task(&mut self, task: Uuid) -> Verdict {
+        let nodes: BTreeSet<NodeId> = self.ring.nodes().map(|node| node.id).collect();
+        let restores = self.restores.keys().chain(self.catch_ups.keys());
+        let mut tasks = restores.flat_map(|restore| nodes.iter().map(move |node| (*restore, *node)));
+        let Some((restore, node)) = tasks.find(|(restore, node)| task_id(*restore, *node) == task) else {
+            return Ok(Applied::AlreadySo);
+        };
+        let first = || {
+            let known = self.restores.get(&restore)?;
+            Some(CatchUp { plan: known.plan.clone(), tables: known.tables.clone(), pending: nodes })
+        };
+        let Some(mut catch_up) = self.catch_ups.get(&restore).cloned().or_else(first) else {
+            return Ok(Applied::AlreadySo);
+        };
+        if !catch_up.pending.remove(&node) {
+            return Ok(Applied::AlreadySo);
+        }
+        if self.needed_for_quorum(&catch_up.tables, &catch_up.pending).is_empty() {
+            self.restores.remove(&restore);
+        }
+        self.catch_ups.insert(restore, catch_up);
+        Ok(Applied::Changed)
+    }
+
+    /// Forgets dropped tables, and restores of which nothing is left to load.
+    pub(super) fn forget_finished_catch_ups(&mut self) {
+        let ClusterState { catch_ups, tables, .. } = self;
+        catch_ups.retain(|_, catch_up| {
+            catch_up.tables.retain(|table| tables.contains_key(table));
+            !catch_up.tables.is_empty() && !catch_up.pending.is_empty()
+        });
+    }
+}
+
+/// Appends the catch-ups of a state.
+pub(super) fn put_catch_ups(out: &mut Vec<u8>, catch_ups: &BTreeMap<Uuid, CatchUp>) {
+    put_varint(out, catch_ups.len() as u64);
+    for (restore, CatchUp { plan, tables, pending }) in catch_ups {
+        out.extend_from_slice(restore.as_bytes());
+        put_bytes(out, plan);
+        put_varint(out, tables.len() as u64);
+        tables.iter().for_each(|table| out.extend_from_slice(table.0.as_bytes()));
+        put_varint(out, pending.len() as u64);
+        pending.iter().for_each(|node| put_varint(out, u64::from(node.0)));
+    }
+}
+
+/// Reads what [`put_catch_ups`] wrote.
+pub(super) fn catch_ups(reader: &mut Reader) -> Result<BTreeMap<Uuid, CatchUp>> {
+    parts::ascending(reader, |reader| {
+        let (restore, plan) = (parts::uuid(reader)?, reader.bytes()?);
+        let tables = parts::ascending(reader, |reader| Ok((TableId(parts::uuid(reader)?), ())))?;
+        let pending = parts::ascending(reader, |reader| Ok((NodeId(reader.varint_u32()?), ())))?;
+        Ok((restore, CatchUp { plan, tables: tables.into_keys().collect(), pending: pending.into_keys().collect() }))
+    })
+}
