@@ -8,6 +8,7 @@ use trefoil_proto::MESSAGE_BYTES_MAX;
 use trefoil_proto::v1::restore_client::RestoreClient;
 use trefoil_proto::v1::{
     CancelRestoreRequest, RestoreBegan, RestorePlan, RestoreProgress, RestoreRequest, RestoreStatusRequest,
+    RestoreStatusResponse,
 };
 use uuid::Uuid;
 
@@ -35,10 +36,15 @@ impl Client {
 
     /// The restores that are under way, or the one that is named if it is.
     pub async fn restores(&self, restore: Option<Uuid>) -> Result<Vec<RestoreProgress>> {
+        self.restore_report(restore).await.map(|report| report.restores)
+    }
+
+    /// The same, with the restores whose tables are open while some nodes catch up.
+    pub async fn restore_report(&self, restore: Option<Uuid>) -> Result<RestoreStatusResponse> {
         let restore = restore.map(|restore| restore.as_bytes().to_vec().into()).unwrap_or_default();
         let asked = RestoreStatusRequest { restore };
         let response = self.restorer().await?.restore_status(request(asked, CALL_TIMEOUT)).await;
-        response.map(|response| response.into_inner().restores).map_err(|status| Error::from_status(&status))
+        response.map(tonic::Response::into_inner).map_err(|status| Error::from_status(&status))
     }
 
     /// Gives a restore up: what it has made goes.

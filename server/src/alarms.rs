@@ -17,6 +17,7 @@ const ALARMS: &[(&str, Check)] = &[
     ("clock_stepped", crate::timekeeper::stepped_alarm),
     ("metadata_mismatch", |shared| shared.peers.agreement().mismatch()),
     ("metadata_recovery", |shared| shared.peers.agreement().recovery()),
+    ("restore_catch_up", crate::restore::catch_up_alarm),
 ];
 
 /// The alarms that are raised now.

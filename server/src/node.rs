@@ -439,6 +439,16 @@ pub(crate) fn table_specs(state: &ClusterState) -> Vec<TableSpec> {
         .collect()
 }
 
+/// The same for the store of `node`, which keeps loading the restored tables that opened without it.
+fn own_table_specs(state: &ClusterState, node: NodeId) -> Vec<TableSpec> {
+    let mut specs = table_specs(state);
+    specs
+        .iter_mut()
+        .filter(|spec| state.is_catching_up(node, spec.id))
+        .for_each(|spec| spec.content = Content::Loading);
+    specs
+}
+
 /// Segments of the log are up to a quarter longer than configured, by the node's number. Replicas get the same writes and would begin
 /// new segments at one moment, each with several syncs: writes at QUORUM would wait for that.
 fn segment_bytes(configured: u64, node: NodeId) -> u64 {
@@ -455,7 +465,8 @@ async fn open_store(
     state: &ClusterState,
 ) -> Result<Arc<Store>, StartError> {
     let segment_bytes = segment_bytes(settings.store.segment_bytes, identity.node);
-    let (options, specs) = (StoreOptions { segment_bytes, ..settings.store.clone() }, table_specs(state));
+    let (options, specs) =
+        (StoreOptions { segment_bytes, ..settings.store.clone() }, own_table_specs(state, identity.node));
     let opened = tokio::task::spawn_blocking(move || Store::open(vfs, options, identity, &specs)).await;
     match opened {
         Ok(store) => {

@@ -51,6 +51,8 @@ mod releases;
 mod repair;
 mod replication;
 mod restore;
+mod restore_quorum;
+mod restore_refusals;
 mod s3_stores;
 mod schema;
 mod slow_disk;

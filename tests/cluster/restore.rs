@@ -128,7 +128,7 @@ async fn cluster_id(cluster: &Cluster) -> Uuid {
     Uuid::from_slice(&client.status().await.unwrap().cluster_id).unwrap()
 }
 
-async fn delete(door: &Door, key: i64) {
+pub async fn delete(door: &Door, key: i64) {
     use trefoil_proto::v1::value::Kind;
     let change = Change { op: Some(Op::DeleteRow(RowRef::default())), ..Change::default() };
     let mutation = Mutation { table: table(), partition: vec![value(Kind::Integer(key))], changes: vec![change] };

@@ -11,7 +11,8 @@ use trefoil::model::Stamp;
 use trefoil_client::{Client, Schema};
 use trefoil_proto::v1::restore_request::{What, When};
 use trefoil_proto::v1::{
-    BackupPlace, NodeRestore, RestorePlan, RestoreProgress, RestoreRegion, RestoreRequest, RestoreShareState, TableRef,
+    BackupPlace, NodeRestore, RestorePlan, RestoreProgress, RestoreRegion, RestoreRequest, RestoreShareState,
+    RestoreStatusResponse, TableRef,
 };
 use uuid::Uuid;
 
@@ -32,7 +33,7 @@ const ASKED: usize = 3;
 /// A node has heard by then of what was decided, or is not seen alive.
 const HEARD_WITHIN: Duration = Duration::from_secs(10);
 
-/// Brings tables back from a backup. They are open once all nodes have loaded them.
+/// Brings tables back from a backup. They are open once all nodes that are up have loaded them, and at least a quorum.
 #[derive(Debug, Subcommand)]
 pub enum RestoreCommand {
     /// Show what a restore would do; nothing is made
@@ -140,8 +141,7 @@ impl RestoreCommand {
             }
             RestoreCommand::Run(run) => run.run(global).await,
             RestoreCommand::Status(status) => {
-                let restores = global.connect().await?.restores(status.restore).await?;
-                show(&restores, global)
+                show(&global.connect().await?.restore_report(status.restore).await?, global)
             }
             RestoreCommand::Cancel(cancel) => {
                 global.connect().await?.cancel_restore(cancel.restore).await?;
@@ -206,6 +206,10 @@ impl Run {
         }
         let began = client.run_restore(self.asked.request()).await?;
         let restore = Uuid::from_slice(&began.restore).unwrap_or_default();
+        let plan = began.plan.unwrap_or_default();
+        if self.yes {
+            plan.warnings.iter().for_each(|warning| output::note(&format!("warning: {warning}")));
+        }
         if self.no_wait {
             return output::line(&if global.json {
                 json!({ "restore": restore.to_string(), "state": "running" }).to_string()
@@ -213,11 +217,17 @@ impl Run {
                 format!("restore {restore} has begun; `trefoil restore status {restore}` says how far it is")
             });
         }
-        let plan = began.plan.unwrap_or_default();
         wait(restore, async || look(&client, restore, &plan).await).await?;
         let tables = plan.tables.len();
+        // The restore is done whether or not this is answered.
+        let open = client.restore_report(Some(restore)).await.unwrap_or_default().catching_up;
+        let pending: Vec<u32> = open.iter().flat_map(|open| &open.nodes).map(|node| node.node).collect();
+        if !pending.is_empty() {
+            output::note(&format!("{} will load the tables later; see `trefoil restore status`", nodes(&pending)));
+        }
         output::line(&if global.json {
-            json!({ "restore": restore.to_string(), "state": "done", "tables": tables }).to_string()
+            json!({ "restore": restore.to_string(), "state": "done", "tables": tables, "catching_up": pending })
+                .to_string()
         } else {
             format!("restore {restore} is done; tables that are open: {tables}")
         })
@@ -268,7 +278,7 @@ async fn wait(restore: Uuid, mut look: impl AsyncFnMut() -> trefoil_client::Resu
                 missing_since = None;
                 let (done, all) = steps(&found);
                 progress.steps_done(done, all);
-                let stopped = found.nodes.iter().filter_map(stopped).collect::<Vec<_>>().join("\n");
+                let stopped = obstacles(&found).join("\n");
                 if !stopped.is_empty() && stopped != told {
                     progress.note(&stopped);
                     told = stopped;
@@ -299,6 +309,9 @@ fn show_plan(plan: &RestorePlan) -> Result<()> {
     output::line(&format!("keyspaces  to be made: {made}"))?;
     for absent in &plan.absent {
         output::line(&format!("absent     {absent}"))?;
+    }
+    for warning in &plan.warnings {
+        output::line(&format!("warning    {warning}"))?;
     }
     let columns = [("table", Align::Left), ("becomes", Align::Left), ("files", Align::Right), ("size", Align::Right)];
     let rows = plan.tables.iter().map(|table| {
@@ -335,21 +348,26 @@ fn plan_json(plan: &RestorePlan) -> Json {
         "tables": tables.collect::<Vec<_>>(), "keyspaces": plan.keyspaces, "absent": plan.absent,
         "fetched_bytes": plan.fetched_bytes, "requests": plan.requests, "objects": plan.objects,
         "vnodes": plan.vnodes, "vnodes_by_one_copy": plan.vnodes_by_one_copy,
-        "nodes": plan.nodes, "estimated_s": plan.estimated_s,
+        "nodes": plan.nodes, "estimated_s": plan.estimated_s, "warnings": plan.warnings,
     })
 }
 
-fn show(restores: &[RestoreProgress], global: &Global) -> Result<()> {
+fn show(report: &RestoreStatusResponse, global: &Global) -> Result<()> {
+    let loading = report.restores.iter().map(|restore| (restore, "loading"));
+    let mut restores = loading.chain(report.catching_up.iter().map(|restore| (restore, "catching up")));
     if global.json {
-        return restores.iter().try_for_each(|restore| output::line(&progress_json(restore).to_string()));
+        return restores.try_for_each(|(restore, state)| output::line(&progress_json(restore, state).to_string()));
     }
-    if restores.is_empty() {
-        return output::line("no restore is under way");
+    if report.restores.is_empty() {
+        output::line("no restore is under way")?;
     }
-    for restore in restores {
+    if !report.catching_up.is_empty() {
+        output::line("the tables of a restore that is catching up are open; the nodes listed have yet to load them")?;
+    }
+    for (restore, state) in restores {
         let (done, all) = steps(restore);
         let began = Stamp(restore.began_us).to_string();
-        output::line(&format!("restore {}, begun {began}, {done} of {all} steps", id(&restore.restore)))?;
+        output::line(&format!("restore {}, begun {began}, {done} of {all} steps, {state}", id(&restore.restore)))?;
         output::line(&format!("tables  {}", restore.tables.join(", ")))?;
         let columns = [
             ("node", Align::Right),
@@ -360,7 +378,7 @@ fn show(restores: &[RestoreProgress], global: &Global) -> Result<()> {
             ("records", Align::Right),
         ];
         output::line(&output::table(&columns, restore.nodes.iter().map(cells).collect()))?;
-        restore.nodes.iter().filter_map(stopped).try_for_each(|line| output::line(&line))?;
+        obstacles(restore).iter().try_for_each(|line| output::line(line))?;
     }
     Ok(())
 }
@@ -377,7 +395,7 @@ fn cells(node: &NodeRestore) -> Vec<String> {
     ]
 }
 
-fn progress_json(restore: &RestoreProgress) -> Json {
+fn progress_json(restore: &RestoreProgress, phase: &str) -> Json {
     let nodes = restore.nodes.iter().map(|node| {
         let share = node.share.clone().unwrap_or_default();
         json!({
@@ -388,7 +406,7 @@ fn progress_json(restore: &RestoreProgress) -> Json {
     });
     json!({
         "restore": id(&restore.restore), "tables": restore.tables, "began_us": restore.began_us,
-        "nodes": nodes.collect::<Vec<_>>(),
+        "nodes": nodes.collect::<Vec<_>>(), "state": phase, "waits_for": restore.waits_for,
     })
 }
 
@@ -405,6 +423,24 @@ fn state(node: &NodeRestore) -> &'static str {
         Some(RestoreShareState::Done) => "done",
         Some(RestoreShareState::Stopped) => "stopped",
     }
+}
+
+/// A line for each node that does not load, and one for those that the restore cannot finish without.
+fn obstacles(restore: &RestoreProgress) -> Vec<String> {
+    let mut lines: Vec<String> = restore.nodes.iter().filter_map(stopped).collect();
+    if !restore.waits_for.is_empty() {
+        lines.push(format!(
+            "waiting for {}: the other nodes are not a quorum of every vnode; `trefoil restore cancel {}` gives up",
+            nodes(&restore.waits_for),
+            id(&restore.restore)
+        ));
+    }
+    lines
+}
+
+fn nodes(ids: &[u32]) -> String {
+    let ids: Vec<String> = ids.iter().map(u32::to_string).collect();
+    format!("{} {}", if ids.len() == 1 { "node" } else { "nodes" }, ids.join(", "))
 }
 
 /// What keeps a node from going on.

@@ -173,7 +173,9 @@ impl Lane {
             Err(error) => return under_way.fail(error),
         };
         let replicas = place.state.ring().replicas(&place.keyspace, increment.key.token());
-        if !self.shared.may_coordinate(place.keyspace.id, &replicas) {
+        // An addition reads the own replica first.
+        let is_unreadable = place.state.is_catching_up(self.shared.identity.node, place.table.id);
+        if is_unreadable || !self.shared.may_coordinate(place.keyspace.id, &replicas) {
             let operation = v1::pipe_operation::Op::Increment(Box::new(request));
             return self.forward_operation(&place, &replicas, (Ok(level), operation, Again::Twice), under_way, hops);
         }

@@ -8,7 +8,7 @@ use tokio::task::JoinHandle;
 use trefoil::metadata::ClusterState;
 use trefoil::model::Stamp;
 
-use super::table_specs;
+use super::own_table_specs;
 use crate::clock;
 use crate::coordinate::{Lane, LaneHandle, Shared};
 use crate::metadata_log::{MetadataLog, RaftLog};
@@ -79,7 +79,7 @@ impl Follower {
     }
 
     async fn follow(&mut self, state: Arc<ClusterState>) -> Result<(), String> {
-        let (replica, specs) = (self.shared.replica.clone(), table_specs(&state));
+        let (replica, specs) = (self.shared.replica.clone(), own_table_specs(&state, self.shared.identity.node));
         let set = tokio::task::spawn_blocking(move || replica.store().set_tables(&specs)).await;
         set.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
         self.shared.replica.tables_changed();

@@ -42,6 +42,9 @@ pub trait Arrivals: Send + Sync + 'static {
 /// Why a write or a read is refused meanwhile.
 pub const NOT_WHOLE: &str = "this replica is not whole: it gets from the others what it lacks";
 
+/// Why a read of a restored table is refused while this node catches up.
+pub(crate) const NOT_LOADED: &str = "this replica has not loaded the restored table yet";
+
 /// Why a record is refused, for its coordinator and for people.
 pub const TOO_LATE: &str =
     "the record is older than what this node has promised to take, and no replica has told of it";

@@ -34,6 +34,7 @@ use trefoil::{Class, Error};
 use crate::clock::{self, TrustedClock};
 use crate::priority::Behind;
 
+pub(crate) use arrivals::NOT_LOADED;
 pub use arrivals::{Arrivals, Judgement, NOT_WHOLE, TOO_LATE, judge};
 use background::Background;
 pub use compaction::CompactionSettings;
@@ -200,6 +201,9 @@ impl Replica {
         if self.arrivals.withholds(command) {
             // Whoever needs just this replica asks again until it is whole.
             return Some(Err((FailureReason::Stale, NOT_WHOLE.to_owned())));
+        }
+        if self.store.is_loading(command.table) {
+            return Some(Err((FailureReason::Stale, NOT_LOADED.to_owned())));
         }
         match self.store.read_with_cost(command, Access::CachedOnly) {
             Ok(answer) => Some(Ok(answer)),

@@ -42,7 +42,7 @@ impl Drop for Pin<'_> {
 }
 
 /// Compares one vnode with `node` and adopts its set.
-pub(super) async fn compare(peering: &Peering, slice: Slice, node: NodeId) -> Result<(), String> {
+pub(crate) async fn compare(peering: &Peering, slice: Slice, node: NodeId) -> Result<(), String> {
     let replication = &peering.shared.replication;
     let present = || ground(&peering.shared.cluster.load(), slice).ok_or("the keyspace is gone");
     let ground = present()?;

@@ -51,6 +51,7 @@ use crate::clock;
 use crate::peers::ITEM_BYTES_MAX;
 use crate::replica::{Arrivals, Judgement};
 
+pub(crate) use compare::compare;
 pub use heard::HeardClocks;
 pub use intake::Intake;
 use known::Known;

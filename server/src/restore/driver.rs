@@ -1,4 +1,5 @@
-//! Sees a restore through: orders every node to load its share, and opens the tables once all have.
+//! Sees a restore through: orders every node to load its share, and opens the tables once all have, or once a
+//! quorum of every vnode has and the other nodes are down or keep failing.
 //!
 //! ```text
 //!   RestoreBegun in the metadata ─► the lowest node that is seen alive drives
@@ -13,7 +14,7 @@
 //! Nothing is kept here: what is to be done stands in the metadata, what is done on the nodes. So whoever drives may stop at any
 //! moment and another goes on; that two of them drive at a time does no harm, since beginning what is begun does nothing.
 //!
-//! **Invariant:** a restore ends only after every node of the ring has said, in one round, that its share is loaded.
+//! **Invariant:** a node is recorded as loaded only after it has said so itself.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,13 +22,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use prost::Message;
 use trefoil::metadata::{ClusterState, Entry};
 use trefoil::model::{Instant, NodeId, TableId};
 use trefoil_proto::v1;
 use trefoil_proto::v1::RestoreShareState as State;
 use uuid::Uuid;
 
+use super::plan::order_in;
 use crate::clock;
 use crate::service::Control;
 
@@ -47,9 +48,18 @@ const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
 const AGAIN: Duration = Duration::from_secs(2);
 const AGAIN_DAMAGED: Duration = Duration::from_secs(30);
 
+/// How long a live node whose share keeps stopping is waited for before the tables open without it.
+const FAILING_PATIENCE: Duration = Duration::from_secs(10);
+
 /// Drives what is to be driven, for as long as the node runs.
 pub async fn run(control: Arc<Control>) {
-    let mut driver = Driver { control, under_way: BTreeMap::new(), ordered: BTreeMap::new(), ended: BTreeMap::new() };
+    let mut driver = Driver {
+        control,
+        under_way: BTreeMap::new(),
+        ordered: BTreeMap::new(),
+        failing: BTreeMap::new(),
+        ended: BTreeMap::new(),
+    };
     let mut epochs = driver.control.log().watch();
     let mut pause = LOOK_FIRST;
     loop {
@@ -71,6 +81,8 @@ struct Driver {
     under_way: BTreeMap<Uuid, BTreeSet<TableId>>,
     /// When each node was last ordered to begin or go on.
     ordered: BTreeMap<(Uuid, NodeId), Instant>,
+    /// When each node was first found not to be loading.
+    failing: BTreeMap<(Uuid, NodeId), Instant>,
     /// Restores that were under way when it was last looked, and the nodes that are still to be told of their end.
     ended: BTreeMap<Uuid, Vec<NodeId>>,
 }
@@ -86,37 +98,48 @@ impl Driver {
         }
         for (restore, known) in state.restores() {
             self.ended.insert(*restore, nodes.clone());
-            let Ok(v1::RestoreRecord { order: Some(order), .. }) = v1::RestoreRecord::decode(known.plan.clone()) else {
+            let Some(order) = order_in(&known.plan) else {
                 tracing::error!(%restore, "the plan of a restore does not read; cancel it");
                 continue;
             };
-            if self.load(*restore, &order, &nodes).await {
+            let unrecorded = nodes.iter().copied().filter(|node| !state.has_loaded(*restore, *node));
+            let unrecorded: Vec<NodeId> = unrecorded.collect();
+            let Some(absent) = self.load(*restore, &order, &unrecorded).await else { continue };
+            if absent.is_empty() {
                 self.finish(*restore).await;
+            } else if state.needed_for_quorum(&known.tables, &absent).is_empty() {
+                self.finish_on_quorum(*restore, &unrecorded, &absent).await;
             }
         }
     }
 
-    /// One round; whether every node has loaded its share.
-    async fn load(&mut self, restore: Uuid, order: &v1::RestoreOrder, nodes: &[NodeId]) -> bool {
+    /// One round. Returns the nodes that have not loaded their shares, unless one of them is still worth waiting for.
+    async fn load(&mut self, restore: Uuid, order: &v1::RestoreOrder, nodes: &[NodeId]) -> Option<BTreeSet<NodeId>> {
         let looks = nodes.iter().map(|node| self.control.share(*node, call(restore, v1::RestoreAction::Look, None)));
         let shares = join_all(looks).await;
-        let mut are_done = true;
+        let (mut absent, mut waits) = (BTreeSet::new(), false);
         for (node, share) in nodes.iter().zip(shares) {
-            let is_done = match share {
-                Ok(share) if share.state() == State::Done => true,
-                Ok(share) if share.state() == State::Running => false,
+            waits |= match share {
+                Ok(share) if share.state() == State::Done => continue,
+                Ok(share) if share.state() == State::Running => true,
                 Ok(share) => {
                     self.order(restore, *node, &share, order).await;
-                    false
+                    self.may_recover(restore, *node)
                 }
                 Err(error) => {
                     tracing::debug!(%restore, node = node.0, error, "a node does not say how far it is with a restore");
-                    false
+                    self.control.shared().peers.alive().contains(node) && self.may_recover(restore, *node)
                 }
             };
-            are_done &= is_done;
+            absent.insert(*node);
         }
-        are_done
+        (!waits).then_some(absent)
+    }
+
+    /// Whether a live node that is not loading is still waited for.
+    fn may_recover(&mut self, restore: Uuid, node: NodeId) -> bool {
+        let since = *self.failing.entry((restore, node)).or_insert_with(clock::now);
+        clock::now().since_us(since) < FAILING_PATIENCE.as_micros() as u64
     }
 
     /// Has a node begin or go on, unless it was ordered to a moment ago.
@@ -149,6 +172,17 @@ impl Driver {
         }
     }
 
+    /// Records the nodes that have loaded. The entry that completes a quorum opens the tables.
+    async fn finish_on_quorum(&self, restore: Uuid, nodes: &[NodeId], absent: &BTreeSet<NodeId>) {
+        for node in nodes.iter().filter(|node| !absent.contains(node)) {
+            if let Err(error) = self.control.log().propose(Entry::task_restored(restore, *node), PROPOSE_TIMEOUT).await
+            {
+                return tracing::warn!(%restore, %error, "a quorum has loaded a restore, but the metadata log did not take it yet");
+            }
+        }
+        tracing::warn!(%restore, ?absent, "a restore is done on a quorum: its tables are open, and the absent nodes catch up later");
+    }
+
     /// Sees to it that a backup follows on a restore that has ended: on every node, since the one that drove it may be gone by now.
     fn follow(&mut self, state: &ClusterState) {
         let now = state.restores().iter().map(|(restore, known)| (*restore, known.tables.clone())).collect();
@@ -167,12 +201,15 @@ impl Driver {
         let over: Vec<Uuid> =
             self.ended.keys().filter(|restore| !state.restores().contains_key(restore)).copied().collect();
         for restore in over {
+            // A node that catches up keeps its share.
+            let is_pending = |node: &NodeId| state.catch_up(restore).is_some_and(|open| open.pending.contains(node));
             let nodes = self.ended.remove(&restore).unwrap_or_default();
+            let (mut silent, nodes): (Vec<NodeId>, Vec<NodeId>) = nodes.into_iter().partition(is_pending);
             let ends = nodes.iter().map(|node| self.control.share(*node, call(restore, v1::RestoreAction::End, None)));
             let told = join_all(ends).await;
-            let silent: Vec<NodeId> =
-                nodes.iter().zip(told).filter(|(_, told)| told.is_err()).map(|(node, _)| *node).collect();
+            silent.extend(nodes.iter().zip(told).filter(|(_, told)| told.is_err()).map(|(node, _)| *node));
             self.ordered.retain(|(of, _), _| *of != restore);
+            self.failing.retain(|(of, _), _| *of != restore);
             let is_there = |node: &NodeId| state.ring().node(*node).is_some();
             if silent.iter().any(is_there) {
                 self.ended.insert(restore, silent);

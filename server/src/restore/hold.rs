@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use prost::Message;
+use bytes::Bytes;
 use trefoil::model::{Instant, Stamp};
 use trefoil_proto::v1;
 use trefoil_s3::repository::Repository;
 use trefoil_s3::{Limits, Location, S3};
 use uuid::Uuid;
 
-use super::plan::{failed, id, location};
+use super::plan::{failed, id, location, order_in};
 use crate::clock;
 use crate::service::Control;
 
@@ -30,17 +30,18 @@ pub async fn run(control: Arc<Control>) {
     let mut epochs = control.log().watch();
     loop {
         let state = control.state();
-        told.retain(|restore, _| state.restores().contains_key(restore));
-        for (restore, known) in state.restores().iter().filter(|_| control.is_lowest_alive()) {
+        let mut plans: BTreeMap<Uuid, &Bytes> = state.restores().iter().map(|(id, known)| (*id, &known.plan)).collect();
+        // A node that catches up reads the same objects, however much later.
+        plans.extend(state.catch_ups().map(|(id, catch_up)| (id, &catch_up.plan)));
+        told.retain(|restore, _| plans.contains_key(restore));
+        for (restore, plan) in plans.iter().filter(|_| control.is_lowest_alive()) {
             let now = clock::now();
             if told.get(restore).is_some_and(|last| now.since_us(*last) < AGAIN.as_micros() as u64) {
                 continue;
             }
             // Whoever may only read there is not held up by that, nor asked again at once.
             told.insert(*restore, now);
-            let Ok(v1::RestoreRecord { order: Some(order), .. }) = v1::RestoreRecord::decode(known.plan.clone()) else {
-                continue;
-            };
+            let Some(order) = order_in(plan) else { continue };
             if let Err(error) = hold(&control, *restore, &order).await {
                 let reason = error.message;
                 tracing::warn!(%restore, reason, "the bucket is not told that a restore reads it: nobody should prune there until it is done");

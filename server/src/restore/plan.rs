@@ -37,23 +37,54 @@ pub struct Plan {
     pub told: v1::RestorePlan,
 }
 
+/// Why there is no plan.
+#[derive(Debug)]
+pub enum PlanError {
+    /// The cluster's backups hold nothing to restore, for this reason. Another cluster was probably meant.
+    Nothing(String),
+    /// Any other reason.
+    Failed(v1::Error),
+}
+
+impl From<v1::Error> for PlanError {
+    fn from(error: v1::Error) -> PlanError {
+        PlanError::Failed(error)
+    }
+}
+
 /// Plans a restore from `place` into the cluster of `state`.
 pub async fn plan(
     bucket: Arc<dyn ObjectStore>,
     place: v1::BackupPlace,
     request: v1::RestoreRequest,
     state: Arc<ClusterState>,
-) -> Result<Plan, v1::Error> {
+) -> Result<Plan, PlanError> {
     let what = request.what.clone().ok_or_else(|| invalid("it is not said what is to be restored"))?;
     if matches!(what, What::All(_)) && state.keyspaces().next().is_some() {
         let text =
             "a whole cluster is restored into one without keyspaces; name a keyspace or a table, or make a new cluster";
-        return Err(v1::Error::new(Code::FailedPrecondition, text, v1::Outcome::NotApplied));
+        return Err(v1::Error::new(Code::FailedPrecondition, text, v1::Outcome::NotApplied).into());
     }
     let cluster = if request.cluster.is_empty() { state.cluster() } else { id("cluster", &request.cluster)? };
     let repository = Repository::new(bucket, cluster);
+    let source = format!("cluster {cluster}{}", if cluster == state.cluster() { " (this one)" } else { "" });
+    if request.backup.is_empty() && repository.index().await.map_err(failed)?.entries.is_empty() {
+        return Err(PlanError::Nothing(format!("{source} has no complete backup in its index")));
+    }
     let moment = moment(&repository, &request, &what).await?;
+    if moment.state.keyspaces().next().is_none() {
+        return Err(PlanError::Nothing(format!("{source} had no keyspaces at {}", moment.at)));
+    }
     let wanted = Wanted::of(&moment, &what, &request)?;
+    let types = wanted.types(&moment.state, &state);
+    if wanted.tables.is_empty() && !wanted.left_out.is_empty() {
+        let text = format!("nothing to restore: {}; use a later backup", wanted.left_out.join("; "));
+        return Err(v1::Error::new(Code::FailedPrecondition, text, v1::Outcome::NotApplied).into());
+    }
+    let exists = |keyspace: &Arc<Keyspace>| state.keyspace_named(&keyspace.name).is_some();
+    if wanted.tables.is_empty() && types.is_empty() && wanted.keyspaces.iter().all(exists) {
+        return Err(PlanError::Nothing(format!("the keyspace had no tables in {source} at {}", moment.at)));
+    }
     check_objects(&repository, &moment, &wanted).await?;
     let restore = Uuid::new_v4();
     let order = order(place, cluster, &moment, &wanted, request.bytes_per_s);
@@ -61,13 +92,7 @@ pub async fn plan(
     let record = v1::RestoreRecord { order: Some(order), began_us: clock::wall_us(), logs: logs.collect() };
     let keyspaces = wanted.keyspaces(&request.regions);
     let told = told(&moment, &wanted, &state, &request, &keyspaces);
-    let begun = RestoreBegun {
-        restore,
-        plan: record.encode_to_vec().into(),
-        keyspaces,
-        types: wanted.types(&moment.state, &state),
-        tables: wanted.tables,
-    };
+    let begun = RestoreBegun { restore, plan: record.encode_to_vec().into(), keyspaces, types, tables: wanted.tables };
     Ok(Plan { begun, told })
 }
 
@@ -297,6 +322,11 @@ fn estimate(plan: &mut v1::RestorePlan, moment: &Moment, wanted: &Wanted, state:
     plan.requests = plan.fetched_bytes / BYTES_PER_REQUEST + plan.objects * u64::from(plan.nodes.max(1));
     let rate = if bytes_per_s == 0 { BYTES_PER_S } else { bytes_per_s.min(BYTES_PER_S) };
     plan.estimated_s = plan.fetched_bytes / u64::from(plan.nodes.max(1)) / rate + 1;
+}
+
+/// The order in a plan of the metadata log; `None` if it cannot be decoded.
+pub(super) fn order_in(plan: &Bytes) -> Option<v1::RestoreOrder> {
+    v1::RestoreRecord::decode(plan.clone()).ok()?.order
 }
 
 /// A place as the door to S3 takes it.

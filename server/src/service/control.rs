@@ -59,7 +59,7 @@ impl Control {
         Control { shared, log, rpc, shares, digesting: Arc::new(Semaphore::new(1)), crew, peering }
     }
 
-    pub(super) fn peering(&self) -> &Peering {
+    pub(crate) fn peering(&self) -> &Peering {
         &self.peering
     }
 

@@ -65,6 +65,9 @@ impl Control {
         if call.vnode >= bits.count() {
             return Err(Status::invalid_argument(format!("there is no vnode {}", call.vnode)));
         }
+        if self.shared().replica.store().is_loading(table) {
+            return Err(Status::unavailable(crate::replica::NOT_LOADED));
+        }
         let vnode = Vnode(call.vnode);
         let keyspace = self.state().table(table).map(|table| table.keyspace);
         let known = keyspace.map(|keyspace| self.shared().replication.known_through((keyspace, vnode)));

@@ -1,5 +1,6 @@
 //! The service `Restore`.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,16 +10,17 @@ use prost::Message;
 use tokio::runtime::Handle;
 use tokio::task::spawn_blocking;
 use tonic::{Code, Request, Response, Status};
-use trefoil::metadata::{Entry, apply};
-use trefoil::model::NodeId;
+use trefoil::metadata::{ClusterState, Entry, Refusal, apply};
+use trefoil::model::{NodeId, TableId};
 use trefoil_proto::v1;
 use trefoil_proto::v1::restore_server::Restore;
-use trefoil_s3::{Limits, ObjectStore, S3};
+use trefoil_s3::repository::describe_clusters;
+use trefoil_s3::{Limits, Location, ObjectStore, S3};
 use uuid::Uuid;
 
 use super::{Control, schema};
 use crate::metadata_log::ENTRY_BYTES_MAX;
-use crate::restore::{Plan, call, failed, id, invalid, location, place, plan};
+use crate::restore::{Plan, PlanError, call, failed, id, invalid, location, place, plan};
 
 /// How long the metadata log may take to decide.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -44,41 +46,84 @@ impl RestoreService {
         let bucket: Arc<dyn ObjectStore> =
             Arc::new(S3::connect(location(&place), Limits::default()).await.map_err(failed)?);
         // States of the cluster are decoded, and thousands of names compared: not on a thread that serves.
-        let (state, runtime) = (self.control.state(), Handle::current());
-        let planning = state.clone();
-        let planned = spawn_blocking(move || runtime.block_on(plan(bucket, place, request, planning))).await;
-        let planned = planned
-            .unwrap_or_else(|error| Err(v1::Error::new(Code::Internal, error.to_string(), v1::Outcome::NotApplied)))?;
+        let (state, runtime, from) = (self.control.state(), Handle::current(), place.clone());
+        let planned = spawn_blocking(move || runtime.block_on(plan(bucket, from, request, state))).await;
+        let mut planned = match planned {
+            Ok(Ok(planned)) => planned,
+            Ok(Err(PlanError::Nothing(reason))) => return Err(nothing_to_restore(&reason, &place).await),
+            Ok(Err(PlanError::Failed(error))) => return Err(error),
+            Err(error) => return Err(v1::Error::new(Code::Internal, error.to_string(), v1::Outcome::NotApplied)),
+        };
+        // Planning can take minutes, in which the schema may have changed.
+        let state = self.control.state();
+        let refused = |refusal: Refusal| schema::refused(refusal.into(), &state);
+        planned.told.warnings = state.check_restored_types(&planned.begun.types).map_err(refused)?;
         // What the metadata log would refuse is no plan.
         let entry = Entry::RestoreBegun(planned.begun.clone());
         check_size(entry.encode().len(), planned.begun.tables.len())?;
-        let (_, verdict) = apply(&state, state.epoch(), &entry);
-        verdict.map_err(|refusal| schema::refused(refusal.into(), &state))?;
+        let (begun, verdict) = apply(&state, state.epoch(), &entry);
+        verdict.map_err(refused)?;
+        planned.told.warnings.extend(self.down_nodes(&begun, planned.begun.restore));
         Ok(planned)
     }
 
-    async fn progress(&self, restore: Uuid) -> Option<v1::RestoreProgress> {
-        let state = self.control.state();
-        let known = state.restores().get(&restore)?;
-        let nodes: Vec<NodeId> = state.ring().nodes().map(|node| node.id).collect();
+    /// A warning for each node that is down, given the state in which the restore has begun.
+    fn down_nodes(&self, state: &ClusterState, restore: Uuid) -> Vec<String> {
+        let alive = self.control.shared().peers.alive();
+        let down: BTreeSet<NodeId> =
+            state.ring().nodes().map(|node| node.id).filter(|id| !alive.contains(id)).collect();
+        let needed = state.restores().get(&restore).map(|known| state.needed_for_quorum(&known.tables, &down));
+        let warn = |node: &NodeId| {
+            let effect = match needed.as_ref().is_some_and(|needed| needed.contains(node)) {
+                true => "some vnodes have no quorum without it, so the restore waits until it is back",
+                false => "the restore finishes without it, and it loads its copy when it is back",
+            };
+            format!("node {} is down: {effect}", node.0)
+        };
+        down.iter().map(warn).collect()
+    }
+
+    /// How far these nodes are with a restore.
+    async fn progress(
+        &self,
+        state: &ClusterState,
+        (restore, plan, tables): (Uuid, &Bytes, &BTreeSet<TableId>),
+        nodes: &BTreeSet<NodeId>,
+    ) -> v1::RestoreProgress {
         let look = |node: &NodeId| self.control.share(*node, call(restore, v1::RestoreAction::Look, None));
         let shares = join_all(nodes.iter().map(look)).await;
+        let stalled = nodes.iter().zip(&shares).filter(|(node, share)| {
+            let is_stopped = share.as_ref().map_or(true, |share| share.state() == v1::RestoreShareState::Stopped);
+            is_stopped && !state.has_loaded(restore, **node)
+        });
+        let waits_for = state.needed_for_quorum(tables, &stalled.map(|(node, _)| *node).collect());
         let shares = nodes.iter().zip(shares).map(|(node, share)| match share {
             Ok(share) => v1::NodeRestore { node: node.0, share: Some(share), error: String::new() },
             Err(error) => v1::NodeRestore { node: node.0, share: None, error },
         });
-        let tables = known.tables.iter().filter_map(|id| {
+        let tables = tables.iter().filter_map(|id| {
             let table = state.table(*id)?;
             Some(format!("{}.{}", state.keyspace(table.keyspace)?.name, table.name))
         });
-        let record = v1::RestoreRecord::decode(known.plan.clone()).unwrap_or_default();
-        Some(v1::RestoreProgress {
+        v1::RestoreProgress {
             restore: Bytes::copy_from_slice(restore.as_bytes()),
             tables: tables.collect(),
             nodes: shares.collect(),
-            began_us: record.began_us,
-        })
+            began_us: v1::RestoreRecord::decode(plan.clone()).unwrap_or_default().began_us,
+            waits_for: waits_for.into_iter().map(|node| node.0).collect(),
+        }
     }
+}
+
+/// The refusal of a restore that would bring nothing back. It names the clusters in the bucket.
+async fn nothing_to_restore(reason: &str, place: &v1::BackupPlace) -> v1::Error {
+    let whole_bucket = Location { prefix: String::new(), ..location(place) };
+    let clusters = match S3::connect(whole_bucket, Limits::default()).await {
+        Ok(bucket) => describe_clusters(&(Arc::new(bucket) as Arc<dyn ObjectStore>), &place.prefix).await,
+        Err(error) => error.to_string(),
+    };
+    let text = format!("nothing to restore: {reason}; name the cluster that was backed up with --cluster; {clusters}");
+    v1::Error::new(Code::FailedPrecondition, text, v1::Outcome::NotApplied)
 }
 
 /// A restore begins with one entry of the metadata log, which describes all of its tables. A voter has a heartbeat's
@@ -116,15 +161,23 @@ impl Restore for RestoreService {
         request: Request<v1::RestoreStatusRequest>,
     ) -> Result<Response<v1::RestoreStatusResponse>, Status> {
         let asked = request.into_inner().restore;
-        let wanted: Vec<Uuid> = if asked.is_empty() {
-            self.control.state().restores().keys().copied().collect()
-        } else {
-            vec![id("restore", &asked).map_err(v1::Error::into_status)?]
-        };
-        let found = join_all(wanted.into_iter().map(|restore| self.progress(restore))).await;
+        let asked = if asked.is_empty() { None } else { Some(id("restore", &asked).map_err(v1::Error::into_status)?) };
+        let is_asked = |restore: Uuid| asked.is_none_or(|asked| asked == restore);
+        let state = self.control.state();
+        let nodes: BTreeSet<NodeId> = state.ring().nodes().map(|node| node.id).collect();
+        let mut response = v1::RestoreStatusResponse::default();
+        for (restore, known) in state.restores() {
+            if is_asked(*restore) {
+                response.restores.push(self.progress(&state, (*restore, &known.plan, &known.tables), &nodes).await);
+            }
+        }
+        let open: Vec<_> = state.catch_ups().filter(|(restore, _)| is_asked(*restore)).collect();
+        for (restore, open) in open {
+            response.catching_up.push(self.progress(&state, (restore, &open.plan, &open.tables), &open.pending).await);
+        }
         // Whoever hears that one is over, be it by its absence, finds its tables open on every node.
         self.control.applied_everywhere(self.control.state().epoch(), APPLY_TIMEOUT).await;
-        Ok(Response::new(v1::RestoreStatusResponse { restores: found.into_iter().flatten().collect() }))
+        Ok(Response::new(response))
     }
 
     async fn cancel_restore(
@@ -132,13 +185,24 @@ impl Restore for RestoreService {
         request: Request<v1::CancelRestoreRequest>,
     ) -> Result<Response<v1::CancelRestoreResponse>, Status> {
         let restore = id("restore", &request.into_inner().restore).map_err(v1::Error::into_status)?;
-        if !self.control.state().restores().contains_key(&restore) {
-            let text = "there is no such restore under way";
-            return Err(v1::Error::not_found(v1::InvalidDetail::new(text)).into_status());
-        }
+        let state = self.control.state();
+        let too_late = || {
+            let text =
+                format!("restore {restore} cannot be cancelled: its tables are open; drop them if they are unwanted");
+            v1::Error::new(Code::FailedPrecondition, text, v1::Outcome::NotApplied).into_status()
+        };
+        let Some(known) = state.restores().get(&restore) else {
+            let unknown = v1::Error::not_found(v1::InvalidDetail::new("there is no such restore under way"));
+            return Err(if state.catch_up(restore).is_some() { too_late() } else { unknown.into_status() });
+        };
         let proposed = self.control.log().propose(Entry::RestoreGivenUp(restore), PROPOSE_TIMEOUT).await;
         let proposed = proposed.map_err(|error| schema::refused(error, &self.control.log().state()).into_status())?;
         self.control.applied_everywhere(proposed.epoch, APPLY_TIMEOUT).await;
+        let after = self.control.state();
+        // It finished before the entry was applied.
+        if after.epoch() >= proposed.epoch && known.tables.iter().any(|table| after.table(*table).is_some()) {
+            return Err(too_late());
+        }
         Ok(Response::new(v1::CancelRestoreResponse {}))
     }
 }

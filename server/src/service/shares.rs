@@ -21,6 +21,9 @@ impl Control {
         if node == self.shared().identity.node {
             return self.own_share(call).await;
         }
+        if !self.shared().peers.alive().contains(&node) {
+            return Err("it is down or unreachable".to_owned());
+        }
         let body = Bytes::from(call.encode_to_vec());
         let answer = self.rpc().call(node, v1::CallKind::Restore, body, SHARE_TIMEOUT).await;
         let body = answer.map_err(|error| error.to_string())?;

@@ -34,9 +34,26 @@ impl Control {
 
     async fn own_snapshots(&self, call: v1::SnapshotCall) -> Result<v1::NodeSnapshots, Status> {
         let call = call.call.ok_or_else(|| Status::invalid_argument("nothing is asked"))?;
+        if let Call::Make(make) = &call {
+            self.check_loaded(scope(make)?)?;
+        }
         let replica = self.shared().replica.clone();
         let done = tokio::task::spawn_blocking(move || perform(&replica, call)).await;
         done.unwrap_or_else(|error| Err(Status::internal(error.to_string())))
+    }
+
+    /// Refuses a snapshot of an open table whose restored rows this node has yet to load.
+    fn check_loaded(&self, scope: SnapshotScope) -> Result<(), Status> {
+        let state = self.state();
+        let mut pending = state.tables_to_catch_up(self.shared().identity.node).filter_map(|id| state.table(id));
+        let missing = pending.find(|table| match scope {
+            SnapshotScope::All => true,
+            SnapshotScope::Keyspace(id) => table.keyspace == id,
+            SnapshotScope::Table(id) => table.id == id,
+        });
+        let Some(table) = missing else { return Ok(()) };
+        let text = format!("this node has not loaded restored table {} yet; see `trefoil restore status`", table.name);
+        Err(Status::failed_precondition(text))
     }
 }
 

@@ -123,7 +123,9 @@ impl Shares {
 
     /// Begins a share, or goes on with it; nothing if it is under way or done. The error says why it cannot be begun here
     /// and now: the tables are not there, or not to be loaded. Blocks for as long as reading notes takes.
-    pub fn begin(&self, restore: Uuid, order: Order, state: &ClusterState) -> Result<v1::RestoreShare, String> {
+    pub fn begin(&self, restore: Uuid, mut order: Order, state: &ClusterState) -> Result<v1::RestoreShare, String> {
+        // Open tables can be dropped before a node has caught up.
+        order.tables.retain(|(_, table)| !state.is_dropped(*table));
         let owned = Owned::of(&order, state, self.ground.node)?;
         for (_, table) in &order.tables {
             self.ground.store.loader(*table).map_err(|error| error.to_string())?;

@@ -75,9 +75,10 @@ pub(super) fn uuid(bytes: &Bytes) -> Result<Uuid, String> {
 /// for all nodes and whatever comes to the bucket meanwhile. `None`: an earlier build has planned it, which fixed
 /// nothing.
 pub(super) fn planned_logs(restore: Uuid, state: &ClusterState) -> Result<Option<BTreeMap<NodeId, u64>>, String> {
-    let known = state.restores().get(&restore);
-    let known = known.ok_or_else(|| format!("restore {restore} is not known to this node yet"))?;
-    let record = v1::RestoreRecord::decode(known.plan.clone());
+    let plan = state.restores().get(&restore).map(|known| &known.plan);
+    let plan = plan.or_else(|| state.catch_up(restore).map(|catch_up| &catch_up.plan));
+    let plan = plan.ok_or_else(|| format!("restore {restore} is not known to this node yet"))?;
+    let record = v1::RestoreRecord::decode(plan.clone());
     let record = record.map_err(|error| format!("the plan of restore {restore} does not read: {error}"))?;
     let logs: BTreeMap<NodeId, u64> = record.logs.iter().map(|log| (NodeId(log.node), log.last_piece)).collect();
     Ok(Some(logs).filter(|logs| !logs.is_empty()))

@@ -14,7 +14,7 @@ use uuid::Uuid;
 use super::source::{BACKUP, Rows, Shape, Source};
 use super::target::Target;
 use super::{Faulty, THREE};
-use crate::restore::plan;
+use crate::restore::{PlanError, invalid, plan};
 
 /// One node, which needs all there is.
 const ONE: Shape = Shape { vnode_bits: 2, zones: &[("eu", "a", 1)] };
@@ -105,7 +105,10 @@ impl Tried {
             ..v1::RestoreRequest::default()
         };
         let state = Arc::new(ONE.born(Uuid::from_u128(0xdd)));
-        plan(bucket, v1::BackupPlace::default(), request, state).await.map(drop)
+        plan(bucket, v1::BackupPlace::default(), request, state).await.map(drop).map_err(|error| match error {
+            PlanError::Nothing(reason) => invalid(&reason),
+            PlanError::Failed(error) => error,
+        })
     }
 
     /// A restore with `key` damaged: refused by name, or stopped by name and whole once the object is, or whole all the same.
