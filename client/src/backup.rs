@@ -4,8 +4,8 @@ use bytes::Bytes;
 use tonic::transport::Channel;
 use trefoil_proto::v1::backup_client::BackupClient;
 use trefoil_proto::v1::{
-    BackupJob, BackupLocation, BackupStatusRequest, CancelBackupRequest, CompleteBackup, CreateBackupRequest,
-    GetBackupLocationRequest, ListBackupsRequest, PauseBackupRequest, ResumeBackupRequest,
+    BackupJob, BackupLocation, BackupStatusRequest, BackupStatusResponse, CancelBackupRequest, CompleteBackup,
+    CreateBackupRequest, GetBackupLocationRequest, ListBackupsRequest, PauseBackupRequest, ResumeBackupRequest,
 };
 use uuid::Uuid;
 
@@ -28,8 +28,18 @@ impl Client {
 
     /// Backups under way and those that ended lately, or the one that is named.
     pub async fn backup_status(&self, backup: Option<Uuid>) -> Result<Vec<BackupJob>> {
+        let BackupStatusResponse { jobs, bucket_error } = self.backup_report(backup).await?;
+        if bucket_error.is_empty() {
+            Ok(jobs)
+        } else {
+            Err(Error::from_status(&tonic::Status::unavailable(bucket_error)))
+        }
+    }
+
+    /// The same, but if the bucket cannot be read: the jobs as the nodes last saw them, and the bucket's error.
+    pub async fn backup_report(&self, backup: Option<Uuid>) -> Result<BackupStatusResponse> {
         let asked = BackupStatusRequest { backup: backup.map(id).unwrap_or_default() };
-        answer(self.backups().await?.backup_status(request(asked)).await).map(|status| status.jobs)
+        answer(self.backups().await?.backup_status(request(asked)).await)
     }
 
     /// Lets a backup wait.

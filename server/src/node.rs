@@ -34,7 +34,7 @@ use trefoil::vfs::Vfs;
 use trefoil_proto::v1;
 use trefoil_proto::v1::CallKind as K;
 
-use crate::backup::{self, Archive, BackupSettings, Crew, States};
+use crate::backup::{self, Archive, BackupSettings, States};
 use crate::birth::{self, BirthConfig, BirthError, Desk, InitialMember};
 use crate::ceiling::{CeilingFile, keep_raised};
 use crate::clock;
@@ -255,10 +255,10 @@ impl Node {
             tasks.extend(run_lane(lane, runtime, receiver));
         }
         let shares = shares(&vfs, &settings, &shared, foreground);
+        let crew = backups::crew(&vfs, &settings, &shared, &rpc, (&lanes, &runtimes))?;
         let postman = Arc::new(LanePostman::new(lanes.clone()));
         let directory = settings.data_directory.join("hints");
         shared.hints.start(Ground { vfs, directory, owner: identity, postman }).map_err(StartError::Thread)?;
-        let crew = shared.archive.clone().map(|archive| Arc::new(Crew::new(shared.clone(), rpc.clone(), archive)));
         let control =
             service::Control::new(shared.clone(), log.clone(), rpc, shares.clone(), crew.clone(), peering.clone());
         let control = Arc::new(control);
@@ -564,6 +564,7 @@ impl PeerEvents for LaneDoor {
 }
 
 mod address_book;
+mod backups;
 mod beginning;
 mod catch_up;
 mod client_port;

@@ -17,6 +17,7 @@
 
 mod backup;
 mod backup_cli;
+mod backup_jobs;
 mod bad_requests;
 mod bad_starts;
 mod basics;

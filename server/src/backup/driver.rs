@@ -3,6 +3,7 @@
 //!
 //! ```text
 //!   every node: make a part ─► all ready, or absent for long ─► cut := later than every stamp in any part
+//!     ─► all nodes drained: the cut is closed at once (early_close.rs); else it closes after the usual lag
 //!     ─► every log archived and closed through the cut ─► complete? every object there? ─► manifest ─► index ─► intent: complete
 //! ```
 
@@ -19,7 +20,7 @@ use prost::Message;
 use tokio::time::Instant;
 use trefoil::backup::{
     Absent, Chain, Incomplete, IndexEntry, Intent, Listed, ListedPart, ListedPiece, Manifest, Part, Phase, PieceHead,
-    Scope, check, layout,
+    Scope, check, lacks_restored_data, layout,
 };
 use trefoil::metadata::ClusterState;
 use trefoil::model::{NodeId, Stamp};
@@ -30,12 +31,15 @@ use trefoil_proto::v1::backup_call::Call;
 use trefoil_s3::Creation;
 use uuid::Uuid;
 
-use super::keeper::Crew;
+use super::keeper::{Crew, phase_to_proto};
 use super::{BackupSettings, JobError, Pauses, Trouble};
 use crate::clock;
 
-/// From one look at a job to the next.
-const STEP: Duration = Duration::from_secs(1);
+/// From one look at a job to the next, right after it has advanced. Each further pause is longer by half.
+const STEP_FIRST: Duration = Duration::from_millis(100);
+
+/// The longest pause between two looks.
+const STEP_MAX: Duration = Duration::from_secs(1);
 
 /// How often the driver says that it is there, at least.
 const DRIVEN_EVERY: Duration = Duration::from_secs(15);
@@ -76,12 +80,21 @@ struct Job {
     nodes: BTreeMap<NodeId, Seen>,
     parts: BTreeMap<NodeId, Read>,
     heads: BTreeMap<NodeId, Vec<PieceHead>>,
+    /// Until the next look.
+    pause: Duration,
 }
 
 /// Sees to a job until it is over or another node does.
 pub(super) async fn drive(crew: Arc<Crew>, backup: Uuid) {
-    let mut job =
-        Job { crew: crew.clone(), backup, nodes: BTreeMap::new(), parts: BTreeMap::new(), heads: BTreeMap::new() };
+    const WHAT: &str = "a step of a backup";
+    let mut job = Job {
+        crew: crew.clone(),
+        backup,
+        nodes: BTreeMap::new(),
+        parts: BTreeMap::new(),
+        heads: BTreeMap::new(),
+        pause: STEP_FIRST,
+    };
     let mut pauses = Pauses::default();
     loop {
         // A look may take long, where much is asked of the bucket.
@@ -92,11 +105,13 @@ pub(super) async fn drive(crew: Arc<Crew>, backup: Uuid) {
         match looked {
             Ok(Some(())) => {
                 pauses.end();
-                tokio::time::sleep(STEP).await;
+                crew.archive.succeeded(WHAT);
+                tokio::time::sleep(job.pause).await;
+                job.pause = (job.pause * 3 / 2).min(STEP_MAX);
             }
-            Ok(None) => return,
+            Ok(None) => return crew.archive.succeeded(WHAT),
             Err(error) => {
-                crew.archive.failed("a step of a backup", error.to_string());
+                crew.archive.failed(WHAT, error.to_string());
                 pauses.wait().await;
             }
         }
@@ -107,43 +122,50 @@ impl Job {
     /// One look. `None`: there is nothing more to do here.
     async fn look(&mut self) -> Result<Option<()>, Trouble> {
         let archive = self.crew.archive.clone();
-        let Some((intent, _)) = archive.intent(self.backup).await? else { return Ok(None) };
+        let is_too_old =
+            |intent: &Intent| clock::wall_us().saturating_sub(intent.began_at.0) > micros(archive.settings.give_up);
+        // A backup must be able to end while the bucket is down.
+        let found = archive.intent(self.backup).await.or_else(|error| {
+            let known = archive.known_intent(self.backup);
+            known.filter(|known| known.phase.is_over() || is_too_old(known)).map(Some).ok_or(error)
+        });
+        let Some(intent) = found? else { return Ok(None) };
         if intent.phase.is_over() {
-            self.drop_parts().await;
+            self.crew.drop_parts(self.backup).await;
             return Ok(None);
         }
         if intent.driver != self.crew.own() {
             return Ok(None);
         }
-        let age = clock::wall_us().saturating_sub(intent.began_at.0);
-        let step = if age > micros(archive.settings.give_up) {
+        let step = if is_too_old(&intent) {
             Step::Fails(format!("it took too long; it waited for this: {}", intent.reason))
         } else if intent.phase == Phase::Paused {
             Step::Waits("it is paused".to_owned())
         } else {
             self.advance(&intent).await?
         };
+        self.crew.driving.lock().insert(self.backup, self.wait_left(&intent).map(|left| Instant::now() + left));
         match step {
             Step::Waits(reason) => {
                 let late =
                     clock::wall_us().saturating_sub(intent.driven_at.0) > micros(driven_every(&archive.settings));
-                if late || (intent.reason != reason && intent.phase == Phase::Running) {
+                let has_advanced = intent.reason != reason && intent.phase == Phase::Running;
+                if has_advanced {
+                    self.pause = STEP_FIRST;
+                }
+                if late || has_advanced {
                     self.crew.say(self.backup, |intent| intent.reason.clone_from(&reason)).await?;
                 }
                 Ok(Some(()))
             }
             Step::Fails(reason) => {
                 tracing::error!(backup = %self.backup, reason, "a backup has failed");
-                self.crew
-                    .say(self.backup, |intent| (intent.phase, intent.reason) = (Phase::Failed, reason.clone()))
-                    .await?;
+                self.crew.conclude(self.backup, Phase::Failed, reason).await;
                 archive.counts.failed.fetch_add(1, Ordering::Relaxed);
                 Ok(Some(()))
             }
             Step::Complete => {
-                self.crew
-                    .say(self.backup, |intent| (intent.phase, intent.reason) = (Phase::Complete, String::new()))
-                    .await?;
+                self.crew.conclude(self.backup, Phase::Complete, String::new()).await;
                 archive.counts.complete.fetch_add(1, Ordering::Relaxed);
                 tracing::info!(backup = %self.backup, "a backup is complete");
                 Ok(Some(()))
@@ -154,8 +176,12 @@ impl Job {
     async fn advance(&mut self, intent: &Intent) -> Result<Step, Trouble> {
         self.ask_nodes(intent).await;
         let patience = self.crew.archive.settings.absent_after;
-        if let Some(node) = self.nodes.iter().find(|(_, seen)| !seen.is_settled(patience)).map(|(node, _)| node.0) {
-            return Ok(Step::Waits(format!("node {node} makes its part")));
+        let unsettled = self.nodes.iter().filter(|(_, seen)| !seen.is_settled(patience));
+        if let Some((node, seen)) = unsettled.min_by_key(|(_, seen)| seen.is_away()) {
+            return Ok(Step::Waits(match seen.silent_since {
+                Some(_) => format!("node {} does not answer; it is left out after backup.absent_after_s", node.0),
+                None => format!("node {} makes its part", node.0),
+            }));
         }
         self.read_parts().await?;
         let stamps = self.parts.values().map(|read| read.part.highest.max(read.part.made_at));
@@ -179,10 +205,37 @@ impl Job {
             }
         }
         let state = self.state_at(cut)?;
+        for (node, Read { part, .. }) in &self.parts {
+            let heads = self.heads.get(node).map_or(&[][..], Vec::as_slice);
+            if lacks_restored_data(part, heads, &state, (intent.scope, intent.began_at))? {
+                chains.remove(node);
+                gaps.insert(*node, "it had not loaded a restored table yet".to_owned());
+            }
+        }
         if let Err(incomplete) = check(&state, intent.scope.keyspaces(&state), &chains) {
             return Ok(self.short_of(incomplete.to_string()));
         }
         self.finish(intent, cut, &state, &chains, &gaps).await
+    }
+
+    /// Whether every node has finished all writes that it stamped at or before the cut.
+    fn are_drained(&self, nodes: impl IntoIterator<Item = NodeId>, cut: Stamp) -> bool {
+        let drained = |node| Some(self.nodes.get(&node)?.answer.as_ref()?.drained_us);
+        nodes.into_iter().all(|node| drained(node).is_some_and(|drained| drained >= cut.0))
+    }
+
+    /// How much longer the job waits for nodes that are away, and for the cut to close without them.
+    fn wait_left(&self, intent: &Intent) -> Option<Duration> {
+        let BackupSettings { absent_after, closed_behind, .. } = self.crew.archive.settings;
+        let away = self.nodes.values().filter(|seen| seen.is_away());
+        let until_absent = away.map(|seen| absent_after.saturating_sub(seen.away_for())).max();
+        let closes_early =
+            intent.cut.map_or(until_absent.is_none(), |cut| self.are_drained(self.nodes.keys().copied(), cut));
+        let age_us = clock::wall_us().saturating_sub(intent.cut.unwrap_or(intent.began_at).0);
+        let until_closed = closed_behind.saturating_sub(Duration::from_micros(age_us.max(0) as u64));
+        // A healthy cluster drains within one look.
+        let is_delayed = !closes_early && (until_absent.is_some() || self.pause == STEP_MAX);
+        until_absent.max(is_delayed.then_some(until_closed)).filter(|_| intent.phase == Phase::Running)
     }
 
     /// What there is does not suffice: nodes that are away may come back, others will have no more than now.
@@ -207,8 +260,9 @@ impl Job {
             Scope::Keyspace(id) => (Some(id.0), Bytes::new()),
             Scope::Table(id) => (None, convert::table_id(id)),
         };
-        let make = v1::MakePart { keyspace, table, cut_us: intent.cut.unwrap_or_default().0 };
-        let call = v1::BackupCall { backup: uuid_bytes(self.backup), call: Some(Call::Make(make)) };
+        let close_cut = intent.cut.is_some_and(|cut| self.are_drained(nodes.iter().copied(), cut));
+        let make = v1::MakePart { keyspace, table, cut_us: intent.cut.unwrap_or_default().0, close_cut };
+        let call = about(self.backup, Call::Make(make));
         let answers = join_all(nodes.iter().map(|node| self.crew.ask(*node, &call))).await;
         self.nodes.retain(|node, _| nodes.contains(node));
         for (node, answer) in nodes.into_iter().zip(answers) {
@@ -320,15 +374,17 @@ impl Job {
             let found = archive.door.get(&key, None).await?;
             manifest = Manifest::decode(&key, &found.bytes)?;
         }
-        archive.change_index(|index| index.add(IndexEntry::of(&manifest))).await?;
-        Ok(Step::Complete)
+        match archive.change_index(|index| index.add(IndexEntry::of(&manifest))).await {
+            Err(refused @ Trouble::Refused(_)) => Ok(Step::Fails(refused.to_string())),
+            listed => listed.map(|()| Step::Complete),
+        }
     }
 
     /// Whether the backup is still wanted, not too old, and this node's to see to: as the bucket has it now.
     async fn may_complete(&self) -> Result<bool, Trouble> {
         let found = self.crew.archive.intent(self.backup).await?;
         let is_own = |intent: &Intent| intent.driver == self.crew.own() && intent.phase == Phase::Running;
-        Ok(found.is_some_and(|(intent, _)| is_own(&intent) && intent.may_complete(Stamp(clock::wall_us()))))
+        Ok(found.is_some_and(|intent| is_own(&intent) && intent.may_complete(Stamp(clock::wall_us()))))
     }
 
     async fn are_there(&self, files: BTreeMap<String, u64>) -> Result<(), Trouble> {
@@ -345,14 +401,6 @@ impl Job {
         let without = self.nodes.iter().filter(|(node, _)| !chains.contains_key(node));
         without.map(|(node, seen)| Absent { node: *node, reason: reason(node, seen) }).collect()
     }
-
-    /// Best effort: a node that is not reached finds out by itself.
-    async fn drop_parts(&self) {
-        let state = self.crew.shared.cluster.load_full();
-        let call = v1::BackupCall { backup: uuid_bytes(self.backup), call: Some(Call::Drop(v1::DropPart {})) };
-        let nodes: BTreeSet<NodeId> = state.ring().nodes().map(|node| node.id).collect();
-        join_all(nodes.iter().map(|node| self.crew.ask(*node, &call))).await;
-    }
 }
 
 impl Seen {
@@ -365,6 +413,10 @@ impl Seen {
     /// Whether it has been out of reach for so long, or the bucket for it.
     fn is_absent(&self, patience: Duration) -> bool {
         self.silent_since.is_some_and(|since| since.elapsed() >= patience) || self.failing() >= patience
+    }
+
+    fn away_for(&self) -> Duration {
+        self.silent_since.map_or(Duration::ZERO, |since| since.elapsed()).max(self.failing())
     }
 
     /// Whether more may come of it than there is.
@@ -402,6 +454,22 @@ impl Crew {
         }
     }
 
+    /// Ends a backup that this node drives, even if the bucket does not record it.
+    async fn conclude(&self, backup: Uuid, phase: Phase, reason: String) {
+        if let Err(error) = self.say(backup, |intent| (intent.phase, intent.reason) = (phase, reason.clone())).await {
+            tracing::warn!(%error, %backup, "the bucket has not recorded the end of a backup yet");
+            self.archive.end_unrecorded(backup, phase, reason);
+        }
+    }
+
+    /// Tells the live nodes that a backup is over, and how if the bucket does not say so. The others find out by themselves.
+    pub(super) async fn drop_parts(&self, backup: Uuid) {
+        let unrecorded = |(phase, reason)| v1::DropPart { unrecorded_phase: phase_to_proto(phase).into(), reason };
+        let call = about(backup, Call::Drop(self.archive.unrecorded_end(backup).map(unrecorded).unwrap_or_default()));
+        let nodes: BTreeSet<NodeId> = BTreeSet::clone(&self.shared.peers.alive());
+        join_all(nodes.iter().map(|node| self.ask(*node, &call))).await;
+    }
+
     /// Says again and again that this node sees to a backup, so that no other takes it over.
     async fn hold(&self, backup: Uuid) -> Infallible {
         loop {
@@ -417,10 +485,15 @@ impl Crew {
         if node == self.own() {
             return self.answer(call.clone()).await.map_err(|status| status.message().to_owned());
         }
+        self.call(node, call).await
+    }
+
+    /// What another node answers.
+    pub(super) async fn call<A: Message + Default>(&self, node: NodeId, call: &v1::BackupCall) -> Result<A, String> {
         let body = Bytes::from(call.encode_to_vec());
         let answer = self.rpc.call(node, v1::CallKind::Backup, body, CALL_TIMEOUT).await;
         let answer = answer.map_err(|error| error.to_string())?;
-        v1::BackupPart::decode(answer).map_err(|error| error.to_string())
+        A::decode(answer).map_err(|error| error.to_string())
     }
 }
 
@@ -433,6 +506,7 @@ pub(super) fn driven_every(settings: &BackupSettings) -> Duration {
     DRIVEN_EVERY.min(settings.absent_after / 3)
 }
 
-pub(super) fn uuid_bytes(id: Uuid) -> Bytes {
-    Bytes::copy_from_slice(id.as_bytes())
+/// A question about a node's part of a backup.
+pub(super) fn about(backup: Uuid, call: Call) -> v1::BackupCall {
+    v1::BackupCall { backup: Bytes::copy_from_slice(backup.as_bytes()), call: Some(call), list_jobs: false }
 }

@@ -1,10 +1,15 @@
 //! Intents: what backups are under way, as everybody may read and change them by comparing.
+//!
+//! A backup can end while its intent cannot be changed: the bucket is down, or refuses conditional writes. The nodes then
+//! keep the end in memory, treat the backup as over, and record the end when the bucket allows it.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use trefoil::backup::{Index, Intent, Phase, Scope, layout};
 use trefoil::model::Stamp;
-use trefoil_s3::{Creation, Tag};
+use trefoil_s3::{Class, Creation, Tag};
 use uuid::Uuid;
 
 use super::{Archive, Trouble};
@@ -12,6 +17,9 @@ use crate::clock;
 
 /// Attempts at changing what others change, too.
 const ATTEMPTS: usize = 20;
+
+/// Pause after a conflict with an object that has not changed: another writer may still be at it.
+const CONFLICT_PAUSE: Duration = Duration::from_millis(50);
 
 /// Intents of this age are over, whatever they say: no backup may take so long.
 const LOOK_BACK_S: i64 = 14 * 24 * 3_600;
@@ -47,6 +55,36 @@ impl From<Trouble> for JobError {
     }
 }
 
+/// Failed conditional writes of one object. Tells other writers from a bucket that refuses every such write.
+#[derive(Default)]
+struct Conflicts {
+    count: usize,
+    /// The version that the last write expected.
+    expected: Option<Tag>,
+    /// Whether the object changed between any two attempts.
+    has_changed: bool,
+}
+
+impl Conflicts {
+    /// Returns once the write is worth another attempt.
+    async fn retry(&mut self, error: trefoil_s3::Error, expected: Option<Tag>) -> Result<(), Trouble> {
+        match error.class {
+            Class::Conflict => {}
+            Class::Invalid => return Err(Trouble::Refused(error)),
+            _ => return Err(error.into()),
+        }
+        self.has_changed |= self.count > 0 && self.expected != expected;
+        (self.count, self.expected) = (self.count + 1, expected);
+        if self.count >= ATTEMPTS {
+            return Err(if self.has_changed { error.into() } else { Trouble::Refused(error) });
+        }
+        if self.count > 1 && !self.has_changed {
+            tokio::time::sleep(CONFLICT_PAUSE).await;
+        }
+        Ok(())
+    }
+}
+
 impl Archive {
     /// Announces a backup that this node will see to.
     pub(super) async fn announce(&self, job: NewJob) -> Result<Intent, Trouble> {
@@ -66,45 +104,105 @@ impl Archive {
         };
         // Its id is new, so that what is there already is ours.
         let (Creation::New | Creation::AlreadyThere) = self.door.create(&intent.key(), intent.encode()).await?;
+        self.known.lock().insert(intent.backup, intent.clone());
         Ok(intent)
     }
 
     /// The intent of a backup.
-    pub(super) async fn intent(&self, backup: Uuid) -> Result<Option<(Intent, Tag)>, Trouble> {
+    pub(super) async fn intent(&self, backup: Uuid) -> Result<Option<Intent>, Trouble> {
+        Ok(self.stored_intent(backup).await?.map(|(intent, _)| self.with_unrecorded_end(intent)))
+    }
+
+    async fn stored_intent(&self, backup: Uuid) -> Result<Option<(Intent, Tag)>, Trouble> {
         let key = layout::intent(backup);
         let Some(found) = self.door.find(&key).await? else { return Ok(None) };
-        Ok(Some((Intent::decode(&key, &found.bytes)?, found.tag)))
+        let intent = Intent::decode(&key, &found.bytes)?;
+        self.known.lock().insert(backup, intent.clone());
+        Ok(Some((intent, found.tag)))
+    }
+
+    fn with_unrecorded_end(&self, mut intent: Intent) -> Intent {
+        if let Some(end) = self.unrecorded_end(intent.backup).filter(|_| !intent.phase.is_over()) {
+            (intent.phase, intent.reason) = end;
+        }
+        intent
+    }
+
+    /// How a backup ended, if the bucket has not recorded that.
+    pub(super) fn unrecorded_end(&self, backup: Uuid) -> Option<(Phase, String)> {
+        self.unrecorded.lock().get(&backup).cloned()
+    }
+
+    /// Ends a backup on this node without the bucket.
+    pub(super) fn end_unrecorded(&self, backup: Uuid, phase: Phase, reason: String) {
+        self.unrecorded.lock().insert(backup, (phase, reason));
+    }
+
+    /// Writes unrecorded ends to the bucket; stops at the first failure.
+    pub(super) async fn record_ends(&self) -> Result<(), JobError> {
+        let ends = self.unrecorded.lock().clone();
+        for (backup, end) in ends {
+            let record = |intent: &mut Intent| {
+                (intent.phase, intent.reason) = end.clone();
+                true
+            };
+            if let Err(error @ JobError::Bucket(_)) = self.rewrite(backup, record).await {
+                return Err(error);
+            }
+            self.unrecorded.lock().remove(&backup);
+        }
+        Ok(())
+    }
+
+    /// An intent as this node last saw it.
+    pub(super) fn known_intent(&self, backup: Uuid) -> Option<Intent> {
+        let known = self.known.lock().get(&backup).cloned();
+        known.map(|intent| self.with_unrecorded_end(intent))
+    }
+
+    /// All intents as this node last saw them, the oldest first. Makes no request.
+    pub(crate) fn known_intents(&self) -> Vec<Intent> {
+        let known: Vec<Intent> = self.known.lock().values().cloned().collect();
+        known.into_iter().map(|intent| self.with_unrecorded_end(intent)).collect()
     }
 
     /// As it was when it was read, if it was over: then it does not change any more.
     async fn intent_or_known(&self, backup: Uuid) -> Result<Option<Intent>, Trouble> {
-        if let Some(known) = self.over.lock().get(&backup) {
-            return Ok(Some(known.clone()));
-        }
-        let found = self.intent(backup).await?.map(|(intent, _)| intent);
-        if let Some(intent) = found.as_ref().filter(|intent| intent.phase.is_over()) {
-            self.over.lock().insert(backup, intent.clone());
-        }
-        Ok(found)
+        let over = self.known.lock().get(&backup).filter(|known| known.phase.is_over()).cloned();
+        if over.is_some() { Ok(over) } else { self.intent(backup).await }
     }
 
     /// Changes an intent that is not over, however often others change it meanwhile. What `change` refuses stays as it is.
+    /// If the bucket refuses the conditional write, the backup has failed.
     pub async fn change(&self, backup: Uuid, change: impl Fn(&mut Intent) -> bool) -> Result<Intent, JobError> {
-        for _ in 0..ATTEMPTS {
-            let (mut intent, tag) = self.intent(backup).await?.ok_or(JobError::Unknown(backup))?;
+        match self.unrecorded_end(backup) {
+            Some((phase, _)) => Err(JobError::Over(backup, phase)),
+            None => self.rewrite(backup, change).await,
+        }
+    }
+
+    async fn rewrite(&self, backup: Uuid, change: impl Fn(&mut Intent) -> bool) -> Result<Intent, JobError> {
+        let mut conflicts = Conflicts::default();
+        loop {
+            let (mut intent, tag) = self.stored_intent(backup).await?.ok_or(JobError::Unknown(backup))?;
             if intent.phase.is_over() {
                 return Err(JobError::Over(backup, intent.phase));
             }
             if !change(&mut intent) {
                 return Ok(intent);
             }
-            match self.door.replace(&intent.key(), intent.encode(), Some(&tag)).await {
-                Ok(_) => return Ok(intent),
-                Err(error) if error.is_conflict() => {}
-                Err(error) => return Err(Trouble::from(error).into()),
+            let Err(error) = self.door.replace(&intent.key(), intent.encode(), Some(&tag)).await else {
+                self.known.lock().insert(backup, intent.clone());
+                return Ok(intent);
+            };
+            let Err(trouble) = conflicts.retry(error, Some(tag)).await else { continue };
+            if matches!(trouble, Trouble::Refused(_)) && self.unrecorded_end(backup).is_none() {
+                tracing::error!(%backup, reason = %trouble, "a backup has failed");
+                self.counts.failed.fetch_add(1, Ordering::Relaxed);
+                self.end_unrecorded(backup, Phase::Failed, trouble.to_string());
             }
+            return Err(trouble.into());
         }
-        Err(JobError::Bucket(format!("the intent of backup {backup} is changed by others all the time")))
     }
 
     /// The intents of the last days, the oldest first.
@@ -112,7 +210,8 @@ impl Archive {
         let since_ms = (clock::wall_us() / 1_000 - LOOK_BACK_S * 1_000).max(0) as u128;
         // Ids of backups begin with the time.
         let mut after = layout::intent(Uuid::from_u128(since_ms << 80));
-        self.over.lock().retain(|backup, _| layout::intent(*backup) > after);
+        self.known.lock().retain(|backup, _| layout::intent(*backup) > after);
+        self.unrecorded.lock().retain(|backup, _| layout::intent(*backup) > after);
         let mut intents = Vec::new();
         loop {
             let page = self.door.list(layout::INTENTS, Some(&after)).await.map_err(Trouble::from)?;
@@ -150,8 +249,8 @@ impl Archive {
 
     /// Changes the index, however often others change it meanwhile.
     pub(super) async fn change_index(self: &Arc<Self>, change: impl Fn(&mut Index)) -> Result<(), Trouble> {
-        let mut last = None;
-        for _ in 0..ATTEMPTS {
+        let mut conflicts = Conflicts::default();
+        loop {
             let (mut index, tag) = self.index_and_tag().await?;
             change(&mut index);
             match self.door.replace(layout::INDEX, index.encode(), tag.as_ref()).await {
@@ -159,10 +258,8 @@ impl Archive {
                     self.saw(&index);
                     return Ok(());
                 }
-                Err(error) if error.is_conflict() => last = Some(error),
-                Err(error) => return Err(error.into()),
+                Err(error) => conflicts.retry(error, tag).await?,
             }
         }
-        last.map_or(Ok(()), |error| Err(error.into()))
     }
 }

@@ -1,14 +1,14 @@
 //! What a node sees to beside its own data: backups that are due, backups whose driver is gone, and what is left of those that
 //! are over.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tonic::Status;
-use trefoil::backup::{Intent, Scope};
+use trefoil::backup::{Intent, Phase, Scope};
 use trefoil::model::{KeyspaceId, NodeId, Stamp, TableId};
 use trefoil::snapshot::Cause;
 use trefoil_proto::convert::schema as convert;
@@ -16,9 +16,9 @@ use trefoil_proto::v1;
 use trefoil_proto::v1::backup_call::Call;
 use uuid::Uuid;
 
-use super::driver::{drive, driven_every, uuid_bytes};
+use super::driver::{about, drive, driven_every};
 use super::part::Stage;
-use super::{Archive, JobError, NewJob, PartProgress, Pauses, Trouble, files, log};
+use super::{Archive, EarlyClose, JobError, NewJob, PartProgress, Pauses, Trouble, files, log};
 use crate::clock;
 use crate::coordinate::Shared;
 use crate::peer_rpc::PeerRpc;
@@ -35,12 +35,18 @@ const AFTER_RESTORE: Duration = Duration::from_secs(2);
 /// So much longer than the node before it each one waits whether that backup is begun.
 const NEXT_NODE: Duration = Duration::from_secs(5);
 
+/// The phases in which a backup is over.
+const END_PHASES: [Phase; 3] = [Phase::Cancelled, Phase::Failed, Phase::Complete];
+
 /// What a node needs to see to backups.
 pub struct Crew {
     pub(super) shared: Arc<Shared>,
     pub(super) rpc: Arc<dyn PeerRpc>,
     pub(super) archive: Arc<Archive>,
-    driving: Mutex<BTreeSet<Uuid>>,
+    /// The backups that this node drives, each with the time at which its current wait ends, if that is known.
+    pub(super) driving: Mutex<BTreeMap<Uuid, Option<Instant>>>,
+    /// Without it every backup waits out the lag of the closed timestamps.
+    early_close: Option<EarlyClose>,
     /// Since when a backup is due and nobody begins it.
     due_since: Mutex<Option<Instant>>,
 }
@@ -63,6 +69,10 @@ async fn keep(crew: Arc<Crew>) {
             Ok(()) => crew.archive.succeeded("a look at backups"),
             Err(error) => crew.archive.failed("a look at backups", error.to_string()),
         }
+        match crew.archive.record_ends().await {
+            Ok(()) => crew.archive.succeeded("the end of a backup"),
+            Err(error) => crew.archive.failed("the end of a backup", error.to_string()),
+        }
         tokio::time::sleep(every).await;
         sees_to = SeesTo::WhatIsDue;
     }
@@ -80,7 +90,12 @@ enum SeesTo {
 impl Crew {
     /// The crew of a node.
     pub fn new(shared: Arc<Shared>, rpc: Arc<dyn PeerRpc>, archive: Arc<Archive>) -> Crew {
-        Crew { shared, rpc, archive, driving: Mutex::default(), due_since: Mutex::default() }
+        Crew { shared, rpc, archive, driving: Mutex::default(), early_close: None, due_since: Mutex::default() }
+    }
+
+    /// The same, closing the cuts of backups on demand.
+    pub(crate) fn closing_early(self, early_close: EarlyClose) -> Crew {
+        Crew { early_close: Some(early_close), ..self }
     }
 
     /// The node's share of the archive.
@@ -127,7 +142,7 @@ impl Crew {
 
     /// Sees to a backup, unless it does already.
     fn drive(self: &Arc<Self>, backup: Uuid) {
-        if !self.driving.lock().insert(backup) {
+        if self.driving.lock().insert(backup, None).is_some() {
             return;
         }
         let crew = self.clone();
@@ -140,20 +155,57 @@ impl Crew {
     /// What this node answers to a question about its part.
     pub async fn answer(&self, call: v1::BackupCall) -> Result<v1::BackupPart, Status> {
         let backup = Uuid::from_slice(&call.backup).map_err(|_| Status::invalid_argument("the backup has no id"))?;
+        let mut drained_us = 0;
         let progress = match call.call {
             Some(Call::Make(make)) => {
                 self.archive.want(Stamp(make.cut_us));
+                drained_us = self.approach_cut(&make).await.0;
                 Some(self.archive.part(&self.shared, backup, scope(&make)?))
             }
             Some(Call::Tell(_)) => self.archive.part_progress(backup),
-            Some(Call::Drop(_)) => {
+            Some(Call::Drop(drop)) => {
+                if let Some(phase) = END_PHASES.into_iter().find(|end| phase_to_proto(*end) == drop.unrecorded_phase())
+                {
+                    self.archive.end_unrecorded(backup, phase, drop.reason);
+                }
                 let dropped = self.archive.drop_part(&self.shared, backup).await;
                 dropped.map_err(|error| Status::unavailable(error.to_string()))?;
                 None
             }
             None => return Err(Status::unimplemented("the question is empty or of a later build")),
         };
-        Ok(self.told(progress))
+        let wait_ends = self.driving.lock().get(&backup).copied().flatten();
+        let wait_left = wait_ends.map_or(Duration::ZERO, |end| end.saturating_duration_since(Instant::now()));
+        Ok(v1::BackupPart { drained_us, wait_left_ms: wait_left.as_millis() as u64, ..self.told(progress) })
+    }
+
+    /// Drains this node's writes through the cut, and closes it if the driver says so. Returns the cut once it is drained.
+    async fn approach_cut(&self, make: &v1::MakePart) -> Stamp {
+        let cut = Stamp(make.cut_us);
+        let Some(early_close) = self.early_close.as_ref().filter(|_| cut.0 > 0) else { return Stamp::default() };
+        if !early_close.is_drained(cut).await {
+            return Stamp::default();
+        }
+        if make.close_cut
+            && let Err(error) = early_close.close(cut).await
+        {
+            tracing::warn!(%error, "cannot close the cut of a backup early; the backup waits for replication.closed_behind_s");
+        }
+        cut
+    }
+
+    /// Cancels a backup on every live node, without the bucket.
+    pub(crate) async fn cancel_unrecorded(&self, backup: Uuid, reason: String) {
+        self.archive.end_unrecorded(backup, Phase::Cancelled, reason);
+        self.drop_parts(backup).await;
+    }
+
+    /// The jobs as each other live node last saw them.
+    pub(crate) async fn jobs_of_peers(&self) -> Vec<v1::BackupJob> {
+        let call = v1::BackupCall { list_jobs: true, ..v1::BackupCall::default() };
+        let peers: Vec<NodeId> = self.shared.peers.alive().iter().copied().filter(|node| *node != self.own()).collect();
+        let answers = peers.iter().map(|node| self.call::<v1::BackupStatusResponse>(*node, &call));
+        futures_util::future::join_all(answers).await.into_iter().flatten().flat_map(|answer| answer.jobs).collect()
     }
 
     fn told(&self, progress: Option<PartProgress>) -> v1::BackupPart {
@@ -180,12 +232,13 @@ impl Crew {
             bytes_done,
             log_told_us,
             failing_ms: failing.as_millis() as u64,
+            ..v1::BackupPart::default()
         }
     }
 
     /// What every node that is seen alive tells of its part of a backup.
     pub async fn tell_parts(&self, backup: Uuid) -> Vec<v1::BackupPart> {
-        let call = v1::BackupCall { backup: uuid_bytes(backup), call: Some(Call::Tell(v1::TellPart {})) };
+        let call = about(backup, Call::Tell(v1::TellPart {}));
         let alive: Vec<NodeId> = self.shared.peers.alive().iter().copied().collect();
         let told = futures_util::future::join_all(alive.iter().map(|node| self.ask(*node, &call))).await;
         told.into_iter().flatten().collect()
@@ -225,7 +278,7 @@ impl Crew {
     /// A driver that says nothing is gone, or has lost its way to the bucket, whoever sees it alive.
     fn is_to_be_driven_here(&self, intent: &Intent) -> bool {
         if intent.driver == self.own() {
-            return !self.driving.lock().contains(&intent.backup);
+            return !self.driving.lock().contains_key(&intent.backup);
         }
         let silent_us = clock::wall_us().saturating_sub(intent.driven_at.0);
         let patience = driven_every(&self.archive.settings) * 2 * (1 + self.turn(Some(intent.driver)));
@@ -254,6 +307,10 @@ impl Crew {
 
     fn is_due(&self, newest: Option<Stamp>, intents: &[Intent]) -> bool {
         let Some(every) = self.archive.settings.every else { return false };
+        // The backup of a replacement cluster that is still empty would be mistaken for the lost cluster's.
+        if self.shared.cluster.load().keyspaces().next().is_none() {
+            return false;
+        }
         let now_us = clock::wall_us();
         // A time far in the future comes from a wrong clock, and must not postpone backups.
         let newest = newest.map(|cut| Stamp(clock::catch_up().wall_us(cut)));
@@ -273,7 +330,7 @@ impl Crew {
                 continue;
             };
             // Asked anew: it may have been begun a moment ago.
-            if self.archive.intent(backup).await?.is_some_and(|(intent, _)| !intent.phase.is_over()) {
+            if self.archive.intent(backup).await?.is_some_and(|intent| !intent.phase.is_over()) {
                 continue;
             }
             if let Err(error) = self.archive.drop_part(&self.shared, backup).await {
@@ -281,6 +338,17 @@ impl Crew {
             }
         }
         Ok(())
+    }
+}
+
+/// A phase as it is sent.
+pub(crate) fn phase_to_proto(phase: Phase) -> v1::BackupPhase {
+    match phase {
+        Phase::Running => v1::BackupPhase::Running,
+        Phase::Paused => v1::BackupPhase::Paused,
+        Phase::Cancelled => v1::BackupPhase::Cancelled,
+        Phase::Failed => v1::BackupPhase::Failed,
+        Phase::Complete => v1::BackupPhase::Complete,
     }
 }
 

@@ -15,6 +15,7 @@
 //! and intents, which are compared first.
 
 mod driver;
+mod early_close;
 mod files;
 mod jobs;
 mod keeper;
@@ -34,7 +35,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
-use trefoil::backup::Intent;
+use trefoil::backup::{Intent, Phase};
 use trefoil::metadata::ClusterState;
 use trefoil::model::{Identity, Stamp};
 use trefoil_s3::repository::Repository;
@@ -42,7 +43,9 @@ use trefoil_s3::{Location, ObjectStore, S3, Traffic};
 use uuid::Uuid;
 
 use crate::foreground::Foreground;
+pub(crate) use early_close::EarlyClose;
 pub use jobs::{JobError, NewJob};
+pub(crate) use keeper::phase_to_proto;
 pub use keeper::{Crew, run};
 pub use log::End;
 pub use part::PartProgress;
@@ -108,8 +111,11 @@ pub struct Archive {
     newest: Mutex<Option<Stamp>>,
     opened: Instant,
     parts: Mutex<BTreeMap<Uuid, PartProgress>>,
-    /// Intents that do not change any more, as they were read.
-    over: Mutex<BTreeMap<Uuid, Intent>>,
+    /// Intents as they were last read or written. Those that are over do not change any more.
+    known: Mutex<BTreeMap<Uuid, Intent>>,
+    /// Backups that have ended although their intents could not be changed, with phase and reason.
+    unrecorded: Mutex<BTreeMap<Uuid, (Phase, String)>>,
+    emptiness: Mutex<status::Emptiness>,
     jobs: Mutex<JoinSet<()>>,
 }
 
@@ -151,7 +157,9 @@ impl Archive {
             newest: Mutex::default(),
             opened: Instant::now(),
             parts: Mutex::default(),
-            over: Mutex::default(),
+            known: Mutex::default(),
+            unrecorded: Mutex::default(),
+            emptiness: Mutex::default(),
             jobs: Mutex::default(),
         })
     }
@@ -182,6 +190,7 @@ impl Archive {
     /// A state of the cluster is about to be served by: everything coordinated in it is stamped after `applied_at`.
     /// After an error it must not be. Blocks.
     pub fn learned(&self, state: &ClusterState, applied_at: Stamp) -> trefoil::Result<()> {
+        self.emptiness.lock().observe(state);
         self.states.learn(state, applied_at)
     }
 
@@ -260,6 +269,8 @@ enum Trouble {
     LogUnknown,
     #[error("{0}")]
     Intent(String),
+    #[error("the bucket refuses conditional writes, which backups need: {0}")]
+    Refused(trefoil_s3::Error),
     #[error("piece {0} of the log is missing in the bucket")]
     PieceGone(u64),
 }

@@ -3,6 +3,9 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use tokio::time::Instant;
+use trefoil::metadata::ClusterState;
+
 use super::Archive;
 use crate::clock;
 
@@ -41,6 +44,34 @@ impl Standing {
     }
 }
 
+/// When the cluster last had no keyspaces, as far as this run has seen. No backup is due meanwhile.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) enum Emptiness {
+    #[default]
+    Never,
+    Now,
+    Until(Instant),
+}
+
+impl Emptiness {
+    pub(super) fn observe(&mut self, state: &ClusterState) {
+        *self = match (state.keyspaces().next(), *self) {
+            (None, _) => Emptiness::Now,
+            (Some(_), Emptiness::Now) => Emptiness::Until(Instant::now()),
+            (Some(_), unchanged) => unchanged,
+        };
+    }
+
+    /// How much of the newest backup's `age` does not count: the time before the cluster got its first keyspace.
+    fn excuses(self, age: Duration) -> Duration {
+        match self {
+            Emptiness::Never => Duration::ZERO,
+            Emptiness::Now => age,
+            Emptiness::Until(end) => age.saturating_sub(end.elapsed()),
+        }
+    }
+}
+
 impl Archive {
     /// How it stands.
     pub fn standing(&self) -> Standing {
@@ -49,11 +80,13 @@ impl Archive {
         let since = |stamp| Duration::from_micros(now_us.saturating_sub(catch_up.wall_us(stamp)).max(0) as u64);
         let told = self.end().map(|end| end.told).filter(|told| told.0 > 0);
         let up = self.opened.elapsed();
+        let newest_age = self.newest.lock().map(since);
+        let excused = self.emptiness.lock().excuses(newest_age.unwrap_or(up));
         Standing {
             rpo: told.map_or(up, since),
             rpo_max: self.rpo_max(),
-            newest_age: self.newest.lock().map(since),
-            newest_age_max: self.settings.every.map(|every| every * AGE_MAX),
+            newest_age,
+            newest_age_max: self.settings.every.map(|every| every * AGE_MAX + excused),
             up,
             files_waiting: self.files_waiting.load(Ordering::Relaxed),
             troubles: self.troubles.lock().iter().map(|(what, (_, error))| format!("{what}: {error}")).collect(),

@@ -517,3 +517,20 @@ fn a_state_is_learned_once_it_is_on_disk_and_damage_costs_that_one_alone() {
         assert_eq!(untold(&vfs).len(), 1);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn no_backup_is_overdue_until_the_cluster_has_had_keyspaces_for_two_intervals() {
+    let alone = Alone::start(64 << 20, HOUR).await;
+    let mut archive = open(&alone.bucket, alone.archive.identity).await;
+    archive.settings.every = Some(HOUR);
+    let is_overdue = || archive.standing().newest_age_max.is_some_and(|most| archive.standing().up > most);
+    let drop = trefoil::model::DropKeyspace { name: "ks".into(), if_exists: false };
+    archive.learned(&applied(&cluster(), &Entry::DropKeyspace(drop)), Stamp(1)).unwrap();
+    tokio::time::advance(10 * HOUR).await;
+    assert!(!is_overdue());
+    archive.learned(&cluster(), Stamp(2)).unwrap();
+    tokio::time::advance(2 * HOUR - MINUTE).await;
+    assert!(!is_overdue());
+    tokio::time::advance(2 * MINUTE).await;
+    assert!(is_overdue());
+}

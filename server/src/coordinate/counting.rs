@@ -93,6 +93,11 @@ impl Counting {
         self.request.is_some().then_some(self.deadline)
     }
 
+    /// The stamp of the addition, once it has one.
+    pub(super) fn stamp(&self) -> Option<Stamp> {
+        self.logging.as_ref().map(|(_, record)| record.stamp())
+    }
+
     fn partition(&self) -> Partition {
         (self.increment.table, self.increment.key.clone())
     }

@@ -320,6 +320,12 @@ impl Lane {
         self.ops.lock().serves_nobody()
     }
 
+    /// Whether a write stamped at or before `through` is in flight. Exact only on the lane's own thread: a write leaves the
+    /// slab for a moment when it is retried.
+    pub(crate) fn has_write_through(&self, through: Stamp) -> bool {
+        self.ops.lock().has_write_through(through)
+    }
+
     /// The members that this lane is linked to.
     pub fn linked(&self) -> BTreeSet<NodeId> {
         self.links.read().keys().copied().collect()

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use slab::Slab;
 use tokio::sync::Notify;
-use trefoil::model::{Instant, NodeId};
+use trefoil::model::{Instant, NodeId, Stamp};
 
 use super::counting::Counting;
 use super::forward::Forward;
@@ -147,6 +147,15 @@ impl Ops {
     /// Ids of writes that this node coordinates.
     pub(super) fn ids_of_writes(&self) -> Vec<u64> {
         self.ids(|slot| matches!(slot.op, Op::Write(_)))
+    }
+
+    /// Whether a write that this node coordinates is in flight with a stamp at or before `through`.
+    pub(super) fn has_write_through(&self, through: Stamp) -> bool {
+        self.slots.iter().any(|(_, slot)| match &slot.op {
+            Op::Write(write) => write.result.stamp <= through.0,
+            Op::Counting(counting) => counting.stamp().is_some_and(|stamp| stamp <= through),
+            _ => false,
+        })
     }
 
     /// Whether nothing is under way.

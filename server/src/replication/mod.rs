@@ -302,6 +302,13 @@ impl Replication {
         self.published.store(published.0, Ordering::Relaxed);
     }
 
+    /// Raises the closed timestamp ahead of its usual lag; the next round reports it. The caller has made `through` durable,
+    /// and the node's clock is past it.
+    pub(crate) fn close_early(&self, through: Stamp) {
+        self.exchange.lock().publish(through);
+        self.publish_what_is_promised();
+    }
+
     /// Promises up to `closable`, and tells what follows from it; the next reports say so.
     fn close(&self, closable: Stamp) {
         let published = self.exchange.lock().publish(closable);

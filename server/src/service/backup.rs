@@ -1,6 +1,8 @@
 //! The service `Backup`: jobs, and what the bucket holds.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message;
@@ -12,11 +14,14 @@ use trefoil_proto::v1::backup_server::Backup;
 use uuid::Uuid;
 
 use super::Control;
-use crate::backup::{Crew, JobError, NewJob};
+use crate::backup::{Crew, JobError, NewJob, phase_to_proto};
 use crate::restore::place;
 
 /// Longest name and tag, in bytes.
 const NAME_BYTES_MAX: usize = 255;
+
+/// How long `status` and `cancel` wait for the bucket before they do without it.
+const BUCKET_PATIENCE: Duration = Duration::from_secs(10);
 
 /// The service.
 pub(super) struct BackupService {
@@ -36,6 +41,15 @@ impl BackupService {
         let crew = self.control.backups()?;
         let changed = crew.archive().change(id(backup)?, change).await.map_err(refused)?;
         Ok(Response::new(job(&changed, &self.control.state())))
+    }
+
+    /// The jobs as the live nodes last saw them, the oldest first: of each, the most advanced version.
+    async fn jobs_in_memory(&self, crew: &Crew) -> Vec<v1::BackupJob> {
+        let mut all = self.control.own_jobs(crew);
+        all.extend(crew.jobs_of_peers().await);
+        all.sort_by_key(|job| (job.phase() == v1::BackupPhase::Complete, is_over(job), job.driven_at_us));
+        let newest: BTreeMap<Bytes, v1::BackupJob> = all.into_iter().map(|job| (job.backup.clone(), job)).collect();
+        newest.into_values().collect()
     }
 }
 
@@ -66,19 +80,25 @@ impl Backup for BackupService {
     ) -> Result<Response<v1::BackupStatusResponse>, Status> {
         let crew = self.control.backups()?;
         let named = request.into_inner().backup;
-        let named = if named.is_empty() { None } else { Some(id(&named)?) };
-        let mut intents = crew.archive().intents().await.map_err(refused)?;
-        intents.retain(|intent| named.is_none_or(|named| intent.backup == named));
-        if let Some(named) = named.filter(|_| intents.is_empty()) {
-            return Err(refused(JobError::Unknown(named)));
-        }
+        let backup = if named.is_empty() { None } else { Some(id(&named)?) };
+        let intents = without_hanging(crew.archive().intents()).await;
         let state = self.control.state();
-        let mut jobs = Vec::new();
-        for intent in &intents {
-            let parts = if intent.phase.is_over() { Vec::new() } else { crew.tell_parts(intent.backup).await };
-            jobs.push(v1::BackupJob { parts, ..job(intent, &state) });
+        let (mut jobs, bucket_error) = match intents {
+            Ok(intents) => (intents.iter().map(|intent| job(intent, &state)).collect(), String::new()),
+            Err(error) => (self.jobs_in_memory(crew).await, error.to_string()),
+        };
+        jobs.retain(|job| named.is_empty() || job.backup == named);
+        if let Some(backup) = backup.filter(|_| jobs.is_empty()) {
+            let is_read = bucket_error.is_empty();
+            return Err(refused(if is_read { JobError::Unknown(backup) } else { JobError::Bucket(bucket_error) }));
         }
-        Ok(Response::new(v1::BackupStatusResponse { jobs }))
+        for job in &mut jobs {
+            if !is_over(job) {
+                job.parts = crew.tell_parts(id(&job.backup)?).await;
+                job.wait_left_ms = job.parts.iter().map(|part| part.wait_left_ms).max().unwrap_or(0);
+            }
+        }
+        Ok(Response::new(v1::BackupStatusResponse { jobs, bucket_error }))
     }
 
     async fn pause_backup(&self, request: Request<v1::PauseBackupRequest>) -> Result<Response<v1::BackupJob>, Status> {
@@ -100,7 +120,21 @@ impl Backup for BackupService {
             (intent.phase, intent.reason) = (Phase::Cancelled, "somebody gave it up".to_owned());
             true
         };
-        self.change(&request.into_inner().backup, cancel).await
+        let (crew, named) = (self.control.backups()?, request.into_inner().backup);
+        let backup = id(&named)?;
+        let error = match without_hanging(crew.archive().change(backup, cancel)).await {
+            Ok(intent) => return Ok(Response::new(job(&intent, &self.control.state()))),
+            Err(error @ JobError::Bucket(_)) => error,
+            Err(error) => return Err(refused(error)),
+        };
+        let known = self.jobs_in_memory(crew).await.into_iter().find(|job| job.backup == named);
+        let Some(known) = known else { return Err(refused(error)) };
+        if known.phase() == v1::BackupPhase::Complete {
+            return Err(refused(JobError::Over(backup, Phase::Complete)));
+        }
+        let reason = format!("somebody gave it up; the bucket did not record that at once: {error}");
+        crew.cancel_unrecorded(backup, reason.clone()).await;
+        Ok(Response::new(v1::BackupJob { phase: v1::BackupPhase::Cancelled.into(), reason, ..known }))
     }
 
     async fn list_backups(
@@ -142,7 +176,18 @@ impl Control {
     /// Answers another node, which has sent a [`v1::BackupCall`].
     pub(super) async fn answer_backup(&self, body: Bytes) -> Result<Bytes, Status> {
         let call = v1::BackupCall::decode(body).map_err(|error| Status::invalid_argument(error.to_string()))?;
-        Ok(self.backups()?.answer(call).await?.encode_to_vec().into())
+        let crew = self.backups()?;
+        if call.list_jobs {
+            let known = v1::BackupStatusResponse { jobs: self.own_jobs(crew), bucket_error: String::new() };
+            return Ok(known.encode_to_vec().into());
+        }
+        Ok(crew.answer(call).await?.encode_to_vec().into())
+    }
+
+    /// The jobs as this node last saw them.
+    fn own_jobs(&self, crew: &Crew) -> Vec<v1::BackupJob> {
+        let state = self.state();
+        crew.archive().known_intents().iter().map(|intent| job(intent, &state)).collect()
     }
 
     /// What a report says of the archive.
@@ -164,6 +209,16 @@ impl Control {
 /// Has a backup that is not over wait or go on; whether it did not do so already.
 fn turned(phase: Phase) -> impl Fn(&mut Intent) -> bool {
     move |intent| std::mem::replace(&mut intent.phase, phase) != phase
+}
+
+/// Treats a bucket that does not answer within [`BUCKET_PATIENCE`] as one that failed.
+async fn without_hanging<T>(requests: impl Future<Output = Result<T, JobError>>) -> Result<T, JobError> {
+    let silent = |_| Err(JobError::Bucket(format!("the bucket did not answer within {} s", BUCKET_PATIENCE.as_secs())));
+    tokio::time::timeout(BUCKET_PATIENCE, requests).await.unwrap_or_else(silent)
+}
+
+fn is_over(job: &v1::BackupJob) -> bool {
+    !matches!(job.phase(), v1::BackupPhase::Running | v1::BackupPhase::Paused)
 }
 
 fn refused(error: JobError) -> Status {
@@ -209,13 +264,6 @@ fn scope(scope: Scope, state: &ClusterState) -> String {
 }
 
 fn job(intent: &Intent, state: &ClusterState) -> v1::BackupJob {
-    let phase = match intent.phase {
-        Phase::Running => v1::BackupPhase::Running,
-        Phase::Paused => v1::BackupPhase::Paused,
-        Phase::Cancelled => v1::BackupPhase::Cancelled,
-        Phase::Failed => v1::BackupPhase::Failed,
-        Phase::Complete => v1::BackupPhase::Complete,
-    };
     v1::BackupJob {
         backup: Bytes::copy_from_slice(intent.backup.as_bytes()),
         name: intent.name.clone(),
@@ -225,9 +273,10 @@ fn job(intent: &Intent, state: &ClusterState) -> v1::BackupJob {
         driver: intent.driver.0,
         driven_at_us: intent.driven_at.0,
         cut_us: intent.cut.unwrap_or_default().0,
-        phase: phase.into(),
+        phase: phase_to_proto(intent.phase).into(),
         reason: intent.reason.clone(),
         parts: Vec::new(),
+        wait_left_ms: 0,
     }
 }
 

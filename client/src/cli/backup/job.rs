@@ -15,6 +15,9 @@ use super::patience::Patience;
 /// From one question to the next while a backup is waited for.
 const ASK_AGAIN: Duration = Duration::from_secs(1);
 
+/// The time left is repeated whenever it has crossed a multiple of this many seconds.
+const COUNTDOWN_S: u64 = 15;
+
 /// Shows them: a line for each, and one for each node of those under way.
 pub(super) fn show(jobs: &[BackupJob], global: &Global) -> Result<()> {
     if global.json {
@@ -37,6 +40,32 @@ pub(super) fn show(jobs: &[BackupJob], global: &Global) -> Result<()> {
     Ok(())
 }
 
+/// Shows the jobs. If the bucket cannot be read: as the nodes last saw them, with the error and each node's archive.
+pub(super) async fn status(client: &Client, backup: Option<Uuid>, global: &Global) -> Result<()> {
+    let report = client.backup_report(backup).await?;
+    show(&report.jobs, global)?;
+    if report.bucket_error.is_empty() {
+        return Ok(());
+    }
+    let error = report.bucket_error;
+    output::note(&format!("warning: cannot read the bucket; backups are shown as the nodes last saw them: {error}"));
+    let nodes = client.status().await?.nodes;
+    let archives =
+        nodes.iter().filter_map(|node| Some((node.node.as_ref()?.id, node.report.as_ref()?.archive.as_ref()?)));
+    if global.json {
+        let archives = archives.map(|(node, archive)| {
+            json!({ "node": node, "rpo_ms": archive.rpo_ms, "files_waiting": archive.files_waiting, "troubles": archive.troubles })
+        });
+        return output::line(&json!({ "bucket_error": error, "nodes": archives.collect::<Vec<_>>() }).to_string());
+    }
+    for (node, archive) in archives {
+        let (behind_s, files) = (archive.rpo_ms.unwrap_or(0) / 1_000, archive.files_waiting);
+        output::line(&format!("node {node}: commit log archived up to {behind_s} s ago; files to upload: {files}"))?;
+        archive.troubles.iter().try_for_each(|trouble| output::line(&format!("node {node}: {trouble}")))?;
+    }
+    Ok(())
+}
+
 /// Waits until it is complete, and shows it.
 pub(super) async fn wait(client: &Client, begun: &BackupJob, global: &Global) -> Result<()> {
     let backup = id(begun);
@@ -49,7 +78,7 @@ async fn complete(
     backup: Uuid,
     mut ask: impl AsyncFnMut() -> trefoil_client::Result<Vec<BackupJob>>,
 ) -> Result<BackupJob> {
-    let (mut patience, mut told) = (Patience::default(), String::new());
+    let (mut patience, mut told) = (Patience::default(), (String::new(), 0));
     loop {
         let answered = ask().await;
         let note = |reason: &str| output::note(&format!("nobody says how far backup {backup} is: {reason}"));
@@ -60,20 +89,29 @@ async fn complete(
         if let Some(jobs) = jobs {
             let job = jobs.into_iter().next();
             let job = job.ok_or_else(|| Error::Backup { backup, reason: "it is gone".to_owned() })?;
+            let waiting = (job.reason.clone(), job.wait_left_ms.div_ceil(COUNTDOWN_S * 1_000));
             match job.phase() {
                 BackupPhase::Complete => return Ok(job),
                 BackupPhase::Failed | BackupPhase::Cancelled => {
                     let reason = format!("it is {}: {}", phase(&job), job.reason);
                     return Err(Error::Backup { backup, reason });
                 }
-                _ if told != job.reason => {
-                    output::note(&format!("backup {backup} is {}, waiting: {}", phase(&job), job.reason));
-                    told = job.reason;
+                _ if told != waiting => {
+                    output::note(&format!("backup {backup} is {}, waiting: {}", phase(&job), reason(&job)));
+                    told = waiting;
                 }
                 _ => {}
             }
         }
         tokio::time::sleep(ASK_AGAIN).await;
+    }
+}
+
+/// What it waits for and for how long, or why it ended.
+fn reason(job: &BackupJob) -> String {
+    match job.wait_left_ms.div_ceil(1_000) {
+        0 => job.reason.clone(),
+        left_s => format!("{} (about {left_s} s left)", job.reason),
     }
 }
 
@@ -110,7 +148,7 @@ fn cells(job: &BackupJob) -> Vec<String> {
         job.tag.clone(),
         phase(job).to_owned(),
         job.driver.to_string(),
-        job.reason.clone(),
+        reason(job),
     ]
 }
 
@@ -139,6 +177,7 @@ fn as_json(job: &BackupJob) -> Json {
         "cut_us": (job.cut_us != 0).then_some(job.cut_us),
         "phase": phase(job),
         "reason": (!job.reason.is_empty()).then_some(&job.reason),
+        "wait_left_ms": (job.wait_left_ms != 0).then_some(job.wait_left_ms),
         "parts": job.parts.iter().map(part_json).collect::<Vec<_>>(),
     })
 }

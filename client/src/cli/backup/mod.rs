@@ -96,10 +96,7 @@ impl BackupCommand {
     pub async fn run(self, global: &Global) -> Result<()> {
         match self {
             BackupCommand::Create(create) => create.run(global).await,
-            BackupCommand::Status(Status { backup }) => {
-                let jobs = global.connect().await?.backup_status(backup).await?;
-                job::show(&jobs, global)
-            }
+            BackupCommand::Status(Status { backup }) => job::status(&global.connect().await?, backup, global).await,
             BackupCommand::Pause(Named { backup }) => {
                 job::show(&[global.connect().await?.pause_backup(backup).await?], global)
             }

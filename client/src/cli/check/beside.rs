@@ -152,6 +152,7 @@ impl Layout {
             ("", "clock") => Layout::new("ceiling of the clock", &["TRFLCLK1"], Some(1)),
             ("", "clock-trusted") => Layout::new("trusted time", &["TRFLCLK1"], Some(1)),
             ("", "clock-catch-up") => Layout::new("end of the catch-up", &["TRFLCLK1"], Some(1)),
+            ("", "closed") => Layout::new("closed timestamp of a backup", &["TRFLCLK1"], Some(1)),
             ("", "heard") => Layout::new("clocks of other nodes", &["TRFLHRD1"], Some(2)),
             ("metadata", "state") => Layout::new("metadata state", &[""], Some(u64::from_le_bytes(*b"metastat"))),
             ("metadata", "vote") => Layout::new("metadata vote", &[""], Some(u64::from_le_bytes(*b"metavote"))),

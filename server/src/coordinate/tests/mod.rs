@@ -4,6 +4,7 @@
 
 mod again;
 mod asking;
+mod early_close;
 mod late;
 mod outcomes;
 mod site;
