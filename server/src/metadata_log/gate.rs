@@ -1,7 +1,7 @@
 //! Holds Raft's messages and elections back after a start, as [`Recovery`] decides, and asks the other voters for it.
 //!
 //! The question is a *probe*: a request for a vote in term 0 with an empty log. No voter with a log grants it, and the
-//! refusal carries its ballot and the end of its log. A suspect voter answers "granted" to say that it cannot be relied on.
+//! refusal carries its ballot and the end of its log. A voter that is not known to be intact answers "granted" to say so.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,12 +15,12 @@ use trefoil::metadata::Entry;
 use trefoil::model::NodeId;
 use trefoil_proto::v1::CallKind;
 
-use super::Timing;
 use super::files::Files;
 use super::raft_log::RaftLog;
 use super::recovery::{Answer, Permit, Recovery, Standing};
 use super::types::{Raft, Vote, VoterId};
 use super::wire::Wire;
+use super::{Timing, pull};
 use crate::peer_rpc::CallError;
 
 /// How long a voter may take to answer a probe.
@@ -64,6 +64,11 @@ impl Gate {
         self.waits_for.borrow().clone()
     }
 
+    /// Whether the voter has looked for evidence of lost state, and is not suspect.
+    pub(super) fn is_intact(&self) -> bool {
+        self.permit.borrow().follows && self.waits_for.borrow().is_none()
+    }
+
     /// Lets [`recover`] begin.
     pub(super) fn checked(&self, check: DirectoryCheck) {
         self.check.send_replace(Some(check));
@@ -87,6 +92,9 @@ pub(super) fn probe() -> VoteRequest<VoterId> {
 pub(super) async fn recover(log: Arc<RaftLog>, raft: Raft, files: Files, gate: Arc<Gate>) -> Option<()> {
     let check = (*gate.check.subscribe().wait_for(Option::is_some).await.ok()?)?;
     let is_suspect = gate.waits_for().is_some() || check.is_older;
+    if log.voters().len() == 1 {
+        pull::adopt(log.held(), log.rpc(), &files, PROBE_TIMEOUT).await;
+    }
     let own = own_standing(&raft).await?;
     let mut recovery = Recovery::new(log.id(), log.voters().len(), own, is_suspect, check.quorum_suffices);
     let (mut is_marked, mut pause, mut nudged) = (false, gate.timing.birth_retry / 4, Instant::now());

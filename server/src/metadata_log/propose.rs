@@ -212,13 +212,17 @@ impl RaftLog {
             Err(_) => return Reply::NotNow("leads, and no quorum answers it".into()),
         }
         let left = until.saturating_duration_since(Instant::now());
-        match timeout(left, raft.client_write(Proposal(entry))).await {
-            Ok(Ok(written)) => match written.data.0 {
-                Some(verdict) => {
-                    Reply::Done(Epoch { index: written.log_id.index, ..self.held().state().epoch() }, verdict)
+        // An entry has no verdict, and no effect, at an index that an adopted state has used (`pull::adopt`).
+        let write = async {
+            loop {
+                let written = raft.client_write(Proposal(entry.clone())).await?;
+                if let Some(verdict) = written.data.0 {
+                    return Ok((written.log_id.index, verdict));
                 }
-                None => Reply::Unknown("the entry was applied before".into()),
-            },
+            }
+        };
+        match timeout(left, write).await {
+            Ok(Ok((index, verdict))) => Reply::Done(Epoch { index, ..self.held().state().epoch() }, verdict),
             // The entry may have been appended before leadership was lost, so this is no plain "not the leader".
             Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_)))) => {
                 Reply::Unknown("leadership was lost meanwhile".into())

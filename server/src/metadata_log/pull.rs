@@ -12,7 +12,7 @@ use trefoil::metadata::{ClusterState, Epoch};
 use trefoil::model::NodeId;
 use trefoil_proto::v1::CallKind;
 
-use super::files::Position;
+use super::files::{Files, Position};
 use super::held::{Held, News};
 use crate::peer_rpc::PeerRpc;
 
@@ -54,7 +54,7 @@ pub(super) async fn follow(
                 }
             }
         };
-        if let Err(reason) = fetch(&held, &*rpc, peer).await {
+        if let Err(reason) = fetch(&held, &*rpc, peer, Position::default()).await {
             tracing::debug!(%peer, reason, "no metadata fetched");
         }
     }
@@ -86,17 +86,36 @@ pub(super) async fn furthest(held: &Held, rpc: &dyn PeerRpc, patience: Duration)
     told.max_by_key(|(_, epoch)| *epoch).unwrap_or((held.me(), own.epoch()))
 }
 
+/// Takes over the latest state of the members that answer. For a cluster's only voter, before it leads: if its directory is
+/// an older copy, they alone have the later entries. Raft then skips as many entries as the state is ahead of its log.
+pub(super) async fn adopt(held: &Arc<Held>, rpc: &dyn PeerRpc, files: &Files, patience: Duration) {
+    loop {
+        let (peer, epoch) = furthest(held, rpc, patience).await;
+        if epoch <= held.state().epoch() {
+            return;
+        }
+        let fetched = match files.read_state() {
+            Ok(saved) => fetch(held, rpc, peer, saved.map(|saved| saved.position).unwrap_or_default()).await,
+            Err(error) => Err(error.to_string()),
+        };
+        if let Err(reason) = fetched {
+            tracing::warn!(%peer, reason, "cannot fetch the later metadata of a peer; retrying");
+            tokio::time::sleep(patience).await;
+        }
+    }
+}
+
 fn next_peer(held: &Held, turn: usize) -> Option<NodeId> {
     let state = held.state();
     let peers: Vec<NodeId> = state.ring().nodes().map(|node| node.id).filter(|id| *id != held.me()).collect();
     peers.get(turn % peers.len().max(1)).copied()
 }
 
-async fn fetch(held: &Arc<Held>, rpc: &dyn PeerRpc, peer: NodeId) -> Result<(), String> {
+async fn fetch(held: &Arc<Held>, rpc: &dyn PeerRpc, peer: NodeId, position: Position) -> Result<(), String> {
     let question = question(held.state().epoch());
     let answer = rpc.call(peer, CallKind::Metadata, question, ANSWER_TIMEOUT).await.map_err(|e| e.to_string())?;
     let held = Arc::clone(held);
-    let taken = tokio::task::spawn_blocking(move || take(&held, answer)).await;
+    let taken = tokio::task::spawn_blocking(move || take(&held, answer, &position)).await;
     match taken {
         Ok(Ok(())) => Ok(()),
         Ok(Err(error)) => {
@@ -108,7 +127,7 @@ async fn fetch(held: &Arc<Held>, rpc: &dyn PeerRpc, peer: NodeId) -> Result<(), 
     }
 }
 
-fn take(held: &Held, answer: Bytes) -> Result<()> {
+fn take(held: &Held, answer: Bytes, position: &Position) -> Result<()> {
     match News::decode(answer)? {
         News::Nothing => Ok(()),
         News::Entries(entries) => {
@@ -116,8 +135,8 @@ fn take(held: &Held, answer: Bytes) -> Result<()> {
             for (index, bytes) in entries {
                 advance.apply(index, bytes)?;
             }
-            if advance.is_empty() { Ok(()) } else { held.publish(advance, &Position::default()) }
+            if advance.is_empty() { Ok(()) } else { held.publish(advance, position) }
         }
-        News::State(bytes) => held.replace(held.read(bytes)?, &Position::default()),
+        News::State(bytes) => held.replace(held.read(bytes)?, position),
     }
 }

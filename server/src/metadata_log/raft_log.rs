@@ -80,7 +80,7 @@ impl RaftLog {
         let (held, position) = Held::new(files.clone(), saved);
         let dropped_out = Arc::<OnceLock<String>>::default();
         let part = if voters.contains(&held.me()) {
-            let gate = Arc::new(prepare_start(&files, &held, voters.len(), timing)?);
+            let gate = Arc::new(prepare_start(&files, &held, timing)?);
             let store = LogStore::open(files.clone())?;
             let machine = Machine::new(Arc::clone(&held), position);
             let config = Arc::new(Config { enable_elect: gate.is_open(), ..raft_config(&held.state(), timing)? });
@@ -130,7 +130,7 @@ impl RaftLog {
         self.held.me()
     }
 
-    pub(super) fn held(&self) -> &Held {
+    pub(super) fn held(&self) -> &Arc<Held> {
         &self.held
     }
 
@@ -193,9 +193,9 @@ impl RaftLog {
                     gate.admit(|permit| permit.considers(&candidate)).await?;
                 }
                 // Read first: the answer must not pair the log from before a recovery with the verdict after it.
-                let is_suspect = gate.waits_for().is_some();
+                let is_intact = gate.is_intact();
                 let mut response = raft.vote(request).await.map_err(refused)?;
-                response.vote_granted |= is_probe && is_suspect;
+                response.vote_granted |= is_probe && !is_intact;
                 Ok(response.encode())
             }
             CallKind::RaftSnapshot => {
@@ -213,8 +213,8 @@ impl RaftLog {
 }
 
 /// Prepares a voter's files for its start, and returns the gate that it starts with.
-fn prepare_start(files: &Files, held: &Held, voters: usize, timing: Timing) -> Result<Gate> {
-    if voters == 1 {
+fn prepare_start(files: &Files, held: &Held, timing: Timing) -> Result<Gate> {
+    if held.state().ring().nodes().count() == 1 {
         return Ok(Gate::open(timing));
     }
     // Raft would resume a former leader in its old term, where it could give used log ids to new entries.
@@ -222,10 +222,10 @@ fn prepare_start(files: &Files, held: &Held, voters: usize, timing: Timing) -> R
     if let Some(vote) = files.read_vote()?.filter(|vote| vote.committed && vote.leader_id.node_id == me) {
         files.write_vote(&Vote { committed: false, ..vote })?;
     }
-    let is_suspect = files.is_suspect()?;
-    files.mark_suspect(is_suspect)?;
     // The cluster is still forming if this node's first start is not in the log. Its handshake comes after that entry.
     let is_new = !held.state().has_started(held.me());
+    let is_suspect = files.is_suspect(is_new)?;
+    files.mark_suspect(is_suspect)?;
     let gate = if is_new && !is_suspect { Gate::open(timing) } else { Gate::closed(is_suspect, timing) };
     if is_new {
         gate.checked(DirectoryCheck::default());

@@ -29,7 +29,7 @@ pub(super) struct Standing {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Answer {
     pub(super) standing: Standing,
-    /// False if that voter is suspect itself.
+    /// False if that voter is suspect itself, or does not know yet.
     pub(super) is_intact: bool,
 }
 
@@ -102,14 +102,18 @@ impl Recovery {
     pub(super) fn record(&mut self, own: Standing, round: BTreeMap<NodeId, Answer>) -> Permit {
         self.is_suspect |= round.values().any(|answer| answer.standing.proves_loss(self.me, &own));
         let is_strict = self.is_suspect && !self.quorum_suffices;
-        // One intact answer covers everything from before this start, and a floor that stays put can be reached.
-        self.answers.retain(|voter, answer| is_strict && (answer.is_intact || !round.contains_key(voter)));
-        for (voter, answer) in round {
-            self.answers.entry(voter).or_insert(answer);
+        if !is_strict {
+            self.answers.clear();
         }
+        self.answers.extend(round);
         let standings = || self.answers.values().map(|answer| answer.standing);
         let floor = Standing {
-            ballot: standings().map(|standing| standing.ballot).max().unwrap_or_default(),
+            // Raft itself rejects ballots below the own one, and its answer deposes such a leader.
+            ballot: standings()
+                .map(|standing| standing.ballot)
+                .filter(|ballot| *ballot > own.ballot)
+                .max()
+                .unwrap_or_default(),
             last: standings().map(|standing| standing.last).max().flatten(),
         };
         let quorum = self.voters / 2 + 1;

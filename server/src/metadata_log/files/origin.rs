@@ -1,7 +1,8 @@
 //! Detects a directory that was copied: `origin` holds the identity that the file system gave to `origin` itself.
 //!
 //! A copy of the file has another identity. The file is replaced at every start, so an older copy that is written over it
-//! in place does not match either. A block-level snapshot keeps identities and is not detected here.
+//! in place does not match either, unless it is from the latest run. Block-level snapshots and hard links keep identities and
+//! are not detected here.
 
 use trefoil::codec::frame::put_frame;
 use trefoil::{Error, Result};
@@ -11,14 +12,15 @@ use super::{FORMAT_VERSION, Files};
 const ORIGIN: &str = "origin";
 const ORIGIN_SALT: u64 = u64::from_le_bytes(*b"metaorig");
 
-/// An empty file that exists while the voter is suspect. Operators create it after restoring a snapshot of the volume.
+/// An empty file that exists while the voter is suspect. Operators create it after restoring a directory.
 const RECOVERING: &str = "recovering";
 
 impl Files {
-    /// Whether the directory is a copy, or is marked as suspect. A directory without `origin` is not known to be a copy.
-    pub(in crate::metadata_log) fn is_suspect(&self) -> Result<bool> {
+    /// Whether the directory is a copy, or is marked as suspect. One that is not new and has no `origin` was written by the
+    /// first release, and may be a copy.
+    pub(in crate::metadata_log) fn is_suspect(&self, is_new: bool) -> Result<bool> {
         let is_copy = match self.read_whole(ORIGIN, ORIGIN_SALT) {
-            Ok(None) => false,
+            Ok(None) => !is_new,
             Ok(Some(found)) => found != payload(self.vfs.file_identity(&self.directory.join(ORIGIN))?),
             Err(Error::Corrupt(_)) => true,
             Err(error) => return Err(error),

@@ -135,6 +135,25 @@ async fn an_idle_leader_refills_a_restored_follower() {
     nodes.stop().await;
 }
 
+#[tokio::test]
+async fn a_restored_sole_voter_continues_from_the_state_of_the_other_nodes() {
+    let mut nodes = Nodes::new(&["a", "a", "a"]);
+    nodes.start().await;
+    let image = nodes.sites[0].vfs.image();
+    create(&nodes, 0, &["a", "b", "c"]).await;
+    nodes.sites[0].crash(1).await;
+    nodes.sites[0].vfs = image;
+    nodes.sites[0].start().await.unwrap();
+    create(&nodes, 1, &["d"]).await;
+    all_have_everything(&nodes).await;
+    nodes.stop().await;
+    nodes.start().await;
+    let last = propose(&nodes.sites[0].log(), keyspace("after")).await;
+    nodes.reach(last.epoch).await;
+    assert!(nodes.sites.iter().all(|site| site.log().state() == nodes.sites[0].log().state()));
+    nodes.stop().await;
+}
+
 fn standing(term: u64, node: u32, index: u64) -> Standing {
     let ballot = Ballot::new(term, VoterId(node));
     Standing { ballot, last: Some(LogId::new(ballot, index)) }
@@ -189,6 +208,17 @@ fn a_voter_that_finds_its_own_later_term_at_a_peer_is_suspect() {
 }
 
 #[test]
+fn a_suspect_voter_goes_by_the_latest_answer_of_each_voter() {
+    let (own, later) = (standing(1, 1, 5), standing(2, 3, 6));
+    let mut recovery = Recovery::new(NodeId(1), 3, own, true, false);
+    assert!(!recovery.record(own, round(&[(2, own), (3, later)])).votes, "the two others can elect a leader");
+    let suspect_too = [(NodeId(2), Answer { standing: own, is_intact: false })].into();
+    let permit = recovery.record(Standing { ballot: later.ballot, ..own }, suspect_too);
+    assert!(permit.considers(&later) && !permit.considers(&own));
+    assert!(permit.follows(own.ballot), "Raft answers a leader of a lower ballot, which then steps down");
+}
+
+#[test]
 fn an_ordinary_restart_forgets_the_floor_of_a_voter_that_has_gone() {
     let own = standing(1, 2, 5);
     let mut recovery = Recovery::new(NodeId(1), 3, own, false, false);
@@ -200,14 +230,15 @@ fn an_ordinary_restart_forgets_the_floor_of_a_voter_that_has_gone() {
 #[test]
 fn origin_is_kept_and_any_other_contents_make_the_directory_suspect() {
     let (vfs, files) = directory();
-    assert!(!files.is_suspect().unwrap(), "the first release wrote no such file");
+    assert!(!files.is_suspect(true).unwrap());
+    assert!(files.is_suspect(false).unwrap(), "a directory of the first release may be a copy");
     files.mark_suspect(false).unwrap();
     let bytes = golden("metadata-origin", &contents(&vfs, "origin"));
-    assert!(!files.is_suspect().unwrap());
+    assert!(!files.is_suspect(false).unwrap());
     let file = vfs.open(Path::new("data/metadata/origin")).unwrap();
     for at in 0..bytes.len() {
         file.write_at(&[bytes[at] ^ 1], at as u64).unwrap();
-        assert!(files.is_suspect().unwrap(), "byte {at}");
+        assert!(files.is_suspect(false).unwrap(), "byte {at}");
         file.write_at(&bytes, 0).unwrap();
     }
 }
