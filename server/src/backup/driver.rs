@@ -231,7 +231,8 @@ impl Job {
         let until_absent = away.map(|seen| absent_after.saturating_sub(seen.away_for())).max();
         let closes_early =
             intent.cut.map_or(until_absent.is_none(), |cut| self.are_drained(self.nodes.keys().copied(), cut));
-        let age_us = clock::wall_us().saturating_sub(intent.cut.unwrap_or(intent.began_at).0);
+        let cut_us = intent.cut.map_or(intent.began_at.0, |cut| clock::catch_up().wall_us(cut));
+        let age_us = clock::wall_us().saturating_sub(cut_us);
         let until_closed = closed_behind.saturating_sub(Duration::from_micros(age_us.max(0) as u64));
         // A healthy cluster drains within one look.
         let is_delayed = !closes_early && (until_absent.is_some() || self.pause == STEP_MAX);

@@ -253,8 +253,8 @@ impl Crew {
             }
         }
         self.clear_away().await?;
-        let newest = index.entries.iter().filter(|entry| entry.scope == Scope::All).map(|entry| entry.began_at).max();
-        if sees_to == SeesTo::WhatIsBegun || !self.is_due(newest, &intents) {
+        let complete = index.entries.iter().filter(|entry| entry.scope == Scope::All).map(|entry| entry.began_at);
+        if sees_to == SeesTo::WhatIsBegun || !self.is_due(complete, &intents) {
             *self.due_since.lock() = None;
             return Ok(());
         }
@@ -305,21 +305,20 @@ impl Crew {
         }
     }
 
-    fn is_due(&self, newest: Option<Stamp>, intents: &[Intent]) -> bool {
+    fn is_due(&self, mut complete: impl Iterator<Item = Stamp>, intents: &[Intent]) -> bool {
         let Some(every) = self.archive.settings.every else { return false };
         // The backup of a replacement cluster that is still empty would be mistaken for the lost cluster's.
         if self.shared.cluster.load().keyspaces().next().is_none() {
             return false;
         }
         let now_us = clock::wall_us();
-        // A time far in the future comes from a wrong clock, and must not postpone backups.
-        let newest = newest.map(|cut| Stamp(clock::catch_up().wall_us(cut)));
+        // A time far in the future comes from a wrong clock, and must neither postpone backups nor hide a recent one.
         let within = |at: Stamp, time: Duration| u128::from(now_us.abs_diff(at.0)) < time.as_micros();
         let is_under_way = |intent: &&Intent| {
             let is_young = within(intent.began_at, every.min(DUE_AGAIN));
             intent.scope == Scope::All && (intent.may_complete(Stamp(now_us)) || is_young)
         };
-        !newest.is_some_and(|at| within(at, every)) && !intents.iter().any(|intent| is_under_way(&intent))
+        !complete.any(|at| within(at, every)) && !intents.iter().any(|intent| is_under_way(&intent))
     }
 
     /// Snapshots of backups that are over go, if this node was not told.

@@ -48,7 +48,9 @@ async fn wait(rpc: &dyn PeerRpc, ring: &Ring, own: NodeId, ceiling: Stamp) {
         let Some(off_us) = too_far_ahead(&offsets, clock::wall_us().saturating_sub(ceiling.0)) else { return };
         tracing::error!(
             ahead_ms = off_us / 1_000,
-            "this node's clock is ahead of the others'; it starts once that is corrected"
+            nodes_that_answer = offsets.len(),
+            "this node's clock is ahead of the others'; it starts once that is corrected (if only one node answers, \
+             check that node's clock too, or start a third node)"
         );
         tokio::time::sleep(AGAIN).await;
     }

@@ -74,6 +74,11 @@ impl Survey {
                 "cannot resume writes: nodes {nodes:?} do not answer; start them"
             )));
         }
+        if let Some((node, _)) = self.reports.iter().find(|(_, report)| report.catch_up_end_us.is_none()) {
+            return Err(Status::failed_precondition(format!(
+                "cannot resume writes: node {node} is still starting, or runs an older release; wait for it or upgrade it"
+            )));
+        }
         let is_unsettled = |report: &v1::NodeReport| report.clock_off_us.or(report.clock_step_us).is_some();
         match self.reports.iter().find(|(_, report)| is_unsettled(report)) {
             Some((node, _)) => Err(Status::failed_precondition(format!(
@@ -101,10 +106,28 @@ impl Clock for ClockService {
         let (end_us, deadline) = (clock::catch_up().end_us, clock::after(SPREAD_TIMEOUT));
         loop {
             let survey = self.survey().await;
-            if survey.reports.iter().all(|(_, report)| report.catch_up_end_us >= end_us) || clock::now() >= deadline {
+            if survey.reports.iter().all(|(_, report)| report.catch_up_end_us >= Some(end_us))
+                || clock::now() >= deadline
+            {
                 return Ok(Response::new(survey.status()));
             }
             tokio::time::sleep(SPREAD_POLL).await;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn writes_are_not_resumed_beside_a_node_that_cannot_follow() {
+        let report = |catch_up_end_us| v1::NodeReport { catch_up_end_us, ..v1::NodeReport::default() };
+        let check = |second| {
+            let survey = Survey { reports: vec![(1, report(Some(0))), (2, report(second))], unreachable: Vec::new() };
+            survey.check_clocks().map_err(|status| status.message().to_owned())
+        };
+        assert_eq!(check(Some(0)), Ok(()));
+        assert!(check(None).is_err_and(|message| message.contains("node 2 is still starting, or runs an older")));
     }
 }

@@ -136,7 +136,7 @@ impl Control {
             clock_off_us: self.shared.peers.system_clock_off(),
             clock_step_us: clock::held_step_us(),
             stalled_below_us: crate::timekeeper::stalled_below(&self.shared).map(|bound| bound.0),
-            catch_up_end_us: clock::catch_up().end_us,
+            catch_up_end_us: Some(clock::catch_up().end_us),
             clock_us: clock::wall_us(),
             alarms: alarms::active(&self.shared),
             ..v1::NodeReport::default()
