@@ -162,8 +162,9 @@ impl Draft<'_> {
         // The links first: a manifest that survives a loss of power must find them.
         self.vfs.sync_dir(&self.path)?;
         let (new, path) = (self.path.join("SNAPSHOT.new"), manifest::path(&self.path));
+        let bytes = manifest::encode_readable(&path, snapshot)?;
         let file = self.vfs.create(&new)?;
-        file.write_at(&manifest::encode(snapshot), 0)?;
+        file.write_at(&bytes, 0)?;
         file.sync()?;
         self.vfs.rename(&new, &path)?;
         self.vfs.sync_dir(&self.path)

@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use uuid::Uuid;
 
-use super::{Cause, Snapshot, TableInfo, TableLabel, check_name};
+use super::{Cause, Snapshot, TableInfo, TableLabel};
 use crate::codec::frame::{Framed, put_frame, read_frame};
 use crate::codec::varint::{Reader, put_bytes, put_varint};
 use crate::commitlog::Position;
@@ -76,6 +76,18 @@ fn decode(path: &Path, bytes: &Bytes) -> Result<Snapshot> {
     Snapshot::decode(payload)
 }
 
+/// The whole file, or an error if [`read`] would refuse it: data is removed on the strength of its snapshot.
+pub(super) fn encode_readable(path: &Path, snapshot: &Snapshot) -> Result<Bytes> {
+    let bytes = Bytes::from(encode(snapshot));
+    let subject = || format!("snapshot {:?}", snapshot.name);
+    if bytes.len() as u64 >= FILE_MAX_BYTES {
+        return Err(Error::invalid(subject(), format!("its manifest takes {} bytes, too many to read", bytes.len())));
+    }
+    let unreadable = |error| Error::invalid(subject(), format!("its manifest would be unreadable: {error}"));
+    decode(path, &bytes).map_err(unreadable)?;
+    Ok(bytes)
+}
+
 /// The whole file.
 pub(super) fn encode(snapshot: &Snapshot) -> Vec<u8> {
     let mut bytes = MAGIC.to_vec();
@@ -129,7 +141,8 @@ impl Snapshot {
         let tables_ascend = self.tables.is_sorted_by(|one, next| one.id < next.id);
         let files_ascend = self.files.is_sorted_by(|one, next| one.id < next.id);
         let knows = |file: &SstableMeta| self.tables.binary_search_by_key(&file.table, |table| table.id).is_ok();
-        if check_name(&self.name).is_err() {
+        // No limit on the length: a generated name is as long as the names of its keyspace and table make it.
+        if self.name.trim().is_empty() || self.name.chars().any(char::is_control) {
             return Err(reader.corrupt("its name cannot be a name").into());
         }
         if !tables_ascend || !files_ascend {

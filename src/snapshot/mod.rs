@@ -29,7 +29,8 @@ use crate::{Error, Result};
 pub use self::directory::{Damaged, Directory, Draft, Found};
 pub use self::manifest::{path, read};
 
-/// Longest name of a snapshot, in bytes.
+/// Longest name that an operator can give a snapshot, in bytes. Names that the store generates contain the names of a
+/// keyspace and a table, and may be longer.
 pub const NAME_BYTES_MAX: usize = 255;
 
 /// What a snapshot holds, as its manifest says.

@@ -198,3 +198,30 @@ fn b091_no_name_is_taken_for_a_path() {
     assert!(directory.find().unwrap().unfinished.is_empty());
     assert!(vfs.exists(Path::new("/snapshots/notes")).unwrap());
 }
+
+/// The store generates these names from the longest legal keyspace and table names.
+#[test]
+fn a_manifest_with_a_long_generated_name_opens() {
+    let (vfs, directory) = start();
+    let table = format!("{}.{}", "k".repeat(48), "t".repeat(192));
+    let names = [
+        (Cause::BeforeDrop, format!("dropped-{table}-{FILE}")),
+        (Cause::BeforeTruncate, format!("truncated-{table}-{FILE}")),
+        (Cause::BeforeRebuild, format!("withdrawn-{table}-{}", u64::MAX)),
+    ];
+    let path = path(&directory.of(make(&directory, &snapshot(1, "short")).unwrap().id));
+    for (cause, name) in names {
+        let long = Snapshot { cause, ..snapshot(1, &name) };
+        replace(&vfs, &path, &encode(&long));
+        assert_eq!(directory.find().unwrap().whole, [long]);
+    }
+}
+
+#[test]
+fn a_snapshot_that_could_not_be_read_back_is_not_made() {
+    let (vfs, directory) = start();
+    for unreadable in [snapshot(1, "a\nb"), Snapshot { tables: Vec::new(), ..snapshot(1, "no tables") }] {
+        assert_eq!(make(&directory, &unreadable).unwrap_err().class(), Class::Invalid);
+        assert!(vfs.list(Path::new("/snapshots")).unwrap().is_empty());
+    }
+}

@@ -87,3 +87,21 @@ async fn a_dropped_table_is_kept_on_every_node_also_on_one_that_was_down() {
         assert!(node.snapshots[0].name.starts_with("dropped-app.kv-"), "{node:?}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_snapshot_of_a_table_with_the_longest_names_survives_a_restart() {
+    let mut cluster = Cluster::prepare_in(&["z1"], crate::process::Settings::default());
+    cluster.begin().await;
+    let (door, keyspace) = (cluster.door(1), "k".repeat(48));
+    let table = format!("{keyspace}.{}", "t".repeat(192));
+    door.apply(&format!("CREATE KEYSPACE {keyspace}")).await.unwrap();
+    door.apply(&format!("CREATE TABLE {table} (k int PRIMARY KEY)")).await.unwrap();
+    let client = trefoil_client::Client::connect(cluster.endpoints().remove(0)).await.unwrap();
+    client.insert(&table).value("k", 1).send().await.unwrap();
+    door.apply(&format!("DROP TABLE {table}")).await.unwrap();
+    let made = until("the table is kept", async || list(&door).await.remove(0).snapshots.pop().ok_or("not yet")).await;
+    cluster.kill(1);
+    cluster.start_one(1).await;
+    assert_eq!(list(&cluster.door(1)).await[0].snapshots, std::slice::from_ref(&made));
+    assert_eq!(remove(&cluster.door(1), &made.name).await[0].snapshots, [made]);
+}
