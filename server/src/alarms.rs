@@ -18,6 +18,7 @@ const ALARMS: &[(&str, Check)] = &[
     ("metadata_mismatch", |shared| shared.peers.agreement().mismatch()),
     ("metadata_recovery", |shared| shared.peers.agreement().recovery()),
     ("restore_catch_up", crate::restore::catch_up_alarm),
+    ("rebuild_stuck", |shared| shared.replication.stuck_rebuild(&shared.cluster.load())),
 ];
 
 /// The alarms that are raised now.

@@ -372,10 +372,12 @@ fn serve_peers(
     for (lane, runtime) in runtimes.iter().enumerate() {
         let (sender, receiver) = mpsc::unbounded_channel();
         let events = Arc::new(LaneDoor { lane, door: door.clone() });
-        let service = v1::peer_server::PeerServer::new(PeerService::new(events, stop.subscribe()))
+        let peers = Arc::new(PeerService::new(events, stop.subscribe()));
+        let transfer = v1::peer_transfer_server::PeerTransferServer::from_arc(peers.clone());
+        let service = v1::peer_server::PeerServer::from_arc(peers)
             .max_decoding_message_size(trefoil_proto::MESSAGE_BYTES_MAX)
             .max_encoding_message_size(trefoil_proto::MESSAGE_BYTES_MAX);
-        runtime.serve_counted(Routes::new(service), receiver, stop.subscribe());
+        runtime.serve_counted(Routes::new(service).add_service(transfer), receiver, stop.subscribe());
         sockets.push(sender);
     }
     tokio::spawn(accept_within(&connections::PEER, listener, sockets))

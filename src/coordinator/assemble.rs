@@ -13,6 +13,9 @@ use crate::model::{
     ClusteringKey, Fragment, LiveColumns, PageEnd, PagePosition, PartitionHeader, PartitionKey, Row, RowPosition,
 };
 
+/// A row larger than this many bytes begins a new page, so that the rows before it do not overflow its message.
+const OWN_PAGE_ROW_BYTES: u64 = 8 << 20;
+
 /// A row as a client sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ResultRow {
@@ -40,7 +43,7 @@ pub struct PageLimits {
 /// How much a page may meet on its way to its rows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ReadGuards {
-    /// With more tombstones the page is refused; less than what was asked for is never answered for it.
+    /// With more skipped tombstones the page is refused; less than what was asked for is never answered for it.
     pub tombstones_max: u64,
     /// Rows that are larger, as encoded, are told of.
     pub row_bytes_warn: u64,
@@ -96,6 +99,8 @@ pub struct Assembler {
     resumed: Option<(PartitionKey, u32)>,
     guards: ReadGuards,
     tombstones: u64,
+    /// See [`Assembler::skipped_tombstones`].
+    skipped: u64,
     /// The largest of those that are too large to say nothing about.
     large_row: Option<LargeRow>,
 }
@@ -125,6 +130,7 @@ impl Assembler {
             resumed: resume.map(|resume| (resume.position.partition.clone(), resume.rows_in_partition)),
             guards: ReadGuards { tombstones_max: u64::MAX, row_bytes_warn: u64::MAX },
             tombstones: 0,
+            skipped: 0,
             large_row: None,
         }
     }
@@ -137,6 +143,17 @@ impl Assembler {
     /// Tombstones that were met so far.
     pub fn tombstones(&self) -> u64 {
         self.tombstones
+    }
+
+    /// The tombstones that guardrails count: deleted and expired partitions, ranges, rows and collection elements. The
+    /// null columns of a returned row are left out, because the size of the page already limits their cost.
+    pub fn skipped_tombstones(&self) -> u64 {
+        self.skipped
+    }
+
+    /// Encoded bytes of the rows so far, with all their columns.
+    pub fn bytes(&self) -> u64 {
+        self.bytes
     }
 
     /// The largest row that is worth a warning.
@@ -172,20 +189,32 @@ impl Assembler {
                 }
                 Fragment::Row(key, row) => self.take_row(key, &row)?,
                 Fragment::Change(_, deletion) => {
-                    self.tombstones += u64::from(deletion.is_some());
+                    self.skip(u64::from(deletion.is_some()));
                     None
                 }
             };
-            if self.tombstones > self.guards.tombstones_max
+            if self.skipped > self.guards.tombstones_max
                 && let Some(current) = &self.partition
             {
-                return Ok(Next::TooManyTombstones { partition: current.key.clone(), found: self.tombstones });
+                return Ok(Next::TooManyTombstones { partition: current.key.clone(), found: self.skipped });
             }
             if let Some(resume) = full {
                 return Ok(Next::PageFull(resume));
             }
         }
         Ok(self.after_answer(answer.end))
+    }
+
+    fn skip(&mut self, tombstones: u64) {
+        self.tombstones += tombstones;
+        self.skipped += tombstones;
+    }
+
+    /// Counts the tombstones in a row that is returned, or in a static row.
+    fn count_within(&mut self, row: &Row) {
+        self.tombstones += row.tombstones_at(self.now_s);
+        let elements = row.complex.iter().flat_map(|(_, complex)| &complex.cells);
+        self.skipped += elements.filter(|(_, cell)| !cell.is_live_at(self.now_s)).count() as u64;
     }
 
     fn is_same_partition(&self, key: &PartitionKey) -> bool {
@@ -200,8 +229,10 @@ impl Assembler {
             None => None,
         };
         if !self.is_same_partition(&key) {
-            let in_static = static_row.as_ref().map_or(0, |row| row.tombstones_at(self.now_s));
-            self.tombstones += u64::from(deletion.is_some()) + in_static;
+            self.skip(u64::from(deletion.is_some()));
+            if let Some(row) = &static_row {
+                self.count_within(row);
+            }
         }
         let shown_before = match (&self.partition, self.resumed.take()) {
             (Some(current), _) if current.key == key => current.rows,
@@ -212,10 +243,10 @@ impl Assembler {
         Ok(())
     }
 
-    /// Takes a row; `Some` if the page is full behind it.
+    /// Takes a row; `Some` if the page is full behind it, or ends before it.
     fn take_row(&mut self, key: ClusteringKey, row: &EncodedRow) -> Result<Option<Resume>> {
         if !row.is_visible_at(self.now_s)? {
-            self.tombstones += row.decode()?.tombstones_at(self.now_s);
+            self.skip(row.decode()?.tombstones_at(self.now_s));
             return Ok(None);
         }
         let row_bytes = row.bytes().len() as u64;
@@ -224,15 +255,23 @@ impl Assembler {
         if self.limits.rows_per_partition.is_some_and(|limit| current.rows >= limit) {
             return Ok(None);
         }
+        if row_bytes + current.static_bytes > OWN_PAGE_ROW_BYTES
+            && let Some(last) = self.rows.last()
+        {
+            let after = last.clustering.clone().filter(|_| current.rows > 0);
+            let row = after.map_or(RowPosition::Header, RowPosition::After);
+            let position = PagePosition { partition: current.key.clone(), row };
+            return Ok(Some(Resume { position, rows_in_partition: current.rows }));
+        }
         current.rows += 1;
         self.bytes += row_bytes + key.bytes().len() as u64 + current.key.bytes().len() as u64 + current.static_bytes;
         let least = self.large_row.as_ref().map_or(self.guards.row_bytes_warn, |large| large.bytes);
         if row_bytes > least {
             self.large_row = Some(LargeRow { partition: current.key.clone(), bytes: row_bytes });
         }
-        self.tombstones += row.tombstones_at(self.now_s);
         let (partition, rows_in_partition) = (current.key.clone(), current.rows);
         let static_row = current.static_row.clone();
+        self.count_within(&row);
         self.rows.push(ResultRow { partition, clustering: Some(key), static_row, row });
         if !self.is_full() {
             return Ok(None);

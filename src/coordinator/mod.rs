@@ -19,6 +19,7 @@ pub mod paging;
 pub mod plan;
 pub mod read;
 pub mod read_repair;
+mod split;
 #[cfg(test)]
 mod tests;
 pub mod write;

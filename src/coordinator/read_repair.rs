@@ -6,6 +6,7 @@
 //! bytes mean nothing: it would send a read round in circles.
 
 use super::consistency::{ReplicaMask, bit};
+use super::split::{PIECE_BYTES_MAX, split};
 use crate::Result;
 use crate::codec::EncodedRow;
 use crate::codec::entry::{Trust, read_entry};
@@ -236,7 +237,7 @@ fn partitions(fragments: &[Fragment<EncodedRow>], direction: Direction) -> Vec<P
     all
 }
 
-/// What `answer` lacks of `whole`, as mutations.
+/// What `answer` lacks of `whole`, as mutations that each fit one log record.
 fn lacking(table: TableId, whole: &[Partition<'_>], answer: &[Partition<'_>]) -> Result<Vec<Mutation>> {
     let mut mutations = Vec::new();
     let mut answer = answer.iter().peekable();
@@ -245,7 +246,7 @@ fn lacking(table: TableId, whole: &[Partition<'_>], answer: &[Partition<'_>]) ->
         let own = answer.next_if(|other| other.header.key == partition.header.key);
         let mutation = lacking_in_partition(table, partition, own)?;
         if !mutation.is_empty() {
-            mutations.push(mutation);
+            mutations.extend(split(mutation, PIECE_BYTES_MAX));
         }
     }
     Ok(mutations)

@@ -10,6 +10,9 @@ use super::Obstacle;
 use crate::model::KeyspaceId;
 use crate::received::Slice;
 
+/// Failed attempts after which a rebuild counts as stuck.
+const STUCK_ATTEMPTS: u32 = 3;
+
 /// How many of the other replicas must give what is rebuilt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Demand {
@@ -34,11 +37,33 @@ pub struct Waiting {
     pub demand: Demand,
 }
 
+/// A keyspace vnode whose latest rebuild attempt failed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Failure {
+    /// The keyspace vnode.
+    pub slice: Slice,
+    /// Why the latest attempt failed.
+    pub reason: String,
+    /// Failed attempts since the vnode was withdrawn or the node started.
+    pub attempts: u32,
+    /// Whether too few replicas are the cause; [`Losses::waiting`] has the details then.
+    pub lacks_replicas: bool,
+}
+
+impl Failure {
+    /// Whether it has failed too often to be transient. A first attempt often meets a compaction or stale metadata.
+    pub fn is_stuck(&self) -> bool {
+        self.attempts >= STUCK_ATTEMPTS
+    }
+}
+
 /// The slices of one node that were lost.
 #[derive(Debug, Default)]
 pub struct Losses {
     waiting: BTreeMap<Slice, (usize, usize, String)>,
     accepted: BTreeSet<Slice>,
+    failures: BTreeMap<Slice, Failure>,
     /// How many were rebuilt from what was left, by keyspace.
     rebuilt: BTreeMap<KeyspaceId, u64>,
 }
@@ -61,12 +86,32 @@ impl Losses {
             }
             _ => drop(self.waiting.remove(&slice)),
         }
+        self.note_failure(slice, obstacle.to_string(), self.waiting.contains_key(&slice));
+    }
+
+    /// An attempt to rebuild a keyspace vnode has failed for another reason than too few replicas.
+    pub fn failed(&mut self, slice: Slice, reason: &str) {
+        if !self.accepted.contains(&slice) {
+            self.waiting.remove(&slice);
+        }
+        self.note_failure(slice, reason.to_owned(), false);
+    }
+
+    fn note_failure(&mut self, slice: Slice, reason: String, lacks_replicas: bool) {
+        let attempts = self.failures.get(&slice).map_or(0, |failure| failure.attempts).saturating_add(1);
+        self.failures.insert(slice, Failure { slice, reason, attempts, lacks_replicas });
+    }
+
+    /// The keyspace vnodes whose latest attempt failed, in ascending order.
+    pub fn failures(&self) -> Vec<Failure> {
+        self.failures.values().cloned().collect()
     }
 
     /// Forgets what is not lost any more: its keyspace was dropped, say.
     pub fn keep(&mut self, lost: &BTreeMap<Slice, u64>) {
         self.waiting.retain(|slice, _| lost.contains_key(slice));
         self.accepted.retain(|slice| lost.contains_key(slice));
+        self.failures.retain(|slice, _| lost.contains_key(slice));
     }
 
     /// What waits for more replicas, of one keyspace or of all.
@@ -93,6 +138,7 @@ impl Losses {
     pub fn rebuilt(&mut self, slice: Slice) -> Demand {
         let demand = self.demand(slice);
         self.waiting.remove(&slice);
+        self.failures.remove(&slice);
         if self.accepted.remove(&slice) {
             *self.rebuilt.entry(slice.0).or_default() += 1;
         }

@@ -13,14 +13,15 @@
 //! **Invariants:** what a source told was taken before its data is read, so whatever it names is in the data; and it counts only if replicas
 //! and tables are in the end what they were.
 
-use crate::coordinator::read_repair;
+use crate::coordinator::read_repair::{self, Merged};
 use crate::model::{
-    Direction, Mutation, NodeId, Page, PageEnd, PagePosition, ReadCommand, Stamp, TableId, Target, TokenRange,
+    Direction, Fragment, Mutation, NodeId, Page, PageEnd, PagePosition, ReadCommand, RowPosition, Stamp, TableId,
+    Target, TokenRange,
 };
 use crate::received::told::Told;
 use crate::ring::Replicas;
 
-pub use losses::{Demand, Losses, Waiting};
+pub use losses::{Demand, Failure, Losses, Waiting};
 pub use sources::{Found, Sources, to_renumber};
 
 mod losses;
@@ -100,6 +101,8 @@ pub struct Copying {
     tables: Vec<TableId>,
     /// Where its next page begins.
     after: Option<PagePosition>,
+    /// Size of the static row that the next page repeats, in bytes.
+    static_bytes: u32,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -123,7 +126,7 @@ impl Copying {
 
     fn new(own: NodeId, ground: Ground, range: TokenRange, sources: Sources, purpose: Purpose) -> Copying {
         let tables = ground.tables.clone();
-        Copying { own, ground, range, purpose, sources, tables, after: None }
+        Copying { own, ground, range, purpose, sources, tables, after: None, static_bytes: 0 }
     }
 
     /// Every mutation stamped so or before is in the data that comes.
@@ -153,7 +156,8 @@ impl Copying {
             after: self.after.clone(),
             now_s: 0,
             limit_rows: u32::MAX,
-            limit_bytes: PAGE_BYTES,
+            // A repeated static row takes at most half of a page. Otherwise a large one would be sent once per row.
+            limit_bytes: PAGE_BYTES.saturating_add(self.static_bytes.saturating_mul(2)),
         }
     }
 
@@ -165,9 +169,11 @@ impl Copying {
         let pages: Vec<(usize, Page)> = own.into_iter().chain(pages).enumerate().collect();
         let node = |at: usize| at.checked_sub(1).map_or(self.own, |source| self.sources.nodes[source]);
         let merged = read_repair::merge(&self.command(*table), &pages).map_err(|at| Obstacle::Page(node(at)))?;
+        let static_bytes = repeated_static_bytes(&merged);
         let lacking = merged.differences.into_iter().map(|lacking| (node(lacking.replica), lacking.mutations));
         // Whoever only has names that are missing here is not looked after.
         let lacking = lacking.filter(|(node, _)| self.purpose == Purpose::Rebuild || *node == self.own).collect();
+        self.static_bytes = static_bytes;
         match merged.end {
             PageEnd::At(position) => self.after = Some(position),
             PageEnd::Complete => {
@@ -193,4 +199,16 @@ impl Copying {
         }
         Ok((self.sources.told, sources.purged))
     }
+}
+
+/// Size in bytes of the static row of the partition in which a page ends; the next page begins with it again.
+fn repeated_static_bytes(merged: &Merged) -> u32 {
+    let PageEnd::At(end) = &merged.end else { return 0 };
+    let static_row = merged.fragments.iter().rev().find_map(|fragment| match fragment {
+        Fragment::Partition(header) if header.key == end.partition && end.row != RowPosition::End => {
+            header.static_row.as_ref()
+        }
+        _ => None,
+    });
+    static_row.map_or(0, |row| u32::try_from(row.bytes().len()).unwrap_or(u32::MAX))
 }

@@ -8,6 +8,7 @@ use uuid::Uuid;
 use super::*;
 use crate::codec::EncodedRow;
 use crate::codec::entry::put_entry;
+use crate::model::naive::{partition_key, row_key, static_value};
 use crate::model::{
     Deletion, Fragment, KeyspaceId, MutationName, PartitionHeader, PartitionKey, Timestamp, Vnode, VnodeBits,
 };
@@ -197,4 +198,40 @@ fn what_too_few_have_is_rebuilt_once_people_accept_the_loss() {
     assert_eq!(found(losses.demand(one), true).unwrap().nodes, [NodeId(2)]);
     assert_eq!((losses.rebuilt(one), losses.rebuilt_from_less(KeyspaceId(1))), (Demand::WhatIsLeft, 1));
     assert_eq!(losses.demand(one), Demand::Quorum, "the next loss is another matter");
+}
+
+#[test]
+fn a_failing_rebuild_is_reported_with_its_latest_cause_until_it_succeeds() {
+    let (mut losses, slice) = (Losses::default(), (KeyspaceId(1), Vnode(0)));
+    losses.hindered(slice, &Obstacle::TooFew { needed: 2, found: 1, why_not: "n3 is down".to_owned() });
+    assert!(losses.failures()[0].lacks_replicas);
+    losses.failed(slice, "the disk is full");
+    assert!(losses.waiting(None).is_empty(), "the replicas are back");
+    assert!(!losses.failures()[0].is_stuck());
+    losses.failed(slice, "the disk is still full");
+    let failure = losses.failures().remove(0);
+    assert_eq!((&*failure.reason, failure.is_stuck(), failure.lacks_replicas), ("the disk is still full", true, false));
+    losses.rebuilt(slice);
+    assert_eq!(losses.failures(), []);
+}
+
+#[test]
+fn a_page_that_repeats_a_large_static_row_has_room_for_rows() {
+    let ground = ground(1);
+    let found = [2, 3].map(|node| (NodeId(node), Ok(found(1, 0, 0))));
+    let sources = Sources::to_rebuild(&ground.replicas, Demand::Quorum, Stamp(0), found).unwrap();
+    let mut copying = Copying::rebuild(OWN, ground, TokenRange::ALL, sources);
+    let mut limit_after = |row: RowPosition| {
+        let static_row = Some(EncodedRow::encode(&static_value(&"x".repeat(1 << 20), 1)));
+        let mut entries = Vec::new();
+        let header = PartitionHeader { key: partition_key(0), deletion: None, static_row };
+        put_entry(&mut entries, &Fragment::Partition(header));
+        let page =
+            Page { entries: entries.into(), end: PageEnd::At(PagePosition { partition: partition_key(0), row }) };
+        copying.read(vec![page.clone(), page]).unwrap();
+        let Step::Read(_, command) = copying.next() else { panic!("nothing is read") };
+        command.limit_bytes
+    };
+    assert!(limit_after(RowPosition::After(row_key(1))) > 2 << 20);
+    assert_eq!(limit_after(RowPosition::End), PAGE_BYTES);
 }

@@ -480,3 +480,13 @@ async fn a_loss_is_shown_and_accepted_only_with_a_yes() {
         (&true.into(), &serde_json::Value::Null)
     );
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_rebuild_that_fails_or_is_under_way_is_shown() {
+    let cli = Cli::start(always).await;
+    assert_eq!(cli.ok(&["rebuild", "--keyspace", "busy"]).await, "node 1: 3 vnodes are being rebuilt\n");
+    let failing = "node 1: stuck: 3 vnodes (7-9) are not rebuilt after 4 attempts, and are retried: the disk is full\n";
+    assert_eq!(cli.ok(&["rebuild", "--keyspace", "stuck"]).await, failing);
+    let node = json(&cli.ok(&["rebuild", "--keyspace", "stuck", "--json"]).await);
+    assert_eq!((&node["failing"][0]["reason"], &node["withdrawn"]), (&"the disk is full".into(), &3.into()));
+}

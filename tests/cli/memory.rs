@@ -504,7 +504,11 @@ impl v1::cluster_server::Cluster for Memory {
         let nobodys = v1::WaitingVnodes { keyspace: "other".to_owned(), found: 0, accepted: false, ..waiting.clone() };
         let waiting =
             [waiting, nobodys].into_iter().filter(|one| asked.keyspace.is_empty() || asked.keyspace == one.keyspace);
-        let node = v1::NodeRebuild { node: 1, waiting: waiting.collect(), ..Default::default() };
+        let mut node = v1::NodeRebuild { node: 1, waiting: waiting.collect(), withdrawn: 3, ..Default::default() };
+        if asked.keyspace == "stuck" {
+            let (vnodes, reason) = (vec![v1::VnodeRun { first: 7, last: 9 }], "the disk is full".to_owned());
+            node.failing.push(v1::FailingVnodes { keyspace: asked.keyspace, vnodes, reason, attempts: 4 });
+        }
         Ok(Response::new(v1::RebuildResponse { nodes: vec![node] }))
     }
 

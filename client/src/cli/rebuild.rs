@@ -1,13 +1,13 @@
-//! `trefoil rebuild`: what nodes have lost and too few other replicas can give them.
+//! `trefoil rebuild`: vnodes that await a rebuild, and why it does not proceed.
 
 use clap::Args;
 use serde_json::{Value as Json, json};
-use trefoil_proto::v1::{NodeRebuild, RebuildAction, WaitingVnodes};
+use trefoil_proto::v1::{FailingVnodes, NodeRebuild, RebuildAction, VnodeRun, WaitingVnodes};
 
 use super::error::{Error, Result};
 use super::{Global, output};
 
-/// Shows vnodes that cannot be rebuilt since too few other replicas have them, or goes on with what is left of them.
+/// Shows vnodes that await a rebuild and why it does not proceed, or rebuilds them from the replicas that are left.
 #[derive(Debug, Args)]
 pub struct Rebuild {
     /// Only those of this node; may be given more than once
@@ -58,24 +58,38 @@ To accept the loss means that these vnodes are rebuilt from the replicas that ar
 good, acknowledged ones too, and what only they knew to be deleted may show again. Do it only if they never come back.";
 
 fn show(nodes: &[NodeRebuild]) -> Result<()> {
-    for NodeRebuild { node, error, waiting } in nodes {
-        match (error.as_str(), waiting.is_empty()) {
-            ("", true) => output::line(&format!("node {node}: nothing waits for other replicas"))?,
-            ("", false) => waiting.iter().try_for_each(|waiting| output::line(&shown(*node, waiting)))?,
-            (error, _) => output::line(&format!("node {node}: {error}"))?,
-        }
-    }
-    Ok(())
+    nodes.iter().flat_map(lines).try_for_each(|line| output::line(&line))
 }
 
-fn shown(node: u32, waiting: &WaitingVnodes) -> String {
-    let WaitingVnodes { keyspace, vnodes, needed, found, why_not, accepted } = waiting;
+fn lines(rebuild: &NodeRebuild) -> Vec<String> {
+    let NodeRebuild { node, error, waiting, failing, withdrawn } = rebuild;
+    if !error.is_empty() {
+        return vec![format!("node {node}: {error}")];
+    }
+    let failed = failing.iter().map(|FailingVnodes { keyspace, vnodes, reason, attempts }| {
+        let which = named(*node, keyspace, vnodes);
+        format!("{which} are not rebuilt after {attempts} attempts, and are retried: {reason}")
+    });
+    let lines: Vec<String> = waiting.iter().map(|waiting| shown(*node, waiting)).chain(failed).collect();
+    match (lines.is_empty(), withdrawn) {
+        (true, 0) => vec![format!("node {node}: nothing waits for other replicas")],
+        (true, _) => vec![format!("node {node}: {withdrawn} vnodes are being rebuilt")],
+        (false, _) => lines,
+    }
+}
+
+fn named(node: u32, keyspace: &str, vnodes: &[VnodeRun]) -> String {
     let count: u32 = vnodes.iter().map(|run| run.last - run.first + 1).sum();
     let runs = vnodes.iter().map(|run| match run.last - run.first {
         0 => run.first.to_string(),
         _ => format!("{}-{}", run.first, run.last),
     });
-    let what = format!("node {node}: {keyspace}: {count} vnodes ({})", runs.collect::<Vec<_>>().join(", "));
+    format!("node {node}: {keyspace}: {count} vnodes ({})", runs.collect::<Vec<_>>().join(", "))
+}
+
+fn shown(node: u32, waiting: &WaitingVnodes) -> String {
+    let WaitingVnodes { keyspace, vnodes, needed, found, why_not, accepted } = waiting;
+    let what = named(node, keyspace, vnodes);
     match (accepted, found) {
         (true, _) => format!("{what} are rebuilt from the {found} other replicas that are left: {why_not}"),
         (false, 0) => format!("{what} cannot be rebuilt, no other replica has them: {why_not}. A backup may"),
@@ -97,5 +111,14 @@ fn as_json(node: &NodeRebuild) -> Json {
             "accepted": waiting.accepted,
         })
     });
-    json!({ "node": node.node, "error": null, "waiting": waiting.collect::<Vec<_>>() })
+    let failing = node.failing.iter().map(|failing| {
+        json!({
+            "keyspace": failing.keyspace,
+            "vnodes": failing.vnodes.iter().map(|run| [run.first, run.last]).collect::<Vec<_>>(),
+            "reason": failing.reason,
+            "attempts": failing.attempts,
+        })
+    });
+    let (waiting, failing): (Vec<_>, Vec<_>) = (waiting.collect(), failing.collect());
+    json!({ "node": node.node, "error": null, "waiting": waiting, "failing": failing, "withdrawn": node.withdrawn })
 }

@@ -8,6 +8,9 @@ use crate::MULTI_GET_KEYS_MAX;
 use crate::v1::read_request::Target as WireTarget;
 use crate::v1::{ClusteringRange, InvalidDetail, Key, Projection, ReadRequest, ValueForm};
 
+const INVERTED_TOKENS: &str =
+    "the token range ends before it begins and selects no rows; it does not wrap around, so scan its two halves";
+
 /// What a client asks for, checked against the table.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReadParts {
@@ -67,40 +70,61 @@ pub enum Headings {
 
 /// Checks a request against its table. Errors name ranges and keys by their index.
 pub fn read(request: ReadRequest, table: &Table) -> Result<ReadParts> {
+    read_with_warnings(request, table).map(|(parts, _)| parts)
+}
+
+/// As [`read`], with a warning for ranges that can select nothing because they end before they begin.
+pub fn read_with_warnings(request: ReadRequest, table: &Table) -> Result<(ReadParts, Vec<String>)> {
     let clustering = Clustering::new(table);
+    let mut warnings = Vec::new();
     let targets = match request.target {
         Some(WireTarget::Slice(slice)) => {
             let key = partition_key(slice.partition, table)?;
-            with_slices(Target::Partition(key), slices(slice.ranges, &clustering)?)
+            with_slices(Target::Partition(key), slices(slice.ranges, &clustering, &mut warnings)?)
         }
         Some(WireTarget::MultiGet(get)) => multi_get(get.keys, table, &clustering)?,
         Some(WireTarget::Scan(scan)) => {
             let tokens = TokenRange { after: scan.after_token.map(Token), up_to: scan.up_to_token.map(Token) };
             let possible = tokens.after.zip(tokens.up_to).is_none_or(|(after, up_to)| after < up_to);
-            let slices = slices(scan.ranges, &clustering)?;
+            let slices = slices(scan.ranges, &clustering, &mut warnings)?;
+            if tokens.after.zip(tokens.up_to).is_some_and(|(after, up_to)| after > up_to) {
+                warnings.push(INVERTED_TOKENS.to_owned());
+            }
             if possible { with_slices(Target::Scan(tokens), slices) } else { Vec::new() }
         }
         None => return Err(InvalidDetail::new("the read has no target")),
     };
-    Ok(ReadParts {
+    let parts = ReadParts {
         targets,
         direction: if request.reversed { Direction::Reverse } else { Direction::Forward },
         limit: (request.limit > 0).then_some(request.limit),
         per_partition_limit: (request.per_partition_limit > 0).then_some(request.per_partition_limit),
         projection: projection(request.projection.unwrap_or_default(), table)?,
-    })
+    };
+    Ok((parts, warnings))
 }
 
 fn with_slices(target: Target, slices: Vec<Slice>) -> Vec<ReadTarget> {
     if slices.is_empty() { Vec::new() } else { vec![ReadTarget { target, slices }] }
 }
 
-fn slices(ranges: Vec<ClusteringRange>, clustering: &Clustering<'_>) -> Result<Vec<Slice>> {
+fn slices(ranges: Vec<ClusteringRange>, clustering: &Clustering<'_>, warnings: &mut Vec<String>) -> Result<Vec<Slice>> {
     if ranges.is_empty() {
         return Ok(vec![Slice::all()]);
     }
     let convert = |(index, range)| clustering.range(range).map_err(|invalid| invalid.op(index));
-    Ok(disjoint(ranges.into_iter().enumerate().map(convert).collect::<Result<_>>()?))
+    let slices: Vec<Slice> = ranges.into_iter().enumerate().map(convert).collect::<Result<_>>()?;
+    if let Some(first) = slices.iter().position(Slice::is_empty) {
+        let others = match slices.iter().filter(|slice| slice.is_empty()).count() - 1 {
+            0 => String::new(),
+            others => format!(", as do {others} more"),
+        };
+        warnings.push(format!(
+            "clustering range {first} ends before it begins and selects no rows{others}; give its bounds in clustering \
+             order (the larger value first for a DESC column), also in a reversed read"
+        ));
+    }
+    Ok(disjoint(slices))
 }
 
 fn multi_get(keys: Vec<Key>, table: &Table, clustering: &Clustering<'_>) -> Result<Vec<ReadTarget>> {

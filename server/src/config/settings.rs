@@ -157,7 +157,7 @@ pub(super) const TOMBSTONES_MAX: Number = number(
     1,
     1_000_000_000,
     100_000,
-    "a page that meets more is an error, never less than what was asked for",
+    "a page that skips more is an error; a scan continues on its next page",
 );
 pub(super) const RANGES_MAX: Number =
     number("ranges_max", 1, 100_000, 1000, "a read of more clustering ranges is refused");

@@ -5,13 +5,14 @@
 //! write   value, row, keys     checked once the mutation is built, before it is sent to anybody
 //! batch   mutations, bytes     before its parts are begun
 //! read    ranges               before it is begun
-//!         tombstones, rows     while the page is put together; a page with too many tombstones is an error, never less
+//!         tombstones, rows     while the page is put together; too many tombstones end a scan's page and fail other reads
 //! flush   partitions           when they are written to a file, which alone knows their size: by the store
 //! schema  keyspaces, tables,   before the change is proposed; and a lateness that no write could meet
 //!         columns
 //! ```
 
-use trefoil::coordinator::{Assembler, ReadGuards};
+use prost::Message;
+use trefoil::coordinator::{Assembler, ReadGuards, ResultRow};
 use trefoil::metadata::ClusterState;
 use trefoil::model::ddl::DdlStatement;
 use trefoil::model::{AlterTable, Cell, CellKind, ColumnId, Mutation, PartitionKey, Row, Table, Value};
@@ -20,7 +21,11 @@ use trefoil_proto::v1;
 use trefoil_proto::v1::error_detail::Kind;
 
 use super::Place;
+use super::pipe::ANSWER_BYTES_MAX;
 use crate::metrics;
+
+/// Most bytes of a partition key in an error. A gRPC status travels in HTTP headers, which clients limit to 8 KiB.
+const KEY_SHOWN_BYTES_MAX: usize = 256;
 
 /// The limits, in bytes and numbers.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -41,7 +46,7 @@ pub struct Guardrails {
     pub partition_rows_warn: u64,
     /// A page that meets more tombstones is told of.
     pub tombstones_warn: u64,
-    /// A page that meets more tombstones is refused.
+    /// More tombstones end the page of a scan, and fail any other read.
     pub tombstones_max: u64,
     /// A read of more clustering ranges is refused.
     pub ranges_max: u64,
@@ -233,15 +238,17 @@ impl Guardrails {
     }
 
     /// Warnings of a page.
-    pub(super) fn check_page(&self, page: &Assembler, place: &Place) -> Vec<String> {
+    pub(super) fn check_page(&self, page: &Assembler, place: &Place, is_scan: bool) -> Vec<String> {
         let mut told = Told::default();
-        let tombstones = page.tombstones();
+        let tombstones = page.skipped_tombstones();
         if tombstones > self.tombstones_warn {
             let warn = self.tombstones_warn;
-            let text = format!(
-                "{}: the page met {tombstones} tombstones, above the {warn} of tombstones_warn",
-                name_of(place)
-            );
+            let table = name_of(place);
+            let text = match is_scan {
+                // The same text for every page, so that a client can show it once.
+                true => format!("{table}: the scan skipped more than {warn} tombstones in a page (tombstones_warn)"),
+                false => format!("{table}: the page met {tombstones} tombstones, above the {warn} of tombstones_warn"),
+            };
             told.warn(Guardrail::Tombstones, text);
         }
         if let Some(large) = page.large_row() {
@@ -335,7 +342,24 @@ impl Guardrails {
     }
 }
 
-fn name_of(place: &Place) -> String {
+/// The error of a page that exceeds a message. `results` are the rows from which it was projected.
+pub(super) fn page_too_large(page: &v1::ReadPage, results: &[ResultRow], place: &Place) -> v1::Error {
+    let largest = page.rows.iter().map(Message::encoded_len).zip(results).max_by_key(|(bytes, _)| *bytes);
+    let (bytes, partition) =
+        largest.map_or_else(Default::default, |(bytes, row)| (bytes, shown(&row.partition, &place.table)));
+    let advice = match bytes > ANSWER_BYTES_MAX {
+        true => "Select only its smaller columns, or delete or overwrite the large ones",
+        false => "Ask for fewer rows per page, or select fewer columns",
+    };
+    let message = format!(
+        "{}: a row of {bytes} bytes in partition {partition} makes the answer exceed the {ANSWER_BYTES_MAX} bytes of a \
+         message. {advice}",
+        name_of(place)
+    );
+    v1::Error::new(tonic::Code::OutOfRange, message, v1::Outcome::NotApplied)
+}
+
+pub(super) fn name_of(place: &Place) -> String {
     format!("{}.{}", place.keyspace.name, place.table.name)
 }
 
@@ -346,8 +370,11 @@ fn value_bytes(cell: &Cell) -> u64 {
     }
 }
 
-/// The values of a partition key; none if its bytes do not fit the table.
+/// The values of a partition key; none if its bytes do not fit the table, or are too many for an error.
 fn values(partition: &PartitionKey, table: &Table) -> Vec<v1::Value> {
+    if partition.bytes().len() > KEY_SHOWN_BYTES_MAX {
+        return Vec::new();
+    }
     let components = partition.decode(table.partition_types()).unwrap_or_default();
     let form = v1::ValueForm::Typed;
     components
@@ -366,5 +393,9 @@ fn shown(partition: &PartitionKey, table: &Table) -> String {
         Ok(None) | Err(_) => format!("{} = {}", column.name, bytes.escape_ascii()),
     };
     let all: Vec<String> = components.into_iter().zip(table.partition_key()).map(one).collect();
-    format!("({})", all.join(", "))
+    let all = all.join(", ");
+    match all.len() > KEY_SHOWN_BYTES_MAX {
+        true => format!("({}...)", &all[..all.floor_char_boundary(KEY_SHOWN_BYTES_MAX)]),
+        false => format!("({all})"),
+    }
 }

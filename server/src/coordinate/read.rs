@@ -27,9 +27,10 @@ use trefoil_proto::v1;
 use trefoil_proto::v1::pipe_answer::Result as Answer;
 
 use super::ops::Op;
+use super::pipe::ANSWER_BYTES_MAX;
 use super::request::{Kind, Reply, Request};
 use super::round::{Event, Round, Step};
-use super::{Lane, Place, failure};
+use super::{Lane, Place, failure, guardrails};
 use crate::clock;
 
 /// Commands that one page may take before it is answered as far as it got: a scan of an empty table must end some time.
@@ -41,6 +42,9 @@ const STALE_RETRY: Duration = Duration::from_millis(20);
 /// A read that goes on from memory for longer lets others have their turn: a lane that does not answer its peers' pings
 /// is taken for dead.
 const RUN_US_MAX: u64 = 2_000;
+
+/// A page whose stored rows take more bytes is measured before it is sent; it may exceed a message.
+const MEASURED_ABOVE_BYTES: u64 = 4 << 20;
 
 /// A read under way.
 pub(super) struct ReadSession {
@@ -60,6 +64,8 @@ pub(super) struct ReadSession {
     commands: u32,
     /// Whether the answer is to say what it has cost.
     is_traced: bool,
+    /// Warnings about the request itself.
+    warnings: Vec<String>,
     pub(super) round: Option<Round>,
     /// Its command waits to be begun again.
     stale: Option<Stale>,
@@ -131,7 +137,7 @@ impl Lane {
         let invalid =
             |invalid: v1::InvalidDetail| v1::Error::invalid(invalid.table(&place.keyspace.name, &place.table.name));
         self.shared.guardrails.check_ranges(&request).map_err(invalid)?;
-        let parts = parts::read(request, &place.table).map_err(invalid)?;
+        let (parts, warnings) = parts::read_with_warnings(request, &place.table).map_err(invalid)?;
         let paging = match paging_state.is_empty() {
             true => None,
             false => Some(
@@ -152,8 +158,12 @@ impl Lane {
             bytes: u64::from(page_bytes),
             rows_per_partition: parts.per_partition_limit,
         };
-        let (guards, is_traced) = (self.shared.guardrails.of_reads(), options.trace);
-        Ok(Plan { place, level, parts, rows_left, page, paging, guards, is_traced })
+        let (mut guards, is_traced) = (self.shared.guardrails.of_reads(), options.trace);
+        if is_scan(&parts) {
+            // Too many tombstones end the page of a scan instead: see `has_done_enough`.
+            guards.tombstones_max = u64::MAX;
+        }
+        Ok(Plan { place, level, parts, rows_left, page, paging, guards, is_traced, warnings })
     }
 
     /// Runs sessions until each waits for somebody else or is answered, side by side ([`Lane::carry_out`]).
@@ -188,7 +198,7 @@ impl Lane {
             self.answer_page(session, None);
             return None;
         };
-        if session.commands >= COMMANDS_MAX || (session.commands > 0 && session.request.is_half_spent()) {
+        if self.has_done_enough(&session) {
             self.pause(session);
             return None;
         }
@@ -231,6 +241,13 @@ impl Lane {
                 None
             }
         }
+    }
+
+    /// Whether a page is answered although it is not full. Only a scan gets here with too many tombstones.
+    fn has_done_enough(&self, session: &ReadSession) -> bool {
+        session.commands >= COMMANDS_MAX
+            || session.assembler.skipped_tombstones() > self.shared.guardrails.tombstones_max
+            || (session.commands > 0 && session.request.is_half_spent())
     }
 
     /// Below which timestamps deletions may be gone on some replicas and not yet on others: they make no difference there.
@@ -385,8 +402,11 @@ impl Lane {
 
     /// Answers the page. `next`: `None` if it is the last; else where the next one begins within the present target.
     fn answer_page(&self, session: Box<ReadSession>, next: Option<Start>) {
-        let ReadSession { mut request, place, parts, now_s, rows_left, assembler, target, .. } = *session;
-        let warnings = self.shared.guardrails.check_page(&assembler, &place);
+        let ReadSession { mut request, place, parts, now_s, rows_left, assembler, target, warnings, .. } = *session;
+        let of_table = |warning| format!("{}: {warning}", guardrails::name_of(&place));
+        let mut warnings: Vec<String> = warnings.into_iter().map(of_table).collect();
+        warnings.extend(self.shared.guardrails.check_page(&assembler, &place, is_scan(&parts)));
+        let is_large = assembler.bytes() > MEASURED_ABOVE_BYTES;
         request.cost.tombstones = assembler.tombstones();
         let cost = session
             .is_traced
@@ -401,15 +421,15 @@ impl Lane {
         };
         let projector = Projector::new(&place.table, &parts.projection, now_s);
         match rows(&projector, &results) {
-            Ok(rows) => request.finish(Answer::Page(Box::new(v1::ReadPage {
-                columns: projector.columns(),
-                rows,
-                paging_state,
-                stamp: self.shared.now_seen().0,
-                table_version: place.table.version,
-                warnings,
-                cost,
-            }))),
+            Ok(rows) => {
+                let (columns, table_version) = (projector.columns(), place.table.version);
+                let stamp = self.shared.now_seen().0;
+                let page = v1::ReadPage { columns, rows, paging_state, stamp, table_version, warnings, cost };
+                match is_large && page.encoded_len() > ANSWER_BYTES_MAX {
+                    true => request.fail(guardrails::page_too_large(&page, &results, &place)),
+                    false => request.finish(Answer::Page(Box::new(page))),
+                }
+            }
             Err(error) => {
                 let text = format!("stored keys do not fit the table: {error}");
                 request.fail(v1::Error::new(tonic::Code::DataLoss, text, v1::Outcome::NotApplied));
@@ -428,6 +448,7 @@ struct Plan {
     paging: Option<PagingState>,
     guards: ReadGuards,
     is_traced: bool,
+    warnings: Vec<String>,
 }
 
 impl Plan {
@@ -459,10 +480,15 @@ impl Plan {
             remaining,
             commands: 0,
             is_traced: self.is_traced,
+            warnings: self.warnings,
             round: None,
             stale: None,
         }
     }
+}
+
+fn is_scan(parts: &parts::ReadParts) -> bool {
+    parts.targets.first().is_some_and(|first| matches!(first.target, Target::Scan(_)))
 }
 
 fn tokens_of(target: &parts::ReadTarget) -> TokenRange {

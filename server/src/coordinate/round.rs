@@ -26,6 +26,19 @@ use crate::{clock, metrics};
 /// that is left.
 const WIDEN_US_MAX: u64 = 200_000;
 
+/// Once this many bytes of repairs are sent to a replica, the rest wait for their acknowledgements. With the largest
+/// record on top, that fits the queues of a link and of the log.
+const REPAIR_WINDOW_BYTES: usize = 8 << 20;
+
+/// The read repair of one replica.
+struct Repair {
+    replica: usize,
+    /// Records that are sent and not acknowledged.
+    in_flight: usize,
+    /// Mutations that are sent once those are acknowledged.
+    pending: Vec<Mutation>,
+}
+
 /// One command and the replicas it is asked of.
 pub(super) struct Round {
     op: ReadOp,
@@ -34,7 +47,7 @@ pub(super) struct Round {
     /// For a scan: the tokens it covers.
     pub(super) run: Option<TokenRange>,
     /// Writes back to each replica that are not acknowledged yet.
-    repairs: Vec<(usize, usize)>,
+    repairs: Vec<Repair>,
     began: Instant,
     /// Those that were asked at the beginning and whose time is not noted yet.
     timed: ReplicaMask,
@@ -231,20 +244,25 @@ impl Lane {
         mutations: Vec<Mutation>,
         events: &mut Vec<Event>,
     ) {
-        metrics::read_repair(mutations.len());
         let deadline = session.request.deadline;
         let Some(round) = &mut session.round else { return };
         let node = round.nodes[replica].node;
-        round.repairs.push((replica, mutations.len()));
+        let mut repair = Repair { replica, in_flight: 0, pending: Vec::new() };
+        let (mut mutations, mut sent_bytes) = (mutations.into_iter(), 0);
         let made_at = self.shared.now_seen();
         let ring = session.place.state.ring();
-        for mutation in mutations {
+        while sent_bytes < REPAIR_WINDOW_BYTES
+            && let Some(mutation) = mutations.next()
+        {
             let vnode = ring.vnode_bits().vnode(mutation.key.token());
             let placement = ring.placement(vnode);
             let own = self.shared.replication.known_through((session.place.keyspace.id, vnode));
             let known_through = own.max(round.known_through.unwrap_or_default());
             let kind = RecordKind::Nameless { composer: self.shared.identity.node, known_through };
             let record = CheckedRecord::encode(kind, session.place.keyspace.id, made_at, &mutation);
+            metrics::read_repair(1);
+            repair.in_flight += 1;
+            sent_bytes += record.bytes().len();
             if node == self.shared.identity.node {
                 let durability = session.place.table.options.durability;
                 let ticket = Ticket { lane: self.number, id };
@@ -268,6 +286,8 @@ impl Lane {
                 return;
             }
         }
+        repair.pending.extend(mutations);
+        round.repairs.push(repair);
     }
 
     /// What a replica says that all had before it read its page.
@@ -331,11 +351,13 @@ impl Lane {
             }
             Event::Repaired(node) => {
                 let Some(replica) = round.index_of(node) else { return };
-                let waits = round.repairs.iter_mut().find(|(at, left)| *at == replica && *left > 0);
-                let Some((_, left)) = waits else { return };
-                *left -= 1;
-                if *left == 0 {
-                    round.op.repaired(replica, actions);
+                let waits = round.repairs.iter_mut().find(|repair| repair.replica == replica && repair.in_flight > 0);
+                let Some(repair) = waits else { return };
+                repair.in_flight -= 1;
+                match (repair.in_flight, repair.pending.is_empty()) {
+                    (0, true) => round.op.repaired(replica, actions),
+                    (0, false) => actions.push(ReadAction::Repair(replica, std::mem::take(&mut repair.pending))),
+                    _ => {}
                 }
             }
             Event::Late => self.late(round, actions),

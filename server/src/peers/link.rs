@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use prost::Message;
 use tokio::time::timeout;
 use tonic::Streaming;
 use tonic::transport::Channel;
@@ -15,6 +16,7 @@ use trefoil::model::NodeId;
 use trefoil_proto::v1;
 use trefoil_proto::v1::peer_client::PeerClient as Stub;
 
+use super::parts::Reassembly;
 use super::pulse::{Pulse, in_step};
 use super::queue::{Outbox, Outgoing, Refused};
 use super::{Peers, epoch_from_proto, rpc, serve};
@@ -139,7 +141,8 @@ pub async fn run_link(link: Arc<Link>, peers: Arc<Peers>, events: Arc<dyn LinkEv
 async fn connect(link: &Link, peers: &Peers, events: &dyn LinkEvents) -> Result<Receiving, String> {
     let channel: Channel = rpc::endpoint(&link.address)?.connect().await.map_err(|error| chain(&error))?;
     let outbox = Arc::new(Outbox::default());
-    let hello = v1::PeerMessage { hello: Some(events.hello()), ..v1::PeerMessage::default() };
+    let hello =
+        v1::PeerMessage { hello: Some(events.hello()), accepts_reply_parts: true, ..v1::PeerMessage::default() };
     let outgoing = Outgoing::new(hello, outbox.clone());
     let greeted = timeout(HANDSHAKE_TIMEOUT, async {
         let mut stub = rpc::stub(Stub::new(channel));
@@ -174,6 +177,7 @@ async fn receive(
     Receiving { id, pulse, mut replies }: Receiving,
 ) -> String {
     let (mut looks, mut pings) = (in_step(LOOK), in_step(PING_INTERVAL));
+    let mut large_reply = Reassembly::default();
     link.ping(events.hello().epoch);
     loop {
         let message = tokio::select! {
@@ -190,8 +194,14 @@ async fn receive(
             },
         };
         match message {
-            Ok(Some(message)) => {
+            Ok(Some(mut message)) => {
                 peers.heard(link.node, id);
+                if let Some(part) = message.reply_part {
+                    match add_reply_part(&mut large_reply, part) {
+                        Ok(reply) => message.replies.extend(reply),
+                        Err(fault) => return fault,
+                    }
+                }
                 if let Some(ping) = message.ping {
                     peers.heard_clock(link.node, &ping);
                     peers.heartbeat(link.node, id, pulse.heard(&ping));
@@ -215,6 +225,12 @@ async fn receive(
             Err(status) => return status.message().to_owned(),
         }
     }
+}
+
+/// Adds a part of a reply that exceeds one message; returns the reply once it is complete.
+fn add_reply_part(reply: &mut Reassembly, part: v1::MessagePart) -> Result<Option<v1::PeerReply>, String> {
+    let decode = |bytes| v1::PeerReply::decode(bytes).map_err(|error| format!("a reply is malformed: {error}"));
+    reply.add(part)?.map(decode).transpose()
 }
 
 /// An error with its causes, since tonic's own text is "transport error".

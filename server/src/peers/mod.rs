@@ -11,10 +11,12 @@
 mod agreement;
 mod clocks;
 mod link;
+mod parts;
 mod pulse;
 mod queue;
 mod rpc;
 mod serve;
+mod transfer;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -13,6 +13,8 @@ use tokio::sync::Notify;
 use trefoil_proto::MESSAGE_BYTES_MAX;
 use trefoil_proto::v1::{PeerFailure, PeerFailureKind, PeerMessage, PeerOperation, PeerReply, Ping, peer_reply};
 
+use super::parts::{PAYLOAD_BYTES_MAX, Parts};
+
 /// Most operations or replies in one message.
 const BATCH_ITEMS: usize = 128;
 
@@ -27,6 +29,10 @@ const QUEUE_BYTES_MAX: usize = 32 << 20;
 /// that would end the stream with everything under way on it.
 pub const ITEM_BYTES_MAX: usize = MESSAGE_BYTES_MAX - BATCH_BYTES - (1 << 10);
 
+/// Bytes of replies in parts that may wait for one peer before more are refused. They do not count for
+/// [`QUEUE_BYTES_MAX`], so that reads of a very large row do not stop the peer's other operations.
+const LARGE_REPLIES_BYTES_MAX: usize = 128 << 20;
+
 /// What waits to be sent on one stream. Both kinds of streams between nodes use it; each fills only its own parts.
 #[derive(Default)]
 pub struct Outbox {
@@ -38,6 +44,12 @@ pub struct Outbox {
 struct State {
     operations: Queue<PeerOperation>,
     replies: Queue<PeerReply>,
+    /// Replies that exceed one message. Their parts alternate with ordinary messages.
+    large_replies: VecDeque<Parts>,
+    /// Whether the peer accepts replies in parts.
+    allows_parts: bool,
+    /// Whether the last message was a part.
+    sent_part: bool,
     ping: Option<Ping>,
     /// The latest counts: each one says what those before did that were not taken in.
     report: Option<Bytes>,
@@ -90,13 +102,17 @@ impl Outbox {
         self.state.lock().open += operations;
     }
 
+    /// The peer accepts replies that exceed one message, in parts.
+    pub(super) fn allow_reply_parts(&self) {
+        self.state.lock().allows_parts = true;
+    }
+
     /// Queues a reply. Replies are not refused: they answer what was taken in.
     fn reply(&self, reply: PeerReply) {
         let mut state = self.state.lock();
         state.open = state.open.saturating_sub(1);
         if !state.closed {
-            let (size, reply) = fitting(reply);
-            state.replies.push(size, reply);
+            state.push_reply(reply);
             state.wake();
         }
     }
@@ -153,7 +169,44 @@ impl State {
         }
     }
 
+    /// Queues a reply whole or in parts, or else the failure that says why it cannot be sent.
+    fn push_reply(&mut self, reply: PeerReply) {
+        let size = reply.encoded_len();
+        if size <= ITEM_BYTES_MAX {
+            return self.replies.push(size, reply);
+        }
+        let size_max = if self.allows_parts { PAYLOAD_BYTES_MAX } else { ITEM_BYTES_MAX };
+        let waiting: usize = self.large_replies.iter().map(Parts::bytes_left).sum();
+        let (kind, message) = if size > size_max {
+            (PeerFailureKind::TooLarge, format!("the reply takes {size} bytes, at most {size_max} can be sent"))
+        } else if waiting >= LARGE_REPLIES_BYTES_MAX {
+            (PeerFailureKind::Overloaded, format!("{waiting} bytes of very large replies wait to be sent"))
+        } else {
+            return self.large_replies.push_back(Parts::of(reply.encode_to_vec().into()));
+        };
+        let failure = PeerFailure { kind: kind.into(), message };
+        let reply = PeerReply { id: reply.id, result: Some(peer_reply::Result::Failure(failure)) };
+        self.replies.push(reply.encoded_len(), reply);
+    }
+
     fn next_message(&mut self) -> Option<PeerMessage> {
+        let message = match self.sent_part {
+            true => self.next_batch().or_else(|| self.next_part()),
+            false => self.next_part().or_else(|| self.next_batch()),
+        }?;
+        self.sent_part = message.reply_part.is_some();
+        Some(message)
+    }
+
+    fn next_part(&mut self) -> Option<PeerMessage> {
+        let part = self.large_replies.front_mut()?.next()?;
+        if part.last {
+            self.large_replies.pop_front();
+        }
+        Some(PeerMessage { reply_part: Some(part), ..PeerMessage::default() })
+    }
+
+    fn next_batch(&mut self) -> Option<PeerMessage> {
         let is_empty = self.operations.items.is_empty() && self.replies.items.is_empty();
         if is_empty && self.ping.is_none() && self.report.is_none() {
             return None;
@@ -164,11 +217,11 @@ impl State {
             return Some(PeerMessage { report, ..PeerMessage::default() });
         }
         Some(PeerMessage {
-            hello: None,
             operations: self.operations.take_batch(),
             replies: self.replies.take_batch(),
             ping: self.ping.take(),
             report: self.report.take().unwrap_or_default(),
+            ..PeerMessage::default()
         })
     }
 }
@@ -197,18 +250,6 @@ impl<T> Queue<T> {
         self.bytes -= bytes;
         batch
     }
-}
-
-/// A reply with its size; one that fits in no message becomes the failure that says so.
-fn fitting(reply: PeerReply) -> (usize, PeerReply) {
-    let size = reply.encoded_len();
-    if size <= ITEM_BYTES_MAX {
-        return (size, reply);
-    }
-    let message = format!("the reply takes {size} bytes, at most {ITEM_BYTES_MAX} fit in a message");
-    let failure = PeerFailure { kind: PeerFailureKind::TooLarge.into(), message };
-    let reply = PeerReply { id: reply.id, result: Some(peer_reply::Result::Failure(failure)) };
-    (reply.encoded_len(), reply)
 }
 
 /// An [`Outbox`] as the stream that drains it, beginning with a hello.

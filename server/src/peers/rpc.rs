@@ -6,10 +6,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
+use tonic::{Code, Status};
 use trefoil_proto::v1::peer_client::PeerClient as Stub;
 use trefoil_proto::{MESSAGE_BYTES_MAX, v1};
+
+use super::transfer;
 
 /// Time to a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -63,7 +65,7 @@ pub struct Caller {
 }
 
 impl PeerClient {
-    /// Asks `address` and waits at most `timeout`.
+    /// Asks `address` and waits at most `timeout`: for the answer, or for each part of one that comes in parts.
     pub async fn call(
         &self,
         caller: &Caller,
@@ -74,6 +76,13 @@ impl PeerClient {
     ) -> Result<Bytes, Status> {
         let request =
             v1::CallRequest { kind: kind.into(), body, cluster_id: caller.cluster.clone(), node_id: caller.node };
+        if transfer::is_needed(&request) {
+            match transfer::call(self.channel(address)?, address, &request, timeout).await {
+                // A node of an earlier release; nothing was done.
+                Err(status) if status.code() == Code::Unimplemented => {}
+                answer => return answer,
+            }
+        }
         let mut request = tonic::Request::new(request);
         request.set_timeout(timeout);
         let mut stub = stub(Stub::new(self.channel(address)?));

@@ -69,8 +69,9 @@ impl<E: PeerEvents> Peer for PeerService<E> {
 
     async fn link(&self, request: Request<Streaming<v1::PeerMessage>>) -> Result<Response<MessageStream>, Status> {
         let mut messages = request.into_inner();
-        let first = messages.message().await?.and_then(|message| message.hello);
-        let theirs = first.ok_or_else(|| Status::invalid_argument("the first message of a link must be a greeting"))?;
+        let first = messages.message().await?.unwrap_or_default();
+        let theirs =
+            first.hello.ok_or_else(|| Status::invalid_argument("the first message of a link must be a greeting"))?;
         let ours = self.events.hello()?;
         check_hello(&theirs, &ours).map_err(Status::failed_precondition)?;
         if !self.events.is_member(NodeId(theirs.node_id)) {
@@ -79,6 +80,9 @@ impl<E: PeerEvents> Peer for PeerService<E> {
         }
         let hello = v1::PeerMessage { hello: Some(ours), ..v1::PeerMessage::default() };
         let (replies, outgoing) = ReplyQueue::open(hello);
+        if first.accepts_reply_parts {
+            replies.0.allow_reply_parts();
+        }
         tokio::spawn(serve(self.events.clone(), NodeId(theirs.node_id), messages, replies, self.stop.clone()));
         Ok(Response::new(Box::pin(outgoing)))
     }

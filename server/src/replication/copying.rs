@@ -12,7 +12,7 @@ use futures_util::future::join_all;
 use prost::Message;
 use trefoil::codec::{CheckedRecord, RecordKind};
 use trefoil::metadata::ClusterState;
-use trefoil::model::{KeyspaceId, NodeId, Page, ReadCommand, Stamp, Vnode};
+use trefoil::model::{KeyspaceId, NodeId, Page, ReadCommand, Stamp, TableId, Vnode};
 use trefoil::received::Slice;
 use trefoil::repair::{Copying, Ground, Step};
 use trefoil::store::Access;
@@ -26,6 +26,9 @@ use crate::clock;
 
 /// How long one page may take.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Records are logged or sent in batches of at most this many bytes; a larger record is a batch by itself.
+const BATCH_BYTES_MAX: usize = 8 << 20;
 
 /// What a copy of the slice rests on, by the metadata of this moment; none if its keyspace is gone.
 pub(super) fn ground(state: &ClusterState, slice: Slice) -> Option<Ground> {
@@ -43,7 +46,11 @@ pub(super) async fn copy(peering: &Peering, slice: Slice, copying: &mut Copying)
             Step::Copied => return Ok(()),
             Step::Read(nodes, command) => {
                 let pages = join_all(nodes.iter().map(|node| page_of(peering, *node, &command))).await;
-                let pages = pages.into_iter().collect::<Result<Vec<Page>, String>>()?;
+                let named = |(page, node): (Result<Page, String>, &NodeId)| {
+                    let table = table_name(peering, command.table);
+                    page.map_err(|reason| format!("cannot read table {table} from {node}: {reason}"))
+                };
+                let pages = pages.into_iter().zip(&nodes).map(named).collect::<Result<Vec<Page>, String>>()?;
                 let bytes = pages.iter().map(|page| page.entries.len() as u64).sum::<u64>();
                 replication.counts.compared_bytes.fetch_add(bytes, Ordering::Relaxed);
                 rest(replication, bytes).await;
@@ -57,16 +64,39 @@ pub(super) async fn copy(peering: &Peering, slice: Slice, copying: &mut Copying)
                 for (node, mutations) in lacking {
                     let made_at = Stamp(peering.shared.peers.stamp_us());
                     let encode = |mutation| CheckedRecord::encode(kind, slice.0, made_at, mutation);
-                    let records = mutations.iter().map(encode).collect();
-                    match node == peering.shared.identity.node {
-                        true => log_all(peering, records).await?,
-                        false => give(peering, node, slice, copying.placement(), records).await?,
+                    for records in batches(mutations.iter().map(encode)) {
+                        let written = match node == peering.shared.identity.node {
+                            true => log_all(peering, records).await,
+                            false => give(peering, node, slice, copying.placement(), records).await,
+                        };
+                        written.map_err(|reason| format!("cannot write the copied rows on {node}: {reason}"))?;
                     }
                 }
                 copying.next()
             }
         }
     }
+}
+
+fn table_name(peering: &Peering, table: TableId) -> String {
+    peering.shared.cluster.load().table(table).map_or_else(|| table.to_string(), |table| table.name.clone())
+}
+
+/// Groups records so that each group fits a message and the queue of the log.
+fn batches(records: impl Iterator<Item = CheckedRecord>) -> Vec<Vec<CheckedRecord>> {
+    let (mut batches, mut bytes): (Vec<Vec<CheckedRecord>>, usize) = (Vec::new(), 0);
+    for record in records {
+        let size = record.bytes().len();
+        bytes += size;
+        match batches.last_mut() {
+            Some(batch) if bytes <= BATCH_BYTES_MAX => batch.push(record),
+            _ => {
+                batches.push(vec![record]);
+                bytes = size;
+            }
+        }
+    }
+    batches
 }
 
 /// A page of what a node has, durable there.

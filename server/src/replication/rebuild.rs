@@ -23,11 +23,11 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tokio::task::JoinHandle;
 use trefoil::compaction::Unpaced;
-use trefoil::metadata::Entry;
+use trefoil::metadata::{ClusterState, Entry};
 use trefoil::model::{Instant, KeyspaceId, NodeId, Stamp, Table, Vnode};
 use trefoil::received::Slice;
 use trefoil::received::told::Told;
-use trefoil::repair::{Copying, Demand, Ground, Obstacle, Sources, Waiting, to_renumber};
+use trefoil::repair::{Copying, Demand, Failure, Ground, Obstacle, Sources, Waiting, to_renumber};
 use trefoil::store::Cleared;
 use uuid::Uuid;
 
@@ -74,6 +74,9 @@ async fn attempt(peering: Arc<Peering>) {
         Ok(quarantined) => quarantined,
         Err(reason) => {
             tracing::warn!(reason, "what is lost here is not withdrawn yet; it is tried again");
+            let replication = &peering.shared.replication;
+            let reason = format!("cannot record the loss on disk or in the metadata log: {reason}");
+            replication.rebuild_failed(replication.store.withdrawn().keys().copied(), &reason);
             return;
         }
     };
@@ -159,9 +162,13 @@ async fn rebuild_keyspace(
 ) -> Result<(), String> {
     let replication = peering.shared.replication.clone();
     let state = peering.shared.cluster.load_full();
+    let failed = |vnodes: &BTreeSet<Vnode>, reason: String| {
+        replication.rebuild_failed(vnodes.iter().map(|vnode| (keyspace, *vnode)), &reason);
+        reason
+    };
     let under_restore = |table: &&Arc<Table>| table.keyspace == keyspace && state.restore_of(table.id).is_some();
     if let Some(table) = state.tables().find(|table| under_restore(table)) {
-        return Err(format!("table {} is being restored", table.name));
+        return Err(failed(&vnodes, format!("table {} is being restored", table.name)));
     }
     if state.keyspace(keyspace).is_none() {
         // Nobody asks for it, and its tables go.
@@ -181,24 +188,32 @@ async fn rebuild_keyspace(
         }
     }
     if !ready.is_empty() {
-        let (store, vnodes, quarantined) = (replication.store.clone(), ready.clone(), quarantined.clone());
-        let now_us = peering.shared.replica.trusted_clock().latest_us();
-        let clear = move || store.clear_withdrawn(keyspace, &vnodes, &quarantined, now_us, &Unpaced);
-        let cleared = off_runtime(clear);
-        match cleared.await.ok_or("it was not finished")?.map_err(|error| error.to_string())? {
-            Cleared::Whole => {}
-            Cleared::NotYet => {
-                return Err("files that hold something of it are being compacted, or were just quarantined".to_owned());
-            }
-        }
+        clear(peering, keyspace, &ready, quarantined).await.map_err(|reason| failed(&ready, reason))?;
     }
     for vnode in ready {
         match rebuild(peering, (keyspace, vnode)).await {
             Ok(()) => {}
-            Err(reason) => obstacle = Some(reason),
+            Err(reason) => obstacle = Some(failed(&BTreeSet::from([vnode]), reason)),
         }
     }
     obstacle.map_or(Ok(()), Err)
+}
+
+/// Removes the remaining data of withdrawn vnodes from this node's files, after a snapshot.
+async fn clear(
+    peering: &Peering,
+    keyspace: KeyspaceId,
+    vnodes: &BTreeSet<Vnode>,
+    quarantined: &BTreeSet<Uuid>,
+) -> Result<(), String> {
+    let (store, vnodes, quarantined) = (peering.shared.replica.store().clone(), vnodes.clone(), quarantined.clone());
+    let now_us = peering.shared.replica.trusted_clock().latest_us();
+    let clear = move || store.clear_withdrawn(keyspace, &vnodes, &quarantined, now_us, &Unpaced);
+    match off_runtime(clear).await.ok_or("it was not finished")? {
+        Ok(Cleared::Whole) => Ok(()),
+        Ok(Cleared::NotYet) => Err("files with these vnodes are being compacted, or were just quarantined".to_owned()),
+        Err(error) => Err(format!("cannot snapshot and remove the remaining local data: {error}")),
+    }
 }
 
 /// Asks the other replicas of a slice what they have of it: whether it can be rebuilt from them.
@@ -249,6 +264,33 @@ impl Replication {
     /// What cannot be rebuilt for want of replicas, of one keyspace or of all.
     pub fn waiting(&self, keyspace: Option<KeyspaceId>) -> Vec<Waiting> {
         self.losses.lock().waiting(keyspace)
+    }
+
+    /// The withdrawn keyspace vnodes whose latest rebuild attempt failed, in ascending order.
+    pub(crate) fn rebuild_failures(&self) -> Vec<Failure> {
+        let (mut failures, withdrawn) = (self.losses.lock().failures(), self.store.withdrawn());
+        failures.retain(|failure| withdrawn.contains_key(&failure.slice));
+        failures
+    }
+
+    /// The message of the alarm for stuck rebuilds, with the cause of the first one; `None` if none is stuck.
+    pub(crate) fn stuck_rebuild(&self, state: &ClusterState) -> Option<String> {
+        let failures = self.rebuild_failures();
+        let stuck = failures.iter().filter(|failure| failure.is_stuck());
+        let mut stuck = stuck.filter_map(|failure| Some((state.keyspace(failure.slice.0)?, failure)));
+        let (keyspace, first) = stuck.next()?;
+        Some(format!(
+            "the rebuild of {} vnodes keeps failing; vnode {} of keyspace {}: {}; see `trefoil rebuild`",
+            1 + stuck.count(),
+            first.slice.1.0,
+            keyspace.name,
+            first.reason
+        ))
+    }
+
+    fn rebuild_failed(&self, slices: impl Iterator<Item = Slice>, reason: &str) {
+        let mut losses = self.losses.lock();
+        slices.for_each(|slice| losses.failed(slice, reason));
     }
 
     /// People accept that what other replicas had of it is gone; the next attempt goes on with what is left.

@@ -1,11 +1,14 @@
 //! What nodes have lost and cannot rebuild: the node that is asked asks each of them.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use futures_util::FutureExt;
 use prost::Message;
 use tonic::Status;
-use trefoil::model::NodeId;
-use trefoil::repair::{Demand, Waiting};
+use trefoil::metadata::ClusterState;
+use trefoil::model::{KeyspaceId, NodeId};
+use trefoil::repair::{Demand, Failure, Waiting};
 use trefoil_proto::v1;
 
 use super::Control;
@@ -56,7 +59,12 @@ impl Control {
             };
             join(&mut told, one);
         }
-        Ok(v1::NodeRebuild { waiting: told, ..v1::NodeRebuild::default() })
+        let is_asked = |id: KeyspaceId| keyspace.is_none_or(|asked| asked == id) && state.keyspace(id).is_some();
+        let mut failures = replication.rebuild_failures();
+        failures.retain(|failure| is_asked(failure.slice.0) && !failure.lacks_replicas);
+        let withdrawn = self.shared().replica.store().withdrawn().keys().filter(|slice| is_asked(slice.0)).count();
+        let failing = group_failures(failures, &state);
+        Ok(v1::NodeRebuild { waiting: told, failing, withdrawn: withdrawn as u64, ..v1::NodeRebuild::default() })
     }
 }
 
@@ -67,10 +75,26 @@ fn join(told: &mut Vec<v1::WaitingVnodes>, one: v1::WaitingVnodes) {
             == (&one.keyspace, one.found, &one.why_not, one.accepted)
     };
     let Some(same) = told.iter_mut().find(is_same) else { return told.push(one) };
-    for run in one.vnodes {
-        match same.vnodes.last_mut() {
-            Some(last) if last.last + 1 == run.first => last.last = run.last,
-            _ => same.vnodes.push(run),
-        }
+    one.vnodes.into_iter().for_each(|run| append(&mut same.vnodes, run));
+}
+
+/// Groups vnodes by keyspace and reason. They come in ascending order.
+fn group_failures(failures: Vec<Failure>, state: &ClusterState) -> Vec<v1::FailingVnodes> {
+    let mut groups: BTreeMap<(KeyspaceId, String), v1::FailingVnodes> = BTreeMap::new();
+    for Failure { slice: (keyspace, vnode), reason, attempts, .. } in failures {
+        let group = groups.entry((keyspace, reason)).or_default();
+        group.attempts = group.attempts.max(attempts);
+        append(&mut group.vnodes, v1::VnodeRun { first: vnode.0, last: vnode.0 });
+    }
+    let named = groups.into_iter().filter_map(|((keyspace, reason), group)| {
+        Some(v1::FailingVnodes { keyspace: state.keyspace(keyspace)?.name.clone(), reason, ..group })
+    });
+    named.collect()
+}
+
+fn append(runs: &mut Vec<v1::VnodeRun>, run: v1::VnodeRun) {
+    match runs.last_mut() {
+        Some(last) if last.last + 1 == run.first => last.last = run.last,
+        _ => runs.push(run),
     }
 }

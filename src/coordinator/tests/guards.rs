@@ -3,10 +3,11 @@
 use bytes::Bytes;
 
 use crate::codec::EncodedRow;
-use crate::coordinator::{Assembler, LargeRow, Next, PageLimits, ReadAnswer, ReadGuards};
+use crate::coordinator::{Assembler, LargeRow, Next, PageLimits, ReadAnswer, ReadGuards, Resume};
 use crate::model::naive::{deletion, partition_key, row_key, value};
 use crate::model::{
-    Cell, CellKind, ColumnId, Complex, Counter, Fragment, NodeId, PageEnd, PartitionHeader, Row, Shard, Timestamp,
+    Cell, CellKind, ColumnId, Complex, Counter, Fragment, NodeId, PageEnd, PagePosition, PartitionHeader, Row,
+    RowPosition, Shard, Timestamp,
 };
 
 const NOW_S: i64 = 100;
@@ -48,9 +49,36 @@ fn tombstones_are_counted_once_each_and_too_many_end_the_read() {
         Fragment::Row(row_key(4), expired),
         Fragment::Row(row_key(5), value("v", 9)),
     ];
-    assert_eq!(guarded(fragments.clone(), 5), (Next::Complete, 5, None));
-    let refused = Next::TooManyTombstones { partition: partition_key(0), found: 5 };
-    assert_eq!(guarded(fragments, 4), (refused, 5, None));
+    // The null column of row 2 is a cost, but does not count for the guardrail.
+    assert_eq!(guarded(fragments.clone(), 4), (Next::Complete, 5, None));
+    let refused = Next::TooManyTombstones { partition: partition_key(0), found: 4 };
+    assert_eq!(guarded(fragments, 3), (refused, 5, None));
+}
+
+#[test]
+fn deleted_elements_of_a_live_row_count_for_the_guardrail() {
+    let header = Fragment::Partition(PartitionHeader { key: partition_key(0), deletion: None, static_row: None });
+    let dead = Cell { timestamp: Timestamp(9), kind: CellKind::Tombstone { ldt_s: 1 } };
+    let set = Complex::of(None, ["a", "b"].map(|path| (Bytes::from(path), dead.clone()))).unwrap();
+    let row = Row { complex: vec![(ColumnId(2), set)], ..value("v", 9) };
+    let refused = Next::TooManyTombstones { partition: partition_key(0), found: 2 };
+    assert_eq!(guarded(vec![header, Fragment::Row(row_key(1), row)], 1).0, refused);
+}
+
+#[test]
+fn a_very_large_row_begins_a_new_page() {
+    let header =
+        |key| Fragment::Partition(PartitionHeader { key: partition_key(key), deletion: None, static_row: None });
+    let row = |key, len: usize| Fragment::Row(row_key(key), value(&"x".repeat(len), 1));
+    let ends_at = |key, row, rows_in_partition| {
+        Next::PageFull(Resume { position: PagePosition { partition: partition_key(key), row }, rows_in_partition })
+    };
+    let large = 9 << 20;
+    let same_partition = vec![header(0), row(1, 1), row(2, large)];
+    assert_eq!(guarded(same_partition, 0).0, ends_at(0, RowPosition::After(row_key(1)), 1));
+    let next_partition = vec![header(0), row(1, 1), header(1), row(1, large)];
+    assert_eq!(guarded(next_partition, 0).0, ends_at(1, RowPosition::Header, 0));
+    assert_eq!(guarded(vec![header(0), row(1, large)], 0).0, Next::Complete);
 }
 
 #[test]

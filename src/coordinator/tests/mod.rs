@@ -11,4 +11,5 @@ mod paging;
 mod read;
 mod repair;
 mod replica;
+mod split;
 mod write;

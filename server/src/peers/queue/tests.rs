@@ -7,6 +7,7 @@ use futures_util::{FutureExt, StreamExt};
 use trefoil_proto::v1::{Acknowledged, ReplicaPage, peer_operation};
 
 use super::*;
+use crate::peers::parts::Reassembly;
 
 fn write(id: u64, bytes: usize) -> PeerOperation {
     PeerOperation { id, op: Some(peer_operation::Op::Write(Bytes::from(vec![0; bytes]))), ..PeerOperation::default() }
@@ -98,4 +99,33 @@ fn a_stream_that_ends_sends_the_replies_that_are_due() {
     outbox.reply(done(2));
     assert_eq!(next(&mut outgoing).unwrap().replies.len(), 1);
     assert!(next(&mut outgoing).is_none());
+}
+
+#[test]
+fn a_reply_larger_than_a_message_is_sent_in_parts_and_delays_no_other() {
+    let (outbox, mut outgoing) = stream();
+    outbox.allow_reply_parts();
+    let large = page(1, 2 * MESSAGE_BYTES_MAX);
+    outbox.reply(large.clone());
+    outbox.reply(page(2, 10));
+    assert!(outbox.room().now_or_never().is_some(), "the peer's operations are still taken in");
+    let (mut reassembly, mut replies) = (Reassembly::default(), Vec::new());
+    while let Some(Some(message)) = outgoing.next().now_or_never() {
+        assert!(message.encoded_len() <= MESSAGE_BYTES_MAX);
+        replies.extend(message.replies);
+        let whole = message.reply_part.and_then(|part| reassembly.add(part).unwrap());
+        replies.extend(whole.map(|bytes| PeerReply::decode(bytes).unwrap()));
+    }
+    assert!(replies == [page(2, 10), large]);
+}
+
+#[test]
+fn large_replies_that_wait_are_bounded() {
+    let (outbox, mut outgoing) = stream();
+    outbox.allow_reply_parts();
+    (0..3).for_each(|id| outbox.reply(page(id, LARGE_REPLIES_BYTES_MAX / 2)));
+    assert!(next(&mut outgoing).unwrap().reply_part.is_some());
+    let refused = next(&mut outgoing).unwrap().replies.remove(0);
+    let Some(peer_reply::Result::Failure(failure)) = refused.result else { panic!("it is no failure") };
+    assert_eq!((refused.id, failure.kind()), (2, PeerFailureKind::Overloaded));
 }

@@ -1,0 +1,68 @@
+//! The service `PeerTransfer`: `Peer/Call` for requests and responses that may exceed one message.
+
+use std::pin::Pin;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::{Stream, stream};
+use prost::Message;
+use tokio::time::timeout;
+use tonic::transport::Channel;
+use tonic::{Request, Response, Status, Streaming};
+use trefoil_proto::v1;
+use trefoil_proto::v1::peer_server::Peer;
+use trefoil_proto::v1::peer_transfer_client::PeerTransferClient;
+use trefoil_proto::v1::peer_transfer_server::PeerTransfer;
+
+use super::parts::{Parts, Reassembly};
+use super::queue::ITEM_BYTES_MAX;
+use super::serve::{PeerEvents, PeerService};
+
+/// How long a called node waits for the next part of a request.
+const PART_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Whether a call is sent in parts: its request is large, or its response grows with the data or the schema.
+pub(super) fn is_needed(request: &v1::CallRequest) -> bool {
+    request.body.len() > ITEM_BYTES_MAX || matches!(request.kind(), v1::CallKind::Replication | v1::CallKind::Metadata)
+}
+
+/// Calls the node at `address`. `patience` limits the wait for the response and for each further part of it.
+pub(super) async fn call(
+    channel: Channel,
+    address: &str,
+    request: &v1::CallRequest,
+    patience: Duration,
+) -> Result<Bytes, Status> {
+    let parts = stream::iter(Parts::of(request.encode_to_vec().into()));
+    let mut stub = PeerTransferClient::new(channel);
+    let late = |_| Status::deadline_exceeded(format!("{address} did not answer within {patience:?}"));
+    let response = timeout(patience, stub.call(parts)).await.map_err(late)??;
+    receive(response.into_inner(), patience).await
+}
+
+/// Only the last part completes a payload: a stream that its sender cancelled ends like a complete one.
+async fn receive(mut parts: Streaming<v1::MessagePart>, patience: Duration) -> Result<Bytes, Status> {
+    let mut reassembly = Reassembly::default();
+    let late = |_| Status::deadline_exceeded(format!("a transfer between nodes stalled for {patience:?}"));
+    let mut payload = None;
+    // To the end of the stream: dropping it earlier would reset it, and HTTP/2 limits resets per connection.
+    while let Some(part) = timeout(patience, parts.message()).await.map_err(late)?? {
+        if payload.is_some() {
+            return Err(Status::internal("a transfer between nodes continued after its last part"));
+        }
+        payload = reassembly.add(part).map_err(Status::out_of_range)?;
+    }
+    payload.ok_or_else(|| Status::aborted("a transfer between nodes ended before its last part"))
+}
+
+#[tonic::async_trait]
+impl<E: PeerEvents> PeerTransfer for PeerService<E> {
+    type CallStream = Pin<Box<dyn Stream<Item = Result<v1::MessagePart, Status>> + Send>>;
+
+    async fn call(&self, request: Request<Streaming<v1::MessagePart>>) -> Result<Response<Self::CallStream>, Status> {
+        let request = receive(request.into_inner(), PART_TIMEOUT).await?;
+        let request = v1::CallRequest::decode(request).map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let response = Peer::call(self, Request::new(request)).await?.into_inner();
+        Ok(Response::new(Box::pin(stream::iter(Parts::of(response.body).map(Ok)))))
+    }
+}

@@ -1,0 +1,128 @@
+//! Which reads the tombstone guardrail limits, and which reads get a warning.
+
+use futures_util::TryStreamExt;
+use tonic::Code;
+use trefoil_client::{Client, Page, Select};
+use trefoil_proto::v1::Consistency::Quorum;
+use trefoil_proto::v1::error_detail::Kind as Detail;
+use trefoil_proto::v1::read_request::Target;
+use trefoil_proto::v1::value::Kind;
+use trefoil_proto::v1::{
+    CellWrite, Change, ClusteringRange, MutateRequest, Mutation, ReadRequest, RowWrite, Slice, TableRef, TokenScan,
+    change::Op,
+};
+
+use crate::cluster::Cluster;
+use crate::door::{options, value};
+use crate::process::Settings;
+use crate::wait::{PATIENCE, until};
+
+const TABLE: &str = "CREATE TABLE app.t (p text, c int, s int static, a int, b int, PRIMARY KEY (p, c))";
+
+fn table() -> Option<TableRef> {
+    Some(TableRef { keyspace: "app".to_owned(), name: "t".to_owned(), ..TableRef::default() })
+}
+
+/// One node: the coordinator alone counts tombstones.
+async fn start(guardrails: &str) -> (Cluster, Client) {
+    let mut cluster =
+        Cluster::prepare_in(&["a"], Settings { guardrails: guardrails.to_owned(), ..Settings::default() });
+    cluster.begin().await;
+    cluster.door(1).apply(TABLE).await.unwrap();
+    let client =
+        Client::builder(cluster.endpoints()).timeout(PATIENCE).attempt_timeout(PATIENCE).connect().await.unwrap();
+    (cluster, client)
+}
+
+fn read(target: Target) -> ReadRequest {
+    ReadRequest { options: options(Quorum), table: table(), target: Some(target), ..ReadRequest::default() }
+}
+
+fn slice(partition: &str, ranges: Vec<ClusteringRange>) -> Target {
+    Target::Slice(Slice { partition: vec![value(Kind::Text(partition.to_owned()))], ranges })
+}
+
+async fn pages(select: Select) -> Vec<Page> {
+    select.pages().try_collect().await.unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_scan_pages_through_any_number_of_expired_rows() {
+    let (cluster, client) = start("").await;
+    let insert = |row: i64| {
+        let cells = vec![CellWrite::set("a", value(Kind::Integer(row)))];
+        let op = Some(Op::Insert(RowWrite { clustering: vec![value(Kind::Integer(row))], cells }));
+        // One row in 1,201 stays.
+        Change { op, ttl_s: (row % 1_201 != 0).then_some(1), ..Change::default() }
+    };
+    // Most in one partition, which alone exceeds the guardrail.
+    for (nth, partition) in (0..).zip(["x", "x", "x", "x", "x", "x", "x", "y", "z", "w"]) {
+        let changes = (nth * 12_010..(nth + 1) * 12_010).map(insert).collect();
+        let mutation = Mutation { table: table(), partition: vec![value(Kind::Text(partition.to_owned()))], changes };
+        cluster.door(1).mutate(MutateRequest { options: options(Quorum), mutation: Some(mutation) }).await.unwrap();
+    }
+    until("the last row has expired", async || {
+        let last = client.select("app.t").key("p", "w").key("c", 120_099).one().await.unwrap();
+        last.map_or(Ok(()), |_| Err("it has not"))
+    })
+    .await;
+    let pages = pages(client.select("app.t")).await;
+    let mut rows: Vec<i32> = pages.iter().flat_map(|page| &page.rows).map(|row| row.get("c").unwrap()).collect();
+    rows.sort_unstable();
+    assert_eq!(rows, (0..100).map(|nth| nth * 1_201).collect::<Vec<_>>());
+    assert!(pages.len() > 1, "the guardrail still limits the work of one page");
+    assert_eq!(pages[0].warnings, ["app.t: the scan skipped more than 1000 tombstones in a page (tombstones_warn)"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn null_columns_are_no_reason_to_warn_or_refuse() {
+    let (_cluster, client) = start("tombstones_warn = 5\ntombstones_max = 10\n").await;
+    for row in 0..40 {
+        // Twenty rows in one partition, and twenty partitions with a null static column.
+        let partition = if row < 20 { "wide".to_owned() } else { row.to_string() };
+        let insert = client.insert("app.t").value("p", partition.as_str()).value("c", row);
+        insert.value("s", None::<i32>).value("a", None::<i32>).value("b", None::<i32>).send().await.unwrap();
+    }
+    for (select, rows) in [(client.select("app.t"), 40), (client.select("app.t").key("p", "wide"), 20)] {
+        let pages = pages(select.trace()).await;
+        assert_eq!(pages.iter().map(|page| page.rows.len()).sum::<usize>(), rows);
+        assert!(pages.iter().all(|page| page.warnings.is_empty()), "{pages:?}");
+        let tombstones: u64 = pages.iter().map(|page| page.cost.unwrap().tombstones).sum();
+        assert!(tombstones >= 2 * rows as u64, "the trace still counts them: {tombstones}");
+    }
+}
+
+/// A gRPC status travels in HTTP headers, which hold far less than the longest key.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_refusal_of_a_partition_with_a_long_key_reaches_the_client() {
+    let (cluster, client) = start("tombstones_warn = 1\ntombstones_max = 1\n").await;
+    let key = "é".repeat(30_000);
+    for row in 0..2 {
+        client.delete("app.t").key("p", key.as_str()).key("c", row).send().await.unwrap();
+    }
+    let error = cluster.door(1).read_page(read(slice(&key, Vec::new()))).await.unwrap_err();
+    assert_eq!(error.status_code(), Code::FailedPrecondition, "{error:?}");
+    assert!(matches!(error.kind(), Some(Detail::Limit(limit)) if limit.found == 2), "{error:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_range_that_ends_before_it_begins_gets_a_warning() {
+    let (cluster, client) = start("").await;
+    client.insert("app.t").value("p", "p").value("c", 3).send().await.unwrap();
+    let range = |from, to| {
+        let (from, to) = (vec![value(Kind::Integer(from))], vec![value(Kind::Integer(to))]);
+        ClusteringRange { from, to, ..ClusteringRange::default() }
+    };
+    let scan = |ranges| Target::Scan(TokenScan { ranges, ..TokenScan::default() });
+    let tokens = TokenScan { after_token: Some(5), up_to_token: Some(-5), ranges: Vec::new() };
+    for (target, rows, warning) in [
+        (slice("p", vec![range(1, 5), range(3, 3)]), 1, None),
+        (slice("p", vec![range(5, 1)]), 0, Some("app.t: clustering range 0 ends before it begins")),
+        (scan(vec![range(1, 5), range(9, 7)]), 1, Some("app.t: clustering range 1 ends before it begins")),
+        (Target::Scan(tokens), 0, Some("app.t: the token range ends before it begins")),
+    ] {
+        let page = cluster.door(1).read_page(read(target)).await.unwrap();
+        assert_eq!((page.rows.len(), page.warnings.len()), (rows, usize::from(warning.is_some())), "{page:?}");
+        assert!(warning.is_none_or(|warning| page.warnings[0].starts_with(warning)), "{page:?}");
+    }
+}
