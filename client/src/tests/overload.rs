@@ -30,12 +30,12 @@ fn mismatch() -> v1::Error {
     v1::Error::schema_mismatch(SchemaMismatchDetail::default())
 }
 
-/// A request is polled to start, when it has the schema, when it has its turn, and when it has its answer.
+/// A request is polled to start, when it has its turn, and when it has its answer.
 #[tokio::test]
 async fn polls_per_request_do_not_depend_on_how_many_one_task_drives() {
     let cluster = Cluster::start(|_, _, _| written()).await;
     for (depth, in_flight_max) in [(100, 1_024), (8_000, 1_024), (8_000, 8_000)] {
-        let client = patient(&cluster).in_flight_max(in_flight_max).connect().await.unwrap();
+        let client = warm(&cluster, patient(&cluster).in_flight_max(in_flight_max)).await;
         let polls = Cell::new(0);
         let counted = async |c| {
             let mut write = pin!(insert(&client, c).send());
@@ -46,7 +46,7 @@ async fn polls_per_request_do_not_depend_on_how_many_one_task_drives() {
             poll.await.unwrap();
         };
         join_all((0..depth).map(counted)).await;
-        assert!(polls.get() <= 5 * depth, "{} polls for {depth} requests", polls.get());
+        assert!(polls.get() <= 4 * depth, "{} polls for {depth} requests", polls.get());
     }
     assert_eq!(cluster.seen().len(), 16_100, "each was sent once");
 }
