@@ -13,8 +13,11 @@ const STEP: Duration = Duration::from_micros(250);
 /// An operation of an open loop that is later than this is shed.
 const LAG_MAX: Duration = Duration::from_secs(1);
 
-/// At the end of an open loop, a backlog of more operations than this is shed.
-const FINAL_BACKLOG_MAX: u64 = 1_024;
+/// A backlog of more operations than this is large: at the end of an open loop it is shed.
+const LARGE_BACKLOG: u64 = 1_024;
+
+/// The step while the backlog is large. No worker waits then, and wake-ups take CPU time from the measurement.
+const BACKLOG_STEP: Duration = Duration::from_millis(2);
 
 /// When operations begin.
 #[derive(Debug, Clone, Copy)]
@@ -70,7 +73,8 @@ fn release(started: Instant, rate: u32, operations: u64, due: &Semaphore) {
         due.add_permits((reached - released) as usize);
         released = reached;
         let next = offset(reached, rate).saturating_sub(started.elapsed());
-        std::thread::sleep(next.max(STEP));
+        let step = if due.available_permits() > LARGE_BACKLOG as usize { BACKLOG_STEP } else { STEP };
+        std::thread::sleep(next.max(step));
     }
 }
 
@@ -122,7 +126,7 @@ impl Clock {
         let number = self.next.get() + self.due.forget_permits(late as usize) as u64;
         self.next.set(number + 1);
         let backlog = operations.saturating_sub(number + 1);
-        if backlog == 0 || (elapsed >= offset(operations, rate) && backlog > FINAL_BACKLOG_MAX) {
+        if backlog == 0 || (elapsed >= offset(operations, rate) && backlog > LARGE_BACKLOG) {
             self.due.close();
         }
         (in_time < operations).then_some(number)
