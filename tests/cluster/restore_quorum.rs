@@ -86,6 +86,11 @@ async fn an_absent_node_catches_up_and_until_then_counts_for_no_read_and_no_back
     assert_eq!(listed.unwrap().absent, 1, "the empty copy of node 3 counts");
     past.bucket.fail(|_| None);
     wait_for_catch_up(&past).await;
+    until("a backup of all nodes follows the catch-up", async || {
+        let complete = client.backups_complete().await.map_err(text)?;
+        if complete.iter().filter(|listed| listed.absent == 0).count() > 1 { Ok(()) } else { Err(text(complete)) }
+    })
+    .await;
     let again = format!("restore run --table app.kv --as again --backup {} --yes", Uuid::from_slice(&backup).unwrap());
     expect(&past.cluster, &again, 0, &[]).await;
     assert_eq!(client.select("app.again").all().await.unwrap().len(), past.model.len());

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use futures_util::{StreamExt, stream};
 use trefoil::backup::{Index, Intent, Phase, Scope, layout};
 use trefoil::model::Stamp;
 use trefoil_s3::{Class, Creation, Tag};
@@ -14,6 +15,9 @@ use uuid::Uuid;
 
 use super::{Archive, Trouble};
 use crate::clock;
+
+/// Intents that are fetched concurrently.
+const READS_AT_ONCE: usize = 16;
 
 /// Attempts at changing what others change, too.
 const ATTEMPTS: usize = 20;
@@ -215,10 +219,12 @@ impl Archive {
         let mut intents = Vec::new();
         loop {
             let page = self.door.list(layout::INTENTS, Some(&after)).await.map_err(Trouble::from)?;
-            for listed in &page.objects {
-                if let Some(backup) = layout::parse_backup(layout::INTENTS, &listed.key) {
-                    intents.extend(self.intent_or_known(backup).await?);
-                }
+            let keys = page.objects.iter();
+            let backups: Vec<Uuid> =
+                keys.filter_map(|listed| layout::parse_backup(layout::INTENTS, &listed.key)).collect();
+            let mut reads = stream::iter(backups).map(|backup| self.intent_or_known(backup)).buffered(READS_AT_ONCE);
+            while let Some(intent) = reads.next().await {
+                intents.extend(intent?);
             }
             match page.objects.last() {
                 Some(last) if page.more => after = last.key.clone(),

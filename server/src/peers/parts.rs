@@ -36,20 +36,32 @@ impl Iterator for Parts {
 }
 
 /// Joins the parts of one payload after another.
-#[derive(Default)]
-pub(super) struct Reassembly(Vec<u8>);
+pub(super) struct Reassembly {
+    received: Vec<u8>,
+    bytes_max: usize,
+}
+
+impl Default for Reassembly {
+    fn default() -> Reassembly {
+        Reassembly::up_to(PAYLOAD_BYTES_MAX)
+    }
+}
 
 impl Reassembly {
+    pub(super) fn up_to(bytes_max: usize) -> Reassembly {
+        Reassembly { received: Vec::new(), bytes_max }
+    }
+
     /// Adds the next part; returns the payload once it is complete.
     pub(super) fn add(&mut self, part: MessagePart) -> Result<Option<Bytes>, String> {
-        if self.0.len() + part.data.len() > PAYLOAD_BYTES_MAX {
-            return Err(format!("a payload between nodes exceeds the limit of {PAYLOAD_BYTES_MAX} bytes"));
+        if self.received.len() + part.data.len() > self.bytes_max {
+            return Err(format!("a payload between nodes exceeds the limit of {} bytes", self.bytes_max));
         }
-        if part.last && self.0.is_empty() {
+        if part.last && self.received.is_empty() {
             return Ok(Some(part.data));
         }
-        self.0.extend_from_slice(&part.data);
-        Ok(part.last.then(|| std::mem::take(&mut self.0).into()))
+        self.received.extend_from_slice(&part.data);
+        Ok(part.last.then(|| std::mem::take(&mut self.received).into()))
     }
 }
 
@@ -67,5 +79,13 @@ mod tests {
             assert!(results.pop() == Some(Ok(Some(payload))), "{len} bytes");
             assert!(results.iter().all(|result| *result == Ok(None)), "{len} bytes");
         }
+    }
+
+    #[test]
+    fn a_payload_above_the_limit_is_refused() {
+        let mut reassembly = Reassembly::up_to(PART_BYTES);
+        let mut parts = Parts::of(vec![0; PART_BYTES + 1].into()).map(|part| reassembly.add(part));
+        assert_eq!(parts.next(), Some(Ok(None)));
+        assert!(parts.next().is_some_and(|added| added.is_err()));
     }
 }

@@ -21,6 +21,10 @@ use super::serve::{PeerEvents, PeerService};
 /// How long a called node waits for the next part of a request.
 const PART_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// The largest request in bytes. It is buffered before its sender is known, and holds at most one batch of mutations or one
+/// cluster state.
+const REQUEST_BYTES_MAX: usize = 128 << 20;
+
 /// Whether a call is sent in parts: its request is large, or its response grows with the data or the schema.
 pub(super) fn is_needed(request: &v1::CallRequest) -> bool {
     request.body.len() > ITEM_BYTES_MAX || matches!(request.kind(), v1::CallKind::Replication | v1::CallKind::Metadata)
@@ -37,12 +41,15 @@ pub(super) async fn call(
     let mut stub = PeerTransferClient::new(channel);
     let late = |_| Status::deadline_exceeded(format!("{address} did not answer within {patience:?}"));
     let response = timeout(patience, stub.call(parts)).await.map_err(late)??;
-    receive(response.into_inner(), patience).await
+    receive(response.into_inner(), Reassembly::default(), patience).await
 }
 
 /// Only the last part completes a payload: a stream that its sender cancelled ends like a complete one.
-async fn receive(mut parts: Streaming<v1::MessagePart>, patience: Duration) -> Result<Bytes, Status> {
-    let mut reassembly = Reassembly::default();
+async fn receive(
+    mut parts: Streaming<v1::MessagePart>,
+    mut reassembly: Reassembly,
+    patience: Duration,
+) -> Result<Bytes, Status> {
     let late = |_| Status::deadline_exceeded(format!("a transfer between nodes stalled for {patience:?}"));
     let mut payload = None;
     // To the end of the stream: dropping it earlier would reset it, and HTTP/2 limits resets per connection.
@@ -60,7 +67,7 @@ impl<E: PeerEvents> PeerTransfer for PeerService<E> {
     type CallStream = Pin<Box<dyn Stream<Item = Result<v1::MessagePart, Status>> + Send>>;
 
     async fn call(&self, request: Request<Streaming<v1::MessagePart>>) -> Result<Response<Self::CallStream>, Status> {
-        let request = receive(request.into_inner(), PART_TIMEOUT).await?;
+        let request = receive(request.into_inner(), Reassembly::up_to(REQUEST_BYTES_MAX), PART_TIMEOUT).await?;
         let request = v1::CallRequest::decode(request).map_err(|error| Status::invalid_argument(error.to_string()))?;
         let response = Peer::call(self, Request::new(request)).await?.into_inner();
         Ok(Response::new(Box::pin(stream::iter(Parts::of(response.body).map(Ok)))))

@@ -56,6 +56,7 @@ pub async fn run(control: Arc<Control>) {
     let mut driver = Driver {
         control,
         under_way: BTreeMap::new(),
+        catching_up: BTreeSet::new(),
         ordered: BTreeMap::new(),
         failing: BTreeMap::new(),
         ended: BTreeMap::new(),
@@ -79,6 +80,8 @@ struct Driver {
     control: Arc<Control>,
     /// Restores, whoever drives them, and their tables, when it was last looked.
     under_way: BTreeMap<Uuid, BTreeSet<TableId>>,
+    /// Restores that some node had yet to catch up on, at the last look.
+    catching_up: BTreeSet<Uuid>,
     /// When each node was last ordered to begin or go on.
     ordered: BTreeMap<(Uuid, NodeId), Instant>,
     /// When each node was first found not to be loading.
@@ -191,7 +194,9 @@ impl Driver {
         let is_done = |(restore, tables): (&Uuid, &BTreeSet<TableId>)| {
             !self.under_way.contains_key(restore) && tables.iter().any(|table| state.table(*table).is_some())
         };
-        if before.iter().any(is_done) {
+        // Backups that did not count a node while it caught up may have failed for lack of a quorum.
+        let pending = std::mem::replace(&mut self.catching_up, state.catch_ups().map(|(restore, _)| restore).collect());
+        if before.iter().any(is_done) || !pending.is_subset(&self.catching_up) {
             self.control.crew().iter().for_each(|crew| crew.begin_after_restore());
         }
     }
