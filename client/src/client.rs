@@ -269,17 +269,6 @@ impl Shared {
         self.timestamps.next(now, self.observed_stamp.load(Ordering::Relaxed))
     }
 
-    /// [`Shared::execute_until`] for a request whose timeout starts now.
-    pub(crate) fn execute(
-        &self,
-        op: pipe_operation::Op,
-        again: impl Fn() -> Result<pipe_operation::Op>,
-        target: Option<(&str, Token)>,
-        request: &RequestOptions,
-    ) -> impl Future<Output = Result<pipe_answer::Result>> {
-        self.execute_until(op, again, target, request, self.deadline(request))
-    }
-
     /// Sends a request until it succeeds, cannot succeed, or time is up. `again` makes the same operation for another
     /// attempt: few need one, so none is kept for it. `target` says whose key it is about.
     ///

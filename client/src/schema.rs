@@ -118,10 +118,6 @@ impl Sight {
 }
 
 impl Client {
-    pub(crate) async fn sight(&self, name: &str) -> Result<Sight> {
-        self.table_until(name, None).await.map(Sight::new)
-    }
-
     /// The table called `keyspace.table`, as seen last; fetched if it has not been seen yet.
     pub async fn table(&self, name: &str) -> Result<Arc<TableView>> {
         self.table_until(name, None).await

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream::{self, Stream, StreamExt, TryStreamExt};
+use tokio::time::Instant;
 use trefoil::model::{Token, TokenRange, Value};
 use trefoil_proto::v1::pipe_answer::Result as Answer;
 use trefoil_proto::v1::pipe_operation::Op;
@@ -18,7 +19,7 @@ use crate::client::{Client, RequestOptions};
 use crate::error::Result;
 use crate::place::{Comparison, Equal, Limit, Located, OfKey, locate};
 use crate::row::{FromRow, Heading, Row};
-use crate::schema::TableView;
+use crate::schema::{Sight, TableView};
 use crate::value::IntoValue;
 use crate::write::unexpected;
 
@@ -226,9 +227,9 @@ impl Select {
 
     async fn first_page(&self) -> Result<Found> {
         let deadline = self.client.shared.deadline(&self.options);
-        let mut sight = self.client.sight(&self.table).await?;
+        let mut sight = Sight::new(self.client.table_until(&self.table, Some(deadline)).await?);
         loop {
-            match self.page(&sight.view, Bytes::new()).await {
+            match self.page(&sight.view, Bytes::new(), deadline).await {
                 Err(error) => sight.renew(&self.client, error, deadline).await?,
                 found => return found,
             }
@@ -238,25 +239,25 @@ impl Select {
     /// The page behind `paging_state`, by the table as it is now: a table may be altered while it is read. One that was
     /// emptied or made anew is another table, and no page of it continues the read.
     async fn next_page(&self, view: &Arc<TableView>, paging_state: Bytes) -> Result<Found> {
-        let mut last = match self.page(view, paging_state.clone()).await {
+        let deadline = self.client.shared.deadline(&self.options);
+        let mut last = match self.page(view, paging_state.clone(), deadline).await {
             Err(error) if error.is_schema_out_of_date() => error,
             found => return found,
         };
-        let deadline = self.client.shared.deadline(&self.options);
-        let mut sight = self.client.sight(&self.table).await?;
+        let mut sight = Sight::new(self.client.table_until(&self.table, Some(deadline)).await?);
         loop {
             sight.renew(&self.client, last.clone(), deadline).await?;
             if view.reference.id != sight.view.reference.id {
                 return Err(last);
             }
-            match self.page(&sight.view, paging_state.clone()).await {
+            match self.page(&sight.view, paging_state.clone(), deadline).await {
                 Err(error) => last = error,
                 found => return found,
             }
         }
     }
 
-    async fn page(&self, view: &Arc<TableView>, paging_state: Bytes) -> Result<Found> {
+    async fn page(&self, view: &Arc<TableView>, paging_state: Bytes, deadline: Instant) -> Result<Found> {
         let heading = match &self.columns {
             None => view.heading.clone(),
             Some(names) => Arc::new(Heading::new(&view.table, Some(names)).map_err(|invalid| view.place(invalid))?),
@@ -272,7 +273,7 @@ impl Select {
         let (token, op) = operation()?;
         let again = || operation().map(|(_, op)| op);
         let target = token.map(|token| (view.keyspace.as_str(), token));
-        match shared.execute(op, again, target, &self.options).await? {
+        match shared.execute_until(op, again, target, &self.options, deadline).await? {
             Answer::Page(page) => Ok(Found { view: view.clone(), heading, page: *page }),
             other => Err(unexpected(&other)),
         }
