@@ -1,0 +1,51 @@
+//! An application that depends on `trefoil-client` with `default-features = false` compiles no crate that only the
+//! command line needs. The tests read the lock file through `cargo tree`; nothing is built or downloaded.
+
+use std::collections::BTreeSet;
+use std::process::Command;
+
+/// Name prefixes of the crates that the library must not depend on.
+const CLI_ONLY: &[&str] = &[
+    "aws-",
+    "clap",
+    "comfy-table",
+    "hdrhistogram",
+    "indicatif",
+    // Its build script compiles C, and an application chooses its own allocator.
+    "libmimalloc-sys",
+    "mimalloc",
+    // The command line enables `arbitrary_precision`, which would change how the application parses its own JSON.
+    "serde_json",
+    "trefoil-s3",
+];
+
+#[test]
+fn the_library_depends_on_no_cli_crate() {
+    let crates = dependencies(&["--no-default-features"]);
+    assert!(crates.contains("tonic"), "cargo tree listed the wrong package: {crates:?}");
+    let found: Vec<_> = crates.iter().filter(|name| CLI_ONLY.iter().any(|prefix| name.starts_with(prefix))).collect();
+    assert!(found.is_empty(), "make these optional dependencies of the feature `cli` or `backup`: {found:?}");
+}
+
+/// Also shows that `CLI_ONLY` has no stale or misspelled entry.
+#[test]
+fn the_backup_feature_includes_the_whole_command_line() {
+    let crates = dependencies(&["--no-default-features", "--features", "backup"]);
+    assert_eq!(crates, dependencies(&[]));
+    for prefix in CLI_ONLY {
+        assert!(crates.iter().any(|name| name.starts_with(prefix)), "the command line does not depend on {prefix}");
+    }
+}
+
+/// The names of the crates that are compiled for `trefoil-client` with these feature options.
+fn dependencies(options: &[&str]) -> BTreeSet<String> {
+    let output = Command::new(env!("CARGO"))
+        .args(["tree", "--locked", "--offline", "--package=trefoil-client", "--edges=normal,build", "--prefix=none"])
+        .args(options)
+        .current_dir(env!("CARGO_MANIFEST_DIR"))
+        .output()
+        .expect("cargo runs this test");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let tree = String::from_utf8_lossy(&output.stdout);
+    tree.lines().filter_map(|line| line.split_whitespace().next()).map(str::to_owned).collect()
+}
