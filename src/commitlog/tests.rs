@@ -416,6 +416,7 @@ fn power_loss_at_every_operation_takes_only_what_was_not_synced() {
     }
 }
 
+/// A torn tail of the log was reported as corruption.
 #[test]
 fn b040_torn_ends_start_and_damage_is_named() {
     // A torn or zero header of the last segment kept nodes from starting, and a broken entry in an older segment passed
@@ -450,6 +451,7 @@ fn b040_torn_ends_start_and_damage_is_named() {
     }
 }
 
+/// Corruption in the log was mistaken for a torn tail.
 #[test]
 fn b040_damage_below_the_last_known_sync_is_never_a_torn_tail() {
     let vfs = MemoryVfs::new();

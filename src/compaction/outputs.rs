@@ -6,7 +6,7 @@
 //!                                               than the rest is cut within, where it has more than one vnode
 //! ```
 //!
-//! **Invariant:** a partition is never split (B049 in `docs/testing.md`): cuts lie between partitions, where no range
+//! **Invariant:** a partition is never split (tests `b049_*`): cuts lie between partitions, where no range
 //! deletion is in force.
 
 use std::ops::Range;

@@ -10,7 +10,7 @@
 //! ```
 //!
 //! Both are one number per partition, handed in: the *limit*. Where nothing is known to be reconciled there is none, and
-//! nothing goes. Time alone never purges (B002 in `docs/testing.md`); it only turns an expiring cell whose expiry has
+//! nothing goes. Time alone never purges (tests `b002_*`); it only turns an expiring cell whose expiry has
 //! passed into an expired one, without its value, which is the same to every reader and every merge.
 
 use bytes::Bytes;

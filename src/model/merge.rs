@@ -35,7 +35,7 @@ pub trait Reconcile: Sized {
 
 /// A source of fragments with the invariants of [`super::fragment`].
 ///
-/// After `Err` or `Ok(None)` it yields nothing more; an error is never swallowed (B112 in `docs/testing.md`).
+/// After `Err` or `Ok(None)` it yields nothing more; an error is never swallowed (tests `b112_*`).
 pub trait Stream<R> {
     /// The next fragment, or `None` at the end.
     fn next(&mut self) -> Result<Option<Fragment<R>>>;

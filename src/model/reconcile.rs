@@ -18,7 +18,7 @@
 //! A deletion covers what is inside and not strictly later, down the chain partition, range, row, complex column, cell.
 //!
 //! A pure maximum of a total order is commutative, associative and idempotent. Never a word about the present time:
-//! that is what makes the outcome independent of compaction (B001 in `docs/testing.md`).
+//! that is what makes the outcome independent of compaction (tests `b001_*`).
 
 use std::cmp::Ordering;
 

@@ -1,7 +1,7 @@
 //! Writes a file: once, in order, front to back.
 //!
-//! How long an entry is is known before it is decided which block it goes into, so nothing is ever taken back (B113 in
-//! `docs/testing.md`). The content hash is computed over the bytes as they leave. After an error the builder refuses to
+//! How long an entry is is known before it is decided which block it goes into, so nothing is ever taken back (tests
+//! `b113_*`). The content hash is computed over the bytes as they leave. After an error the builder refuses to
 //! finish: what it has written lacks something, and no manifest will ever list it.
 
 use std::sync::Arc;

@@ -9,7 +9,7 @@
 //! An entry that stands exactly at an end of the slice lies outside: what it changes is told by opening or closing there.
 //! Backwards, a change says what is in force *below* it, which is what the change before it, or the block's prologue,
 //! put in force. Blocks are visited only while they can hold something of the slice; where one partition goes on in the
-//! next block, both must agree on the deletion in force, or the file is corrupt (B100 in `docs/testing.md`).
+//! next block, both must agree on the deletion in force, or the file is corrupt (tests `b100_*`).
 
 use std::cmp::Ordering;
 use std::sync::Arc;

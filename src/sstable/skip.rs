@@ -10,7 +10,7 @@
 //! ```
 //!
 //! **Invariant:** a read that skips answers the same bytes as one that does not. Bounds hold both ends of every range
-//! deletion, and a partition deletion or a static row forbids skipping by clustering (B004, B023 in `docs/testing.md`).
+//! deletion, and a partition deletion or a static row forbids skipping by clustering (tests `b004_*`, `b023_*`).
 //! By timestamps only what lies *strictly* before the deletion is skipped: of two deletions of one timestamp the greater
 //! local deletion time is answered.
 

@@ -12,8 +12,8 @@
 //! ```
 //!
 //! Invariant: the clustering bounds hold every row *and both ends of every range deletion*; a partition deletion or a
-//! static row concerns rows anywhere and sets "must read". Nobody may skip a file for a read by less than that (B004,
-//! B023 in `docs/testing.md`).
+//! static row concerns rows anywhere and sets "must read". Nobody may skip a file for a read by less than that (tests
+//! `b004_*`, `b023_*`).
 
 use bytes::Bytes;
 
@@ -65,7 +65,7 @@ pub struct Stats {
     /// Bounds of clustering bytes of rows and of the ends of range deletions.
     pub clustering: Option<(Bytes, Bytes)>,
     /// Whether there is a value or a row marker that does not expire. Without any the file has nothing to say once all its
-    /// expiries have passed and its deletions may go (B121 in `docs/testing.md`).
+    /// expiries have passed and its deletions may go (tests `b121_*`).
     pub lasts: bool,
     /// Of everything that has a timestamp.
     pub timestamps: Option<(Timestamp, Timestamp)>,

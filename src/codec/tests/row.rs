@@ -149,6 +149,7 @@ proptest! {
     }
 }
 
+/// A missing cell ended the digest, so different rows had equal digests.
 #[test]
 fn b013_a_missing_cell_does_not_end_a_digest() {
     // Two rows lack the middle column and differ behind it. A hash that ended at the gap was equal, so a quorum read

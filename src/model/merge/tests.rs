@@ -315,6 +315,7 @@ fn b112_an_error_of_one_source_ends_the_merge_for_good() {
     assert_eq!(rows, [1, 7, 8].map(|number| key(number).bytes().clone()));
 }
 
+/// An error while reading a file was mistaken for its end.
 #[test]
 fn b112_a_source_out_of_order_is_corrupt() {
     let (first, second) = if partition(1) < partition(2) { (1, 2) } else { (2, 1) };

@@ -1,4 +1,4 @@
-//! Faults that other databases had, by their names in `docs/testing.md`; and what a builder refuses.
+//! Regression tests for bugs that other databases had, and input that a builder refuses.
 
 use super::*;
 use crate::Class;

@@ -1,5 +1,4 @@
-//! Compaction and purge of a store: what goes and what stays, several at a time, and faults by their name in
-//! `docs/testing.md`.
+//! Compaction and purge of a store: which data is removed, concurrent compactions, and bugs that other databases had.
 
 mod purge;
 

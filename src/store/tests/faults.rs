@@ -1,4 +1,4 @@
-//! Faults of other stores, by their name in the list of `docs/testing.md`.
+//! Regression tests for bugs that other databases had.
 
 use std::path::Path;
 use std::sync::Arc;

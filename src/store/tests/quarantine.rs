@@ -87,6 +87,7 @@ fn is_out_of_use(node: &mut Node, path: &Path) {
     node.flush();
 }
 
+/// An error while reading a file was mistaken for its end.
 #[test]
 fn b112_a_damaged_block_takes_its_file_out_of_use_and_no_answer_lacks_it() {
     let (mut node, path) = node();
