@@ -132,7 +132,7 @@ async fn without_other_replicas_a_file_stays_out_of_use_until_it_is_put_back() {
     }
 }
 
-/// Without a copy of the file and without other replicas, by hand, as docs/operations.md says: the table emptied, the rows in.
+/// With no copy of the file and no other replica, truncate the table (docs/recovery.md) and load the rows again.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_table_is_emptied_that_has_lost_a_file() {
     let mut cluster = alone().await;
