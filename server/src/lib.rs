@@ -19,6 +19,8 @@ pub mod coordinate;
 mod descriptors;
 pub mod dev;
 pub mod foreground;
+#[cfg(test)]
+mod generated_page;
 pub mod hints;
 pub mod http;
 pub mod huge_pages;

@@ -1,7 +1,7 @@
-//! Every metric of a node, named once.
+//! The node's Prometheus metrics. `docs/metrics.md` is generated from their help, which names each label in backticks.
 //!
-//! What happens is counted where it happens, through handles that are made once; what *is* (bytes held, peers alive) is
-//! looked at when `/metrics` is asked.
+//! Events are counted where they happen, through handles that are created once. Gauges are sampled when `/metrics` is
+//! scraped.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -27,6 +27,8 @@ mod backup;
 mod buckets;
 mod process;
 mod replication;
+#[cfg(test)]
+mod tests;
 
 use buckets::{About, Buckets};
 
@@ -97,14 +99,14 @@ const UPTIME_SECONDS: &str = "trefoil_uptime_seconds";
 const BUILD: &str = "trefoil_build_info";
 
 const REQUEST_SECONDS: About =
-    About { name: "trefoil_request_seconds", help: "Time from taking a request to its answer, by kind", unit: 1e6 };
+    About { name: "trefoil_request_seconds", help: "Latency of client requests, by `kind`", unit: 1e6 };
 
 /// What reads touch, in the order of [`read_cost`].
 const READ_COSTS: [About; 4] = [
-    About { name: "trefoil_read_sstables", help: "SSTables that a page was looked for in, on all replicas", unit: 1.0 },
-    About { name: "trefoil_read_blocks", help: "Blocks that a page has touched, cached ones too", unit: 1.0 },
-    About { name: "trefoil_read_rows", help: "Versions of rows that a page has touched", unit: 1.0 },
-    About { name: "trefoil_read_tombstones", help: "Tombstones that a page has met", unit: 1.0 },
+    About { name: "trefoil_read_sstables", help: "SSTables searched per page, on all replicas asked", unit: 1.0 },
+    About { name: "trefoil_read_blocks", help: "Blocks read per page, including cached ones", unit: 1.0 },
+    About { name: "trefoil_read_rows", help: "Row versions read per page", unit: 1.0 },
+    About { name: "trefoil_read_tombstones", help: "Tombstones skipped per page", unit: 1.0 },
 ];
 
 /// Upper bounds of the latency histogram, in microseconds.
@@ -312,12 +314,12 @@ fn look_at_hints(hints: &Hints) {
 }
 
 fn describe_hints() {
-    describe_gauge!(HINT_BYTES, Unit::Bytes, "Hints kept for other nodes and not acknowledged");
-    describe_gauge!(HINT_OLDEST_SECONDS, Unit::Seconds, "Age of the oldest of them");
-    describe_gauge!(HINT_FILES_DAMAGED, "Files of hints that do not read and were set aside");
+    describe_gauge!(HINT_BYTES, Unit::Bytes, "Size of the undelivered hints for other nodes");
+    describe_gauge!(HINT_OLDEST_SECONDS, Unit::Seconds, "Age of the oldest undelivered hint");
+    describe_gauge!(HINT_FILES_DAMAGED, "Damaged hint files that were set aside");
     describe_counter!(HINTS_WRITTEN, "Hints written");
-    describe_counter!(HINTS_ENDED, "Hints that are not kept any more, by how they ended");
-    describe_counter!(HINTS_REFUSED, "Writes that a node has missed and that became no hint, by the bound they met");
+    describe_counter!(HINTS_ENDED, "Hints removed, by `how`: delivered, expired, too_late or unacceptable");
+    describe_counter!(HINTS_REFUSED, "Missed writes not stored as hints, by `bound`: queue, bytes, age or disk");
 }
 
 fn look_at_peers(shared: &Shared) {
@@ -373,21 +375,28 @@ fn look_at_compaction(state: &ClusterState, status: &CompactionStatus) {
 }
 
 fn describe_compaction() {
-    describe_counter!(SCRUBBED_FILES, "Files read again, to see whether they are whole");
-    describe_counter!(SCRUBBED_BYTES, Unit::Bytes, "Bytes read for that");
-    describe_counter!(SCRUB_DAMAGED, "Files found damaged so");
-    describe_gauge!(SCRUB_WAITING_FILES, "Files whose turn to be read again has come");
-    describe_gauge!(SCRUB_WAITING_BYTES, Unit::Bytes, "Files whose turn to be read again has come");
-    describe_gauge!(COMPACTIONS_RUNNING, "Compactions that are being carried out");
-    describe_gauge!(COMPACTION_BACKLOG_BYTES, Unit::Bytes, "Files to be compacted, as far as they are not read yet");
-    describe_gauge!(COMPACTION_BACKLOG_FILES, "Files that wait to be compacted or are being compacted");
-    describe_gauge!(COMPACTION_BYTES, Unit::Bytes, "Files that are being compacted");
-    describe_gauge!(COMPACTION_BYTES_READ, Unit::Bytes, "Of these, what was read");
-    describe_gauge!(TABLE_SSTABLES, "SSTables of a table");
-    describe_gauge!(TABLE_SSTABLE_BYTES, Unit::Bytes, "SSTables of a table");
-    describe_gauge!(TABLE_READ_AMPLIFICATION, "Files that a read of one partition may have to open, at most");
-    describe_gauge!(TABLE_WRITE_AMPLIFICATION, "Bytes written to files since the start for each byte flushed");
-    describe_gauge!(TABLE_SPACE_AMPLIFICATION, "Bytes of files for each byte if no row stood in two of them");
+    describe_counter!(SCRUBBED_FILES, "SSTables checked against their hash");
+    describe_counter!(SCRUBBED_BYTES, Unit::Bytes, "Bytes read by the scrub");
+    describe_counter!(SCRUB_DAMAGED, "Damaged SSTables found by the scrub");
+    describe_gauge!(SCRUB_WAITING_FILES, "SSTables due for a scrub");
+    describe_gauge!(SCRUB_WAITING_BYTES, Unit::Bytes, "Size of the SSTables due for a scrub");
+    describe_gauge!(COMPACTIONS_RUNNING, "Compactions in progress");
+    describe_gauge!(
+        COMPACTION_BACKLOG_BYTES,
+        Unit::Bytes,
+        "Bytes that pending and running compactions still have to read"
+    );
+    describe_gauge!(COMPACTION_BACKLOG_FILES, "Input files of pending and running compactions");
+    describe_gauge!(COMPACTION_BYTES, Unit::Bytes, "Input size of running compactions");
+    describe_gauge!(COMPACTION_BYTES_READ, Unit::Bytes, "Input that running compactions have read");
+    describe_gauge!(TABLE_SSTABLES, "Live SSTables, by `table`");
+    describe_gauge!(TABLE_SSTABLE_BYTES, Unit::Bytes, "Size of live SSTables, by `table`");
+    describe_gauge!(TABLE_READ_AMPLIFICATION, "Most SSTables that a read of one partition may open, by `table`");
+    describe_gauge!(
+        TABLE_WRITE_AMPLIFICATION,
+        "Bytes written to SSTables per byte flushed since the start, by `table`"
+    );
+    describe_gauge!(TABLE_SPACE_AMPLIFICATION, "Size on disk relative to the size without duplicate rows, by `table`");
 }
 
 fn describe() {
@@ -395,57 +404,64 @@ fn describe() {
     backup::describe();
     describe_compaction();
     describe_hints();
-    describe_counter!(REQUESTS, "Requests of clients that were answered, by kind and gRPC code");
-    describe_counter!(READ_REPAIRS, "Mutations written back because replicas differed");
-    describe_counter!(READ_DIFFERS, "Read commands of which replicas gave different answers");
-    describe_counter!(READ_SPECULATED, "Read commands that asked one replica more since others were late");
-    describe_counter!(READ_SPECULATION_WON, "Of these, those where it answered before one that was late");
-    describe_counter!(GUARDRAIL_WARNINGS, "Requests that were done although they are near a limit");
-    describe_counter!(GUARDRAIL_REFUSALS, "Requests that were refused because they are beyond a limit");
+    describe_counter!(REQUESTS, "Client requests answered, by `kind` and `outcome` (the gRPC code)");
+    describe_counter!(READ_REPAIRS, "Mutations written back by read repair");
+    describe_counter!(READ_DIFFERS, "Reads with a digest mismatch between replicas");
+    describe_counter!(READ_SPECULATED, "Speculative reads: one more replica was asked because another was slow");
+    describe_counter!(READ_SPECULATION_WON, "Speculative reads that answered before the slow replica");
+    describe_counter!(GUARDRAIL_WARNINGS, "Requests above a warning threshold, by `guardrail`");
+    describe_counter!(GUARDRAIL_REFUSALS, "Requests refused, by `guardrail`");
     describe_counter!(
         LARGE_PARTITIONS,
-        "Partitions above guardrails.partition_mib_warn or partition_rows_warn in a file written"
+        "Partitions written to an SSTable above guardrails.partition_mib_warn or partition_rows_warn"
     );
-    describe_gauge!(READ_QUEUE, "Reads that wait for a thread that may go to the disk");
-    describe_gauge!(REQUESTS_IN_FLIGHT, "Requests of clients under way");
-    describe_gauge!(REQUEST_BYTES_IN_FLIGHT, Unit::Bytes, "Their size");
-    describe_gauge!(LOG_QUEUE, "Records that wait for the commit log");
-    describe_gauge!(LOG_BYTES, Unit::Bytes, "Commit log that a start would replay");
-    describe_gauge!(LOG_KEPT_BYTES, Unit::Bytes, "Commit log that is kept only for other replicas or the archive");
-    describe_gauge!(LOG_UNARCHIVED_BYTES, Unit::Bytes, "Commit log that is not archived yet");
-    describe_gauge!(LOG_UNARCHIVED_LOST, "Segments of the log that went before they were archived");
+    describe_gauge!(READ_QUEUE, "Reads waiting for a disk reader thread");
+    describe_gauge!(REQUESTS_IN_FLIGHT, "Client requests in progress");
+    describe_gauge!(REQUEST_BYTES_IN_FLIGHT, Unit::Bytes, "Size of the client requests in progress");
+    describe_gauge!(LOG_QUEUE, "Records waiting to be written to the commit log");
+    describe_gauge!(LOG_BYTES, Unit::Bytes, "Commit log that a restart would replay");
+    describe_gauge!(LOG_KEPT_BYTES, Unit::Bytes, "Commit log retained only for other replicas or the backup archive");
+    describe_gauge!(LOG_UNARCHIVED_BYTES, Unit::Bytes, "Commit log not yet archived");
+    describe_gauge!(LOG_UNARCHIVED_LOST, "Commit log segments removed before they were archived, since the start");
     describe_gauge!(MEMTABLE_BYTES, Unit::Bytes, "Memory held by memtables");
-    describe_gauge!(MEMTABLES_FROZEN, "Memtables that wait for their flush");
-    describe_counter!(FLUSHES, "Memtables written to files");
+    describe_gauge!(MEMTABLES_FROZEN, "Memtables waiting to be flushed");
+    describe_counter!(FLUSHES, "Memtables flushed");
     describe_counter!(COMPACTIONS, "Compactions finished");
     describe_gauge!(SSTABLES, "Live SSTables");
-    describe_gauge!(SSTABLE_BYTES, Unit::Bytes, "Their size");
-    describe_gauge!(SSTABLE_INDEX_BYTES, Unit::Bytes, "Memory held for their indexes and filters");
-    describe_gauge!(QUARANTINED, "Files that are damaged or missing, and answer nothing");
-    describe_gauge!(LOG_FAILED, "1 if the commit log takes no more writes until the node is started again");
-    describe_gauge!(STORAGE_FAILED, "1 while files cannot be written, or once the metadata log has stopped here");
-    describe_gauge!(ALARMS, "Alarms that are raised; `trefoil status` shows their causes");
-    describe_gauge!(SNAPSHOTS, "Snapshots, damaged ones included");
-    describe_gauge!(SNAPSHOT_ONLY_BYTES, Unit::Bytes, "Files that only snapshots hold");
-    describe_gauge!(TABLES_LEAVING, "Tables that are gone and whose data has not followed yet");
-    describe_gauge!(CACHE_BYTES, Unit::Bytes, "Decoded blocks held");
-    describe_counter!(CACHE_HITS, "Reads of blocks that were held");
-    describe_counter!(CACHE_MISSES, "Reads of blocks that had to be read from files");
-    describe_gauge!(NODES, "Nodes of the cluster");
-    describe_gauge!(NODES_ALIVE, "Nodes seen alive, this one included");
-    describe_gauge!(PEER_ALIVE, "1 if this node sees the other one alive");
-    describe_gauge!(PEER_PHI, "The doubt that the other node is alive, as a power of ten");
-    describe_gauge!(PEER_ROUND_TRIP_SECONDS, Unit::Seconds, "The last round trip to the other node");
-    describe_gauge!(PEER_CLOCK_AHEAD_SECONDS, Unit::Seconds, "How far the other node's clock is ahead of this one's");
+    describe_gauge!(SSTABLE_BYTES, Unit::Bytes, "Size of live SSTables");
+    describe_gauge!(SSTABLE_INDEX_BYTES, Unit::Bytes, "Memory held by SSTable indexes and filters");
+    describe_gauge!(QUARANTINED, "SSTables quarantined as damaged or missing");
+    describe_gauge!(LOG_FAILED, "1 if the commit log has failed and refuses writes until a restart");
+    describe_gauge!(
+        STORAGE_FAILED,
+        "1 while files cannot be written, or after the metadata log has stopped on this node"
+    );
+    describe_gauge!(ALARMS, "Active alarms; `trefoil status` shows their causes");
+    describe_gauge!(SNAPSHOTS, "Snapshots, including damaged ones");
+    describe_gauge!(SNAPSHOT_ONLY_BYTES, Unit::Bytes, "Disk space held only by snapshots");
+    describe_gauge!(TABLES_LEAVING, "Dropped or truncated tables whose data is not yet removed");
+    describe_gauge!(CACHE_BYTES, Unit::Bytes, "Memory held by the block cache");
+    describe_counter!(CACHE_HITS, "Block cache hits");
+    describe_counter!(CACHE_MISSES, "Block cache misses");
+    describe_gauge!(NODES, "Nodes in the cluster");
+    describe_gauge!(NODES_ALIVE, "Nodes that this node sees as alive, including itself");
+    describe_gauge!(PEER_ALIVE, "1 if this node sees the peer as alive, by `node`");
+    describe_gauge!(PEER_PHI, "Suspicion level (phi) of the failure detector, by `node`");
+    describe_gauge!(PEER_ROUND_TRIP_SECONDS, Unit::Seconds, "Latest heartbeat round trip, by `node`");
+    describe_gauge!(
+        PEER_CLOCK_AHEAD_SECONDS,
+        Unit::Seconds,
+        "How far the peer's clock is ahead of this node's, by `node`"
+    );
     describe_gauge!(
         CLOCK_OFF_SECONDS,
         Unit::Seconds,
-        "How far a majority says that this node's clock is ahead; 0: it is right"
+        "How far this node's clock is ahead of the majority's; 0 while within tolerance"
     );
-    describe_gauge!(EPOCH, "Place in the metadata log of the last entry applied");
-    describe_gauge!(GENERATION, "How often the metadata log was recovered by force");
-    describe_gauge!(UPTIME_SECONDS, Unit::Seconds, "Time since the start of the process");
-    describe_gauge!(BUILD, "1, with the release as a label");
+    describe_gauge!(EPOCH, "Index of the last metadata log entry applied");
+    describe_gauge!(GENERATION, "Generation of the metadata log; a forced recovery raises it");
+    describe_gauge!(UPTIME_SECONDS, Unit::Seconds, "Time since the process started");
+    describe_gauge!(BUILD, "Always 1, with the release in `version`");
 }
 
 /// A gRPC code as its specification writes it.

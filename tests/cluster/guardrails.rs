@@ -125,7 +125,7 @@ async fn what_is_near_a_limit_is_told_and_what_is_beyond_it_refused() {
     }
 }
 
-/// Nodes that were told of no guardrail hold requests against the defaults, which docs/operations.md shows.
+/// Nodes that were told of no guardrail hold requests against the defaults, which docs/settings.md shows.
 #[tokio::test(flavor = "multi_thread")]
 async fn every_guardrail_holds_where_none_is_set() {
     const MIB: usize = 1 << 20;

@@ -22,7 +22,7 @@ async fn what_is_counted_is_shown_with_what_it_means() {
     door.read(1, All).await.unwrap_err();
     let metrics = get(cluster.node(1).place.http, "/metrics").await.unwrap();
     for line in [
-        "# HELP trefoil_requests_total Requests of clients that were answered, by kind and gRPC code",
+        "# HELP trefoil_requests_total Client requests answered, by `kind` and `outcome` (the gRPC code)",
         "trefoil_requests_total{kind=\"mutate\",outcome=\"OK\"} 3",
         "trefoil_requests_total{kind=\"mutate\",outcome=\"INVALID_ARGUMENT\"} 1",
         "trefoil_requests_total{kind=\"read\",outcome=\"UNAVAILABLE\"} 1",
@@ -32,6 +32,25 @@ async fn what_is_counted_is_shown_with_what_it_means() {
         "trefoil_nodes_alive 2",
     ] {
         assert!(metrics.lines().any(|found| found == line), "{line} is not in\n{metrics}");
+    }
+    assert_documented(&metrics);
+}
+
+/// Every exported metric is in the reference page, on a line that names its labels.
+fn assert_documented(metrics: &str) {
+    let page = include_str!("../../docs/metrics.md");
+    let mut row = "";
+    for line in metrics.lines() {
+        if let Some((name, _)) = line.strip_prefix("# TYPE ").and_then(|rest| rest.split_once(' ')) {
+            let name = format!("`{}`", name.trim_start_matches("trefoil_"));
+            let mut rows =
+                page.lines().filter(|row| row.starts_with(&format!("| {name} |")) || name.starts_with("`process_"));
+            row = rows.find(|row| row.contains(&name)).unwrap_or_else(|| panic!("docs/metrics.md lacks {name}"));
+        } else if let Some((_, labels)) = line.split_once('{').filter(|_| !line.starts_with('#')) {
+            for (label, _) in labels.split(',').filter_map(|pair| pair.split_once('=')) {
+                assert!(label == "le" || row.contains(&format!("`{label}`")), "{row} lacks the label {label}");
+            }
+        }
     }
 }
 

@@ -1,5 +1,5 @@
-//! The section `[backup]`: where backups go, how often, how fast. No credentials: those come by the usual chain of environment,
-//! profile, web identity and instance role, and are never a setting.
+//! The section `[backup]`: the bucket, the schedule and the throughput limits. Credentials are never a setting: they
+//! come from the AWS chain of environment, profile, web identity and instance role.
 
 use std::num::NonZeroU64;
 use std::time::Duration;
@@ -18,49 +18,46 @@ const LOG_EVERY_S: Number = number(
     5,
     3_600,
     60,
-    "seconds from one piece of the commit log in the bucket to the next; what a loss of the cluster can cost, beside \
-     replication.closed_behind_s",
+    "Interval between commit log uploads. The recovery point objective is this plus replication.closed_behind_s",
 );
 const EVERY_H: Number =
-    number("every_h", 0, 8_760, 24, "hours from one backup of everything to the next; 0 is only when asked for");
-const KEEP_DAYS: Number =
-    number("keep_days", 1, 36_500, 30, "what `trefoil backup prune` keeps: backups that are younger, and");
+    number("every_h", 0, 8_760, 24, "Interval between scheduled backups of the whole cluster; 0 disables them");
+const KEEP_DAYS: Number = number("keep_days", 1, 36_500, 30, "`trefoil backup prune` keeps backups younger than this");
 const KEEP_COUNT: Number = number(
     "keep_count",
     1,
     100_000,
     7,
-    "so many of the newest of everything, of each keyspace and of each table, however old",
+    "It also keeps this many of the newest backups of the cluster, of each keyspace and of each table",
 );
-const MIB_PER_S: Number = number("mib_per_s", 1, 1 << 20, 64, "moved to and from the bucket in a second, at most");
-const REQUESTS_AT_ONCE: Number = number("requests_at_once", 1, 1_024, 16, "requests under way at once");
+const MIB_PER_S: Number = number("mib_per_s", 1, 1 << 20, 64, "Throughput limit for uploads and downloads");
+const REQUESTS_AT_ONCE: Number = number("requests_at_once", 1, 1_024, 16, "Concurrent requests to the bucket");
 const ATTEMPT_S: Number = number(
     "attempt_s",
     1,
     600,
     30,
-    "seconds that one attempt of a request may take, beside the time that its bytes need at 64 KiB/s, and that nothing may come in its midst",
+    "Timeout of one request attempt, extended by its transfer time at 64 KiB/s; also the longest stall in a transfer",
 );
 const ABSENT_AFTER_S: Number = number(
     "absent_after_s",
     5,
     86_400,
     600,
-    "seconds after which a backup goes on without a node that is down or has no way to the bucket, if the others suffice",
+    "How long a backup waits for a node that is down or cannot reach the bucket, if the other replicas suffice",
 );
 const GIVE_UP_S: Number = number(
     "give_up_s",
     10,
     86_400,
     86_400,
-    "seconds after which a backup that is not complete has failed; a prune waits longer than that before it deletes",
+    "An incomplete backup fails after this long; a prune waits longer than this before it deletes",
 );
 
-const REGION: &str = "a region of the store, as \"eu-west-1\"";
-const BUCKET: &str = "the bucket, which must exist";
-const PREFIX: &str = "what all keys begin with, as \"trefoil/production\"";
-const ENDPOINT: &str =
-    "http:// or https://, a host and perhaps a port; left out: AWS_ENDPOINT_URL_S3, AWS_ENDPOINT_URL or AWS itself";
+const REGION: &str = "the object store's region, such as \"eu-west-1\"";
+const BUCKET: &str = "the name of an existing bucket";
+const PREFIX: &str = "a prefix for all object keys, such as \"trefoil/production\"";
+const ENDPOINT: &str = "an http:// or https:// URL with a host and an optional port";
 const ENCRYPTION: &str = "one of \"bucket-default\", \"sse-s3\", \"sse-kms\"";
 const KMS_KEY_ID: &str = "the id, ARN or alias of a KMS key";
 
@@ -196,8 +193,8 @@ fn encryption(section: &mut Section) -> Result<Encryption, Problem> {
 fn encryption_text(encryption: &Encryption) -> String {
     let key = encryption.kms_key_id().map(|key| format!("kms_key_id = {}\n", quoted(key)));
     format!(
-        "# Server-side encryption of every object: {ENCRYPTION}; default \"bucket-default\".\n\
-         # With \"sse-kms\", kms_key_id is {KMS_KEY_ID}; left out: the store's default key.\n\
+        "# Server-side encryption: {ENCRYPTION} (default \"bucket-default\").\n\
+         # With \"sse-kms\", kms_key_id is {KMS_KEY_ID} (default: the store's own key).\n\
          encryption = {}\n{}",
         quoted(encryption.mode()),
         key.unwrap_or_default()
@@ -209,12 +206,14 @@ pub(super) fn text(config: &BackupConfig) -> String {
     let endpoint = config.endpoint.as_ref().map(|endpoint| format!("endpoint = {}\n", quoted(endpoint)));
     format!(
         "[backup]\n\
-         # Where backups go: any S3-compatible store. Credentials are no settings: they come from the environment, the profile\n\
-         # or the role of the machine. endpoint: {ENDPOINT}.\n\
+         # Any S3-compatible store. Credentials come from the environment, the AWS profile or the machine's role.\n\
+         # Optional: endpoint, {ENDPOINT}\n\
+         # (default: AWS_ENDPOINT_URL_S3, then AWS_ENDPOINT_URL, then AWS).\n\
+         # Required: region and bucket, which must exist. prefix starts every object key (default: none).\n\
          {}region = {}\n\
          bucket = {}\n\
          prefix = {}\n\
-         # Whether the bucket stands in the path, as most stores other than AWS want it; default false.\n\
+         # Use path-style URLs, which most stores other than AWS need (default false).\n\
          path_style = {}\n",
         endpoint.unwrap_or_default(),
         quoted(&config.region),
@@ -245,5 +244,5 @@ pub(super) fn absent_text() -> String {
     let lines = text(&BackupConfig::to(example));
     let commented =
         lines.lines().map(|line| if line.starts_with('#') { format!("{line}\n") } else { format!("#{line}\n") });
-    "# Without this section there are no backups.\n".to_owned() + &commented.collect::<String>()
+    "# Backups are disabled without this section.\n".to_owned() + &commented.collect::<String>()
 }

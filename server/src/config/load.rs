@@ -24,8 +24,8 @@ use super::{
 const NAME_CHARS_MAX: usize = 64;
 
 const NAME: &str = "a name of 1 to 64 letters, digits, '-', '_' and '.'";
-const MEMBERS: &str = "a list of { address = \"127.0.0.1:9441\", region = \"local\", zone = \"a\" }, one for each node \
-                       that the cluster begins with";
+const MEMBERS: &str = "a list of { address = \"127.0.0.1:9441\", region = \"local\", zone = \"a\" }, one for each \
+                       initial node of the cluster";
 
 impl Config {
     /// Reads and checks a file. A relative `node.data_dir` is taken from the directory of the file.
@@ -113,7 +113,7 @@ fn node(mut section: Section, base: &Path) -> Result<NodeConfig, Problem> {
         ("http_address", http_address, [client_address, peer_address]),
     ] {
         if others.contains(&address) {
-            let reason = "client_address, peer_address and http_address must be three different ones".to_owned();
+            let reason = "client_address, peer_address and http_address must all differ".to_owned();
             return Err(section.wrong(key, &Value::String(address.to_string()), reason));
         }
     }

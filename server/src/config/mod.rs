@@ -1,12 +1,13 @@
-//! Every setting of a node: its unit, its range, its default, checked once.
+//! A node's settings: parsing, validation and defaults. `docs/settings.md` is generated from this module.
 //!
 //! ```text
-//!  node.toml ──section.rs: values in range, nothing unknown──► Config ──► store, limits, listeners, log
-//!                                          (settings.rs: the table of what there is)  └─► to_toml, which reads back
+//!  node.toml ──load.rs, section.rs──► Config ──► options of the store, limits, listeners, log
+//!              (ranges and defaults:    └──write.rs──► commented TOML that parses to the same Config
+//!               settings.rs, backup.rs)
 //! ```
 //!
-//! A setting that is unknown, missing or out of range is an error that names the file, the setting, the value and what
-//! would be right. Nothing is corrected silently, and nothing outside this module looks at the file.
+//! An unknown, missing or out-of-range setting is an error that names the file, the setting, the value and the valid
+//! values. Nothing is corrected silently, and no other module reads the file.
 
 mod backup;
 mod load;
@@ -266,7 +267,7 @@ pub enum Problem {
     #[error("cannot be read: {0}")]
     Unreadable(#[from] std::io::Error),
     /// It is not TOML.
-    #[error("line {line} is not TOML: {reason}")]
+    #[error("invalid TOML on line {line}: {reason}")]
     Syntax {
         /// Counted from 1.
         line: usize,
@@ -292,7 +293,7 @@ pub enum Problem {
         reason: String,
     },
     /// Something that is not a setting.
-    #[error("{setting} is not a setting; {section} has {known}")]
+    #[error("{setting} is not a setting; {section} accepts {known}")]
     Unknown {
         /// As it stands in the file, with its section.
         setting: String,

@@ -42,14 +42,14 @@ impl Section {
     /// A list of small tables, each as a section called `name[index]`.
     pub(super) fn tables(&mut self, key: &'static str, right: &str) -> Result<Vec<Section>, Problem> {
         let value = self.take(key).ok_or_else(|| self.missing(key, right))?;
-        let Value::Array(items) = value else { return Err(self.wrong(key, &value, right.to_owned())) };
+        let Value::Array(items) = value else { return Err(self.wrong(key, &value, format!("must be {right}"))) };
         let place = self.place(key);
         let section = |(index, item)| match item {
             Value::Table(table) => Ok(Section { name: format!("{place}[{index}]"), table, known: Vec::new() }),
             other => Err(Problem::Value {
                 setting: format!("{place}[{index}]"),
                 value: other.to_string(),
-                reason: right.to_owned(),
+                reason: format!("must be {right}"),
             }),
         };
         items.into_iter().enumerate().map(section).collect()
@@ -115,15 +115,14 @@ impl Section {
 
     /// Where to listen, or where another node does: on this machine only, as long as nothing is encrypted.
     pub(super) fn address(&mut self, key: &'static str, default: Option<SocketAddr>) -> Result<SocketAddr, Problem> {
-        const RIGHT: &str = "an IP address and a port, as in \"127.0.0.1:9440\"";
+        const RIGHT: &str = "an IP address and a port, such as \"127.0.0.1:9440\"";
         let Some(value) = self.take(key) else { return default.ok_or_else(|| self.missing(key, RIGHT)) };
         let address = value.as_str().and_then(|text| SocketAddr::from_str(text).ok());
         let address = address
             .filter(|address| address.port() != 0)
             .ok_or_else(|| self.wrong(key, &value, format!("must be {RIGHT}")))?;
         if !address.ip().is_loopback() {
-            let reason = "must be a loopback address, as 127.0.0.1: there is no TLS yet, so that nothing may be \
-                          reached from other machines";
+            let reason = "must be a loopback address such as 127.0.0.1, because TLS is not supported yet";
             return Err(self.wrong(key, &value, reason.to_owned()));
         }
         Ok(address)

@@ -1,5 +1,4 @@
-//! The numbers among the settings: what each means, its range, its default; and the settings of a file that says no more
-//! than it must.
+//! The numeric settings with their ranges, defaults and help, and the default of each section.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::thread::available_parallelism;
@@ -21,7 +20,7 @@ pub(super) struct Number {
     pub max: u64,
     /// What it is unless the file says otherwise.
     pub default: u64,
-    /// What it means, for the commented file.
+    /// Its help in the commented file and in `docs/settings.md`: sentences, without the final period.
     pub about: &'static str,
 }
 
@@ -31,44 +30,51 @@ pub(super) const fn number(key: &'static str, min: u64, max: u64, default: u64, 
 
 // More than twice the largest message of 20 MiB, so that no record needs more than half a segment.
 pub(super) const SEGMENT_MIB: Number =
-    number("segment_mib", 48, 1_024, 64, "size of a commit log segment; up to a quarter more, by node");
+    number("segment_mib", 48, 1_024, 64, "Size of a commit log segment; each node adds up to 25 %");
 pub(super) const LOG_KEPT_MIB: Number = number(
     "log_kept_mib",
     0,
     1 << 24,
     10 << 10,
-    "commit log that is kept because other replicas lack writes in it, or the backup lacks it; the oldest goes first",
+    "Commit log retained for lagging replicas and the backup archive; beyond it the oldest is removed",
 );
-pub(super) const MEMTABLE_MIB: Number =
-    number("memtable_mib", 8, 1 << 20, 256, "memory of all memtables; at half of it flushing begins");
-pub(super) const CACHE_MIB: Number = number("cache_mib", 8, 1 << 20, 256, "memory for decoded blocks of SSTables");
+pub(super) const MEMTABLE_MIB: Number = number(
+    "memtable_mib",
+    8,
+    1 << 20,
+    256,
+    "Memory for all memtables; flushing starts at half of it, and writes wait above it",
+);
+pub(super) const CACHE_MIB: Number =
+    number("cache_mib", 8, 1 << 20, 256, "Memory for the cache of decoded SSTable blocks");
 
 pub(super) const MIB_PER_S: Number = number(
     "mib_per_s",
     1,
     1 << 20,
     64,
-    "read in a second; up to four times as fast where that would not work off what waits in a minute",
+    "Read throughput; rises up to fourfold while the backlog exceeds a minute's work",
 );
 
 pub(super) const REPORT_MS: Number =
-    number("report_ms", 100, 60_000, 1_000, "milliseconds from one report of what a replica has to the next");
+    number("report_ms", 100, 60_000, 1_000, "Interval between replication reports to the other replicas");
 pub(super) const CLOSED_BEHIND_S: Number = number(
     "closed_behind_s",
     1,
     3_600,
     60,
-    "seconds after which a write that no replica has is refused; before it is raised stop the node for as long",
+    "Lag of the closed timestamp: an older write is refused unless some replica already has it. Before raising it, \
+     keep the node stopped for that long",
 );
 pub(super) const PURGE_AFTER_S: Number = number(
     "purge_after_s",
     1,
     1 << 20,
     600,
-    "seconds for which all replicas must have held a deletion before it may go; less only in tests",
+    "How long all replicas must have held a tombstone before it is purged; lower it only in tests",
 );
 pub(super) const FETCH_MIB_PER_S: Number =
-    number("fetch_mib_per_s", 1, 1 << 20, 16, "fetched in a second of what others have and this node lacks");
+    number("fetch_mib_per_s", 1, 1 << 20, 16, "Throughput limit for fetching missing data from other replicas");
 
 /// How many threads compact: half of the cores, but two, since one can be at a large compaction for long.
 pub(super) fn threads() -> Number {
@@ -79,7 +85,8 @@ pub(super) fn threads() -> Number {
         1,
         64,
         default,
-        "threads at most, more than one only where much waits; default: half of the cores, 2 to 8",
+        "Maximum concurrent compactions; several run only with a large backlog. The default is half the cores, from 2 \
+         to 8",
     )
 }
 
@@ -88,97 +95,84 @@ pub(super) const SCRUB_EVERY_DAYS: Number = number(
     0,
     3_650,
     30,
-    "each file is read again once in so many days and compared with its hash; 0 is never",
+    "Interval at which each SSTable is checked against its hash; 0 disables scrubbing",
 );
-pub(super) const SCRUB_MIB_PER_S: Number = number("mib_per_s", 1, 1 << 20, 4, "read in a second, at most");
+pub(super) const SCRUB_MIB_PER_S: Number = number("mib_per_s", 1, 1 << 20, 4, "Read throughput limit");
 
-pub(super) const DROPPED_KEPT_DAYS: Number = number("dropped_kept_days", 1, 3_650, 7, "so long such a snapshot stays");
+pub(super) const DROPPED_KEPT_DAYS: Number =
+    number("dropped_kept_days", 1, 3_650, 7, "Retention of these automatic snapshots");
 pub(super) const DROPPED_KEPT_MOST: Number =
-    number("dropped_kept_most", 1, 10_000, 100, "so many of them stay; of more the oldest goes, however young");
+    number("dropped_kept_most", 1, 10_000, 100, "Maximum number of them; beyond it the oldest is removed early");
 
 pub(super) const REQUESTS_IN_FLIGHT: Number =
-    number("requests_in_flight", 16, 1_000_000, 16_384, "requests of clients at once; more are refused");
+    number("requests_in_flight", 16, 1_000_000, 16_384, "Concurrent client requests; more are refused");
 pub(super) const REQUEST_MIB_IN_FLIGHT: Number =
-    number("request_mib_in_flight", 20, 1 << 16, 256, "their size together; more are refused");
+    number("request_mib_in_flight", 20, 1 << 16, 256, "Total size of concurrent client requests; more are refused");
 pub(super) const TIMEOUT_DEFAULT_MS: Number =
-    number("timeout_default_ms", 10, 600_000, 5_000, "deadline of requests that bring none");
+    number("timeout_default_ms", 10, 600_000, 5_000, "Timeout of a request that sets no deadline");
 pub(super) const TIMEOUT_MAX_MS: Number =
-    number("timeout_max_ms", 10, 600_000, 60_000, "no request takes longer, whatever it asks");
+    number("timeout_max_ms", 10, 600_000, 60_000, "Upper limit on any request's timeout");
 pub(super) const PAGE_ROWS_DEFAULT: Number =
-    number("page_rows_default", 1, 100_000, 5_000, "rows of a page that names no number");
+    number("page_rows_default", 1, 100_000, 5_000, "Rows per page if the request sets no limit");
 // A page holds at least one row, whose cells may together be as large as a mutation.
 pub(super) const PAGE_KIB_DEFAULT: Number =
-    number("page_kib_default", 4, 4_096, 1_024, "size of a page that names none, and the most one may ask");
-pub(super) const MUTATION_MIB_MAX: Number = number("mutation_mib_max", 1, 16, 16, "largest mutation of one partition");
+    number("page_kib_default", 4, 4_096, 1_024, "Default and maximum page size");
+pub(super) const MUTATION_MIB_MAX: Number = number("mutation_mib_max", 1, 16, 16, "Largest mutation of one partition");
 
-pub(super) const HINT_MIB_PER_NODE: Number = number(
-    "mib_per_node",
-    1,
-    1 << 20,
-    10_240,
-    "disk for the hints for one node; beyond it no more are written, and what the node misses it misses",
-);
+pub(super) const HINT_MIB_PER_NODE: Number =
+    number("mib_per_node", 1, 1 << 20, 10_240, "Disk space for hints per target node; beyond it no hints are written");
 pub(super) const HINT_WINDOW_S: Number = number(
     "window_s",
     1,
     604_800,
     10_800,
-    "no hints are written for a node while the oldest one that it has not got is older",
+    "Hint window: no hints are written for a node while its oldest undelivered hint is older",
 );
-pub(super) const HINT_KEPT_S: Number =
-    number("kept_s", 1, 31_536_000, 259_200, "hints that are older are not delivered any more");
+pub(super) const HINT_KEPT_S: Number = number("kept_s", 1, 31_536_000, 259_200, "Older hints expire undelivered");
 pub(super) const HINT_MIB_PER_S: Number =
-    number("mib_per_s", 1, 1 << 20, 16, "delivered to one node in a second, at most");
+    number("mib_per_s", 1, 1 << 20, 16, "Delivery throughput limit per target node; a hint counts as at least 1 KiB");
 pub(super) const HINT_QUEUE_MIB: Number =
-    number("queue_mib", 1, 1_024, 32, "memory for hints that wait to be written; what does not fit is not kept");
+    number("queue_mib", 1, 1_024, 32, "Memory for hints waiting to be written; hints that do not fit are dropped");
 
-pub(super) const VALUE_KIB_WARN: Number =
-    number("value_kib_warn", 1, 8192, 1024, "a value above this is written and told of");
-pub(super) const VALUE_KIB_MAX: Number = number("value_kib_max", 1, 8192, 8192, "a larger value is refused");
+pub(super) const VALUE_KIB_WARN: Number = number("value_kib_warn", 1, 8192, 1024, "Warn about a larger value");
+pub(super) const VALUE_KIB_MAX: Number = number("value_kib_max", 1, 8192, 8192, "Refuse a larger value");
 pub(super) const ROW_KIB_WARN: Number =
-    number("row_kib_warn", 1, 16_384, 4096, "a row above this is written or answered and told of");
+    number("row_kib_warn", 1, 16_384, 4096, "Warn when a larger row is written or read");
 pub(super) const ROW_KIB_MAX: Number =
-    number("row_kib_max", 1, 16_384, 16_384, "a row of which one mutation writes more is refused");
-pub(super) const KEY_BYTES_WARN: Number = number(
-    "key_bytes_warn",
-    1,
-    65_535,
-    4096,
-    "a partition or clustering key above this is told of; 65535 are possible",
-);
+    number("row_kib_max", 1, 16_384, 16_384, "Refuse a mutation that writes more to one row");
+pub(super) const KEY_BYTES_WARN: Number =
+    number("key_bytes_warn", 1, 65_535, 4096, "Warn about a larger partition or clustering key");
 pub(super) const PARTITION_MIB_WARN: Number =
-    number("partition_mib_warn", 1, 1_048_576, 128, "a partition above this in one SSTable is told of");
+    number("partition_mib_warn", 1, 1_048_576, 128, "Warn about a larger partition in one SSTable");
 pub(super) const PARTITION_ROWS_WARN: Number =
-    number("partition_rows_warn", 1, 1_000_000_000, 500_000, "a partition of more rows in one SSTable is told of");
+    number("partition_rows_warn", 1, 1_000_000_000, 500_000, "Warn about a partition with more rows in one SSTable");
 pub(super) const TOMBSTONES_WARN: Number =
-    number("tombstones_warn", 1, 1_000_000_000, 1000, "a page that meets more is told of");
+    number("tombstones_warn", 1, 1_000_000_000, 1000, "Warn when a page skips more tombstones");
 pub(super) const TOMBSTONES_MAX: Number = number(
     "tombstones_max",
     1,
     1_000_000_000,
     100_000,
-    "a page that skips more is an error; a scan continues on its next page",
+    "Fail a read that skips more in one page; a scan ends its page instead",
 );
 pub(super) const RANGES_MAX: Number =
-    number("ranges_max", 1, 100_000, 1000, "a read of more clustering ranges is refused");
+    number("ranges_max", 1, 100_000, 1000, "Refuse a read with more clustering ranges");
 pub(super) const BATCH_MUTATIONS_WARN: Number =
-    number("batch_mutations_warn", 1, 1_000_000, 1000, "a batch of more is told of");
+    number("batch_mutations_warn", 1, 1_000_000, 1000, "Warn about a batch with more mutations");
 pub(super) const BATCH_MUTATIONS_MAX: Number =
-    number("batch_mutations_max", 1, 1_000_000, 20_000, "a batch of more is refused");
-pub(super) const BATCH_KIB_WARN: Number = number("batch_kib_warn", 1, 20_480, 5120, "a larger batch is told of");
-pub(super) const KEYSPACES_MAX: Number =
-    number("keyspaces_max", 1, 1000, 100, "with this many in the cluster no more are created");
-pub(super) const TABLES_MAX: Number =
-    number("tables_max", 1, 5000, 1000, "with so many in the cluster no more are made");
+    number("batch_mutations_max", 1, 1_000_000, 20_000, "Refuse a batch with more mutations");
+pub(super) const BATCH_KIB_WARN: Number = number("batch_kib_warn", 1, 20_480, 5120, "Warn about a larger batch");
+pub(super) const KEYSPACES_MAX: Number = number("keyspaces_max", 1, 1000, 100, "Maximum keyspaces in the cluster");
+pub(super) const TABLES_MAX: Number = number("tables_max", 1, 5000, 1000, "Maximum tables in the cluster");
 pub(super) const TABLES_PER_KEYSPACE_MAX: Number =
-    number("tables_per_keyspace_max", 1, 5000, 500, "with so many in a keyspace no more are made in it");
-pub(super) const COLUMNS_MAX: Number = number("columns_max", 1, 1000, 500, "a table of more is not made");
+    number("tables_per_keyspace_max", 1, 5000, 500, "Maximum tables in a keyspace");
+pub(super) const COLUMNS_MAX: Number = number("columns_max", 1, 1000, 500, "Maximum columns in a table");
 
 /// The setting `node.runtimes`, whose default depends on the machine.
 pub(super) fn runtimes() -> Number {
     let cores = available_parallelism().map_or(1, usize::from);
     let default = (cores / 2).clamp(1, 64) as u64;
-    number("runtimes", 1, 64, default, "threads that serve requests; default: half of the cores")
+    number("runtimes", 1, 64, default, "Threads that serve requests; the default is half the cores")
 }
 
 /// Where a node listens unless its file says otherwise: for clients, for peers, for HTTP.

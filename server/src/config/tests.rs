@@ -36,12 +36,12 @@ fn the_least_file_has_the_defaults() {
     assert_eq!(config.store().segment_bytes, 64 << 20);
 }
 
-/// Whoever sets no guardrail has those that the page for operators shows. Each is there to be met: it lies below what
-/// its setting can be, or is the most that there can be of anything.
+/// The defaults are those of the reference page. Each can be reached: it is below its setting's maximum, or is a hard
+/// limit of the store.
 #[test]
 fn every_guardrail_is_on_by_default() {
-    let page = include_str!("../../../docs/operations.md");
-    let section = page.split("\n[guardrails]\n").nth(1).and_then(|rest| rest.split("\n[").next()).unwrap();
+    let page = include_str!("../../../docs/settings.md");
+    let section = page.split("\n[guardrails]\n").nth(1).and_then(|rest| rest.split("\n```").next()).unwrap();
     let shown = section.lines().filter(|line| !line.is_empty() && !line.starts_with('#')).count();
     let defaults = parse(LEAST).unwrap().guardrails;
     assert_eq!(parse(&format!("{LEAST}\n[guardrails]\n{section}\n")).unwrap().guardrails, defaults);
@@ -125,8 +125,8 @@ fn a_wrong_setting_is_named() {
         (
             "storage",
             "memtables_mib = 64",
-            "storage.memtables_mib is not a setting; storage has segment_mib, log_kept_mib, memtable_mib, cache_mib, \
-             huge_pages",
+            "storage.memtables_mib is not a setting; storage accepts segment_mib, log_kept_mib, memtable_mib, \
+             cache_mib, huge_pages",
         ),
         ("snapshots", "before_drop = 1", "snapshots.before_drop = 1: must be true or false"),
         (
@@ -145,7 +145,8 @@ fn a_wrong_setting_is_named() {
         (
             "tls",
             "key = \"k\"",
-            "tls is not a setting; the file has cluster, node, storage, compaction, scrub, replication, snapshots, hints, backup, limits, guardrails, log",
+            "tls is not a setting; the file accepts cluster, node, storage, compaction, scrub, replication, \
+             snapshots, hints, backup, limits, guardrails, log",
         ),
     ];
     for (section, line, expected) in cases {
@@ -165,13 +166,13 @@ fn a_wrong_beginning_is_named() {
             "cluster.vnodes = 1000: must be a power of two from 1 to 65536",
         ),
         ("name = \"c\"", "name = \"c\"\nvnodes = 131072", "cluster.vnodes = 131072: must be a power of two"),
-        ("name = \"c\"", "name = c", "line 3 is not TOML: "),
+        ("name = \"c\"", "name = c", "invalid TOML on line 3: "),
         (
             "[{ address = \"127.0.0.1:9441\", region = \"r\", zone = \"a\" }]",
             "[]",
             "cluster.initial_members = []: must be a list of { address = ",
         ),
-        ("[{ address = \"127.0.0.1:9441\",", "[3, {", "cluster.initial_members[0] = 3: a list of { address = "),
+        ("[{ address = \"127.0.0.1:9441\",", "[3, {", "cluster.initial_members[0] = 3: must be a list of { address = "),
         (
             "127.0.0.1:9441",
             "node-1:9441",
@@ -185,8 +186,8 @@ fn a_wrong_beginning_is_named() {
         (
             "127.0.0.1:9441",
             "10.0.0.1:9441",
-            "cluster.initial_members[0].address = \"10.0.0.1:9441\": must be a loopback address, as 127.0.0.1: there is \
-             no TLS yet",
+            "cluster.initial_members[0].address = \"10.0.0.1:9441\": must be a loopback address such as 127.0.0.1, \
+             because TLS is not supported yet",
         ),
         ("zone = \"a\" }", "zone = \"a\", rack = 1 }", "cluster.initial_members[0].rack is not a setting"),
         (
@@ -203,7 +204,7 @@ fn a_wrong_beginning_is_named() {
         (
             "zone = \"a\"\n",
             "zone = \"a\"\nhttp_address = \"127.0.0.1:9440\"",
-            "node.http_address = \"127.0.0.1:9440\": client_address, peer_address and http_address must be three",
+            "node.http_address = \"127.0.0.1:9440\": client_address, peer_address and http_address must all differ",
         ),
         ("[node]", "[[node]]", "node = [{ data_dir = \"data\", region = \"r\", zone = \"a\" }]: is a section"),
     ];
@@ -227,10 +228,9 @@ fn the_file_is_named() {
     assert_eq!(Config::load(&file).unwrap().node.data_dir, directory.path().join("data"));
 }
 
-/// The page for operators shows every setting once; it is printed here, so that it cannot differ.
+/// Each section of the commented file is a block of the reference page.
 #[test]
-fn the_page_for_operators_shows_this_file() {
-    let page = include_str!("../../../docs/operations.md");
+fn the_settings_page_is_up_to_date() {
     let member = |index: u16, zone: &str| MemberConfig {
         address: ([127, 0, 0, 1], 9441 + 10 * index).into(),
         zone: Zone { region: "local".to_owned(), name: zone.to_owned() },
@@ -248,6 +248,13 @@ fn the_page_for_operators_shows_this_file() {
         http_address: ([127, 0, 0, 1], 9442).into(),
         runtimes: 1,
     };
-    let text = Config::of_member(cluster, node).to_toml();
-    assert!(page.contains(&format!("```toml\n{text}```\n")), "docs/operations.md must show this:\n{text}");
+    let mut config = Config::of_member(cluster, node);
+    // Its default depends on the machine.
+    config.compaction.threads = 2;
+    let text = config.to_toml();
+    let block = |section: &str| {
+        let header = section.lines().find_map(|line| line.trim_start_matches('#').strip_prefix('[')).unwrap();
+        (header.trim_end_matches(']').to_owned(), format!("```toml\n{}\n```\n", section.trim_end()))
+    };
+    crate::generated_page::check("settings.md", text.split("\n\n").map(block));
 }

@@ -1,4 +1,4 @@
-//! From a [`Config`] to the text of a file, with every setting explained. Reading it gives the same [`Config`].
+//! Writes a [`Config`] as TOML with a comment on every setting. Parsing the text gives the same [`Config`].
 
 use toml::Value;
 
@@ -12,6 +12,9 @@ use super::{
     CompactionConfig, Config, GuardrailsConfig, HintsConfig, LimitsConfig, ReplicationConfig, ScrubConfig,
     SnapshotsConfig,
 };
+
+/// Comments are wrapped at this width.
+const COMMENT_CHARS_MAX: usize = 120;
 
 impl Config {
     /// The text of a file that says this.
@@ -36,12 +39,11 @@ impl Config {
     fn cluster_text(&self) -> String {
         let mut text = format!(
             "[cluster]\n\
-             # For people.\n\
+             # Required. Up to 64 letters, digits, '-', '_' and '.', like the names of regions and zones.\n\
              name = {}\n\
-             # A power of two from 1 to 65536; fixed for ever when the cluster begins; default 1024.\n\
+             # Token ranges in the ring, fixed at bootstrap (a power of two from 1 to 65536, default 1024).\n\
              vnodes = {}\n\
-             # The nodes that the cluster begins with, the same list in the same order on each of them;\n\
-             # `address` is the peer_address.\n\
+             # Required. The same list, in the same order, on every node; `address` is the node's peer_address.\n\
              initial_members = [\n",
             quoted(&self.cluster.name),
             self.cluster.vnodes.count()
@@ -61,11 +63,12 @@ impl Config {
         let node = &self.node;
         format!(
             "[node]\n\
-             # Relative to the directory of this file.\n\
+             # Required. A relative path starts at the directory of this file.\n\
              data_dir = {}\n\
+             # Required. The node's region and availability zone (Cassandra's datacenter and rack).\n\
              region = {}\n\
              zone = {}\n\
-             # Loopback only, since there is no TLS yet. Defaults: ports 9440, 9441 and 9442 of 127.0.0.1.\n\
+             # Loopback only, because TLS is not supported yet (default ports 9440, 9441 and 9442 on 127.0.0.1).\n\
              client_address = \"{}\"\n\
              peer_address = \"{}\"\n\
              http_address = \"{}\"\n\
@@ -87,17 +90,16 @@ impl Config {
             + &line(&LOG_KEPT_MIB, storage.log_kept_mib)
             + &line(&MEMTABLE_MIB, storage.memtable_mib)
             + &line(&CACHE_MIB, storage.cache_mib)
-            + "# true or false; default false: memory in pages of 2 MiB; a large cache is read faster, \
-               writes wait for each new page.\n"
+            + "# Allow transparent huge pages (default false).\n"
             + &format!("huge_pages = {}\n", storage.huge_pages)
     }
 
     fn log_text(&self) -> String {
         format!(
             "[log]\n\
-             # error, warn, info, debug or trace; default info.\n\
+             # error, warn, info, debug or trace (default info).\n\
              level = \"{}\"\n\
-             # text or json, one line per event, to standard error; default text.\n\
+             # text or json; one line per event on standard error (default text).\n\
              format = \"{}\"\n",
             self.log.level.as_str().to_ascii_lowercase(),
             self.log.format
@@ -111,7 +113,7 @@ fn replication_text(replication: &ReplicationConfig) -> String {
         + &line(&settings::CLOSED_BEHIND_S, replication.closed_behind_s)
         + &line(&settings::PURGE_AFTER_S, replication.purge_after_s)
         + &line(&settings::FETCH_MIB_PER_S, replication.fetch_mib_per_s)
-        + "# true or false; default false: start and vote without the nodes that do not answer. Only if those are lost permanently.\n"
+        + "# Start and vote without the nodes that do not answer; only if they are lost permanently (default false).\n"
         + &format!("start_alone = {}\n", replication.start_alone)
 }
 
@@ -130,7 +132,7 @@ fn scrub_text(scrub: &ScrubConfig) -> String {
 fn snapshots_text(snapshots: &SnapshotsConfig) -> String {
     format!(
         "[snapshots]\n\
-         # true or false; default true: the data of a table that is dropped or truncated is kept in a snapshot first.\n\
+         # Take a snapshot of a table before it is dropped or truncated (default true).\n\
          before_drop = {}\n",
         snapshots.before_drop
     ) + &line(&DROPPED_KEPT_DAYS, snapshots.dropped_kept_days)
@@ -178,11 +180,19 @@ fn guardrails_text(guardrails: &GuardrailsConfig) -> String {
         + &line(&settings::COLUMNS_MAX, guardrails.columns_max)
 }
 
-/// A number with what it means; a default of 0 is one that the meaning tells.
+/// A numeric setting under its help. A default of 0 is not printed: it stands for one that the help describes.
 pub(super) fn line(number: &Number, value: u64) -> String {
     let Number { key, min, max, default, about } = number;
-    let default = if *default == 0 { String::new() } else { format!("; default {default}") };
-    format!("# {min} to {max}{default}: {about}.\n{key} = {value}\n")
+    let default = if *default == 0 { String::new() } else { format!(", default {default}") };
+    let range = format!("({min} to {max}{default}).");
+    let mut lines = vec!["#".to_owned()];
+    for word in about.split(' ').chain([range.as_str()]) {
+        match lines.last_mut() {
+            Some(line) if line.len() + 1 + word.len() <= COMMENT_CHARS_MAX => *line += &format!(" {word}"),
+            _ => lines.push(format!("# {word}")),
+        }
+    }
+    format!("{}\n{key} = {value}\n", lines.join("\n"))
 }
 
 pub(super) fn quoted(text: &str) -> String {

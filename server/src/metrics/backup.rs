@@ -1,4 +1,4 @@
-//! What goes to the backups.
+//! Metrics of backups and commit log archiving.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -55,20 +55,24 @@ pub(super) fn look_at(archive: Option<&Archive>) {
 
 /// What they mean.
 pub(super) fn describe() {
-    describe_gauge!(RPO_SECONDS, Unit::Seconds, "Age of the newest write that a loss of the cluster now might cost");
-    describe_gauge!(RPO_MAX_SECONDS, Unit::Seconds, "More than this is too much");
-    describe_gauge!(NEWEST_SECONDS, Unit::Seconds, "Age of the newest complete backup of everything");
-    describe_gauge!(NEWEST_MAX_SECONDS, Unit::Seconds, "More than this is too much");
-    describe_gauge!(FILES_WAITING, "SSTables that are not in the backup bucket yet");
+    describe_gauge!(
+        RPO_SECONDS,
+        Unit::Seconds,
+        "Recovery point: age of the oldest write that losing the whole cluster now could lose"
+    );
+    describe_gauge!(RPO_MAX_SECONDS, Unit::Seconds, "Alert threshold for the recovery point");
+    describe_gauge!(NEWEST_SECONDS, Unit::Seconds, "Age of the newest complete backup of the whole cluster");
+    describe_gauge!(NEWEST_MAX_SECONDS, Unit::Seconds, "Alert threshold for that backup's age: twice backup.every_h");
+    describe_gauge!(FILES_WAITING, "SSTables waiting to be uploaded");
     describe_counter!(FILES, "SSTables uploaded");
-    describe_counter!(FILE_BYTES, Unit::Bytes, "SSTables uploaded");
-    describe_counter!(PIECES, "Pieces of the commit log uploaded");
-    describe_counter!(PIECE_BYTES, Unit::Bytes, "Pieces of the commit log uploaded");
-    describe_counter!(GAPS, "Stretches of the commit log that went before they were archived");
-    describe_counter!(FAILURES, "Steps of backing up that failed and were tried again");
-    describe_counter!(REQUESTS, "Requests to the bucket, retries among them, by kind");
-    describe_counter!(REQUEST_FAILURES, "Requests to the bucket that failed, by kind");
-    describe_counter!(REQUEST_RETRIES, "Requests to the bucket that were made again, by kind");
-    describe_counter!(REQUEST_BYTES, Unit::Bytes, "Objects moved: by PUT to the bucket, by GET from it");
-    describe_counter!(JOBS, "Backups that this node saw to and that are over, by how they ended");
+    describe_counter!(FILE_BYTES, Unit::Bytes, "Size of the SSTables uploaded");
+    describe_counter!(PIECES, "Commit log chunks uploaded");
+    describe_counter!(PIECE_BYTES, Unit::Bytes, "Size of the commit log chunks uploaded");
+    describe_counter!(GAPS, "Gaps in the archive: commit log removed before it was archived");
+    describe_counter!(FAILURES, "Backup steps that failed and were retried");
+    describe_counter!(REQUESTS, "Bucket requests including retries, by `call`: GET, HEAD, PUT, LIST or DELETE");
+    describe_counter!(REQUEST_FAILURES, "Failed bucket requests, by `call`");
+    describe_counter!(REQUEST_RETRIES, "Retried bucket requests, by `call`");
+    describe_counter!(REQUEST_BYTES, Unit::Bytes, "Object bytes uploaded and downloaded, by `call`");
+    describe_counter!(JOBS, "Backups that this node coordinated, by `end`: complete or failed");
 }

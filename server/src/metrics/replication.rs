@@ -1,4 +1,4 @@
-//! What replicas know of each other.
+//! Metrics of replication reports, repair and rebuilds.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -75,32 +75,29 @@ fn look_at_keyspaces<'a>(summaries: impl Iterator<Item = (&'a str, &'a Summary)>
 
 /// What they mean.
 pub(super) fn describe() {
-    describe_counter!(REPORTS, "Reports of what this node has, sent to other replicas");
-    describe_counter!(REPORT_BYTES, Unit::Bytes, "Reports of what this node has, sent to other replicas");
-    describe_counter!(VNODES_TOLD, "Vnodes of a keyspace that had changed and were told of in reports");
-    describe_counter!(TOO_LATE, "Records that came after this node had promised to take nothing so old");
-    describe_counter!(FETCHED, "Records that were missing here and came from another replica's log");
-    describe_counter!(COMPARED_BYTES, Unit::Bytes, "Data that was read to compare this replica with another");
-    describe_counter!(ADOPTED, "Vnodes that lacked writes no log had, compared with another replica and made whole");
-    describe_counter!(
-        REBUILT,
-        "Vnodes of a keyspace of which something was lost here, and that came anew from the others"
-    );
-    describe_gauge!(WITHDRAWN, "Vnodes of a keyspace of which something was lost here, and that wait to come anew");
-    describe_gauge!(WITHHELD, "Vnodes of a keyspace that are not read here, since others have what is missing");
-    describe_gauge!(HOLES, "Writes that other replicas have and this one lacks");
-    describe_gauge!(VNODES_BEHIND, "Vnodes of a keyspace in which it lacks any");
-    describe_gauge!(LAG_SECONDS, Unit::Seconds, "Age of what is known to be on all replicas, in the worst vnode");
-    describe_gauge!(PURGE_LAG_SECONDS, Unit::Seconds, "Age of deletions that may go, in the worst vnode");
-    describe_gauge!(KEYSPACE_HOLES, "Writes that other replicas have and this one lacks, by keyspace");
+    describe_counter!(REPORTS, "Replication reports sent");
+    describe_counter!(REPORT_BYTES, Unit::Bytes, "Size of the replication reports sent");
+    describe_counter!(VNODES_TOLD, "Changed vnodes included in replication reports");
+    describe_counter!(TOO_LATE, "Mutations refused as older than the closed timestamp");
+    describe_counter!(FETCHED, "Missing mutations fetched from another replica's commit log");
+    describe_counter!(COMPARED_BYTES, Unit::Bytes, "Bytes read to compare vnodes with another replica");
+    describe_counter!(ADOPTED, "Vnodes repaired row by row because no commit log had the missing mutations");
+    describe_counter!(REBUILT, "Vnodes rebuilt from other replicas after local data loss");
+    describe_gauge!(WITHDRAWN, "Vnodes awaiting rebuild after local data loss");
+    describe_gauge!(WITHHELD, "Vnodes that serve no reads here until they are rebuilt or caught up");
+    describe_gauge!(HOLES, "Mutations that another replica has and this one is missing");
+    describe_gauge!(VNODES_BEHIND, "Vnodes with missing mutations");
+    describe_gauge!(LAG_SECONDS, Unit::Seconds, "Age of the reconciled watermark in the worst vnode");
+    describe_gauge!(PURGE_LAG_SECONDS, Unit::Seconds, "Age that a tombstone needs to be purged, in the worst vnode");
+    describe_gauge!(KEYSPACE_HOLES, "Missing mutations, by `keyspace`");
     describe_gauge!(
         KEYSPACE_LAG_SECONDS,
         Unit::Seconds,
-        "Age of what is known to be on all replicas, in the worst vnode of a keyspace"
+        "Age of the reconciled watermark in the worst vnode, by `keyspace`"
     );
     describe_gauge!(
         KEYSPACE_PURGE_LAG_SECONDS,
         Unit::Seconds,
-        "Age of deletions that may go, in the worst vnode of a keyspace"
+        "Age that a tombstone needs to be purged, by `keyspace`"
     );
 }
