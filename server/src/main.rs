@@ -1,9 +1,11 @@
 //! The binary `trefoild`: a node, or a cluster of nodes for developers.
 
+use std::io::{ErrorKind, Write};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory, Parser, Subcommand};
+use clap_complete::Shell;
 use trefoil_server::allocator;
 use trefoil_server::dev::{self, DevOptions};
 use trefoil_server::serve::{self, StopWhen};
@@ -11,7 +13,7 @@ use trefoil_server::serve::{self, StopWhen};
 #[global_allocator]
 static ALLOCATOR: allocator::shelf::Allocator = allocator::shelf::Allocator;
 
-/// A node of Trefoil, a replicated wide-column store.
+/// The server of Trefoil, a replicated wide-column store.
 #[derive(Parser)]
 #[command(name = "trefoild", version)]
 struct Arguments {
@@ -21,21 +23,30 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Runs one node until SIGTERM or ctrl-C, which it answers with exit code 0 once everything is in files.
+    /// Run one node.
+    ///
+    /// On SIGTERM or Ctrl-C the node finishes its requests, flushes its memtables and exits with code 0.
     Serve {
-        /// The settings; docs/operations.md shows all of them.
+        /// The settings file (TOML); see docs/settings.md.
         #[arg(long, value_name = "FILE")]
         config: PathBuf,
-        /// Stop, too, when standard input ends: for whoever starts nodes as children.
+        /// Also stop when standard input closes. For programs that start nodes as child processes.
         #[arg(long, hide = true)]
         until_input_ends: bool,
     },
-    /// Runs a cluster on this machine, for developers: each node is a child process. Ctrl-C stops it; the next start goes
-    /// on with its data.
+    /// Run a local cluster for development.
+    ///
+    /// Each node is a child process. Ctrl-C stops the cluster; the next start reuses its data.
     #[command(
         after_help = "EXAMPLES:\n  trefoild dev --demo\n  trefoild dev --dir /tmp/six --nodes-per-zone 2 --port 9500"
     )]
     Dev(DevOptions),
+    /// Print a shell completion script.
+    #[command(after_help = "EXAMPLES:\n  source <(trefoild completions bash)")]
+    Completions {
+        /// The shell that will load the script.
+        shell: Shell,
+    },
 }
 
 fn main() -> ExitCode {
@@ -46,6 +57,7 @@ fn main() -> ExitCode {
             serve::serve(&config, stop_when).map_err(|error| error.to_string())
         }
         Command::Dev(options) => dev::run(&options).map_err(|error| error.to_string()),
+        Command::Completions { shell } => print_completions(shell),
     };
     match done {
         Ok(()) => ExitCode::SUCCESS,
@@ -53,6 +65,16 @@ fn main() -> ExitCode {
             say(&error);
             ExitCode::FAILURE
         }
+    }
+}
+
+fn print_completions(shell: Shell) -> Result<(), String> {
+    // Buffered, because the generator panics if a write fails.
+    let mut script = Vec::new();
+    clap_complete::generate(shell, &mut Arguments::command(), "trefoild", &mut script);
+    match std::io::stdout().write_all(&script) {
+        Err(error) if error.kind() != ErrorKind::BrokenPipe => Err(format!("cannot write to standard output: {error}")),
+        _ => Ok(()),
     }
 }
 

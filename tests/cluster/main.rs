@@ -30,6 +30,7 @@ mod compaction;
 mod counters;
 mod damaged;
 mod dev;
+mod dev_commands;
 mod disk_full;
 mod door;
 mod flights;

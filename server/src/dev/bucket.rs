@@ -27,7 +27,7 @@ pub(super) async fn serve(directory: &Path, first_port: u16) -> Result<LocalS3, 
     let taken = |source| DevError::BucketTaken { port: address.port(), source };
     let listener = TcpListener::bind(address).await.map_err(taken)?;
     let root = directory.join("s3");
-    LocalS3::make_bucket(&root, BUCKET).map_err(io_error("make", &root))?;
+    LocalS3::make_bucket(&root, BUCKET).map_err(io_error("create", &root))?;
     let credentials = Credentials { access_key: ACCESS_KEY.to_owned(), secret_key: SECRET_KEY.to_owned() };
     LocalS3::serve(listener, &root, &credentials, None).map_err(io_error("serve", &root))
 }
@@ -46,7 +46,7 @@ pub(super) fn settings(first_port: u16) -> BackupConfig {
 /// How it is used, in a line.
 pub(super) fn about(first_port: u16) -> String {
     format!(
-        "backups go to s3://{BUCKET} at http://{}, which this command serves; for tools: AWS_ACCESS_KEY_ID={ACCESS_KEY} \
+        "backups go to s3://{BUCKET} on the local S3 server http://{}; credentials: AWS_ACCESS_KEY_ID={ACCESS_KEY} \
          AWS_SECRET_ACCESS_KEY={SECRET_KEY}",
         address(first_port)
     )

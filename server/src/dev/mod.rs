@@ -1,21 +1,22 @@
-//! `trefoild dev`: a cluster of child processes on one machine, for developers.
+//! `trefoild dev`: a development cluster of child processes on one machine.
 //!
 //! ```text
-//!   DIR/dev.toml            the shape, which cannot change once the cluster is born
-//!   DIR/node-1/node.toml    settings, written once; what stands there counts
-//!             /node.log     what the node logs, over all its runs
-//!             /data         its data
-//!   DIR/s3                the bucket that the nodes back up to, served by the parent
+//!   DIR/dev.toml            zones, nodes and port; fixed once the cluster has bootstrapped
+//!   DIR/node-1/node.toml    settings; written once, so edits are kept
+//!             /node.log     the node's log, appended to by every run
+//!             /data         its data directory
+//!   DIR/s3                  the backup bucket, served by the parent process
 //! ```
 //!
-//! Each child is `trefoild serve`, as it would be on a machine of its own, in a process group of its own: ctrl-C reaches
-//! only the parent. It stops its children by closing their standard input, so that they end with it, however it ends.
-//! A child that ends by itself is reported and never started again: whoever kills a node wants to see what happens then.
+//! Each child runs `trefoild serve` in its own process group, so Ctrl-C reaches only the parent. The parent stops its
+//! children by closing their standard input, so they exit with it even if it is killed. A child that exits is reported
+//! and never restarted: a developer who kills a node wants to see the effect.
 
 #[cfg(feature = "dev-s3")]
 mod bucket;
 mod child;
 mod demo;
+mod next_steps;
 mod shape;
 #[cfg(test)]
 mod tests;
@@ -34,6 +35,9 @@ use shape::{Place, Shape};
 use crate::http;
 use crate::signal::StopSignals;
 
+/// The client port of the first node, and the default endpoint of `trefoil`.
+const DEFAULT_PORT: u16 = 9440;
+
 /// How long the nodes may take until they serve.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -46,20 +50,20 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 /// The command line of `trefoild dev`.
 #[derive(Debug, Clone, Args)]
 pub struct DevOptions {
-    /// Where settings, logs and data are kept.
+    /// Directory for the settings, logs and data of all nodes.
     #[arg(long, value_name = "DIR", default_value = "trefoil-dev")]
     pub dir: PathBuf,
-    /// Zones; each holds one copy of all data.
+    /// Number of zones; each holds one replica of all data.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=26))]
     pub zones: u16,
-    /// Nodes that share the data of each zone.
+    /// Number of nodes in each zone.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=100))]
     pub nodes_per_zone: u16,
-    /// Client port of the first node; node i adds 10 i, its peer port is the next one, its HTTP port the one after that. The
-    /// ninth after the first is that of the S3 that they back up to.
-    #[arg(long, default_value_t = 9440, value_parser = clap::value_parser!(u16).range(1..))]
+    /// Client port of the first node. Its peer port is PORT+1 and its HTTP port PORT+2; each further node adds 10. The
+    /// local S3 server for backups listens on PORT+9.
+    #[arg(long, default_value_t = DEFAULT_PORT, value_parser = clap::value_parser!(u16).range(1..))]
     pub port: u16,
-    /// Load a sample of real flights into the table demo.flights, read it back, and stay up.
+    /// Load 3,007 sample flights into the table demo.flights.
     #[arg(long)]
     pub demo: bool,
 }
@@ -68,7 +72,10 @@ pub struct DevOptions {
 #[derive(Debug, thiserror::Error)]
 pub enum DevError {
     /// The directory holds a cluster of another shape.
-    #[error("{} holds a cluster of {found}, not of {asked}; ask for the same, or choose another --dir", directory.display())]
+    #[error(
+        "{} holds a cluster created with {found}, not {asked}; use the same options, or choose another --dir",
+        directory.display()
+    )]
     Shape {
         /// The directory.
         directory: PathBuf,
@@ -78,7 +85,7 @@ pub enum DevError {
         asked: Shape,
     },
     /// More nodes than ports.
-    #[error("{nodes} nodes from --port {port} on need ports up to {last}, but there is none above 65535")]
+    #[error("with --port {port} the cluster needs ports up to {last}, but the highest is 65535; choose a lower --port")]
     Ports {
         /// How many.
         nodes: u32,
@@ -88,7 +95,10 @@ pub enum DevError {
         last: u32,
     },
     /// Somebody else listens there.
-    #[error("port {port} is taken ({what} of node {node}): {source}; stop what uses it, or choose another --port")]
+    #[error(
+        "port {port} is in use ({what} of node {node}): {source}; stop the program that uses it, or choose another \
+         --port"
+    )]
     Taken {
         /// The port.
         port: u16,
@@ -100,7 +110,9 @@ pub enum DevError {
         source: io::Error,
     },
     /// Somebody else listens where the bucket is to be.
-    #[error("port {port} is taken (S3 for backups): {source}; stop what uses it, or choose another --port")]
+    #[error(
+        "port {port} is in use (S3 for backups): {source}; stop the program that uses it, or choose another --port"
+    )]
     BucketTaken {
         /// The port.
         port: u16,
@@ -118,7 +130,7 @@ pub enum DevError {
         source: io::Error,
     },
     /// A node ended instead of serving.
-    #[error("node {node} ended before it served ({status}); its log {} ends with:\n{tail}", log.display())]
+    #[error("node {node} exited during startup ({status}); its log {} ends with:\n{tail}", log.display())]
     Ended {
         /// Which.
         node: u32,
@@ -130,7 +142,7 @@ pub enum DevError {
         tail: String,
     },
     /// A node took too long.
-    #[error("node {node} does not serve after {seconds} s ({reason}); its log {} ends with:\n{tail}", log.display())]
+    #[error("node {node} is not serving after {seconds} s ({reason}); its log {} ends with:\n{tail}", log.display())]
     Slow {
         /// Which.
         node: u32,
@@ -157,7 +169,7 @@ pub enum DevError {
     #[error("the demo failed: {0}")]
     Demo(#[from] trefoil_client::Error),
     /// The sample's schema is wrong.
-    #[error("the demo's schema is wrong: {0}")]
+    #[error("the demo's schema is invalid: {0}")]
     Schema(#[from] trefoil::Error),
     /// The sample reads back as something else.
     #[error("the demo wrote {written} rows and read back {read}")]
@@ -172,12 +184,13 @@ pub enum DevError {
 /// Runs a cluster until it is told to stop.
 pub fn run(options: &DevOptions) -> Result<(), DevError> {
     let built = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
-    let runtime = built.map_err(|source| DevError::Io { what: "start threads of", path: program(), source })?;
+    let runtime = built.map_err(|source| DevError::Io { what: "start the threads of", path: program(), source })?;
     runtime.block_on(async {
         let shape = Shape::new(options)?;
         // Absolute, so that the printed commands work from anywhere.
         let directory = std::path::absolute(&options.dir);
-        let directory = directory.map_err(|source| DevError::Io { what: "find", path: options.dir.clone(), source })?;
+        let directory =
+            directory.map_err(|source| DevError::Io { what: "resolve", path: options.dir.clone(), source })?;
         shape.settle(&directory)?;
         let places = shape.places(&directory);
         // Before the settings are written: what cannot be served is not settled.
@@ -188,8 +201,11 @@ pub fn run(options: &DevOptions) -> Result<(), DevError> {
             place.write_settings(&shape, &places)?;
         }
         let signals = StopSignals::take_over();
-        let signals =
-            signals.map_err(|source| DevError::Io { what: "take over signals of", path: program(), source })?;
+        let signals = signals.map_err(|source| DevError::Io {
+            what: "install the signal handlers of",
+            path: program(),
+            source,
+        })?;
         Cluster::start(places)?.run(options, signals).await
     })
 }
@@ -252,6 +268,7 @@ impl Cluster {
                 }
             }
         }
+        say(&next_steps::text(options, &program()));
         loop {
             tokio::select! {
                 _ = signals.next_signal() => return self.stop().await,
@@ -313,7 +330,7 @@ impl Cluster {
             }
         };
         if tokio::time::timeout(STOP_TIMEOUT, all).await.is_err() {
-            return unclean(1, format!("some node still runs after {} s", STOP_TIMEOUT.as_secs()));
+            return unclean(1, format!("a node is still running after {} s", STOP_TIMEOUT.as_secs()));
         }
         if result.is_ok() {
             say("stopped");
@@ -322,10 +339,10 @@ impl Cluster {
     }
 }
 
-/// One line for whoever looks on; that nobody does is no reason to stop.
+/// Prints to standard output in one write. A closed output is no reason to stop the cluster.
 fn say(line: &str) {
     let mut out = io::stdout().lock();
-    let _ = writeln!(out, "{line}").and_then(|()| out.flush());
+    let _ = out.write_all(format!("{line}\n").as_bytes()).and_then(|()| out.flush());
 }
 
 fn io_error(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> DevError {

@@ -82,7 +82,7 @@ impl Shape {
                 Err(DevError::Shape { directory: directory.to_owned(), found, asked: self })
             }
             Err(error) if error.kind() == ErrorKind::NotFound => {
-                fs::create_dir_all(directory).map_err(io_error("make", directory))?;
+                fs::create_dir_all(directory).map_err(io_error("create", directory))?;
                 let text = toml::to_string(&self).map_err(|error| invalid(error.to_string()))?;
                 fs::write(&file, text).map_err(io_error("write", &file))
             }
@@ -145,7 +145,7 @@ impl Place {
         if file.exists() {
             return Ok(());
         }
-        fs::create_dir_all(&self.directory).map_err(io_error("make", &self.directory))?;
+        fs::create_dir_all(&self.directory).map_err(io_error("create", &self.directory))?;
         fs::write(&file, self.config(shape, places).to_toml()).map_err(io_error("write", &file))
     }
 

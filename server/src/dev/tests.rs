@@ -19,8 +19,8 @@ fn another_shape_is_refused_and_the_same_goes_on() {
     shape.settle(&directory).unwrap();
     shape.settle(&directory).unwrap();
     let other = Shape::new(&options(3, 2, 9440)).unwrap().settle(&directory).unwrap_err().to_string();
-    let expected = "holds a cluster of --zones 3 --nodes-per-zone 1 --port 9440, not of --zones 3 --nodes-per-zone 2 \
-                    --port 9440; ask for the same, or choose another --dir";
+    let expected = "holds a cluster created with --zones 3 --nodes-per-zone 1 --port 9440, not --zones 3 \
+                    --nodes-per-zone 2 --port 9440; use the same options, or choose another --dir";
     assert!(other.ends_with(expected), "{other}");
     std::fs::write(directory.join("dev.toml"), "zones = 3\nnodes = 1\n").unwrap();
     let broken = shape.settle(&directory).unwrap_err().to_string();
@@ -59,11 +59,14 @@ fn a_port_that_is_taken_or_does_not_exist_is_named() {
     // The client's port, since it is looked at first: a port beside this one may be anybody's.
     let place = &Shape::new(&options(1, 1, taken)).unwrap().places(Path::new("."))[0];
     let error = place.ports_are_free().unwrap_err().to_string();
-    assert!(error.contains(&format!("port {taken} is taken (client port of node 1)")), "{error}");
+    assert!(error.contains(&format!("port {taken} is in use (client port of node 1)")), "{error}");
     Shape::new(&options(1, 1, 65_526)).unwrap();
     assert!(Shape::new(&options(1, 1, 65_527)).unwrap_err().to_string().contains("up to 65536"));
     let error = Shape::new(&options(3, 2, 65_500)).unwrap_err().to_string();
-    assert_eq!(error, "6 nodes from --port 65500 on need ports up to 65552, but there is none above 65535");
+    assert_eq!(
+        error,
+        "with --port 65500 the cluster needs ports up to 65552, but the highest is 65535; choose a lower --port"
+    );
 }
 
 #[cfg(feature = "dev-s3")]
@@ -74,5 +77,5 @@ async fn the_port_of_the_bucket_is_named_if_it_is_taken() {
     let taken = listener.local_addr().unwrap().port();
     let first = taken - shape::BUCKET_OFFSET;
     let Err(error) = bucket::serve(directory.path(), first).await else { panic!("port {taken} is taken") };
-    assert!(error.to_string().contains(&format!("port {taken} is taken (S3 for backups)")), "{error}");
+    assert!(error.to_string().contains(&format!("port {taken} is in use (S3 for backups)")), "{error}");
 }

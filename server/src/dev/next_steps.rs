@@ -1,0 +1,49 @@
+//! The commands that `trefoild dev` suggests once the cluster is ready. Each can be pasted into a shell as printed.
+
+use std::env;
+use std::path::Path;
+
+use super::child::quoted;
+use super::{DEFAULT_PORT, DevOptions};
+
+const CLI: &str = "trefoil";
+
+const SCHEMA: &str =
+    "CREATE KEYSPACE IF NOT EXISTS app; CREATE TABLE IF NOT EXISTS app.users (id int PRIMARY KEY, name text);";
+
+/// A heading, then one indented command per line. `server` is the path of this program.
+pub(super) fn text(options: &DevOptions, server: &Path) -> String {
+    let (mut cli, note) = match find_cli(server) {
+        Some(cli) => (cli, ""),
+        None => (CLI.to_owned(), " (first build `trefoil` with `cargo build --release` and put it on the PATH)"),
+    };
+    // The variable may name another cluster.
+    if options.port != DEFAULT_PORT || env::var_os("TREFOIL_ENDPOINT").is_some() {
+        cli += &format!(" --endpoint 127.0.0.1:{}", options.port);
+    }
+    let mut commands = vec![format!("{cli} status")];
+    if options.demo {
+        commands.push(format!(r#"{cli} get demo.flights '{{"origin": "JFK", "year": 2013, "month": 1}}' --limit 3"#));
+    } else {
+        commands.push(format!("echo '{SCHEMA}' | {cli} schema apply -"));
+        commands.push(format!(r#"{cli} put app.users '{{"id": 1, "name": "Ada"}}'"#));
+        commands.push(format!(r#"{cli} get app.users '{{"id": 1}}'"#));
+    }
+    if cfg!(feature = "dev-s3") {
+        commands.push(format!("{cli} backup create --wait"));
+    }
+    format!("Ctrl-C stops the cluster. Try these in another terminal{note}:\n  {}", commands.join("\n  "))
+}
+
+/// How a shell starts the command line. The copy beside `server` is preferred, since it has the same version.
+fn find_cli(server: &Path) -> Option<String> {
+    let beside = server.with_file_name(CLI);
+    let path = env::var_os("PATH").unwrap_or_default();
+    let on_path = env::split_paths(&path).map(|directory| directory.join(CLI)).find(|file| file.is_file());
+    match on_path {
+        Some(file) if !beside.is_file() || file.canonicalize().ok() == beside.canonicalize().ok() => {
+            Some(CLI.to_owned())
+        }
+        _ => beside.is_file().then(|| quoted(&beside)),
+    }
+}
