@@ -67,10 +67,10 @@ pub enum ServeError {
     #[error(transparent)]
     Start(#[from] StartError),
     /// Memtables could not be written to files; the log still holds what was in them.
-    #[error("the node did not stop cleanly, the next start replays the log: {0}")]
+    #[error("the node did not stop cleanly: {0}; the next start replays the commit log")]
     Stop(#[source] trefoil::Error),
     /// Somebody was in a hurry.
-    #[error("a second signal came before the node had stopped; the next start replays the log")]
+    #[error("a second signal interrupted the shutdown; the next start replays the commit log")]
     Hurried,
 }
 
@@ -79,7 +79,8 @@ pub fn serve(file: &Path, stop_when: StopWhen) -> Result<(), ServeError> {
     let config = Config::load(file)?;
     start_log(&config.log);
     huge_pages::choose(&config.storage);
-    let handle = metrics::install().map_err(|source| ServeError::Process { what: "count", source })?;
+    let handle =
+        metrics::install().map_err(|source| ServeError::Process { what: "install the metrics recorder", source })?;
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(CONTROL_THREADS)
         .thread_name("control")
@@ -108,17 +109,17 @@ fn start_log(config: &LogConfig) {
 
 async fn run(config: &Config, handle: &PrometheusHandle, stop_when: StopWhen) -> Result<(), ServeError> {
     let mut signals =
-        StopSignals::take_over().map_err(|source| ServeError::Process { what: "take over signals", source })?;
+        StopSignals::take_over().map_err(|source| ServeError::Process { what: "install signal handlers", source })?;
     let mut input = input_end(stop_when);
     let vfs = Arc::new(limit_descriptors(config));
     let health = Health::starting();
     let parts = Arc::new(OnceLock::new());
     let stop_http = start_http(config, handle, &health, &parts).await?;
-    health.set(Condition::Starting("other members are asked who this node is, then the log is replayed".to_owned()));
+    health.set(Condition::Starting("contacting the other members, then replaying the commit log".to_owned()));
     let started = tokio::select! {
         started = Node::start(NodeSettings::new(config), vfs) => started?,
         signal = signals.next_signal() => {
-            tracing::info!(signal, "stopped before the node had started");
+            tracing::info!(signal, "stopped during startup");
             return Ok(());
         }
         () = &mut input => return Ok(()),
@@ -134,7 +135,7 @@ async fn run(config: &Config, handle: &PrometheusHandle, stop_when: StopWhen) ->
     );
     tokio::select! {
         signal = signals.next_signal() => tracing::info!(signal, "stopping"),
-        () = &mut input => tracing::info!("standard input has ended, stopping"),
+        () = &mut input => tracing::info!("standard input was closed; stopping"),
     }
     health.set(Condition::Stopping);
     tokio::select! {
@@ -171,7 +172,7 @@ async fn start_http(
     let served = http::serve(listener, health.clone(), look, render, async { drop(stopped.await) });
     tokio::spawn(async move {
         if let Err(error) = served.await {
-            tracing::error!(%error, "the HTTP port is closed");
+            tracing::error!(%error, "the HTTP server failed");
         }
     });
     Ok(stop)
@@ -201,7 +202,7 @@ fn input_end(stop_when: StopWhen) -> std::pin::Pin<Box<dyn Future<Output = ()>>>
         drop(ended);
     });
     if let Err(error) = reader {
-        tracing::error!(%error, "the end of standard input is not noticed");
+        tracing::error!(%error, "cannot watch standard input; closing it will not stop the node");
         return Box::pin(std::future::pending());
     }
     Box::pin(async { drop(end.await) })

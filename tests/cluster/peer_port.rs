@@ -55,10 +55,10 @@ async fn a_link_of_a_stranger_is_refused() {
     let good = greeting(&cluster).await;
     link(&cluster, Some(good.clone())).await.unwrap();
     let cases = [
-        (None, Code::InvalidArgument, "greeting"),
+        (None, Code::InvalidArgument, "handshake"),
         (Some(Hello { cluster_id: Bytes::from_static(&[9; 16]), ..good.clone() }), Code::FailedPrecondition, "cluster"),
         (Some(Hello { cluster_id: Bytes::new(), ..good.clone() }), Code::FailedPrecondition, "cluster"),
-        (Some(Hello { protocol_min: 7, protocol_max: 9, ..good.clone() }), Code::FailedPrecondition, "protocol 7 to 9"),
+        (Some(Hello { protocol_min: 7, protocol_max: 9, ..good.clone() }), Code::FailedPrecondition, "versions 7 to 9"),
         (Some(Hello { node_id: 1, ..good.clone() }), Code::FailedPrecondition, "node 1"),
         (Some(Hello { node_id: 77, ..good.clone() }), Code::FailedPrecondition, "node 77"),
     ];

@@ -66,8 +66,8 @@ async fn a_zone_that_dies_under_a_load_that_does_not_wait_shows_to_nobody() {
     let (retried, retries) = (client.retried() as usize, client.retries() as usize);
     println!("{} of {total} requests failed, {retried} were sent again, {retries} times", failures.len());
     // Where the machine stops one of the others for seconds there is no quorum, and requests are sent until there is one.
-    let apart =
-        cluster.node(2).log().contains("link lost peer=3") || cluster.node(3).log().contains("link lost peer=2");
+    let apart = cluster.node(2).log().contains("connection lost peer=3")
+        || cluster.node(3).log().contains("connection lost peer=2");
     let is_proof = from_environment("TREFOIL_ZONE_PROOF", 0) > 0;
     if apart {
         let looked_at = if is_proof { "counts all the same" } else { "is not looked at" };

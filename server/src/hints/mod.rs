@@ -1,13 +1,13 @@
-//! Hints as a node keeps and delivers them: one thread around [`trefoil::hints`].
+//! Hinted handoff: one thread around [`trefoil::hints`] that stores and delivers hints.
 //!
 //! ```text
-//!   lanes ──keep──► inbox (bounded) ──► hint thread: one log for each node, written, synced once a second
-//!   lanes ◄──send (Postman)──            └── one delivery for each node that is seen alive: throttled, in order
-//!         ──outcome──────────────────────►  acknowledged: saved, files removed
+//!   lanes ──keep──► inbox (bounded) ──► hint thread: one log per target node, synced once a second
+//!   lanes ◄──send (Postman)──            └── one delivery per live target: throttled, in order
+//!         ──outcome──────────────────────►  acknowledged: position saved, files removed
 //! ```
 //!
-//! Requests never wait for hints: what does not fit in the inbox, or is beyond a bound, or meets a full disk, is counted and
-//! gone, and the hole remains until it is found otherwise.
+//! **Invariant:** requests never wait for hints. A hint that does not fit in the inbox, exceeds a limit or meets a full
+//! disk is counted and dropped; the target misses that mutation until it is repaired some other way.
 
 mod inbox;
 mod target;
@@ -144,7 +144,7 @@ impl Hints {
         if let Some(thread) = self.thread.lock().take()
             && thread.join().is_err()
         {
-            tracing::error!("the thread of the hints panicked");
+            tracing::error!("the hint thread panicked");
         }
     }
 }

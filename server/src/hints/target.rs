@@ -138,7 +138,7 @@ impl Target {
 
     fn tell_failure(&mut self, error: &trefoil::Error) {
         if !std::mem::replace(&mut self.is_failing, true) {
-            tracing::error!(target_node = self.node.0, %error, "hints cannot be written; what the node misses stays missing");
+            tracing::error!(target_node = self.node.0, %error, "cannot write hints; the writes are left to repair");
         }
     }
 
@@ -159,15 +159,11 @@ impl Target {
         let dropped_bytes = match cleared {
             Ok(()) => bytes,
             Err(error) => {
-                tracing::error!(target_node = self.node.0, %error, "files of dropped hints cannot be removed");
+                tracing::error!(target_node = self.node.0, %error, "cannot remove the files of dropped hints");
                 bytes.saturating_sub(self.log.pending_bytes())
             }
         };
-        tracing::warn!(
-            target_node = self.node.0,
-            dropped_bytes,
-            "hints were dropped; what the node has missed stays missing"
-        );
+        tracing::warn!(target_node = self.node.0, dropped_bytes, "dropped hints; the writes are left to repair");
         TargetStatus { dropped_bytes, ..self.status() }
     }
 
@@ -180,7 +176,7 @@ impl Target {
         }
         let wait = self.steps(postman);
         if let Err(error) = self.log.acknowledge(self.delivery.acknowledged()) {
-            tracing::warn!(target_node = self.node.0, %error, "files of delivered hints cannot be removed");
+            tracing::warn!(target_node = self.node.0, %error, "cannot remove the files of delivered hints");
         }
         wait
     }
@@ -199,7 +195,7 @@ impl Target {
                     Ok(loaded) if loaded.next == from => return None,
                     Ok(loaded) => self.delivery.loaded(loaded.hints, loaded.next),
                     Err(error) => {
-                        tracing::warn!(target_node = self.node.0, %error, "hints cannot be read");
+                        tracing::warn!(target_node = self.node.0, %error, "cannot read hints");
                         return Some(now.instant.plus_us(PAUSE_US.1));
                     }
                 },
@@ -214,7 +210,7 @@ impl Target {
             self.tell_failure(&error);
         }
         if let Err(error) = self.log.save() {
-            tracing::warn!(target_node = self.node.0, %error, "what is delivered of hints cannot be saved");
+            tracing::warn!(target_node = self.node.0, %error, "cannot save the hint delivery position");
         }
     }
 

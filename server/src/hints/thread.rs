@@ -47,7 +47,7 @@ impl HintThread<'_> {
     fn open_all(&mut self) {
         match targets(&*self.ground.vfs, &self.ground.directory) {
             Ok(nodes) => nodes.into_iter().for_each(|node| self.open(node)),
-            Err(error) => tracing::error!(%error, "the directory of hints cannot be read"),
+            Err(error) => tracing::error!(%error, "cannot read the hints directory"),
         }
     }
 
@@ -106,7 +106,7 @@ impl HintThread<'_> {
                 self.targets.insert(node, target);
             }
             Err(error) => {
-                tracing::error!(target_node = node.0, %error, "the hints for a node cannot be opened");
+                tracing::error!(target_node = node.0, %error, "cannot open the hints for a node");
                 self.unopened.insert(node, (clock::after(REOPEN), refused));
             }
         }

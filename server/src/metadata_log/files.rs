@@ -79,7 +79,9 @@ impl Files {
         let Some(payload) = self.read_whole("state", STATE_SALT)? else {
             for orphan in ["vote", "log"] {
                 if self.vfs.exists(&self.directory.join(orphan))? {
-                    let reason = format!("it holds `{orphan}` but no `state`, which is never removed; restore it");
+                    let reason = format!(
+                        "it contains `{orphan}` but `state` is missing; restore the directory (see docs/recovery.md)"
+                    );
                     return Err(Error::invalid(self.directory.display().to_string(), reason));
                 }
             }
@@ -129,7 +131,7 @@ impl Files {
             match write() {
                 Err(error) if error.is_shortage() && self.waits_for_room.load(Ordering::Relaxed) => {
                     if !std::mem::replace(&mut told, true) {
-                        tracing::error!(%error, "this node takes no part in the metadata log until that has passed");
+                        tracing::error!(%error, "cannot write the metadata log; not voting until a retry succeeds");
                     }
                     std::thread::sleep(ROOM_PAUSE);
                 }
@@ -147,7 +149,7 @@ impl Files {
         match read_frame(&bytes, salt) {
             Framed::Whole(payload, len) if len == bytes.len() => Ok(Some(payload)),
             Framed::Broken(reason) => Err(Corrupt::new("metadata file", reason).at(&path, 0).into()),
-            _ => Err(Corrupt::new("metadata file", "it is not one whole frame").at(&path, 0).into()),
+            _ => Err(Corrupt::new("metadata file", "expected exactly one complete frame").at(&path, 0).into()),
         }
     }
 
@@ -191,7 +193,9 @@ fn read_all(file: &dyn File) -> Result<Bytes> {
 fn version(reader: &mut Reader) -> Result<()> {
     match reader.u8()? {
         FORMAT_VERSION => Ok(()),
-        other => Err(reader.corrupt(format!("format version {other}, this build reads {FORMAT_VERSION}")).into()),
+        other => {
+            Err(reader.corrupt(format!("unsupported format version {other}; this build reads {FORMAT_VERSION}")).into())
+        }
     }
 }
 
@@ -213,7 +217,7 @@ pub(super) fn decode_saved(payload: Bytes) -> Result<Saved> {
     let position = Position { applied: Option::read(&mut reader)?, membership: StoredMembership::read(&mut reader)? };
     let state = ClusterState::decode(reader.rest())?;
     if state.ring().node(node).is_none() {
-        return Err(reader.corrupt(format!("it belongs to {node}, which the cluster does not know")).into());
+        return Err(reader.corrupt(format!("it belongs to {node}, which is not a member of the cluster")).into());
     }
     Ok(Saved { node, position, state })
 }
@@ -393,7 +397,8 @@ impl Logged {
                 for entry in Vec::<Entry>::read(&mut reader)? {
                     let first = self.entries.is_empty() && self.purged.is_none();
                     if !first && entry.log_id.index != self.next() {
-                        let reason = format!("entry {} follows where {} belongs", entry.log_id.index, self.next());
+                        let reason =
+                            format!("found entry {} where entry {} was expected", entry.log_id.index, self.next());
                         return Err(reader.corrupt(reason).into());
                     }
                     self.entries.insert(entry.log_id.index, entry);
@@ -405,10 +410,10 @@ impl Logged {
             }
             // Entries that do not follow it would be written anew beside it, and the next start would refuse them.
             3 if *self != Logged::default() => {
-                return Err(reader.corrupt("what was dropped stands behind entries").into());
+                return Err(reader.corrupt("a purge record follows log entries").into());
             }
             3 => self.purged = Option::read(&mut reader)?,
-            other => return Err(reader.corrupt(format!("no record has kind {other}")).into()),
+            other => return Err(reader.corrupt(format!("unknown record kind {other}")).into()),
         }
         reader.end()
     }

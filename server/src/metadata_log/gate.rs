@@ -149,12 +149,12 @@ async fn probe_others(log: &RaftLog) -> BTreeMap<NodeId, Answer> {
 
 fn waiting_for(log: &RaftLog, recovery: &Recovery, permit: &Permit) -> Option<String> {
     if permit.follows {
-        return (!permit.is_final).then(|| "a leader has sent it the entries that it lacks".to_owned());
+        return (!permit.is_final).then(|| "a leader has sent it the missing entries".to_owned());
     }
     let silent = log.voters().iter().filter(|voter| **voter != log.id() && !recovery.has_heard(**voter));
     let silent: Vec<String> = silent.map(|voter| format!("node {}", voter.0)).collect();
     Some(format!(
-        "it has heard from {} (if that cannot happen any more, restart this node with replication.start_alone = true)",
+        "it has heard from {} (if they are lost permanently, restart this node with replication.start_alone = true)",
         silent.join(" and ")
     ))
 }

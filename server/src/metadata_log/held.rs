@@ -67,7 +67,7 @@ impl Held {
     pub(super) fn read(&self, bytes: Bytes) -> Result<ClusterState> {
         let (state, own) = (ClusterState::decode(bytes)?, self.state().cluster());
         if state.cluster() != own {
-            let reason = format!("it is that of {}, this node belongs to {own}", state.cluster());
+            let reason = format!("it belongs to {}, but this node belongs to {own}", state.cluster());
             return Err(Error::invalid("state of a peer", reason));
         }
         Ok(state)
@@ -192,7 +192,7 @@ impl News {
                 News::Entries(entries?)
             }
             2 => News::State(reader.rest()),
-            other => return Err(reader.corrupt(format!("no news has kind {other}")).into()),
+            other => return Err(reader.corrupt(format!("unknown update kind {other}")).into()),
         };
         reader.end()?;
         Ok(news)

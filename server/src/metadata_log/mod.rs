@@ -1,4 +1,4 @@
-//! The metadata log: one order of entries for the whole cluster, and the state they amount to on this node.
+//! The metadata log: one cluster-wide order of metadata changes, and the cluster state that this node derives from it.
 //!
 //! ```text
 //!  any node          leader                  voters                          every other node
@@ -6,12 +6,14 @@
 //!     ◄── verdict ──────┘ once a quorum has it                                 or a whole state, from any peer
 //! ```
 //!
-//! Voters are one node per zone up to five; they keep a Raft log. Every node, voter or not, keeps the latest state it
-//! knows on disk and serves from it without asking anyone.
+//! The voters, one node per zone and at most five, keep a Raft log. Every node, voter or not, persists the latest state
+//! it knows and serves from it without contacting another node.
 //!
-//! Invariants: a state is visible only once it is durable here; its epoch only rises; a voter answers for a vote or an
-//! entry only once it is durable; nothing but [`MetadataLog::propose`] waits for a quorum; a voter that may have
-//! lost state takes no part until it has recovered (`recovery.rs`).
+//! Invariants:
+//! - A state becomes visible only after it is durable on this node, and its epoch never decreases.
+//! - A voter acknowledges a vote or an entry only after it is durable.
+//! - Only [`MetadataLog::propose`] waits for a quorum.
+//! - A voter that may have lost state does not participate until it has recovered (`recovery.rs`).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -98,9 +100,7 @@ pub enum ProposeError {
     #[error(transparent)]
     Refused(#[from] Refusal),
     /// It is not in the log and will not be.
-    #[error(
-        "the metadata log has no quorum of its {voters} voters, nothing was changed after {waited_ms} ms: {findings}"
-    )]
+    #[error("the metadata log has no quorum (voters: {voters}); nothing was changed after {waited_ms} ms: {findings}")]
     Unavailable {
         /// How many voters there are.
         voters: usize,
@@ -110,7 +110,10 @@ pub enum ProposeError {
         findings: String,
     },
     /// It may come into the log, or be in it already. Look at the schema before trying again.
-    #[error("the entry was handed to {leader}, which did not say how it went: {reason}; it may have had its effect")]
+    #[error(
+        "the outcome of the change is unknown: the leader {leader} did not confirm it ({reason}); check whether it \
+         was applied before you retry"
+    )]
     Unknown {
         /// Who has it.
         leader: NodeId,
@@ -118,7 +121,7 @@ pub enum ProposeError {
         reason: String,
     },
     /// It can never be in the log.
-    #[error("the entry has {bytes} bytes, at most {max} are possible", max = ENTRY_BYTES_MAX)]
+    #[error("the metadata change is {bytes} bytes; the limit is {max}", max = ENTRY_BYTES_MAX)]
     TooLarge {
         /// Its size.
         bytes: usize,

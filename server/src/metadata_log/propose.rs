@@ -81,14 +81,14 @@ impl Reply {
                     0 => Ok(Applied::Changed),
                     1 => Ok(Applied::AlreadySo),
                     2 => Err(Refusal::decode(reader.rest())?),
-                    other => return Err(reader.corrupt(format!("no verdict has number {other}")).into()),
+                    other => return Err(reader.corrupt(format!("unknown verdict {other}")).into()),
                 };
                 Reply::Done(epoch, verdict)
             }
             2 => Reply::NotLeader(Some(NodeId(reader.varint_u32()?)).filter(|leader| leader.0 != 0)),
             3 => Reply::NotNow(text(&mut reader)),
             4 => Reply::Unknown(text(&mut reader)),
-            other => return Err(reader.corrupt(format!("no answer has kind {other}")).into()),
+            other => return Err(reader.corrupt(format!("unknown reply kind {other}")).into()),
         };
         reader.end()?;
         Ok(reply)
@@ -151,7 +151,7 @@ impl RaftLog {
             return None;
         }
         match self.ask(leader, entry, left).await {
-            Ok(Reply::NotLeader(_)) => drop(findings.insert(leader, "does not lead any more".into())),
+            Ok(Reply::NotLeader(_)) => drop(findings.insert(leader, "is no longer the leader".into())),
             Ok(Reply::NotNow(reason)) => drop(findings.insert(leader, reason)),
             Ok(settled) => return Some((leader, settled)),
             Err(CallError::Lost(reason)) => return Some((leader, Reply::Unknown(reason))),
@@ -168,7 +168,7 @@ impl RaftLog {
         while let Some((voter, answer)) = probes.next().await {
             match answer {
                 Ok(Reply::NotLeader(Some(leader))) => {
-                    findings.insert(voter, format!("takes {leader} for the leader"));
+                    findings.insert(voter, format!("reports {leader} as the leader"));
                     let count = named.entry(leader).or_default();
                     *count += 1;
                     if *count > self.voters().len() / 2 {
@@ -208,8 +208,8 @@ impl RaftLog {
             Ok(Err(RaftError::APIError(CheckIsLeaderError::ForwardToLeader(forward)))) => {
                 return Reply::NotLeader(forward.leader_id.map(NodeId::from));
             }
-            Ok(Err(error)) => return Reply::NotNow(format!("leads without a quorum: {error}")),
-            Err(_) => return Reply::NotNow("leads, and no quorum answers it".into()),
+            Ok(Err(error)) => return Reply::NotNow(format!("is the leader but has no quorum: {error}")),
+            Err(_) => return Reply::NotNow("is the leader but cannot reach a quorum".into()),
         }
         let left = until.saturating_duration_since(Instant::now());
         // An entry has no verdict, and no effect, at an index that an adopted state has used (`pull::adopt`).
@@ -225,10 +225,10 @@ impl RaftLog {
             Ok(Ok((index, verdict))) => Reply::Done(Epoch { index, ..self.held().state().epoch() }, verdict),
             // The entry may have been appended before leadership was lost, so this is no plain "not the leader".
             Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_)))) => {
-                Reply::Unknown("leadership was lost meanwhile".into())
+                Reply::Unknown("it lost the leadership".into())
             }
             Ok(Err(error)) => Reply::Unknown(error.to_string()),
-            Err(_) => Reply::Unknown("no quorum has confirmed it in time".into()),
+            Err(_) => Reply::Unknown("timed out waiting for a quorum".into()),
         }
     }
 
@@ -238,7 +238,7 @@ impl RaftLog {
         let mut seen = self.held().watch();
         let reached = tokio::time::timeout_at(until, seen.wait_for(|seen| *seen >= epoch)).await.is_ok();
         if !reached {
-            tracing::warn!(%epoch, "this node has not yet applied an entry that it proposed");
+            tracing::warn!(%epoch, "timed out waiting for this node to apply its own metadata change");
         }
     }
 }

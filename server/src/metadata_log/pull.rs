@@ -55,7 +55,7 @@ pub(super) async fn follow(
             }
         };
         if let Err(reason) = fetch(&held, &*rpc, peer, Position::default()).await {
-            tracing::debug!(%peer, reason, "no metadata fetched");
+            tracing::debug!(%peer, reason, "cannot fetch metadata from a peer");
         }
     }
 }
@@ -99,7 +99,7 @@ pub(super) async fn adopt(held: &Arc<Held>, rpc: &dyn PeerRpc, files: &Files, pa
             Err(error) => Err(error.to_string()),
         };
         if let Err(reason) = fetched {
-            tracing::warn!(%peer, reason, "cannot fetch the later metadata of a peer; retrying");
+            tracing::warn!(%peer, reason, "cannot fetch newer metadata from a peer; retrying");
             tokio::time::sleep(patience).await;
         }
     }
@@ -120,7 +120,7 @@ async fn fetch(held: &Arc<Held>, rpc: &dyn PeerRpc, peer: NodeId, position: Posi
         Ok(Ok(())) => Ok(()),
         Ok(Err(error)) => {
             // Bytes that are not understood may come from a newer Trefoil: said loudly, and this node stays as it is.
-            tracing::error!(%peer, %error, "metadata of a peer was not taken");
+            tracing::error!(%peer, %error, "rejected the metadata sent by a peer");
             Err(error.to_string())
         }
         Err(error) => Err(error.to_string()),

@@ -177,7 +177,7 @@ impl RaftLog {
     async fn answer_voter(&self, kind: CallKind, body: Bytes) -> Result<Bytes, CallError> {
         let garbled = |error: Error| CallError::Refused(error.to_string());
         let Part::Voter { raft, gate, .. } = &self.part else {
-            return Err(CallError::Refused(format!("{} does not vote", self.id())));
+            return Err(CallError::Refused(format!("{} is not a voter", self.id())));
         };
         match kind {
             CallKind::RaftAppend => {
@@ -207,7 +207,7 @@ impl RaftLog {
                 gate.admit(|permit| permit.follows(vote.leader_id)).await?;
                 Ok(raft.install_full_snapshot(vote, snapshot).await.map_err(refused)?.encode())
             }
-            _ => Err(CallError::Refused(format!("{} is not for the metadata log", kind.as_str_name()))),
+            _ => Err(CallError::Refused(format!("{} is not a metadata log request", kind.as_str_name()))),
         }
     }
 }
@@ -248,9 +248,9 @@ async fn notice_end(mut metrics: watch::Receiver<RaftMetrics<VoterId, EmptyNode>
     let cause = match ended.map(|last| last.running_state.clone()) {
         Ok(Ok(()) | Err(Fatal::Stopped)) => return,
         Ok(Err(fatal)) => fatal.to_string(),
-        Err(_) => "its task has ended".to_owned(),
+        Err(_) => "the Raft task exited".to_owned(),
     };
-    let text = format!("this node takes no part in the metadata log any more, start it again: {cause}");
+    let text = format!("the metadata log has stopped on this node: {cause}; check the disk, then restart the node");
     tracing::error!("{text}");
     dropped_out.get_or_init(|| text);
 }

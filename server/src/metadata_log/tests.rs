@@ -143,7 +143,7 @@ async fn a_minority_refuses_in_time_and_names_the_silent() {
         assert!(began.elapsed() < Duration::from_secs(3), "within its deadline");
         let Err(error @ ProposeError::Unavailable { .. }) = refused else { panic!("{refused:?}") };
         let text = error.to_string();
-        assert!(text.contains("no quorum of its 3 voters") && text.contains("n2 is not reached"), "{text}");
+        assert!(text.contains("no quorum (voters: 3)") && text.contains("n2 is not reached"), "{text}");
         assert_eq!(keyspaces(&nodes.sites[at].log()), ["before"], "the state serves on");
     }
     nodes.sites[1].start().await.unwrap();
@@ -375,7 +375,7 @@ fn a_directory_with_raft_files_but_no_state_is_refused() {
     let (_, files) = directory();
     files.write_vote(&Vote::new(3, VoterId(1))).unwrap();
     let error = files.read_state().map(|saved| saved.is_some()).unwrap_err().to_string();
-    assert!(error.contains("it holds `vote` but no `state`"), "{error}");
+    assert!(error.contains("it contains `vote` but `state` is missing"), "{error}");
 }
 
 #[test]

@@ -47,14 +47,16 @@ pub(super) fn read_flag(reader: &mut Reader) -> Result<bool> {
     match reader.u8()? {
         0 => Ok(false),
         1 => Ok(true),
-        other => Err(reader.corrupt(format!("0 or 1 expected, {other} found")).into()),
+        other => Err(reader.corrupt(format!("expected 0 or 1, found {other}")).into()),
     }
 }
 
 fn read_list<T>(reader: &mut Reader, mut read: impl FnMut(&mut Reader) -> Result<T>) -> Result<Vec<T>> {
     let count = reader.varint()?;
     if count > reader.remaining() as u64 {
-        return Err(reader.corrupt(format!("{count} things in {} bytes", reader.remaining())).into());
+        return Err(reader
+            .corrupt(format!("a list of {count} items cannot fit in {} bytes", reader.remaining()))
+            .into());
     }
     (0..count).map(|_| read(reader)).collect()
 }
@@ -119,7 +121,7 @@ impl Wire for Vote {
 /// A term or an index. Whoever has one counts on, so the last number there is cannot be one.
 fn read_number(reader: &mut Reader) -> Result<u64> {
     match reader.varint()? {
-        u64::MAX => Err(reader.corrupt("a term or an index that none can follow").into()),
+        u64::MAX => Err(reader.corrupt("a term or index is at its maximum value").into()),
         number => Ok(number),
     }
 }
@@ -137,7 +139,7 @@ fn put_ids<'a>(out: &mut Vec<u8>, ids: impl ExactSizeIterator<Item = &'a VoterId
 fn read_ids(reader: &mut Reader) -> Result<BTreeSet<VoterId>> {
     let ids = read_list(reader, read_id)?;
     if !ids.is_sorted_by(|one, next| one < next) {
-        return Err(reader.corrupt("nodes do not ascend").into());
+        return Err(reader.corrupt("node ids are not in ascending order").into());
     }
     Ok(ids.into_iter().collect())
 }
@@ -200,7 +202,7 @@ impl Wire for Entry {
             0 => EntryPayload::Blank,
             1 => EntryPayload::Normal(Proposal(reader.bytes()?)),
             2 => EntryPayload::Membership(Membership::read(reader)?),
-            other => return Err(reader.corrupt(format!("no entry has kind {other}")).into()),
+            other => return Err(reader.corrupt(format!("unknown entry kind {other}")).into()),
         };
         Ok(Entry { log_id, payload })
     }
@@ -250,7 +252,7 @@ impl Wire for AppendEntriesResponse<VoterId> {
             1 => AppendEntriesResponse::PartialSuccess(Option::read(reader)?),
             2 => AppendEntriesResponse::Conflict,
             3 => AppendEntriesResponse::HigherVote(Vote::read(reader)?),
-            other => return Err(reader.corrupt(format!("no answer has kind {other}")).into()),
+            other => return Err(reader.corrupt(format!("unknown reply kind {other}")).into()),
         })
     }
 }

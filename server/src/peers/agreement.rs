@@ -59,8 +59,7 @@ impl Agreement {
             known.differing.iter().map(|(peer, epoch)| format!("node {} at epoch {epoch}", peer.0)).collect();
         (!peers.is_empty()).then(|| {
             format!(
-                "its metadata differs from that of {}; make no schema changes, and see \"Nodes disagree about the \
-                 schema\" in docs/operations.md",
+                "its metadata differs from that of {}; make no schema changes, and see docs/recovery.md",
                 peers.join(" and of ")
             )
         })

@@ -120,16 +120,16 @@ pub async fn run_link(link: Arc<Link>, peers: Arc<Peers>, events: Arc<dyn LinkEv
         match connect(&link, &peers, events.as_ref()).await {
             Ok(receiving) => {
                 backoff = BACKOFF.0;
-                tracing::info!(peer = link.node.0, "linked");
+                tracing::info!(peer = link.node.0, "peer connection established");
                 let id = receiving.id;
                 let reason = receive(&link, &peers, events.as_ref(), receiving).await;
-                tracing::warn!(peer = link.node.0, reason, "link lost");
+                tracing::warn!(peer = link.node.0, reason, "peer connection lost");
                 link.close();
                 peers.disconnected(link.node, id, reason);
                 events.lost(link.node);
             }
             Err(reason) => {
-                tracing::debug!(peer = link.node.0, reason, "no link");
+                tracing::debug!(peer = link.node.0, reason, "cannot connect to a peer");
                 peers.refused(link.node, reason);
             }
         }
@@ -153,9 +153,9 @@ async fn connect(link: &Link, peers: &Peers, events: &dyn LinkEvents) -> Result<
     let (replies, first) = match greeted.await {
         Ok(Ok(greeted)) => greeted,
         Ok(Err(status)) => return Err(status.message().to_owned()),
-        Err(_) => return Err("no greeting came back".to_owned()),
+        Err(_) => return Err("the handshake timed out".to_owned()),
     };
-    let hello = first.and_then(|message| message.hello).ok_or("its first message is no greeting")?;
+    let hello = first.and_then(|message| message.hello).ok_or("the peer's first message is not a handshake")?;
     serve::check_hello(&hello, &events.hello())?;
     if hello.node_id != link.node.0 {
         return Err(format!("{} is node {}, not {}", link.address, hello.node_id, link.node.0));
@@ -221,7 +221,7 @@ async fn receive(
                     events.replies(link.node, message.replies);
                 }
             }
-            Ok(None) => return "the peer ended it".to_owned(),
+            Ok(None) => return "the peer closed the stream".to_owned(),
             Err(status) => return status.message().to_owned(),
         }
     }

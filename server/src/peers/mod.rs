@@ -1,12 +1,12 @@
-//! The other nodes of the cluster: who is alive, how far their metadata is, and the streams to them.
+//! The other nodes of the cluster: their liveness, their metadata epochs, and the streams to them.
 //!
 //! ```text
-//!   lane 0 ──Link──► peer 2       a stream from each lane to each peer: operations out, replies back
-//!   lane 0 ──Link──► peer 3       (peers have streams of their own for what they ask of us: serve.rs)
+//!   lane 0 ──Link──► peer 2       one stream from each lane to each peer: requests out, replies back
+//!   lane 0 ──Link──► peer 3       (peers open their own streams for their requests: serve.rs)
 //! ```
 //!
-//! A link sends whatever is queued in one message each time it can write, and never waits for more. Its queue is bounded
-//! in bytes: a slow peer is answered "overloaded" and does not hold up the others.
+//! Whenever a link can write, it sends everything queued as one message; it never waits for more. Its queue is bounded
+//! in bytes, so requests to a slow peer fail as "overloaded" and do not delay those to other peers.
 
 mod agreement;
 mod clocks;
@@ -171,7 +171,7 @@ impl Peers {
         };
         self.note_clock(own_clock);
         if **self.alive.load() != alive {
-            tracing::info!(alive = ?alive.iter().map(|node| node.0).collect::<Vec<_>>(), "the nodes seen alive changed");
+            tracing::info!(alive = ?alive.iter().map(|node| node.0).collect::<Vec<_>>(), "the live nodes changed");
             self.alive.store(Arc::new(alive));
             self.changes.send_modify(|version| *version += 1);
         }
@@ -189,9 +189,10 @@ impl Peers {
             (0, 0) => {}
             (0, _) => tracing::error!(
                 ahead_ms = off_us / 1_000,
-                "this node's clock is off, says a majority of the nodes: it coordinates no writes until it is right"
+                "this node's clock disagrees with a majority of the nodes; it coordinates no writes until the clock \
+                 is corrected"
             ),
-            (_, 0) => tracing::info!("this node's clock is right again"),
+            (_, 0) => tracing::info!("this node's clock agrees with the majority again"),
             _ => {}
         }
     }

@@ -178,9 +178,9 @@ impl State {
         let size_max = if self.allows_parts { PAYLOAD_BYTES_MAX } else { ITEM_BYTES_MAX };
         let waiting: usize = self.large_replies.iter().map(Parts::bytes_left).sum();
         let (kind, message) = if size > size_max {
-            (PeerFailureKind::TooLarge, format!("the reply takes {size} bytes, at most {size_max} can be sent"))
+            (PeerFailureKind::TooLarge, format!("the reply is {size} bytes; the limit is {size_max}"))
         } else if waiting >= LARGE_REPLIES_BYTES_MAX {
-            (PeerFailureKind::Overloaded, format!("{waiting} bytes of very large replies wait to be sent"))
+            (PeerFailureKind::Overloaded, format!("{waiting} bytes of large replies are waiting to be sent"))
         } else {
             return self.large_replies.push_back(Parts::of(reply.encode_to_vec().into()));
         };

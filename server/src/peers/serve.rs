@@ -71,11 +71,12 @@ impl<E: PeerEvents> Peer for PeerService<E> {
         let mut messages = request.into_inner();
         let first = messages.message().await?.unwrap_or_default();
         let theirs =
-            first.hello.ok_or_else(|| Status::invalid_argument("the first message of a link must be a greeting"))?;
+            first.hello.ok_or_else(|| Status::invalid_argument("the first message of a link must be a handshake"))?;
         let ours = self.events.hello()?;
         check_hello(&theirs, &ours).map_err(Status::failed_precondition)?;
         if !self.events.is_member(NodeId(theirs.node_id)) {
-            let text = format!("the cluster has no node {} as far as node {} knows", theirs.node_id, ours.node_id);
+            let text =
+                format!("node {} is not a member of the cluster according to node {}", theirs.node_id, ours.node_id);
             return Err(Status::failed_precondition(text));
         }
         let hello = v1::PeerMessage { hello: Some(ours), ..v1::PeerMessage::default() };
@@ -89,14 +90,14 @@ impl<E: PeerEvents> Peer for PeerService<E> {
 
     async fn call(&self, request: Request<v1::CallRequest>) -> Result<Response<v1::CallResponse>, Status> {
         let request = request.into_inner();
-        let kind = v1::CallKind::try_from(request.kind)
-            .ok()
-            .filter(|kind| *kind != v1::CallKind::Unspecified)
-            .ok_or_else(|| Status::unimplemented(format!("question {} is not known to this build", request.kind)))?;
+        let kind =
+            v1::CallKind::try_from(request.kind).ok().filter(|kind| *kind != v1::CallKind::Unspecified).ok_or_else(
+                || Status::unimplemented(format!("this build does not support request kind {}", request.kind)),
+            )?;
         // Who has not been born yet is of none.
         let is_foreign = |ours: Uuid| !request.cluster_id.is_empty() && request.cluster_id != ours.as_bytes()[..];
         if self.events.cluster().is_some_and(is_foreign) {
-            return Err(Status::failed_precondition("the question comes from a node of another cluster"));
+            return Err(Status::failed_precondition("the request comes from a node of another cluster"));
         }
         let body = self.events.call(kind, NodeId(request.node_id), request.body).await?;
         Ok(Response::new(v1::CallResponse { body }))
@@ -168,12 +169,13 @@ pub(super) fn check_hello(theirs: &v1::Hello, ours: &v1::Hello) -> Result<(), St
     }
     if theirs.protocol_min > PROTOCOL_MAX || theirs.protocol_max < PROTOCOL_MIN {
         return Err(format!(
-            "node {} speaks protocol {} to {}, this node {PROTOCOL_MIN} to {PROTOCOL_MAX}; upgrade the older one",
+            "node {} supports protocol versions {} to {}, this node {PROTOCOL_MIN} to {PROTOCOL_MAX}; upgrade the \
+             older node",
             theirs.node_id, theirs.protocol_min, theirs.protocol_max
         ));
     }
     if theirs.node_id == ours.node_id {
-        return Err(format!("the other side also says it is node {}", ours.node_id));
+        return Err(format!("the peer has this node's own id, {}", ours.node_id));
     }
     Ok(())
 }

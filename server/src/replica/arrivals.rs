@@ -40,14 +40,13 @@ pub trait Arrivals: Send + Sync + 'static {
 }
 
 /// Why a write or a read is refused meanwhile.
-pub const NOT_WHOLE: &str = "this replica is not whole: it gets from the others what it lacks";
+pub const NOT_WHOLE: &str = "this replica is missing data and is catching up from the other replicas";
 
 /// Why a read of a restored table is refused while this node catches up.
 pub(crate) const NOT_LOADED: &str = "this replica has not loaded the restored table yet";
 
 /// Why a record is refused, for its coordinator and for people.
-pub const TOO_LATE: &str =
-    "the record is older than what this node has promised to take, and no replica has told of it";
+pub const TOO_LATE: &str = "the write is older than this node's closed timestamp, and no replica has reported it";
 
 /// The stamp of a named record; none for data without a name.
 fn named_stamp(record: &CheckedRecord) -> Option<Stamp> {

@@ -116,7 +116,7 @@ pub(super) fn start(
             pause = match outcome {
                 Ok(()) => (IDLE, Hear::Calls),
                 Err(error) => {
-                    tracing::error!(%error, "{name} failed; it is tried again");
+                    tracing::error!(%error, "{name} failed; retrying");
                     (AFTER_FAILURE, Hear::Nothing)
                 }
             };

@@ -102,7 +102,7 @@ impl Pool {
             pause = match self.work(number) {
                 Ok(()) | Err(Error::Stopped) => (IDLE, Hear::Calls),
                 Err(error) => {
-                    tracing::error!(%error, "a compaction failed; others go on, it is tried again later");
+                    tracing::error!(%error, "a compaction failed; will retry, and other compactions continue");
                     (AFTER_FAILURE, Hear::Nothing)
                 }
             };

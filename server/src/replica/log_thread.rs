@@ -64,7 +64,10 @@ impl LogQueue {
             return Err((FailureReason::Storage, "the node is stopping".to_owned()));
         }
         if state.bytes >= QUEUE_BYTES_MAX {
-            return Err((FailureReason::Overloaded, format!("{} records wait for the log", state.jobs.len())));
+            return Err((
+                FailureReason::Overloaded,
+                format!("the commit log queue is full (records: {})", state.jobs.len()),
+            ));
         }
         state.bytes += job.record.bytes().len();
         state.jobs.push(job);
@@ -217,7 +220,7 @@ impl LogThread {
     fn drop_expired(&mut self, jobs: &mut Vec<WriteJob>) {
         let now = clock::now();
         for job in jobs.extract_if(.., |job| job.deadline < now) {
-            let text = "the deadline passed before the write was begun".to_owned();
+            let text = "the deadline passed before the write started".to_owned();
             self.outbox.push(job.ticket, Outcome::Failed(FailureReason::Expired, text));
         }
     }

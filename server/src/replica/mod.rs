@@ -1,17 +1,17 @@
-//! What a node does as a replica: the threads around its [`Store`].
+//! The node's role as a replica: the threads around its [`Store`].
 //!
 //! ```text
 //!   any runtime ──submit──► log queue ──► log thread: append ─ sync ─ insert ──► completions, one message per runtime
-//!   any runtime ──read────► from memory, at once │ a block is missing: a reader thread ──► completion
-//!                                                └ a thread each: sync, flush, compact, tidy up, scrub
+//!   any runtime ──read────► from memory, at once │ cache miss: a reader thread ──► completion
+//!                                                └ background threads: sync, flush, compaction, cleanup, scrub
 //! ```
 //!
-//! One thread writes the log. While its fsync runs, the next group gathers in the queue: no timer, no lingering (group
-//! commit). Acknowledgements leave in the groups they were synced in, so that they batch on the streams too. What no
-//! acknowledgement waits for is synced by another thread, beside it.
+//! One thread writes the commit log, with group commit: the next group collects in the queue while an fsync runs, and
+//! there is no timer or added delay. Acknowledgements leave in the same groups, so they are batched on the streams too.
+//! Writes whose acknowledgement does not wait for an fsync are synced by a separate thread.
 //!
-//! **Invariant:** a record is inserted, hence visible, and acknowledged only once it is as durable as its table's mode
-//! says; records of one table are inserted in log order.
+//! **Invariant:** a record is inserted (and so visible) and acknowledged only after it is as durable as its table's
+//! mode requires. The records of one table are inserted in log order.
 
 mod arrivals;
 mod background;
@@ -185,7 +185,7 @@ impl Replica {
     pub fn submit(&self, job: WriteJob) -> Result<(), Refusal> {
         let size = job.record.bytes().len();
         if size > RECORD_BYTES_MAX {
-            let text = format!("the record takes {size} bytes, at most {RECORD_BYTES_MAX} are possible");
+            let text = format!("the record is {size} bytes; the limit is {RECORD_BYTES_MAX}");
             return Err((FailureReason::Malformed, text));
         }
         self.log.push(job)

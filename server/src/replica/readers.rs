@@ -53,7 +53,7 @@ impl ReaderQueue {
     pub(super) fn push(&self, job: ReadJob) -> Result<(), Refusal> {
         let mut state = self.state.lock();
         if state.jobs.len() >= WAITING_MAX {
-            return Err((FailureReason::Overloaded, format!("{WAITING_MAX} reads wait for the disk")));
+            return Err((FailureReason::Overloaded, format!("{WAITING_MAX} reads are waiting for the disk")));
         }
         state.jobs.push_back(job);
         self.wake_one(&mut state);
@@ -155,7 +155,7 @@ fn failed(error: &trefoil::Error) -> Outcome {
 
 fn read(store: &Store, job: &ReadJob) -> Outcome {
     if job.deadline < clock::now() {
-        return Outcome::Failed(FailureReason::Expired, "the deadline passed before the read was begun".to_owned());
+        return Outcome::Failed(FailureReason::Expired, "the deadline passed before the read started".to_owned());
     }
     match store.read_with_cost(&job.command, Access::Disk) {
         Ok((page, cost)) => Outcome::Read(page, cost),

@@ -62,7 +62,7 @@ impl Scrubber {
         while self.background.wait(pause, Hear::Nothing) {
             if clock::now() >= lengths_due {
                 if let Err(error) = self.store.check_file_lengths() {
-                    tracing::warn!(%error, "cannot check the length of an SSTable; it is retried");
+                    tracing::warn!(%error, "cannot check the length of an SSTable; will retry");
                 }
                 lengths_due = clock::after(LOOK);
             }
@@ -70,7 +70,7 @@ impl Scrubber {
                 Ok(true) => Duration::ZERO,
                 Ok(false) | Err(Error::Stopped) => LOOK,
                 Err(error) => {
-                    tracing::error!(%error, "a file could not be read to see whether it is whole; its turn comes again");
+                    tracing::error!(%error, "cannot scrub an SSTable; will retry");
                     AFTER_FAILURE
                 }
             };

@@ -43,7 +43,7 @@ async fn a_voter_that_drops_out_says_so() {
         assert!(began.elapsed() < PATIENCE, "it is noticed in time");
         tokio::task::yield_now().await;
     };
-    assert!(said.contains("start it again") && said.contains("cannot sync"), "{said}");
+    assert!(said.contains("restart the node") && said.contains("cannot sync"), "{said}");
     nodes.stop().await;
     assert!(logs[..2].iter().all(|log| log.dropped_out().get().is_none()), "who is stopped has not dropped out");
 }
