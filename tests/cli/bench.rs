@@ -27,5 +27,5 @@ async fn a_run_ends_without_the_answers_of_a_hung_cluster() {
     assert!(text.starts_with("4 operations") && text.contains("0 errors"), "{text}");
     assert!(text.contains("0 shed, 4 unfinished"), "{text}");
     let (code, error) = cli.fails(&["bench", "write", "--in-flight", "1", "--duration", "500ms"]).await;
-    assert_eq!((code, error.contains("none of 1 operations succeeded")), (1, true), "{error}");
+    assert_eq!((code, error.contains("no operation succeeded (1 attempted)")), (1, true), "{error}");
 }

@@ -47,7 +47,7 @@ async fn a_reject_file_that_is_the_input_is_refused_under_any_name() {
         let (code, error) =
             cli.fails(&["import", "demo.flights", name(&input), "--max-errors", "1", "--reject", name(&reject)]).await;
         assert_eq!(read(&input), content, "{reject:?}");
-        assert!(code == 2 && error.contains("is the file that is being imported"), "{error}");
+        assert!(code == 2 && error.contains("is the input file"), "{error}");
     }
     let mut piped = tokio::process::Command::new(env!("CARGO_BIN_EXE_trefoil"));
     piped.args(["import", "demo.flights", "-", "--format", "csv", "--max-errors", "1", "--reject", name(&input)]);
@@ -64,7 +64,7 @@ async fn a_continued_import_has_each_bad_line_once_in_its_reject_file() {
         let options = ["--max-errors", "5", "--reject", name(&reject)];
         let import = [&["import", "demo.flights", name(&input)], &options[..]].concat();
         let (_, error) = cli.fails(&import).await;
-        assert!(error.contains("leave it out with --skip-lines 3"), "{error}");
+        assert!(error.contains("skip it with --skip-lines 3"), "{error}");
         cli.ok(&[&import[..], &["--skip-lines", "3"]].concat()).await;
         assert_eq!(read(&reject), format!("{first}{second}"));
         cli.fails(&[&["import", "demo.flights", name(&cli.path("missing.csv"))], &options[..]].concat()).await;

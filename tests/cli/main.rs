@@ -3,6 +3,8 @@
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 mod bench;
+mod completions;
+mod connect;
 mod files;
 mod memory;
 mod stopped;
@@ -222,9 +224,9 @@ async fn a_bad_line_stops_an_import_which_then_goes_on() {
 
     let (code, error) = cli.fails(&import).await;
     assert_eq!(code, 1);
-    let expected = "error: line 502: column flight: \"many\" is no bigint; it is written in decimal digits\n\
-                    500 rows were written; go on with --skip-lines 501 once the line is right, \
-                    or leave it out with --skip-lines 502\n";
+    let expected = "error: line 502: column flight: \"many\" is not a valid bigint; expected an integer\n\
+                    500 rows written; resume with --skip-lines 501 after fixing the line, \
+                    or skip it with --skip-lines 502\n";
     assert_eq!(error, expected);
     assert_eq!(cli.count().await, "500");
 
@@ -232,14 +234,14 @@ async fn a_bad_line_stops_an_import_which_then_goes_on() {
     let (code, error) = cli.fails(&[&import[..], &["--skip-lines", "502"]].concat()).await;
     assert_eq!(code, 1);
     assert!(error.starts_with("error: line 603: tail: is refused"), "{error}");
-    assert!(error.contains("--skip-lines 602 once") && error.contains("--skip-lines 603"), "{error}");
+    assert!(error.contains("--skip-lines 602 after") && error.contains("--skip-lines 603"), "{error}");
     cli.ok(&[&import[..], &["--skip-lines", "603"]].concat()).await;
     assert_eq!(cli.count().await, "699");
 
     let reject = cli.path("bad.csv");
     let forgiven = ["--max-errors", "1", "--reject", reject.to_str().unwrap()];
     let (_, error) = cli.fails(&[&import[..], &forgiven].concat()).await;
-    assert!(error.contains("line 502 left out: column flight"), "{error}");
+    assert!(error.contains("skipped line 502: column flight"), "{error}");
     assert_eq!(std::fs::read_to_string(&reject).unwrap(), "JFK,2013,2013-01-01,many,x\n");
 }
 
@@ -259,9 +261,9 @@ async fn the_schema_is_shown_as_statements_that_make_it() {
     assert!(error.starts_with("error: statement 1 (CREATE KEYSPACE demo): demo exists already"), "{error}");
     let bad = other.file("bad.cql", "CREATE KEYSPACE other;\nCREATE TABLE other.t (a int)");
     let (_, error) = other.fails(&["schema", "apply", bad.to_str().unwrap()]).await;
-    assert!(error.contains("bad.cql: line 2") && error.ends_with("nothing was done\n"), "{error}");
+    assert!(error.contains("bad.cql: line 2") && error.ends_with("no statement was applied\n"), "{error}");
     let (_, error) = cli.fails(&["schema", "show", "demo.none"]).await;
-    assert_eq!(error, "error: there is no table demo.none; see `trefoil schema show`\n");
+    assert_eq!(error, "error: table demo.none does not exist; see `trefoil schema show`\n");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
@@ -273,14 +275,14 @@ async fn errors_name_the_culprit() {
     let text = text.to_str().unwrap();
     let cases: [(&[&str], i32, &str); 9] = [
         (&["get", "demo.none", r#"{"a":1}"#], 1, "there is no such table"),
-        (&["get", "demo.flights", r#"{"origin":"JFK"}"#], 1, "column year: it is part of the key"),
-        (&["put", "demo.flights", r#"{"origin":7}"#], 1, "column origin: 7 is no text"),
-        (&["scan", "demo.flights", "--columns", "orign"], 1, "column orign: there is no such column in flights"),
-        (&["scan", "demo.flights", "--format", "csv", "--null", "\""], 2, "--null takes no quotes"),
+        (&["get", "demo.flights", r#"{"origin":"JFK"}"#], 1, "column year: key column must have a value"),
+        (&["put", "demo.flights", r#"{"origin":7}"#], 1, "column origin: 7 is not a valid text"),
+        (&["scan", "demo.flights", "--columns", "orign"], 1, "column orign: no such column in table flights"),
+        (&["scan", "demo.flights", "--format", "csv", "--null", "\""], 2, "--null must not contain quotes"),
         (&["import", "demo.flights", missing], 1, "missing.csv: No such file"),
         (&["import", "demo.flights", text], 2, "add --format csv or --format jsonl"),
         (&["export", "demo.flights", "/nowhere/out.csv"], 1, "cannot create /nowhere/out.csv.part"),
-        (&["flush", "demo.flights"], 1, "1 of 1 nodes failed"),
+        (&["flush", "demo.flights"], 1, "failed on 1 of 1 node\n"),
     ];
     for (arguments, expected, text) in cases {
         let (code, error) = cli.fails(arguments).await;
@@ -297,8 +299,7 @@ async fn the_cluster_is_shown_to_people_and_programs() {
     let status = cli.ok(&["status"]).await;
     assert!(status.starts_with("cluster memory (01010101-0101-"), "{status}");
     assert!(status.contains("2.00 KiB") && status.contains("no answer"), "{status}");
-    let trouble =
-        "node 1: /data/x.sst of demo.flights is quarantined, vnodes 0-1, 3 cannot be read there: it is missing";
+    let trouble = "node 1: /data/x.sst of demo.flights is quarantined; unreadable vnodes 0-1, 3: it is missing";
     assert!(status.contains(trouble), "{status}");
     let status = json(&cli.ok(&["status", "--json"]).await);
     assert_eq!(status["nodes"][0]["report"]["quarantined"][0]["vnodes"], serde_json::json!([[0, 1], [3, 3]]));
@@ -307,7 +308,7 @@ async fn the_cluster_is_shown_to_people_and_programs() {
         (&2_048.into(), &Json::Null)
     );
     let ring = cli.ok(&["ring"]).await;
-    assert!(ring.contains("100.0 %") && ring.contains("one copy in every zone"), "{ring}");
+    assert!(ring.contains("100.0 %") && ring.contains("one in every zone"), "{ring}");
     assert_eq!(json(&cli.ok(&["ring", "--json"]).await)["zones"][0]["owners"].as_array().unwrap().len(), 4);
     assert_eq!(cli.ok(&["flush"]).await, "node 1: flushed\n");
 }
@@ -320,17 +321,17 @@ async fn snapshots_are_made_shown_and_removed_node_by_node() {
     assert_eq!(made, format!("node 1: {line}node 2: {line}"));
     let list = cli.ok(&["snapshot", "list"]).await;
     assert!(list.contains("a/b") && list.contains("2026-01-01T00:00:00Z") && list.contains("demo.flights"), "{list}");
-    assert!(list.contains("node 2: 0 B held by snapshots alone"), "{list}");
+    assert!(list.contains("node 2: 0 B used only by snapshots"), "{list}");
     let list = cli.ok(&["snapshot", "list", "--json"]).await;
     let first = json(list.lines().next().unwrap());
     assert_eq!((&first["snapshots"][0]["name"], &first["error"]), (&"a/b".into(), &Json::Null));
     assert_eq!(first["snapshots"][0]["tables"][0]["table"], "flights");
     assert_eq!(cli.ok(&["snapshot", "remove", "a/b"]).await, "node 1: removed\nnode 2: removed\n");
     let (code, error) = cli.fails(&["snapshot", "remove", "a/b"]).await;
-    assert_eq!((code, error.contains("no node has a snapshot \"a/b\"")), (1, true), "{error}");
+    assert_eq!((code, error.contains("no node has a snapshot named \"a/b\"")), (1, true), "{error}");
     // One of them could not: the others have done it, and the command fails.
     let (code, error) = cli.fails(&["snapshot", "create", "half", "--keyspace", "demo"]).await;
-    assert_eq!((code, error.contains("1 of 2 nodes failed")), (1, true), "{error}");
+    assert_eq!((code, error.contains("failed on 1 of 2 nodes")), (1, true), "{error}");
     assert_eq!(cli.fails(&["snapshot", "create", "x", "--keyspace", "a", "--table", "a.b"]).await.0, 2);
 }
 
@@ -339,15 +340,15 @@ async fn compaction_is_shown_node_by_node_and_begun() {
     let cli = Cli::start(always).await;
     let output = cli.run(&["compaction"]).await;
     let ((shown, error), code) = (texts(&output), output.status.code());
-    let begin = "node 1: 1 running, backlog 4 files, 3.00 KiB\n  demo.flights: 4 files, 4.00 KiB, 25 % read\n\
+    let begin = "node 1: 1 running, backlog 4 SSTables, 3.00 KiB\n  demo.flights: 4 SSTables, 4.00 KiB, 25 % read\n\
                  node 2: it is not seen alive\n";
     assert!(shown.starts_with(begin) && shown.contains("2.5") && shown.contains("1.2"), "{shown}");
-    assert_eq!((code, error.contains("1 of 2 nodes failed")), (Some(1), true), "{error}");
+    assert_eq!((code, error.contains("failed on 1 of 2 nodes")), (Some(1), true), "{error}");
     let (lines, _) = texts(&cli.run(&["compaction", "--json"]).await);
     let first = json(lines.lines().next().unwrap());
     assert_eq!((&first["running"][0]["bytes_read"], &first["error"]), (&1_024.into(), &Json::Null));
     assert_eq!((&first["tables"][0]["read_amplification"], &first["backlog_files"]), (&3.into(), &4.into()));
-    assert_eq!(cli.ok(&["compaction", "run", "demo.flights"]).await, "node 1: begun\n");
+    assert_eq!(cli.ok(&["compaction", "run", "demo.flights"]).await, "node 1: started\n");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
@@ -359,13 +360,13 @@ async fn replicas_are_compared_and_what_differs_is_named() {
     std::fs::write(file.path(), format!("CREATE KEYSPACE twin;{}", tables.concat())).unwrap();
     cli.ok(&["schema", "apply", file.path().to_str().unwrap()]).await;
     let same = cli.ok(&["verify", "twin.same"]).await;
-    assert_eq!(same, "twin.same: 7 partitions compared, all replicas hold the same\n");
+    assert_eq!(same, "twin.same: 7 partitions compared, all replicas match\n");
     let output = cli.run(&["verify", "twin.kv"]).await;
     let ((shown, error), code) = (texts(&output), output.status.code());
     let lines =
-        "{\"key\":5}  node 3: nothing; node 1, 2: 2 rows (01010101)\ntwin.kv: 7 partitions compared, 2 differ\n";
+        "{\"key\":5}  node 3: no data; nodes 1, 2: 2 rows (01010101)\ntwin.kv: 7 partitions compared, 2 different\n";
     assert_eq!((shown.as_str(), code), (lines, Some(1)), "{error}");
-    assert!(error.contains("2 partitions differ between replicas"), "{error}");
+    assert!(error.contains("replicas differ in 2 partitions"), "{error}");
     let (lines, _) = texts(&cli.run(&["verify", "twin.kv", "--json"]).await);
     let (first, last) = lines.trim_end().split_once('\n').unwrap();
     assert_eq!((&json(first)["key"]["key"], &json(first)["held"][2]["digest"]), (&5.into(), &Json::Null));
@@ -416,12 +417,12 @@ async fn elements_are_named_and_written_one_by_one() {
         assert_eq!(done, [CellWrite { column: (*column).to_owned(), op: Some(op.clone()) }], "{words:?}");
     }
     for (words, reason) in [
-        (&["put", "fixed", "1", "1"][..], "no elements that are written one by one"),
-        (&["put", "tags", "1", "1"], "an element of a set has no value"),
-        (&["put", "home", "city", "1"], "there is no field city"),
-        (&["put", "log", "0", r#""a""#], "no such element"),
+        (&["put", "fixed", "1", "1"][..], "no individually writable elements"),
+        (&["put", "tags", "1", "1"], "set elements have no value"),
+        (&["put", "home", "city", "1"], "no such field: city"),
+        (&["put", "log", "0", r#""a""#], "invalid element"),
         (&["append", "tags", r#"["a"]"#], "element 1"),
-        (&["get", "nothing"], "there is no such column"),
+        (&["get", "nothing"], "no such column"),
     ] {
         let (code, error) = cli.fails(&[&["element", words[0], "demo.users", key], &words[1..]].concat()).await;
         assert_eq!((code, error.contains(reason)), (1, true), "{words:?}: {error}");
@@ -453,14 +454,13 @@ async fn hints_are_shown_paused_and_dropped() {
     let ((shown, error), code) = (texts(&output), output.status.code());
     assert!(shown.starts_with("node 2: it is not seen alive\n"), "{shown}");
     assert!(["4.00 KiB", "70 s", "waiting for the node"].iter().all(|text| shown.contains(text)), "{shown}");
-    assert_eq!((code, error.contains("1 of 2 nodes failed")), (Some(1), true), "{error}");
+    assert_eq!((code, error.contains("failed on 1 of 2 nodes")), (Some(1), true), "{error}");
     let paused = cli.ok(&["hints", "pause", "--node", "1"]).await;
     assert!(paused.contains("paused"), "{paused}");
     let told = json(&cli.ok(&["hints", "--node", "1", "--target", "3", "--json"]).await);
     assert_eq!(told["targets"][0]["refused_age"], 2, "{told}");
     let dropped = cli.ok(&["hints", "drop", "--node", "1", "--target", "3"]).await;
-    let expected = "node 1: dropped 4.00 KiB of hints for node 3, which goes on missing what was in them until reads or a repair \
-                    find it\n";
+    let expected = "node 1: dropped 4.00 KiB of hints for node 3, which lacks them until repaired\n";
     assert_eq!(dropped, expected);
 }
 
@@ -468,11 +468,12 @@ async fn hints_are_shown_paused_and_dropped() {
 async fn a_loss_is_shown_and_accepted_only_with_a_yes() {
     let cli = Cli::start(always).await;
     let shown = cli.ok(&["rebuild"]).await;
-    let expected = "node 1: demo: 4 vnodes (3, 7-9) wait: 2 other replicas are needed and 1 can give them: n3: it is not seen alive\n";
+    let expected =
+        "node 1: demo: 4 vnodes (3, 7-9) blocked, 1 of 2 required replicas available: n3: it is not seen alive\n";
     assert!(shown.starts_with(expected) && shown.contains("other: 4 vnodes (3, 7-9) cannot be rebuilt"), "{shown}");
     let output = cli.run(&["rebuild", "--accept-loss", "--keyspace", "demo"]).await;
     let ((meaning, error), code) = (texts(&output), output.status.code());
-    assert!(meaning.contains("are gone for\ngood") && error.contains("add --yes"), "{meaning} {error}");
+    assert!(meaning.contains("are lost\npermanently") && error.contains("pass --yes"), "{meaning} {error}");
     assert_eq!(code, Some(2));
     let accepted = json(&cli.ok(&["rebuild", "--accept-loss", "--keyspace", "demo", "--yes", "--json"]).await);
     assert_eq!(
@@ -484,8 +485,8 @@ async fn a_loss_is_shown_and_accepted_only_with_a_yes() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_rebuild_that_fails_or_is_under_way_is_shown() {
     let cli = Cli::start(always).await;
-    assert_eq!(cli.ok(&["rebuild", "--keyspace", "busy"]).await, "node 1: 3 vnodes are being rebuilt\n");
-    let failing = "node 1: stuck: 3 vnodes (7-9) are not rebuilt after 4 attempts, and are retried: the disk is full\n";
+    assert_eq!(cli.ok(&["rebuild", "--keyspace", "busy"]).await, "node 1: rebuilding 3 vnodes\n");
+    let failing = "node 1: stuck: 3 vnodes (7-9) not rebuilt after 4 attempts, retrying: the disk is full\n";
     assert_eq!(cli.ok(&["rebuild", "--keyspace", "stuck"]).await, failing);
     let node = json(&cli.ok(&["rebuild", "--keyspace", "stuck", "--json"]).await);
     assert_eq!((&node["failing"][0]["reason"], &node["withdrawn"]), (&"the disk is full".into(), &3.into()));

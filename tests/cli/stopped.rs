@@ -294,10 +294,10 @@ fn a_stopped_node_is_checked_and_left_as_it_was() {
     let said = ok(&["check", "--dir", &node.folder("")]);
     let (unchecked, summary) = said.trim_end().rsplit_once('\n').unwrap();
     assert!(summary.starts_with("node 5 of cluster 00000000-0000-0000-0000-000000000001: 2 SSTables, "), "{said}");
-    assert!(summary.contains(" records; 1 hints, "), "{said}");
-    assert!(summary.ends_with("; nothing is wrong in what was checked"), "{said}");
+    assert!(summary.contains(" records; 1 hint, "), "{said}");
+    assert!(summary.ends_with("; no problems found"), "{said}");
     for (name, ..) in BESIDE {
-        let told = format!("not checked: {}: its checksum fits, ", node.folder(name));
+        let told = format!("not checked: {}: checksum is valid, ", node.folder(name));
         assert!(unchecked.contains(&told), "{name}: {said}");
     }
     assert_eq!(unchecked.lines().count(), BESIDE.len(), "{said}");
@@ -320,7 +320,7 @@ fn a_damaged_store_is_told_by_file_and_place() {
     std::fs::remove_file(node.sstable(1)).unwrap();
     let (out, err) = fails(&["check", "--dir", &node.folder("")]);
     assert!(out.contains(&sstable) && out.contains(".sst: a file that the manifest lists is missing"), "{out}");
-    assert_eq!(err, "error: faults found: 2\n");
+    assert_eq!(err, "error: found 2 problems\n");
     let (out, err) = fails(&["check", "--dir", &node.folder(""), "--json"]);
     let findings = json(&out)["findings"].clone();
     let found = findings.as_array().unwrap().iter().find(|finding| finding["file"] == sstable.as_str());
@@ -345,12 +345,12 @@ fn what_lies_beside_the_store_is_told_by_file() {
         damage(&path, at);
         let (out, err) = fails(&["check", "--dir", &node.folder("")]);
         let is_named = |line: &str| line.contains(path.to_str().unwrap()) && !line.starts_with("not checked: ");
-        assert!(out.lines().any(is_named) && err == "error: faults found: 1\n", "{name}: {out}{err}");
+        assert!(out.lines().any(is_named) && err == "error: found 1 problem\n", "{name}: {out}{err}");
         damage(&path, at);
     }
     std::fs::write(node.path("mine"), "").unwrap();
     let said = ok(&["check", "--dir", &node.folder("")]);
-    assert!(said.contains(&format!("not checked: {}: no node writes", node.folder("mine"))), "{said}");
+    assert!(said.contains(&format!("not checked: {}: not a Trefoil file", node.folder("mine"))), "{said}");
     std::fs::remove_file(node.path("metadata/state")).unwrap();
     let (out, _) = fails(&["check", "--dir", &node.folder("")]);
     assert!(out.contains("metadata/state: this file is missing"), "{out}");
@@ -427,7 +427,7 @@ fn the_statistics_of_an_sstable_are_shown() {
 fn files_are_verified_with_and_without_a_manifest() {
     let node = Node::stopped();
     let listed = ok(&["sstable", "verify", &node.sstable(0)]);
-    assert!(listed.ends_with("bytes, as the manifest lists it\n"), "{listed}");
+    assert!(listed.ends_with("bytes, hash matches the manifest\n"), "{listed}");
 
     let elsewhere = tempfile::tempdir().unwrap();
     let copy = elsewhere.path().join("copy.sst");
@@ -458,7 +458,7 @@ fn garbage_is_refused_by_name() {
         let (out, err) = fails(&["sstable", command, folder]);
         let said = out + &err;
         assert!((0..4).all(|at| said.contains(&format!("/{at}.sst"))), "{said}");
-        assert!(said.ends_with("error: faults found: 4\n"), "{said}");
+        assert!(said.ends_with("error: found 4 problems\n"), "{said}");
     }
     for name in ["MANIFEST", "IDENTITY"] {
         std::fs::write(directory.path().join(name), b"TRFLMAN1 and then nothing of the kind").unwrap();
@@ -504,9 +504,9 @@ fn rows_come_back_from_the_directories_of_snapshots() {
     assert!(schema.starts_with("CREATE TABLE demo.t (\n    p text,\n    c int,\n"), "{schema}");
 
     let (_, err) = fails(&["snapshot", "export", "--table", "demo.other", &first]);
-    assert!(err.contains("does not hold demo.other"), "{err}");
+    assert!(err.contains("does not contain table demo.other"), "{err}");
     let (_, err) = fails(&["snapshot", "export", "--table", "demo.t", &node.folder("store")]);
-    assert!(err.contains("holds no SNAPSHOT"), "{err}");
+    assert!(err.contains("is not a snapshot"), "{err}");
     // A damaged file gives no rows of its own, and the command fails.
     damage(&Path::new(&first).join(format!("{}.sst", made.files[0].id)), 60);
     fails(&["snapshot", "export", "--table", "demo.t", &first]);

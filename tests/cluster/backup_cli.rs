@@ -184,6 +184,6 @@ async fn prune_keeps_young_backups_and_checks_the_clock(operator: &Operator) {
     operator.bucket.fail(|_| None);
     set_back();
     let out = operator.ok(&prune).await;
-    assert!(out.contains("is off the list") && !out.contains("condemned, and waiting: 0 "), "{out}");
+    assert!(out.contains("was unlisted") && !out.contains("marked for deletion: 0 "), "{out}");
     assert_eq!(listed().await, 1);
 }

@@ -101,7 +101,7 @@ async fn a_backup_fails_when_the_bucket_refuses_its_conditional_writes() {
         if refused == "/index" {
             past.back_up().await;
         }
-        expect(&past.cluster, "backup create --wait", 1, &["it is failed", "conditional writes"]).await;
+        expect(&past.cluster, "backup create --wait", 1, &[": failed: ", "conditional writes"]).await;
         until("no node has it running or keeps its snapshot", async || {
             for node in past.cluster.ids() {
                 let jobs = client(&past.cluster, node).await.backup_status(None).await.map_err(text)?;

@@ -82,5 +82,5 @@ async fn an_empty_replacement_cluster_schedules_no_backup_and_refuses_to_restore
     expect(&fresh, "restore run --all --latest --yes", 1, &["nothing to restore", "no complete backup", &lost]).await;
     expect(&fresh, "backup create --wait", 0, &[]).await;
     expect(&fresh, "restore run --all --latest --yes", 1, &["nothing to restore", "no keyspaces", &lost]).await;
-    expect(&fresh, &format!("restore run --all --latest --yes {lost}"), 0, &["tables that are open: 1"]).await;
+    expect(&fresh, &format!("restore run --all --latest --yes {lost}"), 0, &["1 table restored"]).await;
 }

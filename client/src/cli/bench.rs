@@ -1,8 +1,8 @@
 //! `trefoil bench`: reads and writes of single rows at random, timed.
 //!
-//! With `--rate` the loop is open: operation i begins at i / rate whether or not the cluster keeps up, and its time counts
-//! from then, so that a stall shows in all the operations it delays; those more than a second late are shed. With `--in-flight` the loop is closed: so many workers
-//! do one operation after the other.
+//! With `--rate` the loop is open: operation i is scheduled at i / rate and its latency counts from then, which avoids
+//! coordinated omission. Operations more than a second late are shed. With `--in-flight` the loop is closed: each
+//! worker runs one operation at a time.
 
 mod load;
 mod pace;
@@ -16,6 +16,7 @@ use trefoil::cql;
 use trefoil_client::Client;
 
 use super::error::{Error, Result};
+use super::output::count;
 use super::{Global, output};
 use load::{Measured, Workload};
 use pace::Pace;
@@ -32,76 +33,83 @@ const NODE_IN_FLIGHT_MAX: usize = 1_024;
 /// What is done.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Kind {
-    /// Writes of whole rows
+    /// Write whole rows
     Write,
-    /// Reads of whole rows
+    /// Read whole rows
     Read,
-    /// As many of the one as of the other
+    /// Half reads, half writes
     Mixed,
 }
 
 /// When a replica acknowledges a write: each has a table of its own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Durable {
-    /// After its fsync
+    /// Acknowledge after fsync
     Commit,
-    /// At once
+    /// Acknowledge immediately and fsync periodically
     Periodic,
 }
 
-/// Measures the cluster with single rows at random keys, in the keyspace `bench`, which is made if there is none. Reads find
-/// rows: all keys are written before they begin.
+/// Arguments of `trefoil bench`.
 #[derive(Debug, Args)]
-#[command(after_help = "Examples:
-  trefoil bench write --in-flight 256 --duration 20s
-  trefoil bench mixed --rate 5000 --consistency QUORUM --json
+#[command(after_help = "\
+Reads or writes single rows with random keys in bench.kv (or bench.kv_periodic), which it creates
+and leaves in place. Before reading it writes every key. With --rate, latency counts from each
+operation's scheduled start, so stalls are not hidden. At most 1,024 operations are sent to one node
+at once; the rest wait in the client.
 
-JSON fields: ops, errors, shed (never sent), unfinished (abandoned 2 s after the end), retries, ops_per_s, p50_us,
-p90_us, p99_us, p999_us, max_us, cpu_us_per_op (this process alone).")]
+Latencies cover successful operations only, so also read the counts `shed` (never sent: over 1 s
+late, in a large backlog at the end, or timed out in the client's queue) and `unfinished` (abandoned
+2 s after the end).
+
+Examples:
+  trefoil bench write --in-flight 64 --duration 1s
+  trefoil bench mixed --rate 500 --keys 1000 --duration 1s --consistency QUORUM --json")]
 pub struct Bench {
-    /// What to do
+    /// The workload
     kind: Kind,
-    /// Operations per second to begin; those more than a second late are shed
+    /// Start this many operations per second (open loop)
     #[arg(long, value_name = "R", conflicts_with = "in_flight", value_parser = clap::value_parser!(u32).range(1..=10_000_000))]
     rate: Option<u32>,
-    /// Operations in flight at any time [default: 256, unless there is a rate]
+    /// Keep this many operations in flight (closed loop) [default: 256]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=100_000))]
     in_flight: Option<u32>,
-    /// For how long
+    /// How long to run, like 20s, 500ms or 2m
     #[arg(long, value_name = "TIME", default_value = "20s", value_parser = duration)]
     duration: Duration,
-    /// How many different keys
+    /// Number of distinct keys
     #[arg(long, value_name = "N", default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1..=1_000_000_000_000))]
     keys: u64,
-    /// The size of each value, random bytes
+    /// Size of each value, in random bytes
     #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(0..=1_000_000))]
     value_bytes: u32,
-    /// Which durability to measure
+    /// Durability of the table
     #[arg(long, default_value = "commit")]
     durability: Durable,
-    /// Do not write the keys before reading
+    /// Do not write the keys before reading them
     #[arg(long)]
     no_fill: bool,
 }
 
 /// A length of time such as 20s, 500ms or 2m.
 fn duration(text: &str) -> Result<Duration, String> {
-    let parsed: jiff::SignedDuration = text.parse().map_err(|_| "it is written like 20s, 500ms or 2m".to_owned())?;
+    let parsed: jiff::SignedDuration =
+        text.parse().map_err(|_| "expected a duration like 20s, 500ms or 2m".to_owned())?;
     match Duration::try_from(parsed) {
         Ok(duration) if !duration.is_zero() && duration <= Duration::from_secs(86_400) => Ok(duration),
-        _ => Err("it is more than 0 and at most a day".to_owned()),
+        _ => Err("must be greater than 0 and at most 24h".to_owned()),
     }
 }
 
 impl Bench {
-    /// Does it.
+    /// Runs the command.
     pub async fn run(self, global: &Global) -> Result<()> {
         let in_flight = self.in_flight.unwrap_or(if self.rate.is_some() { OPEN_IN_FLIGHT_MAX } else { IN_FLIGHT });
         let client = global.connect_with(TIMEOUT, NODE_IN_FLIGHT_MAX).await?;
         let table = self.make_table(&client).await?;
         let workload = Workload::new(&client, table, self.keys, self.value_bytes as usize);
         if self.kind != Kind::Write && !self.no_fill {
-            output::note(&format!("writing {} keys", self.keys));
+            output::note(&format!("writing {}", count(self.keys, "key")));
             let filled = workload.fill(in_flight.min(IN_FLIGHT)).await;
             if filled.ops < self.keys {
                 // Reads of what is not there would be measured as if they had found something.
@@ -109,8 +117,8 @@ impl Bench {
             }
         }
         let how = match self.rate {
-            Some(rate) => format!("{rate} operations per second"),
-            None => format!("{in_flight} operations in flight"),
+            Some(rate) => format!("{} per second", count(rate, "operation")),
+            None => format!("{} in flight", count(in_flight, "operation")),
         };
         output::note(&format!("{how} for {:?}", self.duration));
         let pace = Pace::new(self.rate, self.duration);
@@ -172,13 +180,13 @@ fn round(value: f64) -> f64 {
 fn text(measured: &Measured) -> String {
     let at = |quantile: f64| measured.latency_us.value_at_quantile(quantile);
     let mut text = format!(
-        "{} operations in {:.1} s: {:.0}/s, {} errors, {} retries, {} shed, {} unfinished\n\
+        "{} in {:.1} s: {:.0}/s, {}, {} retried, {} shed, {} unfinished\n\
          latency  p50 {} us, p90 {} us, p99 {} us, p99.9 {} us, max {} us\n\
          CPU of this process  {:.1} us per operation",
-        measured.ops,
+        count(measured.ops, "operation"),
         measured.elapsed.as_secs_f64(),
         measured.ops_per_s(),
-        measured.errors,
+        count(measured.errors, "error"),
         measured.retries,
         measured.shed,
         measured.unfinished,

@@ -1,6 +1,6 @@
-//! `trefoil check`: whether a stopped node's files are as they must be.
+//! `trefoil check`: checks a stopped node's data directory for corruption.
 
-mod beside;
+mod node_files;
 
 use std::path::{Path, PathBuf};
 
@@ -9,71 +9,81 @@ use serde_json::{Value as Json, json};
 use trefoil::store::CheckReport;
 
 use super::error::{Error, Result};
-use super::{Global, output, stopped};
-use beside::Beside;
+use super::output::count;
+use super::{Global, offline, output};
+use node_files::NodeFiles;
 
-/// Checks the files of a stopped node: identity, manifest, every byte of every SSTable, the commit log, that they fit
-/// together, the hints, and states not yet backed up; of metadata, clocks and restores the checksums. What was seen and not checked is named.
-/// Nothing is written. A running node's directory is refused.
+/// Arguments of `trefoil check`.
 #[derive(Debug, Args)]
-#[command(after_help = "Exit codes: 0 nothing is wrong, 1 something is, or the directory cannot be checked.")]
+#[command(after_help = "\
+Verifies the manifest, every SSTable (including snapshots), the commit log, hints and unarchived
+cluster states, and that they are consistent with each other. For metadata, clock and restore files
+it verifies only checksums. It writes nothing and refuses the directory of a running node.
+
+Each problem is printed with its file and offset. A `note` is a harmless leftover of a crash that
+the next start cleans up. `not checked` names a file that was not fully verified. The exit code is 1
+if there are problems, or if the directory cannot be checked.
+
+Examples:
+  # Stop the cluster first.
+  trefoil check --dir trefoil-dev/node-1/data")]
 pub struct Check {
-    /// The node's data directory (`node.data_dir`); or the folder `store` in it, for that alone
+    /// The node's data directory (`node.data_dir`), or its `store` subdirectory to check only that
     #[arg(long, value_name = "DIR")]
     dir: PathBuf,
 }
 
 impl Check {
-    /// Does it.
+    /// Runs the command.
     pub fn run(self, global: &Global) -> Result<()> {
-        let is_node = stopped::is_node(&self.dir)?;
+        let is_node = offline::is_node(&self.dir)?;
         // Held until everything is checked: no node starts meanwhile.
-        let store = stopped::store(&self.dir)?;
+        let store = offline::store(&self.dir)?;
         let mut report = store.check();
-        let beside = if is_node { Some(beside::check(&self.dir, &mut report)) } else { None };
-        let unchecked = unchecked(&self.dir, &report, beside.as_ref());
+        let files = if is_node { Some(node_files::check(&self.dir, &mut report)) } else { None };
+        let unchecked = unchecked(&self.dir, &report, files.as_ref());
         if global.json {
-            output::line(&as_json(&report, beside.as_ref(), &unchecked).to_string())?;
+            output::line(&as_json(&report, files.as_ref(), &unchecked).to_string())?;
         } else {
-            print(&report, beside.as_ref(), &unchecked)?;
+            print(&report, files.as_ref(), &unchecked)?;
         }
         if report.findings.is_empty() { Ok(()) } else { Err(Error::Faults(report.findings.len())) }
     }
 }
 
-/// What was not checked, or not wholly: nobody is to take silence for health.
-fn unchecked(directory: &Path, report: &CheckReport, beside: Option<&Beside>) -> Vec<String> {
-    let framed = beside.into_iter().flat_map(|beside| &beside.framed);
-    let framed = framed.map(|path| format!("{}: its checksum fits, what it says was not looked at", path.display()));
-    let unknown = report.unknown.iter().map(|path| format!("{}: no node writes such a file", path.display()));
-    let alone = format!("{}: hints and metadata lie beside it; name the node's data directory", directory.display());
-    framed.chain(unknown).chain(beside.is_none().then_some(alone)).collect()
+/// The files that were not fully checked, so that they are not mistaken for verified ones.
+fn unchecked(directory: &Path, report: &CheckReport, files: Option<&NodeFiles>) -> Vec<String> {
+    let framed = files.into_iter().flat_map(|files| &files.framed);
+    let framed = framed.map(|path| format!("{}: checksum is valid, contents not verified", path.display()));
+    let unknown = report.unknown.iter().map(|path| format!("{}: not a Trefoil file", path.display()));
+    let alone = format!("{}: hints and metadata; pass the node's data directory to check them", directory.display());
+    framed.chain(unknown).chain(files.is_none().then_some(alone)).collect()
 }
 
-fn print(report: &CheckReport, beside: Option<&Beside>, unchecked: &[String]) -> Result<()> {
+fn print(report: &CheckReport, files: Option<&NodeFiles>, unchecked: &[String]) -> Result<()> {
     report.findings.iter().try_for_each(|finding| output::line(&finding.to_string()))?;
     report.notes.iter().try_for_each(|note| output::line(&format!("note: {note}")))?;
     unchecked.iter().try_for_each(|unchecked| output::line(&format!("not checked: {unchecked}")))?;
-    let owner = report
-        .identity
-        .map_or("somebody".to_owned(), |identity| format!("node {} of cluster {}", identity.node.0, identity.cluster));
-    let hints = beside.map(|beside| &beside.hints);
-    let hints = hints.map(|hints| format!("{} hints, {}; ", hints.hints, output::bytes(hints.bytes)));
+    let owner = report.identity.map_or("unknown node".to_owned(), |identity| {
+        format!("node {} of cluster {}", identity.node.0, identity.cluster)
+    });
+    let hints = files.map(|files| &files.hints);
+    let hints = hints.map(|hints| format!("{}, {}; ", count(hints.hints, "hint"), output::bytes(hints.bytes)));
     output::line(&format!(
-        "{owner}: {} SSTables, {}; {} snapshots; {} log segments, {}, {} records; {}{}",
-        report.sstables,
+        "{owner}: {}, {}; {}; {}, {}, {}; {}{}",
+        count(report.sstables, "SSTable"),
         output::bytes(report.sstable_bytes),
-        report.snapshots,
-        report.log_segments,
+        count(report.snapshots, "snapshot"),
+        count(report.log_segments, "log segment"),
         output::bytes(report.log_bytes),
-        report.log_records,
+        count(report.log_records, "record"),
         hints.unwrap_or_default(),
-        if report.findings.is_empty() { "nothing is wrong in what was checked" } else { "not as it must be" }
+        if report.findings.is_empty() { "no problems found" } else { "problems found" }
     ))
 }
 
-fn as_json(report: &CheckReport, beside: Option<&Beside>, unchecked: &[String]) -> Json {
-    let hints = beside.map(|beside| &beside.hints);
+fn as_json(report: &CheckReport, files: Option<&NodeFiles>, unchecked: &[String]) -> Json {
+    let hints = files.map(|files| &files.hints);
     json!({
         "cluster": report.identity.map(|identity| identity.cluster.to_string()),
         "node": report.identity.map(|identity| identity.node.0),
@@ -86,7 +96,7 @@ fn as_json(report: &CheckReport, beside: Option<&Beside>, unchecked: &[String]) 
         "hint_segments": hints.map(|hints| hints.segments),
         "hint_bytes": hints.map(|hints| hints.bytes),
         "hints": hints.map(|hints| hints.hints),
-        "findings": report.findings.iter().map(stopped::fault).collect::<Vec<_>>(),
+        "findings": report.findings.iter().map(offline::fault).collect::<Vec<_>>(),
         "notes": report.notes,
         "not_checked": unchecked,
     })

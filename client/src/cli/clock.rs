@@ -10,17 +10,23 @@ use super::{Global, output};
 
 /// What the operator confirms.
 const MEANING: &str = "
-To resume means that the timestamps of all nodes continue above the highest stalled one, at half speed, until the
-clock has caught up: that takes twice as long as they are ahead. It cannot be undone.
-Do it only if the clocks are right now.";
+Resuming makes all nodes issue timestamps above the highest stalled one. They advance at half speed until the clock
+catches up, which takes twice their lead. This cannot be undone: resume only if the clocks are now correct.";
 
-/// Shows the cluster's timestamps, or resumes writes after clocks that were far ahead have been corrected.
+/// Arguments of `trefoil clock`.
 #[derive(Debug, Args)]
+#[command(after_help = "\
+--resume fails while a clock is off or has just stepped, and unless a majority of the nodes answers.
+Read docs/recovery.md first.
+
+Examples:
+  trefoil clock
+  trefoil clock --json")]
 pub struct Clock {
     /// Let timestamps continue ahead of the clock until it has caught up; this cannot be undone
     #[arg(long)]
     resume: bool,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(long, short, requires = "resume")]
     yes: bool,
 }
@@ -28,16 +34,13 @@ pub struct Clock {
 impl Clock {
     /// Runs the command.
     pub async fn run(self, global: &Global) -> Result<()> {
-        let client = global.connect().await?;
+        let client = if self.resume { global.connect().await? } else { global.connect_for_status().await? };
         let mut status = client.clock().await?;
         if self.resume {
             if !self.yes {
                 output::note(&lines(&status).join("\n"));
                 output::note(MEANING);
-                output::confirm(
-                    "Resume writes?",
-                    "cannot ask for confirmation: stdin is not a terminal; review `trefoil clock`, then pass --yes",
-                )?;
+                output::confirm("Resume writes?", "trefoil clock")?;
             }
             status = client.resume_writes().await?;
         }

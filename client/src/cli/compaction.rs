@@ -1,16 +1,26 @@
-//! `trefoil compaction`: what it is doing on every node, and what the files cost.
+//! `trefoil compaction`: compaction progress and SSTable statistics of every node.
 
 use clap::{Args, Subcommand};
 use serde_json::{Value as Json, json};
 use trefoil_proto::v1::{NodeCompaction, ScrubStatus, TableFiles};
 
 use super::error::{Error, Result};
-use super::output::{Align, bytes};
+use super::output::{Align, bytes, count};
 use super::table_name::TableName;
 use super::{Global, output};
 
-/// Shows what compaction is doing on every node, what waits for it, and what the files of each table cost.
+/// Arguments of `trefoil compaction`.
 #[derive(Debug, Args)]
+#[command(after_help = "\
+`pending` SSTables await compaction; `failed` ones are excluded because their compaction failed.
+`read amp` is the most SSTables that a read of one partition may open. `write amp` is bytes written
+per byte flushed since the node started. `space amp` estimates the size relative to a table without
+duplicate rows; it does not count expired or deleted data. `scrub` is the background check of
+SSTable checksums.
+
+Examples:
+  trefoil compaction
+  trefoil compaction run demo.flights")]
 pub struct Compaction {
     #[command(subcommand)]
     command: Option<CompactionCommand>,
@@ -18,7 +28,7 @@ pub struct Compaction {
 
 #[derive(Debug, Subcommand)]
 enum CompactionCommand {
-    /// Make as few files of a table as there can be, on every node, in the background
+    /// Start a major compaction of a table on every node, without waiting for it
     Run(Run),
 }
 
@@ -30,22 +40,23 @@ struct Run {
 }
 
 impl Compaction {
-    /// Does it.
+    /// Runs the command.
     pub async fn run(self, global: &Global) -> Result<()> {
-        let client = global.connect().await?;
         match self.command {
-            None => show(&client.compaction().await?, global),
-            Some(CompactionCommand::Run(run)) => begun(&client.compact(&run.table.to_string()).await?, global),
+            None => show(&global.connect_for_status().await?.compaction().await?, global),
+            Some(CompactionCommand::Run(run)) => {
+                started(&global.connect().await?.compact(&run.table.to_string()).await?, global)
+            }
         }
     }
 }
 
-fn begun(nodes: &[NodeCompaction], global: &Global) -> Result<()> {
+fn started(nodes: &[NodeCompaction], global: &Global) -> Result<()> {
     for node in nodes {
         let error = (!node.error.is_empty()).then_some(node.error.as_str());
         output::line(&match global.json {
             true => json!({ "node": node.node, "error": error }).to_string(),
-            false => format!("node {}: {}", node.node, error.unwrap_or("begun")),
+            false => format!("node {}: {}", node.node, error.unwrap_or("started")),
         })?;
     }
     outcome(nodes)
@@ -61,22 +72,22 @@ fn show(nodes: &[NodeCompaction], global: &Global) -> Result<()> {
             output::line(&format!("node {}: {}", node.node, node.error))?;
             continue;
         }
-        let (files, size) = (node.backlog_files, bytes(node.backlog_bytes));
-        output::line(&format!("node {}: {} running, backlog {files} files, {size}", node.node, node.running.len()))?;
+        let (files, size) = (count(node.backlog_files, "SSTable"), bytes(node.backlog_bytes));
+        output::line(&format!("node {}: {} running, backlog {files}, {size}", node.node, node.running.len()))?;
         for running in &node.running {
             let percent = running.bytes_read.saturating_mul(100) / running.bytes.max(1);
-            let (keyspace, table, files) = (&running.keyspace, &running.table, running.files);
-            output::line(&format!("  {keyspace}.{table}: {files} files, {}, {percent} % read", bytes(running.bytes)))?;
+            let (keyspace, table, files) = (&running.keyspace, &running.table, count(running.files, "SSTable"));
+            output::line(&format!("  {keyspace}.{table}: {files}, {}, {percent} % read", bytes(running.bytes)))?;
         }
         node.scrub.iter().try_for_each(|scrub| output::line(&scrub_line(scrub)))?;
     }
     let columns = [
         ("node", Align::Right),
         ("table", Align::Left),
-        ("files", Align::Right),
+        ("sstables", Align::Right),
         ("size", Align::Right),
-        ("waiting", Align::Right),
-        ("aside", Align::Right),
+        ("pending", Align::Right),
+        ("failed", Align::Right),
         ("read amp", Align::Right),
         ("write amp", Align::Right),
         ("space amp", Align::Right),
@@ -91,7 +102,8 @@ fn show(nodes: &[NodeCompaction], global: &Global) -> Result<()> {
 fn scrub_line(scrub: &ScrubStatus) -> String {
     let ScrubStatus { files, damaged, waiting_files, .. } = scrub;
     let (read, waiting) = (bytes(scrub.bytes), bytes(scrub.waiting_bytes));
-    format!("  scrub: {files} files read, {read}, {damaged} of them damaged; {waiting_files} files wait, {waiting}")
+    let files = count(files, "SSTable");
+    format!("  scrub: {files} checked ({read}), {damaged} damaged, {waiting_files} pending ({waiting})")
 }
 
 fn scrub_json(scrub: &ScrubStatus) -> Json {

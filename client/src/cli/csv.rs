@@ -75,12 +75,12 @@ impl<R: BufRead> Reader<R> {
             let begin = record.raw.len();
             let room = RECORD_BYTES_MAX.saturating_sub(begin as u64);
             if (&mut self.input).take(room).read_until(b'\n', &mut record.raw)? == 0 {
-                return Ok(if begin == 0 { Next::End } else { Next::Bad("a quote is never closed".to_owned()) });
+                return Ok(if begin == 0 { Next::End } else { Next::Bad("unterminated quoted field".to_owned()) });
             }
             if record.raw.len() as u64 == RECORD_BYTES_MAX {
                 // Where the next record would begin is anybody's guess.
                 let from = record.line.max(1);
-                let reason = format!("the record from line {from} on is longer than {RECORD_BYTES_MAX} bytes");
+                let reason = format!("the record that starts at line {from} is longer than {RECORD_BYTES_MAX} bytes");
                 return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
             }
             self.lines += 1;
@@ -130,7 +130,9 @@ impl Record {
                 }
                 (State::Quote, _) => {
                     let field = self.fields.len() + 1;
-                    return Err(format!("field {field}: text follows the closing quote; quotes inside are doubled"));
+                    return Err(format!(
+                        "field {field}: text after the closing quote; double any quote inside a field"
+                    ));
                 }
                 (State::Quoted, _) => {
                     self.text.push(byte);
@@ -161,7 +163,7 @@ impl Record {
         let (end, quoted) = self.fields[at];
         match std::str::from_utf8(&self.text[begin..end]) {
             Ok(text) => Ok(Field { text, quoted }),
-            Err(error) => Err(format!("not UTF-8 from byte {} of the field on", error.valid_up_to())),
+            Err(error) => Err(format!("invalid UTF-8 at byte {} of the field", error.valid_up_to())),
         }
     }
 }

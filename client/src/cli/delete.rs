@@ -6,23 +6,26 @@ use super::error::Result;
 use super::table_name::TableName;
 use super::{Global, json, output};
 
-/// Deletes the row of a whole key, all rows whose keys begin with a shorter one, or with the partition key alone the
-/// partition, static columns too.
+/// Arguments of `trefoil delete`.
 #[derive(Debug, Args)]
-#[command(after_help = "Examples:
-  trefoil delete demo.kv '{\"key\": 1}'
+#[command(after_help = "\
+A full primary key deletes one row. A shorter key deletes all rows with that prefix. The partition
+key alone deletes the partition, including its static columns.
+
+Examples:
+  trefoil delete demo.flights '{\"origin\": \"JFK\", \"year\": 2013, \"month\": 1, \"day\": 1, \"sched_dep_time\": 2359, \"carrier\": \"XX\", \"flight\": 1}'
   trefoil delete demo.flights '{\"origin\": \"JFK\", \"year\": 2013, \"month\": 1, \"day\": 31}'")]
 pub struct Delete {
     /// The table
     #[arg(value_name = "KS.TABLE")]
     table: TableName,
-    /// The key: the whole partition key, then any number of clustering columns in their order
+    /// The full partition key, followed by any prefix of the clustering columns
     #[arg(value_name = "JSON-KEY", value_parser = json::object)]
     key: String,
 }
 
 impl Delete {
-    /// Does it.
+    /// Runs the command.
     pub async fn run(self, global: &Global) -> Result<()> {
         let client = global.connect().await?;
         let name = self.table.to_string();

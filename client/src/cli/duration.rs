@@ -39,23 +39,24 @@ const UNITS: [Unit; 10] = [
 
 /// The duration of a text, or why it is none.
 pub fn parse(text: &str) -> Result<Value, String> {
-    let wrong = |what: &str| format!("{text:?} is no duration: {what}; it is written like 1y2mo3d4h5m6s7ms8us9ns");
+    let wrong =
+        |what: &str| format!("{text:?} is not a valid duration: {what}; expected a value like 1y2mo3d4h5m6s7ms8us9ns");
     let (sign, mut rest) = text.strip_prefix('-').map_or((1, text), |rest| (-1, rest));
     if rest.is_empty() {
-        return Err(wrong("it has no parts"));
+        return Err(wrong("it is empty"));
     }
     let mut totals = [0i128; 3];
     let mut next = 0;
     while !rest.is_empty() {
         let digits = rest.bytes().take_while(u8::is_ascii_digit).count();
-        let count: i64 = rest[..digits].parse().map_err(|_| wrong("a number of 64 bits is missing"))?;
+        let count: i64 = rest[..digits].parse().map_err(|_| wrong("each unit needs a 64-bit integer before it"))?;
         let word = &rest[digits..];
         let letters = word.bytes().take_while(u8::is_ascii_alphabetic).count();
         let Some(at) = UNITS.iter().position(|unit| unit.name == &word[..letters]) else {
             return Err(wrong("the units are y, mo, w, d, h, m, s, ms, us and ns"));
         };
         if at < next {
-            return Err(wrong("each unit comes once, the larger ones first"));
+            return Err(wrong("units must appear once each, largest first"));
         }
         next = at + 1;
         totals[UNITS[at].part as usize] += i128::from(count) * i128::from(UNITS[at].size) * sign;

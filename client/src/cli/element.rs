@@ -1,4 +1,4 @@
-//! `trefoil element`: single elements of columns that are not frozen, without reading or replacing the others.
+//! `trefoil element`: individual elements of non-frozen collections and user-defined types.
 
 use clap::{Args, Subcommand};
 use serde_json::{Value as Json, json};
@@ -11,25 +11,31 @@ use super::table_name::TableName;
 use super::{Global, output, text};
 use super::{json as rows, report::Report};
 
-/// Writes, reads and deletes single elements of lists, sets, maps and user-defined types that are not frozen. An element
-/// is named by the key of a map, the field of a user-defined type, the element of a set, or the id of an element of a list.
+/// Subcommands of `trefoil element`.
 #[derive(Debug, Subcommand)]
-#[command(after_help = "Examples:
+#[command(after_help = "\
+These commands work on non-frozen lists, sets, maps and user-defined types, without reading or
+replacing the other elements. ELEMENT is a map key, a field name, a set element, or the ID of a list
+element, as `element get` prints it but without quotes.
+
+Examples:
+  echo 'CREATE TABLE IF NOT EXISTS demo.users (id int PRIMARY KEY, phones map<text, text>, tags set<int>);' | trefoil schema apply -
   trefoil element put demo.users '{\"id\": 1}' phones home '\"555-1234\"' --ttl 3600
-  trefoil element append demo.users '{\"id\": 1}' visits '[\"2013-01-31\"]'
-  trefoil element get demo.users '{\"id\": 1}' visits")]
+  trefoil element append demo.users '{\"id\": 1}' tags '[3, 4]'
+  trefoil element remove demo.users '{\"id\": 1}' tags '[3]'
+  trefoil element get demo.users '{\"id\": 1}' phones")]
 pub enum ElementCommand {
-    /// Print the elements of a column, one JSON object per line: name, value, timestamp, time to live
+    /// Print each element of a column as JSON, with its timestamp and time to live
     Get(Get),
-    /// Set what stands at the key of a map, in a field of a user-defined type, or at the id of an element of a list
+    /// Set a map entry, a field of a user-defined type, or a list element
     Put(Put),
     /// Delete one element
     Delete(Delete),
-    /// Add elements: behind the others of a list, to a set, at their keys to a map
+    /// Append to a list, or add to a set or map
     Append(Several),
-    /// Add elements before the others of a list
+    /// Prepend to a list
     Prepend(Several),
-    /// Remove elements of a set, or what stands at keys of a map; an array
+    /// Remove set elements or map keys, given as a JSON array
     Remove(Several),
 }
 
@@ -39,7 +45,7 @@ pub struct Target {
     /// The table
     #[arg(value_name = "KS.TABLE")]
     table: TableName,
-    /// The key of the row; the partition key alone for a static column
+    /// The full primary key, or only the partition key for a static column
     #[arg(value_name = "JSON-KEY", value_parser = rows::object)]
     key: String,
     /// The column
@@ -52,7 +58,7 @@ pub struct Target {
 pub struct Get {
     #[command(flatten)]
     target: Target,
-    /// Only the one of this name, as `get` prints it without quotes
+    /// Only this map key, field name, set element or list element ID
     #[arg(value_name = "ELEMENT", allow_negative_numbers = true)]
     element: Option<String>,
 }
@@ -62,13 +68,13 @@ pub struct Get {
 pub struct Put {
     #[command(flatten)]
     target: Target,
-    /// Its name, as `get` prints it without quotes
+    /// The map key, field name, set element or list element ID, without quotes
     #[arg(value_name = "ELEMENT", allow_negative_numbers = true)]
     element: String,
-    /// Its value; null deletes it
+    /// The new value; null deletes the element
     #[arg(value_name = "JSON", value_parser = parsed, allow_negative_numbers = true)]
     value: Json,
-    /// It is gone after so many seconds; 0: never
+    /// Time to live of the element; 0 means no expiry
     #[arg(long, value_name = "SECONDS")]
     ttl: Option<u32>,
 }
@@ -78,7 +84,7 @@ pub struct Put {
 pub struct Delete {
     #[command(flatten)]
     target: Target,
-    /// Its name, as `get` prints it without quotes
+    /// The map key, field name, set element or list element ID, without quotes
     #[arg(value_name = "ELEMENT", allow_negative_numbers = true)]
     element: String,
 }
@@ -88,10 +94,10 @@ pub struct Delete {
 pub struct Several {
     #[command(flatten)]
     target: Target,
-    /// The elements, as a value of the column is written; of `remove` always an array
+    /// The elements, in the JSON form of the column; for `remove`, always an array
     #[arg(value_name = "JSON", value_parser = parsed, allow_negative_numbers = true)]
     elements: Json,
-    /// They are gone after so many seconds; 0: never
+    /// Time to live of the added elements; 0 means no expiry
     #[arg(long, value_name = "SECONDS")]
     ttl: Option<u32>,
 }
@@ -101,7 +107,7 @@ fn parsed(text: &str) -> std::result::Result<Json, String> {
 }
 
 impl ElementCommand {
-    /// Does it.
+    /// Runs the command.
     pub async fn run(self, global: &Global) -> Result<()> {
         let client = global.connect().await?;
         let (write, ttl) = match self {
@@ -162,7 +168,7 @@ impl Several {
     async fn read(&self, client: &Client, ty: fn(&Type) -> Type) -> Result<(Write, Column, Value)> {
         let (write, column) = self.target.update(client).await?;
         let elements = read(&self.elements, &ty(&column.ty), &column)?;
-        let elements = elements.ok_or_else(|| Fault::of(&column.name, "null is no list of elements"))?;
+        let elements = elements.ok_or_else(|| Fault::of(&column.name, "expected elements, found null"))?;
         Ok((write, column, elements))
     }
 }
@@ -176,7 +182,7 @@ impl Get {
         let wanted = self.element.map(|element| path(&element, column)).transpose()?;
         let key = rows::read_key(&self.target.key, &view.table)?;
         if column.kind == ColumnKind::Regular && key.clustering.len() < view.table.clustering().count() {
-            return Err(Fault::of(&column.name, "it belongs to rows; the key must be that of one").into());
+            return Err(Fault::of(&column.name, "not a static column, so the full primary key is required").into());
         }
         let mut select = client.select(&name).columns([&column.name]).with_elements().limit(1);
         for (column, value) in view.table.partition_key().zip(key.partition) {
@@ -238,7 +244,7 @@ fn check(column: &Column) -> Result<()> {
     match column.ty.is_complex() {
         true => Ok(()),
         false => {
-            Err(Fault::of(&column.name, format!("a {} has no elements that are written one by one", column.ty)).into())
+            Err(Fault::of(&column.name, format!("type {} has no individually writable elements", column.ty)).into())
         }
     }
 }
@@ -247,7 +253,7 @@ fn check(column: &Column) -> Result<()> {
 fn path(name: &str, column: &Column) -> Result<Value> {
     let ty = path_type(&column.ty);
     let parsed =
-        text::parse(name, &ty).map_err(|reason| Fault::of(&column.name, format!("no such element: {reason}")))?;
+        text::parse(name, &ty).map_err(|reason| Fault::of(&column.name, format!("invalid element: {reason}")))?;
     Ok(parsed)
 }
 
@@ -258,10 +264,10 @@ fn element_type(column: &Column, name: &str) -> Result<Type> {
         Type::List { element, .. } => Ok(Type::clone(element)),
         Type::Map { value, .. } => Ok(Type::clone(value)),
         Type::User { definition, .. } => {
-            let position = definition.position(name).ok_or_else(|| fault(&format!("there is no field {name}")))?;
+            let position = definition.position(name).ok_or_else(|| fault(&format!("no such field: {name}")))?;
             Ok(definition.fields[position].ty.clone())
         }
-        _ => Err(fault("an element of a set has no value; `append` adds it")),
+        _ => Err(fault("set elements have no value; use `trefoil element append`")),
     }
 }
 

@@ -3,6 +3,7 @@
 use std::io;
 use std::path::Path;
 
+use super::output::count;
 use super::row::Fault;
 
 /// The result of everything in a command that can fail.
@@ -15,12 +16,21 @@ pub enum Error {
     #[error(transparent)]
     Client(#[from] trefoil_client::Error),
 
-    /// What was given does not fit the table.
+    /// Every endpoint refused the connection.
+    #[error(
+        "no node is listening at {endpoints}; start one (`trefoild dev`), set --endpoint, or wait with --connect-wait"
+    )]
+    NotListening {
+        /// The endpoints, separated by commas.
+        endpoints: String,
+    },
+
+    /// The input does not match the table.
     #[error(transparent)]
     Input(#[from] Fault),
 
-    /// The schema is not what was named.
-    #[error("there is no {what} {name}; see `trefoil schema show`")]
+    /// A keyspace or table does not exist.
+    #[error("{what} {name} does not exist; see `trefoil schema show`")]
     Missing {
         /// "keyspace" or "table".
         what: &'static str,
@@ -28,8 +38,8 @@ pub enum Error {
         name: String,
     },
 
-    /// A file of statements cannot be read as such. The place is a line and a column.
-    #[error("{file}: {error}; nothing was done")]
+    /// A CQL file has a syntax error.
+    #[error("{file}: {error}; no statement was applied")]
     Statements {
         /// The file.
         file: String,
@@ -37,8 +47,8 @@ pub enum Error {
         error: trefoil::Error,
     },
 
-    /// A statement was refused; those before it were made.
-    #[error("statement {number} ({statement}): {error}; the {} before it are done", number - 1)]
+    /// A statement was refused; earlier ones were applied.
+    #[error("statement {number} ({statement}): {error}; {} applied before it", count(number - 1, "statement"))]
     Statement {
         /// Counted from 1.
         number: usize,
@@ -59,7 +69,7 @@ pub enum Error {
         source: io::Error,
     },
 
-    /// Options that do not go together, or do not say enough.
+    /// Conflicting or missing options.
     #[error("{0}")]
     Usage(&'static str),
 
@@ -71,20 +81,20 @@ pub enum Error {
     #[error(transparent)]
     Store(#[from] trefoil::Error),
 
-    /// A bucket did not do what was asked, or an object in it is not what it must be.
+    /// An object store request failed, or an object is damaged.
     #[cfg(feature = "backup")]
     #[error(transparent)]
     Bucket(#[from] trefoil_s3::Error),
 
-    /// There is nothing to look into.
+    /// A directory contains no SSTables.
     #[error("there is no .sst file in {directory}")]
     NoSstables {
         /// The directory.
         directory: String,
     },
 
-    /// No node has it.
-    #[error("no node has a snapshot {name:?}; see `trefoil snapshot list`")]
+    /// No node has the snapshot.
+    #[error("no node has a snapshot named {name:?}; see `trefoil snapshot list`")]
     NoSnapshot {
         /// What was named.
         name: String,
@@ -99,17 +109,15 @@ pub enum Error {
         reason: String,
     },
 
-    /// A directory that is no snapshot's.
-    #[error(
-        "{directory} holds no SNAPSHOT; name the directory of a snapshot, `store/snapshots/ID` in a node's data directory"
-    )]
+    /// A directory is not a snapshot.
+    #[error("{directory} is not a snapshot (no SNAPSHOT file); use store/snapshots/ID in a node's data directory")]
     NotASnapshot {
         /// The directory.
         directory: String,
     },
 
     /// A snapshot without the table.
-    #[error("the snapshot in {directory} does not hold {table}")]
+    #[error("the snapshot in {directory} does not contain table {table}")]
     NotInSnapshot {
         /// The table.
         table: String,
@@ -118,7 +126,11 @@ pub enum Error {
     },
 
     /// Snapshots of different tables of one name.
-    #[error("the snapshots are of two tables called {table}, {} and {}: one was dropped before the other was made", ids[0], ids[1])]
+    #[error(
+        "the snapshots contain two different tables named {table} (IDs {} and {}); export them separately",
+        ids[0],
+        ids[1]
+    )]
     TwoTables {
         /// Their name.
         table: String,
@@ -126,16 +138,16 @@ pub enum Error {
         ids: [String; 2],
     },
 
-    /// Files are not as they must be; each fault has been named.
-    #[error("faults found: {0}")]
+    /// A check found problems, which have already been printed.
+    #[error("found {}", count(.0, "problem"))]
     Faults(usize),
 
     /// An import stopped; everything up to a line is in the table.
     #[error(transparent)]
     Import(#[from] super::import::Stopped),
 
-    /// Some nodes did not do as they were told; they have been named.
-    #[error("{failed} of {asked} nodes failed")]
+    /// Some nodes failed; their errors have already been printed.
+    #[error("the command failed on {failed} of {}", count(asked, "node"))]
     Nodes {
         /// How many failed.
         failed: usize,
@@ -143,15 +155,15 @@ pub enum Error {
         asked: usize,
     },
 
-    /// Replicas hold not the same.
-    #[error("{partitions} partitions differ between replicas")]
+    /// Replicas differ.
+    #[error("replicas differ in {}", count(partitions, "partition"))]
     Differing {
         /// How many.
         partitions: u64,
     },
 
-    /// Not all was compared.
-    #[error("{vnodes} of {all} vnodes could not be compared on all replicas")]
+    /// Some vnodes could not be compared.
+    #[error("{vnodes} of {} could not be compared on all replicas", count(all, "vnode"))]
     NotCompared {
         /// How many.
         vnodes: u32,
@@ -159,8 +171,8 @@ pub enum Error {
         all: u32,
     },
 
-    /// The rows to be read are not all there.
-    #[error("{errors} of {keys} keys could not be written before the measurement; the last error: {last}")]
+    /// A benchmark could not write its initial rows.
+    #[error("cannot write {errors} of {} before the benchmark; last error: {last}", count(keys, "key"))]
     Fill {
         /// How many failed.
         errors: u64,
@@ -170,8 +182,8 @@ pub enum Error {
         last: String,
     },
 
-    /// The measurement had nothing to measure.
-    #[error("none of {errors} operations succeeded; the last error: {last}")]
+    /// No operation of a benchmark succeeded.
+    #[error("no operation succeeded ({errors} attempted); last error: {last}")]
     Bench {
         /// How many failed.
         errors: u64,
@@ -201,7 +213,7 @@ impl Error {
         matches!(self, Error::Io { operation: "write to", source, .. } if source.kind() == io::ErrorKind::BrokenPipe)
     }
 
-    /// What the process ends with: 1, or 2 where the command line is at fault.
+    /// The exit code: 2 for a usage error, otherwise 1.
     pub fn exit_code(&self) -> u8 {
         if matches!(self, Error::Usage(_) | Error::Arguments(_)) { 2 } else { 1 }
     }

@@ -13,32 +13,36 @@ use super::rows::{Format, Printer};
 use super::table_name::TableName;
 use super::{Global, output, scan};
 
-/// Writes all rows of a table to a file, which appears under its name once it is whole; without a file to the standard
-/// output. What is exported can be imported again.
+/// Arguments of `trefoil export`.
 #[derive(Debug, Args)]
-#[command(after_help = "Examples:
+#[command(after_help = "\
+The rows are written to FILE.part, which is renamed when complete, so a failed export leaves an
+existing file intact. Symbolic links are followed; devices and pipes are written directly. `trefoil
+import` reads the output.
+
+Examples:
   trefoil export demo.flights flights.csv.gz --null NA
   trefoil export demo.flights flights.jsonl")]
 pub struct Export {
     /// The table
     #[arg(value_name = "KS.TABLE")]
     table: TableName,
-    /// The file, compressed if its name ends in .gz
+    /// Output file, compressed if its name ends in .gz [default: stdout]
     #[arg(value_name = "FILE[.gz]")]
     file: Option<PathBuf>,
-    /// How to write rows; by default as the file's name says (.csv, .jsonl), else csv
+    /// Output format [default: from the file extension, else csv]
     #[arg(long)]
     format: Option<Format>,
     /// Only these columns, in this order
     #[arg(long, value_name = "A,B", value_delimiter = ',')]
     columns: Option<Vec<String>>,
-    /// The word for null in CSV
+    /// The text that represents null in CSV [default: an empty field]
     #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
     null: String,
 }
 
 impl Export {
-    /// Does it.
+    /// Runs the command.
     pub async fn run(self, global: &Global) -> Result<()> {
         let out = Destination::open(self.file.as_deref())?;
         let is_file = out.is_file();

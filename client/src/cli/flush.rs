@@ -7,7 +7,7 @@ use super::error::{Error, Result};
 use super::table_name::TableName;
 use super::{Global, output};
 
-/// Writes memtables to files on every node that is alive, and waits for it.
+/// Arguments of `trefoil flush`.
 #[derive(Debug, Args)]
 pub struct Flush {
     /// Only this table
@@ -16,7 +16,7 @@ pub struct Flush {
 }
 
 impl Flush {
-    /// Does it.
+    /// Runs the command.
     pub async fn run(self, global: &Global) -> Result<()> {
         let client = global.connect().await?;
         let name = self.table.map(|table| table.to_string());

@@ -1,4 +1,4 @@
-//! `trefoil get`: one row, or the rows whose keys begin alike.
+//! `trefoil get`: one row, or all rows with a key prefix.
 
 use clap::Args;
 use futures_util::TryStreamExt;
@@ -9,29 +9,31 @@ use super::rows::{Form, Printer};
 use super::table_name::TableName;
 use super::{Global, json};
 
-/// Reads the row of a key, or all rows whose keys begin with it. Prints one JSON object per line; nothing if there is no
-/// such row.
+/// Arguments of `trefoil get`.
 #[derive(Debug, Args)]
-#[command(after_help = "Examples:
-  trefoil get demo.kv '{\"key\": 1}'
-  trefoil get demo.flights '{\"origin\": \"JFK\", \"year\": 2013, \"month\": 1, \"day\": 31}' --limit 10")]
+#[command(after_help = "\
+Prints one JSON object per row. If no row matches, it prints nothing and exits with 0.
+
+Examples:
+  trefoil get demo.flights '{\"origin\": \"JFK\", \"year\": 2013, \"month\": 1}' --limit 10
+  trefoil get demo.flights '{\"origin\": \"JFK\", \"year\": 2013, \"month\": 1, \"day\": 1}' --trace")]
 pub struct Get {
     /// The table
     #[arg(value_name = "KS.TABLE")]
     table: TableName,
-    /// The key: the whole partition key, then any number of clustering columns in their order
+    /// The full partition key, followed by any prefix of the clustering columns
     #[arg(value_name = "JSON-KEY", value_parser = json::object)]
     key: String,
-    /// At most so many rows
+    /// Maximum number of rows
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     limit: Option<u64>,
-    /// Tell on the standard error what the read has cost
+    /// Print the cost of the read (SSTables, blocks, tombstones) to stderr
     #[arg(long)]
     trace: bool,
 }
 
 impl Get {
-    /// Does it.
+    /// Runs the command.
     pub async fn run(self, global: &Global) -> Result<()> {
         let client = global.connect().await?;
         let name = self.table.to_string();

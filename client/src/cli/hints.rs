@@ -1,15 +1,24 @@
-//! `trefoil hints`: writes that nodes keep for others that have missed them.
+//! `trefoil hints`: shows and controls hinted handoff.
 
 use clap::{Args, Subcommand};
 use serde_json::{Value as Json, json};
 use trefoil_proto::v1::{HintsAction, NodeHints, TargetHints};
 
 use super::error::{Error, Result};
-use super::output::{Align, bytes};
+use super::output::{Align, bytes, count};
 use super::{Global, output};
 
-/// Shows the writes that nodes keep for others that have missed them, or does something about them.
+/// Arguments of `trefoil hints`.
 #[derive(Debug, Args)]
+#[command(after_help = "\
+A hint is a write that one node stores for a replica that missed it. The counters start at zero when
+the storing node starts.
+
+Examples:
+  trefoil hints
+  trefoil hints pause --target 3
+  trefoil hints resume --target 3
+  trefoil hints drop --node 1 --target 3")]
 pub struct Hints {
     #[command(subcommand)]
     command: Option<HintsCommand>,
@@ -19,28 +28,28 @@ pub struct Hints {
 
 #[derive(Debug, Clone, Copy, Subcommand)]
 enum HintsCommand {
-    /// Show them
+    /// Show stored hints (the default)
     List,
-    /// Deliver none until told to resume, or the node starts again; new ones are kept
+    /// Pause delivery until `resume` or a restart; new hints are still stored
     Pause,
-    /// Deliver again
+    /// Resume delivery
     Resume,
-    /// Forget them: what the nodes have missed stays missing there until reads or a repair find it
+    /// Delete stored hints; their targets lack those writes until they are repaired
     Drop,
 }
 
 #[derive(Debug, Args)]
 struct Which {
-    /// Only those that this node keeps; may be given more than once
+    /// Only hints stored on this node; may be repeated
     #[arg(long, global = true, value_name = "ID")]
     node: Vec<u32>,
-    /// Only those for this node
+    /// Only hints addressed to this node
     #[arg(long, global = true, value_name = "ID", value_parser = clap::value_parser!(u32).range(1..))]
     target: Option<u32>,
 }
 
 impl Hints {
-    /// Does it.
+    /// Runs the command.
     pub async fn run(self, global: &Global) -> Result<()> {
         let command = self.command.unwrap_or(HintsCommand::List);
         let action = match command {
@@ -49,7 +58,10 @@ impl Hints {
             HintsCommand::Resume => HintsAction::Resume,
             HintsCommand::Drop => HintsAction::Drop,
         };
-        let client = global.connect().await?;
+        let client = match command {
+            HintsCommand::List => global.connect_for_status().await?,
+            _ => global.connect().await?,
+        };
         let nodes = client.hints(action, &self.which.node, self.which.target.unwrap_or(0)).await?;
         if global.json {
             nodes.iter().try_for_each(|node| output::line(&node_json(node).to_string()))?;
@@ -69,15 +81,16 @@ fn show(nodes: &[NodeHints]) -> Result<()> {
             ("", true, 0) => output::line(&format!("node {}: no hints", node.node))?,
             ("", _, 0) => {}
             ("", _, refused) => output::line(&format!(
-                "node {}: {refused} writes became no hints since too many waited at once",
-                node.node
+                "node {}: could not store {} because the hint queue was full",
+                node.node,
+                count(refused, "hint")
             ))?,
             (error, ..) => output::line(&format!("node {}: {error}", node.node))?,
         }
     }
     let columns = [
         ("node", Align::Right),
-        ("for", Align::Right),
+        ("target", Align::Right),
         ("pending", Align::Right),
         ("oldest", Align::Right),
         ("delivery", Align::Left),
@@ -133,10 +146,7 @@ fn dropped(node: &NodeHints) -> Vec<String> {
         let (target, size) = (hints.target, bytes(hints.dropped_bytes));
         match hints.dropped_bytes {
             0 => format!("node {id}: no hints for node {target}"),
-            _ => format!(
-                "node {id}: dropped {size} of hints for node {target}, which goes on missing what was in them until reads or \
-                 a repair find it"
-            ),
+            _ => format!("node {id}: dropped {size} of hints for node {target}, which lacks them until repaired"),
         }
     };
     node.targets.iter().map(line).collect()

@@ -4,9 +4,9 @@
 //! file ─► source (a thread: unpack, split, parse, at most a few chunks ahead) ─► groups by partition ─► load (many in flight)
 //! ```
 //!
-//! Every row has a timestamp that rises with its line and is fixed when the line is read. So a row may be written any
-//! number of times, and of two lines with one key the later wins, in whatever order they arrive: an import survives nodes
-//! that come and go, and may be begun again at any line.
+//! Each row gets its timestamp when its line is read, and timestamps increase with the line number. Writing a row is
+//! therefore idempotent, and the later of two lines with the same key wins in whatever order they arrive. An import can
+//! retry through node failures and resume at any line.
 
 mod load;
 mod rejects;
@@ -31,43 +31,47 @@ use source::{Rejects, Source};
 /// Requests in flight, unless said otherwise.
 const IN_FLIGHT: &str = "64";
 
-/// Loads a file into a table. CSV begins with a header that names columns of the table, in any order; in JSON lines each
-/// line is an object. Null in CSV is a field without quotes that is the word for null.
+/// Arguments of `trefoil import`.
 #[derive(Debug, Args)]
-#[command(after_help = "Examples:
-  trefoil import demo.flights flights.csv.gz --null NA --consistency QUORUM
-  trefoil import demo.flights flights.csv.gz --null NA --max-errors 100 --reject bad.csv
-  trefoil import demo.flights flights.csv.gz --null NA --skip-lines 120000
+#[command(after_help = "\
+A CSV file starts with a header that names the columns, in any order. A JSON Lines file has one
+object per line. If two lines have the same key, the later one wins.
 
-A bad line stops the import; it then says with which --skip-lines to go on. Doing lines again does no harm.")]
+A bad line stops the import, which prints the --skip-lines value to resume with. Importing a line
+twice is harmless.
+
+Examples:
+  trefoil export demo.flights flights.csv.gz --null NA
+  trefoil import demo.flights flights.csv.gz --null NA --consistency QUORUM
+  trefoil import demo.flights flights.csv.gz --null NA --skip-lines 2500 --max-errors 100 --reject bad.csv")]
 pub struct Import {
     /// The table
     #[arg(value_name = "KS.TABLE")]
     table: TableName,
-    /// The file, unpacked if its name ends in .gz; - is the standard input
+    /// Input file, decompressed if its name ends in .gz; - reads stdin
     #[arg(value_name = "FILE[.gz]")]
     file: PathBuf,
-    /// What the file is; else its name says (.csv, .jsonl)
+    /// Input format [default: from the file extension]
     #[arg(long)]
     format: Option<Format>,
-    /// The word for null in CSV
+    /// The text that represents null in CSV [default: an empty field]
     #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
     null: String,
-    /// Leave out the first lines of the file; the header of a CSV is read all the same
+    /// Skip the first N lines; a CSV header counts as a line, but is still read
     #[arg(long, value_name = "N", default_value_t = 0)]
     skip_lines: u64,
-    /// Go on after so many bad lines
+    /// Skip up to N bad lines instead of stopping
     #[arg(long, value_name = "N", default_value_t = 0)]
     max_errors: u64,
-    /// Where bad lines are written as they were; with --skip-lines they are appended
+    /// Copy bad lines to this file; with --skip-lines, append to it
     #[arg(long, value_name = "FILE", requires = "max_errors")]
     reject: Option<PathBuf>,
-    /// Requests in flight
+    /// Maximum number of concurrent requests
     #[arg(long, value_name = "N", default_value = IN_FLIGHT, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     in_flight: u32,
 }
 
-/// Why an import stopped, and how to go on.
+/// Why an import stopped, and where to resume.
 #[derive(Debug)]
 pub struct Stopped {
     /// The line that did not get in, if it is one line's fault.
@@ -86,9 +90,9 @@ impl fmt::Display for Stopped {
             Some(line) => write!(f, "line {line}: {}", self.reason)?,
             None => f.write_str(&self.reason)?,
         }
-        write!(f, "\n{} rows were written; go on with --skip-lines {}", self.rows, self.done_through)?;
+        write!(f, "\n{} written; resume with --skip-lines {}", output::count(self.rows, "row"), self.done_through)?;
         match self.line.filter(|line| *line == self.done_through + 1) {
-            Some(line) => write!(f, " once the line is right, or leave it out with --skip-lines {line}"),
+            Some(line) => write!(f, " after fixing the line, or skip it with --skip-lines {line}"),
             None => Ok(()),
         }
     }
@@ -97,7 +101,7 @@ impl fmt::Display for Stopped {
 impl std::error::Error for Stopped {}
 
 impl Import {
-    /// Does it.
+    /// Runs the command.
     pub async fn run(self, global: &Global) -> Result<()> {
         let started = Instant::now();
         let format = self.format()?;
@@ -128,7 +132,7 @@ impl Import {
     }
 
     fn format(&self) -> Result<Format> {
-        let unknown = Error::Usage("the name of the file does not say what it is; add --format csv or --format jsonl");
+        let unknown = Error::Usage("cannot infer the format from the file name; add --format csv or --format jsonl");
         self.format.or_else(|| Format::of_file(&self.file)).ok_or(unknown)
     }
 }
@@ -137,10 +141,10 @@ fn print_summary(global: &Global, summary: &Summary, loaded: &Loaded, rejected: 
     if !global.json {
         let mut text = summary.text();
         if rejected > 0 {
-            text += &format!(", {rejected} bad lines left out");
+            text += &format!(", {} skipped", output::count(rejected, "bad line"));
         }
         if loaded.retries > 0 {
-            text += &format!(", {} requests sent again", loaded.retries);
+            text += &format!(", {} retried", output::count(loaded.retries, "request"));
         }
         return output::line(&text);
     }

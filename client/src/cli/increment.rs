@@ -6,30 +6,35 @@ use super::error::Result;
 use super::table_name::TableName;
 use super::{Global, json, output};
 
-/// Adds to counters of a row. It is sent once: if the outcome is unknown, nobody can say whether it counts.
+/// Arguments of `trefoil increment`.
 #[derive(Debug, Args)]
-#[command(after_help = "Example:
+#[command(after_help = "\
+An increment is not idempotent, so it is never retried after an unknown outcome: it may or may not
+have been applied.
+
+Examples:
+  echo 'CREATE TABLE IF NOT EXISTS demo.hits (page text PRIMARY KEY, views counter, bytes counter);' | trefoil schema apply -
   trefoil increment demo.hits '{\"page\": \"/\"}' views=1 bytes=1432")]
 pub struct Increment {
     /// The table
     #[arg(value_name = "KS.TABLE")]
     table: TableName,
-    /// The key: the whole partition key, then the clustering columns; without these: static counters
+    /// The full primary key, or only the partition key for static counters
     #[arg(value_name = "JSON-KEY", value_parser = json::object)]
     key: String,
-    /// What to add to which counter; negative to subtract
+    /// A counter column and the amount to add, which may be negative
     #[arg(value_name = "COLUMN=N", required = true, value_parser = add)]
     adds: Vec<(String, i64)>,
 }
 
 fn add(text: &str) -> std::result::Result<(String, i64), String> {
     let (column, number) = text.rsplit_once('=').ok_or("expected COLUMN=N, as in views=1")?;
-    let number = number.parse().map_err(|error| format!("{number} is no number to add: {error}"))?;
+    let number = number.parse().map_err(|error| format!("{number} is not a 64-bit integer: {error}"))?;
     Ok((column.to_owned(), number))
 }
 
 impl Increment {
-    /// Does it.
+    /// Runs the command.
     pub async fn run(self, global: &Global) -> Result<()> {
         let client = global.connect().await?;
         let name = self.table.to_string();

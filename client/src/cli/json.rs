@@ -1,4 +1,4 @@
-//! Rows and keys as JSON objects, one member per column; `docs/json.md` is this file for readers.
+//! Rows and keys as JSON objects with one member per column, as described in `docs/data-model.md`.
 //!
 //! Numbers keep all their digits in both directions: they never pass through a float on their way to an integer.
 
@@ -8,6 +8,7 @@ use std::fmt;
 use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 use trefoil::model::{Field, Table, Type, Value};
 
+use super::output::count;
 use super::row::{Fault, Given, KeyInput, RowInput, checked, place_of};
 use super::text;
 
@@ -92,7 +93,7 @@ impl<'de> Visitor<'de> for NoneTwice {
         let mut names = HashSet::new();
         while let Some((name, NoneTwice)) = map.next_entry::<String, NoneTwice>()? {
             if let Some(name) = names.replace(name) {
-                return Err(serde::de::Error::custom(format!("{} is given twice", text::shown(&name))));
+                return Err(serde::de::Error::custom(format!("{} appears twice", text::shown(&name))));
             }
         }
         Ok(NoneTwice)
@@ -127,7 +128,7 @@ fn read_members(text: &str, table: &Table) -> Result<Vec<Given>, Fault> {
         let place = place_of(table, &name)?;
         let column = &table.columns[place];
         if given[place] != Given::Unset {
-            return Err(Fault::of(&name, "it is given twice"));
+            return Err(Fault::of(&name, "appears twice"));
         }
         given[place] = match read_value(&value, &column.ty).map_err(|reason| Fault::of(&name, reason))? {
             Some(value) => checked(value, column)?,
@@ -141,7 +142,7 @@ fn read_members(text: &str, table: &Table) -> Result<Vec<Given>, Fault> {
 fn syntax(error: &serde_json::Error) -> String {
     let text = error.to_string();
     let end = text.rfind(" at line ").unwrap_or(text.len());
-    format!("no JSON object: {} at column {}", &text[..end], error.column())
+    format!("invalid JSON object: {} at column {}", &text[..end], error.column())
 }
 
 /// Any JSON, if no object in it has a name twice.
@@ -166,14 +167,14 @@ pub fn read_value(json: &serde_json::Value, ty: &Type) -> Result<Option<Value>, 
         }
         Json::Array(values) if !ty.is_scalar() && !has_members(ty) => read_array(values, ty).map(Some),
         Json::Object(members) if has_members(ty) => read_object(members, ty).map(Some),
-        other => Err(format!("{} is no {}; {}", text::shown_json(other), ty, form(ty))),
+        other => Err(format!("{} is not a valid {}; expected {}", text::shown_json(other), ty, form(ty))),
     }
 }
 
 fn read_array(values: &[serde_json::Value], ty: &Type) -> Result<Value, String> {
     let read = |(at, value): (usize, &serde_json::Value)| match ty.part(at) {
         Some(part) => read_value(value, part).map_err(|reason| format!("element {}: {reason}", at + 1)),
-        None => Err(format!("a {ty} has {at} elements, not {}", values.len())),
+        None => Err(format!("expected {} for {ty}, found {}", count(at, "element"), values.len())),
     };
     let read: Vec<Option<Value>> = values.iter().enumerate().map(read).collect::<Result<_, _>>()?;
     if let Type::Tuple(elements) = ty {
@@ -181,10 +182,10 @@ fn read_array(values: &[serde_json::Value], ty: &Type) -> Result<Value, String> 
         return if whole {
             Ok(Value::Tuple(read))
         } else {
-            Err(format!("a {ty} has {} elements, not {}", elements.len(), read.len()))
+            Err(format!("expected {} for {ty}, found {}", count(elements.len(), "element"), read.len()))
         };
     }
-    let whole = |(at, value): (usize, Option<Value>)| value.ok_or(format!("element {}: it cannot be null", at + 1));
+    let whole = |(at, value): (usize, Option<Value>)| value.ok_or(format!("element {}: cannot be null", at + 1));
     let elements = || read.into_iter().enumerate().map(whole).collect::<Result<_, _>>();
     match ty {
         Type::Set { .. } => elements().map(Value::Set),
@@ -198,7 +199,7 @@ fn read_object(members: &serde_json::Map<String, serde_json::Value>, ty: &Type) 
         let pair = |(name, value): (&String, &serde_json::Value)| {
             let key = text::parse(name, key).map_err(|reason| place(name, reason))?;
             let value = read_value(value, ty).map_err(|reason| place(name, reason))?;
-            Ok((key, value.ok_or_else(|| place(name, "it cannot be null".to_owned()))?))
+            Ok((key, value.ok_or_else(|| place(name, "cannot be null".to_owned()))?))
         };
         return members.iter().map(pair).collect::<Result<_, String>>().map(Value::Map);
     }
@@ -207,21 +208,21 @@ fn read_object(members: &serde_json::Map<String, serde_json::Value>, ty: &Type) 
     for (name, value) in members {
         let at = fields.iter().position(|field| field.name == *name).ok_or_else(|| {
             let known: Vec<_> = fields.iter().map(|field| field.name.as_str()).collect();
-            place(name, format!("there is no such field; the fields are {}", known.join(", ")))
+            place(name, format!("no such field; the fields are {}", known.join(", ")))
         })?;
         values[at] = read_value(value, &fields[at].ty).map_err(|reason| place(name, reason))?;
     }
     Ok(Value::Tuple(values))
 }
 
-/// How a value of the type is written in JSON.
+/// The expected JSON form of a type, for error messages.
 fn form(ty: &Type) -> String {
     match ty {
         Type::Boolean => text::form(ty).to_owned(),
-        Type::Float | Type::Double => "it is a number, or one of \"NaN\", \"Infinity\", \"-Infinity\"".to_owned(),
+        Type::Float | Type::Double => "a number, or one of \"NaN\", \"Infinity\", \"-Infinity\"".to_owned(),
         ty if !ty.is_scalar() => text::form(ty).to_owned(),
-        ty if is_number(ty) => "it is a number without point or exponent, not in quotes".to_owned(),
-        _ => format!("it is a string, {}", text::form(ty)),
+        ty if is_number(ty) => "an integer without quotes".to_owned(),
+        _ => format!("a JSON string containing {}", text::form(ty)),
     }
 }
 

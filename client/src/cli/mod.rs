@@ -1,17 +1,22 @@
-//! The command line `trefoil`: one file per command, `docs/cli.md` for readers.
+//! The `trefoil` command-line tool. Each command has its own file; `docs/cli.md` is the user's reference.
 //!
 //! ```text
-//! arguments ─► command ─► Client (the library) ─► cluster
-//!    text, json, csv ◄─► values                 output: what goes to stdout is for programs, the rest goes to stderr
+//! arguments ─► command ─► connect ─► Client (the library) ─► cluster
+//!                 ├─► text, json, csv    convert values
+//!                 ├─► offline            reads the files of a stopped node
+//!                 └─► output             results to stdout, everything else to stderr
 //! ```
 //!
-//! Exit codes: 0 done, 1 failed, 2 the command line itself is wrong (nothing was asked of the cluster).
+//! `tests/cluster/examples.rs` runs every line under `Examples:` in a help text against `trefoild dev --demo`.
 
 mod backup;
 mod bench;
 mod check;
 mod clock;
 mod compaction;
+mod completions;
+mod connect;
+mod consistency;
 mod csv;
 mod delete;
 mod destination;
@@ -25,10 +30,10 @@ mod hints;
 mod import;
 mod increment;
 mod json;
-mod level;
 mod merged;
-mod moment;
+mod offline;
 mod output;
+mod point_in_time;
 mod progress;
 mod put;
 mod rebuild;
@@ -43,36 +48,31 @@ mod schema;
 mod snapshot;
 mod sstable;
 mod status;
-mod stopped;
 mod table_name;
 mod text;
 mod verify;
 
 use std::process::ExitCode;
-use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
-use trefoil_client::{Client, Consistency};
+use trefoil_client::Consistency;
 
 use error::{Error, Result};
 
-/// How long a command waits for one answer, with all attempts.
-const TIMEOUT: Duration = Duration::from_secs(15);
+const AFTER_HELP: &str = "\
+Exit codes: 0 success, 1 failure, 2 usage error. docs/data-model.md describes how values are written
+as JSON. The examples in all help texts work on the cluster that `trefoild dev --demo` starts.
 
-const EXAMPLES: &str = "\
 Examples:
-  trefoil schema apply flights.cql
-  trefoil put demo.kv '{\"key\": 1, \"value\": \"one\"}'
-  trefoil get demo.kv '{\"key\": 1}'
-  trefoil import demo.flights flights.csv.gz --null NA --consistency QUORUM
-  trefoil scan demo.flights --count
-  trefoil status --json
+  trefoil status
+  trefoil schema show
+  trefoil get demo.flights '{\"origin\": \"JFK\", \"year\": 2013, \"month\": 1}' --limit 3
+  trefoil scan demo.flights --count --consistency QUORUM
+  trefoil export demo.flights flights.csv";
 
-Exit codes: 0 done, 1 failed, 2 wrong usage. How values are written: docs/json.md.";
-
-/// Reads, writes and tends a Trefoil cluster.
+/// Read, write and administer a Trefoil cluster
 #[derive(Debug, Parser)]
-#[command(name = "trefoil", version, after_help = EXAMPLES, arg_required_else_help = true)]
+#[command(name = "trefoil", version, after_help = AFTER_HELP, arg_required_else_help = true)]
 struct CommandLine {
     #[command(flatten)]
     global: Global,
@@ -80,10 +80,11 @@ struct CommandLine {
     command: Command,
 }
 
-/// What every command takes.
+/// Options that every command accepts.
 #[derive(Debug, Args)]
+#[command(next_help_heading = "Global options")]
 struct Global {
-    /// Addresses of the cluster, separated by commas; one is enough, more help while nodes are down
+    /// Nodes to contact first, separated by commas; the others are discovered from them
     #[arg(
         long,
         global = true,
@@ -93,15 +94,18 @@ struct Global {
         value_name = "URL"
     )]
     endpoint: Vec<String>,
-    /// Print JSON, errors too
+    /// How long to wait for a node to start listening [default: 0 for commands that only show status, else 15]
+    #[arg(long, global = true, env = "TREFOIL_CONNECT_WAIT", value_name = "SECONDS")]
+    connect_wait: Option<u32>,
+    /// Print results and errors as JSON
     #[arg(long, global = true)]
     json: bool,
-    /// How many replicas must take part: ONE, TWO, THREE, QUORUM, ALL, LOCAL_ONE, LOCAL_QUORUM or EACH_QUORUM
+    /// Consistency level: ONE, TWO, THREE, QUORUM, ALL, LOCAL_ONE, LOCAL_QUORUM or EACH_QUORUM
     #[arg(
         long,
         global = true,
         default_value = "LOCAL_QUORUM",
-        value_parser = level::parse,
+        value_parser = consistency::parse,
         value_name = "LEVEL"
     )]
     consistency: Consistency,
@@ -109,70 +113,60 @@ struct Global {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Make, drop and show keyspaces and tables
+    /// Create, alter, drop and show keyspaces, tables and types
     #[command(subcommand)]
     Schema(schema::SchemaCommand),
     /// Write one row
     Put(put::Put),
-    /// Read one row, or the rows whose keys begin alike
+    /// Read a row, or all rows with a key prefix
     Get(get::Get),
-    /// Delete a row, the rows whose keys begin alike, or a partition
+    /// Delete a row, all rows with a key prefix, or a partition
     Delete(delete::Delete),
-    /// Write, read or delete single elements of a list, set, map or user-defined type
+    /// Read, write or delete individual elements of a collection or user-defined type
     #[command(subcommand)]
     Element(element::ElementCommand),
-    /// Add to counters of a row
+    /// Increment or decrement the counters of a row
     Increment(increment::Increment),
     /// Print or count the rows of a table
     Scan(scan::Scan),
-    /// Load a CSV or JSON lines file into a table
+    /// Load a CSV or JSON Lines file into a table
     Import(import::Import),
-    /// Write a table to a file
+    /// Write a table to a CSV or JSON Lines file
     Export(export::Export),
-    /// Show the nodes and what they are doing
+    /// Show the state of each node, and any problems
     Status(status::Status),
-    /// Show which node owns how much of the ring
+    /// Show each node's share of the token ring
     Ring,
-    /// Write memtables to files on every node
+    /// Flush memtables to SSTables on every live node, and wait for completion
     Flush(flush::Flush),
-    /// Show compaction and what the files of each table cost, or compact a table whole
+    /// Show compaction progress and SSTable statistics, or start a major compaction
     Compaction(compaction::Compaction),
-    /// Show, pause, resume or drop the writes that nodes keep for others that have missed them
+    /// Show, pause, resume or drop hinted handoff
     Hints(hints::Hints),
-    /// Show what nodes have lost and cannot get from others, or accept the loss
+    /// Show vnodes that await a rebuild, or accept data loss to unblock them
     Rebuild(rebuild::Rebuild),
-    /// Show the timestamps of the cluster, or resume writes after its clocks were far ahead
+    /// Show the cluster's clock, or resume writes after the clocks were far ahead
     Clock(clock::Clock),
-    /// Make, list and remove snapshots
+    /// Create, list, remove and export local snapshots
     #[command(subcommand)]
     Snapshot(snapshot::SnapshotCommand),
-    /// Back the cluster up to the bucket of its settings
+    /// Create, inspect and maintain backups in object storage
     #[command(subcommand)]
     Backup(backup::BackupCommand),
-    /// Bring tables back from a backup
+    /// Restore tables from a backup, optionally to a point in time
     #[command(subcommand)]
     Restore(restore::RestoreCommand),
-    /// Compare what all replicas of a table hold
+    /// Compare all replicas of a table
     Verify(verify::Verify),
-    /// Measure the cluster with reads and writes
+    /// Measure read and write throughput and latency
     Bench(bench::Bench),
-    /// Check the files of a stopped node, without a cluster
+    /// Check a stopped node's data directory for corruption
     Check(check::Check),
-    /// Look into SSTables of a stopped node, without a cluster
+    /// Inspect the SSTables of a stopped node or a snapshot
     #[command(subcommand)]
     Sstable(sstable::SstableCommand),
-}
-
-impl Global {
-    async fn connect(&self) -> Result<Client> {
-        self.connect_with(TIMEOUT, 1_024).await
-    }
-
-    async fn connect_with(&self, timeout: Duration, in_flight_max: usize) -> Result<Client> {
-        let endpoints = self.endpoint.iter().map(|endpoint| endpoint.trim()).filter(|endpoint| !endpoint.is_empty());
-        let builder = Client::builder(endpoints).consistency(self.consistency).timeout(timeout);
-        Ok(builder.in_flight_max(in_flight_max).connect().await?)
-    }
+    /// Print a shell completion script
+    Completions(completions::Completions),
 }
 
 /// Runs the command of this process's arguments.
@@ -185,7 +179,7 @@ pub fn run() -> ExitCode {
     };
     match runtime.block_on(command.run(&global)) {
         Ok(()) => ExitCode::SUCCESS,
-        // Who reads our output has enough of it.
+        // The reader closed the pipe, as `head` does.
         Err(error) if error.is_broken_pipe() => ExitCode::SUCCESS,
         Err(error) => report(&global, &error),
     }
@@ -227,6 +221,7 @@ impl Command {
             Command::Bench(command) => command.run(global).await,
             Command::Check(command) => command.run(global),
             Command::Sstable(command) => command.run(global),
+            Command::Completions(command) => command.run(),
         }
     }
 }

@@ -1,5 +1,6 @@
-//! All printing: results to the standard output, everything about them to the standard error.
+//! Printing: results go to stdout; progress, warnings and errors go to stderr.
 
+use std::fmt::Display;
 use std::io::{self, IsTerminal, Write};
 
 use comfy_table::presets::NOTHING;
@@ -14,26 +15,32 @@ pub fn line(text: &str) -> Result<()> {
     printed.and_then(|()| stdout.flush()).map_err(Error::stdout)
 }
 
-/// Tells a person something. A closed standard error is no reason to fail.
+/// Prints a line to stderr, ignoring a closed stream.
 pub fn note(text: &str) {
     let mut stderr = io::stderr().lock();
     let _ = stderr.write_all(text.as_bytes()).and_then(|()| stderr.write_all(b"\n"));
 }
 
-/// Asks a person before something big. `alone`: what is said where nobody can be asked.
-pub fn confirm(question: &str, alone: &'static str) -> Result<()> {
+/// Asks for confirmation. Without a terminal it fails, naming the `preview` command to run before passing `--yes`.
+pub fn confirm(question: &str, preview: &str) -> Result<()> {
     if !io::stdin().is_terminal() {
-        return Err(Error::Usage(alone));
+        return Err(Error::Arguments(format!(
+            "cannot ask for confirmation: stdin is not a terminal; review `{preview}`, then pass --yes"
+        )));
     }
     let mut stderr = io::stderr();
     let asked = write!(stderr, "{question} [y/N] ").and_then(|()| stderr.flush());
     asked.map_err(|source| Error::io("write to", "the standard error", source))?;
     let mut answer = String::new();
     io::stdin().read_line(&mut answer).map_err(|source| Error::io("read from", "the standard input", source))?;
-    if matches!(answer.trim(), "y" | "Y" | "yes") { Ok(()) } else { Err(Error::Usage("nothing was done")) }
+    if matches!(answer.trim(), "y" | "Y" | "yes") {
+        Ok(())
+    } else {
+        Err(Error::Usage("not confirmed; nothing was changed"))
+    }
 }
 
-/// How a column of a table is set.
+/// The alignment of a table column.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Align {
     /// Words.
@@ -42,7 +49,7 @@ pub enum Align {
     Right,
 }
 
-/// A table for people.
+/// Formats a table.
 pub fn table(columns: &[(&str, Align)], rows: Vec<Vec<String>>) -> String {
     let mut table = Table::new();
     table.load_style(NOTHING).set_header(columns.iter().map(|(name, _)| *name));
@@ -58,7 +65,20 @@ pub fn table(columns: &[(&str, Align)], rows: Vec<Vec<String>>) -> String {
     table.trim_fmt()
 }
 
-/// A number of bytes for people.
+/// Formats a size in binary units.
 pub fn bytes(bytes: u64) -> String {
     indicatif::BinaryBytes(bytes).to_string()
+}
+
+/// A number with its noun: "1 row", "2 rows".
+pub fn count(number: impl Display, noun: &str) -> String {
+    let number = number.to_string();
+    let ending = if number == "1" { "" } else { "s" };
+    format!("{number} {noun}{ending}")
+}
+
+/// A list of node IDs: "node 3", "nodes 1, 2".
+pub fn nodes(ids: &[u32]) -> String {
+    let ids: Vec<String> = ids.iter().map(u32::to_string).collect();
+    format!("{} {}", if ids.len() == 1 { "node" } else { "nodes" }, ids.join(", "))
 }

@@ -1,4 +1,4 @@
-//! How far long work has come: a bar on a terminal, a summary at the end, the memory it took.
+//! Progress bars and final summaries of long-running commands.
 
 use std::time::Duration;
 
@@ -81,7 +81,7 @@ impl Progress {
     }
 
     /// Prints results above the bar.
-    pub fn aside<T>(&self, print: impl FnOnce() -> T) -> T {
+    pub fn suspend<T>(&self, print: impl FnOnce() -> T) -> T {
         self.bar.suspend(print)
     }
 
@@ -111,8 +111,8 @@ impl Summary {
     /// For people.
     pub fn text(&self) -> String {
         let mut text = format!(
-            "{} rows, {} in {} ({} rows/s)",
-            HumanCount(self.rows),
+            "{}, {} in {} ({} rows/s)",
+            output::count(HumanCount(self.rows), "row"),
             output::bytes(self.bytes),
             if self.elapsed < Duration::from_secs(10) {
                 format!("{:.1} s", self.elapsed.as_secs_f64())

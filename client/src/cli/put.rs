@@ -10,26 +10,29 @@ use super::{Global, json, output};
 use trefoil::model::Table;
 use trefoil_client::{Client, Write};
 
-/// Writes one row. Columns that the object leaves out stay as they are, null deletes them. With the partition key alone
-/// static columns are written.
+/// Arguments of `trefoil put`.
 #[derive(Debug, Args)]
-#[command(after_help = "Examples:
-  trefoil put demo.kv '{\"key\": 1, \"value\": \"one\"}'
-  trefoil put demo.kv '{\"key\": 1, \"value\": null}' --consistency QUORUM")]
+#[command(after_help = "\
+Omitted columns keep their values; null deletes a value. With only the partition key, the command
+writes static columns.
+
+Examples:
+  trefoil put demo.flights '{\"origin\": \"JFK\", \"year\": 2013, \"month\": 1, \"day\": 1, \"sched_dep_time\": 2359, \"carrier\": \"XX\", \"flight\": 1, \"dest\": \"SFO\"}'
+  trefoil put demo.flights '{\"origin\": \"JFK\", \"year\": 2013, \"month\": 1, \"day\": 1, \"sched_dep_time\": 2359, \"carrier\": \"XX\", \"flight\": 1, \"dest\": null}' --consistency ALL")]
 pub struct Put {
     /// The table
     #[arg(value_name = "KS.TABLE")]
     table: TableName,
-    /// The row, an object with one member per column
+    /// The row, as a JSON object with one member per column
     #[arg(value_name = "JSON", value_parser = json::object)]
     row: String,
-    /// What is written is gone after so many seconds; 0: never
+    /// Time to live of the written values; 0 means no expiry
     #[arg(long, value_name = "SECONDS")]
     ttl: Option<u32>,
 }
 
 impl Put {
-    /// Does it.
+    /// Runs the command.
     pub async fn run(self, global: &Global) -> Result<()> {
         let client = global.connect().await?;
         let view = client.table(&self.table.to_string()).await?;

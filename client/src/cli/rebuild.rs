@@ -5,29 +5,38 @@ use serde_json::{Value as Json, json};
 use trefoil_proto::v1::{FailingVnodes, NodeRebuild, RebuildAction, VnodeRun, WaitingVnodes};
 
 use super::error::{Error, Result};
+use super::output::count;
 use super::{Global, output};
 
-/// Shows vnodes that await a rebuild and why it does not proceed, or rebuilds them from the replicas that are left.
+/// Arguments of `trefoil rebuild`.
 #[derive(Debug, Args)]
+#[command(after_help = "\
+A node that has lost data rebuilds it from other replicas automatically. This command shows the
+vnodes whose rebuild is blocked by too few replicas, or keeps failing. Read docs/recovery.md before
+using --accept-loss.
+
+Examples:
+  trefoil rebuild
+  trefoil rebuild --accept-loss --node 2 --keyspace demo")]
 pub struct Rebuild {
-    /// Only those of this node; may be given more than once
+    /// Only this node; may be repeated
     #[arg(long, value_name = "ID")]
     node: Vec<u32>,
-    /// Only those of this keyspace
+    /// Only this keyspace
     #[arg(long, value_name = "NAME")]
     keyspace: Option<String>,
-    /// Go on with what is left of them: what only the missing replicas had is lost for good
+    /// Rebuild from the remaining replicas; writes that only the missing replicas held are lost permanently
     #[arg(long)]
     accept_loss: bool,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(long, short, requires = "accept_loss")]
     yes: bool,
 }
 
 impl Rebuild {
-    /// Does it.
+    /// Runs the command.
     pub async fn run(self, global: &Global) -> Result<()> {
-        let client = global.connect().await?;
+        let client = if self.accept_loss { global.connect().await? } else { global.connect_for_status().await? };
         let keyspace = self.keyspace.as_deref().unwrap_or_default();
         let mut nodes = client.rebuild(RebuildAction::Unspecified, &self.node, keyspace).await?;
         let may_go_on = |waiting: &WaitingVnodes| waiting.found > 0 && !waiting.accepted;
@@ -35,10 +44,7 @@ impl Rebuild {
             if !self.yes {
                 show(&nodes)?;
                 output::line(MEANING)?;
-                output::confirm(
-                    "Accept the loss?",
-                    "nobody can be asked here; look at `trefoil rebuild`, then add --yes",
-                )?;
+                output::confirm("Accept the loss?", "trefoil rebuild")?;
             }
             nodes = client.rebuild(RebuildAction::AcceptLoss, &self.node, keyspace).await?;
         }
@@ -52,10 +58,10 @@ impl Rebuild {
     }
 }
 
-/// What is accepted.
+/// Shown before the confirmation prompt.
 const MEANING: &str = "
-To accept the loss means that these vnodes are rebuilt from the replicas that are left. Writes that only the missing ones had are gone for
-good, acknowledged ones too, and what only they knew to be deleted may show again. Do it only if they never come back.";
+These vnodes will be rebuilt from the remaining replicas. Writes that only the missing replicas held are lost
+permanently, even if acknowledged, and deleted data may reappear. Accept only if those replicas will never return.";
 
 fn show(nodes: &[NodeRebuild]) -> Result<()> {
     nodes.iter().flat_map(lines).try_for_each(|line| output::line(&line))
@@ -68,32 +74,32 @@ fn lines(rebuild: &NodeRebuild) -> Vec<String> {
     }
     let failed = failing.iter().map(|FailingVnodes { keyspace, vnodes, reason, attempts }| {
         let which = named(*node, keyspace, vnodes);
-        format!("{which} are not rebuilt after {attempts} attempts, and are retried: {reason}")
+        format!("{which} not rebuilt after {}, retrying: {reason}", count(attempts, "attempt"))
     });
     let lines: Vec<String> = waiting.iter().map(|waiting| shown(*node, waiting)).chain(failed).collect();
     match (lines.is_empty(), withdrawn) {
-        (true, 0) => vec![format!("node {node}: nothing waits for other replicas")],
-        (true, _) => vec![format!("node {node}: {withdrawn} vnodes are being rebuilt")],
+        (true, 0) => vec![format!("node {node}: no vnodes await a rebuild")],
+        (true, _) => vec![format!("node {node}: rebuilding {}", count(withdrawn, "vnode"))],
         (false, _) => lines,
     }
 }
 
 fn named(node: u32, keyspace: &str, vnodes: &[VnodeRun]) -> String {
-    let count: u32 = vnodes.iter().map(|run| run.last - run.first + 1).sum();
+    let total: u32 = vnodes.iter().map(|run| run.last - run.first + 1).sum();
     let runs = vnodes.iter().map(|run| match run.last - run.first {
         0 => run.first.to_string(),
         _ => format!("{}-{}", run.first, run.last),
     });
-    format!("node {node}: {keyspace}: {count} vnodes ({})", runs.collect::<Vec<_>>().join(", "))
+    format!("node {node}: {keyspace}: {} ({})", count(total, "vnode"), runs.collect::<Vec<_>>().join(", "))
 }
 
 fn shown(node: u32, waiting: &WaitingVnodes) -> String {
     let WaitingVnodes { keyspace, vnodes, needed, found, why_not, accepted } = waiting;
     let what = named(node, keyspace, vnodes);
     match (accepted, found) {
-        (true, _) => format!("{what} are rebuilt from the {found} other replicas that are left: {why_not}"),
-        (false, 0) => format!("{what} cannot be rebuilt, no other replica has them: {why_not}. A backup may"),
-        (false, _) => format!("{what} wait: {needed} other replicas are needed and {found} can give them: {why_not}"),
+        (true, _) => format!("{what} rebuilding from {}: {why_not}", count(found, "remaining replica")),
+        (false, 0) => format!("{what} cannot be rebuilt, no other replica has the data: {why_not}; restore a backup"),
+        (false, _) => format!("{what} blocked, {found} of {needed} required replicas available: {why_not}"),
     }
 }
 

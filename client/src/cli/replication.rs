@@ -1,12 +1,12 @@
-//! How replicas stand: what `trefoil status` says of them.
+//! The replication state in the output of `trefoil status`.
 
 use serde_json::{Value as Json, json};
 use trefoil_proto::v1::{KeyspaceReplicas, NodeReport, NodeStatus, VnodeReplication};
 
 use super::error::Result;
-use super::output::{self, Align};
+use super::output::{self, Align, count};
 
-/// What all replicas have is usually a minute old; from this age on somebody should look.
+/// The reconciled watermark usually lags by a minute; `status` warns beyond this lag.
 const LAG_WARN_MS: u64 = 600_000;
 
 /// Shows every keyspace on every node that answered.
@@ -15,12 +15,12 @@ pub fn show(nodes: &[NodeStatus]) -> Result<()> {
         ("node", Align::Right),
         ("keyspace", Align::Left),
         ("vnodes", Align::Right),
-        ("behind", Align::Right),
-        ("holes", Align::Right),
-        ("not read", Align::Right),
-        ("on all since", Align::Right),
-        ("purged since", Align::Right),
-        ("waits for", Align::Left),
+        ("lagging", Align::Right),
+        ("missing", Align::Right),
+        ("unreadable", Align::Right),
+        ("reconciled", Align::Right),
+        ("purgeable", Align::Right),
+        ("waiting for", Align::Left),
         ("worst vnodes", Align::Left),
     ];
     let of_node = |status: &NodeStatus| {
@@ -36,11 +36,11 @@ pub fn show_vnodes(nodes: &[NodeStatus], keyspace: &str) -> Result<()> {
     let columns = [
         ("node", Align::Right),
         ("vnode", Align::Right),
-        ("holes", Align::Right),
-        ("on all since", Align::Right),
-        ("purged since", Align::Right),
-        ("waits for", Align::Left),
-        ("read", Align::Left),
+        ("missing", Align::Right),
+        ("reconciled", Align::Right),
+        ("purgeable", Align::Right),
+        ("waiting for", Align::Left),
+        ("readable", Align::Left),
     ];
     output::line(&output::table(&columns, vnode_cells(nodes, keyspace)))
 }
@@ -91,23 +91,25 @@ fn listed(nodes: &[u32]) -> String {
     if all.is_empty() { "-".to_owned() } else { all.join(" ") }
 }
 
-/// The replicas that have told nothing, or that lack something.
+/// The replicas that have not reported, or that lack mutations.
 fn waits_for(keyspace: &KeyspaceReplicas) -> Vec<u32> {
     keyspace.others.iter().filter(|other| other.silent > 0 || other.lacks > 0).map(|other| other.node).collect()
 }
 
-/// What somebody should look at: nothing is purged while a replica is silent, however long.
+/// A node's replication problems. No tombstone is purged while a replica is silent, however long that lasts.
 pub fn troubles(node: u32, report: &NodeReport) -> impl Iterator<Item = String> {
     let lost = report.replication.iter().filter(|keyspace| keyspace.vnodes_withdrawn > 0).map(move |keyspace| {
         format!(
-            "node {node}: {}: something of {} vnodes was lost there; they come anew from the other replicas and are not read there until then; `trefoil rebuild` says which wait",
-            keyspace.keyspace, keyspace.vnodes_withdrawn
+            "node {node}: {}: lost data in {}, unreadable on this node until rebuilt; see `trefoil rebuild`",
+            keyspace.keyspace,
+            count(keyspace.vnodes_withdrawn, "vnode")
         )
     });
     let less = report.replication.iter().filter(|keyspace| keyspace.vnodes_from_less > 0).map(move |keyspace| {
         format!(
-            "node {node}: {}: {} vnodes were rebuilt from what was left, as their loss was accepted; compare them with `trefoil verify`",
-            keyspace.keyspace, keyspace.vnodes_from_less
+            "node {node}: {}: rebuilt {} with accepted data loss; run `trefoil verify`",
+            keyspace.keyspace,
+            count(keyspace.vnodes_from_less, "vnode")
         )
     });
     let is_late = |keyspace: &&KeyspaceReplicas| keyspace.lag_ms.is_some_and(|lag| lag > LAG_WARN_MS);
@@ -117,9 +119,9 @@ pub fn troubles(node: u32, report: &NodeReport) -> impl Iterator<Item = String> 
         });
         let silent: Vec<u32> = silent.map(|other| other.node).collect();
         let minutes = keyspace.lag_ms.unwrap_or(0) / 60_000;
-        let who = if silent.is_empty() { String::new() } else { format!("; it waits for node {}", listed(&silent)) };
+        let who = if silent.is_empty() { String::new() } else { format!("; waiting for {}", output::nodes(&silent)) };
         format!(
-            "node {node}: {}: all replicas are known to be equal only up to {minutes} minutes ago, and no later deletion is purged{who}",
+            "node {node}: {}: the reconciled watermark is {minutes} minutes old, so newer tombstones are not purged{who}",
             keyspace.keyspace
         )
     });
@@ -192,11 +194,11 @@ mod tests {
         let said: Vec<String> = troubles(1, &report(1_200_000, 4)).collect();
         assert_eq!(said.len(), 1);
         assert!(
-            said[0].contains("app") && said[0].contains("20 minutes") && said[0].ends_with("waits for node 3"),
+            said[0].contains("app") && said[0].contains("20 minutes") && said[0].ends_with("waiting for node 3"),
             "{said:?}"
         );
         let all: Vec<String> = troubles(1, &report(1_200_000, 0)).collect();
-        assert!(all[0].ends_with("is purged"), "{all:?}");
+        assert!(all[0].ends_with("are not purged"), "{all:?}");
     }
 
     #[test]

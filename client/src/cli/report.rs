@@ -1,4 +1,4 @@
-//! What the cluster says of a request beside its answer: warnings, and what a read has cost. Both go to the standard error.
+//! Prints the warnings and the read cost that accompany a response, to stderr.
 
 use std::collections::BTreeSet;
 
@@ -51,16 +51,16 @@ impl Report {
 
 fn as_text(cost: &ReadCost, pages: u64) -> String {
     format!(
-        "cost: {pages} pages, {} commands; SSTables {} read, {} skipped; blocks {} cached, {} read ({}); {} rows, \
-         {} tombstones",
-        cost.commands,
+        "cost: {}, {}; SSTables {} read, {} skipped; blocks {} cached, {} read ({}); {}, {}",
+        output::count(pages, "page"),
+        output::count(cost.commands, "replica request"),
         cost.sstables_read,
         cost.sstables_skipped,
         cost.blocks_cached,
         cost.blocks_read,
         output::bytes(cost.bytes_read),
-        cost.rows,
-        cost.tombstones,
+        output::count(cost.rows, "row"),
+        output::count(cost.tombstones, "tombstone"),
     )
 }
 

@@ -1,4 +1,4 @@
-//! `trefoil restore`: bring tables back from a backup.
+//! `trefoil restore`: restores tables from a backup.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -16,68 +16,78 @@ use trefoil_proto::v1::{
 };
 use uuid::Uuid;
 
-use super::backup::patience::Patience;
+use super::backup::polling::PollRetry;
 use super::error::{Error, Result};
-use super::output::{Align, bytes};
+use super::output::{Align, bytes, count, nodes};
 use super::progress::Progress;
 use super::table_name::TableName;
-use super::{Global, moment, output};
+use super::{Global, output, point_in_time};
 
-/// From one look at a restore to the next.
-const LOOK: Duration = Duration::from_millis(500);
+/// The polling interval.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// So many questions in a row must find no such restore under way: each goes to the next node, and one may have yet to
-/// hear of it.
-const ASKED: usize = 3;
+/// Consecutive polls that must miss the restore before it counts as ended. Each asks another node, and one node may not
+/// know of the restore yet.
+const POLLS_WITHOUT_RESTORE: usize = 3;
 
-/// A node has heard by then of what was decided, or is not seen alive.
-const HEARD_WITHIN: Duration = Duration::from_secs(10);
+/// Every live node has applied a metadata change within this time.
+const PROPAGATION_MAX: Duration = Duration::from_secs(10);
 
-/// Brings tables back from a backup. They are open once all nodes that are up have loaded them, and at least a quorum.
+/// Subcommands of `trefoil restore`.
 #[derive(Debug, Subcommand)]
+#[command(after_help = "\
+A restore never overwrites a table. The restored tables open once every live node, and at least a
+quorum, has loaded them. The nodes read the bucket with their own credentials, and continue if this
+command is interrupted. See docs/backup.md.
+
+Examples:
+  trefoil backup create --wait
+  trefoil restore plan --table demo.flights --as flights_copy
+  trefoil restore run --table demo.flights --as flights_copy --yes
+  trefoil restore status")]
 pub enum RestoreCommand {
-    /// Show what a restore would do; nothing is made
-    Plan(Asked),
-    /// Restore, and wait until it is done
+    /// Show what a restore would do, without changing anything
+    Plan(RestoreOptions),
+    /// Start a restore and wait for it to finish
     Run(Run),
-    /// Show how far restores are
+    /// Show the progress of restores
     Status(Status),
-    /// Give a restore up: what it has made goes
+    /// Cancel a restore and drop the tables that it created
     Cancel(Cancel),
 }
 
 /// What is to be restored.
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("what").required(true), group = ArgGroup::new("when"))]
-pub struct Asked {
-    /// Everything, into a cluster without keyspaces
+pub struct RestoreOptions {
+    /// Restore all keyspaces; the cluster must have none
     #[arg(long, group = "what")]
     all: bool,
-    /// One keyspace; if there is one of the name here it keeps its replication, and must have none of the tables
+    /// Restore one keyspace; if it exists, it keeps its replication and must have none of the tables
     #[arg(long, group = "what", value_name = "KEYSPACE")]
     keyspace: Option<String>,
-    /// One table
+    /// Restore one table
     #[arg(long, group = "what", value_name = "KEYSPACE.TABLE")]
     table: Option<TableName>,
-    /// The name that the table gets, in the same keyspace; without it the one that it had
+    /// Restore the table under this name, in the same keyspace
     #[arg(long = "as", requires = "table", value_name = "NAME")]
     table_as: Option<String>,
-    /// As of this moment, inclusive, the whole millisecond unless it is finer: 2026-03-01T12:00:00.250Z, or microseconds since 1970
+    /// Restore to this time, inclusive: RFC 3339 (2026-03-01T12:00:00.250Z) or microseconds since 1970
     #[arg(long, group = "when", value_name = "TIME", value_parser = parse_time)]
     at: Option<i64>,
-    /// As of the last moment that the archived logs reach
+    /// Restore to the latest time that the archived commit logs cover
     #[arg(long, group = "when")]
     latest: bool,
-    /// Begin with this backup; without it the newest that fits. Without --at or --latest: as of its cut
+    /// The base backup [default: the newest suitable one]; without --at or --latest, restore to its cut
     #[arg(long, value_name = "ID")]
     backup: Option<Uuid>,
-    /// The cluster that was backed up, if it is another than this one
+    /// ID of the cluster that was backed up [default: this cluster]
     #[arg(long, env = "TREFOIL_BACKUP_CLUSTER", value_name = "ID")]
     cluster: Option<Uuid>,
-    /// A region that has another name here, and perhaps another number of copies; may be given more than once
+    /// Rename a region, and optionally change its replication factor; may be repeated
     #[arg(long, value_name = "OLD=NEW[:COPIES]", value_parser = parse_region)]
     region: Vec<RestoreRegion>,
-    /// Each node fetches at most so much
+    /// Download limit per node
     #[arg(long, value_name = "MIB_PER_SECOND", value_parser = clap::value_parser!(u32).range(1..))]
     rate: Option<u32>,
     #[command(flatten)]
@@ -87,19 +97,19 @@ pub struct Asked {
 /// A bucket, where it is not the one that the cluster backs up to.
 #[derive(Debug, Args)]
 struct Place {
-    /// The bucket, if it is another than the one that the cluster backs up to
+    /// The bucket to restore from [default: this cluster's backup bucket]
     #[arg(long, env = "TREFOIL_BACKUP_BUCKET")]
     bucket: Option<String>,
-    /// What all its keys begin with
-    #[arg(long, requires = "bucket", env = "TREFOIL_BACKUP_PREFIX", default_value = "")]
+    /// Key prefix in the bucket
+    #[arg(long, requires = "bucket", env = "TREFOIL_BACKUP_PREFIX", default_value = "", hide_default_value = true)]
     prefix: String,
-    /// Where it is reached, if not at AWS
+    /// Endpoint of an S3-compatible store [default: AWS]
     #[arg(long, requires = "bucket", env = "TREFOIL_BACKUP_ENDPOINT", value_name = "URL", id = "s3_endpoint")]
     s3_endpoint: Option<String>,
-    /// The region that its requests are signed for
-    #[arg(long, requires = "bucket", env = "TREFOIL_BACKUP_REGION", default_value = "us-east-1", id = "s3_region")]
+    /// AWS region of the bucket
+    #[arg(long, requires = "bucket", env = "TREFOIL_BACKUP_REGION", default_value = "us-east-1", value_name = "NAME")]
     s3_region: String,
-    /// The bucket stands in the path, not in the host
+    /// Use path-style S3 URLs instead of virtual-hosted ones
     #[arg(long, requires = "bucket", env = "TREFOIL_BACKUP_PATH_STYLE")]
     path_style: bool,
 }
@@ -108,11 +118,11 @@ struct Place {
 #[derive(Debug, Args)]
 pub struct Run {
     #[command(flatten)]
-    asked: Asked,
-    /// Do not ask
+    options: RestoreOptions,
+    /// Do not ask for confirmation
     #[arg(long, short)]
     yes: bool,
-    /// Begin, and do not wait
+    /// Print the restore ID and exit without waiting
     #[arg(long)]
     no_wait: bool,
 }
@@ -120,42 +130,42 @@ pub struct Run {
 /// Which restore.
 #[derive(Debug, Args)]
 pub struct Status {
-    /// The restore; without it all that are under way
+    /// Only the restore with this ID
     restore: Option<Uuid>,
 }
 
 /// Which restore.
 #[derive(Debug, Args)]
 pub struct Cancel {
-    /// The restore
+    /// The restore ID
     restore: Uuid,
 }
 
 impl RestoreCommand {
-    /// Does it.
+    /// Runs the command.
     pub async fn run(self, global: &Global) -> Result<()> {
         match self {
-            RestoreCommand::Plan(asked) => {
-                let plan = global.connect().await?.plan_restore(asked.request()).await?;
+            RestoreCommand::Plan(options) => {
+                let plan = global.connect().await?.plan_restore(options.request()).await?;
                 if global.json { output::line(&plan_json(&plan).to_string()) } else { show_plan(&plan) }
             }
             RestoreCommand::Run(run) => run.run(global).await,
             RestoreCommand::Status(status) => {
-                show(&global.connect().await?.restore_report(status.restore).await?, global)
+                show(&global.connect_for_status().await?.restore_report(status.restore).await?, global)
             }
             RestoreCommand::Cancel(cancel) => {
                 global.connect().await?.cancel_restore(cancel.restore).await?;
                 output::line(&if global.json {
                     json!({ "restore": cancel.restore.to_string(), "state": "given up" }).to_string()
                 } else {
-                    format!("restore {} is given up; what it had made goes", cancel.restore)
+                    format!("restore {} cancelled; its tables are being dropped", cancel.restore)
                 })
             }
         }
     }
 }
 
-impl Asked {
+impl RestoreOptions {
     fn request(&self) -> RestoreRequest {
         let what = match (&self.keyspace, &self.table) {
             (Some(keyspace), _) => What::Keyspace(keyspace.clone()),
@@ -172,7 +182,7 @@ impl Asked {
         };
         let id = |id: Option<Uuid>| id.map(|id| id.as_bytes().to_vec().into()).unwrap_or_default();
         RestoreRequest {
-            place: self.place.told(),
+            place: self.place.to_proto(),
             cluster: id(self.cluster),
             backup: id(self.backup),
             when: Some(when),
@@ -185,7 +195,7 @@ impl Asked {
 }
 
 impl Place {
-    fn told(&self) -> Option<BackupPlace> {
+    fn to_proto(&self) -> Option<BackupPlace> {
         Some(BackupPlace {
             bucket: self.bucket.clone()?,
             prefix: self.prefix.clone(),
@@ -200,11 +210,11 @@ impl Run {
     async fn run(self, global: &Global) -> Result<()> {
         let client = global.connect().await?;
         if !self.yes {
-            let plan = client.plan_restore(self.asked.request()).await?;
+            let plan = client.plan_restore(self.options.request()).await?;
             show_plan(&plan)?;
-            output::confirm("Restore?", "nobody can be asked here; look at `trefoil restore plan`, then add --yes")?;
+            output::confirm("Restore?", "trefoil restore plan")?;
         }
-        let began = client.run_restore(self.asked.request()).await?;
+        let began = client.run_restore(self.options.request()).await?;
         let restore = Uuid::from_slice(&began.restore).unwrap_or_default();
         let plan = began.plan.unwrap_or_default();
         if self.yes {
@@ -214,7 +224,7 @@ impl Run {
             return output::line(&if global.json {
                 json!({ "restore": restore.to_string(), "state": "running" }).to_string()
             } else {
-                format!("restore {restore} has begun; `trefoil restore status {restore}` says how far it is")
+                format!("restore {restore} started; follow it with `trefoil restore status {restore}`")
             });
         }
         wait(restore, async || look(&client, restore, &plan).await).await?;
@@ -229,7 +239,7 @@ impl Run {
             json!({ "restore": restore.to_string(), "state": "done", "tables": tables, "catching_up": pending })
                 .to_string()
         } else {
-            format!("restore {restore} is done; tables that are open: {tables}")
+            format!("restore {restore} is complete: {} restored", count(tables, "table"))
         })
     }
 }
@@ -246,7 +256,7 @@ enum Found {
 }
 
 async fn look(client: &Client, restore: Uuid, plan: &RestorePlan) -> trefoil_client::Result<Found> {
-    for _ in 0..ASKED {
+    for _ in 0..POLLS_WITHOUT_RESTORE {
         if let Some(found) = client.restores(Some(restore)).await?.pop() {
             return Ok(Found::UnderWay(found));
         }
@@ -268,34 +278,35 @@ fn missing(plan: &RestorePlan, schema: &Schema) -> Option<String> {
 /// Until all that it makes is there. A restore that was given up is an error: it is not under way any more either.
 async fn wait(restore: Uuid, mut look: impl AsyncFnMut() -> trefoil_client::Result<Found>) -> Result<()> {
     let progress = Progress::steps();
-    let (mut patience, mut told) = (Patience::default(), String::new());
+    let (mut retry, mut printed) = (PollRetry::default(), String::new());
     let mut missing_since: Option<Instant> = None;
     let ended = loop {
         let looked = look().await;
-        let note = |reason: &str| progress.note(&format!("the cluster does not say how far it is: {reason}"));
-        match patience.answer(looked, note) {
+        let note = |reason: &str| progress.note(&format!("cannot get the restore's progress, retrying: {reason}"));
+        match retry.answer(looked, note) {
             Ok(Some(Found::UnderWay(found))) => {
                 missing_since = None;
                 let (done, all) = steps(&found);
                 progress.steps_done(done, all);
                 let stopped = obstacles(&found).join("\n");
-                if !stopped.is_empty() && stopped != told {
+                if !stopped.is_empty() && stopped != printed {
                     progress.note(&stopped);
-                    told = stopped;
+                    printed = stopped;
                 }
             }
             Ok(Some(Found::Made)) => break Ok(()),
             Ok(Some(Found::Missing(what))) => {
-                if missing_since.get_or_insert_with(Instant::now).elapsed() >= HEARD_WITHIN {
-                    let reason =
-                        format!("restore {restore} is under way no more: it was given up, or what it made was dropped");
+                if missing_since.get_or_insert_with(Instant::now).elapsed() >= PROPAGATION_MAX {
+                    let reason = format!("restore {restore} was cancelled, or its tables were dropped");
                     break Err(Error::io("restore", what, io::Error::other(reason)));
                 }
             }
             Ok(None) => {}
-            Err(error) => break Err(Error::io("follow", format!("restore {restore}"), io::Error::other(error))),
+            Err(error) => {
+                break Err(Error::io("get the progress of", format!("restore {restore}"), io::Error::other(error)));
+            }
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     };
     progress.clear();
     ended
@@ -306,14 +317,15 @@ fn show_plan(plan: &RestorePlan) -> Result<()> {
     output::line(&format!("as of      {}", Stamp(plan.at_us)))?;
     output::line(&format!("cluster    {}", id(&plan.cluster)))?;
     let made = if plan.keyspaces.is_empty() { "none".to_owned() } else { plan.keyspaces.join(", ") };
-    output::line(&format!("keyspaces  to be made: {made}"))?;
+    output::line(&format!("keyspaces  to create: {made}"))?;
     for absent in &plan.absent {
-        output::line(&format!("absent     {absent}"))?;
+        output::line(&format!("left out   {absent}"))?;
     }
     for warning in &plan.warnings {
         output::line(&format!("warning    {warning}"))?;
     }
-    let columns = [("table", Align::Left), ("becomes", Align::Left), ("files", Align::Right), ("size", Align::Right)];
+    let columns =
+        [("table", Align::Left), ("restored as", Align::Left), ("files", Align::Right), ("size", Align::Right)];
     let rows = plan.tables.iter().map(|table| {
         vec![
             format!("{}.{}", table.keyspace, table.name),
@@ -324,16 +336,16 @@ fn show_plan(plan: &RestorePlan) -> Result<()> {
     });
     output::line(&output::table(&columns, rows.collect()))?;
     output::line(&format!(
-        "{} nodes fetch about {} in {} requests, from {} objects; one copy suffices for {} of {} vnodes; about {} s",
-        plan.nodes,
+        "download   about {} to {} ({}, {}); one replica suffices for {} of {}; about {} s",
         bytes(plan.fetched_bytes),
-        plan.requests,
-        plan.objects,
+        count(plan.nodes, "node"),
+        count(plan.objects, "object"),
+        count(plan.requests, "request"),
         plan.vnodes_by_one_copy,
-        plan.vnodes,
+        count(plan.vnodes, "vnode"),
         plan.estimated_s
     ))?;
-    output::line("nothing that is there is overwritten")
+    output::line("no existing table will be overwritten")
 }
 
 fn plan_json(plan: &RestorePlan) -> Json {
@@ -359,15 +371,15 @@ fn show(report: &RestoreStatusResponse, global: &Global) -> Result<()> {
         return restores.try_for_each(|(restore, state)| output::line(&progress_json(restore, state).to_string()));
     }
     if report.restores.is_empty() {
-        output::line("no restore is under way")?;
+        output::line("no restore is in progress")?;
     }
     if !report.catching_up.is_empty() {
-        output::line("the tables of a restore that is catching up are open; the nodes listed have yet to load them")?;
+        output::line("catching up: the tables are open, but the listed nodes have not loaded them yet")?;
     }
     for (restore, state) in restores {
         let (done, all) = steps(restore);
         let began = Stamp(restore.began_us).to_string();
-        output::line(&format!("restore {}, begun {began}, {done} of {all} steps, {state}", id(&restore.restore)))?;
+        output::line(&format!("restore {}, started {began}, {done}/{all} steps, {state}", id(&restore.restore)))?;
         output::line(&format!("tables  {}", restore.tables.join(", ")))?;
         let columns = [
             ("node", Align::Right),
@@ -430,17 +442,12 @@ fn obstacles(restore: &RestoreProgress) -> Vec<String> {
     let mut lines: Vec<String> = restore.nodes.iter().filter_map(stopped).collect();
     if !restore.waits_for.is_empty() {
         lines.push(format!(
-            "waiting for {}: the other nodes are not a quorum of every vnode; `trefoil restore cancel {}` gives up",
+            "waiting for {}: needed for a quorum; to stop waiting, run `trefoil restore cancel {}`",
             nodes(&restore.waits_for),
             id(&restore.restore)
         ));
     }
     lines
-}
-
-fn nodes(ids: &[u32]) -> String {
-    let ids: Vec<String> = ids.iter().map(u32::to_string).collect();
-    format!("{} {}", if ids.len() == 1 { "node" } else { "nodes" }, ids.join(", "))
 }
 
 /// What keeps a node from going on.
@@ -454,11 +461,11 @@ fn id(bytes: &[u8]) -> String {
 }
 
 fn parse_time(text: &str) -> std::result::Result<i64, String> {
-    moment::time(text).map(|at| at.0)
+    point_in_time::parse(text).map(|at| at.0)
 }
 
 fn parse_region(text: &str) -> std::result::Result<RestoreRegion, String> {
-    let wrong = || "it is written OLD=NEW or OLD=NEW:COPIES".to_owned();
+    let wrong = || "expected OLD=NEW or OLD=NEW:COPIES".to_owned();
     let (old, new) = text.split_once('=').ok_or_else(wrong)?;
     let (new, copies) = match new.split_once(':') {
         Some((new, copies)) => (new, copies.parse().map_err(|_| wrong())?),

@@ -7,12 +7,12 @@ use trefoil_proto::v1::Topology;
 
 use super::error::Result;
 use super::output::Align;
-use super::status::{cluster_id, epoch_json, state_name};
+use super::status::{cluster_id, epoch_json, liveness, state_name};
 use super::{Global, output};
 
 /// Shows who owns what: each zone holds every vnode once.
 pub async fn run(global: &Global) -> Result<()> {
-    let topology = global.connect().await?.ring().await?;
+    let topology = global.connect_for_status().await?.ring().await?;
     if global.json {
         return output::line(&as_json(&topology).to_string());
     }
@@ -21,7 +21,7 @@ pub async fn run(global: &Global) -> Result<()> {
         ("zone", Align::Left),
         ("node", Align::Right),
         ("address", Align::Left),
-        ("seen", Align::Left),
+        ("state", Align::Left),
         ("vnodes", Align::Right),
         ("share of zone", Align::Right),
     ];
@@ -29,7 +29,7 @@ pub async fn run(global: &Global) -> Result<()> {
     let keyspaces = topology.keyspaces.iter().map(|keyspace| {
         let copies = keyspace.replication.iter().map(|(region, copies)| format!("{copies} in {region}"));
         let copies = copies.collect::<Vec<_>>().join(", ");
-        let copies = if copies.is_empty() { "one copy in every zone".to_owned() } else { copies };
+        let copies = if copies.is_empty() { "one in every zone".to_owned() } else { copies };
         vec![keyspace.name.clone(), copies]
     });
     let keyspaces: Vec<_> = keyspaces.collect();
@@ -37,7 +37,7 @@ pub async fn run(global: &Global) -> Result<()> {
         return Ok(());
     }
     output::line("")?;
-    output::line(&output::table(&[("keyspace", Align::Left), ("copies", Align::Left)], keyspaces))
+    output::line(&output::table(&[("keyspace", Align::Left), ("replicas", Align::Left)], keyspaces))
 }
 
 fn shares(topology: &Topology) -> Vec<Vec<String>> {
@@ -54,7 +54,7 @@ fn shares(topology: &Topology) -> Vec<Vec<String>> {
                 zone.zone.clone(),
                 id.to_string(),
                 node.client_address.clone(),
-                if node.alive { "alive" } else { "dead" }.to_owned(),
+                liveness(node.alive).to_owned(),
                 count.to_string(),
                 format!("{:.1} %", 100.0 * count as f64 / zone.owners.len().max(1) as f64),
             ]);

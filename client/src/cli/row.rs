@@ -142,10 +142,12 @@ impl KeyInput {
                     None => key.clustering.push(value),
                     Some(missing) => return Err(absent(missing)),
                 },
-                (ColumnKind::Clustering(_), Given::Null) => return Err(Fault::of(&column.name, "keys are never null")),
+                (ColumnKind::Clustering(_), Given::Null) => {
+                    return Err(Fault::of(&column.name, "key columns cannot be null"));
+                }
                 (ColumnKind::Clustering(_), Given::Unset) => missing = missing.or(Some(column)),
                 (_, Given::Unset) => {}
-                _ => return Err(Fault::of(&column.name, "it is no part of the key; a key has key columns only")),
+                _ => return Err(Fault::of(&column.name, "not part of the primary key; remove it from the key")),
             }
         }
         Ok(key)
@@ -153,13 +155,13 @@ impl KeyInput {
 }
 
 fn absent(column: &Column) -> Fault {
-    Fault::of(&column.name, "it is part of the key and must have a value")
+    Fault::of(&column.name, "key column must have a value")
 }
 
 /// The place of a column in the table, or an error that says what columns there are.
 pub fn place_of(table: &Table, name: &str) -> Result<usize, Fault> {
     table.columns.iter().position(|column| column.name == name).ok_or_else(|| {
         let names: Vec<&str> = table.columns.iter().map(|column| column.name.as_str()).collect();
-        Fault::of(name, format!("there is no such column in {}; it has {}", table.name, names.join(", ")))
+        Fault::of(name, format!("no such column in table {}; its columns are {}", table.name, names.join(", ")))
     })
 }

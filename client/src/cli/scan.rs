@@ -12,35 +12,38 @@ use super::rows::{Form, Format, Printer, columns_of};
 use super::table_name::TableName;
 use super::{Global, output};
 
-/// Prints the rows of a table, by token and key. Rows that stand for static columns alone are printed with a null
-/// clustering key; they are not counted.
+/// Arguments of `trefoil scan`.
 #[derive(Debug, Args)]
-#[command(after_help = "Examples:
+#[command(after_help = "\
+Rows are ordered by token, then by clustering key. A partition that has only static columns is
+printed with a null clustering key, and is not counted.
+
+Examples:
   trefoil scan demo.flights --count
   trefoil scan demo.flights --format csv --columns origin,dest,dep_delay --null NA")]
 pub struct Scan {
     /// The table
     #[arg(value_name = "KS.TABLE")]
     table: TableName,
-    /// Print the number of rows only
+    /// Print only the number of rows
     #[arg(long, conflicts_with_all = ["format", "columns", "null"])]
     count: bool,
-    /// How to print rows
+    /// Output format
     #[arg(long, default_value = "jsonl")]
     format: Format,
     /// Only these columns, in this order
     #[arg(long, value_name = "A,B", value_delimiter = ',')]
     columns: Option<Vec<String>>,
-    /// The word for null in CSV
+    /// The text that represents null in CSV [default: an empty field]
     #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
     null: String,
-    /// Tell on the standard error what the read has cost
+    /// Print the cost of the read (SSTables, blocks, tombstones) to stderr
     #[arg(long)]
     trace: bool,
 }
 
 impl Scan {
-    /// Does it.
+    /// Runs the command.
     pub async fn run(self, global: &Global) -> Result<()> {
         let client = global.connect().await?;
         let name = self.table.to_string();
@@ -67,7 +70,7 @@ impl Scan {
 /// How rows are printed in a format.
 pub fn form(format: Format, null: &str) -> Result<Form<'_>> {
     if null.contains(['"', ',', '\n', '\r']) {
-        return Err(Error::Usage("--null takes no quotes, commas or line ends"));
+        return Err(Error::Usage("--null must not contain quotes, commas or line breaks"));
     }
     Ok(match format {
         Format::Jsonl => Form::JsonLines,

@@ -1,4 +1,4 @@
-//! `trefoil schema`: keyspaces and tables, in the words of CQL.
+//! `trefoil schema`: applies and prints CQL schema statements.
 
 use std::io::Read;
 
@@ -11,39 +11,48 @@ use trefoil_client::Schema;
 use super::error::{Error, Result};
 use super::{Global, output};
 
-/// Makes, changes, empties, drops and shows keyspaces and tables.
+/// Subcommands of `trefoil schema`.
 #[derive(Debug, Subcommand)]
 pub enum SchemaCommand {
-    /// Apply the statements of a file, one after the other
+    /// Apply the CQL schema statements in a file, in order
     Apply(Apply),
-    /// Print the statements that make the keyspaces and tables there are
+    /// Print the schema as CQL statements
     Show(Show),
 }
 
-/// Applies CREATE, ALTER, DROP and TRUNCATE statements. The whole file is read before the first is applied; at the first that is refused
-/// the rest is left.
+/// Arguments of `trefoil schema apply`.
 #[derive(Debug, Args)]
-#[command(after_help = "Example:
-  trefoil schema apply flights.cql")]
+#[command(after_help = "\
+Accepts CREATE, ALTER, DROP, TRUNCATE and USE; docs/data-model.md has the syntax. The whole file is
+parsed first, so a syntax error changes nothing. The command stops at the first statement that is
+refused.
+
+Examples:
+  echo 'CREATE TABLE IF NOT EXISTS demo.kv (key int PRIMARY KEY, value text);' > kv.cql
+  trefoil schema apply kv.cql
+  echo 'DROP TABLE demo.kv;' | trefoil schema apply -")]
 pub struct Apply {
-    /// A file of statements; - is the standard input
+    /// A file of CQL statements; - reads stdin
     #[arg(value_name = "FILE.cql")]
     file: String,
 }
 
-/// Prints statements that `schema apply` reads back.
+/// Arguments of `trefoil schema show`.
 #[derive(Debug, Args)]
-#[command(after_help = "Examples:
+#[command(after_help = "\
+`trefoil schema apply` accepts the output.
+
+Examples:
   trefoil schema show
   trefoil schema show demo.flights")]
 pub struct Show {
-    /// Only this keyspace, or only this table of it
+    /// Only this keyspace or table
     #[arg(value_name = "KS[.TABLE]")]
     name: Option<String>,
 }
 
 impl SchemaCommand {
-    /// Does it.
+    /// Runs the command.
     pub async fn run(self, global: &Global) -> Result<()> {
         match self {
             SchemaCommand::Apply(apply) => apply.run(global).await,
@@ -78,7 +87,7 @@ impl Apply {
             let done = if response.applied { "done" } else { "nothing to do" };
             output::line(&format!("{name}: {done}"))?;
             if !response.nodes_behind.is_empty() {
-                output::note(&format!("warning: nodes {:?} have not applied it yet", response.nodes_behind));
+                output::note(&format!("warning: not yet applied on {}", output::nodes(&response.nodes_behind)));
             }
         }
         Ok(())

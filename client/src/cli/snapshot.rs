@@ -8,27 +8,35 @@ use trefoil_client::SnapshotOf;
 use trefoil_proto::v1::{NodeSnapshots, Snapshot, SnapshotCause};
 
 use super::error::{Error, Result};
-use super::output::{Align, bytes};
+use super::output::{Align, bytes, count};
 use super::table_name::TableName;
 use super::{Global, output};
 
-/// Makes, lists and removes snapshots on every node, and reads the files of one.
+/// Subcommands of `trefoil snapshot`.
 #[derive(Debug, Subcommand)]
+#[command(after_help = "\
+A snapshot is a set of hard links to a node's SSTables, on the same disk. If a node is down or
+fails, the others still carry out the command and the exit code is 1.
+
+Examples:
+  trefoil snapshot create before-upgrade
+  trefoil snapshot list
+  trefoil snapshot remove before-upgrade")]
 pub enum SnapshotCommand {
-    /// Make a snapshot on every node; what was acknowledged before is in it
+    /// Create a snapshot on every node; it includes all writes acknowledged so far
     Create(Create),
-    /// Show the snapshots of every node
+    /// List the snapshots of every node
     List,
     /// Remove a snapshot from every node that has it
     Remove(Remove),
-    /// Print the rows of a table from the directories of snapshots, without a cluster
+    /// Export a table from snapshot directories, without contacting the cluster
     Export(export::Export),
 }
 
 /// Makes a snapshot.
 #[derive(Debug, Args)]
 pub struct Create {
-    /// What to call it: anything of 1 to 255 bytes without control characters
+    /// The snapshot name: 1 to 255 bytes, without control characters
     name: String,
     /// Only the tables of this keyspace
     #[arg(long, value_name = "KS", conflicts_with = "table")]
@@ -41,12 +49,12 @@ pub struct Create {
 /// Removes a snapshot.
 #[derive(Debug, Args)]
 pub struct Remove {
-    /// Its name or id
+    /// The snapshot name or ID
     name: String,
 }
 
 impl SnapshotCommand {
-    /// Does it.
+    /// Runs the command.
     pub async fn run(self, global: &Global) -> Result<()> {
         match self {
             SnapshotCommand::Create(create) => create.run(global).await,
@@ -66,9 +74,9 @@ impl Create {
             (None, None) => SnapshotOf::All,
         };
         let nodes = global.connect().await?.create_snapshot(&self.name, of).await?;
-        tell(&nodes, global, |snapshots| match snapshots {
-            [made] => format!("{} files, {}, in snapshots/{}", made.files, bytes(made.bytes), id(&made.id)),
-            _ => "made".to_owned(),
+        print_nodes(&nodes, global, |snapshots| match snapshots {
+            [made] => format!("{}, {}, in snapshots/{}", count(made.files, "file"), bytes(made.bytes), id(&made.id)),
+            _ => "created".to_owned(),
         })
     }
 }
@@ -76,7 +84,7 @@ impl Create {
 impl Remove {
     async fn run(self, global: &Global) -> Result<()> {
         let nodes = global.connect().await?.remove_snapshot(&self.name).await?;
-        tell(&nodes, global, |removed| if removed.is_empty() { "had none" } else { "removed" }.to_owned())?;
+        print_nodes(&nodes, global, |removed| if removed.is_empty() { "not found" } else { "removed" }.to_owned())?;
         if nodes.iter().all(|node| node.snapshots.is_empty()) {
             return Err(Error::NoSnapshot { name: self.name });
         }
@@ -85,14 +93,14 @@ impl Remove {
 }
 
 async fn list(global: &Global) -> Result<()> {
-    let nodes = global.connect().await?.snapshots().await?;
+    let nodes = global.connect_for_status().await?.snapshots().await?;
     if global.json {
-        return tell(&nodes, global, |_| String::new());
+        return print_nodes(&nodes, global, |_| String::new());
     }
     let columns = [
         ("node", Align::Right),
         ("name", Align::Left),
-        ("made", Align::Left),
+        ("created", Align::Left),
         ("cause", Align::Left),
         ("tables", Align::Left),
         ("files", Align::Right),
@@ -102,7 +110,7 @@ async fn list(global: &Global) -> Result<()> {
     let rows = nodes.iter().flat_map(|node| node.snapshots.iter().map(|snapshot| cells(node.node, snapshot)));
     output::line(&output::table(&columns, rows.collect()))?;
     for node in nodes.iter().filter(|node| node.error.is_empty()) {
-        output::line(&format!("node {}: {} held by snapshots alone", node.node, bytes(node.only_bytes)))?;
+        output::line(&format!("node {}: {} used only by snapshots", node.node, bytes(node.only_bytes)))?;
     }
     let failed: Vec<NodeSnapshots> = nodes.iter().filter(|node| !node.error.is_empty()).cloned().collect();
     failed.iter().try_for_each(|node| output::line(&format!("node {}: {}", node.node, node.error)))?;
@@ -110,7 +118,7 @@ async fn list(global: &Global) -> Result<()> {
 }
 
 /// A line for each node; `done` words what one has done.
-fn tell(nodes: &[NodeSnapshots], global: &Global, done: impl Fn(&[Snapshot]) -> String) -> Result<()> {
+fn print_nodes(nodes: &[NodeSnapshots], global: &Global, done: impl Fn(&[Snapshot]) -> String) -> Result<()> {
     for node in nodes {
         output::line(&if global.json {
             node_json(node).to_string()
@@ -142,7 +150,7 @@ fn cells(node: u32, snapshot: &Snapshot) -> Vec<String> {
         node.to_string(),
         snapshot.name.clone(),
         time(snapshot.made_at_us),
-        cause(snapshot.cause()).to_owned(),
+        if snapshot.cause() == SnapshotCause::Operator { "manual" } else { cause(snapshot.cause()) }.to_owned(),
         shown,
         snapshot.files.to_string(),
         bytes(snapshot.bytes),

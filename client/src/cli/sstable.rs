@@ -1,4 +1,4 @@
-//! `trefoil sstable`: single files of a stopped node, or of a copy.
+//! `trefoil sstable`: inspects the SSTables of a stopped node, a snapshot or a copy.
 
 mod dump;
 mod stats;
@@ -9,30 +9,48 @@ use std::path::{Path, PathBuf};
 use clap::{Args, Subcommand};
 
 use super::error::{Error, Result};
-use super::stopped::{self, Sstables};
+use super::offline::{self, Sstables};
 use super::{Global, output};
 
-/// Looks into SSTables: one file, or every .sst in a directory. Nothing is written. Files of a running node are refused.
+/// Subcommands of `trefoil sstable`.
 #[derive(Debug, Subcommand)]
+#[command(after_help = "\
+These commands only read. They refuse the files of a running node, except those in a snapshot. A
+damaged file is reported, the remaining files are still read, and the exit code is 1.
+
+Examples:
+  # Stop the cluster first.
+  trefoil sstable verify trefoil-dev/node-1/data/store/data
+  trefoil sstable stats trefoil-dev/node-1/data/store/data
+  trefoil sstable dump trefoil-dev/node-1/data/store/data > dump.jsonl")]
 pub enum SstableCommand {
-    /// Print partitions, rows and range deletions as JSON lines; keys in hex where no manifest beside the file knows the table
+    /// Print partitions, rows and range tombstones as JSON Lines
+    #[command(after_help = "\
+The first line describes the file and its column types. Each further line is a `partition` (with
+`token`, `deletion`, `static`), a `row` (with `marker`, `deletion`, `cells`), or a `change`: the
+range tombstone in force from that bound on, or null. Non-frozen collections appear under `complex`,
+with `elements` that each have a `path`; counters have `shards`.
+
+If a store or snapshot manifest next to the file describes the table, columns have names and keys
+are JSON objects. Otherwise keys are printed in hex, as range bounds always are. The first line's
+`keys` says which.")]
     Dump(Target),
-    /// Show counts, bounds, sizes and vnodes
+    /// Show row counts, key and timestamp ranges, sizes and vnodes
     Stats(Target),
-    /// Compare every byte with its checksum, and with the hash if a manifest beside it lists the file
+    /// Verify all checksums, the index, filter and statistics, and the file hash if a manifest lists the file
     Verify(Target),
 }
 
 /// What to look into.
 #[derive(Debug, Args)]
 pub struct Target {
-    /// A file, or a directory: then every .sst in it
+    /// An SSTable, or a directory of .sst files
     #[arg(value_name = "FILE|DIR")]
     path: PathBuf,
 }
 
 impl SstableCommand {
-    /// Does it.
+    /// Runs the command.
     pub fn run(self, global: &Global) -> Result<()> {
         match self {
             SstableCommand::Dump(target) => target.each(global, |path, sstables| dump::dump(path, &sstables.tables())),
@@ -51,7 +69,7 @@ impl Target {
             match show(path, &sstables) {
                 Err(Error::Store(error)) => {
                     faults += 1;
-                    output::note(&if global.json { stopped::fault(&error).to_string() } else { error.to_string() });
+                    output::note(&if global.json { offline::fault(&error).to_string() } else { error.to_string() });
                 }
                 other => other?,
             }

@@ -1,4 +1,4 @@
-//! `trefoil status`: the nodes as one of them sees them.
+//! `trefoil status`: the state of each node, and problems that need attention.
 
 use serde_json::{Value as Json, json};
 use trefoil_proto::v1::{
@@ -6,16 +6,30 @@ use trefoil_proto::v1::{
 };
 
 use super::error::Result;
-use super::output::{Align, bytes};
+use super::output::{Align, bytes, count};
 use super::{Global, output, replication};
 
-/// What to show.
+/// Arguments of `trefoil status`.
 #[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Shows the cluster as one node sees it. A node is `up`, `down` (its heartbeats are missing), or `no
+answer` (up, but it sent no report). Problems are listed below the table.
+
+With --replication or --vnodes, `missing` counts the mutations that the node lacks, `lagging` the
+vnodes that lack any, and `unreadable` the vnodes that serve no reads until they catch up.
+`reconciled` is the time up to which all replicas hold every write, and `purgeable` the time up to
+which tombstones may be purged.
+
+Examples:
+  trefoil status
+  trefoil status --replication
+  trefoil status --vnodes demo
+  trefoil status --connect-wait 30 --json")]
 pub struct Status {
-    /// How the replicas of each keyspace stand, in the place of what the nodes are doing.
+    /// Show the replication state of each keyspace on each node
     #[arg(long)]
     replication: bool,
-    /// How each vnode of this keyspace stands on each node, in their place.
+    /// Show the replication state of each vnode of this keyspace, worst first
     #[arg(long, value_name = "KEYSPACE", conflicts_with = "replication")]
     vnodes: Option<String>,
 }
@@ -23,7 +37,8 @@ pub struct Status {
 impl Status {
     /// Shows the nodes and what they are doing, or how their replicas stand.
     pub async fn run(self, global: &Global) -> Result<()> {
-        let status = global.connect().await?.status_with_vnodes(self.vnodes.as_deref().unwrap_or_default()).await?;
+        let status =
+            global.connect_for_status().await?.status_with_vnodes(self.vnodes.as_deref().unwrap_or_default()).await?;
         if global.json {
             return output::line(&as_json(&status).to_string());
         }
@@ -38,24 +53,23 @@ impl Status {
 
 fn show(status: &StatusResponse) -> Result<()> {
     output::line(&format!(
-        "cluster {} ({}), epoch {}, metadata led by {}, told by node {}\n",
+        "cluster {} ({}), epoch {}, metadata leader: {}, reported by node {}\n",
         status.cluster_name,
         cluster_id(&status.cluster_id),
         epoch(status.epoch.as_ref()),
-        if status.metadata_leader == 0 { "nobody".to_owned() } else { format!("node {}", status.metadata_leader) },
+        if status.metadata_leader == 0 { "none".to_owned() } else { format!("node {}", status.metadata_leader) },
         status.answered_by,
     ))?;
     let columns = [
         ("node", Align::Right),
         ("zone", Align::Left),
         ("address", Align::Left),
-        ("seen", Align::Left),
         ("state", Align::Left),
         ("version", Align::Left),
-        ("up", Align::Right),
+        ("uptime", Align::Right),
         ("epoch", Align::Right),
         ("vnodes", Align::Right),
-        ("log", Align::Right),
+        ("commit log", Align::Right),
         ("memtables", Align::Right),
         ("sstables", Align::Right),
         ("size", Align::Right),
@@ -72,12 +86,11 @@ fn cells(status: &NodeStatus) -> Vec<String> {
         node.id.to_string(),
         format!("{}/{}", node.region, node.zone),
         node.client_address.clone(),
-        if node.alive { "alive" } else { "dead" }.to_owned(),
-        state_name(node.state()).to_owned(),
+        if node.alive && status.report.is_none() { "no answer" } else { liveness(node.alive) }.to_owned(),
     ];
     let vnodes = status.vnodes.to_string();
     let Some(report) = &status.report else {
-        cells.extend(["no answer".to_owned(), "-".to_owned(), "-".to_owned(), vnodes]);
+        cells.extend(["-".to_owned(), "-".to_owned(), "-".to_owned(), vnodes]);
         cells.extend(std::iter::repeat_n("-".to_owned(), 7));
         return cells;
     };
@@ -97,32 +110,32 @@ fn cells(status: &NodeStatus) -> Vec<String> {
     cells
 }
 
-/// What somebody should look at.
+/// A node's problems, one per line.
 fn troubles(status: &NodeStatus) -> Vec<String> {
     let id = status.node.as_ref().map_or(0, |node| node.id);
     let Some(report) = &status.report else { return Vec::new() };
     let alarm = |alarm: &Alarm| format!("node {id}: ALARM {}: {}", alarm.name, alarm.message);
     let mut lines: Vec<String> = report.alarms.iter().map(alarm).collect();
     if !report.log_failure.is_empty() {
-        lines.push(format!("node {id}: the commit log takes no more writes since {}", report.log_failure));
+        lines.push(format!("node {id}: the commit log has failed and accepts no writes: {}", report.log_failure));
     }
     if !report.storage_failure.is_empty() {
         lines.push(format!("node {id}: {}", report.storage_failure));
     }
     if report.hints_paused {
-        lines.push(format!("node {id}: delivery of hints is paused; `trefoil hints resume` ends that"));
+        lines.push(format!("node {id}: hint delivery is paused; run `trefoil hints resume`"));
     }
     if report.hints_refused > 0 {
-        let refused = report.hints_refused;
-        lines.push(format!("node {id}: {refused} writes that others have missed became no hints; see `trefoil hints`"));
+        let refused = count(report.hints_refused, "hint");
+        lines.push(format!("node {id}: could not store {refused}; see `trefoil hints`"));
     }
     if let Some(off_us) = report.clock_off_us {
         let (ms, direction) = (off_us.abs() / 1_000, if off_us > 0 { "ahead of" } else { "behind" });
-        lines.push(format!("node {id}: its clock is {ms} ms {direction} the others'; it coordinates no writes"));
+        lines.push(format!("node {id}: clock is {ms} ms {direction} the other nodes; refusing to coordinate writes"));
     }
     lines.extend(report.peers.iter().filter(|peer| peer.state != "alive").map(|peer| {
         let PeerView { node, state, reason, for_ms, .. } = peer;
-        format!("node {id}: node {node} is {state} for {}: {reason}", duration(*for_ms))
+        format!("node {id}: node {node} has been {state} for {}: {reason}", duration(*for_ms))
     }));
     lines.extend(report.archive.iter().flat_map(|archive| archive_troubles(id, archive)));
     lines.extend(replication::troubles(id, report));
@@ -133,42 +146,41 @@ fn troubles(status: &NodeStatus) -> Vec<String> {
         });
         let vnodes = runs.collect::<Vec<_>>().join(", ");
         let QuarantinedFile { path, keyspace, table, reason, .. } = file;
-        format!(
-            "node {id}: {path} of {keyspace}.{table} is quarantined, vnodes {vnodes} cannot be read there: {reason}"
-        )
+        format!("node {id}: {path} of {keyspace}.{table} is quarantined; unreadable vnodes {vnodes}: {reason}")
     }));
     lines
 }
 
-/// Says so where no backup of everything has become complete for too long, as far as any node knows.
+/// Warns if no node knows of a recent enough full backup.
 fn overdue(nodes: &[NodeStatus]) -> Option<String> {
     let reports = || nodes.iter().filter_map(|node| node.report.as_ref());
     let archives = || reports().filter_map(|report| report.archive.as_ref());
     let most = archives().filter_map(|archive| archive.newest_age_max_ms).max()?;
-    let (what, age) = match archives().filter_map(|archive| archive.newest_age_ms).min() {
-        Some(age) => ("the newest backup of everything is from", age),
-        // Somebody has been waiting for one since its start.
-        None => ("there is no backup of everything since", reports().map(|report| report.uptime_s * 1_000).max()?),
+    let newest = archives().filter_map(|archive| archive.newest_age_ms).min();
+    // Without any backup, one has been due since the first node started.
+    let age = newest.or_else(|| reports().map(|report| report.uptime_s * 1_000).max())?;
+    let problem = match newest {
+        Some(_) => format!("the newest full backup is {} old", duration(age)),
+        None => format!("no full backup has completed in {}", duration(age)),
     };
-    let text = || format!("{what} {} ago, which should be at most {}", duration(age), duration(most));
-    (age > most).then(|| format!("{}; `trefoil backup status` says why", text()))
+    (age > most).then(|| format!("{problem}; the limit is {}; see `trefoil backup status`", duration(most)))
 }
 
-/// What somebody should look at in the archive of a node.
+/// Problems with a node's commit log archive.
 fn archive_troubles(id: u32, archive: &ArchiveStanding) -> Vec<String> {
     let mut lines = Vec::new();
     let (rpo, most) = (archive.rpo_ms, archive.rpo_max_ms);
     if let Some(rpo) = rpo.filter(|rpo| *rpo > most) {
         let (rpo, most) = (duration(rpo), duration(most));
-        lines.push(format!("node {id}: its log is archived up to {rpo} ago, which should be at most {most}"));
+        lines.push(format!("node {id}: commit log archiving is {rpo} behind; the limit is {most}"));
     }
     if archive.gaps > 0 {
-        let gaps = archive.gaps;
+        let gaps = count(archive.gaps, "new gap");
         lines.push(format!(
-            "node {id}: its archived log has {gaps} new gaps; make a backup, older times are not to be had"
+            "node {id}: the archived commit log has {gaps}, which restores cannot cross; run `trefoil backup create`"
         ));
     }
-    lines.extend(archive.troubles.iter().map(|trouble| format!("node {id}: not in the backup bucket yet: {trouble}")));
+    lines.extend(archive.troubles.iter().map(|trouble| format!("node {id}: backup upload pending: {trouble}")));
     lines
 }
 
@@ -270,7 +282,12 @@ fn node_json(status: &NodeStatus) -> Json {
     })
 }
 
-/// The state of a node, in lower case.
+/// The failure detector's verdict, as tables show it.
+pub fn liveness(is_alive: bool) -> &'static str {
+    if is_alive { "up" } else { "down" }
+}
+
+/// A node's membership state, as JSON shows it. It does not change when the node goes down.
 pub fn state_name(state: NodeState) -> &'static str {
     match state {
         NodeState::Serving => "serving",
@@ -294,9 +311,22 @@ pub fn epoch_json(epoch: Option<&Epoch>) -> Json {
 
 #[cfg(test)]
 mod tests {
-    use trefoil_proto::v1::NodeReport;
+    use trefoil_proto::v1::{Node, NodeReport};
 
     use super::*;
+
+    #[test]
+    fn a_node_has_one_state() {
+        let state = |alive, report| {
+            let node = Node { alive, state: NodeState::Serving.into(), ..Node::default() };
+            cells(&NodeStatus { node: Some(node), report, vnodes: 4 })[3..5].join("|")
+        };
+        let report = NodeReport { version: "1.0".to_owned(), ..NodeReport::default() };
+        assert_eq!(
+            [state(true, Some(report)), state(true, None), state(false, None)],
+            ["up|1.0", "no answer|-", "down|-"]
+        );
+    }
 
     /// Backups had failed for weeks, the log went on being archived, and nobody was told.
     #[test]
@@ -310,11 +340,12 @@ mod tests {
         assert_eq!(overdue(&[node(Some(900), None, 9_000), NodeStatus::default()]), None, "only when asked for");
         assert_eq!(overdue(&[node(Some(50_000), Some(20_000), 60), node(Some(9_000), Some(20_000), 60)]), None);
         assert!(
-            told(&[node(Some(50_000), Some(20_000), 1), node(None, Some(20_000), 90)]).contains("is from 50 s ago")
+            told(&[node(Some(50_000), Some(20_000), 1), node(None, Some(20_000), 90)])
+                .contains("full backup is 50 s old")
         );
         assert!(
             told(&[node(None, Some(20_000), 1), node(None, Some(20_000), 90)])
-                .contains("no backup of everything since 90 s")
+                .contains("no full backup has completed in 90 s")
         );
         assert_eq!(overdue(&[node(None, Some(20_000), 19)]), None);
     }

@@ -20,7 +20,7 @@ impl FromStr for TableName {
             Some((keyspace, table)) if !keyspace.is_empty() && !table.is_empty() && !table.contains('.') => {
                 Ok(TableName { keyspace: keyspace.to_owned(), table: table.to_owned() })
             }
-            _ => Err("a table is named like demo.flights, with its keyspace".to_owned()),
+            _ => Err("expected KEYSPACE.TABLE, like demo.flights".to_owned()),
         }
     }
 }

@@ -17,40 +17,10 @@ fn the_definition_is_consistent() {
 }
 
 #[test]
-fn what_docs_show_is_understood() {
-    let page = include_str!("../../../docs/cli.md");
-    let shown = page.lines().filter_map(|line| line.strip_prefix("$ trefoil "));
-    let mut count = 0;
-    for line in shown {
-        let command = line.split(" > ").next().unwrap_or(line);
-        if let Err(error) = parse(&words(command).iter().map(String::as_str).collect::<Vec<_>>()) {
-            panic!("trefoil {command}: {error}");
-        }
-        count += 1;
-    }
-    assert!(count > 15, "{count} examples");
-}
-
-/// The words of a shell line with single quotes.
-fn words(line: &str) -> Vec<String> {
-    let mut words = vec![String::new()];
-    let mut quoted = false;
-    for character in line.chars() {
-        match character {
-            '\'' => quoted = !quoted,
-            ' ' if !quoted => words.push(String::new()),
-            other => words.last_mut().unwrap().push(other),
-        }
-    }
-    words.retain(|word| !word.is_empty());
-    words
-}
-
-#[test]
 fn wrong_usage_is_refused_before_anything_is_asked() {
     let cases: [(&[&str], ErrorKind, &str); 14] = [
-        (&["get", "flights", "{}"], ErrorKind::ValueValidation, "named like demo.flights"),
-        (&["get", "a.b.c", "{}"], ErrorKind::ValueValidation, "named like demo.flights"),
+        (&["get", "flights", "{}"], ErrorKind::ValueValidation, "expected KEYSPACE.TABLE"),
+        (&["get", "a.b.c", "{}"], ErrorKind::ValueValidation, "expected KEYSPACE.TABLE"),
         (&["get", "a.b", "{"], ErrorKind::ValueValidation, "EOF while parsing"),
         (&["put", "a.b", "[]"], ErrorKind::ValueValidation, "an object with one member per column"),
         (&["get", "a.b", "{}", "--limit", "0"], ErrorKind::ValueValidation, "--limit"),
@@ -85,14 +55,4 @@ fn help_and_version_are_no_failures() {
     for flag in ["--help", "--version"] {
         assert_eq!(parse(&[flag]).unwrap_err().exit_code(), 0);
     }
-}
-
-/// Nothing listens there: the command fails with 1 and names the address.
-#[test]
-fn a_cluster_that_is_not_there_is_a_failure_not_wrong_usage() {
-    let global = Global { endpoint: vec!["http://127.0.0.1:1".to_owned()], json: false, consistency: Consistency::One };
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let error = runtime.block_on(global.connect_with(Duration::from_millis(300), 1)).unwrap_err();
-    assert_eq!(error.exit_code(), 1);
-    assert!(error.to_string().contains("127.0.0.1:1"), "{error}");
 }

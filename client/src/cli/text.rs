@@ -1,6 +1,6 @@
 //! Values as text: one form for each type, the same in JSON strings, CSV fields and error messages.
 //!
-//! The forms stand in `docs/json.md`. **Invariant:** what [`print`] writes, [`parse`] reads as an equal value, and each
+//! The forms stand in `docs/data-model.md`. **Invariant:** what [`print`] writes, [`parse`] reads as an equal value, and each
 //! value has one form only (of a NaN the payload is lost; that is the one exception). [`parse`] takes nothing that
 //! would have to be rounded, cut or guessed at.
 
@@ -50,15 +50,16 @@ pub fn parse(text: &str, ty: &Type) -> Result<Value, String> {
         Type::Inet => text.parse().ok().map(Value::Inet),
         _ => return composite(text, ty),
     };
-    value.ok_or_else(|| format!("{} is no {}; {}", shown(text), ty, form(ty)))
+    value.ok_or_else(|| format!("{} is not a valid {}; expected {}", shown(text), ty, form(ty)))
 }
 
 /// A value that is made of others stands as JSON wherever it is a text.
 fn composite(text: &str, ty: &Type) -> Result<Value, String> {
-    let json = json::parse(text).map_err(|reason| format!("{} is no {ty}; {}: {reason}", shown(text), form(ty)))?;
+    let json = json::parse(text)
+        .map_err(|reason| format!("{} is not a valid {ty} ({reason}); expected {}", shown(text), form(ty)))?;
     match json::read_value(&json, ty)? {
         Some(value) => Ok(value),
-        None => Err(format!("{} is no {ty}; {}", shown(text), form(ty))),
+        None => Err(format!("{} is not a valid {ty}; expected {}", shown(text), form(ty))),
     }
 }
 
@@ -91,28 +92,26 @@ pub fn print(value: &Value, ty: &Type, out: &mut String) {
     };
 }
 
-/// How a value of the type is written, for those who wrote something else.
+/// The expected text form of a type, for error messages.
 pub fn form(ty: &Type) -> &'static str {
     match ty {
-        Type::Ascii | Type::Text => "any text",
-        Type::Blob => "it is written as 0x and pairs of hex digits",
-        Type::Boolean => "it is true or false",
-        Type::TinyInt | Type::SmallInt | Type::Int | Type::BigInt | Type::Counter | Type::VarInt => {
-            "it is written in decimal digits"
-        }
-        Type::Decimal => "it is written like -12.50 or 1e-9",
-        Type::Float | Type::Double => "it is a number, NaN, Infinity or -Infinity",
-        Type::Date => "it is written like 2013-01-31",
-        Type::Time => "it is written like 23:59:59.5, from 00:00:00 on",
-        Type::Timestamp => "it is written like 2013-01-31T23:59:59.5Z",
-        Type::Duration => "it is written like 1y2mo3d4h5m6s7ms8us9ns",
-        Type::Uuid | Type::TimeUuid => "it is written like 123e4567-e89b-12d3-a456-426614174000",
-        Type::Inet => "it is an IPv4 or IPv6 address",
-        Type::List { .. } | Type::Set { .. } => "it is a JSON array",
-        Type::Vector { .. } => "it is a JSON array of as many elements as it has dimensions",
-        Type::Tuple(_) => "it is a JSON array of all its elements",
-        Type::Map { .. } => "it is a JSON object",
-        Type::User { .. } => "it is a JSON object with a member per field",
+        Type::Ascii | Type::Text => "text",
+        Type::Blob => "0x followed by pairs of hex digits",
+        Type::Boolean => "true or false",
+        Type::TinyInt | Type::SmallInt | Type::Int | Type::BigInt | Type::Counter | Type::VarInt => "an integer",
+        Type::Decimal => "a number like -12.50 or 1e-9",
+        Type::Float | Type::Double => "a number, NaN, Infinity or -Infinity",
+        Type::Date => "a date like 2013-01-31",
+        Type::Time => "a time of day like 23:59:59.5",
+        Type::Timestamp => "a timestamp like 2013-01-31T23:59:59.5Z",
+        Type::Duration => "a duration like 1y2mo3d4h5m6s7ms8us9ns",
+        Type::Uuid | Type::TimeUuid => "a UUID like 123e4567-e89b-12d3-a456-426614174000",
+        Type::Inet => "an IPv4 or IPv6 address",
+        Type::List { .. } | Type::Set { .. } => "a JSON array",
+        Type::Vector { .. } => "a JSON array with one element per dimension",
+        Type::Tuple(_) => "a JSON array with one element per component",
+        Type::Map { .. } => "a JSON object",
+        Type::User { .. } => "a JSON object with one member per field",
     }
 }
 
@@ -152,7 +151,7 @@ fn integer<T: TryFrom<i64>>(text: &str) -> Result<Option<Value>, String> {
         Some(value) => Ok(Some(Value::Integer(value))),
         None => {
             let last = u64::MAX >> (65 - 8 * size_of::<T>());
-            Err(format!("{} is out of range; it holds -{} to {last}", shown(text), last + 1))
+            Err(format!("{} is out of range; expected -{} to {last}", shown(text), last + 1))
         }
     }
 }
@@ -162,7 +161,7 @@ fn digits(text: &str) -> Result<Option<BigInt>, String> {
         return Ok(None);
     }
     if text.len() > DIGITS_MAX {
-        return Err(format!("{} digits, at most {DIGITS_MAX} are read", text.len()));
+        return Err(format!("the number has {} digits; the limit is {DIGITS_MAX}", text.len()));
     }
     Ok(text.parse().ok())
 }
@@ -182,7 +181,7 @@ fn decimal(text: &str) -> Result<Option<Value>, String> {
     let scale = exponent.parse::<i64>().ok().and_then(|exponent| (fraction.len() as i64).checked_sub(exponent));
     match scale.and_then(|scale| i32::try_from(scale).ok()) {
         Some(scale) => Ok(Some(Value::Decimal { scale, unscaled })),
-        None => Err(format!("{} has an exponent out of range; a scale has 32 bits", shown(text))),
+        None => Err(format!("{} has an exponent out of range; the scale must fit in 32 bits", shown(text))),
     }
 }
 
@@ -281,7 +280,7 @@ fn date(text: &str) -> Result<Option<Value>, String> {
     if text.len() != 10 || !begins_like(text, "0000-00-00") {
         return Ok(None);
     }
-    let date: Date = text.parse().map_err(|_| format!("{text} is not in the calendar"))?;
+    let date: Date = text.parse().map_err(|_| format!("{text} is not a calendar date"))?;
     Ok(epoch().until((Unit::Day, date)).ok().map(|span| Value::Integer(span.get_days().into())))
 }
 
@@ -329,7 +328,7 @@ fn timestamp(text: &str) -> Result<Option<Value>, String> {
     }
     let Ok(instant) = text.parse::<Timestamp>() else { return Ok(None) };
     if instant.subsec_nanosecond() % 1_000_000 != 0 {
-        return Err(format!("{} is finer than a millisecond", shown(text)));
+        return Err(format!("{} is more precise than a millisecond", shown(text)));
     }
     Ok(Some(Value::Integer(instant.as_millisecond())))
 }
@@ -353,7 +352,7 @@ fn number(
     if calendar.contains(&value) {
         let mut form = String::new();
         let _ = print(value, &mut form);
-        return Err(format!("{text} is a number; if {unit} since 1970 are meant, it is written {form}"));
+        return Err(format!("{text} is ambiguous; if you mean {unit} since 1970, write {form}"));
     }
     Ok(Some(Value::Integer(value)))
 }

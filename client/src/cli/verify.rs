@@ -1,4 +1,4 @@
-//! `trefoil verify`: whether all replicas of a table hold the same.
+//! `trefoil verify`: compares all replicas of a table.
 
 use std::collections::BTreeMap;
 
@@ -12,25 +12,34 @@ use trefoil_proto::v1::{DifferingPartition, PartitionHeld, VerifyProgress};
 
 use super::error::{Error, Result};
 use super::json::{print_string, print_value};
+use super::output::count;
 use super::progress::Progress;
 use super::table_name::TableName;
 use super::text::hex;
 use super::{Global, output};
 
-/// Compares what all replicas of a table hold, deletions included, and names the partitions that differ. Reads the whole
-/// table on every node.
+/// Arguments of `trefoil verify`.
 #[derive(Debug, Args)]
+#[command(after_help = "\
+Every node reads its whole copy of the table and sends digests, which cover tombstones and TTLs.
+Differences are rechecked for a few seconds, because writes may be in flight. Each differing
+partition is printed with the row count and digest on each node. The exit code is 0 only if every
+vnode was compared on all replicas and none differs.
+
+Examples:
+  trefoil verify demo.flights
+  trefoil verify demo.flights --json --name-at-most 10")]
 pub struct Verify {
     /// The table
     #[arg(value_name = "KS.TABLE")]
     table: TableName,
-    /// Name at most so many partitions that differ; the others are counted
+    /// Print at most N differing partitions, and only count the rest
     #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
     name_at_most: u32,
 }
 
 impl Verify {
-    /// Does it.
+    /// Runs the command.
     pub async fn run(self, global: &Global) -> Result<()> {
         let client = global.connect().await?;
         let name = self.table.to_string();
@@ -41,7 +50,7 @@ impl Verify {
         while let Some(message) = messages.try_next().await? {
             progress.vnodes_done(message.vnodes_done, message.vnodes);
             for differing in &message.differing {
-                progress.aside(|| output::line(&difference(differing, &view.table, global.json)))?;
+                progress.suspend(|| output::line(&difference(differing, &view.table, global.json)))?;
             }
             for one in &message.not_compared {
                 progress.note(&format!("node {}: {}", one.node, one.reason));
@@ -80,15 +89,15 @@ fn summary(name: &str, last: &VerifyProgress, is_json: bool) -> String {
         .to_string();
     }
     let what = match (is_equal, differing_partitions) {
-        (true, _) => "all replicas hold the same".to_owned(),
+        (true, _) => "all replicas match".to_owned(),
         (false, 0) => "no difference was found".to_owned(),
-        (false, differing) => format!("{differing} differ"),
+        (false, differing) => format!("{differing} different"),
     };
     let unknown = match vnodes_not_compared {
         0 => String::new(),
-        unknown => format!("; {unknown} of {vnodes} vnodes could not be compared on all replicas"),
+        unknown => format!("; {unknown} of {} could not be compared on all replicas", count(vnodes, "vnode")),
     };
-    format!("{name}: {partitions} partitions compared, {what}{unknown}")
+    format!("{name}: {} compared, {what}{unknown}", count(partitions, "partition"))
 }
 
 fn difference(differing: &DifferingPartition, table: &Table, is_json: bool) -> String {
@@ -106,10 +115,10 @@ fn difference(differing: &DifferingPartition, table: &Table, is_json: bool) -> S
         groups.entry(held.digest.as_ref()).or_default().push(held);
     }
     let group = |(digest, holders): (&&[u8], &Vec<&PartitionHeld>)| {
-        let nodes = holders.iter().map(|held| held.node.to_string()).collect::<Vec<_>>().join(", ");
+        let nodes = output::nodes(&holders.iter().map(|held| held.node).collect::<Vec<_>>());
         match digest.is_empty() {
-            true => format!("node {nodes}: nothing"),
-            false => format!("node {nodes}: {} rows ({})", holders[0].rows, &hex(digest)[2..10]),
+            true => format!("{nodes}: no data"),
+            false => format!("{nodes}: {} ({})", count(holders[0].rows, "row"), &hex(digest)[2..10]),
         }
     };
     format!("{key}  {}", groups.iter().map(group).collect::<Vec<_>>().join("; "))

@@ -1,4 +1,4 @@
-//! Which bucket, and which cluster's backups in it.
+//! Locates a cluster's backups in a bucket.
 
 use std::sync::Arc;
 
@@ -16,22 +16,22 @@ use super::super::error::{Error, Result};
 /// instance role).
 #[derive(Debug, Clone, Args)]
 pub struct Bucket {
-    /// The bucket
+    /// The backup bucket [default: ask the running cluster]
     #[arg(long, env = "TREFOIL_BACKUP_BUCKET", value_name = "NAME")]
     bucket: Option<String>,
-    /// What all keys begin with
+    /// Key prefix in the bucket
     #[arg(long, env = "TREFOIL_BACKUP_PREFIX", default_value = "", hide_default_value = true, value_name = "PREFIX")]
     prefix: String,
-    /// The way to the store, if it is not AWS itself
+    /// Endpoint of an S3-compatible store [default: AWS]
     #[arg(long, env = "TREFOIL_BACKUP_ENDPOINT", value_name = "URL")]
     s3_endpoint: Option<String>,
-    /// The region that its requests are signed for
+    /// AWS region of the bucket
     #[arg(long, env = "TREFOIL_BACKUP_REGION", default_value = "us-east-1", value_name = "NAME")]
     s3_region: String,
-    /// The bucket stands in the path, not in the host
+    /// Use path-style S3 URLs instead of virtual-hosted ones
     #[arg(long, env = "TREFOIL_BACKUP_PATH_STYLE")]
     path_style: bool,
-    /// The id of the cluster whose backups they are; `trefoil backup list --bucket NAME` shows the ids
+    /// ID of the cluster that was backed up; `trefoil backup list --bucket NAME` shows the IDs
     #[arg(long, env = "TREFOIL_BACKUP_CLUSTER", value_name = "ID")]
     cluster: Option<Uuid>,
 }
@@ -49,19 +49,19 @@ impl Bucket {
         global: &Global,
         encryption: Option<Encryption>,
     ) -> Result<(Repository, Option<BackupLocation>)> {
-        let (location, cluster, told) = self.place(global).await?;
-        let encryption = match (encryption, &told) {
-            (None, Some(told)) => {
-                Encryption::parse(&told.encryption, Some(told.kms_key_id.as_str()).filter(|id| !id.is_empty()))?
+        let (location, cluster, settings) = self.place(global).await?;
+        let encryption = match (encryption, &settings) {
+            (None, Some(settings)) => {
+                Encryption::parse(&settings.encryption, Some(settings.kms_key_id.as_str()).filter(|id| !id.is_empty()))?
             }
             (encryption, _) => encryption.unwrap_or_default(),
         };
         let store = S3::connect(location.clone(), Limits::default()).await?.with_encryption(encryption);
         let repository = Repository::new(Arc::new(store), cluster).with_clock_check();
         // A running cluster may not have uploaded anything yet.
-        let is_running = told.as_ref().is_some_and(|told| told.cluster_id[..] == cluster.as_bytes()[..]);
+        let is_running = settings.as_ref().is_some_and(|settings| settings.cluster_id[..] == cluster.as_bytes()[..]);
         if repository.exists().await.map_err(|error| explain(error, &location))? || is_running {
-            return Ok((repository, told));
+            return Ok((repository, settings));
         }
         let clusters = describe_clusters(&connect_to_root(&location).await?, &location.prefix).await;
         Err(not_found(&location, format!("cluster {cluster} has no backups {}; {clusters}", under(&location))))
@@ -91,10 +91,10 @@ impl Bucket {
             };
             return Ok((location, cluster, None));
         }
-        let told = global.connect().await?.backup_location().await?;
-        let cluster = self.cluster.or_else(|| Uuid::from_slice(&told.cluster_id).ok());
-        let cluster = cluster.ok_or(Error::Usage("say whose backups they are: --cluster"))?;
-        let place = told.place.clone().unwrap_or_default();
+        let settings = global.connect().await?.backup_location().await?;
+        let cluster = self.cluster.or_else(|| Uuid::from_slice(&settings.cluster_id).ok());
+        let cluster = cluster.ok_or(Error::Usage("the cluster ID is unknown; pass --cluster"))?;
+        let place = settings.place.clone().unwrap_or_default();
         let location = Location {
             endpoint: Some(place.endpoint).filter(|endpoint| !endpoint.is_empty()),
             region: place.region,
@@ -102,7 +102,7 @@ impl Bucket {
             prefix: place.prefix,
             path_style: place.path_style,
         };
-        Ok((location, cluster, Some(told)))
+        Ok((location, cluster, Some(settings)))
     }
 }
 
@@ -125,10 +125,8 @@ pub async fn find_clusters(location: &Location) -> Result<(Arc<dyn ObjectStore>,
         return Ok((bucket, discovery));
     }
     let reason = match (location.prefix.is_empty(), discovery.is_complete) {
-        (_, false) => {
-            "no cluster was found, but there are too many objects to search; name the cluster's --prefix".to_owned()
-        }
-        (true, true) => "the bucket holds no backups of any cluster; check its name and the endpoint".to_owned(),
+        (_, false) => "no cluster found before the search limit was reached; pass the cluster's --prefix".to_owned(),
+        (true, true) => "the bucket contains no backups; check its name and the endpoint".to_owned(),
         (false, true) => format!("there are no backups {}; {}", under(location), describe_clusters(&bucket, "").await),
     };
     Err(not_found(location, reason))

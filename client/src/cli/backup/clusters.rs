@@ -45,7 +45,7 @@ pub async fn list(location: &Location, global: &Global) -> Result<()> {
             error.iter().for_each(|error| output::note(&format!("cluster {}: {error}", found.cluster)));
         }
         if !discovery.is_complete {
-            output::note("warning: the bucket is too large to search in full; --prefix finds further clusters");
+            output::note("warning: the bucket is too large to search in full; use --prefix to find other clusters");
         }
         output::note("add --cluster ID, and the cluster's --prefix, to list its backups");
     }
@@ -74,7 +74,10 @@ impl Summary {
             Ok(Err(error)) => (None, Some(error.to_string())),
             Err(_) => {
                 let seconds = LATEST_TIMEOUT.as_secs();
-                (None, Some(format!("its logs were not read within {seconds} s; use `trefoil restore plan --latest`")))
+                (
+                    None,
+                    Some(format!("reading its logs timed out after {seconds} s; use `trefoil restore plan --latest`")),
+                )
             }
         };
         Summary { found, overview: Some(overview), latest, error }

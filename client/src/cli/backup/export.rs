@@ -1,4 +1,4 @@
-//! `trefoil backup export` and `get`: rows straight from the bucket, as they were at a time.
+//! `trefoil backup export` and `get`: read rows as of a point in time, directly from the bucket.
 
 use std::path::PathBuf;
 use std::str::FromStr;
@@ -18,44 +18,51 @@ use uuid::Uuid;
 
 use super::super::destination::Destination;
 use super::super::error::{Error, Result};
-use super::super::moment::time;
 use super::super::rows::{Form, Format};
 use super::super::table_name::TableName;
-use super::super::{Global, json, merged, output, scan};
+use super::super::{Global, json, merged, output, point_in_time, scan};
 use super::bucket::Bucket;
 
-/// Prints the rows that a table had at a time, all replicas merged, straight from the bucket: no cluster takes part.
+/// Arguments of `trefoil backup export`.
 #[derive(Debug, Args)]
-#[command(after_help = "Examples:
-  trefoil backup export --at 2026-01-31T12:30:00Z demo.flights --output flights.jsonl.gz
-  trefoil backup export --at 2026-01-31T12:30:00Z demo.flights --part 2/8 > flights-2.jsonl")]
+#[command(after_help = "\
+Merges all replicas of the newest suitable backup with the archived commit logs. A time that the
+logs do not cover is refused. TTLs are evaluated as of that time. The logs are read once per 256 MiB
+of their records.
+
+Examples (CUT_TIME is a `cut` from the list):
+  export AWS_ACCESS_KEY_ID=trefoil AWS_SECRET_ACCESS_KEY=trefoil-dev
+  trefoil backup create --wait
+  trefoil backup list
+  trefoil backup export demo.flights --at CUT_TIME --output flights.jsonl.gz
+  trefoil backup export demo.flights --at CUT_TIME --part 2/8 > flights-2.jsonl")]
 pub struct ExportBackup {
-    /// The table, as it was called then
+    /// The table's name at that time
     #[arg(value_name = "KS.TABLE")]
     table: TableName,
     #[command(flatten)]
     moment: At,
-    /// Write the rows to this file, which is replaced only once they are complete; compressed if its name ends in .gz
+    /// Output file, replaced only when complete and compressed if its name ends in .gz [default: stdout]
     #[arg(long, short, value_name = "FILE[.gz]")]
     output: Option<PathBuf>,
-    /// How to write rows; by default as the file's name says (.csv, .jsonl), else jsonl
+    /// Output format [default: from the file extension, else jsonl]
     #[arg(long)]
     format: Option<Format>,
-    /// The word for null in CSV
+    /// The text that represents null in CSV [default: an empty field]
     #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
     null: String,
-    /// Only the i-th of n parts of the ring: together they are the table
+    /// Export only part I of N of the token ring, to run N exports in parallel
     #[arg(long, value_name = "I/N", default_value = "1/1", hide_default_value = true)]
     part: PartOf,
 }
 
-/// Prints the row that a key had at a time, or all rows whose keys begin with it, straight from the bucket.
+/// Arguments of `trefoil backup get`.
 #[derive(Debug, Args)]
 pub struct GetBackup {
-    /// The table, as it was called then
+    /// The table's name at that time
     #[arg(value_name = "KS.TABLE")]
     table: TableName,
-    /// The key: the whole partition key, then any number of clustering columns in their order
+    /// The full partition key, followed by any prefix of the clustering columns
     #[arg(value_name = "JSON-KEY", value_parser = json::object)]
     key: String,
     #[command(flatten)]
@@ -65,10 +72,10 @@ pub struct GetBackup {
 /// Which time, of which backups.
 #[derive(Debug, Args)]
 struct At {
-    /// The time, inclusive: 2026-03-01T12:00:00.250Z, or microseconds since 1970
-    #[arg(long, value_name = "TIME", value_parser = time)]
+    /// The point in time, inclusive: RFC 3339 (2026-03-01T12:00:00.250Z) or microseconds since 1970
+    #[arg(long, value_name = "TIME", value_parser = point_in_time::parse)]
     at: Stamp,
-    /// The backup to begin with, instead of the newest that fits
+    /// The base backup [default: the newest suitable one]
     #[arg(long, value_name = "ID")]
     backup: Option<Uuid>,
     #[command(flatten)]
@@ -89,7 +96,7 @@ impl FromStr for PartOf {
         let parts = text.split_once('/').and_then(|(number, of)| Some((number.parse().ok()?, of.parse().ok()?)));
         match parts {
             Some((number, of)) if (1..=of).contains(&number) => Ok(PartOf { number, of }),
-            _ => Err("a part is named like 2/8: the second of eight".to_owned()),
+            _ => Err("expected I/N with I from 1 to N, like 2/8".to_owned()),
         }
     }
 }
@@ -105,7 +112,7 @@ impl PartOf {
 }
 
 impl ExportBackup {
-    /// Does it.
+    /// Runs the command.
     pub async fn run(self, global: &Global) -> Result<()> {
         let ExportBackup { table, moment, output: file, format, null, part } = self;
         let format = Format::for_output(format, file.as_deref(), Format::Jsonl);
@@ -120,14 +127,14 @@ impl ExportBackup {
             merged::print(&table, rows, scan::form(format, &null)?, at.seconds(), Destination::open(file.as_deref())?)
         })
         .await?;
-        let text = format!("{count} rows as of {at}");
+        let text = format!("{} as of {at}", output::count(count, "row"));
         output::note(&if global.json { serde_json::json!({ "rows": count, "at_us": at.0 }).to_string() } else { text });
         Ok(())
     }
 }
 
 impl GetBackup {
-    /// Does it.
+    /// Runs the command.
     pub async fn run(self, global: &Global) -> Result<()> {
         let at = self.moment.at;
         let (source, table) = self.moment.open(&self.table, global).await?;
@@ -149,7 +156,7 @@ impl GetBackup {
         .await?;
         // As for `trefoil get` that is no failure; but here somebody looks for what was lost.
         if count == 0 && !global.json {
-            output::note(&format!("there was no such row as of {at}"));
+            output::note(&format!("no matching row as of {at}"));
         }
         Ok(())
     }
@@ -243,11 +250,11 @@ mod tests {
     /// A mark to the second or the millisecond takes in all of that millisecond, a finer one only what lies before it.
     #[test]
     fn b088_a_mark_means_all_of_its_millisecond() {
-        let at = |text| time(text).unwrap().0;
+        let at = |text| point_in_time::parse(text).unwrap().0;
         assert_eq!(at("2026-01-01T00:00:00Z"), 1_767_225_600_000_999);
         assert_eq!(at("2026-01-01T00:00:00.250Z"), 1_767_225_600_250_999);
         assert_eq!(at("2026-01-01T01:00:00.250001+01:00"), 1_767_225_600_250_001);
         assert_eq!(at("1767225600250000"), 1_767_225_600_250_000);
-        assert!(time("yesterday").is_err());
+        assert!(point_in_time::parse("yesterday").is_err());
     }
 }

@@ -1,4 +1,4 @@
-//! Backups under way, as they are shown and waited for.
+//! Shows backup jobs and waits for them.
 
 use std::time::Duration;
 
@@ -10,10 +10,10 @@ use uuid::Uuid;
 use super::super::error::{Error, Result};
 use super::super::output::{Align, bytes};
 use super::super::{Global, output};
-use super::patience::Patience;
+use super::polling::PollRetry;
 
-/// From one question to the next while a backup is waited for.
-const ASK_AGAIN: Duration = Duration::from_secs(1);
+/// The polling interval.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The time left is repeated whenever it has crossed a multiple of this many seconds.
 const COUNTDOWN_S: u64 = 15;
@@ -25,17 +25,17 @@ pub(super) fn show(jobs: &[BackupJob], global: &Global) -> Result<()> {
     }
     let columns = [
         ("backup", Align::Left),
-        ("begun", Align::Left),
-        ("of", Align::Left),
+        ("started", Align::Left),
+        ("scope", Align::Left),
         ("name", Align::Left),
         ("tag", Align::Left),
         ("phase", Align::Left),
-        ("driver", Align::Right),
-        ("why", Align::Left),
+        ("coordinator", Align::Right),
+        ("reason", Align::Left),
     ];
     output::line(&output::table(&columns, jobs.iter().map(cells).collect()))?;
     for part in jobs.iter().flat_map(|job| &job.parts) {
-        output::line(&told(part))?;
+        output::line(&part_line(part))?;
     }
     Ok(())
 }
@@ -78,32 +78,33 @@ async fn complete(
     backup: Uuid,
     mut ask: impl AsyncFnMut() -> trefoil_client::Result<Vec<BackupJob>>,
 ) -> Result<BackupJob> {
-    let (mut patience, mut told) = (Patience::default(), (String::new(), 0));
+    let (mut retry, mut printed) = (PollRetry::default(), (String::new(), 0));
     loop {
         let answered = ask().await;
-        let note = |reason: &str| output::note(&format!("nobody says how far backup {backup} is: {reason}"));
-        let jobs = patience.answer(answered, note).map_err(|error| {
-            let reason = format!("nobody says how far it is, though it may go on: {error}");
+        let note =
+            |reason: &str| output::note(&format!("cannot get the progress of backup {backup}, retrying: {reason}"));
+        let jobs = retry.answer(answered, note).map_err(|error| {
+            let reason = format!("cannot get its progress; it may still be running: {error}");
             Error::Backup { backup, reason }
         })?;
         if let Some(jobs) = jobs {
             let job = jobs.into_iter().next();
-            let job = job.ok_or_else(|| Error::Backup { backup, reason: "it is gone".to_owned() })?;
+            let job = job.ok_or_else(|| Error::Backup { backup, reason: "no longer exists".to_owned() })?;
             let waiting = (job.reason.clone(), job.wait_left_ms.div_ceil(COUNTDOWN_S * 1_000));
             match job.phase() {
                 BackupPhase::Complete => return Ok(job),
                 BackupPhase::Failed | BackupPhase::Cancelled => {
-                    let reason = format!("it is {}: {}", phase(&job), job.reason);
+                    let reason = format!("{}: {}", phase(&job), job.reason);
                     return Err(Error::Backup { backup, reason });
                 }
-                _ if told != waiting => {
+                _ if printed != waiting => {
                     output::note(&format!("backup {backup} is {}, waiting: {}", phase(&job), reason(&job)));
-                    told = waiting;
+                    printed = waiting;
                 }
                 _ => {}
             }
         }
-        tokio::time::sleep(ASK_AGAIN).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -152,10 +153,10 @@ fn cells(job: &BackupJob) -> Vec<String> {
     ]
 }
 
-fn told(part: &BackupPart) -> String {
+fn part_line(part: &BackupPart) -> String {
     let trouble = if part.trouble.is_empty() { String::new() } else { format!(": {}", part.trouble) };
     format!(
-        "node {}: part {}, {} of {} files, {} of {}{trouble}",
+        "node {}: {}, {}/{} files, {} of {}{trouble}",
         part.node,
         stage(part),
         part.files_done,
@@ -216,19 +217,20 @@ mod tests {
         Err(ClientError::Unreachable { tried, reason })
     }
 
-    fn told(phase: BackupPhase) -> trefoil_client::Result<Vec<BackupJob>> {
+    fn in_phase(phase: BackupPhase) -> trefoil_client::Result<Vec<BackupJob>> {
         Ok(vec![BackupJob { phase: phase.into(), ..BackupJob::default() }])
     }
 
     /// A node that restarted while it was asked ended the command with 1, though the backup became complete.
     #[tokio::test(start_paused = true)]
     async fn a_question_that_fails_is_asked_again() {
-        let answers = [silence(), told(BackupPhase::Running), silence(), silence(), told(BackupPhase::Complete)];
+        let answers =
+            [silence(), in_phase(BackupPhase::Running), silence(), silence(), in_phase(BackupPhase::Complete)];
         let mut answers = answers.into_iter();
         let job = complete(BACKUP, async || answers.next().unwrap()).await.unwrap();
         assert_eq!((job.phase(), answers.len()), (BackupPhase::Complete, 0));
-        let error = complete(BACKUP, async || told(BackupPhase::Cancelled)).await.unwrap_err();
-        assert!(error.to_string().contains("it is cancelled"), "{error}");
+        let error = complete(BACKUP, async || in_phase(BackupPhase::Cancelled)).await.unwrap_err();
+        assert!(error.to_string().contains(": cancelled: "), "{error}");
     }
 
     #[tokio::test(start_paused = true)]

@@ -8,12 +8,19 @@ use uuid::Uuid;
 
 use super::super::error::Result;
 use super::super::output::{Align, bytes};
-use super::super::{Global, output};
+use super::super::{Global, output, point_in_time};
 use super::bucket::Bucket;
 use super::clusters;
 
-/// Shows the complete backups of a cluster. With --bucket and without --cluster it shows the clusters in that bucket.
+/// Arguments of `trefoil backup list`.
 #[derive(Debug, Args)]
+#[command(after_help = "\
+`cut` is the time as of which a backup is consistent; `absent` counts the nodes that it was made
+without.
+
+The search for clusters makes at most 200 LIST requests and warns if that does not cover the bucket;
+narrow it with --prefix. Finding a cluster's latest restorable time reads the header of every log
+chunk since its newest backup, for at most a minute.")]
 pub struct List {
     #[command(flatten)]
     bucket: Bucket,
@@ -22,14 +29,14 @@ pub struct List {
 /// Shows what a backup holds.
 #[derive(Debug, Args)]
 pub struct Show {
-    /// Its id
+    /// The backup ID
     backup: Uuid,
     #[command(flatten)]
     bucket: Bucket,
 }
 
 impl List {
-    /// Does it.
+    /// Runs the command.
     pub async fn run(self, global: &Global) -> Result<()> {
         if let Some(location) = self.bucket.without_cluster() {
             return clusters::list(&location, global).await;
@@ -42,7 +49,7 @@ impl List {
             ("cut", Align::Left),
             ("name", Align::Left),
             ("tag", Align::Left),
-            ("of", Align::Left),
+            ("scope", Align::Left),
             ("objects", Align::Right),
             ("size", Align::Right),
             ("absent", Align::Right),
@@ -50,7 +57,7 @@ impl List {
         ];
         let rows = index.entries.iter().map(|entry| {
             vec![
-                entry.cut.to_string(),
+                point_in_time::exact(entry.cut),
                 entry.name.clone(),
                 entry.tag.clone(),
                 of(&entry.scope).to_owned(),
@@ -62,14 +69,14 @@ impl List {
         });
         output::line(&output::table(&columns, rows.collect()))?;
         if index.entries.is_empty() {
-            output::note(&format!("cluster {} has no complete backup here yet", index.cluster));
+            output::note(&format!("cluster {} has no complete backup in this bucket yet", index.cluster));
         }
         Ok(())
     }
 }
 
 impl Show {
-    /// Does it.
+    /// Runs the command.
     pub async fn run(self, global: &Global) -> Result<()> {
         let repository = self.bucket.open(global).await?;
         let manifest = repository.manifest(self.backup).await?;
@@ -79,7 +86,7 @@ impl Show {
             .filter(|table| manifest.scope.covers(Scope::Table(table.id), &state))
             .filter_map(|table| Some(format!("{}.{}", state.keyspace(table.keyspace)?.name, table.name)))
             .collect();
-        let told = json!({
+        let details = json!({
             "backup": entry_json(&IndexEntry::of(&manifest)),
             "began_at": manifest.began_at.to_string(),
             "cluster": state.name(),
@@ -96,9 +103,9 @@ impl Show {
             })).collect::<Vec<_>>(),
         });
         if global.json {
-            return output::line(&told.to_string());
+            return output::line(&details.to_string());
         }
-        let text = serde_json::to_string_pretty(&told).unwrap_or_default();
+        let text = serde_json::to_string_pretty(&details).unwrap_or_default();
         output::line(&text)
     }
 }

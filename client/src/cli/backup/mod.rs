@@ -1,4 +1,7 @@
-//! `trefoil backup`: backups of the cluster to the bucket that its settings name, and what is read and done straight there.
+//! `trefoil backup`: creates, inspects and maintains backups.
+//!
+//! `create`, `status`, `pause`, `resume` and `cancel` control the cluster's backup jobs (`job`). The other subcommands
+//! access the bucket directly, work without a cluster, and need the `backup` feature.
 
 #[cfg(feature = "backup")]
 mod bucket;
@@ -9,9 +12,9 @@ mod export;
 mod job;
 #[cfg(feature = "backup")]
 mod list;
-pub mod patience;
 #[cfg(feature = "backup")]
-mod tend;
+mod maintenance;
+pub mod polling;
 
 use clap::{Args, Subcommand};
 use trefoil_client::SnapshotOf;
@@ -21,38 +24,50 @@ use super::Global;
 use super::error::Result;
 use super::table_name::TableName;
 
-/// Makes backups of the cluster, and sees to those under way.
+/// Subcommands of `trefoil backup`.
 #[derive(Debug, Subcommand)]
+#[command(after_help = "\
+`create`, `status`, `pause`, `resume` and `cancel` control the cluster's backup jobs. The other
+commands access the bucket directly, with AWS credentials from the environment, a profile or the
+instance role; given --bucket and --cluster, they need no running cluster. See docs/backup.md.
+
+Examples:
+  trefoil backup create --name before-upgrade --tag keep --wait
+  trefoil backup status
+  export AWS_ACCESS_KEY_ID=trefoil AWS_SECRET_ACCESS_KEY=trefoil-dev
+  trefoil backup list
+  trefoil backup show BACKUP_ID
+  trefoil backup verify BACKUP_ID")]
 pub enum BackupCommand {
-    /// Begin a backup: every node uploads what the bucket lacks
+    /// Start a backup; each node uploads the files that the bucket lacks
     Create(Create),
-    /// Show backups under way and those that ended lately
+    /// Show running backups and those that ended in the last two weeks
     Status(Status),
-    /// Let a backup wait
+    /// Pause a backup
     Pause(Named),
-    /// Let it go on
+    /// Resume a paused backup
     Resume(Named),
-    /// Give a backup up
+    /// Cancel a backup; its uploaded files remain until they are pruned
     Cancel(Named),
-    /// Show the complete backups in the bucket, or the clusters that have backups there
+    /// List a cluster's complete backups; with --bucket but no --cluster, list the clusters in the bucket
     #[cfg(feature = "backup")]
     List(list::List),
-    /// Show what a backup holds
+    /// Show the tables, nodes and log chunks of a backup
     #[cfg(feature = "backup")]
     Show(list::Show),
-    /// Look whether a backup is whole
+    /// Verify a backup's checksums, log continuity and quorum coverage
     #[cfg(feature = "backup")]
-    Verify(tend::VerifyBackup),
-    /// Remove what no kept backup needs
+    Verify(maintenance::VerifyBackup),
+    /// Delete expired backups and the objects that only they need
     #[cfg(feature = "backup")]
-    Prune(tend::PruneBackups),
-    /// Copy all backups to a second bucket
+    Prune(maintenance::PruneBackups),
+    /// Copy all backups and archived logs to a second bucket
     #[cfg(feature = "backup")]
-    Mirror(tend::MirrorBackups),
-    /// Print the rows of a table as of a time
+    Mirror(maintenance::MirrorBackups),
+    /// Export a table as of a point in time, directly from the bucket
     #[cfg(feature = "backup")]
     Export(export::ExportBackup),
-    /// Print the row of a key as of a time
+    /// Read a row, or all rows with a key prefix, as of a point in time
     #[cfg(feature = "backup")]
     Get(export::GetBackup),
 }
@@ -60,11 +75,11 @@ pub enum BackupCommand {
 /// Begins a backup.
 #[derive(Debug, Args)]
 pub struct Create {
-    /// What to call it
-    #[arg(long, default_value = "")]
+    /// A name for the backup
+    #[arg(long, default_value = "", hide_default_value = true)]
     name: String,
-    /// What it is kept for; `trefoil backup prune` can keep by tag
-    #[arg(long, default_value = "")]
+    /// A tag, which `trefoil backup prune --keep-tag` can keep
+    #[arg(long, default_value = "", hide_default_value = true)]
     tag: String,
     /// Only the tables of this keyspace
     #[arg(long, value_name = "KS", conflicts_with = "table")]
@@ -72,7 +87,7 @@ pub struct Create {
     /// Only this table
     #[arg(long, value_name = "KS.TABLE")]
     table: Option<TableName>,
-    /// Answer only once it is complete, and fail if it fails
+    /// Wait for the backup to complete; exit with 1 if it fails or is cancelled
     #[arg(long)]
     wait: bool,
 }
@@ -80,23 +95,25 @@ pub struct Create {
 /// Shows backups.
 #[derive(Debug, Args)]
 pub struct Status {
-    /// Only the one with this id
+    /// Only the backup with this ID
     backup: Option<Uuid>,
 }
 
 /// Names a backup.
 #[derive(Debug, Args)]
 pub struct Named {
-    /// Its id
+    /// The backup ID
     backup: Uuid,
 }
 
 impl BackupCommand {
-    /// Does it.
+    /// Runs the command.
     pub async fn run(self, global: &Global) -> Result<()> {
         match self {
             BackupCommand::Create(create) => create.run(global).await,
-            BackupCommand::Status(Status { backup }) => job::status(&global.connect().await?, backup, global).await,
+            BackupCommand::Status(Status { backup }) => {
+                job::status(&global.connect_for_status().await?, backup, global).await
+            }
             BackupCommand::Pause(Named { backup }) => {
                 job::show(&[global.connect().await?.pause_backup(backup).await?], global)
             }

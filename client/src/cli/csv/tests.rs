@@ -53,10 +53,13 @@ fn quotes_tell_texts_from_nulls() {
 #[test]
 fn a_bad_record_does_not_end_the_reading() {
     let all = read_all(b"\"a\"b,c\nd,e\n\xff,f\n\"g");
-    assert_eq!(all[0].1.as_ref().unwrap_err(), "field 1: text follows the closing quote; quotes inside are doubled");
+    assert_eq!(
+        all[0].1.as_ref().unwrap_err(),
+        "field 1: text after the closing quote; double any quote inside a field"
+    );
     assert!(all[1].1.is_ok());
-    assert_eq!(all[2].1.as_ref().unwrap_err(), "not UTF-8 from byte 0 of the field on");
-    assert_eq!((all[3].0, all[3].1.as_ref().unwrap_err().as_str()), (4, "a quote is never closed"));
+    assert_eq!(all[2].1.as_ref().unwrap_err(), "invalid UTF-8 at byte 0 of the field");
+    assert_eq!((all[3].0, all[3].1.as_ref().unwrap_err().as_str()), (4, "unterminated quoted field"));
 }
 
 #[test]

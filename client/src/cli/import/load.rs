@@ -1,5 +1,4 @@
-//! Rows into the table, many requests in flight. Rows of one partition that stand near each other go into one request:
-//! the cluster then writes them as one.
+//! Writes the rows of an import with many concurrent requests. Nearby rows of one partition share a request.
 
 use std::collections::VecDeque;
 use std::future::Future;
@@ -21,8 +20,8 @@ use crate::cli::put::insert;
 
 /// How long one request may take, with the attempts of the client.
 pub const TIMEOUT: Duration = Duration::from_secs(15);
-/// For so long a row is tried again and again before the import stops: a node may need that to come back.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// How long a row is retried before the import stops; long enough for a node to restart.
+const RETRY_TIME_MAX: Duration = Duration::from_secs(60);
 /// Pause before a request that the client has given up is begun anew.
 const PAUSE: Duration = Duration::from_millis(200);
 /// Rows in one request, at most.
@@ -55,8 +54,8 @@ pub struct Target<'a> {
     pub view: Arc<TableView>,
 }
 
-/// A group that was tried.
-struct Flown {
+/// The outcome of writing a group.
+struct Written {
     rows: usize,
     bytes: usize,
     again: u64,
@@ -80,8 +79,8 @@ pub struct Load<'a> {
     position: Position,
     /// Groups that wait for room.
     ready: VecDeque<Group>,
-    flying: FuturesUnordered<Pin<Box<dyn Future<Output = Flown> + 'a>>>,
-    flying_bytes: usize,
+    pending: FuturesUnordered<Pin<Box<dyn Future<Output = Written> + 'a>>>,
+    pending_bytes: usize,
     /// Tells the requests of this load from those of others.
     id: u64,
     /// The last line that was taken.
@@ -105,8 +104,8 @@ impl<'a> Load<'a> {
             progress,
             position,
             ready: VecDeque::new(),
-            flying: FuturesUnordered::new(),
-            flying_bytes: 0,
+            pending: FuturesUnordered::new(),
+            pending_bytes: 0,
             id: rand::random(),
             last_line,
             loaded: Loaded::default(),
@@ -122,12 +121,12 @@ impl<'a> Load<'a> {
         let mut interrupted = false;
         let mut interrupt = std::pin::pin!(tokio::signal::ctrl_c());
         while self.refusal.is_none() && !interrupted {
-            self.take_off();
-            if ended && self.flying.is_empty() {
+            self.start_requests();
+            if ended && self.pending.is_empty() {
                 break;
             }
             tokio::select! {
-                Some(flown) = self.flying.next() => self.land(flown),
+                Some(written) = self.pending.next() => self.record(written),
                 chunk = chunks.recv(), if self.ready.is_empty() && !ended => match chunk {
                     Some(Chunk::Rows(rows)) => self.queue(rows),
                     Some(Chunk::Bad(line, reason)) => {
@@ -140,8 +139,8 @@ impl<'a> Load<'a> {
             }
         }
         drop(chunks);
-        while let Some(flown) = self.flying.next().await {
-            self.land(flown);
+        while let Some(written) = self.pending.next().await {
+            self.record(written);
         }
         self.loaded.retries += self.target.client.retries();
         self.finish(bad, interrupted)
@@ -185,26 +184,26 @@ impl<'a> Load<'a> {
     }
 
     /// Begins as many requests as there is room for.
-    fn take_off(&mut self) {
-        while self.flying.len() < self.in_flight {
+    fn start_requests(&mut self) {
+        while self.pending.len() < self.in_flight {
             let Some(group) = self.ready.front() else { return };
             let bytes: usize = group.iter().map(|row| row.bytes).sum();
-            if !self.flying.is_empty() && self.flying_bytes + bytes > IN_FLIGHT_BYTES_MAX {
+            if !self.pending.is_empty() && self.pending_bytes + bytes > IN_FLIGHT_BYTES_MAX {
                 return;
             }
             let Some(group) = self.ready.pop_front() else { return };
-            self.flying_bytes += bytes;
+            self.pending_bytes += bytes;
             self.loaded.requests += 1;
-            self.flying.push(Box::pin(write(self.target.clone(), self.id, group, bytes)));
+            self.pending.push(Box::pin(write(self.target.clone(), self.id, group, bytes)));
         }
     }
 
-    fn land(&mut self, flown: Flown) {
-        self.flying_bytes -= flown.bytes;
-        self.loaded.retries += flown.again;
-        self.loaded.rows += flown.rows as u64;
+    fn record(&mut self, written: Written) {
+        self.pending_bytes -= written.bytes;
+        self.loaded.retries += written.again;
+        self.loaded.rows += written.rows as u64;
         self.progress.at(self.position.packed(), self.loaded.rows);
-        if let Some(refusal) = flown.refusal {
+        if let Some(refusal) = written.refusal {
             self.refusal = Some(match self.refusal.take() {
                 Some(other) => other.with(refusal),
                 None => refusal,
@@ -227,20 +226,20 @@ fn partition(group: &Group) -> Option<&Vec<Value>> {
 }
 
 /// Writes a group, again and again where that may help.
-async fn write(target: Target<'_>, load: u64, group: Group, bytes: usize) -> Flown {
-    let until = Instant::now() + PATIENCE;
+async fn write(target: Target<'_>, load: u64, group: Group, bytes: usize) -> Written {
+    let until = Instant::now() + RETRY_TIME_MAX;
     let rows = group.len();
     let mut left = group;
     let mut together = rows > 1;
     let mut again = 0;
     loop {
         let failed = send(&target, load, left, &mut together).await;
-        let Some((first, _)) = failed.first() else { return Flown { rows, bytes, again, refusal: None } };
+        let Some((first, _)) = failed.first() else { return Written { rows, bytes, again, refusal: None } };
         let undone = first.line;
-        let patient = Instant::now() < until;
-        if let Some((row, error)) = failed.iter().find(|(_, error)| !patient || !heals(error)) {
+        let has_time = Instant::now() < until;
+        if let Some((row, error)) = failed.iter().find(|(_, error)| !has_time || !is_retryable(error)) {
             let refusal = Refusal { undone, line: row.line, error: error.clone() };
-            return Flown { rows: rows - failed.len(), bytes, again, refusal: Some(refusal) };
+            return Written { rows: rows - failed.len(), bytes, again, refusal: Some(refusal) };
         }
         left = failed.into_iter().map(|(row, _)| row).collect();
         again += 1;
@@ -262,7 +261,7 @@ async fn send(target: &Target<'_>, load: u64, group: Group, together: &mut bool)
                 let failed = group.into_iter().zip(results);
                 return failed.filter_map(|(row, result)| result.err().map(|error| (row, error))).collect();
             }
-            Err(error) if heals(&error) => return group.into_iter().map(|row| (row, error.clone())).collect(),
+            Err(error) if is_retryable(&error) => return group.into_iter().map(|row| (row, error.clone())).collect(),
             // One row is at fault; alone each of them says which.
             Err(_) => *together = false,
         }
@@ -277,7 +276,7 @@ async fn send(target: &Target<'_>, load: u64, group: Group, together: &mut bool)
 }
 
 /// Whether the same request may succeed later.
-fn heals(error: &ClientError) -> bool {
+fn is_retryable(error: &ClientError) -> bool {
     matches!(
         error.code(),
         Code::Unavailable | Code::DeadlineExceeded | Code::Aborted | Code::ResourceExhausted | Code::Cancelled

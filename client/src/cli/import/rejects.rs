@@ -30,10 +30,9 @@ struct Open {
 pub fn check_is_not_input(reject: &Path, input: &Path) -> Result<()> {
     let read = if input == Path::new("-") { metadata_of(io::stdin()) } else { fs::metadata(input).ok() };
     match read.zip(fs::metadata(reject).ok()) {
-        Some((read, written)) if read.is_file() && is_same_file(&read, &written) => Err(Error::Arguments(format!(
-            "--reject {} is the file that is being imported; name another file",
-            reject.display()
-        ))),
+        Some((read, written)) if read.is_file() && is_same_file(&read, &written) => {
+            Err(Error::Arguments(format!("--reject {} is the input file; choose another file", reject.display())))
+        }
         _ => Ok(()),
     }
 }

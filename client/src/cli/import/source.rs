@@ -18,7 +18,7 @@ use crate::cli::error::{Error, Result};
 use crate::cli::progress::Progress;
 use crate::cli::row::{Fault, Given, RowInput, checked, place_of};
 use crate::cli::rows::{Format, is_gzip};
-use crate::cli::{json, text};
+use crate::cli::{json, output, text};
 
 /// Lines handed on together, at most: among them rows of one partition find each other.
 const CHUNK_LINES_MAX: usize = 256;
@@ -163,8 +163,8 @@ impl Source {
                 let mut record = Record::default();
                 let places = match reader.read(&mut record).map_err(opened)? {
                     Next::Record => header(&record, &table)?,
-                    Next::Bad(reason) => return Err(Fault::new(format!("the header: {reason}")).into()),
-                    Next::End => return Err(Fault::new("the file is empty; CSV begins with a header").into()),
+                    Next::Bad(reason) => return Err(Fault::new(format!("invalid header: {reason}")).into()),
+                    Next::End => return Err(Fault::new("the file is empty; expected a CSV header").into()),
                 };
                 Lines::Csv { reader, record, places }
             }
@@ -225,9 +225,9 @@ impl Source {
                     rows.push(NumberedRow { line, timestamp_us: self.last_timestamp_us, bytes: length, row });
                 }
                 Err(fault) => match rejects.take(line, self.raw()) {
-                    Ok(true) => progress.note(&format!("line {line} left out: {fault}")),
+                    Ok(true) => progress.note(&format!("skipped line {line}: {fault}")),
                     Ok(false) => return End::Bad(Some(line), fault.to_string()),
-                    Err(error) => return End::Bad(None, format!("cannot write the file of rejects: {error}")),
+                    Err(error) => return End::Bad(None, format!("cannot write the --reject file: {error}")),
                 },
             }
         }
@@ -297,22 +297,22 @@ fn now_us() -> i64 {
 fn header(record: &Record, table: &Table) -> Result<Vec<usize>, Fault> {
     let mut places = Vec::with_capacity(record.len());
     for at in 0..record.len() {
-        let name = record.field(at).map_err(|reason| Fault::new(format!("the header: {reason}")))?.text;
+        let name = record.field(at).map_err(|reason| Fault::new(format!("invalid header: {reason}")))?.text;
         let place = place_of(table, name)?;
         if places.contains(&place) {
-            return Err(Fault::of(name, "the header has it twice"));
+            return Err(Fault::of(name, "appears twice in the header"));
         }
         places.push(place);
     }
     match table.partition_key().find(|column| !places.iter().any(|place| table.columns[*place].name == column.name)) {
-        Some(column) => Err(Fault::of(&column.name, "it is part of the key, and the header does not have it")),
+        Some(column) => Err(Fault::of(&column.name, "key column is missing from the header")),
         None => Ok(places),
     }
 }
 
 fn csv_row(record: &Record, places: &[usize], null: &str, table: &Table) -> Result<RowInput, Fault> {
     if record.len() != places.len() {
-        return Err(Fault::new(format!("{} fields, the header has {}", record.len(), places.len())));
+        return Err(Fault::new(format!("expected {}, found {}", output::count(places.len(), "field"), record.len())));
     }
     let mut given = vec![Given::Unset; table.columns.len()];
     for (at, place) in places.iter().enumerate() {
@@ -331,7 +331,7 @@ fn csv_row(record: &Record, places: &[usize], null: &str, table: &Table) -> Resu
 fn json_row(raw: &[u8], table: &Table) -> Result<RowInput, Fault> {
     match std::str::from_utf8(raw) {
         Ok(text) => json::read_row(text.trim_end(), table),
-        Err(error) => Err(Fault::new(format!("not UTF-8 from byte {} of the line on", error.valid_up_to()))),
+        Err(error) => Err(Fault::new(format!("invalid UTF-8 at byte {} of the line", error.valid_up_to()))),
     }
 }
 

@@ -75,7 +75,7 @@ fn a_bad_line_ends_the_reading_with_its_number_and_column() {
     let content = format!("{HEADER}1,x,1,2013-01-31,1.5\n1,y,2,2013-02-30,NA\n1,z,3,2013-01-31,1\n");
     let (rows, bad, _) = read("rows.csv", content.as_bytes(), 0, none());
     assert_eq!(lines(&rows), [2]);
-    assert_eq!(bad, Some((Some(3), "column c: 2013-02-30 is not in the calendar".to_owned())));
+    assert_eq!(bad, Some((Some(3), "column c: 2013-02-30 is not a calendar date".to_owned())));
     // And so it goes on.
     let (rows, bad, _) = read("rows.csv", content.as_bytes(), 3, none());
     assert_eq!((lines(&rows), bad), (vec![4], None));
@@ -84,11 +84,11 @@ fn a_bad_line_ends_the_reading_with_its_number_and_column() {
 #[test]
 fn bad_lines_are_refused_for_what_they_are() {
     let cases: [(&[u8], &str); 5] = [
-        (b"1,x\n", "2 fields, the header has 5"),
-        (b"1,x,1,NA,NA\n", "column c: it is part of the key and must have a value"),
-        (b"NA,x,1,2013-01-31,NA\n", "column q: it is part of the key and must have a value"),
-        (b"1,\xff,1,2013-01-31,NA\n", "column p: not UTF-8 from byte 0 of the field on"),
-        (b"1,\"x,1,2013-01-31,NA\n", "a quote is never closed"),
+        (b"1,x\n", "expected 5 fields, found 2"),
+        (b"1,x,1,NA,NA\n", "column c: key column must have a value"),
+        (b"NA,x,1,2013-01-31,NA\n", "column q: key column must have a value"),
+        (b"1,\xff,1,2013-01-31,NA\n", "column p: invalid UTF-8 at byte 0 of the field"),
+        (b"1,\"x,1,2013-01-31,NA\n", "unterminated quoted field"),
     ];
     for (line, reason) in cases {
         let (_, bad, _) = read("rows.csv", &[HEADER.as_bytes(), line].concat(), 0, none());
@@ -104,7 +104,7 @@ fn forgiven_lines_are_kept_as_they_were() {
     let (rows, bad, count) =
         read("rows.csv", content.as_bytes(), 0, Rejects::new(2, Some(RejectFile::open(&reject, false).unwrap())));
     assert_eq!((lines(&rows), count), (vec![4], 2));
-    assert_eq!(bad, Some((Some(5), "2 fields, the header has 5".to_owned())));
+    assert_eq!(bad, Some((Some(5), "expected 5 fields, found 2".to_owned())));
     let kept = std::fs::read(&reject).unwrap();
     assert_eq!(String::from_utf8(kept).unwrap(), "1,x,1\n1,y,2,2013-01-31,\"b\"\"ad\"\r\n");
 }
@@ -112,10 +112,10 @@ fn forgiven_lines_are_kept_as_they_were() {
 #[test]
 fn a_header_must_name_columns_and_the_whole_partition_key() {
     let cases = [
-        ("", "the file is empty; CSV begins with a header"),
-        ("p,z\n", "column z: there is no such column in flights"),
-        ("p,q,p\n", "column p: the header has it twice"),
-        ("p,c,d\n", "column q: it is part of the key, and the header does not have it"),
+        ("", "the file is empty; expected a CSV header"),
+        ("p,z\n", "column z: no such column in table flights"),
+        ("p,q,p\n", "column p: appears twice in the header"),
+        ("p,c,d\n", "column q: key column is missing from the header"),
     ];
     for (header, reason) in cases {
         let directory = tempfile::tempdir().unwrap();
@@ -132,9 +132,9 @@ fn a_stop_says_how_to_go_on() {
     let stopped = Stopped { line: Some(17), reason: "column c: x".to_owned(), done_through: 16, rows: 15 };
     assert_eq!(
         stopped.to_string(),
-        "line 17: column c: x\n15 rows were written; go on with --skip-lines 16 once the line is right, \
-         or leave it out with --skip-lines 17"
+        "line 17: column c: x\n15 rows written; resume with --skip-lines 16 after fixing the line, \
+         or skip it with --skip-lines 17"
     );
     let stopped = Stopped { line: None, reason: "interrupted".to_owned(), done_through: 3, rows: 2 };
-    assert_eq!(stopped.to_string(), "interrupted\n2 rows were written; go on with --skip-lines 3");
+    assert_eq!(stopped.to_string(), "interrupted\n2 rows written; resume with --skip-lines 3");
 }

@@ -135,7 +135,7 @@ proptest! {
     }
 }
 
-/// Type, JSON, and CQL bytes: through the bytes and back. The examples of `docs/json.md` stand here.
+/// Type, JSON, and CQL bytes: through the bytes and back. The examples of `docs/data-model.md` stand here.
 #[test]
 fn every_type_has_its_json() {
     let cases = [
@@ -189,22 +189,22 @@ fn every_type_has_its_json() {
 #[test]
 fn what_is_no_value_made_of_values_is_refused_with_the_place() {
     let cases = [
-        (list(&Type::Int), r#"[1,null]"#, "element 2: it cannot be null"),
-        (list(&Type::Int), r#"[1,"2"]"#, "element 2: \"2\" is no int"),
-        (list(&Type::Int), r#"{}"#, "{} is no frozen<list<int>>; it is a JSON array"),
-        (list(&Type::Int), r#"5"#, "5 is no frozen<list<int>>"),
-        (map(&Type::Int, &Type::Int), r#"[]"#, "[] is no frozen<map<int, int>>; it is a JSON object"),
-        (map(&Type::Int, &Type::Int), r#"{"a":1}"#, "\"a\": \"a\" is no int"),
-        (map(&Type::Int, &Type::Int), r#"{"1":null}"#, "\"1\": it cannot be null"),
-        (Type::Tuple([Type::Int, Type::Int].into()), r#"[1]"#, "has 2 elements, not 1"),
-        (Type::Tuple([Type::Int].into()), r#"[1,2]"#, "has 1 elements, not 2"),
-        (user(&Type::Int, &Type::Int), r#"{"third":1}"#, "there is no such field; the fields are first"),
+        (list(&Type::Int), r#"[1,null]"#, "element 2: cannot be null"),
+        (list(&Type::Int), r#"[1,"2"]"#, "element 2: \"2\" is not a valid int"),
+        (list(&Type::Int), r#"{}"#, "{} is not a valid frozen<list<int>>; expected a JSON array"),
+        (list(&Type::Int), r#"5"#, "5 is not a valid frozen<list<int>>"),
+        (map(&Type::Int, &Type::Int), r#"[]"#, "[] is not a valid frozen<map<int, int>>; expected a JSON object"),
+        (map(&Type::Int, &Type::Int), r#"{"a":1}"#, "\"a\": \"a\" is not a valid int"),
+        (map(&Type::Int, &Type::Int), r#"{"1":null}"#, "\"1\": cannot be null"),
+        (Type::Tuple([Type::Int, Type::Int].into()), r#"[1]"#, "expected 2 elements for tuple<int, int>, found 1"),
+        (Type::Tuple([Type::Int].into()), r#"[1,2]"#, "expected 1 element for tuple<int>, found 2"),
+        (user(&Type::Int, &Type::Int), r#"{"third":1}"#, "no such field; the fields are first"),
     ];
     for (ty, json, reason) in cases {
         let error = read_value(&parse(json).unwrap(), &ty).unwrap_err();
         assert!(error.contains(reason), "{ty} {json}: {error}");
     }
-    assert!(parse(r#"{"a":[{"b":1,"b":2}]}"#).unwrap_err().contains("\"b\" is given twice"));
+    assert!(parse(r#"{"a":[{"b":1,"b":2}]}"#).unwrap_err().contains("\"b\" appears twice"));
 }
 
 #[test]
@@ -242,31 +242,34 @@ fn a_key_may_be_the_beginning_of_one() {
 #[test]
 fn bad_rows_are_refused_by_column() {
     let cases = [
-        (r#"{"q":1}"#, "column p: it is part of the key and must have a value"),
-        (r#"{"p":null,"q":1}"#, "column p: it is part of the key"),
-        (r#"{"p":"x","q":1}"#, "column c: it is part of the key"),
-        (r#"{"p":"x","q":1,"c":"2013-01-31"}"#, "column d: it is part of the key"),
-        (r#"{"p":"x","q":1,"d":1}"#, "column c: it is part of the key"),
+        (r#"{"q":1}"#, "column p: key column must have a value"),
+        (r#"{"p":null,"q":1}"#, "column p: key column must have a value"),
+        (r#"{"p":"x","q":1}"#, "column c: key column must have a value"),
+        (r#"{"p":"x","q":1,"c":"2013-01-31"}"#, "column d: key column must have a value"),
+        (r#"{"p":"x","q":1,"d":1}"#, "column c: key column must have a value"),
         (
             r#"{"p":"x","q":1,"a":"y"}"#,
             "column c: the clustering key is missing; without one only static columns can be set, not a",
         ),
-        (r#"{"p":"x","q":1,"z":1}"#, "column z: there is no such column in flights; it has p, q, c, d, s, a, t, n, b"),
-        (r#"{"p":"x","q":1,"p":"y"}"#, "column p: it is given twice"),
-        (r#"{"p":"x","q":null,"q":null}"#, "column q: it is given twice"),
-        (r#"{"p":1}"#, "column p: 1 is no text; it is a string, any text"),
-        (r#"{"p":"x","q":"1"}"#, "column q: \"1\" is no int; it is a number without point or exponent, not in quotes"),
-        (r#"{"p":"x","q":1.5}"#, "column q: \"1.5\" is no int"),
-        (r#"{"p":"x","q":1e0}"#, "column q: \"1e+0\" is no int"),
-        (r#"{"p":"x","q":1,"n":5}"#, "column n: 5 is no varint; it is a string, it is written in decimal digits"),
-        (r#"{"p":"x","q":1,"b":"true"}"#, "column b: \"true\" is no boolean; it is true or false"),
-        (r#"{"p":"x","q":1,"s":"1.5"}"#, "column s: \"1.5\" is no double; it is a number, or one of"),
+        (
+            r#"{"p":"x","q":1,"z":1}"#,
+            "column z: no such column in table flights; its columns are p, q, c, d, s, a, t, n, b",
+        ),
+        (r#"{"p":"x","q":1,"p":"y"}"#, "column p: appears twice"),
+        (r#"{"p":"x","q":null,"q":null}"#, "column q: appears twice"),
+        (r#"{"p":1}"#, "column p: 1 is not a valid text; expected a JSON string containing text"),
+        (r#"{"p":"x","q":"1"}"#, "column q: \"1\" is not a valid int; expected an integer without quotes"),
+        (r#"{"p":"x","q":1.5}"#, "column q: \"1.5\" is not a valid int"),
+        (r#"{"p":"x","q":1e0}"#, "column q: \"1e+0\" is not a valid int"),
+        (r#"{"p":"x","q":1,"n":5}"#, "column n: 5 is not a valid varint; expected a JSON string containing an integer"),
+        (r#"{"p":"x","q":1,"b":"true"}"#, "column b: \"true\" is not a valid boolean; expected true or false"),
+        (r#"{"p":"x","q":1,"s":"1.5"}"#, "column s: \"1.5\" is not a valid double; expected a number, or one of"),
         (r#"{"p":"x","q":1,"a":"é"}"#, "column a: ascii: byte 0 is 0xc3"),
         (r#"{"p":"x","q":1,"t":"123e4567-e89b-42d3-a456-426614174000"}"#, "column t: timeuuid: a UUID of version 4"),
-        (r#"{"p":"x","q":1,"a":{}}"#, "column a: {} is no ascii"),
-        (r#"{"p":"x","q":1"#, "no JSON object: EOF while parsing an object at column 14"),
-        (r#"[1]"#, "no JSON object: invalid type: sequence, expected an object with one member per column"),
-        (r#"{"p":"x"} {"#, "no JSON object: trailing characters"),
+        (r#"{"p":"x","q":1,"a":{}}"#, "column a: {} is not a valid ascii"),
+        (r#"{"p":"x","q":1"#, "invalid JSON object: EOF while parsing an object at column 14"),
+        (r#"[1]"#, "invalid JSON object: invalid type: sequence, expected an object with one member per column"),
+        (r#"{"p":"x"} {"#, "invalid JSON object: trailing characters"),
     ];
     for (text, reason) in cases {
         let error = read_row(text, &table()).unwrap_err().to_string();
@@ -277,10 +280,10 @@ fn bad_rows_are_refused_by_column() {
 #[test]
 fn bad_keys_are_refused_by_column() {
     let cases = [
-        (r#"{"p":"x"}"#, "column q: it is part of the key"),
-        (r#"{"p":"x","q":1,"d":1}"#, "column c: it is part of the key"),
-        (r#"{"p":"x","q":1,"c":null}"#, "column c: keys are never null"),
-        (r#"{"p":"x","q":1,"a":"y"}"#, "column a: it is no part of the key; a key has key columns only"),
+        (r#"{"p":"x"}"#, "column q: key column must have a value"),
+        (r#"{"p":"x","q":1,"d":1}"#, "column c: key column must have a value"),
+        (r#"{"p":"x","q":1,"c":null}"#, "column c: key columns cannot be null"),
+        (r#"{"p":"x","q":1,"a":"y"}"#, "column a: not part of the primary key; remove it from the key"),
     ];
     for (text, reason) in cases {
         let error = read_key(text, &table()).unwrap_err().to_string();

@@ -1,4 +1,4 @@
-//! `trefoil snapshot export`: the rows that snapshots hold of a table, as lines that `import` reads.
+//! `trefoil snapshot export`: exports a table from snapshot directories, in a format that `import` reads.
 //!
 //! The files of all directories that are given are merged by the same rule as reads merge them. A snapshot of one node
 //! holds what that node held; only those of all nodes together hold what the cluster did.
@@ -15,41 +15,46 @@ use super::super::destination::Destination;
 use super::super::error::{Error, Result};
 use super::super::rows::Format;
 use super::super::table_name::TableName;
-use super::super::{Global, merged, output, scan, stopped};
+use super::super::{Global, merged, offline, output, scan};
 
-/// Prints the rows of a table from the directories of snapshots, to the standard output or a file. The nodes may be running.
+/// Arguments of `trefoil snapshot export`.
 #[derive(Debug, Args)]
-#[command(after_help = "Examples:
-  trefoil snapshot export --table demo.kv node-*/data/store/snapshots/ID --output kv.csv
-  trefoil snapshot export --schema --table demo.kv node-1/data/store/snapshots/ID")]
+#[command(after_help = "\
+Merges the directories as a read would, and prints the rows that are visible now. Pass the snapshot
+directory of every node to get all of the cluster's data. The nodes may be running.
+
+Examples:
+  trefoil snapshot create flights --table demo.flights
+  trefoil snapshot export --table demo.flights trefoil-dev/node-*/data/store/snapshots/SNAPSHOT_ID --output flights.csv
+  trefoil snapshot export --table demo.flights trefoil-dev/node-1/data/store/snapshots/SNAPSHOT_ID --schema")]
 pub struct Export {
-    /// Directories of snapshots of the same table, of as many nodes as there are; copies will do
+    /// Snapshot directories, or copies of them, from any number of nodes
     #[arg(value_name = "DIR", required = true)]
     directories: Vec<PathBuf>,
-    /// The table, as it was called when the snapshot was made
+    /// The table's name at the time of the snapshot
     #[arg(long, value_name = "KS.TABLE")]
     table: TableName,
-    /// Print the statements that make the table and the types it is made of, instead of its rows
+    /// Print the CQL definition of the table and its types instead of the rows
     #[arg(long)]
     schema: bool,
-    /// Write the rows to this file, which is replaced only once they are complete; compressed if its name ends in .gz
+    /// Output file, replaced only when complete and compressed if its name ends in .gz [default: stdout]
     #[arg(long, short, value_name = "FILE[.gz]", conflicts_with = "schema")]
     output: Option<PathBuf>,
-    /// How to write rows; by default as the file's name says (.csv, .jsonl), else csv
+    /// Output format [default: from the file extension, else csv]
     #[arg(long)]
     format: Option<Format>,
-    /// The word for null in CSV
+    /// The text that represents null in CSV [default: an empty field]
     #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
     null: String,
 }
 
 impl Export {
-    /// Does it.
+    /// Runs the command.
     pub fn run(self, global: &Global) -> Result<()> {
         let snapshots: Vec<(&Path, Snapshot)> =
             self.directories.iter().map(|path| Ok((path.as_path(), read(path)?))).collect::<Result<_>>()?;
         let info = self.one_table(&snapshots)?;
-        let table = stopped::table_of(info)?;
+        let table = offline::table_of(info)?;
         if self.schema {
             return output::line(trefoil::cql::describe_with_types(&info.label.keyspace, &table).trim_end());
         }
@@ -58,7 +63,7 @@ impl Export {
             for file in snapshot.files.iter().filter(|file| file.table == info.id) {
                 let path = directory.join(file_name(file.id));
                 let stream: FragmentStream =
-                    stopped::open(&path)?.read_through().map_err(|error| error.in_file(&path, 0))?;
+                    offline::open(&path)?.read_through().map_err(|error| error.in_file(&path, 0))?;
                 sources.push(stream);
             }
         }
@@ -67,7 +72,7 @@ impl Export {
         let form = scan::form(Format::for_output(self.format, file, Format::Csv), &self.null)?;
         let rows =
             merged::print(&table, Merge::new(sources, Direction::Forward), form, now_s, Destination::open(file)?)?;
-        let text = format!("{rows} rows of {} snapshots", snapshots.len());
+        let text = format!("{} from {}", output::count(rows, "row"), output::count(snapshots.len(), "snapshot"));
         output::note(&if global.json { serde_json::json!({ "rows": rows }).to_string() } else { text });
         Ok(())
     }
@@ -89,7 +94,7 @@ impl Export {
             }
             found = found.filter(|found| found.label.version >= here.label.version).or(Some(here));
         }
-        found.ok_or(Error::Usage("name the directory of a snapshot"))
+        found.ok_or(Error::Usage("a snapshot directory is required"))
     }
 }
 

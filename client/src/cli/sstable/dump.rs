@@ -10,7 +10,7 @@
 //! A complex column is `{"column": ..., "deletion": DELETION, "elements": [CELL with "path", ...]}`; a counter has `shards`
 //! and their sum as `value`. What a fragment does not have is left out. No more than a block is held at a time.
 //!
-//! A file knows the types of its columns by their numbers: values and paths are shown as docs/json.md says. Names of
+//! A file knows the types of its columns by their numbers: values and paths are shown as docs/data-model.md says. Names of
 //! columns and what keys are made of stand in the manifest beside the file. Where there is one keys and places are objects,
 //! else the stored bytes in hex (the head says which); bounds of ranges always are, and bytes that are no value of their type.
 
@@ -30,7 +30,7 @@ use trefoil::sstable::Sstable;
 
 use super::super::error::{Error, Result};
 use super::super::text::hex;
-use super::super::{json as rows, stopped};
+use super::super::{json as rows, offline};
 
 /// What is known of a file's contents.
 struct Shape<'a> {
@@ -41,7 +41,7 @@ struct Shape<'a> {
 
 /// Prints one file; `tables` are those of which a manifest tells.
 pub fn dump(path: &Path, tables: &BTreeMap<TableId, Table>) -> Result<()> {
-    let sstable = stopped::open(path)?;
+    let sstable = offline::open(path)?;
     let mut out = BufWriter::with_capacity(1 << 16, io::stdout().lock());
     let dumped = print(path, &sstable, tables.get(&sstable.stats().table), &mut out);
     // What was read before a fault is whole.

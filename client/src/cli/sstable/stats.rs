@@ -8,11 +8,11 @@ use trefoil::sstable::{Sstable, Stats, VnodeSpan};
 
 use super::super::error::Result;
 use super::super::text::hex;
-use super::super::{Global, output, stopped};
+use super::super::{Global, offline, output};
 
 /// Shows one file.
 pub fn show(path: &Path, global: &Global) -> Result<()> {
-    let sstable = stopped::open(path)?;
+    let sstable = offline::open(path)?;
     if global.json {
         return output::line(&as_json(path, &sstable).to_string());
     }
@@ -41,7 +41,12 @@ fn lines(sstable: &Sstable) -> Vec<(&'static str, String)> {
         ("table", stats.table.to_string()),
         (
             "size",
-            format!("{} bytes, of which {} blocks take {}", sstable.bytes(), sstable.blocks(), sstable.block_bytes()),
+            format!(
+                "{} bytes, {} of them in {}",
+                sstable.bytes(),
+                sstable.block_bytes(),
+                output::count(sstable.blocks(), "block")
+            ),
         ),
         ("partitions", stats.partitions.to_string()),
         ("rows", stats.rows.to_string()),
@@ -52,7 +57,7 @@ fn lines(sstable: &Sstable) -> Vec<(&'static str, String)> {
         ("timestamps", bounds(stats.timestamps.map(|(min, max)| (min.0, max.0)))),
         ("expiries", bounds(stats.expiries_s)),
         ("deleted at", bounds(stats.ldts_s)),
-        ("stamps", bounds(Some((stats.stamps.0.0, stats.stamps.1.0)))),
+        ("HLC times", bounds(Some((stats.stamps.0.0, stats.stamps.1.0)))),
         ("vnodes", vnodes),
         ("columns", columns.join(", ")),
     ]

@@ -8,7 +8,7 @@ use trefoil::sstable::SstableMeta;
 use uuid::Uuid;
 
 use super::super::error::{Error, Result};
-use super::super::stopped::{self, Sstables};
+use super::super::offline::{self, Sstables};
 use super::super::{Global, output};
 
 /// What the manifest beside the files lists.
@@ -28,7 +28,7 @@ pub fn run(sstables: &Sstables, global: &Global) -> Result<()> {
         Ok(listed) => listed,
         Err(error) => {
             faults += 1;
-            tell(&error, global)?;
+            print_fault(&error, global)?;
             Listed::new()
         }
     };
@@ -37,7 +37,7 @@ pub fn run(sstables: &Sstables, global: &Global) -> Result<()> {
             Ok(verified) => output::line(&shown(path, &verified, global))?,
             Err(error) => {
                 faults += 1;
-                tell(&error, global)?;
+                print_fault(&error, global)?;
             }
         }
     }
@@ -45,7 +45,7 @@ pub fn run(sstables: &Sstables, global: &Global) -> Result<()> {
 }
 
 fn verify(path: &Path, listed: &Listed) -> trefoil::Result<Verified> {
-    let sstable = stopped::open(path)?;
+    let sstable = offline::open(path)?;
     let named = path.file_stem().and_then(|stem| stem.to_str()).and_then(|stem| Uuid::try_parse(stem).ok());
     // By its name first: a file under the name of another one is not what the manifest means.
     let meta = named.and_then(|id| listed.get(&id)).or_else(|| listed.get(&sstable.id()));
@@ -63,10 +63,10 @@ fn shown(path: &Path, verified: &Verified, global: &Global) -> String {
         return json!({ "file": path.display().to_string(), "bytes": bytes, "listed": is_listed, "error": null })
             .to_string();
     }
-    let hash = if *is_listed { "as the manifest lists it" } else { "no manifest beside it lists it" };
-    format!("{}: whole, {bytes} bytes, {hash}", path.display())
+    let hash = if *is_listed { "hash matches the manifest" } else { "hash not checked (not in a manifest)" };
+    format!("{}: intact, {bytes} bytes, {hash}", path.display())
 }
 
-fn tell(error: &trefoil::Error, global: &Global) -> Result<()> {
-    output::line(&if global.json { stopped::fault(error).to_string() } else { error.to_string() })
+fn print_fault(error: &trefoil::Error, global: &Global) -> Result<()> {
+    output::line(&if global.json { offline::fault(error).to_string() } else { error.to_string() })
 }

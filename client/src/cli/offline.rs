@@ -1,4 +1,4 @@
-//! The files of a stopped node, for commands that look at them without a cluster. Everything is opened for reading alone.
+//! Read-only access to the files of a stopped node, for commands that need no cluster.
 
 use std::collections::BTreeMap;
 use std::fs;

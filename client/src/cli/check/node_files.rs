@@ -1,9 +1,8 @@
-//! What a node keeps beside its store: hints, states that no piece of its log tells yet, the metadata log, clocks, notes
-//! of restores.
+//! Checks a node's files outside its store: hints, unarchived cluster states, the metadata log, clocks and restore
+//! progress.
 //!
-//! Hints and states are in formats of the core, so all of them is checked. The rest is written by the server, of which no tool is built: its
-//! checksums are compared, since they are in frames of the core, and it is said that what stands in them was not looked
-//! at.
+//! Hints and states use the core's formats and are checked in full. The other formats belong to the server, which this
+//! tool does not link, so only their frame checksums are verified.
 
 use std::path::{Path, PathBuf};
 
@@ -22,23 +21,22 @@ use uuid::Uuid;
 /// The folders that are looked through here; the first one is the data directory itself.
 const FOLDERS: [&str; 3] = ["", "metadata", "restore"];
 
-/// States of the cluster that no piece of the log tells yet.
+/// The directory of cluster states that are not yet in an archived log chunk.
 const UNTOLD: &str = "untold";
 
 /// Folders in it that are not looked through here, or not as files.
 const NO_FILES: [&str; 5] = ["store", "hints", "metadata", "restore", UNTOLD];
 
-/// What was seen beside the store.
-pub struct Beside {
+/// The result of checking the files outside the store.
+pub struct NodeFiles {
     /// Their findings, notes and strangers are in the report of the store.
     pub hints: HintsReport,
     /// Files whose checksums fit, and of which nothing else was compared.
     pub framed: Vec<PathBuf>,
 }
 
-/// Checks what lies in a node's data directory beside its store; `report` is that of the store, and tells of
-/// everything.
-pub fn check(directory: &Path, report: &mut CheckReport) -> Beside {
+/// Checks the files outside the store, and adds the findings to the store's `report`.
+pub fn check(directory: &Path, report: &mut CheckReport) -> NodeFiles {
     let mut hints = hints::check(&ReadOnlyDiskVfs, &directory.join("hints"), report.identity);
     report.findings.append(&mut hints.findings);
     report.notes.append(&mut hints.notes);
@@ -53,10 +51,10 @@ pub fn check(directory: &Path, report: &mut CheckReport) -> Beside {
     let state = directory.join("metadata").join("state");
     // Written before anything else of the node.
     if matches!(ReadOnlyDiskVfs.exists(&state), Ok(false)) {
-        let missing = Corrupt::new("metadata", "this file is missing; it says who the node is and what it knows");
+        let missing = Corrupt::new("metadata", "this file is missing; it holds the node's identity and cluster state");
         report.findings.push(Corrupt { file: Some(state), ..missing }.into());
     }
-    Beside { hints, framed }
+    NodeFiles { hints, framed }
 }
 
 fn check_folder(directory: &Path, folder: &str, report: &mut CheckReport, framed: &mut Vec<PathBuf>) -> Result<()> {
@@ -70,7 +68,7 @@ fn check_folder(directory: &Path, folder: &str, report: &mut CheckReport, framed
             Some(layout) => match layout.check(&path) {
                 Ok(torn_at) => {
                     let note =
-                        |at| format!("{}: its last record is torn and will be cut off at byte {at}", path.display());
+                        |at| format!("{}: the last record is torn and will be truncated at byte {at}", path.display());
                     report.notes.extend(torn_at.map(note));
                     framed.push(path);
                 }
@@ -88,7 +86,7 @@ fn check_folder(directory: &Path, folder: &str, report: &mut CheckReport, framed
 }
 
 fn unfinished(path: &Path) -> String {
-    format!("{}: left unfinished; it will be written anew", path.display())
+    format!("{}: incomplete; it will be rewritten", path.display())
 }
 
 fn check_untold(inside: &Path, report: &mut CheckReport) -> Result<()> {
@@ -96,7 +94,7 @@ fn check_untold(inside: &Path, report: &mut CheckReport) -> Result<()> {
         return Ok(());
     }
     let Some(identity) = report.identity else {
-        report.notes.push(format!("{}: not looked into, as it is not known whose it is", inside.display()));
+        report.notes.push(format!("{}: skipped because the node's identity is unknown", inside.display()));
         return Ok(());
     };
     for name in ReadOnlyDiskVfs.list(inside)? {
@@ -120,7 +118,9 @@ fn check_state(path: &Path, number: u64, identity: Identity) -> Result<()> {
     };
     let head = Piece::decode(&layout::piece(identity.node, number), &read(path)?).map_err(of_file)?.head;
     if head.cluster != identity.cluster || head.states.len() != 1 {
-        return Err(of_file(Corrupt::new("untold state", "it is of another cluster, or not one state").into()));
+        return Err(of_file(
+            Corrupt::new("unarchived cluster state", "expected exactly one state of this cluster").into(),
+        ));
     }
     head.states.into_iter().try_for_each(|told| ClusterState::decode(told.state).map(drop)).map_err(of_file)
 }
@@ -149,7 +149,7 @@ impl Layout {
     /// That of a file in one of the folders; `None` if no node writes such a file.
     fn of(folder: &str, name: &str) -> Option<Layout> {
         Some(match (folder, name) {
-            ("", "clock") => Layout::new("ceiling of the clock", &["TRFLCLK1"], Some(1)),
+            ("", "clock") => Layout::new("persisted clock bound", &["TRFLCLK1"], Some(1)),
             ("", "clock-trusted") => Layout::new("trusted time", &["TRFLCLK1"], Some(1)),
             ("", "clock-catch-up") => Layout::new("end of the catch-up", &["TRFLCLK1"], Some(1)),
             ("", "closed") => Layout::new("closed timestamp of a backup", &["TRFLCLK1"], Some(1)),
@@ -159,7 +159,7 @@ impl Layout {
             ("metadata", "origin") => Layout::new("metadata origin", &[""], Some(u64::from_le_bytes(*b"metaorig"))),
             ("metadata", "log") => Layout::new("metadata log", &["TRFLMLG1\x01"], None),
             ("restore", id) if Uuid::try_parse(id).is_ok() => {
-                Layout::new("notes of a restore", &["TRFLRST1\x01\0\0\0", "TRFLRST1\x02\0\0\0"], Some(1))
+                Layout::new("restore progress", &["TRFLRST1\x01\0\0\0", "TRFLRST1\x02\0\0\0"], Some(1))
             }
             _ => return None,
         })
@@ -174,14 +174,14 @@ impl Layout {
     fn compare(&self, bytes: &Bytes) -> Result<Option<usize>, Corrupt> {
         let corrupt = |at: usize, reason: &str| Corrupt { offset: Some(at as u64), ..Corrupt::new(self.what, reason) };
         let Some(begin) = self.beginnings.iter().find(|begin| bytes.starts_with(begin.as_bytes())) else {
-            return Err(corrupt(0, "it does not begin as this build writes it"));
+            return Err(corrupt(0, "unknown magic number or version"));
         };
         let mut at = begin.len();
         if let Some(salt) = self.salt {
             return match read_frame(&bytes.slice(at..), salt) {
                 Framed::Whole(_, taken) if at + taken == bytes.len() => Ok(None),
                 Framed::Broken(reason) => Err(corrupt(at, reason)),
-                _ => Err(corrupt(at, "it is not one whole frame")),
+                _ => Err(corrupt(at, "expected exactly one complete frame")),
             };
         }
         let frame = |at: usize| read_frame(&bytes.slice(at..), at as u64);
@@ -190,7 +190,7 @@ impl Layout {
                 Framed::Whole(_, taken) => at += taken,
                 // Each was durable before the next was written.
                 _ if (at + 1..bytes.len()).any(|behind| matches!(frame(behind), Framed::Whole(..))) => {
-                    return Err(corrupt(at, "a record does not read, and one behind it does"));
+                    return Err(corrupt(at, "a damaged record is followed by an intact one"));
                 }
                 _ => return Ok(Some(at)),
             }

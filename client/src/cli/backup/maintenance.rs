@@ -1,4 +1,4 @@
-//! `trefoil backup verify`, `prune` and `mirror`: what is done to whole backups, in the bucket.
+//! `trefoil backup verify`, `prune` and `mirror`: maintenance of the backups in a bucket.
 
 use std::sync::Arc;
 
@@ -11,42 +11,56 @@ use trefoil_s3::{Encryption, Limits, Location, S3};
 use uuid::Uuid;
 
 use super::super::error::{Error, Result};
-use super::super::output::bytes;
+use super::super::output::{bytes, count};
 use super::super::progress::Progress;
 use super::super::{Global, output};
 use super::bucket::{Bucket, explain, now};
 
 const HOUR_US: i64 = 3_600 * 1_000_000;
 
-/// Looks whether a backup is whole: every object there, of its length and hash, the logs without a gap, a quorum of each vnode.
+/// Arguments of `trefoil backup verify`.
 #[derive(Debug, Args)]
+#[command(after_help = "\
+Checks the length and SHA-256 of every object, that the logs reach the cut without a gap, and that
+every vnode has a quorum. An object archived to Glacier counts as a problem. The exit code is 1 if
+there are problems.")]
 pub struct VerifyBackup {
-    /// Its id
+    /// The backup ID
     backup: Uuid,
-    /// Ask only for the lengths of SSTables
+    /// Check only the lengths of SSTables, without downloading them
     #[arg(long)]
     quick: bool,
     #[command(flatten)]
     bucket: Bucket,
 }
 
-/// Removes what no kept backup needs. Without --run it only says what would go. What goes is condemned first and removed by a
-/// run that comes a day later or after: run it daily.
+/// Arguments of `trefoil backup prune`.
 #[derive(Debug, Args)]
-#[command(after_help = "Examples:
+#[command(after_help = "\
+A backup is kept if any rule keeps it. Without --keep-days and --keep-count, the cluster's settings
+apply; with --bucket, all backups are then kept. The newest full backup is always kept, and so is
+the newest of a keyspace or table until a later full backup exists.
+
+An expired backup leaves the list at once. Its objects are marked for deletion, and deleted by a run
+at least 25 hours later, so run this daily. Objects that are not Trefoil's are never deleted. Only
+one prune runs at a time, and the next run finishes an interrupted one. --run fails if this
+machine's clock differs from the bucket's by more than 15 minutes.
+
+Examples:
+  export AWS_ACCESS_KEY_ID=trefoil AWS_SECRET_ACCESS_KEY=trefoil-dev
   trefoil backup prune --keep-days 30 --keep-tag yearly
   trefoil backup prune --keep-days 30 --keep-tag yearly --run")]
 pub struct PruneBackups {
-    /// Keep backups whose cut is not older; without this and --keep-count the cluster's settings are asked, unless --bucket is there
+    /// Keep backups from the last N days
     #[arg(long, value_name = "N")]
     keep_days: Option<u32>,
-    /// Keep the newest ones: of everything, of each keyspace and of each table
+    /// Keep the newest N backups of each scope (full, each keyspace, each table)
     #[arg(long, value_name = "N")]
     keep_count: Option<u32>,
-    /// Keep those with this tag, as of their cuts; may be said more than once
+    /// Keep backups with this tag, without their later logs; may be repeated
     #[arg(long, value_name = "TAG")]
     keep_tag: Vec<String>,
-    /// Keep every backup and object that was uploaded within this many hours, whatever the other rules say
+    /// Keep every backup and object uploaded within this many hours, regardless of the other rules
     #[arg(long, value_name = "HOURS", default_value_t = 48, value_parser = clap::value_parser!(u32).range(25..))]
     grace_h: u32,
     /// Server-side encryption of the objects that prune writes: bucket-default, sse-s3 or sse-kms; by default the cluster's,
@@ -56,26 +70,35 @@ pub struct PruneBackups {
     /// The KMS key for sse-kms
     #[arg(long, value_name = "KEY", requires = "encryption")]
     kms_key_id: Option<String>,
-    /// Do it
+    /// Apply the changes; without this, only show them
     #[arg(long)]
     run: bool,
     #[command(flatten)]
     bucket: Bucket,
 }
 
-/// Copies all backups, and the logs behind them, to a second bucket; what is there already is not copied again.
+/// Arguments of `trefoil backup mirror`.
 #[derive(Debug, Args)]
+#[command(after_help = "\
+Verifies hashes while copying, and skips objects that the target already has. The target is a
+complete backup on its own. If it has a different object under the same key, the command names the
+object and copies nothing. Like prune, it fails if this machine's clock is more than 15 minutes off.
+
+Examples:
+  export AWS_ACCESS_KEY_ID=trefoil AWS_SECRET_ACCESS_KEY=trefoil-dev
+  trefoil backup create --wait
+  trefoil backup mirror --to backups --to-prefix copy --to-endpoint http://127.0.0.1:9449 --to-path-style")]
 pub struct MirrorBackups {
-    /// The second bucket
+    /// The target bucket
     #[arg(long, value_name = "BUCKET")]
     to: String,
-    /// What all keys there begin with
+    /// Key prefix in the target bucket
     #[arg(long, default_value = "", hide_default_value = true, value_name = "PREFIX")]
     to_prefix: String,
-    /// The way to its store, if it is not AWS itself
+    /// Endpoint of the target, if it is an S3-compatible store [default: AWS]
     #[arg(long, value_name = "URL")]
     to_endpoint: Option<String>,
-    /// Its region
+    /// AWS region of the target bucket
     #[arg(long, default_value = "us-east-1", value_name = "NAME")]
     to_region: String,
     /// Server-side encryption of the copies: bucket-default, sse-s3 or sse-kms
@@ -84,10 +107,10 @@ pub struct MirrorBackups {
     /// The KMS key for sse-kms
     #[arg(long, value_name = "KEY")]
     to_kms_key_id: Option<String>,
-    /// It stands in the path, not in the host
+    /// Use path-style S3 URLs for the target
     #[arg(long)]
     to_path_style: bool,
-    /// The AWS profile whose credentials are used for it; by default those of the source
+    /// AWS profile with the target's credentials [default: the source's credentials]
     #[arg(long, value_name = "NAME")]
     to_profile: Option<String>,
     #[command(flatten)]
@@ -95,7 +118,7 @@ pub struct MirrorBackups {
 }
 
 impl VerifyBackup {
-    /// Does it.
+    /// Runs the command.
     pub async fn run(self, global: &Global) -> Result<()> {
         let repository = self.bucket.open(global).await?;
         let how = if self.quick { Thoroughness::Lengths } else { Thoroughness::Bytes };
@@ -109,15 +132,16 @@ impl VerifyBackup {
                 format!("{key}: {reason}")
             })?;
         }
-        let text = format!("{} objects, {}: {} faults", found.objects, bytes(found.bytes), found.faults.len());
-        let told = json!({ "objects": found.objects, "bytes": found.bytes, "faults": found.faults.len() });
-        output::note(&if global.json { told.to_string() } else { text });
+        let problems = count(found.faults.len(), "problem");
+        let text = format!("{}, {}: {problems}", count(found.objects, "object"), bytes(found.bytes));
+        let summary = json!({ "objects": found.objects, "bytes": found.bytes, "faults": found.faults.len() });
+        output::note(&if global.json { summary.to_string() } else { text });
         if found.faults.is_empty() { Ok(()) } else { Err(Error::Faults(found.faults.len())) }
     }
 }
 
 impl PruneBackups {
-    /// Does it.
+    /// Runs the command.
     pub async fn run(self, global: &Global) -> Result<()> {
         let encryption = self.encryption.as_deref().map(|mode| encryption(mode, self.kms_key_id.as_deref()));
         let (repository, settings) = self.bucket.open_with_settings(global, encryption.transpose()?).await?;
@@ -125,7 +149,7 @@ impl PruneBackups {
         let prune = Prune { id: Uuid::now_v7(), retention, grace_us: i64::from(self.grace_h) * HOUR_US };
         let found =
             if self.run { repository.prune(&prune, &now).await? } else { repository.look(&prune, now()).await? };
-        tell(&found, &prune.retention, self.grace_h, self.run, global)
+        print_pruned(&found, &prune.retention, self.grace_h, self.run, global)
     }
 
     /// What is kept: as it is said, else as the cluster's settings have it.
@@ -143,26 +167,27 @@ fn encryption(mode: &str, kms_key_id: Option<&str>) -> Result<Encryption> {
     Encryption::parse(mode, kms_key_id).map_err(|error| Error::Arguments(error.to_string()))
 }
 
-/// What stays, in words.
+/// Describes the retention rules.
 fn kept(retention: &Retention, grace_h: u32) -> String {
-    let Retention { days, count, tags } = retention;
-    if days.is_none() && count.is_none() {
-        return "all backups are kept".to_owned();
+    let Retention { days, count: newest, tags } = retention;
+    if days.is_none() && newest.is_none() {
+        return "keeping all backups".to_owned();
     }
-    let days = days.map(|days| format!("those of the last {days} days"));
-    let count = count.map(|count| format!("the newest {count} of the same"));
-    let tags = tags.iter().map(|tag| format!("those tagged {tag}"));
-    let young = format!("all that were uploaded in the last {grace_h} hours (--grace-h)");
-    format!("kept: {}", days.into_iter().chain(count).chain(tags).chain([young]).collect::<Vec<_>>().join(", "))
+    let days = days.map(|days| format!("from the last {}", count(days, "day")));
+    let newest = newest.map(|newest| format!("the newest {newest} of each scope"));
+    let tags = tags.iter().map(|tag| format!("tagged {tag}"));
+    let recent = format!("uploaded in the last {grace_h} hours (--grace-h)");
+    let rules: Vec<String> = days.into_iter().chain(newest).chain(tags).chain([recent]).collect();
+    format!("keeping backups: {}", rules.join("; "))
 }
 
-/// Each backup that goes, then sums.
-fn tell(found: &Pruned, retention: &Retention, grace_h: u32, run: bool, global: &Global) -> Result<()> {
+/// Prints the expired backups, then the totals.
+fn print_pruned(found: &Pruned, retention: &Retention, grace_h: u32, run: bool, global: &Global) -> Result<()> {
     let sum =
         |seen: &[trefoil::backup::mark::Seen]| (seen.len() as u64, seen.iter().map(|seen| seen.bytes).sum::<u64>());
     let (unneeded, due) = (sum(&found.marks.unneeded), sum(&found.due));
     if global.json {
-        let told = json!({
+        let summary = json!({
             "run": run,
             "keep_days": retention.days,
             "keep_count": retention.count,
@@ -178,35 +203,35 @@ fn tell(found: &Pruned, retention: &Retention, grace_h: u32, run: bool, global: 
             "unfinished_uploads": found.uploads.len(),
             "strangers": found.marks.strangers,
         });
-        return output::line(&told.to_string());
+        return output::line(&summary.to_string());
     }
     output::line(&kept(retention, grace_h))?;
-    let fate = if run { "is off the list" } else { "would be taken off the list" };
+    let fate = if run { "has expired and was unlisted" } else { "has expired and would be unlisted" };
     found.backups.iter().try_for_each(|backup| output::line(&format!("backup {backup} {fate}")))?;
     if found.backups.is_empty() {
         output::line("no backup has expired")?;
     }
     let lines = [
         ("needed", found.marks.needed),
-        ("too young to go", found.marks.young),
+        ("within the grace period", found.marks.young),
         ("unneeded", unneeded),
-        ("condemned, and waiting", found.waiting),
-        ("may be removed now", due),
-        ("removed", found.removed),
+        ("marked for deletion", found.waiting),
+        ("ready to delete", due),
+        ("deleted", found.removed),
     ];
     for (what, (objects, size)) in lines {
-        output::line(&format!("{what}: {objects} objects, {}", bytes(size)))?;
+        output::line(&format!("{what}: {}, {}", count(objects, "object"), bytes(size)))?;
     }
     output::line(&format!("unfinished uploads: {}", found.uploads.len()))?;
-    found.marks.strangers.iter().try_for_each(|key| output::line(&format!("not ours, left alone: {key}")))?;
+    found.marks.strangers.iter().try_for_each(|key| output::line(&format!("not a Trefoil object, ignored: {key}")))?;
     if !run {
-        output::note("nothing was done; --run does it");
+        output::note("dry run; pass --run to apply the changes");
     }
     Ok(())
 }
 
 impl MirrorBackups {
-    /// Does it.
+    /// Runs the command.
     pub async fn run(self, global: &Global) -> Result<()> {
         let encryption = encryption(&self.to_encryption, self.to_kms_key_id.as_deref())?;
         let from = self.bucket.open(global).await?;
@@ -222,16 +247,17 @@ impl MirrorBackups {
         // An empty target is fine; a missing bucket is not.
         to.exists().await.map_err(|error| explain(error, &location))?;
         let progress = Progress::objects();
-        let told = |done, all| progress.objects_done(done, all);
-        let run = Mirror { id: Uuid::now_v7(), clock: &now, progress: &told };
+        let report = |done, all| progress.objects_done(done, all);
+        let run = Mirror { id: Uuid::now_v7(), clock: &now, progress: &report };
         let done = from.mirror(&to, &run).await?;
         progress.clear();
         let (copied, there) = (done.copied, done.there);
         if global.json {
             return output::line(&json!({ "copied": copied, "there": there, "backups": done.backups }).to_string());
         }
-        let text = format!("{} backups: {} objects copied, {}", done.backups, copied.0, bytes(copied.1));
-        output::line(&format!("{text}; {} were there already, {}", there.0, bytes(there.1)))
+        let text =
+            format!("{}: {} copied, {}", count(done.backups, "backup"), count(copied.0, "object"), bytes(copied.1));
+        output::line(&format!("{text}; {} already present, {}", there.0, bytes(there.1)))
     }
 }
 

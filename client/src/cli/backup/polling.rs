@@ -1,4 +1,4 @@
-//! Questions about a backup or a restore: the cluster goes on with it whatever becomes of them.
+//! Retries failed progress polls: a backup or restore continues while the cluster is unreachable.
 
 use std::time::Duration;
 
@@ -6,23 +6,23 @@ use tokio::time::Instant;
 use tonic::Code;
 use trefoil_client::{Error, Result};
 
-/// Whoever waits is told after so long without an answer. A restart of all nodes takes less.
+/// Polling gives up after this long without an answer. Restarting all nodes takes less.
 const SILENCE_MAX: Duration = Duration::from_secs(600);
 
-/// How long there has been no answer.
+/// Tracks consecutive failed polls.
 #[derive(Debug, Default)]
-pub struct Patience {
+pub struct PollRetry {
     silent_since: Option<Instant>,
-    /// Why, as it was noted last.
+    /// The last error that was printed.
     noted: String,
 }
 
-impl Patience {
-    /// What was answered; `None`: nothing, and it is to be asked again. Each reason for that is noted once.
+impl PollRetry {
+    /// The answer, or `None` if the poll should be retried. Passes each new error to `note` once.
     pub fn answer<T>(&mut self, answered: Result<T>, note: impl FnOnce(&str)) -> Result<Option<T>> {
         let error = match answered {
             Ok(answer) => {
-                *self = Patience::default();
+                *self = PollRetry::default();
                 return Ok(Some(answer));
             }
             Err(error) => error,
