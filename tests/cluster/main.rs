@@ -33,6 +33,7 @@ mod dev;
 mod dev_commands;
 mod disk_full;
 mod door;
+mod examples;
 mod flights;
 mod guardrails;
 mod health;
