@@ -40,3 +40,7 @@ pub mod serve;
 pub mod service;
 pub mod signal;
 mod timekeeper;
+
+#[cfg(test)]
+#[path = "../../tests/soak/mod.rs"]
+mod soak;

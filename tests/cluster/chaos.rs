@@ -1,12 +1,8 @@
 //! Everything at once: nodes are killed, stopped, cut off and out of disk, one zone at a time and several faults behind each
 //! other, while an application writes, deletes and reads.
 //!
-//! ```text
-//! TREFOIL_CHAOS_FAULTS=1000 TREFOIL_CHAOS_SEED=7 cargo test -p trefoil-server --test cluster chaos -- --nocapture
-//! TREFOIL_CHAOS_KILLS=1000 TREFOIL_CHAOS_SEED=7 cargo test -p trefoil-server --test cluster kills_one_behind -- --nocapture
-//! ```
-//!
-//! Where nothing can be mounted, or there is no C compiler, no disk is filled or slow. `TREFOIL_CHAOS_DISKS=1` demands both.
+//! `.ci/run soak chaos` and `.ci/run soak kill-one` inject more faults. A seed repeats the choice of faults, but not
+//! the machine's scheduling. The variant with a full disk needs a mount namespace and is in `disk_full.rs`.
 //!
 //! Each key belongs to one writer, which numbers what it does to it: the number is the value, and rises with the
 //! timestamp. So of two answers it is known which one is older, a deletion included.
@@ -28,13 +24,17 @@ use crate::cluster::Cluster;
 use crate::door::{Door, table, write_request};
 use crate::process::Settings;
 use crate::proxy::Proxies;
+use crate::soak;
 use crate::verify::become_equal;
 use crate::wait::{SOAK_PATIENCE, until_within};
 
-/// Faults, and the seed of their choice, unless the variables above say otherwise.
-const FAULTS: u64 = 40;
-const KILLS: u64 = 50;
-const SEED: u64 = 1;
+/// Faults per test in the ordinary suite.
+pub const FAULTS: u64 = 12;
+const KILLS: u64 = 20;
+
+/// Every fault that needs no privileges. Kills are listed three times to make them more likely.
+pub const UNPRIVILEGED: [Fault; 7] =
+    [Fault::Kill, Fault::Stop, Fault::Kill, Fault::CutOff, Fault::CutOneWay, Fault::Kill, Fault::SlowDisk];
 
 const WRITERS: i64 = 8;
 const KEYS_PER_WRITER: i64 = 12;
@@ -66,8 +66,8 @@ fn is_deletion(number: i64) -> bool {
     number % DELETES_ONE_IN == 0
 }
 
-#[derive(Debug, Clone, Copy)]
-enum Fault {
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Fault {
     Kill,
     Stop,
     CutOff,
@@ -76,44 +76,22 @@ enum Fault {
     SlowDisk,
 }
 
-/// What was found to be possible on this machine.
-#[derive(Debug, Clone, Copy)]
-struct Disks {
-    /// Node 3 has a disk that can be filled.
-    small: bool,
-    /// All have disks that can be made slow.
-    slow: bool,
-}
-
-pub fn from_environment(name: &str, default: u64) -> u64 {
-    std::env::var(name).map_or(default, |value| value.parse().unwrap())
-}
-
 #[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs LD_PRELOAD")]
 async fn chaos_loses_nothing_and_brings_nothing_back() {
-    let kinds = [
-        Fault::Kill,
-        Fault::Kill,
-        Fault::Kill,
-        Fault::Stop,
-        Fault::CutOff,
-        Fault::CutOneWay,
-        Fault::DiskFull,
-        Fault::SlowDisk,
-    ];
-    loses_nothing_and_brings_nothing_back("TREFOIL_CHAOS_FAULTS", FAULTS, &kinds).await;
+    loses_nothing_and_brings_nothing_back("chaos", FAULTS, &UNPRIVILEGED).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn kills_one_behind_the_other_lose_nothing_and_bring_nothing_back() {
-    loses_nothing_and_brings_nothing_back("TREFOIL_CHAOS_KILLS", KILLS, &[Fault::Kill]).await;
+    loses_nothing_and_brings_nothing_back("kill-one", KILLS, &[Fault::Kill]).await;
 }
 
 /// Nothing that was acknowledged is lost and nothing that was deleted comes back, at any time; and once so many faults of
 /// these kinds are over, all replicas hold the same by themselves.
-async fn loses_nothing_and_brings_nothing_back(variable: &str, faults: u64, kinds: &[Fault]) {
-    let (faults, seed) = (from_environment(variable, faults), from_environment("TREFOIL_CHAOS_SEED", SEED));
-    println!("{variable}={faults} TREFOIL_CHAOS_SEED={seed}");
+pub async fn loses_nothing_and_brings_nothing_back(soak_name: &str, faults: u64, kinds: &[Fault]) {
+    let (faults, seed) = (soak::count("faults", faults), soak::parameter("seed").unwrap_or(1));
+    println!("replay with: .ci/run soak {soak_name} faults={faults} seed={seed}");
     let settings = Settings {
         replication: "report_ms = 200\nclosed_behind_s = 5\npurge_after_s = 3\n".to_owned(),
         ..Settings::default()
@@ -124,7 +102,7 @@ async fn loses_nothing_and_brings_nothing_back(variable: &str, faults: u64, kind
         let (name, routes) = proxies.routes(id);
         cluster.node_mut(id).set_variable(&name, &routes);
     }
-    let disks = prepare_disks(&mut cluster);
+    prepare_disks(&mut cluster, kinds);
     cluster.start_all().await;
     cluster.door(1).apply("CREATE KEYSPACE app").await.unwrap();
     cluster.door(1).apply("CREATE TABLE app.kv (k bigint PRIMARY KEY, v bigint) WITH lateness = 1").await.unwrap();
@@ -132,12 +110,13 @@ async fn loses_nothing_and_brings_nothing_back(variable: &str, faults: u64, kind
     let mut rng = StdRng::seed_from_u64(seed);
     let mut struck: BTreeMap<String, u64> = BTreeMap::new();
     for number in 0..faults {
-        let (fault, node) = (kinds[rng.random_range(0..kinds.len())], rng.random_range(1..=3));
+        // Each kind comes once before the random choice begins, so that a short run covers them all.
+        let fault = kinds.get(number as usize).copied().unwrap_or_else(|| kinds[rng.random_range(0..kinds.len())]);
+        let node = rng.random_range(1..=3);
         let lasts = Duration::from_millis(rng.random_range(50..1_500));
         load.goes_on().await;
-        if strike(&mut cluster, &proxies, fault, node, lasts, disks).await {
-            *struck.entry(format!("{fault:?}")).or_default() += 1;
-        }
+        strike(&mut cluster, &proxies, fault, node, lasts).await;
+        *struck.entry(format!("{fault:?}")).or_default() += 1;
         // Killed nodes are killed again while they are starting, now and then.
         sleep(Duration::from_millis(rng.random_range(0..450))).await;
         println!("{number}: {fault:?} of node {node} for {lasts:?}; {} acknowledged", load.acknowledged());
@@ -170,30 +149,16 @@ pub async fn are_equal_and_right(doors: &[Door], written: &BTreeMap<i64, Done>) 
     }
 }
 
-fn prepare_disks(cluster: &mut Cluster) -> Disks {
-    let is_demanded = from_environment("TREFOIL_CHAOS_DISKS", 0) > 0;
-    let said = |what: &str, done: Result<(), String>| match done {
-        Ok(()) => true,
-        Err(reason) => {
-            assert!(!is_demanded, "no disk is {what}: {reason}");
-            println!("no disk is {what}: {reason}");
-            false
-        }
-    };
-    let small = said("filled", cluster.node_mut(3).use_small_disk(DISK_BYTES));
-    let slow = cluster.ids().all(|id| said("slow", cluster.node_mut(id).use_slow_disk()));
-    Disks { small, slow }
+fn prepare_disks(cluster: &mut Cluster, kinds: &[Fault]) {
+    if kinds.contains(&Fault::DiskFull) {
+        cluster.node_mut(3).use_small_disk(DISK_BYTES);
+    }
+    if kinds.contains(&Fault::SlowDisk) {
+        cluster.ids().for_each(|id| cluster.node_mut(id).use_slow_disk());
+    }
 }
 
-/// Whether this machine let it happen.
-async fn strike(
-    cluster: &mut Cluster,
-    proxies: &Proxies,
-    fault: Fault,
-    node: u32,
-    lasts: Duration,
-    disks: Disks,
-) -> bool {
+async fn strike(cluster: &mut Cluster, proxies: &Proxies, fault: Fault, node: u32, lasts: Duration) {
     match fault {
         Fault::Kill => {
             cluster.kill(node);
@@ -215,20 +180,18 @@ async fn strike(
             sleep(lasts * 3).await;
             proxies.mend();
         }
-        Fault::DiskFull if disks.small => {
+        Fault::DiskFull => {
             cluster.node(3).disk().fill();
             sleep(lasts).await;
             cluster.node(3).disk().make_room();
         }
-        Fault::SlowDisk if disks.slow => {
+        Fault::SlowDisk => {
             // From 2 ms, as a busy one, to 60 ms, as one that fails.
             cluster.node(node).slow_disk().takes(lasts / 25);
             sleep(lasts * 3).await;
             cluster.node(node).slow_disk().takes(Duration::ZERO);
         }
-        Fault::DiskFull | Fault::SlowDisk => return false,
     }
-    true
 }
 
 /// The application: each writer goes through its keys, asks the next node where one fails, and reads now and then.

@@ -1,10 +1,8 @@
 //! A node whose disk is full: it refuses writes and says why, reads go on, the others serve quorums, and once there is
 //! room everything goes on without a restart.
 //!
-//! Where nothing can be mounted no disk can be filled: then the terminal says so, and `TREFOIL_FULL_DISK=1` makes it
-//! fail.
-
-use std::io::Write;
+//! These tests mount a tmpfs, which needs root or user namespaces, so plain `cargo test` ignores them. `.ci/run` runs
+//! them, or reports the whole module as skipped.
 
 use trefoil_proto::v1::Consistency::{All, One, Quorum};
 use trefoil_proto::v1::change::Op;
@@ -15,7 +13,7 @@ use trefoil_proto::v1::{
     WriteResult,
 };
 
-use crate::chaos::from_environment;
+use crate::chaos::{self, Fault};
 use crate::cluster::Cluster;
 use crate::door::{answer, options, timed, value};
 use crate::process::{Settings, get};
@@ -93,15 +91,17 @@ async fn reads_everything(cluster: &Cluster) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a mount namespace"]
+async fn chaos_with_a_full_disk_loses_nothing_and_brings_nothing_back() {
+    let kinds = [chaos::UNPRIVILEGED.as_slice(), &[Fault::DiskFull]].concat();
+    chaos::loses_nothing_and_brings_nothing_back("chaos-full-disk", chaos::FAULTS, &kinds).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a mount namespace"]
 async fn a_full_disk_refuses_writes_keeps_reads_and_heals_without_a_restart() {
     let mut cluster = Cluster::prepare(1, settings());
-    if let Err(reason) = cluster.node_mut(2).use_small_disk(DISK_BYTES) {
-        assert!(from_environment("TREFOIL_FULL_DISK", 0) == 0, "no disk can be filled: {reason}");
-        // Past the harness, which keeps to itself what tests print that pass: this one has shown nothing.
-        let said = format!("\nNOT TESTED: a full disk. Nothing can be mounted here: {reason}\n");
-        std::io::stderr().write_all(said.as_bytes()).unwrap();
-        return;
-    }
+    cluster.node_mut(2).use_small_disk(DISK_BYTES);
     cluster.begin().await;
     cluster.door(1).apply("CREATE TABLE app.big (k bigint PRIMARY KEY, b blob)").await.unwrap();
     for key in 0..KEYS {

@@ -1,8 +1,8 @@
 //! Real data comes back: all flights are loaded and backed up, a month of them is deleted by mistake, and the table as it was
 //! before is restored under another name and compared with the file, line by line.
 //!
-//! `TREFOIL_FLIGHTS=flights.csv cargo test -p trefoil-server --test cluster flights -- --nocapture` takes them from that file,
-//! all 336,776 of them, and prints what docs/performance.md tells; without the variable it is the sample of 3,007.
+//! The ordinary suite uses a sample of 3,007 flights. `.ci/run soak flights file=flights.csv` loads all 336,776 and
+//! prints the figures of docs/performance.md.
 
 use std::collections::BTreeMap;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
@@ -16,6 +16,7 @@ use uuid::Uuid;
 use crate::bucket::Bucket;
 use crate::cluster::Cluster;
 use crate::restore::over;
+use crate::soak;
 use crate::wait::until;
 
 const SAMPLE: &str = include_str!("../data/flights-sample.csv");
@@ -45,7 +46,7 @@ struct Flights {
 
 impl Flights {
     fn read() -> Flights {
-        let named = std::env::var("TREFOIL_FLIGHTS").ok().map(|file| std::fs::read_to_string(file).unwrap());
+        let named = soak::parameter::<String>("file").map(|file| std::fs::read_to_string(file).unwrap());
         let text = named.as_deref().unwrap_or(SAMPLE);
         let mut lines = text.lines().map(|line| line.split(',').map(str::to_owned).collect());
         Flights { columns: lines.next().unwrap(), lines: lines.collect() }

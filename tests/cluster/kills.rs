@@ -11,10 +11,11 @@ use trefoil_proto::v1::Consistency::{All, One, Quorum};
 use crate::cluster::Cluster;
 use crate::door::Door;
 use crate::own::OwnRows;
+use crate::soak;
 use crate::wait::until;
 
-/// How many times all nodes are killed, unless `TREFOIL_SOAK_ROUNDS` says otherwise.
-const ROUNDS: u64 = 50;
+/// How many times all nodes are killed in the ordinary suite. `.ci/run soak kill-all` runs more rounds.
+const ROUNDS: u64 = 20;
 
 /// Writers of the load between two kills, dealt out to the nodes.
 const WRITERS: i64 = 12;
@@ -37,7 +38,7 @@ struct Written {
 /// way.
 #[tokio::test(flavor = "multi_thread")]
 async fn acknowledged_writes_survive_kills_of_all_nodes() {
-    let rounds = std::env::var("TREFOIL_SOAK_ROUNDS").map_or(ROUNDS, |rounds| rounds.parse().unwrap());
+    let rounds = soak::count("rounds", ROUNDS);
     let mut cluster = Cluster::start(1).await;
     let own_rows = OwnRows::of(&cluster).await;
     let mut written: BTreeMap<i64, Written> = BTreeMap::new();

@@ -10,8 +10,19 @@
 //!   own.rs         what a stopped node has in its own files
 //! ```
 //!
-//! The other files are the tests, each named for what it shows. `docs/testing.md` lists them, and how to run them for
-//! longer.
+//! The other files are tests, each named for its subject. `docs/contributing.md` says how to run them for longer.
+//!
+//! Nodes use ports that nobody else has and end with their test. A failed test prints the end of each node's log.
+//! Besides the guarantees of `docs/consistency.md`, the tests hold a node to these rules:
+//!
+//! 1. After kill -9 of all nodes, each key has the last value acknowledged at QUORUM, or one sent later. kill -9 keeps
+//!    the page cache; `tests/crash` shows that nothing depends on it.
+//! 2. A restarted member serves after log replay and a handshake with one other node. It needs no quorum, and nodes
+//!    may start in any order.
+//! 3. The client port opens last. Until then `/healthz` reports the reason for the wait.
+//! 4. A node refuses to start, and names the difference, if its directory belongs to another node, cluster or
+//!    location, is in use, or is empty under an ID already assigned, or if its list of initial members differs.
+//! 5. Malformed input ends the call, operation or connection that carried it, never the node, and is never stored.
 
 #![allow(clippy::unwrap_used, clippy::print_stdout, reason = "tests; what they print is shown where they fail")]
 
@@ -62,6 +73,8 @@ mod schema;
 mod slow_disk;
 mod small_disk;
 mod snapshots;
+#[path = "../soak/mod.rs"]
+mod soak;
 mod steps;
 mod stopping;
 mod stuck_rebuild;

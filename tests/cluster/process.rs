@@ -187,11 +187,10 @@ impl Process {
         self.ulimit = Some(arguments.to_owned());
     }
 
-    /// Puts its data, of which there is none yet, on a disk of so many bytes; the reason where that cannot be.
-    pub fn use_small_disk(&mut self, bytes: u64) -> Result<(), String> {
+    /// Puts its data on a disk that can be filled. Panics if no file system can be mounted.
+    pub fn use_small_disk(&mut self, bytes: u64) {
         assert!(self.child.is_none(), "it runs already");
-        self.disk = Some(SmallDisk::mount(&self.data_directory(), bytes)?);
-        Ok(())
+        self.disk = Some(SmallDisk::mount(&self.data_directory(), bytes));
     }
 
     /// The disk of [`Process::use_small_disk`].
@@ -199,12 +198,11 @@ impl Process {
         self.disk.as_ref().unwrap()
     }
 
-    /// Lets its disk be made slow from its next start on; the reason where that cannot be.
-    pub fn use_slow_disk(&mut self) -> Result<(), String> {
-        let disk = SlowDisk::make(&self.directory)?;
+    /// Lets its disk be slowed down from its next start on.
+    pub fn use_slow_disk(&mut self) {
+        let disk = SlowDisk::make(&self.directory);
         self.variables.extend(disk.variables());
         self.slow_disk = Some(disk);
-        Ok(())
     }
 
     /// That of [`Process::use_slow_disk`].

@@ -22,11 +22,8 @@ pub struct SlowDisk {
 }
 
 impl SlowDisk {
-    /// Made in `directory`; the reason, where there is no C compiler.
-    pub fn make(directory: &Path) -> Result<SlowDisk, String> {
-        if !cfg!(target_os = "linux") {
-            return Err("LD_PRELOAD is Linux's".to_owned());
-        }
+    /// Compiles the library into `directory` with `cc`, which the build needs anyway.
+    pub fn make(directory: &Path) -> SlowDisk {
         let (source, library) = (directory.join("slow_disk.c"), directory.join("slow_disk.so"));
         let disk = SlowDisk { library, longer: directory.join("slow_disk") };
         fs::write(&source, SOURCE).unwrap();
@@ -36,8 +33,9 @@ impl SlowDisk {
             .args([&disk.library, &source])
             .arg("-ldl")
             .output()
-            .map_err(|error| format!("cc: {error}"))?;
-        if compiler.status.success() { Ok(disk) } else { Err(String::from_utf8_lossy(&compiler.stderr).into_owned()) }
+            .expect("a C compiler named cc");
+        assert!(compiler.status.success(), "{}", String::from_utf8_lossy(&compiler.stderr));
+        disk
     }
 
     /// What a process needs in its environment to have it.
@@ -57,12 +55,10 @@ const LONGER: Duration = Duration::from_millis(200);
 
 /// Whoever needs its answer waits for it; nobody else does, and nobody takes it for dead.
 #[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs LD_PRELOAD")]
 async fn a_node_with_a_slow_disk_is_waited_for_by_nobody_who_need_not() {
     let mut cluster = Cluster::prepare(1, Settings::default());
-    if let Err(reason) = cluster.node_mut(3).use_slow_disk() {
-        println!("skipped: no disk is slow: {reason}");
-        return;
-    }
+    cluster.node_mut(3).use_slow_disk();
     cluster.begin().await;
     cluster.door(1).write(0, 0, All).await.unwrap();
     cluster.node(3).slow_disk().takes(LONGER);

@@ -25,18 +25,18 @@ pub struct SmallDisk {
 }
 
 impl SmallDisk {
-    /// One of so many bytes at `directory`, which is made; the reason, where this machine lets nobody mount anything.
-    pub fn mount(directory: &Path, bytes: u64) -> Result<SmallDisk, String> {
+    /// Creates `directory` and mounts a file system of `bytes` on it. `can_mount` in `.ci/run` tries the same commands.
+    pub fn mount(directory: &Path, bytes: u64) -> SmallDisk {
         fs::create_dir_all(directory).unwrap();
         let namespaces: &[&[&str]] = &[&["--mount"], &["--user", "--map-root-user", "--mount"]];
         let mut reasons = Vec::new();
         for namespace in namespaces {
             match hold(namespace, directory, bytes) {
-                Ok(holder) => return Ok(SmallDisk { holder, directory: directory.to_owned() }),
+                Ok(holder) => return SmallDisk { holder, directory: directory.to_owned() },
                 Err(reason) => reasons.push(reason),
             }
         }
-        Err(reasons.join("; "))
+        panic!("cannot mount a tmpfs; this test needs root or user namespaces: {}", reasons.join("; "))
     }
 
     /// A command that sees the file system when it is run.

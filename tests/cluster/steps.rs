@@ -1,6 +1,6 @@
 //! Any node ends at any step of a backup or of a restore, as steps are seen from the bucket: requests of it fail, the node is
-//! killed, the bucket serves again, the node starts. By default each step has one victim; `TREFOIL_STEPS=all` has each node be
-//! the victim at each step.
+//! killed, the bucket serves again, the node starts. By default each step has one victim;
+//! `.ci/run soak backup-steps` kills each node at each step.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -16,6 +16,7 @@ use trefoil_s3::local::HttpFault;
 use crate::bucket::Bucket;
 use crate::door::timed;
 use crate::restore::{Past, app_kv, over, text};
+use crate::soak;
 use crate::wait::until;
 
 /// What a backup writes, in this order.
@@ -26,7 +27,7 @@ const READS: [&str; 5] = ["/index", "/backup/", "/part/", "/obj/", "/log/"];
 
 /// Each step with who ends at it.
 fn victims(steps: &[&'static str]) -> Vec<(&'static str, u32)> {
-    let all = std::env::var("TREFOIL_STEPS").is_ok_and(|which| which == "all");
+    let all = soak::is_set("exhaustive");
     let of_one = |(at, step): (usize, &&'static str)| {
         let victims = if all { 1..=3 } else { 1 + at as u32 % 3..=1 + at as u32 % 3 };
         victims.map(|victim| (*step, victim)).collect::<Vec<_>>()

@@ -3,12 +3,11 @@
 //!
 //! ```text
 //!   node a ──dials──► gate of b ──► node b        a gate holds back, delays and breaks what passes it
-//!
-//! TREFOIL_WHOLE_SEEDS=40 cargo test -p trefoil-server --test cluster whole_nodes -- --nocapture
 //! ```
 //!
 //! A seed says what goes wrong, in which order and for how long; threads and the clock are the machine's. See
-//! docs/decisions for why these nodes are not run under a simulated runtime.
+//! docs/decisions for why these nodes are not run under a simulated runtime. `.ci/run soak in-process` runs more
+//! seeds, at about half a minute each.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -32,16 +31,16 @@ use trefoil_proto::v1::Consistency::All;
 use trefoil_server::config::Config;
 use trefoil_server::node::{Node, NodeSettings};
 
-use crate::chaos::{Load, are_equal_and_right, from_environment};
+use crate::chaos::{Load, are_equal_and_right};
 use crate::cluster::ZONES;
 use crate::door::{Door, table};
 use crate::process::{Place, Settings, settings_text};
+use crate::soak;
 use crate::verify::become_equal;
 use crate::wait::until;
 
-/// Seeds, and the first of them, unless the variables `TREFOIL_WHOLE_SEEDS` and `TREFOIL_WHOLE_FIRST` say otherwise.
+/// Seeds in the ordinary suite.
 const SEEDS: u64 = 2;
-const FIRST: u64 = 1;
 
 /// What goes wrong under one seed.
 const FAULTS: usize = 10;
@@ -281,10 +280,8 @@ impl Machines {
 /// replicas hold the same by themselves.
 #[tokio::test(flavor = "multi_thread")]
 async fn whole_nodes_lose_nothing_over_bad_links_and_losses_of_power() {
-    let (first, seeds) =
-        (from_environment("TREFOIL_WHOLE_FIRST", FIRST), from_environment("TREFOIL_WHOLE_SEEDS", SEEDS));
-    for seed in first..first + seeds {
-        println!("TREFOIL_WHOLE_FIRST={seed} TREFOIL_WHOLE_SEEDS=1");
+    for seed in soak::seeds(SEEDS) {
+        println!("replay with: .ci/run soak in-process seed={seed}");
         let mut rng = StdRng::seed_from_u64(seed);
         let mut machines = Machines::start(seed, "WITH lateness = 1").await;
         let load = Load::start(&machines.doors());

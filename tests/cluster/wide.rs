@@ -1,8 +1,7 @@
 //! One partition with very many rows: written, sliced both ways, paged, deleted by range, compacted, within a bound of
 //! memory that is measured.
 //!
-//! `TREFOIL_WIDE_ROWS=1000000 cargo test -p trefoil-server --test cluster wide_partition -- --nocapture` prints the table
-//! of docs/performance.md; without the variable it is a short form.
+//! The ordinary suite writes 20,000 rows. `.ci/run soak wide` writes a million, for the table of docs/performance.md.
 
 use std::time::Instant;
 
@@ -19,6 +18,7 @@ use trefoil_proto::v1::{
 
 use crate::door::{Door, options, value};
 use crate::process::{Place, Process, Settings, settings_text};
+use crate::soak;
 use crate::wait::until;
 
 const SCHEMA: [&str; 2] = [
@@ -34,7 +34,7 @@ const ABOVE_IDLE_MIB_MAX: u64 = 46;
 const GROUP: i32 = 250;
 
 fn rows() -> i32 {
-    std::env::var("TREFOIL_WIDE_ROWS").ok().and_then(|rows| rows.parse().ok()).unwrap_or(20_000)
+    soak::count("rows", 20_000).try_into().unwrap()
 }
 
 fn integer(number: i32) -> Value {

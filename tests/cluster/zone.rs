@@ -1,12 +1,8 @@
 //! A zone that is killed, and comes back, under a load that does not wait: requests begin at a fixed rate whatever becomes
 //! of those before, and their time counts from when they were to begin.
 //!
-//! ```text
-//! gunzip -c flights.csv.gz > flights.csv        # the whole of what tests/data/flights-sample.csv is a part of
-//! TREFOIL_ZONE_PROOF=1 TREFOIL_ZONE_FLIGHTS=flights.csv TREFOIL_ZONE_RATE=3000 cargo test --release -p trefoil-server --test cluster zone -- --nocapture
-//! ```
-//!
-//! A run that is to prove something says so by `TREFOIL_ZONE_PROOF=1`: it takes no machine that is busy for an excuse.
+//! `.ci/run soak zone` sends more requests; `file=flights.csv` replaces the sample with all flights. The ordinary suite
+//! tolerates extra retries if a busy machine makes the surviving nodes lose their link. With `strict=true` it does not.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -19,10 +15,10 @@ use trefoil_client::Client;
 use trefoil_proto::v1::Consistency::{One, Quorum};
 use trefoil_proto::v1::TableRef;
 
-use crate::chaos::from_environment;
 use crate::cluster::Cluster;
 use crate::door::table;
 use crate::process::get;
+use crate::soak;
 use crate::verify::become_equal;
 use crate::wait::until;
 
@@ -31,7 +27,7 @@ const SAMPLE: &str = include_str!("../data/flights-sample.csv");
 /// The demo's keyspace and table.
 const SCHEMA: &str = include_str!("../data/flights.cql");
 
-/// Requests per second, unless `TREFOIL_ZONE_RATE` says otherwise.
+/// Requests per second in the ordinary suite.
 const RATE: u64 = 300;
 
 /// Of so many requests one may fail, or be sent more than twice.
@@ -53,7 +49,7 @@ async fn a_zone_that_dies_under_a_load_that_does_not_wait_shows_to_nobody() {
         cluster.door(1).apply(statement).await.unwrap();
     }
     let flights = Flights::load();
-    let rate = from_environment("TREFOIL_ZONE_RATE", RATE) as u32;
+    let rate = soak::count("rate", RATE) as u32;
     let client = Client::builder(cluster.endpoints()).zone(ZONE).consistency(Quorum).connect().await.unwrap();
     let load = Load::start(client.clone(), flights, rate);
     load.comes_to(load.total / 4).await;
@@ -68,12 +64,12 @@ async fn a_zone_that_dies_under_a_load_that_does_not_wait_shows_to_nobody() {
     // Where the machine stops one of the others for seconds there is no quorum, and requests are sent until there is one.
     let apart = cluster.node(2).log().contains("connection lost peer=3")
         || cluster.node(3).log().contains("connection lost peer=2");
-    let is_proof = from_environment("TREFOIL_ZONE_PROOF", 0) > 0;
+    let is_strict = soak::is_set("strict");
     if apart {
-        let looked_at = if is_proof { "counts all the same" } else { "is not looked at" };
+        let looked_at = if is_strict { "counts all the same" } else { "is not looked at" };
         println!("the nodes that live lost sight of each other: how often requests were sent {looked_at}");
     }
-    let sent_thrice = if apart && !is_proof { 0 } else { retries - retried };
+    let sent_thrice = if apart && !is_strict { 0 } else { retries - retried };
     let noticed = failures.len() + sent_thrice;
     assert!(noticed <= total / REQUESTS_PER_FAILURE, "{retries} for {retried} requests, and {failures:#?}");
     let flights_table = TableRef { keyspace: "demo".to_owned(), name: "flights".to_owned(), ..TableRef::default() };
@@ -117,10 +113,9 @@ struct Work {
 }
 
 impl Load {
-    /// As many requests as `TREFOIL_ZONE_REQUESTS` says, or as it takes to write all flights; where there are more, flights are written
-    /// again.
+    /// Sends enough requests to write each flight once, unless a soak sets their number.
     fn start(client: Client, flights: Flights, rate: u32) -> Load {
-        let total = from_environment("TREFOIL_ZONE_REQUESTS", flights.rows.len() as u64 * 3) as usize;
+        let total = soak::count("requests", flights.rows.len() as u64 * 3) as usize;
         let work = Arc::new(Work { client, flights, begun: AtomicUsize::new(0), acknowledged: Mutex::default() });
         let driver = tokio::spawn(drive(work.clone(), total, Duration::from_secs(1) / rate));
         Load { total, work, driver }
@@ -211,11 +206,11 @@ struct Flights {
 }
 
 impl Flights {
-    /// Those of `TREFOIL_ZONE_FLIGHTS`, or the sample.
+    /// Reads the soak's file, or the sample.
     fn load() -> Flights {
-        let text = match std::env::var("TREFOIL_ZONE_FLIGHTS") {
-            Ok(path) => std::fs::read_to_string(path).unwrap(),
-            Err(_) => SAMPLE.to_owned(),
+        let text = match soak::parameter::<String>("file") {
+            Some(path) => std::fs::read_to_string(path).unwrap(),
+            None => SAMPLE.to_owned(),
         };
         let mut lines = text.lines();
         let columns: Vec<String> = lines.next().unwrap().split(',').map(str::to_owned).collect();

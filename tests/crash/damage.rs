@@ -4,7 +4,7 @@
 //! would say the same.
 //!
 //! Files are small enough that nothing is skipped, but for the zeros that a log's segment is filled with: of those every
-//! hundredth is changed. `TREFOIL_BYTES=all` changes them too, and each byte in several ways.
+//! hundredth is changed. `.ci/run soak damage` changes them too, and each byte in several ways.
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -169,7 +169,7 @@ impl Sample {
 
 /// Every byte changed, every length cut; `try_it` gets what is left, and what was done.
 fn each_damage(bytes: &[u8], try_it: &mut dyn FnMut(Vec<u8>, &str)) {
-    let everything = std::env::var("TREFOIL_BYTES").is_ok_and(|value| value == "all");
+    let everything = crate::soak::is_set("exhaustive");
     let filled = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
     let is_tried = |at: &usize| everything || *at < filled || at.is_multiple_of(ZEROS_STEP);
     let masks: &[u8] = if everything { &[0x01, 0x80, 0xff] } else { &[0] };

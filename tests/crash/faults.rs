@@ -14,7 +14,7 @@
 //!
 //! Random workloads of the same steps lose their power at every call in turn: what must hold is the same.
 //!
-//! `TREFOIL_FAULTS=all` tries every call; otherwise it is a slice of them.
+//! The ordinary suite tries a sample of the calls; `.ci/run soak faults` tries all of them.
 
 mod run;
 mod script;
@@ -114,7 +114,7 @@ fn fail_once(script: &[Step], seed: u64, fault: (Operation, u64, Failure), then:
 }
 
 fn tries_all() -> bool {
-    std::env::var("TREFOIL_FAULTS").is_ok_and(|value| value == "all")
+    soak::is_set("exhaustive")
 }
 
 #[test]

@@ -29,6 +29,8 @@ use uuid::Uuid;
 mod damage;
 mod faults;
 mod kept;
+#[path = "../soak/mod.rs"]
+mod soak;
 
 /// Moments at which the power goes, each of another history.
 const CRASHES: u64 = 500;

@@ -1,8 +1,7 @@
 //! The files of `data/`: bytes in hex, of one thing each.
 //!
-//! A file is written once and then never again. `TREFOIL_GOLDEN=write cargo test --test golden` writes those that are
-//! missing; a format that changes gets new names in a directory of its own version, and the old files stay with the
-//! tests that decode them.
+//! A file is written once and never changed. `.ci/run soak golden` writes the missing ones. A format that changes gets
+//! new names in a directory of its own version, and the old files stay with the tests that decode them.
 #![allow(clippy::disallowed_methods, reason = "the files are the test's own, not the store's")]
 
 use std::fmt::Write as _;
@@ -28,8 +27,7 @@ pub fn golden(name: &str, bytes: &[u8]) -> Bytes {
 pub fn kept(name: &str, bytes: &[u8]) -> Bytes {
     let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/golden/data/v1").join(name).with_extension("hex");
     if !path.exists() {
-        let asked = std::env::var("TREFOIL_GOLDEN").is_ok_and(|value| value == "write");
-        assert!(asked, "{} is missing; TREFOIL_GOLDEN=write writes it", path.display());
+        assert!(crate::soak::is_set("write"), "{} is missing; write it with: .ci/run soak golden", path.display());
         let mut file = File::create_new(&path).expect("a new file");
         file.write_all(hex(bytes).as_bytes()).expect("written");
     }

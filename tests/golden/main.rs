@@ -8,6 +8,8 @@ mod log;
 mod merge;
 mod metadata;
 mod received;
+#[path = "../soak/mod.rs"]
+mod soak;
 mod sstable;
 mod states;
 mod store;

@@ -52,7 +52,7 @@ def main():
             "AWS_SECRET_ACCESS_KEY": "secret",
         }
         # The same shape of command as that of all tests, so that nothing is built anew.
-        command = ["cargo", "test", "--workspace", "--locked", "--lib", "another_s3_behaves"]
+        command = ["cargo", "test", "--workspace", "--locked", "--lib", "another_s3_behaves", "--", "--ignored"]
         done = subprocess.run(command, env=environment, capture_output=True, text=True)
         passed = "test tests::another_s3_behaves ... ok" in done.stdout
         if done.returncode != 0 or not passed:

@@ -2,7 +2,20 @@
 //! messages are lost, doubled and late beyond every bound, threads stop between any two steps, nodes lose their power and
 //! come back with another clock. The oracle sees all disks at once and holds every word to what is there.
 //!
-//! A history follows from its seed. `TREFOIL_RECEIVED_SEEDS` and `TREFOIL_RECEIVED_SEED` make it more, or others.
+//! In half of the histories, files are quarantined and directories revert to older copies. This happens to one disk at
+//! a time, because losing two of three needs an operator by design. After every step the oracle checks that:
+//!
+//! - no two mutations have the same ID;
+//! - a reported mutation is durable and stays reported;
+//! - a mutation below a reconciled watermark is on every disk, or is in no set and is never accepted later;
+//! - a tombstone is purged only together with everything that it covers;
+//! - once the faults end, all replicas hold the same data and know it.
+//!
+//! Bugs planted one at a time were all found within 82 seeds, most within 17. Not established: whether the histories
+//! find an old report accepted after a newer one, a new `closed_through` sent with old sets, or a closed timestamp
+//! that is missing, lost in a restart, checked only on arrival, or reported ahead of records that are only logged.
+//!
+//! A seed determines a history. `.ci/run soak received` runs more seeds.
 #![allow(clippy::unwrap_used, reason = "tests")]
 #![allow(clippy::print_stdout, reason = "a soak tells how far it is")]
 
@@ -13,37 +26,27 @@ mod disk;
 mod loss;
 mod node;
 mod settings;
+#[path = "../soak/mod.rs"]
+mod soak;
 mod world;
 
-/// Histories when nobody says otherwise.
+/// Histories in the ordinary suite.
 const SEEDS: u64 = 40;
 
 #[test]
-fn soak() {
-    let number = |name: &str, otherwise| std::env::var(name).map_or(otherwise, |value| value.parse().unwrap());
-    let (seeds, first) = (number("TREFOIL_RECEIVED_SEEDS", SEEDS), number("TREFOIL_RECEIVED_SEED", 1));
-    let all = std::env::var("TREFOIL_RECEIVED_ALL").is_ok();
-    let (mut purges, mut rebuilt, mut failed) = (0, 0, 0);
-    for seed in first..first + seeds {
-        match World::run(Settings::of(seed)) {
-            Ok(world) => {
-                purges += world.purges;
-                rebuilt += world.rebuilt;
-            }
-            Err(fault) => {
-                failed += 1;
-                let again = format!(
-                    "TREFOIL_RECEIVED_SEEDS=1 TREFOIL_RECEIVED_SEED={seed} cargo test --test received -- --nocapture"
-                );
-                assert!(all, "seed {seed}: {fault}\nagain: {again}");
-                println!("seed {seed}: {fault}");
-            }
-        }
+fn random_histories_satisfy_the_oracle() {
+    let seeds = soak::seeds(SEEDS);
+    let (first, count) = (seeds.start, seeds.end - seeds.start);
+    let (mut purges, mut rebuilt) = (0, 0);
+    for seed in seeds {
+        let world = World::run(Settings::of(seed))
+            .unwrap_or_else(|fault| panic!("seed {seed}: {fault}\nreplay with: .ci/run soak received seed={seed}"));
+        purges += world.purges;
+        rebuilt += world.rebuilt;
     }
-    println!(
-        "{seeds} histories from seed {first}, {purges} deletions purged, {rebuilt} disks rebuilt, {failed} failed"
-    );
-    assert!(purges as u64 > seeds / 4, "only {purges} deletions were purged: this shows nothing");
+    println!("{count} histories from seed {first}, {purges} deletions purged, {rebuilt} disks rebuilt");
+    // A single replayed history need not purge anything.
+    assert!(count == 1 || purges as u64 > count / 4, "only {purges} deletions were purged: this shows nothing");
 }
 
 /// What its data still shows the others have deleted, purged and forgotten: nobody tells of it any more.

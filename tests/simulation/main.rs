@@ -9,11 +9,27 @@
 //!   nine minutes of that, then calm; a minute later everything must be equal, whole and empty-handed
 //! ```
 //!
-//! A seed that fails is run again with its trace, and printed with the command that repeats it.
+//! A seed chooses three to six nodes in one or two regions, latencies, clock skew, and clients that write, delete and
+//! page through reads at every consistency level. Faults: process kills, power loss at or within any disk call,
+//! partitions in one or both directions, lost, duplicated and late messages, slow nodes, clock steps, full disks and
+//! hanging syncs. In half of the seeds the closed timestamp lags by three seconds instead of sixty, so that late
+//! messages exceed every bound. In a third, one disk at a time is corrupted or reverts to an older image.
+//!
+//! The invariants:
+//!
+//! - An acknowledged write is on as many replicas as its level requires, and every later overlapping read sees it.
+//! - Reads are monotonic, and deleted data stays deleted, even if only a read has revealed the deletion.
+//! - No read returns data that was never sent, was reported as not applied, or has expired.
+//! - No HLC timestamp or mutation ID is issued twice.
+//! - A reported received set shrinks only if its replica lost data, and is backed by the log after a power loss.
+//! - A mutation below a reconciled watermark is on all replicas or on none, and never arrives later.
+//! - A minute after the last fault, replicas are equal and know it, and no request, log record or hint is pending.
+//!
+//! A failing seed is run again with its trace, and the failure prints the command that replays it.
 //!
 //! ```text
-//! TREFOIL_SIM_SEED=17 cargo test --test simulation seeds                       one seed, and its trace
-//! TREFOIL_SIM_SEEDS=100000 TREFOIL_SIM_SECONDS=36000 cargo test --release --test simulation seeds -- --nocapture
+//! .ci/run soak simulation seed=17                       one seed, with its trace if it fails
+//! .ci/run soak simulation seeds=100000 seconds=36000    until either limit is reached
 //! ```
 #![allow(clippy::unwrap_used, reason = "tests")]
 #![allow(clippy::print_stdout, reason = "a soak tells how far it is")]
@@ -46,12 +62,14 @@ mod replication;
 mod scheduler;
 mod schema;
 mod shape;
+#[path = "../soak/mod.rs"]
+mod soak;
 mod start;
 mod workload;
 mod write;
 
-/// Seeds when nobody says otherwise.
-const SEEDS: u64 = 300;
+/// Seeds in the ordinary suite.
+const SEEDS: u64 = 150;
 
 /// What so many seeds must have met, or they show little.
 const REACHED: [&str; 20] = [
@@ -78,27 +96,25 @@ const REACHED: [&str; 20] = [
 ];
 
 /// Lines of the trace of a failure that are printed.
-const TRACE_LINES: u64 = 80;
+const TRACE_LINES: usize = 80;
 
 #[test]
 fn seeds() {
-    let number = |name: &str| std::env::var(name).ok().map(|value| value.parse::<u64>().unwrap());
-    if let Some(seed) = number("TREFOIL_SIM_SEED") {
-        return replay(seed, number("TREFOIL_SIM_TRACE").unwrap_or(TRACE_LINES));
+    if let Some(seed) = soak::parameter("seed") {
+        return replay(seed);
     }
-    let count = number("TREFOIL_SIM_SEEDS").unwrap_or(SEEDS);
-    let first = number("TREFOIL_SIM_FIRST").unwrap_or(1);
-    let until = number("TREFOIL_SIM_SECONDS").map(|seconds| Instant::now() + Duration::from_secs(seconds));
-    let (next, failed, reached) = (AtomicU64::new(first), Mutex::new(None), Mutex::new(Tally::new()));
+    let seeds = soak::seeds(SEEDS);
+    let until = soak::parameter("seconds").map(|seconds| Instant::now() + Duration::from_secs(seconds));
+    let (next, failed, reached) = (AtomicU64::new(seeds.start), Mutex::new(None), Mutex::new(Tally::new()));
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    let threads = number("TREFOIL_SIM_THREADS").map_or(cores, |threads| threads as usize);
+    let threads = soak::count("threads", cores as u64);
     // Each seed is a world of its own; several of them are run side by side.
     std::thread::scope(|scope| {
         for _ in 0..threads {
             scope.spawn(|| {
                 while failed.lock().unwrap().is_none() && until.is_none_or(|until| Instant::now() < until) {
                     let seed = next.fetch_add(1, Ordering::Relaxed);
-                    if seed >= first + count {
+                    if seed >= seeds.end {
                         return;
                     }
                     let report = attempt(seed, false);
@@ -116,7 +132,7 @@ fn seeds() {
         }
     });
     if let Some(seed) = failed.into_inner().unwrap() {
-        replay(seed, TRACE_LINES);
+        replay(seed);
         panic!("seed {seed} failed, and did not when it was run again");
     }
     let reached = reached.into_inner().unwrap();
@@ -133,13 +149,14 @@ fn a_seed_is_one_history() {
 }
 
 /// Runs one seed and tells what happened.
-fn replay(seed: u64, lines: u64) {
+fn replay(seed: u64) {
+    let lines = soak::parameter("trace").unwrap_or(TRACE_LINES);
     let report = attempt(seed, true);
     println!("seed {seed}: {} events, hash {:016x}, {:?}", report.events, report.hash, report.tally);
     let Some(failure) = report.failure else { return };
-    let skipped = report.trace.len().saturating_sub(lines as usize);
+    let skipped = report.trace.len().saturating_sub(lines);
     report.trace[skipped..].iter().for_each(|line| println!("{line}"));
-    panic!("{failure}\nrepeat it: TREFOIL_SIM_SEED={seed} cargo test --test simulation seeds -- --nocapture");
+    panic!("{failure}\nreplay with: .ci/run soak simulation seed={seed}");
 }
 
 /// Runs one seed. A panic of the core is a failure like any other.

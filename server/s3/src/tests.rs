@@ -152,10 +152,11 @@ async fn s3_behaves() {
     behaves(&real.door(limits())).await;
 }
 
-/// Another server, if one is named: `TREFOIL_S3_ENDPOINT`, with a bucket called `backups`, credentials as usual.
+/// `tests/python/other_s3.py` starts a server with a bucket `backups` and passes its endpoint and credentials.
 #[tokio::test]
+#[ignore = "needs another S3 server; tests/python/other_s3.py starts one and runs this test"]
 async fn another_s3_behaves() {
-    let Ok(endpoint) = std::env::var("TREFOIL_S3_ENDPOINT") else { return };
+    let endpoint = std::env::var("TREFOIL_S3_ENDPOINT").expect("run this test through tests/python/other_s3.py");
     let location = Location {
         endpoint: Some(endpoint),
         region: "us-east-1".to_owned(),

@@ -530,14 +530,14 @@ fn whatever_a_peer_sends_is_read_or_refused() {
     });
 }
 
-/// The kept bytes of a file of `metadata/`; `TREFOIL_GOLDEN=write` writes them if they are missing.
+/// The kept bytes of a file of `metadata/`; `.ci/run soak golden` writes them if they are missing.
 #[allow(clippy::disallowed_methods, reason = "the samples are the test's own, not the node's")]
 fn golden(name: &str, bytes: &[u8]) -> Vec<u8> {
     let path = format!("{}/../tests/golden/data/v1/{name}.hex", env!("CARGO_MANIFEST_DIR"));
     let hex: Vec<String> =
         bytes.chunks(32).map(|line| line.iter().map(|byte| format!("{byte:02x} ")).collect()).collect();
     let hex: String = hex.iter().map(|line: &String| format!("{}\n", line.trim_end())).collect();
-    if !Path::new(&path).exists() && std::env::var("TREFOIL_GOLDEN").is_ok_and(|value| value == "write") {
+    if !Path::new(&path).exists() && crate::soak::is_set("write") {
         std::fs::write(&path, &hex).unwrap();
     }
     let kept = std::fs::read_to_string(&path).unwrap();

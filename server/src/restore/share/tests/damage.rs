@@ -30,9 +30,9 @@ enum Damage {
 }
 
 impl Damage {
-    /// All that are tried of an object of so many bytes. Everywhere, if `TREFOIL_BYTES=all`.
+    /// All that are tried of an object of so many bytes. `.ci/run soak damage` flips every byte.
     fn of(bytes: usize) -> Vec<Damage> {
-        let everything = std::env::var("TREFOIL_BYTES").is_ok_and(|value| value == "all");
+        let everything = crate::soak::is_set("exhaustive");
         let places = if everything { bytes } else { PLACES };
         let mut at: BTreeSet<usize> = (0..places).map(|place| place * bytes / places).collect();
         at.insert(bytes - 1);
