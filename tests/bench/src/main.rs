@@ -61,7 +61,7 @@ enum Command {
         /// Also write everything as JSON into this file.
         #[arg(long)]
         json: Option<PathBuf>,
-        /// The page to rewrite between its marks; docs/performance.md unless it is a short run.
+        /// Rewrite the marked part of this file instead of tests/bench/results.md and docs/performance.md.
         #[arg(long)]
         docs: Option<PathBuf>,
         /// Only the parts named.
@@ -101,8 +101,8 @@ enum Command {
         /// Also write everything as JSON into this file.
         #[arg(long)]
         json: Option<PathBuf>,
-        /// The page to rewrite between its marks; docs/performance.md for three rounds of 1,000,000 or 10,000,000 rows with
-        /// all engines built in.
+        /// Rewrite the marked part of this file. By default, three rounds of 1,000,000 or 10,000,000 rows with all
+        /// engines rewrite tests/bench/results.md; the smaller run also rewrites docs/performance.md.
         #[arg(long)]
         docs: Option<PathBuf>,
     },
@@ -115,7 +115,7 @@ enum Command {
         /// Also write everything as JSON into this file.
         #[arg(long)]
         json: Option<PathBuf>,
-        /// The page to rewrite between its marks; docs/performance.md unless it is a short run.
+        /// Rewrite the marked part of this file instead of tests/bench/results.md and docs/performance.md.
         #[arg(long)]
         docs: Option<PathBuf>,
         /// Only the parts named.
@@ -194,7 +194,6 @@ fn main() -> ExitCode {
 fn report(short: bool, json: Option<PathBuf>, docs: Option<PathBuf>, only: &[Part]) -> Result<()> {
     let plan = if short { plan::Plan::short() } else { plan::Plan::full() };
     let whole_run = !short && only.is_empty();
-    let docs = docs.or_else(|| whole_run.then(report::page));
     let report = measure::run(&plan, only)?;
     println!("{}", report.markdown());
     if let Some(file) = json {
@@ -202,12 +201,12 @@ fn report(short: bool, json: Option<PathBuf>, docs: Option<PathBuf>, only: &[Par
     }
     match docs {
         Some(file) => report.rewrite(&file, &Marks::of_report()),
+        None if whole_run => report.publish(&Marks::of_report()),
         None => Ok(()),
     }
 }
 
 fn engine(options: &engines::Options, json: Option<PathBuf>, docs: Option<PathBuf>) -> Result<()> {
-    let docs = docs.or_else(|| options.is_for_the_page().then(report::page));
     let report = engines::run(options)?;
     println!("{}", report.markdown());
     if let Some(file) = json {
@@ -215,6 +214,7 @@ fn engine(options: &engines::Options, json: Option<PathBuf>, docs: Option<PathBu
     }
     match docs {
         Some(file) => report.rewrite(&file, &Marks::of_engines(options.rows)),
+        None if options.is_for_the_page() => report.publish(&Marks::of_engines(options.rows)),
         None => Ok(()),
     }
 }
@@ -223,7 +223,6 @@ fn backup(short: bool, json: Option<PathBuf>, docs: Option<PathBuf>, only: Vec<b
     let whole_run = !short && only.is_empty();
     let options = if short { backup::Options::short() } else { backup::Options::full() };
     let options = backup::Options { only, ..options };
-    let docs = docs.or_else(|| whole_run.then(report::page));
     let report = backup::run(&options)?;
     println!("{}", report.markdown());
     if let Some(file) = json {
@@ -231,6 +230,7 @@ fn backup(short: bool, json: Option<PathBuf>, docs: Option<PathBuf>, only: Vec<b
     }
     match docs {
         Some(file) => report.rewrite(&file, &Marks::of_backup()),
+        None if whole_run => report.publish(&Marks::of_backup()),
         None => Ok(()),
     }
 }

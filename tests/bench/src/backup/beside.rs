@@ -31,9 +31,9 @@ pub(super) fn measure(options: &Options, asked: &RestoreRequest, side: &mut Side
         took.push(started.elapsed().as_secs_f64());
     }
     let rate = beside.series.rate_over(&alone.series);
-    report.ratio("operations a second, a table being restored ÷ not".into(), rate);
+    report.ratio("ops/s, during a restore ÷ without".into(), rate);
     let took = Spread::of(took);
-    report.fact(format!("restores beside that load took {:.1} s ({:.1} to {:.1})", took.median, took.min, took.max));
+    report.fact(format!("restores under that load took {:.1} s ({:.1} to {:.1})", took.median, took.min, took.max));
     let table = report.table("The same load on the cluster that a table is restored to");
     table.row_with_latency("no restore".to_owned(), &alone.series, alone.percentiles());
     table.row_with_latency("a table being restored".to_owned(), &beside.series, beside.percentiles());

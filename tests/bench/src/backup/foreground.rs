@@ -160,22 +160,21 @@ impl Seen {
     }
 
     fn list(&self, what: &str, report: &mut Report) {
-        let table = report.table(
-            "Writes and reads by turns at a third of what is possible; 3 zones, 3 copies, QUORUM, 100 random bytes",
-        );
+        let table =
+            report.table("Alternating writes and reads at partial load; 3 zones, 3 replicas, QUORUM, 100 random bytes");
         table.row_with_latency(format!("{what}, nodes and client"), &self.load.series, self.load.percentiles());
-        table.row(format!("{what}, the nodes alone"), &self.nodes);
+        table.row(format!("{what}, nodes only"), &self.nodes);
     }
 }
 
 fn compare(without: &Seen, with: &Seen, most: f64, report: &mut Report) {
     let rate = with.load.series.rate_over(&without.load.series);
-    report.goal("operations a second, backing up ÷ not".into(), rate, Goal::AtLeast(0.9));
-    report.ratio("CPU an operation, the nodes alone, backing up ÷ not".into(), with.nodes.cpu_over(&without.nodes));
+    report.goal("ops/s, with backups ÷ without".into(), rate, Goal::AtLeast(0.9));
+    report.ratio("node CPU per operation, with backups ÷ without".into(), with.nodes.cpu_over(&without.nodes));
     let share = Spread::of(without.load.series.0.iter().map(|sample| sample.per_second() / most));
-    report.ratio("operations a second, not backing up ÷ the most at 256 in flight".into(), share);
+    report.ratio("ops/s without backups ÷ peak at 256 in flight".into(), share);
     let server = Spread::of(with.server_us.iter().copied());
-    report.fact(format!("the bucket's server took {:.1} µs of CPU for each operation beside that", server.median));
+    report.fact(format!("the bucket's server took {:.1} µs of CPU per operation in addition", server.median));
 }
 
 /// What came to the bucket, beside what is in it: what was never deleted came once.
@@ -188,9 +187,9 @@ fn copied_once(bucket: &mut Bucket, kept: &Side, report: &mut Report) -> Result<
     let (files, log) = (of("/obj/"), of("/log/"));
     let sealed = kept.cluster.metric("trefoil_backup_file_bytes_total")?;
     let ratio = Spread::of([came as f64 / (files + log).max(1) as f64]);
-    report.goal("bytes that came to the bucket ÷ bytes of files and log in it".into(), ratio, Goal::AtMost(1.05));
+    report.goal("bytes uploaded ÷ bytes of SSTables and log stored".into(), ratio, Goal::AtMost(1.05));
     report.fact(format!(
-        "{} MB of files and {} MB of log for {} rows of some 110 bytes on three nodes; the nodes counted {} MB of files uploaded",
+        "{} MB of files and {} MB of log for {} rows of about 110 bytes on three nodes; the nodes counted {} MB of files uploaded",
         files / 1_000_000,
         log / 1_000_000,
         kept.rows.load(Ordering::Relaxed),

@@ -77,11 +77,7 @@ pub(super) fn uploads(options: &Options, bucket: &Bucket, kept: &mut Side, repor
     }
     let what = "backup of all files at once";
     let ratio = Spread::of(uploads.iter().map(Transfer::ratio));
-    report.goal(
-        format!("{what}, bytes a second ÷ plain PUT of the same objects, {AT_ONCE} at once"),
-        ratio,
-        Goal::AtLeast(0.8),
-    );
+    report.goal(format!("{what}, throughput ÷ plain PUT, {AT_ONCE} at once"), ratio, Goal::AtLeast(0.8));
     list("To the bucket", what, &uploads, report);
     Ok(())
 }
@@ -125,16 +121,16 @@ pub(super) fn restores(
     }
     let what = "restore of a table to three nodes";
     report.goal(
-        format!("{what}, bytes a second ÷ plain GET into files that are synced, {AT_ONCE} at once"),
+        format!("{what}, throughput ÷ plain GET with fsync, {AT_ONCE} at once"),
         Spread::of(synced),
         Goal::AtLeast(0.8),
     );
     let ratio = Spread::of(restores.iter().map(Transfer::ratio));
-    report.ratio(format!("{what}, the same ÷ plain GET into nothing, {AT_ONCE} at once"), ratio);
+    report.ratio(format!("{what}, throughput ÷ plain GET, discarded, {AT_ONCE} at once"), ratio);
     list("From the bucket", what, &restores, report);
     let first = Spread::of(firsts);
     report.fact(format!(
-        "first correct read of the table {:.1} s ({:.1} to {:.1}) after the order to restore",
+        "first correct read of the table {:.1} s ({:.1} to {:.1}) after the restore request",
         first.median, first.min, first.max
     ));
     Ok(())

@@ -127,16 +127,16 @@ fn alone_in<T: DeserializeOwned>(directory: &Path, what: &[&str]) -> Result<T> {
 
 fn say_how(report: &mut Report, rows: u64) {
     if cfg!(debug_assertions) {
-        report.fact("built without optimisation: that it runs is all that this run says".to_owned());
+        report.fact("built without optimisation; the figures are meaningless".to_owned());
     }
     let buffer = super::alone::limits(rows).write_buffer_bytes >> 20;
     report.fact(format!(
-        "{rows} rows of {ROW_BYTES} bytes (text), {ROWS_PER_PARTITION} in a partition; written in groups of {GROUP}, each \
+        "{rows} rows of {ROW_BYTES} bytes (text), {ROWS_PER_PARTITION} per partition; written in groups of {GROUP}, each \
          handed to the operating system before the next, synced when a file is finished (all engines alike). Write buffer \
          {buffer} MiB, cache a tenth of the rows (cached reads: three times the rows), blocks of 16 KiB, lz4"
     ));
     report.fact(
-        "cold: before every 100 reads the kernel was told to forget the files (posix_fadvise), the engine's cache held 1 MiB"
+        "cold: before every 100 reads the files were evicted from the page cache (posix_fadvise); the engine's cache held 1 MiB"
             .to_owned(),
     );
 }
@@ -145,7 +145,7 @@ fn say_alone(report: &mut Report, compaction: &compaction::Findings, opening: &o
     let spread = |numbers: &[f64]| Spread::of(numbers.iter().copied());
     let ratio = compaction.compaction.iter().zip(&compaction.lz4).map(|(compaction, lz4)| compaction / lz4);
     report.goals(
-        "compaction ÷ lz4 alone, bytes a second of CPU".to_owned(),
+        "compaction ÷ lz4 alone, bytes per CPU second".to_owned(),
         Spread::of(ratio),
         [0.35, 0.45].map(Goal::AtLeast),
     );
@@ -154,13 +154,13 @@ fn say_alone(report: &mut Report, compaction: &compaction::Findings, opening: &o
     report.goal(what, spread(&opening.cold_s), Goal::AtMost(2.0));
     let [merged, rows, lz4] = [&compaction.compaction, &compaction.rows, &compaction.lz4].map(|all| spread(all).median);
     report.fact(format!(
-        "compaction of four files of interleaved rows: {:.0} MB and {:.2} million rows a second of CPU; lz4 alone: {:.0} MB",
+        "compaction of four files of interleaved rows: {:.0} MB and {:.2} million rows per CPU second; lz4 alone: {:.0} MB",
         merged / 1e6,
         rows / 1e6,
         lz4 / 1e6
     ));
     let [warm, cpu] = [&opening.warm_s, &opening.cpu_s].map(|all| spread(all).median);
-    report.fact(format!("opening the same again, files in the kernel's cache: {warm:.3} s; CPU {cpu:.3} s"));
+    report.fact(format!("reopening with the files in the page cache: {warm:.3} s; CPU {cpu:.3} s"));
 }
 
 impl Found {
@@ -187,17 +187,17 @@ impl Found {
         let rate = |phase: fn(&Findings) -> &Phase| move |found: &Findings| 1.0 / phase(found).cpu_us();
         let cpu = |phase: fn(&Findings) -> &Phase| move |found: &Findings| phase(found).cpu_us();
         let [fjall, rocksdb, plain] = ["fjall", "rocksdb", "plain"];
-        let load = "load with compaction, rows a second of CPU";
+        let load = "load with compaction, rows per CPU second";
         compare(load, fjall, Some([1.2, 1.8].map(Goal::AtLeast)), &rate(|found| &found.load));
         compare(load, rocksdb, Some([1.5, 2.3].map(Goal::AtLeast)), &rate(|found| &found.load));
         compare(load, plain, None, &rate(|found| &found.load));
         for theirs in [fjall, rocksdb] {
-            compare("overwrites, rows a second of CPU", theirs, None, &rate(|found| &found.overwrite));
+            compare("overwrites, rows per CPU second", theirs, None, &rate(|found| &found.overwrite));
         }
         compare("cached read of a row, CPU", rocksdb, Some([1.3, 1.0].map(Goal::AtMost)), &cpu(|found| &found.cached));
         compare("cached read of a row, CPU", fjall, None, &cpu(|found| &found.cached));
         compare("cached read of a row, CPU", plain, None, &cpu(|found| &found.cached));
-        compare("read of a row that is not there, CPU", rocksdb, None, &cpu(|found| &found.absent));
+        compare("read of an absent row, CPU", rocksdb, None, &cpu(|found| &found.absent));
         compare("scan of 100 rows, CPU", rocksdb, Some([0.8, 0.5].map(Goal::AtMost)), &cpu(|found| &found.scan));
         compare("scan of 100 rows, CPU", fjall, None, &cpu(|found| &found.scan));
         compare("scan of 100 rows, CPU", plain, None, &cpu(|found| &found.scan));
@@ -207,7 +207,7 @@ impl Found {
         if !self.of("trefoil").is_empty() {
             let measured = Spread::of(self.of("trefoil").iter().map(over_budget));
             report.goal(
-                "memory at most, overwrites, ÷ write buffers and cache".to_owned(),
+                "peak memory during overwrites ÷ write buffers and cache".to_owned(),
                 measured,
                 Goal::AtMost(1.0),
             );
@@ -219,17 +219,17 @@ impl Found {
         if !ours.is_empty() {
             let each = Spread::of(ours.iter().map(|found| found.rest_cpu_s * 1e6 / rows as f64)).median;
             report.fact(format!(
-                "ten minutes behind the last write trefoil merges what overlaps in a level, at a time when nobody writes: {each:.1} µs \
-                 of CPU a row, not counted with the load. Reads and files are those behind that"
+                "trefoil's idle compaction, ten minutes after the last write: {each:.1} µs \
+                 of CPU per row, not counted in the load. Reads and file counts are measured after it"
             ));
         }
     }
 
     fn tables(&self, report: &mut Report, kinds: &[Kind], rows: u64) {
-        report.grid(self.writes(kinds, "Load of all rows in random order, until at rest", rows, |found| {
+        report.grid(self.writes(kinds, "Load of all rows in random order, including compaction", rows, |found| {
             (&found.load, found.loaded_bytes, found.loaded_files)
         }));
-        let title = "As many rows overwritten, half of them drawn by Zipf's law, until at rest";
+        let title = "Overwrite of as many rows, half Zipf-distributed, including compaction";
         report.grid(
             self.writes(kinds, title, rows, |found| {
                 (&found.overwrite, found.overwritten_bytes, found.overwritten_files)
@@ -237,11 +237,11 @@ impl Found {
         );
         report.grid(self.reads(kinds, "Read of a row, uniform, all blocks cached", |found| &found.cached));
         report.grid(self.reads(kinds, "Read of a row, Zipf, all blocks cached", |found| &found.cached_zipf));
-        report.grid(self.reads(kinds, "Read of a row that is not there", |found| &found.absent));
+        report.grid(self.reads(kinds, "Read of an absent row", |found| &found.absent));
         report.grid(self.reads(kinds, "Scan of 100 rows of a partition, all blocks cached", |found| &found.scan));
-        report.grid(self.reads(kinds, "Read of a row, uniform, cache of a tenth, behind the overwrites", |found| {
-            &found.small_cache
-        }));
+        report.grid(
+            self.reads(kinds, "Read of a row, uniform, 10% cached, after the overwrites", |found| &found.small_cache),
+        );
         report.grid(self.reads(kinds, "Read of a row, uniform, cold", |found| &found.cold));
         report.grid(self.reads(kinds, "Read of a row, Zipf, cold", |found| &found.cold_zipf));
     }

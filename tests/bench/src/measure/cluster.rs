@@ -43,7 +43,7 @@ fn echo_again(plan: &Plan, echo: &EchoThread, series: &mut Series) -> Result<()>
 }
 
 const TITLE: &str =
-    "Cluster: 3 zones, 3 copies, QUORUM, client and nodes together, one row in a partition, 100 random bytes";
+    "Cluster: 3 zones, 3 replicas, QUORUM, client and nodes together, one row per partition, 100 random bytes";
 
 /// What was measured while nothing was flushed, and after everything was.
 struct Found {
@@ -90,9 +90,9 @@ impl Found {
         let (what, ratio) = cpu("read from cached blocks", &self.cached, &self.echoes_of_files);
         report.goals(what, ratio, [30.0, 18.0].map(Goal::AtMost));
         let rate = self.synced.series.rate_over(&self.written.series);
-        report.goals("commit ÷ periodic, writes a second, 256 in flight".into(), rate, [0.4, 0.55].map(Goal::AtLeast));
+        report.goals("commit ÷ periodic, writes/s, 256 in flight".into(), rate, [0.4, 0.55].map(Goal::AtLeast));
         let rate = self.synced_many.series.rate_over(&self.written_many.series);
-        report.goals("commit ÷ periodic, writes a second, 1024 in flight".into(), rate, [0.6, 0.75].map(Goal::AtLeast));
+        report.goals("commit ÷ periodic, writes/s, 1024 in flight".into(), rate, [0.6, 0.75].map(Goal::AtLeast));
         for (what, load) in [("write, periodic", &self.written), ("read from memtables", &self.memory)] {
             let share = Spread::of(load.client_share.iter().copied());
             report.ratio(format!("client's share of the CPU of a {what}, 256 in flight"), share);
@@ -101,7 +101,8 @@ impl Found {
 
     fn list(&self, report: &mut Report) {
         let table = report.table(TITLE);
-        table.row("bidi echo of the same rounds, 256 in flight".into(), &self.echoes);
+        table.make_headline();
+        table.row("bidi echo, 256 in flight".into(), &self.echoes);
         for (what, load) in [
             ("write, periodic, 256 in flight", &self.written),
             ("write, periodic, 1024 in flight", &self.written_many),
@@ -238,7 +239,7 @@ fn offer_many(subject: &Subject<'_>, report: &mut Report) -> Result<()> {
         Ok::<_, Box<dyn std::error::Error + Send + Sync>>((before, answered, connections::to(&servers)?))
     })?;
     report.fact(format!(
-        "{OFFERED} writes offered at once to one client without a limit of its own: {answered} acknowledged; \
+        "{OFFERED} writes offered at once to one client with no in-flight limit: {answered} acknowledged; \
          {} connections at the nodes before, {} of them still there, {} new",
         before.len(),
         before.intersection(&after).count(),

@@ -48,9 +48,9 @@ fn log_beside_plain(plan: &Plan, records: &[CheckedRecord], report: &mut Report)
     for (at, (group, durable)) in ways.iter().enumerate() {
         let how = if *durable == Durable::Synced { ", each group synced" } else { "" };
         let table = report.table(&format!("Log: records of {bytes} bytes with checksums"));
-        table.row(format!("plain, {group} in a write{how}"), &plain[at]);
-        table.row(format!("commit log, {group} in a write{how}"), &ours[at]);
-        report.ratio(format!("commit log ÷ plain log, CPU, {group} in a write{how}"), ours[at].cpu_over(&plain[at]));
+        table.row(format!("plain, {group} per write{how}"), &plain[at]);
+        table.row(format!("commit log, {group} per write{how}"), &ours[at]);
+        report.ratio(format!("commit log ÷ plain log, CPU, {group} per write{how}"), ours[at].cpu_over(&plain[at]));
     }
     Ok(())
 }
@@ -83,7 +83,7 @@ fn memtable_beside_plain(plan: &Plan, records: &[CheckedRecord], report: &mut Re
     }
     let per_partition = data::ROWS_PER_PARTITION;
     let table = report.table(&format!(
-        "Memtable: {} rows, {per_partition} in a partition, one column of {} bytes, in random order",
+        "Memtable: {} rows, {per_partition} per partition, one column of {} bytes, in random order",
         mutations.len(),
         data::VALUE_BYTES
     ));

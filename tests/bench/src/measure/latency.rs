@@ -12,7 +12,7 @@ use crate::{Result, cluster};
 /// Of what a closed loop has reached just before.
 const SHARE: f64 = 0.5;
 
-const TITLE: &str = "At half load, timed from the intended start: 3 zones, 3 copies, QUORUM, periodic";
+const TITLE: &str = "At half load, timed from the intended start: 3 zones, 3 replicas, QUORUM, periodic";
 
 /// Writes and reads of one cluster in turn, and what the machine alone does to a tail.
 pub fn measure(plan: &Plan, report: &mut Report) -> Result<()> {
@@ -38,6 +38,6 @@ pub fn measure(plan: &Plan, report: &mut Report) -> Result<()> {
             [10.0, 5.0].map(Goal::AtMost),
         );
     }
-    report.ratio("p99 of an operation that takes no time, on busy processors, ms".to_owned(), Spread::of(stalls_ms));
+    report.ratio("p99 of a no-op on busy processors, ms".to_owned(), Spread::of(stalls_ms));
     Ok(())
 }

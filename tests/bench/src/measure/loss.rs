@@ -7,7 +7,7 @@ use crate::report::Report;
 use crate::yardstick::echo;
 use crate::{Result, cluster};
 
-const TITLE: &str = "One of three nodes down and back: 3 copies, QUORUM, periodic, 256 in flight";
+const TITLE: &str = "One of three nodes down and back: 3 replicas, QUORUM, periodic, 256 in flight";
 
 /// What the nodes count of hints that wait.
 const HINT_BYTES: &str = "trefoil_hint_bytes";
@@ -29,11 +29,11 @@ pub fn measure(plan: &Plan, report: &mut Report) -> Result<()> {
         hinted = (waiting, subject.cluster.metric(HINT_BYTES)?);
     }
     report.fact(format!(
-        "in the last round {:.0} MB of hints waited for the node when it was back, {:.0} MB behind the measurement",
+        "in the last round {:.0} MB of hints were pending when the node returned, {:.0} MB after the measurement",
         hinted.0 / 1e6,
         hinted.1 / 1e6
     ));
-    let after = [("one node down", &without), ("the node back, hints on their way", &back)];
+    let after = [("one node down", &without), ("during hint delivery", &back)];
     for (what, seen) in after {
         seen.compare(what, &whole, report);
     }

@@ -19,7 +19,7 @@ use crate::report::Report;
 use crate::yardstick::echo;
 use crate::{Result, cluster};
 
-const TITLE: &str = "One of three nodes rebuilt from the others: 3 copies, QUORUM, periodic, 256 in flight";
+const TITLE: &str = "One of three nodes rebuilt from the others: 3 replicas, QUORUM, periodic, 256 in flight";
 
 /// The state that is compared.
 const REBUILDING: &str = "one node being rebuilt";
@@ -73,7 +73,7 @@ pub fn measure(plan: &Plan, report: &mut Report) -> Result<()> {
     }
     if too_soon > 0 {
         report.fact(format!(
-            "in {too_soon} of {} rounds the rebuild was over too soon, or rested: their requests are not counted",
+            "in {too_soon} of {} rounds the rebuild ended too soon or stalled; those rounds are not counted",
             plan.rounds
         ));
     }
@@ -122,8 +122,8 @@ fn told_at_the_end(subject: &Subject<'_>, lost: &Lost) -> Result<String> {
     await_metric(subject, WITHDRAWN, |vnodes| vnodes < 1.0)?;
     let took = lost.started.elapsed().as_secs_f64();
     Ok(format!(
-        "in the last round the node was whole {took:.0} s after its start without files: {} rows had come, and what \
-         was written meanwhile; {meanwhile:.0} of {:.0} vnodes were there when requests had been measured",
+        "in the last round the node was rebuilt {took:.0} s after its start without files: {} rows, plus \
+         concurrent writes; {meanwhile:.0} of {:.0} vnodes were rebuilt when the measurement ended",
         lost.rows,
         subject.cluster.metric(REBUILT)?
     ))

@@ -51,7 +51,7 @@ impl Seen {
     pub fn compare(&self, what: &str, before: &Seen, report: &mut Report) {
         for (kind, now, before) in [("writes", &self.writes, &before.writes), ("reads", &self.reads, &before.reads)] {
             let rate = now.series.rate_over(&before.series);
-            report.goals(format!("{kind} a second, {what} ÷ before"), rate, LEFT.map(Goal::AtLeast));
+            report.goals(format!("{kind}/s, {what} ÷ before"), rate, LEFT.map(Goal::AtLeast));
         }
     }
 

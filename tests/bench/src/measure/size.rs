@@ -24,7 +24,7 @@ const APART: usize = NODES_PER_ZONE[2];
 /// meanwhile, many times what it has taken: later it fills as much as it takes, or uses old ones again.
 const BEGUN_BYTES: f64 = 10.0 * 1024.0 * 1024.0;
 
-const TITLE: &str = "Writes by size of the cluster: 3 zones, 3 copies, QUORUM, periodic";
+const TITLE: &str = "Writes by size of the cluster: 3 zones, 3 replicas, QUORUM, periodic";
 
 /// A cluster, and what was seen of it.
 struct Seen<'a> {
@@ -75,7 +75,7 @@ fn tell(sizes: &[Seen<'_>], apart: &Load, report: &mut Report) {
     table.row_with_latency(what, &apart.series, apart.percentiles());
     let [smallest, .., largest] = sizes else { return };
     for seen in &sizes[1..] {
-        let what = format!("QUORUM write at {} nodes ÷ at 3, CPU, in flight as many more as nodes", seen.nodes);
+        let what = format!("QUORUM write at {} nodes ÷ at 3, CPU, in flight scaled with nodes", seen.nodes);
         report.goals(
             what,
             seen.more_callers.series.cpu_over(&smallest.more_callers.series),

@@ -1,7 +1,7 @@
 //! The report as Markdown, and its place in the documentation.
 
 use std::fmt::Write;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use super::{Goal, Report, Row, Table};
 use crate::Result;
@@ -12,6 +12,8 @@ use crate::sample::Spread;
 pub struct Marks {
     begin: String,
     end: String,
+    /// Whether the manual has a summary of this part.
+    is_in_manual: bool,
 }
 
 impl Marks {
@@ -22,7 +24,7 @@ impl Marks {
 
     /// Those of `engine` for so many rows.
     pub fn of_engines(rows: u64) -> Marks {
-        Marks::of(&format!("engines, {rows} rows"), "engine")
+        Marks { is_in_manual: rows == 1_000_000, ..Marks::of(&format!("engines, {rows} rows"), "engine") }
     }
 
     /// Those of `backup`.
@@ -32,22 +34,17 @@ impl Marks {
 
     fn of(what: &str, command: &str) -> Marks {
         let begin = format!("<!-- {what}: begin, written by trefoil-bench {command} -->");
-        Marks { begin, end: format!("<!-- {what}: end -->") }
+        Marks { begin, end: format!("<!-- {what}: end -->"), is_in_manual: true }
     }
 }
 
-/// The page that tells of performance.
-pub fn page() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/performance.md")
-}
-
 impl Report {
-    /// The tables of the report.
-    pub fn markdown(&self) -> String {
+    /// The machine and the run.
+    fn heading(&self) -> String {
         let machine = &self.machine;
-        let mut text = format!(
-            "Machine: {} cores ({}), {} GiB, Linux {}. Load average before and behind the run: {:.1} and {:.1}.\n\
-             Rounds: {}, alternating; the run took {} s. Figures are medians (least to most).\n",
+        format!(
+            "Machine: {} cores ({}), {} GiB, Linux {}. Load average before and after the run: {:.1} and {:.1}.\n\
+             Rounds: {}, alternating; the run took {} s. Figures are medians (min to max).\n",
             machine.cores,
             machine.processor,
             machine.memory_gib,
@@ -56,7 +53,28 @@ impl Report {
             self.load_average.1,
             self.rounds,
             self.took.as_secs(),
-        );
+        )
+    }
+
+    /// The excerpt for the manual: the headline tables and the ratios that have a goal.
+    fn summary(&self) -> String {
+        let mut text = self.heading();
+        self.tables.iter().filter(|table| table.is_headline).for_each(|table| table.markdown(&mut text));
+        text += "\n| ratio | measured | goal | goal of 1.0 |\n|---|---|---|---|\n";
+        for ratio in self.ratios.iter().filter(|ratio| ratio.goal.is_some()) {
+            let [first, later] = [ratio.goal, ratio.later_goal].map(|goal| match goal {
+                Some(goal) if goal.is_reached_by(ratio.value.median) => goal.to_string(),
+                Some(goal) => format!("**{goal}**"),
+                None => String::new(),
+            });
+            let _ = writeln!(text, "| {} | {} | {first} | {later} |", ratio.what, spread(&ratio.value, two_digits));
+        }
+        text
+    }
+
+    /// The full report.
+    pub fn markdown(&self) -> String {
+        let mut text = self.heading();
         if !self.ratios.is_empty() {
             text += "\n| ratio, within one round | measured | goal | reached | goal of 1.0 | reached |\n|---|---|---|---|---|---|\n";
         }
@@ -77,16 +95,30 @@ impl Report {
         text
     }
 
-    /// Puts the report in the place of the last one.
+    /// Replaces the marked part of `file` with the full report.
     pub fn rewrite(&self, file: &Path, marks: &Marks) -> Result<()> {
-        let text = std::fs::read_to_string(file).map_err(|error| format!("{}: {error}", file.display()))?;
-        let missing = || format!("{}: the lines {} and {} are missing", file.display(), marks.begin, marks.end);
-        let rewritten = between_marks(&text, marks, &self.markdown()).ok_or_else(missing)?;
-        Ok(std::fs::write(file, rewritten)?)
+        replace_marked(file, marks, &self.markdown())
+    }
+
+    /// Writes the full report to `tests/bench/results.md` and its summary to `docs/performance.md`.
+    pub fn publish(&self, marks: &Marks) -> Result<()> {
+        let bench = Path::new(env!("CARGO_MANIFEST_DIR"));
+        self.rewrite(&bench.join("results.md"), marks)?;
+        if marks.is_in_manual {
+            replace_marked(&bench.join("../../docs/performance.md"), marks, &self.summary())?;
+        }
+        Ok(())
     }
 }
 
-fn between_marks(text: &str, Marks { begin, end }: &Marks, inside: &str) -> Option<String> {
+fn replace_marked(file: &Path, marks: &Marks, inside: &str) -> Result<()> {
+    let text = std::fs::read_to_string(file).map_err(|error| format!("{}: {error}", file.display()))?;
+    let missing = || format!("{}: the lines {} and {} are missing", file.display(), marks.begin, marks.end);
+    let rewritten = between_marks(&text, marks, inside).ok_or_else(missing)?;
+    Ok(std::fs::write(file, rewritten)?)
+}
+
+fn between_marks(text: &str, Marks { begin, end, .. }: &Marks, inside: &str) -> Option<String> {
     let (before, rest) = text.split_once(begin)?;
     let (_, behind) = rest.split_once(end)?;
     Some(format!("{before}{begin}\n{inside}\n{end}{behind}"))
@@ -96,11 +128,7 @@ impl Table {
     fn markdown(&self, text: &mut String) {
         let has_latency = self.rows.iter().any(|row| row.latency_us.is_some());
         let (head, rule) = if has_latency { (" p50 / p99 / p99.9, ms |", "---|") } else { ("", "") };
-        let _ = write!(
-            text,
-            "\n| {} | CPU, µs an operation | operations a second |{head}\n|---|---|---|{rule}\n",
-            self.title
-        );
+        let _ = write!(text, "\n| {} | CPU µs/op | ops/s |{head}\n|---|---|---|{rule}\n", self.title);
         for Row { what, cpu_us, per_second, latency_us } in &self.rows {
             let (cpu_us, per_second) = (spread(cpu_us, two_digits), spread(per_second, thousands));
             let _ = write!(text, "| {what} | {cpu_us} | {per_second} |");
@@ -144,12 +172,36 @@ pub(super) fn thousands(number: f64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::{Marks, between_marks, thousands, two_digits};
+    use super::{Goal, Marks, Report, Spread, between_marks, thousands, two_digits};
+    use crate::machine::Machine;
+
+    #[test]
+    fn the_pages_have_the_marks_that_runs_rewrite() {
+        let (results, manual) = (include_str!("../../results.md"), include_str!("../../../../docs/performance.md"));
+        let engines = [1_000_000, 10_000_000].map(Marks::of_engines);
+        for marks in [Marks::of_report(), Marks::of_backup()].iter().chain(&engines) {
+            assert!(between_marks(results, marks, "").is_some(), "{marks:?}");
+            assert_eq!(between_marks(manual, marks, "").is_some(), marks.is_in_manual, "{marks:?}");
+        }
+    }
+
+    #[test]
+    fn the_summary_has_only_headline_tables_and_goals() {
+        let machine = Machine { cores: 2, processor: "cpu".into(), memory_gib: 1, kernel: "6".into() };
+        let mut report = Report::new(machine, 3);
+        report.table("shown").make_headline();
+        report.table("detail");
+        report.ratio("no goal".into(), Spread::of([1.0]));
+        report.goals("cost".into(), Spread::of([14.0, 18.0, 19.0]), [20.0, 12.0].map(Goal::AtMost));
+        let summary = report.summary();
+        assert!(summary.contains("| shown |") && summary.contains("| cost | 18 (14 to 19) | ≤ 20 | **≤ 12** |"));
+        assert!(!summary.contains("detail") && !summary.contains("no goal"), "{summary}");
+    }
 
     #[test]
     fn only_what_is_between_the_marks_changes() {
         let marks = Marks::of_engines(1000);
-        let Marks { begin, end } = &marks;
+        let Marks { begin, end, .. } = &marks;
         let page = format!("# Title\n{begin}\nold\n{end}\nbehind\n");
         assert_eq!(between_marks(&page, &marks, "new"), Some(format!("# Title\n{begin}\nnew\n{end}\nbehind\n")));
         assert_eq!(between_marks(&page, &Marks::of_report(), "new"), None);
