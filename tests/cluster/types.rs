@@ -126,7 +126,7 @@ async fn values_of_every_type_come_back_from_every_node_and_after_a_restart() {
 /// In the place of stored bytes: there are none, and null comes back.
 const NOTHING: &str = "nothing";
 
-/// Values of the columns of `app.every` that are no key, in their order: the JSON of `docs/json.md`, and the CQL bytes
+/// Values of the non-key columns of `app.every`, in order: the JSON of `docs/data-model.md`, and the CQL bytes
 /// that are stored. The n-th of each column are the n-th row; where a column has no more it is null.
 const VALUES: &[(&str, &[(&str, &str)])] = &[
     ("t_ascii", &[(r#""""#, ""), (r#""~""#, "7e"), (r#""\"\\\n""#, "225c0a")]),
