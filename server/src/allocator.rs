@@ -1,14 +1,12 @@
-//! The allocator of `trefoild`: mimalloc, with a shelf of free blocks for threads that every request passes ([`shelf`]), and told to keep
-//! what was freed for a second before the kernel gets it back.
+//! Tunes mimalloc, the allocator of `trefoild`, to keep freed memory for a second before returning it to the kernel.
 //!
-//! By itself it gives memory back within a hundredth of a second. A node frees large pieces all the time that it soon wants
-//! again: tables that have grown, memtables that were flushed, buffers of files. Memory that comes anew from the kernel is
-//! zeroed page by page, on a virtual machine by its host as well; writes took a sixteenth more of the processor for it.
-#![allow(unsafe_code, reason = "neither an allocator nor the option has a safe door; the proofs stand beside them")]
-
-pub mod shelf;
+//! The default is 10 ms. A node keeps freeing large buffers that it soon needs again (grown tables, flushed memtables,
+//! file buffers), and the kernel zeroes fresh memory page by page. That cost writes about 6 % more CPU.
+#![allow(unsafe_code, reason = "mimalloc has no safe API for its options")]
 
 use std::ffi::{c_int, c_long};
+
+pub use crate::compat::allocator::shelf;
 
 /// `mi_option_purge_delay`: its place among the options of mimalloc 2.
 const PURGE_DELAY: c_int = 15;

@@ -19,9 +19,9 @@ use trefoil::vfs::Vfs;
 use trefoil::vfs::memory::MemoryVfs;
 use trefoil_proto::v1::CallKind;
 
-use crate::birth::{BirthConfig, BirthError, Desk, InitialMember, enter};
+use crate::bootstrap::{BootstrapConfig, BootstrapError, BootstrapHandler, InitialMember, enter};
 use crate::metadata_log::{MetadataLog, RaftLog, Timing};
-use crate::peer_rpc::{CallError, PeerRpc};
+use crate::net::rpc::{CallError, PeerRpc};
 
 /// Longest wait for anything in a test.
 pub const PATIENCE: Duration = Duration::from_secs(20);
@@ -37,7 +37,7 @@ const FAST: Timing = Timing {
 /// Which desks stand where, which addresses are cut off, and how long everything is on its way.
 #[derive(Default)]
 pub struct Net {
-    desks: Mutex<BTreeMap<String, Arc<Desk>>>,
+    desks: Mutex<BTreeMap<String, Arc<BootstrapHandler>>>,
     cut: Mutex<BTreeSet<String>>,
     way: Mutex<Duration>,
 }
@@ -81,11 +81,11 @@ impl PeerRpc for Line {
             if let Some(at) = cut {
                 return Err(CallError::NotSent(format!("{at} is cut off")));
             }
-            let desk = self.net.desks.lock().get(address).cloned();
-            let desk = desk.ok_or_else(|| CallError::NotSent("connection refused".into()))?;
+            let handler = self.net.desks.lock().get(address).cloned();
+            let handler = handler.ok_or_else(|| CallError::NotSent("connection refused".into()))?;
             let asked = async {
                 self.net.travel().await;
-                let answer = desk.handle(kind, body).await;
+                let answer = handler.handle(kind, body).await;
                 self.net.travel().await;
                 answer
             };
@@ -97,7 +97,7 @@ impl PeerRpc for Line {
 
 /// One node: its configuration and its directory outlive its runs.
 pub struct Site {
-    pub config: BirthConfig,
+    pub config: BootstrapConfig,
     pub vfs: MemoryVfs,
     timing: Timing,
     net: Arc<Net>,
@@ -106,11 +106,11 @@ pub struct Site {
 
 impl Site {
     /// Runs the node until it knows who it is and has said so.
-    pub async fn start(&self) -> Result<Arc<RaftLog>, BirthError> {
-        let desk = Desk::new(self.config.clone());
-        self.net.desks.lock().insert(self.config.peer_address.clone(), Arc::clone(&desk));
+    pub async fn start(&self) -> Result<Arc<RaftLog>, BootstrapError> {
+        let handler = BootstrapHandler::new(self.config.clone());
+        self.net.desks.lock().insert(self.config.peer_address.clone(), Arc::clone(&handler));
         let rpc = Arc::new(Line { net: Arc::clone(&self.net), own: self.config.peer_address.clone() });
-        let entered = enter(&desk, Arc::new(self.vfs.clone()), Path::new("data"), rpc, self.timing).await;
+        let entered = enter(&handler, Arc::new(self.vfs.clone()), Path::new("data"), rpc, self.timing).await;
         match &entered {
             Ok(log) => *self.log.lock() = Some(Arc::clone(log)),
             Err(_) => drop(self.net.desks.lock().remove(&self.config.peer_address)),
@@ -154,7 +154,7 @@ impl Nodes {
             .map(|(name, number)| InitialMember { address: format!("n{number}"), zone: zone(name) })
             .collect();
         let site = |member: &InitialMember| {
-            let config = BirthConfig {
+            let config = BootstrapConfig {
                 cluster: "demo".into(),
                 vnode_bits: VnodeBits::new(4).unwrap(),
                 peer_address: member.address.clone(),

@@ -1,20 +1,29 @@
-//! A Trefoil node: every thread, socket and timer is here; what is decided is decided in the core (crate `trefoil`).
+//! A Trefoil node: the threads, sockets and timers around the core (crate `trefoil`), which makes the decisions.
+//!
+//! A module imports only from the layers below it. `tests/layering` checks that; `docs/architecture.md` explains it.
 //!
 //! ```text
-//!   service ─► coordinate ─► peers ─► other nodes
-//!                  ├──────► replica ─► trefoil::store
-//!                  └──────► hints ─► trefoil::hints ─► coordinate (back to whoever has missed a write)
-//!   metadata_log ─► peer_rpc ─► other nodes       birth: who this node is, before anything else
+//!   serve  dev  node  config                         composition
+//!   api::{grpc, http}                                front ends
+//!   admin                                            operations that the front ends share
+//!   jobs::{backup, restore, catch_up, verify, ..}    background work
+//!   cluster                                          handles that jobs share
+//!   coordinate                                       requests in flight
+//!   replication  archive                             state, without tasks of its own
+//!   replica  hints  peers  metadata_log  bootstrap   one node's storage and links
+//!   net                                              listen, dial, connection limits
+//!   clock  runtime  metrics  allocator  ..           the process
 //! ```
 
-mod alarms;
+mod admin;
 pub mod allocator;
-pub mod backup;
-pub mod birth;
-pub mod ceiling;
+mod api;
+mod archive;
+mod bootstrap;
 pub mod clock;
+mod cluster;
+mod compat;
 pub mod config;
-mod connections;
 pub mod coordinate;
 mod descriptors;
 pub mod dev;
@@ -22,24 +31,23 @@ pub mod foreground;
 #[cfg(test)]
 mod generated_page;
 pub mod hints;
-pub mod http;
 pub mod huge_pages;
 #[cfg(test)]
 mod in_process;
+mod jobs;
 pub mod metadata_log;
 pub mod metrics;
+mod net;
 pub mod node;
-pub mod peer_rpc;
 pub mod peers;
 pub mod priority;
 pub mod replica;
 pub mod replication;
-pub mod restore;
 pub mod runtime;
 pub mod serve;
-pub mod service;
 pub mod signal;
-mod timekeeper;
+
+pub use compat::{backup, birth, ceiling, http, peer_rpc, restore, service};
 
 #[cfg(test)]
 #[path = "../../tests/soak/mod.rs"]

@@ -11,7 +11,7 @@ use trefoil_server::dev::{self, DevOptions};
 use trefoil_server::serve::{self, StopWhen};
 
 #[global_allocator]
-static ALLOCATOR: allocator::shelf::Allocator = allocator::shelf::Allocator;
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// The server of Trefoil, a replicated wide-column store.
 #[derive(Parser)]

@@ -10,60 +10,62 @@
 //! opens last, and only with a store that has been recovered whole (B122) and the latest
 //! metadata that can be had · the store knows a table before a request can name it.
 
+mod address_book;
+mod backups;
+mod catch_up;
+mod client_port;
+mod clock_check;
+mod incarnation;
+mod peer_port;
+mod tasks;
+#[cfg(test)]
+mod tests;
+
 use std::io;
-use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use bytes::Bytes;
-use prost::Message;
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
-use tonic::Status;
-use tonic::service::Routes;
 use trefoil::commitlog::Position;
-use trefoil::metadata::{ClusterState, Epoch, encode_table};
+use trefoil::metadata::{ClusterState, encode_table};
 use trefoil::model::{Identity, Instant, NodeId, Stamp};
 use trefoil::snapshot::TableLabel;
 use trefoil::store::{Content, Store, StoreOptions, TableSpec};
 use trefoil::vfs::Vfs;
-use trefoil_proto::v1;
-use trefoil_proto::v1::CallKind as K;
 
-use crate::backup::{self, Archive, BackupSettings, States};
-use crate::birth::{self, BirthConfig, BirthError, Desk, InitialMember};
-use crate::ceiling::{CeilingFile, keep_raised};
+use crate::admin::Admin;
+use crate::archive::{Archive, BackupSettings, States};
+use crate::bootstrap::{self, BootstrapConfig, BootstrapError, BootstrapHandler, InitialMember};
 use crate::clock;
+use crate::cluster::Cluster;
 use crate::config::{Config, MemberConfig};
-use crate::connections;
 use crate::coordinate::{Admission, CounterTurns, Guardrails, Lane, LanePostman, Limits, Shared};
 use crate::foreground::Foreground;
 use crate::hints::{Ground, HintSettings, Hints};
+use crate::jobs;
+use crate::jobs::restore::task::{RestoreTasks, S3Buckets, TaskContext};
+use crate::jobs::timekeeping::{CeilingFile, Timekeeper, keep_raised};
 use crate::metadata_log::{MetadataLog, RaftLog, Timing};
-use crate::peers::{PeerEvents, PeerService, Peers, ReplyQueue};
+use crate::net::listen;
+use crate::peers::Peers;
 use crate::priority::Behind;
 use crate::replica::{CompactionSettings, Completion, Completions, Replica, ScrubSettings};
-use crate::replication::{self, HeardClocks, Intake, Peering, Replication, ReplicationSettings, greeting};
-use crate::restore;
-use crate::restore::share::{self, OfS3, Shares};
-use crate::runtime::{ThreadRuntime, accept_within};
-use crate::service;
-use crate::timekeeper::Timekeeper;
-use beginning::{Before, Begun};
+use crate::replication::{HeardClocks, Intake, Replication, ReplicationSettings, handshake};
+use crate::runtime::ThreadRuntime;
 use client_port::ClientPort;
+use incarnation::{Before, Begun};
+use peer_port::{PeerPort, serve_peers};
 use tasks::{Follower, run_lane, watch_peers};
 
 pub use address_book::AddressBook;
 
 /// How long a clean stop waits for what is under way.
 const STOP_PATIENCE: Duration = Duration::from_secs(10);
-
-/// Connections that wait to be accepted.
-const BACKLOG: u32 = 1_024;
 
 /// How often it is looked whether a node that stops is done.
 const LOOK: Duration = Duration::from_millis(10);
@@ -77,7 +79,7 @@ pub struct NodeSettings {
     /// Where clients connect, `host:port`.
     pub client_address: String,
     /// Who this node is to be.
-    pub birth: BirthConfig,
+    pub birth: BootstrapConfig,
     /// Files and memory.
     pub store: StoreOptions,
     /// How its files are compacted.
@@ -109,7 +111,7 @@ impl NodeSettings {
             data_directory: config.node.data_dir.clone(),
             peer_address: config.node.peer_address.to_string(),
             client_address: config.node.client_address.to_string(),
-            birth: BirthConfig {
+            birth: BootstrapConfig {
                 cluster: config.cluster.name.clone(),
                 vnode_bits: config.cluster.vnodes,
                 peer_address: config.node.peer_address.to_string(),
@@ -146,7 +148,7 @@ pub enum StartError {
     },
     /// The node could not find out who it is.
     #[error(transparent)]
-    Birth(#[from] BirthError),
+    Birth(#[from] BootstrapError),
     /// The data directory could not be opened.
     #[error(transparent)]
     Core(#[from] trefoil::Error),
@@ -161,7 +163,7 @@ pub enum StartError {
 /// A running node.
 pub struct Node {
     shared: Arc<Shared>,
-    shares: Arc<Shares>,
+    restore_tasks: Arc<RestoreTasks>,
     log: Arc<RaftLog>,
     lanes: Vec<Arc<Lane>>,
     runtimes: Vec<ThreadRuntime>,
@@ -172,36 +174,6 @@ pub struct Node {
     tasks: Vec<JoinHandle<()>>,
 }
 
-/// The part of a node that peers can reach from the first moment on.
-struct Door {
-    desk: Arc<Desk>,
-    replicating: Handle,
-    heard: OnceLock<Arc<HeardClocks>>,
-    lanes: OnceLock<Vec<Arc<Lane>>>,
-    control: OnceLock<Arc<service::Control>>,
-}
-
-impl Door {
-    fn new(desk: Arc<Desk>, replicating: Handle) -> Door {
-        Door { desk, replicating, heard: OnceLock::new(), lanes: OnceLock::new(), control: OnceLock::new() }
-    }
-
-    /// Who starts is told what there is to tell by now.
-    fn answer_greeting(&self, from: NodeId, body: Bytes) -> Result<Bytes, Status> {
-        match (self.control.get(), self.heard.get()) {
-            (Some(control), _) => control.answer_greeting(from, body),
-            (None, Some(heard)) => Ok(greeting::answer_while_starting(heard, from).encode_to_vec().into()),
-            (None, None) => Err(Status::unavailable("this node is starting")),
-        }
-    }
-}
-
-/// The door as one lane's peer port sees it.
-struct LaneDoor {
-    lane: usize,
-    door: Arc<Door>,
-}
-
 impl Node {
     /// Starts a node and returns once it serves. Before a cluster is born that can take as long as the other initial
     /// members need to appear.
@@ -209,22 +181,28 @@ impl Node {
         let peer_listener = listen("node.peer_address", &settings.peer_address)?;
         let client_port = claim("node.client_address", &settings.client_address)?;
         let replicating = ThreadRuntime::start_behind("replication", Behind::Short).map_err(StartError::Thread)?;
-        let door = Arc::new(Door::new(Desk::new(settings.birth.clone()), replicating.handle().clone()));
+        let peer_port =
+            Arc::new(PeerPort::new(BootstrapHandler::new(settings.birth.clone()), replicating.handle().clone()));
         let runtimes = start_runtimes(settings.lanes)?;
         let (stop_peers, clients) = (watch::channel(false).0, ClientPort::default());
-        let mut tasks = vec![serve_peers(peer_listener, &runtimes, &door, &stop_peers)];
-        let rpc = Arc::new(AddressBook::new(door.desk.clone()));
+        let mut tasks = vec![serve_peers(peer_listener, &runtimes, &peer_port, &stop_peers)];
+        let rpc = Arc::new(AddressBook::new(peer_port.bootstrap.clone()));
         let heard = Arc::new(HeardClocks::open(vfs.clone(), &settings.data_directory)?);
-        let _ = door.heard.set(heard.clone()); // Set once, and early: voters need a handshake before they vote.
-        let log =
-            birth::enter_unchecked(&door.desk, vfs.clone(), &settings.data_directory, rpc.clone(), Timing::default());
+        let _ = peer_port.heard.set(heard.clone()); // Set once, and early: voters need a handshake before they vote.
+        let log = bootstrap::enter_unchecked(
+            &peer_port.bootstrap,
+            vfs.clone(),
+            &settings.data_directory,
+            rpc.clone(),
+            Timing::default(),
+        );
         let log = log.await?;
         let ceiling = Arc::new(CeilingFile::new(vfs.clone(), &settings.data_directory));
-        greeting::learn_metadata(&*rpc, &*log, &heard, ceiling.read()?, settings.replication.without_others).await?;
+        handshake::learn_metadata(&*rpc, &*log, &heard, ceiling.read()?, settings.replication.without_others).await?;
         let state = log.state();
         let identity = Identity { cluster: state.cluster(), node: log.me(), vnode_bits: state.ring().vnode_bits() };
         let store = open_store(vfs.clone(), &settings, identity, &state).await?;
-        let timekeeper = right_time::start_clock(&*rpc, state.ring(), identity.node, &ceiling).await?;
+        let timekeeper = clock_check::start_clock(&*rpc, state.ring(), identity.node, &ceiling).await?;
         let before = Before { identity, store: &store, ceiling: &ceiling, heard };
         let Begun { naming, incarnation, replication } = before.begin(&*rpc, &state, &settings.replication).await?;
         let foreground = Arc::new(Foreground::new(runtimes.iter().map(|runtime| runtime.handle().clone()).collect()));
@@ -250,29 +228,26 @@ impl Node {
             incarnation,
         });
         let lanes: Vec<Arc<Lane>> = (0..settings.lanes).map(|number| Lane::new(number, shared.clone())).collect();
-        let peering = peering(&shared, &lanes, &rpc, &log, &foreground, receivers.pop());
+        let cluster = cluster(&shared, &lanes, &rpc, &log, &foreground, receivers.pop());
         for ((lane, runtime), receiver) in lanes.iter().zip(&runtimes).zip(receivers) {
             tasks.extend(run_lane(lane, runtime, receiver));
         }
-        let shares = shares(&vfs, &settings, &shared, foreground);
-        let crew = backups::crew(&vfs, &settings, &shared, &rpc, (&lanes, &runtimes))?;
+        let restore_tasks = restore_tasks(&vfs, &settings, &shared, foreground);
+        let backups = backups::context(&vfs, &settings, &shared, &rpc, (&lanes, &runtimes))?;
         let postman = Arc::new(LanePostman::new(lanes.clone()));
         let directory = settings.data_directory.join("hints");
         shared.hints.start(Ground { vfs, directory, owner: identity, postman }).map_err(StartError::Thread)?;
-        let control =
-            service::Control::new(shared.clone(), log.clone(), rpc, shares.clone(), crew.clone(), peering.clone());
-        let control = Arc::new(control);
-        let _ = door.lanes.set(lanes.clone()); // Both are set once, here.
-        let _ = door.control.set(control.clone());
-        let mut node = Node { shared, shares, log, lanes, runtimes, replicating, clients, stop_peers, tasks };
-        node.keep_up(ceiling, timekeeper, peering);
-        node.tasks.push(tokio::spawn(restore::run(control.clone())));
-        node.tasks.push(tokio::spawn(service::compare_lost(control.clone(), settings.replication.closed_behind)));
+        let admin = Arc::new(Admin::with(cluster.clone(), restore_tasks.clone(), backups.clone()));
+        let _ = peer_port.lanes.set(lanes.clone()); // Both are set once, here.
+        let _ = peer_port.admin.set(admin.clone());
+        let mut node = Node { shared, restore_tasks, log, lanes, runtimes, replicating, clients, stop_peers, tasks };
+        node.keep_up(ceiling, timekeeper, cluster);
+        node.tasks.push(tokio::spawn(jobs::restore::run(admin.restores.clone())));
+        let closed_behind = settings.replication.closed_behind;
+        node.tasks.push(tokio::spawn(jobs::verify::compare_lost(admin.verifier.clone(), closed_behind)));
         node.catch_up().await;
-        if let Some(crew) = crew {
-            backup::run(&crew);
-        }
-        node.serve_clients(open(client_port, "node.client_address", &settings.client_address)?, &control);
+        backups.iter().for_each(jobs::backup::run);
+        node.serve_clients(open(client_port, "node.client_address", &settings.client_address)?, &admin);
         Ok(node)
     }
 
@@ -282,14 +257,14 @@ impl Node {
     }
 
     /// The tasks that follow the metadata, the peers and the clock.
-    fn keep_up(&mut self, ceiling: Arc<CeilingFile>, timekeeper: Timekeeper, peering: Arc<Peering>) {
+    fn keep_up(&mut self, ceiling: Arc<CeilingFile>, timekeeper: Timekeeper, cluster: Arc<Cluster>) {
         let runtimes = self.runtimes.iter().map(|runtime| runtime.handle().clone()).collect();
         let follower = Follower::new(self.shared.clone(), self.log.clone(), self.lanes.clone(), runtimes);
         self.tasks.push(tokio::spawn(follower.run()));
         self.tasks.push(tokio::spawn(watch_peers(self.shared.clone(), self.log.clone())));
         self.tasks.push(tokio::spawn(timekeeper.run(self.shared.clone())));
         self.tasks.push(tokio::spawn(keep_raised(ceiling, self.shared.clone())));
-        self.tasks.push(self.replicating.handle().spawn(replication::run(peering)));
+        self.tasks.push(self.replicating.handle().spawn(jobs::catch_up::run(cluster)));
     }
 
     /// Stops taking requests, finishes what is under way, writes memtables to files and ends all threads.
@@ -310,9 +285,10 @@ impl Node {
         self.log.shutdown().await;
         // Whoever has not acknowledged by now may have to get it later.
         self.lanes.iter().for_each(|lane| lane.give_up_writes());
-        let (replica, hints, shares) = (self.shared.replica.clone(), self.shared.hints.clone(), self.shares.clone());
+        let (replica, hints, restore_tasks) =
+            (self.shared.replica.clone(), self.shared.hints.clone(), self.restore_tasks.clone());
         let stopped = tokio::task::spawn_blocking(move || {
-            shares.stop();
+            restore_tasks.stop();
             hints.stop();
             replica.stop()
         });
@@ -341,60 +317,30 @@ fn listen(setting: &'static str, address: &str) -> Result<TcpListener, StartErro
     open(claim(setting, address)?, setting, address)
 }
 
-/// Takes a port without opening it: a port that is taken is found at once, and nobody can connect before it is opened.
 fn claim(setting: &'static str, address: &str) -> Result<TcpSocket, StartError> {
-    let claim = || {
-        let address: SocketAddr = address.parse().map_err(io::Error::other)?;
-        let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
-        // Connections of the run before may still be closing.
-        socket.set_reuseaddr(true)?;
-        socket.bind(address)?;
-        Ok(socket)
-    };
-    claim().map_err(|source| StartError::Listen { setting, address: address.to_owned(), source })
+    listen::bind(address).map_err(|source| StartError::Listen { setting, address: address.to_owned(), source })
 }
 
 fn open(port: TcpSocket, setting: &'static str, address: &str) -> Result<TcpListener, StartError> {
-    port.listen(BACKLOG).map_err(|source| StartError::Listen { setting, address: address.to_owned(), source })
+    listen::open(port).map_err(|source| StartError::Listen { setting, address: address.to_owned(), source })
 }
 
 fn start_runtimes(lanes: usize) -> Result<Vec<ThreadRuntime>, StartError> {
     (0..lanes).map(ThreadRuntime::start_lane).collect::<Result<_, _>>().map_err(StartError::Thread)
 }
 
-fn serve_peers(
-    listener: TcpListener,
-    runtimes: &[ThreadRuntime],
-    door: &Arc<Door>,
-    stop: &watch::Sender<bool>,
-) -> JoinHandle<()> {
-    let mut sockets = Vec::new();
-    for (lane, runtime) in runtimes.iter().enumerate() {
-        let (sender, receiver) = mpsc::unbounded_channel();
-        let events = Arc::new(LaneDoor { lane, door: door.clone() });
-        let peers = Arc::new(PeerService::new(events, stop.subscribe()));
-        let transfer = v1::peer_transfer_server::PeerTransferServer::from_arc(peers.clone());
-        let service = v1::peer_server::PeerServer::from_arc(peers)
-            .max_decoding_message_size(trefoil_proto::MESSAGE_BYTES_MAX)
-            .max_encoding_message_size(trefoil_proto::MESSAGE_BYTES_MAX);
-        runtime.serve_counted(Routes::new(service).add_service(transfer), receiver, stop.subscribe());
-        sockets.push(sender);
-    }
-    tokio::spawn(accept_within(&connections::PEER, listener, sockets))
-}
-
 /// What replicas need to ask each other and to log what they get. `found`: where that completes, behind the lanes.
-fn peering(
+fn cluster(
     shared: &Arc<Shared>,
     lanes: &[Arc<Lane>],
     rpc: &Arc<AddressBook>,
     log: &Arc<RaftLog>,
     foreground: &Arc<Foreground>,
     found: Option<mpsc::UnboundedReceiver<Vec<Completion>>>,
-) -> Arc<Peering> {
+) -> Arc<Cluster> {
     // There is one more than lanes, so it is always there.
     let found = found.unwrap_or_else(|| mpsc::unbounded_channel().1);
-    Arc::new(Peering {
+    Arc::new(Cluster {
         shared: shared.clone(),
         lane: lanes[0].clone(),
         rpc: rpc.clone(),
@@ -405,14 +351,19 @@ fn peering(
 }
 
 /// What loads this node's shares of restores.
-fn shares(vfs: &Arc<dyn Vfs>, settings: &NodeSettings, shared: &Shared, foreground: Arc<Foreground>) -> Arc<Shares> {
-    Arc::new(Shares::new(share::Ground {
+fn restore_tasks(
+    vfs: &Arc<dyn Vfs>,
+    settings: &NodeSettings,
+    shared: &Shared,
+    foreground: Arc<Foreground>,
+) -> Arc<RestoreTasks> {
+    Arc::new(RestoreTasks::new(TaskContext {
         vfs: vfs.clone(),
         directory: settings.data_directory.join("restore"),
         store: shared.replica.store().clone(),
         node: shared.identity.node,
         runtime: Handle::current(),
-        buckets: Arc::new(OfS3),
+        buckets: Arc::new(S3Buckets),
         foreground,
     }))
 }
@@ -508,69 +459,3 @@ fn start_replica(
     let started = Replica::start_with_clock(store, lanes, compaction, scrub, replication.clone(), timekeeper.trusted());
     started.map(Arc::new).map_err(StartError::Thread)
 }
-
-#[tonic::async_trait]
-impl PeerEvents for LaneDoor {
-    fn operations(&self, peer: NodeId, operations: Vec<v1::PeerOperation>, replies: &ReplyQueue) {
-        // A link is refused before the lanes stand, so there is always one here.
-        if let Some(lane) = self.door.lanes.get().and_then(|lanes| lanes.get(self.lane)) {
-            lane.serve(peer, operations, replies);
-        }
-    }
-
-    fn told(&self, peer: NodeId, epoch: Epoch) {
-        if let Some(lane) = self.door.lanes.get().and_then(|lanes| lanes.get(self.lane)) {
-            lane.shared().peers.told(peer, epoch);
-        }
-    }
-
-    fn reported(&self, peer: NodeId, report: Bytes) {
-        if let Some(lane) = self.door.lanes.get().and_then(|lanes| lanes.get(self.lane)) {
-            // A lane has no milliseconds for this. One thread keeps the order.
-            let replication = lane.shared().replication.clone();
-            self.door.replicating.spawn(async move { replication.on_report(peer, report).await });
-        }
-    }
-
-    async fn call(&self, kind: v1::CallKind, from: NodeId, body: Bytes) -> Result<Bytes, Status> {
-        if kind == K::Greet {
-            return self.door.answer_greeting(from, body);
-        }
-        let is_own =
-            matches!(kind, K::Report | K::Flush | K::Snapshot | K::Compaction | K::Hints | K::Digests | K::Replication)
-                || matches!(kind, K::Restore | K::Backup | K::Rebuild);
-        let own = if is_own { self.door.control.get() } else { None };
-        match own {
-            Some(control) => control.answer(kind, body).await,
-            None if kind == K::Report => Ok(right_time::report_while_starting()),
-            None => self.door.desk.handle(kind, body).await.map_err(Status::from),
-        }
-    }
-
-    fn hello(&self) -> Result<v1::Hello, Status> {
-        let lanes = self.door.lanes.get().ok_or_else(|| Status::unavailable("this node is starting"))?;
-        Ok(lanes[self.lane].shared().hello())
-    }
-
-    fn state_hash(&self) -> Option<v1::StateHash> {
-        self.door.lanes.get()?[self.lane].shared().peers.agreement().own()
-    }
-
-    fn cluster(&self) -> Option<uuid::Uuid> {
-        self.door.desk.log().map(|log| log.state().cluster())
-    }
-
-    fn is_member(&self, node: NodeId) -> bool {
-        self.door.desk.log().is_some_and(|log| log.state().ring().node(node).is_some())
-    }
-}
-
-mod address_book;
-mod backups;
-mod beginning;
-mod catch_up;
-mod client_port;
-mod right_time;
-mod tasks;
-#[cfg(test)]
-mod tests;

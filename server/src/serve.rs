@@ -18,13 +18,15 @@ use trefoil::snapshot::TableLabel;
 use trefoil::vfs::cached::CachedVfs;
 use trefoil::vfs::disk::DiskVfs;
 
+use crate::admin::{alarms, metrics};
+use crate::api::http::{self, Condition, Health, Trouble};
 use crate::config::{Config, ConfigError, LogConfig, LogFormat};
 use crate::coordinate::Shared;
 use crate::descriptors::Budget;
-use crate::http::{self, Condition, Health, Trouble};
+use crate::huge_pages;
+use crate::net::connections;
 use crate::node::{Node, NodeSettings, StartError};
 use crate::signal::StopSignals;
-use crate::{alarms, connections, huge_pages, metrics};
 
 /// Threads of the runtime that everything but the data path runs on.
 const CONTROL_THREADS: usize = 2;

@@ -11,7 +11,7 @@ use super::Problem;
 use super::section::Section;
 use super::settings::{Number, number};
 use super::write::{line, quoted};
-use crate::backup::{BackupSettings, Bucket};
+use crate::archive::{BackupSettings, Bucket};
 
 const LOG_EVERY_S: Number = number(
     "log_every_s",

@@ -28,7 +28,7 @@ use trefoil::model::VnodeBits;
 use trefoil::ring::Zone;
 use trefoil::store::{BeforeDrop, SnapshotOptions, StoreOptions};
 
-use crate::backup::BackupSettings;
+use crate::archive::BackupSettings;
 use crate::coordinate::{Admission, Guardrails, Limits};
 use crate::hints::HintSettings;
 use crate::replica::{CompactionSettings, ScrubSettings};

@@ -23,6 +23,7 @@ use trefoil_proto::v1::error_detail::Kind;
 use super::Place;
 use super::pipe::ANSWER_BYTES_MAX;
 use crate::metrics;
+pub use crate::metrics::labels::Guardrail;
 
 /// Most bytes of a partition key in an error. A gRPC status travels in HTTP headers, which clients limit to 8 KiB.
 const KEY_SHOWN_BYTES_MAX: usize = 256;
@@ -64,55 +65,6 @@ pub struct Guardrails {
     pub tables_per_keyspace_max: u64,
     /// A table of more columns is not made.
     pub columns_max: u64,
-}
-
-/// What is limited, by the name of its settings.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Guardrail {
-    /// A value.
-    Value,
-    /// A row.
-    Row,
-    /// A partition or clustering key.
-    Key,
-    /// Tombstones met by a page.
-    Tombstones,
-    /// Clustering ranges of a read.
-    Ranges,
-    /// A batch.
-    Batch,
-    /// Tables.
-    Tables,
-    /// Columns of a table.
-    Columns,
-}
-
-impl Guardrail {
-    /// All of them.
-    pub const ALL: [Guardrail; 8] = [
-        Guardrail::Value,
-        Guardrail::Row,
-        Guardrail::Key,
-        Guardrail::Tombstones,
-        Guardrail::Ranges,
-        Guardrail::Batch,
-        Guardrail::Tables,
-        Guardrail::Columns,
-    ];
-
-    /// The word in metrics.
-    pub fn name(self) -> &'static str {
-        match self {
-            Guardrail::Value => "value",
-            Guardrail::Row => "row",
-            Guardrail::Key => "key",
-            Guardrail::Tombstones => "tombstones",
-            Guardrail::Ranges => "ranges",
-            Guardrail::Batch => "batch",
-            Guardrail::Tables => "tables",
-            Guardrail::Columns => "columns",
-        }
-    }
 }
 
 /// What is told of one request.

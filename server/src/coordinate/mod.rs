@@ -52,7 +52,7 @@ use trefoil_proto::convert::schema;
 use trefoil_proto::v1;
 use trefoil_proto::v1::pipe_operation::Op as Operation;
 
-use crate::backup::Archive;
+use crate::archive::Archive;
 use crate::clock;
 use crate::hints::Hints;
 use crate::peers::{self, Link, LinkEvents, Peers};

@@ -8,13 +8,13 @@ use tokio::sync::oneshot;
 use trefoil::model::{Instant, ReadCost};
 use trefoil_proto::v1;
 use trefoil_proto::v1::pipe_answer::Result as Answer;
-use trefoil_proto::v1::pipe_operation::Op as Operation;
 
 use super::Lane;
 use super::admission::Permit;
 use super::pipe::AnswerQueue;
 use crate::clock;
 use crate::metrics;
+pub use crate::metrics::labels::Kind;
 use crate::peers::ReplyQueue;
 
 /// Bytes of the name that a request has in logs.
@@ -22,41 +22,6 @@ const REQUEST_ID_BYTES_MAX: usize = 64;
 
 /// Requests that take longer are logged.
 const SLOW_US: u64 = 500_000;
-
-/// What a request does, for metrics and logs.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
-    /// A mutation of one partition.
-    Mutate,
-    /// A batch.
-    Batch,
-    /// One page.
-    Read,
-    /// Additions to counters.
-    Increment,
-}
-
-impl Kind {
-    /// That of an operation.
-    pub fn of(operation: &Operation) -> Kind {
-        match operation {
-            Operation::Mutate(_) => Kind::Mutate,
-            Operation::Batch(_) => Kind::Batch,
-            Operation::Read(_) => Kind::Read,
-            Operation::Increment(_) => Kind::Increment,
-        }
-    }
-
-    /// The word in metrics and logs.
-    pub fn name(self) -> &'static str {
-        match self {
-            Kind::Mutate => "mutate",
-            Kind::Batch => "batch",
-            Kind::Read => "read",
-            Kind::Increment => "increment",
-        }
-    }
-}
 
 /// Where an answer goes.
 pub enum Reply {

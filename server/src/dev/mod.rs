@@ -32,7 +32,7 @@ use tokio::time::Instant;
 use child::{Child, Ended};
 use shape::{Place, Shape};
 
-use crate::http;
+use crate::api::http;
 use crate::signal::StopSignals;
 
 /// The client port of the first node, and the default endpoint of `trefoil`.

@@ -14,7 +14,7 @@ use crate::clock::{self, TrustedClock};
 const WINDOW_HINTS: usize = 256;
 const WINDOW_BYTES: usize = 4 << 20;
 
-/// Pauses after a refusal.
+/// Backoff after a refusal.
 const PAUSE_US: (u64, u64) = (50_000, 5_000_000);
 
 /// The longest rest of a node between two windows of hints: a node that is always busy gets a thousand in a second all the same.

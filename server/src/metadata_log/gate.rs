@@ -21,7 +21,7 @@ use super::recovery::{Answer, Permit, Recovery, Standing};
 use super::types::{Raft, Vote, VoterId};
 use super::wire::Wire;
 use super::{Timing, pull};
-use crate::peer_rpc::CallError;
+use crate::net::rpc::CallError;
 
 /// How long a voter may take to answer a probe.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);

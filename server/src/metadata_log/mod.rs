@@ -25,7 +25,7 @@ use trefoil::metadata::{Applied, ClusterState, Entry, Epoch, Refusal};
 use trefoil::model::NodeId;
 use trefoil_proto::v1::CallKind;
 
-use crate::peer_rpc::CallError;
+use crate::net::rpc::CallError;
 
 mod files;
 #[doc(hidden)]

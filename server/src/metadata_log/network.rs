@@ -13,7 +13,7 @@ use trefoil_proto::v1::CallKind;
 
 use super::types::{Snapshot, Types, Vote, VoterId};
 use super::wire::{SnapshotMessage, Wire};
-use crate::peer_rpc::{CallError, PeerRpc};
+use crate::net::rpc::{CallError, PeerRpc};
 
 /// Makes a [`Voter`] for each target.
 pub(super) struct Network(pub(super) Arc<dyn PeerRpc>);

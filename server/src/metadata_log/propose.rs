@@ -17,7 +17,7 @@ use trefoil_proto::v1::CallKind;
 use super::raft_log::RaftLog;
 use super::types::Proposal;
 use super::{ENTRY_BYTES_MAX, ProposeError, Proposed};
-use crate::peer_rpc::CallError;
+use crate::net::rpc::CallError;
 
 /// Between two rounds over the voters.
 const ROUND_PAUSE: Duration = Duration::from_millis(50);

@@ -14,7 +14,7 @@ use trefoil_proto::v1::CallKind;
 
 use super::files::{Files, Position};
 use super::held::{Held, News};
-use crate::peer_rpc::PeerRpc;
+use crate::net::rpc::PeerRpc;
 
 /// How long a peer may take to answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);

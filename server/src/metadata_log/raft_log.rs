@@ -27,7 +27,7 @@ use super::recovery::Standing;
 use super::types::{Raft, Types, Vote, VoterId};
 use super::wire::{SnapshotMessage, Wire};
 use super::{MetadataLog, ProposeError, Proposed, Timing, propose, pull, voters};
-use crate::peer_rpc::{CallError, PeerRpc};
+use crate::net::rpc::{CallError, PeerRpc};
 
 /// The node that decides the birth of a cluster: the first of the initial members.
 const FOUNDER: NodeId = NodeId(1);

@@ -15,9 +15,9 @@ pub(super) struct Buckets {
 }
 
 /// What histograms of one name are about.
-pub(super) struct About {
-    pub(super) name: &'static str,
-    pub(super) help: &'static str,
+pub(crate) struct About {
+    pub(crate) name: &'static str,
+    pub(crate) help: &'static str,
     /// So many of what is counted are one of what is shown.
     pub(super) unit: f64,
 }

@@ -8,29 +8,29 @@ use futures_util::future::BoxFuture;
 use trefoil::model::NodeId;
 use trefoil_proto::v1;
 
-use crate::birth::Desk;
+use crate::bootstrap::BootstrapHandler;
 use crate::metadata_log::MetadataLog;
-use crate::peer_rpc::{CallError, PeerRpc};
+use crate::net::rpc::{CallError, PeerRpc};
 use crate::peers::{Caller, PeerClient};
 
 /// Single questions by node number, with the addresses of the present members.
 pub struct AddressBook {
     client: PeerClient,
-    desk: Arc<Desk>,
+    handler: Arc<BootstrapHandler>,
 }
 
 impl AddressBook {
-    pub(super) fn new(desk: Arc<Desk>) -> AddressBook {
-        AddressBook { client: PeerClient::default(), desk }
+    pub(super) fn new(handler: Arc<BootstrapHandler>) -> AddressBook {
+        AddressBook { client: PeerClient::default(), handler }
     }
 
     fn caller(&self) -> Caller {
-        let Some(log) = self.desk.log() else { return Caller::default() };
+        let Some(log) = self.handler.log() else { return Caller::default() };
         Caller { cluster: Bytes::copy_from_slice(log.state().cluster().as_bytes()), node: log.me().0 }
     }
 
     fn address(&self, node: NodeId) -> Option<String> {
-        self.desk.log()?.state().ring().node(node).map(|node| node.peer_address.clone())
+        self.handler.log()?.state().ring().node(node).map(|node| node.peer_address.clone())
     }
 }
 

@@ -6,9 +6,9 @@ use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 
 use super::Node;
-use crate::connections;
-use crate::runtime::accept_within;
-use crate::service::{self, Control, HealthService};
+use crate::admin::Admin;
+use crate::api::grpc::{self, HealthService};
+use crate::net::{connections, listen};
 
 /// What ends the service to clients.
 #[derive(Default)]
@@ -26,16 +26,16 @@ impl ClientPort {
 }
 
 impl Node {
-    pub(super) fn serve_clients(&mut self, listener: TcpListener, control: &Arc<Control>) {
+    pub(super) fn serve_clients(&mut self, listener: TcpListener, admin: &Arc<Admin>) {
         let ClientPort { stop, health } = &self.clients;
         let mut sockets = Vec::new();
         for (lane, runtime) in self.lanes.iter().zip(&self.runtimes) {
             let (sender, receiver) = mpsc::unbounded_channel();
-            let routes = service::routes(lane.clone(), control.clone(), health.clone());
-            runtime.serve_counted(routes, receiver, stop.subscribe());
+            let routes = grpc::routes(lane.clone(), admin.clone(), health.clone());
+            listen::serve(runtime, routes, receiver, stop.subscribe());
             sockets.push(sender);
         }
         self.tasks.push(tokio::spawn(health.clone().follow(self.shared.clone())));
-        self.tasks.push(tokio::spawn(accept_within(&connections::CLIENT, listener, sockets)));
+        self.tasks.push(tokio::spawn(listen::accept_within(&connections::CLIENT, listener, sockets)));
     }
 }

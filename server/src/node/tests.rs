@@ -21,7 +21,12 @@ use trefoil_proto::v1::peer_server::Peer;
 use trefoil_proto::v1::pipe_answer::Result as Answer;
 use trefoil_proto::v1::pipe_operation::Op;
 
+use bytes::Bytes;
+use tonic::Status;
+use trefoil_proto::v1;
+
 use super::*;
+use crate::peers::PeerService;
 
 mod backup;
 
@@ -46,7 +51,7 @@ async fn cluster_with(
         data_directory: "data".into(),
         peer_address: addresses[at].clone(),
         client_address: addresses[at + 3].clone(),
-        birth: BirthConfig {
+        birth: BootstrapConfig {
             cluster: "demo".into(),
             vnode_bits: VnodeBits::new(4).unwrap(),
             peer_address: addresses[at].clone(),
@@ -164,7 +169,7 @@ async fn write_on(address: String, written: Arc<AtomicU64>, end: Arc<AtomicBool>
 #[tokio::test]
 async fn a_node_that_starts_hears_no_other_cluster() {
     let member = InitialMember { address: "own:1".into(), zone: Zone { region: "eu".into(), name: "a".into() } };
-    let config = BirthConfig {
+    let config = BootstrapConfig {
         cluster: "demo".into(),
         vnode_bits: VnodeBits::new(4).unwrap(),
         peer_address: member.address.clone(),
@@ -172,11 +177,11 @@ async fn a_node_that_starts_hears_no_other_cluster() {
         zone: member.zone.clone(),
         initial_members: vec![member],
     };
-    let (desk, vfs, data) = (Desk::new(config), MemoryVfs::new(), std::path::Path::new("data"));
+    let (desk, vfs, data) = (BootstrapHandler::new(config), MemoryVfs::new(), std::path::Path::new("data"));
     vfs.create_dir(data).unwrap();
     let rpc = Arc::new(AddressBook::new(desk.clone()));
     let log = birth::enter(&desk, Arc::new(vfs), data, rpc, Timing::default()).await.unwrap();
-    let events = Arc::new(LaneDoor { lane: 0, door: Arc::new(Door::new(desk, Handle::current())) });
+    let events = Arc::new(peer_port::LanePort { lane: 0, port: Arc::new(PeerPort::new(desk, Handle::current())) });
     assert!(events.hello().is_err(), "it does not serve yet");
     let (_stop, stopped) = watch::channel(false);
     let port = PeerService::new(events, stopped);

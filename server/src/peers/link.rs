@@ -16,10 +16,11 @@ use trefoil::model::NodeId;
 use trefoil_proto::v1;
 use trefoil_proto::v1::peer_client::PeerClient as Stub;
 
+use super::heartbeat::{Heartbeats, in_step};
 use super::parts::Reassembly;
-use super::pulse::{Pulse, in_step};
 use super::queue::{Outbox, Outgoing, Refused};
 use super::{Peers, epoch_from_proto, rpc, serve};
+use crate::net::dial;
 
 /// Time from the call to the other side's hello.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -46,13 +47,13 @@ pub struct Link {
 /// The present connection.
 struct Open {
     outbox: Arc<Outbox>,
-    pulse: Arc<Pulse>,
+    heartbeats: Arc<Heartbeats>,
 }
 
 /// A connection that was made, as it is received from.
 struct Receiving {
     id: LinkId,
-    pulse: Arc<Pulse>,
+    heartbeats: Arc<Heartbeats>,
     replies: Streaming<v1::PeerMessage>,
 }
 
@@ -108,7 +109,7 @@ impl Link {
     /// Says that this node is there, and its epoch.
     pub fn ping(&self, epoch: Option<v1::Epoch>) {
         if let Some(open) = &*self.open.lock() {
-            open.outbox.ping(open.pulse.beat(epoch));
+            open.outbox.ping(open.heartbeats.beat(epoch));
         }
     }
 }
@@ -139,7 +140,7 @@ pub async fn run_link(link: Arc<Link>, peers: Arc<Peers>, events: Arc<dyn LinkEv
 }
 
 async fn connect(link: &Link, peers: &Peers, events: &dyn LinkEvents) -> Result<Receiving, String> {
-    let channel: Channel = rpc::endpoint(&link.address)?.connect().await.map_err(|error| chain(&error))?;
+    let channel: Channel = dial::endpoint(&link.address)?.connect().await.map_err(|error| chain(&error))?;
     let outbox = Arc::new(Outbox::default());
     let hello =
         v1::PeerMessage { hello: Some(events.hello()), accepts_reply_parts: true, ..v1::PeerMessage::default() };
@@ -160,13 +161,13 @@ async fn connect(link: &Link, peers: &Peers, events: &dyn LinkEvents) -> Result<
     if hello.node_id != link.node.0 {
         return Err(format!("{} is node {}, not {}", link.address, hello.node_id, link.node.0));
     }
-    let pulse = Arc::new(Pulse::new());
-    *link.open.lock() = Some(Open { outbox, pulse: pulse.clone() });
+    let heartbeats = Arc::new(Heartbeats::new());
+    *link.open.lock() = Some(Open { outbox, heartbeats: heartbeats.clone() });
     let id = peers.connected(link.node);
     if let Some(epoch) = hello.epoch {
         peers.told(link.node, epoch_from_proto(&epoch));
     }
-    Ok(Receiving { id, pulse, replies })
+    Ok(Receiving { id, heartbeats, replies })
 }
 
 /// Hands on what comes until the stream ends, and says why it did.
@@ -174,7 +175,7 @@ async fn receive(
     link: &Link,
     peers: &Peers,
     events: &dyn LinkEvents,
-    Receiving { id, pulse, mut replies }: Receiving,
+    Receiving { id, heartbeats, mut replies }: Receiving,
 ) -> String {
     let (mut looks, mut pings) = (in_step(LOOK), in_step(PING_INTERVAL));
     let mut large_reply = Reassembly::default();
@@ -204,7 +205,7 @@ async fn receive(
                 }
                 if let Some(ping) = message.ping {
                     peers.heard_clock(link.node, &ping);
-                    peers.heartbeat(link.node, id, pulse.heard(&ping));
+                    peers.heartbeat(link.node, id, heartbeats.heard(&ping));
                     if let Some(epoch) = ping.epoch {
                         peers.told(link.node, epoch_from_proto(&epoch));
                     }

@@ -10,9 +10,9 @@
 
 mod agreement;
 mod clocks;
+mod heartbeat;
 mod link;
 mod parts;
-mod pulse;
 mod queue;
 mod rpc;
 mod serve;

@@ -1,49 +1,17 @@
-//! Single questions to other nodes, and the settings of every channel between nodes.
+//! Single questions to other nodes.
 
 use std::collections::HashMap;
-use std::sync::LazyLock;
 use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 use tonic::{Code, Status};
 use trefoil_proto::v1::peer_client::PeerClient as Stub;
 use trefoil_proto::{MESSAGE_BYTES_MAX, v1};
 
 use super::transfer;
-
-/// Time to a connection.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// Windows of HTTP/2. Fixed, never adaptive: with many small frames under way the library ends a connection whose window
-/// is small or adaptive.
-const STREAM_WINDOW: u32 = 4 << 20;
-const CONNECTION_WINDOW: u32 = 16 << 20;
-
-/// Where nodes are to be dialled, if not where they say: `address=other,...`. For tests, which put something in between that
-/// loses what they want lost.
-const ROUTES: &str = "TREFOIL_PEER_ROUTES";
-
-fn routed(address: &str) -> &str {
-    static GIVEN: LazyLock<HashMap<String, String>> = LazyLock::new(|| {
-        let given = std::env::var(ROUTES).unwrap_or_default();
-        let pair = |route: &str| route.split_once('=').map(|(address, other)| (address.to_owned(), other.to_owned()));
-        given.split(',').filter_map(pair).collect()
-    });
-    GIVEN.get(address).map_or(address, String::as_str)
-}
-
-/// How a channel between nodes is set up; errors name the address.
-pub(super) fn endpoint(address: &str) -> Result<Endpoint, String> {
-    let address = routed(address);
-    let endpoint = Endpoint::from_shared(format!("http://{address}")).map_err(|error| format!("{address}: {error}"))?;
-    Ok(endpoint
-        .connect_timeout(CONNECT_TIMEOUT)
-        .tcp_nodelay(true)
-        .initial_stream_window_size(STREAM_WINDOW)
-        .initial_connection_window_size(CONNECTION_WINDOW))
-}
+use crate::net::dial::endpoint;
 
 pub(super) fn stub(stub: Stub<Channel>) -> Stub<Channel> {
     stub.max_decoding_message_size(MESSAGE_BYTES_MAX).max_encoding_message_size(MESSAGE_BYTES_MAX)

@@ -13,7 +13,7 @@ use trefoil_proto::v1;
 use trefoil_proto::v1::peer_server::Peer;
 use uuid::Uuid;
 
-use super::pulse::{Pulse, in_step};
+use super::heartbeat::{Heartbeats, in_step};
 use super::queue::{Outbox, ReplyQueue};
 use super::{PROTOCOL_MAX, PROTOCOL_MIN, epoch_from_proto, link};
 
@@ -112,8 +112,8 @@ async fn serve<E: PeerEvents>(
     replies: ReplyQueue,
     mut stop: watch::Receiver<bool>,
 ) {
-    let (outbox, pulse) = (&replies.0, Pulse::new());
-    let heartbeat = |hello: v1::Hello| v1::Ping { state_hash: events.state_hash(), ..pulse.beat(hello.epoch) };
+    let (outbox, heartbeats) = (&replies.0, Heartbeats::new());
+    let heartbeat = |hello: v1::Hello| v1::Ping { state_hash: events.state_hash(), ..heartbeats.beat(hello.epoch) };
     let mut pings = in_step(link::PING_INTERVAL);
     let mut stopped = pin!(stop.wait_for(|stop| *stop));
     loop {
@@ -123,8 +123,8 @@ async fn serve<E: PeerEvents>(
             message = next_message(&mut messages, outbox) => match message {
                 Ok(Some(message)) => {
                     if let Some(ping) = message.ping {
-                        let is_first = !pulse.has_heard();
-                        pulse.heard(&ping);
+                        let is_first = !heartbeats.has_heard();
+                        heartbeats.heard(&ping);
                         // The first is answered at once: a node that starts should know soon whether its clock is right.
                         if is_first && let Ok(hello) = events.hello() {
                             outbox.ping(heartbeat(hello));

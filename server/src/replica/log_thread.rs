@@ -15,7 +15,6 @@ use trefoil::store::Store;
 
 use super::background::Background;
 use super::{Arrivals, Completions, Outbox, Outcome, Refusal, WriteJob, arrivals, refusal};
-use crate::allocator::shelf;
 use crate::clock;
 
 /// How long to wait for a flush before looking at deadlines again.
@@ -134,10 +133,7 @@ pub(super) fn start(
     arrivals: Arc<dyn Arrivals>,
 ) -> std::io::Result<JoinHandle<()>> {
     let mut log = LogThread { store, flushing, outbox: Outbox::new(lanes), arrivals, ends: Vec::new(), full: None };
-    std::thread::Builder::new().name("log".to_owned()).spawn(move || {
-        let _shelf = shelf::open();
-        log.run(&queue);
-    })
+    std::thread::Builder::new().name("log".to_owned()).spawn(move || log.run(&queue))
 }
 
 struct LogThread {

@@ -41,7 +41,7 @@ impl Intake {
 
     /// Hands all records to `submit`, and waits until they are durable and visible: in a `periodic` table, too, since the names
     /// that are taken over speak of them.
-    pub(super) async fn log_all(
+    pub(crate) async fn log_all(
         &self,
         records: Vec<CheckedRecord>,
         submit: impl Fn(WriteJob) -> Result<(), Refusal>,

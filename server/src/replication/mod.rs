@@ -15,19 +15,17 @@
 //! **Invariant:** what is told to be closed was published before, the store was asked what is on its way after that, and the
 //! sets were taken last.
 
-mod compare;
-mod copying;
-pub mod greeting;
+pub(crate) mod handshake;
 mod heard;
-mod holes;
 mod intake;
 mod known;
-mod pieces;
-mod rebuild;
+mod losses;
+mod pacer;
+mod save;
 mod status;
-mod task;
 #[cfg(test)]
 mod tests;
+mod transfer;
 pub mod wanted;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -51,13 +49,13 @@ use crate::clock;
 use crate::peers::ITEM_BYTES_MAX;
 use crate::replica::{Arrivals, Judgement};
 
-pub(crate) use compare::compare;
+pub use crate::compat::replication::{Peering, greeting, run};
 pub use heard::HeardClocks;
 pub use intake::Intake;
 use known::Known;
-use pieces::Pieces;
+use pacer::Pacer;
 pub use status::{Other, Summary, age_s};
-pub use task::{Peering, run};
+pub(crate) use transfer::{ANSWER_BYTES_MAX, wait_for_epoch};
 
 /// What a report says of vnodes must fit in a message, with some bytes about the report itself.
 const REPORT_SLICES_BYTES_MAX: usize = ITEM_BYTES_MAX - (1 << 10);
@@ -121,10 +119,10 @@ pub struct Counts {
 
 /// What a node knows of its replicas, and what it has promised them.
 pub struct Replication {
-    identity: Identity,
-    store: Arc<Store>,
-    settings: ReplicationSettings,
-    exchange: Mutex<Exchange>,
+    pub(crate) identity: Identity,
+    pub(crate) store: Arc<Store>,
+    pub(crate) settings: ReplicationSettings,
+    pub(crate) exchange: Mutex<Exchange>,
     /// As [`Exchange::published`], for those who only compare.
     published: AtomicI64,
     known: Mutex<Known>,
@@ -135,9 +133,9 @@ pub struct Replication {
     heard_clocks: Arc<HeardClocks>,
     /// Slices whose reads are not answered: others have what is missing here since the start, or something was lost.
     withheld: ArcSwap<BTreeSet<Slice>>,
-    losses: Mutex<Losses>,
-    counts: Counts,
-    pieces: Pieces,
+    pub(crate) losses: Mutex<Losses>,
+    pub(crate) counts: Counts,
+    pub(crate) pacer: Pacer,
 }
 
 impl Replication {
@@ -182,7 +180,7 @@ impl Replication {
             withheld: ArcSwap::default(),
             losses: Mutex::default(),
             counts: Counts::default(),
-            pieces: Pieces::default(),
+            pacer: Pacer::default(),
         }
     }
 
@@ -208,7 +206,7 @@ impl Replication {
         let earlier = self.reports.lock().insert(from, report);
         if earlier.is_none() {
             let newest = || self.reports.lock().remove(&from);
-            self.pieces.run(|| newest().into_iter().for_each(|report| self.take_in(from, report))).await;
+            self.pacer.run(|| newest().into_iter().for_each(|report| self.take_in(from, report))).await;
         }
     }
 
@@ -226,7 +224,7 @@ impl Replication {
     }
 
     /// The owners of all slices of this node, as the metadata have them.
-    fn place(&self, state: &ClusterState) {
+    pub(crate) fn place(&self, state: &ClusterState) {
         let now = clock::now();
         let mut exchange = self.exchange.lock();
         let mut gone: BTreeSet<Slice> = exchange.status().map(|status| status.slice).collect();
@@ -247,7 +245,7 @@ impl Replication {
 
     /// Lets go what is known of keyspaces that are gone. Others may tell of them for a while, and of ones that are yet to be heard of
     /// here: those stay.
-    fn forget_dropped(&self, state: &ClusterState) {
+    pub(crate) fn forget_dropped(&self, state: &ClusterState) {
         let is_dropped = |slice: &Slice| state.is_keyspace_dropped(slice.0);
         let mut exchange = self.exchange.lock();
         let gone: Vec<Slice> = exchange.slices().filter(is_dropped).collect();
@@ -310,7 +308,7 @@ impl Replication {
     }
 
     /// Promises up to `closable`, and tells what follows from it; the next reports say so.
-    fn close(&self, closable: Stamp) {
+    pub(crate) fn close(&self, closable: Stamp) {
         let published = self.exchange.lock().publish(closable);
         self.published.store(published.0, Ordering::Relaxed);
         let closed = self.store.close_through(published);
@@ -362,5 +360,16 @@ impl Arrivals for Replication {
             self.counts.too_late.fetch_add(1, Ordering::Relaxed);
         }
         judgement
+    }
+}
+
+/// Runs something that may wait for a lock or the disk. `None` if it panicked.
+pub(crate) async fn off_runtime<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
+    match tokio::task::spawn_blocking(work).await {
+        Ok(done) => Some(done),
+        Err(error) => {
+            tracing::error!(%error, "a step of replication failed");
+            None
+        }
     }
 }

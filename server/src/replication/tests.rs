@@ -15,7 +15,6 @@ use trefoil::ring::Zone;
 use trefoil::store::StoreOptions;
 use trefoil::vfs::memory::MemoryVfs;
 
-use super::compare::catch_up;
 use super::*;
 use crate::replica::{Completion, Outcome, WriteJob};
 
@@ -88,7 +87,7 @@ fn report(number: u64, sequences: impl IntoIterator<Item = u64>) -> Bytes {
 async fn of_reports_that_wait_only_the_newest_is_taken_in() {
     let replication = replication(&store(), 100);
     let busy = || std::thread::sleep(Duration::from_millis(1));
-    let mut busy = std::pin::pin!(replication.pieces.run(busy));
+    let mut busy = std::pin::pin!(replication.pacer.run(busy));
     assert_eq!(busy.as_mut().now_or_never(), None);
     let mut first = std::pin::pin!(replication.on_report(OTHER, report(1, [1])));
     assert_eq!(first.as_mut().now_or_never(), None);
@@ -243,8 +242,8 @@ async fn whoever_copies_knows_every_table_that_its_source_knows() {
     let found = source.told(1, slice(), || later.epoch()).await.unwrap();
     let epoch = crate::peers::epoch_from_proto(&found.epoch.unwrap());
     let own = ArcSwap::from_pointee(cluster(&[]));
-    assert!(catch_up(&own, epoch).await.is_err());
-    let mut waiting = Box::pin(catch_up(&own, epoch));
+    assert!(wait_for_epoch(&own, epoch).await.is_err());
+    let mut waiting = Box::pin(wait_for_epoch(&own, epoch));
     assert_eq!(waiting.as_mut().now_or_never(), None);
     own.store(Arc::new(later.clone()));
     assert_eq!(waiting.await, Ok(()));

@@ -11,8 +11,8 @@ use trefoil::vfs::memory::MemoryVfs;
 use trefoil_proto::v1::Consistency;
 
 use super::site::{Site, answer, write};
-use crate::backup::EarlyClose;
 use crate::clock;
+use crate::jobs::backup::EarlyClose;
 use crate::replica::Arrivals;
 
 fn open(site: &Site, vfs: &MemoryVfs) -> EarlyClose {

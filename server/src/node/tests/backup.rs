@@ -8,7 +8,7 @@ use trefoil::backup::{Index, Manifest, Part, Phase, Piece, layout};
 use trefoil_s3::{Call, Fault, Faulty, Memory, ObjectStore};
 
 use super::*;
-use crate::backup::Bucket;
+use crate::archive::Bucket;
 
 /// What fails at present, by what keys begin with.
 type Plan = Arc<parking_lot::Mutex<Vec<(Call, &'static str, Fault)>>>;

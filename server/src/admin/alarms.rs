@@ -1,0 +1,30 @@
+//! Alarms: conditions of a running node that need an operator.
+//!
+//! They are computed on demand, and appear in `trefoil status`, as warnings of `/healthz` and in the metric
+//! `trefoil_alarms`. `docs/operations.md` lists them.
+
+use trefoil_proto::v1::Alarm;
+
+use crate::coordinate::Shared;
+use crate::jobs::{restore, timekeeping};
+use crate::net::connections;
+
+/// Returns the message of an alarm while its condition holds: the cause, and what to do.
+type Check = fn(&Shared) -> Option<String>;
+
+/// Every alarm by its name, which is stable.
+const ALARMS: &[(&str, Check)] = &[
+    ("connections_refused", |_| connections::alarm()),
+    ("clock_behind", timekeeping::behind_alarm),
+    ("clock_stepped", timekeeping::stepped_alarm),
+    ("metadata_mismatch", |shared| shared.peers.agreement().mismatch()),
+    ("metadata_recovery", |shared| shared.peers.agreement().recovery()),
+    ("restore_catch_up", restore::catch_up_alarm),
+    ("rebuild_stuck", |shared| shared.replication.stuck_rebuild(&shared.cluster.load())),
+];
+
+/// The alarms that are raised now.
+pub(crate) fn active(shared: &Shared) -> Vec<Alarm> {
+    let raised = |(name, check): &(&str, Check)| Some(Alarm { name: (*name).to_owned(), message: check(shared)? });
+    ALARMS.iter().filter_map(raised).collect()
+}

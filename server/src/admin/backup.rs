@@ -1,0 +1,268 @@
+//! Backup operations: start, pause, resume and cancel a backup, show its progress, and list the complete ones.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use prost::Message;
+use tonic::Status;
+use trefoil::backup::{IndexEntry, Intent, Phase, Scope};
+use trefoil::metadata::ClusterState;
+use trefoil_proto::v1;
+use uuid::Uuid;
+
+use super::Admin;
+use crate::archive::{JobError, NewJob};
+use crate::jobs::backup::{BackupContext, phase_to_proto};
+use crate::jobs::restore::place;
+
+/// Longest name and tag, in bytes.
+const NAME_BYTES_MAX: usize = 255;
+
+/// How long `status` and `cancel` wait for the bucket before they do without it.
+const BUCKET_PATIENCE: Duration = Duration::from_secs(10);
+
+impl Admin {
+    async fn change_backup(
+        &self,
+        backup: &Bytes,
+        change: impl Fn(&mut Intent) -> bool,
+    ) -> Result<v1::BackupJob, Status> {
+        let backups = self.backups()?;
+        let changed = backups.archive().change(id(backup)?, change).await.map_err(refused)?;
+        Ok(job(&changed, &self.state()))
+    }
+
+    /// The jobs as the live nodes last saw them, the oldest first: of each, the most advanced version.
+    async fn jobs_in_memory(&self, backups: &BackupContext) -> Vec<v1::BackupJob> {
+        let mut all = self.own_jobs(backups);
+        all.extend(backups.jobs_of_peers().await);
+        all.sort_by_key(|job| (job.phase() == v1::BackupPhase::Complete, is_over(job), job.driven_at_us));
+        let newest: BTreeMap<Bytes, v1::BackupJob> = all.into_iter().map(|job| (job.backup.clone(), job)).collect();
+        newest.into_values().collect()
+    }
+
+    pub(crate) async fn create_backup(&self, request: v1::CreateBackupRequest) -> Result<v1::BackupJob, Status> {
+        let backups = self.backups()?;
+        let v1::CreateBackupRequest { name, tag, keyspace, table } = request;
+        for (what, text) in [("name", &name), ("tag", &tag)] {
+            if text.len() > NAME_BYTES_MAX || text.chars().any(char::is_control) {
+                let reason =
+                    format!("the {what} of a backup has at most {NAME_BYTES_MAX} bytes, and no control characters");
+                return Err(v1::Error::invalid(v1::InvalidDetail::new(reason)).into_status());
+            }
+        }
+        let state = self.state();
+        let scope = scope_named(&state, &keyspace, table.as_ref())?;
+        let intent = backups.begin(NewJob { name, tag, scope }).await.map_err(refused)?;
+        Ok(job(&intent, &state))
+    }
+
+    pub(crate) async fn backup_status(
+        &self,
+        request: v1::BackupStatusRequest,
+    ) -> Result<v1::BackupStatusResponse, Status> {
+        let backups = self.backups()?;
+        let named = request.backup;
+        let backup = if named.is_empty() { None } else { Some(id(&named)?) };
+        let intents = without_hanging(backups.archive().intents()).await;
+        let state = self.state();
+        let (mut jobs, bucket_error) = match intents {
+            Ok(intents) => (intents.iter().map(|intent| job(intent, &state)).collect(), String::new()),
+            Err(error) => (self.jobs_in_memory(backups).await, error.to_string()),
+        };
+        jobs.retain(|job| named.is_empty() || job.backup == named);
+        if let Some(backup) = backup.filter(|_| jobs.is_empty()) {
+            let is_read = bucket_error.is_empty();
+            return Err(refused(if is_read { JobError::Unknown(backup) } else { JobError::Bucket(bucket_error) }));
+        }
+        for job in &mut jobs {
+            if !is_over(job) {
+                job.parts = backups.tell_parts(id(&job.backup)?).await;
+                job.wait_left_ms = job.parts.iter().map(|part| part.wait_left_ms).max().unwrap_or(0);
+            }
+        }
+        Ok(v1::BackupStatusResponse { jobs, bucket_error })
+    }
+
+    pub(crate) async fn pause_backup(&self, request: v1::PauseBackupRequest) -> Result<v1::BackupJob, Status> {
+        self.change_backup(&request.backup, turned(Phase::Paused)).await
+    }
+
+    pub(crate) async fn resume_backup(&self, request: v1::ResumeBackupRequest) -> Result<v1::BackupJob, Status> {
+        self.change_backup(&request.backup, turned(Phase::Running)).await
+    }
+
+    pub(crate) async fn cancel_backup(&self, request: v1::CancelBackupRequest) -> Result<v1::BackupJob, Status> {
+        let cancel = |intent: &mut Intent| {
+            (intent.phase, intent.reason) = (Phase::Cancelled, "somebody gave it up".to_owned());
+            true
+        };
+        let (backups, named) = (self.backups()?, request.backup);
+        let backup = id(&named)?;
+        let error = match without_hanging(backups.archive().change(backup, cancel)).await {
+            Ok(intent) => return Ok(job(&intent, &self.state())),
+            Err(error @ JobError::Bucket(_)) => error,
+            Err(error) => return Err(refused(error)),
+        };
+        let known = self.jobs_in_memory(backups).await.into_iter().find(|job| job.backup == named);
+        let Some(known) = known else { return Err(refused(error)) };
+        if known.phase() == v1::BackupPhase::Complete {
+            return Err(refused(JobError::Over(backup, Phase::Complete)));
+        }
+        let reason = format!("somebody gave it up; the bucket did not record that at once: {error}");
+        backups.cancel_unrecorded(backup, reason.clone()).await;
+        Ok(v1::BackupJob { phase: v1::BackupPhase::Cancelled.into(), reason, ..known })
+    }
+
+    pub(crate) async fn list_backups(&self) -> Result<v1::ListBackupsResponse, Status> {
+        let index = self.backups()?.archive().index().await.map_err(refused)?;
+        let state = self.state();
+        let backups = index.entries.iter().map(|entry| complete(entry, &state)).collect();
+        Ok(v1::ListBackupsResponse { backups })
+    }
+
+    pub(crate) fn backup_location(&self) -> Result<v1::BackupLocation, Status> {
+        let backups = self.backups()?;
+        let settings = backups.archive().settings();
+        let location = backups.archive().location();
+        let location = location.ok_or_else(|| Status::unavailable("the bucket is inside this process"))?;
+        Ok(v1::BackupLocation {
+            place: Some(place(location)),
+            cluster_id: Bytes::copy_from_slice(self.state().cluster().as_bytes()),
+            keep_days: settings.keep_days,
+            keep_count: settings.keep_count,
+            give_up_s: settings.give_up.as_secs(),
+            encryption: settings.bucket.encryption().mode().to_owned(),
+            kms_key_id: settings.bucket.encryption().kms_key_id().unwrap_or_default().to_owned(),
+        })
+    }
+
+    /// Whoever sees to backups.
+    fn backups(&self) -> Result<&Arc<BackupContext>, Status> {
+        self.backups
+            .as_ref()
+            .ok_or_else(|| Status::failed_precondition("this node has no section [backup] in its settings"))
+    }
+
+    /// Answers another node, which has sent a [`v1::BackupCall`].
+    pub(super) async fn answer_backup(&self, body: Bytes) -> Result<Bytes, Status> {
+        let call = v1::BackupCall::decode(body).map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let backups = self.backups()?;
+        if call.list_jobs {
+            let known = v1::BackupStatusResponse { jobs: self.own_jobs(backups), bucket_error: String::new() };
+            return Ok(known.encode_to_vec().into());
+        }
+        Ok(backups.answer(call).await?.encode_to_vec().into())
+    }
+
+    /// The jobs as this node last saw them.
+    fn own_jobs(&self, backups: &BackupContext) -> Vec<v1::BackupJob> {
+        let state = self.state();
+        backups.archive().known_intents().iter().map(|intent| job(intent, &state)).collect()
+    }
+
+    /// What a report says of the archive.
+    pub(super) fn report_backup(&self, report: &mut v1::NodeReport) {
+        let Some(archive) = self.backups.as_ref().map(|backups| backups.archive()) else { return };
+        let standing = archive.standing();
+        report.archive = Some(v1::ArchiveStanding {
+            rpo_ms: Some(standing.rpo.as_millis() as u64),
+            rpo_max_ms: standing.rpo_max.as_millis() as u64,
+            newest_age_ms: standing.newest_age.map(|age| age.as_millis() as u64),
+            files_waiting: standing.files_waiting,
+            troubles: standing.troubles,
+            gaps: standing.gaps,
+            newest_age_max_ms: standing.newest_age_max.map(|most| most.as_millis() as u64),
+        });
+    }
+}
+
+/// Has a backup that is not over wait or go on; whether it did not do so already.
+fn turned(phase: Phase) -> impl Fn(&mut Intent) -> bool {
+    move |intent| std::mem::replace(&mut intent.phase, phase) != phase
+}
+
+/// Treats a bucket that does not answer within [`BUCKET_PATIENCE`] as one that failed.
+async fn without_hanging<T>(requests: impl Future<Output = Result<T, JobError>>) -> Result<T, JobError> {
+    let silent = |_| Err(JobError::Bucket(format!("the bucket did not answer within {} s", BUCKET_PATIENCE.as_secs())));
+    tokio::time::timeout(BUCKET_PATIENCE, requests).await.unwrap_or_else(silent)
+}
+
+fn is_over(job: &v1::BackupJob) -> bool {
+    !matches!(job.phase(), v1::BackupPhase::Running | v1::BackupPhase::Paused)
+}
+
+fn refused(error: JobError) -> Status {
+    match error {
+        JobError::Bucket(reason) => Status::unavailable(reason),
+        JobError::Unknown(_) => v1::Error::not_found(v1::InvalidDetail::new(error.to_string())).into_status(),
+        JobError::Over(..) => Status::failed_precondition(error.to_string()),
+    }
+}
+
+fn id(bytes: &Bytes) -> Result<Uuid, Status> {
+    let invalid = || v1::Error::invalid(v1::InvalidDetail::new("the id of a backup has 16 bytes")).into_status();
+    Uuid::from_slice(bytes).map_err(|_| invalid())
+}
+
+fn scope_named(state: &ClusterState, keyspace: &str, table: Option<&v1::TableRef>) -> Result<Scope, Status> {
+    let missing = |detail: v1::InvalidDetail| v1::Error::not_found(detail).into_status();
+    match (keyspace, table) {
+        ("", None) => Ok(Scope::All),
+        (name, None) => match state.keyspace_named(name) {
+            Some(keyspace) => Ok(Scope::Keyspace(keyspace.id)),
+            None => Err(missing(v1::InvalidDetail::new(format!("there is no keyspace {name}")))),
+        },
+        ("", Some(v1::TableRef { keyspace, name, .. })) => match state.table_named(keyspace, name) {
+            Some(table) => Ok(Scope::Table(table.id)),
+            None => Err(missing(v1::InvalidDetail::new("there is no such table").table(keyspace, name))),
+        },
+        _ => Err(v1::Error::invalid(v1::InvalidDetail::new("a keyspace or a table, not both")).into_status()),
+    }
+}
+
+/// As people call it, as far as it is still there.
+fn scope(scope: Scope, state: &ClusterState) -> String {
+    let keyspace_name = |id| state.keyspace(id).map(|keyspace| keyspace.name.clone());
+    match scope {
+        Scope::All => "everything".to_owned(),
+        Scope::Keyspace(id) => format!("keyspace {}", keyspace_name(id).unwrap_or_else(|| id.0.to_string())),
+        Scope::Table(id) => match state.tables().find(|table| table.id == id) {
+            Some(table) => format!("table {}.{}", keyspace_name(table.keyspace).unwrap_or_default(), table.name),
+            None => format!("table {}", id.0),
+        },
+    }
+}
+
+fn job(intent: &Intent, state: &ClusterState) -> v1::BackupJob {
+    v1::BackupJob {
+        backup: Bytes::copy_from_slice(intent.backup.as_bytes()),
+        name: intent.name.clone(),
+        tag: intent.tag.clone(),
+        scope: scope(intent.scope, state),
+        began_at_us: intent.began_at.0,
+        driver: intent.driver.0,
+        driven_at_us: intent.driven_at.0,
+        cut_us: intent.cut.unwrap_or_default().0,
+        phase: phase_to_proto(intent.phase).into(),
+        reason: intent.reason.clone(),
+        parts: Vec::new(),
+        wait_left_ms: 0,
+    }
+}
+
+fn complete(entry: &IndexEntry, state: &ClusterState) -> v1::CompleteBackup {
+    v1::CompleteBackup {
+        backup: Bytes::copy_from_slice(entry.backup.as_bytes()),
+        name: entry.name.clone(),
+        tag: entry.tag.clone(),
+        scope: scope(entry.scope, state),
+        began_at_us: entry.began_at.0,
+        cut_us: entry.cut.0,
+        bytes: entry.bytes,
+        objects: entry.objects,
+        absent: entry.absent,
+    }
+}

@@ -1,0 +1,89 @@
+//! The administrative operations that all front ends share: schema, status, snapshots, backups, restores and so on.
+//!
+//! Each file adds the methods of one topic to [`Admin`]. Arguments and results are the messages of `trefoil_proto`, used
+//! as plain data. The node that receives a request fans it out to the nodes concerned, where [`Admin::answer`] handles it.
+
+pub(crate) mod alarms;
+mod backup;
+mod clock;
+mod compaction;
+mod fan_out;
+mod flush;
+mod hints;
+pub(crate) mod metrics;
+mod names;
+mod rebuild;
+mod replication;
+mod restore;
+mod schema;
+mod snapshots;
+mod status;
+#[cfg(test)]
+mod tests;
+mod topology;
+mod verify;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tonic::Status;
+use trefoil::metadata::ClusterState;
+use trefoil_proto::v1::CallKind;
+
+use crate::cluster::Cluster;
+use crate::coordinate::Shared;
+use crate::jobs::backup::BackupContext;
+use crate::jobs::restore::RestoreContext;
+use crate::jobs::restore::task::RestoreTasks;
+use crate::jobs::verify::Verifier;
+use crate::metadata_log::MetadataLog;
+use crate::net::rpc::PeerRpc;
+
+/// The entry point of a node's administrative operations.
+pub struct Admin {
+    cluster: Arc<Cluster>,
+    /// `None` if the node makes no backups.
+    backups: Option<Arc<BackupContext>>,
+    pub(crate) restores: Arc<RestoreContext>,
+    pub(crate) verifier: Arc<Verifier>,
+}
+
+impl Admin {
+    pub(crate) fn with(cluster: Arc<Cluster>, tasks: Arc<RestoreTasks>, backups: Option<Arc<BackupContext>>) -> Admin {
+        let restores = Arc::new(RestoreContext { cluster: cluster.clone(), tasks, backups: backups.clone() });
+        Admin { verifier: Arc::new(Verifier::new(cluster.clone())), cluster, backups, restores }
+    }
+
+    /// Answers an administrative call from another node. `body` is the encoded request of that kind of call.
+    pub async fn answer(&self, kind: CallKind, body: Bytes) -> Result<Bytes, Status> {
+        match kind {
+            CallKind::Report => self.answer_report(body),
+            CallKind::Flush => self.answer_flush(body).await,
+            CallKind::Snapshot => self.answer_snapshots(body).await,
+            CallKind::Compaction => self.answer_compaction(body).await,
+            CallKind::Digests => self.verifier.answer_digests(body).await,
+            CallKind::Hints => self.answer_hints(body).await,
+            CallKind::Rebuild => self.answer_rebuild(body),
+            CallKind::Replication => self.answer_replication(body).await,
+            CallKind::Restore => self.restores.answer(body).await,
+            CallKind::Backup => self.answer_backup(body).await,
+            other => Err(Status::unimplemented(format!("{} is not an admin call", other.as_str_name()))),
+        }
+    }
+
+    fn shared(&self) -> &Shared {
+        &self.cluster.shared
+    }
+
+    fn log(&self) -> &dyn MetadataLog {
+        &*self.cluster.log
+    }
+
+    fn rpc(&self) -> &dyn PeerRpc {
+        &*self.cluster.rpc
+    }
+
+    fn state(&self) -> Arc<ClusterState> {
+        self.cluster.state()
+    }
+}

@@ -1,0 +1,65 @@
+//! Resolves the keyspaces, tables and nodes that an admin request names.
+
+use bytes::Bytes;
+use tonic::Status;
+use trefoil::metadata::ClusterState;
+use trefoil::model::{NodeId, TableId};
+use trefoil::ring::{Node, NodeState};
+use trefoil_proto::convert::schema as convert;
+use trefoil_proto::v1;
+
+use super::Admin;
+
+impl Admin {
+    /// These nodes, or all where none is named.
+    pub(super) fn nodes(&self, nodes: Vec<u32>) -> Result<Vec<NodeId>, Status> {
+        let state = self.state();
+        match nodes.is_empty() {
+            true => Ok(members(&state).map(|node| node.id).collect()),
+            false => nodes.into_iter().map(|id| known_node(&state, id)).collect(),
+        }
+    }
+}
+
+/// The nodes that are or may be there.
+pub(super) fn members(state: &ClusterState) -> impl Iterator<Item = &Node> {
+    state.ring().nodes().filter(|node| node.state != NodeState::Gone)
+}
+
+pub(super) fn keyspace_named(state: &ClusterState, name: &str) -> Result<u32, Status> {
+    let keyspace = state.keyspace_named(name).map(|keyspace| keyspace.id.0);
+    keyspace.ok_or_else(|| {
+        let invalid = v1::InvalidDetail::new("there is no such keyspace").table(name, "");
+        v1::Error::not_found(invalid).into_status()
+    })
+}
+
+pub(super) fn table_named(state: &ClusterState, reference: &v1::TableRef) -> Result<TableId, Status> {
+    let v1::TableRef { keyspace, name, .. } = reference;
+    let table = state.table_named(keyspace, name).map(|table| table.id);
+    table.ok_or_else(|| {
+        let invalid = v1::InvalidDetail::new("there is no such table").table(keyspace, name);
+        v1::Error::not_found(invalid).into_status()
+    })
+}
+
+pub(super) fn table_missing() -> Status {
+    v1::Error::invalid(v1::InvalidDetail::new("the table is missing")).into_status()
+}
+
+pub(super) fn known_node(state: &ClusterState, id: u32) -> Result<NodeId, Status> {
+    let known = members(state).find(|node| node.id.0 == id).map(|node| node.id);
+    known.ok_or_else(|| v1::Error::not_found(v1::InvalidDetail::new(format!("there is no node {id}"))).into_status())
+}
+
+/// The names of a table and its keyspace.
+pub(super) fn table_name(state: &ClusterState, id: TableId) -> Option<(String, String)> {
+    let table = state.table(id)?;
+    Some((state.keyspace(table.keyspace)?.name.clone(), table.name.clone()))
+}
+
+/// The table ID in a call from another node; `None` if it is empty.
+pub(super) fn optional_table_id(bytes: &Bytes) -> Result<Option<TableId>, Status> {
+    let id = (!bytes.is_empty()).then(|| convert::table_id_to_model(bytes));
+    id.transpose().map_err(|invalid| v1::Error::invalid(invalid).into_status())
+}

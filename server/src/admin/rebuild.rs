@@ -1,0 +1,113 @@
+//! What nodes have lost and cannot rebuild: the node that is asked asks each of them.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+use prost::Message;
+use tonic::Status;
+use trefoil::metadata::ClusterState;
+use trefoil::model::{KeyspaceId, NodeId};
+use trefoil::repair::{Demand, Failure, Waiting};
+use trefoil_proto::v1;
+
+use super::Admin;
+use super::fan_out::REPORT_TIMEOUT;
+
+impl Admin {
+    /// Shows the vnodes that await a rebuild, or accepts their loss, on the named nodes or on all.
+    pub(crate) async fn rebuild(&self, request: v1::RebuildRequest) -> Result<v1::RebuildResponse, Status> {
+        let v1::RebuildRequest { action, nodes, keyspace } = request;
+        if !keyspace.is_empty() && self.state().keyspace_named(&keyspace).is_none() {
+            return Err(
+                v1::Error::not_found(v1::InvalidDetail::new(format!("there is no keyspace {keyspace}"))).into_status()
+            );
+        }
+        let nodes = self.nodes(nodes)?;
+        let call = v1::RebuildCall { action, keyspace };
+        Ok(v1::RebuildResponse { nodes: self.rebuild_on(&nodes, call).await })
+    }
+
+    /// What waits for more replicas than there are on each of these nodes, in their order, after the loss was accepted if that is
+    /// asked.
+    async fn rebuild_on(&self, nodes: &[NodeId], call: v1::RebuildCall) -> Vec<v1::NodeRebuild> {
+        let own = || async { self.own_rebuild(&call) }.boxed();
+        let failed = |error| v1::NodeRebuild { error, ..v1::NodeRebuild::default() };
+        let of = |node: NodeId, answer: Result<_, _>| v1::NodeRebuild { node: node.0, ..answer.unwrap_or_else(failed) };
+        self.ask_each(nodes, (v1::CallKind::Rebuild, &call, REPORT_TIMEOUT), own, of).await
+    }
+
+    /// Answers another node, which has sent a [`v1::RebuildCall`].
+    pub(super) fn answer_rebuild(&self, body: Bytes) -> Result<Bytes, Status> {
+        let call = v1::RebuildCall::decode(body).map_err(|error| Status::invalid_argument(error.to_string()))?;
+        Ok(self.own_rebuild(&call)?.encode_to_vec().into())
+    }
+
+    fn own_rebuild(&self, call: &v1::RebuildCall) -> Result<v1::NodeRebuild, Status> {
+        let state = self.state();
+        let keyspace = match call.keyspace.as_str() {
+            "" => None,
+            name => {
+                let keyspace = state.keyspace_named(name);
+                Some(keyspace.ok_or_else(|| Status::unavailable("it does not know this keyspace yet"))?.id)
+            }
+        };
+        let replication = &self.shared().replication;
+        let waiting = match v1::RebuildAction::try_from(call.action) {
+            Ok(v1::RebuildAction::Unspecified) => replication.waiting(keyspace),
+            Ok(v1::RebuildAction::AcceptLoss) => replication.accept_loss(keyspace),
+            // Not to be taken for a question.
+            Err(_) => return Err(Status::invalid_argument("this build does not know what to do about lost vnodes")),
+        };
+        let mut told: Vec<v1::WaitingVnodes> = Vec::new();
+        for Waiting { slice: (keyspace, vnode), needed, found, why_not, demand } in waiting {
+            let Some(keyspace) = state.keyspace(keyspace) else { continue };
+            let one = v1::WaitingVnodes {
+                keyspace: keyspace.name.clone(),
+                vnodes: vec![v1::VnodeRun { first: vnode.0, last: vnode.0 }],
+                needed: needed as u32,
+                found: found as u32,
+                why_not,
+                accepted: demand == Demand::WhatIsLeft,
+            };
+            join(&mut told, one);
+        }
+        let is_asked = |id: KeyspaceId| keyspace.is_none_or(|asked| asked == id) && state.keyspace(id).is_some();
+        let mut failures = replication.rebuild_failures();
+        failures.retain(|failure| is_asked(failure.slice.0) && !failure.lacks_replicas);
+        let withdrawn = self.shared().replica.store().withdrawn().keys().filter(|slice| is_asked(slice.0)).count();
+        let failing = group_failures(failures, &state);
+        Ok(v1::NodeRebuild { waiting: told, failing, withdrawn: withdrawn as u64, ..v1::NodeRebuild::default() })
+    }
+}
+
+/// Vnodes that wait for the same reason are told together. They come in ascending order.
+fn join(told: &mut Vec<v1::WaitingVnodes>, one: v1::WaitingVnodes) {
+    let is_same = |other: &&mut v1::WaitingVnodes| {
+        (&other.keyspace, other.found, &other.why_not, other.accepted)
+            == (&one.keyspace, one.found, &one.why_not, one.accepted)
+    };
+    let Some(same) = told.iter_mut().find(is_same) else { return told.push(one) };
+    one.vnodes.into_iter().for_each(|run| append(&mut same.vnodes, run));
+}
+
+/// Groups vnodes by keyspace and reason. They come in ascending order.
+fn group_failures(failures: Vec<Failure>, state: &ClusterState) -> Vec<v1::FailingVnodes> {
+    let mut groups: BTreeMap<(KeyspaceId, String), v1::FailingVnodes> = BTreeMap::new();
+    for Failure { slice: (keyspace, vnode), reason, attempts, .. } in failures {
+        let group = groups.entry((keyspace, reason)).or_default();
+        group.attempts = group.attempts.max(attempts);
+        append(&mut group.vnodes, v1::VnodeRun { first: vnode.0, last: vnode.0 });
+    }
+    let named = groups.into_iter().filter_map(|((keyspace, reason), group)| {
+        Some(v1::FailingVnodes { keyspace: state.keyspace(keyspace)?.name.clone(), reason, ..group })
+    });
+    named.collect()
+}
+
+fn append(runs: &mut Vec<v1::VnodeRun>, run: v1::VnodeRun) {
+    match runs.last_mut() {
+        Some(last) if last.last + 1 == run.first => last.last = run.last,
+        _ => runs.push(run),
+    }
+}

@@ -1,0 +1,101 @@
+//! What replicas ask each other about what they have.
+
+use bytes::Bytes;
+use prost::Message;
+use tonic::Status;
+use trefoil::model::{NodeId, Stamp, Vnode};
+use trefoil::received::exchange::SliceStatus;
+use trefoil_proto::convert::replication as convert;
+use trefoil_proto::v1;
+use trefoil_proto::v1::replication_call::Call;
+
+use super::Admin;
+use crate::clock;
+use crate::jobs::catch_up;
+use crate::replication::{Other, Summary, age_s};
+
+impl Admin {
+    /// What a report says of replicas; of the keyspace called `vnodes_of` each vnode by itself.
+    pub(super) fn report_replication(&self, report: &mut v1::NodeReport, vnodes_of: &str) {
+        let state = self.state();
+        let whole = state.keyspace_named(vnodes_of).map(|keyspace| keyspace.id);
+        for (keyspace, summary) in self.shared().replication.summaries(whole) {
+            if let Some(keyspace) = state.keyspace(keyspace) {
+                report.replication.push(told(keyspace.name.clone(), &summary));
+            }
+        }
+    }
+
+    /// Answers a node that starts, and has sent a [`v1::Greeting`].
+    pub fn answer_greeting(&self, from: NodeId, body: Bytes) -> Result<Bytes, Status> {
+        let greeting = v1::Greeting::decode(body).map_err(|error| Status::invalid_argument(error.to_string()))?;
+        Ok(self.shared().replication.answer_greeting(from, &greeting).encode_to_vec().into())
+    }
+
+    /// Answers another node, which has sent a [`v1::ReplicationCall`].
+    pub(super) async fn answer_replication(&self, body: Bytes) -> Result<Bytes, Status> {
+        let call = v1::ReplicationCall::decode(body).map_err(|error| Status::invalid_argument(error.to_string()))?;
+        match call.call {
+            Some(Call::Fetch(fetch)) => {
+                let found = self.shared().replication.found(fetch).await;
+                let found = found.map_err(|error| Status::unavailable(error.to_string()))?;
+                Ok(found.encode_to_vec().into())
+            }
+            Some(Call::Told(told)) => {
+                let slice = convert::slice(&told);
+                let placement = self.state().ring().placement(slice.1);
+                let found = self.shared().replication.told(placement, slice, || self.log().state().epoch()).await;
+                let found = found.map_err(|error| Status::unavailable(error.to_string()))?;
+                Ok(found.encode_to_vec().into())
+            }
+            Some(Call::Page(read)) => {
+                let page = catch_up::serve_page(&self.cluster, read).await;
+                let page = page.map_err(|error| Status::unavailable(error.to_string()))?;
+                Ok(page.encode_to_vec().into())
+            }
+            Some(Call::Give(given)) => {
+                catch_up::accept_records(&self.cluster, given).await.map_err(Status::unavailable)?;
+                Ok(v1::GivenRecords {}.encode_to_vec().into())
+            }
+            None => Err(Status::unimplemented("the question is empty or of a later build")),
+        }
+    }
+}
+
+fn told(keyspace: String, summary: &Summary) -> v1::KeyspaceReplicas {
+    v1::KeyspaceReplicas {
+        keyspace,
+        vnodes: summary.vnodes,
+        vnodes_behind: summary.vnodes_behind,
+        holes: summary.holes,
+        vnodes_withdrawn: summary.vnodes_withdrawn,
+        vnodes_not_read: summary.vnodes_not_read,
+        vnodes_from_less: summary.vnodes_from_less,
+        lag_ms: (summary.unknown == 0).then(|| millis(summary.lag_s)),
+        purge_lag_ms: (summary.unpurged == 0).then(|| millis(summary.purge_lag_s)),
+        others: summary.others.iter().map(|(node, other)| replica_view(*node, other)).collect(),
+        worst: summary.worst.iter().map(|(vnode, status)| vnode_replication(*vnode, status)).collect(),
+    }
+}
+
+fn replica_view(node: NodeId, other: &Other) -> v1::ReplicaView {
+    let report_age_ms = other.reported.map(|at| clock::now().since_us(at) / 1_000);
+    v1::ReplicaView { node: node.0, vnodes: other.vnodes, silent: other.silent, lacks: other.lacks, report_age_ms }
+}
+
+fn vnode_replication(vnode: Vnode, status: &SliceStatus) -> v1::VnodeReplication {
+    let age_ms = |stamp: Stamp| (stamp > Stamp(0)).then(|| millis(age_s(stamp, clock::stamp_us())));
+    let is_waited_for = |(_, lacks): &&(NodeId, Option<u64>)| *lacks != Some(0);
+    v1::VnodeReplication {
+        vnode: vnode.0,
+        lag_ms: age_ms(status.reconciled),
+        purge_lag_ms: age_ms(status.purged),
+        not_read: !status.may_answer,
+        holes: status.holes,
+        waits_for: status.lacking.iter().filter(is_waited_for).map(|(node, _)| node.0).collect(),
+    }
+}
+
+fn millis(seconds: f64) -> u64 {
+    (seconds * 1e3) as u64
+}

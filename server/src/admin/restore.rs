@@ -1,0 +1,197 @@
+//! Restore operations: plan, start and cancel a restore, and show its progress.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use prost::Message;
+use tokio::runtime::Handle;
+use tokio::task::spawn_blocking;
+use tonic::{Code, Status};
+use trefoil::metadata::{ClusterState, Entry, Refusal, apply};
+use trefoil::model::{NodeId, TableId};
+use trefoil_proto::v1;
+use trefoil_s3::repository::describe_clusters;
+use trefoil_s3::{Limits, Location, ObjectStore, S3};
+use uuid::Uuid;
+
+use super::{Admin, schema};
+use crate::jobs::restore::{Plan, PlanError, call, failed, id, invalid, location, place, plan};
+use crate::metadata_log::ENTRY_BYTES_MAX;
+
+/// How long the metadata log may take to decide.
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long the nodes seen alive may take to apply what was decided.
+const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
+
+impl Admin {
+    async fn plan(&self, request: v1::RestoreRequest) -> Result<Plan, v1::Error> {
+        let own = || self.backups.as_ref().and_then(|backups| backups.archive().location()).map(place);
+        let place = request.place.clone().or_else(own).ok_or_else(|| {
+            invalid("this cluster has no [backup] settings: name the bucket that it is to be restored from")
+        })?;
+        let bucket: Arc<dyn ObjectStore> =
+            Arc::new(S3::connect(location(&place), Limits::default()).await.map_err(failed)?);
+        // States of the cluster are decoded, and thousands of names compared: not on a thread that serves.
+        let (state, runtime, from) = (self.state(), Handle::current(), place.clone());
+        let planned = spawn_blocking(move || runtime.block_on(plan(bucket, from, request, state))).await;
+        let mut planned = match planned {
+            Ok(Ok(planned)) => planned,
+            Ok(Err(PlanError::Nothing(reason))) => return Err(nothing_to_restore(&reason, &place).await),
+            Ok(Err(PlanError::Failed(error))) => return Err(error),
+            Err(error) => return Err(v1::Error::new(Code::Internal, error.to_string(), v1::Outcome::NotApplied)),
+        };
+        // Planning can take minutes, in which the schema may have changed.
+        let state = self.state();
+        let refused = |refusal: Refusal| schema::refused(refusal.into(), &state);
+        planned.told.warnings = state.check_restored_types(&planned.begun.types).map_err(refused)?;
+        // What the metadata log would refuse is no plan.
+        let entry = Entry::RestoreBegun(planned.begun.clone());
+        check_size(entry.encode().len(), planned.begun.tables.len())?;
+        let (begun, verdict) = apply(&state, state.epoch(), &entry);
+        verdict.map_err(refused)?;
+        planned.told.warnings.extend(self.down_nodes(&begun, planned.begun.restore));
+        Ok(planned)
+    }
+
+    /// A warning for each node that is down, given the state in which the restore has begun.
+    fn down_nodes(&self, state: &ClusterState, restore: Uuid) -> Vec<String> {
+        let alive = self.shared().peers.alive();
+        let down: BTreeSet<NodeId> =
+            state.ring().nodes().map(|node| node.id).filter(|id| !alive.contains(id)).collect();
+        let needed = state.restores().get(&restore).map(|known| state.needed_for_quorum(&known.tables, &down));
+        let warn = |node: &NodeId| {
+            let effect = match needed.as_ref().is_some_and(|needed| needed.contains(node)) {
+                true => "some vnodes have no quorum without it, so the restore waits until it is back",
+                false => "the restore finishes without it, and it loads its copy when it is back",
+            };
+            format!("node {} is down: {effect}", node.0)
+        };
+        down.iter().map(warn).collect()
+    }
+
+    /// How far these nodes are with a restore.
+    async fn progress(
+        &self,
+        state: &ClusterState,
+        (restore, plan, tables): (Uuid, &Bytes, &BTreeSet<TableId>),
+        nodes: &BTreeSet<NodeId>,
+    ) -> v1::RestoreProgress {
+        let look = |node: &NodeId| self.restores.call_task(*node, call(restore, v1::RestoreAction::Look, None));
+        let shares = join_all(nodes.iter().map(look)).await;
+        let stalled = nodes.iter().zip(&shares).filter(|(node, share)| {
+            let is_stopped = share.as_ref().map_or(true, |share| share.state() == v1::RestoreShareState::Stopped);
+            is_stopped && !state.has_loaded(restore, **node)
+        });
+        let waits_for = state.needed_for_quorum(tables, &stalled.map(|(node, _)| *node).collect());
+        let shares = nodes.iter().zip(shares).map(|(node, share)| match share {
+            Ok(share) => v1::NodeRestore { node: node.0, share: Some(share), error: String::new() },
+            Err(error) => v1::NodeRestore { node: node.0, share: None, error },
+        });
+        let tables = tables.iter().filter_map(|id| {
+            let table = state.table(*id)?;
+            Some(format!("{}.{}", state.keyspace(table.keyspace)?.name, table.name))
+        });
+        v1::RestoreProgress {
+            restore: Bytes::copy_from_slice(restore.as_bytes()),
+            tables: tables.collect(),
+            nodes: shares.collect(),
+            began_us: v1::RestoreRecord::decode(plan.clone()).unwrap_or_default().began_us,
+            waits_for: waits_for.into_iter().map(|node| node.0).collect(),
+        }
+    }
+}
+
+/// The refusal of a restore that would bring nothing back. It names the clusters in the bucket.
+async fn nothing_to_restore(reason: &str, place: &v1::BackupPlace) -> v1::Error {
+    let whole_bucket = Location { prefix: String::new(), ..location(place) };
+    let clusters = match S3::connect(whole_bucket, Limits::default()).await {
+        Ok(bucket) => describe_clusters(&(Arc::new(bucket) as Arc<dyn ObjectStore>), &place.prefix).await,
+        Err(error) => error.to_string(),
+    };
+    let text = format!("nothing to restore: {reason}; name the cluster that was backed up with --cluster; {clusters}");
+    v1::Error::new(Code::FailedPrecondition, text, v1::Outcome::NotApplied)
+}
+
+/// A restore begins with one entry of the metadata log, which describes all of its tables. A voter has a heartbeat's
+/// time to take an entry, be it a continent away, so none may be larger for this.
+pub(super) fn check_size(bytes: usize, tables: usize) -> Result<(), v1::Error> {
+    if bytes <= ENTRY_BYTES_MAX {
+        return Ok(());
+    }
+    Err(invalid(&format!(
+        "{tables} tables are too many for one restore: to describe them takes {bytes} bytes, and at most \
+         {ENTRY_BYTES_MAX} are possible. Restore keyspace by keyspace, or table by table"
+    )))
+}
+
+impl Admin {
+    pub(crate) async fn plan_restore(&self, request: v1::RestoreRequest) -> Result<v1::RestorePlan, Status> {
+        let planned = self.plan(request).await.map_err(v1::Error::into_status)?;
+        Ok(planned.told)
+    }
+
+    pub(crate) async fn run_restore(&self, request: v1::RestoreRequest) -> Result<v1::RestoreBegan, Status> {
+        let planned = self.plan(request).await.map_err(v1::Error::into_status)?;
+        let restore = planned.begun.restore;
+        let proposed = self.log().propose(Entry::RestoreBegun(planned.begun), PROPOSE_TIMEOUT).await;
+        let proposed = proposed.map_err(|error| schema::refused(error, &self.log().state()).into_status())?;
+        // Whoever does not know of it yet is told by the driver later.
+        self.applied_everywhere(proposed.epoch, APPLY_TIMEOUT).await;
+        let restore = Bytes::copy_from_slice(restore.as_bytes());
+        Ok(v1::RestoreBegan { restore, plan: Some(planned.told) })
+    }
+
+    pub(crate) async fn restore_status(
+        &self,
+        request: v1::RestoreStatusRequest,
+    ) -> Result<v1::RestoreStatusResponse, Status> {
+        let asked = request.restore;
+        let asked = if asked.is_empty() { None } else { Some(id("restore", &asked).map_err(v1::Error::into_status)?) };
+        let is_asked = |restore: Uuid| asked.is_none_or(|asked| asked == restore);
+        let state = self.state();
+        let nodes: BTreeSet<NodeId> = state.ring().nodes().map(|node| node.id).collect();
+        let mut response = v1::RestoreStatusResponse::default();
+        for (restore, known) in state.restores() {
+            if is_asked(*restore) {
+                response.restores.push(self.progress(&state, (*restore, &known.plan, &known.tables), &nodes).await);
+            }
+        }
+        let open: Vec<_> = state.catch_ups().filter(|(restore, _)| is_asked(*restore)).collect();
+        for (restore, open) in open {
+            response.catching_up.push(self.progress(&state, (restore, &open.plan, &open.tables), &open.pending).await);
+        }
+        // Whoever hears that one is over, be it by its absence, finds its tables open on every node.
+        self.applied_everywhere(self.state().epoch(), APPLY_TIMEOUT).await;
+        Ok(response)
+    }
+
+    pub(crate) async fn cancel_restore(
+        &self,
+        request: v1::CancelRestoreRequest,
+    ) -> Result<v1::CancelRestoreResponse, Status> {
+        let restore = id("restore", &request.restore).map_err(v1::Error::into_status)?;
+        let state = self.state();
+        let too_late = || {
+            let text =
+                format!("restore {restore} cannot be cancelled: its tables are open; drop them if they are unwanted");
+            v1::Error::new(Code::FailedPrecondition, text, v1::Outcome::NotApplied).into_status()
+        };
+        let Some(known) = state.restores().get(&restore) else {
+            let unknown = v1::Error::not_found(v1::InvalidDetail::new("there is no such restore under way"));
+            return Err(if state.catch_up(restore).is_some() { too_late() } else { unknown.into_status() });
+        };
+        let proposed = self.log().propose(Entry::RestoreGivenUp(restore), PROPOSE_TIMEOUT).await;
+        let proposed = proposed.map_err(|error| schema::refused(error, &self.log().state()).into_status())?;
+        self.applied_everywhere(proposed.epoch, APPLY_TIMEOUT).await;
+        let after = self.state();
+        // It finished before the entry was applied.
+        if after.epoch() >= proposed.epoch && known.tables.iter().any(|table| after.table(*table).is_some()) {
+            return Err(too_late());
+        }
+        Ok(v1::CancelRestoreResponse {})
+    }
+}

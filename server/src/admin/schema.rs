@@ -1,0 +1,181 @@
+//! Schema operations. A change is committed to the metadata log and acknowledged once the live nodes have applied it.
+
+use std::time::Duration;
+
+use tonic::Code;
+use trefoil::metadata::{Applied, ClusterState, Entry, Epoch, Reason, Refusal};
+use trefoil::model::ddl::DdlStatement;
+use trefoil::model::{NodeId, TableId};
+use trefoil_proto::convert::schema as convert;
+use trefoil_proto::convert::types::user_type;
+use trefoil_proto::v1;
+use uuid::Uuid;
+
+use super::Admin;
+use crate::clock;
+use crate::metadata_log::ProposeError;
+use crate::peers::epoch_to_proto;
+
+/// How often a node looks whether it has itself applied what it waits for; of others it is told.
+const LOOK: Duration = Duration::from_millis(10);
+
+/// How long the metadata log may take to decide.
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long the nodes seen alive may take to apply what was decided.
+const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
+
+impl Admin {
+    /// Applies a schema change. `timeout` bounds the wait for the metadata log.
+    pub(crate) async fn apply_schema(
+        &self,
+        statement: DdlStatement,
+        timeout: Option<Duration>,
+    ) -> Result<v1::ApplyResponse, v1::Error> {
+        let timeout = timeout.unwrap_or(PROPOSE_TIMEOUT).min(PROPOSE_TIMEOUT);
+        let names = names(&statement);
+        let allowed = self.shared().guardrails.check_schema(&statement, &self.state());
+        allowed.map_err(v1::Error::invalid)?;
+        // What was handed to the log goes on even if the caller is gone; it is to be waited for all the same.
+        let proposed = self.log().propose(entry(statement), timeout).await;
+        let proposed = proposed.map_err(|error| failure(error, names, &self.log().state()))?;
+        let behind = self.applied_everywhere(proposed.epoch, APPLY_TIMEOUT).await;
+        Ok(v1::ApplyResponse {
+            applied: proposed.applied == Applied::Changed,
+            epoch: Some(epoch_to_proto(proposed.epoch)),
+            nodes_behind: behind.into_iter().map(|node| node.0).collect(),
+        })
+    }
+
+    /// Describes the keyspaces, tables and types that the request names, or all.
+    pub(crate) fn describe_schema(&self, request: &v1::DescribeRequest) -> Result<v1::DescribeResponse, v1::Error> {
+        describe(&self.state(), request)
+    }
+
+    /// Waits until every node seen alive, this one included, serves by `epoch`; at most for `patience`. Answers the nodes
+    /// that do not.
+    pub(super) async fn applied_everywhere(&self, epoch: Epoch, patience: Duration) -> Vec<NodeId> {
+        let give_up = clock::after(patience);
+        let mut changes = self.shared().peers.changes();
+        loop {
+            let state = self.state();
+            let own = (state.epoch() < epoch).then_some(self.shared().identity.node);
+            let behind: Vec<NodeId> = own.into_iter().chain(self.shared().peers.behind(state.ring(), epoch)).collect();
+            if behind.is_empty() || clock::now() >= give_up {
+                return behind;
+            }
+            // Whatever ends the wait, it is looked again.
+            let _ = tokio::time::timeout(LOOK, changes.changed()).await;
+        }
+    }
+}
+
+/// The entry that a statement becomes. The id of a new or emptied table is drawn here, once, for all nodes.
+pub(super) fn entry(statement: DdlStatement) -> Entry {
+    match statement {
+        DdlStatement::CreateKeyspace(create) => Entry::CreateKeyspace(create),
+        DdlStatement::DropKeyspace(drop) => Entry::DropKeyspace(drop),
+        DdlStatement::CreateTable(table) => Entry::CreateTable { id: TableId(Uuid::new_v4()), table },
+        DdlStatement::DropTable(drop) => Entry::DropTable(drop),
+        DdlStatement::AlterTable(alter) => Entry::AlterTable(alter),
+        DdlStatement::TruncateTable(table) => Entry::TruncateTable { id: TableId(Uuid::new_v4()), table },
+        DdlStatement::CreateType(create) => Entry::CreateType(create),
+        DdlStatement::AlterType(alter) => Entry::AlterType(alter),
+        DdlStatement::DropType(drop) => Entry::DropType(drop),
+    }
+}
+
+/// The keyspace and the table, if there is one, that a statement is about.
+fn names(statement: &DdlStatement) -> (String, String) {
+    match statement {
+        DdlStatement::CreateKeyspace(create) => (create.name.clone(), String::new()),
+        DdlStatement::DropKeyspace(drop) => (drop.name.clone(), String::new()),
+        DdlStatement::CreateTable(create) => (create.keyspace.clone(), create.name.clone()),
+        DdlStatement::DropTable(drop) => (drop.keyspace.clone(), drop.name.clone()),
+        DdlStatement::AlterTable(alter) => (alter.keyspace.clone(), alter.name.clone()),
+        DdlStatement::TruncateTable(truncate) => (truncate.keyspace.clone(), truncate.name.clone()),
+        DdlStatement::CreateType(create) => (create.definition.keyspace.clone(), String::new()),
+        DdlStatement::AlterType(alter) => (alter.keyspace.clone(), String::new()),
+        DdlStatement::DropType(drop) => (drop.keyspace.clone(), String::new()),
+    }
+}
+
+/// Why the log did not take an entry that is about no single table.
+pub(super) fn refused(error: ProposeError, state: &ClusterState) -> v1::Error {
+    failure(error, (String::new(), String::new()), state)
+}
+
+fn failure(error: ProposeError, (keyspace, table): (String, String), state: &ClusterState) -> v1::Error {
+    let text = error.to_string();
+    match error {
+        ProposeError::Refused(Refusal { reason: Reason::OtherVersion, .. }) => {
+            let known = state.table_named(&keyspace, &table);
+            let detail = v1::SchemaMismatchDetail {
+                table_id: known.map(|table| convert::table_id(table.id)).unwrap_or_default(),
+                version: known.map_or(0, |table| table.version),
+                epoch: Some(epoch_to_proto(state.epoch())),
+            };
+            v1::Error { message: text, ..v1::Error::schema_mismatch(detail) }
+        }
+        ProposeError::Refused(Refusal { reason, .. }) => {
+            let invalid = v1::InvalidDetail { reason: text.clone(), keyspace, table, ..v1::InvalidDetail::default() };
+            let kind = v1::error_detail::Kind::Invalid(invalid);
+            v1::Error::with(refusal_code(reason), text, v1::Outcome::NotApplied, kind)
+        }
+        ProposeError::TooLarge { .. } => v1::Error::invalid(v1::InvalidDetail::new(text)),
+        ProposeError::Unavailable { .. } => v1::Error::new(Code::Unavailable, text, v1::Outcome::NotApplied),
+        ProposeError::Unknown { .. } => v1::Error::new(Code::DeadlineExceeded, text, v1::Outcome::Unknown),
+    }
+}
+
+fn refusal_code(reason: Reason) -> Code {
+    match reason {
+        Reason::Exists => Code::AlreadyExists,
+        Reason::UnknownKeyspace
+        | Reason::UnknownTable
+        | Reason::UnknownColumn
+        | Reason::UnknownType
+        | Reason::UnknownNode => Code::NotFound,
+        Reason::UnknownRegion
+        | Reason::BadCopies
+        | Reason::BadName
+        | Reason::BadKey
+        | Reason::KeyType
+        | Reason::DuplicateColumn
+        | Reason::BadOption
+        | Reason::BadType
+        | Reason::BadMembers => Code::InvalidArgument,
+        Reason::TooMany | Reason::OtherVersion | Reason::InUse => Code::FailedPrecondition,
+    }
+}
+
+/// The part of the schema that was asked for.
+pub(super) fn describe(state: &ClusterState, request: &v1::DescribeRequest) -> Result<v1::DescribeResponse, v1::Error> {
+    let v1::DescribeRequest { keyspace: only, table: only_table } = request;
+    if only.is_empty() && !only_table.is_empty() {
+        return Err(v1::Error::invalid(v1::InvalidDetail::new("a table is named without its keyspace")));
+    }
+    let not_found = |what: &str| v1::Error::not_found(v1::InvalidDetail::new(what).table(only, only_table));
+    if !only.is_empty() && state.keyspace_named(only).is_none() {
+        return Err(not_found("there is no such keyspace"));
+    }
+    if !only_table.is_empty() && state.table_named(only, only_table).is_none() {
+        return Err(not_found("there is no such table"));
+    }
+    let mut keyspaces: Vec<_> =
+        state.keyspaces().filter(|keyspace| only.is_empty() || keyspace.name == *only).collect();
+    keyspaces.sort_by(|one, other| one.name.cmp(&other.name));
+    let tables = keyspaces.iter().flat_map(|keyspace| {
+        let tables = state.tables_in(keyspace).filter(|table| only_table.is_empty() || table.name == *only_table);
+        tables.map(|table| convert::table(&keyspace.name, table))
+    });
+    let is_asked_for = |keyspace: &str| keyspaces.iter().any(|asked| asked.name == keyspace);
+    let types = state.types().filter(|definition| is_asked_for(&definition.keyspace));
+    let types = types.map(|definition| user_type(definition));
+    Ok(v1::DescribeResponse {
+        tables: tables.collect(),
+        keyspaces: keyspaces.iter().map(|keyspace| convert::keyspace(keyspace)).collect(),
+        epoch: Some(epoch_to_proto(state.epoch())),
+        types: types.collect(),
+    })
+}

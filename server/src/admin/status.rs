@@ -1,0 +1,141 @@
+//! The status of the cluster, and the report that this node gives of itself.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use prost::Message;
+use tonic::Status;
+use trefoil::liveness::View;
+use trefoil::metadata::ClusterState;
+use trefoil::model::{NodeId, Vnode};
+use trefoil::ring::Node;
+use trefoil::store::QuarantinedFile;
+use trefoil_proto::v1;
+
+use super::fan_out::REPORT_TIMEOUT;
+use super::names::members;
+use super::topology::node;
+use super::{Admin, alarms};
+use crate::clock;
+use crate::jobs::timekeeping::stalled_below;
+use crate::metadata_log::voters;
+use crate::peers::epoch_to_proto;
+
+impl Admin {
+    /// The status of every member, with the reports of the live ones.
+    pub(crate) async fn status(&self, request: v1::StatusRequest) -> Result<v1::StatusResponse, Status> {
+        let (state, asked_for) = (self.state(), request);
+        if !asked_for.vnodes_of.is_empty() && state.keyspace_named(&asked_for.vnodes_of).is_none() {
+            let invalid = v1::InvalidDetail::new(format!("there is no keyspace {}", asked_for.vnodes_of));
+            return Err(v1::Error::not_found(invalid).into_status());
+        }
+        let alive = self.shared().peers.alive();
+        let asked: Vec<NodeId> = members(&state).map(|node| node.id).filter(|id| alive.contains(id)).collect();
+        let reports = self.reports(&asked, &asked_for).await;
+        let mut reports: BTreeMap<NodeId, v1::NodeReport> =
+            asked.into_iter().zip(reports).filter_map(|(node, report)| Some((node, report?))).collect();
+        let vnodes = vnodes_owned(&state);
+        let status = |member: &Node| v1::NodeStatus {
+            node: Some(node(member, &alive)),
+            report: reports.remove(&member.id),
+            vnodes: vnodes.get(&member.id).copied().unwrap_or(0),
+        };
+        Ok(v1::StatusResponse {
+            nodes: members(&state).map(status).collect(),
+            cluster_id: Bytes::copy_from_slice(state.cluster().as_bytes()),
+            cluster_name: state.name().to_owned(),
+            answered_by: self.shared().identity.node.0,
+            epoch: Some(epoch_to_proto(state.epoch())),
+            metadata_leader: self.log().leader().map_or(0, |leader| leader.0),
+        })
+    }
+
+    /// What this node tells of itself.
+    pub(super) fn report(&self, asked_for: &v1::StatusRequest) -> v1::NodeReport {
+        let state = self.state();
+        let store = self.shared().replica.store().status();
+        let mut report = v1::NodeReport {
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            epoch: Some(epoch_to_proto(state.epoch())),
+            uptime_s: clock::now().0 / 1_000_000,
+            voter: voters(state.ring()).contains(&self.shared().identity.node),
+            log_bytes: store.log_bytes,
+            memtable_bytes: store.memtable_bytes,
+            memtables_frozen: store.memtables_frozen,
+            sstables: store.sstables,
+            sstable_bytes: store.sstable_bytes,
+            cache_bytes: store.cache_bytes,
+            requests_in_flight: self.shared().admission.requests(),
+            snapshots: store.snapshots,
+            snapshot_only_bytes: store.snapshot_only_bytes,
+            tables_leaving: store.tables_leaving,
+            quarantined: self.shared().replica.store().quarantined().iter().map(quarantined).collect(),
+            log_failure: self.shared().replica.store().log_failure().unwrap_or_default(),
+            storage_failure: self.shared().storage_failure().unwrap_or_default(),
+            peers: self.shared().peers.views().iter().map(peer_view).collect(),
+            clock_off_us: self.shared().peers.system_clock_off(),
+            clock_step_us: clock::held_step_us(),
+            stalled_below_us: stalled_below(self.shared()).map(|bound| bound.0),
+            catch_up_end_us: Some(clock::catch_up().end_us),
+            clock_us: clock::wall_us(),
+            alarms: alarms::active(self.shared()),
+            ..v1::NodeReport::default()
+        };
+        self.report_hints(&mut report);
+        self.report_replication(&mut report, &asked_for.vnodes_of);
+        self.report_backup(&mut report);
+        report
+    }
+
+    /// Answers another node's [`v1::StatusRequest`] with a [`v1::NodeReport`].
+    pub(super) fn answer_report(&self, body: Bytes) -> Result<Bytes, Status> {
+        let request = v1::StatusRequest::decode(body).map_err(|error| Status::invalid_argument(error.to_string()))?;
+        Ok(self.report(&request).encode_to_vec().into())
+    }
+
+    /// What each of these nodes tells of itself, in their order; `None` where no answer came.
+    pub(super) async fn reports(&self, nodes: &[NodeId], asked_for: &v1::StatusRequest) -> Vec<Option<v1::NodeReport>> {
+        let body = Bytes::from(asked_for.encode_to_vec());
+        let ask = |node: NodeId, body: Bytes| async move {
+            if node == self.shared().identity.node {
+                return Some(self.report(asked_for));
+            }
+            let answer = self.rpc().call(node, v1::CallKind::Report, body, REPORT_TIMEOUT).await;
+            // A node that is starting reports its clock alone.
+            answer.ok().and_then(|body| v1::NodeReport::decode(body).ok()).filter(|report| !report.version.is_empty())
+        };
+        join_all(nodes.iter().map(|node| ask(*node, body.clone()))).await
+    }
+}
+
+fn peer_view(view: &View) -> v1::PeerView {
+    v1::PeerView {
+        node: view.node.0,
+        state: view.state.name().to_owned(),
+        reason: view.reason.clone().unwrap_or_default(),
+        for_ms: view.for_us / 1_000,
+        phi: view.phi,
+        round_trip_us: view.round_trip_us,
+        clock_ahead_us: view.ahead_us,
+    }
+}
+
+fn quarantined(file: &QuarantinedFile) -> v1::QuarantinedFile {
+    let run = |(first, last): &(Vnode, Vnode)| v1::VnodeRun { first: first.0, last: last.0 };
+    v1::QuarantinedFile {
+        path: file.path.display().to_string(),
+        keyspace: file.label.keyspace.clone(),
+        table: file.label.table.clone(),
+        vnodes: file.vnodes.iter().map(run).collect(),
+        reason: file.reason.clone(),
+    }
+}
+
+fn vnodes_owned(state: &ClusterState) -> BTreeMap<NodeId, u32> {
+    let mut counts = BTreeMap::new();
+    for owner in state.ring().owners().values().flatten() {
+        *counts.entry(*owner).or_insert(0) += 1;
+    }
+    counts
+}

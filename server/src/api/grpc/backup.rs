@@ -1,0 +1,60 @@
+//! The gRPC service `Backup`.
+
+use std::sync::Arc;
+
+use tonic::{Request, Response, Status};
+use trefoil_proto::v1;
+use trefoil_proto::v1::backup_server::Backup;
+
+use crate::admin::Admin;
+
+pub(super) struct BackupService(pub(super) Arc<Admin>);
+
+#[tonic::async_trait]
+impl Backup for BackupService {
+    async fn create_backup(
+        &self,
+        request: Request<v1::CreateBackupRequest>,
+    ) -> Result<Response<v1::BackupJob>, Status> {
+        self.0.create_backup(request.into_inner()).await.map(Response::new)
+    }
+
+    async fn backup_status(
+        &self,
+        request: Request<v1::BackupStatusRequest>,
+    ) -> Result<Response<v1::BackupStatusResponse>, Status> {
+        self.0.backup_status(request.into_inner()).await.map(Response::new)
+    }
+
+    async fn pause_backup(&self, request: Request<v1::PauseBackupRequest>) -> Result<Response<v1::BackupJob>, Status> {
+        self.0.pause_backup(request.into_inner()).await.map(Response::new)
+    }
+
+    async fn resume_backup(
+        &self,
+        request: Request<v1::ResumeBackupRequest>,
+    ) -> Result<Response<v1::BackupJob>, Status> {
+        self.0.resume_backup(request.into_inner()).await.map(Response::new)
+    }
+
+    async fn cancel_backup(
+        &self,
+        request: Request<v1::CancelBackupRequest>,
+    ) -> Result<Response<v1::BackupJob>, Status> {
+        self.0.cancel_backup(request.into_inner()).await.map(Response::new)
+    }
+
+    async fn list_backups(
+        &self,
+        _: Request<v1::ListBackupsRequest>,
+    ) -> Result<Response<v1::ListBackupsResponse>, Status> {
+        self.0.list_backups().await.map(Response::new)
+    }
+
+    async fn get_backup_location(
+        &self,
+        _: Request<v1::GetBackupLocationRequest>,
+    ) -> Result<Response<v1::BackupLocation>, Status> {
+        self.0.backup_location().map(Response::new)
+    }
+}

@@ -1,0 +1,83 @@
+//! The gRPC service `Cluster`.
+
+use std::sync::Arc;
+
+use futures_util::StreamExt;
+use futures_util::stream::BoxStream;
+use tonic::{Request, Response, Status};
+use trefoil_proto::v1;
+use trefoil_proto::v1::cluster_server::Cluster;
+
+use crate::admin::Admin;
+use crate::clock;
+
+pub(super) struct ClusterService(pub(super) Arc<Admin>);
+
+#[tonic::async_trait]
+impl Cluster for ClusterService {
+    type WatchStream = BoxStream<'static, Result<v1::Topology, Status>>;
+    type VerifyStream = BoxStream<'static, Result<v1::VerifyProgress, Status>>;
+
+    async fn status(&self, request: Request<v1::StatusRequest>) -> Result<Response<v1::StatusResponse>, Status> {
+        self.0.status(request.into_inner()).await.map(Response::new)
+    }
+
+    async fn ring(&self, _: Request<v1::RingRequest>) -> Result<Response<v1::Topology>, Status> {
+        Ok(Response::new(self.0.topology()))
+    }
+
+    async fn flush(&self, request: Request<v1::FlushRequest>) -> Result<Response<v1::FlushResponse>, Status> {
+        self.0.flush(request.into_inner()).await.map(Response::new)
+    }
+
+    async fn compaction(
+        &self,
+        request: Request<v1::CompactionRequest>,
+    ) -> Result<Response<v1::CompactionResponse>, Status> {
+        self.0.compaction(request.into_inner()).await.map(Response::new)
+    }
+
+    async fn compact(&self, request: Request<v1::CompactRequest>) -> Result<Response<v1::CompactionResponse>, Status> {
+        self.0.compact(request.into_inner()).await.map(Response::new)
+    }
+
+    async fn hints(&self, request: Request<v1::HintsRequest>) -> Result<Response<v1::HintsResponse>, Status> {
+        self.0.hints(request.into_inner()).await.map(Response::new)
+    }
+
+    async fn rebuild(&self, request: Request<v1::RebuildRequest>) -> Result<Response<v1::RebuildResponse>, Status> {
+        self.0.rebuild(request.into_inner()).await.map(Response::new)
+    }
+
+    async fn create_snapshot(
+        &self,
+        request: Request<v1::CreateSnapshotRequest>,
+    ) -> Result<Response<v1::SnapshotsResponse>, Status> {
+        self.0.create_snapshot(request.into_inner()).await.map(Response::new)
+    }
+
+    async fn list_snapshots(
+        &self,
+        request: Request<v1::ListSnapshotsRequest>,
+    ) -> Result<Response<v1::SnapshotsResponse>, Status> {
+        self.0.list_snapshots(request.into_inner()).await.map(Response::new)
+    }
+
+    async fn remove_snapshot(
+        &self,
+        request: Request<v1::RemoveSnapshotRequest>,
+    ) -> Result<Response<v1::SnapshotsResponse>, Status> {
+        self.0.remove_snapshot(request.into_inner()).await.map(Response::new)
+    }
+
+    async fn watch(&self, _: Request<v1::WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
+        let catch_up_end_us = clock::catch_up().end_us;
+        let mut response = Response::new(self.0.watch_topology(catch_up_end_us).map(Ok).boxed());
+        response.metadata_mut().insert(trefoil_proto::CATCH_UP_HEADER, catch_up_end_us.into());
+        Ok(response)
+    }
+
+    async fn verify(&self, request: Request<v1::VerifyRequest>) -> Result<Response<Self::VerifyStream>, Status> {
+        self.0.verify(request.into_inner()).map(Response::new)
+    }
+}

@@ -1,0 +1,93 @@
+//! The gRPC services of the client port.
+//!
+//! ```text
+//!   Data                                       ─► the lane of the connection's runtime
+//!   Schema, Cluster, Clock, Backup, Restore    ─► Admin
+//!   health, reflection                         answered here
+//! ```
+
+mod backup;
+mod clock;
+mod cluster;
+mod data;
+mod deadline;
+mod health;
+mod restore;
+mod schema;
+
+use std::sync::Arc;
+
+use tonic::codec::CompressionEncoding;
+use tonic::service::{Routes, RoutesBuilder};
+use tonic_health::pb::health_server::HealthServer;
+use trefoil_proto::v1::backup_server::BackupServer;
+use trefoil_proto::v1::clock_server::ClockServer;
+use trefoil_proto::v1::cluster_server::ClusterServer;
+use trefoil_proto::v1::data_server::DataServer;
+use trefoil_proto::v1::restore_server::RestoreServer;
+use trefoil_proto::v1::schema_server::SchemaServer;
+use trefoil_proto::{FILE_DESCRIPTOR_SET, MESSAGE_BYTES_MAX};
+
+use crate::admin::Admin;
+use crate::coordinate::Lane;
+
+pub(crate) use health::HealthService;
+
+/// The services that reflection lists: those of the client port.
+const SERVICES: [&str; 7] = [
+    "trefoil.v1.Data",
+    "trefoil.v1.Schema",
+    "trefoil.v1.Cluster",
+    "trefoil.v1.Restore",
+    "trefoil.v1.Backup",
+    "trefoil.v1.Clock",
+    "grpc.health.v1.Health",
+];
+
+/// All services of the client port, for the connections of one lane. The caller keeps `health` up to date.
+pub(crate) fn routes(lane: Arc<Lane>, admin: Arc<Admin>, health: HealthService) -> Routes {
+    macro_rules! limited {
+        ($server:expr) => {
+            $server
+                .max_decoding_message_size(MESSAGE_BYTES_MAX)
+                .max_encoding_message_size(MESSAGE_BYTES_MAX)
+                .accept_compressed(CompressionEncoding::Gzip)
+        };
+    }
+    let mut routes = RoutesBuilder::default();
+    routes
+        .add_service(limited!(DataServer::new(data::DataService::new(lane))))
+        .add_service(limited!(SchemaServer::new(schema::SchemaService(admin.clone()))))
+        .add_service(limited!(ClusterServer::new(cluster::ClusterService(admin.clone()))))
+        .add_service(limited!(ClockServer::new(clock::ClockService(admin.clone()))))
+        .add_service(limited!(BackupServer::new(backup::BackupService(admin.clone()))))
+        .add_service(limited!(RestoreServer::new(restore::RestoreService(admin))))
+        .add_service(HealthServer::new(health));
+    // The descriptors are made with the program: whether they can be read is tested, and nobody depends on them.
+    let (v1, v1alpha) = (reflection().build_v1(), reflection().build_v1alpha());
+    match (v1, v1alpha) {
+        (Ok(v1), Ok(v1alpha)) => {
+            routes.add_service(v1).add_service(v1alpha);
+        }
+        (Err(error), _) | (_, Err(error)) => tracing::error!(%error, "reflection is not served"),
+    }
+    routes.routes()
+}
+
+fn reflection() -> tonic_reflection::server::Builder<'static> {
+    let builder = tonic_reflection::server::Builder::configure()
+        .register_encoded_file_descriptor_set(FILE_DESCRIPTOR_SET)
+        .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET);
+    SERVICES.into_iter().fold(builder, |builder, service| builder.with_service_name(service))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::reflection;
+
+    #[test]
+    fn reflection_can_read_the_descriptors() {
+        assert!(reflection().build_v1().is_ok());
+        assert!(reflection().build_v1alpha().is_ok());
+    }
+}

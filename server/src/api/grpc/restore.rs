@@ -1,0 +1,36 @@
+//! The gRPC service `Restore`.
+
+use std::sync::Arc;
+
+use tonic::{Request, Response, Status};
+use trefoil_proto::v1;
+use trefoil_proto::v1::restore_server::Restore;
+
+use crate::admin::Admin;
+
+pub(super) struct RestoreService(pub(super) Arc<Admin>);
+
+#[tonic::async_trait]
+impl Restore for RestoreService {
+    async fn plan_restore(&self, request: Request<v1::RestoreRequest>) -> Result<Response<v1::RestorePlan>, Status> {
+        self.0.plan_restore(request.into_inner()).await.map(Response::new)
+    }
+
+    async fn run_restore(&self, request: Request<v1::RestoreRequest>) -> Result<Response<v1::RestoreBegan>, Status> {
+        self.0.run_restore(request.into_inner()).await.map(Response::new)
+    }
+
+    async fn restore_status(
+        &self,
+        request: Request<v1::RestoreStatusRequest>,
+    ) -> Result<Response<v1::RestoreStatusResponse>, Status> {
+        self.0.restore_status(request.into_inner()).await.map(Response::new)
+    }
+
+    async fn cancel_restore(
+        &self,
+        request: Request<v1::CancelRestoreRequest>,
+    ) -> Result<Response<v1::CancelRestoreResponse>, Status> {
+        self.0.cancel_restore(request.into_inner()).await.map(Response::new)
+    }
+}

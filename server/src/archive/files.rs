@@ -1,0 +1,213 @@
+//! Files on their way to the bucket: each is uploaded as soon as it exists, under its hash.
+//!
+//! What a compaction makes is uploaded as its inputs were: the bytes that go to the bucket are those that flushes and
+//! compactions write, each once, so that their factor is the write amplification that `trefoil compaction` shows (B089).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::path::PathBuf;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
+
+use bytes::Bytes;
+use futures_util::{StreamExt, stream};
+use parking_lot::Mutex;
+use trefoil::backup::{Condemned, layout};
+use trefoil::model::Instant;
+use trefoil::sstable::SstableMeta;
+use trefoil::store::Store;
+use trefoil::vfs::File;
+use trefoil_s3::{Class, Creation, Source};
+use uuid::Uuid;
+
+use super::{Archive, StepError, off_runtime};
+use crate::clock;
+use crate::foreground::Foreground;
+
+/// Files under way at once; the door has its own bounds of requests and bytes.
+pub(crate) const AT_ONCE: usize = 8;
+
+/// After so many failures a pass ends, if they are of the kind that passes: the bucket is out of reach, and to ask for all the rest
+/// is of no use before the pause.
+pub(crate) const FAILURES_MAX: usize = 16;
+
+/// What is known of a file's whereabouts before the bucket is asked.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Presence {
+    /// It may be in the bucket, which is asked first: that costs less than sending it in vain.
+    Possible,
+    /// It was made a moment ago. Should it be there all the same, the bucket refuses it and nothing is lost but time.
+    Unlikely,
+}
+
+/// A file as something to be uploaded.
+struct FileSource {
+    file: Arc<dyn File>,
+    bytes: u64,
+    hash: [u8; 32],
+    foreground: Arc<Foreground>,
+    /// Since when it is read without a rest.
+    since: Mutex<Instant>,
+}
+
+impl Source for FileSource {
+    fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    fn read(&self, range: Range<u64>) -> trefoil::Result<Bytes> {
+        self.foreground.give_way(&mut self.since.lock());
+        let mut buffer = vec![0; (range.end - range.start) as usize];
+        self.file.read_at(&mut buffer, range.start)?;
+        Ok(buffer.into())
+    }
+
+    /// A file that was damaged since it was sealed must not lie in the bucket under the hash that it had.
+    fn sha256(&self) -> Option<[u8; 32]> {
+        Some(self.hash)
+    }
+}
+
+/// Files on their way, by key: whoever wants one that is waits for it, instead of sending it too.
+#[derive(Default)]
+pub(crate) struct UploadLocks(Mutex<BTreeMap<String, Weak<Turn>>>);
+
+type Turn = tokio::sync::Mutex<()>;
+
+impl UploadLocks {
+    fn of(&self, key: &str) -> Arc<Turn> {
+        let mut upload_locks = self.0.lock();
+        if let Some(turn) = upload_locks.get(key).and_then(Weak::upgrade) {
+            return turn;
+        }
+        upload_locks.retain(|_, turn| turn.strong_count() > 0);
+        let turn = Arc::default();
+        upload_locks.insert(key.to_owned(), Arc::downgrade(&turn));
+        turn
+    }
+}
+
+impl Archive {
+    /// Sees to it that the file is in the bucket, under a key with this suffix.
+    pub(crate) async fn ensure(
+        &self,
+        store: &Arc<Store>,
+        meta: &SstableMeta,
+        suffix: Option<u32>,
+        presence: Presence,
+    ) -> Result<(), StepError> {
+        let key = layout::file(&meta.hash, suffix);
+        let turn = self.upload_locks.of(&key);
+        let (_held, presence) = match turn.try_lock() {
+            Ok(held) => (held, presence),
+            Err(_) => (turn.lock().await, Presence::Possible),
+        };
+        if presence == Presence::Possible && self.has(&key, meta.bytes).await? {
+            return Ok(());
+        }
+        let (opened, id) = (store.clone(), meta.id);
+        let file = off_runtime(move || opened.open_sealed(id)).await?.ok_or(StepError::FileGone(id))?;
+        let (foreground, since) = (self.foreground.clone(), Mutex::new(clock::now()));
+        let source = Arc::new(FileSource { file, bytes: meta.bytes, hash: meta.hash, foreground, since });
+        let uploaded = self.bucket.upload(&key, source).await;
+        if uploaded.as_ref().is_err_and(|error| error.class == Class::Damaged) && self.is_damaged(store, id).await? {
+            return Err(StepError::Damaged(id));
+        }
+        match uploaded? {
+            Creation::New => {
+                self.counts.files.fetch_add(1, Ordering::Relaxed);
+                self.counts.file_bytes.fetch_add(meta.bytes, Ordering::Relaxed);
+                Ok(())
+            }
+            Creation::AlreadyThere if self.has(&key, meta.bytes).await? => Ok(()),
+            // It went between two questions: whoever asks again uploads it.
+            Creation::AlreadyThere => Err(StepError::OtherLength(key, 0, meta.bytes)),
+        }
+    }
+
+    /// Whether the file reads damaged a second time too. One that is in use is quarantined then.
+    async fn is_damaged(&self, store: &Arc<Store>, id: Uuid) -> Result<bool, StepError> {
+        let store = store.clone();
+        // Nothing live is called so: it is in a snapshot alone, and what was read of it is all that is known.
+        Ok(off_runtime(move || store.scrub_file(id)).await?.is_none_or(|is_whole| !is_whole))
+    }
+
+    /// Whether the bucket has the object. An archived one is an error: a backup that reused it could not be restored.
+    async fn has(&self, key: &str, bytes: u64) -> Result<bool, StepError> {
+        match self.bucket.head_readable(key).await? {
+            None => Ok(false),
+            Some(found) if found.bytes == bytes => Ok(true),
+            Some(found) => Err(StepError::OtherLength(key.to_owned(), found.bytes, bytes)),
+        }
+    }
+}
+
+/// What prunes are about to delete, and which prune is.
+#[derive(Default)]
+pub(crate) struct CondemnedKeys(BTreeMap<String, Uuid>);
+
+impl CondemnedKeys {
+    /// The suffix under which a file may be relied on: none, unless its plain key is about to be deleted.
+    pub(crate) fn suffix(&self, hash: &[u8; 32]) -> Option<u32> {
+        let mut suffix = None;
+        // Each prune condemns a key once, so that each round is about another one.
+        for _ in 0..=self.0.len() {
+            let Some(prune) = self.0.get(&layout::file(hash, suffix)) else { break };
+            // The end of an id is random; 0 stands for none.
+            suffix = Some((prune.as_u128() as u32).max(1));
+        }
+        suffix
+    }
+}
+
+impl Archive {
+    /// What is about to be deleted now.
+    pub(crate) async fn condemned(&self) -> Result<CondemnedKeys, StepError> {
+        let mut keys = BTreeMap::new();
+        for listed in self.bucket.list_all(layout::CONDEMNED).await? {
+            // Gone meanwhile: then all of it is deleted, which asking for each file finds out.
+            let Some(found) = self.bucket.find(&listed.key).await? else { continue };
+            let condemned = Condemned::decode(&listed.key, &found.bytes)?;
+            keys.extend(condemned.keys.into_iter().map(|key| (key, condemned.prune)));
+        }
+        Ok(CondemnedKeys(keys))
+    }
+}
+
+/// Looks at all files of the node, and uploads what the bucket lacks. `known` are those that the bucket was seen to have,
+/// `presence` is that of all others.
+pub(crate) async fn upload_missing(
+    archive: &Arc<Archive>,
+    store: &Arc<Store>,
+    known: &mut BTreeSet<[u8; 32]>,
+    presence: Presence,
+) -> Result<(), StepError> {
+    let live: Vec<(SstableMeta, PathBuf)> = store.live_files();
+    let hashes: BTreeSet<[u8; 32]> = live.iter().map(|(meta, _)| meta.hash).collect();
+    known.retain(|hash| hashes.contains(hash));
+    let missing: Vec<SstableMeta> =
+        live.into_iter().map(|(meta, _)| meta).filter(|meta| !known.contains(&meta.hash)).collect();
+    archive.files_waiting.store(missing.len() as u64, Ordering::Relaxed);
+    let uploads =
+        stream::iter(missing).map(|meta| async move { (archive.ensure(store, &meta, None, presence).await, meta) });
+    let mut uploads = std::pin::pin!(uploads.buffer_unordered(AT_ONCE));
+    let (mut failed, mut failures) = (None, 0);
+    while failures < FAILURES_MAX
+        && let Some((ensured, meta)) = uploads.next().await
+    {
+        match ensured {
+            // A compaction was faster: what it made is looked at next.
+            // One that is damaged was told of when it was quarantined, and is in use no more.
+            Ok(()) | Err(StepError::FileGone(_) | StepError::Damaged(_)) => {
+                known.insert(meta.hash);
+                archive.files_waiting.fetch_sub(1, Ordering::Relaxed);
+            }
+            Err(error) => {
+                let is_out_of_reach = matches!(&error, StepError::Bucket(error) if error.class == Class::Retry);
+                failures += usize::from(is_out_of_reach);
+                failed = failed.or(Some(error));
+            }
+        }
+    }
+    failed.map_or(Ok(()), Err)
+}

@@ -1,0 +1,277 @@
+//! Intents: what backups are under way, as everybody may read and change them by comparing.
+//!
+//! A backup can end while its intent cannot be changed: the bucket is down, or refuses conditional writes. The nodes then
+//! keep the end in memory, treat the backup as over, and record the end when the bucket allows it.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures_util::{StreamExt, stream};
+use trefoil::backup::{Index, Intent, Phase, Scope, layout};
+use trefoil::model::Stamp;
+use trefoil_s3::{Class, Creation, Tag};
+use uuid::Uuid;
+
+use super::{Archive, StepError};
+use crate::clock;
+
+/// Intents that are fetched concurrently.
+const READS_AT_ONCE: usize = 16;
+
+/// Attempts at changing what others change, too.
+const ATTEMPTS: usize = 20;
+
+/// Pause after a conflict with an object that has not changed: another writer may still be at it.
+const CONFLICT_PAUSE: Duration = Duration::from_millis(50);
+
+/// Intents of this age are over, whatever they say: no backup may take so long.
+const LOOK_BACK_S: i64 = 14 * 24 * 3_600;
+
+/// A backup that somebody wants.
+#[derive(Debug, Clone)]
+pub struct NewJob {
+    /// What people call it.
+    pub name: String,
+    /// What it is kept for.
+    pub tag: String,
+    /// What it is of.
+    pub scope: Scope,
+}
+
+/// Why nothing came of what somebody wanted of a backup.
+#[derive(Debug, thiserror::Error)]
+pub enum JobError {
+    /// The bucket did not do it.
+    #[error("{0}")]
+    Bucket(String),
+    /// There is no such backup under way.
+    #[error("there is no backup {0}")]
+    Unknown(Uuid),
+    /// It is too late.
+    #[error("backup {0} is {1} already")]
+    Over(Uuid, Phase),
+}
+
+impl From<StepError> for JobError {
+    fn from(trouble: StepError) -> JobError {
+        JobError::Bucket(trouble.to_string())
+    }
+}
+
+/// Failed conditional writes of one object. Tells other writers from a bucket that refuses every such write.
+#[derive(Default)]
+struct Conflicts {
+    count: usize,
+    /// The version that the last write expected.
+    expected: Option<Tag>,
+    /// Whether the object changed between any two attempts.
+    has_changed: bool,
+}
+
+impl Conflicts {
+    /// Returns once the write is worth another attempt.
+    async fn retry(&mut self, error: trefoil_s3::Error, expected: Option<Tag>) -> Result<(), StepError> {
+        match error.class {
+            Class::Conflict => {}
+            Class::Invalid => return Err(StepError::Refused(error)),
+            _ => return Err(error.into()),
+        }
+        self.has_changed |= self.count > 0 && self.expected != expected;
+        (self.count, self.expected) = (self.count + 1, expected);
+        if self.count >= ATTEMPTS {
+            return Err(if self.has_changed { error.into() } else { StepError::Refused(error) });
+        }
+        if self.count > 1 && !self.has_changed {
+            tokio::time::sleep(CONFLICT_PAUSE).await;
+        }
+        Ok(())
+    }
+}
+
+impl Archive {
+    /// Announces a backup that this node will see to.
+    pub(crate) async fn announce(&self, job: NewJob) -> Result<Intent, StepError> {
+        let now = Stamp(clock::wall_us());
+        let intent = Intent {
+            cluster: self.identity.cluster,
+            backup: Uuid::now_v7(),
+            name: job.name,
+            tag: job.tag,
+            scope: job.scope,
+            began_at: now,
+            driver: self.identity.node,
+            driven_at: now,
+            cut: None,
+            phase: Phase::Running,
+            reason: String::new(),
+        };
+        // Its id is new, so that what is there already is ours.
+        let (Creation::New | Creation::AlreadyThere) = self.bucket.create(&intent.key(), intent.encode()).await?;
+        self.known.lock().insert(intent.backup, intent.clone());
+        Ok(intent)
+    }
+
+    /// The intent of a backup.
+    pub(crate) async fn intent(&self, backup: Uuid) -> Result<Option<Intent>, StepError> {
+        Ok(self.stored_intent(backup).await?.map(|(intent, _)| self.with_unrecorded_end(intent)))
+    }
+
+    async fn stored_intent(&self, backup: Uuid) -> Result<Option<(Intent, Tag)>, StepError> {
+        let key = layout::intent(backup);
+        let Some(found) = self.bucket.find(&key).await? else { return Ok(None) };
+        let intent = Intent::decode(&key, &found.bytes)?;
+        self.known.lock().insert(backup, intent.clone());
+        Ok(Some((intent, found.tag)))
+    }
+
+    fn with_unrecorded_end(&self, mut intent: Intent) -> Intent {
+        if let Some(end) = self.unrecorded_end(intent.backup).filter(|_| !intent.phase.is_over()) {
+            (intent.phase, intent.reason) = end;
+        }
+        intent
+    }
+
+    /// How a backup ended, if the bucket has not recorded that.
+    pub(crate) fn unrecorded_end(&self, backup: Uuid) -> Option<(Phase, String)> {
+        self.unrecorded.lock().get(&backup).cloned()
+    }
+
+    /// Ends a backup on this node without the bucket.
+    pub(crate) fn end_unrecorded(&self, backup: Uuid, phase: Phase, reason: String) {
+        self.unrecorded.lock().insert(backup, (phase, reason));
+    }
+
+    /// Writes unrecorded ends to the bucket; stops at the first failure.
+    pub(crate) async fn record_ends(&self) -> Result<(), JobError> {
+        let ends = self.unrecorded.lock().clone();
+        for (backup, end) in ends {
+            let record = |intent: &mut Intent| {
+                (intent.phase, intent.reason) = end.clone();
+                true
+            };
+            if let Err(error @ JobError::Bucket(_)) = self.rewrite(backup, record).await {
+                return Err(error);
+            }
+            self.unrecorded.lock().remove(&backup);
+        }
+        Ok(())
+    }
+
+    /// An intent as this node last saw it.
+    pub(crate) fn known_intent(&self, backup: Uuid) -> Option<Intent> {
+        let known = self.known.lock().get(&backup).cloned();
+        known.map(|intent| self.with_unrecorded_end(intent))
+    }
+
+    /// All intents as this node last saw them, the oldest first. Makes no request.
+    pub(crate) fn known_intents(&self) -> Vec<Intent> {
+        let known: Vec<Intent> = self.known.lock().values().cloned().collect();
+        known.into_iter().map(|intent| self.with_unrecorded_end(intent)).collect()
+    }
+
+    /// As it was when it was read, if it was over: then it does not change any more.
+    async fn intent_or_known(&self, backup: Uuid) -> Result<Option<Intent>, StepError> {
+        let over = self.known.lock().get(&backup).filter(|known| known.phase.is_over()).cloned();
+        if over.is_some() { Ok(over) } else { self.intent(backup).await }
+    }
+
+    /// Changes an intent that is not over, however often others change it meanwhile. What `change` refuses stays as it is.
+    /// If the bucket refuses the conditional write, the backup has failed.
+    pub async fn change(&self, backup: Uuid, change: impl Fn(&mut Intent) -> bool) -> Result<Intent, JobError> {
+        match self.unrecorded_end(backup) {
+            Some((phase, _)) => Err(JobError::Over(backup, phase)),
+            None => self.rewrite(backup, change).await,
+        }
+    }
+
+    async fn rewrite(&self, backup: Uuid, change: impl Fn(&mut Intent) -> bool) -> Result<Intent, JobError> {
+        let mut conflicts = Conflicts::default();
+        loop {
+            let (mut intent, tag) = self.stored_intent(backup).await?.ok_or(JobError::Unknown(backup))?;
+            if intent.phase.is_over() {
+                return Err(JobError::Over(backup, intent.phase));
+            }
+            if !change(&mut intent) {
+                return Ok(intent);
+            }
+            let Err(error) = self.bucket.replace(&intent.key(), intent.encode(), Some(&tag)).await else {
+                self.known.lock().insert(backup, intent.clone());
+                return Ok(intent);
+            };
+            let Err(trouble) = conflicts.retry(error, Some(tag)).await else { continue };
+            if matches!(trouble, StepError::Refused(_)) && self.unrecorded_end(backup).is_none() {
+                tracing::error!(%backup, reason = %trouble, "a backup has failed");
+                self.counts.failed.fetch_add(1, Ordering::Relaxed);
+                self.end_unrecorded(backup, Phase::Failed, trouble.to_string());
+            }
+            return Err(trouble.into());
+        }
+    }
+
+    /// The intents of the last days, the oldest first.
+    pub async fn intents(&self) -> Result<Vec<Intent>, JobError> {
+        let since_ms = (clock::wall_us() / 1_000 - LOOK_BACK_S * 1_000).max(0) as u128;
+        // Ids of backups begin with the time.
+        let mut after = layout::intent(Uuid::from_u128(since_ms << 80));
+        self.known.lock().retain(|backup, _| layout::intent(*backup) > after);
+        self.unrecorded.lock().retain(|backup, _| layout::intent(*backup) > after);
+        let mut intents = Vec::new();
+        loop {
+            let page = self.bucket.list(layout::INTENTS, Some(&after)).await.map_err(StepError::from)?;
+            let keys = page.objects.iter();
+            let backups: Vec<Uuid> =
+                keys.filter_map(|listed| layout::parse_backup(layout::INTENTS, &listed.key)).collect();
+            let mut reads = stream::iter(backups).map(|backup| self.intent_or_known(backup)).buffered(READS_AT_ONCE);
+            while let Some(intent) = reads.next().await {
+                intents.extend(intent?);
+            }
+            match page.objects.last() {
+                Some(last) if page.more => after = last.key.clone(),
+                _ => return Ok(intents),
+            }
+        }
+    }
+
+    /// The index, and its version; empty where there is none yet.
+    pub(crate) async fn index_and_tag(&self) -> Result<(Index, Option<Tag>), StepError> {
+        match self.bucket.find(layout::INDEX).await? {
+            Some(found) => Ok((Index::decode(&found.bytes)?, Some(found.tag))),
+            None => Ok((Index { cluster: self.identity.cluster, entries: Vec::new() }, None)),
+        }
+    }
+
+    /// All complete backups.
+    pub async fn index(&self) -> Result<Index, JobError> {
+        let (index, _) = self.index_and_tag().await?;
+        self.saw(&index);
+        Ok(index)
+    }
+
+    pub(crate) fn saw(&self, index: &Index) {
+        let whole = index.entries.iter().rev().find(|entry| entry.scope == Scope::All);
+        *self.newest.lock() = whole.map(|entry| entry.cut);
+    }
+
+    /// Changes the index, however often others change it meanwhile.
+    pub(crate) async fn change_index(self: &Arc<Self>, change: impl Fn(&mut Index)) -> Result<(), StepError> {
+        let mut conflicts = Conflicts::default();
+        loop {
+            let (mut index, tag) = self.index_and_tag().await?;
+            change(&mut index);
+            match self.bucket.replace(layout::INDEX, index.encode(), tag.as_ref()).await {
+                Ok(_) => {
+                    self.saw(&index);
+                    return Ok(());
+                }
+                Err(error) => conflicts.retry(error, tag).await?,
+            }
+        }
+    }
+}
+
+impl From<JobError> for StepError {
+    fn from(error: JobError) -> StepError {
+        StepError::Intent(error.to_string())
+    }
+}

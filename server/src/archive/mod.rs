@@ -1,0 +1,241 @@
+//! Backups of a running node: its files and its log go to a bucket as they come to be, and jobs make backups of that.
+//!
+//! ```text
+//!   store ── files ──► files.rs ─► obj/..           each SSTable once, by its hash
+//!         ── log ────► log.rs ───► log/<node>/..    a piece every log_every, or as soon as a backup waits for one
+//!   a job (driver.rs, on one node): intent ─► every node makes its part (part.rs) ─► cut ─► logs closed through it
+//!         ─► manifest ─► index                      keeper.rs begins jobs that are due, and takes over those of nodes that are gone
+//! ```
+//!
+//! What is in the bucket is asked of the bucket: a failed upload is not remembered as done, and a node that starts anew goes on
+//! where the bucket says (B082). All of it runs on the control runtime and its blocking threads, off the data path.
+//!
+//! **Invariants:** a piece says `told` only if it reaches the end that the log had when that was so · a part is there only once
+//! all its files are · a manifest is written last (B035) · nothing here deletes or overwrites an object, but for index
+//! and intents, which are compared first.
+
+pub(crate) mod files;
+mod intents;
+pub(crate) mod log;
+mod part;
+mod settings;
+mod states;
+mod status;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+use trefoil::backup::{Intent, Phase};
+use trefoil::metadata::ClusterState;
+use trefoil::model::{Identity, Stamp};
+use trefoil_s3::repository::Repository;
+use trefoil_s3::{Location, ObjectStore, S3, Traffic};
+use uuid::Uuid;
+
+use crate::foreground::Foreground;
+
+pub use intents::{JobError, NewJob};
+pub use log::End;
+pub use part::{PartProgress, Stage};
+pub use settings::{BackupSettings, Bucket};
+pub use states::States;
+pub use status::Standing;
+
+/// What has happened since the start, for metrics.
+#[derive(Debug, Default)]
+pub struct Counts {
+    /// Files uploaded.
+    pub files: AtomicU64,
+    /// Their bytes.
+    pub file_bytes: AtomicU64,
+    /// Pieces of the log uploaded.
+    pub pieces: AtomicU64,
+    /// Their bytes.
+    pub piece_bytes: AtomicU64,
+    /// What failed and was tried again later: uploads of files, of pieces, steps of jobs.
+    pub failures: AtomicU64,
+    /// Stretches of the log that went before they were archived.
+    pub gaps: AtomicU64,
+    /// Backups that became complete while this node saw to them.
+    pub complete: AtomicU64,
+    /// Backups that failed while this node saw to them.
+    pub failed: AtomicU64,
+}
+
+/// A node's share of the archive in the bucket.
+pub struct Archive {
+    pub(crate) settings: BackupSettings,
+    /// Everything below the cluster's id.
+    traffic: Option<Arc<Traffic>>,
+    repository: Repository,
+    /// The objects of the repository.
+    pub(crate) bucket: Arc<dyn ObjectStore>,
+    pub(crate) identity: Identity,
+    /// What uploads give way to.
+    foreground: Arc<Foreground>,
+    pub(crate) counts: Counts,
+    /// The last piece, once the bucket has told.
+    end: Mutex<Option<End>>,
+    /// Why the log, or files, did not go to the bucket when that was tried last, and since when they do not.
+    troubles: Mutex<BTreeMap<&'static str, (Instant, String)>>,
+    /// Files that are not in the bucket yet, as far as is known.
+    files_waiting: AtomicU64,
+    upload_locks: files::UploadLocks,
+    /// The number of the piece behind the last gap that was told.
+    gap_before: AtomicU64,
+    /// Up to where some backup waits for the log.
+    wanted: AtomicI64,
+    states: Arc<States>,
+    /// The cut of the newest complete backup of everything.
+    newest: Mutex<Option<Stamp>>,
+    opened: Instant,
+    pub(crate) parts: Mutex<BTreeMap<Uuid, PartProgress>>,
+    /// Intents as they were last read or written. Those that are over do not change any more.
+    known: Mutex<BTreeMap<Uuid, Intent>>,
+    /// Backups that have ended although their intents could not be changed, with phase and reason.
+    unrecorded: Mutex<BTreeMap<Uuid, (Phase, String)>>,
+    emptiness: Mutex<status::Emptiness>,
+    jobs: Mutex<JoinSet<()>>,
+}
+
+impl Archive {
+    /// Opens the door to the bucket. No request is made. `states`: those that it does not know yet.
+    pub async fn open(
+        mut settings: BackupSettings,
+        identity: Identity,
+        foreground: Arc<Foreground>,
+        states: States,
+    ) -> trefoil_s3::Result<Archive> {
+        let encryption = settings.bucket.encryption();
+        let (bucket, traffic): (Arc<dyn ObjectStore>, _) = match &mut settings.bucket {
+            Bucket::At(location, limits) | Bucket::Encrypted(location, limits, _) => {
+                let s3 = S3::connect(location.clone(), limits.clone()).await?.with_encryption(encryption);
+                // The endpoint may come from this node's environment; clients that ask for the location need it too.
+                location.clone_from(s3.location());
+                let traffic = s3.traffic().clone();
+                (Arc::new(s3), Some(traffic))
+            }
+            Bucket::Given(store) => (store.clone(), None),
+        };
+        let repository = Repository::new(bucket, identity.cluster);
+        Ok(Archive {
+            settings,
+            traffic,
+            bucket: repository.store().clone(),
+            repository,
+            identity,
+            foreground,
+            counts: Counts::default(),
+            end: Mutex::default(),
+            troubles: Mutex::default(),
+            files_waiting: AtomicU64::default(),
+            upload_locks: files::UploadLocks::default(),
+            gap_before: AtomicU64::default(),
+            wanted: AtomicI64::default(),
+            states: Arc::new(states),
+            newest: Mutex::default(),
+            opened: Instant::now(),
+            parts: Mutex::default(),
+            known: Mutex::default(),
+            unrecorded: Mutex::default(),
+            emptiness: Mutex::default(),
+            jobs: Mutex::default(),
+        })
+    }
+
+    /// Where the bucket is, if it is one that others can reach.
+    pub fn location(&self) -> Option<&Location> {
+        match &self.settings.bucket {
+            Bucket::At(location, _) | Bucket::Encrypted(location, ..) => Some(location),
+            Bucket::Given(_) => None,
+        }
+    }
+
+    /// The settings.
+    pub fn settings(&self) -> &BackupSettings {
+        &self.settings
+    }
+
+    /// What was asked of the bucket since the start, if that is known.
+    pub fn traffic(&self) -> Option<&Traffic> {
+        self.traffic.as_deref()
+    }
+
+    /// What has happened since the start.
+    pub fn counts(&self) -> &Counts {
+        &self.counts
+    }
+
+    /// A state of the cluster is about to be served by: everything coordinated in it is stamped after `applied_at`.
+    /// After an error it must not be. Blocks.
+    pub fn learned(&self, state: &ClusterState, applied_at: Stamp) -> trefoil::Result<()> {
+        self.emptiness.lock().observe(state);
+        self.states.learn(state, applied_at)
+    }
+
+    /// Ends everything that is under way here. What was begun goes on at the next start.
+    pub fn stop(&self) {
+        self.jobs.lock().abort_all();
+    }
+
+    pub(crate) fn start(&self, job: impl Future<Output = ()> + Send + 'static) {
+        let mut jobs = self.jobs.lock();
+        while jobs.try_join_next().is_some() {}
+        jobs.spawn(job);
+    }
+
+    pub(crate) fn failed(&self, what: &'static str, error: String) {
+        self.counts.failures.fetch_add(1, Ordering::Relaxed);
+        tracing::warn!(error, "{what} did not go to the backup bucket; it is tried again");
+        self.troubles.lock().entry(what).or_insert_with(|| (Instant::now(), String::new())).1 = error;
+    }
+
+    pub(crate) fn succeeded(&self, what: &'static str) {
+        self.troubles.lock().remove(what);
+    }
+
+    /// For how long that has been tried in vain, and why.
+    pub(crate) fn trouble(&self, what: &'static str) -> Option<(Duration, String)> {
+        self.troubles.lock().get(what).map(|(since, error)| (since.elapsed(), error.clone()))
+    }
+}
+
+/// Runs something that may wait for a lock or the disk.
+pub(crate) async fn off_runtime<T: Send + 'static>(
+    work: impl FnOnce() -> trefoil::Result<T> + Send + 'static,
+) -> Result<T, StepError> {
+    match tokio::task::spawn_blocking(work).await {
+        Ok(done) => Ok(done?),
+        Err(error) => Err(StepError::Panicked(error.to_string())),
+    }
+}
+
+/// Why a step did not succeed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum StepError {
+    #[error(transparent)]
+    Bucket(#[from] trefoil_s3::Error),
+    #[error(transparent)]
+    Store(#[from] trefoil::Error),
+    #[error("a step ended in the middle: {0}")]
+    Panicked(String),
+    #[error("{0} is in the bucket with {1} bytes, and should have {2}")]
+    OtherLength(String, u64, u64),
+    #[error("file {0} is gone from this node and not in the bucket")]
+    FileGone(Uuid),
+    #[error("file {0} is damaged on this node")]
+    Damaged(Uuid),
+    #[error("the bucket has not told yet how far the log is archived")]
+    LogUnknown,
+    #[error("{0}")]
+    Intent(String),
+    #[error("the bucket refuses conditional writes, which backups need: {0}")]
+    Refused(trefoil_s3::Error),
+    #[error("piece {0} of the log is missing in the bucket")]
+    PieceGone(u64),
+}

@@ -1,0 +1,123 @@
+//! The progress of this node's part of each running backup, and the object that describes a finished part.
+
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use tokio::time::Instant;
+use trefoil::backup::{Part, StoredFile};
+use trefoil::commitlog::Position;
+use trefoil::metadata::ClusterState;
+use trefoil::model::Stamp;
+use trefoil::snapshot::Snapshot;
+use trefoil::sstable::SstableMeta;
+use uuid::Uuid;
+
+use super::files::CondemnedKeys;
+use super::log::End;
+use super::{Archive, StepError};
+
+/// How far a part is.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct PartProgress {
+    /// What it is about.
+    pub stage: Stage,
+    /// Why it did not go on when it was tried last; empty: it did.
+    pub trouble: String,
+    /// Files of it.
+    pub files: u64,
+    /// Of these, those that are in the bucket.
+    pub files_done: u64,
+    /// Bytes of the files.
+    pub bytes: u64,
+    /// Of these, those that are in the bucket.
+    pub bytes_done: u64,
+    /// Most of the files that were ever in the bucket when it was tried.
+    most_done: u64,
+    /// Since when it is tried, and gets no further.
+    pub(crate) failing_since: Option<Instant>,
+}
+
+impl PartProgress {
+    /// For how long it has been tried in vain.
+    pub fn failing_for(&self) -> Duration {
+        self.failing_since.map_or(Duration::ZERO, |since| since.elapsed())
+    }
+
+    pub(crate) fn add(&mut self, bytes: u64) {
+        (self.files_done, self.bytes_done) = (self.files_done + 1, self.bytes_done + bytes);
+        if self.files_done > self.most_done {
+            (self.most_done, self.failing_since) = (self.files_done, None);
+        }
+    }
+}
+
+/// What a part is about.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Stage {
+    /// It is being made.
+    #[default]
+    Working,
+    /// It is in the bucket.
+    Ready,
+    /// It cannot be made.
+    Failed,
+}
+
+impl Archive {
+    /// How far a part is, if this node makes one.
+    pub fn part_progress(&self, backup: Uuid) -> Option<PartProgress> {
+        self.parts.lock().get(&backup).cloned()
+    }
+
+    pub(crate) fn note(&self, backup: Uuid, change: impl FnOnce(&mut PartProgress)) {
+        if let Some(progress) = self.parts.lock().get_mut(&backup) {
+            change(progress);
+        }
+    }
+
+    /// Where to begin in the archived log for what is not in files that were made then and hold everything before `position`, and for
+    /// what was so of the cluster since: with the first piece that was made later.
+    pub(crate) async fn first_piece(&self, end: End, position: Position, made_at: Stamp) -> Result<u64, StepError> {
+        let mut number = end.number + 1;
+        while number > 1 {
+            // What is missing was pruned: nothing needs it.
+            let Some(head) = self.piece_head(self.identity.node, number - 1).await? else { break };
+            if head.to <= position && head.made_at < made_at {
+                break;
+            }
+            number -= 1;
+        }
+        Ok(number)
+    }
+
+    /// What the bucket is told of a snapshot whose files it has.
+    pub(crate) async fn part_of(
+        &self,
+        backup: Uuid,
+        snapshot: &Snapshot,
+        condemned: &CondemnedKeys,
+        cluster: &ArcSwap<ClusterState>,
+        now: impl FnOnce() -> Stamp,
+    ) -> Result<Part, StepError> {
+        // First the state, then the time: the cut is later, so that the state was in force before it. What comes after
+        // it is told by pieces of the log, with times, and counts only where it was before the cut.
+        let state = cluster.load_full();
+        let made_at = now().max(Stamp(snapshot.made_at_us));
+        let end = self.end().ok_or(StepError::LogUnknown)?;
+        let stored = |meta: &SstableMeta| StoredFile { meta: meta.clone(), suffix: condemned.suffix(&meta.hash) };
+        Ok(Part {
+            cluster: self.identity.cluster,
+            backup,
+            node: self.identity.node,
+            vnode_bits: self.identity.vnode_bits,
+            made_at,
+            position: snapshot.position,
+            first_piece: self.first_piece(end, snapshot.position, Stamp(snapshot.made_at_us)).await?,
+            highest: snapshot.last_stamp().unwrap_or_default(),
+            tables: snapshot.tables.clone(),
+            files: snapshot.files.iter().map(stored).collect(),
+            received: snapshot.received.clone(),
+            state: state.encode().into(),
+        })
+    }
+}

@@ -1,0 +1,45 @@
+//! The handles through which jobs and admin operations reach this node and the rest of the cluster.
+
+use std::sync::Arc;
+
+use trefoil::metadata::ClusterState;
+use trefoil::model::NodeId;
+
+use crate::coordinate::{Lane, Shared};
+use crate::foreground::Foreground;
+use crate::metadata_log::MetadataLog;
+use crate::net::rpc::PeerRpc;
+use crate::replication::Intake;
+
+/// The handles that jobs and admin operations share.
+pub struct Cluster {
+    /// This node's state.
+    pub shared: Arc<Shared>,
+    /// The lane whose links carry replication reports.
+    pub lane: Arc<Lane>,
+    /// Calls to other nodes.
+    pub rpc: Arc<dyn PeerRpc>,
+    /// The metadata log.
+    pub log: Arc<dyn MetadataLog>,
+    /// Appends data that was copied from other replicas to the commit log.
+    pub intake: Intake,
+    /// Throttles background work while the lanes are busy.
+    pub foreground: Arc<Foreground>,
+}
+
+impl Cluster {
+    /// The metadata that requests are currently served with.
+    pub(crate) fn state(&self) -> Arc<ClusterState> {
+        self.shared.cluster.load_full()
+    }
+
+    /// This node's ID.
+    pub(crate) fn node(&self) -> NodeId {
+        self.shared.identity.node
+    }
+
+    /// Whether this node has the lowest ID of the live nodes. That node runs the jobs that one node does for all.
+    pub(crate) fn is_lowest_alive(&self) -> bool {
+        self.shared.peers.alive().iter().all(|node| *node >= self.node())
+    }
+}

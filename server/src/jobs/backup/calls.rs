@@ -1,0 +1,170 @@
+//! The calls between nodes about a backup: both the requests and this node's answers.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use prost::Message;
+use tokio::time::Instant;
+use tonic::Status;
+use trefoil::backup::{Phase, Scope};
+use trefoil::model::{KeyspaceId, NodeId, Stamp, TableId};
+use trefoil_proto::convert::schema as convert;
+use trefoil_proto::v1;
+use trefoil_proto::v1::backup_call::Call;
+use uuid::Uuid;
+
+use super::{BackupContext, part};
+use crate::archive::{PartProgress, Stage, log};
+
+/// How long a node may take to tell of its part.
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The phases in which a backup is over.
+const END_PHASES: [Phase; 3] = [Phase::Cancelled, Phase::Failed, Phase::Complete];
+
+impl BackupContext {
+    /// What this node answers to a question about its part.
+    pub async fn answer(&self, call: v1::BackupCall) -> Result<v1::BackupPart, Status> {
+        let backup = Uuid::from_slice(&call.backup).map_err(|_| Status::invalid_argument("the backup has no id"))?;
+        let mut drained_us = 0;
+        let progress = match call.call {
+            Some(Call::Make(make)) => {
+                self.archive.want(Stamp(make.cut_us));
+                drained_us = self.approach_cut(&make).await.0;
+                Some(part::start(&self.archive, &self.shared, backup, scope(&make)?))
+            }
+            Some(Call::Tell(_)) => self.archive.part_progress(backup),
+            Some(Call::Drop(drop)) => {
+                if let Some(phase) = END_PHASES.into_iter().find(|end| phase_to_proto(*end) == drop.unrecorded_phase())
+                {
+                    self.archive.end_unrecorded(backup, phase, drop.reason);
+                }
+                let dropped = part::remove(&self.archive, &self.shared, backup).await;
+                dropped.map_err(|error| Status::unavailable(error.to_string()))?;
+                None
+            }
+            None => return Err(Status::unimplemented("the question is empty or of a later build")),
+        };
+        let wait_ends = self.driving.lock().get(&backup).copied().flatten();
+        let wait_left = wait_ends.map_or(Duration::ZERO, |end| end.saturating_duration_since(Instant::now()));
+        Ok(v1::BackupPart { drained_us, wait_left_ms: wait_left.as_millis() as u64, ..self.told(progress) })
+    }
+
+    /// Drains this node's writes through the cut, and closes it if the driver says so. Returns the cut once it is drained.
+    async fn approach_cut(&self, make: &v1::MakePart) -> Stamp {
+        let cut = Stamp(make.cut_us);
+        let Some(early_close) = self.early_close.as_ref().filter(|_| cut.0 > 0) else { return Stamp::default() };
+        if !early_close.is_drained(cut).await {
+            return Stamp::default();
+        }
+        if make.close_cut
+            && let Err(error) = early_close.close(cut).await
+        {
+            tracing::warn!(%error, "cannot close the cut of a backup early; the backup waits for replication.closed_behind_s");
+        }
+        cut
+    }
+
+    /// Cancels a backup on every live node, without the bucket.
+    pub(crate) async fn cancel_unrecorded(&self, backup: Uuid, reason: String) {
+        self.archive.end_unrecorded(backup, Phase::Cancelled, reason);
+        self.drop_parts(backup).await;
+    }
+
+    /// The jobs as each other live node last saw them.
+    pub(crate) async fn jobs_of_peers(&self) -> Vec<v1::BackupJob> {
+        let call = v1::BackupCall { list_jobs: true, ..v1::BackupCall::default() };
+        let peers: Vec<NodeId> = self.shared.peers.alive().iter().copied().filter(|node| *node != self.own()).collect();
+        let answers = peers.iter().map(|node| self.call::<v1::BackupStatusResponse>(*node, &call));
+        join_all(answers).await.into_iter().flatten().flat_map(|answer| answer.jobs).collect()
+    }
+
+    fn told(&self, progress: Option<PartProgress>) -> v1::BackupPart {
+        let stage = progress.as_ref().map_or(v1::BackupPartStage::Unspecified, |progress| match progress.stage {
+            Stage::Working => v1::BackupPartStage::Working,
+            Stage::Ready => v1::BackupPartStage::Ready,
+            Stage::Failed => v1::BackupPartStage::Failed,
+        });
+        let progress = progress.unwrap_or_default();
+        let (log_failing, log_trouble) = self.archive.trouble(log::WHAT).unwrap_or_default();
+        let failing = progress.failing_for().max(log_failing);
+        let PartProgress { mut trouble, files, files_done, bytes, bytes_done, .. } = progress;
+        if trouble.is_empty() {
+            trouble = log_trouble;
+        }
+        let log_told_us = self.archive.end().map_or(0, |end| end.told.0);
+        v1::BackupPart {
+            node: self.own().0,
+            stage: stage.into(),
+            trouble,
+            files,
+            files_done,
+            bytes,
+            bytes_done,
+            log_told_us,
+            failing_ms: failing.as_millis() as u64,
+            ..v1::BackupPart::default()
+        }
+    }
+
+    /// What every node that is seen alive tells of its part of a backup.
+    pub async fn tell_parts(&self, backup: Uuid) -> Vec<v1::BackupPart> {
+        let call = about(backup, Call::Tell(v1::TellPart {}));
+        let alive: Vec<NodeId> = self.shared.peers.alive().iter().copied().collect();
+        let told = join_all(alive.iter().map(|node| self.ask(*node, &call))).await;
+        told.into_iter().flatten().collect()
+    }
+
+    /// Tells the live nodes that a backup is over, and how if the bucket does not say so. The others find out by themselves.
+    pub(super) async fn drop_parts(&self, backup: Uuid) {
+        let unrecorded = |(phase, reason)| v1::DropPart { unrecorded_phase: phase_to_proto(phase).into(), reason };
+        let call = about(backup, Call::Drop(self.archive.unrecorded_end(backup).map(unrecorded).unwrap_or_default()));
+        let nodes: BTreeSet<NodeId> = BTreeSet::clone(&self.shared.peers.alive());
+        join_all(nodes.iter().map(|node| self.ask(*node, &call))).await;
+    }
+
+    /// What a node says of its part.
+    pub(crate) async fn ask(&self, node: NodeId, call: &v1::BackupCall) -> Result<v1::BackupPart, String> {
+        if node == self.own() {
+            return self.answer(call.clone()).await.map_err(|status| status.message().to_owned());
+        }
+        self.call(node, call).await
+    }
+
+    /// What another node answers.
+    pub(super) async fn call<A: Message + Default>(&self, node: NodeId, call: &v1::BackupCall) -> Result<A, String> {
+        let body = Bytes::from(call.encode_to_vec());
+        let answer = self.rpc.call(node, v1::CallKind::Backup, body, CALL_TIMEOUT).await;
+        let answer = answer.map_err(|error| error.to_string())?;
+        A::decode(answer).map_err(|error| error.to_string())
+    }
+}
+
+/// A question about a node's part of a backup.
+pub(super) fn about(backup: Uuid, call: Call) -> v1::BackupCall {
+    v1::BackupCall { backup: Bytes::copy_from_slice(backup.as_bytes()), call: Some(call), list_jobs: false }
+}
+
+/// A phase as it is sent.
+pub(crate) fn phase_to_proto(phase: Phase) -> v1::BackupPhase {
+    match phase {
+        Phase::Running => v1::BackupPhase::Running,
+        Phase::Paused => v1::BackupPhase::Paused,
+        Phase::Cancelled => v1::BackupPhase::Cancelled,
+        Phase::Failed => v1::BackupPhase::Failed,
+        Phase::Complete => v1::BackupPhase::Complete,
+    }
+}
+
+fn scope(make: &v1::MakePart) -> Result<Scope, Status> {
+    match (make.keyspace, make.table.is_empty()) {
+        (Some(keyspace), _) => Ok(Scope::Keyspace(KeyspaceId(keyspace))),
+        (None, true) => Ok(Scope::All),
+        (None, false) => {
+            let id: Result<TableId, _> = convert::table_id_to_model(&make.table);
+            Ok(Scope::Table(id.map_err(|invalid| v1::Error::invalid(invalid).into_status())?))
+        }
+    }
+}

@@ -1,0 +1,482 @@
+//! A job from its intent to its manifest, seen to by one node at a time. Every step may be done again by another node that
+//! takes over: nothing is kept here that the bucket and the nodes do not tell again.
+//!
+//! ```text
+//!   every node: make a part ─► all ready, or absent for long ─► cut := later than every stamp in any part
+//!     ─► all nodes drained: the cut is closed at once (early_close.rs); else it closes after the usual lag
+//!     ─► every log archived and closed through the cut ─► complete? every object there? ─► manifest ─► index ─► intent: complete
+//! ```
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use tokio::time::Instant;
+use trefoil::backup::{
+    Absent, Chain, Incomplete, IndexEntry, Intent, Listed, ListedPart, ListedPiece, Manifest, Part, Phase, PieceHead,
+    Scope, check, lacks_restored_data, layout,
+};
+use trefoil::metadata::ClusterState;
+use trefoil::model::{NodeId, Stamp};
+use trefoil::ring::NodeState;
+use trefoil_proto::convert::schema as convert;
+use trefoil_proto::v1;
+use trefoil_proto::v1::backup_call::Call;
+use trefoil_s3::Creation;
+use uuid::Uuid;
+
+use super::BackupContext;
+use super::backoff::Backoff;
+use super::calls::about;
+use crate::archive::{BackupSettings, JobError, StepError};
+use crate::clock;
+
+/// From one look at a job to the next, right after it has advanced. Each further pause is longer by half.
+const STEP_FIRST: Duration = Duration::from_millis(100);
+
+/// The longest pause between two looks.
+const STEP_MAX: Duration = Duration::from_secs(1);
+
+/// How often the driver says that it is there, at least.
+const DRIVEN_EVERY: Duration = Duration::from_secs(15);
+
+/// Objects that are asked for at once before a manifest is written.
+const HEADS_AT_ONCE: usize = 16;
+
+/// What came of a look at a job.
+enum Step {
+    /// It is not complete: it waits for this.
+    Waits(String),
+    /// It cannot become complete.
+    Fails(String),
+    /// The manifest is there and the index lists it.
+    Complete,
+}
+
+/// A node as the job has seen it.
+#[derive(Default)]
+struct Seen {
+    answer: Option<v1::BackupPart>,
+    /// Since when it does not answer.
+    silent_since: Option<Instant>,
+}
+
+/// A part as the bucket has it.
+struct Read {
+    part: Part,
+    object: Listed,
+}
+
+struct Job {
+    context: Arc<BackupContext>,
+    backup: Uuid,
+    nodes: BTreeMap<NodeId, Seen>,
+    parts: BTreeMap<NodeId, Read>,
+    heads: BTreeMap<NodeId, Vec<PieceHead>>,
+    /// Until the next look.
+    pause: Duration,
+}
+
+/// Sees to a job until it is over or another node does.
+pub(super) async fn drive(context: Arc<BackupContext>, backup: Uuid) {
+    const WHAT: &str = "a step of a backup";
+    let mut job = Job {
+        context: context.clone(),
+        backup,
+        nodes: BTreeMap::new(),
+        parts: BTreeMap::new(),
+        heads: BTreeMap::new(),
+        pause: STEP_FIRST,
+    };
+    let mut backoff = Backoff::default();
+    loop {
+        // A look may take long, where much is asked of the bucket.
+        let looked = tokio::select! {
+            looked = job.look() => looked,
+            never = context.hold(backup) => match never {},
+        };
+        match looked {
+            Ok(Some(())) => {
+                backoff.end();
+                context.archive.succeeded(WHAT);
+                tokio::time::sleep(job.pause).await;
+                job.pause = (job.pause * 3 / 2).min(STEP_MAX);
+            }
+            Ok(None) => return context.archive.succeeded(WHAT),
+            Err(error) => {
+                context.archive.failed(WHAT, error.to_string());
+                backoff.wait().await;
+            }
+        }
+    }
+}
+
+impl Job {
+    /// One look. `None`: there is nothing more to do here.
+    async fn look(&mut self) -> Result<Option<()>, StepError> {
+        let archive = self.context.archive.clone();
+        let is_too_old =
+            |intent: &Intent| clock::wall_us().saturating_sub(intent.began_at.0) > micros(archive.settings.give_up);
+        // A backup must be able to end while the bucket is down.
+        let found = archive.intent(self.backup).await.or_else(|error| {
+            let known = archive.known_intent(self.backup);
+            known.filter(|known| known.phase.is_over() || is_too_old(known)).map(Some).ok_or(error)
+        });
+        let Some(intent) = found? else { return Ok(None) };
+        if intent.phase.is_over() {
+            self.context.drop_parts(self.backup).await;
+            return Ok(None);
+        }
+        if intent.driver != self.context.own() {
+            return Ok(None);
+        }
+        let step = if is_too_old(&intent) {
+            Step::Fails(format!("it took too long; it waited for this: {}", intent.reason))
+        } else if intent.phase == Phase::Paused {
+            Step::Waits("it is paused".to_owned())
+        } else {
+            self.advance(&intent).await?
+        };
+        self.context.driving.lock().insert(self.backup, self.wait_left(&intent).map(|left| Instant::now() + left));
+        match step {
+            Step::Waits(reason) => {
+                let late =
+                    clock::wall_us().saturating_sub(intent.driven_at.0) > micros(driven_every(&archive.settings));
+                let has_advanced = intent.reason != reason && intent.phase == Phase::Running;
+                if has_advanced {
+                    self.pause = STEP_FIRST;
+                }
+                if late || has_advanced {
+                    self.context.say(self.backup, |intent| intent.reason.clone_from(&reason)).await?;
+                }
+                Ok(Some(()))
+            }
+            Step::Fails(reason) => {
+                tracing::error!(backup = %self.backup, reason, "a backup has failed");
+                self.context.conclude(self.backup, Phase::Failed, reason).await;
+                archive.counts.failed.fetch_add(1, Ordering::Relaxed);
+                Ok(Some(()))
+            }
+            Step::Complete => {
+                self.context.conclude(self.backup, Phase::Complete, String::new()).await;
+                archive.counts.complete.fetch_add(1, Ordering::Relaxed);
+                tracing::info!(backup = %self.backup, "a backup is complete");
+                Ok(Some(()))
+            }
+        }
+    }
+
+    async fn advance(&mut self, intent: &Intent) -> Result<Step, StepError> {
+        self.ask_nodes(intent).await;
+        let patience = self.context.archive.settings.absent_after;
+        let unsettled = self.nodes.iter().filter(|(_, seen)| !seen.is_settled(patience));
+        if let Some((node, seen)) = unsettled.min_by_key(|(_, seen)| seen.is_away()) {
+            return Ok(Step::Waits(match seen.silent_since {
+                Some(_) => format!("node {} does not answer; it is left out after backup.absent_after_s", node.0),
+                None => format!("node {} makes its part", node.0),
+            }));
+        }
+        self.read_parts().await?;
+        let stamps = self.parts.values().map(|read| read.part.highest.max(read.part.made_at));
+        let Some(latest) = stamps.max() else {
+            return Ok(self.short_of("no node has a part".to_owned()));
+        };
+        let Some(cut) = intent.cut.filter(|cut| *cut > latest) else {
+            let cut = Stamp(latest.0 + 1);
+            self.context.say(self.backup, |intent| intent.cut = Some(cut)).await?;
+            return Ok(Step::Waits("the logs of all nodes".to_owned()));
+        };
+        let (mut chains, mut gaps) = (BTreeMap::new(), BTreeMap::new());
+        for node in self.parts.keys().copied().collect::<Vec<_>>() {
+            match self.chain(node, cut).await? {
+                Ok(chain) => drop(chains.insert(node, chain)),
+                Err(gap @ Incomplete::Gap { .. }) => drop(gaps.insert(node, gap.to_string())),
+                Err(late) if self.nodes.get(&node).is_some_and(|seen| seen.is_absent(patience)) => {
+                    gaps.insert(node, late.to_string());
+                }
+                Err(_) => return Ok(Step::Waits(format!("the log of node {} is archived through the cut", node.0))),
+            }
+        }
+        let state = self.state_at(cut)?;
+        for (node, Read { part, .. }) in &self.parts {
+            let heads = self.heads.get(node).map_or(&[][..], Vec::as_slice);
+            if lacks_restored_data(part, heads, &state, (intent.scope, intent.began_at))? {
+                chains.remove(node);
+                gaps.insert(*node, "it had not loaded a restored table yet".to_owned());
+            }
+        }
+        if let Err(incomplete) = check(&state, intent.scope.keyspaces(&state), &chains) {
+            return Ok(self.short_of(incomplete.to_string()));
+        }
+        self.finish(intent, cut, &state, &chains, &gaps).await
+    }
+
+    /// Whether every node has finished all writes that it stamped at or before the cut.
+    fn are_drained(&self, nodes: impl IntoIterator<Item = NodeId>, cut: Stamp) -> bool {
+        let drained = |node| Some(self.nodes.get(&node)?.answer.as_ref()?.drained_us);
+        nodes.into_iter().all(|node| drained(node).is_some_and(|drained| drained >= cut.0))
+    }
+
+    /// How much longer the job waits for nodes that are away, and for the cut to close without them.
+    fn wait_left(&self, intent: &Intent) -> Option<Duration> {
+        let BackupSettings { absent_after, closed_behind, .. } = self.context.archive.settings;
+        let away = self.nodes.values().filter(|seen| seen.is_away());
+        let until_absent = away.map(|seen| absent_after.saturating_sub(seen.away_for())).max();
+        let closes_early =
+            intent.cut.map_or(until_absent.is_none(), |cut| self.are_drained(self.nodes.keys().copied(), cut));
+        let cut_us = intent.cut.map_or(intent.began_at.0, |cut| clock::catch_up().wall_us(cut));
+        let age_us = clock::wall_us().saturating_sub(cut_us);
+        let until_closed = closed_behind.saturating_sub(Duration::from_micros(age_us.max(0) as u64));
+        // A healthy cluster drains within one look.
+        let is_delayed = !closes_early && (until_absent.is_some() || self.pause == STEP_MAX);
+        until_absent.max(is_delayed.then_some(until_closed)).filter(|_| intent.phase == Phase::Running)
+    }
+
+    /// What there is does not suffice: nodes that are away may come back, others will have no more than now.
+    fn short_of(&self, mut reason: String) -> Step {
+        for (node, seen) in self.nodes.iter().filter(|(_, seen)| !seen.is_away()) {
+            if seen.answer.as_ref().is_some_and(|answer| answer.stage() == v1::BackupPartStage::Failed) {
+                reason.push_str(&format!("; node {}: {}", node.0, seen.trouble()));
+            }
+        }
+        let away = self.nodes.iter().filter(|(_, seen)| seen.is_away());
+        let away: Vec<String> = away.map(|(node, seen)| format!("node {}: {}", node.0, seen.trouble())).collect();
+        if away.is_empty() { Step::Fails(reason) } else { Step::Waits(format!("{reason}; {}", away.join("; "))) }
+    }
+
+    /// Asks every node to make its part, or to tell how far it is.
+    async fn ask_nodes(&mut self, intent: &Intent) {
+        let state = self.context.shared.cluster.load_full();
+        let nodes: Vec<NodeId> =
+            state.ring().nodes().filter(|node| node.state != NodeState::Gone).map(|node| node.id).collect();
+        let (keyspace, table) = match intent.scope {
+            Scope::All => (None, Bytes::new()),
+            Scope::Keyspace(id) => (Some(id.0), Bytes::new()),
+            Scope::Table(id) => (None, convert::table_id(id)),
+        };
+        let close_cut = intent.cut.is_some_and(|cut| self.are_drained(nodes.iter().copied(), cut));
+        let make = v1::MakePart { keyspace, table, cut_us: intent.cut.unwrap_or_default().0, close_cut };
+        let call = about(self.backup, Call::Make(make));
+        let answers = join_all(nodes.iter().map(|node| self.context.ask(*node, &call))).await;
+        self.nodes.retain(|node, _| nodes.contains(node));
+        for (node, answer) in nodes.into_iter().zip(answers) {
+            let seen = self.nodes.entry(node).or_default();
+            match answer {
+                Ok(answer) => (seen.answer, seen.silent_since) = (Some(answer), None),
+                Err(_) => drop(seen.silent_since.get_or_insert_with(Instant::now)),
+            }
+        }
+    }
+
+    /// Reads the parts that are in the bucket, each once; that of a node that is away, too.
+    async fn read_parts(&mut self) -> Result<(), StepError> {
+        for (node, seen) in &self.nodes {
+            let has_none = seen.answer.as_ref().is_some_and(|answer| answer.stage() == v1::BackupPartStage::Failed);
+            if has_none || self.parts.contains_key(node) {
+                continue;
+            }
+            let key = layout::part(self.backup, *node);
+            if let Some(found) = self.context.archive.bucket.find(&key).await? {
+                let part = Part::decode(&key, &found.bytes)?;
+                self.parts.insert(*node, Read { part, object: Listed::of(&found.bytes) });
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads what the log of a node has got since the last look, and how far it goes.
+    async fn chain(&mut self, node: NodeId, cut: Stamp) -> Result<Result<Chain, Incomplete>, StepError> {
+        let Some(Read { part, .. }) = self.parts.get(&node) else {
+            return Ok(Err(Incomplete::NotClosed { node, told: None }));
+        };
+        let heads = self.heads.entry(node).or_default();
+        let told = self.nodes.get(&node).and_then(|seen| seen.answer.as_ref()).map_or(0, |answer| answer.log_told_us);
+        let is_silent = self.nodes.get(&node).is_some_and(|seen| seen.silent_since.is_some());
+        // While the node says that it is not so far, the bucket need not be asked.
+        if told >= cut.0 || is_silent {
+            loop {
+                let done = heads.last().is_some_and(|head| head.told >= cut && head.to >= part.position);
+                let next = part.first_piece + heads.len() as u64;
+                let head = if done { None } else { self.context.archive.piece_head(node, next).await? };
+                match head {
+                    Some(head) => heads.push(head),
+                    None => break,
+                }
+            }
+        }
+        Ok(Chain::of(part, heads, cut))
+    }
+
+    /// The newest state of the cluster that some node came to know before the cut.
+    fn state_at(&self, cut: Stamp) -> Result<ClusterState, StepError> {
+        // Each was in force when its part was made, and the cut is later than that.
+        let in_parts = self.parts.values().map(|read| &read.part.state);
+        let in_pieces = self.heads.values().flatten().flat_map(|head| &head.states);
+        let in_pieces = in_pieces.filter(|known| known.applied_at <= cut).map(|known| &known.state);
+        let mut newest: Option<ClusterState> = None;
+        for bytes in in_parts.chain(in_pieces) {
+            let state = ClusterState::decode(bytes.clone())?;
+            if newest.as_ref().is_none_or(|newest| newest.epoch() < state.epoch()) {
+                newest = Some(state);
+            }
+        }
+        newest.ok_or_else(|| StepError::Intent("no part says what the cluster is like".to_owned()))
+    }
+
+    /// Writes the manifest, once everything that it lists is seen to be there, and then lists it.
+    async fn finish(
+        &self,
+        intent: &Intent,
+        cut: Stamp,
+        state: &ClusterState,
+        chains: &BTreeMap<NodeId, Chain>,
+        gaps: &BTreeMap<NodeId, String>,
+    ) -> Result<Step, StepError> {
+        let archive = &self.context.archive;
+        let mut manifest = Manifest {
+            cluster: intent.cluster,
+            backup: intent.backup,
+            name: intent.name.clone(),
+            tag: intent.tag.clone(),
+            scope: intent.scope,
+            began_at: intent.began_at,
+            cut,
+            state: state.encode().into(),
+            parts: Vec::new(),
+            pieces: Vec::new(),
+            absent: self.absent(chains, gaps),
+        };
+        let mut files = BTreeMap::new();
+        for (node, chain) in chains {
+            let Some(Read { part, object }) = self.parts.get(node) else { continue };
+            files.extend(part.files.iter().map(|file| (file.key(), file.meta.bytes)));
+            let (count, file_bytes) = (part.files.len() as u64, part.bytes());
+            manifest.parts.push(ListedPart { node: *node, object: *object, files: count, file_bytes });
+            for number in (part.first_piece..).take(chain.pieces) {
+                let object = archive.bucket.get(&layout::piece(*node, number), None).await?;
+                manifest.pieces.push(ListedPiece { node: *node, number, object: Listed::of(&object.bytes) });
+            }
+        }
+        self.are_there(files).await?;
+        // All that took its time: prune relies on no manifest being written of a backup that has lasted too long (B080).
+        if !self.may_complete().await? {
+            return Ok(Step::Waits("it may not be completed any more by this node".to_owned()));
+        }
+        let (key, body) = (manifest.key(), manifest.encode());
+        if archive.bucket.create(&key, body).await? == Creation::AlreadyThere {
+            // Of whoever drove it before; what was said first counts.
+            let found = archive.bucket.get(&key, None).await?;
+            manifest = Manifest::decode(&key, &found.bytes)?;
+        }
+        match archive.change_index(|index| index.add(IndexEntry::of(&manifest))).await {
+            Err(refused @ StepError::Refused(_)) => Ok(Step::Fails(refused.to_string())),
+            listed => listed.map(|()| Step::Complete),
+        }
+    }
+
+    /// Whether the backup is still wanted, not too old, and this node's to see to: as the bucket has it now.
+    async fn may_complete(&self) -> Result<bool, StepError> {
+        let found = self.context.archive.intent(self.backup).await?;
+        let is_own = |intent: &Intent| intent.driver == self.context.own() && intent.phase == Phase::Running;
+        Ok(found.is_some_and(|intent| is_own(&intent) && intent.may_complete(Stamp(clock::wall_us()))))
+    }
+
+    async fn are_there(&self, files: BTreeMap<String, u64>) -> Result<(), StepError> {
+        let bucket = &self.context.archive.bucket;
+        let all = stream::iter(files).map(async |(key, bytes)| match bucket.head(&key).await? {
+            Some(found) if found.bytes == bytes => Ok(()),
+            found => Err(StepError::OtherLength(key, found.map_or(0, |found| found.bytes), bytes)),
+        });
+        all.buffer_unordered(HEADS_AT_ONCE).try_collect::<()>().await
+    }
+
+    fn absent(&self, chains: &BTreeMap<NodeId, Chain>, gaps: &BTreeMap<NodeId, String>) -> Vec<Absent> {
+        let reason = |node: &NodeId, seen: &Seen| gaps.get(node).cloned().unwrap_or_else(|| seen.trouble());
+        let without = self.nodes.iter().filter(|(node, _)| !chains.contains_key(node));
+        without.map(|(node, seen)| Absent { node: *node, reason: reason(node, seen) }).collect()
+    }
+}
+
+impl Seen {
+    /// Whether nothing more is to be expected of it for now.
+    fn is_settled(&self, patience: Duration) -> bool {
+        let stage = self.answer.as_ref().map(v1::BackupPart::stage);
+        matches!(stage, Some(v1::BackupPartStage::Ready | v1::BackupPartStage::Failed)) || self.is_absent(patience)
+    }
+
+    /// Whether it has been out of reach for so long, or the bucket for it.
+    fn is_absent(&self, patience: Duration) -> bool {
+        self.silent_since.is_some_and(|since| since.elapsed() >= patience) || self.failing() >= patience
+    }
+
+    fn away_for(&self) -> Duration {
+        self.silent_since.map_or(Duration::ZERO, |since| since.elapsed()).max(self.failing())
+    }
+
+    /// Whether more may come of it than there is.
+    fn is_away(&self) -> bool {
+        self.silent_since.is_some() || !self.failing().is_zero()
+    }
+
+    fn failing(&self) -> Duration {
+        self.answer.as_ref().map_or(Duration::ZERO, |answer| Duration::from_millis(answer.failing_ms))
+    }
+
+    /// Why it has no part, or not yet.
+    fn trouble(&self) -> String {
+        let told = self.answer.as_ref().map(|answer| answer.trouble.clone()).filter(|told| !told.is_empty());
+        told.unwrap_or_else(|| "it did not answer".to_owned())
+    }
+}
+
+impl BackupContext {
+    /// Changes an intent, as long as this node is its driver.
+    async fn say(&self, backup: Uuid, change: impl Fn(&mut Intent)) -> Result<(), StepError> {
+        let own = self.own();
+        let said = self.archive.change(backup, |intent| {
+            if intent.driver != own {
+                return false;
+            }
+            change(intent);
+            intent.driven_at = Stamp(clock::wall_us());
+            true
+        });
+        match said.await {
+            // The next look finds out.
+            Ok(_) | Err(JobError::Over(..) | JobError::Unknown(_)) => Ok(()),
+            Err(JobError::Bucket(reason)) => Err(StepError::Intent(reason)),
+        }
+    }
+
+    /// Ends a backup that this node drives, even if the bucket does not record it.
+    async fn conclude(&self, backup: Uuid, phase: Phase, reason: String) {
+        if let Err(error) = self.say(backup, |intent| (intent.phase, intent.reason) = (phase, reason.clone())).await {
+            tracing::warn!(%error, %backup, "the bucket has not recorded the end of a backup yet");
+            self.archive.end_unrecorded(backup, phase, reason);
+        }
+    }
+
+    /// Says again and again that this node sees to a backup, so that no other takes it over.
+    async fn hold(&self, backup: Uuid) -> Infallible {
+        loop {
+            tokio::time::sleep(driven_every(&self.archive.settings)).await;
+            if let Err(error) = self.say(backup, |_| ()).await {
+                tracing::debug!(%error, %backup, "the driver of a backup could not say that it is there");
+            }
+        }
+    }
+}
+
+fn micros(duration: Duration) -> i64 {
+    i64::try_from(duration.as_micros()).unwrap_or(i64::MAX)
+}
+
+/// How often the driver of a backup says that it is there: several times before others lose their patience.
+pub(super) fn driven_every(settings: &BackupSettings) -> Duration {
+    DRIVEN_EVERY.min(settings.absent_after / 3)
+}

@@ -1,0 +1,110 @@
+//! Backups of a running cluster. SSTables and the commit log are uploaded continuously; a backup is a manifest that
+//! lists a consistent cut of them.
+//!
+//! ```text
+//!   upload      every node    new SSTables and log chunks ─► bucket
+//!   scheduler   every node    starts backups that are due, takes over those whose driver is gone
+//!   driver      one node      intent ─► parts ─► cut ─► logs archived through the cut ─► manifest ─► index
+//!   part        every node    snapshot ─► its files uploaded ─► the list of them
+//! ```
+//!
+//! All of it runs on the control runtime and its blocking threads, off the request path. The state and the bucket
+//! operations are in [`crate::archive`].
+//!
+//! **Invariants:** a part is written only after all its files. The manifest is written last (B035).
+
+mod backoff;
+mod calls;
+mod driver;
+mod early_close;
+pub(crate) mod part;
+mod scheduler;
+#[cfg(test)]
+mod tests;
+mod upload;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+use trefoil::backup::Intent;
+use trefoil::model::NodeId;
+use uuid::Uuid;
+
+use crate::archive::{Archive, JobError, NewJob};
+use crate::coordinate::Shared;
+use crate::net::rpc::PeerRpc;
+use driver::drive;
+
+pub(crate) use calls::phase_to_proto;
+pub(crate) use early_close::EarlyClose;
+
+/// What a node needs to see to backups.
+pub struct BackupContext {
+    shared: Arc<Shared>,
+    rpc: Arc<dyn PeerRpc>,
+    archive: Arc<Archive>,
+    /// The backups that this node drives, each with the time at which its current wait ends, if that is known.
+    driving: Mutex<BTreeMap<Uuid, Option<Instant>>>,
+    /// Without it every backup waits out the lag of the closed timestamps.
+    early_close: Option<EarlyClose>,
+    /// Since when a backup is due and nobody begins it.
+    due_since: Mutex<Option<Instant>>,
+}
+
+/// Begins everything that goes on until [`Archive::stop`].
+pub fn run(context: &Arc<BackupContext>) {
+    let archive = &context.archive;
+    let store = context.shared.replica.store();
+    archive.start(upload::files(archive.clone(), store.clone()));
+    archive.start(upload::commit_log(archive.clone(), store.clone()));
+    archive.start(scheduler::run(context.clone()));
+}
+
+impl BackupContext {
+    /// The context of a node.
+    pub fn new(shared: Arc<Shared>, rpc: Arc<dyn PeerRpc>, archive: Arc<Archive>) -> BackupContext {
+        BackupContext {
+            shared,
+            rpc,
+            archive,
+            driving: Mutex::default(),
+            early_close: None,
+            due_since: Mutex::default(),
+        }
+    }
+
+    /// The same, closing the cuts of backups on demand.
+    pub(crate) fn closing_early(self, early_close: EarlyClose) -> BackupContext {
+        BackupContext { early_close: Some(early_close), ..self }
+    }
+
+    /// The node's share of the archive.
+    pub fn archive(&self) -> &Arc<Archive> {
+        &self.archive
+    }
+
+    fn own(&self) -> NodeId {
+        self.archive.identity.node
+    }
+
+    /// Begins a backup, which this node sees to.
+    pub async fn begin(self: &Arc<Self>, job: NewJob) -> Result<Intent, JobError> {
+        let intent = self.archive.announce(job).await?;
+        self.drive(intent.backup);
+        Ok(intent)
+    }
+
+    /// Sees to a backup, unless it does already.
+    fn drive(self: &Arc<Self>, backup: Uuid) {
+        if self.driving.lock().insert(backup, None).is_some() {
+            return;
+        }
+        let context = self.clone();
+        self.archive.start(async move {
+            drive(context.clone(), backup).await;
+            context.driving.lock().remove(&backup);
+        });
+    }
+}

@@ -1,0 +1,143 @@
+//! Builds this node's part of a backup: takes a snapshot, uploads its files, then writes the list of them.
+
+use std::sync::Arc;
+
+use futures_util::{TryStreamExt, stream};
+use tokio::time::Instant;
+use trefoil::backup::{Part, Scope, layout};
+use trefoil::model::Stamp;
+use trefoil::snapshot::Snapshot;
+use trefoil::store::{SnapshotScope, backup_snapshot_name};
+use uuid::Uuid;
+
+use super::backoff::Backoff;
+use crate::archive::files::{AT_ONCE, CondemnedKeys, Presence};
+use crate::archive::{Archive, PartProgress, Stage, StepError, off_runtime};
+use crate::clock;
+use crate::coordinate::Shared;
+
+/// How far a part is; begins it if nobody has.
+pub(crate) fn start(archive: &Arc<Archive>, shared: &Arc<Shared>, backup: Uuid, scope: Scope) -> PartProgress {
+    let mut parts = archive.parts.lock();
+    if let Some(progress) = parts.get(&backup) {
+        return progress.clone();
+    }
+    parts.insert(backup, PartProgress::default());
+    drop(parts);
+    archive.start(make(archive.clone(), shared.clone(), backup, scope));
+    PartProgress::default()
+}
+
+/// The backup is over: what the node kept for it goes.
+pub(crate) async fn remove(archive: &Archive, shared: &Arc<Shared>, backup: Uuid) -> Result<(), trefoil::Error> {
+    archive.parts.lock().remove(&backup);
+    let replica = shared.replica.clone();
+    let removed = off_runtime(move || {
+        let name = backup_snapshot_name(backup);
+        let is_there = replica.store().snapshots().whole.values().any(|snapshot| snapshot.name == name);
+        if is_there { replica.store().remove_snapshot(&name).map(drop) } else { Ok(()) }
+    });
+    match removed.await {
+        Err(StepError::Store(error)) => Err(error),
+        Err(other) => {
+            tracing::error!(error = %other, %backup, "the snapshot of a backup that is over is still there");
+            Ok(())
+        }
+        Ok(()) => Ok(()),
+    }
+}
+
+async fn make_once(archive: &Archive, shared: &Arc<Shared>, backup: Uuid, scope: Scope) -> Result<(), StepError> {
+    let key = layout::part(backup, archive.identity.node);
+    if let Some(found) = archive.bucket.find(&key).await? {
+        // Made before a restart: nothing that it lists has gone.
+        Part::decode(&key, &found.bytes)?;
+        return Ok(());
+    }
+    let replica = shared.replica.clone();
+    let scope = snapshot_scope(scope);
+    let made = off_runtime(move || replica.store().create_backup_snapshot(backup, scope, clock::wall_us()));
+    let snapshot = made.await?;
+    archive.note(backup, |progress| {
+        (progress.files, progress.bytes) = (snapshot.files.len() as u64, snapshot.bytes());
+        (progress.files_done, progress.bytes_done) = (0, 0);
+    });
+    let condemned = archive.condemned().await?;
+    upload(archive, shared, backup, &snapshot, &condemned).await?;
+    // A stamp like those of mutations: no earlier than the one since which the state is in force.
+    let now = || shared.naming.turn(Stamp::default()).map(|turn| turn.stamp).unwrap_or(Stamp(clock::stamp_us()));
+    let part = archive.part_of(backup, &snapshot, &condemned, &shared.cluster, now).await?;
+    archive.bucket.create(&key, part.encode()).await?;
+    Ok(())
+}
+
+/// Every file is asked for, whatever was known of it: a prune may have taken what no backup had needed.
+async fn upload(
+    archive: &Archive,
+    shared: &Arc<Shared>,
+    backup: Uuid,
+    snapshot: &Snapshot,
+    condemned: &CondemnedKeys,
+) -> Result<(), StepError> {
+    let store = shared.replica.store();
+    let uploads = stream::iter(snapshot.files.iter().cloned().map(Ok));
+    uploads
+        .try_for_each_concurrent(AT_ONCE, async |meta| {
+            archive.ensure(store, &meta, condemned.suffix(&meta.hash), Presence::Possible).await?;
+            archive.note(backup, |progress| progress.add(meta.bytes));
+            Ok(())
+        })
+        .await
+}
+
+async fn make(archive: Arc<Archive>, shared: Arc<Shared>, backup: Uuid, scope: Scope) {
+    const WHAT: &str = "a part of a backup";
+    let mut backoff = Backoff::default();
+    loop {
+        let made = make_once(&archive, &shared, backup, scope).await;
+        match made {
+            Ok(()) => {
+                archive.succeeded(WHAT);
+                return archive.note(backup, |progress| {
+                    (progress.stage, progress.trouble, progress.failing_since) = (Stage::Ready, String::new(), None);
+                });
+            }
+            Err(error) if is_final(&error) => {
+                tracing::error!(%error, %backup, "this node has no part in a backup");
+                archive.succeeded(WHAT); // It is not tried again.
+                return archive.note(backup, |progress| {
+                    (progress.stage, progress.trouble) = (Stage::Failed, error.to_string());
+                });
+            }
+            Err(error) => {
+                archive.failed(WHAT, error.to_string());
+                archive.note(backup, |progress| {
+                    progress.trouble = error.to_string();
+                    progress.failing_since.get_or_insert_with(Instant::now);
+                });
+            }
+        }
+        backoff.wait().await;
+        if archive.part_progress(backup).is_none() {
+            return archive.succeeded(WHAT); // The backup is over.
+        }
+    }
+}
+
+/// Whether the same will be so whenever it is tried again.
+fn is_final(error: &StepError) -> bool {
+    matches!(
+        error,
+        StepError::Store(trefoil::Error::Quarantined { .. } | trefoil::Error::Withdrawn { .. })
+            | StepError::FileGone(_)
+            | StepError::Damaged(_)
+    ) || matches!(error, StepError::Bucket(error) if error.is_archived())
+}
+
+fn snapshot_scope(scope: Scope) -> SnapshotScope {
+    match scope {
+        Scope::All => SnapshotScope::All,
+        Scope::Keyspace(id) => SnapshotScope::Keyspace(id),
+        Scope::Table(id) => SnapshotScope::Table(id),
+    }
+}

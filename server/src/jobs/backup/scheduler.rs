@@ -1,0 +1,179 @@
+//! What a node sees to beside its own data: backups that are due, backups whose driver is gone, and what is left of those that
+//! are over.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
+use trefoil::backup::{Intent, Scope};
+use trefoil::model::{NodeId, Stamp};
+use trefoil::snapshot::Cause;
+use uuid::Uuid;
+
+use super::backoff::Backoff;
+use super::driver::driven_every;
+use super::{BackupContext, part};
+use crate::archive::{JobError, NewJob};
+use crate::clock;
+
+/// From one look at all jobs to the next, at most.
+const LOOK_AT_JOBS: Duration = Duration::from_secs(30);
+
+/// From one backup that is due to the next try, if it failed.
+const DUE_AGAIN: Duration = Duration::from_secs(3_600);
+
+/// From the end of a restore to the backup that follows it: by every node's clock that is begun later.
+const AFTER_RESTORE: Duration = Duration::from_secs(2);
+
+/// So much longer than the node before it each one waits whether that backup is begun.
+const NEXT_NODE: Duration = Duration::from_secs(5);
+
+pub(super) async fn run(context: Arc<BackupContext>) {
+    let every = LOOK_AT_JOBS.min(context.archive.settings.log_every);
+    // Nodes that start together are not linked yet at their first look: each would take itself for the first.
+    let mut sees_to = SeesTo::WhatIsBegun;
+    loop {
+        match context.look_at_jobs(sees_to).await {
+            Ok(()) => context.archive.succeeded("a look at backups"),
+            Err(error) => context.archive.failed("a look at backups", error.to_string()),
+        }
+        match context.archive.record_ends().await {
+            Ok(()) => context.archive.succeeded("the end of a backup"),
+            Err(error) => context.archive.failed("the end of a backup", error.to_string()),
+        }
+        tokio::time::sleep(every).await;
+        sees_to = SeesTo::WhatIsDue;
+    }
+}
+
+/// What a look at all jobs is for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum SeesTo {
+    /// Backups under way, and what is left of those that are over.
+    WhatIsBegun,
+    /// The next backup, too.
+    WhatIsDue,
+}
+
+impl BackupContext {
+    /// A restore has ended. What it has loaded is in no log, so that no older backup brings it back: a backup of everything
+    /// follows. Every node calls this; the first one begins it, and each of the others a little later if nobody has.
+    pub(crate) fn begin_after_restore(self: &Arc<Self>) {
+        let context = self.clone();
+        let ended = Stamp(clock::wall_us());
+        let before = self.shared.peers.alive().iter().take_while(|node| **node != self.own()).count() as u32;
+        self.archive.start(async move {
+            tokio::time::sleep(AFTER_RESTORE + NEXT_NODE * before).await;
+            let mut backoff = Backoff::default();
+            while let Err(error) = context.begin_unless_begun(ended).await {
+                context.archive.failed("the backup after a restore", error.to_string());
+                backoff.wait().await;
+            }
+            context.archive.succeeded("the backup after a restore");
+        });
+    }
+
+    async fn begin_unless_begun(self: &Arc<Self>, ended: Stamp) -> Result<(), JobError> {
+        let since = Stamp(ended.0 + AFTER_RESTORE.as_micros() as i64 / 2);
+        let intents = self.archive.intents().await?;
+        if !intents.iter().any(|intent| intent.scope == Scope::All && intent.began_at >= since) {
+            self.begin(NewJob { name: String::new(), tag: "restored".to_owned(), scope: Scope::All }).await?;
+        }
+        Ok(())
+    }
+
+    async fn look_at_jobs(self: &Arc<Self>, sees_to: SeesTo) -> Result<(), JobError> {
+        let index = self.archive.index().await?;
+        let intents = self.archive.intents().await?;
+        for intent in intents.iter().filter(|intent| !intent.phase.is_over()) {
+            if self.is_to_be_driven_here(intent) && self.take_over(intent).await? {
+                self.drive(intent.backup);
+            }
+        }
+        self.clear_away().await?;
+        let complete = index.entries.iter().filter(|entry| entry.scope == Scope::All).map(|entry| entry.began_at);
+        if sees_to == SeesTo::WhatIsBegun || !self.is_due(complete, &intents) {
+            *self.due_since.lock() = None;
+            return Ok(());
+        }
+        let since = *self.due_since.lock().get_or_insert_with(Instant::now);
+        // A node that sees it due and does not begin it has no way to the bucket, perhaps.
+        if since.elapsed() >= self.archive.settings.absent_after * self.turn(None) {
+            tracing::info!("a backup is due");
+            let job = NewJob { name: String::new(), tag: "scheduled".to_owned(), scope: Scope::All };
+            self.begin(job).await?;
+        }
+        Ok(())
+    }
+
+    /// How many nodes are to see to what nobody does before this one: those that are seen alive and have a lower number, but for
+    /// the one that has failed to.
+    fn turn(&self, failed: Option<NodeId>) -> u32 {
+        let alive = self.shared.peers.alive();
+        alive.iter().filter(|node| **node < self.own() && Some(**node) != failed).count() as u32
+    }
+
+    /// A driver that says nothing is gone, or has lost its way to the bucket, whoever sees it alive.
+    fn is_to_be_driven_here(&self, intent: &Intent) -> bool {
+        if intent.driver == self.own() {
+            return !self.driving.lock().contains_key(&intent.backup);
+        }
+        let silent_us = clock::wall_us().saturating_sub(intent.driven_at.0);
+        let patience = driven_every(&self.archive.settings) * 2 * (1 + self.turn(Some(intent.driver)));
+        silent_us > patience.as_micros() as i64
+    }
+
+    /// Becomes the driver, unless somebody else has become it meanwhile.
+    async fn take_over(&self, intent: &Intent) -> Result<bool, JobError> {
+        let own = self.own();
+        let changed = self.archive.change(intent.backup, |found| {
+            let is_as_before = found.driver == intent.driver && found.driven_at == intent.driven_at;
+            if is_as_before {
+                (found.driver, found.driven_at) = (own, Stamp(clock::wall_us()));
+            }
+            is_as_before
+        });
+        match changed.await {
+            Ok(found) => {
+                tracing::info!(backup = %intent.backup, before = intent.driver.0, "this node sees to a backup from now on");
+                Ok(found.driver == own)
+            }
+            Err(JobError::Over(..) | JobError::Unknown(_)) => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+
+    fn is_due(&self, mut complete: impl Iterator<Item = Stamp>, intents: &[Intent]) -> bool {
+        let Some(every) = self.archive.settings.every else { return false };
+        // The backup of a replacement cluster that is still empty would be mistaken for the lost cluster's.
+        if self.shared.cluster.load().keyspaces().next().is_none() {
+            return false;
+        }
+        let now_us = clock::wall_us();
+        // A time far in the future comes from a wrong clock, and must neither postpone backups nor hide a recent one.
+        let within = |at: Stamp, time: Duration| u128::from(now_us.abs_diff(at.0)) < time.as_micros();
+        let is_under_way = |intent: &&Intent| {
+            let is_young = within(intent.began_at, every.min(DUE_AGAIN));
+            intent.scope == Scope::All && (intent.may_complete(Stamp(now_us)) || is_young)
+        };
+        !complete.any(|at| within(at, every)) && !intents.iter().any(|intent| is_under_way(&intent))
+    }
+
+    /// Snapshots of backups that are over go, if this node was not told.
+    async fn clear_away(&self) -> Result<(), JobError> {
+        let list = self.shared.replica.store().snapshots();
+        for snapshot in list.whole.values().filter(|snapshot| snapshot.cause == Cause::Backup) {
+            let Some(backup) = snapshot.name.strip_prefix("backup-").and_then(|id| Uuid::parse_str(id).ok()) else {
+                continue;
+            };
+            // Asked anew: it may have been begun a moment ago.
+            if self.archive.intent(backup).await?.is_some_and(|intent| !intent.phase.is_over()) {
+                continue;
+            }
+            if let Err(error) = part::remove(&self.archive, &self.shared, backup).await {
+                tracing::warn!(%error, %backup, "the snapshot of a backup that is over is still there");
+            }
+        }
+        Ok(())
+    }
+}

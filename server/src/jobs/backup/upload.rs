@@ -1,0 +1,84 @@
+//! The two loops that upload new SSTables and the commit log continuously, whether or not a backup is running.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
+use trefoil::store::Store;
+
+use super::backoff::Backoff;
+use crate::archive::files::{Presence, upload_missing};
+use crate::archive::{Archive, log};
+
+/// How often it is looked whether there is something to do.
+const LOOK: Duration = Duration::from_millis(500);
+
+/// Uploads files as they come to be, until it is dropped.
+pub(super) async fn files(archive: Arc<Archive>, store: Arc<Store>) {
+    const WHAT: &str = "a file";
+    let (mut seen, mut known, mut backoff) = (None, BTreeSet::new(), Backoff::default());
+    loop {
+        let made = store.files_made();
+        if seen == Some(made) {
+            tokio::time::sleep(LOOK).await;
+            continue;
+        }
+        // The part of a backup uploads the same files.
+        let is_alone = seen.is_some() && archive.parts.lock().is_empty();
+        let presence = if is_alone { Presence::Unlikely } else { Presence::Possible };
+        match upload_missing(&archive, &store, &mut known, presence).await {
+            Ok(()) => {
+                seen = Some(made);
+                archive.succeeded(WHAT);
+                backoff.end();
+            }
+            Err(error) => {
+                archive.failed(WHAT, error.to_string());
+                backoff.wait().await;
+            }
+        }
+    }
+}
+
+/// Ships the log, until it is dropped.
+pub(super) async fn commit_log(archive: Arc<Archive>, store: Arc<Store>) {
+    let mut backoff = Backoff::default();
+    let mut next = Instant::now();
+    let mut alarmed = false;
+    loop {
+        let is_resuming = archive.end().is_none();
+        let shipped = match archive.end() {
+            None => archive.resume(&store).await.map(|_| true),
+            Some(end) if archive.is_due(&store, next) => archive.ship(&store, end).await,
+            Some(_) => {
+                tokio::time::sleep(LOOK).await;
+                continue;
+            }
+        };
+        let has_resumed = is_resuming && shipped.is_ok();
+        match shipped {
+            Ok(more) => {
+                archive.succeeded(log::WHAT);
+                backoff.end();
+                next = Instant::now() + if more { Duration::ZERO } else { archive.settings.log_every };
+            }
+            Err(error) => {
+                archive.failed(log::WHAT, error.to_string());
+                backoff.wait().await;
+            }
+        }
+        if has_resumed {
+            continue; // What came while the node was down is shipped first.
+        }
+        let behind = archive.standing().is_behind();
+        if behind != std::mem::replace(&mut alarmed, behind) {
+            match behind {
+                true => tracing::error!(
+                    "the archive of the commit log is behind: a loss of the cluster would cost more than is meant"
+                ),
+                false => tracing::info!("the archive of the commit log has caught up"),
+            }
+        }
+    }
+}

@@ -1,0 +1,60 @@
+//! A hole that no log can fill: all of one vnode's data is compared with a replica that has the names, and made equal.
+//!
+//! ```text
+//!   their set, and what they knew to be everywhere before      ─► refused here if deletions were purged since then
+//!   every table of the keyspace, page by page, theirs and ours ─► what is missing here is logged, as data without a name
+//!   all of it durable and visible                              ─► their set is adopted, in one edit of the manifest
+//! ```
+//!
+//! The order of it is [`trefoil::repair`]'s to say.
+
+use prost::Message;
+use trefoil::model::NodeId;
+use trefoil::received::Slice;
+use trefoil::repair::{Copying, Found, Sources};
+use trefoil_proto::convert::replication as convert;
+use trefoil_proto::v1;
+use trefoil_proto::v1::replication_call::Call;
+
+use super::copy::{ask, copy, ground};
+use crate::cluster::Cluster;
+use crate::peers::epoch_from_proto;
+use crate::replication::{Replication, off_runtime, wait_for_epoch};
+
+/// Keeps deletions from being purged while data is on its way that may be older.
+struct Pin<'a>(&'a Replication, Slice);
+
+impl Drop for Pin<'_> {
+    fn drop(&mut self) {
+        self.0.exchange.lock().unpin(self.1);
+    }
+}
+
+/// Compares one vnode with `node` and adopts its set.
+pub(crate) async fn compare(cluster: &Cluster, slice: Slice, node: NodeId) -> Result<(), String> {
+    let replication = &cluster.shared.replication;
+    let present = || ground(&cluster.shared.cluster.load(), slice).ok_or("the keyspace is gone");
+    let ground = present()?;
+    replication.exchange.lock().pin(slice);
+    let _pin = Pin(replication, slice);
+    let found = found(cluster, node, slice).await?;
+    let purged = replication.exchange.lock().purged(slice);
+    let source = Sources::to_fill(&ground.replicas, purged, node, found).map_err(|obstacle| obstacle.to_string())?;
+    let range = cluster.shared.identity.vnode_bits.range(slice.1);
+    let mut copying = Copying::fill(cluster.shared.identity.node, ground, range, source);
+    copy(cluster, slice, &mut copying).await?;
+    let told = copying.filled(&present()?).map_err(|obstacle| obstacle.to_string())?;
+    let store = replication.store.clone();
+    let adopted = off_runtime(move || store.adopt(slice, told.set())).await;
+    adopted.ok_or("it was not finished")?.map_err(|error| error.to_string())
+}
+
+/// Asks another replica what it has of a slice. Whoever copies by the answer goes by metadata that know every table of which it speaks.
+pub(super) async fn found(cluster: &Cluster, node: NodeId, slice: Slice) -> Result<Found, String> {
+    let call = Call::Told(v1::ToldSlice { keyspace: slice.0.0, vnode: slice.1.0 });
+    let found = v1::FoundSet::decode(ask(cluster, node, call).await?).map_err(|error| error.to_string())?;
+    let epoch = found.epoch.as_ref().map(epoch_from_proto).unwrap_or_default();
+    cluster.log.heard(node, epoch);
+    wait_for_epoch(&cluster.shared.cluster, epoch).await?;
+    convert::found(found).map_err(|error| error.to_string())
+}

@@ -1,0 +1,181 @@
+//! Data of a slice on its way here from other replicas: what [`Copying`] wants read and written.
+//!
+//! ```text
+//!   Copying ─► pages of the sources, and ours ─► merged ─► what is missing here is logged, what a source lacks is given to it ─► Copying
+//! ```
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use prost::Message;
+use trefoil::codec::{CheckedRecord, RecordKind};
+use trefoil::metadata::ClusterState;
+use trefoil::model::{KeyspaceId, NodeId, Page, ReadCommand, Stamp, TableId, Vnode};
+use trefoil::received::Slice;
+use trefoil::repair::{Copying, Ground, Step};
+use trefoil::store::Access;
+use trefoil_proto::convert::peer as convert;
+use trefoil_proto::v1;
+use trefoil_proto::v1::replication_call::Call;
+
+use crate::clock;
+use crate::cluster::Cluster;
+use crate::replication::{Replication, off_runtime};
+
+/// How long one page may take.
+const PAGE_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Records are logged or sent in batches of at most this many bytes; a larger record is a batch by itself.
+const BATCH_BYTES_MAX: usize = 8 << 20;
+
+/// What a copy of the slice rests on, by the metadata of this moment; none if its keyspace is gone.
+pub(super) fn ground(state: &ClusterState, slice: Slice) -> Option<Ground> {
+    let replicas = state.ring().replicas_of(state.keyspace(slice.0)?, slice.1);
+    let tables = state.tables().filter(|table| table.keyspace == slice.0).map(|table| table.id).collect();
+    Some(Ground { replicas, tables })
+}
+
+/// Does what is to be done until all data is here.
+pub(super) async fn copy(cluster: &Cluster, slice: Slice, copying: &mut Copying) -> Result<(), String> {
+    let replication = &cluster.shared.replication;
+    let mut step = copying.next();
+    loop {
+        step = match step {
+            Step::Copied => return Ok(()),
+            Step::Read(nodes, command) => {
+                let pages = join_all(nodes.iter().map(|node| page_of(cluster, *node, &command))).await;
+                let named = |(page, node): (Result<Page, String>, &NodeId)| {
+                    let table = table_name(cluster, command.table);
+                    page.map_err(|reason| format!("cannot read table {table} from {node}: {reason}"))
+                };
+                let pages = pages.into_iter().zip(&nodes).map(named).collect::<Result<Vec<Page>, String>>()?;
+                let bytes = pages.iter().map(|page| page.entries.len() as u64).sum::<u64>();
+                replication.counts.compared_bytes.fetch_add(bytes, Ordering::Relaxed);
+                rest(replication, bytes).await;
+                copying.read(pages).map_err(|obstacle| obstacle.to_string())?
+            }
+            Step::Write(lacking) => {
+                let kind = RecordKind::Nameless {
+                    composer: cluster.shared.identity.node,
+                    known_through: copying.known_through(),
+                };
+                for (node, mutations) in lacking {
+                    let made_at = Stamp(cluster.shared.peers.stamp_us());
+                    let encode = |mutation| CheckedRecord::encode(kind, slice.0, made_at, mutation);
+                    for records in batches(mutations.iter().map(encode)) {
+                        let written = match node == cluster.shared.identity.node {
+                            true => log_all(cluster, records).await,
+                            false => give(cluster, node, slice, copying.placement(), records).await,
+                        };
+                        written.map_err(|reason| format!("cannot write the copied rows on {node}: {reason}"))?;
+                    }
+                }
+                copying.next()
+            }
+        }
+    }
+}
+
+fn table_name(cluster: &Cluster, table: TableId) -> String {
+    cluster.shared.cluster.load().table(table).map_or_else(|| table.to_string(), |table| table.name.clone())
+}
+
+/// Groups records so that each group fits a message and the queue of the log.
+fn batches(records: impl Iterator<Item = CheckedRecord>) -> Vec<Vec<CheckedRecord>> {
+    let (mut batches, mut bytes): (Vec<Vec<CheckedRecord>>, usize) = (Vec::new(), 0);
+    for record in records {
+        let size = record.bytes().len();
+        bytes += size;
+        match batches.last_mut() {
+            Some(batch) if bytes <= BATCH_BYTES_MAX => batch.push(record),
+            _ => {
+                batches.push(vec![record]);
+                bytes = size;
+            }
+        }
+    }
+    batches
+}
+
+/// A page of what a node has, durable there.
+async fn page_of(cluster: &Cluster, node: NodeId, command: &ReadCommand) -> Result<Page, String> {
+    if node == cluster.shared.identity.node {
+        let (store, command) = (cluster.shared.replication.store.clone(), command.clone());
+        let page = off_runtime(move || store.read(&command, Access::Disk)).await.ok_or("it was not finished")?;
+        return page.map_err(|error| error.to_string());
+    }
+    let answer = ask(cluster, node, Call::Page(convert::read_operation(command))).await?;
+    let page = v1::ReplicaPage::decode(answer).map_err(|error| error.to_string())?;
+    convert::page(page).map(|(page, _)| page).map_err(|error| error.to_string())
+}
+
+/// Gives a source what it lacks, and waits until it has it for good.
+async fn give(
+    cluster: &Cluster,
+    node: NodeId,
+    slice: Slice,
+    placement: u64,
+    records: Vec<CheckedRecord>,
+) -> Result<(), String> {
+    let records = records.iter().map(|record| record.bytes().clone()).collect();
+    let call = Call::Give(v1::GiveRecords { keyspace: slice.0.0, vnode: slice.1.0, placement, records });
+    ask(cluster, node, call).await.map(drop)
+}
+
+/// Asks another node about what it has, and waits for as long as a page may take.
+pub(super) async fn ask(cluster: &Cluster, node: NodeId, call: Call) -> Result<Bytes, String> {
+    let body = Bytes::from(v1::ReplicationCall { call: Some(call) }.encode_to_vec());
+    let answer = cluster.rpc.call(node, v1::CallKind::Replication, body, PAGE_TIMEOUT).await;
+    answer.map_err(|error| error.to_string())
+}
+
+/// Logs records here, and waits until they are there for good.
+async fn log_all(cluster: &Cluster, records: Vec<CheckedRecord>) -> Result<(), String> {
+    cluster.intake.log_all(records, |job| cluster.shared.replica.submit(job)).await
+}
+
+/// After so many bytes of others: not more than so many in a second.
+async fn rest(replication: &Replication, bytes: u64) {
+    let rest_us = bytes.saturating_mul(1_000_000) / replication.settings.fetch_bytes_per_s.max(1);
+    tokio::time::sleep(Duration::from_micros(rest_us)).await;
+}
+
+/// A page for another replica. What it shows is durable: it may be all that is left of it. The busier this node is
+/// with requests, the later it answers: whoever copies asks for one page after the other.
+pub(crate) async fn serve_page(cluster: &Cluster, read: v1::ReadOperation) -> trefoil::Result<v1::ReplicaPage> {
+    let command = convert::read_command(read)?;
+    let (store, foreground) = (cluster.shared.replica.store().clone(), cluster.foreground.clone());
+    let page = off_runtime(move || {
+        let mut since = clock::now();
+        let page = store.read_with_cost(&command, Access::Disk)?;
+        store.sync()?;
+        foreground.give_way(&mut since);
+        Ok(page)
+    });
+    let (page, cost) = page.await.unwrap_or(Err(trefoil::Error::Stopped))?;
+    Ok(convert::replica_page(page, &cost))
+}
+
+/// Takes what another replica gives this one, which lacks it; answers once it is durable and can be read.
+pub(crate) async fn accept_records(cluster: &Cluster, given: v1::GiveRecords) -> Result<(), String> {
+    let slice = (KeyspaceId(given.keyspace), Vnode(given.vnode));
+    let replication = &cluster.shared.replication;
+    if cluster.shared.cluster.load().ring().placement(slice.1) != given.placement {
+        return Err("it is given under another placement".to_owned());
+    }
+    if !replication.exchange.lock().is_whole(slice) {
+        return Err("this replica is being rebuilt itself".to_owned());
+    }
+    let mut records = Vec::with_capacity(given.records.len());
+    for record in given.records {
+        let (record, _) = CheckedRecord::check(record).map_err(|error| error.to_string())?;
+        let vnode = replication.identity.vnode_bits.vnode(record.token());
+        if !matches!(record.kind(), RecordKind::Nameless { .. }) || (record.keyspace(), vnode) != slice {
+            return Err("a record is given that has a name, or is of another vnode".to_owned());
+        }
+        records.push(record);
+    }
+    log_all(cluster, records).await
+}

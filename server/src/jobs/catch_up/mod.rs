@@ -1,0 +1,138 @@
+//! The one task that keeps replicas informed of each other.
+
+mod compare;
+mod copy;
+mod fetch;
+mod rebuild;
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use tokio::time::MissedTickBehavior;
+use trefoil::metadata::Epoch;
+use trefoil::model::{NodeId, Stamp};
+use trefoil::received::Slice;
+
+use crate::clock;
+use crate::cluster::Cluster;
+use crate::peers::ITEM_BYTES_MAX;
+use crate::replication::{Replication, off_runtime};
+use fetch::Fetcher;
+use rebuild::Rebuilding;
+
+pub(crate) use compare::compare;
+pub(crate) use copy::{accept_records, serve_page};
+
+/// Reports between two looks at what the manifest and the log should know: a minute, by default.
+const REPORTS_PER_SAVE: u64 = 60;
+
+/// Runs until it is dropped.
+pub async fn run(cluster: Arc<Cluster>) {
+    let settings = cluster.shared.replication.settings.clone();
+    let mut ticks = tokio::time::interval(settings.report);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut changes = cluster.shared.peers.changes();
+    let mut rounds = Rounds {
+        cluster,
+        placed: None,
+        raising: Vec::new(),
+        fetcher: Fetcher::default(),
+        rebuilding: Rebuilding::default(),
+    };
+    // More often where what is purged is looked at sooner.
+    let per_purge = (settings.purge_after.as_millis() / settings.report.as_millis().max(1) / 4) as u64;
+    let per_save = per_purge.clamp(1, REPORTS_PER_SAVE);
+    for round in 0_u64.. {
+        // A peer that has just come is told at once.
+        tokio::select! {
+            _ = ticks.tick() => {}
+            changed = changes.changed() => if changed.is_err() {
+                return;
+            }
+        }
+        rounds.place();
+        rounds.tell().await;
+        rounds.fill();
+        if round % per_save == 0 {
+            rounds.save().await;
+        }
+    }
+}
+
+struct Rounds {
+    cluster: Arc<Cluster>,
+    /// The metadata by which slices were placed.
+    placed: Option<Epoch>,
+    /// What may be purged from the next look on.
+    raising: Vec<(Slice, Stamp)>,
+    fetcher: Fetcher,
+    rebuilding: Rebuilding,
+}
+
+impl Rounds {
+    fn replication(&self) -> &Arc<Replication> {
+        &self.cluster.shared.replication
+    }
+
+    /// Follows the metadata.
+    fn place(&mut self) {
+        let state = self.cluster.shared.cluster.load_full();
+        if self.placed != Some(state.epoch()) {
+            self.replication().place(&state);
+            self.placed = Some(state.epoch());
+        }
+    }
+
+    /// Promises, and tells every peer that is linked.
+    async fn tell(&self) {
+        let (replication, shared) = (self.replication().clone(), &self.cluster.shared);
+        // By a clock that is off nothing is promised.
+        let closable = match shared.peers.own_clock_off() {
+            None => shared.naming.closable(),
+            Some(_) => Stamp::default(),
+        };
+        // The store's lock of the log is not for a runtime to wait for.
+        off_runtime(move || replication.close(closable)).await;
+        for peer in self.cluster.lane.linked() {
+            self.replication().pacer.run(|| self.report_to(peer)).await;
+        }
+    }
+
+    fn report_to(&self, peer: NodeId) {
+        let replication = self.replication();
+        let report = replication.exchange.lock().report_for(peer);
+        let slices = report.slices.len();
+        let report = Bytes::from(report.encode());
+        let bytes = report.len();
+        if bytes > ITEM_BYTES_MAX {
+            tracing::error!(peer = peer.0, bytes, "what this node has of one vnode fits in no message: it is not told");
+        }
+        if self.cluster.lane.report(peer, report) {
+            let counts = &replication.counts;
+            counts.reports.fetch_add(1, Ordering::Relaxed);
+            counts.report_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+            counts.slices_told.fetch_add(slices as u64, Ordering::Relaxed);
+        }
+    }
+
+    /// Begins to fetch what has been missing for long, and to rebuild what was lost.
+    fn fill(&mut self) {
+        self.fetcher.fill(&self.cluster);
+        self.rebuilding.step(&self.cluster);
+    }
+
+    /// Makes durable what is reconciled, lets go what is old enough, and log that nobody lacks.
+    async fn save(&mut self) {
+        let (replication, state) = (self.replication().clone(), self.cluster.shared.cluster.load_full());
+        let raising = std::mem::take(&mut self.raising);
+        let saved = off_runtime(move || {
+            replication.forget_dropped(&state);
+            if let Err(error) = replication.store.forget_keyspaces(|id| state.is_keyspace_dropped(id)) {
+                tracing::warn!(%error, "the manifest lists for now what was had of keyspaces that are gone");
+            }
+            replication.save(&raising, clock::now())
+        });
+        self.raising = saved.await.unwrap_or_default();
+    }
+}

@@ -1,0 +1,260 @@
+//! A replica that holds less than it told: it withdraws, and is rebuilt from the others.
+//!
+//! ```text
+//!   a file is quarantined, or a greeting tells of a loss
+//!     ─► withdrawn: nothing of it is read, told or taken here                                     Store::withdraw
+//!     ─► the metadata log gives the vnodes the next placement number                              Entry::Withdrawn
+//!     ─► what is left in files goes, behind a snapshot                                            Store::clear_withdrawn
+//!     ─► vnode by vnode: what the sources told ─► their pages, merged ─► what each lacks is given to it, and logged here
+//!     ─► one edit: told again, read again                                                         Store::rebuilt
+//! ```
+//!
+//! The sources are at least a quorum of the other replicas, whole, under the new number; with fewer of them it waits, unless people accept
+//! the loss ([`trefoil::repair::Losses`]). They are made equal on the way: data that
+//! was once written back without its name may be all that is left of a write whose name went with what was lost here.
+//!
+//! From whom it can come, and what is read and written in which order, is [`trefoil::repair`]'s to say.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::task::JoinHandle;
+use trefoil::compaction::Unpaced;
+use trefoil::metadata::Entry;
+use trefoil::model::{Instant, KeyspaceId, NodeId, Table, Vnode};
+use trefoil::received::Slice;
+use trefoil::repair::{Copying, Demand, Ground, Obstacle, Sources, to_renumber};
+use trefoil::store::Cleared;
+use uuid::Uuid;
+
+use super::compare::found;
+use super::copy::{copy, ground};
+use crate::clock;
+use crate::cluster::Cluster;
+use crate::replication::off_runtime;
+
+/// How long the metadata log may take to give vnodes their next number.
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// After so long what could not be rebuilt is tried again.
+const AGAIN: Duration = Duration::from_secs(3);
+
+/// The rebuilding of this node's slices, one attempt at a time.
+#[derive(Default)]
+pub(super) struct Rebuilding {
+    running: Option<JoinHandle<()>>,
+    /// Not before.
+    next: Instant,
+}
+
+impl Rebuilding {
+    /// Withdraws what is lost, and goes on with what is withdrawn.
+    pub(super) fn step(&mut self, cluster: &Arc<Cluster>) {
+        if self.running.as_ref().is_some_and(|running| !running.is_finished()) {
+            return;
+        }
+        if self.running.take().is_some() {
+            self.next = clock::after(AGAIN);
+        }
+        let store = cluster.shared.replica.store();
+        let is_work = !store.withdrawn().is_empty() || !store.quarantined().is_empty();
+        if is_work && clock::now() >= self.next {
+            self.running = Some(tokio::spawn(attempt(cluster.clone())));
+        }
+    }
+}
+
+/// One attempt at everything that is lost.
+async fn attempt(cluster: Arc<Cluster>) {
+    let quarantined = match withdraw(&cluster).await {
+        Ok(quarantined) => quarantined,
+        Err(reason) => {
+            tracing::warn!(reason, "what is lost here is not withdrawn yet; it is tried again");
+            let replication = &cluster.shared.replication;
+            let reason = format!("cannot record the loss on disk or in the metadata log: {reason}");
+            replication.rebuild_failed(replication.store.withdrawn().keys().copied(), &reason);
+            return;
+        }
+    };
+    let slices = cluster.shared.replica.store().withdrawn();
+    cluster.shared.replication.losses.lock().keep(&slices);
+    let keyspaces: BTreeSet<KeyspaceId> = slices.keys().map(|(keyspace, _)| *keyspace).collect();
+    for keyspace in keyspaces {
+        let vnodes = slices.keys().filter(|slice| slice.0 == keyspace).map(|slice| slice.1).collect();
+        if let Err(reason) = rebuild_keyspace(&cluster, keyspace, vnodes, &quarantined).await {
+            tracing::warn!(keyspace = keyspace.0, reason, "vnodes are not rebuilt yet; it is tried again");
+        }
+    }
+}
+
+/// On the own disk first: a node that ends in between must not tell what it lost under the next number. Answers the quarantined files
+/// of which everything is withdrawn.
+async fn withdraw(cluster: &Cluster) -> Result<BTreeSet<Uuid>, String> {
+    let quarantined = withdraw_quarantined(cluster).await?;
+    announce(cluster).await?;
+    Ok(quarantined)
+}
+
+/// Withdraws the vnodes that quarantined files may hold, where others have them too; these files. A table that is being restored loads
+/// the file's rows anew by itself.
+async fn withdraw_quarantined(cluster: &Cluster) -> Result<BTreeSet<Uuid>, String> {
+    let replication = cluster.shared.replication.clone();
+    // The disk may not know yet of what was withdrawn before: it was full, say.
+    let store = replication.store.clone();
+    let known = off_runtime(move || store.withdraw(&store.withdrawn())).await;
+    known.ok_or("it was not finished")?.map_err(|error| error.to_string())?;
+    let state = cluster.shared.cluster.load_full();
+    let own = cluster.shared.identity.node;
+    let mut lost: BTreeMap<Slice, u64> = BTreeMap::new();
+    let mut files = BTreeSet::new();
+    let withdrawn = replication.store.withdrawn();
+    for file in replication.store.quarantined() {
+        let Some(table) = state.table(file.table).filter(|table| state.restore_of(table.id).is_none()) else {
+            continue;
+        };
+        let Some(keyspace) = state.keyspace(table.keyspace) else { continue };
+        files.insert(file.id);
+        for vnode in file.vnodes.iter().flat_map(|(first, last)| (first.0..=last.0).map(Vnode)) {
+            let replicas = state.ring().replicas_of(keyspace, vnode);
+            let has_others = replicas.contains(own) && replicas.nodes.len() > 1;
+            if has_others && !withdrawn.contains_key(&(keyspace.id, vnode)) {
+                lost.insert((keyspace.id, vnode), replicas.placement);
+            }
+        }
+    }
+    if lost.is_empty() {
+        return Ok(files);
+    }
+    tracing::error!(
+        vnodes = lost.len(),
+        "a quarantined file held something of these vnodes: they are rebuilt from the other replicas"
+    );
+    let done = off_runtime(move || replication.withdraw(&lost)).await;
+    done.ok_or("it was not finished")?.map_err(|error| error.to_string())?;
+    Ok(files)
+}
+
+/// Has the metadata log give the next number to the placements under which withdrawn slices were told.
+async fn announce(cluster: &Cluster) -> Result<(), String> {
+    let withdrawn = cluster.shared.replica.store().withdrawn();
+    let state = cluster.shared.cluster.load_full();
+    let vnodes = to_renumber(state.ring(), &withdrawn);
+    if vnodes.is_empty() {
+        return Ok(());
+    }
+    let entry = Entry::Withdrawn { node: cluster.shared.identity.node, vnodes };
+    let proposed = cluster.log.propose(entry, PROPOSE_TIMEOUT).await.map_err(|error| error.to_string())?;
+    if cluster.shared.cluster.load().epoch() < proposed.epoch {
+        return Err("this node has yet to apply it".to_owned());
+    }
+    Ok(())
+}
+
+async fn rebuild_keyspace(
+    cluster: &Cluster,
+    keyspace: KeyspaceId,
+    vnodes: BTreeSet<Vnode>,
+    quarantined: &BTreeSet<Uuid>,
+) -> Result<(), String> {
+    let replication = cluster.shared.replication.clone();
+    let state = cluster.shared.cluster.load_full();
+    let failed = |vnodes: &BTreeSet<Vnode>, reason: String| {
+        replication.rebuild_failed(vnodes.iter().map(|vnode| (keyspace, *vnode)), &reason);
+        reason
+    };
+    let under_restore = |table: &&Arc<Table>| table.keyspace == keyspace && state.restore_of(table.id).is_some();
+    if let Some(table) = state.tables().find(|table| under_restore(table)) {
+        return Err(failed(&vnodes, format!("table {} is being restored", table.name)));
+    }
+    if state.keyspace(keyspace).is_none() {
+        // Nobody asks for it, and its tables go.
+        return Ok(());
+    }
+    // As long as nobody can give it, what is left stays where it is.
+    let mut ready: BTreeSet<Vnode> = BTreeSet::new();
+    let mut obstacle = None;
+    for vnode in vnodes {
+        let Some(ground) = ground(&state, (keyspace, vnode)) else { continue };
+        match sources(cluster, (keyspace, vnode), &ground).await {
+            Ok(_) => drop(ready.insert(vnode)),
+            Err(reason) => {
+                replication.losses.lock().hindered((keyspace, vnode), &reason);
+                obstacle = Some(reason.to_string());
+            }
+        }
+    }
+    if !ready.is_empty() {
+        clear(cluster, keyspace, &ready, quarantined).await.map_err(|reason| failed(&ready, reason))?;
+    }
+    for vnode in ready {
+        match rebuild(cluster, (keyspace, vnode)).await {
+            Ok(()) => {}
+            Err(reason) => obstacle = Some(failed(&BTreeSet::from([vnode]), reason)),
+        }
+    }
+    obstacle.map_or(Ok(()), Err)
+}
+
+/// Removes the remaining data of withdrawn vnodes from this node's files, after a snapshot.
+async fn clear(
+    cluster: &Cluster,
+    keyspace: KeyspaceId,
+    vnodes: &BTreeSet<Vnode>,
+    quarantined: &BTreeSet<Uuid>,
+) -> Result<(), String> {
+    let (store, vnodes, quarantined) = (cluster.shared.replica.store().clone(), vnodes.clone(), quarantined.clone());
+    let now_us = cluster.shared.replica.trusted_clock().latest_us();
+    let clear = move || store.clear_withdrawn(keyspace, &vnodes, &quarantined, now_us, &Unpaced);
+    match off_runtime(clear).await.ok_or("it was not finished")? {
+        Ok(Cleared::Whole) => Ok(()),
+        Ok(Cleared::NotYet) => Err("files with these vnodes are being compacted, or were just quarantined".to_owned()),
+        Err(error) => Err(format!("cannot snapshot and remove the remaining local data: {error}")),
+    }
+}
+
+/// Asks the other replicas of a slice what they have of it: whether it can be rebuilt from them.
+async fn sources(cluster: &Cluster, slice: Slice, ground: &Ground) -> Result<Sources, Obstacle> {
+    let alive = &cluster.shared.peers.alive().clone();
+    let ask = |node: NodeId| async move {
+        match alive.contains(&node) {
+            true => (node, found(cluster, node, slice).await),
+            false => (node, Err("it is not seen alive".to_owned())),
+        }
+    };
+    let others = ground.replicas.nodes.iter().map(|replica| replica.node);
+    let found = join_all(others.filter(|node| *node != cluster.shared.identity.node).map(ask)).await;
+    let replication = &cluster.shared.replication;
+    let (demand, reconciled) = (replication.losses.lock().demand(slice), replication.exchange.lock().reconciled(slice));
+    Sources::to_rebuild(&ground.replicas, demand, reconciled, found)
+}
+
+/// Rebuilds one slice: everything that the sources have is logged here, and what each of them lacks is given to it.
+async fn rebuild(cluster: &Cluster, slice: Slice) -> Result<(), String> {
+    let replication = cluster.shared.replication.clone();
+    let present = || ground(&cluster.shared.cluster.load(), slice).ok_or("the keyspace is gone");
+    let ground = present()?;
+    let from = sources(cluster, slice, &ground).await.map_err(|obstacle| obstacle.to_string())?;
+    let range = cluster.shared.identity.vnode_bits.range(slice.1);
+    let mut copying = Copying::rebuild(cluster.shared.identity.node, ground, range, from);
+    copy(cluster, slice, &mut copying).await?;
+    // All of them as they were, and whoever was none of them may be none now.
+    let ground = present()?;
+    let after = sources(cluster, slice, &ground).await.map_err(|obstacle| obstacle.to_string())?;
+    let (told, purged) = copying.rebuilt(&ground, &after).map_err(|obstacle| obstacle.to_string())?;
+    let done = off_runtime(move || replication.rebuilt(slice, told, purged)).await;
+    done.ok_or("it was not finished")?.map_err(|error| error.to_string())?;
+    cluster.shared.replication.counts.rebuilt.fetch_add(1, Ordering::Relaxed);
+    let (keyspace, vnode) = (slice.0.0, slice.1.0);
+    match cluster.shared.replication.losses.lock().rebuilt(slice) {
+        Demand::Quorum => tracing::info!(keyspace, vnode, "a vnode was rebuilt from the other replicas"),
+        Demand::WhatIsLeft => tracing::warn!(
+            keyspace,
+            vnode,
+            "a vnode was rebuilt from what was left, as the loss was accepted: what only the other replicas had is gone"
+        ),
+    }
+    Ok(())
+}

@@ -1,0 +1,59 @@
+//! Shares of a restore: what a node answers about its own, and how it asks others about theirs.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use prost::Message;
+use tonic::Status;
+use trefoil::model::NodeId;
+use trefoil_proto::v1;
+use uuid::Uuid;
+
+use super::RestoreContext;
+use super::task::Order;
+
+/// How long a node may take to begin, to tell or to stop: no data is moved meanwhile.
+const SHARE_TIMEOUT: Duration = Duration::from_secs(30);
+
+impl RestoreContext {
+    /// Asks a node, this one perhaps, about its share of a restore. The error is for people.
+    pub(crate) async fn call_task(&self, node: NodeId, call: v1::RestoreCall) -> Result<v1::RestoreShare, String> {
+        if node == self.cluster.node() {
+            return self.own_task(call).await;
+        }
+        if !self.cluster.shared.peers.alive().contains(&node) {
+            return Err("it is down or unreachable".to_owned());
+        }
+        let body = Bytes::from(call.encode_to_vec());
+        let answer = self.cluster.rpc.call(node, v1::CallKind::Restore, body, SHARE_TIMEOUT).await;
+        let body = answer.map_err(|error| error.to_string())?;
+        v1::RestoreShare::decode(body).map_err(|error| error.to_string())
+    }
+
+    pub(crate) async fn answer(&self, body: Bytes) -> Result<Bytes, Status> {
+        let call = v1::RestoreCall::decode(body).map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let share = self.own_task(call).await.map_err(Status::failed_precondition)?;
+        Ok(Bytes::from(share.encode_to_vec()))
+    }
+
+    async fn own_task(&self, call: v1::RestoreCall) -> Result<v1::RestoreShare, String> {
+        let restore = Uuid::from_slice(&call.restore).map_err(|error| error.to_string())?;
+        let (shares, state) = (self.tasks.clone(), self.cluster.state());
+        let action = call.action();
+        let answered = tokio::task::spawn_blocking(move || match action {
+            v1::RestoreAction::Begin => {
+                let order = call.order.ok_or("a restore without an order")?;
+                shares.begin(restore, Order::read(order)?, &state)
+            }
+            v1::RestoreAction::Look => Ok(shares.look(restore)),
+            v1::RestoreAction::End => shares.end(restore).map(|()| shares.look(restore)),
+            v1::RestoreAction::Unspecified => Err("nothing is asked of a share of a restore".to_owned()),
+        });
+        answered.await.unwrap_or_else(|error| Err(error.to_string()))
+    }
+}
+
+/// What a node is asked about its share.
+pub(crate) fn call(restore: Uuid, action: v1::RestoreAction, order: Option<v1::RestoreOrder>) -> v1::RestoreCall {
+    v1::RestoreCall { restore: Bytes::copy_from_slice(restore.as_bytes()), action: action.into(), order }
+}

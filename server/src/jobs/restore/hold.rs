@@ -1,0 +1,73 @@
+//! While a restore goes on the bucket is told what it reads, so that no prune removes that, however long it takes.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use trefoil::model::{Instant, Stamp};
+use trefoil_proto::v1;
+use trefoil_s3::repository::Repository;
+use trefoil_s3::{Limits, Location, S3};
+use uuid::Uuid;
+
+use super::RestoreContext;
+use super::plan::{failed, id, location, order_in};
+use crate::clock;
+
+/// For how long the bucket is told at a time: longer than a prune waits, so that it may be out of reach for a while.
+const LASTS: Duration = Duration::from_secs(3 * 24 * 3_600);
+
+/// How often it is told.
+const AGAIN: Duration = Duration::from_secs(6 * 3_600);
+
+/// How often it is looked whether it is time. A change of the metadata may be told a moment before the state has it.
+const LOOK: Duration = Duration::from_secs(2);
+
+/// Tells it for as long as the node runs: the lowest one that is seen alive does.
+pub async fn run(context: Arc<RestoreContext>) {
+    let mut told: BTreeMap<Uuid, Instant> = BTreeMap::new();
+    let mut epochs = context.cluster.log.watch();
+    loop {
+        let state = context.cluster.state();
+        let mut plans: BTreeMap<Uuid, &Bytes> = state.restores().iter().map(|(id, known)| (*id, &known.plan)).collect();
+        // A node that catches up reads the same objects, however much later.
+        plans.extend(state.catch_ups().map(|(id, catch_up)| (id, &catch_up.plan)));
+        told.retain(|restore, _| plans.contains_key(restore));
+        for (restore, plan) in plans.iter().filter(|_| context.cluster.is_lowest_alive()) {
+            let now = clock::now();
+            if told.get(restore).is_some_and(|last| now.since_us(*last) < AGAIN.as_micros() as u64) {
+                continue;
+            }
+            // Whoever may only read there is not held up by that, nor asked again at once.
+            told.insert(*restore, now);
+            let Some(order) = order_in(plan) else { continue };
+            if let Err(error) = hold(&context, *restore, &order).await {
+                let reason = error.message;
+                tracing::warn!(%restore, reason, "the bucket is not told that a restore reads it: nobody should prune there until it is done");
+            }
+        }
+        tokio::select! {
+            changed = epochs.changed() => if changed.is_err() {
+                return; // The log has ended, and the node with it.
+            },
+            () = tokio::time::sleep(LOOK) => {}
+        }
+    }
+}
+
+async fn hold(context: &RestoreContext, restore: Uuid, order: &v1::RestoreOrder) -> Result<(), v1::Error> {
+    let place = order.place.clone().unwrap_or_default();
+    let bucket = S3::connect(location(&place), Limits::default()).await.map_err(failed)?;
+    // The policy of this node's own bucket may refuse objects without its encryption.
+    let is_same = |own: &Location| (&own.endpoint, &own.bucket) == (&bucket.location().endpoint, &place.bucket);
+    let own = context
+        .backups
+        .as_ref()
+        .map(|backups| backups.archive())
+        .filter(|archive| archive.location().is_some_and(is_same));
+    let bucket = bucket.with_encryption(own.map(|archive| archive.settings().bucket.encryption()).unwrap_or_default());
+    let repository = Repository::new(Arc::new(bucket), id("cluster", &order.cluster)?);
+    let until = Stamp(clock::wall_us() + LASTS.as_micros() as i64);
+    repository.hold(restore, id("backup", &order.backup)?, until).await.map_err(failed)
+}

@@ -1,0 +1,177 @@
+//! What is to be done for a share, several things at once, and why it ended.
+//!
+//! ```text
+//!   the logs ──────────────────────────────► ┐
+//!   files of all tables, one queue ─► workers ┴─► all done, or the first failure ends all
+//! ```
+//!
+//! Nothing waits for anything else: data merges to the same whatever comes first, since nothing of a table is purged while it is
+//! loaded.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+
+use parking_lot::Mutex;
+use trefoil::Error;
+use trefoil::model::{Instant, NodeId};
+use trefoil_s3::repository::{Moment, Repository};
+use trefoil_s3::{Class, Limits};
+
+use super::checkpoint::{Checkpoint, CheckpointFile};
+use super::files::{Files, Step};
+use super::logs::Logs;
+use super::order::{Order, Owned};
+use super::{Standing, Task, TaskContext};
+
+/// Steps that are carried out at once: some wait for the bucket or the disk while others work. Each holds some 16 MiB of what was
+/// fetched ahead.
+const WORKERS: usize = 8;
+
+/// Why a share has stopped.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Failure {
+    /// For people; names the object, if one is to blame.
+    pub(super) reason: String,
+    /// Whether going on may help.
+    pub(super) retry: bool,
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Failure {
+        let retry = !matches!(error, Error::Corrupt(_) | Error::Version { .. } | Error::Invalid { .. });
+        Failure { reason: error.to_string(), retry }
+    }
+}
+
+impl From<trefoil_s3::Error> for Failure {
+    fn from(error: trefoil_s3::Error) -> Failure {
+        // Who is denied may be let in a moment later, by whoever reads this.
+        let retry = matches!(error.class, Class::Retry | Class::Denied | Class::Conflict);
+        Failure { reason: error.to_string(), retry }
+    }
+}
+
+/// What a share has to do.
+pub(super) struct Job {
+    pub(super) context: Arc<TaskContext>,
+    pub(super) task: Arc<Task>,
+    pub(super) order: Order,
+    /// How far each log is read, if that was planned.
+    pub(super) logs: Option<BTreeMap<NodeId, u64>>,
+    pub(super) owned: Owned,
+    pub(super) notes: Mutex<Checkpoint>,
+    pub(super) file: CheckpointFile,
+    /// Whether a part of it has: then the others end.
+    pub(super) has_failed: AtomicBool,
+}
+
+/// A part of what a share has to do.
+enum Work<'a> {
+    Logs(Logs<'a>),
+    Files(&'a Files<'a>, Step),
+}
+
+impl Job {
+    /// Does all of it, unless it fails or is stopped, and tells how it ended.
+    pub(super) fn carry_out(self) {
+        let restore = self.task.restore;
+        let standing = match self.load() {
+            Ok(()) => {
+                tracing::info!(%restore, "this node's share of a restore is loaded");
+                Standing::Done
+            }
+            Err(failure) => {
+                tracing::error!(%restore, reason = failure.reason, "this node's share of a restore has stopped");
+                Standing::Stopped(failure)
+            }
+        };
+        *self.task.standing.lock() = standing;
+    }
+
+    fn load(&self) -> Result<(), Failure> {
+        let Order { location, cluster, backup, through, bytes_per_s, .. } = &self.order;
+        let runtime = &self.context.runtime;
+        let limits = Limits { bytes_per_s: *bytes_per_s, ..Limits::default() };
+        let bucket = runtime.block_on(self.context.buckets.open(location.clone(), limits))?;
+        let repository = Repository::new(bucket, *cluster);
+        let moment = match &self.logs {
+            Some(logs) => runtime.block_on(repository.moment_again(*through, *backup, logs)),
+            None => runtime.block_on(repository.moment(*through, *backup)),
+        };
+        let moment = Arc::new(moment?);
+        self.check_tables(&moment)?;
+        let tables = self.order.tables.iter().zip(&self.owned.vnodes);
+        let files = tables.filter_map(|(ids, vnodes)| Files::new(self, &repository, &moment, *ids, vnodes));
+        let files: Vec<Files<'_>> = files.collect();
+        let nodes: BTreeSet<NodeId> = files.iter().flat_map(Files::nodes).collect();
+        let logs = Logs::new(self, &repository, &moment, &nodes);
+        let pieces = logs.pieces();
+        // They take longest where there is much of them: so they are begun first.
+        let mut work = vec![Work::Logs(logs)];
+        work.extend(files.iter().flat_map(|files| files.steps().into_iter().map(move |step| Work::Files(files, step))));
+        self.task.progress.steps.store((pieces + work.len() - 1) as u64, Ordering::Relaxed);
+        self.all(&work)?;
+        self.note(|notes| notes.is_done = true)?;
+        Ok(())
+    }
+
+    /// Several at once. The first failure ends all.
+    fn all(&self, work: &[Work<'_>]) -> Result<(), Failure> {
+        let next = AtomicUsize::new(0);
+        let failure: Mutex<Option<Failure>> = Mutex::default();
+        let go_on = || {
+            while !self.has_failed.load(Ordering::Relaxed)
+                && let Some(next) = work.get(next.fetch_add(1, Ordering::Relaxed))
+            {
+                let done = match next {
+                    Work::Logs(logs) => logs.load(),
+                    Work::Files(files, step) => files.load(step).map_err(Failure::from),
+                };
+                match done {
+                    Ok(()) if matches!(next, Work::Files(..)) => {
+                        self.task.progress.steps_done.fetch_add(1, Ordering::Relaxed);
+                    }
+                    Ok(()) => {}
+                    Err(error) => {
+                        // Those that end because of it find theirs in its place.
+                        failure.lock().get_or_insert(error);
+                        self.has_failed.store(true, Ordering::Relaxed);
+                    }
+                }
+            }
+        };
+        std::thread::scope(|scope| {
+            for _ in 1..WORKERS.min(work.len()) {
+                scope.spawn(go_on);
+            }
+            go_on();
+        });
+        failure.into_inner().map_or(Ok(()), Err)
+    }
+
+    fn check_tables(&self, moment: &Moment) -> Result<(), Failure> {
+        match self.order.tables.iter().find(|(source, _)| moment.state.table(*source).is_none()) {
+            None => Ok(()),
+            Some((source, _)) => {
+                let (backup, at) = (self.order.backup, self.order.through);
+                let reason = format!("backup {backup} knows no table {source} at {at}");
+                Err(Failure { reason, retry: false })
+            }
+        }
+    }
+
+    /// Gives way to requests, for whoever has worked since `since`. An error if the share is to stop.
+    pub(super) fn proceed(&self, since: &mut Instant) -> Result<(), Error> {
+        self.context.foreground.give_way(since);
+        let is_to_end = self.task.stop.load(Ordering::Relaxed) || self.has_failed.load(Ordering::Relaxed);
+        if is_to_end { Err(Error::Stopped) } else { Ok(()) }
+    }
+
+    /// Makes notes of what is live.
+    pub(super) fn note(&self, change: impl FnOnce(&mut Checkpoint)) -> Result<(), Error> {
+        let mut notes = self.notes.lock();
+        change(&mut notes);
+        self.file.write(&notes)
+    }
+}

@@ -1,0 +1,114 @@
+//! Vnodes of which something was lost once: all their replicas are compared, until they hold the same.
+//!
+//! ```text
+//!   a placement was renumbered ─ a pause: what was on its way has come ─► every table: digests of all replicas
+//!                                    ▲                                        │ all the same ─► Entry::Compared
+//!                                    └─ a longer one: they differ, or one is away ─┘
+//! ```
+//!
+//! Whoever has lost something may have handed out before, without its name, what was left nowhere else. So names do not
+//! tell who has what of the vnode, and a restore reads all copies of it ([`ClusterState::names_tell`]). Once all replicas were found to hold the
+//! same they do again, and one copy is enough.
+//!
+//! The lowest node that is seen alive does it. What was found stands in the metadata; nothing else is kept.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use trefoil::metadata::{ClusterState, Entry};
+use trefoil::model::{Instant, Keyspace, Vnode};
+use trefoil::received::Slice;
+
+use super::Verifier;
+use crate::clock;
+
+/// From one look at the metadata to the next.
+const LOOK: Duration = Duration::from_secs(2);
+
+/// How long the metadata log may take.
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The longest pause between two comparisons of a vnode whose replicas differ. What they lack comes with reads, or with the next loss.
+const PAUSE_MAX: Duration = Duration::from_secs(3_600);
+
+/// Compares what there is to compare, for as long as the node runs. `behind`: longer than a mutation is on its way.
+pub(crate) async fn compare_lost(verifier: Arc<Verifier>, behind: Duration) {
+    let mut comparer = Comparer { verifier, behind, due: BTreeMap::new() };
+    loop {
+        tokio::time::sleep(LOOK).await;
+        comparer.step().await;
+    }
+}
+
+struct Comparer {
+    verifier: Arc<Verifier>,
+    behind: Duration,
+    due: BTreeMap<Slice, Due>,
+}
+
+/// When a slice is to be compared.
+#[derive(Clone, Copy)]
+struct Due {
+    /// The placement under which this holds.
+    placement: u64,
+    at: Instant,
+    /// The pause after the next comparison, if replicas differ.
+    pause: Duration,
+}
+
+impl Comparer {
+    async fn step(&mut self) {
+        if !self.verifier.cluster.is_lowest_alive() {
+            return self.due.clear();
+        }
+        let state = self.verifier.cluster.state();
+        self.due.retain(|slice, _| state.keyspace(slice.0).is_some() && !state.names_tell(*slice));
+        for keyspace in state.keyspaces() {
+            let mut same = BTreeMap::new();
+            for vnode in (0..state.ring().vnode_bits().count()).map(Vnode) {
+                if !state.names_tell((keyspace.id, vnode)) && self.compare(&state, keyspace, vnode).await {
+                    same.insert(vnode, state.ring().placement(vnode));
+                }
+            }
+            if !same.is_empty() {
+                self.tell(keyspace, same).await;
+            }
+        }
+    }
+
+    /// Whether all replicas of a slice hold the same; not if it is not due, or one of them is away.
+    async fn compare(&mut self, state: &Arc<ClusterState>, keyspace: &Arc<Keyspace>, vnode: Vnode) -> bool {
+        let placement = state.ring().placement(vnode);
+        let first = Due { placement, at: clock::after(self.behind), pause: self.behind };
+        let due = self.due.entry((keyspace.id, vnode)).or_insert(first);
+        if due.placement != placement {
+            *due = first;
+        }
+        let replicas = state.ring().replicas_of(keyspace, vnode);
+        let (alive, own) = (self.verifier.cluster.shared.peers.alive(), self.verifier.cluster.node());
+        let are_there = replicas.nodes.iter().all(|replica| replica.node == own || alive.contains(&replica.node));
+        if clock::now() < due.at || !are_there {
+            return false;
+        }
+        let are_same = self.verifier.hold_the_same(state, keyspace, vnode).await;
+        if !are_same {
+            due.at = clock::after(due.pause);
+            due.pause = (due.pause * 2).min(PAUSE_MAX);
+        }
+        are_same
+    }
+
+    async fn tell(&self, keyspace: &Keyspace, vnodes: BTreeMap<Vnode, u64>) {
+        let count = vnodes.len();
+        let entry = Entry::Compared { keyspace: keyspace.id, vnodes };
+        match self.verifier.cluster.log.propose(entry, PROPOSE_TIMEOUT).await {
+            Ok(_) => tracing::info!(
+                keyspace = keyspace.name,
+                vnodes = count,
+                "all replicas of vnodes hold the same again, of which something was lost"
+            ),
+            Err(error) => tracing::warn!(%error, "vnodes were compared, but the metadata log did not take it yet"),
+        }
+    }
+}

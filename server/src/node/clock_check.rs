@@ -1,0 +1,99 @@
+//! Before a node starts its clock: whether the others have the same time.
+//!
+//! A start makes a ceiling of the clock durable and promises what follows from it, for all later runs too. A clock that is far
+//! ahead would leave a node that names nothing, and takes nothing, for as long as it was ahead.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use prost::Message;
+use trefoil::liveness::OwnClock;
+use trefoil::model::{NodeId, Stamp};
+use trefoil::ring::Ring;
+use trefoil_proto::v1;
+
+use crate::clock;
+use crate::jobs::timekeeping::{CeilingFile, Timekeeper};
+use crate::net::rpc::PeerRpc;
+
+/// How far ahead a clock may be that a node starts with: what it then promises lies in the past all the same.
+const AHEAD_MAX_US: i64 = 30_000_000;
+
+/// How long another node may take to tell its time.
+const ASK_PATIENCE: Duration = Duration::from_secs(1);
+
+/// How soon they are asked again.
+const AGAIN: Duration = Duration::from_secs(1);
+
+/// Starts the node's time, once its clock is not far ahead.
+pub(super) async fn start_clock(
+    rpc: &dyn PeerRpc,
+    ring: &Ring,
+    own: NodeId,
+    file: &CeilingFile,
+) -> trefoil::Result<Timekeeper> {
+    let ceiling = file.read()?;
+    wait(rpc, ring, own, ceiling).await;
+    Ok(Timekeeper::open(file, ceiling))
+}
+
+/// Waits while this node's clock is far ahead of those of the nodes that answer. `ceiling` is its persisted clock bound.
+async fn wait(rpc: &dyn PeerRpc, ring: &Ring, own: NodeId, ceiling: Stamp) {
+    loop {
+        let others: Vec<NodeId> = ring.nodes().map(|node| node.id).filter(|id| *id != own).collect();
+        let answers = join_all(others.into_iter().map(|node| ahead_us(rpc, node))).await;
+        let offsets: Vec<i64> = answers.into_iter().flatten().collect();
+        let Some(off_us) = too_far_ahead(&offsets, clock::wall_us().saturating_sub(ceiling.0)) else { return };
+        tracing::error!(
+            ahead_ms = off_us / 1_000,
+            nodes_that_answer = offsets.len(),
+            "this node's clock is ahead of the others'; it starts once that is corrected (if only one node answers, \
+             check that node's clock too, or start a third node)"
+        );
+        tokio::time::sleep(AGAIN).await;
+    }
+}
+
+/// How far this node's clock is ahead, if that forbids the start. `down_us` is how long the node was down by that clock.
+///
+/// A single peer is no majority. It is believed all the same, unless its time is before this node's last stop.
+fn too_far_ahead(offsets: &[i64], down_us: i64) -> Option<i64> {
+    let off_us = match (offsets, OwnClock::Right.judge(offsets)) {
+        ([only], _) if down_us.saturating_add(*only) > -AHEAD_MAX_US => only.saturating_neg(),
+        (_, OwnClock::Off(off_us)) => off_us,
+        (_, OwnClock::Right) => 0,
+    };
+    (off_us > AHEAD_MAX_US).then_some(off_us)
+}
+
+/// The report of a node that is starting: its clock alone, for others that start at the same time.
+pub(super) fn report_while_starting() -> Bytes {
+    v1::NodeReport { clock_us: clock::wall_us(), ..v1::NodeReport::default() }.encode_to_vec().into()
+}
+
+/// How far the clock of a node is ahead, half a round trip taken into account.
+async fn ahead_us(rpc: &dyn PeerRpc, node: NodeId) -> Option<i64> {
+    let asked = clock::now();
+    let body = rpc.call(node, v1::CallKind::Report, Bytes::new(), ASK_PATIENCE).await.ok()?;
+    let their_us = v1::NodeReport::decode(body).ok()?.clock_us;
+    let way_us = clock::now().since_us(asked) as i64 / 2;
+    Some(their_us.saturating_add(way_us).saturating_sub(clock::wall_us()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const HOUR_US: i64 = 3_600_000_000;
+
+    #[test]
+    fn a_majority_or_a_plausible_single_peer_forbids_the_start() {
+        assert_eq!(too_far_ahead(&[], HOUR_US), None);
+        assert_eq!(too_far_ahead(&[-HOUR_US, -HOUR_US], 0), Some(HOUR_US));
+        assert_eq!(too_far_ahead(&[-HOUR_US, 0], HOUR_US), None);
+        assert_eq!(too_far_ahead(&[-20_000_000, -20_000_000], HOUR_US), None);
+        assert_eq!(too_far_ahead(&[-HOUR_US], HOUR_US), Some(HOUR_US));
+        assert_eq!(too_far_ahead(&[-HOUR_US], 0), None, "the peer's time is before this node's last stop");
+    }
+}

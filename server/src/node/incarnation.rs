@@ -1,0 +1,200 @@
+//! What a node begins a run with: what the others know of it, a clock above everything that it ever told, and names.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use trefoil::metadata::ClusterState;
+use trefoil::model::{Identity, Stamp};
+use trefoil::received::namer::{CEILING_STEP_US_MAX, HybridClock, Namer, Tick};
+use trefoil::store::Store;
+
+use super::{LOOK, StartError};
+use crate::clock;
+use crate::coordinate::Naming;
+use crate::jobs::timekeeping::CeilingFile;
+use crate::net::rpc::PeerRpc;
+use crate::replication::{HeardClocks, Replication, ReplicationSettings, handshake};
+
+/// The longest wait for the clock to pass the persisted bound, in microseconds. No crash leaves the bound further ahead.
+const WAIT_MAX_US: i64 = CEILING_STEP_US_MAX;
+
+/// What is on the disk.
+pub(super) struct Before<'a> {
+    pub(super) identity: Identity,
+    pub(super) store: &'a Arc<Store>,
+    pub(super) ceiling: &'a CeilingFile,
+    pub(super) heard: Arc<HeardClocks>,
+}
+
+/// A run that may name, take and tell.
+pub(super) struct Begun {
+    pub(super) naming: Naming,
+    pub(super) incarnation: u64,
+    pub(super) replication: Arc<Replication>,
+}
+
+impl Before<'_> {
+    /// Greets the others and begins, with whatever was lost withdrawn.
+    pub(super) async fn begin(
+        self,
+        rpc: &dyn PeerRpc,
+        state: &Arc<ClusterState>,
+        settings: &ReplicationSettings,
+    ) -> Result<Begun, StartError> {
+        let Before { identity, store, ceiling, heard } = self;
+        let found = ceiling.read()?;
+        // A directory that never was a node's has told nothing.
+        let greeted = match found > Stamp::default() {
+            true => handshake::greet(rpc, state.ring(), identity.node, settings.without_others).await,
+            false => Vec::new(),
+        };
+        let known = found.max(heard.of(identity.node));
+        let reached = greeted.iter().map(|(_, greeted)| greeted.clock).fold(known, Stamp::max);
+        let (mut clock, closed, start) = first_stamp(reached, store, settings.closed_behind).await;
+        let namer = Namer::new(identity.node, start)?;
+        let incarnation = namer.incarnation();
+        let replication = Replication::new(identity, incarnation, closed, store.clone(), heard, settings.clone());
+        let replication = handshake::take_in(replication, state, greeted, found).await?;
+        // Not before what is lost is withdrawn: a directory that was set back is known by its ceiling, and the node may end in between.
+        let to = clock.ceiling();
+        raise(&mut clock, ceiling, to)?;
+        // A disk on which that took so long that much of it is used up: the first writes are not to wait for the next one.
+        if let Some(to) = clock.wants_ceiling(clock::stamp_us()) {
+            raise(&mut clock, ceiling, to)?;
+        }
+        Ok(Begun { naming: Naming::new(clock, namer), incarnation, replication })
+    }
+}
+
+/// Waits until the clock can give the start stamp of this run; the clock, what no promise of an earlier run exceeded, and the stamp,
+/// which nobody may hear of before the ceiling of the clock is on the disk. `reached`: what no clock of an earlier run exceeded.
+async fn first_stamp(reached: Stamp, store: &Store, behind: Duration) -> (HybridClock, Stamp, Stamp) {
+    let behind_us = i64::try_from(behind.as_micros()).unwrap_or(i64::MAX);
+    let mut hybrid = HybridClock::new(reached, store.last_stamp()).closing_behind(behind_us);
+    let closed = hybrid.closed_at_start();
+    let (mut reported, mut skipped_us) = (false, 0);
+    loop {
+        match hybrid.next(clock::stamp_us().saturating_add(skipped_us)) {
+            Tick::Stamp(start) => return (hybrid, closed, start),
+            Tick::Raise(to) => hybrid.raised(to),
+            // The run begins above the old timestamps, so that it serves reads; it issues no others before they pass.
+            Tick::Ahead(behind_us) if behind_us > WAIT_MAX_US && skipped_us == 0 => {
+                tracing::error!(
+                    behind_s = behind_us / 1_000_000,
+                    "the clock is behind timestamps that this node has issued; it serves reads only; see `trefoil clock`"
+                );
+                skipped_us = behind_us;
+            }
+            Tick::Ahead(behind_us) => {
+                if !std::mem::replace(&mut reported, true) {
+                    tracing::warn!(behind_ms = behind_us / 1_000, "waiting until the clock passes what was promised");
+                }
+                tokio::time::sleep(LOOK).await;
+            }
+        }
+    }
+}
+
+fn raise(hybrid: &mut HybridClock, ceiling: &CeilingFile, to: Stamp) -> trefoil::Result<()> {
+    let began = clock::now();
+    ceiling.write(to)?;
+    hybrid.raised(to);
+    hybrid.ceiling_took(clock::now().since_us(began));
+    Ok(())
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used, reason = "tests")]
+mod tests {
+    use std::collections::BTreeMap;
+    use std::path::Path;
+
+    use bytes::Bytes;
+    use futures_util::FutureExt;
+    use futures_util::future::BoxFuture;
+    use prost::Message;
+    use trefoil::metadata::{Birth, Entry, Epoch, Member, apply, birth};
+    use trefoil::model::{CreateKeyspace, NodeId, VnodeBits};
+    use trefoil::ring::Zone;
+    use trefoil::store::StoreOptions;
+    use trefoil::vfs::Vfs;
+    use trefoil::vfs::faulty::FaultyVfs;
+    use trefoil::vfs::memory::MemoryVfs;
+    use trefoil_proto::v1;
+
+    use super::*;
+    use crate::net::rpc::CallError;
+
+    /// The other node: it has heard this one's clock at a stamp.
+    struct Heard(Stamp);
+
+    impl PeerRpc for Heard {
+        fn call(&self, _: NodeId, _: v1::CallKind, _: Bytes, _: Duration) -> BoxFuture<'_, Result<Bytes, CallError>> {
+            let greeted = v1::Greeted { clock: self.0.0, ..v1::Greeted::default() };
+            async move { Ok(greeted.encode_to_vec().into()) }.boxed()
+        }
+
+        fn call_address<'a>(
+            &'a self,
+            _: &'a str,
+            _: v1::CallKind,
+            _: Bytes,
+            _: Duration,
+        ) -> BoxFuture<'a, Result<Bytes, CallError>> {
+            async { Err(CallError::NotSent("nobody has an address here".to_owned())) }.boxed()
+        }
+    }
+
+    fn state() -> ClusterState {
+        let member = |zone: &str| Member {
+            zone: Zone { region: "eu".into(), name: zone.into() },
+            peer_address: zone.to_owned(),
+            client_address: format!("client-{zone}"),
+        };
+        let (cluster, vnode_bits) = (uuid::Uuid::from_u128(7), VnodeBits::new(2).unwrap());
+        let seed = Birth { cluster, name: "demo".into(), vnode_bits, members: vec![member("a"), member("b")] };
+        let keyspace = CreateKeyspace {
+            name: "all".into(),
+            replication: BTreeMap::from([("eu".to_owned(), 2)]),
+            if_not_exists: false,
+        };
+        let epoch = Epoch { generation: 0, index: 2 };
+        let (state, verdict) = apply(&birth(&seed).unwrap(), epoch, &Entry::CreateKeyspace(keyspace));
+        verdict.unwrap();
+        state
+    }
+
+    /// A directory that was set back is known by its ceiling. That was raised first, so that a node which ended before it had withdrawn
+    /// what it lacked did not notice when it started again.
+    #[tokio::test]
+    async fn a_start_that_fails_leaves_the_ceiling_that_tells_of_an_older_directory() {
+        let (state, memory) = (Arc::new(state()), Arc::new(MemoryVfs::new()));
+        let disk = Arc::new(FaultyVfs::new(memory.clone()));
+        let identity = Identity { cluster: state.cluster(), node: NodeId(1), vnode_bits: state.ring().vnode_bits() };
+        let options = StoreOptions {
+            directory: "/store".into(),
+            segment_bytes: 1 << 20,
+            log_kept_bytes_max: 0,
+            memtable_budget_bytes: 1 << 20,
+            cache_bytes: 1 << 20,
+            snapshots: Default::default(),
+        };
+        let store = Arc::new(Store::open(disk.clone(), options, identity, &crate::node::table_specs(&state)).unwrap());
+        memory.create_dir(Path::new("/node")).unwrap();
+        let ceiling = CeilingFile::new(memory.clone(), Path::new("/node"));
+        let heard = Arc::new(HeardClocks::open(memory, Path::new("/node")).unwrap());
+        let (found, told) = (Stamp(clock::wall_us() - 100_000_000), Stamp(clock::wall_us() - 50_000_000));
+        ceiling.write(found).unwrap();
+        let begin = async || {
+            let before = Before { identity, store: &store, ceiling: &ceiling, heard: heard.clone() };
+            before.begin(&Heard(told), &state, &ReplicationSettings::default()).await
+        };
+        disk.fill();
+        assert!(begin().await.is_err(), "the withdrawal is on no disk");
+        assert_eq!(ceiling.read().unwrap(), found);
+        disk.make_room();
+        assert!(begin().await.is_ok());
+        assert!(ceiling.read().unwrap() > told);
+        assert_eq!(store.withdrawn().len(), 4, "every vnode that the other node shares");
+    }
+}

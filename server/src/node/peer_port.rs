@@ -1,0 +1,133 @@
+//! The peer port: opens first, and routes each message from another node to the part of this node that handles it.
+
+use std::sync::{Arc, OnceLock};
+
+use bytes::Bytes;
+use prost::Message;
+use tokio::net::TcpListener;
+use tokio::runtime::Handle;
+use tokio::sync::{mpsc, watch};
+use tokio::task::JoinHandle;
+use tonic::Status;
+use tonic::service::Routes;
+use trefoil::metadata::Epoch;
+use trefoil::model::NodeId;
+use trefoil_proto::v1;
+use trefoil_proto::v1::CallKind as K;
+
+use super::clock_check;
+use crate::admin::Admin;
+use crate::bootstrap::BootstrapHandler;
+use crate::coordinate::Lane;
+use crate::metadata_log::MetadataLog;
+use crate::net::{connections, listen};
+use crate::peers::{PeerEvents, PeerService, ReplyQueue};
+use crate::replication::{HeardClocks, handshake};
+use crate::runtime::ThreadRuntime;
+
+/// The part of a node that peers can reach from the first moment on.
+pub(super) struct PeerPort {
+    pub(super) bootstrap: Arc<BootstrapHandler>,
+    replicating: Handle,
+    pub(super) heard: OnceLock<Arc<HeardClocks>>,
+    pub(super) lanes: OnceLock<Vec<Arc<Lane>>>,
+    pub(super) admin: OnceLock<Arc<Admin>>,
+}
+
+impl PeerPort {
+    pub(super) fn new(bootstrap: Arc<BootstrapHandler>, replicating: Handle) -> PeerPort {
+        PeerPort { bootstrap, replicating, heard: OnceLock::new(), lanes: OnceLock::new(), admin: OnceLock::new() }
+    }
+
+    /// Who starts is told what there is to tell by now.
+    fn answer_greeting(&self, from: NodeId, body: Bytes) -> Result<Bytes, Status> {
+        match (self.admin.get(), self.heard.get()) {
+            (Some(admin), _) => admin.answer_greeting(from, body),
+            (None, Some(heard)) => Ok(handshake::answer_while_starting(heard, from).encode_to_vec().into()),
+            (None, None) => Err(Status::unavailable("this node is starting")),
+        }
+    }
+}
+
+/// The peer port of one lane.
+pub(super) struct LanePort {
+    pub(super) lane: usize,
+    pub(super) port: Arc<PeerPort>,
+}
+
+pub(super) fn serve_peers(
+    listener: TcpListener,
+    runtimes: &[ThreadRuntime],
+    port: &Arc<PeerPort>,
+    stop: &watch::Sender<bool>,
+) -> JoinHandle<()> {
+    let mut sockets = Vec::new();
+    for (lane, runtime) in runtimes.iter().enumerate() {
+        let (sender, receiver) = mpsc::unbounded_channel();
+        let events = Arc::new(LanePort { lane, port: port.clone() });
+        let peers = Arc::new(PeerService::new(events, stop.subscribe()));
+        let transfer = v1::peer_transfer_server::PeerTransferServer::from_arc(peers.clone());
+        let service = v1::peer_server::PeerServer::from_arc(peers)
+            .max_decoding_message_size(trefoil_proto::MESSAGE_BYTES_MAX)
+            .max_encoding_message_size(trefoil_proto::MESSAGE_BYTES_MAX);
+        listen::serve(runtime, Routes::new(service).add_service(transfer), receiver, stop.subscribe());
+        sockets.push(sender);
+    }
+    tokio::spawn(listen::accept_within(&connections::PEER, listener, sockets))
+}
+
+#[tonic::async_trait]
+impl PeerEvents for LanePort {
+    fn operations(&self, peer: NodeId, operations: Vec<v1::PeerOperation>, replies: &ReplyQueue) {
+        // A link is refused before the lanes stand, so there is always one here.
+        if let Some(lane) = self.port.lanes.get().and_then(|lanes| lanes.get(self.lane)) {
+            lane.serve(peer, operations, replies);
+        }
+    }
+
+    fn told(&self, peer: NodeId, epoch: Epoch) {
+        if let Some(lane) = self.port.lanes.get().and_then(|lanes| lanes.get(self.lane)) {
+            lane.shared().peers.told(peer, epoch);
+        }
+    }
+
+    fn reported(&self, peer: NodeId, report: Bytes) {
+        if let Some(lane) = self.port.lanes.get().and_then(|lanes| lanes.get(self.lane)) {
+            // A lane has no milliseconds for this. One thread keeps the order.
+            let replication = lane.shared().replication.clone();
+            self.port.replicating.spawn(async move { replication.on_report(peer, report).await });
+        }
+    }
+
+    async fn call(&self, kind: v1::CallKind, from: NodeId, body: Bytes) -> Result<Bytes, Status> {
+        if kind == K::Greet {
+            return self.port.answer_greeting(from, body);
+        }
+        let is_own =
+            matches!(kind, K::Report | K::Flush | K::Snapshot | K::Compaction | K::Hints | K::Digests | K::Replication)
+                || matches!(kind, K::Restore | K::Backup | K::Rebuild);
+        let own = if is_own { self.port.admin.get() } else { None };
+        match own {
+            Some(admin) => admin.answer(kind, body).await,
+            None if kind == K::Report => Ok(clock_check::report_while_starting()),
+            None => self.port.bootstrap.handle(kind, body).await.map_err(Status::from),
+        }
+    }
+
+    fn hello(&self) -> Result<v1::Hello, Status> {
+        let lanes = self.port.lanes.get().ok_or_else(|| Status::unavailable("this node is starting"))?;
+        Ok(lanes[self.lane].shared().hello())
+    }
+
+    fn state_hash(&self) -> Option<v1::StateHash> {
+        self.port.lanes.get()?[self.lane].shared().peers.agreement().own()
+    }
+
+    fn cluster(&self) -> Option<uuid::Uuid> {
+        self.port.bootstrap.log().map(|log| log.state().cluster())
+    }
+
+    fn is_member(&self, node: NodeId) -> bool {
+        self.port.bootstrap.log().is_some_and(|log| log.state().ring().node(node).is_some())
+    }
+}

@@ -1,0 +1,126 @@
+//! The heartbeats of one stream: what each says of the other side's, so that both know whether they are heard, how long
+//! a round takes and how far apart their clocks are.
+//!
+//! ```text
+//! ours    sent_us = a ─────────►                            monotonic clocks of either side, which mean nothing to the other
+//! theirs          ◄───────────── echo_us = a, unheard_us = how long ago that came, clock_us
+//!         round trip = now - a - unheard_us
+//! ```
+//!
+//! The other side may have heard nothing because nothing was sent: this node was held up. So what it says counts only as far back
+//! as the first heartbeat that it has not heard.
+
+use std::collections::VecDeque;
+use std::sync::OnceLock;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::{Interval, MissedTickBehavior};
+use trefoil::liveness::Heartbeat;
+use trefoil::model::Instant;
+use trefoil_proto::v1;
+
+use crate::clock;
+
+/// Heartbeats that are remembered until they are heard; the first of them says enough.
+const SENT_MAX: usize = 16;
+
+/// Ticks from the next of those moments on that all streams of this process share: a node with a hundred peers wakes once for all of
+/// them, not once for each.
+pub fn in_step(period: Duration) -> Interval {
+    static FIRST: OnceLock<tokio::time::Instant> = OnceLock::new();
+    let first = *FIRST.get_or_init(tokio::time::Instant::now);
+    let passed = first.elapsed().as_nanos() / period.as_nanos();
+    let mut ticks = tokio::time::interval_at(first + period * (passed as u32 + 1), period);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
+    ticks
+}
+
+/// One side of a stream.
+pub struct Heartbeats {
+    state: Mutex<State>,
+}
+
+struct State {
+    /// When the last heartbeat came, or the stream began.
+    heard: Instant,
+    /// What it said of when it was sent.
+    echo_us: Option<u64>,
+    /// When those were sent that the other side has not said it heard, oldest first.
+    sent: VecDeque<Instant>,
+}
+
+impl Heartbeats {
+    /// A stream that begins.
+    pub fn new() -> Heartbeats {
+        Heartbeats { state: Mutex::new(State { heard: clock::now(), echo_us: None, sent: VecDeque::new() }) }
+    }
+
+    /// The next heartbeat to send.
+    pub fn beat(&self, epoch: Option<v1::Epoch>) -> v1::Ping {
+        let (mut state, now) = (self.state.lock(), clock::now());
+        if state.sent.len() < SENT_MAX {
+            state.sent.push_back(now);
+        }
+        v1::Ping {
+            clock_us: clock::wall_us(),
+            epoch,
+            unheard_us: Some(now.since_us(state.heard)),
+            sent_us: Some(now.0),
+            echo_us: state.echo_us,
+            state_hash: None,
+            held_step_us: clock::held_step_us().unwrap_or(0),
+            catch_up_end_us: clock::catch_up().end_us,
+        }
+    }
+
+    /// Whether any of the other side's came.
+    pub fn has_heard(&self) -> bool {
+        self.state.lock().echo_us.is_some()
+    }
+
+    /// Takes in one of the other side's.
+    pub fn heard(&self, ping: &v1::Ping) -> Heartbeat {
+        let (mut state, now) = (self.state.lock(), clock::now());
+        (state.heard, state.echo_us) = (now, ping.sent_us);
+        while state.sent.pop_front_if(|sent| Some(sent.0) <= ping.echo_us).is_some() {}
+        let missed_us = state.sent.front().map_or(0, |sent| now.since_us(*sent));
+        let round_trip = |sent_us| now.since_us(Instant(sent_us)).saturating_sub(ping.unheard_us.unwrap_or(0));
+        Heartbeat {
+            unheard_us: ping.unheard_us.map(|unheard_us| unheard_us.min(missed_us)),
+            round_trip_us: ping.echo_us.map(round_trip),
+            ahead_us: ping.clock_us.saturating_sub(clock::wall_us()),
+        }
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used, reason = "tests")]
+mod tests {
+    use super::*;
+
+    /// A node that was held up has sent nothing; that the other side heard nothing is no fault of the link.
+    #[test]
+    fn what_was_not_sent_is_not_missed() {
+        let heartbeats = Heartbeats::new();
+        let ping = |sent_us, echo_us| v1::Ping {
+            unheard_us: Some(5_000_000),
+            sent_us: Some(sent_us),
+            echo_us,
+            ..v1::Ping::default()
+        };
+        assert_eq!(heartbeats.heard(&ping(1, None)).unheard_us, Some(0));
+        let first = heartbeats.beat(None).sent_us;
+        assert_eq!(heartbeats.heard(&ping(2, first)).unheard_us, Some(0), "it was heard");
+        let pass = |us: u64| {
+            let began = clock::now();
+            while clock::now().since_us(began) < us {
+                std::thread::yield_now();
+            }
+        };
+        pass(2);
+        heartbeats.beat(None);
+        pass(2_000);
+        assert!(heartbeats.heard(&ping(3, first)).unheard_us.unwrap() >= 2_000, "it was not");
+    }
+}

@@ -1,0 +1,226 @@
+//! Before a node names, takes or answers anything: what the others know of it.
+//!
+//! ```text
+//!   an older directory? ─► the latest metadata first
+//!   data directory opened ─► every other node is asked, one at least must answer ─► clock and names ─► losses withdrawn ─► serving
+//! ```
+//!
+//! An image of a disk that is put back has metadata as old as its data. Of a keyspace that was made since nothing is in
+//! it, and nothing could be withdrawn by them: so they are made the latest before anything else is done with the
+//! directory.
+//!
+//! What the answers mean is [`trefoil::received::exchange`]'s to say; here they are asked for and given.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use prost::Message;
+use trefoil::metadata::{ClusterState, Entry};
+use trefoil::model::{KeyspaceId, NodeId, Stamp, Vnode};
+use trefoil::received::Slice;
+use trefoil::received::exchange::Greeted;
+use trefoil::received::report::Report;
+use trefoil::ring::Ring;
+use trefoil_proto::convert::replication as convert;
+use trefoil_proto::v1;
+
+use super::heard::HeardClocks;
+use super::{Replication, WithoutOthers, off_runtime};
+use crate::clock;
+use crate::metadata_log::MetadataLog;
+use crate::net::rpc::PeerRpc;
+
+/// How long another node may take to answer.
+const ASK_PATIENCE: Duration = Duration::from_secs(2);
+
+/// How soon those are asked again of whom none has answered.
+const AGAIN: Duration = Duration::from_millis(300);
+
+/// How long one attempt may take to have a quorum of the metadata log say what is in it.
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Behind every slice: whoever is asked from there on tells of the clock alone.
+const LAST: Slice = (KeyspaceId(u32::MAX), Vnode(u32::MAX));
+
+/// Waits for the latest metadata if the data directory is an older one, by what others have heard of this node's clock.
+/// `ceiling`: that of the clock, as it was found on the disk.
+///
+/// # Errors
+/// What the others have heard cannot be kept.
+pub async fn learn_metadata(
+    rpc: &dyn PeerRpc,
+    log: &dyn MetadataLog,
+    heard: &HeardClocks,
+    ceiling: Stamp,
+    without_others: WithoutOthers,
+) -> trefoil::Result<()> {
+    let quorum_suffices = without_others == WithoutOthers::Start;
+    // A directory that never was a node's has told nothing.
+    if ceiling == Stamp::default() {
+        log.directory_checked(false, quorum_suffices);
+        return Ok(());
+    }
+    let own = log.me();
+    let greeted = greet_from(rpc, log.state().ring(), own, without_others, Some(LAST)).await;
+    // Kept until the ceiling is above it: whoever has told it may be gone when the losses are withdrawn.
+    let told = greeted.into_iter().map(|(_, greeted)| (own, greeted.clock));
+    heard.learn(told.filter(|(_, clock)| *clock > ceiling))?;
+    let is_older = heard.of(own) > ceiling;
+    log.directory_checked(is_older, quorum_suffices);
+    if !is_older {
+        return Ok(());
+    }
+    tracing::warn!("this data directory is an older one: its metadata are made the latest before it is used");
+    // The log has this entry already. Once a quorum has it again, this node has what was decided before.
+    let decided = loop {
+        match log.propose(Entry::NodeStarted(log.me()), PROPOSE_TIMEOUT).await {
+            Ok(proposed) => break proposed.epoch,
+            Err(error) if without_others == WithoutOthers::Start => {
+                tracing::warn!(%error, "this node starts alone, with the metadata of its older data directory");
+                return Ok(());
+            }
+            Err(error) => tracing::warn!(%error, "the latest metadata are not known yet; it is tried again"),
+        }
+    };
+    let mut epochs = log.watch();
+    // The log does not end before the node does.
+    drop(epochs.wait_for(|epoch| *epoch >= decided).await);
+    Ok(())
+}
+
+/// Greets every other node that can be reached, and at least one, unless the node is to start without. A node that has no
+/// others greets nobody.
+pub async fn greet(
+    rpc: &dyn PeerRpc,
+    ring: &Ring,
+    own: NodeId,
+    without_others: WithoutOthers,
+) -> Vec<(NodeId, Greeted)> {
+    greet_from(rpc, ring, own, without_others, None).await
+}
+
+/// The same, told of the slices from `begin` on.
+async fn greet_from(
+    rpc: &dyn PeerRpc,
+    ring: &Ring,
+    own: NodeId,
+    without_others: WithoutOthers,
+    begin: Option<Slice>,
+) -> Vec<(NodeId, Greeted)> {
+    let others: Vec<NodeId> = ring.nodes().map(|node| node.id).filter(|id| *id != own).collect();
+    let mut is_waiting = false;
+    loop {
+        let answers = join_all(others.iter().map(|node| ask(rpc, *node, begin))).await;
+        let greeted: Vec<(NodeId, Greeted)> = answers.into_iter().flatten().collect();
+        if !greeted.is_empty() || others.is_empty() || without_others == WithoutOthers::Start {
+            return greeted;
+        }
+        if !std::mem::replace(&mut is_waiting, true) {
+            tracing::warn!(
+                "no other node answers; this one waits, as only another can tell whether its data directory holds what it told \
+                 (if there is none any more: start_alone = true in [replication])"
+            );
+        }
+        tokio::time::sleep(AGAIN).await;
+    }
+}
+
+/// Everything that a node knows from `begin` on, part by part.
+async fn ask(rpc: &dyn PeerRpc, node: NodeId, begin: Option<Slice>) -> Option<(NodeId, Greeted)> {
+    let mut greeted = ask_part(rpc, node, begin).await?;
+    while let Some(begin) = greeted.rest {
+        if !greeted.join(ask_part(rpc, node, Some(begin)).await?) {
+            tracing::info!(
+                peer = node.0,
+                "it has started again before it had answered a greeting; it is greeted again"
+            );
+            return None;
+        }
+    }
+    Some((node, greeted))
+}
+
+async fn ask_part(rpc: &dyn PeerRpc, node: NodeId, begin: Option<Slice>) -> Option<Greeted> {
+    let begin = begin.map(|(keyspace, vnode)| v1::ToldSlice { keyspace: keyspace.0, vnode: vnode.0 });
+    let body = Bytes::from(v1::Greeting { begin }.encode_to_vec());
+    let answer = rpc.call(node, v1::CallKind::Greet, body, ASK_PATIENCE).await.ok()?;
+    let greeted = read(answer)
+        .inspect_err(|reason| tracing::error!(peer = node.0, reason, "the answer to a greeting means nothing"));
+    greeted.ok()
+}
+
+fn read(answer: Bytes) -> Result<Greeted, String> {
+    let answer = v1::Greeted::decode(answer).map_err(|error| error.to_string())?;
+    convert::greeted(answer).map_err(|error| error.to_string())
+}
+
+/// What a node answers that starts itself: what its disk has.
+pub fn answer_while_starting(heard: &HeardClocks, from: NodeId) -> v1::Greeted {
+    v1::Greeted { clock: heard.of(from).0, ..v1::Greeted::default() }
+}
+
+/// Takes in what the others know, before anything is answered. `ceiling`: that of the clock, as it was found on the disk.
+///
+/// # Errors
+/// The manifest does not say that something was lost; the node must not go on.
+pub async fn take_in(
+    replication: Replication,
+    state: &Arc<ClusterState>,
+    greeted: Vec<(NodeId, Greeted)>,
+    ceiling: Stamp,
+) -> trefoil::Result<Arc<Replication>> {
+    let (replication, state) = (Arc::new(replication), state.clone());
+    let taking = replication.clone();
+    let taken = off_runtime(move || taking.take_greetings(&state, greeted, ceiling)).await;
+    taken.unwrap_or(Err(trefoil::Error::Stopped)).map(|()| replication)
+}
+
+impl Replication {
+    /// Answers a node that starts.
+    pub fn answer_greeting(&self, from: NodeId, greeting: &v1::Greeting) -> v1::Greeted {
+        let (heard, begin) = (self.heard_clocks.of(from), greeting.begin.as_ref().map(convert::slice));
+        let Greeted { clock, remembered, report, rest } = self.exchange.lock().answer_greeting(from, heard, begin);
+        let encode = |report: Option<Report>| report.map(|report| report.encode()).unwrap_or_default().into();
+        let rest = rest.map(|(keyspace, vnode)| v1::ToldSlice { keyspace: keyspace.0, vnode: vnode.0 });
+        v1::Greeted { clock: clock.0, remembered: encode(remembered), report: encode(report), rest }
+    }
+
+    /// Blocks.
+    fn take_greetings(
+        &self,
+        state: &ClusterState,
+        mut greeted: Vec<(NodeId, Greeted)>,
+        ceiling: Stamp,
+    ) -> trefoil::Result<()> {
+        self.place(state);
+        let own = self.identity.node;
+        greeted.push((own, Greeted { clock: self.heard_clocks.of(own), ..Greeted::default() }));
+        let mut lost: BTreeMap<Slice, u64> = BTreeMap::new();
+        if greeted.iter().any(|(_, greeted)| greeted.clock > ceiling) {
+            // What was withdrawn when the image was taken was rebuilt since, and told under a later number.
+            let withdrawn = self.store.withdrawn();
+            lost.extend(withdrawn.keys().map(|slice| (*slice, state.ring().placement(slice.1))));
+        }
+        for (from, greeted) in greeted {
+            let clock = greeted.clock;
+            let less = self.exchange.lock().take_greeting(from, greeted, ceiling, clock::now());
+            if !less.is_empty() {
+                tracing::error!(
+                    peer = from.0,
+                    vnodes = less.len(),
+                    ahead_ms = clock.0.saturating_sub(ceiling.0).max(0) / 1_000,
+                    "this data directory holds less than this node has told: it is an older one, or lost something"
+                );
+            }
+            for (slice, placement) in less {
+                let highest = lost.entry(slice).or_default();
+                *highest = placement.max(*highest);
+            }
+        }
+        self.publish_what_is_promised();
+        self.withdraw(&lost)
+    }
+}

@@ -1,0 +1,85 @@
+//! The state of keyspace vnodes that this replica has lost and that await a rebuild.
+
+use std::collections::BTreeMap;
+
+use trefoil::metadata::ClusterState;
+use trefoil::model::{KeyspaceId, Stamp};
+use trefoil::received::Slice;
+use trefoil::received::told::Told;
+use trefoil::repair::{Demand, Failure, Waiting};
+
+use super::Replication;
+use crate::clock;
+
+impl Replication {
+    /// What cannot be rebuilt for want of replicas, of one keyspace or of all.
+    pub fn waiting(&self, keyspace: Option<KeyspaceId>) -> Vec<Waiting> {
+        self.losses.lock().waiting(keyspace)
+    }
+
+    /// The withdrawn keyspace vnodes whose latest rebuild attempt failed, in ascending order.
+    pub(crate) fn rebuild_failures(&self) -> Vec<Failure> {
+        let (mut failures, withdrawn) = (self.losses.lock().failures(), self.store.withdrawn());
+        failures.retain(|failure| withdrawn.contains_key(&failure.slice));
+        failures
+    }
+
+    /// The message of the alarm for stuck rebuilds, with the cause of the first one; `None` if none is stuck.
+    pub(crate) fn stuck_rebuild(&self, state: &ClusterState) -> Option<String> {
+        let failures = self.rebuild_failures();
+        let stuck = failures.iter().filter(|failure| failure.is_stuck());
+        let mut stuck = stuck.filter_map(|failure| Some((state.keyspace(failure.slice.0)?, failure)));
+        let (keyspace, first) = stuck.next()?;
+        Some(format!(
+            "the rebuild of {} vnodes keeps failing; vnode {} of keyspace {}: {}; see `trefoil rebuild`",
+            1 + stuck.count(),
+            first.slice.1.0,
+            keyspace.name,
+            first.reason
+        ))
+    }
+
+    pub(crate) fn rebuild_failed(&self, slices: impl Iterator<Item = Slice>, reason: &str) {
+        let mut losses = self.losses.lock();
+        slices.for_each(|slice| losses.failed(slice, reason));
+    }
+
+    /// People accept that what other replicas had of it is gone; the next attempt goes on with what is left.
+    pub fn accept_loss(&self, keyspace: Option<KeyspaceId>) -> Vec<Waiting> {
+        let waiting = self.losses.lock().accept(keyspace);
+        for Waiting { slice, found, why_not, .. } in
+            waiting.iter().filter(|waiting| waiting.demand == Demand::WhatIsLeft)
+        {
+            let (keyspace, vnode) = (slice.0.0, slice.1.0);
+            tracing::warn!(
+                keyspace,
+                vnode,
+                found,
+                why_not,
+                "the loss of a vnode was accepted: it is rebuilt from what is left"
+            );
+        }
+        waiting
+    }
+
+    /// These slices are neither told, read nor taken here until they are rebuilt. Blocks.
+    pub(crate) fn withdraw(&self, lost: &BTreeMap<Slice, u64>) -> trefoil::Result<()> {
+        if !lost.is_empty() {
+            let mut exchange = self.exchange.lock();
+            let now = clock::now();
+            lost.keys().for_each(|slice| exchange.withdraw(*slice, now));
+            drop(exchange);
+            self.store.withdraw(lost)?;
+        }
+        self.look_what_is_withheld();
+        Ok(())
+    }
+
+    /// A slice has everything again that its sources had told. Blocks.
+    pub(crate) fn rebuilt(&self, slice: Slice, told: Told, purged: Stamp) -> trefoil::Result<()> {
+        self.store.rebuilt(slice, &told, purged)?;
+        self.exchange.lock().rebuilt(slice, told, purged, clock::now());
+        self.look_what_is_withheld();
+        Ok(())
+    }
+}

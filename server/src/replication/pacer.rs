@@ -1,0 +1,64 @@
+//! What is to be done for all vnodes at once, in pacer.
+//!
+//! Every second each replica tells every other one what it has, and under load that is news of nearly every vnode: some
+//! milliseconds of work. At a stretch they would keep requests from a processor, whatever the thread's priority, since the
+//! kernel wakes threads where they ran.
+
+use std::time::Duration;
+
+use crate::clock;
+
+/// How many times as long as a piece took is the rest behind it.
+const REST: u64 = 2;
+
+/// Pieces are taken together up to this, in microseconds. A runtime rests for a millisecond at least: with one behind each report, most of
+/// which are empty, a second would not suffice for some hundred peers.
+const TOGETHER_US: u64 = 500;
+
+/// One piece at a time.
+#[derive(Debug, Default)]
+pub(crate) struct Pacer {
+    /// Since the last rest. Who holds it has the turn.
+    worked_us: tokio::sync::Mutex<u64>,
+}
+
+impl Pacer {
+    /// Does a piece, behind those that were asked for before it and their rests.
+    pub(crate) async fn run<T>(&self, piece: impl FnOnce() -> T) -> T {
+        let mut worked_us = self.worked_us.lock().await;
+        let begun = clock::now();
+        let done = piece();
+        *worked_us += clock::now().since_us(begun);
+        if *worked_us >= TOGETHER_US {
+            tokio::time::sleep(Duration::from_micros(REST * std::mem::take(&mut *worked_us))).await;
+        }
+        done
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    /// Half of them may meet a moment in which this thread has no processor.
+    #[tokio::test]
+    async fn empty_reports_of_many_peers_take_no_rest_each() {
+        let pacer = Pacer::default();
+        let at_once = (0..1_000).filter_map(|_| tokio::task::unconstrained(pacer.run(|| ())).now_or_never()).count();
+        assert!(at_once > 500, "{at_once}");
+    }
+
+    #[tokio::test]
+    async fn a_piece_waits_for_those_before_it_and_their_rests() {
+        let pacer = Pacer::default();
+        let piece = || {
+            let begun = clock::now();
+            while clock::now().since_us(begun) < 2_000 {}
+            (begun, clock::now())
+        };
+        let (first, second) = tokio::join!(pacer.run(piece), pacer.run(piece));
+        assert!(second.0.since_us(first.1) >= REST * 2_000, "{first:?} {second:?}");
+    }
+}

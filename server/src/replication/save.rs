@@ -1,0 +1,56 @@
+//! Persists the reconciled and purge watermarks, and releases commit log that no replica needs any more.
+
+use std::collections::BTreeMap;
+
+use trefoil::model::{Instant, NodeId, Stamp};
+use trefoil::received::Slice;
+
+use super::Replication;
+
+impl Replication {
+    /// Answers what may be purged from the next call on: by then nothing is under way that was judged before.
+    pub(crate) fn save(&self, raising: &[(Slice, Stamp)], now: Instant) -> Vec<(Slice, Stamp)> {
+        let raising: Vec<_> = raising.iter().map(|((keyspace, vnode), stamp)| (*keyspace, *vnode, *stamp)).collect();
+        if !raising.is_empty()
+            && let Err(error) = self.store.raise_purged_through(&raising)
+        {
+            tracing::error!(%error, "the manifest does not say yet what may be purged; it is tried again");
+            return raising.into_iter().map(|(keyspace, vnode, stamp)| ((keyspace, vnode), stamp)).collect();
+        }
+        let raised = self.exchange.lock().raised();
+        match self.store.save_reconciled(&raised) {
+            Ok(()) => self.exchange.lock().saved(&raised, now),
+            Err(error) => tracing::error!(%error, "the manifest does not say yet what is reconciled"),
+        }
+        self.known.lock().rotate(&raised);
+        self.release_log();
+        self.keep_clocks();
+        self.exchange.lock().purgeable(now)
+    }
+
+    /// What other nodes' clocks had come to, for when they start again.
+    fn keep_clocks(&self) {
+        let heard: Vec<NodeId> = self.heard.lock().keys().copied().collect();
+        let clocks: Vec<_> = {
+            let exchange = self.exchange.lock();
+            heard.into_iter().filter_map(|node| Some((node, exchange.clock_of(node)?))).collect()
+        };
+        if let Err(error) = self.heard_clocks.learn(clocks) {
+            tracing::warn!(%error, "how far the clocks of other nodes had come is not on disk yet");
+        }
+    }
+
+    fn release_log(&self) {
+        let shared = |status: &trefoil::received::exchange::SliceStatus| !status.lacking.is_empty();
+        let everywhere: BTreeMap<Slice, Stamp> = self
+            .status()
+            .iter()
+            .filter(|status| shared(status))
+            .map(|status| (status.slice, status.reconciled))
+            .collect();
+        let released = self.store.read_kept_log().and_then(|_| self.store.held_everywhere(everywhere));
+        if let Err(error) = released {
+            tracing::warn!(%error, "log that no replica lacks is kept for now");
+        }
+    }
+}
