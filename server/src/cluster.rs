@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use trefoil::metadata::ClusterState;
-use trefoil::model::NodeId;
+use trefoil::model::{KeyspaceId, NodeId};
 
 use crate::coordinate::{Lane, Shared};
 use crate::foreground::Foreground;
@@ -36,6 +36,11 @@ impl Cluster {
     /// This node's ID.
     pub(crate) fn node(&self) -> NodeId {
         self.shared.identity.node
+    }
+
+    /// The name of a keyspace for a log line, or its ID if it was dropped.
+    pub(crate) fn keyspace_name(&self, id: KeyspaceId) -> String {
+        self.state().keyspace(id).map_or_else(|| format!("#{}", id.0), |keyspace| keyspace.name.clone())
     }
 
     /// Whether this node has the lowest ID of the live nodes. That node runs the jobs that one node does for all.

@@ -60,7 +60,7 @@ async fn a_directory_that_was_set_back_brings_nothing_deleted_back() {
         }
     }
     assert!(metric(&cluster, 2, "replication_vnodes_rebuilt_total").await > 0.0);
-    assert!(cluster.node(2).log().contains("holds less than this node has told"));
+    assert!(cluster.node(2).log().contains("lacks writes that this node reported earlier"));
     let (last, differing, _) = verify(&cluster, 1).await;
     assert_eq!((last.partitions, last.differing_partitions, differing.len()), (10, 0, 0));
     // It goes on from there: what all have is known again, and purged.

@@ -49,7 +49,7 @@ impl Admin {
         for (what, text) in [("name", &name), ("tag", &tag)] {
             if text.len() > NAME_BYTES_MAX || text.chars().any(char::is_control) {
                 let reason =
-                    format!("the {what} of a backup has at most {NAME_BYTES_MAX} bytes, and no control characters");
+                    format!("the backup's {what} must have at most {NAME_BYTES_MAX} bytes and no control characters");
                 return Err(v1::Error::invalid(v1::InvalidDetail::new(reason)).into_status());
             }
         }
@@ -96,7 +96,7 @@ impl Admin {
 
     pub(crate) async fn cancel_backup(&self, request: v1::CancelBackupRequest) -> Result<v1::BackupJob, Status> {
         let cancel = |intent: &mut Intent| {
-            (intent.phase, intent.reason) = (Phase::Cancelled, "somebody gave it up".to_owned());
+            (intent.phase, intent.reason) = (Phase::Cancelled, "cancelled by an operator".to_owned());
             true
         };
         let (backups, named) = (self.backups()?, request.backup);
@@ -111,7 +111,7 @@ impl Admin {
         if known.phase() == v1::BackupPhase::Complete {
             return Err(refused(JobError::Over(backup, Phase::Complete)));
         }
-        let reason = format!("somebody gave it up; the bucket did not record that at once: {error}");
+        let reason = format!("cancelled by an operator; the bucket has not recorded that yet: {error}");
         backups.cancel_unrecorded(backup, reason.clone()).await;
         Ok(v1::BackupJob { phase: v1::BackupPhase::Cancelled.into(), reason, ..known })
     }
@@ -127,7 +127,8 @@ impl Admin {
         let backups = self.backups()?;
         let settings = backups.archive().settings();
         let location = backups.archive().location();
-        let location = location.ok_or_else(|| Status::unavailable("the bucket is inside this process"))?;
+        let location = location
+            .ok_or_else(|| Status::unavailable("the backup bucket is in this process's memory and has no address"))?;
         Ok(v1::BackupLocation {
             place: Some(place(location)),
             cluster_id: Bytes::copy_from_slice(self.state().cluster().as_bytes()),
@@ -141,9 +142,11 @@ impl Admin {
 
     /// Whoever sees to backups.
     fn backups(&self) -> Result<&Arc<BackupContext>, Status> {
-        self.backups
-            .as_ref()
-            .ok_or_else(|| Status::failed_precondition("this node has no section [backup] in its settings"))
+        self.backups.as_ref().ok_or_else(|| {
+            Status::failed_precondition(
+                "backups are not configured on this node; add a [backup] section to its settings",
+            )
+        })
     }
 
     /// Answers another node, which has sent a [`v1::BackupCall`].
@@ -203,7 +206,7 @@ fn refused(error: JobError) -> Status {
 }
 
 fn id(bytes: &Bytes) -> Result<Uuid, Status> {
-    let invalid = || v1::Error::invalid(v1::InvalidDetail::new("the id of a backup has 16 bytes")).into_status();
+    let invalid = || v1::Error::invalid(v1::InvalidDetail::new("a backup ID must have 16 bytes")).into_status();
     Uuid::from_slice(bytes).map_err(|_| invalid())
 }
 
@@ -219,7 +222,7 @@ fn scope_named(state: &ClusterState, keyspace: &str, table: Option<&v1::TableRef
             Some(table) => Ok(Scope::Table(table.id)),
             None => Err(missing(v1::InvalidDetail::new("there is no such table").table(keyspace, name))),
         },
-        _ => Err(v1::Error::invalid(v1::InvalidDetail::new("a keyspace or a table, not both")).into_status()),
+        _ => Err(v1::Error::invalid(v1::InvalidDetail::new("name a keyspace or a table, not both")).into_status()),
     }
 }
 

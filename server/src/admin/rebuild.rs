@@ -1,4 +1,4 @@
-//! What nodes have lost and cannot rebuild: the node that is asked asks each of them.
+//! Rebuild operations: show the lost vnodes that cannot be rebuilt yet, and accept their loss.
 
 use std::collections::BTreeMap;
 
@@ -49,7 +49,11 @@ impl Admin {
             "" => None,
             name => {
                 let keyspace = state.keyspace_named(name);
-                Some(keyspace.ok_or_else(|| Status::unavailable("it does not know this keyspace yet"))?.id)
+                Some(
+                    keyspace
+                        .ok_or_else(|| Status::unavailable("the node does not know this keyspace yet; try again"))?
+                        .id,
+                )
             }
         };
         let replication = &self.shared().replication;
@@ -57,11 +61,22 @@ impl Admin {
             Ok(v1::RebuildAction::Unspecified) => replication.waiting(keyspace),
             Ok(v1::RebuildAction::AcceptLoss) => replication.accept_loss(keyspace),
             // Not to be taken for a question.
-            Err(_) => return Err(Status::invalid_argument("this build does not know what to do about lost vnodes")),
+            Err(_) => {
+                return Err(Status::invalid_argument("unknown rebuild action; the node may run an older release"));
+            }
         };
         let mut told: Vec<v1::WaitingVnodes> = Vec::new();
         for Waiting { slice: (keyspace, vnode), needed, found, why_not, demand } in waiting {
             let Some(keyspace) = state.keyspace(keyspace) else { continue };
+            if call.action() == v1::RebuildAction::AcceptLoss && demand == Demand::WhatIsLeft {
+                tracing::warn!(
+                    keyspace = keyspace.name,
+                    vnode = vnode.0,
+                    found,
+                    why_not,
+                    "the loss of a vnode was accepted; rebuilding it from the remaining replicas"
+                );
+            }
             let one = v1::WaitingVnodes {
                 keyspace: keyspace.name.clone(),
                 vnodes: vec![v1::VnodeRun { first: vnode.0, last: vnode.0 }],

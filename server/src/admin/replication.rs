@@ -1,4 +1,4 @@
-//! What replicas ask each other about what they have.
+//! The replication part of a node's report, and the answers to other replicas' catch-up calls.
 
 use bytes::Bytes;
 use prost::Message;
@@ -57,7 +57,7 @@ impl Admin {
                 catch_up::accept_records(&self.cluster, given).await.map_err(Status::unavailable)?;
                 Ok(v1::GivenRecords {}.encode_to_vec().into())
             }
-            None => Err(Status::unimplemented("the question is empty or of a later build")),
+            None => Err(Status::unimplemented("the call is empty or comes from a newer release")),
         }
     }
 }

@@ -30,9 +30,11 @@ const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
 impl Admin {
     async fn plan(&self, request: v1::RestoreRequest) -> Result<Plan, v1::Error> {
         let own = || self.backups.as_ref().and_then(|backups| backups.archive().location()).map(place);
-        let place = request.place.clone().or_else(own).ok_or_else(|| {
-            invalid("this cluster has no [backup] settings: name the bucket that it is to be restored from")
-        })?;
+        let place = request
+            .place
+            .clone()
+            .or_else(own)
+            .ok_or_else(|| invalid("this cluster has no [backup] settings; name the bucket to restore from"))?;
         let bucket: Arc<dyn ObjectStore> =
             Arc::new(S3::connect(location(&place), Limits::default()).await.map_err(failed)?);
         // States of the cluster are decoded, and thousands of names compared: not on a thread that serves.
@@ -123,8 +125,8 @@ pub(super) fn check_size(bytes: usize, tables: usize) -> Result<(), v1::Error> {
         return Ok(());
     }
     Err(invalid(&format!(
-        "{tables} tables are too many for one restore: to describe them takes {bytes} bytes, and at most \
-         {ENTRY_BYTES_MAX} are possible. Restore keyspace by keyspace, or table by table"
+        "{tables} tables are too many for one restore: their definitions take {bytes} bytes and the limit is \
+         {ENTRY_BYTES_MAX}; restore keyspace by keyspace, or table by table"
     )))
 }
 
@@ -181,7 +183,9 @@ impl Admin {
             v1::Error::new(Code::FailedPrecondition, text, v1::Outcome::NotApplied).into_status()
         };
         let Some(known) = state.restores().get(&restore) else {
-            let unknown = v1::Error::not_found(v1::InvalidDetail::new("there is no such restore under way"));
+            let unknown = v1::Error::not_found(v1::InvalidDetail::new(
+                "no restore with this ID is running; see `trefoil restore status`",
+            ));
             return Err(if state.catch_up(restore).is_some() { too_late() } else { unknown.into_status() });
         };
         let proposed = self.log().propose(Entry::RestoreGivenUp(restore), PROPOSE_TIMEOUT).await;

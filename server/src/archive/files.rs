@@ -1,4 +1,4 @@
-//! Files on their way to the bucket: each is uploaded as soon as it exists, under its hash.
+//! Uploads SSTables to the bucket, each under its hash.
 //!
 //! What a compaction makes is uploaded as its inputs were: the bytes that go to the bucket are those that flushes and
 //! compactions write, each once, so that their factor is the write amplification that `trefoil compaction` shows (B089).

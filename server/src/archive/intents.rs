@@ -1,4 +1,4 @@
-//! Intents: what backups are under way, as everybody may read and change them by comparing.
+//! Intents, the objects that record running backups, and the index. Any node changes them by conditional writes.
 //!
 //! A backup can end while its intent cannot be changed: the bucket is down, or refuses conditional writes. The nodes then
 //! keep the end in memory, treat the backup as over, and record the end when the bucket allows it.
@@ -49,7 +49,7 @@ pub enum JobError {
     #[error("there is no backup {0}")]
     Unknown(Uuid),
     /// It is too late.
-    #[error("backup {0} is {1} already")]
+    #[error("backup {0} is already {1}")]
     Over(Uuid, Phase),
 }
 
@@ -201,7 +201,7 @@ impl Archive {
             };
             let Err(trouble) = conflicts.retry(error, Some(tag)).await else { continue };
             if matches!(trouble, StepError::Refused(_)) && self.unrecorded_end(backup).is_none() {
-                tracing::error!(%backup, reason = %trouble, "a backup has failed");
+                tracing::error!(%backup, reason = %trouble, "backup failed");
                 self.counts.failed.fetch_add(1, Ordering::Relaxed);
                 self.end_unrecorded(backup, Phase::Failed, trouble.to_string());
             }

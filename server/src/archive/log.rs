@@ -1,4 +1,4 @@
-//! The log on its way to the bucket, piece by piece.
+//! Uploads the commit log to the bucket, chunk by chunk.
 //!
 //! ```text
 //!   start:  the last piece in the bucket ─► its end ─► go on from there          nothing local says how far it is
@@ -27,7 +27,7 @@ use crate::clock;
 const PIECE_BYTES: usize = 16 << 20;
 
 /// What goes to the bucket here, as it is told.
-pub(crate) const WHAT: &str = "the log";
+pub(crate) const WHAT: &str = "archiving the commit log";
 
 /// Where the archived log of a node ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -109,7 +109,8 @@ impl Archive {
             self.counts.gaps.fetch_add(1, Ordering::Relaxed);
             tracing::error!(
                 archived = ?end.to, begins = ?range.from,
-                "a part of the commit log is not archived, as it went before or does not read: restores to a time in this gap are refused"
+                "the commit log archive has a gap: segments were removed or damaged before their upload; a \
+                 point in time within the gap cannot be restored"
             );
         }
         let bytes: usize = range.records.iter().map(|logged| logged.record.bytes().len()).sum();

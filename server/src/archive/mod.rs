@@ -1,18 +1,18 @@
-//! Backups of a running node: its files and its log go to a bucket as they come to be, and jobs make backups of that.
+//! This node's archive in the backup bucket: its state, and the operations on the bucket. [`crate::jobs::backup`] runs them.
 //!
 //! ```text
-//!   store ── files ──► files.rs ─► obj/..           each SSTable once, by its hash
-//!         ── log ────► log.rs ───► log/<node>/..    a piece every log_every, or as soon as a backup waits for one
-//!   a job (driver.rs, on one node): intent ─► every node makes its part (part.rs) ─► cut ─► logs closed through it
-//!         ─► manifest ─► index                      keeper.rs begins jobs that are due, and takes over those of nodes that are gone
+//!   files     obj/<hash>              each SSTable once
+//!   log       log/<node>/<number>     the commit log, in chunks
+//!   intents   one object per backup, and the index of complete backups
+//!   part      the list of this node's files for one backup
+//!   states    metadata versions that no log chunk has recorded yet
 //! ```
 //!
-//! What is in the bucket is asked of the bucket: a failed upload is not remembered as done, and a node that starts anew goes on
-//! where the bucket says (B082). All of it runs on the control runtime and its blocking threads, off the data path.
+//! The bucket is the only record of progress: a failed upload is never remembered as done, and a restarted node resumes
+//! from the bucket's contents (B082).
 //!
-//! **Invariants:** a piece says `told` only if it reaches the end that the log had when that was so · a part is there only once
-//! all its files are · a manifest is written last (B035) · nothing here deletes or overwrites an object, but for index
-//! and intents, which are compared first.
+//! **Invariants:** a log chunk carries a closed timestamp only if it reaches the end that the log had when that
+//! timestamp was closed. No object is deleted, and only intents and the index are overwritten, by conditional writes.
 
 pub(crate) mod files;
 mod intents;
@@ -191,7 +191,7 @@ impl Archive {
 
     pub(crate) fn failed(&self, what: &'static str, error: String) {
         self.counts.failures.fetch_add(1, Ordering::Relaxed);
-        tracing::warn!(error, "{what} did not go to the backup bucket; it is tried again");
+        tracing::warn!(error, "{what} failed; retrying");
         self.troubles.lock().entry(what).or_insert_with(|| (Instant::now(), String::new())).1 = error;
     }
 
@@ -222,20 +222,20 @@ pub(crate) enum StepError {
     Bucket(#[from] trefoil_s3::Error),
     #[error(transparent)]
     Store(#[from] trefoil::Error),
-    #[error("a step ended in the middle: {0}")]
+    #[error("a backup task was aborted: {0}")]
     Panicked(String),
-    #[error("{0} is in the bucket with {1} bytes, and should have {2}")]
+    #[error("object {0} has {1} bytes in the bucket; expected {2}")]
     OtherLength(String, u64, u64),
-    #[error("file {0} is gone from this node and not in the bucket")]
+    #[error("SSTable {0} was removed from this node before it was uploaded")]
     FileGone(Uuid),
-    #[error("file {0} is damaged on this node")]
+    #[error("SSTable {0} is damaged on this node")]
     Damaged(Uuid),
-    #[error("the bucket has not told yet how far the log is archived")]
+    #[error("the end of the archived commit log has not been read from the bucket yet")]
     LogUnknown,
     #[error("{0}")]
     Intent(String),
     #[error("the bucket refuses conditional writes, which backups need: {0}")]
     Refused(trefoil_s3::Error),
-    #[error("piece {0} of the log is missing in the bucket")]
+    #[error("log chunk {0} is missing from the bucket")]
     PieceGone(u64),
 }

@@ -1,4 +1,4 @@
-//! How a node backs up.
+//! The backup settings of a node.
 
 use std::sync::Arc;
 use std::time::Duration;

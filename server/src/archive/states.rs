@@ -1,4 +1,5 @@
-//! States of the cluster that the pieces of the log tell: a restore to a time goes by the one that was in force then.
+//! Metadata versions that await archiving in a log chunk. A point-in-time restore uses the version that was current
+//! then.
 //!
 //! While the bucket is out of reach they are kept as they are: what two of them have in common, tables above all, is in memory once. Then
 //! each piece tells some of them, and is closed only up to where the next one begins.
@@ -70,7 +71,7 @@ impl States {
             match states.read(number) {
                 Ok(known) => memory.known.push(known),
                 Err(error) => {
-                    tracing::error!(%error, "a state of the cluster does not read; restores go by what other nodes tell");
+                    tracing::error!(%error, "cannot read a metadata version that awaits archiving; restores will use other nodes' copies");
                     if matches!(error, Error::Corrupt(_)) {
                         states.remove(number);
                     }
@@ -102,7 +103,7 @@ impl States {
     /// What is still there at the next start is told again, which changes nothing.
     fn remove(&self, number: u64) {
         if let Err(error) = self.vfs.remove(&self.path(number)) {
-            tracing::warn!(%error, "a state of the cluster that is not needed any more is still on disk");
+            tracing::warn!(%error, "cannot remove the local copy of a metadata version that is no longer needed");
         }
     }
 

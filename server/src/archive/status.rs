@@ -1,4 +1,4 @@
-//! How the archive of a node stands.
+//! The status of a node's archive: its recovery point, the age of the newest backup, and current errors.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;

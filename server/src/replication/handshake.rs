@@ -1,4 +1,5 @@
-//! Before a node names, takes or answers anything: what the others know of it.
+//! The handshake at start: before a node coordinates, accepts or answers anything, it asks its peers for their record
+//! of it.
 //!
 //! ```text
 //!   an older directory? ─► the latest metadata first
@@ -73,16 +74,16 @@ pub async fn learn_metadata(
     if !is_older {
         return Ok(());
     }
-    tracing::warn!("this data directory is an older one: its metadata are made the latest before it is used");
+    tracing::warn!("the data directory is an older copy; fetching the latest metadata before using it");
     // The log has this entry already. Once a quorum has it again, this node has what was decided before.
     let decided = loop {
         match log.propose(Entry::NodeStarted(log.me()), PROPOSE_TIMEOUT).await {
             Ok(proposed) => break proposed.epoch,
             Err(error) if without_others == WithoutOthers::Start => {
-                tracing::warn!(%error, "this node starts alone, with the metadata of its older data directory");
+                tracing::warn!(%error, "starting alone, with the outdated metadata of the data directory");
                 return Ok(());
             }
-            Err(error) => tracing::warn!(%error, "the latest metadata are not known yet; it is tried again"),
+            Err(error) => tracing::warn!(%error, "cannot fetch the latest metadata; retrying"),
         }
     };
     let mut epochs = log.watch();
@@ -120,8 +121,8 @@ async fn greet_from(
         }
         if !std::mem::replace(&mut is_waiting, true) {
             tracing::warn!(
-                "no other node answers; this one waits, as only another can tell whether its data directory holds what it told \
-                 (if there is none any more: start_alone = true in [replication])"
+                "no other node answers; waiting for one to confirm that this data directory is current (if no \
+                 other node is left, set start_alone = true in [replication])"
             );
         }
         tokio::time::sleep(AGAIN).await;
@@ -133,10 +134,7 @@ async fn ask(rpc: &dyn PeerRpc, node: NodeId, begin: Option<Slice>) -> Option<(N
     let mut greeted = ask_part(rpc, node, begin).await?;
     while let Some(begin) = greeted.rest {
         if !greeted.join(ask_part(rpc, node, Some(begin)).await?) {
-            tracing::info!(
-                peer = node.0,
-                "it has started again before it had answered a greeting; it is greeted again"
-            );
+            tracing::info!(peer = node.0, "a peer restarted during the handshake; repeating it");
             return None;
         }
     }
@@ -147,8 +145,8 @@ async fn ask_part(rpc: &dyn PeerRpc, node: NodeId, begin: Option<Slice>) -> Opti
     let begin = begin.map(|(keyspace, vnode)| v1::ToldSlice { keyspace: keyspace.0, vnode: vnode.0 });
     let body = Bytes::from(v1::Greeting { begin }.encode_to_vec());
     let answer = rpc.call(node, v1::CallKind::Greet, body, ASK_PATIENCE).await.ok()?;
-    let greeted = read(answer)
-        .inspect_err(|reason| tracing::error!(peer = node.0, reason, "the answer to a greeting means nothing"));
+    let greeted =
+        read(answer).inspect_err(|reason| tracing::error!(peer = node.0, reason, "cannot decode a handshake response"));
     greeted.ok()
 }
 
@@ -212,7 +210,8 @@ impl Replication {
                     peer = from.0,
                     vnodes = less.len(),
                     ahead_ms = clock.0.saturating_sub(ceiling.0).max(0) / 1_000,
-                    "this data directory holds less than this node has told: it is an older one, or lost something"
+                    "the data directory lacks writes that this node reported earlier: it is an older copy or \
+                     has lost data; rebuilding the affected vnodes"
                 );
             }
             for (slice, placement) in less {

@@ -1,6 +1,6 @@
-//! How far the clocks of other nodes had come, by what they told: on disk, so that one whose directory was set back is
-//! told even by a node that has started again since. And how far the own clock had come, where others told of more than
-//! the own disk knew.
+//! The highest timestamp that each node has reported. It is kept on disk, so that a node whose data directory was
+//! rolled back finds out even if its peers have restarted. It also records this node's own timestamp if peers report a
+//! higher one than its disk has.
 //!
 //! ```text
 //! heard    TRFLHRD1 | frame (codec/frame.rs, salt 2) around: count varint | (node u32 | stamp i64) ...     replaced by rename
@@ -92,21 +92,21 @@ fn encode(clocks: &BTreeMap<NodeId, Stamp>) -> Vec<u8> {
 fn decode(bytes: Bytes) -> Result<BTreeMap<NodeId, Stamp>> {
     let corrupt = |reason: &str| Error::from(Corrupt::new("heard clocks", reason));
     if bytes.len() < MAGIC.len() || bytes[..MAGIC.len()] != *MAGIC {
-        return Err(corrupt("it does not begin with TRFLHRD1"));
+        return Err(corrupt("the magic number is not TRFLHRD1"));
     }
     let frame = bytes.slice(MAGIC.len()..);
     let Framed::Whole(payload, taken) = read_frame(&frame, SALT) else {
-        return Err(corrupt("its checksum does not fit"));
+        return Err(corrupt("checksum mismatch"));
     };
     if taken != frame.len() {
-        return Err(corrupt("there is something behind its end"));
+        return Err(corrupt("unexpected bytes after the end"));
     }
     let mut reader = Reader::new("heard clocks", payload);
     let mut clocks = BTreeMap::new();
     for _ in 0..reader.count(ENTRY_BYTES)? {
         let (node, stamp) = (NodeId(reader.u32()?), Stamp(reader.i64()?));
         if clocks.last_key_value().is_some_and(|(last, _)| *last >= node) {
-            return Err(reader.corrupt("nodes do not ascend").into());
+            return Err(reader.corrupt("node IDs are not in ascending order").into());
         }
         clocks.insert(node, stamp);
     }

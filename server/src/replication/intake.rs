@@ -1,4 +1,4 @@
-//! Data of other replicas on its way into the own log, and the wait until it is there.
+//! Appends data from other replicas to the commit log, and waits until it is durable.
 //!
 //! ```text
 //!   call 7 ─► its records, each with a ticket of number 7 ─► log thread ─► completions ─► those of 7 are counted, others passed over

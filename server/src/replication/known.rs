@@ -1,4 +1,5 @@
-//! What data without a name may say of itself: that its sources held everything up to some stamp *before* they were read.
+//! The watermark that repair data without a mutation ID may claim: its sources held every write up to it *before* they
+//! were read.
 //!
 //! What is reconciled is so on every replica, whoever knows it. So a coordinator that is a replica takes its own word, from long
 //! enough ago that the reads it is about began later.

@@ -6,7 +6,7 @@ use trefoil::metadata::ClusterState;
 use trefoil::model::{KeyspaceId, Stamp};
 use trefoil::received::Slice;
 use trefoil::received::told::Told;
-use trefoil::repair::{Demand, Failure, Waiting};
+use trefoil::repair::{Failure, Waiting};
 
 use super::Replication;
 use crate::clock;
@@ -44,22 +44,9 @@ impl Replication {
         slices.for_each(|slice| losses.failed(slice, reason));
     }
 
-    /// People accept that what other replicas had of it is gone; the next attempt goes on with what is left.
+    /// Accepts that the missing replicas' data is lost: the next attempt rebuilds from the remaining ones.
     pub fn accept_loss(&self, keyspace: Option<KeyspaceId>) -> Vec<Waiting> {
-        let waiting = self.losses.lock().accept(keyspace);
-        for Waiting { slice, found, why_not, .. } in
-            waiting.iter().filter(|waiting| waiting.demand == Demand::WhatIsLeft)
-        {
-            let (keyspace, vnode) = (slice.0.0, slice.1.0);
-            tracing::warn!(
-                keyspace,
-                vnode,
-                found,
-                why_not,
-                "the loss of a vnode was accepted: it is rebuilt from what is left"
-            );
-        }
-        waiting
+        self.losses.lock().accept(keyspace)
     }
 
     /// These slices are neither told, read nor taken here until they are rebuilt. Blocks.

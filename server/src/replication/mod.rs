@@ -1,19 +1,17 @@
-//! Who has what, kept true: reports between replicas, what a record that comes late is held against, what may be purged, and
-//! what is missing here and is fetched.
+//! Replication state: which mutations each replica holds, this node's closed timestamp, and the watermarks that follow.
 //!
 //! ```text
-//!   store ──sets that have grown──► Exchange ──report, once a second──► each peer        task.rs
-//!   peer's report ───────────────►    │ reconciled ─► manifest ─► ten minutes later: purged ─► compaction
-//!   log thread, arrivals ──judge──►   │ holes ─► records by name from whoever has them   holes.rs
-//!                                     │       └► in no log: the whole vnode compared     compare.rs
-//!   start: what others know of this node ──► less here than was told ─► withdrawn, rebuilt    greeting.rs, rebuild.rs
+//!   store: new mutation IDs ─► Exchange ─► a report to each peer, once a second
+//!   reports of peers ────────►    ├─► reconciled watermark ─► manifest ─► purge watermark ─► compaction    save
+//!                                 └─► missing mutations and lost vnodes                           transfer, losses
+//!   at start: the peers' record of this node shows whether its data directory is current                handshake
 //! ```
 //!
-//! The protocol is [`trefoil::received::exchange`]; here are its clock, its peers and its disk. One thread, behind the lanes, does
-//! everything but judging, which the log thread and the lanes do themselves, and for records older than a minute only.
+//! The protocol is [`trefoil::received::exchange`], and [`crate::jobs::catch_up`] drives it. The log thread and the lanes
+//! consult this state directly, but only for records at or below the closed timestamp.
 //!
-//! **Invariant:** what is told to be closed was published before, the store was asked what is on its way after that, and the
-//! sets were taken last.
+//! **Invariant:** a closed timestamp is published first, then the store is asked for writes still in flight, and only
+//! then are the sets of mutation IDs read for a report.
 
 pub(crate) mod handshake;
 mod heard;
@@ -216,10 +214,14 @@ impl Replication {
                 let number = report.number;
                 self.heard.lock().insert(from, clock::now());
                 if self.exchange.lock().on_report(from, report, clock::now()) == Taken::Gap {
-                    tracing::debug!(peer = from.0, ?number, "a report builds on one that is not here");
+                    tracing::debug!(
+                        peer = from.0,
+                        ?number,
+                        "an incremental replication report refers to a report that was not received"
+                    );
                 }
             }
-            Err(error) => tracing::error!(peer = from.0, %error, "a report means nothing"),
+            Err(error) => tracing::error!(peer = from.0, %error, "cannot decode a replication report"),
         }
     }
 
@@ -368,7 +370,7 @@ pub(crate) async fn off_runtime<T: Send + 'static>(work: impl FnOnce() -> T + Se
     match tokio::task::spawn_blocking(work).await {
         Ok(done) => Some(done),
         Err(error) => {
-            tracing::error!(%error, "a step of replication failed");
+            tracing::error!(%error, "a replication task was aborted");
             None
         }
     }

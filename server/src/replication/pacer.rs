@@ -1,4 +1,4 @@
-//! What is to be done for all vnodes at once, in pacer.
+//! Paces work that covers all vnodes, so that it does not take a processor from requests.
 //!
 //! Every second each replica tells every other one what it has, and under load that is news of nearly every vnode: some
 //! milliseconds of work. At a stretch they would keep requests from a processor, whatever the thread's priority, since the

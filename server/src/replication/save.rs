@@ -14,13 +14,13 @@ impl Replication {
         if !raising.is_empty()
             && let Err(error) = self.store.raise_purged_through(&raising)
         {
-            tracing::error!(%error, "the manifest does not say yet what may be purged; it is tried again");
+            tracing::error!(%error, "cannot save the purge watermarks in the manifest; retrying");
             return raising.into_iter().map(|(keyspace, vnode, stamp)| ((keyspace, vnode), stamp)).collect();
         }
         let raised = self.exchange.lock().raised();
         match self.store.save_reconciled(&raised) {
             Ok(()) => self.exchange.lock().saved(&raised, now),
-            Err(error) => tracing::error!(%error, "the manifest does not say yet what is reconciled"),
+            Err(error) => tracing::error!(%error, "cannot save the reconciled watermarks in the manifest; retrying"),
         }
         self.known.lock().rotate(&raised);
         self.release_log();
@@ -36,7 +36,7 @@ impl Replication {
             heard.into_iter().filter_map(|node| Some((node, exchange.clock_of(node)?))).collect()
         };
         if let Err(error) = self.heard_clocks.learn(clocks) {
-            tracing::warn!(%error, "how far the clocks of other nodes had come is not on disk yet");
+            tracing::warn!(%error, "cannot save the latest timestamps of the other nodes; retrying");
         }
     }
 
@@ -50,7 +50,7 @@ impl Replication {
             .collect();
         let released = self.store.read_kept_log().and_then(|_| self.store.held_everywhere(everywhere));
         if let Err(error) = released {
-            tracing::warn!(%error, "log that no replica lacks is kept for now");
+            tracing::warn!(%error, "cannot release commit log segments that all replicas have; retrying");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! How this node and the other replicas of its vnodes stand, for people and metrics.
+//! Replication summaries per keyspace, for `trefoil status` and metrics.
 
 use std::collections::BTreeMap;
 

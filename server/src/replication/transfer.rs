@@ -33,7 +33,7 @@ pub(crate) async fn wait_for_epoch(cluster: &ArcSwap<ClusterState>, epoch: Epoch
             tokio::time::sleep(LOOK).await;
         }
     };
-    let behind = |_| format!("this node has yet to apply the metadata up to {epoch}");
+    let behind = |_| format!("this node has not applied the metadata up to {epoch} yet");
     tokio::time::timeout(METADATA_PATIENCE, caught_up).await.map_err(behind)
 }
 

@@ -1,4 +1,4 @@
-//! Names of several slices, as they are asked for.
+//! The encoding of the mutation IDs that a node requests from a peer.
 //!
 //! ```text
 //! wanted   slices varint | (keyspace varint | vnode varint | received set) ...      slices strictly ascend
@@ -27,12 +27,12 @@ pub fn encode(wanted: &ReceivedSets) -> Vec<u8> {
 
 /// Reads what [`encode`] wrote, and nothing else.
 pub fn decode(bytes: Bytes) -> Result<ReceivedSets> {
-    let mut reader = Reader::new("wanted names", bytes);
+    let mut reader = Reader::new("requested mutation IDs", bytes);
     let mut wanted = ReceivedSets::new();
     for _ in 0..reader.count(SLICE_BYTES_MIN)? {
         let slice = (KeyspaceId(reader.varint_u32()?), Vnode(reader.varint_u32()?));
         if wanted.last_key_value().is_some_and(|(last, _)| *last >= slice) {
-            return Err(reader.corrupt("slices do not ascend").into());
+            return Err(reader.corrupt("vnodes are not in ascending order").into());
         }
         wanted.insert(slice, ReceivedSet::decode(&mut reader)?);
     }

@@ -27,7 +27,8 @@ const END_PHASES: [Phase; 3] = [Phase::Cancelled, Phase::Failed, Phase::Complete
 impl BackupContext {
     /// What this node answers to a question about its part.
     pub async fn answer(&self, call: v1::BackupCall) -> Result<v1::BackupPart, Status> {
-        let backup = Uuid::from_slice(&call.backup).map_err(|_| Status::invalid_argument("the backup has no id"))?;
+        let backup =
+            Uuid::from_slice(&call.backup).map_err(|_| Status::invalid_argument("the call has no valid backup ID"))?;
         let mut drained_us = 0;
         let progress = match call.call {
             Some(Call::Make(make)) => {
@@ -45,7 +46,7 @@ impl BackupContext {
                 dropped.map_err(|error| Status::unavailable(error.to_string()))?;
                 None
             }
-            None => return Err(Status::unimplemented("the question is empty or of a later build")),
+            None => return Err(Status::unimplemented("the call is empty or comes from a newer release")),
         };
         let wait_ends = self.driving.lock().get(&backup).copied().flatten();
         let wait_left = wait_ends.map_or(Duration::ZERO, |end| end.saturating_duration_since(Instant::now()));

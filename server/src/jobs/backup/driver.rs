@@ -1,5 +1,5 @@
-//! A job from its intent to its manifest, seen to by one node at a time. Every step may be done again by another node that
-//! takes over: nothing is kept here that the bucket and the nodes do not tell again.
+//! Drives one backup from its intent to its manifest, on one node at a time. Every step can be repeated by a node that
+//! takes over: the driver keeps no state that the bucket and the nodes cannot supply again.
 //!
 //! ```text
 //!   every node: make a part ─► all ready, or absent for long ─► cut := later than every stamp in any part
@@ -84,7 +84,7 @@ struct Job {
 
 /// Sees to a job until it is over or another node does.
 pub(super) async fn drive(context: Arc<BackupContext>, backup: Uuid) {
-    const WHAT: &str = "a step of a backup";
+    const WHAT: &str = "advancing a backup";
     let mut job = Job {
         context: context.clone(),
         backup,
@@ -136,9 +136,9 @@ impl Job {
             return Ok(None);
         }
         let step = if is_too_old(&intent) {
-            Step::Fails(format!("it took too long; it waited for this: {}", intent.reason))
+            Step::Fails(format!("it exceeded backup.give_up_s; last state: {}", intent.reason))
         } else if intent.phase == Phase::Paused {
-            Step::Waits("it is paused".to_owned())
+            Step::Waits("paused".to_owned())
         } else {
             self.advance(&intent).await?
         };
@@ -157,7 +157,7 @@ impl Job {
                 Ok(Some(()))
             }
             Step::Fails(reason) => {
-                tracing::error!(backup = %self.backup, reason, "a backup has failed");
+                tracing::error!(backup = %self.backup, reason, "backup failed");
                 self.context.conclude(self.backup, Phase::Failed, reason).await;
                 archive.counts.failed.fetch_add(1, Ordering::Relaxed);
                 Ok(Some(()))
@@ -165,7 +165,7 @@ impl Job {
             Step::Complete => {
                 self.context.conclude(self.backup, Phase::Complete, String::new()).await;
                 archive.counts.complete.fetch_add(1, Ordering::Relaxed);
-                tracing::info!(backup = %self.backup, "a backup is complete");
+                tracing::info!(backup = %self.backup, "backup complete");
                 Ok(Some(()))
             }
         }
@@ -177,19 +177,22 @@ impl Job {
         let unsettled = self.nodes.iter().filter(|(_, seen)| !seen.is_settled(patience));
         if let Some((node, seen)) = unsettled.min_by_key(|(_, seen)| seen.is_away()) {
             return Ok(Step::Waits(match seen.silent_since {
-                Some(_) => format!("node {} does not answer; it is left out after backup.absent_after_s", node.0),
-                None => format!("node {} makes its part", node.0),
+                Some(_) => format!(
+                    "waiting for node {}, which does not answer; it is left out after backup.absent_after_s",
+                    node.0
+                ),
+                None => format!("waiting for node {} to upload its snapshot", node.0),
             }));
         }
         self.read_parts().await?;
         let stamps = self.parts.values().map(|read| read.part.highest.max(read.part.made_at));
         let Some(latest) = stamps.max() else {
-            return Ok(self.short_of("no node has a part".to_owned()));
+            return Ok(self.short_of("no node has uploaded its snapshot".to_owned()));
         };
         let Some(cut) = intent.cut.filter(|cut| *cut > latest) else {
             let cut = Stamp(latest.0 + 1);
             self.context.say(self.backup, |intent| intent.cut = Some(cut)).await?;
-            return Ok(Step::Waits("the logs of all nodes".to_owned()));
+            return Ok(Step::Waits("waiting for all nodes to archive their commit logs".to_owned()));
         };
         let (mut chains, mut gaps) = (BTreeMap::new(), BTreeMap::new());
         for node in self.parts.keys().copied().collect::<Vec<_>>() {
@@ -199,7 +202,12 @@ impl Job {
                 Err(late) if self.nodes.get(&node).is_some_and(|seen| seen.is_absent(patience)) => {
                     gaps.insert(node, late.to_string());
                 }
-                Err(_) => return Ok(Step::Waits(format!("the log of node {} is archived through the cut", node.0))),
+                Err(_) => {
+                    return Ok(Step::Waits(format!(
+                        "waiting for node {} to archive its commit log up to the cut",
+                        node.0
+                    )));
+                }
             }
         }
         let state = self.state_at(cut)?;
@@ -325,7 +333,7 @@ impl Job {
                 newest = Some(state);
             }
         }
-        newest.ok_or_else(|| StepError::Intent("no part says what the cluster is like".to_owned()))
+        newest.ok_or_else(|| StepError::Intent("no node's part of the backup contains the cluster metadata".to_owned()))
     }
 
     /// Writes the manifest, once everything that it lists is seen to be there, and then lists it.
@@ -365,7 +373,10 @@ impl Job {
         self.are_there(files).await?;
         // All that took its time: prune relies on no manifest being written of a backup that has lasted too long (B080).
         if !self.may_complete().await? {
-            return Ok(Step::Waits("it may not be completed any more by this node".to_owned()));
+            return Ok(Step::Waits(
+                "this node may no longer complete the backup: it was paused, cancelled, taken over or timed out"
+                    .to_owned(),
+            ));
         }
         let (key, body) = (manifest.key(), manifest.encode());
         if archive.bucket.create(&key, body).await? == Creation::AlreadyThere {
@@ -456,7 +467,7 @@ impl BackupContext {
     /// Ends a backup that this node drives, even if the bucket does not record it.
     async fn conclude(&self, backup: Uuid, phase: Phase, reason: String) {
         if let Err(error) = self.say(backup, |intent| (intent.phase, intent.reason) = (phase, reason.clone())).await {
-            tracing::warn!(%error, %backup, "the bucket has not recorded the end of a backup yet");
+            tracing::warn!(%error, %backup, "cannot record the end of a backup in the bucket; retrying");
             self.archive.end_unrecorded(backup, phase, reason);
         }
     }
@@ -466,7 +477,7 @@ impl BackupContext {
         loop {
             tokio::time::sleep(driven_every(&self.archive.settings)).await;
             if let Err(error) = self.say(backup, |_| ()).await {
-                tracing::debug!(%error, %backup, "the driver of a backup could not say that it is there");
+                tracing::debug!(%error, %backup, "cannot renew this node's claim to drive a backup");
             }
         }
     }

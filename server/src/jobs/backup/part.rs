@@ -40,7 +40,7 @@ pub(crate) async fn remove(archive: &Archive, shared: &Arc<Shared>, backup: Uuid
     match removed.await {
         Err(StepError::Store(error)) => Err(error),
         Err(other) => {
-            tracing::error!(error = %other, %backup, "the snapshot of a backup that is over is still there");
+            tracing::error!(error = %other, %backup, "cannot remove the snapshot of a finished backup");
             Ok(())
         }
         Ok(()) => Ok(()),
@@ -91,7 +91,7 @@ async fn upload(
 }
 
 async fn make(archive: Arc<Archive>, shared: Arc<Shared>, backup: Uuid, scope: Scope) {
-    const WHAT: &str = "a part of a backup";
+    const WHAT: &str = "uploading this node's snapshot for a backup";
     let mut backoff = Backoff::default();
     loop {
         let made = make_once(&archive, &shared, backup, scope).await;
@@ -103,7 +103,7 @@ async fn make(archive: Arc<Archive>, shared: Arc<Shared>, backup: Uuid, scope: S
                 });
             }
             Err(error) if is_final(&error) => {
-                tracing::error!(%error, %backup, "this node has no part in a backup");
+                tracing::error!(%error, %backup, "cannot upload this node's snapshot; the backup continues without this node");
                 archive.succeeded(WHAT); // It is not tried again.
                 return archive.note(backup, |progress| {
                     (progress.stage, progress.trouble) = (Stage::Failed, error.to_string());

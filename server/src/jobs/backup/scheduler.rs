@@ -1,5 +1,4 @@
-//! What a node sees to beside its own data: backups that are due, backups whose driver is gone, and what is left of those that
-//! are over.
+//! Starts backups that are due, takes over those whose driver is gone, and removes the snapshots of finished ones.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,12 +33,12 @@ pub(super) async fn run(context: Arc<BackupContext>) {
     let mut sees_to = SeesTo::WhatIsBegun;
     loop {
         match context.look_at_jobs(sees_to).await {
-            Ok(()) => context.archive.succeeded("a look at backups"),
-            Err(error) => context.archive.failed("a look at backups", error.to_string()),
+            Ok(()) => context.archive.succeeded("checking for due and abandoned backups"),
+            Err(error) => context.archive.failed("checking for due and abandoned backups", error.to_string()),
         }
         match context.archive.record_ends().await {
-            Ok(()) => context.archive.succeeded("the end of a backup"),
-            Err(error) => context.archive.failed("the end of a backup", error.to_string()),
+            Ok(()) => context.archive.succeeded("recording the end of a backup"),
+            Err(error) => context.archive.failed("recording the end of a backup", error.to_string()),
         }
         tokio::time::sleep(every).await;
         sees_to = SeesTo::WhatIsDue;
@@ -66,10 +65,10 @@ impl BackupContext {
             tokio::time::sleep(AFTER_RESTORE + NEXT_NODE * before).await;
             let mut backoff = Backoff::default();
             while let Err(error) = context.begin_unless_begun(ended).await {
-                context.archive.failed("the backup after a restore", error.to_string());
+                context.archive.failed("starting a backup after a restore", error.to_string());
                 backoff.wait().await;
             }
-            context.archive.succeeded("the backup after a restore");
+            context.archive.succeeded("starting a backup after a restore");
         });
     }
 
@@ -99,7 +98,7 @@ impl BackupContext {
         let since = *self.due_since.lock().get_or_insert_with(Instant::now);
         // A node that sees it due and does not begin it has no way to the bucket, perhaps.
         if since.elapsed() >= self.archive.settings.absent_after * self.turn(None) {
-            tracing::info!("a backup is due");
+            tracing::info!("starting a scheduled backup");
             let job = NewJob { name: String::new(), tag: "scheduled".to_owned(), scope: Scope::All };
             self.begin(job).await?;
         }
@@ -135,7 +134,7 @@ impl BackupContext {
         });
         match changed.await {
             Ok(found) => {
-                tracing::info!(backup = %intent.backup, before = intent.driver.0, "this node sees to a backup from now on");
+                tracing::info!(backup = %intent.backup, before = intent.driver.0, "this node is taking over a backup");
                 Ok(found.driver == own)
             }
             Err(JobError::Over(..) | JobError::Unknown(_)) => Ok(false),
@@ -171,7 +170,7 @@ impl BackupContext {
                 continue;
             }
             if let Err(error) = part::remove(&self.archive, &self.shared, backup).await {
-                tracing::warn!(%error, %backup, "the snapshot of a backup that is over is still there");
+                tracing::warn!(%error, %backup, "cannot remove the snapshot of a finished backup");
             }
         }
         Ok(())

@@ -16,7 +16,7 @@ const LOOK: Duration = Duration::from_millis(500);
 
 /// Uploads files as they come to be, until it is dropped.
 pub(super) async fn files(archive: Arc<Archive>, store: Arc<Store>) {
-    const WHAT: &str = "a file";
+    const WHAT: &str = "uploading SSTables";
     let (mut seen, mut known, mut backoff) = (None, BTreeSet::new(), Backoff::default());
     loop {
         let made = store.files_made();
@@ -75,9 +75,9 @@ pub(super) async fn commit_log(archive: Arc<Archive>, store: Arc<Store>) {
         if behind != std::mem::replace(&mut alarmed, behind) {
             match behind {
                 true => tracing::error!(
-                    "the archive of the commit log is behind: a loss of the cluster would cost more than is meant"
+                    "commit log archiving has missed its recovery point objective; see `trefoil status`"
                 ),
-                false => tracing::info!("the archive of the commit log has caught up"),
+                false => tracing::info!("commit log archiving has caught up"),
             }
         }
     }

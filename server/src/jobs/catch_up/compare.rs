@@ -1,4 +1,4 @@
-//! A hole that no log can fill: all of one vnode's data is compared with a replica that has the names, and made equal.
+//! Repairs a whole vnode from a peer when no commit log has the missing mutations.
 //!
 //! ```text
 //!   their set, and what they knew to be everywhere before      ─► refused here if deletions were purged since then
@@ -33,7 +33,7 @@ impl Drop for Pin<'_> {
 /// Compares one vnode with `node` and adopts its set.
 pub(crate) async fn compare(cluster: &Cluster, slice: Slice, node: NodeId) -> Result<(), String> {
     let replication = &cluster.shared.replication;
-    let present = || ground(&cluster.shared.cluster.load(), slice).ok_or("the keyspace is gone");
+    let present = || ground(&cluster.shared.cluster.load(), slice).ok_or("the keyspace was dropped");
     let ground = present()?;
     replication.exchange.lock().pin(slice);
     let _pin = Pin(replication, slice);
@@ -46,7 +46,7 @@ pub(crate) async fn compare(cluster: &Cluster, slice: Slice, node: NodeId) -> Re
     let told = copying.filled(&present()?).map_err(|obstacle| obstacle.to_string())?;
     let store = replication.store.clone();
     let adopted = off_runtime(move || store.adopt(slice, told.set())).await;
-    adopted.ok_or("it was not finished")?.map_err(|error| error.to_string())
+    adopted.ok_or("the task was aborted")?.map_err(|error| error.to_string())
 }
 
 /// Asks another replica what it has of a slice. Whoever copies by the answer goes by metadata that know every table of which it speaks.

@@ -1,4 +1,4 @@
-//! Data of a slice on its way here from other replicas: what [`Copying`] wants read and written.
+//! Copies the data of a vnode between replicas, performing the reads and writes that [`Copying`] asks for.
 //!
 //! ```text
 //!   Copying ─► pages of the sources, and ours ─► merged ─► what is missing here is logged, what a source lacks is given to it ─► Copying
@@ -103,7 +103,7 @@ fn batches(records: impl Iterator<Item = CheckedRecord>) -> Vec<Vec<CheckedRecor
 async fn page_of(cluster: &Cluster, node: NodeId, command: &ReadCommand) -> Result<Page, String> {
     if node == cluster.shared.identity.node {
         let (store, command) = (cluster.shared.replication.store.clone(), command.clone());
-        let page = off_runtime(move || store.read(&command, Access::Disk)).await.ok_or("it was not finished")?;
+        let page = off_runtime(move || store.read(&command, Access::Disk)).await.ok_or("the task was aborted")?;
         return page.map_err(|error| error.to_string());
     }
     let answer = ask(cluster, node, Call::Page(convert::read_operation(command))).await?;
@@ -163,17 +163,17 @@ pub(crate) async fn accept_records(cluster: &Cluster, given: v1::GiveRecords) ->
     let slice = (KeyspaceId(given.keyspace), Vnode(given.vnode));
     let replication = &cluster.shared.replication;
     if cluster.shared.cluster.load().ring().placement(slice.1) != given.placement {
-        return Err("it is given under another placement".to_owned());
+        return Err("the records were sent for a different placement version".to_owned());
     }
     if !replication.exchange.lock().is_whole(slice) {
-        return Err("this replica is being rebuilt itself".to_owned());
+        return Err("this replica is itself being rebuilt".to_owned());
     }
     let mut records = Vec::with_capacity(given.records.len());
     for record in given.records {
         let (record, _) = CheckedRecord::check(record).map_err(|error| error.to_string())?;
         let vnode = replication.identity.vnode_bits.vnode(record.token());
         if !matches!(record.kind(), RecordKind::Nameless { .. }) || (record.keyspace(), vnode) != slice {
-            return Err("a record is given that has a name, or is of another vnode".to_owned());
+            return Err("a repair record has a mutation ID or belongs to another vnode".to_owned());
         }
         records.push(record);
     }

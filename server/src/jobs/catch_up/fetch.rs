@@ -1,4 +1,4 @@
-//! What others have and this node lacks, fetched by name.
+//! Fetches missing mutations by ID from the commit logs of other replicas.
 //!
 //! ```text
 //!   a name is told by others and missing here for a few seconds     (it may be on its way, as a write or as a hint)
@@ -194,7 +194,7 @@ fn behind(cluster: &Cluster, now: Instant) -> Vec<Lacking> {
 
 async fn fetch(cluster: Arc<Cluster>, node: NodeId, wanted: ReceivedSets, asked: Arc<Mutex<Asked>>) {
     let names: u64 = wanted.values().map(ReceivedSet::count).sum();
-    tracing::info!(peer = node.0, slices = wanted.len(), names, "fetching what is missing here");
+    tracing::info!(peer = node.0, vnodes = wanted.len(), mutations = names, "fetching missing mutations");
     let call = v1::ReplicationCall {
         call: Some(v1::replication_call::Call::Fetch(v1::FetchRecords {
             wanted: wanted::encode(&wanted).into(),
@@ -209,7 +209,7 @@ async fn fetch(cluster: Arc<Cluster>, node: NodeId, wanted: ReceivedSets, asked:
     let records = match found {
         Ok(found) => found.records,
         Err(reason) => {
-            tracing::info!(peer = node.0, reason, "what is missing here could not be fetched; it is tried again");
+            tracing::info!(peer = node.0, reason, "cannot fetch missing mutations; retrying");
             asked.lock().silent.insert(node, clock::after(PATIENCE));
             return;
         }
@@ -237,7 +237,7 @@ async fn fetch(cluster: Arc<Cluster>, node: NodeId, wanted: ReceivedSets, asked:
     // What has come is known here only with the next report.
     asked.next = clock::after(replication.settings.report.max(Duration::from_micros(rest_us)));
     if found.is_empty() {
-        tracing::info!(peer = node.0, names, "its log has nothing of that");
+        tracing::info!(peer = node.0, mutations = names, "the peer's commit log has none of the missing mutations");
     }
     // One that is about full may not be all. What is taken for missing wrongly comes by comparing its vnode.
     if found.is_empty() || bytes < ANSWER_BYTES_MAX / 2 {
@@ -258,11 +258,18 @@ async fn compare_each(cluster: Arc<Cluster>, slices: Vec<(Slice, NodeId)>, asked
 }
 
 async fn compare_one(cluster: &Cluster, slice: Slice, node: NodeId) {
-    let (keyspace, vnode) = (slice.0.0, slice.1.0);
-    tracing::warn!(peer = node.0, keyspace, vnode, "no log has what is missing here: the whole vnode is compared");
+    let (keyspace, vnode) = (cluster.keyspace_name(slice.0), slice.1.0);
+    tracing::warn!(
+        peer = node.0,
+        keyspace,
+        vnode,
+        "no commit log has the missing mutations; repairing the whole vnode from a peer"
+    );
     match compare(cluster, slice, node).await {
         Ok(()) => drop(cluster.shared.replication.counts().adopted.fetch_add(1, Ordering::Relaxed)),
-        Err(reason) => tracing::warn!(peer = node.0, keyspace, vnode, reason, "it could not be; it is tried again"),
+        Err(reason) => {
+            tracing::warn!(peer = node.0, keyspace, vnode, reason, "cannot repair the vnode from the peer; retrying")
+        }
     }
 }
 

@@ -1,4 +1,13 @@
-//! The one task that keeps replicas informed of each other.
+//! Keeps this replica in step with the others: sends replication reports, fetches missing mutations, rebuilds lost vnodes.
+//!
+//! ```text
+//!   fetch     missing mutations, by ID, from a peer's commit log
+//!   compare   a whole vnode, if no commit log has them
+//!   rebuild   a vnode that this node lost, from a quorum of the other replicas
+//!   copy      the page transfer that compare and rebuild share
+//! ```
+//!
+//! It runs on one thread, at a lower priority than the lanes. Its state is in [`crate::replication`].
 
 mod compare;
 mod copy;
@@ -106,7 +115,11 @@ impl Rounds {
         let report = Bytes::from(report.encode());
         let bytes = report.len();
         if bytes > ITEM_BYTES_MAX {
-            tracing::error!(peer = peer.0, bytes, "what this node has of one vnode fits in no message: it is not told");
+            tracing::error!(
+                peer = peer.0,
+                bytes,
+                "replication report for one vnode exceeds the message size limit; not sent"
+            );
         }
         if self.cluster.lane.report(peer, report) {
             let counts = &replication.counts;
@@ -129,7 +142,7 @@ impl Rounds {
         let saved = off_runtime(move || {
             replication.forget_dropped(&state);
             if let Err(error) = replication.store.forget_keyspaces(|id| state.is_keyspace_dropped(id)) {
-                tracing::warn!(%error, "the manifest lists for now what was had of keyspaces that are gone");
+                tracing::warn!(%error, "cannot remove dropped keyspaces from the manifest; retrying");
             }
             replication.save(&raising, clock::now())
         });

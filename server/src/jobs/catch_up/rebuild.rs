@@ -1,4 +1,4 @@
-//! A replica that holds less than it told: it withdraws, and is rebuilt from the others.
+//! Takes vnodes that this replica has lost out of service, and rebuilds them from the other replicas.
 //!
 //! ```text
 //!   a file is quarantined, or a greeting tells of a loss
@@ -72,7 +72,7 @@ async fn attempt(cluster: Arc<Cluster>) {
     let quarantined = match withdraw(&cluster).await {
         Ok(quarantined) => quarantined,
         Err(reason) => {
-            tracing::warn!(reason, "what is lost here is not withdrawn yet; it is tried again");
+            tracing::warn!(reason, "cannot mark lost vnodes for a rebuild; retrying");
             let replication = &cluster.shared.replication;
             let reason = format!("cannot record the loss on disk or in the metadata log: {reason}");
             replication.rebuild_failed(replication.store.withdrawn().keys().copied(), &reason);
@@ -85,7 +85,7 @@ async fn attempt(cluster: Arc<Cluster>) {
     for keyspace in keyspaces {
         let vnodes = slices.keys().filter(|slice| slice.0 == keyspace).map(|slice| slice.1).collect();
         if let Err(reason) = rebuild_keyspace(&cluster, keyspace, vnodes, &quarantined).await {
-            tracing::warn!(keyspace = keyspace.0, reason, "vnodes are not rebuilt yet; it is tried again");
+            tracing::warn!(keyspace = cluster.keyspace_name(keyspace), reason, "cannot rebuild vnodes yet; retrying");
         }
     }
 }
@@ -105,7 +105,7 @@ async fn withdraw_quarantined(cluster: &Cluster) -> Result<BTreeSet<Uuid>, Strin
     // The disk may not know yet of what was withdrawn before: it was full, say.
     let store = replication.store.clone();
     let known = off_runtime(move || store.withdraw(&store.withdrawn())).await;
-    known.ok_or("it was not finished")?.map_err(|error| error.to_string())?;
+    known.ok_or("the task was aborted")?.map_err(|error| error.to_string())?;
     let state = cluster.shared.cluster.load_full();
     let own = cluster.shared.identity.node;
     let mut lost: BTreeMap<Slice, u64> = BTreeMap::new();
@@ -128,12 +128,9 @@ async fn withdraw_quarantined(cluster: &Cluster) -> Result<BTreeSet<Uuid>, Strin
     if lost.is_empty() {
         return Ok(files);
     }
-    tracing::error!(
-        vnodes = lost.len(),
-        "a quarantined file held something of these vnodes: they are rebuilt from the other replicas"
-    );
+    tracing::error!(vnodes = lost.len(), "rebuilding the vnodes of a quarantined SSTable from the other replicas");
     let done = off_runtime(move || replication.withdraw(&lost)).await;
-    done.ok_or("it was not finished")?.map_err(|error| error.to_string())?;
+    done.ok_or("the task was aborted")?.map_err(|error| error.to_string())?;
     Ok(files)
 }
 
@@ -148,7 +145,7 @@ async fn announce(cluster: &Cluster) -> Result<(), String> {
     let entry = Entry::Withdrawn { node: cluster.shared.identity.node, vnodes };
     let proposed = cluster.log.propose(entry, PROPOSE_TIMEOUT).await.map_err(|error| error.to_string())?;
     if cluster.shared.cluster.load().epoch() < proposed.epoch {
-        return Err("this node has yet to apply it".to_owned());
+        return Err("this node has not applied the metadata entry yet".to_owned());
     }
     Ok(())
 }
@@ -208,9 +205,9 @@ async fn clear(
     let (store, vnodes, quarantined) = (cluster.shared.replica.store().clone(), vnodes.clone(), quarantined.clone());
     let now_us = cluster.shared.replica.trusted_clock().latest_us();
     let clear = move || store.clear_withdrawn(keyspace, &vnodes, &quarantined, now_us, &Unpaced);
-    match off_runtime(clear).await.ok_or("it was not finished")? {
+    match off_runtime(clear).await.ok_or("the task was aborted")? {
         Ok(Cleared::Whole) => Ok(()),
-        Ok(Cleared::NotYet) => Err("files with these vnodes are being compacted, or were just quarantined".to_owned()),
+        Ok(Cleared::NotYet) => Err("SSTables of these vnodes are being compacted or were just quarantined".to_owned()),
         Err(error) => Err(format!("cannot snapshot and remove the remaining local data: {error}")),
     }
 }
@@ -234,7 +231,7 @@ async fn sources(cluster: &Cluster, slice: Slice, ground: &Ground) -> Result<Sou
 /// Rebuilds one slice: everything that the sources have is logged here, and what each of them lacks is given to it.
 async fn rebuild(cluster: &Cluster, slice: Slice) -> Result<(), String> {
     let replication = cluster.shared.replication.clone();
-    let present = || ground(&cluster.shared.cluster.load(), slice).ok_or("the keyspace is gone");
+    let present = || ground(&cluster.shared.cluster.load(), slice).ok_or("the keyspace was dropped");
     let ground = present()?;
     let from = sources(cluster, slice, &ground).await.map_err(|obstacle| obstacle.to_string())?;
     let range = cluster.shared.identity.vnode_bits.range(slice.1);
@@ -245,15 +242,16 @@ async fn rebuild(cluster: &Cluster, slice: Slice) -> Result<(), String> {
     let after = sources(cluster, slice, &ground).await.map_err(|obstacle| obstacle.to_string())?;
     let (told, purged) = copying.rebuilt(&ground, &after).map_err(|obstacle| obstacle.to_string())?;
     let done = off_runtime(move || replication.rebuilt(slice, told, purged)).await;
-    done.ok_or("it was not finished")?.map_err(|error| error.to_string())?;
+    done.ok_or("the task was aborted")?.map_err(|error| error.to_string())?;
     cluster.shared.replication.counts.rebuilt.fetch_add(1, Ordering::Relaxed);
-    let (keyspace, vnode) = (slice.0.0, slice.1.0);
+    let (keyspace, vnode) = (cluster.keyspace_name(slice.0), slice.1.0);
     match cluster.shared.replication.losses.lock().rebuilt(slice) {
         Demand::Quorum => tracing::info!(keyspace, vnode, "a vnode was rebuilt from the other replicas"),
         Demand::WhatIsLeft => tracing::warn!(
             keyspace,
             vnode,
-            "a vnode was rebuilt from what was left, as the loss was accepted: what only the other replicas had is gone"
+            "a vnode was rebuilt from the remaining replicas after its loss was accepted; writes that only \
+             the lost replicas had are gone"
         ),
     }
     Ok(())

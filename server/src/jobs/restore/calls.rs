@@ -1,4 +1,4 @@
-//! Shares of a restore: what a node answers about its own, and how it asks others about theirs.
+//! The calls between nodes about restore tasks: both the requests and this node's answers.
 
 use std::time::Duration;
 
@@ -42,12 +42,12 @@ impl RestoreContext {
         let action = call.action();
         let answered = tokio::task::spawn_blocking(move || match action {
             v1::RestoreAction::Begin => {
-                let order = call.order.ok_or("a restore without an order")?;
+                let order = call.order.ok_or("the call to start a restore task does not say what to restore")?;
                 shares.begin(restore, Order::read(order)?, &state)
             }
             v1::RestoreAction::Look => Ok(shares.look(restore)),
             v1::RestoreAction::End => shares.end(restore).map(|()| shares.look(restore)),
-            v1::RestoreAction::Unspecified => Err("nothing is asked of a share of a restore".to_owned()),
+            v1::RestoreAction::Unspecified => Err("the restore call has no action".to_owned()),
         });
         answered.await.unwrap_or_else(|error| Err(error.to_string()))
     }

@@ -52,13 +52,13 @@ pub async fn run(context: Arc<RestoreContext>) {
         for restore in over {
             tasks.remove(&restore);
             if let Err(error) = context.call_task(own, call(restore, v1::RestoreAction::End, None)).await {
-                tracing::warn!(%restore, error, "cannot remove the notes of a finished restore");
+                tracing::warn!(%restore, error, "cannot remove the checkpoint of a finished restore");
             }
         }
         for (restore, catch_up) in pending {
             let task = tasks.entry(restore).or_insert_with(|| Task::new(restore));
             if let Err(error) = task.step(&context, &state, catch_up).await {
-                tracing::warn!(%restore, error, "this node has not caught up on a restore; it retries");
+                tracing::warn!(%restore, error, "cannot catch up on a restore; retrying");
             }
         }
         tokio::time::sleep(LOOK).await;
@@ -125,8 +125,10 @@ impl Task {
                 let mut sources: Vec<NodeId> =
                     replicas.nodes.iter().map(|replica| replica.node).filter(is_source).collect();
                 sources.sort_by_key(|node| state.ring().region_of(*node) != region);
-                let mut copied =
-                    Err(format!("no live replica of vnode {} of keyspace {} has it", vnode.0, keyspace.name));
+                let mut copied = Err(format!(
+                    "no live replica of vnode {} of keyspace {} has loaded the restore",
+                    vnode.0, keyspace.name
+                ));
                 for source in sources {
                     copied = compare(&context.cluster, slice, source).await;
                     if copied.is_ok() {

@@ -1,5 +1,5 @@
-//! Sees a restore through: orders every node to load its share, and opens the tables once all have, or once a
-//! quorum of every vnode has and the other nodes are down or keep failing.
+//! Drives a restore: starts a task on every node, and opens the tables once all tasks are done, or once a quorum of
+//! every vnode is done and the other nodes are down or keep failing.
 //!
 //! ```text
 //!   RestoreBegun in the metadata ─► the lowest node that is seen alive drives
@@ -101,7 +101,7 @@ impl Driver {
         for (restore, known) in state.restores() {
             self.ended.insert(*restore, nodes.clone());
             let Some(order) = order_in(&known.plan) else {
-                tracing::error!(%restore, "the plan of a restore does not read; cancel it");
+                tracing::error!(%restore, "cannot decode the plan of a restore; cancel it with `trefoil restore cancel`");
                 continue;
             };
             let unrecorded = nodes.iter().copied().filter(|node| !state.has_loaded(*restore, *node));
@@ -130,7 +130,7 @@ impl Driver {
                     self.may_recover(restore, *node)
                 }
                 Err(error) => {
-                    tracing::debug!(%restore, node = node.0, error, "a node does not say how far it is with a restore");
+                    tracing::debug!(%restore, node = node.0, error, "cannot get a node's restore progress");
                     self.context.cluster.shared.peers.alive().contains(node) && self.may_recover(restore, *node)
                 }
             };
@@ -157,20 +157,20 @@ impl Driver {
             return;
         }
         if !share.error.is_empty() {
-            tracing::warn!(%restore, node = node.0, error = share.error, "a node goes on with a restore that stopped there");
+            tracing::warn!(%restore, node = node.0, error = share.error, "resuming a restore task that stopped");
         }
         self.ordered.insert((restore, node), clock::now());
         let begun = self.context.call_task(node, call(restore, v1::RestoreAction::Begin, Some(order.clone()))).await;
         if let Err(error) = begun {
-            tracing::warn!(%restore, node = node.0, error, "a node does not begin its share of a restore");
+            tracing::warn!(%restore, node = node.0, error, "cannot start a node's restore task");
         }
     }
 
     async fn finish(&mut self, restore: Uuid) {
         match self.context.cluster.log.propose(Entry::Restored(restore), PROPOSE_TIMEOUT).await {
-            Ok(_) => tracing::info!(%restore, "a restore is done: its tables are open"),
+            Ok(_) => tracing::info!(%restore, "restore complete; its tables are open"),
             Err(error) => {
-                tracing::warn!(%restore, %error, "a restore is done, but the metadata log did not take it yet")
+                tracing::warn!(%restore, %error, "cannot record a completed restore in the metadata log; retrying")
             }
         }
     }
@@ -181,10 +181,10 @@ impl Driver {
             if let Err(error) =
                 self.context.cluster.log.propose(Entry::task_restored(restore, *node), PROPOSE_TIMEOUT).await
             {
-                return tracing::warn!(%restore, %error, "a quorum has loaded a restore, but the metadata log did not take it yet");
+                return tracing::warn!(%restore, %error, "cannot record in the metadata log that a quorum has loaded a restore; retrying");
             }
         }
-        tracing::warn!(%restore, ?absent, "a restore is done on a quorum: its tables are open, and the absent nodes catch up later");
+        tracing::warn!(%restore, ?absent, "restore complete on a quorum; its tables are open, and the absent nodes catch up later");
     }
 
     /// Sees to it that a backup follows on a restore that has ended: on every node, since the one that drove it may be gone by now.

@@ -1,4 +1,4 @@
-//! While a restore goes on the bucket is told what it reads, so that no prune removes that, however long it takes.
+//! Keeps a marker in the bucket while a restore runs, so that no prune removes the backup that it reads.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -44,7 +44,7 @@ pub async fn run(context: Arc<RestoreContext>) {
             let Some(order) = order_in(plan) else { continue };
             if let Err(error) = hold(&context, *restore, &order).await {
                 let reason = error.message;
-                tracing::warn!(%restore, reason, "the bucket is not told that a restore reads it: nobody should prune there until it is done");
+                tracing::warn!(%restore, reason, "cannot protect the backup from pruning; do not prune the bucket until the restore is complete");
             }
         }
         tokio::select! {

@@ -1,10 +1,11 @@
-//! Restores: what one will do, who sees it through, and what each node loads.
+//! Restores from a backup. The metadata log records each restore, so any node can take over driving it.
 //!
 //! ```text
-//!   Restore service ─► plan: moment, tables with new ids, every object there? ─► RestoreBegun in the metadata
-//!   driver, on the lowest node alive ─► share, on every node ─► all done ─► Restored: the tables are open
-//!   catch_up, on a node that the tables opened without: loads its share later
-//!   hold, on the driver's node: the bucket is told what is read, so that no prune removes it
+//!   plan       the node that got the request   picks the point in time, checks the objects ─► RestoreBegun
+//!   driver     the lowest live node            starts a task on every node; once enough are done ─► Restored
+//!   task       every node                      loads its own vnodes from the bucket
+//!   catch_up   a node that was down            runs its task after the tables have opened
+//!   hold       the lowest live node            protects the backup from pruning meanwhile
 //! ```
 
 mod calls;

@@ -1,5 +1,5 @@
-//! What a restore will do, found out before anything is made: the moment, the tables with their new ids, and whether every object
-//! that is needed is there.
+//! Plans a restore before anything is created: picks the point in time, assigns new table IDs, and checks that every
+//! object exists.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -59,10 +59,13 @@ pub async fn plan(
     request: v1::RestoreRequest,
     state: Arc<ClusterState>,
 ) -> Result<Plan, PlanError> {
-    let what = request.what.clone().ok_or_else(|| invalid("it is not said what is to be restored"))?;
+    let what = request
+        .what
+        .clone()
+        .ok_or_else(|| invalid("the request does not say what to restore: everything, a keyspace or a table"))?;
     if matches!(what, What::All(_)) && state.keyspaces().next().is_some() {
-        let text =
-            "a whole cluster is restored into one without keyspaces; name a keyspace or a table, or make a new cluster";
+        let text = "a full restore needs a cluster without keyspaces; restore one keyspace or table, or use a new \
+             cluster";
         return Err(v1::Error::new(Code::FailedPrecondition, text, v1::Outcome::NotApplied).into());
     }
     let cluster = if request.cluster.is_empty() { state.cluster() } else { id("cluster", &request.cluster)? };
@@ -165,7 +168,7 @@ impl Wanted {
         });
         let left_out: Vec<String> = left_out.collect();
         if !request.table_as.is_empty() && !matches!(what, What::Table(_)) {
-            return Err(invalid("another name can be given to a single table only"));
+            return Err(invalid("a new name can be given only when a single table is restored"));
         }
         let name = |table: &Table| {
             if request.table_as.is_empty() { table.name.clone() } else { request.table_as.clone() }
@@ -236,7 +239,7 @@ async fn check_objects(repository: &Repository, moment: &Moment, wanted: &Wanted
 async fn check_object(store: Arc<dyn ObjectStore>, key: String, bytes: u64) -> Result<(), v1::Error> {
     let text = match store.head_readable(&key).await.map_err(failed)? {
         Some(meta) if meta.bytes == bytes => return Ok(()),
-        Some(meta) => format!("object {key} has {} bytes and should have {bytes}: it is damaged", meta.bytes),
+        Some(meta) => format!("object {key} is damaged: it has {} bytes; expected {bytes}", meta.bytes),
         None => format!("object {key} is missing, though the backup lists it"),
     };
     Err(v1::Error::new(Code::DataLoss, text, v1::Outcome::NotApplied))
@@ -280,7 +283,7 @@ fn told(
     };
     let is_new = |name: &&String| state.keyspace_named(name).is_none();
     plan.keyspaces = keyspaces.iter().map(|(name, _)| name).filter(is_new).cloned().collect();
-    plan.absent = moment.manifest.absent.iter().map(|absent| format!("n{}: {}", absent.node, absent.reason)).collect();
+    plan.absent = moment.manifest.absent.iter().map(|absent| format!("{}: {}", absent.node, absent.reason)).collect();
     plan.absent.extend(wanted.left_out.iter().cloned());
     for ((source, keyspace, name), restored) in wanted.sources.iter().zip(&wanted.tables) {
         let files = wanted.files(moment).filter(|(_, file)| file.meta.table == *source);
@@ -364,5 +367,5 @@ pub fn invalid(text: &str) -> v1::Error {
 
 /// A uuid of 16 bytes.
 pub fn id(what: &str, bytes: &Bytes) -> Result<Uuid, v1::Error> {
-    Uuid::from_slice(bytes).map_err(|_| invalid(&format!("the id of the {what} has {} bytes, not 16", bytes.len())))
+    Uuid::from_slice(bytes).map_err(|_| invalid(&format!("the {what} ID has {} bytes; expected 16", bytes.len())))
 }

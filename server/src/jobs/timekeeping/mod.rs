@@ -1,8 +1,8 @@
-//! The task that maintains a node's time: it judges steps of the system clock, advances the trusted time, and persists
-//! both that and the end of a catch-up. The rules are in [`trefoil::liveness`] and [`trefoil::received::catch_up`].
+//! Maintains the node's time: judges steps of the system clock, advances the trusted time, and keeps the persisted
+//! clock bound ([`bound`]) ahead. The rules are in [`trefoil::liveness`] and [`trefoil::received::catch_up`].
 //!
-//! Neither file is needed for correctness of the protocol, so one that cannot be read or written is only logged: the
-//! trusted time then restarts from the persisted clock bound, and peers report the catch-up.
+//! The trusted time and the end of a catch-up are persisted too. The protocol's correctness depends on neither file, so
+//! an error on one is only logged: the trusted time then restarts from the clock bound, and peers report the catch-up.
 
 mod bound;
 

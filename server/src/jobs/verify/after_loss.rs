@@ -1,4 +1,4 @@
-//! Vnodes of which something was lost once: all their replicas are compared, until they hold the same.
+//! Compares all replicas of vnodes that once lost data, until they are identical.
 //!
 //! ```text
 //!   a placement was renumbered ─ a pause: what was on its way has come ─► every table: digests of all replicas
@@ -106,9 +106,9 @@ impl Comparer {
             Ok(_) => tracing::info!(
                 keyspace = keyspace.name,
                 vnodes = count,
-                "all replicas of vnodes hold the same again, of which something was lost"
+                "verified that the replicas of vnodes that once lost data are identical again"
             ),
-            Err(error) => tracing::warn!(%error, "vnodes were compared, but the metadata log did not take it yet"),
+            Err(error) => tracing::warn!(%error, "cannot record a replica comparison in the metadata log; retrying"),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! What this node tells others of what it holds of a vnode, in digests (`trefoil::store::digest`).
+//! Computes this node's digests of a vnode (`trefoil::store::digest`), and requests those of other nodes.
 
 use std::time::Duration;
 

@@ -1,14 +1,14 @@
-//! Whether all replicas of a table hold the same: vnode by vnode, a digest each first, partition by partition where they
-//! differ.
+//! Checks whether all replicas of a table hold the same data, vnode by vnode.
 //!
 //! ```text
-//!   vnode ─► a summary from every replica ─ equal ─► done
-//!              └ not equal ─► partitions, page by page, side by side ─► those that differ
-//!                                └ any? wait, look again, a few times: writes under way are no difference
+//!   vnode ─► a digest from every replica ─ equal ─► done
+//!              └ different ─► digests of partitions, page by page ─► the partitions that differ
+//!                                └ any? wait and compare again, a few times
 //! ```
 //!
-//! Replicas of a partition that is written all the time are never read at one moment, so they differ in every look, and
-//! in another way each time. Only what stands as it stood a look before is a difference; of the rest nobody knows.
+//! Replicas are never read at the same instant, so a partition that is written constantly differs in every round, each
+//! time in another way. Only a difference that is unchanged since the previous round counts; the rest is reported as
+//! not compared.
 
 mod after_loss;
 mod digests;

@@ -259,7 +259,7 @@ async fn b035_a_backup_with_a_file_that_cannot_be_uploaded_fails() {
     let failing = tried.begin(1).await;
     let ended = tried.end(failing).await;
     assert_eq!(ended.phase, Phase::Failed);
-    assert!(ended.reason.contains("no node has a part; node 1: "), "{}", ended.reason);
+    assert!(ended.reason.contains("no node has uploaded its snapshot; node 1: "), "{}", ended.reason);
     let manifest = format!("{}/{}", tried.cluster, layout::backup(failing));
     assert_eq!(tried.bucket.head(&manifest).await.unwrap(), None);
     let index = Index::decode(&tried.get(layout::INDEX).await).unwrap();

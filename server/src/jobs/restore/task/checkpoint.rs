@@ -1,4 +1,4 @@
-//! What a node has loaded of a restore, on disk, so that a restart need not begin anew.
+//! The checkpoint of a restore task: the data that is already loaded, so that a restart can resume.
 //!
 //! ```text
 //! <restore>   TRFLRST1 | version u32 | frame (codec/frame.rs, salt 1) of:                         replaced by rename

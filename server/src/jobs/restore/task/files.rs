@@ -1,4 +1,4 @@
-//! The files of a table: what of them is the node's own, whatever vnodes the backup had.
+//! Loads this node's vnodes of one table from the backup's SSTables, whatever vnodes the backup had.
 //!
 //! ```text
 //!   vnodes of which one copy suffices ─► its files, each by itself: blocks as they stand ─► a file each ┐

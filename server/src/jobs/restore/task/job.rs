@@ -1,4 +1,4 @@
-//! What is to be done for a share, several things at once, and why it ended.
+//! Runs the steps of a restore task concurrently, and records why it stopped.
 //!
 //! ```text
 //!   the logs ──────────────────────────────► ┐
@@ -78,11 +78,11 @@ impl Job {
         let restore = self.task.restore;
         let standing = match self.load() {
             Ok(()) => {
-                tracing::info!(%restore, "this node's share of a restore is loaded");
+                tracing::info!(%restore, "this node's restore task is complete");
                 Standing::Done
             }
             Err(failure) => {
-                tracing::error!(%restore, reason = failure.reason, "this node's share of a restore has stopped");
+                tracing::error!(%restore, reason = failure.reason, "this node's restore task stopped");
                 Standing::Stopped(failure)
             }
         };
@@ -155,7 +155,7 @@ impl Job {
             None => Ok(()),
             Some((source, _)) => {
                 let (backup, at) = (self.order.backup, self.order.through);
-                let reason = format!("backup {backup} knows no table {source} at {at}");
+                let reason = format!("backup {backup} has no table with ID {source} at {at}");
                 Err(Failure { reason, retry: false })
             }
         }

@@ -1,4 +1,4 @@
-//! The logs: records that are in no file of the backup, up to the time.
+//! Replays the archived commit logs: the records up to the point in time that are in no SSTable of the backup.
 //!
 //! Pieces are read node by node, in the order of the log, some ahead. What a record says goes into a memtable of its table; when
 //! those have grown they become files, and what was read up to there is noted. A record is left out that is in the

@@ -1,18 +1,17 @@
-//! A node's share of a restore: the data of the vnodes that it owns, from the bucket into its own store.
+//! One node's restore task: loads the vnodes that the node owns from the bucket into its store.
 //!
 //! ```text
-//!   begin ─► what is its own ┬─► files: one copy suffices: its blocks as they stand; else all, merged ┐
-//!                            └─► logs: records ─► memtables ────────────────────────────────────────┴─► new files ─► live ─► noted
-//!   look  ◄─ how far it is                                                                                   all of it: done
+//!   files   one copy suffices: its blocks are copied; otherwise all copies are merged ┐
+//!   logs    records ─► memtables ─────────────────────────────────────────────────────┴─► new SSTables ─► checkpoint
 //! ```
 //!
-//! Whoever drives the restore orders the same of every node, and asks how far each is. A node that was restarted, or whose share has
-//! stopped because of a failure, goes on when it is ordered again, where its notes end. No file is taken over under its name:
-//! tables have new ids here, and other owners and vnodes.
+//! The driver sends every node the same [`Order`] and polls its progress. After a restart or a failure, a task resumes
+//! from its checkpoint when it is ordered again. SSTables are always written anew, because table IDs, owners and vnodes
+//! differ from the backup's.
 //!
-//! **Invariants:** what is noted is live · loading twice changes nothing · all nodes read the same, and each the same
-//! again when it goes on · what is restored is what all copies and logs of the backup amount to at its time, tombstones
-//! included; nothing is purged meanwhile · a damaged object stops the share and is named, nothing of it is loaded.
+//! **Invariants:** data is live before the checkpoint lists it. Loading twice changes nothing. All nodes read the same
+//! objects, also after a restart. The result is the merge of all copies and logs at the point in time, tombstones
+//! included, and nothing is purged meanwhile. A damaged object stops the task, is named in the error, and is not loaded.
 
 mod checkpoint;
 mod files;
@@ -139,7 +138,9 @@ impl RestoreTasks {
                 return Ok(share.tell());
             }
             if goes_on {
-                return Err(format!("restore {restore} was ordered otherwise before; end it first"));
+                return Err(format!(
+                    "restore {restore} was already started with different parameters; cancel it first"
+                ));
             }
         }
         let file = CheckpointFile::new(self.context.vfs.clone(), self.context.directory.clone(), restore);
@@ -228,7 +229,7 @@ impl Task {
         self.stop.store(true, Ordering::Relaxed);
         let thread = self.thread.lock().take();
         if thread.is_some_and(|thread| thread.join().is_err()) {
-            tracing::error!(restore = %self.restore, "a thread of a restore has panicked");
+            tracing::error!(restore = %self.restore, "a restore thread panicked");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! What is to be restored, and what of it is this node's own.
+//! The parameters of a restore, and the vnodes of it that this node owns.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
@@ -35,7 +35,7 @@ pub struct Order {
 impl Order {
     /// What a message says, or what is wrong with it.
     pub fn read(message: v1::RestoreOrder) -> Result<Order, String> {
-        let place = message.place.ok_or("the order does not say where the backup is")?;
+        let place = message.place.ok_or("the restore task does not name a bucket")?;
         let table = |table: &v1::RestoreTable| -> Result<(TableId, TableId), String> {
             Ok((TableId(uuid(&table.source)?), TableId(uuid(&table.table)?)))
         };
@@ -68,7 +68,7 @@ impl Order {
 }
 
 pub(super) fn uuid(bytes: &Bytes) -> Result<Uuid, String> {
-    Uuid::from_slice(bytes).map_err(|_| format!("{} bytes are no id", bytes.len()))
+    Uuid::from_slice(bytes).map_err(|_| format!("an ID must have 16 bytes, not {}", bytes.len()))
 }
 
 /// How far the log of each node of the backup is read: the last piece, or 0. It was fixed when the restore was planned,
@@ -79,7 +79,7 @@ pub(super) fn planned_logs(restore: Uuid, state: &ClusterState) -> Result<Option
     let plan = plan.or_else(|| state.catch_up(restore).map(|catch_up| &catch_up.plan));
     let plan = plan.ok_or_else(|| format!("restore {restore} is not known to this node yet"))?;
     let record = v1::RestoreRecord::decode(plan.clone());
-    let record = record.map_err(|error| format!("the plan of restore {restore} does not read: {error}"))?;
+    let record = record.map_err(|error| format!("cannot decode the plan of restore {restore}: {error}"))?;
     let logs: BTreeMap<NodeId, u64> = record.logs.iter().map(|log| (NodeId(log.node), log.last_piece)).collect();
     Ok(Some(logs).filter(|logs| !logs.is_empty()))
 }
