@@ -181,21 +181,16 @@ impl Node {
         let peer_listener = listen("node.peer_address", &settings.peer_address)?;
         let client_port = claim("node.client_address", &settings.client_address)?;
         let replicating = ThreadRuntime::start_behind("replication", Behind::Short).map_err(StartError::Thread)?;
-        let peer_port =
-            Arc::new(PeerPort::new(BootstrapHandler::new(settings.birth.clone()), replicating.handle().clone()));
+        let handler = BootstrapHandler::new(settings.birth.clone());
+        let port = Arc::new(PeerPort::new(handler.clone(), replicating.handle().clone()));
         let runtimes = start_runtimes(settings.lanes)?;
         let (stop_peers, clients) = (watch::channel(false).0, ClientPort::default());
-        let mut tasks = vec![serve_peers(peer_listener, &runtimes, &peer_port, &stop_peers)];
-        let rpc = Arc::new(AddressBook::new(peer_port.bootstrap.clone()));
+        let mut tasks = vec![serve_peers(peer_listener, &runtimes, &port, &stop_peers)];
+        let rpc = Arc::new(AddressBook::new(handler.clone()));
         let heard = Arc::new(HeardClocks::open(vfs.clone(), &settings.data_directory)?);
-        let _ = peer_port.heard.set(heard.clone()); // Set once, and early: voters need a handshake before they vote.
-        let log = bootstrap::enter_unchecked(
-            &peer_port.bootstrap,
-            vfs.clone(),
-            &settings.data_directory,
-            rpc.clone(),
-            Timing::default(),
-        );
+        let _ = port.heard.set(heard.clone()); // Set once, and early: voters need a handshake before they vote.
+        let log =
+            bootstrap::enter_unchecked(&handler, vfs.clone(), &settings.data_directory, rpc.clone(), Timing::default());
         let log = log.await?;
         let ceiling = Arc::new(CeilingFile::new(vfs.clone(), &settings.data_directory));
         handshake::learn_metadata(&*rpc, &*log, &heard, ceiling.read()?, settings.replication.without_others).await?;
@@ -238,8 +233,8 @@ impl Node {
         let directory = settings.data_directory.join("hints");
         shared.hints.start(Ground { vfs, directory, owner: identity, postman }).map_err(StartError::Thread)?;
         let admin = Arc::new(Admin::with(cluster.clone(), restore_tasks.clone(), backups.clone()));
-        let _ = peer_port.lanes.set(lanes.clone()); // Both are set once, here.
-        let _ = peer_port.admin.set(admin.clone());
+        let _ = port.lanes.set(lanes.clone()); // Both are set once, here.
+        let _ = port.admin.set(admin.clone());
         let mut node = Node { shared, restore_tasks, log, lanes, runtimes, replicating, clients, stop_peers, tasks };
         node.keep_up(ceiling, timekeeper, cluster);
         node.tasks.push(tokio::spawn(jobs::restore::run(admin.restores.clone())));

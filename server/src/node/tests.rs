@@ -24,9 +24,10 @@ use trefoil_proto::v1::pipe_operation::Op;
 use bytes::Bytes;
 use tonic::Status;
 use trefoil_proto::v1;
+use trefoil_proto::v1::CallKind as K;
 
 use super::*;
-use crate::peers::PeerService;
+use crate::peers::{PeerEvents, PeerService};
 
 mod backup;
 
@@ -180,7 +181,7 @@ async fn a_node_that_starts_hears_no_other_cluster() {
     let (desk, vfs, data) = (BootstrapHandler::new(config), MemoryVfs::new(), std::path::Path::new("data"));
     vfs.create_dir(data).unwrap();
     let rpc = Arc::new(AddressBook::new(desk.clone()));
-    let log = birth::enter(&desk, Arc::new(vfs), data, rpc, Timing::default()).await.unwrap();
+    let log = bootstrap::enter(&desk, Arc::new(vfs), data, rpc, Timing::default()).await.unwrap();
     let events = Arc::new(peer_port::LanePort { lane: 0, port: Arc::new(PeerPort::new(desk, Handle::current())) });
     assert!(events.hello().is_err(), "it does not serve yet");
     let (_stop, stopped) = watch::channel(false);

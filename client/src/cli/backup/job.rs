@@ -98,7 +98,7 @@ async fn complete(
                     return Err(Error::Backup { backup, reason });
                 }
                 _ if printed != waiting => {
-                    output::note(&format!("backup {backup} is {}, waiting: {}", phase(&job), reason(&job)));
+                    output::note(&format!("backup {backup} is {}: {}", phase(&job), reason(&job)));
                     printed = waiting;
                 }
                 _ => {}

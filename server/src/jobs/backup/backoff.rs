@@ -6,7 +6,7 @@ use std::time::Duration;
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// The longest pause after something failed: so soon after the bucket can be reached again everything goes on.
-const PAUSE_MAX: Duration = Duration::from_secs(30);
+pub(super) const PAUSE_MAX: Duration = Duration::from_secs(30);
 
 /// Pauses that grow as long as something fails.
 #[derive(Debug, Default)]

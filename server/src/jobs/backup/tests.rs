@@ -25,8 +25,9 @@ use trefoil::vfs::Vfs;
 use trefoil::vfs::memory::MemoryVfs;
 use trefoil_s3::{Call, Fault, Faulty, Memory};
 
+use super::backoff::PAUSE_MAX;
 use super::*;
-use crate::archive::{BackupSettings, Bucket, End, States, files};
+use crate::archive::{BackupSettings, Bucket, States, files};
 use crate::clock;
 use crate::foreground::Foreground;
 
