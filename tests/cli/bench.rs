@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{Cli, Fate, always, json};
+use super::{Cli, Reply, always, json};
 
 /// What `bench write` prints. Without a bound on the run it would take hours.
 async fn bench(cli: &Cli, options: &[&str]) -> String {
@@ -22,7 +22,7 @@ async fn a_rate_far_above_capacity_ends_and_accounts_for_every_operation() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_run_ends_without_the_answers_of_a_hung_cluster() {
-    let cli = Cli::start(|nth| if nth < 4 { Fate::Done } else { Fate::Ignored }).await;
+    let cli = Cli::start(|nth| if nth < 4 { Reply::Apply } else { Reply::Silence }).await;
     let text = bench(&cli, &["--rate", "8", "--duration", "1s"]).await;
     assert!(text.starts_with("4 operations") && text.contains("0 errors"), "{text}");
     assert!(text.contains("0 shed, 4 unfinished"), "{text}");

@@ -55,7 +55,7 @@ async fn a_wait_ends_and_leaves_json_output_parseable() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn one_listening_endpoint_is_enough() {
     let (cli, (_socket, closed)) = (Cli::start(always).await, closed_port());
-    let output = trefoil(&format!("{closed},{}", cli.memory.address()), "status").output().await.unwrap();
+    let output = trefoil(&format!("{closed},{}", cli.cluster.address()), "status").output().await.unwrap();
     assert!(output.status.success(), "{}", texts(&output).1);
 }
 
@@ -69,7 +69,7 @@ async fn other_commands_wait_for_a_starting_node_and_status_does_on_request() {
         let expected = format!("no node is listening at {endpoint} yet; waiting up to {wait_s} s");
         assert_eq!(notes.next_line().await.unwrap(), Some(expected), "{line}");
 
-        let (listener, node) = (socket.listen(16).unwrap(), cli.memory.address().to_owned());
+        let (listener, node) = (socket.listen(16).unwrap(), cli.cluster.address());
         tokio::spawn(async move {
             while let Ok((mut client, _)) = listener.accept().await {
                 let mut server = TcpStream::connect(&node).await.unwrap();

@@ -51,7 +51,7 @@ async fn a_reject_file_that_is_the_input_is_refused_under_any_name() {
     }
     let mut piped = tokio::process::Command::new(env!("CARGO_BIN_EXE_trefoil"));
     piped.args(["import", "demo.flights", "-", "--format", "csv", "--max-errors", "1", "--reject", name(&input)]);
-    piped.env("TREFOIL_ENDPOINT", format!("http://{}", cli.memory.address())).stdin(File::open(&input).unwrap());
+    piped.env("TREFOIL_ENDPOINT", format!("http://{}", cli.cluster.address())).stdin(File::open(&input).unwrap());
     assert_eq!((piped.output().await.unwrap().status.code(), read(&input)), (Some(2), content));
 }
 

@@ -5,22 +5,24 @@
 mod bench;
 mod completions;
 mod connect;
+#[path = "../fake_cluster/mod.rs"]
+mod fake_cluster;
 mod files;
-mod memory;
 mod stopped;
 
 use std::path::{Path, PathBuf};
 use std::process::Output;
+use std::sync::Arc;
 
 use serde_json::Value as Json;
 use tempfile::TempDir;
 
 use trefoil::model::Value;
 use trefoil_proto::convert::value;
-use trefoil_proto::v1::CellWrite;
 use trefoil_proto::v1::cell_write::{Element, Op as CellOp};
+use trefoil_proto::v1::{self, CellWrite};
 
-use memory::{Fate, Fates, Memory};
+use fake_cluster::{Cluster, Reply};
 
 const SCHEMA: &str = "\
 CREATE KEYSPACE demo;
@@ -38,14 +40,20 @@ CREATE TABLE demo.flights (
 ";
 
 struct Cli {
-    memory: Memory,
+    cluster: Arc<Cluster>,
     directory: TempDir,
 }
 
 impl Cli {
+    /// A fake cluster of one node and no schema. `reply` decides its reply to the n-th operation.
+    async fn empty(reply: fn(u64) -> Reply) -> Cli {
+        let cluster = Cluster::start(&["a"], move |_, _, nth| reply(nth)).await;
+        Cli { cluster, directory: tempfile::tempdir().unwrap() }
+    }
+
     /// A cluster with the table `demo.flights`.
-    async fn start(fates: Fates) -> Cli {
-        let cli = Cli { memory: Memory::start(fates).await, directory: tempfile::tempdir().unwrap() };
+    async fn start(reply: fn(u64) -> Reply) -> Cli {
+        let cli = Cli::empty(reply).await;
         let schema = cli.file("schema.cql", SCHEMA);
         let out = cli.ok(&["schema", "apply", schema.to_str().unwrap()]).await;
         assert_eq!(out, "CREATE KEYSPACE demo: done\nCREATE TABLE demo.flights: done\n");
@@ -64,7 +72,7 @@ impl Cli {
 
     async fn run(&self, arguments: &[&str]) -> Output {
         let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_trefoil"));
-        command.args(arguments).env("TREFOIL_ENDPOINT", format!("http://{}", self.memory.address()));
+        command.args(arguments).env("TREFOIL_ENDPOINT", format!("http://{}", self.cluster.address()));
         command.kill_on_drop(true).output().await.unwrap()
     }
 
@@ -103,8 +111,8 @@ fn sorted_lines(text: &str) -> Vec<&str> {
     lines
 }
 
-fn always(_: u64) -> Fate {
-    Fate::Done
+fn always(_: u64) -> Reply {
+    Reply::Apply
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
@@ -188,9 +196,9 @@ async fn what_is_exported_can_be_imported_and_is_the_same() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn an_import_outlives_failures_and_of_two_lines_the_later_wins() {
     let cli = Cli::start(|nth| match nth {
-        nth if nth % 41 == 17 => Fate::Lost,
-        nth if nth % 5 == 3 => Fate::Unavailable,
-        _ => Fate::Done,
+        nth if nth % 41 == 17 => Reply::ApplyAndHangUp,
+        nth if nth % 5 == 3 => Reply::error(v1::Error::unavailable(v1::UnavailableDetail::default())),
+        _ => Reply::Apply,
     })
     .await;
     let mut content = "origin,year,day,flight,delay\n".to_owned();
@@ -249,7 +257,7 @@ async fn a_bad_line_stops_an_import_which_then_goes_on() {
 async fn the_schema_is_shown_as_statements_that_make_it() {
     let cli = Cli::start(always).await;
     let shown = cli.ok(&["schema", "show"]).await;
-    let other = Cli { memory: Memory::start(always).await, directory: tempfile::tempdir().unwrap() };
+    let other = Cli::empty(always).await;
     let file = other.file("shown.cql", &shown);
     other.ok(&["schema", "apply", file.to_str().unwrap()]).await;
     assert_eq!(other.ok(&["schema", "show", "demo.flights"]).await, shown);
@@ -413,7 +421,7 @@ async fn elements_are_named_and_written_one_by_one() {
     for (words, column, op) in cases {
         let arguments = [&["element", words[0], "demo.users", key], &words[1..]].concat();
         assert_eq!(cli.ok(&arguments).await, "");
-        let done = cli.memory.take_elements();
+        let done = std::mem::take(&mut cli.cluster.store.lock().elements);
         assert_eq!(done, [CellWrite { column: (*column).to_owned(), op: Some(op.clone()) }], "{words:?}");
     }
     for (words, reason) in [

@@ -2,34 +2,55 @@
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 
-mod fake;
+#[path = "../../../tests/fake_cluster/mod.rs"]
+mod fake_cluster;
 mod overload;
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::TryStreamExt;
 use futures_util::stream::{self, StreamExt};
 use tonic::Code;
-use trefoil_proto::convert::value;
+use trefoil_proto::convert::{schema, value};
 use trefoil_proto::v1::change::Op as ChangeOp;
 use trefoil_proto::v1::pipe_answer::Result as Answer;
 use trefoil_proto::v1::pipe_operation::Op;
 use trefoil_proto::v1::{self, ReadPage, SchemaMismatchDetail, TimeoutDetail, WriteResult};
 
-use self::fake::{Cluster, Reply};
+use self::fake_cluster::{Cluster, Reply};
 use crate::{Client, Error, FromRow, Outcome, Repetition, Result, Row, ToRow, Value, Write};
+
+const SCHEMA: &str = "CREATE KEYSPACE ks;
+    CREATE TABLE ks.t (p text, c int, s text STATIC, v int, PRIMARY KEY (p, c)) WITH CLUSTERING ORDER BY (c DESC);";
+
+/// Three nodes in the zones a, b and c, with the table `ks.t`.
+async fn start(handler: impl Fn(u32, &Op, u64) -> Reply + Send + Sync + 'static) -> Arc<Cluster> {
+    let cluster = Cluster::start(&["a", "b", "c"], handler).await;
+    for statement in trefoil::cql::parse(SCHEMA).unwrap() {
+        cluster.apply(schema::ddl(&statement)).unwrap();
+    }
+    cluster
+}
+
+/// Waits until the client is connected to all nodes.
+async fn all_up(client: &Client) {
+    until(client, || client.shared.nodes_up() == 3).await;
+}
+
+/// Waits for a condition on the client's topology or connections.
+async fn until(client: &Client, holds: impl Fn() -> bool) {
+    let mut changes = client.shared.changes();
+    tokio::time::timeout(Duration::from_secs(60), changes.wait_for(|()| holds())).await.unwrap().unwrap();
+}
 
 fn written() -> Reply {
     Reply::Answer(Answer::Write(WriteResult { stamp: 1, ..WriteResult::default() }))
 }
 
-fn refused(error: v1::Error) -> Reply {
-    Reply::Answer(Answer::Error(Box::new(error)))
-}
-
 async fn connect(cluster: &Cluster) -> Client {
-    Client::builder([cluster.address(1)]).zone("b").attempt_timeout(Duration::from_secs(5)).connect().await.unwrap()
+    Client::builder([cluster.address()]).zone("b").attempt_timeout(Duration::from_secs(5)).connect().await.unwrap()
 }
 
 fn insert(client: &Client, c: i32) -> Write {
@@ -45,9 +66,9 @@ fn mutation_of(op: &Op) -> &v1::Mutation {
 
 #[tokio::test]
 async fn a_write_goes_to_the_replica_of_the_own_zone_with_all_it_needs() {
-    let cluster = Cluster::start(|_, _, _| written()).await;
+    let cluster = start(|_, _, _| written()).await;
     let client = connect(&cluster).await;
-    cluster.all_up(&client).await;
+    all_up(&client).await;
     insert(&client, 5).ttl_s(60).send().await.unwrap();
     insert(&client, 6).send().await.unwrap();
     let seen = cluster.seen();
@@ -70,7 +91,7 @@ async fn a_write_goes_to_the_replica_of_the_own_zone_with_all_it_needs() {
 
 #[tokio::test]
 async fn deletes_are_as_wide_as_their_key() {
-    let cluster = Cluster::start(|_, _, _| written()).await;
+    let cluster = start(|_, _, _| written()).await;
     let client = connect(&cluster).await;
     let delete = || client.delete("ks.t").key("p", "a");
     delete().send().await.unwrap();
@@ -91,7 +112,7 @@ async fn deletes_are_as_wide_as_their_key() {
 
 #[tokio::test]
 async fn what_the_client_can_see_by_itself_is_refused_before_it_is_sent() {
-    let cluster = Cluster::start(|_, _, _| written()).await;
+    let cluster = start(|_, _, _| written()).await;
     let client = connect(&cluster).await;
     let select = || client.select("ks.t");
     let cases = [
@@ -128,13 +149,13 @@ async fn what_the_client_can_see_by_itself_is_refused_before_it_is_sent() {
 
 #[tokio::test]
 async fn overload_is_waited_out_elsewhere() {
-    let cluster = Cluster::start(|_, _, nth| match nth {
-        0 | 1 => refused(v1::Error::overloaded("requests", Duration::from_millis(1))),
+    let cluster = start(|_, _, nth| match nth {
+        0 | 1 => Reply::error(v1::Error::overloaded("requests", Duration::from_millis(1))),
         _ => written(),
     })
     .await;
     let client = connect(&cluster).await;
-    cluster.all_up(&client).await;
+    all_up(&client).await;
     insert(&client, 1).send().await.unwrap();
     let mut nodes: Vec<u32> = cluster.seen().iter().map(|(node, _)| *node).collect();
     nodes.sort_unstable();
@@ -152,8 +173,8 @@ async fn overload_is_waited_out_elsewhere() {
 /// has not forbidden it; the caller is told that the outcome is unknown.
 #[tokio::test]
 async fn b011_a_write_that_must_not_be_repeated_is_not() {
-    let cluster = Cluster::start(|_, _, nth| match nth {
-        0 => refused(v1::Error::timeout(TimeoutDetail::default(), Outcome::Unknown)),
+    let cluster = start(|_, _, nth| match nth {
+        0 => Reply::error(v1::Error::timeout(TimeoutDetail::default(), Outcome::Unknown)),
         _ => written(),
     })
     .await;
@@ -167,9 +188,9 @@ async fn b011_a_write_that_must_not_be_repeated_is_not() {
 /// One attempt whose outcome is unknown makes the whole unknown, whatever the last one says.
 #[tokio::test]
 async fn an_unknown_outcome_is_not_forgotten() {
-    let cluster = Cluster::start(|_, _, nth| match nth {
-        0 => refused(v1::Error::timeout(TimeoutDetail::default(), Outcome::Unknown)),
-        _ => refused(v1::Error::invalid(v1::InvalidDetail::new("too late by now"))),
+    let cluster = start(|_, _, nth| match nth {
+        0 => Reply::error(v1::Error::timeout(TimeoutDetail::default(), Outcome::Unknown)),
+        _ => Reply::error(v1::Error::invalid(v1::InvalidDetail::new("too late by now"))),
     })
     .await;
     let client = connect(&cluster).await;
@@ -179,9 +200,9 @@ async fn an_unknown_outcome_is_not_forgotten() {
 
 #[tokio::test]
 async fn what_was_in_flight_to_a_lost_node_is_sent_to_another() {
-    let cluster = Cluster::start(|node, _, _| if node == 2 { Reply::HangUp } else { written() }).await;
+    let cluster = start(|node, _, _| if node == 2 { Reply::HangUp } else { written() }).await;
     let client = connect(&cluster).await;
-    cluster.all_up(&client).await;
+    all_up(&client).await;
     let writes = (0..100).map(|c| insert(&client, c).send());
     let results: Result<Vec<_>> = stream::iter(writes).buffer_unordered(50).try_collect().await;
     results.unwrap();
@@ -197,32 +218,32 @@ async fn without_any_node_the_request_fails_in_time_and_says_that_nothing_was_se
 
 #[tokio::test]
 async fn changes_of_the_topology_are_followed() {
-    let cluster = Cluster::start(|_, _, _| written()).await;
+    let cluster = start(|_, _, _| written()).await;
     let client = connect(&cluster).await;
-    cluster.all_up(&client).await;
+    all_up(&client).await;
     insert(&client, 1).send().await.unwrap();
-    cluster.change(|topology| {
+    cluster.topology.send_modify(|topology| {
         topology.epoch.as_mut().unwrap().index += 1;
         topology.nodes[1].zone = "c".to_owned();
         topology.nodes[2].zone = "b".to_owned();
         let owners = std::mem::take(&mut topology.zones[1].owners);
         topology.zones[1].owners = std::mem::replace(&mut topology.zones[2].owners, owners);
     });
-    cluster.until(|| client.shared.epoch() == Some((0, 2)), &client).await;
+    until(&client, || client.shared.epoch() == Some((0, 2))).await;
     insert(&client, 1).send().await.unwrap();
     assert_eq!(cluster.seen().iter().map(|(node, _)| *node).collect::<Vec<_>>(), [2, 3]);
 }
 
 #[tokio::test]
 async fn a_table_that_has_changed_is_fetched_again_once() {
-    let cluster = Cluster::start(|_, op, _| match mutation_of(op).table.as_ref().unwrap().version {
-        1 => refused(v1::Error::schema_mismatch(SchemaMismatchDetail::default())),
+    let cluster = start(|_, op, _| match mutation_of(op).table.as_ref().unwrap().version {
+        1 => Reply::error(v1::Error::schema_mismatch(SchemaMismatchDetail::default())),
         _ => written(),
     })
     .await;
     let client = connect(&cluster).await;
     client.table("ks.t").await.unwrap();
-    cluster.table_version.store(2, Ordering::Relaxed);
+    cluster.store.lock().tables[0].version = 2;
     insert(&client, 1).send().await.unwrap();
     insert(&client, 1).request_id(7).send().await.unwrap();
     let id = |(_, op): &(u32, Op)| match op {
@@ -233,7 +254,7 @@ async fn a_table_that_has_changed_is_fetched_again_once() {
     // The elements of a list lie where timestamp and id say: under another id they would be there twice.
     assert_eq!((ids.len(), &ids[0]), (3, &ids[1]));
     assert_eq!(ids[2], 7u128.to_be_bytes().as_slice());
-    cluster.table_version.store(1, Ordering::Relaxed);
+    cluster.store.lock().tables[0].version = 1;
     client.refresh_table("ks.t").await.unwrap();
     let error = insert(&client, 1).send().await.unwrap_err();
     assert_eq!(error.code(), Code::FailedPrecondition, "not for ever");
@@ -265,7 +286,7 @@ fn read_of(op: &Op) -> &v1::ReadRequest {
 /// B065: the position of the next page was taken from somewhere else than the page, and results ended after the first.
 #[tokio::test]
 async fn b065_the_next_page_begins_where_the_page_says() {
-    let cluster = Cluster::start(|_, op, _| page(read_of(op), 25)).await;
+    let cluster = start(|_, op, _| page(read_of(op), 25)).await;
     let client = connect(&cluster).await;
     let rows: Vec<Row> = client.select("ks.t").key("p", "a").page_rows(10).all().await.unwrap();
     let numbers: Vec<i32> = rows.iter().map(|row| row.get("c").unwrap()).collect();
@@ -277,20 +298,20 @@ async fn b065_the_next_page_begins_where_the_page_says() {
 /// and long scans died. Here every node fails again and again.
 #[tokio::test]
 async fn b074_a_long_scan_outlives_nodes_that_fail_now_and_then() {
-    let cluster = Cluster::start(|_, op, nth| match nth % 3 {
-        0 | 1 => refused(v1::Error::unavailable(v1::UnavailableDetail::default())),
+    let cluster = start(|_, op, nth| match nth % 3 {
+        0 | 1 => Reply::error(v1::Error::unavailable(v1::UnavailableDetail::default())),
         _ => page(read_of(op), 100),
     })
     .await;
     let client = connect(&cluster).await;
-    cluster.all_up(&client).await;
+    all_up(&client).await;
     let rows = client.select("ks.t").page_rows(2).all().await.unwrap();
     assert_eq!(rows.len(), 100);
 }
 
 #[tokio::test]
 async fn an_empty_page_is_not_the_end() {
-    let cluster = Cluster::start(|_, op, _| match read_of(op).paging_state.is_empty() {
+    let cluster = start(|_, op, _| match read_of(op).paging_state.is_empty() {
         true => Reply::Answer(Answer::Page(Box::new(ReadPage { paging_state: vec![0].into(), ..Default::default() }))),
         false => page(read_of(op), 1),
     })
@@ -326,7 +347,7 @@ impl ToRow for Flight {
 
 #[tokio::test]
 async fn rows_are_read_and_written_as_types() {
-    let cluster = Cluster::start(|_, op, _| if let Op::Read(read) = op { page(read, 3) } else { written() }).await;
+    let cluster = start(|_, op, _| if let Op::Read(read) = op { page(read, 3) } else { written() }).await;
     let client = connect(&cluster).await;
     let flights: Vec<Flight> = client.select("ks.t").page_rows(2).stream_as::<Flight>().try_collect().await.unwrap();
     assert_eq!(flights[2], Flight { p: "a".to_owned(), c: 2, v: Some(4) });
@@ -360,7 +381,7 @@ fn items(results: impl IntoIterator<Item = Option<v1::Error>>) -> Reply {
 
 #[tokio::test]
 async fn a_batch_answers_for_each_write_and_sends_again_only_what_failed() {
-    let cluster = Cluster::start(move |_, op, nth| match nth {
+    let cluster = start(move |_, op, nth| match nth {
         0 => {
             let busy = || Some(v1::Error::overloaded("bytes", Duration::from_millis(1)));
             let wrong = v1::Error::invalid(v1::InvalidDetail::new("wrong"));
@@ -387,12 +408,12 @@ async fn a_batch_answers_for_each_write_and_sends_again_only_what_failed() {
 /// Each write of a batch took an attempt from the budget, and where that ran out the rest of a partition was not sent again.
 #[tokio::test]
 async fn a_batch_is_sent_again_as_a_whole_however_large_it_is() {
-    let cluster = Cluster::start(|_, op, nth| {
+    let cluster = start(|_, op, nth| {
         let busy = || (nth == 0).then(|| v1::Error::overloaded("bytes", Duration::from_millis(1)));
         items(batch_of(op).mutations.iter().map(|_| busy()))
     })
     .await;
-    let client = Client::builder([cluster.address(1)]).in_flight_max(1).connect().await.unwrap();
+    let client = Client::builder([cluster.address()]).in_flight_max(1).connect().await.unwrap();
     let batch = (0..20).fold(client.batch(), |batch, c| batch.with(insert(&client, c)));
     assert!(batch.send().await.unwrap().iter().all(Result::is_ok));
 }
@@ -400,9 +421,9 @@ async fn a_batch_is_sent_again_as_a_whole_however_large_it_is() {
 /// The node ended the stream over it, and whatever else was under way there had an unknown outcome.
 #[tokio::test]
 async fn a_request_that_no_message_can_hold_is_refused_and_disturbs_nobody() {
-    let cluster = Cluster::start(|_, _, _| written()).await;
+    let cluster = start(|_, _, _| written()).await;
     let client = connect(&cluster).await;
-    cluster.all_up(&client).await;
+    all_up(&client).await;
     let pipes = cluster.pipes.load(Ordering::Relaxed);
     let large = || insert(&client, 1).value("s", "x".repeat(11 << 20));
     let refused = client.batch().with(large()).with(large()).send().await.unwrap_err();
@@ -414,7 +435,7 @@ async fn a_request_that_no_message_can_hold_is_refused_and_disturbs_nobody() {
 
 #[tokio::test]
 async fn a_batch_does_not_forget_an_unknown_outcome() {
-    let cluster = Cluster::start(|_, _, nth| match nth {
+    let cluster = start(|_, _, nth| match nth {
         0 => items([Some(v1::Error::timeout(TimeoutDetail::default(), Outcome::Unknown)), None]),
         _ => items([Some(v1::Error::invalid(v1::InvalidDetail::new("too late by now")))]),
     })
@@ -428,7 +449,7 @@ async fn a_batch_does_not_forget_an_unknown_outcome() {
 
 #[tokio::test]
 async fn a_batch_fetches_a_changed_table_again() {
-    let cluster = Cluster::start(|_, op, _| {
+    let cluster = start(|_, op, _| {
         let mismatch = |mutation: &v1::Mutation| {
             let old = mutation.table.as_ref().unwrap().version == 1;
             old.then(|| v1::Error::schema_mismatch(SchemaMismatchDetail::default()))
@@ -438,7 +459,7 @@ async fn a_batch_fetches_a_changed_table_again() {
     .await;
     let client = connect(&cluster).await;
     client.table("ks.t").await.unwrap();
-    cluster.table_version.store(2, Ordering::Relaxed);
+    cluster.store.lock().tables[0].version = 2;
     let results = client.batch().with(insert(&client, 1)).send().await.unwrap();
     assert!(results[0].is_ok());
 }
@@ -447,12 +468,12 @@ async fn a_batch_fetches_a_changed_table_again() {
 /// takes at a time, must answer all of them without a new connection.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn twenty_thousand_calls_in_flight_do_not_break_a_channel() {
-    let cluster = Cluster::start(|_, _, _| written()).await;
+    let cluster = start(|_, _, _| written()).await;
     // However slow the machine is: an attempt that is given up would be sent again, and be counted.
     let patient = Duration::from_secs(300);
-    let builder = Client::builder([cluster.address(1)]).zone("b").timeout(patient).attempt_timeout(patient);
+    let builder = Client::builder([cluster.address()]).zone("b").timeout(patient).attempt_timeout(patient);
     let client = builder.connect().await.unwrap();
-    cluster.all_up(&client).await;
+    all_up(&client).await;
     let opened = cluster.pipes.load(Ordering::Relaxed);
     let calls = (0..20_000).map(|c| insert(&client, c).send());
     let results: Result<Vec<_>> = stream::iter(calls).buffer_unordered(20_000).try_collect().await;

@@ -6,7 +6,6 @@ use std::pin::pin;
 
 use futures_util::future::{join_all, poll_immediate};
 
-use super::fake::DROPPED;
 use super::*;
 use crate::ClientBuilder;
 use crate::schema_fetch::FETCHES_MAX;
@@ -15,13 +14,13 @@ use crate::schema_fetch::FETCHES_MAX;
 const PATIENT: Duration = Duration::from_secs(300);
 
 fn patient(cluster: &Cluster) -> ClientBuilder {
-    Client::builder([cluster.address(1)]).zone("b").timeout(PATIENT).attempt_timeout(PATIENT)
+    Client::builder([cluster.address()]).zone("b").timeout(PATIENT).attempt_timeout(PATIENT)
 }
 
 /// A client that is connected to all nodes and has the table's schema.
-async fn warm(cluster: &Cluster, builder: ClientBuilder) -> Client {
+async fn warm(builder: ClientBuilder) -> Client {
     let client = builder.connect().await.unwrap();
-    cluster.all_up(&client).await;
+    all_up(&client).await;
     client.table("ks.t").await.unwrap();
     client
 }
@@ -33,9 +32,9 @@ fn mismatch() -> v1::Error {
 /// A request is polled to start, when it has its turn, and when it has its answer.
 #[tokio::test]
 async fn polls_per_request_do_not_depend_on_how_many_one_task_drives() {
-    let cluster = Cluster::start(|_, _, _| written()).await;
+    let cluster = start(|_, _, _| written()).await;
     for (depth, in_flight_max) in [(100, 1_024), (8_000, 1_024), (8_000, 8_000)] {
-        let client = warm(&cluster, patient(&cluster).in_flight_max(in_flight_max)).await;
+        let client = warm(patient(&cluster).in_flight_max(in_flight_max)).await;
         let polls = Cell::new(0);
         let counted = async |c| {
             let mut write = pin!(insert(&client, c).send());
@@ -53,18 +52,18 @@ async fn polls_per_request_do_not_depend_on_how_many_one_task_drives() {
 
 #[tokio::test]
 async fn concurrent_requests_share_schema_fetches() {
-    let cluster = Cluster::start(|_, _, _| written()).await;
+    let cluster = start(|_, _, _| written()).await;
     let client = patient(&cluster).connect().await.unwrap();
     assert!(join_all((0..500).map(|c| insert(&client, c).send())).await.iter().all(Result::is_ok));
-    assert_eq!(cluster.describes(), FETCHES_MAX as u64 + 1);
+    assert_eq!(cluster.describes.load(Ordering::Relaxed), FETCHES_MAX as u64 + 1);
     let missing = join_all((0..500).map(|_| client.insert("ks.none").send())).await;
     assert!(missing.into_iter().all(|result| result.unwrap_err().code() == Code::NotFound));
-    assert_eq!(cluster.describes(), 2 * (FETCHES_MAX as u64 + 1));
+    assert_eq!(cluster.describes.load(Ordering::Relaxed), 2 * (FETCHES_MAX as u64 + 1));
 }
 
 #[tokio::test]
 async fn the_deadline_of_a_write_covers_its_schema_fetch() {
-    let cluster = Cluster::start(|_, _, _| written()).await;
+    let cluster = start(|_, _, _| written()).await;
     let client = patient(&cluster).connect().await.unwrap();
     let write = client.insert("ks.hung").timeout(Duration::from_millis(50)).send();
     let error = tokio::time::timeout(Duration::from_secs(20), write).await.unwrap().unwrap_err();
@@ -74,8 +73,8 @@ async fn the_deadline_of_a_write_covers_its_schema_fetch() {
 
 #[tokio::test]
 async fn a_request_that_times_out_in_the_queue_is_neither_sent_nor_retried() {
-    let cluster = Cluster::start(|_, _, _| Reply::Silence).await;
-    let client = warm(&cluster, patient(&cluster).in_flight_max(1)).await;
+    let cluster = start(|_, _, _| Reply::Silence).await;
+    let client = warm(patient(&cluster).in_flight_max(1)).await;
     let mut blocker = pin!(insert(&client, 1).send());
     assert!(poll_immediate(&mut blocker).await.is_none());
     let error = insert(&client, 2).timeout(Duration::from_millis(400)).send().await.unwrap_err();
@@ -86,16 +85,16 @@ async fn a_request_that_times_out_in_the_queue_is_neither_sent_nor_retried() {
 
 #[tokio::test]
 async fn a_request_leaves_the_queue_of_a_hung_node_for_another() {
-    let cluster = Cluster::start(|node, _, _| if node == 2 { Reply::Silence } else { written() }).await;
-    let client = warm(&cluster, patient(&cluster).in_flight_max(1).attempt_timeout(Duration::from_millis(500))).await;
+    let cluster = start(|node, _, _| if node == 2 { Reply::Silence } else { written() }).await;
+    let client = warm(patient(&cluster).in_flight_max(1).attempt_timeout(Duration::from_millis(500))).await;
     let results = join_all((0..2).map(|c| insert(&client, c).send())).await;
     assert!(results.iter().all(Result::is_ok), "{results:?}");
 }
 
 #[tokio::test]
 async fn requests_beyond_the_limit_fail_at_once_until_others_end() {
-    let cluster = Cluster::start(|_, _, _| written()).await;
-    let client = warm(&cluster, patient(&cluster).in_flight_max(2).requests_max(5)).await;
+    let cluster = start(|_, _, _| written()).await;
+    let client = warm(patient(&cluster).in_flight_max(2).requests_max(5)).await;
     let results = join_all((0..8).map(|c| insert(&client, c).send())).await;
     let errors: Vec<_> = results.into_iter().filter_map(Result::err).map(|it| (it.code(), it.outcome())).collect();
     assert_eq!(errors, [(Code::ResourceExhausted, Outcome::NotApplied); 3]);
@@ -105,8 +104,8 @@ async fn requests_beyond_the_limit_fail_at_once_until_others_end() {
 
 #[tokio::test]
 async fn a_loop_of_refused_requests_does_not_starve_the_connection() {
-    let cluster = Cluster::start(|_, _, _| written()).await;
-    let client = warm(&cluster, patient(&cluster).requests_max(1)).await;
+    let cluster = start(|_, _, _| written()).await;
+    let client = warm(patient(&cluster).requests_max(1)).await;
     let mut admitted = pin!(insert(&client, 1).send());
     assert!(poll_immediate(&mut admitted).await.is_none());
     for _ in 0..100_000 {
@@ -120,11 +119,11 @@ async fn a_loop_of_refused_requests_does_not_starve_the_connection() {
 
 #[tokio::test]
 async fn a_batch_is_not_retried_when_the_delay_would_pass_its_deadline() {
-    let cluster = Cluster::start(|_, op, _| {
+    let cluster = start(|_, op, _| {
         items(batch_of(op).mutations.iter().map(|_| Some(v1::Error::overloaded("bytes", 2 * PATIENT))))
     })
     .await;
-    let client = warm(&cluster, patient(&cluster)).await;
+    let client = warm(patient(&cluster)).await;
     let results = client.batch().with(insert(&client, 1)).send().await.unwrap();
     let error = results[0].as_ref().unwrap_err();
     assert_eq!((error.code(), error.outcome()), (Code::ResourceExhausted, Outcome::NotApplied));
@@ -133,9 +132,9 @@ async fn a_batch_is_not_retried_when_the_delay_would_pass_its_deadline() {
 
 #[tokio::test]
 async fn a_partly_applied_batch_is_reported_per_write_when_a_schema_fetch_fails() {
-    let cluster = Cluster::start(|_, _, nth| items([(nth > 0).then(mismatch), Some(mismatch())])).await;
-    let (first, second) = (warm(&cluster, patient(&cluster)).await, warm(&cluster, patient(&cluster)).await);
-    cluster.table_version.store(DROPPED, Ordering::Relaxed);
+    let cluster = start(|_, _, nth| items([(nth > 0).then(mismatch), Some(mismatch())])).await;
+    let (first, second) = (warm(patient(&cluster)).await, warm(patient(&cluster)).await);
+    cluster.store.lock().tables.clear();
     let send = |client: &Client| client.batch().with(insert(client, 1)).with(insert(client, 2)).send();
     assert_eq!(send(&first).await.unwrap().iter().map(Result::is_ok).collect::<Vec<_>>(), [true, false]);
     assert_eq!(send(&second).await.unwrap_err().code(), Code::NotFound, "nothing of this one was applied");
