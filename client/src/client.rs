@@ -17,13 +17,13 @@ use trefoil_proto::MESSAGE_BYTES_MAX;
 use trefoil_proto::v1::cluster_client::ClusterClient;
 use trefoil_proto::v1::{self, Consistency, Options, Outcome, pipe_answer, pipe_operation};
 
-use crate::clock::Timestamps;
 use crate::error::{Error, Result};
 use crate::node::{CONNECT_TIMEOUT, Node, describe, endpoint};
 use crate::pipe::Deadlines;
 use crate::retry::{ATTEMPTS_MAX, Budget, Decision, Failure, Repetition, backoff, decide};
 use crate::routing::{Home, Order, Reach, Topology};
 use crate::schema::SchemaCache;
+use crate::timestamps::Timestamps;
 
 /// A watch of the topology that says nothing for so long is given up; the cluster speaks every thirty seconds.
 const WATCH_SILENCE_MAX: Duration = Duration::from_secs(75);

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use tonic::Code;
 use trefoil_proto::v1::error_detail::Kind;
+use trefoil_proto::v1::pipe_answer::Result as Answer;
 use trefoil_proto::v1::{self, InvalidDetail, Outcome};
 
 /// The result of everything in this crate that can fail.
@@ -101,6 +102,17 @@ impl Error {
     pub(crate) fn from_status(status: &tonic::Status) -> Error {
         let error = v1::Error::from_status(status);
         Error::Refused { outcome: error.outcome(), error: Box::new(error), attempts: 1 }
+    }
+
+    /// The error for a response of a different kind than its request.
+    pub(crate) fn unexpected(answer: &Answer) -> Error {
+        let kind = match answer {
+            Answer::Write(_) => "a write",
+            Answer::Batch(_) => "a batch",
+            Answer::Page(_) => "a page",
+            Answer::Error(_) => "an error",
+        };
+        Error::Column { column: String::new(), reason: format!("the node answered as to {kind}") }
     }
 
     /// The same error of a request that may have had an effect in an earlier attempt.

@@ -9,12 +9,12 @@ use trefoil_proto::v1::pipe_operation::Op;
 use trefoil_proto::v1::{Consistency, CounterAdd, IncrementRequest, InvalidDetail, WriteResult};
 
 use crate::client::{Client, RequestOptions};
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::place::{Equal, OfKey, locate};
 use crate::retry::Repetition;
-use crate::schema::{Sight, TableView};
+use crate::schema::TableView;
+use crate::schema_fetch::RequestSchema;
 use crate::value::IntoValue;
-use crate::write::unexpected;
 
 /// An addition to counters of one row. Made by [`Client::increment`].
 ///
@@ -66,12 +66,12 @@ impl Increment {
     /// Sends it.
     pub async fn send(self) -> Result<WriteResult> {
         let deadline = self.client.shared.deadline(&self.options);
-        let mut sight = Sight::new(self.client.table_until(&self.table, Some(deadline)).await?);
+        let mut schema = RequestSchema::new(self.client.table_until(&self.table, Some(deadline)).await?);
         loop {
-            match self.send_to(&sight.view, deadline).await {
+            match self.send_to(&schema.view, deadline).await {
                 // A view that is out of date heals only what was surely not done.
                 Err(error) if error.outcome() == trefoil_proto::v1::Outcome::NotApplied => {
-                    sight.renew(&self.client, error, deadline).await?;
+                    schema.renew(&self.client, error, deadline).await?;
                 }
                 result => return result,
             }
@@ -98,7 +98,7 @@ impl Increment {
         let target = Some((view.keyspace.as_str(), key.token()));
         match shared.execute_until(op(), || Ok(op()), target, &self.options, deadline).await? {
             Answer::Write(result) => Ok(result),
-            other => Err(unexpected(&other)),
+            other => Err(Error::unexpected(&other)),
         }
     }
 }

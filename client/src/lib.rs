@@ -51,6 +51,7 @@ mod schema_fetch;
 mod select;
 #[cfg(test)]
 mod tests;
+mod timestamps;
 mod value;
 mod write;
 

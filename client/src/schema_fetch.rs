@@ -3,39 +3,108 @@
 //! Every request misses the cache when a client starts or a table changes. A request joins only a fetch that has not
 //! started yet, so it never gets a schema older than itself.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use parking_lot::Mutex;
-use tokio::sync::{OnceCell, Semaphore};
 use tokio::task::coop::unconstrained;
-use tokio::time::{Instant, timeout_at};
-use trefoil_proto::v1::Outcome;
+use tokio::time::{Instant, sleep_until, timeout_at};
+use tonic::Code;
+use trefoil_proto::MESSAGE_BYTES_MAX;
+use trefoil_proto::convert::types::user_types_to_model;
+use trefoil_proto::v1::schema_client::SchemaClient;
+use trefoil_proto::v1::{self, DescribeRequest, InvalidDetail, Outcome};
 
 use crate::client::{Client, RequestOptions};
 use crate::error::{Error, Result};
+use crate::retry::backoff;
 use crate::schema::TableView;
 
-/// Fetches that run at once, at most.
-pub(crate) const FETCHES_MAX: usize = 8;
+/// How often a table is looked at anew for one request.
+const RENEWALS_MAX: u32 = 10;
 
-type Fetch = OnceCell<Result<Arc<TableView>>>;
-
-/// The fetches of one client.
+/// The table of one request, as the client sees it from attempt to attempt.
 #[derive(Debug)]
-pub(crate) struct Fetches {
-    /// By table name, the fetch that waits for a permit.
-    next: Mutex<BTreeMap<String, Arc<Fetch>>>,
-    permits: Semaphore,
+pub(crate) struct RequestSchema {
+    pub(crate) view: Arc<TableView>,
+    renewals: u32,
+    /// Whether an attempt may have had an effect.
+    doubtful: bool,
 }
 
-impl Default for Fetches {
-    fn default() -> Fetches {
-        Fetches { next: Mutex::default(), permits: Semaphore::new(FETCHES_MAX) }
+impl RequestSchema {
+    pub(crate) fn new(view: Arc<TableView>) -> RequestSchema {
+        RequestSchema { view, renewals: 0, doubtful: false }
+    }
+
+    /// Fetches the table anew if that may heal the error, else gives the error back.
+    ///
+    /// While a change of the schema spreads, the node that was asked for the table may be ahead of the one that takes the
+    /// request, or behind it: then the same is tried again a little later.
+    pub(crate) async fn renew(&mut self, client: &Client, error: Error, deadline: Instant) -> Result<()> {
+        self.doubtful |= error.is_schema_out_of_date() && error.outcome() == Outcome::Unknown;
+        // What does not fit the table as it was seen may fit it as it is.
+        let is_local = matches!(error, Error::Invalid(_));
+        if !(is_local || error.is_schema_out_of_date()) || self.renewals >= RENEWALS_MAX || Instant::now() >= deadline {
+            return Err(self.doubt(error));
+        }
+        self.renewals += 1;
+        let fetched =
+            Box::pin(client.fetch_table(&self.view.name(), Some(deadline))).await.map_err(|error| self.doubt(error))?;
+        if fetched.reference == self.view.reference {
+            if is_local {
+                return Err(self.doubt(error));
+            }
+            unconstrained(sleep_until(deadline.min(Instant::now() + backoff(self.renewals, 1.0)))).await;
+        }
+        self.view = fetched;
+        Ok(())
+    }
+
+    fn doubt(&self, error: Error) -> Error {
+        if self.doubtful { error.doubtful() } else { error }
     }
 }
 
 impl Client {
+    /// The table called `keyspace.table`, as seen last; fetched if it has not been seen yet.
+    pub async fn table(&self, name: &str) -> Result<Arc<TableView>> {
+        self.table_until(name, None).await
+    }
+
+    /// [`Client::table`] within a request's deadline, or else within the client's timeout.
+    pub(crate) async fn table_until(&self, name: &str, deadline: Option<Instant>) -> Result<Arc<TableView>> {
+        if let Some(table) = self.shared.schema.tables.read().get(name) {
+            return Ok(table.clone());
+        }
+        // Apart, so that whoever waits for an answer does not carry along what a look at the schema takes.
+        Box::pin(self.fetch_table(name, deadline)).await
+    }
+
+    /// The table called `keyspace.table`, as it is now.
+    pub async fn refresh_table(&self, name: &str) -> Result<Arc<TableView>> {
+        let Some((keyspace, table)) = name.split_once('.') else {
+            return Err(InvalidDetail::new(format!("`{name}` is not of the form keyspace.table")).into());
+        };
+        let channel = self.any_channel().await?;
+        let request = DescribeRequest { keyspace: keyspace.to_owned(), table: table.to_owned() };
+        let mut client = SchemaClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
+        let described = match client.describe(request).await {
+            Ok(response) => response.into_inner(),
+            Err(status) if status.code() == Code::NotFound => v1::DescribeResponse::default(),
+            Err(status) => return Err(Error::from_status(&status)),
+        };
+        let found = described.tables.into_iter().find(|found| found.keyspace == keyspace && found.name == table);
+        let Some(found) = found else {
+            self.shared.schema.tables.write().remove(name);
+            let invalid = InvalidDetail::new("there is no such table").table(keyspace, table);
+            let error = Box::new(v1::Error::not_found(invalid));
+            return Err(Error::Refused { error, outcome: Outcome::NotApplied, attempts: 1 });
+        };
+        let types = user_types_to_model(described.types)?;
+        let view = Arc::new(TableView::new(found, &types)?);
+        self.shared.schema.tables.write().insert(name.to_owned(), view.clone());
+        Ok(view)
+    }
+
     /// [`Client::refresh_table`], shared with concurrent callers. Without a deadline the client's timeout applies.
     pub(crate) async fn fetch_table(&self, name: &str, deadline: Option<Instant>) -> Result<Arc<TableView>> {
         let (started, fetches) = (Instant::now(), &self.shared.schema.fetches);

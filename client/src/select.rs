@@ -16,12 +16,12 @@ use trefoil_proto::v1::{
 };
 
 use crate::client::{Client, RequestOptions};
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::place::{Comparison, Equal, Limit, Located, OfKey, locate};
 use crate::row::{FromRow, Heading, Row};
-use crate::schema::{Sight, TableView};
+use crate::schema::TableView;
+use crate::schema_fetch::RequestSchema;
 use crate::value::IntoValue;
-use crate::write::unexpected;
 
 /// Rows as they come, fetched page by page. After an error there are no more.
 pub type Rows<T = Row> = Pin<Box<dyn Stream<Item = Result<T>> + Send>>;
@@ -227,10 +227,10 @@ impl Select {
 
     async fn first_page(&self) -> Result<Found> {
         let deadline = self.client.shared.deadline(&self.options);
-        let mut sight = Sight::new(self.client.table_until(&self.table, Some(deadline)).await?);
+        let mut schema = RequestSchema::new(self.client.table_until(&self.table, Some(deadline)).await?);
         loop {
-            match self.page(&sight.view, Bytes::new(), deadline).await {
-                Err(error) => sight.renew(&self.client, error, deadline).await?,
+            match self.page(&schema.view, Bytes::new(), deadline).await {
+                Err(error) => schema.renew(&self.client, error, deadline).await?,
                 found => return found,
             }
         }
@@ -244,13 +244,13 @@ impl Select {
             Err(error) if error.is_schema_out_of_date() => error,
             found => return found,
         };
-        let mut sight = Sight::new(self.client.table_until(&self.table, Some(deadline)).await?);
+        let mut schema = RequestSchema::new(self.client.table_until(&self.table, Some(deadline)).await?);
         loop {
-            sight.renew(&self.client, last.clone(), deadline).await?;
-            if view.reference.id != sight.view.reference.id {
+            schema.renew(&self.client, last.clone(), deadline).await?;
+            if view.reference.id != schema.view.reference.id {
                 return Err(last);
             }
-            match self.page(&sight.view, paging_state.clone(), deadline).await {
+            match self.page(&schema.view, paging_state.clone(), deadline).await {
                 Err(error) => last = error,
                 found => return found,
             }
@@ -275,7 +275,7 @@ impl Select {
         let target = token.map(|token| (view.keyspace.as_str(), token));
         match shared.execute_until(op, again, target, &self.options, deadline).await? {
             Answer::Page(page) => Ok(Found { view: view.clone(), heading, page: *page }),
-            other => Err(unexpected(&other)),
+            other => Err(Error::unexpected(&other)),
         }
     }
 

@@ -22,7 +22,8 @@ use crate::client::{Client, RequestOptions};
 use crate::error::{Error, Result};
 use crate::place::{Comparison, Equal, Limit, OfKey, encode, locate};
 use crate::retry::{Decision, Failure, Repetition, backoff, decide};
-use crate::schema::{Sight, TableView};
+use crate::schema::TableView;
+use crate::schema_fetch::RequestSchema;
 use crate::value::IntoValue;
 
 /// How many times the failed writes of a batch are sent, at most.
@@ -223,10 +224,10 @@ impl Write {
         let timestamp_us = self.timestamp_us.unwrap_or_else(|| self.client.shared.next_timestamp());
         let id = self.request_id.unwrap_or_else(|| self.client.shared.next_request_id());
         let deadline = self.client.shared.deadline(&self.options);
-        let mut sight = Sight::new(self.client.table_until(&self.table, Some(deadline)).await?);
+        let mut schema = RequestSchema::new(self.client.table_until(&self.table, Some(deadline)).await?);
         loop {
-            match self.send_to(&sight.view, id, timestamp_us, deadline).await {
-                Err(error) => sight.renew(&self.client, error, deadline).await?,
+            match self.send_to(&schema.view, id, timestamp_us, deadline).await {
+                Err(error) => schema.renew(&self.client, error, deadline).await?,
                 result => return result,
             }
         }
@@ -244,7 +245,7 @@ impl Write {
         let again = || operation().map(|(_, op)| op);
         match shared.execute_until(op, again, Some((&view.keyspace, token)), &self.options, deadline).await? {
             Answer::Write(result) => Ok(result),
-            other => Err(unexpected(&other)),
+            other => Err(Error::unexpected(&other)),
         }
     }
 
@@ -408,7 +409,7 @@ impl Batch {
             Answer::Batch(batch) if batch.items.len() == places.len() => {
                 Ok(batch.items.into_iter().map(|item| item_result(item.result)).collect())
             }
-            other => Err(unexpected(&other)),
+            other => Err(Error::unexpected(&other)),
         }
     }
 
@@ -488,17 +489,6 @@ fn at_index(error: Error, index: usize) -> Error {
         Error::Invalid(invalid) => Error::Invalid(invalid.op(index)),
         other => other,
     }
-}
-
-/// An answer of another kind than the question.
-pub(crate) fn unexpected(answer: &Answer) -> Error {
-    let kind = match answer {
-        Answer::Write(_) => "a write",
-        Answer::Batch(_) => "a batch",
-        Answer::Page(_) => "a page",
-        Answer::Error(_) => "an error",
-    };
-    Error::Column { column: String::new(), reason: format!("the node answered as to {kind}") }
 }
 
 #[cfg(test)]

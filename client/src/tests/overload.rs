@@ -8,7 +8,7 @@ use futures_util::future::{join_all, poll_immediate};
 
 use super::*;
 use crate::ClientBuilder;
-use crate::schema_fetch::FETCHES_MAX;
+use crate::schema::FETCHES_MAX;
 
 /// Longer than any test takes.
 const PATIENT: Duration = Duration::from_secs(300);
