@@ -1,4 +1,4 @@
-//! Schema and state of the cluster.
+//! Schema changes and the operator's calls: status, flush, compaction, hints, rebuild, snapshots, verification.
 
 use std::time::Duration;
 
@@ -21,32 +21,33 @@ use trefoil_proto::v1::{
 use crate::client::Client;
 use crate::error::{Error, Result};
 
-/// How long such a call may take: a change of the schema waits up to ten seconds for slow nodes.
+/// The timeout of these calls. A schema change waits up to ten seconds for slow nodes.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A snapshot writes memtables to files first, on all nodes at once.
+/// A snapshot first flushes memtables, on all nodes in parallel.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(150);
 
-/// Keyspaces and tables.
+/// The keyspaces, tables and types of a cluster, as returned by [`Client::schema`].
 #[derive(Debug, Clone, PartialEq)]
 pub struct Schema {
-    /// By name.
+    /// The keyspaces, sorted by name.
     pub keyspaces: Vec<Keyspace>,
-    /// By keyspace and name; with the keyspace's name.
+    /// The tables, each with the name of its keyspace, sorted by keyspace and name.
     pub tables: Vec<(String, Table)>,
     /// User-defined types by keyspace and name, with all their fields.
     pub types: UserTypes,
 }
 
 impl Client {
-    /// Makes, changes, empties or drops a keyspace or table. It is sent once only: after an unknown outcome, look with [`Client::schema`].
+    /// Applies a schema change, such as a statement from [`parse_cql`](crate::parse_cql). It is never retried: after an
+    /// unknown outcome, check the result with [`Client::schema`].
     pub async fn apply(&self, statement: &DdlStatement) -> Result<ApplyResponse> {
         let mut client = SchemaClient::new(self.any_channel().await?);
         let response = client.apply(request(ApplyRequest { ddl: Some(ddl(statement)) })).await;
         response.map(tonic::Response::into_inner).map_err(|status| Error::from_status(&status))
     }
 
-    /// All keyspaces and tables.
+    /// Fetches all keyspaces, tables and types.
     pub async fn schema(&self) -> Result<Schema> {
         let mut client = SchemaClient::new(self.any_channel().await?).max_decoding_message_size(MESSAGE_BYTES_MAX);
         let response = client.describe(request(DescribeRequest::default())).await;
@@ -61,26 +62,26 @@ impl Client {
         Ok(Schema { keyspaces, tables, types })
     }
 
-    /// The nodes and what each tells of itself.
+    /// Lists the nodes, each with its status report.
     pub async fn status(&self) -> Result<StatusResponse> {
         self.status_with_vnodes("").await
     }
 
-    /// The same, with how every vnode of a keyspace stands on each node.
+    /// Like [`Client::status`], but also reports the state of each vnode of `keyspace` on each node.
     pub async fn status_with_vnodes(&self, keyspace: &str) -> Result<StatusResponse> {
         let mut client = self.cluster().await?;
         let response = client.status(request(StatusRequest { vnodes_of: keyspace.to_owned() })).await;
         response.map(tonic::Response::into_inner).map_err(|status| Error::from_status(&status))
     }
 
-    /// Who owns what.
+    /// Fetches the topology: the nodes, and the owner of each vnode in each zone.
     pub async fn ring(&self) -> Result<Topology> {
         let mut client = self.cluster().await?;
         let response = client.ring(request(RingRequest {})).await;
         response.map(tonic::Response::into_inner).map_err(|status| Error::from_status(&status))
     }
 
-    /// Writes memtables to files on every node that is alive: those of `keyspace.table`, or all.
+    /// Flushes memtables to SSTables on every live node: those of `keyspace.table`, or of all tables.
     pub async fn flush(&self, table: Option<&str>) -> Result<FlushResponse> {
         let table = table.map(table_ref);
         let mut client = self.cluster().await?;
@@ -88,36 +89,36 @@ impl Client {
         response.map(tonic::Response::into_inner).map_err(|status| Error::from_status(&status))
     }
 
-    /// What compaction is doing on every node, what waits for it, and what the files of each table cost.
+    /// Reports each node's running compactions, its backlog, and the read, write and space amplification of each table.
     pub async fn compaction(&self) -> Result<Vec<NodeCompaction>> {
         let response = self.cluster().await?.compaction(request(CompactionRequest::default())).await;
         response.map(|response| response.into_inner().nodes).map_err(|status| Error::from_status(&status))
     }
 
-    /// Begins to make as few files of `keyspace.table` as there can be, on every node, and does not wait for it.
+    /// Starts a major compaction of `keyspace.table` on every node, without waiting for it to finish.
     pub async fn compact(&self, table: &str) -> Result<Vec<NodeCompaction>> {
         let asked = CompactRequest { table: Some(table_ref(table)), nodes: Vec::new() };
         let response = self.cluster().await?.compact(request(asked)).await;
         response.map(|response| response.into_inner().nodes).map_err(|status| Error::from_status(&status))
     }
 
-    /// The hints that these nodes keep for others, or every node where none is named, after having done something about
-    /// those for `target` (0: for all).
+    /// Applies `action` to the hints that `nodes` (empty: all nodes) store for the node `target` (0: all targets), then
+    /// reports these hints.
     pub async fn hints(&self, action: HintsAction, nodes: &[u32], target: u32) -> Result<Vec<NodeHints>> {
         let asked = HintsRequest { action: action.into(), nodes: nodes.to_vec(), target };
         let response = self.cluster().await?.hints(request(asked)).await;
         response.map(|response| response.into_inner().nodes).map_err(|status| Error::from_status(&status))
     }
 
-    /// What these nodes, or every node where none is named, cannot rebuild since too few other replicas have it, of one keyspace or
-    /// (empty) of all; after having accepted the loss if that is the action.
+    /// Reports the vnodes of `keyspace` (empty: all keyspaces) that `nodes` (empty: all nodes) cannot rebuild because
+    /// too few other replicas have them. [`RebuildAction::AcceptLoss`] first accepts the possible loss of data.
     pub async fn rebuild(&self, action: RebuildAction, nodes: &[u32], keyspace: &str) -> Result<Vec<NodeRebuild>> {
         let asked = RebuildRequest { action: action.into(), nodes: nodes.to_vec(), keyspace: keyspace.to_owned() };
         let response = self.cluster().await?.rebuild(request(asked)).await;
         response.map(|response| response.into_inner().nodes).map_err(|status| Error::from_status(&status))
     }
 
-    /// Makes a snapshot on every node: of `keyspace.table`, of a keyspace, or of all tables.
+    /// Creates a snapshot of a table, a keyspace or all tables on every node.
     pub async fn create_snapshot(&self, name: &str, of: SnapshotOf<'_>) -> Result<Vec<NodeSnapshots>> {
         let (keyspace, table) = match of {
             SnapshotOf::All => (String::new(), None),
@@ -131,28 +132,28 @@ impl Client {
         response.map(|response| response.into_inner().nodes).map_err(|status| Error::from_status(&status))
     }
 
-    /// The snapshots of every node.
+    /// Lists the snapshots of every node.
     pub async fn snapshots(&self) -> Result<Vec<NodeSnapshots>> {
         let response = self.cluster().await?.list_snapshots(request(ListSnapshotsRequest::default())).await;
         response.map(|response| response.into_inner().nodes).map_err(|status| Error::from_status(&status))
     }
 
-    /// Removes a snapshot, by its name or id, from every node that has it. Answers what was removed.
+    /// Removes a snapshot, given by name or ID, from every node that has it. Returns the removed snapshots.
     pub async fn remove_snapshot(&self, name: &str) -> Result<Vec<NodeSnapshots>> {
         let asked = RemoveSnapshotRequest { name: name.to_owned(), nodes: Vec::new() };
         let response = self.cluster().await?.remove_snapshot(request(asked)).await;
         response.map(|response| response.into_inner().nodes).map_err(|status| Error::from_status(&status))
     }
 
-    /// Compares what all replicas of `keyspace.table` hold, and tells how far it is and what differs as it goes. Names at
-    /// most so many differing partitions; the last message has done all vnodes.
+    /// Compares all replicas of `keyspace.table` and streams the progress and the differences. At most `name_at_most`
+    /// differing partitions are listed. The last message covers all vnodes.
     pub async fn verify(
         &self,
         table: &str,
         name_at_most: u32,
     ) -> Result<impl Stream<Item = Result<VerifyProgress>> + Unpin + use<>> {
         let asked = VerifyRequest { table: Some(table_ref(table)), name_at_most };
-        // A large table takes as long as reading it does.
+        // No timeout: the call reads the whole table.
         let response = self.cluster().await?.verify(Request::new(asked)).await;
         let messages = response.map_err(|status| Error::from_status(&status))?.into_inner();
         Ok(messages.map_err(|status| Error::from_status(&status)))
@@ -163,14 +164,14 @@ impl Client {
     }
 }
 
-/// What a snapshot is to hold.
+/// The tables that a snapshot or backup covers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SnapshotOf<'a> {
     /// All tables.
     All,
-    /// Those of the keyspace of this name.
+    /// The tables of this keyspace.
     Keyspace(&'a str),
-    /// The one of this name, `keyspace.table`.
+    /// One table, as `keyspace.table`.
     Table(&'a str),
 }
 

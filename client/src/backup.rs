@@ -1,4 +1,4 @@
-//! Backups of the cluster: jobs, and where they go.
+//! Calls that start, control and list backups.
 
 use bytes::Bytes;
 use tonic::transport::Channel;
@@ -14,7 +14,7 @@ use crate::client::Client;
 use crate::error::{Error, Result};
 
 impl Client {
-    /// Begins a backup of `keyspace.table`, of a keyspace, or of everything. Answers at once: [`Client::backup_status`] tells when
+    /// Starts a backup of a table, a keyspace or all tables, and returns at once. Poll [`Client::backup_status`] until
     /// it is complete.
     pub async fn create_backup(&self, name: &str, tag: &str, of: SnapshotOf<'_>) -> Result<BackupJob> {
         let (keyspace, table) = match of {
@@ -26,7 +26,7 @@ impl Client {
         answer(self.backups().await?.create_backup(request(asked)).await)
     }
 
-    /// Backups under way and those that ended lately, or the one that is named.
+    /// Reports the running and recently finished backups, or only the given one. Fails if the bucket cannot be read.
     pub async fn backup_status(&self, backup: Option<Uuid>) -> Result<Vec<BackupJob>> {
         let BackupStatusResponse { jobs, bucket_error } = self.backup_report(backup).await?;
         if bucket_error.is_empty() {
@@ -36,34 +36,35 @@ impl Client {
         }
     }
 
-    /// The same, but if the bucket cannot be read: the jobs as the nodes last saw them, and the bucket's error.
+    /// Like [`Client::backup_status`], but if the bucket cannot be read it returns the bucket's error together with the
+    /// jobs as the nodes last saw them.
     pub async fn backup_report(&self, backup: Option<Uuid>) -> Result<BackupStatusResponse> {
         let asked = BackupStatusRequest { backup: backup.map(id).unwrap_or_default() };
         answer(self.backups().await?.backup_status(request(asked)).await)
     }
 
-    /// Lets a backup wait.
+    /// Pauses a running backup.
     pub async fn pause_backup(&self, backup: Uuid) -> Result<BackupJob> {
         answer(self.backups().await?.pause_backup(request(PauseBackupRequest { backup: id(backup) })).await)
     }
 
-    /// Lets it go on.
+    /// Resumes a paused backup.
     pub async fn resume_backup(&self, backup: Uuid) -> Result<BackupJob> {
         answer(self.backups().await?.resume_backup(request(ResumeBackupRequest { backup: id(backup) })).await)
     }
 
-    /// Gives it up.
+    /// Cancels a backup. Its uploaded files remain until they are pruned.
     pub async fn cancel_backup(&self, backup: Uuid) -> Result<BackupJob> {
         answer(self.backups().await?.cancel_backup(request(CancelBackupRequest { backup: id(backup) })).await)
     }
 
-    /// All complete backups, the oldest first.
+    /// Lists all complete backups, oldest first.
     pub async fn backups_complete(&self) -> Result<Vec<CompleteBackup>> {
         let listed = self.backups().await?.list_backups(request(ListBackupsRequest {})).await;
         answer(listed).map(|listed| listed.backups)
     }
 
-    /// Where the bucket of the cluster is.
+    /// Returns the location of the cluster's backup bucket, without credentials.
     pub async fn backup_location(&self) -> Result<BackupLocation> {
         answer(self.backups().await?.get_backup_location(request(GetBackupLocationRequest {})).await)
     }

@@ -1,4 +1,4 @@
-//! The client: settings, the connection to a cluster, and the loop that every request goes through.
+//! The client: its settings, its connections to a cluster, and the retry loop that every request goes through.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,13 +25,13 @@ use crate::routing::{Home, Order, Reach, Topology};
 use crate::schema::SchemaCache;
 use crate::timestamps::Timestamps;
 
-/// A watch of the topology that says nothing for so long is given up; the cluster speaks every thirty seconds.
+/// A topology watch that is silent for this long is abandoned. Nodes send a message every 30 seconds.
 const WATCH_SILENCE_MAX: Duration = Duration::from_secs(75);
 
-/// Pause before another node is asked for the topology.
+/// The pause before the topology is requested from the next node.
 const WATCH_PAUSE: Duration = Duration::from_millis(200);
 
-/// How a client behaves; all settings have defaults.
+/// The settings of a [`Client`]. All of them have defaults.
 #[derive(Debug, Clone)]
 pub struct ClientBuilder {
     endpoints: Vec<String>,
@@ -44,61 +44,65 @@ pub struct ClientBuilder {
 }
 
 impl ClientBuilder {
-    /// The region that the client is in: its nodes are asked before those of others, and are the only ones that are asked
-    /// at LOCAL levels. That of the node that is reached first if it is not set.
+    /// Sets the client's region. Its nodes are preferred, and requests at LOCAL_ONE and LOCAL_QUORUM go to no others.
+    /// The default is the region of the first node reached.
     pub fn region(mut self, region: impl Into<String>) -> ClientBuilder {
         self.home.region = Some(region.into());
         self
     }
 
-    /// The zone that the client is in: its nodes are asked first. Without it replicas take turns.
+    /// Sets the client's availability zone, whose replicas are preferred. By default requests rotate over the replicas
+    /// in the client's region.
     pub fn zone(mut self, zone: impl Into<String>) -> ClientBuilder {
         self.home.zone = Some(zone.into());
         self
     }
 
-    /// The level of requests that name none; LOCAL_QUORUM if it is not set.
+    /// Sets the default consistency level of requests. The default is LOCAL_QUORUM.
     pub fn consistency(mut self, consistency: Consistency) -> ClientBuilder {
         self.consistency = consistency;
         self
     }
 
-    /// How long a request may take with all its attempts, if it does not say otherwise; 15 s if it is not set.
+    /// Sets the default time limit of a request, including all its attempts. The default is 15 s.
     pub fn timeout(mut self, timeout: Duration) -> ClientBuilder {
         self.timeout = timeout;
         self
     }
 
-    /// How long one attempt may take, not counting its wait for a turn; 3 s if it is not set.
+    /// Sets the time limit of one attempt, excluding its wait in the client's queue. The default is 3 s.
     pub fn attempt_timeout(mut self, timeout: Duration) -> ClientBuilder {
         self.attempt_timeout = timeout;
         self
     }
 
-    /// How many operations may be in flight to one node; more wait their turn. 1,024 if it is not set.
+    /// Limits the operations in flight to one node; further requests wait in a queue. The default is 1,024.
     ///
-    /// A request waits for one node at most the attempt timeout, then tries the next. It fails unsent when the time left
-    /// is less than both the attempt timeout and half of its own timeout.
+    /// A request waits for one node for at most the attempt timeout, then tries the next node. It fails without being
+    /// sent when its remaining time is less than both the attempt timeout and half of its own timeout.
     pub fn in_flight_max(mut self, operations: usize) -> ClientBuilder {
         self.in_flight_max = operations.clamp(1, Semaphore::MAX_PERMITS);
         self
     }
 
-    /// How many requests may be in flight or waiting, over all nodes; more fail at once with [`Error::Overloaded`].
-    /// 250,000 if it is not set.
+    /// Limits the requests that are in flight or queued, over all nodes. Further requests fail at once with
+    /// [`Error::Overloaded`]. The default is 250,000.
     pub fn requests_max(mut self, requests: usize) -> ClientBuilder {
         self.requests_max = requests.clamp(1, Semaphore::MAX_PERMITS);
         self
     }
 
-    /// Connects to the cluster: returns once its topology is known and one node is connected, or with an error after the
-    /// timeout of requests.
+    /// Connects to the cluster. Returns once the topology is known and one node is connected.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Unreachable`] if no node is reached within [`ClientBuilder::timeout`]. Until then it keeps trying.
     pub async fn connect(self) -> Result<Client> {
         Client::connect_with(self).await
     }
 }
 
-/// A connection to a cluster. Cheap to clone; clones share everything.
+/// A connection to a cluster. Create one per process and clone it: clones share connections, caches and limits.
 #[derive(Debug, Clone)]
 pub struct Client {
     pub(crate) shared: Arc<Shared>,
@@ -115,12 +119,12 @@ impl Drop for Watcher {
     }
 }
 
-/// What all clones of a client share with its tasks.
+/// The state that all clones of a client share with its background tasks.
 #[derive(Debug)]
 pub(crate) struct Shared {
     settings: ClientBuilder,
     view: ArcSwapOption<View>,
-    /// Told when the view or a connection changes.
+    /// Notified when the view or a connection changes.
     changed: watch::Sender<()>,
     /// The last failure to learn the topology.
     trouble: ArcSwap<String>,
@@ -132,7 +136,7 @@ pub(crate) struct Shared {
     /// Requests that needed any.
     retried: AtomicU64,
     turn: AtomicU64,
-    /// The greatest stamp seen in an answer.
+    /// The highest HLC timestamp seen in a response.
     observed_stamp: AtomicI64,
     timestamps: Timestamps,
     request_prefix: u64,
@@ -148,7 +152,7 @@ struct View {
     nodes: BTreeMap<NodeId, Arc<Node>>,
 }
 
-/// The nodes that a request is tried at.
+/// The nodes to try for one request, in order.
 struct Plan {
     view: Arc<View>,
     order: Order,
@@ -160,20 +164,20 @@ impl Plan {
     }
 }
 
-/// What one request says about how it is done.
+/// The options of one request.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct RequestOptions {
-    /// The client's if absent.
+    /// Overrides the client's setting.
     pub(crate) consistency: Option<Consistency>,
-    /// The client's if absent.
+    /// Overrides the client's setting.
     pub(crate) timeout: Option<Duration>,
-    /// Whether it may be sent again after an unknown outcome.
+    /// Whether it may be retried after an unknown outcome.
     pub(crate) repetition: Repetition,
 }
 
 impl Client {
-    /// Settings for a client of the cluster that these addresses (`host:port`) belong to. One is enough; more help while
-    /// nodes are down.
+    /// Starts to configure a client. `endpoints` are the addresses (`host:port`) of some nodes of the cluster, from
+    /// which the client learns the others. One is enough, but list several so that it can connect while a node is down.
     pub fn builder<I: IntoIterator<Item: Into<String>>>(endpoints: I) -> ClientBuilder {
         ClientBuilder {
             endpoints: endpoints.into_iter().map(Into::into).collect(),
@@ -186,7 +190,7 @@ impl Client {
         }
     }
 
-    /// A client with all defaults. See [`ClientBuilder::connect`].
+    /// Connects with the default settings. See [`ClientBuilder::connect`].
     pub async fn connect(endpoint: impl Into<String>) -> Result<Client> {
         Client::builder([endpoint]).connect().await
     }
@@ -199,7 +203,7 @@ impl Client {
             settings,
             view: ArcSwapOption::empty(),
             changed: watch::Sender::new(()),
-            trouble: ArcSwap::from_pointee("no answer yet".to_owned()),
+            trouble: ArcSwap::from_pointee("no node has responded yet".to_owned()),
             budget: Budget::new(budget),
             retries: AtomicU64::new(0),
             retried: AtomicU64::new(0),
@@ -215,28 +219,29 @@ impl Client {
         Ok(Client { shared, _watcher: watcher })
     }
 
-    /// The greatest stamp seen in an answer: what is written from now on is stamped later. Hand it to another client with
-    /// [`Client::observe_stamp`] to order its writes behind what this one has seen.
+    /// The highest hybrid logical clock (HLC) timestamp seen in a response, in microseconds. Later writes of this
+    /// client get higher timestamps. Pass it to [`Client::observe_stamp`] of another client to order that client's
+    /// writes after everything this one has seen.
     pub fn observed_stamp(&self) -> i64 {
         self.shared.observed_stamp.load(Ordering::Relaxed)
     }
 
-    /// Takes over a stamp that somebody else has seen.
+    /// Orders this client's later writes after `stamp`, the [`Client::observed_stamp`] of another client.
     pub fn observe_stamp(&self, stamp: i64) {
         self.shared.observed_stamp.fetch_max(stamp, Ordering::Relaxed);
     }
 
-    /// How many attempts this client and its clones have made beyond the first of each request.
+    /// The number of retries by this client and its clones.
     pub fn retries(&self) -> u64 {
         self.shared.retries.load(Ordering::Relaxed)
     }
 
-    /// How many requests of this client and its clones have needed more than one attempt.
+    /// The number of requests of this client and its clones that were retried at least once.
     pub fn retried(&self) -> u64 {
         self.shared.retried.load(Ordering::Relaxed)
     }
 
-    /// A channel to some node that is connected, for calls that are no reads or writes.
+    /// A channel to any connected node, for calls other than reads and writes.
     pub(crate) async fn any_channel(&self) -> Result<Channel> {
         let deadline = Instant::now() + self.shared.settings.timeout;
         let plan = self.shared.plan(None, Reach::Anywhere, deadline).await?;
@@ -245,13 +250,13 @@ impl Client {
 }
 
 impl Shared {
-    /// The name of a request that begins: all its attempts have it.
+    /// A new request ID, which all attempts of the request share.
     pub(crate) fn next_request_id(&self) -> u128 {
         let number = self.requests.fetch_add(1, Ordering::Relaxed);
         u128::from(self.request_prefix) << 64 | u128::from(number)
     }
 
-    /// How the request of this name is done.
+    /// The wire options of the request with this ID.
     pub(crate) fn options(&self, id: u128, request: &RequestOptions, default_timestamp_us: Option<i64>) -> Options {
         Options {
             consistency: request.consistency.unwrap_or(self.settings.consistency).into(),
@@ -263,7 +268,7 @@ impl Shared {
         }
     }
 
-    /// Microseconds since 1970, later than any this client has given out and than any stamp it has seen.
+    /// The next write timestamp, in microseconds since 1970. See [`Timestamps::next`].
     pub(crate) fn next_timestamp(&self) -> i64 {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_micros() as i64);
         self.timestamps.next(now, self.observed_stamp.load(Ordering::Relaxed))
@@ -286,7 +291,7 @@ impl Shared {
         let deadlines = Deadlines::new(deadline, self.timeout(request), self.settings.attempt_timeout);
         let mut first = Some(op);
         unconstrained(async move {
-            // The clock is read again only behind a wait.
+            // The clock is read again only after a wait.
             let mut now = Instant::now();
             let Ok(_permit) = self.admission.try_acquire() else {
                 yield_now().await;
@@ -330,7 +335,7 @@ impl Shared {
         self.budget.withdraw()
     }
 
-    /// The time at which a request that begins now must have ended.
+    /// The deadline of a request that starts now.
     pub(crate) fn deadline(&self, request: &RequestOptions) -> Instant {
         Instant::now() + self.timeout(request)
     }
@@ -339,7 +344,7 @@ impl Shared {
         request.timeout.unwrap_or(self.settings.timeout)
     }
 
-    /// Waits until the next attempt may begin, or says why there is none.
+    /// Waits until the next attempt may start, or returns the final error.
     async fn before_next(
         &self,
         attempt: &mut Attempts,
@@ -395,7 +400,7 @@ impl Shared {
 
     fn unreachable(&self) -> Error {
         let reason = match self.view.load().is_some() {
-            true => "no node that may take the request has a connection".to_owned(),
+            true => "the client has no connection to any node that can serve the request".to_owned(),
             false => self.trouble.load().to_string(),
         };
         Error::Unreachable { tried: self.addresses().join(", "), reason }
@@ -436,12 +441,12 @@ impl Shared {
         addresses
     }
 
-    /// Whether somebody else has taken over an address of the cluster.
+    /// Whether the topology comes from a different cluster that now uses one of the known addresses.
     fn is_of_another_cluster(&self, topology: &Topology) -> bool {
         self.view.load().as_ref().is_some_and(|view| view.topology.cluster != topology.cluster)
     }
 
-    /// Takes over a topology, unless it is older than the present one.
+    /// Adopts a topology, unless it is older than the current one.
     fn set_topology(&self, topology: Topology) {
         let before = self.view.load_full();
         if before.as_ref().is_some_and(|view| view.topology.epoch > topology.epoch) {
@@ -459,7 +464,7 @@ impl Shared {
         let home = match &before {
             Some(view) => view.home.clone(),
             None => Home {
-                region: self.settings.home.region.clone().or_else(|| topology.told_in.clone()),
+                region: self.settings.home.region.clone().or_else(|| topology.reported_in.clone()),
                 zone: self.settings.home.zone.clone(),
             },
         };
@@ -468,7 +473,7 @@ impl Shared {
     }
 }
 
-/// What has been tried of one request.
+/// The attempts of one request so far.
 #[derive(Debug)]
 struct Attempts {
     started: Instant,
@@ -476,7 +481,7 @@ struct Attempts {
     sent: u32,
     /// All attempts.
     tries: u32,
-    /// Of all attempts together: one unknown outcome makes the whole unknown.
+    /// The combined outcome: unknown if any attempt's outcome was unknown.
     outcome: Outcome,
 }
 
@@ -502,25 +507,25 @@ impl Attempts {
         Error::NoAnswer { outcome: self.outcome, waited: self.started.elapsed(), attempts: self.sent, reason }
     }
 
-    /// "Unreachable" is said only of a request that was never sent.
+    /// [`Error::Unreachable`] is returned only for a request that was never sent.
     fn or_no_answer(&self, unreachable: Error) -> Error {
         if self.sent == 0 { unreachable } else { self.no_answer(unreachable.to_string()) }
     }
 }
 
-/// Keeps the view what the cluster says it is, by watching one node after the other.
+/// Keeps the topology current by watching one node, and the next one when that watch ends.
 async fn follow_topology(shared: Arc<Shared>) {
     loop {
         for address in shared.addresses() {
             let reason = watch_topology(&shared, &address).await;
-            tracing::debug!(address, reason, "watch of the topology ended");
+            tracing::debug!(address, reason, "topology watch ended");
             shared.trouble.store(Arc::new(format!("{address}: {reason}")));
             sleep(WATCH_PAUSE).await;
         }
     }
 }
 
-/// Watches one node until that ends; why it did.
+/// Watches one node's topology; returns the reason why the watch ended.
 async fn watch_topology(shared: &Shared, address: &str) -> String {
     let endpoint = match endpoint(address) {
         Ok(endpoint) => endpoint,
@@ -537,27 +542,27 @@ async fn watch_topology(shared: &Shared, address: &str) -> String {
             response.into_inner()
         }
         Ok(Err(status)) => return status.message().to_owned(),
-        Err(_) => return "the node takes no watch".to_owned(),
+        Err(_) => return "timed out requesting the topology".to_owned(),
     };
     loop {
         match timeout(WATCH_SILENCE_MAX, topologies.message()).await {
             Ok(Ok(Some(message))) => match Topology::new(message) {
                 Ok(topology) if shared.is_of_another_cluster(&topology) => {
-                    return "it belongs to another cluster now".to_owned();
+                    return "the address now belongs to a different cluster".to_owned();
                 }
                 Ok(topology) => shared.set_topology(topology),
-                Err(reason) => return format!("its topology makes no sense: {reason}"),
+                Err(reason) => return format!("the node sent an invalid topology: {reason}"),
             },
-            Ok(Ok(None)) => return "the node has ended the watch".to_owned(),
+            Ok(Ok(None)) => return "the node closed the topology stream".to_owned(),
             Ok(Err(status)) => return status.message().to_owned(),
-            Err(_) => return "the node has fallen silent".to_owned(),
+            Err(_) => return "the node stopped sending topology updates".to_owned(),
         }
     }
 }
 
 #[cfg(test)]
 impl Shared {
-    /// What tests wait for.
+    /// Lets tests wait for a change of the topology or of a connection.
     pub(crate) fn changes(&self) -> watch::Receiver<()> {
         self.changed.subscribe()
     }

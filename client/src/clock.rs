@@ -8,7 +8,7 @@ use crate::client::Client;
 use crate::error::{Error, Result};
 
 impl Client {
-    /// The cluster's time and timestamps, and the nodes whose clock is behind timestamps that they have issued.
+    /// Reports the cluster's time and timestamps, and the nodes whose clock is behind timestamps that they have issued.
     pub async fn clock(&self) -> Result<ClockStatus> {
         let response = ClockClient::new(self.any_channel().await?).show(request(ShowClockRequest {})).await;
         response.map(tonic::Response::into_inner).map_err(|status| Error::from_status(&status))

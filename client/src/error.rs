@@ -1,4 +1,4 @@
-//! What can go wrong for a caller, with what it says about a write.
+//! The client's errors, and whether a failed write may have been applied.
 
 use std::time::Duration;
 
@@ -7,47 +7,47 @@ use trefoil_proto::v1::error_detail::Kind;
 use trefoil_proto::v1::pipe_answer::Result as Answer;
 use trefoil_proto::v1::{self, InvalidDetail, Outcome};
 
-/// The result of everything in this crate that can fail.
+/// The result type of this crate.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
-/// Why a request failed.
+/// The reason why a request failed. After a failed write, check [`Error::outcome`].
 #[derive(Debug, Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
     /// No node could be reached in time. Nothing was sent.
-    #[error("no node of [{tried}] could be reached: {reason}")]
+    #[error("cannot reach any node (tried {tried}): {reason}")]
     Unreachable {
         /// The addresses that were tried.
         tried: String,
-        /// What happened last.
+        /// The last failure.
         reason: String,
     },
 
-    /// The request can never be accepted, as this client could see by itself. Nothing was sent.
+    /// The client found the request invalid, for example because of an unknown column. Nothing was sent.
     #[error(transparent)]
     Invalid(#[from] InvalidDetail),
 
-    /// The cluster answered with an error, and trying again was of no use, not safe, or over the budget.
-    #[error("{} ({attempts} attempts)", error.message)]
+    /// The cluster returned an error, and a retry was useless, unsafe, or beyond the deadline or the retry budget.
+    #[error("{}{}", error.message, after_attempts(*attempts))]
     Refused {
-        /// The last answer.
+        /// The last error that the cluster returned.
         error: Box<v1::Error>,
-        /// What became of a write, all attempts considered.
+        /// Whether a write may have been applied by any of the attempts.
         outcome: Outcome,
-        /// How many times it was sent.
+        /// The number of times the request was sent.
         attempts: u32,
     },
 
-    /// There was no answer: not in time, or the connection was lost and the request must not be sent again.
-    #[error("no answer within {waited:?} and {attempts} attempts: {reason}")]
+    /// No response arrived: the request timed out, or its connection was lost and it could not be retried.
+    #[error("no response in {:.2} s{}: {reason}", waited.as_secs_f64(), after_attempts(*attempts))]
     NoAnswer {
-        /// What became of a write, all attempts considered.
+        /// Whether a write may have been applied by any of the attempts.
         outcome: Outcome,
         /// Time since the request began.
         waited: Duration,
-        /// How many times it was sent.
+        /// The number of times the request was sent.
         attempts: u32,
-        /// What happened last.
+        /// The last failure.
         reason: String,
     },
 
@@ -58,18 +58,19 @@ pub enum Error {
         requests_max: usize,
     },
 
-    /// A column of an answer is not what the caller takes it for.
-    #[error("column {column}: {reason}")]
+    /// A column of a result cannot be read as the requested type, or the response is malformed.
+    #[error("{}{reason}", column_prefix(column))]
     Column {
-        /// The column.
+        /// The column's name; empty if the error concerns the whole response.
         column: String,
-        /// What it is instead.
+        /// Why it cannot be read.
         reason: String,
     },
 }
 
 impl Error {
-    /// For writes: whether anything may have happened. [`Outcome::Unknown`] unless it is certain that nothing did.
+    /// Whether a failed write may have been applied: [`Outcome::NotApplied`] if it certainly was not, otherwise
+    /// [`Outcome::Unknown`]. A write with an unknown outcome may still become visible later.
     pub fn outcome(&self) -> Outcome {
         match self {
             Error::Unreachable { .. } | Error::Invalid(_) | Error::Overloaded { .. } | Error::Column { .. } => {
@@ -79,7 +80,7 @@ impl Error {
         }
     }
 
-    /// The gRPC code that stands for the error.
+    /// The gRPC status code of the error.
     pub fn code(&self) -> Code {
         match self {
             Error::Unreachable { .. } => Code::Unavailable,
@@ -90,7 +91,7 @@ impl Error {
         }
     }
 
-    /// What the cluster said of the error, if it is the cluster's and there is more to say than the code does.
+    /// The structured details of an error that the cluster returned, if it has any.
     pub fn detail(&self) -> Option<&Kind> {
         match self {
             Error::Refused { error, .. } => error.kind(),
@@ -98,7 +99,7 @@ impl Error {
         }
     }
 
-    /// The error of a call that is not repeated.
+    /// The error of a call that is sent only once.
     pub(crate) fn from_status(status: &tonic::Status) -> Error {
         let error = v1::Error::from_status(status);
         Error::Refused { outcome: error.outcome(), error: Box::new(error), attempts: 1 }
@@ -107,15 +108,15 @@ impl Error {
     /// The error for a response of a different kind than its request.
     pub(crate) fn unexpected(answer: &Answer) -> Error {
         let kind = match answer {
-            Answer::Write(_) => "a write",
-            Answer::Batch(_) => "a batch",
+            Answer::Write(_) => "a write result",
+            Answer::Batch(_) => "a batch result",
             Answer::Page(_) => "a page",
             Answer::Error(_) => "an error",
         };
-        Error::Column { column: String::new(), reason: format!("the node answered as to {kind}") }
+        Error::Column { column: String::new(), reason: format!("the response ({kind}) does not match the request") }
     }
 
-    /// The same error of a request that may have had an effect in an earlier attempt.
+    /// The same error with an unknown outcome, for a request that an earlier attempt may have applied.
     pub(crate) fn doubtful(self) -> Error {
         let outcome = Outcome::Unknown;
         match self {
@@ -133,8 +134,42 @@ impl Error {
         }
     }
 
-    /// Whether the caller's view of the schema is out of date: the table is gone, or is another one.
+    /// Whether the cached schema is stale: the table was altered, replaced or dropped.
     pub(crate) fn is_schema_out_of_date(&self) -> bool {
         matches!(self.detail(), Some(Kind::SchemaMismatch(_))) || self.code() == Code::NotFound
+    }
+}
+
+/// The number of attempts is worth a mention only if the request was retried.
+fn after_attempts(attempts: u32) -> String {
+    if attempts > 1 { format!(" (after {attempts} attempts)") } else { String::new() }
+}
+
+fn column_prefix(column: &str) -> String {
+    if column.is_empty() { String::new() } else { format!("column {column}: ") }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn messages_mention_attempts_only_after_a_retry() {
+        let outcome = Outcome::Unknown;
+        let error = || Box::new(v1::Error::new(Code::Unavailable, "down", outcome));
+        let refused = |attempts| Error::Refused { error: error(), outcome, attempts }.to_string();
+        assert_eq!([1, 3].map(refused), ["down", "down (after 3 attempts)"]);
+        let waited = Duration::from_micros(1_502_345);
+        let silent = |attempts| Error::NoAnswer { outcome, waited, attempts, reason: "lost".to_owned() }.to_string();
+        assert_eq!(
+            [0, 2].map(silent),
+            ["no response in 1.50 s: lost", "no response in 1.50 s (after 2 attempts): lost"]
+        );
+    }
+
+    #[test]
+    fn an_error_about_the_whole_response_names_no_column() {
+        let error = Error::unexpected(&Answer::Write(v1::WriteResult::default()));
+        assert_eq!(error.to_string(), "the response (a write result) does not match the request");
     }
 }

@@ -1,4 +1,4 @@
-//! Additions to counters: sent once.
+//! Counter increments. They are not idempotent, so they are never retried after an unknown outcome.
 
 use std::time::Duration;
 
@@ -16,12 +16,12 @@ use crate::schema::TableView;
 use crate::schema_fetch::RequestSchema;
 use crate::value::IntoValue;
 
-/// An addition to counters of one row. Made by [`Client::increment`].
+/// An increment of one or more counters of one row. Created by [`Client::increment`].
 ///
-/// Doing it twice adds twice, so it is sent again only where it is certain that nothing was done. After an unknown outcome
-/// ([`crate::Error::outcome`]) nobody can say whether it counts.
+/// Applying it twice counts twice, so the client retries it only if it certainly was not applied. After an unknown
+/// outcome ([`Error::outcome`]) there is no way to tell whether it was counted.
 #[derive(Debug, Clone)]
-#[must_use = "an addition does nothing until it is sent"]
+#[must_use = "an increment does nothing until it is sent"]
 pub struct Increment {
     client: Client,
     table: String,
@@ -31,7 +31,8 @@ pub struct Increment {
 }
 
 impl Client {
-    /// Adds to counters of a row of `keyspace.table`; with the partition key alone, to static ones.
+    /// Builds an increment of counters in one row of `keyspace.table`. With only the partition key, it increments
+    /// static counters.
     pub fn increment(&self, table: impl Into<String>) -> Increment {
         let options = RequestOptions { repetition: Repetition::Unsafe, ..RequestOptions::default() };
         Increment { client: self.clone(), table: table.into(), key: Vec::new(), adds: Vec::new(), options }
@@ -39,37 +40,37 @@ impl Client {
 }
 
 impl Increment {
-    /// A column of the key and its value.
+    /// Sets a primary key column.
     pub fn key(mut self, column: impl Into<String>, value: impl IntoValue) -> Increment {
         self.key.push((column.into(), value.into_value()));
         self
     }
 
-    /// Adds to this counter; negative to subtract.
+    /// Adds `add` to a counter column. A negative number subtracts.
     pub fn add(mut self, column: impl Into<String>, add: i64) -> Increment {
         self.adds.push(CounterAdd { column: column.into(), add });
         self
     }
 
-    /// How many replicas must have it, instead of the client's level.
+    /// Overrides the client's consistency level.
     pub fn consistency(mut self, consistency: Consistency) -> Increment {
         self.options.consistency = Some(consistency);
         self
     }
 
-    /// How long it may take, instead of the client's timeout.
+    /// Overrides the client's timeout, which covers all attempts.
     pub fn timeout(mut self, timeout: Duration) -> Increment {
         self.options.timeout = Some(timeout);
         self
     }
 
-    /// Sends it.
+    /// Sends the increment and waits until the consistency level is met.
     pub async fn send(self) -> Result<WriteResult> {
         let deadline = self.client.shared.deadline(&self.options);
         let mut schema = RequestSchema::new(self.client.table_until(&self.table, Some(deadline)).await?);
         loop {
             match self.send_to(&schema.view, deadline).await {
-                // A view that is out of date heals only what was surely not done.
+                // Refresh the schema and retry only if the increment certainly was not applied.
                 Err(error) if error.outcome() == trefoil_proto::v1::Outcome::NotApplied => {
                     schema.renew(&self.client, error, deadline).await?;
                 }
@@ -82,7 +83,7 @@ impl Increment {
         let key: OfKey<Equal<'_>> = self.key.iter().map(|(name, value)| (name.as_str(), value)).collect();
         let located = locate(view, &key, &[])?;
         let Some((key, partition)) = located.partition else {
-            return Err(view.place(InvalidDetail::new("the key is not given")));
+            return Err(view.place(InvalidDetail::new("the partition key is missing")));
         };
         let shared = &self.client.shared;
         let id = shared.next_request_id();

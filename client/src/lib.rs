@@ -1,38 +1,42 @@
-//! The client of Trefoil.
+//! The Rust client of Trefoil.
 //!
-//! A [`Client`] knows the topology of its cluster and sends each request straight to a replica of its key, in its own
-//! zone if it can, over one warm stream per node. Requests that fail are tried again where that is safe: elsewhere, after
-//! growing delays, within a deadline and a budget. Every write carries the client's own timestamp, so that sending it
-//! twice is the same as sending it once; what a client has read is older than whatever it writes next.
+//! Depend on it with `default-features = false`: the default features, `cli` and `backup`, only build the `trefoil`
+//! command line. The client needs a Tokio runtime. `docs/clients.md` is its guide, and `client/examples` has complete
+//! programs.
+//!
+//! A [`Client`] tracks the cluster's topology and sends each request directly to a replica of its key, preferably in
+//! the client's own zone, over one persistent stream per node. It retries failed requests on other nodes when that is
+//! safe, with exponential backoff, within the request's deadline and a retry budget. The client timestamps every write,
+//! which makes retries idempotent and orders the write after everything that the client has read. After a failed write,
+//! [`Error::outcome`] says whether it may have been applied.
 //!
 //! ```no_run
 //! use futures_util::TryStreamExt;
 //! use trefoil_client::{Client, Consistency};
 //!
 //! # async fn example() -> trefoil_client::Result<()> {
+//! // CREATE TABLE app.delays (origin text, day int, minutes int, PRIMARY KEY (origin, day))
 //! let client = Client::builder(["127.0.0.1:9440"]).zone("a").connect().await?;
 //!
-//! client.insert("demo.flights").key("origin", "JFK").key("day", 3).value("delay", None::<i32>).ttl_s(3_600).send().await?;
-//! client.update("demo.flights").key("origin", "JFK").key("day", 3).value("delay", 12).send().await?;
+//! client.insert("app.delays").key("origin", "JFK").key("day", 3).value("minutes", 12).ttl_s(3_600).send().await?;
 //!
-//! let flight = client.select("demo.flights").key("origin", "JFK").key("day", 3).one().await?;
-//! let delay: Option<i32> = flight.map(|row| row.get("delay")).transpose()?.flatten();
-//! assert_eq!(delay, Some(12));
+//! if let Some(row) = client.select("app.delays").key("origin", "JFK").key("day", 3).one().await? {
+//!     assert_eq!(row.get::<Option<i32>>("minutes")?, Some(12));
+//! }
 //!
-//! let mut late = client.select("demo.flights").key("origin", "JFK").at_least("day", 2).consistency(Consistency::One).stream();
-//! while let Some(row) = late.try_next().await? {
+//! let recent = client.select("app.delays").key("origin", "JFK").at_least("day", 2);
+//! let mut rows = recent.consistency(Consistency::One).stream();
+//! while let Some(row) = rows.try_next().await? {
 //!     println!("{}", row.get::<i32>("day")?);
 //! }
-//! client.delete("demo.flights").key("origin", "JFK").send().await?;
+//!
+//! client.delete("app.delays").key("origin", "JFK").send().await?;
 //! # Ok(())
 //! # }
 //! ```
-//!
-//! ```text
-//! write, select ─► schema (names, values ─► keys, cells) ─► client: execute ─► routing (which nodes) ─► node ─► pipe
-//!                                                              ▲ retry: decide, backoff, budget
-//! ```
 
+// A request passes through the modules in this order: write, select or increment (the builders); schema and place
+// (names and values to keys and cells); client and retry (the retry loop); routing (the order of nodes); node; pipe.
 mod admin;
 mod backup;
 mod client;
@@ -63,6 +67,8 @@ pub use retry::Repetition;
 pub use row::{CellMetadata, ElementMetadata, FromRow, Heading, Row, path_type};
 pub use schema::TableView;
 pub use select::{Page, Pages, Rows, Select};
+/// Parses CQL schema statements for [`Client::apply`].
+pub use trefoil::cql::parse as parse_cql;
 pub use trefoil::model::{Token, TokenRange, Type, Value};
 pub use trefoil_proto::v1::{Consistency, Outcome, ReadCost, WriteResult};
 pub use value::{FromValue, IntoValue};

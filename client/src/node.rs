@@ -1,4 +1,4 @@
-//! One node: a warm channel with one pipe, kept up for as long as the node is part of the cluster.
+//! The connection to one node: a channel with one pipe, reconnected for as long as the node is in the cluster.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,7 +45,7 @@ pub(crate) struct Node {
     /// Where it is reached.
     pub(crate) address: String,
     up: Arc<ArcSwapOption<Up>>,
-    keeper: JoinHandle<()>,
+    task: JoinHandle<()>,
 }
 
 /// A connection that works, as far as is known.
@@ -59,8 +59,8 @@ impl Node {
     /// Begins to connect, and goes on whenever the connection ends. `changed` is told of every change.
     pub(crate) fn start(address: String, in_flight_max: usize, changed: watch::Sender<()>) -> Node {
         let up = Arc::new(ArcSwapOption::empty());
-        let keeper = tokio::spawn(keep_up(address.clone(), in_flight_max, up.clone(), changed));
-        Node { address, up, keeper }
+        let task = tokio::spawn(stay_connected(address.clone(), in_flight_max, up.clone(), changed));
+        Node { address, up, task }
     }
 
     /// Whether there is a connection.
@@ -84,14 +84,14 @@ impl Node {
 
 impl Drop for Node {
     fn drop(&mut self) {
-        self.keeper.abort();
+        self.task.abort();
         if let Some(up) = self.up.swap(None) {
             up.pipe.close("the node has left the cluster");
         }
     }
 }
 
-async fn keep_up(address: String, in_flight_max: usize, up: Arc<ArcSwapOption<Up>>, changed: watch::Sender<()>) {
+async fn stay_connected(address: String, in_flight_max: usize, up: Arc<ArcSwapOption<Up>>, changed: watch::Sender<()>) {
     let mut failures = 0;
     loop {
         match connect(&address, in_flight_max).await {
@@ -120,7 +120,8 @@ async fn connect(address: &str, in_flight_max: usize) -> Result<(Up, tonic::Stre
     let pipe = Pipe::new(in_flight_max);
     let mut client = DataClient::new(channel.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX);
     let opened = timeout(CONNECT_TIMEOUT, client.pipe(pipe.outgoing())).await;
-    let answers = opened.map_err(|_| "the node takes no stream".to_owned())?.map_err(|status| status.to_string())?;
+    let answers =
+        opened.map_err(|_| "timed out opening the request stream".to_owned())?.map_err(|status| status.to_string())?;
     Ok((Up { channel, pipe }, answers.into_inner()))
 }
 
@@ -130,9 +131,9 @@ async fn read_answers(pipe: &Pipe, mut answers: tonic::Streaming<PipeResponse>) 
         match answers.message().await {
             Ok(Some(response)) => match response.decode() {
                 Ok(answers) => pipe.answer(answers),
-                Err(error) => return format!("the node sends what means nothing: {error}"),
+                Err(error) => return format!("cannot decode a response: {error}"),
             },
-            Ok(None) => return "the node has ended the stream".to_owned(),
+            Ok(None) => return "the node closed the stream".to_owned(),
             Err(status) => return status.message().to_owned(),
         }
     }

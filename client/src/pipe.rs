@@ -115,7 +115,7 @@ impl Pipe {
         };
         let deadline = deadlines.request.min(now + deadlines.attempt);
         let Some((mut ticket, mut answer)) = self.enqueue(op, deadline) else {
-            return Err(Failure::NotSent("the connection has ended".to_owned()));
+            return Err(Failure::NotSent("the connection is closed".to_owned()));
         };
         match timeout_at(deadline, &mut answer).await {
             Ok(Ok(answer)) => {
@@ -125,7 +125,9 @@ impl Pipe {
             // The pipe was dropped with its slots: the connection is gone.
             Ok(Err(_)) => Err(Failure::Lost),
             Err(_) => match ticket.give_up() {
-                Some(Progress::Queued) => Err(Failure::NotSent("the connection takes no more".to_owned())),
+                Some(Progress::Queued) => {
+                    Err(Failure::NotSent("the connection is stalled; the request was not sent".to_owned()))
+                }
                 _ => answer.try_recv().unwrap_or(Err(Failure::NoAnswer)),
             },
         }
@@ -135,7 +137,7 @@ impl Pipe {
     async fn wait_for_permit(&self, until: Instant) -> Result<(SemaphorePermit<'_>, Instant), Failure> {
         match (timeout_at(until, self.permits.acquire()).await, Instant::now()) {
             (Ok(Ok(permit)), now) if now < until => Ok((permit, now)),
-            (Ok(Err(_)), _) => Err(Failure::NotSent("the connection has ended".to_owned())),
+            (Ok(Err(_)), _) => Err(Failure::NotSent("the connection is closed".to_owned())),
             _ => Err(Failure::QueueTimeout),
         }
     }
@@ -251,7 +253,7 @@ fn slot_of(slots: &Slab<Slot>, id: u64) -> Option<usize> {
 
 fn too_large(bytes: usize) -> v1::Error {
     let reason =
-        format!("the request takes {bytes} bytes, at most {MESSAGE_BYTES_MAX} are possible; send it in several");
+        format!("the request has {bytes} bytes, over the limit of {MESSAGE_BYTES_MAX}; split it into smaller ones");
     v1::Error::invalid(InvalidDetail::new(reason))
 }
 

@@ -1,4 +1,4 @@
-//! Which partition and which of its rows, said by column names.
+//! Resolves conditions on key columns to a partition key and a clustering range.
 
 use bytes::Bytes;
 use smallvec::SmallVec;
@@ -66,7 +66,11 @@ impl Conditions<'_> {
             clustering.iter().skip(prefix.len()).find(|(column, _)| self.equal_to(&column.name).is_some())
         {
             let before = &clustering[prefix.len()].0.name;
-            return Err(fault(view, &late.name, format!("cannot be given without {before}, which comes before it")));
+            return Err(fault(
+                view,
+                &late.name,
+                format!("requires a value for the preceding clustering column {before}"),
+            ));
         }
         let range = self.range(view, &prefix, clustering.get(prefix.len()))?;
         Ok(Located { partition, prefix, range })
@@ -78,13 +82,13 @@ impl Conditions<'_> {
             let is = |column: &Column| column.name == name;
             if !partition.iter().any(|column| is(column)) && !clustering.iter().any(|(column, _)| is(column)) {
                 view.column(name)?;
-                return Err(fault(view, name, "is not part of the key".to_owned()));
+                return Err(fault(view, name, "is not part of the primary key".to_owned()));
             }
         }
         let twice =
             self.equal.iter().enumerate().find(|(at, (name, _))| self.equal[..*at].iter().any(|(n, _)| n == name));
         match twice {
-            Some((_, (name, _))) => Err(fault(view, name, "is given twice".to_owned())),
+            Some((_, (name, _))) => Err(fault(view, name, "is set more than once".to_owned())),
             None => Ok(()),
         }
     }
@@ -104,7 +108,7 @@ impl Conditions<'_> {
         }
         match missing {
             Some(_) if components.is_empty() && self.equal.is_empty() && self.limits.is_empty() => Ok(None),
-            Some(name) => Err(fault(view, name, "is part of the partition key and is not given".to_owned())),
+            Some(name) => Err(fault(view, name, "missing value for this partition key column".to_owned())),
             None => {
                 let key = PartitionKey::encode(&components, view.table.partition_types())
                     .map_err(|error| view.place(InvalidDetail::from_core(&error)))?;
@@ -125,7 +129,7 @@ impl Conditions<'_> {
         let mut range = ClusteringRange { from: prefix.to_vec(), to: prefix.to_vec(), ..ClusteringRange::default() };
         for (name, comparison, value) in self.limits {
             let Some((column, order)) = next.filter(|(column, _)| column.name == *name) else {
-                let reason = "only the first clustering column without a value can be limited".to_owned();
+                let reason = "a range bound must be on the first clustering column that has no value".to_owned();
                 return Err(fault(view, name, reason));
             };
             let bound = value::raw(key_bytes(view, column, value)?);
@@ -138,7 +142,7 @@ impl Conditions<'_> {
                 (&mut range.to, &mut range.to_exclusive)
             };
             if side.len() > prefix.len() {
-                return Err(fault(view, name, "is limited twice on the same side".to_owned()));
+                return Err(fault(view, name, "has two lower or two upper bounds".to_owned()));
             }
             side.push(bound);
             *flag = exclusive;
@@ -150,7 +154,7 @@ impl Conditions<'_> {
 fn key_bytes(view: &TableView, column: &Column, value: &Option<Value>) -> Result<Bytes> {
     match value {
         Some(value) => encode(view, column, value),
-        None => Err(fault(view, &column.name, "null in a key".to_owned())),
+        None => Err(fault(view, &column.name, "a key column cannot be null".to_owned())),
     }
 }
 

@@ -1,4 +1,4 @@
-//! Restores of tables from backups.
+//! Calls that restore tables from backups.
 
 use std::time::Duration;
 
@@ -15,31 +15,32 @@ use uuid::Uuid;
 use crate::client::Client;
 use crate::error::{Error, Result};
 
-/// A plan looks at every object of a backup.
+/// Planning checks every object of a backup.
 const PLAN_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Everything else waits for all nodes at most.
+/// The other calls wait only for a reply from each node.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Client {
-    /// What a restore would do; nothing is made.
+    /// Plans a restore without changing anything (a dry run).
     pub async fn plan_restore(&self, asked: RestoreRequest) -> Result<RestorePlan> {
         let response = self.restorer().await?.plan_restore(request(asked, PLAN_TIMEOUT)).await;
         response.map(tonic::Response::into_inner).map_err(|status| Error::from_status(&status))
     }
 
-    /// Begins a restore. It goes on by itself; it is sent once only: after an unknown outcome look with [`Client::restores`].
+    /// Starts a restore, which continues in the background. The call is never retried: after an unknown outcome, check
+    /// [`Client::restores`].
     pub async fn run_restore(&self, asked: RestoreRequest) -> Result<RestoreBegan> {
         let response = self.restorer().await?.run_restore(request(asked, PLAN_TIMEOUT)).await;
         response.map(tonic::Response::into_inner).map_err(|status| Error::from_status(&status))
     }
 
-    /// The restores that are under way, or the one that is named if it is.
+    /// Reports the running restores, or only the given one if it is running.
     pub async fn restores(&self, restore: Option<Uuid>) -> Result<Vec<RestoreProgress>> {
         self.restore_report(restore).await.map(|report| report.restores)
     }
 
-    /// The same, with the restores whose tables are open while some nodes catch up.
+    /// Like [`Client::restores`], but also reports restores whose tables are already open while some nodes catch up.
     pub async fn restore_report(&self, restore: Option<Uuid>) -> Result<RestoreStatusResponse> {
         let restore = restore.map(|restore| restore.as_bytes().to_vec().into()).unwrap_or_default();
         let asked = RestoreStatusRequest { restore };
@@ -47,7 +48,7 @@ impl Client {
         response.map(tonic::Response::into_inner).map_err(|status| Error::from_status(&status))
     }
 
-    /// Gives a restore up: what it has made goes.
+    /// Cancels a restore and removes everything it has created.
     pub async fn cancel_restore(&self, restore: Uuid) -> Result<()> {
         let asked = CancelRestoreRequest { restore: restore.as_bytes().to_vec().into() };
         let response = self.restorer().await?.cancel_restore(request(asked, CALL_TIMEOUT)).await;

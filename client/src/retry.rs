@@ -1,8 +1,8 @@
-//! Whether to try again: a pure decision, a budget and a delay.
+//! The retry policy: a pure decision, a retry budget, and exponential backoff.
 //!
-//! A request that may have had an effect is sent again only if doing it twice is the same as doing it once. Attempts
-//! that were surely not begun cost the cluster nothing and are free; all others draw on a budget that grows with the
-//! requests made, so that a cluster in trouble meets a tenth more load, not a multiple.
+//! A request that may have been applied is retried only if it is idempotent. Attempts that were never sent cost the
+//! cluster nothing and are free. All other retries draw on a budget that grows with the number of requests, so that
+//! retries add at most a tenth to the load of a struggling cluster.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
@@ -37,7 +37,7 @@ pub(crate) enum Failure {
 }
 
 impl Failure {
-    /// What became of a write.
+    /// Whether a write may have been applied.
     pub(crate) fn outcome(&self) -> Outcome {
         match self {
             Failure::NotSent(_) | Failure::QueueTimeout => Outcome::NotApplied,
@@ -46,7 +46,7 @@ impl Failure {
         }
     }
 
-    /// For people.
+    /// The failure as text for an error message.
     pub(crate) fn reason(&self) -> String {
         match self {
             Failure::NotSent(reason) => reason.clone(),
@@ -54,38 +54,38 @@ impl Failure {
                 "timed out in the client's queue for an overloaded node; send fewer requests at once".to_owned()
             }
             Failure::Lost => "the connection was lost".to_owned(),
-            Failure::NoAnswer => "the node did not answer in time".to_owned(),
+            Failure::NoAnswer => "the node did not respond in time".to_owned(),
             Failure::Refused(error) => error.message.clone(),
         }
     }
 }
 
-/// Whether a request may be sent again after an unknown outcome.
+/// Whether the client may retry a request after an unknown outcome.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Repetition {
-    /// Doing it twice is the same as doing it once. So are all reads, and all writes whose timestamp is fixed by the
-    /// client.
+    /// The request is idempotent and may be retried. This holds for all reads, and for all writes whose timestamp the
+    /// client sets.
     #[default]
     Safe,
-    /// Never send it again unless it is certain that nothing was done.
+    /// The request is retried only if it certainly was not applied.
     Unsafe,
 }
 
-/// What to do after a failed attempt.
+/// The action after a failed attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Decision {
     /// Try the next node at once, at no cost to the budget.
     NextNode,
     /// If the budget allows, try the next node after a growing delay, but not before `at_least`.
     Later {
-        /// What the node asked for.
+        /// The delay that the node requested.
         at_least: Duration,
     },
-    /// Tell the caller.
+    /// Return the error to the caller.
     GiveUp,
 }
 
-/// What to do after `failure`.
+/// Decides whether to retry after `failure`.
 pub(crate) fn decide(failure: &Failure, repetition: Repetition) -> Decision {
     let later = Decision::Later { at_least: Duration::ZERO };
     let safe = repetition == Repetition::Safe || failure.outcome() == Outcome::NotApplied;

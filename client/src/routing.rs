@@ -1,4 +1,4 @@
-//! Whom to ask: the topology as the cluster told it last, and the order in which nodes are tried.
+//! Token-aware routing: the latest known topology, and the order in which nodes are tried.
 
 use std::collections::BTreeMap;
 
@@ -29,8 +29,8 @@ pub(crate) struct Topology {
     keyspaces: BTreeMap<String, Keyspace>,
     /// Nodes that the cluster takes for dead.
     dead: Vec<NodeId>,
-    /// The region of the node that told it, if it said which it is.
-    pub(crate) told_in: Option<String>,
+    /// The region of the node that reported it, if known.
+    pub(crate) reported_in: Option<String>,
 }
 
 /// How far away a coordinator may be.
@@ -68,7 +68,7 @@ impl Topology {
     /// The topology of a message, or what is wrong with it.
     pub(crate) fn new(message: v1::Topology) -> Result<Topology, String> {
         let bits = u8::try_from(message.vnode_bits).ok().and_then(VnodeBits::new).ok_or("too many vnodes")?;
-        let nodes = message.nodes.iter().map(node).collect::<Option<Vec<_>>>().ok_or("a node of unknown state")?;
+        let nodes = message.nodes.iter().map(node).collect::<Option<Vec<_>>>().ok_or("unknown node state")?;
         let nodes = nodes.into_iter().map(|node| (node.id, node)).collect();
         let owners = message.zones.into_iter().map(|zone| {
             let owners = zone.owners.into_iter().map(NodeId).collect();
@@ -83,13 +83,13 @@ impl Topology {
             (model.name.clone(), model)
         });
         let epoch = message.epoch.unwrap_or_default();
-        let told_in = ring.node(NodeId(message.answered_by)).map(|node| node.zone.region.clone());
+        let reported_in = ring.node(NodeId(message.answered_by)).map(|node| node.zone.region.clone());
         Ok(Topology {
             epoch: (epoch.generation, epoch.index),
             cluster: message.cluster_id,
             ring,
             keyspaces: keyspaces.collect(),
-            told_in,
+            reported_in,
             dead: message.nodes.iter().filter(|node| !node.alive).map(|node| NodeId(node.id)).collect(),
         })
     }
@@ -247,9 +247,9 @@ mod tests {
 
     #[test]
     fn the_teller_says_which_region_is_home() {
-        assert_eq!(Topology::new(message()).unwrap().told_in, None);
+        assert_eq!(Topology::new(message()).unwrap().reported_in, None);
         let told = v1::Topology { answered_by: 7, ..message() };
-        assert_eq!(Topology::new(told).unwrap().told_in.as_deref(), Some("us"));
+        assert_eq!(Topology::new(told).unwrap().reported_in.as_deref(), Some("us"));
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Rows of answers, and their columns by name.
+//! The rows of a result, and access to their columns by name.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use trefoil_proto::v1::{self, InvalidDetail};
 use crate::error::{Error, Result};
 use crate::value::FromValue;
 
-/// The columns of the rows of one read.
+/// The names and types of the columns of a result.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Heading {
     columns: Vec<(String, Type)>,
@@ -19,7 +19,7 @@ pub struct Heading {
 }
 
 impl Heading {
-    /// All columns of `table`, those of the key first.
+    /// The heading with all columns of `table`, key columns first.
     pub fn of(table: &Table) -> Heading {
         let is_key = |column: &&Column| matches!(column.kind, ColumnKind::PartitionKey | ColumnKind::Clustering(_));
         let (keys, others): (Vec<&Column>, Vec<&Column>) = table.columns.iter().partition(is_key);
@@ -27,7 +27,7 @@ impl Heading {
         Heading { columns, partition: table.partition_key().count(), clustering: table.clustering().count() }
     }
 
-    /// Key columns of `table`, then those of `names` that are not; all of them if there are no names.
+    /// The key columns of `table`, then the non-key columns in `names`; all columns if `names` is `None`.
     pub(crate) fn new(table: &Table, names: Option<&[String]>) -> Result<Heading, InvalidDetail> {
         let mut heading = Heading::of(table);
         let Some(names) = names else { return Ok(heading) };
@@ -42,42 +42,43 @@ impl Heading {
         Ok(heading)
     }
 
-    /// Names and types, in the order of [`Row::values`].
+    /// The column names and types, in the order of [`Row::values`].
     pub fn columns(&self) -> impl Iterator<Item = (&str, &Type)> {
         self.columns.iter().map(|(name, ty)| (name.as_str(), ty))
     }
 }
 
-/// Where a value comes from; answered where the read asked for metadata.
+/// The write timestamp and TTL of a value. Returned by [`Row::metadata`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CellMetadata {
-    /// Microseconds since 1970 that decide between versions.
+    /// The write timestamp, in microseconds since 1970.
     pub timestamp_us: i64,
-    /// The time to live it was written with, in seconds, if it was.
+    /// The TTL with which the value was written, in seconds.
     pub ttl_s: Option<u32>,
-    /// When it will be gone, seconds since 1970, if it will.
+    /// The time at which the value expires, in seconds since 1970.
     pub expires_at_s: Option<i64>,
 }
 
-/// An element of a list, set, map or user-defined type that is not frozen; answered where the read asked for elements.
+/// The metadata of one element of a non-frozen list, set, map or user-defined type. Returned by [`Row::elements`].
 #[derive(Debug, Clone, PartialEq)]
 pub struct ElementMetadata {
-    /// How writes name it: the key of a map, the element of a set, the name of a field, the id of an element of a list.
+    /// The path by which writes address the element: a map key, a set element, a field name, or the ID of a list
+    /// element.
     pub path: Value,
-    /// Where it comes from.
+    /// The element's write timestamp and TTL.
     pub cell: CellMetadata,
 }
 
-/// A row: key columns, then the others that were asked for.
+/// A row of a result: the key columns, then the other selected columns.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Row {
     heading: Arc<Heading>,
     wire: v1::Row,
 }
 
-/// What a row can be read as.
+/// A type that can be built from a row; see [`Row::into_typed`].
 pub trait FromRow: Sized {
-    /// From the columns of a row.
+    /// Builds the value from the columns of `row`, usually with [`Row::get`].
     fn from_row(row: &Row) -> Result<Self>;
 }
 
@@ -88,30 +89,32 @@ impl FromRow for Row {
 }
 
 impl Row {
-    /// Checks that a row has the columns that were asked for, their values in raw form.
+    /// Wraps a wire row whose values are in raw form. Fails if the number of values does not match `heading`.
     pub fn new(heading: &Arc<Heading>, wire: v1::Row) -> Result<Row> {
         let cells = heading.columns.len() - heading.partition - heading.clustering;
         let clustering = if wire.static_only { 0 } else { heading.clustering };
         let found = (wire.partition.len(), wire.clustering.len(), wire.cells.len());
-        if found != (heading.partition, clustering, cells) {
-            let reason = format!("a row of {found:?} values instead of {:?}", (heading.partition, clustering, cells));
+        let expected = (heading.partition, clustering, cells);
+        if found != expected {
+            let reason =
+                format!("a row has {found:?} (partition key, clustering, other) values, expected {expected:?}");
             return Err(Error::Column { column: String::new(), reason });
         }
         Ok(Row { heading: heading.clone(), wire })
     }
 
-    /// What its columns are.
+    /// The names and types of the row's columns.
     pub fn heading(&self) -> &Heading {
         &self.heading
     }
 
-    /// The row stands for the static columns of its partition alone: its clustering columns are null.
+    /// Whether the row holds only the static columns of its partition. Its clustering columns are then null.
     pub fn is_static_only(&self) -> bool {
         self.wire.static_only
     }
 
-    /// A column by its name. Null is an error unless `T` is an `Option`. A stored empty value of a type that has none reads
-    /// as null; [`Row::bytes`] tells the two apart.
+    /// Returns a column as `T`. Null is an error unless `T` is an `Option` or a collection. A stored zero-length value
+    /// reads as null if its type has no empty value; [`Row::bytes`] distinguishes the two.
     pub fn get<T: FromValue>(&self, name: &str) -> Result<T> {
         let at = self.position(name)?;
         let fault = |reason| Error::Column { column: name.to_owned(), reason };
@@ -121,12 +124,13 @@ impl Row {
         }
     }
 
-    /// The stored bytes of a column; `None` if it is null.
+    /// Returns the stored bytes of a column, or `None` if it is null.
     pub fn bytes(&self, name: &str) -> Result<Option<Bytes>> {
         Ok(self.bytes_at(self.position(name)?))
     }
 
-    /// Where a static or regular column's value comes from; `None` if it is null, part of the key, or the read did not ask.
+    /// Returns the write timestamp and TTL of a column. `None` if the column is null or part of the key, or if the read
+    /// did not request metadata.
     pub fn metadata(&self, name: &str) -> Result<Option<CellMetadata>> {
         let keys = self.heading.partition + self.heading.clustering;
         let cell = self.position(name)?.checked_sub(keys).and_then(|at| self.wire.cells.get(at));
@@ -136,8 +140,8 @@ impl Row {
         }))
     }
 
-    /// The elements of a column that is not frozen, in the order of its value; of a user-defined type the fields that are not
-    /// null. None at all if it has no elements or the read did not ask.
+    /// Returns the metadata of each element of a non-frozen column, in the order of its value, omitting null fields of
+    /// a user-defined type. Empty if the column has no elements or the read did not request them.
     pub fn elements(&self, name: &str) -> Result<Vec<ElementMetadata>> {
         let keys = self.heading.partition + self.heading.clustering;
         let at = self.position(name)?;
@@ -146,29 +150,32 @@ impl Row {
         let fault = |reason: String| Error::Column { column: name.to_owned(), reason };
         let element = |element: &v1::CellElement| {
             let Some(Kind::Raw(bytes)) = element.path.as_ref().and_then(|path| path.kind.as_ref()) else {
-                return Err(fault("an element of the answer has no name".to_owned()));
+                return Err(fault("an element in the response has no path".to_owned()));
             };
             let path = Value::decode(&ty, bytes).map_err(|error| fault(error.to_string()))?;
-            let path = path.ok_or_else(|| fault("an element of the answer has an empty name".to_owned()))?;
+            let path = path.ok_or_else(|| fault("an element in the response has an empty path".to_owned()))?;
             let v1::CellElement { timestamp_us, ttl_s, expires_at_s, .. } = *element;
             Ok(ElementMetadata { path, cell: CellMetadata { timestamp_us, ttl_s, expires_at_s } })
         };
         cell.elements.iter().map(element).collect()
     }
 
-    /// All columns in the order of the heading; `None` is null.
+    /// Returns all columns in the order of the heading; `None` is null.
     pub fn values(&self) -> Result<Vec<Option<Value>>> {
         (0..self.heading.columns.len()).map(|at| self.value_at(at)).collect()
     }
 
-    /// The row as something else.
+    /// Converts the row with [`FromRow`].
     pub fn into_typed<T: FromRow>(self) -> Result<T> {
         T::from_row(&self)
     }
 
     fn position(&self, name: &str) -> Result<usize> {
         let found = self.heading.columns.iter().position(|(column, _)| column == name);
-        found.ok_or_else(|| Error::Column { column: name.to_owned(), reason: "the answer does not have it".to_owned() })
+        found.ok_or_else(|| Error::Column {
+            column: name.to_owned(),
+            reason: "not in the result; check its name and the selected columns".to_owned(),
+        })
     }
 
     fn value_at(&self, at: usize) -> Result<Option<Value>> {
@@ -186,7 +193,7 @@ impl Row {
         } else {
             self.wire.cells.get(at - keys).and_then(|cell| cell.value.as_ref())
         };
-        // Values are asked for in their raw form only.
+        // The client requests values only in raw form.
         match value?.kind.as_ref()? {
             Kind::Raw(bytes) => Some(bytes.clone()),
             _ => None,
@@ -194,7 +201,7 @@ impl Row {
     }
 }
 
-/// The type of what names the elements of a column.
+/// The type of [`ElementMetadata::path`] in a column of type `ty`.
 pub fn path_type(ty: &Type) -> Type {
     match ty {
         Type::Map { key: named, .. } | Type::Set { element: named, .. } => Type::clone(named),

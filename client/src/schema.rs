@@ -1,7 +1,7 @@
-//! Tables as this client has seen them: what turns names and values into keys and cells.
+//! The schema cache, by which column names and values become keys and cells.
 //!
-//! Every request names the id and version it was built by, so that a table that was changed or made anew is noticed by
-//! the cluster; the table is then fetched again and the request built anew.
+//! Every request carries the table ID and version with which it was built, so the cluster detects a table that was
+//! altered or recreated. The client then fetches the table again and rebuilds the request.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,16 +15,16 @@ use trefoil_proto::v1::{self, InvalidDetail, TableRef};
 use crate::error::{Error, Result};
 use crate::row::Heading;
 
-/// A table as the client has seen it last.
+/// The cached schema of a table.
 #[derive(Debug)]
 pub struct TableView {
     /// The keyspace's name.
     pub keyspace: String,
     /// Its columns and options.
     pub table: Table,
-    /// How requests name it: by its id alone.
+    /// The reference that requests carry: ID and version, without names.
     pub(crate) reference: TableRef,
-    /// What rows of all columns look like.
+    /// The heading of a read of all columns.
     pub(crate) heading: Arc<Heading>,
 }
 
@@ -37,7 +37,7 @@ impl TableView {
         Ok(TableView { keyspace, table, reference, heading })
     }
 
-    /// The column called `name`, or an error that says what there is.
+    /// Returns the column called `name`, or an error that lists the table's columns.
     pub fn column(&self, name: &str) -> Result<&Column> {
         self.table.column(name).ok_or_else(|| {
             let names: Vec<&str> = self.table.columns.iter().map(|column| column.name.as_str()).collect();
@@ -50,7 +50,7 @@ impl TableView {
         format!("{}.{}", self.keyspace, self.table.name)
     }
 
-    /// The same error, about this table.
+    /// Adds this table's name to an error.
     pub(crate) fn place(&self, invalid: InvalidDetail) -> Error {
         Error::Invalid(invalid.table(&self.keyspace, &self.table.name))
     }

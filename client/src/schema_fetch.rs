@@ -18,10 +18,10 @@ use crate::error::{Error, Result};
 use crate::retry::backoff;
 use crate::schema::TableView;
 
-/// How often a table is looked at anew for one request.
+/// The most schema refreshes for one request.
 const RENEWALS_MAX: u32 = 10;
 
-/// The table of one request, as the client sees it from attempt to attempt.
+/// The schema that one request uses, refreshed between its attempts.
 #[derive(Debug)]
 pub(crate) struct RequestSchema {
     pub(crate) view: Arc<TableView>,
@@ -35,13 +35,13 @@ impl RequestSchema {
         RequestSchema { view, renewals: 0, doubtful: false }
     }
 
-    /// Fetches the table anew if that may heal the error, else gives the error back.
+    /// Refreshes the schema if that may fix the error; otherwise returns the error.
     ///
-    /// While a change of the schema spreads, the node that was asked for the table may be ahead of the one that takes the
-    /// request, or behind it: then the same is tried again a little later.
+    /// While a schema change propagates, the node that described the table may be ahead of or behind the node that
+    /// serves the request. The request is then retried after a delay.
     pub(crate) async fn renew(&mut self, client: &Client, error: Error, deadline: Instant) -> Result<()> {
         self.doubtful |= error.is_schema_out_of_date() && error.outcome() == Outcome::Unknown;
-        // What does not fit the table as it was seen may fit it as it is.
+        // A request that is invalid under the cached schema may be valid under the current one.
         let is_local = matches!(error, Error::Invalid(_));
         if !(is_local || error.is_schema_out_of_date()) || self.renewals >= RENEWALS_MAX || Instant::now() >= deadline {
             return Err(self.doubt(error));
@@ -65,7 +65,7 @@ impl RequestSchema {
 }
 
 impl Client {
-    /// The table called `keyspace.table`, as seen last; fetched if it has not been seen yet.
+    /// Returns the schema of `keyspace.table` from the cache, and fetches it on a miss.
     pub async fn table(&self, name: &str) -> Result<Arc<TableView>> {
         self.table_until(name, None).await
     }
@@ -75,11 +75,11 @@ impl Client {
         if let Some(table) = self.shared.schema.tables.read().get(name) {
             return Ok(table.clone());
         }
-        // Apart, so that whoever waits for an answer does not carry along what a look at the schema takes.
+        // Boxed, to keep the future of every request small.
         Box::pin(self.fetch_table(name, deadline)).await
     }
 
-    /// The table called `keyspace.table`, as it is now.
+    /// Fetches the current schema of `keyspace.table` and updates the cache.
     pub async fn refresh_table(&self, name: &str) -> Result<Arc<TableView>> {
         let Some((keyspace, table)) = name.split_once('.') else {
             return Err(InvalidDetail::new(format!("`{name}` is not of the form keyspace.table")).into());

@@ -1,4 +1,4 @@
-//! Reads: built by column names, answered as rows, page by page.
+//! Reads: built from column names and values, fetched page by page.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -23,26 +23,26 @@ use crate::schema::TableView;
 use crate::schema_fetch::RequestSchema;
 use crate::value::IntoValue;
 
-/// Rows as they come, fetched page by page. After an error there are no more.
+/// A stream of rows, fetched page by page. It ends after the first error.
 pub type Rows<T = Row> = Pin<Box<dyn Stream<Item = Result<T>> + Send>>;
 
-/// Pages as they come, each with what the cluster says of it. After an error there are no more.
+/// A stream of pages. It ends after the first error.
 pub type Pages = Pin<Box<dyn Stream<Item = Result<Page>> + Send>>;
 
-/// What one request of a read has brought.
+/// One page of a read's result.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Page {
-    /// Its rows; there may be none although more pages follow.
+    /// The rows. A page may be empty even though more pages follow.
     pub rows: Vec<Row>,
-    /// What was found and is near a limit of the cluster, for people.
+    /// Warnings for humans, for example that the read came close to a guardrail.
     pub warnings: Vec<String>,
-    /// What it has cost, if [`Select::trace`] asked for it.
+    /// The cost of reading the page, if [`Select::trace`] was set.
     pub cost: Option<ReadCost>,
 }
 
-/// A read of one partition, or of all in a range of tokens. Made by [`Client::select`].
+/// A read of one partition, or a scan of a token range. Created by [`Client::select`].
 #[derive(Debug, Clone)]
-#[must_use = "a read does nothing until its rows are asked for"]
+#[must_use = "a read does nothing until its rows are fetched"]
 pub struct Select {
     client: Client,
     table: String,
@@ -62,7 +62,8 @@ pub struct Select {
 }
 
 impl Client {
-    /// Reads rows of `keyspace.table`: of one partition if its key is given, else of all.
+    /// Builds a read of `keyspace.table`: of one partition if [`Select::key`] sets its key, otherwise of the whole
+    /// table.
     pub fn select(&self, table: impl Into<String>) -> Select {
         Select {
             client: self.clone(),
@@ -85,47 +86,48 @@ impl Client {
 }
 
 impl Select {
-    /// Only these columns beside the key's; none at all reads keys only.
+    /// Returns only these columns and the primary key. An empty list returns only the key.
     pub fn columns<I: IntoIterator<Item: Into<String>>>(mut self, columns: I) -> Select {
         self.columns = Some(columns.into_iter().map(Into::into).collect());
         self
     }
 
-    /// Where values come from too: see [`Row::metadata`].
+    /// Also returns the timestamp and TTL of each value; see [`Row::metadata`].
     pub fn with_metadata(mut self) -> Select {
         self.metadata = true;
         self
     }
 
-    /// Where the elements of values come from too, and how they are named: see [`Row::elements`].
+    /// Also returns the path, timestamp and TTL of each element of non-frozen columns; see [`Row::elements`].
     pub fn with_elements(mut self) -> Select {
         self.elements = true;
         self
     }
 
-    /// Only rows with this value in a column of the key: all of the partition key, then any number of clustering columns in
-    /// their order.
+    /// Restricts the read to rows with `column = value`. Set every column of the partition key, and optionally a prefix
+    /// of the clustering columns.
     pub fn key(mut self, column: impl Into<String>, value: impl IntoValue) -> Select {
         self.equal.push((column.into(), value.into_value()));
         self
     }
 
-    /// Only rows whose first clustering column without a value is at least this.
+    /// Restricts the read to rows with `column >= value`. A bound applies to the first clustering column that
+    /// [`Select::key`] has not set.
     pub fn at_least(self, column: impl Into<String>, value: impl IntoValue) -> Select {
         self.limited(column.into(), Comparison::AtLeast, value)
     }
 
-    /// Only rows whose first clustering column without a value is more than this.
+    /// Restricts the read to rows with `column > value`. See [`Select::at_least`].
     pub fn more_than(self, column: impl Into<String>, value: impl IntoValue) -> Select {
         self.limited(column.into(), Comparison::MoreThan, value)
     }
 
-    /// Only rows whose first clustering column without a value is at most this.
+    /// Restricts the read to rows with `column <= value`. See [`Select::at_least`].
     pub fn at_most(self, column: impl Into<String>, value: impl IntoValue) -> Select {
         self.limited(column.into(), Comparison::AtMost, value)
     }
 
-    /// Only rows whose first clustering column without a value is less than this.
+    /// Restricts the read to rows with `column < value`. See [`Select::at_least`].
     pub fn less_than(self, column: impl Into<String>, value: impl IntoValue) -> Select {
         self.limited(column.into(), Comparison::LessThan, value)
     }
@@ -135,61 +137,61 @@ impl Select {
         self
     }
 
-    /// Of a read of all partitions: only those with a token in the range.
+    /// Restricts a scan to the partitions in a token range. Disjoint ranges can be scanned in parallel.
     pub fn tokens(mut self, tokens: TokenRange) -> Select {
         self.tokens = tokens;
         self
     }
 
-    /// The rows of each partition from last to first.
+    /// Returns the rows of each partition in reverse clustering order.
     pub fn reversed(mut self) -> Select {
         self.reversed = true;
         self
     }
 
-    /// At most so many rows; 0: all.
+    /// Returns at most this many rows; 0 means no limit.
     pub fn limit(mut self, rows: u64) -> Select {
         self.limit = rows;
         self
     }
 
-    /// At most so many rows of each partition; 0: all.
+    /// Returns at most this many rows per partition; 0 means no limit.
     pub fn per_partition_limit(mut self, rows: u32) -> Select {
         self.per_partition_limit = rows;
         self
     }
 
-    /// Rows fetched at a time; 0: as the node thinks fit.
+    /// Sets the page size in rows; 0 uses the node's default.
     pub fn page_rows(mut self, rows: u32) -> Select {
         self.page_rows = rows;
         self
     }
 
-    /// Bytes fetched at a time, about; 0: as the node thinks fit.
+    /// Sets the approximate page size in bytes; 0 uses the node's default.
     pub fn page_bytes(mut self, bytes: u32) -> Select {
         self.page_bytes = bytes;
         self
     }
 
-    /// Pages say what they have cost: see [`Page::cost`].
+    /// Reports the cost of each page in [`Page::cost`].
     pub fn trace(mut self) -> Select {
         self.trace = true;
         self
     }
 
-    /// How many replicas must answer, instead of the client's level.
+    /// Overrides the client's consistency level.
     pub fn consistency(mut self, consistency: Consistency) -> Select {
         self.options.consistency = Some(consistency);
         self
     }
 
-    /// How long each page may take with all attempts, instead of the client's timeout.
+    /// Overrides the client's timeout. It applies to each page, and covers all attempts for that page.
     pub fn timeout(mut self, timeout: Duration) -> Select {
         self.options.timeout = Some(timeout);
         self
     }
 
-    /// The first row, if there is one.
+    /// Returns the first row, if there is one.
     pub async fn one(self) -> Result<Option<Row>> {
         let select = self.limit(1);
         let mut found = select.first_page().await?;
@@ -204,23 +206,23 @@ impl Select {
         }
     }
 
-    /// All rows at once.
+    /// Collects all rows in memory. Use [`Select::stream`] for large results.
     pub async fn all(self) -> Result<Vec<Row>> {
         self.stream().try_collect().await
     }
 
-    /// All rows, as they come. Every page is a request of its own, with its own choice of node and its own attempts, so
-    /// that a long read outlives nodes that come and go.
+    /// Streams the rows. Each page is a separate request with its own choice of node and its own retries, so a long
+    /// scan survives node restarts.
     pub fn stream(self) -> Rows {
         Box::pin(self.pages().map_ok(|page| stream::iter(page.rows.into_iter().map(Ok))).try_flatten())
     }
 
-    /// All rows, as [`Select::stream`] has them, page by page.
+    /// Like [`Select::stream`], but yields whole pages with their warnings and cost.
     pub fn pages(self) -> Pages {
         Box::pin(stream::try_unfold(Paging::Begin(Box::new(self)), Paging::next))
     }
 
-    /// The same as something else than [`Row`]s.
+    /// Like [`Select::stream`], but converts each row with [`FromRow`].
     pub fn stream_as<T: FromRow + Send + 'static>(self) -> Rows<T> {
         Box::pin(self.stream().map(|row| row.and_then(Row::into_typed)))
     }
@@ -236,8 +238,8 @@ impl Select {
         }
     }
 
-    /// The page behind `paging_state`, by the table as it is now: a table may be altered while it is read. One that was
-    /// emptied or made anew is another table, and no page of it continues the read.
+    /// Fetches the page after `paging_state`. The read continues if the table was altered, but fails if it was
+    /// truncated or recreated, which gives it a new ID.
     async fn next_page(&self, view: &Arc<TableView>, paging_state: Bytes) -> Result<Found> {
         let deadline = self.client.shared.deadline(&self.options);
         let mut last = match self.page(view, paging_state.clone(), deadline).await {
@@ -279,14 +281,16 @@ impl Select {
         }
     }
 
-    /// What is sent for every page, but for options and paging state; with the token of the partition, if it is one.
+    /// The request without options and paging state, and the partition's token unless it is a scan.
     fn request(&self, view: &TableView) -> Result<(Option<Token>, ReadRequest)> {
         let equal: OfKey<Equal<'_>> = self.equal.iter().map(|(name, value)| (name.as_str(), value)).collect();
         let Located { partition, range, .. } = locate(view, &equal, &self.limits)?;
         let (token, target) = match partition {
             Some((key, partition)) => {
                 if self.tokens != TokenRange::ALL {
-                    return Err(view.place(InvalidDetail::new("a read of one partition has no range of tokens")));
+                    return Err(
+                        view.place(InvalidDetail::new("a read cannot have both a partition key and a token range"))
+                    );
                 }
                 let ranges = range.into_iter().collect();
                 (Some(key.token()), Target::Slice(v1::Slice { partition, ranges }))
@@ -317,7 +321,7 @@ impl Select {
         Ok((token, request))
     }
 
-    /// On the wire no names stand for all columns, so "keys only" names a key column.
+    /// On the wire an empty list means all columns, so a read of only the key names one key column.
     fn projected(&self, view: &TableView) -> Vec<String> {
         match &self.columns {
             None => Vec::new(),
@@ -327,14 +331,14 @@ impl Select {
     }
 }
 
-/// A page as it came, and the table by which it was asked for.
+/// A page in wire form, and the schema with which it was requested.
 struct Found {
     view: Arc<TableView>,
     heading: Arc<Heading>,
     page: ReadPage,
 }
 
-/// How far a read has come. The next page's position is that of the page before, never anything else (B065).
+/// The position of a read. The paging state always comes from the previous page (B065).
 enum Paging {
     Begin(Box<Select>),
     Next(Box<(Select, Arc<TableView>, Bytes)>),

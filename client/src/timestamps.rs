@@ -36,12 +36,12 @@ impl Timestamps {
         }
     }
 
-    /// A write with this timestamp was acknowledged.
+    /// Records that a write with this timestamp was acknowledged.
     pub(crate) fn acknowledged(&self, timestamp_us: i64) {
         self.acknowledged.fetch_max(timestamp_us, Relaxed);
     }
 
-    /// Takes the catch-up from the headers of a watch.
+    /// Reads the end of the clock catch-up from the headers of a topology watch.
     pub(crate) fn learn(&self, headers: &MetadataMap) {
         if let Some(end_us) = headers.get(CATCH_UP_HEADER).and_then(|value| value.to_str().ok()?.parse().ok()) {
             self.catch_up_end_us.fetch_max(end_us, Relaxed);

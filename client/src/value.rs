@@ -1,4 +1,4 @@
-//! Rust values and the values of columns.
+//! Conversions between Rust values and column values.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::hash::Hash;
@@ -9,14 +9,14 @@ use num_bigint::BigInt;
 use trefoil::model::Value;
 use uuid::Uuid;
 
-/// What can be written to a column. `None` is null. The column's type has the last word: a number that is too large for it,
-/// or a text for an int, is refused when the request is built.
+/// A type that can be written to a column; `None` is null. The value is checked against the column's type when the
+/// request is built: a number that is out of range, or text for an `int` column, is an error.
 pub trait IntoValue: Sized {
-    /// The value, or `None` for null.
+    /// Returns the column value, or `None` for null.
     fn into_value(self) -> Option<Value>;
 
-    /// Several of them: a list, but for bytes, which are a blob. Nulls can lie in tuples only, so that a list with a null
-    /// becomes one.
+    /// Converts a `Vec<Self>` to a list, or to a blob for `u8`. Only tuples can hold nulls, so a list with a null
+    /// becomes a tuple.
     #[doc(hidden)]
     fn several_into_value(several: Vec<Self>) -> Option<Value> {
         let values: Vec<Option<Value>> = several.into_iter().map(IntoValue::into_value).collect();
@@ -27,17 +27,17 @@ pub trait IntoValue: Sized {
     }
 }
 
-/// What a column can be read as.
+/// A type that can be read from a column.
 pub trait FromValue: Sized {
-    /// From a value; the error says what it is instead.
+    /// Converts a value. The error describes the mismatch.
     fn from_value(value: Value) -> Result<Self, String>;
 
-    /// From null, which is an error unless the type has room for it.
+    /// Converts null. This is an error unless the type can represent null.
     fn from_null() -> Result<Self, String> {
-        Err("it is null; read it as an Option".to_owned())
+        Err("the value is null; read it as an Option".to_owned())
     }
 
-    /// Several of them: from a list, set, vector or tuple, but for bytes, which come from a blob.
+    /// Converts a list, set, vector or tuple to a `Vec<Self>`, or a blob for `u8`.
     #[doc(hidden)]
     fn several_from_value(value: Value) -> Result<Vec<Self>, String> {
         match value {
@@ -49,7 +49,7 @@ pub trait FromValue: Sized {
         }
     }
 
-    /// None of them: a collection without elements that is not frozen is null.
+    /// Converts null to a `Vec<Self>`: an empty non-frozen collection is stored as null.
     #[doc(hidden)]
     fn several_from_null() -> Result<Vec<Self>, String> {
         Ok(Vec::new())
@@ -124,7 +124,7 @@ impl IntoValue for u8 {
 
 impl FromValue for u8 {
     fn from_value(value: Value) -> Result<Self, String> {
-        i64::from_value(value).and_then(|value| value.try_into().map_err(|_| format!("{value} does not fit u8")))
+        i64::from_value(value).and_then(|value| value.try_into().map_err(|_| format!("{value} is out of range for u8")))
     }
 
     fn several_from_value(value: Value) -> Result<Vec<Self>, String> {
@@ -211,7 +211,7 @@ macro_rules! tuples {
             fn from_value(value: Value) -> Result<Self, String> {
                 let Value::Tuple(values) = value else { return Err(format!("{value:?} is not a tuple")) };
                 let mut values = values.into_iter();
-                // What is missing at the end is null.
+                // Missing trailing fields are null.
                 Ok(($(values.next().flatten().map_or_else($name::from_null, $name::from_value)?,)+))
             }
         }
@@ -232,7 +232,7 @@ macro_rules! integers {
             fn from_value(value: Value) -> Result<Self, String> {
                 match value {
                     Value::Integer(value) => {
-                        value.try_into().map_err(|_| format!("{value} does not fit {}", stringify!($int)))
+                        value.try_into().map_err(|_| format!("{value} is out of range for {}", stringify!($int)))
                     }
                     other => Err(format!("{other:?} is not an integer")),
                 }

@@ -1,4 +1,4 @@
-//! Writes: built by column names, sent as one mutation, or several in a batch.
+//! Writes and batches: built from column names and values, sent as mutations.
 
 use std::cell::LazyCell;
 use std::collections::BTreeSet;
@@ -26,16 +26,17 @@ use crate::schema::TableView;
 use crate::schema_fetch::RequestSchema;
 use crate::value::IntoValue;
 
-/// How many times the failed writes of a batch are sent, at most.
+/// The most times that a write of a batch is sent.
 const ROUNDS_MAX: u32 = 6;
 
-/// What can be written as a row: pairs of column and value. A column that is left out stays as it is.
+/// A type that [`Write::row`] can write as a row. Columns that it omits keep their values.
 pub trait ToRow {
-    /// Columns and their values; `None` is null.
+    /// Returns column names and their values; `None` is null.
     fn to_row(&self) -> Vec<(String, Option<Value>)>;
 }
 
-/// One write to one partition. Made by [`Client::insert`], [`Client::update`] and [`Client::delete`].
+/// An insert, update or delete in one partition. Created by [`Client::insert`], [`Client::update`] and
+/// [`Client::delete`].
 #[derive(Debug, Clone)]
 #[must_use = "a write does nothing until it is sent"]
 pub struct Write {
@@ -45,7 +46,7 @@ pub struct Write {
     values: Vec<(String, Option<Value>)>,
     limits: Vec<Limit>,
     deleted_columns: Vec<String>,
-    /// What becomes of elements of columns that are not frozen.
+    /// Changes to single elements of non-frozen columns.
     elements: Vec<CellWrite>,
     ttl_s: Option<u32>,
     timestamp_us: Option<i64>,
@@ -61,24 +62,27 @@ enum Kind {
 }
 
 impl Client {
-    /// Writes a row of `keyspace.table` and makes it exist even if all its columns are null.
+    /// Builds an insert into `keyspace.table`. It overwrites the given columns of an existing row. The row then exists
+    /// even if all its other columns are null.
     pub fn insert(&self, table: impl Into<String>) -> Write {
         Write::new(self, table.into(), Kind::Insert)
     }
 
-    /// Writes columns of a row of `keyspace.table`, which exists as long as one of them is not null. With the partition
-    /// key alone: static columns.
+    /// Builds an update of a row of `keyspace.table`, which need not exist yet. Unlike an inserted row, the row exists
+    /// only while one of its non-key columns is not null. With only the partition key, it writes static columns.
     pub fn update(&self, table: impl Into<String>) -> Write {
         Write::new(self, table.into(), Kind::Update)
     }
 
-    /// Deletes from `keyspace.table`: the row of a whole key, the rows of a shorter one or of limits, or the partition if
-    /// only its key is given. With [`Write::column`]: only these columns.
+    /// Builds a delete from `keyspace.table`. A full primary key deletes one row, a clustering prefix or bounds delete
+    /// a range of rows, and the partition key alone deletes the partition. [`Write::column`] deletes single columns
+    /// instead.
     pub fn delete(&self, table: impl Into<String>) -> Write {
         Write::new(self, table.into(), Kind::Delete)
     }
 
-    /// Several writes in one request. Those of one partition of one table are made as a whole; each partition by itself.
+    /// Builds an unlogged batch: several writes in one request. Writes to the same partition of the same table are
+    /// applied atomically; different partitions succeed or fail independently.
     pub fn batch(&self) -> Batch {
         Batch { client: self.clone(), writes: Vec::new(), request_id: None, options: RequestOptions::default() }
     }
@@ -101,52 +105,52 @@ impl Write {
         }
     }
 
-    /// A column and its value; `None` is null. Key columns too.
+    /// Sets a column, which may be a key column. `None` is null.
     pub fn value(mut self, column: impl Into<String>, value: impl IntoValue) -> Write {
         self.values.push((column.into(), value.into_value()));
         self
     }
 
-    /// The same as [`Write::value`], for columns of the key.
+    /// Sets a primary key column. This is a synonym of [`Write::value`].
     pub fn key(self, column: impl Into<String>, value: impl IntoValue) -> Write {
         self.value(column, value)
     }
 
-    /// All columns of a row.
+    /// Sets all columns that `row` provides.
     pub fn row(mut self, row: &impl ToRow) -> Write {
         self.values.extend(row.to_row());
         self
     }
 
-    /// Of a delete: this column only.
+    /// Restricts a delete to this column. Call it once for each column.
     pub fn column(mut self, column: impl Into<String>) -> Write {
         self.deleted_columns.push(column.into());
         self
     }
 
-    /// Adds elements to a list, set or map that is not frozen: behind the others of a list; in a map they replace what
-    /// stands at their keys. None of these operations on elements reads before it writes.
+    /// Appends elements to a non-frozen list, or adds them to a non-frozen set or map. Existing map keys are
+    /// overwritten. No operation on elements reads before it writes.
     pub fn append(self, column: impl Into<String>, elements: impl IntoValue) -> Write {
         self.element(column, CellOp::Append(wire(elements)))
     }
 
-    /// Adds elements to a list that is not frozen, before the others.
+    /// Prepends elements to a non-frozen list.
     pub fn prepend(self, column: impl Into<String>, elements: impl IntoValue) -> Write {
         self.element(column, CellOp::Prepend(wire(elements)))
     }
 
-    /// Removes these elements of a set, or what stands at these keys of a map, given as a set.
+    /// Removes elements from a set, or entries from a map. Pass the elements or map keys as a set.
     pub fn remove(self, column: impl Into<String>, elements: impl IntoValue) -> Write {
         self.element(column, CellOp::Remove(wire(elements)))
     }
 
-    /// Sets what stands at a key of a map, or a field of a user-defined type by its name; `None` deletes it.
+    /// Sets the value of a map key, or a named field of a user-defined type. `None` deletes it.
     pub fn set_element(self, column: impl Into<String>, path: impl IntoValue, value: impl IntoValue) -> Write {
         let element = Element { path: Some(wire(path)), value: Some(wire(value)) };
         self.element(column, CellOp::SetElement(element))
     }
 
-    /// Deletes what stands at a key of a map, an element of a set, or a field of a user-defined type by its name.
+    /// Deletes a map entry by its key, a set element, or a named field of a user-defined type.
     pub fn delete_element(self, column: impl Into<String>, path: impl IntoValue) -> Write {
         self.element(column, CellOp::DeleteElement(wire(path)))
     }
@@ -156,22 +160,23 @@ impl Write {
         self
     }
 
-    /// Of a delete: only rows whose first clustering column without a value is at least this.
+    /// Restricts a delete to rows with `column >= value`. A bound applies to the first clustering column that
+    /// [`Write::key`] has not set.
     pub fn at_least(self, column: impl Into<String>, value: impl IntoValue) -> Write {
         self.limit(column.into(), Comparison::AtLeast, value)
     }
 
-    /// Of a delete: only rows whose first clustering column without a value is more than this.
+    /// Restricts a delete to rows with `column > value`. See [`Write::at_least`].
     pub fn more_than(self, column: impl Into<String>, value: impl IntoValue) -> Write {
         self.limit(column.into(), Comparison::MoreThan, value)
     }
 
-    /// Of a delete: only rows whose first clustering column without a value is at most this.
+    /// Restricts a delete to rows with `column <= value`. See [`Write::at_least`].
     pub fn at_most(self, column: impl Into<String>, value: impl IntoValue) -> Write {
         self.limit(column.into(), Comparison::AtMost, value)
     }
 
-    /// Of a delete: only rows whose first clustering column without a value is less than this.
+    /// Restricts a delete to rows with `column < value`. See [`Write::at_least`].
     pub fn less_than(self, column: impl Into<String>, value: impl IntoValue) -> Write {
         self.limit(column.into(), Comparison::LessThan, value)
     }
@@ -181,44 +186,48 @@ impl Write {
         self
     }
 
-    /// What is written is gone after so many seconds; 0: never, whatever the table's default is.
+    /// Sets the time to live (TTL) of the written values, overriding the table's default. With 0 they never expire.
     pub fn ttl_s(mut self, seconds: u32) -> Write {
         self.ttl_s = Some(seconds);
         self
     }
 
-    /// Microseconds since 1970 that decide between versions, instead of the client's clock.
+    /// Sets the write timestamp in microseconds since 1970; the highest timestamp wins. The default comes from the
+    /// client's clock.
     pub fn timestamp_us(mut self, timestamp_us: i64) -> Write {
         self.timestamp_us = Some(timestamp_us);
         self
     }
 
-    /// Names the request in the nodes' logs, instead of a number of the client's. A write with a timestamp and an id of its own is the
-    /// same write whenever it is sent, also where it adds to a list: the places of new elements come from both.
+    /// Sets the request ID, which appears in the nodes' logs. By default the client generates one.
+    ///
+    /// With both an explicit timestamp and an explicit ID, the write is idempotent across calls of [`Write::send`],
+    /// even if it adds to a list: the positions of new elements derive from the two.
     pub fn request_id(mut self, id: u128) -> Write {
         self.request_id = Some(id);
         self
     }
 
-    /// How many replicas must have it, instead of the client's level.
+    /// Overrides the client's consistency level.
     pub fn consistency(mut self, consistency: Consistency) -> Write {
         self.options.consistency = Some(consistency);
         self
     }
 
-    /// How long it may take with all attempts, instead of the client's timeout.
+    /// Overrides the client's timeout, which covers all attempts.
     pub fn timeout(mut self, timeout: Duration) -> Write {
         self.options.timeout = Some(timeout);
         self
     }
 
-    /// Whether it may be sent again after an unknown outcome; [`Repetition::Safe`] if it is not set.
+    /// Sets whether the client may retry the write after an unknown outcome. The default is [`Repetition::Safe`].
     pub fn repetition(mut self, repetition: Repetition) -> Write {
         self.options.repetition = repetition;
         self
     }
 
-    /// Sends it.
+    /// Sends the write and waits until the consistency level is met. After an error, [`Error::outcome`] says whether it
+    /// may have been applied.
     pub async fn send(self) -> Result<WriteResult> {
         // Fixed once, so that every attempt is the same write.
         let timestamp_us = self.timestamp_us.unwrap_or_else(|| self.client.shared.next_timestamp());
@@ -252,7 +261,7 @@ impl Write {
     /// The mutation, and the token of its partition.
     fn build(&self, view: &TableView) -> Result<(Token, Mutation)> {
         let mut key: OfKey<Equal<'_>> = OfKey::new();
-        // One of the values at least is of the key.
+        // At least one of the values belongs to the key.
         let mut cells = Vec::with_capacity(self.values.len().saturating_sub(1) + self.deleted_columns.len());
         for (name, value) in &self.values {
             let column = view.column(name)?;
@@ -261,7 +270,7 @@ impl Write {
                 continue;
             }
             if self.kind == Kind::Delete {
-                let reason = "is not part of the key; columns to delete are named without a value";
+                let reason = "is not part of the primary key; to delete a column, pass its name without a value";
                 return Err(view.place(InvalidDetail::new(reason).column(name)));
             }
             let value = match value {
@@ -278,10 +287,12 @@ impl Write {
         }
         let located = locate(view, &key, &self.limits)?;
         let Some((key, partition)) = located.partition else {
-            return Err(view.place(InvalidDetail::new("the key is not given")));
+            return Err(view.place(InvalidDetail::new("the partition key is missing")));
         };
         if self.kind != Kind::Delete && !(self.deleted_columns.is_empty() && self.limits.is_empty()) {
-            return Err(view.place(InvalidDetail::new("limits and columns without a value are for deletes")));
+            return Err(
+                view.place(InvalidDetail::new("range bounds and columns without a value are valid only in a delete"))
+            );
         }
         let write = RowWrite { clustering: located.prefix.clone(), cells };
         let op = match self.kind {
@@ -302,12 +313,12 @@ impl Write {
     }
 }
 
-/// A value in its typed form; the node checks whether it fits its column.
+/// A value in its typed wire form; the node checks it against the column's type.
 fn wire(value: impl IntoValue) -> trefoil_proto::v1::Value {
     value.into_value().map_or_else(value::null, value::from_model)
 }
 
-/// Several writes in one request. Made by [`Client::batch`].
+/// Several writes in one request. Created by [`Client::batch`].
 #[derive(Debug, Clone)]
 #[must_use = "a batch does nothing until it is sent"]
 pub struct Batch {
@@ -318,34 +329,35 @@ pub struct Batch {
 }
 
 impl Batch {
-    /// Adds a write. Its own id, level, timeout and repetition do not count, those of the batch do.
+    /// Adds a write. The batch's request ID, consistency level, timeout and retry policy replace those of the write.
     pub fn with(mut self, write: Write) -> Batch {
         self.writes.push(write);
         self
     }
 
-    /// See [`Write::request_id`]: of writes that all have a timestamp of their own, in the same order.
+    /// Sets the request ID; see [`Write::request_id`]. A resent batch is idempotent if it has the same writes in the
+    /// same order, each with an explicit timestamp.
     pub fn request_id(mut self, id: u128) -> Batch {
         self.request_id = Some(id);
         self
     }
 
-    /// How many replicas must have each write, instead of the client's level.
+    /// Overrides the client's consistency level for all writes of the batch.
     pub fn consistency(mut self, consistency: Consistency) -> Batch {
         self.options.consistency = Some(consistency);
         self
     }
 
-    /// How long it may take with all attempts, instead of the client's timeout.
+    /// Overrides the client's timeout, which covers all attempts.
     pub fn timeout(mut self, timeout: Duration) -> Batch {
         self.options.timeout = Some(timeout);
         self
     }
 
-    /// Sends it to a replica of the first write: one result for each write, in their order. Writes that failed in a way that
-    /// time heals are sent again, those of one partition still as a whole.
+    /// Sends the batch to a replica of its first write and returns one result per write, in order. Writes that fail
+    /// with a transient error are retried; those of one partition stay atomic.
     pub async fn send(self) -> Result<Vec<Result<WriteResult>>> {
-        // Fixed once, id and timestamp: what is sent again is the same write.
+        // The ID and timestamp are fixed once, so that a retry is the same write.
         let shared = &self.client.shared;
         let id = self.request_id.unwrap_or_else(|| shared.next_request_id());
         let options = shared.options(id, &self.options, Some(shared.next_timestamp()));
@@ -386,7 +398,7 @@ impl Batch {
         Ok(())
     }
 
-    /// Sends the writes of these places; one result for each.
+    /// Sends the writes with these indexes and returns one result for each.
     async fn send_some(
         &self,
         places: &[usize],
@@ -413,11 +425,11 @@ impl Batch {
         }
     }
 
-    /// Records the latest result of each write; returns the places of those to retry.
+    /// Records the latest result of each write; returns the indexes of those to retry.
     fn sort_out(&self, places: &[usize], items: Vec<Result<WriteResult>>, progress: &mut Progress) -> Vec<usize> {
         let mut at_least = Duration::ZERO;
         let mut again = Vec::new();
-        // One request, whatever the number of writes: those of one partition must not be sent again in part.
+        // One withdrawal from the budget covers all writes, so that a partition is never retried in part.
         let may_repeat = LazyCell::new(|| self.client.shared.may_repeat());
         for (&place, mut item) in places.iter().zip(items) {
             progress.doubtful[place] |= item.as_ref().is_err_and(|error| error.outcome() != Outcome::NotApplied);
@@ -449,16 +461,16 @@ impl Batch {
     }
 }
 
-/// What has become of the writes of a batch, by their places.
+/// The state of a batch's writes, by index.
 struct Progress {
     /// How many times a request was sent.
     round: u32,
     results: Vec<Option<Result<WriteResult>>>,
-    /// Whose outcome was unknown once; it stays so, whatever a later round says.
+    /// The writes whose outcome was unknown in any round. It stays unknown unless a later round succeeds.
     doubtful: Vec<bool>,
     /// A table has changed.
     stale: bool,
-    /// Before the next round.
+    /// The delay before the next round.
     delay: Duration,
 }
 
@@ -502,7 +514,7 @@ mod tests {
         size_of::<F>()
     }
 
-    /// Whoever spawns a request moves all of it several times: what is hardly ever needed lies apart.
+    /// Spawning a request moves its future several times, so rarely used state is boxed.
     #[test]
     fn what_waits_for_an_answer_is_small() {
         let sizes = [size(Write::send), size(Batch::send), size(Select::one)];

@@ -122,14 +122,17 @@ async fn what_the_client_can_see_by_itself_is_refused_before_it_is_sent() {
         ),
         (insert(&client, 1).value("v", "text").send().await.map(drop), "v: int"),
         (insert(&client, 1).value("v", i64::MAX).send().await.map(drop), "v: int"),
-        (client.insert("ks.t").key("c", 1).send().await.map(drop), "p: is part of the partition key and is not given"),
-        (insert(&client, 1).key("p", "b").send().await.map(drop), "p: is given twice"),
-        (client.insert("ks.t").key("p", None::<&str>).send().await.map(drop), "p: null in a key"),
-        (insert(&client, 1).column("v").send().await.map(drop), "are for deletes"),
-        (client.delete("ks.t").key("p", "a").value("v", 1).send().await.map(drop), "v: is not part of the key"),
-        (client.delete("ks.t").send().await.map(drop), "the key is not given"),
-        (select().key("v", 1).one().await.map(drop), "v: is not part of the key"),
-        (select().key("p", "a").at_least("c", 1).at_least("c", 2).one().await.map(drop), "c: is limited twice"),
+        (client.insert("ks.t").key("c", 1).send().await.map(drop), "p: missing value for this partition key column"),
+        (insert(&client, 1).key("p", "b").send().await.map(drop), "p: is set more than once"),
+        (client.insert("ks.t").key("p", None::<&str>).send().await.map(drop), "p: a key column cannot be null"),
+        (insert(&client, 1).column("v").send().await.map(drop), "valid only in a delete"),
+        (client.delete("ks.t").key("p", "a").value("v", 1).send().await.map(drop), "v: is not part of the primary key"),
+        (client.delete("ks.t").send().await.map(drop), "the partition key is missing"),
+        (select().key("v", 1).one().await.map(drop), "v: is not part of the primary key"),
+        (
+            select().key("p", "a").at_least("c", 1).at_least("c", 2).one().await.map(drop),
+            "c: has two lower or two upper bounds",
+        ),
         (select().columns(["x"]).one().await.map(drop), "x: there is no such column"),
         (client.select("t").one().await.map(drop), "`t` is not of the form keyspace.table"),
     ];
@@ -355,9 +358,9 @@ async fn rows_are_read_and_written_as_types() {
     let row = client.select("ks.t").page_rows(1).one().await.unwrap().unwrap();
     assert_eq!(row.get::<Option<String>>("s").unwrap(), None);
     for (result, reason) in [
-        (row.get::<String>("s").map(drop), "column s: it is null"),
+        (row.get::<String>("s").map(drop), "column s: the value is null"),
         (row.get::<String>("v").map(drop), "column v: Integer(0) is not of type String"),
-        (row.get::<i32>("w").map(drop), "column w: the answer does not have it"),
+        (row.get::<i32>("w").map(drop), "column w: not in the result"),
     ] {
         assert!(result.unwrap_err().to_string().starts_with(reason));
     }
@@ -428,7 +431,7 @@ async fn a_request_that_no_message_can_hold_is_refused_and_disturbs_nobody() {
     let large = || insert(&client, 1).value("s", "x".repeat(11 << 20));
     let refused = client.batch().with(large()).with(large()).send().await.unwrap_err();
     assert_eq!((refused.code(), refused.outcome()), (Code::InvalidArgument, Outcome::NotApplied));
-    assert!(refused.to_string().contains("at most 20971520 are possible"), "{refused}");
+    assert!(refused.to_string().contains("over the limit of 20971520"), "{refused}");
     insert(&client, 1).send().await.unwrap();
     assert_eq!((cluster.seen().len(), cluster.pipes.load(Ordering::Relaxed)), (1, pipes));
 }
