@@ -34,6 +34,7 @@ mod bad_starts;
 mod basics;
 mod bucket;
 mod chaos;
+mod client_examples;
 mod clocks;
 mod cluster;
 mod collections;
