@@ -104,7 +104,7 @@ pub enum Error {
 
     /// Memory that waits to be flushed is at its budget; the write was not begun. Try again when a flush is done.
     #[error(
-        "memtables hold {held_bytes} of {budget_bytes} bytes; the write was not begun, retry when a flush has finished"
+        "memtables are full ({held_bytes} of {budget_bytes} bytes); the write was not applied, retry when a flush has finished"
     )]
     Busy {
         /// Bytes held by all memtables.
@@ -114,7 +114,7 @@ pub enum Error {
     },
 
     /// Work in the background was told to stop, and has had no effect.
-    #[error("it was stopped before it was done")]
+    #[error("the operation was stopped before it finished")]
     Stopped,
 
     /// A block is not in the cache and the caller had asked not to touch the disk for it.
@@ -122,7 +122,7 @@ pub enum Error {
     NotCached,
 
     /// After a failed fsync the log no longer knows what is on disk; only a restart, which replays it, does.
-    #[error("the commit log takes no more writes since {cause}; check the disk, then restart the node")]
+    #[error("the commit log accepts no more writes ({cause}); check the disk, then restart the node")]
     LogFailed {
         /// The first failure.
         cause: String,
@@ -137,7 +137,7 @@ pub enum Error {
 
     /// A file is not what was written, and may hold something of what the read asks for; another replica can answer.
     #[error(
-        "{} of table {table} is quarantined ({reason}); what it may hold cannot be read on this node", file.display()
+        "{} of table {table} is quarantined ({reason}); read its vnodes from another replica", file.display()
     )]
     Quarantined {
         /// The table.
@@ -158,7 +158,7 @@ pub enum Error {
     },
 
     /// The data directory belongs to somebody else.
-    #[error("{} belongs to {found}, this is {expected}; check `data_dir`", directory.display())]
+    #[error("{} belongs to {found}, but this is {expected}; check `data_dir`", directory.display())]
     WrongDirectory {
         /// The directory.
         directory: PathBuf,
@@ -222,7 +222,7 @@ impl Error {
             Error::Corrupt(corrupt) => Some(corrupt.clone()),
             Error::Io { operation, path, source } => {
                 let is_damage = source.raw_os_error() == Some(EIO) || source.kind() == io::ErrorKind::UnexpectedEof;
-                let reason = format!("cannot {operation} it: {source}");
+                let reason = format!("cannot {operation} the file: {source}");
                 is_damage.then(|| Corrupt { file: Some(path.clone()), ..Corrupt::new("file", reason) })
             }
             _ => None,

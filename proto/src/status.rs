@@ -60,19 +60,20 @@ impl Error {
         Error::with(Code::NotFound, invalid.to_string(), Outcome::NotApplied, Kind::Invalid(invalid))
     }
 
-    /// Refused before anything was done.
+    /// The request was shed before any work was done.
     pub fn overloaded(stage: &str, retry_after: Duration) -> Error {
         let retry_after_ms = u32::try_from(retry_after.as_millis()).unwrap_or(u32::MAX);
         let detail = OverloadedDetail { retry_after_ms, stage: stage.to_owned() };
-        let message = format!("too much to do ({stage}); come again in {retry_after_ms} ms");
+        let message = format!("the node is overloaded ({stage}); retry in {retry_after_ms} ms");
         Error::with(Code::ResourceExhausted, message, Outcome::NotApplied, Kind::Overloaded(detail))
     }
 
-    /// Too few replicas are alive; none was asked.
+    /// Too few replicas are alive; none was contacted.
     pub fn unavailable(detail: UnavailableDetail) -> Error {
         let UnavailableDetail { required, alive, .. } = detail;
         let level = detail.consistency().as_str_name();
-        let message = format!("{level} needs {required} replicas, {alive} are alive");
+        let verb = if alive == 1 { "is" } else { "are" };
+        let message = format!("{level} needs {}, but {alive} {verb} alive", replicas(required));
         Error::with(Code::Unavailable, message, Outcome::NotApplied, Kind::Unavailable(detail))
     }
 
@@ -80,17 +81,18 @@ impl Error {
     pub fn timeout(detail: TimeoutDetail, outcome: Outcome) -> Error {
         let TimeoutDetail { required, received, .. } = detail;
         let level = detail.consistency().as_str_name();
-        let message = format!("{level} needs {required} answers, {received} came in time");
+        let message = format!("timed out: {level} needs {}, but {received} responded in time", replicas(required));
         Error::with(Code::DeadlineExceeded, message, outcome, Kind::Timeout(detail))
     }
 
-    /// The table is not the one the caller has seen.
+    /// The table's schema version is not the one that the request expects.
     pub fn schema_mismatch(detail: SchemaMismatchDetail) -> Error {
-        let message = format!("the table has changed; its version is {}", detail.version);
+        let message =
+            format!("the table's schema has changed to version {}; fetch the schema again and retry", detail.version);
         Error::with(Code::FailedPrecondition, message, Outcome::NotApplied, Kind::SchemaMismatch(detail))
     }
 
-    /// The error of a status; what it does not say stays unsaid.
+    /// Converts a gRPC status. `detail` is `None` if the status carries no valid [`ErrorDetail`].
     pub fn from_status(status: &Status) -> Error {
         let detail = RpcStatus::decode(status.details()).ok().and_then(|rpc| {
             let any = rpc.details.into_iter().find(|any| any.type_url == DETAIL_URL)?;
@@ -99,7 +101,7 @@ impl Error {
         Error { code: status.code() as u32, message: status.message().to_owned(), detail }
     }
 
-    /// The status of an error.
+    /// Converts the error into a gRPC status.
     pub fn into_status(self) -> Status {
         let code = Code::from_i32(i32::try_from(self.code).unwrap_or(Code::Unknown as i32));
         let mut details = Vec::with_capacity(2);
@@ -116,7 +118,7 @@ impl Error {
         Status::with_details(code, self.message, Bytes::from(rpc.encode_to_vec()))
     }
 
-    /// What became of the write; what is not said is unknown.
+    /// The outcome of the write; [`Outcome::Unknown`] unless the error states that it was not applied.
     pub fn outcome(&self) -> Outcome {
         match self.detail.as_ref().map(ErrorDetail::outcome) {
             Some(Outcome::NotApplied) => Outcome::NotApplied,
@@ -133,6 +135,11 @@ impl Error {
     pub fn kind(&self) -> Option<&Kind> {
         self.detail.as_ref().and_then(|detail| detail.kind.as_ref())
     }
+}
+
+/// "1 replica", "2 replicas".
+fn replicas(count: u32) -> String {
+    format!("{count} {}", if count == 1 { "replica" } else { "replicas" })
 }
 
 #[cfg(test)]
@@ -154,6 +161,15 @@ mod tests {
         for error in errors {
             assert_eq!(Error::from_status(&error.clone().into_status()), error);
         }
+    }
+
+    #[test]
+    fn replica_counts_have_correct_plurals() {
+        let unavailable = |level: Consistency, required, alive| {
+            Error::unavailable(UnavailableDetail { consistency: level.into(), required, alive }).message
+        };
+        assert_eq!(unavailable(Consistency::One, 1, 0), "ONE needs 1 replica, but 0 are alive");
+        assert_eq!(unavailable(Consistency::Quorum, 2, 1), "QUORUM needs 2 replicas, but 1 is alive");
     }
 
     /// The bytes that any gRPC library looks for: google.rpc.Status with ErrorDetail and RetryInfo.

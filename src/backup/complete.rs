@@ -50,15 +50,17 @@ impl fmt::Display for Incomplete {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Incomplete::NotClosed { node, told: Some(told) } => {
-                write!(f, "the log of node {node} is archived up to {told}, which is before the cut")
+                write!(f, "the commit log of node {node} is archived only up to {told}")
             }
-            Incomplete::NotClosed { node, told: None } => write!(f, "nothing of the log of node {node} is archived"),
+            Incomplete::NotClosed { node, told: None } => {
+                write!(f, "node {node} has not archived any of its commit log")
+            }
             Incomplete::Gap { node, piece } => {
-                write!(f, "the archived log of node {node} has a gap before its piece {piece}")
+                write!(f, "the archived commit log of node {node} has a gap before chunk {piece}")
             }
             Incomplete::NoQuorum { keyspace, vnode, region, present, needed } => write!(
                 f,
-                "of the replicas of vnode {} of keyspace {keyspace} in region {region} {present} take part, and {needed} must",
+                "the backup has {present} of the {needed} required replicas of vnode {} of keyspace {keyspace} in region {region}",
                 vnode.0
             ),
         }

@@ -85,14 +85,14 @@ impl Condemned {
         for _ in 0..reader.count(2)? {
             let text = reader.text()?;
             if layout::Key::parse(&text).is_none() || keys.last().is_some_and(|last| *last >= text) {
-                return Err(damaged(Kind::Condemned, key, &format!("{text:?} is no key, or does not ascend")));
+                return Err(damaged(Kind::Condemned, key, &format!("{text:?} is not a valid key, or is out of order")));
             }
             keys.insert(text);
         }
         reader.end()?;
         let condemned = Condemned { cluster, prune, published_at, keys };
         if key != condemned.key() {
-            return Err(damaged(Kind::Condemned, key, "it is another list than its key says"));
+            return Err(damaged(Kind::Condemned, key, "the content does not match the key"));
         }
         Ok(condemned)
     }
@@ -103,8 +103,11 @@ impl Lease {
     pub fn taken(cluster: Uuid, present: Option<Lease>, holder: Uuid, now: Stamp, for_us: i64) -> Result<Lease> {
         if let Some(lease) = present.filter(|lease| lease.holder != holder && lease.until > now) {
             let seconds = (lease.until.0.saturating_sub(now.0)) / 1_000_000;
-            let reason = format!("run {} has it, for {seconds} s more unless it ends earlier", lease.holder);
-            return Err(Error::invalid("right to prune", reason));
+            let reason = format!(
+                "held by prune run {} for up to {seconds} s more; retry when that run has finished",
+                lease.holder
+            );
+            return Err(Error::invalid("prune lease", reason));
         }
         Ok(Lease { cluster, holder, until: Stamp(now.0.saturating_add(for_us)) })
     }
@@ -113,7 +116,7 @@ impl Lease {
     pub fn kept(present: Option<Lease>, holder: Uuid, now: Stamp, for_us: i64) -> Result<Lease> {
         let Some(lease) = present.filter(|lease| lease.holder == holder && lease.until > now) else {
             let reason = "this run was held up for longer than it may have it without a sign; begin it again";
-            return Err(Error::invalid("right to prune", reason));
+            return Err(Error::invalid("prune lease", reason));
         };
         Ok(Lease { until: Stamp(now.0.saturating_add(for_us)), ..lease })
     }
@@ -155,7 +158,7 @@ impl Hold {
         let hold = Hold { cluster, restore, backup, until: Stamp(reader.i64()?) };
         reader.end()?;
         if key != hold.key() {
-            return Err(damaged(Kind::Hold, key, "it is another hold than its key says"));
+            return Err(damaged(Kind::Hold, key, "the content does not match the key"));
         }
         Ok(hold)
     }

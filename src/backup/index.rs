@@ -111,7 +111,7 @@ impl Index {
         }
         reader.end()?;
         if !entries.is_sorted_by(|one, next| (one.cut, one.backup) < (next.cut, next.backup)) {
-            return Err(damaged(Kind::Index, layout::INDEX, "its backups are not in ascending order"));
+            return Err(damaged(Kind::Index, layout::INDEX, "backups are not in ascending order"));
         }
         Ok(Index { cluster, entries })
     }

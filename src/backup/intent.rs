@@ -139,13 +139,13 @@ impl Intent {
             phase: {
                 let code = reader.u8()?;
                 let phase = Phase::ALL.into_iter().find(|phase| phase.code() == code);
-                phase.ok_or_else(|| reader.corrupt(format!("no phase has number {code}")))?
+                phase.ok_or_else(|| reader.corrupt(format!("unknown phase {code}")))?
             },
             reason: reader.text()?,
         };
         reader.end()?;
         if key != intent.key() {
-            return Err(damaged(Kind::Intent, key, "it is another backup than its key says"));
+            return Err(damaged(Kind::Intent, key, "the content does not match the key"));
         }
         Ok(intent)
     }

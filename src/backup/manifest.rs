@@ -73,7 +73,7 @@ impl Scope {
             0 => Ok(Scope::All),
             1 => Ok(Scope::Keyspace(KeyspaceId(reader.u32()?))),
             2 => Ok(Scope::Table(TableId(Uuid::from_bytes(reader.array()?)))),
-            kind => Err(reader.corrupt(format!("no scope has number {kind}")).into()),
+            kind => Err(reader.corrupt(format!("unknown scope {kind}")).into()),
         }
     }
 }
@@ -220,10 +220,10 @@ impl Manifest {
         let parts_ascend = manifest.parts.is_sorted_by(|one, next| one.node < next.node);
         let place = |piece: &ListedPiece| (piece.node, piece.number);
         if key != manifest.key() {
-            return Err(damaged(Kind::Manifest, key, "it is another backup than its key says"));
+            return Err(damaged(Kind::Manifest, key, "the content does not match the key"));
         }
         if !parts_ascend || !manifest.pieces.is_sorted_by(|one, next| place(one) < place(next)) {
-            return Err(damaged(Kind::Manifest, key, "its parts or pieces are not in ascending order"));
+            return Err(damaged(Kind::Manifest, key, "parts or log chunks are not in ascending order"));
         }
         Ok(manifest)
     }

@@ -58,14 +58,14 @@ impl Kind {
     /// As messages call it.
     pub(super) fn name(self) -> &'static str {
         match self {
-            Kind::Part => "part of a backup",
-            Kind::Piece => "piece of a log",
-            Kind::Manifest => "manifest of a backup",
-            Kind::Index => "index of backups",
-            Kind::Intent => "intent of a backup",
-            Kind::Condemned => "list of condemned objects",
-            Kind::Lease => "lease of prune",
-            Kind::Hold => "hold of a restore",
+            Kind::Part => "backup part",
+            Kind::Piece => "log chunk",
+            Kind::Manifest => "backup manifest",
+            Kind::Index => "backup index",
+            Kind::Intent => "backup intent",
+            Kind::Condemned => "list of objects marked for deletion",
+            Kind::Lease => "prune lease",
+            Kind::Hold => "restore hold",
         }
     }
 }
@@ -116,7 +116,7 @@ pub(super) fn read_head(kind: Kind, key: &str, bytes: &Bytes) -> Result<HeadRead
     }
     let mut reader = Reader::new(kind.name(), bytes.slice(..PREFACE_BYTES));
     if reader.array::<8>()? != *MAGIC {
-        return Err(damaged(kind, key, "it does not begin with TRFLBKP1"));
+        return Err(damaged(kind, key, "bad magic number, expected TRFLBKP1"));
     }
     let version = reader.u32()?;
     if !(VERSION_OLDEST..=kind.version()).contains(&version) {
@@ -125,19 +125,19 @@ pub(super) fn read_head(kind: Kind, key: &str, bytes: &Bytes) -> Result<HeadRead
     }
     let found = reader.u8()?;
     if found != kind as u8 {
-        return Err(damaged(kind, key, &format!("it is of kind {found}")));
+        return Err(damaged(kind, key, &format!("unexpected object kind {found}")));
     }
     let cluster = Uuid::from_bytes(reader.array()?);
     let length = reader.u64()?;
     if length > HEAD_BYTES_MAX {
-        return Err(damaged(kind, key, &format!("{length} bytes are more than a head has")));
+        return Err(damaged(kind, key, &format!("header length {length} exceeds the limit")));
     }
     let end = PREFACE_BYTES + length as usize;
     if bytes.len() < end + HASH_BYTES {
         return Ok(HeadRead::Needs((end + HASH_BYTES) as u64));
     }
     if bytes[end..end + HASH_BYTES] != Sha256::of(&bytes[..end]) {
-        return Err(damaged(kind, key, "the hash of its head does not fit"));
+        return Err(damaged(kind, key, "header checksum mismatch"));
     }
     Ok(HeadRead::Whole(Head { cluster, version, bytes: bytes.slice(PREFACE_BYTES..end), body: end + HASH_BYTES }))
 }
@@ -145,16 +145,16 @@ pub(super) fn read_head(kind: Kind, key: &str, bytes: &Bytes) -> Result<HeadRead
 /// Head and body of the object at `key`, of which `bytes` are all.
 pub(super) fn open(kind: Kind, key: &str, bytes: &Bytes) -> Result<(Head, Bytes)> {
     let HeadRead::Whole(head) = read_head(kind, key, bytes)? else {
-        return Err(damaged(kind, key, &format!("{} bytes are not all of it", bytes.len())));
+        return Err(damaged(kind, key, &format!("truncated at byte {}", bytes.len())));
     };
     if bytes.len() == head.body {
         return Ok((head, Bytes::new()));
     }
     let Some(end) = bytes.len().checked_sub(HASH_BYTES).filter(|end| *end > head.body) else {
-        return Err(damaged(kind, key, "its end is missing"));
+        return Err(damaged(kind, key, "the object is truncated"));
     };
     if bytes[end..] != Sha256::of(&bytes[..end]) {
-        return Err(damaged(kind, key, "its hash does not fit"));
+        return Err(damaged(kind, key, "checksum mismatch"));
     }
     let body = bytes.slice(head.body..end);
     Ok((head, body))
@@ -164,7 +164,7 @@ pub(super) fn open(kind: Kind, key: &str, bytes: &Bytes) -> Result<(Head, Bytes)
 pub(super) fn open_bare(kind: Kind, key: &str, bytes: &Bytes) -> Result<(Uuid, Reader)> {
     let (head, body) = open(kind, key, bytes)?;
     if !body.is_empty() {
-        return Err(damaged(kind, key, "there are bytes behind its end"));
+        return Err(damaged(kind, key, "trailing bytes after the end"));
     }
     Ok((head.cluster, Reader::new(kind.name(), head.bytes)))
 }

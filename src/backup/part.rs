@@ -121,14 +121,14 @@ impl Part {
         let refuse = |reason: &str| Err(damaged(Kind::Part, key, reason));
         let knows = |file: &StoredFile| self.tables.binary_search_by_key(&file.meta.table, |table| table.id).is_ok();
         if key != self.key() {
-            return refuse("it is another part than its key says");
+            return refuse("the content does not match the key");
         }
         let tables_ascend = self.tables.is_sorted_by(|one, next| one.id < next.id);
         if !tables_ascend || !self.files.is_sorted_by(|one, next| one.meta.id < next.meta.id) {
-            return refuse("its tables or files are not in ascending order");
+            return refuse("tables or files are not in ascending order");
         }
         if !self.files.iter().all(knows) {
-            return refuse("it lists a file of a table that it does not list");
+            return refuse("a listed file belongs to an unlisted table");
         }
         Ok(())
     }
@@ -147,7 +147,7 @@ fn read_file(reader: &mut Reader) -> Result<StoredFile> {
 
 pub(super) fn read_vnode_bits(reader: &mut Reader) -> Result<VnodeBits> {
     let bits = reader.u8()?;
-    VnodeBits::new(bits).ok_or_else(|| reader.corrupt(format!("{bits} vnode bits are too many")).into())
+    VnodeBits::new(bits).ok_or_else(|| reader.corrupt(format!("too many vnode bits: {bits}")).into())
 }
 
 pub(super) fn put_sets(out: &mut Vec<u8>, sets: &ReceivedSets) {
@@ -164,7 +164,7 @@ pub(super) fn read_sets(reader: &mut Reader) -> Result<ReceivedSets> {
     for _ in 0..reader.count(SET_LEAST_BYTES)? {
         let place = (KeyspaceId(reader.varint_u32()?), Vnode(reader.varint_u32()?));
         if sets.last_key_value().is_some_and(|(last, _)| *last >= place) {
-            return Err(reader.corrupt("its received sets are not in ascending order").into());
+            return Err(reader.corrupt("received sets are not in ascending order").into());
         }
         sets.insert(place, ReceivedSet::decode(reader)?);
     }

@@ -140,10 +140,10 @@ impl PieceHead {
         }
         reader.end()?;
         if key != found.key() {
-            return Err(damaged(Kind::Piece, key, "it is another piece than its key says"));
+            return Err(damaged(Kind::Piece, key, "the content does not match the key"));
         }
         if found.from > found.to || found.stamps.is_some_and(|(lowest, highest)| lowest > highest) {
-            return Err(damaged(Kind::Piece, key, "it ends before it begins"));
+            return Err(damaged(Kind::Piece, key, "the end position is before the start position"));
         }
         Ok(found)
     }
@@ -213,18 +213,18 @@ impl Piece {
                 count += 1;
                 let end = if has_ends { Position::read(&mut records)? } else { self.head.to };
                 if has_ends && (end <= last || end > self.head.to) {
-                    return Err(damaged(
-                        Kind::Piece,
-                        &key,
-                        "its records do not ascend from where it begins to where it ends",
-                    ));
+                    return Err(damaged(Kind::Piece, &key, "records are out of order or outside the chunk's range"));
                 }
                 last = end;
                 take(Logged { end, record: CheckedRecord::trusted(records.bytes()?)? })?;
             }
         }
         if count != self.head.records {
-            return Err(damaged(Kind::Piece, &key, &format!("it has {count} records and says {}", self.head.records)));
+            return Err(damaged(
+                Kind::Piece,
+                &key,
+                &format!("record count is {count}, but the header says {}", self.head.records),
+            ));
         }
         Ok(())
     }

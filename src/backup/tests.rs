@@ -216,7 +216,7 @@ fn every_flipped_byte_and_every_cut_is_found() {
 fn an_object_under_another_key_is_refused() {
     for (key, bytes, read) in kinds().into_iter().filter(|(key, ..)| key != layout::INDEX && key != layout::LEASE) {
         let error = read(&format!("{key}0"), &bytes).unwrap_err();
-        assert!(error.to_string().contains("than its key says"), "{error}");
+        assert!(error.to_string().contains("does not match the key"), "{error}");
     }
 }
 
@@ -227,7 +227,7 @@ fn a_newer_version_and_another_kind_are_told() {
     let error = Manifest::decode(&manifest().key(), &newer.into()).unwrap_err();
     assert!(error.to_string().contains("format version 9"), "{error}");
     let error = Manifest::decode(&part().key(), &part().encode()).unwrap_err();
-    assert!(error.to_string().contains("it is of kind 1"), "{error}");
+    assert!(error.to_string().contains("unexpected object kind 1"), "{error}");
 }
 
 /// A listing by prefix took node 101 for node 10. Here every part of a key has a fixed width and an end.
@@ -297,7 +297,7 @@ fn b094_no_object_leads_outside_of_the_cluster() {
         assert_eq!(layout::Key::parse(&key), None, "{key:?}");
         let list = Condemned { keys: [key.clone()].into(), ..condemned() };
         let error = Condemned::decode(&list.key(), &list.encode()).unwrap_err();
-        assert!(error.to_string().contains("is no key"), "{key:?}: {error}");
+        assert!(error.to_string().contains("is not a valid key"), "{key:?}: {error}");
     }
     let (name, tag) = ("../../other".to_owned(), "/etc/passwd".to_owned());
     assert_eq!(Intent { name: name.clone(), tag: tag.clone(), ..intent() }.key(), intent().key());

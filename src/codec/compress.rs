@@ -79,15 +79,17 @@ impl Packed<'_> {
         let length = cursor.varint()?;
         let Some(length) = usize::try_from(length).ok().filter(|length| *length <= max_bytes) else {
             return Err(cursor
-                .corrupt(format!("{length} bytes uncompressed; at most {max_bytes} were expected"))
+                .corrupt(format!("uncompressed length {length} exceeds the limit of {max_bytes} bytes"))
                 .into());
         };
         match kind {
             STORED if cursor.remaining() == length => Ok(Packed::Stored(cursor.take(length)?)),
-            STORED => Err(cursor.corrupt(format!("{} bytes stored, {length} announced", cursor.remaining())).into()),
+            STORED => Err(cursor
+                .corrupt(format!("stored length is {} bytes, but the header says {length}", cursor.remaining()))
+                .into()),
             LZ4 if cursor.remaining() < length => Ok(Packed::Lz4(Lz4 { cursor, length })),
-            LZ4 => Err(cursor.corrupt("compressed, although that makes it no smaller").into()),
-            _ => Err(cursor.corrupt(format!("unknown kind {kind:02x} of block")).into()),
+            LZ4 => Err(cursor.corrupt("the compressed block is not smaller than its content").into()),
+            _ => Err(cursor.corrupt(format!("unknown block kind {kind:02x}")).into()),
         }
     }
 }
@@ -98,9 +100,10 @@ impl Lz4<'_> {
         let data = self.cursor.take(self.cursor.remaining())?;
         match decompress_into(data, body) {
             Ok(written) if written == self.length => Ok(()),
-            Ok(written) => {
-                Err(self.cursor.corrupt(format!("{written} bytes came out, {} announced", self.length)).into())
-            }
+            Ok(written) => Err(self
+                .cursor
+                .corrupt(format!("decompressed length is {written} bytes, but the header says {}", self.length))
+                .into()),
             Err(error) => Err(self.cursor.corrupt(format!("lz4: {error}")).into()),
         }
     }

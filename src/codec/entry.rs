@@ -126,7 +126,7 @@ pub fn read_entry(reader: &mut Reader, trust: Trust) -> Result<Fragment<EncodedR
         ROW => Ok(Fragment::Row(read_clustering_key(reader)?, read_row(reader, trust)?)),
         OPEN => Ok(Fragment::Change(read_bound(reader)?, Some(read_deletion(reader)?))),
         CLOSE => Ok(Fragment::Change(read_bound(reader)?, None)),
-        _ => Err(reader.corrupt(format!("unknown kind {kind:02x} of entry")).into()),
+        _ => Err(reader.corrupt(format!("unknown entry kind {kind:02x}")).into()),
     }
 }
 
@@ -205,7 +205,7 @@ fn read_partition_flags(reader: &mut Reader) -> Result<u8> {
 pub(super) fn partition_flags_at(cursor: &mut Cursor<'_>) -> Result<u8> {
     let flags = cursor.u8()?;
     if flags & !(HAS_DELETION | HAS_STATIC_ROW) != 0 {
-        return Err(cursor.corrupt(format!("unknown flags {flags:02x} of partition")).into());
+        return Err(cursor.corrupt(format!("unknown partition flags {flags:02x}")).into());
     }
     Ok(flags)
 }
@@ -224,7 +224,7 @@ pub fn read_deletion(reader: &mut Reader) -> Result<Deletion> {
 pub(super) fn deletion_at(cursor: &mut Cursor<'_>) -> Result<Deletion> {
     let timestamp = Timestamp(cursor.i64()?);
     if timestamp < Timestamp::MIN {
-        return Err(cursor.corrupt("a timestamp is below the smallest there is").into());
+        return Err(cursor.corrupt("timestamp underflow").into());
     }
     Ok(Deletion { timestamp, ldt_s: read_seconds(cursor)? })
 }
@@ -252,7 +252,7 @@ fn read_row(reader: &mut Reader, trust: Trust) -> Result<EncodedRow> {
 pub fn read_static_row(reader: &mut Reader, trust: Trust) -> Result<EncodedRow> {
     let row = read_row(reader, trust)?;
     if !row::may_be_static(row.bytes()) {
-        return Err(reader.corrupt("a static row with a marker or a deletion").into());
+        return Err(reader.corrupt("a static row has a row marker or a deletion").into());
     }
     Ok(row)
 }

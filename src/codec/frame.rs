@@ -40,7 +40,7 @@ pub fn claimed_bytes(bytes: &[u8]) -> u64 {
 /// Reads the frame at the beginning of `bytes`. The payload shares their memory.
 pub fn read_frame(bytes: &Bytes, salt: u64) -> Framed {
     let Some((header, rest)) = bytes.split_first_chunk::<FRAME_HEADER_BYTES>() else {
-        return Framed::Broken("fewer bytes than a frame's header");
+        return Framed::Broken("truncated frame header");
     };
     if *header == [0; FRAME_HEADER_BYTES] {
         return Framed::Empty;
@@ -48,13 +48,13 @@ pub fn read_frame(bytes: &Bytes, salt: u64) -> Framed {
     let [l0, l1, l2, l3, c0, c1, c2, c3] = *header;
     let length = u32::from_le_bytes([l0, l1, l2, l3]);
     if length == 0 {
-        return Framed::Broken("a frame of no bytes");
+        return Framed::Broken("empty frame");
     }
     let Some(payload) = usize::try_from(length).ok().and_then(|length| rest.get(..length)) else {
-        return Framed::Broken("fewer bytes than the frame's length");
+        return Framed::Broken("truncated frame");
     };
     if checksum(salt, length, payload) != u32::from_le_bytes([c0, c1, c2, c3]) {
-        return Framed::Broken("the checksum does not fit");
+        return Framed::Broken("checksum mismatch");
     }
     Framed::Whole(bytes.slice_ref(payload), FRAME_HEADER_BYTES + payload.len())
 }

@@ -35,7 +35,7 @@ pub fn read_position(reader: &mut Reader) -> Result<PagePosition> {
         1 => RowPosition::After(ClusteringKey::from_bytes(reader.bytes()?)?),
         2 => RowPosition::At(Bound::from_bytes(reader.bytes()?)?),
         3 => RowPosition::End,
-        other => return Err(reader.corrupt(format!("{other} is no kind of position")).into()),
+        other => return Err(reader.corrupt(format!("unknown position kind {other}")).into()),
     };
     Ok(PagePosition { partition, row })
 }

@@ -122,12 +122,12 @@ impl Head<'_> {
         let origin = NodeId(cursor.u32()?);
         let (incarnation, sequence) = (cursor.u64()?, cursor.u64()?);
         if origin == NodeId(0) {
-            return Err(cursor.corrupt("node 0 is not a node").into());
+            return Err(cursor.corrupt("invalid node ID 0").into());
         }
         let kind = match (code, sequence) {
             (NAMED, 1..) => RecordKind::Named(MutationName { origin, incarnation, sequence }),
             (NAMELESS, 0) => RecordKind::Nameless { composer: origin, known_through: Stamp(incarnation as i64) },
-            _ => return Err(cursor.corrupt(format!("kind {code:02x} with sequence {sequence}")).into()),
+            _ => return Err(cursor.corrupt(format!("invalid record kind {code:02x} for sequence {sequence}")).into()),
         };
         check_tags(cursor.bytes()?)?;
         let mutation = cursor.take(cursor.remaining())?;
@@ -137,12 +137,12 @@ impl Head<'_> {
 
 /// Whether these bytes are a list of tags, known or not.
 fn check_tags(tags: &[u8]) -> Result<()> {
-    let mut cursor = Cursor::new("record tags", tags);
+    let mut cursor = Cursor::new("record tag list", tags);
     let mut before = None;
     while cursor.remaining() > 0 {
         let tag = cursor.u8()?;
         if before.is_some_and(|before| before >= tag) {
-            return Err(cursor.corrupt("tags do not ascend").into());
+            return Err(cursor.corrupt("tags are not in ascending order").into());
         }
         before = Some(tag);
         cursor.bytes()?;

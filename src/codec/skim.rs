@@ -34,7 +34,7 @@ pub fn skim_entry<'a>(cursor: &mut Cursor<'a>) -> Result<(Outline, &'a [u8])> {
         }
         OPEN => Outline::Change(Some(deletion_at(cursor)?)),
         CLOSE => Outline::Change(None),
-        _ => return Err(cursor.corrupt(format!("unknown kind {kind:02x} of entry")).into()),
+        _ => return Err(cursor.corrupt(format!("unknown entry kind {kind:02x}")).into()),
     };
     Ok((outline, key))
 }
@@ -42,7 +42,7 @@ pub fn skim_entry<'a>(cursor: &mut Cursor<'a>) -> Result<(Outline, &'a [u8])> {
 fn skim_header(cursor: &mut Cursor<'_>) -> Result<()> {
     let flags = cursor.u8()?;
     if flags & !(HAS_DELETION | HAS_STATIC_ROW) != 0 {
-        return Err(cursor.corrupt(format!("unknown flags {flags:02x} of partition")).into());
+        return Err(cursor.corrupt(format!("unknown partition flags {flags:02x}")).into());
     }
     if flags & HAS_DELETION != 0 {
         deletion_at(cursor)?;

@@ -79,7 +79,7 @@ pub fn take_fields(reader: &mut Reader, users: UserTypes) -> Result<Vec<Field>> 
 
 fn take_at(reader: &mut Reader, users: UserTypes, depth: usize) -> Result<Type> {
     if depth > TYPE_DEPTH_MAX {
-        return Err(reader.corrupt(format!("types lie in each other more than {TYPE_DEPTH_MAX} deep")).into());
+        return Err(reader.corrupt(format!("types are nested more than {TYPE_DEPTH_MAX} deep")).into());
     }
     let code = reader.u8()?;
     let inner = |reader: &mut Reader| take_at(reader, users, depth + 1);
@@ -95,10 +95,10 @@ fn take_at(reader: &mut Reader, users: UserTypes, depth: usize) -> Result<Type> 
         37 => {
             let element = Arc::new(inner(reader)?);
             let dimension = reader.varint()?;
-            let too_large = || reader.corrupt(format!("a vector of {dimension} dimensions"));
+            let too_large = || reader.corrupt(format!("invalid vector dimension {dimension}"));
             Type::Vector { element, dimension: u16::try_from(dimension).map_err(|_| too_large())? }
         }
-        code => Type::scalar(code).ok_or_else(|| reader.corrupt(format!("no type has number {code}")))?,
+        code => Type::scalar(code).ok_or_else(|| reader.corrupt(format!("unknown type code {code}")))?,
     })
 }
 
@@ -107,7 +107,9 @@ fn take_user_type(reader: &mut Reader, users: UserTypes, depth: usize) -> Result
     let fields = match users {
         UserTypes::Named if reader.varint()? == 0 => Vec::new(),
         UserTypes::Named => {
-            return Err(reader.corrupt(format!("fields of {keyspace}.{name} where it is named")).into());
+            return Err(reader
+                .corrupt(format!("a reference to type {keyspace}.{name} contains field definitions"))
+                .into());
         }
         UserTypes::Whole => take_fields_at(reader, users, depth + 1)?,
     };
@@ -117,7 +119,7 @@ fn take_user_type(reader: &mut Reader, users: UserTypes, depth: usize) -> Result
 fn take_fields_at(reader: &mut Reader, users: UserTypes, depth: usize) -> Result<Vec<Field>> {
     let count = reader.count(2)?;
     if count == 0 {
-        return Err(reader.corrupt("a type without fields").into());
+        return Err(reader.corrupt("a user-defined type has no fields").into());
     }
     (0..count).map(|_| Ok(Field { name: reader.text()?, ty: take_at(reader, users, depth)? })).collect()
 }
@@ -126,6 +128,6 @@ fn flag(reader: &mut Reader) -> Result<bool> {
     match reader.u8()? {
         0 => Ok(false),
         1 => Ok(true),
-        other => Err(reader.corrupt(format!("0 or 1 expected, {other} found")).into()),
+        other => Err(reader.corrupt(format!("expected 0 or 1, found {other}")).into()),
     }
 }

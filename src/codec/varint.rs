@@ -92,7 +92,7 @@ impl<'a> Cursor<'a> {
 
     #[cold]
     fn too_short(&self, len: usize) -> Corrupt {
-        self.corrupt(format!("{len} more bytes expected, {} left", self.bytes.len()))
+        self.corrupt(format!("truncated: needed length {len}, remaining {}", self.bytes.len()))
     }
 
     /// The next `N` bytes.
@@ -155,12 +155,12 @@ impl<'a> Cursor<'a> {
             value |= bits << (7 * at);
             if byte & 0x80 == 0 {
                 if byte == 0 && at > 0 {
-                    return Err(self.corrupt("an integer is longer than it needs to be").into());
+                    return Err(self.corrupt("an integer is not in its shortest encoding").into());
                 }
                 return Ok(value);
             }
         }
-        Err(self.corrupt("an integer does not fit 64 bits").into())
+        Err(self.corrupt("an integer does not fit in 64 bits").into())
     }
 
     /// A zigzag-coded integer.
@@ -173,7 +173,7 @@ impl<'a> Cursor<'a> {
     #[inline]
     pub fn varint_u32(&mut self) -> Result<u32> {
         let value = self.varint()?;
-        u32::try_from(value).map_err(|_| self.corrupt(format!("{value} does not fit 32 bits")).into())
+        u32::try_from(value).map_err(|_| self.corrupt(format!("{value} does not fit in 32 bits")).into())
     }
 
     /// A number of items that follow, each of which takes at least `least_bytes` (not 0): more than can be there is
@@ -184,7 +184,7 @@ impl<'a> Cursor<'a> {
         let most = self.remaining() / least_bytes;
         match usize::try_from(count) {
             Ok(count) if count <= most => Ok(count),
-            _ => Err(self.corrupt(format!("{count} items announced, room for {most}")).into()),
+            _ => Err(self.corrupt(format!("item count is {count}, but there is room for at most {most}")).into()),
         }
     }
 
@@ -209,7 +209,7 @@ impl<'a> Cursor<'a> {
     #[inline]
     pub fn end(&self) -> Result<()> {
         if !self.bytes.is_empty() {
-            return Err(self.corrupt(format!("{} bytes behind the end", self.bytes.len())).into());
+            return Err(self.corrupt(format!("trailing bytes after the end: {}", self.bytes.len())).into());
         }
         Ok(())
     }
@@ -321,7 +321,7 @@ impl Reader {
     /// UTF-8 text behind its length.
     pub fn text(&mut self) -> Result<String> {
         let bytes = self.bytes()?;
-        String::from_utf8(bytes.to_vec()).map_err(|_| self.corrupt("text is not UTF-8").into())
+        String::from_utf8(bytes.to_vec()).map_err(|_| self.corrupt("text is not valid UTF-8").into())
     }
 
     /// All that is left.

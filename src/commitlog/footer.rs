@@ -79,7 +79,7 @@ impl Contents {
         if contents.records > 0 {
             let (lowest, highest) = (Stamp(reader.i64()?), Stamp(reader.i64()?));
             if lowest > highest {
-                return Err(reader.corrupt("the lowest stamp is above the highest").into());
+                return Err(reader.corrupt("the minimum timestamp is above the maximum").into());
             }
             contents.stamps = Some((lowest, highest));
         }
@@ -88,7 +88,7 @@ impl Contents {
             let slice = (KeyspaceId(reader.u32()?), Vnode(reader.varint_u32()?));
             let set = ReceivedSet::decode(&mut reader)?;
             if before >= Some(slice) || set.is_empty() {
-                return Err(reader.corrupt("its sets do not ascend, or one is empty").into());
+                return Err(reader.corrupt("received sets are empty or not in ascending order").into());
             }
             before = Some(slice);
             contents.names.add_all(slice, set);

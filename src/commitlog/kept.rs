@@ -35,7 +35,7 @@ use crate::vfs::Vfs;
 pub type Everywhere = BTreeMap<Slice, Stamp>;
 
 /// What is said of a frame that must read, and does not.
-pub(super) const UNREADABLE: &str = "a record that was durable does not read";
+pub(super) const UNREADABLE: &str = "a synced record is unreadable";
 
 /// A segment to be read beside the log.
 #[derive(Debug, Clone)]

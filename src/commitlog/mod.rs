@@ -140,9 +140,11 @@ impl CommitLog {
         on_record: &mut dyn FnMut(Replayed) -> Result<()>,
     ) -> Result<CommitLog> {
         if !(SEGMENT_BYTES_MIN..=SEGMENT_BYTES_MAX).contains(&options.segment_bytes) {
-            let reason =
-                format!("{} bytes; choose from {SEGMENT_BYTES_MIN} to {SEGMENT_BYTES_MAX}", options.segment_bytes);
-            return Err(Error::invalid("size of a log segment", reason));
+            let reason = format!(
+                "{} bytes is outside the range {SEGMENT_BYTES_MIN} to {SEGMENT_BYTES_MAX}",
+                options.segment_bytes
+            );
+            return Err(Error::invalid("commit log segment size", reason));
         }
         let past = replay::replay(&vfs, &options, from, on_record)?;
         CommitLog::start(vfs, options, past)

@@ -61,7 +61,7 @@ pub(super) fn replay(vfs: &Arc<dyn Vfs>, options: &LogOptions, from: Position, o
             match file.check_header() {
                 Ok(()) => (file.len, None),
                 Err(error) if error.damage().is_some() => {
-                    tracing::error!(%error, "a segment of the log does not read that is kept for other replicas alone");
+                    tracing::error!(%error, "skipping an unreadable commit log segment that was retained only for other replicas");
                     (file.len, Some(Contents::default()))
                 }
                 Err(error) => return Err(error),
@@ -194,7 +194,7 @@ impl SegmentFile {
     /// Bytes from within the file.
     pub(super) fn read_range(&self, offset: u64, len: u64) -> Result<Bytes> {
         if offset.saturating_add(len) > self.len {
-            return Err(self.corrupt(self.len, "the file ends before what was durable"));
+            return Err(self.corrupt(self.len, "the file ends before its last synced position"));
         }
         let mut bytes = vec![0; len as usize];
         self.file.read_at(&mut bytes, offset)?;
@@ -222,7 +222,7 @@ impl SegmentFile {
         let walk = self.walk(on_record)?;
         match walk.ending {
             Ending::Sealed => Ok(walk),
-            Ending::Open(reason) => Err(self.corrupt(walk.end, format!("{reason}, in a segment that was sealed"))),
+            Ending::Open(reason) => Err(self.corrupt(walk.end, format!("{reason}, in a sealed segment"))),
         }
     }
 
@@ -298,7 +298,7 @@ impl SegmentFile {
     /// The last segment is shorter than it was made, and not by its seal: damage if it was ever used.
     fn check_short(&self, header: Header, walk: &Walk) -> Result<Last> {
         if walk.end > HEADER_BYTES {
-            let reason = format!("the file has {} bytes, it was filled to {} before use", self.len, header.capacity);
+            let reason = format!("the file has {} bytes but was preallocated to {}", self.len, header.capacity);
             return Err(self.corrupt(self.len, reason));
         }
         Ok(Last::Unused)
@@ -316,10 +316,10 @@ impl SegmentFile {
     fn check_torn(&self, walk: &Walk, from: Position, reason: &'static str) -> Result<()> {
         let end = self.at(walk.end);
         if from > end {
-            return Err(self.corrupt(walk.end, format!("{reason}; replay is to begin at {}, behind it", from.offset)));
+            return Err(self.corrupt(walk.end, format!("{reason}, before the replay position at byte {}", from.offset)));
         }
         if self.has_mark_beyond(walk.end, end)? {
-            return Err(self.corrupt(walk.end, format!("{reason}, in a place that was durable")));
+            return Err(self.corrupt(walk.end, format!("{reason}, in data that had been synced")));
         }
         Ok(())
     }
@@ -333,7 +333,7 @@ impl SegmentFile {
             let at = frames.position();
             let (payload, length) = match frames.next()? {
                 Framed::Whole(payload, length) => (payload, length),
-                Framed::Empty => return Ok(Walk { ending: Ending::Open("nothing is written here"), ..walk }),
+                Framed::Empty => return Ok(Walk { ending: Ending::Open("unwritten space"), ..walk }),
                 Framed::Broken(reason) => return Ok(Walk { ending: Ending::Open(reason), ..walk }),
             };
             walk.end += length as u64;
@@ -359,7 +359,7 @@ impl SegmentFile {
 
     fn on_footer(&self, payload: &Bytes, walk: &Walk) -> Result<()> {
         if Contents::decode(payload)? != walk.contents {
-            return Err(Corrupt::new("log segment footer", "it does not tell what the segment holds").into());
+            return Err(Corrupt::new("log segment footer", "the footer does not match the segment's records").into());
         }
         Ok(())
     }

@@ -90,13 +90,13 @@ impl Header {
     pub(super) fn decode(bytes: &Bytes, file: &Path) -> Result<Header> {
         let corrupt = |reason: &str| Corrupt::new("log segment header", reason).at(file, 0);
         if bytes.len() < HEADER_BYTES as usize {
-            return Err(corrupt("the file is shorter than a header").into());
+            return Err(corrupt("truncated header").into());
         }
         if !bytes.starts_with(MAGIC) {
-            return Err(corrupt("it does not begin with TRFLLOG1").into());
+            return Err(corrupt("bad magic number, expected TRFLLOG1").into());
         }
         if bytes[CHECKSUM_AT..HEADER_BYTES as usize] != crc32fast::hash(&bytes[..CHECKSUM_AT]).to_le_bytes() {
-            return Err(corrupt("the checksum does not fit").into());
+            return Err(corrupt("checksum mismatch").into());
         }
         let mut reader = Reader::new("log segment header", bytes.slice(MAGIC.len()..CHECKSUM_AT));
         let found = reader.u32()?;
@@ -107,7 +107,7 @@ impl Header {
         let cluster = uuid::Uuid::from_bytes(reader.array()?);
         let node = NodeId(reader.u32()?);
         let bits = reader.u8()?;
-        let vnode_bits = VnodeBits::new(bits).ok_or_else(|| corrupt("its number of vnodes is out of bounds"))?;
+        let vnode_bits = VnodeBits::new(bits).ok_or_else(|| corrupt("vnode count out of range"))?;
         let owner = Identity { cluster, node, vnode_bits };
         Ok(Header { owner, segment: reader.u64()?, capacity: reader.u64()? })
     }
@@ -119,7 +119,7 @@ impl Header {
             return Err(Error::WrongDirectory { directory, found: named(self.owner), expected: named(owner) });
         }
         if self.segment != number {
-            let reason = format!("it is that of segment {}, the file is named {number}", self.segment);
+            let reason = format!("the header is for segment {}, but the file name says {number}", self.segment);
             return Err(Corrupt::new("log segment header", reason).at(file, 0).into());
         }
         Ok(())
@@ -145,7 +145,7 @@ pub(super) fn read_mark(payload: &Bytes, at: Position) -> Result<Position> {
     let synced = Position { segment: reader.u64()?, offset: reader.u64()? };
     reader.end()?;
     if synced > at {
-        return Err(reader.corrupt("it says that something behind it is durable").into());
+        return Err(reader.corrupt("the synced position is after the mark itself").into());
     }
     Ok(synced)
 }

@@ -133,7 +133,7 @@ impl CommitLog {
             tracing::error!(
                 segment = sealed.number,
                 bytes = sealed.bytes,
-                "a segment of the log went that was not archived: the archive has a gap here"
+                "removed a commit log segment that had not been archived; the archive has a gap until the next backup"
             );
         }
     }

@@ -169,7 +169,7 @@ impl Spares {
     fn abandon(&self, path: &Path) {
         let outcome = self.vfs.exists(path).and_then(|exists| if exists { self.vfs.remove(path) } else { Ok(()) });
         if let Err(error) = outcome {
-            tracing::warn!(file = %path.display(), %error, "a file that is not in use stays until the next start");
+            tracing::warn!(file = %path.display(), %error, "cannot remove an unused commit log file; the next start will remove it");
         }
     }
 }

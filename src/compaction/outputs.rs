@@ -103,7 +103,7 @@ impl<'a> Outputs<'a> {
         }
         match &mut self.present {
             Some((builder, _)) => Ok(builder),
-            None => Err(Error::invalid("a stream into files", "it does not begin with a partition")),
+            None => Err(Error::invalid("SSTable output stream", "does not begin with a partition")),
         }
     }
 }

@@ -15,7 +15,7 @@ pub(super) fn alter_table(parser: &mut Parser) -> Result<AlterTable> {
         let keyspace = alter.keyspace.clone();
         alter.add = list(parser, |parser| added(parser, &keyspace))?;
     } else if parser.accept_word("drop") {
-        alter.drop = list(parser, |parser| parser.name("the name of a column"))?;
+        alter.drop = list(parser, |parser| parser.name("a column name"))?;
     } else if parser.accept_word("rename") {
         alter.rename = renames(parser)?;
     } else if parser.accept_word("with") {
@@ -28,7 +28,7 @@ pub(super) fn alter_table(parser: &mut Parser) -> Result<AlterTable> {
 
 /// What follows `ALTER TYPE`.
 pub(super) fn alter_type(parser: &mut Parser) -> Result<AlterType> {
-    let (keyspace, name) = parser.name_in_keyspace("the name of a type")?;
+    let (keyspace, name) = parser.name_in_keyspace("a type name")?;
     let mut alter = AlterType { keyspace, name, ..AlterType::default() };
     if parser.accept_word("add") {
         let keyspace = alter.keyspace.clone();
@@ -36,7 +36,7 @@ pub(super) fn alter_type(parser: &mut Parser) -> Result<AlterType> {
     } else if parser.accept_word("rename") {
         alter.rename = renames(parser)?;
     } else {
-        return Err(parser.unexpected("ADD or RENAME (fields are never dropped)"));
+        return Err(parser.unexpected("ADD or RENAME (fields cannot be dropped)"));
     }
     Ok(alter)
 }
@@ -56,7 +56,7 @@ fn list<T>(parser: &mut Parser, mut element: impl FnMut(&mut Parser) -> Result<T
 
 /// `name type [STATIC]`
 fn added(parser: &mut Parser, keyspace: &str) -> Result<ColumnDefinition> {
-    let name = parser.name("the name of a column")?;
+    let name = parser.name("a column name")?;
     let ty = column_type(parser, keyspace)?;
     let kind = if parser.accept_word("static") { ColumnKind::Static } else { ColumnKind::Regular };
     Ok(ColumnDefinition { name, ty, kind })
@@ -66,9 +66,9 @@ fn added(parser: &mut Parser, keyspace: &str) -> Result<ColumnDefinition> {
 fn renames(parser: &mut Parser) -> Result<Vec<(String, String)>> {
     let mut renames = Vec::new();
     loop {
-        let old = parser.name("the name of a column")?;
+        let old = parser.name("a column name")?;
         parser.expect_word("to")?;
-        renames.push((old, parser.name("the new name of the column")?));
+        renames.push((old, parser.name("the new column name")?));
         if !parser.accept_word("and") {
             return Ok(renames);
         }
@@ -82,12 +82,12 @@ fn options(parser: &mut Parser) -> Result<OptionChanges> {
     let mut given: Vec<String> = Vec::new();
     loop {
         let place = parser.place();
-        let option = parser.name("the name of an option")?;
+        let option = parser.name("an option name")?;
         if given.contains(&option) {
             return Err(place.error(format!("the option {option} is given twice")));
         }
         if option == "lateness" || option == "clustering" {
-            return Err(place.error(format!("found the option {option}, which is fixed when the table is made")));
+            return Err(place.error(format!("the option {option} cannot be changed after the table is created")));
         }
         table::set_option(parser, &mut options, &option, place)?;
         match option.as_str() {

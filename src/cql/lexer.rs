@@ -56,10 +56,10 @@ impl fmt::Display for Kind {
         match self {
             Kind::Word(word) => write!(f, "{}", shortened(word)),
             Kind::Quoted(name) => write!(f, "\"{}\"", shortened(name)),
-            Kind::Text(text) => write!(f, "the text '{}'", shortened(text)),
+            Kind::Text(text) => write!(f, "the string '{}'", shortened(text)),
             Kind::Number(digits) => write!(f, "{}", shortened(digits)),
             Kind::Symbol(symbol) => write!(f, "'{symbol}'"),
-            Kind::End => write!(f, "the end of the text"),
+            Kind::End => write!(f, "the end of the input"),
         }
     }
 }

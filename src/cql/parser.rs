@@ -21,7 +21,7 @@ pub fn parse(text: &str) -> Result<Vec<DdlStatement>> {
         }
         statements.extend(parser.statement()?);
         if parser.token().kind != Kind::End && !parser.accept_symbol(';') {
-            return Err(parser.unexpected("';' or the end of the text"));
+            return Err(parser.unexpected("';' or the end of the input"));
         }
     }
 }
@@ -37,7 +37,7 @@ impl Parser {
     /// One statement; USE leaves none.
     fn statement(&mut self) -> Result<Option<DdlStatement>> {
         if self.accept_word("use") {
-            self.keyspace = Some(self.name("the name of a keyspace")?);
+            self.keyspace = Some(self.name("a keyspace name")?);
             return Ok(None);
         }
         if self.accept_word("truncate") {
@@ -46,7 +46,7 @@ impl Parser {
             return Ok(Some(DdlStatement::TruncateTable(TruncateTable { keyspace, name })));
         }
         if self.accept_word("alter") {
-            let what = "TABLE or TYPE (of keyspaces and indexes nothing can be altered yet)";
+            let what = "TABLE or TYPE (ALTER KEYSPACE and ALTER INDEX are not supported)";
             return Ok(Some(match self.one_of(&["table", "type"], what)? {
                 "table" => DdlStatement::AlterTable(alter::alter_table(self)?),
                 _ => DdlStatement::AlterType(alter::alter_type(self)?),
@@ -54,20 +54,20 @@ impl Parser {
         }
         let creates = self.accept_word("create");
         if !creates && !self.accept_word("drop") {
-            return Err(self.unexpected("CREATE, ALTER, DROP, TRUNCATE or USE (other statements are not there yet)"));
+            return Err(self.unexpected("CREATE, ALTER, DROP, TRUNCATE or USE (other statements are not supported)"));
         }
-        let what = "KEYSPACE, TABLE or TYPE (indexes, views and functions are not there yet)";
+        let what = "KEYSPACE, TABLE or TYPE (indexes, views and functions are not supported)";
         let statement = match (creates, self.one_of(&["keyspace", "table", "type"], what)?) {
             (true, "keyspace") => DdlStatement::CreateKeyspace(self.create_keyspace()?),
             (true, "type") => DdlStatement::CreateType(types::create_type(self)?),
             (true, _) => DdlStatement::CreateTable(table::create_table(self)?),
             (false, "keyspace") => {
                 let if_exists = self.if_exists()?;
-                DdlStatement::DropKeyspace(DropKeyspace { name: self.name("the name of a keyspace")?, if_exists })
+                DdlStatement::DropKeyspace(DropKeyspace { name: self.name("a keyspace name")?, if_exists })
             }
             (false, "type") => {
                 let if_exists = self.if_exists()?;
-                let (keyspace, name) = self.name_in_keyspace("the name of a type")?;
+                let (keyspace, name) = self.name_in_keyspace("a type name")?;
                 DdlStatement::DropType(DropType { keyspace, name, if_exists })
             }
             (false, _) => {
@@ -89,16 +89,15 @@ impl Parser {
 
     fn create_keyspace(&mut self) -> Result<CreateKeyspace> {
         let if_not_exists = self.if_not_exists()?;
-        let name = self.name("the name of a keyspace")?;
+        let name = self.name("a keyspace name")?;
         let mut replication = None;
         let mut more = self.accept_word("with");
         while more {
             let place = self.place();
-            let option = self.name("the name of an option")?;
+            let option = self.name("an option name")?;
             if option != "replication" {
-                return Err(place.error(format!(
-                    "found the option {option}, expected replication (durability is an option of tables)"
-                )));
+                return Err(place
+                    .error(format!("found the option {option}, expected replication (durability is a table option)")));
             }
             self.expect_symbol('=')?;
             if replication.replace(self.replication()?).is_some() {
@@ -115,19 +114,18 @@ impl Parser {
         self.expect_symbol('{')?;
         while !self.accept_symbol('}') {
             let place = self.place();
-            let region = self.text("the name of a region in single quotes")?;
+            let region = self.text("a region name in single quotes")?;
             if region == "class" || region == "replication_factor" {
                 return Err(place.error(format!(
-                    "found '{region}', expected the name of a region: there are no strategies, copies are counted for \
-                     each region, as in {{'local': 3}}"
+                    "found '{region}', expected a region name: there are no replication strategies; give the replication factor of each region, as in {{'local': 3}}"
                 )));
             }
             self.expect_symbol(':')?;
             let count_place = self.place();
-            let copies = self.number("the number of copies")?;
+            let copies = self.number("a replication factor")?;
             if copies == 0 {
                 return Err(count_place.error(format!(
-                    "found 0 copies in '{region}', expected 1 or more; leave out regions that hold none"
+                    "found replication factor 0 for '{region}', expected 1 or more; omit regions that hold no replicas"
                 )));
             }
             if replication.insert(region, copies).is_some() {
@@ -159,7 +157,7 @@ impl Parser {
 
     /// `keyspace.table`, or `table` in the keyspace in use.
     pub(super) fn table_name(&mut self) -> Result<(String, String)> {
-        self.name_in_keyspace("the name of a table")
+        self.name_in_keyspace("a table name")
     }
 
     /// `keyspace.name`, or `name` in the keyspace in use.
@@ -171,7 +169,7 @@ impl Parser {
         }
         match &self.keyspace {
             Some(keyspace) => Ok((keyspace.clone(), first)),
-            None => Err(place.error(format!("found {first}, expected KEYSPACE.{first}, or USE KEYSPACE; before it"))),
+            None => Err(place.error(format!("found {first}, expected KEYSPACE.{first}, or a preceding USE statement"))),
         }
     }
 
@@ -189,7 +187,9 @@ impl Parser {
             _ => return Err(self.unexpected(what)),
         };
         if matches!(self.token().kind, Kind::Word(_)) && is_reserved(&name) {
-            return Err(self.unexpected(&format!("{what} (that word is CQL's own; to use it as a name, quote it)")));
+            return Err(self.unexpected(&format!(
+                "{what} (this is a reserved word; put it in double quotes to use it as a name)"
+            )));
         }
         self.next += 1;
         Ok(name)

@@ -62,7 +62,7 @@ impl Body {
             let key = primary_key(parser)?;
             return self.set_key(key, place);
         }
-        let name = parser.name("the name of a column or PRIMARY KEY")?;
+        let name = parser.name("a column name or PRIMARY KEY")?;
         if self.columns.iter().any(|column| column.name == name) {
             return Err(place.error(format!("the column {name} is declared twice")));
         }
@@ -103,7 +103,7 @@ impl Body {
     /// Takes a column into the key.
     fn take(&mut self, Named { name, place }: Named, kind: ColumnKind) -> Result<ColumnDefinition> {
         let Some(at) = self.columns.iter().position(|column| column.name == name) else {
-            return Err(place.error(format!("the key column {name} is not declared, or stands in the key twice")));
+            return Err(place.error(format!("the key column {name} is not declared, or appears in the key twice")));
         };
         let column = self.columns.remove(at);
         if column.kind == ColumnKind::Static {
@@ -121,7 +121,7 @@ fn orders_of(clustering: &[Named], orders: Option<Orders>) -> Result<Vec<Order>>
         if clustering.get(at).is_none_or(|column| column.name != named.name) {
             let place = named.place;
             return Err(place.error(format!(
-                "found {} in CLUSTERING ORDER BY, expected the clustering columns in the order of the key: ({})",
+                "found {} in CLUSTERING ORDER BY, expected the clustering columns in key order: ({})",
                 named.name,
                 expected()
             )));
@@ -151,7 +151,7 @@ fn primary_key(parser: &mut Parser) -> Result<Key> {
 
 fn named(parser: &mut Parser) -> Result<Named> {
     let place = parser.place();
-    Ok(Named { name: parser.name("the name of a column")?, place })
+    Ok(Named { name: parser.name("a column name")?, place })
 }
 
 /// Names up to and including the closing parenthesis.
@@ -174,7 +174,7 @@ fn with(parser: &mut Parser) -> Result<(TableOptions, Option<Orders>)> {
     let mut more = parser.accept_word("with");
     while more {
         let place = parser.place();
-        let option = parser.name("the name of an option or CLUSTERING ORDER BY")?;
+        let option = parser.name("an option name or CLUSTERING ORDER BY")?;
         if given.contains(&option) {
             return Err(place.error(format!("the option {option} is given twice")));
         }
@@ -198,7 +198,7 @@ pub(super) fn set_option(parser: &mut Parser, options: &mut TableOptions, option
     }
     parser.expect_symbol('=')?;
     match option {
-        "comment" => options.comment = parser.text("a text in single quotes")?,
+        "comment" => options.comment = parser.text("a string in single quotes")?,
         "default_time_to_live" => options.default_ttl_s = parser.number("a number of seconds")?,
         "lateness" => options.lateness_s = parser.number("a number of seconds")?,
         "durability" => options.durability = durability(parser)?,
@@ -214,11 +214,11 @@ fn compaction(parser: &mut Parser) -> Result<CompactionOptions> {
     parser.expect_symbol('{')?;
     while !parser.accept_symbol('}') {
         let place = parser.place();
-        let option = parser.text("an option of compaction in single quotes")?;
+        let option = parser.text("a compaction option in single quotes")?;
         parser.expect_symbol(':')?;
         let value = match &parser.token().kind {
             Kind::Number(_) => parser.number("a number")?.to_string(),
-            _ => parser.text("a number, or a text in single quotes")?,
+            _ => parser.text("a number, or a string in single quotes")?,
         };
         if map.insert(option, value).is_some() {
             return Err(place.error("the option is given twice"));
@@ -239,7 +239,7 @@ fn durability(parser: &mut Parser) -> Result<Durability> {
         Kind::Text(text) if text == "periodic" => Durability::Periodic,
         _ => return Err(parser.unexpected("'commit' or 'periodic'")),
     };
-    parser.text("a text")?;
+    parser.text("a string")?;
     Ok(durability)
 }
 

@@ -28,14 +28,14 @@ pub(super) fn column_type(parser: &mut Parser, keyspace: &str) -> Result<Type> {
     // Only of the whole: what surrounds a type may freeze it.
     match ty.refused() {
         None => Ok(ty),
-        Some(reason) => Err(place.error(format!("there is no type {ty}: {reason}"))),
+        Some(reason) => Err(place.error(format!("invalid type {ty}: {reason}"))),
     }
 }
 
 /// What follows `CREATE TYPE`.
 pub(super) fn create_type(parser: &mut Parser) -> Result<CreateType> {
     let if_not_exists = parser.if_not_exists()?;
-    let (keyspace, name) = parser.name_in_keyspace("the name of a type")?;
+    let (keyspace, name) = parser.name_in_keyspace("a type name")?;
     parser.expect_symbol('(')?;
     let mut fields = Vec::new();
     loop {
@@ -51,7 +51,7 @@ pub(super) fn create_type(parser: &mut Parser) -> Result<CreateType> {
 
 /// `name type`
 pub(super) fn field(parser: &mut Parser, keyspace: &str) -> Result<Field> {
-    let name = parser.name("the name of a field")?;
+    let name = parser.name("a field name")?;
     Ok(Field { name, ty: column_type(parser, keyspace)? })
 }
 
@@ -64,7 +64,7 @@ impl TypeParser<'_> {
     fn ty(&mut self, depth: usize) -> Result<Type> {
         if depth > 2 * TYPE_DEPTH_MAX {
             let place = self.parser.place();
-            return Err(place.error(format!("types lie in each other more than {TYPE_DEPTH_MAX} deep")));
+            return Err(place.error(format!("types are nested more than {TYPE_DEPTH_MAX} deep")));
         }
         let word = match &self.parser.token().kind {
             Kind::Word(word) => word.to_ascii_lowercase(),
@@ -122,9 +122,9 @@ impl TypeParser<'_> {
             return Err(self.parser.unexpected(&expected));
         }
         let place = self.parser.place();
-        let (keyspace, name) = self.parser.qualified_name("the name of a type", self.keyspace)?;
+        let (keyspace, name) = self.parser.qualified_name("a type name", self.keyspace)?;
         if keyspace != self.keyspace {
-            let reason = format!("found the type {keyspace}.{name}, expected one of the keyspace {}", self.keyspace);
+            let reason = format!("found the type {keyspace}.{name}, expected a type of keyspace {}", self.keyspace);
             return Err(place.error(reason));
         }
         Ok(Type::User { definition: Arc::new(UserType::named(keyspace, name)), frozen: false })

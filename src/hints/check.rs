@@ -87,7 +87,7 @@ fn note_unknown(vfs: &dyn Vfs, directory: &Path, targets: &[NodeId], report: &mu
 fn check_hint(hint: &Hint, vnode_bits: VnodeBits) -> Result<()> {
     let (record, _) = CheckedRecord::check(hint.record.clone())?;
     if (record.keyspace(), vnode_bits.vnode(record.token())) != (hint.keyspace, hint.vnode) {
-        return Err(Corrupt::new("hint", "its record is not of the keyspace and the vnode that it names").into());
+        return Err(Corrupt::new("hint", "the record does not belong to the hint's keyspace and vnode").into());
     }
     Ok(())
 }
@@ -141,7 +141,7 @@ impl Log<'_> {
         match note.read(self.vfs, &self.directory) {
             // Nobody waits for the disk to have it, so a loss of power may tear it.
             Err(Error::Corrupt(_)) if note == Note::Durable => {
-                report.note(&note.path(&self.directory), "it does not read; the next start goes on without it");
+                report.note(&note.path(&self.directory), "unreadable; the next start will ignore it");
                 Ok(Place::default())
             }
             Err(Error::Corrupt(damage)) => {
@@ -163,7 +163,7 @@ impl Log<'_> {
                 let reason = "it did not read and was set aside; not all that was in it was delivered";
                 report.findings.push(Corrupt { file: Some(path), ..Corrupt::new("hint segment", reason) }.into());
             } else if name.ends_with(".new") {
-                report.note(&path, "left unfinished; it will be written anew");
+                report.note(&path, "incomplete; it will be rewritten");
             } else if ![Note::Acknowledged, Note::Durable].iter().any(|note| note.path(&self.directory) == path) {
                 report.unknown.push(path);
             }
@@ -179,7 +179,7 @@ impl Log<'_> {
         report.bytes += bytes.len() as u64;
         let header = match Header::decode(&bytes, &path) {
             Err(Error::Corrupt(_)) if told.end.is_none() && told.durable == 0 && bytes.len() as u64 <= HEADER_BYTES => {
-                report.note(&path, "it was never used and will be removed");
+                report.note(&path, "never used; it will be removed");
                 return Ok(None);
             }
             other => other?,
@@ -193,7 +193,7 @@ impl Log<'_> {
         let file = self.vfs.open(path)?;
         let len = file.len()?;
         if len > FILE_BYTES_MAX {
-            let reason = format!("{len} bytes are more than a segment has");
+            let reason = format!("size {len} exceeds the segment size limit");
             return Err(Corrupt::new("hint segment", reason).at(path, 0).into());
         }
         let mut bytes = vec![0; len as usize];
@@ -220,10 +220,10 @@ impl Log<'_> {
             None => is_cut_short(bytes, number, &read, told.durable),
         };
         if is_short {
-            let reason = format!("{}, in a place that was durable", read.broken.unwrap_or("the file ends here"));
+            let reason = format!("{}, in data that had been synced", read.broken.unwrap_or("unexpected end of file"));
             report.findings.push(Corrupt::new("hint segment", reason).at(path, read.end).into());
         } else if read.broken.is_some() {
-            report.note(path, format!("what stands behind byte {} is torn and counts for nothing", read.end));
+            report.note(path, format!("torn write after byte {}; it will be ignored", read.end));
         }
         self.check_acknowledged(number, &frames, read, told.acknowledged, report);
     }
@@ -235,9 +235,9 @@ impl Log<'_> {
         }
         let rest = frames.slice((place - HEADER_BYTES) as usize..);
         if walk(&rest, number, place, &mut |_| {}).end != read.end {
-            let reason = format!("no hint of segment {number} ends at byte {place}");
+            let reason = format!("no hint in segment {number} ends at byte {place}");
             let file = Note::Acknowledged.path(&self.directory);
-            report.findings.push(Corrupt::new("place in a log of hints", reason).at(&file, 0).into());
+            report.findings.push(Corrupt::new("hint log position", reason).at(&file, 0).into());
         }
     }
 }

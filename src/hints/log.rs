@@ -175,7 +175,7 @@ impl HintLog {
         let len = file.len()?;
         let corrupt = |reason: String| Error::from(Corrupt::new("hint segment", reason).at(&path, 0));
         if len > FILE_BYTES_MAX {
-            return Err(corrupt(format!("{len} bytes are more than a segment has")));
+            return Err(corrupt(format!("size {len} exceeds the segment size limit")));
         }
         let whole = told.is_none();
         let mut bytes = vec![0; if whole { len } else { len.min(HEADER_BYTES) } as usize];
@@ -192,7 +192,7 @@ impl HintLog {
         header.check(self.options.owner, self.options.target, number, &path)?;
         let end = match told {
             Some(end) if end < HEADER_BYTES => {
-                return Err(corrupt(format!("the next one says that it has {end} bytes")));
+                return Err(corrupt(format!("the next segment records an invalid length of {end} for this one")));
             }
             // If the file has become shorter, whoever comes there meets the damage.
             Some(end) => end,
@@ -234,11 +234,11 @@ impl HintLog {
     /// The file keeps its hints for whoever looks into it, and is not looked at again. Should that fail, the next start
     /// tries again.
     fn set_aside(&mut self, number: u64, damage: &Error) {
-        tracing::error!(%damage, "a file of hints is set aside; what is in it will not be delivered");
+        tracing::error!(%damage, "set aside a damaged hint file; its hints will not be delivered");
         let to = path(&self.options.directory, number, DAMAGED);
         let moved = self.vfs.rename(&self.path(number), &to).and_then(|()| self.vfs.sync_dir(&self.options.directory));
         if let Err(error) = moved {
-            tracing::error!(%error, "a damaged file of hints cannot be renamed");
+            tracing::error!(%error, "cannot rename a damaged hint file");
         }
         self.segments.remove(&number);
         self.writer.take_if(|writer| writer.number == number);
@@ -379,7 +379,7 @@ impl HintLog {
         let read = if start < there {
             read_hints(&*file, number, (start, there), bytes as u64)
         } else {
-            Err("the file ends before what was durable".to_owned())
+            Err("the file ends before its last synced position".to_owned())
         };
         match read {
             Ok((hints, next)) => Ok(Loaded { hints, next }),
@@ -520,7 +520,7 @@ fn read_hints(
         let length = chunk.first_chunk().map_or(0, |length: &[u8; 4]| u32::from_le_bytes(*length));
         let whole = FRAME_HEADER_BYTES as u64 + u64::from(length);
         if whole > end - start {
-            return Err("a hint reaches beyond the end".to_owned());
+            return Err("a hint extends past the end of the segment".to_owned());
         }
         chunk = read(whole)?;
         found = walk(&chunk, number, start, &mut |stored| hints.push(stored));

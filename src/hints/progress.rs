@@ -61,7 +61,7 @@ impl Note {
             return None;
         }
         let Framed::Whole(payload, _) = read_frame(&bytes.slice(MAGIC.len()..), self.salt()) else { return None };
-        let mut reader = Reader::new("place in a log of hints", payload);
+        let mut reader = Reader::new("hint log position", payload);
         let place = Place { segment: reader.u64().ok()?, offset: reader.u64().ok()? };
         reader.end().ok().map(|()| place)
     }
@@ -77,7 +77,7 @@ impl Note {
         let mut bytes = vec![0; file.len()?.min(BYTES as u64 + 1) as usize];
         file.read_at(&mut bytes, 0).map_err(|error| error.damage().map_or(error, Error::from))?;
         let Some(place) = self.decode(&bytes.into()) else {
-            return Err(Corrupt::new("place in a log of hints", "it is not what was written").at(&path, 0).into());
+            return Err(Corrupt::new("hint log position", "bad length, magic number or checksum").at(&path, 0).into());
         };
         Ok(Some(place))
     }
@@ -87,7 +87,7 @@ impl Note {
     pub(super) fn take_up(self, vfs: &dyn Vfs, directory: &Path) -> Result<Place> {
         match self.read(vfs, directory) {
             Err(Error::Corrupt(damage)) => {
-                tracing::warn!(%damage, "the hints are taken up without it");
+                tracing::warn!(%damage, "discarding a damaged hint position file; hint delivery continues without it");
                 vfs.remove(&self.path(directory))?;
                 Ok(Place::default())
             }

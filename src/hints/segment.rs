@@ -79,13 +79,13 @@ impl Header {
     pub(super) fn decode(bytes: &Bytes, file: &Path) -> Result<Header> {
         let corrupt = |reason: &str| Error::from(Corrupt::new("hint segment", reason).at(file, 0));
         let Some(header) = bytes.get(..HEADER_BYTES as usize) else {
-            return Err(corrupt("the file is shorter than a header"));
+            return Err(corrupt("truncated header"));
         };
         if !header.starts_with(MAGIC) {
-            return Err(corrupt("it does not begin with TRFLHNT1"));
+            return Err(corrupt("bad magic number, expected TRFLHNT1"));
         }
         if header[CHECKSUM_AT..] != crc32fast::hash(&header[..CHECKSUM_AT]).to_le_bytes() {
-            return Err(corrupt("the checksum does not fit"));
+            return Err(corrupt("checksum mismatch"));
         }
         let mut reader = Reader::new("hint segment", bytes.slice(MAGIC.len()..CHECKSUM_AT));
         let found = reader.u32()?;
@@ -95,8 +95,7 @@ impl Header {
         }
         let cluster = uuid::Uuid::from_bytes(reader.array()?);
         let node = NodeId(reader.u32()?);
-        let vnode_bits =
-            VnodeBits::new(reader.u8()?).ok_or_else(|| corrupt("its number of vnodes is out of bounds"))?;
+        let vnode_bits = VnodeBits::new(reader.u8()?).ok_or_else(|| corrupt("vnode count out of range"))?;
         let owner = Identity { cluster, node, vnode_bits };
         let target = NodeId(reader.u32()?);
         let (segment, made_at_us, end_before) = (reader.u64()?, reader.i64()?, reader.u64()?);
@@ -110,7 +109,8 @@ impl Header {
             return Ok(());
         }
         let Header { owner: Identity { cluster, node, .. }, target, segment, .. } = self;
-        let reason = format!("it is segment {segment} of node {node} of cluster {cluster} for {target}");
+        let reason =
+            format!("the header is for segment {segment} of node {node} in cluster {cluster}, with hints for {target}");
         Err(Corrupt::new("hint segment", reason).at(file, 0).into())
     }
 }
@@ -164,7 +164,7 @@ pub(super) fn read_payload(payload: Bytes, at: Place) -> Result<Said> {
             let (keyspace, vnode) = (KeyspaceId(reader.u32()?), Vnode(reader.u32()?));
             let record = reader.rest();
             if record.is_empty() {
-                return Err(reader.corrupt("it has no record").into());
+                return Err(reader.corrupt("the hint has no record").into());
             }
             Ok(Said::Hint(Hint { written_at_us, keyspace, vnode, record }))
         }
@@ -172,11 +172,11 @@ pub(super) fn read_payload(payload: Bytes, at: Place) -> Result<Said> {
             let synced = reader.u64()?;
             reader.end()?;
             if synced > at.offset {
-                return Err(reader.corrupt("it says that something behind it is durable").into());
+                return Err(reader.corrupt("the synced position is after the mark itself").into());
             }
             Ok(Said::Mark(synced))
         }
-        other => Err(reader.corrupt(format!("kind {other:02x}")).into()),
+        other => Err(reader.corrupt(format!("unknown kind {other:02x}")).into()),
     }
 }
 
@@ -202,14 +202,14 @@ pub(super) fn walk(bytes: &Bytes, number: u64, start: u64, on_hint: &mut dyn FnM
         let at = Place { segment: number, offset: walk.end };
         let (payload, length) = match read_frame(&rest, at.salt()) {
             Framed::Whole(payload, length) => (payload, length),
-            Framed::Empty => return Walk { broken: Some("nothing is written here"), ..walk },
+            Framed::Empty => return Walk { broken: Some("unwritten space"), ..walk },
             Framed::Broken(reason) => return Walk { broken: Some(reason), ..walk },
         };
         let end = walk.end + length as u64;
         match read_payload(payload, at) {
             Ok(Said::Hint(hint)) => on_hint(Stored { end: Place { offset: end, ..at }, hint }),
             Ok(Said::Mark(synced)) => walk.synced = walk.synced.max(synced),
-            Err(_) => return Walk { broken: Some("what is framed is neither a hint nor a mark"), ..walk },
+            Err(_) => return Walk { broken: Some("the frame is neither a hint nor a mark"), ..walk },
         }
         walk.end = end;
     }

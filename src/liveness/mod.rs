@@ -163,10 +163,10 @@ impl Liveness {
         let link = self.link(node, link)?;
         link.accrual.looked(now);
         if link.is_deaf() {
-            return Some("it is heard and says that it does not hear this node".to_owned());
+            return Some("its heartbeats arrive, but it does not receive this node's".to_owned());
         }
         let silence_ms = link.accrual.silence_us(now) / 1_000;
-        link.accrual.is_silent(now).then(|| format!("nothing was heard for {silence_ms} ms"))
+        link.accrual.is_silent(now).then(|| format!("no heartbeat for {silence_ms} ms"))
     }
 
     /// Whether requests go to the peer.
@@ -238,8 +238,8 @@ impl Peer {
         };
         let reason = match state {
             State::Alive => None,
-            State::Silent => Some("nothing is heard of it".to_owned()),
-            State::Unlinked => self.reason.clone().or_else(|| Some("no connection was made yet".to_owned())),
+            State::Silent => Some("no heartbeat received".to_owned()),
+            State::Unlinked => self.reason.clone().or_else(|| Some("not connected yet".to_owned())),
         };
         let least = |least: f64, link: &Link| least.min(link.accrual.phi(now));
         let phi = if self.links.is_empty() { 0.0 } else { self.links.values().fold(f64::INFINITY, least) };

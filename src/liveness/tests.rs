@@ -143,7 +143,7 @@ fn a_peer_that_does_not_hear_is_not_alive() {
     assert!(beat(&mut liveness, 1_500_000, 10));
     assert!(beat(&mut liveness, 2_000_000, DEAF_US + 1));
     assert!(!beat(&mut liveness, 2_500_000, DEAF_US + 1));
-    assert!(liveness.fault(NODE, link, Instant(2_500_000)).unwrap().contains("does not hear"));
+    assert!(liveness.fault(NODE, link, Instant(2_500_000)).unwrap().contains("does not receive"));
 }
 
 #[test]

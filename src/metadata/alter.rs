@@ -87,7 +87,7 @@ fn put_option_changes(out: &mut Vec<u8>, set: &OptionChanges) {
 fn option_changes(reader: &mut Reader) -> Result<OptionChanges> {
     let flags = reader.u8()?;
     if flags & !(DEFAULT_TTL | DURABILITY | COMMENT | COMPACTION) != 0 {
-        return Err(reader.corrupt(format!("it sets options that this build does not know ({flags:02x})")).into());
+        return Err(reader.corrupt(format!("unknown table options ({flags:02x}); a newer build is required")).into());
     }
     let default_ttl_s = if flags & DEFAULT_TTL != 0 { Some(reader.varint_u32()?) } else { None };
     let durability = if flags & DURABILITY != 0 { Some(durability(reader)?) } else { None };
@@ -100,7 +100,7 @@ fn durability(reader: &mut Reader) -> Result<Durability> {
     match reader.u8()? {
         1 => Ok(Durability::Commit),
         2 => Ok(Durability::Periodic),
-        other => Err(reader.corrupt(format!("no durability has number {other}")).into()),
+        other => Err(reader.corrupt(format!("unknown durability {other}")).into()),
     }
 }
 
@@ -133,7 +133,8 @@ fn altered(
     if let Some(expected) = ask.expected_version
         && expected.get() != table.version
     {
-        let explanation = format!("it has version {}, the change is meant for version {expected}", table.version);
+        let explanation =
+            format!("the table is at version {}, but the change expects version {expected}", table.version);
         return Err(Refusal::new(Reason::OtherVersion, subject, explanation));
     }
     let mut change = Change { subject, columns: table.columns.clone(), next_column: known.next_column };
@@ -162,8 +163,7 @@ fn no_first_counter(subject: &str, table: &Table, add: &[ColumnDefinition]) -> s
     match add.iter().find(|column| column.ty == Type::Counter) {
         Some(counter) if !counts => {
             let explanation = format!(
-                "column {} is a counter, and the table has none: rows that were deleted before might never count; \
-                 create another table for counters",
+                "cannot add counter column {} to a table without counters: previously deleted rows might ignore increments; create a separate table for counters",
                 counter.name
             );
             Err(Refusal::new(Reason::BadType, subject, explanation))
@@ -187,7 +187,7 @@ impl Change<'_> {
     fn position(&self, name: &str) -> std::result::Result<usize, Refusal> {
         match self.columns.iter().position(|column| column.name == name) {
             Some(at) => Ok(at),
-            None => self.refuse(Reason::UnknownColumn, format!("there is no column {name}")),
+            None => self.refuse(Reason::UnknownColumn, format!("column {name} does not exist")),
         }
     }
 
@@ -197,7 +197,8 @@ impl Change<'_> {
         for (old, new) in renames {
             let at = self.position(old)?;
             if !is_key(self.columns[at].kind) {
-                let explanation = format!("column {old} is not part of the primary key; only those can be renamed");
+                let explanation =
+                    format!("column {old} is not part of the primary key; only key columns can be renamed");
                 return self.refuse(Reason::BadKey, explanation);
             }
             if new_names.insert(at, new).is_some() {
@@ -226,7 +227,7 @@ impl Change<'_> {
             return self.refuse(Reason::BadKey, format!("column {name} cannot be added to the primary key"));
         }
         let Some(next) = self.next_column.checked_add(1) else {
-            return self.refuse(Reason::TooMany, "every number of a column has been given out".into());
+            return self.refuse(Reason::TooMany, "the table has run out of column IDs".into());
         };
         self.columns.push(Column { id: ColumnId(self.next_column), name, ty, kind });
         self.next_column = next;

@@ -176,15 +176,17 @@ impl ClusterState {
     /// The table of this name, or why there is none.
     pub(super) fn find_table(&self, keyspace: &str, name: &str) -> Result<TableId, Refusal> {
         let names = self.names.get(keyspace).ok_or_else(|| no_keyspace(keyspace))?;
-        names.tables.get(name).copied().ok_or_else(|| {
-            Refusal::new(Reason::UnknownTable, format!("table {keyspace}.{name}"), "there is no such table")
-        })
+        names
+            .tables
+            .get(name)
+            .copied()
+            .ok_or_else(|| Refusal::new(Reason::UnknownTable, format!("table {keyspace}.{name}"), "no such table"))
     }
 
     /// A late copy of a request must not give an id a second time.
     pub(super) fn never_used(&self, id: TableId, subject: &str) -> Result<(), Refusal> {
         if self.tables.contains_key(&id) || self.dropped.contains(&id) {
-            let explanation = format!("its id {id} was given to another table before");
+            let explanation = format!("table ID {id} has already been used");
             return Err(Refusal::new(Reason::Exists, subject, explanation));
         }
         Ok(())
@@ -192,7 +194,7 @@ impl ClusterState {
 
     fn node_started(&mut self, node: NodeId) -> Verdict {
         if self.ring.node(node).is_none() {
-            return Err(Refusal::new(Reason::UnknownNode, format!("node {node}"), "there is no such node"));
+            return Err(Refusal::new(Reason::UnknownNode, format!("node {node}"), "no such node"));
         }
         Ok(if self.started.insert(node) { Applied::Changed } else { Applied::AlreadySo })
     }
@@ -200,7 +202,7 @@ impl ClusterState {
     /// Only placements that are as the node knew them: a copy of the entry must not raise them a second time.
     fn withdrawn(&mut self, node: NodeId, vnodes: &BTreeMap<Vnode, u64>) -> Verdict {
         if self.ring.node(node).is_none() {
-            return Err(Refusal::new(Reason::UnknownNode, format!("node {node}"), "there is no such node"));
+            return Err(Refusal::new(Reason::UnknownNode, format!("node {node}"), "no such node"));
         }
         let present = |(vnode, placement): (&Vnode, &u64)| {
             (self.ring.owns(node, *vnode) && self.ring.placement(*vnode) == *placement).then_some(*vnode)
@@ -239,7 +241,7 @@ pub(super) fn with_types(
     let whole = |column: &ColumnDefinition| {
         validate::own_types(subject, keyspace, &column.ty)?;
         let ty = column.ty.resolved(known).map_err(|unknown| {
-            let explanation = format!("column {} is of type {}: {unknown}", column.name, column.ty);
+            let explanation = format!("column {} has type {}: {unknown}", column.name, column.ty);
             Refusal::new(Reason::UnknownType, subject, explanation)
         })?;
         Ok(ColumnDefinition { ty, ..column.clone() })
@@ -248,7 +250,7 @@ pub(super) fn with_types(
 }
 
 pub(super) fn already(if_not_exists: bool, subject: String) -> Verdict {
-    if if_not_exists { Ok(Applied::AlreadySo) } else { Err(Refusal::new(Reason::Exists, subject, "it exists already")) }
+    if if_not_exists { Ok(Applied::AlreadySo) } else { Err(Refusal::new(Reason::Exists, subject, "already exists")) }
 }
 
 pub(super) fn absent(if_exists: bool, refusal: Refusal) -> Verdict {
@@ -256,12 +258,12 @@ pub(super) fn absent(if_exists: bool, refusal: Refusal) -> Verdict {
 }
 
 pub(super) fn no_keyspace(name: &str) -> Refusal {
-    Refusal::new(Reason::UnknownKeyspace, format!("keyspace {name}"), "there is no such keyspace")
+    Refusal::new(Reason::UnknownKeyspace, format!("keyspace {name}"), "no such keyspace")
 }
 
 pub(super) fn room_for_one(count: usize, max: usize, things: &str, subject: String) -> Result<(), Refusal> {
     if count < max {
         return Ok(());
     }
-    Err(Refusal::new(Reason::TooMany, subject, format!("the cluster has {count} {things}, the most that are possible")))
+    Err(Refusal::new(Reason::TooMany, subject, format!("the cluster has reached the limit of {count} {things}")))
 }

@@ -189,7 +189,7 @@ impl Entry {
         let mut reader = Reader::new("metadata entry", bytes);
         let version = reader.u8()?;
         if version != FORMAT_VERSION {
-            let reason = format!("it has format version {version}, this build reads {FORMAT_VERSION}");
+            let reason = format!("format version {version} is not supported; this build reads {FORMAT_VERSION}");
             return Err(reader.corrupt(reason).into());
         }
         let entry = match reader.u8()? {
@@ -223,7 +223,7 @@ impl Entry {
             16 => Entry::NodeStarted(NodeId(reader.varint_u32()?)),
             32 => Entry::Withdrawn { node: NodeId(reader.varint_u32()?), vnodes: placements(&mut reader)? },
             33 => Entry::Compared { keyspace: KeyspaceId(reader.varint_u32()?), vnodes: placements(&mut reader)? },
-            other => return Err(reader.corrupt(format!("no entry has kind {other}")).into()),
+            other => return Err(reader.corrupt(format!("unknown entry kind {other}")).into()),
         };
         reader.end()?;
         Ok(entry)

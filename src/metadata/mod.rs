@@ -203,44 +203,50 @@ impl ClusterState {
         let broken = |reason: String| Err(Error::invalid("cluster state", reason));
         for keyspace in self.keyspaces.values() {
             if keyspace.id.0 >= self.next_keyspace {
-                return broken(format!("keyspace {} has number {} too early", keyspace.name, keyspace.id.0));
+                return broken(format!(
+                    "keyspace {} has ID {}, which has not been allocated",
+                    keyspace.name, keyspace.id.0
+                ));
             }
             if self.names.get(&keyspace.name).map(|names| names.id) != Some(keyspace.id) {
-                return broken(format!("two keyspaces are called {}", keyspace.name));
+                return broken(format!("two keyspaces are named {}", keyspace.name));
             }
         }
         for KnownTable { table, next_column } in self.tables.values() {
             let Some(keyspace) = self.keyspace(table.keyspace) else {
-                return broken(format!("table {} lies in no keyspace", table.name));
+                return broken(format!("the keyspace of table {} does not exist", table.name));
             };
             if self.table_named(&keyspace.name, &table.name).map(|named| named.id) != Some(table.id) {
-                return broken(format!("two tables of keyspace {} are called {}", keyspace.name, table.name));
+                return broken(format!("two tables in keyspace {} are named {}", keyspace.name, table.name));
             }
             if self.dropped.contains(&table.id) {
-                return broken(format!("table {} is dropped and is not", table.name));
+                return broken(format!("table {} is listed as both live and dropped", table.name));
             }
             let ids: BTreeSet<u32> = table.columns.iter().map(|column| column.id.0).collect();
             if ids.len() != table.columns.len() || ids.last().is_some_and(|last| last >= next_column) {
-                return broken(format!("columns of table {} share a number or have it too early", table.name));
+                return broken(format!("table {} has a duplicate or unallocated column ID", table.name));
             }
         }
         let restored = self.restores.values().flat_map(|restore| &restore.tables);
         let mut restored = restored.chain(self.catch_ups.values().flat_map(|catch_up| &catch_up.tables));
         if let Some(table) = restored.find(|id| self.table(**id).is_none()) {
-            return broken(format!("table {table} is under restore and not there"));
+            return broken(format!("table {table} is being restored but does not exist"));
         }
         self.check_types()?;
         if let Some(node) = self.started.iter().find(|node| self.ring.node(**node).is_none()) {
-            return broken(format!("{node} has started and does not exist"));
+            return broken(format!("{node} is recorded as started but does not exist"));
         }
         let is_due = |(keyspace, vnode): &&(KeyspaceId, Vnode)| {
             self.keyspaces.contains_key(keyspace) && self.ring.placement(*vnode) > 1
         };
         if let Some((keyspace, vnode)) = self.compared.iter().find(|slice| !is_due(slice)) {
-            return broken(format!("vnode {} of keyspace {} was compared for nothing", vnode.0, keyspace.0));
+            return broken(format!(
+                "vnode {} of keyspace {} is recorded as compared but was never rebuilt",
+                vnode.0, keyspace.0
+            ));
         }
         match self.ring.nodes().find(|node| node.id.0 == 0 || node.id.0 >= self.next_node) {
-            Some(node) => broken(format!("node {} has its number too early", node.id)),
+            Some(node) => broken(format!("node ID {} has not been allocated", node.id)),
             None => Ok(()),
         }
     }

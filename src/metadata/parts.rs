@@ -26,7 +26,7 @@ pub(super) fn put_text(out: &mut Vec<u8>, text: &str) {
 /// Reads 16 bytes as a uuid.
 pub(super) fn uuid(reader: &mut Reader) -> Result<Uuid> {
     let bytes = reader.take(16)?;
-    Uuid::from_slice(&bytes).map_err(|_| reader.corrupt("16 bytes of a uuid expected").into())
+    Uuid::from_slice(&bytes).map_err(|_| reader.corrupt("truncated UUID").into())
 }
 
 /// Reads 0 or 1.
@@ -34,7 +34,7 @@ pub(super) fn flag(reader: &mut Reader) -> Result<bool> {
     match reader.u8()? {
         0 => Ok(false),
         1 => Ok(true),
-        other => Err(reader.corrupt(format!("0 or 1 expected, {other} found")).into()),
+        other => Err(reader.corrupt(format!("expected 0 or 1, found {other}")).into()),
     }
 }
 
@@ -42,7 +42,9 @@ pub(super) fn flag(reader: &mut Reader) -> Result<bool> {
 pub(super) fn list<T>(reader: &mut Reader, mut read: impl FnMut(&mut Reader) -> Result<T>) -> Result<Vec<T>> {
     let count = reader.varint()?;
     if count > reader.remaining() as u64 {
-        return Err(reader.corrupt(format!("{count} things in {} bytes", reader.remaining())).into());
+        return Err(reader
+            .corrupt(format!("item count {count} is too large for the remaining length {}", reader.remaining()))
+            .into());
     }
     (0..count).map(|_| read(reader)).collect()
 }
@@ -66,7 +68,7 @@ pub(super) fn ascending<K: Ord + Clone, V>(
 
 pub(super) fn vnode_bits(reader: &mut Reader) -> Result<VnodeBits> {
     let bits = reader.u8()?;
-    VnodeBits::new(bits).ok_or_else(|| reader.corrupt(format!("2^{bits} vnodes are too many")).into())
+    VnodeBits::new(bits).ok_or_else(|| reader.corrupt(format!("too many vnodes: 2^{bits}")).into())
 }
 
 pub(super) fn put_zone(out: &mut Vec<u8>, zone: &Zone) {
@@ -110,7 +112,7 @@ pub(super) fn column_nature(reader: &mut Reader) -> Result<(Type, ColumnKind)> {
         3 => ColumnKind::Clustering(Order::Descending),
         4 => ColumnKind::Static,
         5 => ColumnKind::Regular,
-        other => return Err(reader.corrupt(format!("no kind of column has number {other}")).into()),
+        other => return Err(reader.corrupt(format!("unknown column kind {other}")).into()),
     };
     Ok((ty, kind))
 }
@@ -167,12 +169,12 @@ pub(super) fn options(reader: &mut Reader) -> Result<TableOptions> {
     let durability = match code & !HAS_COMPACTION {
         1 => Durability::Commit,
         2 => Durability::Periodic,
-        other => return Err(reader.corrupt(format!("no durability has number {other}")).into()),
+        other => return Err(reader.corrupt(format!("unknown durability {other}")).into()),
     };
     let comment = reader.text()?;
     let compaction = if code & HAS_COMPACTION != 0 { compaction(reader)? } else { CompactionOptions::default() };
     if code & HAS_COMPACTION != 0 && compaction == CompactionOptions::default() {
-        return Err(reader.corrupt("options of compaction that are the default ones").into());
+        return Err(reader.corrupt("default compaction options are encoded explicitly").into());
     }
     Ok(TableOptions { default_ttl_s, lateness_s, durability, comment, compaction })
 }

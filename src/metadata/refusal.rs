@@ -111,7 +111,7 @@ impl Refusal {
     pub fn decode(bytes: Bytes) -> Result<Refusal> {
         let mut reader = Reader::new("refusal", bytes);
         let code = reader.u8()?;
-        let reason = Reason::from_code(code).ok_or_else(|| reader.corrupt(format!("no reason has number {code}")))?;
+        let reason = Reason::from_code(code).ok_or_else(|| reader.corrupt(format!("unknown refusal reason {code}")))?;
         let refusal = Refusal { reason, subject: reader.text()?, explanation: reader.text()? };
         reader.end()?;
         Ok(refusal)

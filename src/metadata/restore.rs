@@ -107,7 +107,7 @@ pub(super) fn begun(reader: &mut Reader) -> Result<RestoreBegun> {
             let keyspace = reader.text()?;
             let (_, KnownTable { table, next_column }) = table(reader)?;
             if table.keyspace != NO_KEYSPACE {
-                return Err(reader.corrupt("a table says the number of its keyspace").into());
+                return Err(reader.corrupt("a restored table carries a keyspace ID").into());
             }
             Ok(RestoredTable { keyspace, table: Arc::unwrap_or_clone(table), next_column })
         })?,
@@ -194,12 +194,12 @@ impl ClusterState {
         let is_new = |ty: &&UserType| !known.contains(&(ty.keyspace.clone(), ty.name.clone()));
         all.extend(types.iter().filter(is_new).cloned());
         let all = resolved(all)
-            .map_err(|unknown| Refusal::new(Reason::UnknownType, "types of the backup", unknown.to_string()))?;
+            .map_err(|unknown| Refusal::new(Reason::UnknownType, "types in the backup", unknown.to_string()))?;
         let mut grown = Vec::new();
         for ty in types {
             let subject = format!("type {}.{}", ty.keyspace, ty.name);
             if !self.names.contains_key(&ty.keyspace) {
-                return Err(Refusal::new(Reason::UnknownKeyspace, subject, "its keyspace is not there"));
+                return Err(Refusal::new(Reason::UnknownKeyspace, subject, "the keyspace does not exist"));
             }
             let Some(there) = self.types.get(&(ty.keyspace.clone(), ty.name.clone())) else { continue };
             // A field stays in its place for ever; it may have another name by now.
@@ -208,7 +208,8 @@ impl ClusterState {
                 old.fields.len() <= there.fields.len() && old.fields.iter().zip(&there.fields).all(is_in_place)
             };
             if !ty.resolved(&all).is_ok_and(fits) {
-                let explanation = "there is one of this name whose fields do not begin with those that it had";
+                let explanation =
+                    "a type with this name exists, and its leading fields differ from those in the backup";
                 return Err(Refusal::new(Reason::Exists, subject, explanation));
             }
             if ty.fields.len() < there.fields.len() {
@@ -227,10 +228,10 @@ impl ClusterState {
         let RestoredTable { keyspace, table, next_column } = restored;
         let subject = format!("table {keyspace}.{}", table.name);
         let Some(names) = self.names.get(keyspace) else {
-            return Err(Refusal::new(Reason::UnknownKeyspace, subject, "its keyspace is not there"));
+            return Err(Refusal::new(Reason::UnknownKeyspace, subject, "the keyspace does not exist"));
         };
         if names.tables.contains_key(&table.name) {
-            let explanation = "it exists already; a table is restored under a name that is free";
+            let explanation = "already exists; drop it first or restore under another name";
             return Err(Refusal::new(Reason::Exists, subject, explanation));
         }
         validate::table_name(&table.name)?;
@@ -239,21 +240,21 @@ impl ClusterState {
         let mut table = Table { keyspace: names.id, ..table.clone() };
         for column in &mut table.columns {
             column.ty = column.ty.resolved(&self.types).map_err(|unknown| {
-                let explanation = format!("column {} is of type {}: {unknown}", column.name, column.ty);
+                let explanation = format!("column {} has type {}: {unknown}", column.name, column.ty);
                 Refusal::new(Reason::UnknownType, subject.as_str(), explanation)
             })?;
             let is_key = matches!(column.kind, ColumnKind::PartitionKey | ColumnKind::Clustering(_));
             if let Some(ty) = grown.iter().find(|ty| is_key && types::holds(&column.ty, ty)) {
                 let (column, ty) = (&column.name, &ty.name);
                 let explanation = format!(
-                    "column {column}, part of its primary key, is made of type {ty}, which has more fields by now: its keys would be others"
+                    "primary key column {column} uses type {ty}, which has gained fields since the backup; the restored keys would not match"
                 );
                 return Err(Refusal::new(Reason::Exists, subject, explanation));
             }
         }
         let highest = table.columns.iter().map(|column| column.id.0).max().unwrap_or(0);
         if *next_column <= highest {
-            return Err(Refusal::new(Reason::DuplicateColumn, subject, "a column has its number too early"));
+            return Err(Refusal::new(Reason::DuplicateColumn, subject, "a column has an unallocated ID"));
         }
         let id = table.id;
         self.tables.insert(id, KnownTable { table: Arc::new(table), next_column: *next_column });
@@ -289,7 +290,7 @@ impl ClusterState {
     pub(super) fn not_under_restore(&self, table: TableId) -> std::result::Result<(), Refusal> {
         let Some(restore) = self.restore_of(table) else { return Ok(()) };
         let name = self.table(table).map_or_else(|| table.to_string(), |table| table.name.clone());
-        let explanation = format!("restore {restore} is loading it; wait for it, or cancel it");
+        let explanation = format!("restore {restore} is loading this table; wait for the restore or cancel it");
         Err(Refusal::new(Reason::InUse, format!("table {name}"), explanation))
     }
 }

@@ -31,7 +31,7 @@ impl ClusterState {
             let renamed = old.fields.iter().zip(&current.fields).filter(|(old, new)| old.name != new.name);
             warnings.extend(renamed.map(|(old, new)| {
                 format!(
-                    "{subject}: field {} of the backup is restored as {}, which is at its position",
+                    "{subject}: field {} of the backup is restored as {}, the field at the same position",
                     old.name, new.name
                 )
             }));

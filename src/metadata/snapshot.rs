@@ -99,12 +99,12 @@ impl ClusterState {
     pub fn decode(bytes: Bytes) -> Result<ClusterState> {
         let mut reader = Reader::new("cluster state", bytes);
         if reader.take(MAGIC.len())?.as_ref() != MAGIC {
-            return Err(reader.corrupt("it does not begin with TRFLMET1").into());
+            return Err(reader.corrupt("bad magic number, expected TRFLMET1").into());
         }
         let version = reader.u8()?;
         if !(FORMAT_VERSION..=FORMAT_VERSION_WITH_CATCH_UPS).contains(&version) {
             let reason = format!(
-                "it has format version {version}, this build reads {FORMAT_VERSION} to {FORMAT_VERSION_WITH_CATCH_UPS}"
+                "format version {version} is not supported; this build reads {FORMAT_VERSION} to {FORMAT_VERSION_WITH_CATCH_UPS}"
             );
             return Err(reader.corrupt(reason).into());
         }
@@ -139,7 +139,7 @@ impl ClusterState {
             state.catch_ups = catch_ups(&mut reader)?;
         }
         if state.format_version() != version {
-            return Err(reader.corrupt("its version is not that of what it holds").into());
+            return Err(reader.corrupt("the format version does not match the content").into());
         }
         reader.end()?;
         resolve_columns(&mut state).map_err(|unknown| Error::Corrupt(reader.corrupt(unknown.to_string())))?;
@@ -162,7 +162,7 @@ pub fn decode_table(bytes: Bytes) -> Result<Table> {
     let mut reader = Reader::new("table", bytes);
     let version = reader.u8()?;
     if version != FORMAT_VERSION {
-        let reason = format!("it has format version {version}, this build reads {FORMAT_VERSION}");
+        let reason = format!("format version {version} is not supported; this build reads {FORMAT_VERSION}");
         return Err(reader.corrupt(reason).into());
     }
     let (_, KnownTable { table, .. }) = table(&mut reader)?;
@@ -209,8 +209,7 @@ fn node(reader: &mut Reader) -> Result<(NodeId, Node)> {
     let id = NodeId(reader.varint_u32()?);
     let zone = parts::zone(reader)?;
     let code = reader.u8()?;
-    let state =
-        NodeState::from_code(code).ok_or_else(|| reader.corrupt(format!("no state of a node has number {code}")))?;
+    let state = NodeState::from_code(code).ok_or_else(|| reader.corrupt(format!("unknown node state {code}")))?;
     Ok((id, Node { id, zone, state, peer_address: reader.text()?, client_address: reader.text()? }))
 }
 

@@ -342,7 +342,7 @@ fn a_table_that_makes_no_sense_is_refused() {
     };
     let refusal = table_refused(many);
     assert_eq!(refusal.reason, Reason::TooMany);
-    assert_eq!(refusal.to_string(), "table ks.u: it has 1004 columns, at most 1000 are possible");
+    assert_eq!(refusal.to_string(), "table ks.u: has 1004 columns; the limit is 1000");
 }
 
 #[test]
@@ -391,7 +391,7 @@ fn a_state_whose_invariants_are_broken_is_corrupt() {
     state.next_keyspace = 1;
     let error = ClusterState::decode(state.encode().into()).unwrap_err();
     assert!(matches!(&error, Error::Corrupt(_)), "{error}");
-    assert!(error.to_string().contains("keyspace ks has number 1 too early"), "{error}");
+    assert!(error.to_string().contains("keyspace ks has ID 1, which has not been allocated"), "{error}");
 }
 
 #[test]

@@ -84,7 +84,7 @@ impl ClusterState {
         room_for_one(self.types.len(), TYPES_MAX, "user-defined types", subject.clone())?;
         validate::user_type(&subject, &ask.definition)?;
         let definition = ask.definition.resolved(&self.types).map_err(|unknown| {
-            Refusal::new(Reason::UnknownType, subject.as_str(), format!("one of its fields is made of it: {unknown}"))
+            Refusal::new(Reason::UnknownType, subject.as_str(), format!("a field uses an unknown type: {unknown}"))
         })?;
         possible(&subject, &definition)?;
         self.types.insert((keyspace.clone(), name.clone()), Arc::new(definition));
@@ -104,8 +104,7 @@ impl ClusterState {
         validate::user_type(&subject, &definition)?;
         let others = self.types.values().filter(|other| !is_same(other, &known)).map(|other| UserType::clone(other));
         let types = resolved(others.chain([definition]).collect()).map_err(|unknown| {
-            let explanation =
-                format!("a field would be of a type that is not there, or made of the type itself: {unknown}");
+            let explanation = format!("a field would use an unknown type, or the type would contain itself: {unknown}");
             Refusal::new(Reason::UnknownType, subject.as_str(), explanation)
         })?;
         types.values().try_for_each(|other| possible(&subject, other))?;
@@ -121,7 +120,7 @@ impl ClusterState {
             Err(refusal) => return absent(ask.if_exists, refusal),
         };
         let in_use = |user: String| {
-            let explanation = format!("{user} is made of it; drop or change that first");
+            let explanation = format!("still used by {user}; drop or alter that first");
             Err(Refusal::new(Reason::InUse, subject(&ask.keyspace, &ask.name), explanation))
         };
         let others = self.types.values().filter(|other| !is_same(other, &known));
@@ -143,9 +142,10 @@ impl ClusterState {
         if !self.names.contains_key(keyspace) {
             return Err(no_keyspace(keyspace));
         }
-        self.types.get(&(keyspace.to_owned(), name.to_owned())).cloned().ok_or_else(|| {
-            Refusal::new(Reason::UnknownType, subject(keyspace, name), "there is no such user-defined type")
-        })
+        self.types
+            .get(&(keyspace.to_owned(), name.to_owned()))
+            .cloned()
+            .ok_or_else(|| Refusal::new(Reason::UnknownType, subject(keyspace, name), "no such user-defined type"))
     }
 
     /// Keys that were written with fewer fields would be other bytes than the same keys written with more.
@@ -155,7 +155,7 @@ impl ClusterState {
             if let Some(column) = table.columns.iter().filter(is_key).find(|column| holds(&column.ty, known)) {
                 let (table, column) = (&table.name, &column.name);
                 let explanation = format!(
-                    "no field can be added: column {column} of table {}.{table}, part of its primary key, is made of it",
+                    "cannot add a field: the type is used by primary key column {column} of table {}.{table}",
                     known.keyspace
                 );
                 return Err(Refusal::new(Reason::InUse, subject, explanation));
@@ -175,7 +175,7 @@ impl ClusterState {
                     Refusal::new(Reason::UnknownType, subject, format!("column {}: {unknown}", column.name))
                 })?;
                 if let Some(why) = column.ty.refused() {
-                    let explanation = format!("column {} of table {} could not be: {why}", column.name, table.name);
+                    let explanation = format!("column {} of table {} would be invalid: {why}", column.name, table.name);
                     return Err(Refusal::new(Reason::BadType, subject, explanation));
                 }
             }
@@ -193,20 +193,20 @@ impl ClusterState {
         let broken = |reason: String| Err(Error::invalid("cluster state", reason));
         for ((keyspace, name), definition) in &self.types {
             if !self.names.contains_key(keyspace) {
-                return broken(format!("type {name} lies in no keyspace"));
+                return broken(format!("the keyspace of type {name} does not exist"));
             }
             if (keyspace, name) != (&definition.keyspace, &definition.name) {
-                return broken(format!("type {name} is kept under another name"));
+                return broken(format!("type {name} is stored under a different name"));
             }
             if definition.resolved(&self.types).ok().as_ref() != Some(&**definition) {
-                return broken(format!("type {name} does not know what it is made of"));
+                return broken(format!("type {name} has unresolved field types"));
             }
         }
         for table in self.tables() {
             if let Some(column) =
                 table.columns.iter().find(|column| column.ty.resolved(&self.types).ok().as_ref() != Some(&column.ty))
             {
-                return broken(format!("column {} of table {} does not know its type", column.name, table.name));
+                return broken(format!("column {} of table {} has an unresolved type", column.name, table.name));
             }
         }
         Ok(())
@@ -231,7 +231,7 @@ fn possible(subject: &str, definition: &UserType) -> Refusable<()> {
     match (Type::User { definition: Arc::new(definition.clone()), frozen: true }).refused() {
         None => Ok(()),
         Some(why) => {
-            let explanation = format!("type {}.{} could not be: {why}", definition.keyspace, definition.name);
+            let explanation = format!("type {}.{} would be invalid: {why}", definition.keyspace, definition.name);
             Err(Refusal::new(Reason::BadType, subject, explanation))
         }
     }
@@ -243,7 +243,7 @@ fn altered(known: &UserType, ask: &AlterType, subject: &str) -> Refusable<UserTy
     let mut new_names = BTreeMap::new();
     for (old, new) in &ask.rename {
         let Some(at) = known.position(old) else {
-            return Err(Refusal::new(Reason::UnknownColumn, subject, format!("there is no field {old}")));
+            return Err(Refusal::new(Reason::UnknownColumn, subject, format!("field {old} does not exist")));
         };
         if !renamed.insert(old) {
             return Err(Refusal::new(Reason::DuplicateColumn, subject, format!("field {old} is renamed twice")));

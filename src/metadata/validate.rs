@@ -41,8 +41,7 @@ const PLACE: Alphabet = Alphabet {
     allows: |c| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.'),
     words: "letters, digits, underscores, hyphens and dots",
 };
-const ANYTHING: Alphabet =
-    Alphabet { allows: |c| !c.is_control(), words: "characters that are not control characters" };
+const ANYTHING: Alphabet = Alphabet { allows: |c| !c.is_control(), words: "characters other than control characters" };
 
 fn name(kind: &str, name: &str, max: usize, alphabet: &Alphabet) -> Result<(), Refusal> {
     let chars = name.chars().count();
@@ -50,7 +49,8 @@ fn name(kind: &str, name: &str, max: usize, alphabet: &Alphabet) -> Result<(), R
         return Ok(());
     }
     let shown: String = name.chars().take(max).flat_map(char::escape_debug).collect();
-    let explanation = format!("the name of a {kind} is 1 to {max} {}; this one has {chars} characters", alphabet.words);
+    let explanation =
+        format!("a {kind} name must consist of 1 to {max} {}; this one has length {chars}", alphabet.words);
     Err(Refusal::new(Reason::BadName, format!("{kind} \"{shown}\""), explanation))
 }
 
@@ -65,13 +65,12 @@ pub(super) fn replication(keyspace: &str, copies: &BTreeMap<String, u32>, ring: 
         let zones = ring.zones_in(region);
         if zones == 0 {
             let known: Vec<&str> = ring.region_names().collect();
-            let explanation = format!("there is no region \"{region}\"; this cluster has {}", known.join(", "));
+            let explanation = format!("region \"{region}\" does not exist; this cluster has {}", known.join(", "));
             return Err(Refusal::new(Reason::UnknownRegion, subject, explanation));
         }
         if copies == 0 || copies > zones {
             let explanation = format!(
-                "{copies} copies in region {region}: one to {zones} are possible, since two copies never share a zone; \
-                 leave the region out for none"
+                "replication factor {copies} in region {region} must be between 1 and the number of zones, {zones}, because each replica needs its own zone; omit a region that should hold no replicas"
             );
             return Err(Refusal::new(Reason::BadCopies, subject, explanation));
         }
@@ -95,7 +94,7 @@ pub(super) fn options_of(subject: &str, columns: &[ColumnDefinition], own: &Tabl
     options(subject.to_owned(), own)?;
     match columns.iter().find(|column| column.ty == Type::Counter && own.default_ttl_s > 0) {
         Some(counter) => {
-            let explanation = format!("column {} is a counter, and counters have no time to live", counter.name);
+            let explanation = format!("column {} is a counter, and counters cannot have a TTL", counter.name);
             Err(Refusal::new(Reason::BadOption, subject, explanation))
         }
         None => Ok(()),
@@ -113,7 +112,8 @@ pub(super) fn own_types(subject: &str, keyspace: &str, ty: &Type) -> Result<(), 
         _ => false,
     });
     foreign.map_or(Ok(()), |name| {
-        let explanation = format!("type {name} lies in another keyspace; only types of its own can be used");
+        let explanation =
+            format!("type {name} belongs to another keyspace; only types of the same keyspace can be used");
         Err(Refusal::new(Reason::UnknownType, subject, explanation))
     })
 }
@@ -123,7 +123,7 @@ pub(super) fn user_type(subject: &str, definition: &UserType) -> Result<(), Refu
     name("type", &definition.name, NAME_MAX_CHARS, &IDENTIFIER)?;
     let fields = definition.fields.len();
     if !(1..=FIELDS_MAX).contains(&fields) {
-        let explanation = format!("it has {fields} fields, 1 to {FIELDS_MAX} are possible");
+        let explanation = format!("has {fields} fields; a type must have 1 to {FIELDS_MAX}");
         return Err(Refusal::new(Reason::TooMany, subject, explanation));
     }
     let mut names = BTreeSet::new();
@@ -141,7 +141,7 @@ pub(super) fn user_type(subject: &str, definition: &UserType) -> Result<(), Refu
 /// Whether these columns make a table.
 pub(super) fn columns(subject: &str, columns: &[ColumnDefinition]) -> Result<(), Refusal> {
     if columns.len() > COLUMNS_MAX {
-        let explanation = format!("it has {} columns, at most {COLUMNS_MAX} are possible", columns.len());
+        let explanation = format!("has {} columns; the limit is {COLUMNS_MAX}", columns.len());
         return Err(Refusal::new(Reason::TooMany, subject, explanation));
     }
     let mut names = BTreeSet::new();
@@ -165,7 +165,7 @@ fn counters(subject: &str, columns: &[ColumnDefinition]) -> Result<(), Refusal> 
     match (counter, other) {
         (Some(counter), Some(other)) => {
             let explanation = format!(
-                "column {} is a counter and column {} is none: a table with counters has nothing else beside its key",
+                "column {} is a counter but column {} is not; in a counter table, all non-key columns must be counters",
                 counter.name, other.name
             );
             Err(Refusal::new(Reason::BadType, subject, explanation))
@@ -198,16 +198,16 @@ fn key(subject: &str, columns: &[ColumnDefinition]) -> Result<(), Refusal> {
     };
     let refuse = |explanation: String| Err(Refusal::new(Reason::BadKey, subject, explanation));
     if !columns.iter().any(|column| column.kind == ColumnKind::PartitionKey) {
-        return refuse("it has no partition key; name its columns in PRIMARY KEY ((...), ...)".into());
+        return refuse("no partition key; list its columns in PRIMARY KEY ((...), ...)".into());
     }
     if !columns.is_sorted_by_key(rank) {
-        return refuse("its columns are not in the order: partition key, clustering, others".into());
+        return refuse("columns must be in this order: partition key, clustering columns, other columns".into());
     }
     let static_column = columns.iter().find(|column| column.kind == ColumnKind::Static);
     let clustered = columns.iter().any(|column| matches!(column.kind, ColumnKind::Clustering(_)));
     match static_column {
         Some(column) if !clustered => {
-            refuse(format!("column {} is static, which means nothing without clustering columns", column.name))
+            refuse(format!("column {} is static, but static columns require clustering columns", column.name))
         }
         _ => Ok(()),
     }
@@ -215,13 +215,11 @@ fn key(subject: &str, columns: &[ColumnDefinition]) -> Result<(), Refusal> {
 
 fn options(subject: String, options: &TableOptions) -> Result<(), Refusal> {
     if options.default_ttl_s > TTL_MAX_S {
-        let explanation =
-            format!("default_time_to_live is {} s, at most {TTL_MAX_S} s are possible", options.default_ttl_s);
+        let explanation = format!("default_time_to_live is {} s; the limit is {TTL_MAX_S} s", options.default_ttl_s);
         return Err(Refusal::new(Reason::BadOption, subject, explanation));
     }
     if options.comment.len() > COMMENT_MAX_BYTES {
-        let explanation =
-            format!("its comment has {} bytes, at most {COMMENT_MAX_BYTES} are possible", options.comment.len());
+        let explanation = format!("the comment has {} bytes; the limit is {COMMENT_MAX_BYTES}", options.comment.len());
         return Err(Refusal::new(Reason::BadOption, subject, explanation));
     }
     Ok(())
@@ -231,7 +229,7 @@ pub(super) fn birth(birth: &Birth) -> Result<(), Refusal> {
     name("cluster", &birth.name, PLACE_NAME_MAX_CHARS, &PLACE)?;
     let bad = |subject: &str, explanation: &str| Err(Refusal::new(Reason::BadMembers, subject, explanation));
     if birth.members.is_empty() || birth.members.len() > MEMBERS_MAX {
-        let explanation = format!("it begins with 1 to {MEMBERS_MAX} members, not with {}", birth.members.len());
+        let explanation = format!("a new cluster must have 1 to {MEMBERS_MAX} members, not {}", birth.members.len());
         return bad(&format!("cluster {}", birth.name), &explanation);
     }
     let mut addresses = BTreeSet::new();
@@ -240,7 +238,7 @@ pub(super) fn birth(birth: &Birth) -> Result<(), Refusal> {
         name("zone", &member.zone.name, PLACE_NAME_MAX_CHARS, &PLACE)?;
         for address in [&member.peer_address, &member.client_address] {
             if address.is_empty() || address.len() > ADDRESS_MAX_BYTES {
-                return bad(&format!("member {}", member.peer_address), "an address is 1 to 300 bytes long");
+                return bad(&format!("member {}", member.peer_address), "an address must be 1 to 300 bytes long");
             }
             if !addresses.insert(address) {
                 return bad(&format!("member {}", member.peer_address), &format!("address {address} is listed twice"));

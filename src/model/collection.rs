@@ -19,7 +19,7 @@ pub fn take_apart(
     mut list_path: impl FnMut() -> Result<Bytes>,
 ) -> Result<Vec<(Bytes, Bytes)>> {
     let parts = parts(ty, value)?;
-    let null = || Error::invalid(ty.to_string(), "null is no element");
+    let null = || Error::invalid(ty.to_string(), "an element cannot be null");
     let whole = |part: Option<Bytes>| part.ok_or_else(null);
     match ty {
         Type::List { .. } => parts.into_iter().map(|part| Ok((list_path()?, whole(part)?))).collect(),
@@ -32,7 +32,7 @@ pub fn take_apart(
             let fields = parts.into_iter().enumerate();
             Ok(fields.filter_map(|(position, field)| Some((field_path(position), field?))).collect())
         }
-        _ => Err(Error::invalid(ty.to_string(), "its values have no elements of their own")),
+        _ => Err(Error::invalid(ty.to_string(), "values of this type have no individually addressable elements")),
     }
 }
 
@@ -69,7 +69,12 @@ pub fn put_together(ty: &Type, complex: &Complex, now_s: i64) -> Result<Option<B
             }
             fields
         }
-        _ => return Err(Error::invalid(ty.to_string(), "its values have no elements of their own")),
+        _ => {
+            return Err(Error::invalid(
+                ty.to_string(),
+                "values of this type have no individually addressable elements",
+            ));
+        }
     };
     let corrupt = |error: Error| Corrupt::new("collection", error.to_string());
     Ok(Some(assembled(ty, parts).map_err(corrupt)?))

@@ -86,7 +86,8 @@ impl FromStr for Scaling {
 
 fn no_scaling(text: &str) -> Error {
     let (least, most) = (FAN_LEAST, FAN_MOST);
-    let reason = format!("'{text}' is no parameter of it; there are T{least} to T{most}, N, and L{least} to L{most}");
+    let reason =
+        format!("'{text}' is not a valid scaling parameter; use T{least} to T{most}, N, or L{least} to L{most}");
     Error::invalid(SCALING, reason)
 }
 
@@ -113,7 +114,7 @@ impl CompactionOptions {
     /// [`Error::Invalid`] where one is outside its limits.
     pub fn new(scaling: Vec<Scaling>, target_size_mib: u32, window_s: Option<NonZeroU32>) -> Result<CompactionOptions> {
         if !(1..=SCALING_LEVELS_MAX).contains(&scaling.len()) {
-            let reason = format!("it names {} levels; 1 to {SCALING_LEVELS_MAX} are possible", scaling.len());
+            let reason = format!("must list 1 to {SCALING_LEVELS_MAX} levels, not {}", scaling.len());
             return Err(Error::invalid(SCALING, reason));
         }
         let is_possible = |scaling: &&Scaling| match scaling {
@@ -124,7 +125,7 @@ impl CompactionOptions {
             return Err(no_scaling(&wrong.to_string()));
         }
         if !(1..=TARGET_MAX_MIB).contains(&target_size_mib) {
-            let reason = format!("it is {target_size_mib}; 1 to {TARGET_MAX_MIB} are possible");
+            let reason = format!("must be 1 to {TARGET_MAX_MIB}, not {target_size_mib}");
             return Err(Error::invalid(TARGET_SIZE_MIB, reason));
         }
         Ok(CompactionOptions { scaling, target_size_mib, window_s })
@@ -144,12 +145,13 @@ impl CompactionOptions {
                 TARGET_SIZE_MIB => options.target_size_mib = number(key, value)?,
                 WINDOW_S => {
                     let window = NonZeroU32::new(number(key, value)?);
-                    let none = || Error::invalid(WINDOW_S, "it is 0; leave it out where no windows are wanted");
+                    let none = || Error::invalid(WINDOW_S, "must not be 0; omit it to disable time windows");
                     options.window_s = Some(window.ok_or_else(none)?);
                 }
                 _ => {
-                    let reason =
-                        format!("compaction has no such option; it has {SCALING}, {TARGET_SIZE_MIB} and {WINDOW_S}");
+                    let reason = format!(
+                        "unknown compaction option; the options are {SCALING}, {TARGET_SIZE_MIB} and {WINDOW_S}"
+                    );
                     return Err(Error::invalid(key, reason));
                 }
             }
@@ -236,7 +238,7 @@ mod tests {
             (("scaling", long.as_str()), "scaling", "17 levels"),
             (("target_size_mib", "0"), "target_size_mib", "1 to 1048576"),
             (("target_size_mib", "4 GiB"), "target_size_mib", "'4 GiB'"),
-            (("window_s", "0"), "window_s", "leave it out"),
+            (("window_s", "0"), "window_s", "omit it"),
             (("window_s", "-1"), "window_s", "'-1'"),
             (("class", "LeveledCompactionStrategy"), "class", "scaling, target_size_mib and window_s"),
         ];

@@ -35,11 +35,11 @@ impl Duration {
     /// The duration of `bytes`, or why they are not one.
     pub fn decode(bytes: &[u8]) -> Result<Duration, &'static str> {
         let mut rest = bytes;
-        let months = take_i32(&mut rest, "the months do not fit 32 bits")?;
-        let days = take_i32(&mut rest, "the days do not fit 32 bits")?;
+        let months = take_i32(&mut rest, "the months do not fit in 32 bits")?;
+        let days = take_i32(&mut rest, "the days do not fit in 32 bits")?;
         let nanos = take_zigzag(&mut rest)?;
         if !rest.is_empty() {
-            return Err("bytes follow the nanoseconds; a duration is months, days and nanoseconds");
+            return Err("trailing bytes after the nanoseconds; a duration consists of months, days and nanoseconds");
         }
         if (months < 0 || days < 0 || nanos < 0) && (months > 0 || days > 0 || nanos > 0) {
             return Err("months, days and nanoseconds differ in sign; they must be all >= 0 or all <= 0");
@@ -62,13 +62,13 @@ pub(super) fn put_vint(out: &mut Vec<u8>, value: u64) {
 }
 
 pub(super) fn take_vint(rest: &mut &[u8]) -> Result<u64, &'static str> {
-    let (&first, tail) = rest.split_first().ok_or("it is cut short")?;
+    let (&first, tail) = rest.split_first().ok_or("the value is truncated")?;
     let more = first.leading_ones() as usize;
-    let (bytes, tail) = tail.split_at_checked(more).ok_or("it is cut short")?;
+    let (bytes, tail) = tail.split_at_checked(more).ok_or("the value is truncated")?;
     let top = if more == 8 { 0 } else { u64::from(first & (0xff >> more)) };
     let value = bytes.iter().fold(top, |value, &byte| value << 8 | u64::from(byte));
     if more > 0 && value >> (7 * more) == 0 {
-        return Err("an integer in it is longer than it needs to be");
+        return Err("an integer is not in its shortest encoding");
     }
     *rest = tail;
     Ok(value)

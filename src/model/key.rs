@@ -112,14 +112,14 @@ impl PartitionKey {
         let count = types.into_iter().count();
         if count == 1 {
             return match self.bytes.is_empty() {
-                true => Err(corrupt("partition key", "it is empty", 0)),
+                true => Err(corrupt("partition key", "the key is empty", 0)),
                 false => Ok(vec![self.bytes.clone()]),
             };
         }
         let mut at = 0;
         let components = (0..count).map(|_| take_framed(&self.bytes, &mut at)).collect::<Result<_>>()?;
         if at != self.bytes.len() {
-            return Err(corrupt("partition key", "bytes follow the last component", at));
+            return Err(corrupt("partition key", "trailing bytes after the last component", at));
         }
         Ok(components)
     }
@@ -140,7 +140,7 @@ const FRAME_BYTES: usize = 3;
 
 /// Takes one `length | bytes | 00` off `at`.
 fn take_framed(bytes: &Bytes, at: &mut usize) -> Result<Bytes> {
-    let cut_short = || corrupt("partition key", "a component is cut short", bytes.len());
+    let cut_short = || corrupt("partition key", "a component is truncated", bytes.len());
     let [high, low] = *bytes[*at..].first_chunk::<2>().ok_or_else(cut_short)?;
     let start = *at + 2;
     let end = start + usize::from(u16::from_be_bytes([high, low]));
@@ -174,7 +174,7 @@ impl ClusteringKey {
         match *bytes {
             [KEY_END] => Ok(()),
             [first, .., KEY_END] if ordered::is_marker(first) => Ok(()),
-            _ => Err(corrupt("clustering key", "it does not begin with a component and end in 38", 0)),
+            _ => Err(corrupt("clustering key", "the key does not begin with a component and end in 38", 0)),
         }
     }
 
@@ -187,7 +187,7 @@ impl ClusteringKey {
         };
         let components = types.iter().map(take).collect::<Result<_>>()?;
         if self.0[at..] != [KEY_END] {
-            return Err(corrupt("clustering key", "it does not end behind its last component", at));
+            return Err(corrupt("clustering key", "trailing bytes after the last component", at));
         }
         Ok(components)
     }
@@ -266,7 +266,7 @@ impl Bound {
         match *bytes {
             [BEFORE | AFTER] => Ok(Bound(bytes)),
             [first, .., BEFORE | AFTER] if ordered::is_marker(first) => Ok(Bound(bytes)),
-            _ => Err(corrupt("bound", "it does not begin with a component and end in 20 or 60", 0)),
+            _ => Err(corrupt("bound", "the bound does not begin with a component and end in 20 or 60", 0)),
         }
     }
 
@@ -377,7 +377,10 @@ fn count_components(components: &Bytes, types: &[(Type, Order)]) -> Option<usize
 
 fn check_count(subject: &str, given: usize, expected: usize) -> Result<()> {
     if given != expected {
-        return Err(Error::invalid(subject, format!("{given} components given; the table has {expected}")));
+        return Err(Error::invalid(
+            subject,
+            format!("wrong number of components: {given} given, the table has {expected}"),
+        ));
     }
     Ok(())
 }

@@ -186,7 +186,7 @@ impl<R: Reconcile, S: Stream<R>> Merge<R, S> {
     fn next_partition(&mut self) -> Result<Option<PartitionHeader<R>>> {
         let Some(key) = self.gather_least()? else { return Ok(None) };
         if self.key.as_ref().is_some_and(|last| *last >= key) {
-            return Err(out_of_order("a partition does not follow the one before it"));
+            return Err(out_of_order("partitions are not in ascending order"));
         }
         let mut deletion = None;
         let mut static_row: Option<R> = None;
@@ -216,7 +216,7 @@ impl<R: Reconcile, S: Stream<R>> Merge<R, S> {
             let key = match &source.head {
                 None => continue,
                 Some(Fragment::Partition(header)) => &header.key,
-                Some(_) => return Err(out_of_order("a row or a change stands before any partition")),
+                Some(_) => return Err(out_of_order("a row or range tombstone bound precedes the first partition")),
             };
             let order = least.map_or(Ordering::Less, |least| key.cmp(least));
             if order == Ordering::Less {
@@ -318,7 +318,7 @@ impl<R: Reconcile, S: Stream<R>> Merge<R, S> {
         for &index in &self.order[1..ties] {
             match self.sources[index].take(self.direction)? {
                 Some(Fragment::Row(_, other)) => row = row.merge(other)?,
-                _ => return Err(out_of_order("a change stands at the position of a row")),
+                _ => return Err(out_of_order("a range tombstone bound has the position of a row")),
             }
         }
         match merge_deletions(self.deletion, self.in_force) {
@@ -332,7 +332,7 @@ impl<R: Reconcile, S: Stream<R>> Merge<R, S> {
             let source = &mut self.sources[index];
             match source.take(self.direction)? {
                 Some(Fragment::Change(_, deletion)) => source.in_force = deletion,
-                _ => return Err(out_of_order("a row stands at the position of a change")),
+                _ => return Err(out_of_order("a row has the position of a range tombstone bound")),
             }
         }
         Ok(())
@@ -352,7 +352,7 @@ impl<R: Reconcile, S: Stream<R>> Merge<R, S> {
             let position = source.position();
             if position.is_none() {
                 if source.in_force.is_some() {
-                    return Err(out_of_order("a range deletion is still open at the end of its partition"));
+                    return Err(out_of_order("a range tombstone is still open at the end of its partition"));
                 }
                 self.order.remove(at);
                 continue;
@@ -399,7 +399,7 @@ impl<R, S: Stream<R>> Source<R, S> {
             && taken_position.is_some()
             && compare(direction, taken_position, position) != Ordering::Less
         {
-            return Err(out_of_order("a row or a change does not follow the one before it"));
+            return Err(out_of_order("rows and range tombstone bounds are not in ascending order"));
         }
         Ok(taken)
     }

@@ -103,7 +103,7 @@ pub(super) fn take(source: &Bytes, at: &mut usize, ty: &Type, order: Order) -> R
         (EMPTY_ASCENDING, Order::Ascending) | (EMPTY_DESCENDING, Order::Descending) if !is_escaped(ty) => {
             return Ok(Bytes::new());
         }
-        _ => return Err("a component begins with a byte that is no marker of its column"),
+        _ => return Err("a component begins with an invalid marker byte for its column"),
     }
     Encoded { source, at, mask: if order == Order::Descending { 0xff } else { 0 } }.value(ty)
 }
@@ -179,7 +179,7 @@ fn take_float<const N: usize>(
         bytes[0] ^= SIGN;
     }
     if is_nan(bytes) && bytes != nan {
-        return Err("a NaN is not the canonical one");
+        return Err("a NaN is not in canonical form");
     }
     Ok(own(bytes))
 }
@@ -243,7 +243,7 @@ fn take_uuid(enc: [u8; 16], ty: &Type) -> Result<Bytes, &'static str> {
         return Ok(own((u128::from(unorder_high(high)) << 64 | u128::from(low)).to_be_bytes()));
     }
     if high >> 60 != 1 {
-        return Err("a timeuuid is not of version 1");
+        return Err("a timeuuid is not a version 1 UUID");
     }
     Ok(own((u128::from(unorder_high(high)) << 64 | u128::from(low ^ SIGNS)).to_be_bytes()))
 }
@@ -265,7 +265,7 @@ struct Encoded<'a> {
     mask: u8,
 }
 
-const CUT_SHORT: &str = "a component is cut short";
+const CUT_SHORT: &str = "a component is truncated";
 
 impl Encoded<'_> {
     fn value(&mut self, ty: &Type) -> Result<Bytes, &'static str> {
@@ -300,10 +300,10 @@ impl Encoded<'_> {
                 (PARTS_END, _) => break,
                 (NULL, Some(_)) => parts.push(None),
                 (COMPONENT, Some(inner)) => parts.push(Some(self.value(inner)?)),
-                _ => return Err("a value has a part that its type does not have"),
+                _ => return Err("a value has more elements than its type"),
             }
         }
-        value::rejoined(ty, &parts).map_err(|_| "its parts do not make a value")
+        value::rejoined(ty, &parts).map_err(|_| "the elements do not form a valid value")
     }
 
     fn slice(&mut self, len: usize) -> Result<&[u8], &'static str> {
@@ -327,7 +327,7 @@ impl Encoded<'_> {
             LONG_VARINT => {
                 let len = usize::from(u16::from_be_bytes(self.fixed::<2>()?.map(|byte| byte ^ sign)));
                 if len <= SHORT_VARINT_MAX_BYTES {
-                    return Err("the length of a varint is longer than it needs to be");
+                    return Err("the length of a varint is not in its shortest encoding");
                 }
                 len
             }
@@ -337,7 +337,7 @@ impl Encoded<'_> {
         let magnitude = self.slice(len)?;
         let top = magnitude[0] ^ mask;
         if top == 0 && len > 1 {
-            return Err("a varint is longer than it needs to be");
+            return Err("a varint is not in its shortest encoding");
         }
         let mut value = Vec::with_capacity(len + 1);
         if top & SIGN != 0 {

@@ -100,7 +100,7 @@ pub enum Type {
 }
 
 /// Why a type cannot be a column's, in a place where a key or a value is needed.
-const NO_ORDER: &str = "durations have no order";
+const NO_ORDER: &str = "durations cannot be ordered";
 
 impl Type {
     /// Every scalar type but the counter, by ascending code.
@@ -306,23 +306,23 @@ impl Type {
     fn refused_at(&self, depth: usize, parts: &mut usize) -> Option<String> {
         *parts += 1;
         if depth > TYPE_DEPTH_MAX {
-            return Some(format!("types lie in each other more than {TYPE_DEPTH_MAX} deep"));
+            return Some(format!("types are nested more than {TYPE_DEPTH_MAX} deep"));
         }
         if *parts > TYPE_PARTS_MAX {
-            return Some(format!("it is made of more than {TYPE_PARTS_MAX} types"));
+            return Some(format!("the type contains more than {TYPE_PARTS_MAX} nested types"));
         }
         match self {
             Type::Set { element: ordered, .. } | Type::Map { key: ordered, .. } if ordered.has_duration() => {
-                return Some(format!("the elements of {self} must have an order; {NO_ORDER}"));
+                return Some(format!("the elements of {self} must be sortable; {NO_ORDER}"));
             }
             Type::Vector { dimension, .. } if !(1..=VECTOR_DIMENSION_MAX).contains(dimension) => {
-                return Some(format!("a vector has 1 to {VECTOR_DIMENSION_MAX} dimensions, not {dimension}"));
+                return Some(format!("a vector must have 1 to {VECTOR_DIMENSION_MAX} dimensions, not {dimension}"));
             }
             Type::Tuple(elements) if !(1..=FIELDS_MAX).contains(&elements.len()) => {
-                return Some(format!("a tuple has 1 to {FIELDS_MAX} elements, not {}", elements.len()));
+                return Some(format!("a tuple must have 1 to {FIELDS_MAX} elements, not {}", elements.len()));
             }
             Type::User { definition, .. } if definition.fields.len() > FIELDS_MAX => {
-                return Some(format!("a type has at most {FIELDS_MAX} fields, not {}", definition.fields.len()));
+                return Some(format!("a type can have at most {FIELDS_MAX} fields, not {}", definition.fields.len()));
             }
             _ => {}
         }
@@ -331,9 +331,9 @@ impl Type {
 
     fn refused_inside(&self) -> Option<String> {
         if self.is_complex() {
-            return Some(format!("what lies inside of another type must be frozen: frozen<{self}>"));
+            return Some(format!("a nested type must be frozen: frozen<{self}>"));
         }
-        (*self == Type::Counter).then(|| "counters cannot lie inside of other types".to_owned())
+        (*self == Type::Counter).then(|| "counters cannot be nested in other types".to_owned())
     }
 
     fn has_duration(&self) -> bool {
@@ -345,8 +345,8 @@ impl Type {
         match self {
             Type::Decimal => Some("decimals that compare equal (1.0 and 1.00) have different bytes"),
             Type::Duration => Some(NO_ORDER),
-            Type::Counter => Some("counters change"),
-            complex if complex.is_complex() => Some("only a frozen one is a single value"),
+            Type::Counter => Some("counters are mutable"),
+            complex if complex.is_complex() => Some("the type must be frozen"),
             other => other.parts().into_iter().find_map(Type::refused_in_key),
         }
     }
@@ -354,7 +354,7 @@ impl Type {
 
 /// A user-defined type that is named and not there.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("there is no type {keyspace}.{name}")]
+#[error("type {keyspace}.{name} does not exist")]
 pub struct UnknownType {
     /// The keyspace.
     pub keyspace: String,

@@ -106,7 +106,7 @@ impl Value {
     }
 
     fn is_no(&self, ty: &Type) -> Error {
-        Error::invalid(ty.to_string(), format!("a value of this type is needed, not {}", self.kind()))
+        Error::invalid(ty.to_string(), format!("expected a value of this type, found {}", self.kind()))
     }
 
     fn encode_parts(&self, ty: &Type) -> Result<Bytes> {
@@ -122,7 +122,7 @@ impl Value {
         };
         let encode = |(at, value): (usize, Option<&Value>)| match (value, ty.part(at)) {
             (Some(value), Some(part)) => value.encode(part).map(Some),
-            (Some(_), None) => Err(Error::invalid(ty.to_string(), format!("more than {at} elements"))),
+            (Some(_), None) => Err(Error::invalid(ty.to_string(), format!("too many elements; the type has {at}"))),
             (None, _) => Ok(None),
         };
         assembled(ty, values.into_iter().enumerate().map(encode).collect::<Result<_>>()?)
@@ -200,7 +200,7 @@ impl Value {
             Value::Integer(_) => "an integer",
             Value::Float(_) => "a float",
             Value::Double(_) => "a double",
-            Value::Text(_) => "a text",
+            Value::Text(_) => "text",
             Value::Blob(_) => "a blob",
             Value::Uuid(_) => "a uuid",
             Value::Inet(_) => "an inet",
@@ -244,7 +244,7 @@ pub fn validate(ty: &Type, bytes: &[u8]) -> Result<()> {
 
 fn validate_width(ty: &Type, bytes: &[u8], width: usize) -> Result<()> {
     if bytes.len() != width {
-        return Err(Error::invalid(ty.word(), format!("{} bytes given; it has {width}", bytes.len())));
+        return Err(Error::invalid(ty.word(), format!("expected length {width}, found {}", bytes.len())));
     }
     Ok(())
 }
@@ -254,7 +254,10 @@ fn validate_ascii(bytes: &[u8]) -> Result<()> {
         None => Ok(()),
         Some(at) => Err(Error::invalid(
             "ascii",
-            format!("byte {at} is 0x{:02x}; only 0x00 to 0x7f are ASCII, use text for others", bytes[at]),
+            format!(
+                "byte {at} is 0x{:02x}, but ASCII allows only 0x00 to 0x7f; use text for other characters",
+                bytes[at]
+            ),
         )),
     }
 }
@@ -264,7 +267,7 @@ fn validate_text(bytes: &[u8]) -> Result<()> {
         Ok(_) => Ok(()),
         Err(error) => Err(Error::invalid(
             "text",
-            format!("not UTF-8 from byte {} on; use blob for arbitrary bytes", error.valid_up_to()),
+            format!("invalid UTF-8 at byte {}; use blob for arbitrary bytes", error.valid_up_to()),
         )),
     }
 }
@@ -272,7 +275,10 @@ fn validate_text(bytes: &[u8]) -> Result<()> {
 fn validate_boolean(bytes: &[u8]) -> Result<()> {
     validate_width(&Type::Boolean, bytes, 1)?;
     if bytes[0] > 1 {
-        return Err(Error::invalid("boolean", format!("0x{:02x} given; false is 0x00, true is 0x01", bytes[0])));
+        return Err(Error::invalid(
+            "boolean",
+            format!("expected 0x00 (false) or 0x01 (true), found 0x{:02x}", bytes[0]),
+        ));
     }
     Ok(())
 }
@@ -281,7 +287,7 @@ fn validate_time(bytes: &[u8]) -> Result<()> {
     validate_width(&Type::Time, bytes, 8)?;
     let nanos = signed(bytes);
     if !(0..DAY_NANOS).contains(&nanos) {
-        return Err(Error::invalid("time", format!("{nanos} ns given; a day has 0 to {} ns", DAY_NANOS - 1)));
+        return Err(Error::invalid("time", format!("{nanos} ns is outside the range 0 to {} ns", DAY_NANOS - 1)));
     }
     Ok(())
 }
@@ -290,10 +296,7 @@ fn validate_timeuuid(bytes: &[u8]) -> Result<()> {
     validate_width(&Type::TimeUuid, bytes, 16)?;
     let version = bytes[6] >> 4;
     if version != 1 {
-        return Err(Error::invalid(
-            "timeuuid",
-            format!("a UUID of version {version} given; only version 1 has a time"),
-        ));
+        return Err(Error::invalid("timeuuid", format!("expected a version 1 UUID, found version {version}")));
     }
     Ok(())
 }
@@ -302,7 +305,7 @@ fn validate_inet(bytes: &[u8]) -> Result<()> {
     if !matches!(bytes.len(), 4 | 16) {
         return Err(Error::invalid(
             "inet",
-            format!("{} bytes given; an IPv4 address has 4, an IPv6 address 16", bytes.len()),
+            format!("expected 4 bytes (IPv4) or 16 bytes (IPv6), found {}", bytes.len()),
         ));
     }
     Ok(())
@@ -312,7 +315,7 @@ fn validate_decimal(bytes: &[u8]) -> Result<()> {
     if bytes.len() < 5 {
         return Err(Error::invalid(
             "decimal",
-            format!("{} bytes given; it has 4 of scale and at least 1 of digits", bytes.len()),
+            format!("expected at least 5 bytes (a 4-byte scale, then the unscaled value), found {}", bytes.len()),
         ));
     }
     validate_shortest(&Type::Decimal, &bytes[4..])
@@ -326,7 +329,7 @@ fn validate_shortest(ty: &Type, bytes: &[u8]) -> Result<()> {
     }
     Err(Error::invalid(
         ty.word(),
-        format!("the first of {} bytes of digits is superfluous; the shortest two's complement is needed", bytes.len()),
+        format!("the first of {} bytes is redundant; use the shortest two's complement encoding", bytes.len()),
     ))
 }
 
@@ -363,7 +366,7 @@ fn integer_bytes(value: i64, ty: &Type) -> Result<Bytes> {
             _ => 31,
         };
         let limit = 1i64 << bits;
-        Error::invalid(ty.word(), format!("{value} is out of range; it holds {} to {}", -limit, limit - 1))
+        Error::invalid(ty.word(), format!("{value} is outside the range {} to {}", -limit, limit - 1))
     })
 }
 

@@ -151,7 +151,7 @@ impl ReceivedSet {
         for _ in 0..reader.varint()? {
             let run = (NodeId(reader.u32()?), reader.u64()?);
             if previous >= Some(run) {
-                return Err(reader.corrupt("the runs of a received set do not ascend").into());
+                return Err(reader.corrupt("the runs of a received set are not in ascending order").into());
             }
             previous = Some(run);
             runs.insert(run, decode_intervals(reader)?);
@@ -172,7 +172,7 @@ fn decode_intervals(reader: &mut Reader) -> Result<Intervals> {
         let (gap, length) = (reader.varint()?, reader.varint()?);
         let first = lowest.and_then(|lowest| lowest.checked_add(gap));
         let Some((first, last)) = first.and_then(|first| Some((first, first.checked_add(length)?))) else {
-            return Err(reader.corrupt("an interval of sequences does not fit 64 bits").into());
+            return Err(reader.corrupt("a sequence interval does not fit in 64 bits").into());
         };
         intervals.push(Interval { first, last });
         lowest = last.checked_add(2);

@@ -158,7 +158,7 @@ impl Namer {
     /// if it lies before 1970: incarnations are unsigned.
     pub fn new(origin: NodeId, start: Stamp) -> Result<Namer> {
         let incarnation = u64::try_from(start.0)
-            .map_err(|_| Error::invalid("clock", format!("{} µs lies before 1970; set the clock", start.0)))?;
+            .map_err(|_| Error::invalid("clock", format!("{} µs is before 1970; set the system clock", start.0)))?;
         Ok(Namer { origin, incarnation, last: HashMap::new() })
     }
 

@@ -89,17 +89,19 @@ impl Report {
         let mut reader = Reader::new("report", bytes);
         let version = reader.u8()?;
         if version != VERSION {
-            return Err(reader.corrupt(format!("version {version}, and this build reads {VERSION}")).into());
+            return Err(reader
+                .corrupt(format!("format version {version} is not supported; this build reads {VERSION}"))
+                .into());
         }
         let number = read_number(&mut reader)?;
         let base = reader.varint()?;
         if base >= number.number {
-            return Err(reader.corrupt("a report builds on one that is not before it").into());
+            return Err(reader.corrupt("a delta report is based on a report that is not older").into());
         }
         let acked = match reader.u8()? {
             0 => None,
             1 => Some(read_number(&mut reader)?),
-            other => return Err(reader.corrupt(format!("{other} is neither 0 nor 1")).into()),
+            other => return Err(reader.corrupt(format!("expected 0 or 1, found {other}")).into()),
         };
         let closed_through = Stamp(reader.i64()?);
         let slices = read_slices(&mut reader)?;
@@ -134,7 +136,7 @@ impl SliceReport {
         let told = match reader.u8()? {
             REBUILT => None,
             WHOLE => Some(Told::decode(reader)?),
-            other => return Err(reader.corrupt(format!("no slice stands at {other}")).into()),
+            other => return Err(reader.corrupt(format!("unknown vnode state {other}")).into()),
         };
         Ok(SliceReport { placement, told })
     }
@@ -148,7 +150,7 @@ fn put_number(out: &mut Vec<u8>, number: ReportNumber) {
 fn read_number(reader: &mut Reader) -> Result<ReportNumber> {
     let (incarnation, number) = (reader.u64()?, reader.varint()?);
     if number == 0 {
-        return Err(reader.corrupt("reports are numbered from 1").into());
+        return Err(reader.corrupt("invalid report number 0").into());
     }
     Ok(ReportNumber { incarnation, number })
 }
@@ -159,7 +161,7 @@ fn read_slices(reader: &mut Reader) -> Result<Vec<(Slice, SliceReport)>> {
     for _ in 0..count {
         let slice = (KeyspaceId(reader.varint_u32()?), Vnode(reader.varint_u32()?));
         if slices.last().is_some_and(|(last, _)| *last >= slice) {
-            return Err(reader.corrupt("the slices of a report do not ascend").into());
+            return Err(reader.corrupt("the vnodes of a report are not in ascending order").into());
         }
         slices.push((slice, SliceReport::decode(reader)?));
     }

@@ -77,7 +77,7 @@ impl Floors {
         for _ in 0..reader.count(FLOOR_BYTES)? {
             let (origin, below) = (NodeId(reader.u32()?), reader.u64()?);
             if previous >= Some(origin) || below == 0 {
-                return Err(reader.corrupt("floors do not ascend by origin, or one of them is 0").into());
+                return Err(reader.corrupt("incarnation watermarks are 0 or not in ascending order of origin").into());
             }
             previous = Some(origin);
             floors.insert(origin, below);
@@ -152,7 +152,7 @@ impl Told {
     pub fn decode(reader: &mut Reader) -> Result<Told> {
         let (floors, set) = (Floors::decode(reader)?, ReceivedSet::decode(reader)?);
         if set.runs().any(|(origin, incarnation, _)| incarnation < floors.of(origin)) {
-            return Err(reader.corrupt("a run is listed that is settled").into());
+            return Err(reader.corrupt("a run is below its origin's incarnation watermark").into());
         }
         Ok(Told { floors, set })
     }

@@ -36,7 +36,7 @@ const PAGE_BYTES: u32 = 256 << 10;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Obstacle {
     /// Too few replicas can give it.
-    #[error("{needed} other replicas are needed and {found} can give it ({why_not})")]
+    #[error("too few source replicas: {found} available, {needed} needed ({why_not})")]
     TooFew {
         /// How many it takes.
         needed: usize,
@@ -46,7 +46,7 @@ pub enum Obstacle {
         why_not: String,
     },
     /// Too few replicas of the region can give it, however many others can.
-    #[error("{needed} other replicas of the region are needed and {found} can give it ({why_not})")]
+    #[error("too few source replicas in this region: {found} available, {needed} needed ({why_not})")]
     TooFewNear {
         /// How many it takes.
         needed: usize,
@@ -58,13 +58,13 @@ pub enum Obstacle {
         why_not: String,
     },
     /// Something is not as it was when it began.
-    #[error("its replicas or its tables have changed")]
+    #[error("the vnode's replicas or tables changed during the repair")]
     Changed,
     /// Data of before would bring back what was deleted.
-    #[error("deletions are purged of which not everybody who gives data is known to have had them")]
+    #[error("tombstones have been purged that some source replica may not have received")]
     Purged,
     /// What a replica answered is no page of what it was asked for.
-    #[error("the page of {0} means nothing")]
+    #[error("{0} returned an invalid page")]
     Page(NodeId),
 }
 

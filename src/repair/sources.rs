@@ -78,7 +78,7 @@ impl Sources {
             asked.push(node);
             match found {
                 Ok(found) if found.placement != replicas.placement => {
-                    why_not.push(format!("{node} has another placement"));
+                    why_not.push(format!("{node} has a different placement version"));
                 }
                 Ok(Found { told: Some(told), reconciled, purged, .. }) => {
                     sources.nodes.push(node);
@@ -86,7 +86,7 @@ impl Sources {
                     sources.known_through = sources.known_through.max(reconciled).max(purged);
                     sources.purged = sources.purged.max(purged);
                 }
-                Ok(_) => why_not.push(format!("{node} is being rebuilt itself")),
+                Ok(_) => why_not.push(format!("{node} is itself being rebuilt")),
                 Err(reason) => why_not.push(format!("{node}: {reason}")),
             }
         }

@@ -255,10 +255,13 @@ fn regions_of(owners: &Owners) -> Vec<Region> {
 fn check(bits: VnodeBits, nodes: &BTreeMap<NodeId, Node>, owners: &Owners, placements: &[u64]) -> Result<()> {
     let vnodes = bits.count() as usize;
     if placements.len() != vnodes {
-        return Err(Error::invalid("ring", format!("{} placement numbers for {vnodes} vnodes", placements.len())));
+        return Err(Error::invalid(
+            "ring",
+            format!("found {} placement versions for {vnodes} vnodes", placements.len()),
+        ));
     }
     if owners.len() > usize::from(u16::MAX) {
-        return Err(Error::invalid("ring", format!("{} zones, at most {} are possible", owners.len(), u16::MAX)));
+        return Err(Error::invalid("ring", format!("{} zones exceed the limit of {}", owners.len(), u16::MAX)));
     }
     for (id, node) in nodes {
         if *id != node.id {
@@ -270,13 +273,16 @@ fn check(bits: VnodeBits, nodes: &BTreeMap<NodeId, Node>, owners: &Owners, place
     }
     for (zone, by_vnode) in owners {
         if by_vnode.len() != vnodes {
-            return Err(Error::invalid("ring", format!("zone {zone} owns {} of {vnodes} vnodes", by_vnode.len())));
+            return Err(Error::invalid(
+                "ring",
+                format!("zone {zone} has owners for {} of {vnodes} vnodes", by_vnode.len()),
+            ));
         }
         let stranger = by_vnode
             .iter()
             .find(|id| !nodes.get(id).is_some_and(|node| node.zone == *zone && node.state.owns_vnodes()));
         if let Some(id) = stranger {
-            return Err(Error::invalid("ring", format!("{id} owns a vnode of zone {zone} but cannot")));
+            return Err(Error::invalid("ring", format!("{id} is not eligible to own a vnode of zone {zone}")));
         }
     }
     Ok(())

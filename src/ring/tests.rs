@@ -180,8 +180,8 @@ fn a_ring_that_breaks_an_invariant_is_refused() {
         Ring::new(bits, nodes.clone(), owners, placements.to_vec()).unwrap_err().to_string()
     };
     assert!(Ring::new(bits, nodes.clone(), owners([1, 1], [2, 2]), vec![1, 1]).is_ok());
-    assert!(refused(owners([1, 2], [2, 2]), &[1, 1]).contains("n2 owns a vnode of zone eu/a"));
-    assert!(refused(owners([1, 1], [2, 2]), &[1]).contains("1 placement numbers for 2 vnodes"));
+    assert!(refused(owners([1, 2], [2, 2]), &[1, 1]).contains("n2 is not eligible to own a vnode of zone eu/a"));
+    assert!(refused(owners([1, 1], [2, 2]), &[1]).contains("1 placement versions for 2 vnodes"));
     assert!(refused(Owners::from([(zone("a"), vec![NodeId(1); 2])]), &[1, 1]).contains("zone eu/b has nodes"));
     assert!(refused(Owners::from([(zone("a"), vec![NodeId(1)])]), &[1, 1]).contains("eu/b"));
 }

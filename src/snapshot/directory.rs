@@ -111,7 +111,7 @@ impl Directory {
     }
 
     fn misplaced(&self, id: Uuid, other: &Snapshot) -> Error {
-        let corrupt = Corrupt::new("snapshot", format!("it is that of snapshot {}", other.id));
+        let corrupt = Corrupt::new("snapshot", format!("the manifest belongs to snapshot {}", other.id));
         corrupt.at(&manifest::path(&self.of(id)), 0).into()
     }
 
@@ -127,7 +127,7 @@ impl Directory {
         };
         make().inspect_err(|_| {
             if let Err(error) = self.remove(id) {
-                tracing::warn!(snapshot = %id, %error, "what was begun of a snapshot stays until the next start");
+                tracing::warn!(snapshot = %id, %error, "cannot remove an incomplete snapshot; the next start will remove it");
             }
         })
     }

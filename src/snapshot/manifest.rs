@@ -50,7 +50,7 @@ pub fn read(vfs: &dyn Vfs, directory: &Path) -> Result<Option<Snapshot>> {
     let file = vfs.open(&path)?;
     let len = file.len()?;
     if !(HEADER_BYTES as u64..FILE_MAX_BYTES).contains(&len) {
-        return Err(Corrupt::new("snapshot", format!("{len} bytes is not its length")).at(&path, 0).into());
+        return Err(Corrupt::new("snapshot", format!("invalid length {len}")).at(&path, 0).into());
     }
     let mut bytes = vec![0; len as usize];
     file.read_at(&mut bytes, 0)?;
@@ -60,7 +60,7 @@ pub fn read(vfs: &dyn Vfs, directory: &Path) -> Result<Option<Snapshot>> {
 fn decode(path: &Path, bytes: &Bytes) -> Result<Snapshot> {
     let mut header = Reader::new("snapshot", bytes.slice(..HEADER_BYTES));
     if header.array::<8>()? != *MAGIC {
-        return Err(header.corrupt("the magic does not stand at its beginning").into());
+        return Err(header.corrupt("bad magic number").into());
     }
     let found = header.u32()?;
     if found != VERSION {
@@ -68,10 +68,10 @@ fn decode(path: &Path, bytes: &Bytes) -> Result<Snapshot> {
         return Err(Error::Version { what, file: path.to_owned(), found, oldest: VERSION, newest: VERSION });
     }
     let Framed::Whole(payload, taken) = read_frame(&bytes.slice(HEADER_BYTES..), 0) else {
-        return Err(Corrupt::new("snapshot", "its checksum does not fit").into());
+        return Err(Corrupt::new("snapshot", "checksum mismatch").into());
     };
     if HEADER_BYTES + taken != bytes.len() {
-        return Err(Corrupt::new("snapshot", "there are bytes behind its end").into());
+        return Err(Corrupt::new("snapshot", "trailing bytes after the end").into());
     }
     Snapshot::decode(payload)
 }
@@ -81,9 +81,12 @@ pub(super) fn encode_readable(path: &Path, snapshot: &Snapshot) -> Result<Bytes>
     let bytes = Bytes::from(encode(snapshot));
     let subject = || format!("snapshot {:?}", snapshot.name);
     if bytes.len() as u64 >= FILE_MAX_BYTES {
-        return Err(Error::invalid(subject(), format!("its manifest takes {} bytes, too many to read", bytes.len())));
+        return Err(Error::invalid(
+            subject(),
+            format!("the manifest would have {} bytes, which is too large to read back", bytes.len()),
+        ));
     }
-    let unreadable = |error| Error::invalid(subject(), format!("its manifest would be unreadable: {error}"));
+    let unreadable = |error| Error::invalid(subject(), format!("the manifest would be unreadable: {error}"));
     decode(path, &bytes).map_err(unreadable)?;
     Ok(bytes)
 }
@@ -143,13 +146,13 @@ impl Snapshot {
         let knows = |file: &SstableMeta| self.tables.binary_search_by_key(&file.table, |table| table.id).is_ok();
         // No limit on the length: a generated name is as long as the names of its keyspace and table make it.
         if self.name.trim().is_empty() || self.name.chars().any(char::is_control) {
-            return Err(reader.corrupt("its name cannot be a name").into());
+            return Err(reader.corrupt("invalid snapshot name").into());
         }
         if !tables_ascend || !files_ascend {
-            return Err(reader.corrupt("its tables or files are not in ascending order").into());
+            return Err(reader.corrupt("tables or files are not in ascending order").into());
         }
         if !self.files.iter().all(knows) {
-            return Err(reader.corrupt("it lists a file of a table that it does not list").into());
+            return Err(reader.corrupt("a listed file belongs to an unlisted table").into());
         }
         Ok(())
     }
@@ -185,14 +188,14 @@ impl TableInfo {
 fn read_cause(reader: &mut Reader) -> Result<Cause> {
     let code = reader.u8()?;
     let cause = Cause::ALL.into_iter().find(|cause| cause.code() == code);
-    cause.ok_or_else(|| reader.corrupt(format!("no cause has number {code}")).into())
+    cause.ok_or_else(|| reader.corrupt(format!("unknown snapshot cause {code}")).into())
 }
 
 fn read_owner(reader: &mut Reader) -> Result<Identity> {
     let cluster = Uuid::from_bytes(reader.array()?);
     let node = NodeId(reader.u32()?);
     let bits = reader.u8()?;
-    let vnode_bits = VnodeBits::new(bits).ok_or_else(|| reader.corrupt(format!("{bits} vnode bits are too many")))?;
+    let vnode_bits = VnodeBits::new(bits).ok_or_else(|| reader.corrupt(format!("too many vnode bits: {bits}")))?;
     Ok(Identity { cluster, node, vnode_bits })
 }
 
@@ -209,7 +212,7 @@ fn read_sets(reader: &mut Reader) -> Result<ReceivedSets> {
     for _ in 0..reader.count(SET_LEAST_BYTES)? {
         let place = (KeyspaceId(reader.varint_u32()?), Vnode(reader.varint_u32()?));
         if sets.last_key_value().is_some_and(|(last, _)| *last >= place) {
-            return Err(reader.corrupt("its received sets are not in ascending order").into());
+            return Err(reader.corrupt("received sets are not in ascending order").into());
         }
         sets.insert(place, ReceivedSet::decode(reader)?);
     }

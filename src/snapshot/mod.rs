@@ -137,13 +137,13 @@ pub struct TableLabel {
 /// Refuses what cannot be told from nothing, or would garble a terminal. Everything else may be a name.
 pub fn check_name(name: &str) -> Result<()> {
     let reason = if name.trim().is_empty() {
-        "it is empty".to_owned()
+        "must not be empty".to_owned()
     } else if name.len() > NAME_BYTES_MAX {
-        format!("it has {} bytes, at most {NAME_BYTES_MAX} are possible", name.len())
+        format!("has {} bytes; the limit is {NAME_BYTES_MAX}", name.len())
     } else if name.chars().any(char::is_control) {
-        "it has control characters".to_owned()
+        "must not contain control characters".to_owned()
     } else {
         return Ok(());
     };
-    Err(Error::invalid("name of the snapshot", reason))
+    Err(Error::invalid("snapshot name", reason))
 }

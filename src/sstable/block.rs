@@ -156,7 +156,7 @@ impl Block {
         };
         walk.entries(&bytes, entries_at)?;
         if continued.is_some() && walk.partitions.first().is_some_and(|(_, header)| *header == 0) {
-            return Err(reader.corrupt("it continues a partition of which nothing follows").into());
+            return Err(reader.corrupt("the block continues a partition but has no entry for it").into());
         }
         let Walk { entries, partitions, changes, .. } = walk;
         let tokens = match (partitions.first(), partitions.last()) {
@@ -233,7 +233,7 @@ impl Block {
     pub(super) fn row(&self, entry: u32) -> Result<(ClusteringKey, EncodedRow)> {
         match self.fragment(entry)? {
             Fragment::Row(key, row) => Ok((key, row)),
-            _ => Err(Corrupt::new("SSTable block", "there is something else in the place of a row").into()),
+            _ => Err(Corrupt::new("SSTable block", "expected a row, found another kind of entry").into()),
         }
     }
 
@@ -395,7 +395,7 @@ impl<'a> Walk<'a> {
             self.entries.push(Entry { end: cursor.offset() as u32, key_at, key_end: key_at + key.len() as u32 });
         }
         if self.entries.is_empty() {
-            return Err(Corrupt::new("SSTable block", "it has no entries").into());
+            return Err(Corrupt::new("SSTable block", "the block has no entries").into());
         }
         Ok(())
     }
@@ -455,7 +455,7 @@ fn read_prologue(reader: &mut Reader) -> Result<Option<Continued>> {
         0 => None,
         STATIC_ROW_ELSEWHERE => Some(StaticRow::InBlock(reader.varint_u32()?)),
         STATIC_ROW_HERE => Some(StaticRow::Here(read_static_row(reader, Trust::Trusted)?)),
-        _ => return Err(reader.corrupt("a static row both here and elsewhere").into()),
+        _ => return Err(reader.corrupt("the static row is flagged as both inline and in another block").into()),
     };
     let in_force = if flags & IN_FORCE != 0 { Some(read_deletion(reader)?) } else { None };
     Ok(Some(Continued { key, deletion, static_row, in_force }))

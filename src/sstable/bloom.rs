@@ -108,7 +108,7 @@ impl Bloom {
     /// Takes a section's bytes, whose checksum was verified.
     pub(super) fn open(bytes: Bytes) -> Result<Bloom> {
         if bytes.is_empty() || !bytes.len().is_multiple_of(LINE_BYTES) {
-            let reason = format!("{} bytes are not whole lines of {LINE_BYTES}", bytes.len());
+            let reason = format!("length {} is not a multiple of the line size {LINE_BYTES}", bytes.len());
             return Err(Corrupt::new("bloom filter", reason).into());
         }
         Ok(Bloom { bytes })

@@ -126,7 +126,7 @@ impl Builder {
     #[inline]
     fn make_room(&mut self, entry_len: usize) -> Result<()> {
         if entry_len > BLOCK_BYTES_MAX / 2 {
-            let reason = format!("a row of {entry_len} bytes is too large for a file");
+            let reason = format!("a row of {entry_len} bytes is too large for an SSTable");
             return Err(Error::invalid(format!("table {}", self.options.table), reason));
         }
         if self.block.entries_len() + entry_len > self.options.block_bytes {

@@ -101,7 +101,7 @@ impl BlockCopy {
     pub fn add(&mut self, bytes: Bytes) -> Result<()> {
         let piece = self.pieces.pop_front();
         let Some(piece) = piece.filter(|piece| piece.bytes.end - piece.bytes.start == bytes.len() as u64) else {
-            return Err(Error::invalid("copy of an SSTable", "these bytes are not what it asked for"));
+            return Err(Error::invalid("SSTable copy", "the supplied bytes are not the requested range"));
         };
         match &mut self.way {
             Way::Whole(whole) => {
@@ -132,7 +132,7 @@ impl BlockCopy {
     /// Ends the file and makes it durable, once all pieces were added.
     pub fn finish(self) -> Result<SstableMeta> {
         if !self.pieces.is_empty() {
-            return Err(Error::invalid("copy of an SSTable", "some of its pieces are missing"));
+            return Err(Error::invalid("SSTable copy", "some of the requested ranges are missing"));
         }
         match self.way {
             Way::Part(builder) => builder.finish(),
@@ -174,12 +174,12 @@ fn check_contiguous(source: &Sstable, pieces: &[Piece]) -> Result<()> {
     for block in pieces.iter().flat_map(|piece| piece.blocks.clone()) {
         let entry = source.index.entry(block)?;
         if entry.offset != end {
-            return Err(source.corrupt("its blocks do not follow each other"));
+            return Err(source.corrupt("blocks are not contiguous"));
         }
         end += u64::from(entry.len);
     }
     if end != source.index.blocks_end() {
-        return Err(source.corrupt("there are bytes behind the last block of the index"));
+        return Err(source.corrupt("trailing bytes after the last indexed block"));
     }
     Ok(())
 }
@@ -226,7 +226,7 @@ impl Wanted {
             let end = entry.offset + u64::from(entry.len);
             match pieces.last_mut() {
                 Some(piece) if entry.offset < piece.bytes.end => {
-                    return Err(source.corrupt("its blocks do not follow each other"));
+                    return Err(source.corrupt("blocks are not contiguous"));
                 }
                 Some(Piece { blocks, bytes }) if entry.offset - bytes.end <= GAP_BYTES && end - bytes.start <= most => {
                     (blocks.end, bytes.end) = (number + 1, end);
@@ -280,7 +280,7 @@ impl Wanted {
         let fit = if is_continued || share == Share::All { builder.fit(&block) } else { Fit::Anew };
         let added = match (fit, share) {
             (Fit::Not, _) => {
-                return Err(source.corrupt(format!("block {number} continues a partition that is not there")));
+                return Err(source.corrupt(format!("block {number} continues a partition that has no header")));
             }
             (Fit::AsItStands, Share::All) if source.version >= format::BLOCKS_SINCE => builder.adopt(&block, &body),
             _ => self.copy_entries(&block, builder),

@@ -99,11 +99,15 @@ pub(super) fn read_footer(bytes: Bytes, (id, header): (Uuid, u32), file_len: u64
     check_magic(&mut reader)?;
     if version != header {
         return Err(
-            Corrupt::new("SSTable footer", format!("it says format version {version}, unlike the header")).into()
+            Corrupt::new("SSTable footer", format!("format version {version} differs from the header's")).into()
         );
     }
     if found != id {
-        return Err(Corrupt::new("SSTable footer", format!("it belongs to file {found}, the header to {id}")).into());
+        return Err(Corrupt::new(
+            "SSTable footer",
+            format!("the footer belongs to file {found}, but the header to {id}"),
+        )
+        .into());
     }
     check_layout(&sections, file_len)?;
     Ok(sections)
@@ -119,7 +123,7 @@ pub(super) fn is_readable_footer(bytes: Bytes) -> bool {
 }
 
 fn check_layout(sections: &[Section; SECTIONS], file_len: u64) -> Result<()> {
-    let gap = || Corrupt::new("SSTable footer", "its sections do not follow each other up to the footer");
+    let gap = || Corrupt::new("SSTable footer", "sections are not contiguous up to the footer");
     let mut end = sections[0].offset;
     if end < HEADER_BYTES as u64 {
         return Err(gap().into());
@@ -167,7 +171,7 @@ pub(super) fn uuid(reader: &mut Reader) -> Result<Uuid> {
 fn check_magic(reader: &mut Reader) -> Result<()> {
     let magic: [u8; 8] = reader.array()?;
     if magic != MAGIC {
-        return Err(reader.corrupt(format!("it has magic {:?}", magic.escape_ascii().to_string())).into());
+        return Err(reader.corrupt(format!("bad magic number {:?}", magic.escape_ascii().to_string())).into());
     }
     Ok(())
 }
@@ -184,7 +188,7 @@ fn read_version(reader: &mut Reader, path: &Path) -> Result<u32> {
 fn check_crc(reader: &mut Reader, covered: &[u8]) -> Result<()> {
     let (found, computed) = (reader.u32()?, crc32fast::hash(covered));
     if found != computed {
-        return Err(reader.corrupt(format!("its checksum is {found:08x}, its bytes give {computed:08x}")).into());
+        return Err(reader.corrupt(format!("checksum mismatch: stored {found:08x}, computed {computed:08x}")).into());
     }
     Ok(())
 }

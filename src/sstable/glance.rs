@@ -92,7 +92,7 @@ impl Sstable {
         if let Some(entry) = span.header {
             return block.header(entry).map_err(|error| self.placed_in_block(error, number));
         }
-        let lost = || self.corrupt(format!("block {number} continues a partition that has no beginning"));
+        let lost = || self.corrupt(format!("block {number} continues a partition that has no header"));
         let continued = block.continued().ok_or_else(lost)?;
         let beginning = match &continued.static_row {
             None => return Ok((continued.deletion, None)),

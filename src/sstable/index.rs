@@ -31,7 +31,7 @@ impl IndexBuilder {
     /// Adds the next block.
     pub(super) fn push(&mut self, key: &PartitionKey, place: &[u8], offset: u64, len: u32) -> Result<()> {
         let at = u32::try_from(self.bytes.len())
-            .map_err(|_| Error::invalid("SSTable index", "it would exceed 4 GiB; write smaller files"))?;
+            .map_err(|_| Error::invalid("SSTable index", "the index would exceed 4 GiB; write smaller files"))?;
         self.offsets.push(at);
         self.bytes.extend_from_slice(&key.token().0.to_le_bytes());
         put_bytes(&mut self.bytes, key.bytes());
@@ -87,12 +87,13 @@ impl IndexEntry<'_> {
 impl Index {
     /// Takes a section's bytes, whose checksum was verified. Blocks lie below `blocks_end`.
     pub(super) fn open(bytes: Bytes, blocks_end: u64) -> Result<Index> {
-        let (rest, count) = bytes.split_last_chunk::<COUNT_BYTES>().ok_or_else(|| corrupt("it has no count"))?;
+        let (rest, count) =
+            bytes.split_last_chunk::<COUNT_BYTES>().ok_or_else(|| corrupt("the entry count is missing"))?;
         let count = u32::from_le_bytes(*count);
         let offsets_at = (count as usize)
             .checked_mul(OFFSET_BYTES)
             .and_then(|len| rest.len().checked_sub(len))
-            .ok_or_else(|| corrupt("it is shorter than its count says"))?;
+            .ok_or_else(|| corrupt("the index is too short for its entry count"))?;
         let mut index = Index { bytes, offsets_at, tokens: Spread::EMPTY, blocks_end };
         if let Some(last) = count.checked_sub(1) {
             index.tokens = Spread { count, ends: (index.token(0)?, index.token(last)?) };
@@ -112,12 +113,12 @@ impl Index {
 
     /// The entry of a block; `block` is below the count.
     pub(super) fn entry(&self, block: u32) -> Result<IndexEntry<'_>> {
-        let mut cursor = Cursor::new(WHAT, self.at(block).ok_or_else(|| corrupt(format!("it has no entry {block}")))?);
+        let mut cursor = Cursor::new(WHAT, self.at(block).ok_or_else(|| corrupt(format!("entry {block} is missing")))?);
         let (token, key, place) = (Token(cursor.i64()?), cursor.bytes()?, cursor.bytes()?);
         let (offset, len) = (cursor.varint()?, cursor.varint()?);
         match (u32::try_from(len), offset.checked_add(len)) {
             (Ok(len), Some(end)) if end <= self.blocks_end => Ok(IndexEntry { token, key, place, offset, len }),
-            _ => Err(corrupt(format!("block {block} ends behind the last block")).into()),
+            _ => Err(corrupt(format!("block {block} ends after the last block")).into()),
         }
     }
 
@@ -135,7 +136,7 @@ impl Index {
     /// The token at which a block begins; `block` is below the count.
     fn token(&self, block: u32) -> Result<Token> {
         let bytes = self.at(block).and_then(|bytes| bytes.first_chunk());
-        let bytes = bytes.ok_or_else(|| corrupt(format!("it has no entry {block}")))?;
+        let bytes = bytes.ok_or_else(|| corrupt(format!("entry {block} is missing")))?;
         Ok(Token(i64::from_le_bytes(*bytes)))
     }
 

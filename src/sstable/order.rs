@@ -51,7 +51,7 @@ impl<'a, K: Remember<'a>> Order<K> {
     pub(super) fn partition(&mut self, token: Token, key: &'a [u8]) -> Result<(), Disorder> {
         self.end()?;
         if self.partition.is_some_and(|before| (before, self.key.as_ref()) >= (token, key)) {
-            return Err("partitions do not ascend");
+            return Err("partitions are not in ascending order");
         }
         self.partition = Some(token);
         self.key.remember(key);
@@ -68,7 +68,7 @@ impl<'a, K: Remember<'a>> Order<K> {
     /// A change of the range deletion in force follows.
     pub(super) fn change(&mut self, bound: &'a [u8], deletion: Option<Deletion>) -> Result<(), Disorder> {
         if deletion == self.in_force {
-            return Err("a change of the range deletion changes nothing");
+            return Err("a range tombstone bound is redundant");
         }
         self.advance(bound)?;
         self.in_force = deletion;
@@ -78,10 +78,10 @@ impl<'a, K: Remember<'a>> Order<K> {
     #[inline]
     fn advance(&mut self, place: &'a [u8]) -> Result<(), Disorder> {
         if self.partition.is_none() {
-            return Err("a row or range deletion comes before any partition");
+            return Err("a row or range tombstone precedes the first partition");
         }
         if self.has_place && self.place.as_ref() >= place {
-            return Err("rows and range deletions do not ascend");
+            return Err("rows and range tombstones are not in ascending order");
         }
         self.has_place = true;
         self.place.remember(place);
@@ -93,7 +93,7 @@ impl<K> Order<K> {
     /// The stream ends.
     pub(super) fn end(&self) -> Result<(), Disorder> {
         match self.in_force {
-            Some(_) => Err("a range deletion is not closed"),
+            Some(_) => Err("a range tombstone is not closed"),
             None => Ok(()),
         }
     }

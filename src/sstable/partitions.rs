@@ -44,7 +44,7 @@ impl PartitionWatch {
         if bytes > self.bytes_warn.load(Ordering::Relaxed) || rows > self.rows_warn.load(Ordering::Relaxed) {
             self.large.fetch_add(1, Ordering::Relaxed);
             let partition = key.bytes().escape_ascii();
-            tracing::warn!(%table, %partition, bytes, rows, "a large partition was written");
+            tracing::warn!(%table, %partition, bytes, rows, "wrote a large partition");
         }
     }
 }

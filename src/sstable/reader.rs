@@ -39,7 +39,7 @@ impl Sstable {
         let file = vfs.open_immutable(path)?;
         let bytes = file.len()?;
         let Some(footer_at) = bytes.checked_sub(FOOTER_BYTES as u64).filter(|at| *at >= HEADER_BYTES as u64) else {
-            let reason = format!("{bytes} bytes are too few for header and footer");
+            let reason = format!("length {bytes} is too short for the header and footer");
             return Err(Corrupt::new("SSTable", reason).at(path, bytes).into());
         };
         let header = read_at(&*file, 0, HEADER_BYTES)?;
@@ -47,7 +47,7 @@ impl Sstable {
         let (id, version) = match format::read_header(header, path) {
             // A newer build would have said so at both ends.
             Err(Error::Version { found, .. }) if format::is_readable_footer(footer.clone()) => {
-                let reason = format!("its header says format version {found}, its footer does not");
+                let reason = format!("the header has format version {found}, but the footer does not");
                 return Err(Corrupt::new("SSTable header", reason).at(path, 0).into());
             }
             read => read.map_err(|error| error.in_file(path, 0))?,
@@ -83,7 +83,7 @@ impl Sstable {
     pub(crate) fn check_length(&self) -> Result<()> {
         match self.file.len()? {
             found if found == self.bytes => Ok(()),
-            found => Err(self.corrupt(format!("its length changed from {} to {found} bytes", self.bytes))),
+            found => Err(self.corrupt(format!("the file length changed from {} to {found} bytes", self.bytes))),
         }
     }
 
@@ -149,11 +149,11 @@ impl Sstable {
     /// What stands before the checksum of a block that stands at `offset`, if that is right.
     pub(super) fn checked_block<'a>(&self, stored: &'a [u8], offset: u64) -> Result<&'a [u8]> {
         let Some((body, crc)) = stored.split_last_chunk::<BLOCK_CRC_BYTES>() else {
-            return Err(Corrupt::new("SSTable block", "it has no checksum").into());
+            return Err(Corrupt::new("SSTable block", "the checksum is missing").into());
         };
         let computed = format::block_crc(self.id, offset, body).to_le_bytes();
         if *crc != computed {
-            let reason = format!("its checksum is {crc:02x?}, its bytes give {computed:02x?}");
+            let reason = format!("checksum mismatch: stored {crc:02x?}, computed {computed:02x?}");
             return Err(Corrupt::new("SSTable block", reason).into());
         }
         Ok(body)
@@ -184,14 +184,14 @@ fn section<T>(
     section: Section,
     decode: impl FnOnce(Bytes) -> Result<T>,
 ) -> Result<T> {
-    let too_long = || Corrupt::new("SSTable footer", "a section is larger than memory").at(path, section.offset);
+    let too_long = || Corrupt::new("SSTable footer", "a section is too large to load").at(path, section.offset);
     let len = usize::try_from(section.len).map_err(|_| too_long())?;
     let bytes = file.map(section.offset, len)?;
     let mut hasher = format::section_hasher(id);
     hasher.update(&bytes);
     let computed = hasher.finalize();
     if computed != section.crc {
-        let reason = format!("a section's checksum is {:08x}, its bytes give {computed:08x}", section.crc);
+        let reason = format!("section checksum mismatch: stored {:08x}, computed {computed:08x}", section.crc);
         return Err(Corrupt::new("SSTable", reason).at(path, section.offset).into());
     }
     decode(bytes).map_err(|error| error.in_file(path, section.offset))

@@ -70,7 +70,7 @@ impl Selection {
         for slice in slices.iter().filter(|slice| !slice.is_empty()) {
             match joined.last_mut() {
                 Some(last) if slice.start < last.end => {
-                    return Err(Error::invalid("slices of a read", "they must ascend and not overlap"));
+                    return Err(Error::invalid("clustering slices", "must be in ascending order and must not overlap"));
                 }
                 Some(last) if slice.start == last.end => last.end = slice.end.clone(),
                 _ => joined.push(slice.clone()),
@@ -185,7 +185,7 @@ impl Spot {
             Whereabouts::Whole(number) | Whereabouts::FirstSlice(number) => Some(number),
             Whereabouts::Unknown => seek_block(blocks.index(), key, slice, direction)?,
         };
-        let number = number.ok_or_else(|| blocks.corrupt("the index lost a partition"))?;
+        let number = number.ok_or_else(|| blocks.corrupt("a partition is missing from the index"))?;
         let (block, span) = block_with(blocks, number, key)?;
         let above = match direction {
             Direction::Forward => seek(&block, span, |place| place <= slice.start.bytes().as_ref()),
@@ -231,7 +231,7 @@ impl Spot {
     fn check_partition_end(&self, blocks: &Blocks, key: &PartitionKey) -> Result<bool> {
         let ends = self.span.end < self.block.len() || !blocks.continues(self.number + 1, key)?;
         if ends && self.in_force.is_some() {
-            return Err(blocks.corrupt("a range deletion is not closed in its partition"));
+            return Err(blocks.corrupt("a range tombstone is not closed in its partition"));
         }
         Ok(false)
     }
@@ -296,7 +296,7 @@ fn block_with(blocks: &mut Blocks, number: u32, key: &PartitionKey) -> Result<(A
 }
 
 fn disagreement(blocks: &Blocks, number: u32) -> Error {
-    blocks.corrupt(format!("block {number} does not fit the index or its neighbour"))
+    blocks.corrupt(format!("block {number} does not match the index or its neighbour"))
 }
 
 /// The block in which a slice of a partition begins, in the direction of the read; `None`: before the first block.

@@ -270,10 +270,10 @@ fn header(blocks: &mut Blocks, number: u32, block: &Block, span: Span) -> Result
     if let Some(entry) = span.header {
         return match block.fragment(entry).map_err(|error| blocks.placed(error, number))? {
             Fragment::Partition(header) => Ok(header),
-            _ => Err(blocks.corrupt(format!("entry {entry} of block {number} is no header"))),
+            _ => Err(blocks.corrupt(format!("entry {entry} of block {number} is not a partition header"))),
         };
     }
-    let lost = |blocks: &Blocks| blocks.corrupt(format!("block {number} continues a partition that has no beginning"));
+    let lost = |blocks: &Blocks| blocks.corrupt(format!("block {number} continues a partition that has no header"));
     let continued = block.continued().ok_or_else(|| lost(blocks))?;
     let static_row = match continued.static_row {
         None => None,

@@ -218,7 +218,7 @@ impl Stats {
 
     /// Reads a section's bytes, of a file of this format.
     pub(super) fn decode(bytes: Bytes, version: u32) -> Result<Stats> {
-        let mut reader = Reader::new("SSTable statistics", bytes);
+        let mut reader = Reader::new("SSTable statistics section", bytes);
         let table = TableId(super::format::uuid(&mut reader)?);
         let stamps = (Stamp(reader.i64()?), Stamp(reader.i64()?));
         let mut stats = Stats::new(table, stamps, Vec::new());
@@ -282,7 +282,7 @@ fn read_ids(reader: &mut Reader) -> Result<Vec<ColumnId>> {
             None => Some(step),
             Some(ColumnId(before)) => before.checked_add(step).filter(|_| step > 0),
         };
-        ids.push(ColumnId(next.ok_or_else(|| reader.corrupt("column ids do not ascend"))?));
+        ids.push(ColumnId(next.ok_or_else(|| reader.corrupt("column IDs are not in ascending order"))?));
     }
     Ok(ids)
 }

@@ -49,7 +49,7 @@ impl Sstable {
         let mut ahead = Ahead::new(self, read);
         let block = if self.index.count() > 0 { Some(ahead.block(0, None)?) } else { None };
         if block.as_ref().is_some_and(|block| block.continued().is_some()) {
-            return Err(self.corrupt("its first block continues a partition"));
+            return Err(self.corrupt("the first block continues a partition"));
         }
         let mut through = Through {
             file: Arc::clone(self),
@@ -94,7 +94,7 @@ impl Through {
     /// The row at hand: its clustering key and its encoding.
     #[inline]
     pub fn row(&self) -> Result<(&[u8], &[u8])> {
-        let Some(block) = &self.block else { return Err(self.file.corrupt("there is no row behind its end")) };
+        let Some(block) = &self.block else { return Err(self.file.corrupt("attempted to read a row past the end")) };
         let (_, behind_key) = block.entry(self.at);
         let row = row_behind_key(behind_key).map_err(|error| self.placed(error))?;
         Ok((block.key(self.at), row))
@@ -168,7 +168,7 @@ impl Through {
     }
 
     fn does_not_follow(&self) -> Error {
-        self.file.corrupt(format!("block {} does not follow what comes before it", self.number))
+        self.file.corrupt(format!("block {} does not follow the previous block", self.number))
     }
 
     /// The error, placed at the beginning of the block at hand.
@@ -186,7 +186,7 @@ impl Through {
 
     fn leave_partition(&mut self) -> Result<()> {
         if self.in_force.is_some() {
-            return Err(self.file.corrupt("a range deletion is not closed in its partition"));
+            return Err(self.file.corrupt("a range tombstone is not closed in its partition"));
         }
         self.come_to_partition()
     }

@@ -47,7 +47,7 @@ impl Sstable {
             go_on(len as u64)?;
         }
         if hasher.finish()[..] != hash[..] {
-            return Err(self.corrupt("its SHA-256 is not the one recorded when it was written"));
+            return Err(self.corrupt("the SHA-256 differs from the one recorded when the file was written"));
         }
         Ok(())
     }
@@ -65,7 +65,7 @@ impl Sstable {
                 None => entry.key == block.key(0) && entry.place.is_empty(),
             };
             if entry.offset != end || !begins {
-                return Err(self.corrupt(format!("block {number} is not what the index says")));
+                return Err(self.corrupt(format!("block {number} does not match the index")));
             }
             if block.continued().is_some_and(|continued| !repeats(continued, last_header.as_ref())) {
                 return Err(self.corrupt(format!("block {number} contradicts the header of its partition")));
@@ -76,10 +76,10 @@ impl Sstable {
             vnodes.block_written(end);
         }
         if vnodes.finish() != self.vnodes {
-            return Err(self.corrupt("its vnode directory is not true"));
+            return Err(self.corrupt("the vnode directory does not match the data"));
         }
         if end != self.index.blocks_end() {
-            return Err(self.corrupt("there are bytes behind the last block of the index"));
+            return Err(self.corrupt("trailing bytes after the last indexed block"));
         }
         Ok(())
     }
@@ -92,7 +92,7 @@ impl Sstable {
         while let Some(fragment) = stream.next()? {
             stats.fragment(&fragment)?;
             if !self.filter.admits(&mut known, &fragment) {
-                return Err(self.corrupt("its filter denies a partition or a row that is there"));
+                return Err(self.corrupt("the bloom filter rejects a partition or row that is in the file"));
             }
             self.verify_order(&mut order, &fragment)?;
         }
@@ -101,7 +101,7 @@ impl Sstable {
             stats.row_columns = None;
         }
         if stats != self.stats {
-            return Err(self.corrupt("its statistics are not true"));
+            return Err(self.corrupt("the statistics do not match the data"));
         }
         Ok(())
     }

@@ -111,7 +111,8 @@ impl VnodeDirectory {
     pub(super) fn decode(bytes: Bytes) -> Result<VnodeDirectory> {
         let mut reader = Reader::new("vnode directory", bytes);
         let bits = reader.u8()?;
-        let bits = VnodeBits::new(bits).ok_or_else(|| reader.corrupt(format!("{bits} bits of vnodes")))?;
+        let bits =
+            VnodeBits::new(bits).ok_or_else(|| reader.corrupt(format!("invalid number of vnode bits: {bits}")))?;
         let count = reader.count(VNODE_LEAST_BYTES)?;
         let mut spans: Vec<VnodeSpan> = Vec::with_capacity(count);
         for _ in 0..count {
@@ -119,7 +120,7 @@ impl VnodeDirectory {
             let blocks = reader.u64()?..reader.u64()?;
             let (partitions, rows) = (reader.varint()?, reader.varint()?);
             if vnode.0 >= bits.count() || spans.last().is_some_and(|before| before.vnode >= vnode) {
-                return Err(reader.corrupt("its vnodes do not ascend").into());
+                return Err(reader.corrupt("vnodes are not in ascending order").into());
             }
             spans.push(VnodeSpan { vnode, blocks, partitions, rows });
         }

@@ -185,7 +185,7 @@ impl Change {
             KEYSPACE_GONE => Change::KeyspaceGone(KeyspaceId(reader.varint_u32()?)),
             optional if optional & OPTIONAL != 0 => Change::Unknown(optional, reader.rest()),
             required => {
-                let reason = format!("it needs a newer build: change of kind {required} is not known to this one");
+                let reason = format!("unknown change kind {required}; a newer build is required");
                 return Err(Corrupt::new("manifest", reason).into());
             }
         };
@@ -275,7 +275,7 @@ impl State {
             },
             Change::FileRemoved(id) => {
                 if self.files.remove(&id).is_none() {
-                    return Err(contradiction(format!("file {id} is removed and was not there")));
+                    return Err(contradiction(format!("file {id} is removed but was not listed")));
                 }
                 self.quarantined.remove(&id);
             }
@@ -285,7 +285,7 @@ impl State {
             }
             Change::TableGone(table) => {
                 if let Some(left) = self.files.values().find(|meta| meta.table == table) {
-                    return Err(contradiction(format!("table {table} is gone but has file {}", left.id)));
+                    return Err(contradiction(format!("table {table} is dropped but still has file {}", left.id)));
                 }
                 self.flushed.remove(&table);
                 self.tables.remove(&table);
@@ -319,7 +319,7 @@ impl State {
             Change::NextFile(number) => self.next_file = number.max(self.next_file),
             Change::FileQuarantined(id, quarantine) => {
                 if !self.files.contains_key(&id) {
-                    return Err(contradiction(format!("file {id} is quarantined and was not there")));
+                    return Err(contradiction(format!("file {id} is quarantined but was not listed")));
                 }
                 self.quarantined.insert(id, quarantine);
             }
@@ -331,7 +331,7 @@ impl State {
 
     fn forget(&mut self, gone: KeyspaceId) -> Result<()> {
         if let Some(left) = self.tables.values().find(|table| table.keyspace == gone) {
-            return Err(contradiction(format!("keyspace {} is gone but has table {}", gone.0, left.id)));
+            return Err(contradiction(format!("keyspace {} is dropped but still has table {}", gone.0, left.id)));
         }
         self.received.retain(|(keyspace, _), _| *keyspace != gone);
         self.reconciled.retain(|(keyspace, _), _| *keyspace != gone);

@@ -82,7 +82,7 @@ impl Stopped {
         self.check_identity(state.as_ref(), &mut report);
         match &state {
             Some(state) => state.files.values().for_each(|meta| self.check_listed(meta, &mut report)),
-            None => report.note(&self.data_directory(), "not read, since nothing says what is to be there"),
+            None => report.note(&self.data_directory(), "not checked, because there is no readable manifest"),
         }
         if let Err(error) = self.check_snapshots(&mut report) {
             report.findings.push(error);
@@ -95,7 +95,7 @@ impl Stopped {
         }
         match report.identity {
             Some(owner) => self.check_log(owner, state.as_ref(), &mut report),
-            None => report.note(&self.log_directory(), "not read, since nothing says whose log it is"),
+            None => report.note(&self.log_directory(), "not checked, because there is no readable identity file"),
         }
         report
     }
@@ -105,12 +105,12 @@ impl Stopped {
         match self.manifest() {
             Ok(Some(reading)) => {
                 if let Some(offset) = reading.torn_at {
-                    report.note(&path, format!("its last edit is torn and will be cut off at byte {offset}"));
+                    report.note(&path, format!("the last edit is torn and will be truncated at byte {offset}"));
                 }
                 Some(reading.state)
             }
             Ok(None) => {
-                report.fault("manifest", "this file is missing; it says what the directory holds", path);
+                report.fault("manifest", "this file is missing; it lists the directory's SSTables", path);
                 None
             }
             Err(error) => {
@@ -142,7 +142,7 @@ impl Stopped {
     fn check_file(&self, path: PathBuf, meta: &SstableMeta, report: &mut CheckReport) {
         let outcome = self.vfs.exists(&path).and_then(|exists| {
             if !exists {
-                let missing = Corrupt::new("table", "a file that the manifest lists is missing");
+                let missing = Corrupt::new("table", "an SSTable listed in the manifest is missing");
                 return Err(Corrupt { file: Some(path.clone()), ..missing }.into());
             }
             let sstable = Arc::new(Sstable::open(&*self.vfs, &path, Arc::new(BlockCache::new(CACHE_BYTES)))?);
@@ -159,7 +159,7 @@ impl Stopped {
         for snapshot in whole {
             report.snapshots += 1;
             if report.identity.is_some_and(|owner| owner != snapshot.owner) {
-                let reason = format!("it is one of node {}", snapshot.owner.node);
+                let reason = format!("the snapshot belongs to node {}", snapshot.owner.node);
                 report.fault("snapshot", reason, snapshot::path(&directory.of(snapshot.id)));
             }
             for meta in &snapshot.files {
@@ -168,7 +168,7 @@ impl Stopped {
         }
         report.findings.extend(damaged.into_iter().map(|damaged| damaged.error));
         for id in unfinished {
-            report.note(&directory.of(id), "a snapshot without its manifest; it will be removed");
+            report.note(&directory.of(id), "incomplete snapshot without a manifest; it will be removed");
         }
         Ok(())
     }
@@ -176,7 +176,7 @@ impl Stopped {
     /// Files that a flush, a compaction or a rewrite had not finished, or that had no time to go.
     fn note_leftovers(&self, state: Option<&State>, report: &mut CheckReport) -> Result<()> {
         let new = self.vfs.list(&self.directory)?.into_iter().filter(|name| name.ends_with(".new"));
-        new.for_each(|name| report.note(&self.directory.join(name), "left unfinished; it will be written anew"));
+        new.for_each(|name| report.note(&self.directory.join(name), "incomplete; it will be rewritten"));
         let (data, Some(state)) = (self.data_directory(), state) else { return Ok(()) };
         if !self.vfs.exists(&data)? {
             return Ok(());
@@ -184,7 +184,7 @@ impl Stopped {
         let listed: BTreeSet<String> = state.files.keys().map(|id| file_name(*id)).collect();
         let unlisted =
             self.vfs.list(&data)?.into_iter().filter(|name| name.ends_with(".sst") && !listed.contains(name));
-        unlisted.for_each(|name| report.note(&data.join(name), "the manifest does not list it; it will be removed"));
+        unlisted.for_each(|name| report.note(&data.join(name), "not listed in the manifest; it will be removed"));
         Ok(())
     }
 
@@ -227,7 +227,7 @@ impl Stopped {
     fn check_flushed(&self, state: &State, end: Position, report: &mut CheckReport) {
         for (table, flushed) in state.flushed.iter().filter(|(_, flushed)| **flushed > end) {
             let reason = format!(
-                "table {table} was flushed up to byte {} of segment {}, the log ends at byte {} of segment {}",
+                "table {table} was flushed up to byte {} of segment {}, but the log ends at byte {} of segment {}",
                 flushed.offset, flushed.segment, end.offset, end.segment
             );
             report.fault("commit log", reason, self.log_directory());
@@ -238,16 +238,14 @@ impl Stopped {
         let manifest = Manifest::path(&self.directory);
         for (table, Lost { records, first }) in &logged.early {
             let reason = format!(
-                "replay would not reach {records} records of table {table} that are in no file; the first ends at byte {} \
-                 of log segment {}",
+                "replay would skip unflushed records of table {table} ({records} in all); the first ends at byte {} of log segment {}",
                 first.offset, first.segment
             );
             report.fault("manifest", reason, manifest.clone());
         }
         for ((keyspace, vnode), Lost { records, first }) in &logged.unsaved {
             let reason = format!(
-                "the names of {records} records of keyspace {}, vnode {} are not saved; the first ends at byte {} of log \
-                 segment {}",
+                "mutation IDs of keyspace {}, vnode {} are not saved ({records} in all); the first record ends at byte {} of log segment {}",
                 keyspace.0, vnode.0, first.offset, first.segment
             );
             report.fault("manifest", reason, manifest.clone());
@@ -272,13 +270,13 @@ impl Stopped {
 fn check_label(sstable: &Sstable, meta: &SstableMeta, owner: Option<Identity>) -> Result<()> {
     let stats = sstable.stats();
     let reason = if sstable.id() != meta.id {
-        format!("it is file {}", sstable.id())
+        format!("the header identifies it as file {}", sstable.id())
     } else if sstable.bytes() != meta.bytes {
-        format!("it has {} bytes where the manifest says {}", sstable.bytes(), meta.bytes)
+        format!("size is {} bytes, but the manifest says {}", sstable.bytes(), meta.bytes)
     } else if (stats.table, stats.stamps) != (meta.table, meta.stamps) {
-        "its table or its stamps are not those that the manifest says".to_owned()
+        "the table ID or timestamp range does not match the manifest".to_owned()
     } else if owner.is_some_and(|owner| owner.vnode_bits != sstable.vnodes().bits) {
-        "it was written for another number of vnodes".to_owned()
+        "the file was written for a different number of vnodes".to_owned()
     } else {
         return Ok(());
     };

@@ -43,7 +43,7 @@ pub(super) fn read(vfs: &dyn Vfs, directory: &Path) -> Result<Option<Identity>> 
     let file = vfs.open(&path)?;
     let len = file.len()?;
     if !(HEADER_BYTES as u64..FILE_MAX_BYTES).contains(&len) {
-        return Err(Corrupt::new("identity", format!("{len} bytes is not its length")).at(&path, 0).into());
+        return Err(Corrupt::new("identity", format!("invalid length {len}")).at(&path, 0).into());
     }
     let bytes = file.map(0, len as usize)?;
     decode(&path, &bytes).map(Some).map_err(|error| error.in_file(&path, 0))
@@ -52,7 +52,7 @@ pub(super) fn read(vfs: &dyn Vfs, directory: &Path) -> Result<Option<Identity>> 
 fn decode(path: &Path, bytes: &bytes::Bytes) -> Result<Identity> {
     let mut header = Reader::new("identity", bytes.slice(..HEADER_BYTES));
     if header.array::<8>()? != *MAGIC {
-        return Err(header.corrupt("the magic does not stand at its beginning").into());
+        return Err(header.corrupt("bad magic number").into());
     }
     let found = header.u32()?;
     if found != VERSION {
@@ -60,16 +60,16 @@ fn decode(path: &Path, bytes: &bytes::Bytes) -> Result<Identity> {
         return Err(Error::Version { what, file: path.to_owned(), found, oldest: VERSION, newest: VERSION });
     }
     let Framed::Whole(payload, taken) = read_frame(&bytes.slice(HEADER_BYTES..), 0) else {
-        return Err(Corrupt::new("identity", "its checksum does not fit").into());
+        return Err(Corrupt::new("identity", "checksum mismatch").into());
     };
     let mut reader = Reader::new("identity", payload);
     let cluster = Uuid::from_bytes(reader.array()?);
     let node = NodeId(reader.u32()?);
     let bits = reader.u8()?;
-    let vnode_bits = VnodeBits::new(bits).ok_or_else(|| reader.corrupt(format!("{bits} vnode bits are too many")))?;
+    let vnode_bits = VnodeBits::new(bits).ok_or_else(|| reader.corrupt(format!("too many vnode bits: {bits}")))?;
     reader.end()?;
     if HEADER_BYTES + taken != bytes.len() {
-        return Err(Corrupt::new("identity", "there are bytes behind its end").into());
+        return Err(Corrupt::new("identity", "trailing bytes after the end").into());
     }
     Ok(Identity { cluster, node, vnode_bits })
 }

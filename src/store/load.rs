@@ -70,7 +70,7 @@ impl Store {
         let mut manifest = self.manifest.lock();
         let refused = if self.is_live(&table) {
             let live = files.iter().find(|file| manifest.state().files.contains_key(&file.id));
-            live.map(|file| Error::invalid(format!("file {} to be loaded", file.id), "it is live already"))
+            live.map(|file| Error::invalid(format!("cannot load file {}", file.id), "it is already live"))
         } else {
             Some(Error::UnknownTable { table: id })
         };
@@ -102,7 +102,9 @@ impl Store {
         let table = self.memory.tables.load().get(&id).cloned().ok_or(Error::UnknownTable { table: id })?;
         match table.spec().content {
             Content::Loading => Ok(table),
-            Content::Whole => Err(Error::invalid(format!("load into table {id}"), "it is in use, not being loaded")),
+            Content::Whole => {
+                Err(Error::invalid(format!("cannot load into table {id}"), "the table is in use, not being restored"))
+            }
         }
     }
 
@@ -111,14 +113,14 @@ impl Store {
         let id = table.spec().id;
         self.vfs.sync_dir(&self.data_directory())?;
         let open = |meta: &SstableMeta| {
-            let refused = |reason: &str| Err(Error::invalid(format!("file {} to be loaded", meta.id), reason));
+            let refused = |reason: &str| Err(Error::invalid(format!("cannot load file {}", meta.id), reason));
             if meta.table != id {
-                return refused("it is of another table");
+                return refused("it belongs to another table");
             }
             let file = self.open_file(meta.clone())?;
             let (found, bytes) = (&file.sstable, file.sstable.bytes());
             if (found.id(), found.stats().table, bytes) != (meta.id, id, meta.bytes) {
-                return refused("it is not what it is said to be");
+                return refused("it does not match its metadata");
             }
             Ok(Arc::new(file))
         };

@@ -79,7 +79,7 @@ impl Manifest {
         let Reading { state, torn_at } = read(&*vfs, directory)?;
         if let Some(offset) = torn_at {
             let path = Manifest::path(directory);
-            tracing::warn!(file = %path.display(), offset, "a torn edit at the end of the manifest is passed over");
+            tracing::warn!(file = %path.display(), offset, "ignoring a torn edit at the end of the manifest");
         }
         Ok(Manifest { was_torn: torn_at.is_some(), ..Manifest::new(vfs, directory, state) })
     }
@@ -171,7 +171,7 @@ impl Manifest {
     fn remove(&self, path: &Path) {
         let outcome = self.vfs.exists(path).and_then(|exists| if exists { self.vfs.remove(path) } else { Ok(()) });
         if let Err(error) = outcome {
-            tracing::warn!(file = %path.display(), %error, "a file that is not live stays until the next start");
+            tracing::warn!(file = %path.display(), %error, "cannot remove an unused manifest file; the next start will remove it");
         }
     }
 }
@@ -203,7 +203,7 @@ pub(super) fn read(vfs: &dyn Vfs, directory: &Path) -> Result<Reading> {
     let file = vfs.open(&path)?;
     let len = file.len()?;
     if !(HEADER_BYTES as u64..FILE_MAX_BYTES).contains(&len) {
-        return Err(Corrupt::new("manifest", format!("{len} bytes is not its length")).at(&path, 0).into());
+        return Err(Corrupt::new("manifest", format!("invalid length {len}")).at(&path, 0).into());
     }
     let mut bytes = vec![0; len as usize];
     file.read_at(&mut bytes, 0)?;
@@ -215,7 +215,7 @@ pub(super) fn read(vfs: &dyn Vfs, directory: &Path) -> Result<Reading> {
 fn read_edits(path: &Path, bytes: &Bytes) -> Result<(State, u64)> {
     let mut header = Reader::new("manifest", bytes.slice(..HEADER_BYTES));
     if header.array::<8>()? != *MAGIC {
-        return Err(Corrupt::new("manifest", "the magic does not stand at its beginning").at(path, 0).into());
+        return Err(Corrupt::new("manifest", "bad magic number").at(path, 0).into());
     }
     let found = header.u32()?;
     if found != VERSION {
@@ -233,7 +233,7 @@ fn read_edits(path: &Path, bytes: &Bytes) -> Result<(State, u64)> {
     }
     // The first frame was synced before the file got its name, so it is never torn.
     if at == HEADER_BYTES || has_whole_frame_behind(bytes, at) {
-        return Err(Corrupt::new("manifest", "an edit is damaged that was whole once").at(path, at as u64).into());
+        return Err(Corrupt::new("manifest", "a previously synced edit is damaged").at(path, at as u64).into());
     }
     Ok((state, at as u64))
 }

@@ -108,12 +108,13 @@ impl Quarantine {
         for _ in 0..reader.count(RUN_LEAST_BYTES)? {
             let (first, last) = (Vnode(reader.varint_u32()?), Vnode(reader.varint_u32()?));
             if first > last || vnodes.last().is_some_and(|(_, before)| *before >= first) {
-                return Err(reader.corrupt("runs of vnodes are not in ascending order").into());
+                return Err(reader.corrupt("vnode ranges are not in ascending order").into());
             }
             vnodes.push((first, last));
         }
         let reason: Bytes = reader.bytes()?;
-        let reason = String::from_utf8(reason.into()).map_err(|_| reader.corrupt("a reason is not UTF-8"))?;
+        let reason =
+            String::from_utf8(reason.into()).map_err(|_| reader.corrupt("the quarantine reason is not valid UTF-8"))?;
         Ok(Quarantine { vnodes, reason })
     }
 }
@@ -182,7 +183,7 @@ impl Store {
         table.change_view(|view| view.with_quarantined(Arc::new(quarantined)));
         drop(manifest);
         if let Err(error) = self.save_quarantines() {
-            tracing::error!(%error, "the manifest does not say yet that a file is quarantined; it is tried again");
+            tracing::error!(%error, "cannot record a quarantined SSTable in the manifest; will retry");
         }
     }
 
@@ -231,7 +232,7 @@ pub(super) fn tell(path: &Path, table: &Table, quarantine: &Quarantine) {
         table = %format_args!("{keyspace}.{table} ({})", spec.id),
         vnodes,
         reason = quarantine.reason,
-        "a file is quarantined: it answers nothing, and reads of its vnodes of this table fail on this node"
+        "quarantined a damaged SSTable; this node cannot serve reads of the table in the affected vnodes; see docs/recovery.md"
     );
 }
 

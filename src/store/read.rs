@@ -137,7 +137,7 @@ impl Read<'_> {
         page: &mut PageBuilder,
     ) -> Result<Option<PagePosition>> {
         if expected.is_some_and(|expected| *expected != after.partition) {
-            return Err(Error::invalid("page position", "it is not in the partition that the read names"));
+            return Err(Error::invalid("page position", "not in the partition being read"));
         }
         let slices = match (&after.row, after.row.bound(self.command.direction)) {
             (_, Some(bound)) => self.slices_behind(bound),

@@ -71,9 +71,7 @@ impl Store {
         if are_all_there {
             remove_unlisted(&*vfs, &data, manifest.state())?;
         } else {
-            tracing::warn!(
-                "files that the manifest does not list are left alone, since others that it lists are missing"
-            );
+            tracing::warn!("keeping files that the manifest does not list, because some listed files are missing");
         }
         let snapshots = Directory::new(vfs.clone(), options.directory.join(SNAPSHOTS_DIRECTORY));
         let store = Store {
@@ -110,7 +108,7 @@ fn open_manifest(vfs: &Arc<dyn Vfs>, directory: &Path, identity: &Identity) -> R
         }
         (Some(found), false) => {
             identity::check(directory, &found, identity)?;
-            Err(missing("manifest", "this file is missing; it says what the directory holds", &path))
+            Err(missing("manifest", "this file is missing; it lists the directory's SSTables", &path))
         }
         (None, has_manifest) => {
             // The identity is written last: this directory was never used, even if making it had begun.
@@ -181,7 +179,7 @@ impl Files<'_> {
         let opened = self.open_whole(meta).and_then(|sstable| {
             if before.is_some() {
                 sstable.verify(&meta.hash)?;
-                tracing::warn!(file = %self.path(meta).display(), "a file that was quarantined is whole again and back in use");
+                tracing::warn!(file = %self.path(meta).display(), "a quarantined SSTable is intact again and back in use");
             }
             Ok(sstable)
         });
@@ -195,13 +193,13 @@ impl Files<'_> {
     fn open_whole(&self, meta: &SstableMeta) -> Result<Arc<Sstable>> {
         let path = self.path(meta);
         if !self.vfs.exists(&path)? {
-            return Err(missing("table", "a file that the manifest lists is missing", &path));
+            return Err(missing("table", "an SSTable listed in the manifest is missing", &path));
         }
         let sstable = Arc::new(Sstable::open(self.vfs, &path, self.cache.clone())?);
         let reason = if (sstable.id(), sstable.stats().table) != (meta.id, meta.table) {
-            format!("it is file {} of table {}", sstable.id(), sstable.stats().table)
+            format!("the header identifies it as file {} of table {}", sstable.id(), sstable.stats().table)
         } else if sstable.bytes() != meta.bytes {
-            format!("it has {} bytes where the manifest says {}", sstable.bytes(), meta.bytes)
+            format!("size is {} bytes, but the manifest says {}", sstable.bytes(), meta.bytes)
         } else {
             return Ok(sstable);
         };

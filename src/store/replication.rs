@@ -68,7 +68,10 @@ impl Store {
         self.sync()?;
         let mut manifest = self.manifest.lock();
         if self.memory.withdrawn.load().contains_key(&slice) {
-            return Err(Error::invalid(format!("names of vnode {}", slice.1.0), "it is being rebuilt"));
+            return Err(Error::invalid(
+                format!("cannot adopt mutation IDs for vnode {}", slice.1.0),
+                "the vnode is being rebuilt",
+            ));
         }
         let mut set = self.memory.names.lock().of(slice);
         set.union(names);
@@ -168,7 +171,7 @@ impl Store {
             Err(_) if !log.has(reading) => {}
             // Whoever lacks names that it had can be made whole without.
             Err(error) if error.damage().is_some() && log.write_off(reading) => {
-                tracing::error!(%error, "a segment of the log does not read back: other replicas get nothing of it");
+                tracing::error!(%error, "cannot read a commit log segment; its mutations cannot be sent to other replicas");
             }
             Err(error) => return Err(error),
         }

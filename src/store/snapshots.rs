@@ -102,7 +102,10 @@ impl SnapshotList {
         match meant.into_iter().collect::<Vec<_>>().as_slice() {
             [] => Ok(None),
             [id] => Ok(Some(*id)),
-            _ => Err(Error::invalid(format!("snapshot {name:?}"), "several are called so; name one by its id")),
+            _ => Err(Error::invalid(
+                format!("snapshot {name:?}"),
+                "several snapshots have this name; specify one by its ID",
+            )),
         }
     }
 }
@@ -123,7 +126,7 @@ impl Snapshots {
             directory.remove(id)?;
         }
         for Damaged { id, error } in &damaged {
-            tracing::error!(snapshot = %id, %error, "a snapshot is damaged; its files are left alone");
+            tracing::error!(snapshot = %id, %error, "a snapshot is damaged; keeping its files");
         }
         let whole = whole.into_iter().map(|snapshot| (snapshot.id, Arc::new(snapshot))).collect();
         let list = ArcSwap::from_pointee(SnapshotList { whole, damaged });
@@ -163,7 +166,7 @@ impl Store {
         check_name(name)?;
         let _held = self.snapshots.changing.lock();
         if self.snapshots.list().whole.values().any(|snapshot| snapshot.name == name) {
-            return Err(Error::invalid(format!("snapshot {name:?}"), "there is one of this name already"));
+            return Err(Error::invalid(format!("snapshot {name:?}"), "a snapshot with this name already exists"));
         }
         self.snapshot_of(name, Cause::Operator, scope, made_at_us)
     }
@@ -242,7 +245,7 @@ impl Store {
         let expired = own.iter().enumerate().filter(|(at, own)| *at >= kept_most || own.made_at_us < oldest_us);
         for (_, snapshot) in expired {
             self.snapshots.remove(snapshot.id)?;
-            tracing::info!(snapshot = snapshot.name, id = %snapshot.id, "a snapshot of a table that went has had its time");
+            tracing::info!(snapshot = snapshot.name, id = %snapshot.id, "removed an expired snapshot of a dropped or truncated table");
         }
         Ok(())
     }
@@ -296,7 +299,7 @@ impl Store {
     fn keep_aside(&self, draft: &Draft, id: Uuid) {
         let path = self.file_path(id);
         let linked = draft.link(&path, id);
-        tracing::error!(file = %path.display(), is_linked = linked.is_ok(), "a snapshot lacks a file that is quarantined");
+        tracing::error!(file = %path.display(), is_linked = linked.is_ok(), "a snapshot is incomplete because one of the table's SSTables is quarantined");
     }
 
     /// A digest of what no other snapshot of any node has in common with it.

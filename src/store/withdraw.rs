@@ -145,7 +145,7 @@ impl Store {
         }
         let (held, tables) = (self.held_now()?, std::slice::from_ref(table));
         let made = self.take_snapshot(&name, Cause::BeforeRebuild, now_us, held, tables)?;
-        tracing::info!(snapshot = made.name, id = %made.id, "what a table had before it is rebuilt is kept");
+        tracing::info!(snapshot = made.name, id = %made.id, "saved a snapshot of a table before rebuilding it");
         Ok(())
     }
 

@@ -129,7 +129,7 @@ impl Handle {
     fn reopen(&self) -> Result<Arc<dyn File>> {
         self.files.inner.open_immutable(&self.path).map_err(|error| match error {
             Error::Io { source, .. } if source.kind() == io::ErrorKind::NotFound => {
-                let missing = Corrupt::new("file", "it was removed while in use");
+                let missing = Corrupt::new("file", "the file was removed while in use");
                 Corrupt { file: Some(self.path.clone()), ..missing }.into()
             }
             error => error,
@@ -184,7 +184,7 @@ impl Drop for Handle {
         if self.files.release(&self.path)
             && let Err(error) = self.files.inner.remove(&self.path)
         {
-            tracing::warn!(%error, "an obsolete file stays until the next start");
+            tracing::warn!(%error, "cannot remove an obsolete file; the next start will remove it");
         }
     }
 }

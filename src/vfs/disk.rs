@@ -55,7 +55,7 @@ impl Vfs for DiskVfs {
     }
 
     fn exists(&self, path: &Path) -> Result<bool> {
-        fs::exists(path).map_err(|e| Error::io("look for", path, e))
+        fs::exists(path).map_err(|e| Error::io("check the existence of", path, e))
     }
 
     fn list(&self, directory: &Path) -> Result<Vec<String>> {
@@ -63,7 +63,7 @@ impl Vfs for DiskVfs {
         let mut names = Vec::new();
         for entry in fs::read_dir(directory).map_err(failed)? {
             let name = entry.map_err(failed)?.file_name();
-            let name = name.into_string().map_err(|_| failed(io::Error::other("a file name is not UTF-8")))?;
+            let name = name.into_string().map_err(|_| failed(io::Error::other("a file name is not valid UTF-8")))?;
             names.push(name);
         }
         names.sort();
@@ -71,7 +71,7 @@ impl Vfs for DiskVfs {
     }
 
     fn create_dir(&self, directory: &Path) -> Result<()> {
-        if fs::exists(directory).map_err(|e| Error::io("look for", directory, e))? {
+        if fs::exists(directory).map_err(|e| Error::io("check the existence of", directory, e))? {
             return Ok(());
         }
         let parent = directory.parent().unwrap_or(Path::new(""));
@@ -110,7 +110,7 @@ impl Vfs for DiskVfs {
 
     /// The creation time where the file system keeps one, since inode numbers are reused; else the inode number.
     fn file_identity(&self, path: &Path) -> Result<u64> {
-        let metadata = fs::metadata(path).map_err(|e| Error::io("look at", path, e))?;
+        let metadata = fs::metadata(path).map_err(|e| Error::io("stat", path, e))?;
         let created = metadata.created().ok().and_then(|at| at.duration_since(UNIX_EPOCH).ok());
         Ok(created.map(|since| since.as_nanos() as u64).filter(|nanos| *nanos != 0).unwrap_or(metadata.ino()))
     }
@@ -195,7 +195,7 @@ impl File for DiskFile {
     }
 
     fn len(&self) -> Result<u64> {
-        self.file.metadata().map(|data| data.len()).map_err(self.failed("take the length of"))
+        self.file.metadata().map(|data| data.len()).map_err(self.failed("get the length of"))
     }
 
     fn set_len(&self, len: u64) -> Result<()> {

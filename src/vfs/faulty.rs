@@ -146,7 +146,7 @@ impl Operation {
         match self {
             Operation::Create => "create",
             Operation::Open => "open",
-            Operation::Exists => "look for",
+            Operation::Exists => "check the existence of",
             Operation::List => "list",
             Operation::CreateDir => "create directory",
             Operation::SyncDir => "sync directory",
@@ -158,7 +158,7 @@ impl Operation {
             Operation::Read => "read",
             Operation::Write => "write to",
             Operation::Sync => "sync",
-            Operation::Len => "take the length of",
+            Operation::Len => "get the length of",
             Operation::SetLen => "set the length of",
             Operation::Map => "map",
         }

@@ -369,7 +369,7 @@ impl Vfs for MemoryVfs {
     }
 
     fn exists(&self, path: &Path) -> Result<bool> {
-        self.run("look for", path, |state| Ok(state.names.contains_key(path) || state.is_directory(path)))
+        self.run("check the existence of", path, |state| Ok(state.names.contains_key(path) || state.is_directory(path)))
     }
 
     fn list(&self, directory: &Path) -> Result<Vec<String>> {
@@ -547,7 +547,7 @@ impl File for MemoryFile {
     }
 
     fn len(&self) -> Result<u64> {
-        self.run("take the length of", |_, inode| Ok(inode.now.len() as u64))
+        self.run("get the length of", |_, inode| Ok(inode.now.len() as u64))
     }
 
     fn set_len(&self, len: u64) -> Result<()> {

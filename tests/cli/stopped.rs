@@ -319,7 +319,7 @@ fn a_damaged_store_is_told_by_file_and_place() {
     damage(Path::new(&sstable), 40);
     std::fs::remove_file(node.sstable(1)).unwrap();
     let (out, err) = fails(&["check", "--dir", &node.folder("")]);
-    assert!(out.contains(&sstable) && out.contains(".sst: a file that the manifest lists is missing"), "{out}");
+    assert!(out.contains(&sstable) && out.contains(".sst: an SSTable listed in the manifest is missing"), "{out}");
     assert_eq!(err, "error: found 2 problems\n");
     let (out, err) = fails(&["check", "--dir", &node.folder(""), "--json"]);
     let findings = json(&out)["findings"].clone();

@@ -135,7 +135,7 @@ async fn rows_are_exported_as_of(operator: &Operator, latest_us: i64) {
     operator.ok(&format!("{} --output rows.csv", export(latest_us))).await;
     let rows = fs::read_to_string(&file).unwrap();
     assert!(rows.lines().nth(1).unwrap().starts_with("1,10"), "{rows}");
-    operator.fails(&format!("{} --output rows.csv", export(latest_us + 1)), 1, &["does not reach"]).await;
+    operator.fails(&format!("{} --output rows.csv", export(latest_us + 1)), 1, &["the archive reaches"]).await;
     assert_eq!(fs::read_to_string(&file).unwrap(), rows);
 }
 

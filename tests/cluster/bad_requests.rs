@@ -96,7 +96,7 @@ fn bad_mutations() -> Vec<Case> {
         (with(|mutation| mutation.table = None), Code::InvalidArgument, "names no table"),
         (Asked::Write(unknown_keyspace), Code::NotFound, "nope"),
         (Asked::Write(unknown_table), Code::NotFound, "app.gone"),
-        (Asked::Write(other_table), Code::FailedPrecondition, "the table has changed"),
+        (Asked::Write(other_table), Code::FailedPrecondition, "the table's schema has changed"),
         (with(|mutation| mutation.partition.clear()), Code::InvalidArgument, "for the partition key (p)"),
         (with(|mutation| mutation.partition.push(text("q"))), Code::InvalidArgument, "for the partition key (p)"),
         (with(|mutation| mutation.partition = vec![integer(1)]), Code::InvalidArgument, "p: is of type text"),

@@ -243,9 +243,9 @@ async fn what_counters_do_not_have_is_refused_and_deleted_ones_stay_deleted() {
     let inserted = door.mutate(write_request(1, 1, All)).await.unwrap_err();
     assert!(inserted.message.contains("rows of counters are not inserted"), "{inserted:?}");
     for (statement, words) in [
-        ("ALTER TABLE app.kv ADD w int", "nothing else beside its key"),
-        ("ALTER TABLE app.kv WITH default_time_to_live = 5", "no time to live"),
-        ("CREATE TABLE app.t (k int PRIMARY KEY, a int, b counter)", "nothing else beside its key"),
+        ("ALTER TABLE app.kv ADD w int", "all non-key columns must be counters"),
+        ("ALTER TABLE app.kv WITH default_time_to_live = 5", "cannot have a TTL"),
+        ("CREATE TABLE app.t (k int PRIMARY KEY, a int, b counter)", "all non-key columns must be counters"),
     ] {
         let error = cluster.door(1).apply(statement).await.unwrap_err();
         assert!(matches!(error.kind(), Some(Detail::Invalid(_))) && error.message.contains(words), "{error:?}");

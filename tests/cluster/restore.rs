@@ -233,7 +233,7 @@ async fn a_table_comes_back_beside_the_one_that_lost_something() {
     let over = past.request(What::Table(app_kv()), When::AtUs(at));
     let refused = [client.plan_restore(over.clone()).await.map(drop), client.run_restore(over.clone()).await.map(drop)];
     for refused in refused.map(Result::unwrap_err) {
-        assert!(refused.to_string().contains("exists already"), "{refused}");
+        assert!(refused.to_string().contains("already exists"), "{refused}");
     }
 
     restore(&past.cluster, RestoreRequest { table_as: "before".to_owned(), ..over }).await;
@@ -270,7 +270,7 @@ async fn a_restore_goes_by_placement_and_regions_may_be_called_otherwise() {
     let request = past.request(What::All(true), When::Cut(true));
     let client = Client::connect(far.endpoints().remove(0)).await.unwrap();
     let refused = client.run_restore(request.clone()).await.unwrap_err();
-    assert!(refused.to_string().contains("there is no region \"local\""), "{refused}");
+    assert!(refused.to_string().contains("region \"local\" does not exist"), "{refused}");
     let region = RestoreRegion { old: "local".to_owned(), new: "far".to_owned(), copies: 2 };
     restore(&far, RestoreRequest { regions: vec![region], ..request }).await;
     assert!(rows(&far).await == past.model);

@@ -137,7 +137,7 @@ async fn a_restore_survives_the_end_of_a_node_at_every_step() {
         if asking.await.unwrap().is_err() {
             until("the restore is begun", async || {
                 let again = client(&past).await.run_restore(request(&past, &name, at)).await.map(drop).map_err(text);
-                again.or_else(|error| if error.contains("exists already") { Ok(()) } else { Err(error) })
+                again.or_else(|error| if error.contains("already exists") { Ok(()) } else { Err(error) })
             })
             .await;
         }

@@ -425,13 +425,13 @@ async fn what_cannot_be_a_column_is_refused_by_name_and_reason() {
     for (columns, reason) in [
         (
             "k int primary key, v list<frozen<missing>>",
-            "column v is of type list<frozen<missing>>: there is no type app.missing",
+            "column v has type list<frozen<missing>>: type app.missing does not exist",
         ),
         ("k list<int> primary key", "column k of type list<int> cannot be in a key: only a frozen one"),
         ("k frozen<list<decimal>> primary key", "column k of type frozen<list<decimal>> cannot be in a key: decimals"),
-        ("k tuple<int, duration> primary key", "cannot be in a key: durations have no order"),
+        ("k tuple<int, duration> primary key", "cannot be in a key: durations cannot be ordered"),
         ("k counter primary key", "column k of type counter cannot be in a key"),
-        ("k int primary key, c counter, v int", "column c is a counter and column v is none"),
+        ("k int primary key, c counter, v int", "column c is a counter but column v is not"),
     ] {
         let status = cluster.door(1).apply(&format!("CREATE TABLE app.bad ({columns})")).await.unwrap_err();
         let text = format!("{status:?}");

@@ -132,7 +132,7 @@ fn is_known(kind: u8) -> bool {
     match stopped.files() {
         // Kinds from here on are passed over by whoever does not know them.
         Ok(_) => kind < 0x80,
-        Err(error) => !error.to_string().contains("is not known to this one"),
+        Err(error) => !error.to_string().contains("a newer build is required"),
     }
 }
 

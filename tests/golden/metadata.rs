@@ -154,7 +154,7 @@ fn there_is_an_entry_of_every_kind() {
     // Whoever knows a kind complains of what it lacks.
     let is_known = |kind: &u8| match Entry::decode(Bytes::from(vec![1, *kind])) {
         Ok(_) => true,
-        Err(error) => !error.to_string().contains("no entry has kind"),
+        Err(error) => !error.to_string().contains("unknown entry kind"),
     };
     let known: BTreeSet<u8> = (0..=u8::MAX).filter(is_known).collect();
     assert_eq!(kept, known);

@@ -73,8 +73,8 @@ impl Error {
 
     fn advice(&self) -> &'static str {
         match self.class {
-            Class::Retry => "; the endpoint or the way to it is to be looked at if this stays",
-            Class::Denied => "; look at the policy of the role and at its credentials",
+            Class::Retry => "; if this persists, check the endpoint and the network path to it",
+            Class::Denied => "; check the credentials and the role's policy",
             Class::NotFound | Class::Conflict | Class::Damaged | Class::Invalid => "",
         }
     }

@@ -79,8 +79,8 @@ impl Faulty {
         let fail = |class, reason: &str| Err(Error::new(class, call.name(), format!("faulty://{key}"), reason));
         match fault {
             None => done.await,
-            Some(Fault::Unreachable) => fail(Class::Retry, "the endpoint does not answer"),
-            Some(Fault::AnswerLost) => done.await.and_then(|_| fail(Class::Retry, "the answer was lost")),
+            Some(Fault::Unreachable) => fail(Class::Retry, "the endpoint does not respond"),
+            Some(Fault::AnswerLost) => done.await.and_then(|_| fail(Class::Retry, "the response was lost")),
             Some(Fault::Denied) => fail(Class::Denied, "403 AccessDenied"),
             Some(Fault::Stalls) => std::future::pending().await,
         }

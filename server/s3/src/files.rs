@@ -99,7 +99,11 @@ impl ObjectFiles {
 
     fn object(&self, path: &Path) -> Result<Arc<ObjectFile>> {
         let Some(object) = self.objects.get(path) else {
-            return Err(Corrupt { file: Some(path.to_owned()), ..Corrupt::new("object", "it is not listed") }.into());
+            return Err(Corrupt {
+                file: Some(path.to_owned()),
+                ..Corrupt::new("object", "not in the list of known objects")
+            }
+            .into());
         };
         let mut open = self.open.lock();
         if let Some(file) = open.get(path).and_then(Weak::upgrade) {
@@ -120,7 +124,7 @@ impl ObjectFiles {
     }
 
     fn read_only<T>(path: &Path) -> Result<T> {
-        Err(Error::invalid(path.display().to_string(), "objects of a bucket are only read"))
+        Err(Error::invalid(path.display().to_string(), "objects in a bucket are read-only"))
     }
 }
 
@@ -206,7 +210,10 @@ impl ObjectFile {
             return Ok(Bytes::new());
         }
         if range.end > self.object.bytes {
-            let reason = format!("bytes {}..{} are asked for of {}", range.start, range.end, self.object.bytes);
+            let reason = format!(
+                "bytes {}..{} were requested, but the object size is {}",
+                range.start, range.end, self.object.bytes
+            );
             return Err(Corrupt::new("object", reason).at(&self.path, range.start).into());
         }
         let mut window = self.window.lock();
@@ -227,7 +234,9 @@ impl ObjectFile {
         let begin = wanted.start;
         let bytes = self.fetch(wanted)?;
         *window = Window { begin, bytes };
-        window.slice(&range).ok_or_else(|| Corrupt::new("object", "less came than was asked for").into())
+        window
+            .slice(&range)
+            .ok_or_else(|| Corrupt::new("object", "the store returned fewer bytes than requested").into())
     }
 
     fn fetch(&self, range: Range<u64>) -> Result<Bytes> {
@@ -238,7 +247,7 @@ impl ObjectFile {
     fn came(&self, got: crate::Result<Object>) -> Result<Bytes> {
         let object = got.map_err(|error| self.failed(&error))?;
         if object.whole_bytes != self.object.bytes {
-            let reason = format!("it has {} bytes, and should have {}", object.whole_bytes, self.object.bytes);
+            let reason = format!("size is {} bytes, expected {}", object.whole_bytes, self.object.bytes);
             return Err(Corrupt::new("object", reason).at(&self.path, 0).into());
         }
         self.fetched.bytes.fetch_add(object.bytes.len() as u64, Ordering::Relaxed);
@@ -341,7 +350,9 @@ impl File for ObjectFile {
             return Ok(Bytes::new());
         }
         if range.end > self.object.bytes {
-            return Err(Corrupt::new("object", "a part of it lies behind its end").at(&self.path, offset).into());
+            return Err(Corrupt::new("object", "the requested range extends past the end of the object")
+                .at(&self.path, offset)
+                .into());
         }
         // A copy: what is mapped is held for long, and would hold all of the window.
         if let Some(found) = self.window.lock().slice(&range) {

@@ -32,22 +32,21 @@ impl Location {
         let prefix = self.bare_prefix();
         if !(3..=63).contains(&bucket.len()) || !bucket.chars().all(is_name) {
             return refuse(format!(
-                "bucket {bucket:?} must have 3 to 63 characters, small letters, digits, dots and hyphens"
+                "bucket {bucket:?} must have 3 to 63 characters: lowercase letters, digits, dots and hyphens"
             ));
         }
         if region.is_empty() || !region.chars().all(is_name) {
-            return refuse(format!("region {region:?} must be made of small letters, digits and hyphens"));
+            return refuse(format!("region {region:?} must consist of lowercase letters, digits and hyphens"));
         }
         let is_part = |part: &str| !matches!(part, "" | "." | "..") && part.chars().all(is_key);
         if !prefix.is_empty() && (prefix.len() > PREFIX_BYTES_MAX || !prefix.split('/').all(is_part)) {
             return refuse(format!(
-                "prefix {prefix:?} must be words of letters, digits and -_.= with single slashes between them, at most \
-                 {PREFIX_BYTES_MAX} bytes"
+                "prefix {prefix:?} must consist of letters, digits and -_.= in segments separated by single slashes, at most {PREFIX_BYTES_MAX} bytes"
             ));
         }
         match endpoint {
             Some(endpoint) if !is_endpoint(endpoint) => {
-                refuse(format!("endpoint {endpoint:?} must be http:// or https://, a host and perhaps a port"))
+                refuse(format!("endpoint {endpoint:?} must be http:// or https://, a host and optionally a port"))
             }
             _ => Ok(()),
         }

@@ -71,7 +71,7 @@ impl ObjectStore for Memory {
     fn get<'a>(&'a self, key: &'a str, range: Option<Range<u64>>) -> BoxFuture<'a, Result<Object>> {
         Box::pin(async move {
             let stored = self.objects.lock().get(key).cloned();
-            let stored = stored.ok_or_else(|| error(Class::NotFound, "GET", key, "there is no such object"))?;
+            let stored = stored.ok_or_else(|| error(Class::NotFound, "GET", key, "no such object"))?;
             let whole_bytes = stored.body.len() as u64;
             let bytes = match range {
                 None => stored.body.clone(),
@@ -79,7 +79,10 @@ impl ObjectStore for Memory {
                     stored.body.slice(range.start as usize..range.end as usize)
                 }
                 Some(range) => {
-                    let reason = format!("bytes {}..{} are asked for of {whole_bytes}", range.start, range.end);
+                    let reason = format!(
+                        "bytes {}..{} were requested, but the object size is {whole_bytes}",
+                        range.start, range.end
+                    );
                     return Err(error(Class::Damaged, "GET", key, reason));
                 }
             };
@@ -121,7 +124,7 @@ impl ObjectStore for Memory {
             let mut objects = self.objects.lock();
             let found = objects.get(key).map(Stored::tag);
             if found.as_ref() != expected {
-                return Err(error(Class::Conflict, "PUT", key, "another version is there than was expected"));
+                return Err(error(Class::Conflict, "PUT", key, "the object is not at the expected version"));
             }
             let stored = self.stored(body);
             let tag = stored.tag();

@@ -202,9 +202,7 @@ impl InOrder {
         let Some(wanted) = self.source.sha256() else { return Ok(body) };
         self.hash.update(&body);
         if self.at >= self.source.bytes() && std::mem::take(&mut self.hash).finish()[..] != wanted[..] {
-            return Err(
-                Corrupt::new("object", "its SHA-256 is another one: it is damaged, and was not uploaded").into()
-            );
+            return Err(Corrupt::new("object", "SHA-256 mismatch: the data is damaged and was not uploaded").into());
         }
         Ok(body)
     }

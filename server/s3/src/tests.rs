@@ -300,7 +300,7 @@ async fn a_server_that_never_answers_is_given_up() {
     let real = Real::serve(Some(hook)).await;
     let store = real.door(Limits { attempt: Duration::from_millis(50), attempts: 2, ..limits() });
     let error = store.list("", None).await.unwrap_err();
-    assert!(error.class == Class::Retry && error.to_string().contains("no answer within"), "{error}");
+    assert!(error.class == Class::Retry && error.to_string().contains("no response within"), "{error}");
 }
 
 /// By its bytes alone an upload could stand still for an hour.
@@ -320,7 +320,7 @@ async fn an_upload_that_stops_in_its_midst_is_given_up() {
     let store = S3::new(location, limits, Keys::new("key", SECRET, None, None, "tests")).unwrap();
     let upload = store.upload("a/b", Arc::new(Rotten(noise(64 << 20))));
     let error = tokio::time::timeout(Duration::from_secs(60), upload).await.unwrap().unwrap_err();
-    assert!(error.class == Class::Retry && error.to_string().contains("nothing more of it was taken"), "{error}");
+    assert!(error.class == Class::Retry && error.to_string().contains("the upload stalled"), "{error}");
     accepting.abort();
 }
 
@@ -463,7 +463,7 @@ async fn retries_of_all_requests_together_have_a_budget() {
     assert_eq!((asked.requests, asked.failures), (100 + asked.retries, 100 + asked.retries));
     assert!((20..=40).contains(&asked.retries), "{asked:?}");
     let error = store.head("a").await.unwrap_err().to_string();
-    assert!(error.contains("it was not tried again"), "{error}");
+    assert!(error.contains("not retried"), "{error}");
 }
 
 #[tokio::test]

@@ -61,7 +61,7 @@ fn entry_at<'a>(cursor: &mut Cursor<'a>) -> Result<EntryView<'a>> {
         HEADER => header_behind(key, cursor),
         OPEN => Ok(EntryView::Change(key, Some(deletion_at(cursor)?))),
         CLOSE => Ok(EntryView::Change(key, None)),
-        _ => Err(cursor.corrupt(format!("unknown kind {kind:02x} of entry")).into()),
+        _ => Err(cursor.corrupt(format!("unknown entry kind {kind:02x}")).into()),
     }
 }
 

@@ -98,7 +98,7 @@ impl<'a> RowViews<'a> {
         let key = self.cursor.bytes()?;
         ClusteringKey::check(key).map_err(|error| self.cursor.corrupt(error.to_string()))?;
         if self.before.is_some_and(|before| before >= key) {
-            return Err(self.cursor.corrupt("rows do not ascend").into());
+            return Err(self.cursor.corrupt("rows are not in ascending order").into());
         }
         self.before = Some(key);
         Ok((key, self.cursor.bytes()?))
@@ -122,7 +122,7 @@ impl<'a> Iterator for RowViews<'a> {
 fn static_row_at<'a>(cursor: &mut Cursor<'a>) -> Result<&'a [u8]> {
     let row = cursor.bytes()?;
     if !row::may_be_static(row) {
-        return Err(cursor.corrupt("a static row with a marker or a deletion").into());
+        return Err(cursor.corrupt("a static row has a row marker or a deletion").into());
     }
     Ok(row)
 }
@@ -139,10 +139,10 @@ fn ranges_at(cursor: &mut Cursor<'_>) -> Result<Vec<RangeDeletion>> {
         }
         if let Some(before) = ranges.last() {
             if before.end > range.start {
-                return Err(cursor.corrupt("ranges overlap or do not ascend").into());
+                return Err(cursor.corrupt("ranges overlap or are not in ascending order").into());
             }
             if before.end == range.start && before.deletion == range.deletion {
-                return Err(cursor.corrupt("ranges that touch say the same and are not one").into());
+                return Err(cursor.corrupt("adjacent ranges with the same deletion are not merged").into());
             }
         }
         ranges.push(range);

@@ -31,13 +31,13 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Counter> {
     let mut cursor = Cursor::new("counter", bytes);
     let mut shards = Vec::new();
     read(&mut cursor, |shard| shards.push(shard))?;
-    Counter::of(shards).ok_or_else(|| cursor.corrupt("a counter without shards").into())
+    Counter::of(shards).ok_or_else(|| cursor.corrupt("a counter has no shards").into())
 }
 
 fn read(cursor: &mut Cursor<'_>, mut each: impl FnMut(Shard)) -> Result<()> {
     let count = cursor.count(SHARD_LEAST_BYTES)?;
     if count == 0 {
-        return Err(cursor.corrupt("a counter without shards").into());
+        return Err(cursor.corrupt("a counter has no shards").into());
     }
     let mut before = None;
     for _ in 0..count {
@@ -48,10 +48,10 @@ fn read(cursor: &mut Cursor<'_>, mut each: impl FnMut(Shard)) -> Result<()> {
             value: cursor.zigzag()?,
         };
         if shard.node == NodeId(0) {
-            return Err(cursor.corrupt("a shard of no node").into());
+            return Err(cursor.corrupt("a counter shard has node ID 0").into());
         }
         if before >= Some(shard.owner()) {
-            return Err(cursor.corrupt("shards do not ascend").into());
+            return Err(cursor.corrupt("counter shards are not in ascending order").into());
         }
         before = Some(shard.owner());
         each(shard);

@@ -130,7 +130,7 @@ impl Times {
     fn read(cursor: &mut Cursor<'_>) -> Result<Times> {
         let base = Timestamp(cursor.i64()?);
         if base < Timestamp::MIN {
-            return Err(cursor.corrupt("a timestamp is below the smallest there is").into());
+            return Err(cursor.corrupt("timestamp underflow").into());
         }
         Ok(Times { base, floor: None, column_floor: None, base_borne: false })
     }
@@ -147,7 +147,7 @@ impl Times {
         // The base is not below the smallest timestamp, so the difference is exact although it may exceed an i64.
         let most = self.base.0.wrapping_sub(Timestamp::MIN.0) as u64;
         if back > most {
-            return Err(cursor.corrupt("a timestamp is below the smallest there is").into());
+            return Err(cursor.corrupt("timestamp underflow").into());
         }
         self.base_borne |= back == 0;
         self.above_floor(cursor, Timestamp(self.base.0.wrapping_sub(back as i64)))
@@ -156,10 +156,10 @@ impl Times {
     fn above_floor(&self, cursor: &Cursor<'_>, timestamp: Timestamp) -> Result<Timestamp> {
         match self.floor {
             Some(floor) if timestamp <= floor => {
-                Err(cursor.corrupt("the row holds what its own deletion covers").into())
+                Err(cursor.corrupt("the row contains data shadowed by its own deletion").into())
             }
             _ if self.column_floor.is_some_and(|floor| timestamp <= floor) => {
-                Err(cursor.corrupt("a column holds what its own deletion covers").into())
+                Err(cursor.corrupt("a column contains data shadowed by its own deletion").into())
             }
             _ => Ok(timestamp),
         }
@@ -205,7 +205,7 @@ impl<'a> RowView<'a> {
         let deletion = if flags & HAS_DELETION != 0 { Some(read_deletion(&mut cursor, &mut times)?) } else { None };
         if let Some(deletion) = deletion {
             if marker.is_some_and(|marker| deletion.covers(marker.timestamp)) {
-                return Err(cursor.corrupt("the row holds what its own deletion covers").into());
+                return Err(cursor.corrupt("the row contains data shadowed by its own deletion").into());
             }
             times.floor = Some(deletion.timestamp);
         }
@@ -296,7 +296,7 @@ fn read_marker(cursor: &mut Cursor<'_>, times: &mut Times) -> Result<Liveness> {
             let (ttl_s, expiry_s) = read_expiry(cursor)?;
             LivenessKind::Expired { ttl_s, expiry_s }
         }
-        _ => return Err(cursor.corrupt(format!("unknown kind {code:02x} of marker")).into()),
+        _ => return Err(cursor.corrupt(format!("unknown row marker kind {code:02x}")).into()),
     };
     Ok(Liveness { timestamp, kind })
 }
@@ -308,7 +308,7 @@ fn read_deletion(cursor: &mut Cursor<'_>, times: &mut Times) -> Result<Deletion>
 fn read_expiry(cursor: &mut Cursor<'_>) -> Result<(u32, i64)> {
     let ttl_s = cursor.varint_u32()?;
     if !(1..=TTL_MAX_S).contains(&ttl_s) {
-        return Err(cursor.corrupt(format!("a time to live of {ttl_s} s; it is 1 to {TTL_MAX_S}")).into());
+        return Err(cursor.corrupt(format!("TTL of {ttl_s} s is outside the range 1 to {TTL_MAX_S}")).into());
     }
     Ok((ttl_s, read_seconds(cursor)?))
 }
@@ -318,7 +318,7 @@ pub(in crate::codec) fn read_seconds(cursor: &mut Cursor<'_>) -> Result<i64> {
     let seconds = cursor.varint()?;
     match i64::try_from(seconds) {
         Ok(seconds) if seconds <= EXPIRY_MAX_S => Ok(seconds),
-        _ => Err(cursor.corrupt(format!("{seconds} s since 1970; at most {EXPIRY_MAX_S}")).into()),
+        _ => Err(cursor.corrupt(format!("time of {seconds} s since 1970 exceeds the limit of {EXPIRY_MAX_S}")).into()),
     }
 }
 
@@ -375,7 +375,10 @@ impl<'a> Parts<'a> {
             Stage::Cells { complex_follow: true } => {
                 let columns = self.cursor.count(COMPLEX_LEAST_BYTES)?;
                 if columns == 0 {
-                    return Err(self.cursor.corrupt("complex columns announced, and none there").into());
+                    return Err(self
+                        .cursor
+                        .corrupt("the row is flagged as having complex columns but has none")
+                        .into());
                 }
                 self.column = None;
                 self.complex(columns - 1).map(Some)
@@ -393,7 +396,7 @@ impl<'a> Parts<'a> {
         let column = self.next_column()?;
         let flags = self.cursor.u8()?;
         if flags & !COMPLEX_HAS_DELETION != 0 {
-            return Err(self.cursor.corrupt(format!("unknown flags {flags:02x} of a column")).into());
+            return Err(self.cursor.corrupt(format!("unknown column flags {flags:02x}")).into());
         }
         self.times.column_floor = None;
         let has_deletion = flags & COMPLEX_HAS_DELETION != 0;
@@ -401,7 +404,7 @@ impl<'a> Parts<'a> {
         self.times.column_floor = deletion.map(|deletion| deletion.timestamp);
         let elements = self.cursor.count(CELL_LEAST_BYTES)?;
         if elements == 0 && !has_deletion {
-            return Err(self.cursor.corrupt("a column without deletion and elements").into());
+            return Err(self.cursor.corrupt("a complex column has neither a deletion nor elements").into());
         }
         self.path = None;
         self.left = elements;
@@ -412,12 +415,12 @@ impl<'a> Parts<'a> {
     fn element(&mut self) -> Result<Part<'a>> {
         let path = self.cursor.bytes()?;
         if self.path.is_some_and(|before| before >= path) {
-            return Err(self.cursor.corrupt("paths do not ascend").into());
+            return Err(self.cursor.corrupt("cell paths are not in ascending order").into());
         }
         self.path = Some(path);
         let cell = self.cell(ColumnId(self.column.unwrap_or_default()))?;
         if matches!(cell.kind, KindView::Counter(_)) {
-            return Err(self.cursor.corrupt("a counter within a column of many cells").into());
+            return Err(self.cursor.corrupt("a complex column contains a counter").into());
         }
         Ok(Part::Element(path, cell))
     }
@@ -438,14 +441,14 @@ impl<'a> Parts<'a> {
             }
             TOMBSTONE => KindView::Tombstone { ldt_s: read_seconds(cursor)? },
             COUNTER => self.counter()?,
-            kind => return Err(cursor.corrupt(format!("unknown kind {kind:02x} of cell")).into()),
+            kind => return Err(cursor.corrupt(format!("unknown cell kind {kind:02x}")).into()),
         };
         Ok(CellView { column, timestamp, kind })
     }
 
     fn counter(&mut self) -> Result<KindView<'a>> {
         if self.times.floor.is_some() {
-            return Err(self.cursor.corrupt("the row holds what its own deletion covers").into());
+            return Err(self.cursor.corrupt("the row contains data shadowed by its own deletion").into());
         }
         shards::skim(&mut self.cursor).map(KindView::Counter)
     }
@@ -458,20 +461,20 @@ impl<'a> Parts<'a> {
             Some(_) => None,
         };
         self.column = column;
-        column.map(ColumnId).ok_or_else(|| self.cursor.corrupt("column ids do not ascend").into())
+        column.map(ColumnId).ok_or_else(|| self.cursor.corrupt("column IDs are not in ascending order").into())
     }
 
     fn behind_base(&mut self) -> Result<Timestamp> {
         let timestamp = self.times.back(&mut self.cursor)?;
         if timestamp == self.times.base {
-            return Err(self.cursor.corrupt("a cell at the base is not marked so").into());
+            return Err(self.cursor.corrupt("a cell has the row's base timestamp but not the flag for it").into());
         }
         Ok(timestamp)
     }
 
     fn end(&self) -> Result<()> {
         if !self.times.base_borne {
-            return Err(self.cursor.corrupt("nothing in the row bears its largest timestamp").into());
+            return Err(self.cursor.corrupt("nothing in the row has the row's base timestamp").into());
         }
         self.cursor.end()
     }

@@ -28,7 +28,7 @@ proptest! {
         prop_assert_eq!(len, FRAME_HEADER_BYTES + payload.len());
         let bytes = Bytes::from([framed, behind].concat());
         prop_assert_eq!(read_frame(&bytes, salt), Framed::Whole(payload.into(), len));
-        prop_assert_eq!(read_frame(&bytes, !salt), Framed::Broken("the checksum does not fit"));
+        prop_assert_eq!(read_frame(&bytes, !salt), Framed::Broken("checksum mismatch"));
     }
 
     #[test]
@@ -62,7 +62,7 @@ fn a_damaged_frame_is_broken() {
 fn unwritten_bytes_are_empty() {
     assert_eq!(read_frame(&Bytes::from_static(&[0; 64]), 3), Framed::Empty);
     assert_eq!(read_frame(&Bytes::from_static(&[0; 8]), 3), Framed::Empty);
-    assert_eq!(read_frame(&Bytes::from_static(&[0, 0, 0, 0, 1, 0, 0, 0, 0]), 3), Framed::Broken("a frame of no bytes"));
+    assert_eq!(read_frame(&Bytes::from_static(&[0, 0, 0, 0, 1, 0, 0, 0, 0]), 3), Framed::Broken("empty frame"));
 }
 
 #[test]
@@ -85,7 +85,7 @@ fn compressing_what_does_not_shrink_is_refused() {
     let mut block = vec![1, 0x80, 0x02];
     block.extend(lz4_flex::block::compress(&body));
     let refusal = read_block(block.into(), 256).unwrap_err().to_string();
-    assert!(refusal.ends_with("compressed, although that makes it no smaller"), "{refusal}");
+    assert!(refusal.ends_with("the compressed block is not smaller than its content"), "{refusal}");
 }
 
 #[test]
@@ -94,5 +94,8 @@ fn a_length_beyond_the_maximum_is_refused_before_it_is_allocated() {
     crate::codec::varint::put_varint(&mut huge, u64::MAX);
     huge.push(0);
     let refusal = read_block(huge.into(), 1 << 20).unwrap_err().to_string();
-    assert!(refusal.ends_with("18446744073709551615 bytes uncompressed; at most 1048576 were expected"), "{refusal}");
+    assert!(
+        refusal.ends_with("uncompressed length 18446744073709551615 exceeds the limit of 1048576 bytes"),
+        "{refusal}"
+    );
 }

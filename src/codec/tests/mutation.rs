@@ -101,11 +101,17 @@ fn rows_and_ranges_out_of_order_are_refused() {
     let cases = [
         (vec![range(b1.clone(), b1.clone(), 1)], "a range is empty"),
         (vec![range(b2.clone(), b1.clone(), 1)], "a range is empty"),
-        (vec![range(b1.clone(), b3.clone(), 1), range(b2.clone(), b3.clone(), 2)], "ranges overlap or do not ascend"),
-        (vec![range(b2.clone(), b3.clone(), 1), range(b1.clone(), b2.clone(), 2)], "ranges overlap or do not ascend"),
+        (
+            vec![range(b1.clone(), b3.clone(), 1), range(b2.clone(), b3.clone(), 2)],
+            "ranges overlap or are not in ascending order",
+        ),
+        (
+            vec![range(b2.clone(), b3.clone(), 1), range(b1.clone(), b2.clone(), 2)],
+            "ranges overlap or are not in ascending order",
+        ),
         (
             vec![range(b1.clone(), b2.clone(), 1), range(b2.clone(), b3.clone(), 1)],
-            "ranges that touch say the same and are not one",
+            "adjacent ranges with the same deletion are not merged",
         ),
     ];
     for (ranges, reason) in cases {
@@ -130,5 +136,5 @@ fn a_count_beyond_the_bytes_is_refused_before_it_is_allocated() {
     crate::codec::varint::put_varint(&mut bytes, u64::MAX / 2);
     bytes.extend([0; 64]);
     let refusal = decode_mutation(bytes.into()).unwrap_err().to_string();
-    assert!(refusal.ends_with("9223372036854775807 items announced, room for 4"), "{refusal}");
+    assert!(refusal.ends_with("item count is 9223372036854775807, but there is room for at most 4"), "{refusal}");
 }

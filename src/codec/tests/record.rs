@@ -95,13 +95,13 @@ fn unknown_tags_are_kept() {
 #[test]
 fn headers_that_no_encoder_writes_are_refused() {
     let cases = [
-        (with(0, 1, 1, &[]), "record is corrupt at byte 33: kind 00 with sequence 1"),
-        (with(3, 1, 0, &[]), "record is corrupt at byte 33: kind 03 with sequence 0"),
-        (with(1, 1, 0, &[]), "record is corrupt at byte 33: kind 01 with sequence 0"),
-        (with(2, 1, 1, &[]), "record is corrupt at byte 33: kind 02 with sequence 1"),
-        (with(1, 0, 1, &[]), "record is corrupt at byte 33: node 0 is not a node"),
-        (with(1, 1, 1, &[1, 0, 1, 0]), "record tags is corrupt at byte 3: tags do not ascend"),
-        (with(1, 1, 1, &[1, 5, 0]), "record tags is corrupt at byte 2: 5 more bytes expected, 1 left"),
+        (with(0, 1, 1, &[]), "record is corrupt at byte 33: invalid record kind 00 for sequence 1"),
+        (with(3, 1, 0, &[]), "record is corrupt at byte 33: invalid record kind 03 for sequence 0"),
+        (with(1, 1, 0, &[]), "record is corrupt at byte 33: invalid record kind 01 for sequence 0"),
+        (with(2, 1, 1, &[]), "record is corrupt at byte 33: invalid record kind 02 for sequence 1"),
+        (with(1, 0, 1, &[]), "record is corrupt at byte 33: invalid node ID 0"),
+        (with(1, 1, 1, &[1, 0, 1, 0]), "record tag list is corrupt at byte 3: tags are not in ascending order"),
+        (with(1, 1, 1, &[1, 5, 0]), "record tag list is corrupt at byte 2: truncated: needed length 5, remaining 1"),
     ];
     for (bytes, refusal) in cases {
         assert_eq!(Record::decode(bytes).unwrap_err().to_string(), refusal);

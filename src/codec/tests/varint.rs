@@ -32,13 +32,16 @@ proptest! {
 fn integers_that_are_too_long_or_too_large_are_refused() {
     let read =
         |bytes: &'static [u8]| Reader::new("test", Bytes::from_static(bytes)).varint().map_err(|e| e.to_string());
-    assert_eq!(read(&[0x80, 0x00]).unwrap_err(), "test is corrupt at byte 2: an integer is longer than it needs to be");
+    assert_eq!(
+        read(&[0x80, 0x00]).unwrap_err(),
+        "test is corrupt at byte 2: an integer is not in its shortest encoding"
+    );
     assert_eq!(
         read(&[0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x02]).unwrap_err(),
-        "test is corrupt at byte 10: an integer does not fit 64 bits"
+        "test is corrupt at byte 10: an integer does not fit in 64 bits"
     );
     assert_eq!(read(&[0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x01]).unwrap(), u64::MAX);
-    assert_eq!(read(&[0x80]).unwrap_err(), "test is corrupt at byte 1: 1 more bytes expected, 0 left");
+    assert_eq!(read(&[0x80]).unwrap_err(), "test is corrupt at byte 1: truncated: needed length 1, remaining 0");
 }
 
 #[test]

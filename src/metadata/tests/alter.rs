@@ -45,13 +45,9 @@ fn what_cannot_be_altered_is_refused_by_the_name_of_the_culprit() {
         alter.add = (0..1_000).map(|at| column(&format!("c{at}"), Type::Int, ColumnKind::Regular)).collect();
     };
     let cases = [
-        (alter(|alter| alter.name = "u".into()), Reason::UnknownTable, "table ks.u: there is no such table"),
-        (
-            alter(|alter| alter.keyspace = "no".into()),
-            Reason::UnknownKeyspace,
-            "keyspace no: there is no such keyspace",
-        ),
-        (dropped("colour"), Reason::UnknownColumn, "table ks.t: there is no column colour"),
+        (alter(|alter| alter.name = "u".into()), Reason::UnknownTable, "table ks.u: no such table"),
+        (alter(|alter| alter.keyspace = "no".into()), Reason::UnknownKeyspace, "keyspace no: no such keyspace"),
+        (dropped("colour"), Reason::UnknownColumn, "table ks.t: column colour does not exist"),
         (dropped("id"), Reason::BadKey, "column id is part of the primary key and cannot be dropped"),
         (dropped("at"), Reason::BadKey, "column at is part of the primary key and cannot be dropped"),
         (added("value", Type::Int, ColumnKind::Regular), Reason::DuplicateColumn, "column value is defined twice"),
@@ -61,9 +57,9 @@ fn what_cannot_be_altered_is_refused_by_the_name_of_the_culprit() {
             "column x cannot be added to the primary key",
         ),
         (added("x", Type::Int, clustering), Reason::BadKey, "column x cannot be added to the primary key"),
-        (added("", Type::Int, ColumnKind::Regular), Reason::BadName, "the name of a column is 1 to 192"),
-        (alter(many), Reason::TooMany, "it has 1004 columns, at most 1000 are possible"),
-        (renamed(&[("colour", "x")]), Reason::UnknownColumn, "there is no column colour"),
+        (added("", Type::Int, ColumnKind::Regular), Reason::BadName, "a column name must consist of 1 to 192"),
+        (alter(many), Reason::TooMany, "has 1004 columns; the limit is 1000"),
+        (renamed(&[("colour", "x")]), Reason::UnknownColumn, "column colour does not exist"),
         (renamed(&[("value", "x")]), Reason::BadKey, "column value is not part of the primary key"),
         (renamed(&[("id", "value")]), Reason::DuplicateColumn, "column value is defined twice"),
         (renamed(&[("id", "x"), ("id", "y")]), Reason::DuplicateColumn, "column id is renamed twice"),
@@ -75,9 +71,9 @@ fn what_cannot_be_altered_is_refused_by_the_name_of_the_culprit() {
         (
             alter(|alter| alter.expected_version = NonZeroU64::new(2)),
             Reason::OtherVersion,
-            "it has version 1, the change is meant for version 2",
+            "the table is at version 1, but the change expects version 2",
         ),
-        (truncate(1), Reason::Exists, "was given to another table before"),
+        (truncate(1), Reason::Exists, "has already been used"),
     ];
     for (entry, reason, words) in cases {
         let refusal = refused(&entry);
@@ -89,7 +85,7 @@ fn what_cannot_be_altered_is_refused_by_the_name_of_the_culprit() {
     let state = after(&birth(&seed()).unwrap(), 2, &create_keyspace("ks", &[]));
     let state = after(&state, 3, &create_table(1, flat));
     let (_, verdict) = apply(&state, at(4), &added("s", Type::Int, ColumnKind::Static));
-    assert!(verdict.unwrap_err().to_string().contains("column s is static, which means nothing without clustering"));
+    assert!(verdict.unwrap_err().to_string().contains("column s is static, but static columns require clustering"));
 }
 
 #[test]
@@ -133,7 +129,7 @@ fn a_table_without_a_counter_gets_none() {
     let is_refused = |state: &ClusterState| {
         let refusal = apply(state, at(9), &add("late")).1.unwrap_err();
         assert_eq!(refusal.reason, Reason::BadType);
-        assert!(refusal.to_string().contains("create another table for counters"), "{refusal}");
+        assert!(refusal.to_string().contains("create a separate table for counters"), "{refusal}");
     };
     // Nothing is left beside its key.
     is_refused(&after(&with_table(), 4, &alter(|alter| alter.drop = vec!["owner".into(), "value".into()])));

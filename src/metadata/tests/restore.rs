@@ -164,5 +164,5 @@ fn a_table_comes_back_though_a_type_of_its_has_grown() {
     let place = by_place.tables[0].table.columns.last_mut().unwrap();
     place.kind = ColumnKind::Clustering(Order::Ascending);
     let refusal = refused(&grown, &Entry::RestoreBegun(by_place));
-    assert!(refusal.to_string().contains("part of its primary key"), "{refusal}");
+    assert!(refusal.to_string().contains("primary key column"), "{refusal}");
 }

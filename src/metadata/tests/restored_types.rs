@@ -49,6 +49,6 @@ fn added_fields_pass_and_renamed_ones_are_reported() {
     assert_eq!(check("ks", &ints(&["a", "b"])), Ok(Vec::new()));
     assert_eq!(check("ks", &ints(&["a", "b", "c"])), Ok(Vec::new()));
     assert_eq!(check("other", &ints(&["b", "a"])), Ok(Vec::new()), "a type of another keyspace");
-    let warning = "type ks.pair: field a of the backup is restored as x, which is at its position";
+    let warning = "type ks.pair: field a of the backup is restored as x, the field at the same position";
     assert_eq!(check("ks", &ints(&["x", "b"])), Ok(vec![warning.to_owned()]));
 }

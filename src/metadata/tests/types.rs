@@ -70,36 +70,36 @@ fn what_cannot_be_a_type_is_refused_by_the_name_of_the_culprit() {
     let many = (0..1_001).map(|at| field(&format!("f{at}"), Type::Int)).collect();
     let elsewhere = UserType { fields: vec![field("f", Type::Int)], ..UserType::named("no", "t") };
     let cases = [
-        (made("address", vec![field("f", Type::Int)]), Reason::Exists, "type ks.address: it exists already"),
+        (made("address", vec![field("f", Type::Int)]), Reason::Exists, "type ks.address: already exists"),
         (
             Entry::CreateType(CreateType { definition: elsewhere, if_not_exists: true }),
             Reason::UnknownKeyspace,
-            "keyspace no: there is no such keyspace",
+            "keyspace no: no such keyspace",
         ),
         (made("a;b", vec![field("f", Type::Int)]), Reason::BadName, "type \"a;b\""),
-        (made("t", Vec::new()), Reason::TooMany, "it has 0 fields, 1 to 1000 are possible"),
-        (made("t", many), Reason::TooMany, "it has 1001 fields"),
+        (made("t", Vec::new()), Reason::TooMany, "has 0 fields; a type must have 1 to 1000"),
+        (made("t", many), Reason::TooMany, "has 1001 fields"),
         (
             made("t", vec![field("f", Type::Int), field("f", Type::Int)]),
             Reason::DuplicateColumn,
             "field f is defined twice",
         ),
-        (made("t", vec![field("", Type::Int)]), Reason::BadName, "the name of a field"),
+        (made("t", vec![field("", Type::Int)]), Reason::BadName, "a field name"),
         (made("t", vec![field("f", list.clone())]), Reason::BadType, "must be frozen"),
-        (made("t", vec![field("f", Type::Counter)]), Reason::BadType, "counters cannot lie inside"),
+        (made("t", vec![field("f", Type::Counter)]), Reason::BadType, "counters cannot be nested"),
         (made("t", vec![field("f", named("nobody"))]), Reason::UnknownType, "nobody"),
         (made("t", vec![field("f", named("t"))]), Reason::UnknownType, "ks.t"),
-        (made("t", vec![field("f", foreign)]), Reason::UnknownType, "type far lies in another keyspace"),
-        (added("nobody", vec![field("f", Type::Int)]), Reason::UnknownType, "type ks.nobody: there is no such"),
+        (made("t", vec![field("f", foreign)]), Reason::UnknownType, "type far belongs to another keyspace"),
+        (added("nobody", vec![field("f", Type::Int)]), Reason::UnknownType, "type ks.nobody: no such"),
         (added("address", vec![field("street", Type::Int)]), Reason::DuplicateColumn, "field street is defined twice"),
-        (added("address", vec![field("of", named("person"))]), Reason::UnknownType, "made of the type itself"),
+        (added("address", vec![field("of", named("person"))]), Reason::UnknownType, "would contain itself"),
         (added("address", vec![field("f", list)]), Reason::BadType, "must be frozen"),
-        (renamed("address", &[("road", "x")]), Reason::UnknownColumn, "there is no field road"),
+        (renamed("address", &[("road", "x")]), Reason::UnknownColumn, "field road does not exist"),
         (renamed("person", &[("name", "homes")]), Reason::DuplicateColumn, "field homes is defined twice"),
         (renamed("person", &[("name", "a"), ("name", "b")]), Reason::DuplicateColumn, "field name is renamed twice"),
-        (dropped("nobody"), Reason::UnknownType, "there is no such user-defined type"),
-        (dropped("address"), Reason::InUse, "type ks.address: field homes of type ks.person is made of it"),
-        (dropped("person"), Reason::InUse, "type ks.person: column who of table ks.t is made of it"),
+        (dropped("nobody"), Reason::UnknownType, "no such user-defined type"),
+        (dropped("address"), Reason::InUse, "type ks.address: still used by field homes of type ks.person"),
+        (dropped("person"), Reason::InUse, "type ks.person: still used by column who of table ks.t"),
     ];
     for (entry, reason, words) in cases {
         let (next, verdict) = apply(&state, at(9), &entry);
@@ -177,7 +177,7 @@ fn a_state_whose_types_do_not_fit_is_corrupt() {
     let mut nowhere = state;
     nowhere.keyspaces.clear();
     nowhere.tables.clear();
-    assert!(ClusterState::decode(bytes(&nowhere)).unwrap_err().to_string().contains("lies in no keyspace"));
+    assert!(ClusterState::decode(bytes(&nowhere)).unwrap_err().to_string().contains("the keyspace of type"));
 }
 
 fn any_field() -> impl Strategy<Value = Field> {

@@ -98,7 +98,10 @@ fn components_that_are_no_keys_are_refused_and_say_why() {
     let cases = [
         (reason(PartitionKey::encode(&[raw(b"")], &[Type::Text])), "partition key: Key may not be empty"),
         (reason(PartitionKey::encode(&[raw(b"")], &[Type::Int])), "partition key: Key may not be empty"),
-        (reason(PartitionKey::encode(&[], &[Type::Int])), "partition key: 0 components given; the table has 1"),
+        (
+            reason(PartitionKey::encode(&[], &[Type::Int])),
+            "partition key: wrong number of components: 0 given, the table has 1",
+        ),
         (
             reason(PartitionKey::encode(&[int(1), raw(b"abc")], &[Type::Int, Type::Int])),
             "partition key component 2: int:",
@@ -107,13 +110,19 @@ fn components_that_are_no_keys_are_refused_and_say_why() {
             reason(PartitionKey::encode(&[raw(b"\0\0\0\0\x01")], &[Type::Decimal])),
             "partition key component 1: decimals",
         ),
-        (reason(ClusteringKey::encode(&[], &[(Type::Int, ASC)])), "clustering key: 0 components given"),
+        (
+            reason(ClusteringKey::encode(&[], &[(Type::Int, ASC)])),
+            "clustering key: wrong number of components: 0 given",
+        ),
         (
             reason(ClusteringKey::encode(&[raw(&[1, 2, 3])], &[(Type::Duration, ASC)])),
             "clustering key component 1: dur",
         ),
         (reason(ClusteringKey::encode(&[raw(b"\xff")], &[(Type::Text, ASC)])), "clustering key component 1: text:"),
-        (reason(Bound::after(&[int(1)], &[])), "clustering prefix: 1 components given; the table has 0"),
+        (
+            reason(Bound::after(&[int(1)], &[])),
+            "clustering prefix: wrong number of components: 1 given, the table has 0",
+        ),
     ];
     for (text, beginning) in cases {
         assert!(text.starts_with(beginning), "{text:?} should begin with {beginning:?}");

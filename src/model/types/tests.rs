@@ -46,10 +46,10 @@ fn what_cannot_be_a_type_is_refused_with_the_reason() {
     for (ty, reason) in [
         (list(list(Type::Int, false), false), "must be frozen: frozen<list<int>>"),
         (map(Type::Int, user("address", false)), "must be frozen: frozen<address>"),
-        (list(Type::Counter, false), "counters cannot lie inside"),
-        (set(Type::Duration), "durations have no order"),
-        (set(Type::Tuple([Type::Int, Type::Duration].into())), "durations have no order"),
-        (map(Type::Duration, Type::Int), "durations have no order"),
+        (list(Type::Counter, false), "counters cannot be nested"),
+        (set(Type::Duration), "durations cannot be ordered"),
+        (set(Type::Tuple([Type::Int, Type::Duration].into())), "durations cannot be ordered"),
+        (map(Type::Duration, Type::Int), "durations cannot be ordered"),
         (Type::Vector { element: Arc::new(Type::Float), dimension: 0 }, "1 to 8192 dimensions"),
         (Type::Vector { element: Arc::new(Type::Float), dimension: 8_193 }, "1 to 8192 dimensions"),
         (Type::Tuple([].into()), "1 to 1000 elements"),
@@ -101,7 +101,7 @@ fn names_get_their_fields_in_whatever_order_they_were_given() {
     }));
     assert_eq!(texts, 1);
     let missing = resolved(named[..2].to_vec()).unwrap_err();
-    assert_eq!(missing.to_string(), "there is no type ks.inner");
+    assert_eq!(missing.to_string(), "type ks.inner does not exist");
     let circle = vec![definition("a", &[user("b", true)]), definition("b", &[user("a", true)])];
     assert!(resolved(circle).is_err());
 }

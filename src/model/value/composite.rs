@@ -37,11 +37,12 @@ pub(super) fn validate_composite(ty: &Type, bytes: &[u8]) -> Result<()> {
     match ty {
         Type::Set { element, .. } => ascending(ty, element, parts.iter()),
         Type::Map { key, .. } => ascending(ty, key, parts.iter().step_by(2)),
-        Type::Tuple(elements) if parts.len() < elements.len() => {
-            Err(refused(ty, format!("{} elements given; it has {}", parts.len(), elements.len())))
-        }
+        Type::Tuple(elements) if parts.len() < elements.len() => Err(refused(
+            ty,
+            format!("wrong number of elements: {} given, the type has {}", parts.len(), elements.len()),
+        )),
         Type::User { .. } if matches!(parts.last(), Some(None)) => {
-            Err(refused(ty, "its last field is null; such fields are left out"))
+            Err(refused(ty, "the last field is null; omit trailing null fields"))
         }
         _ => Ok(()),
     }
@@ -70,7 +71,10 @@ pub fn assembled(ty: &Type, mut parts: Vec<Option<Bytes>>) -> Result<Bytes> {
         }
         Type::Map { key, .. } => parts = sorted_pairs(ty, key, &parts)?,
         Type::Vector { dimension, .. } if parts.len() != usize::from(*dimension) => {
-            return Err(refused(ty, format!("{} elements given; it has {dimension}", parts.len())));
+            return Err(refused(
+                ty,
+                format!("wrong number of elements: {} given, the type has {dimension}", parts.len()),
+            ));
         }
         Type::Tuple(elements) => parts.resize(elements.len().max(parts.len()), None),
         Type::User { .. } => {
@@ -110,12 +114,12 @@ pub(in crate::model) fn rejoined(ty: &Type, parts: &[Option<Bytes>]) -> Result<B
 
 fn sorted_pairs(ty: &Type, key: &Type, parts: &[Option<Bytes>]) -> Result<Vec<Option<Bytes>>> {
     if !parts.len().is_multiple_of(2) {
-        return Err(refused(ty, "a key without a value"));
+        return Err(refused(ty, "a key has no value"));
     }
     let mut pairs: Vec<&[Option<Bytes>]> = parts.chunks(2).collect();
     pairs.sort_by(|left, right| compare_parts(key, &left[0], &right[0]));
     if pairs.windows(2).any(|pair| pair[0][0] == pair[1][0]) {
-        return Err(refused(ty, "the same key twice"));
+        return Err(refused(ty, "duplicate key"));
     }
     Ok(pairs.concat())
 }
@@ -130,8 +134,8 @@ fn ascending<'a>(ty: &Type, ordered: &Type, parts: impl Iterator<Item = &'a Opti
         let part = part.unwrap_or_default();
         match last.map_or(Ordering::Less, |last| compare(ordered, last, part)) {
             Ordering::Less => last = Some(part),
-            Ordering::Equal => return Err(refused(ty, "the same twice")),
-            Ordering::Greater => return Err(refused(ty, "it is not in ascending order")),
+            Ordering::Equal => return Err(refused(ty, "duplicate element or key")),
+            Ordering::Greater => return Err(refused(ty, "elements are not in ascending order")),
         }
     }
     Ok(())
@@ -140,20 +144,20 @@ fn ascending<'a>(ty: &Type, ordered: &Type, parts: impl Iterator<Item = &'a Opti
 /// Whether a part may stand at this place.
 fn validate_part(ty: &Type, at: usize, part: Option<&[u8]>) -> Result<()> {
     let place = |reason: String| refused(ty, format!("{} {}: {reason}", part_name(ty), at + 1));
-    let Some(inner) = ty.part(at) else { return Err(refused(ty, format!("more than {at} elements"))) };
+    let Some(inner) = ty.part(at) else { return Err(refused(ty, format!("too many elements; the type has {at}"))) };
     let nullable = matches!(ty, Type::Tuple(_) | Type::User { .. });
     let Some(bytes) = part else {
-        return if nullable { Ok(()) } else { Err(place("null cannot lie in collections".to_owned())) };
+        return if nullable { Ok(()) } else { Err(place("collections cannot contain null".to_owned())) };
     };
     if bytes.is_empty() && !inner.has_empty_value() {
-        return Err(place(format!("empty; the type {inner} has no empty value inside of others")));
+        return Err(place(format!("a nested value of type {inner} cannot be empty")));
     }
     let is_path = matches!((ty, at % 2), (Type::Set { .. }, _) | (Type::Map { .. }, 0));
     if is_path && bytes.len() > KEY_MAX_BYTES {
-        return Err(place(format!("{} bytes, at most {KEY_MAX_BYTES} are possible", bytes.len())));
+        return Err(place(format!("{} bytes exceeds the limit of {KEY_MAX_BYTES}", bytes.len())));
     }
     if is_other_nan(inner, bytes) {
-        return Err(place("a NaN inside of another type has only one form".to_owned()));
+        return Err(place("a nested NaN must be in canonical form".to_owned()));
     }
     validate(inner, bytes).map_err(|error| place(error.to_string()))
 }
@@ -207,7 +211,7 @@ pub(in crate::model) fn split<'a>(ty: &Type, bytes: &'a [u8]) -> Result<Vec<Opti
         }
     };
     if !rest.bytes.is_empty() {
-        return Err(refused(ty, format!("{} bytes follow its last element", rest.bytes.len())));
+        return Err(refused(ty, format!("trailing bytes after the last element: {}", rest.bytes.len())));
     }
     Ok(parts)
 }
@@ -221,7 +225,7 @@ struct Rest<'a, 'b> {
 impl<'a> Rest<'a, '_> {
     fn take(&mut self, len: usize) -> Result<&'a [u8]> {
         let Some((taken, rest)) = self.bytes.split_at_checked(len) else {
-            return Err(refused(self.ty, format!("{len} bytes expected, {} are there", self.bytes.len())));
+            return Err(refused(self.ty, format!("truncated: needed length {len}, remaining {}", self.bytes.len())));
         };
         self.bytes = rest;
         Ok(taken)
@@ -236,7 +240,7 @@ impl<'a> Rest<'a, '_> {
             NULL_LENGTH => Ok(None),
             len => match usize::try_from(len) {
                 Ok(len) => self.take(len).map(Some),
-                Err(_) => Err(refused(self.ty, format!("an element of {len} bytes"))),
+                Err(_) => Err(refused(self.ty, format!("invalid element length {len}"))),
             },
         }
     }
@@ -248,7 +252,9 @@ impl<'a> Rest<'a, '_> {
         let count = usize::try_from(count).ok().and_then(|count| count.checked_mul(parts_each));
         match count.filter(|count| *count <= most) {
             Some(count) => (0..count).map(|_| self.part()).collect(),
-            None => Err(refused(self.ty, format!("its count does not fit its {} bytes", self.bytes.len()))),
+            None => {
+                Err(refused(self.ty, format!("the element count does not fit the value's {} bytes", self.bytes.len())))
+            }
         }
     }
 

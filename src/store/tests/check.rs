@@ -73,8 +73,8 @@ fn a_clean_store_has_no_findings_and_is_left_as_it_was() {
     assert_eq!((report.sstables, report.identity.map(|identity| identity.node)), (2, Some(NodeId(5))));
     assert!(report.log_records >= 2 && report.log_segments > 0 && report.sstable_bytes > 0, "{report:?}");
     let expected = [
-        format!("/node/MANIFEST: its last edit is torn and will be cut off at byte {torn_at}"),
-        format!("{}: the manifest does not list it; it will be removed", unlisted.display()),
+        format!("/node/MANIFEST: the last edit is torn and will be truncated at byte {torn_at}"),
+        format!("{}: not listed in the manifest; it will be removed", unlisted.display()),
     ];
     assert_eq!(report.notes, expected);
     assert_eq!(everything(&vfs), before);
@@ -136,8 +136,8 @@ fn records_that_replay_would_not_reach_are_found() {
     edit_manifest(&vfs, vec![Change::ReplayFrom(examined.end.unwrap())]);
     let findings = findings(&vfs);
     assert_eq!(findings.len(), 3, "{findings:?}");
-    assert!(findings[0].contains(&format!("1 records of table {TABLE}")), "{findings:?}");
-    assert!(findings[1..].iter().all(|finding| finding.contains("the names of 1 records")), "{findings:?}");
+    assert!(findings[0].contains(&format!("records of table {TABLE} (1 in all)")), "{findings:?}");
+    assert!(findings[1..].iter().all(|finding| finding.contains("are not saved (1 in all)")), "{findings:?}");
 }
 
 #[test]
@@ -158,7 +158,10 @@ fn a_file_that_is_not_what_it_is_listed_as_is_found() {
         vfs.rename(from, to).unwrap();
     }
     let findings = findings(&vfs);
-    assert!(findings.len() == 2 && findings.iter().all(|finding| finding.contains("it is file ")), "{findings:?}");
+    assert!(
+        findings.len() == 2 && findings.iter().all(|finding| finding.contains("identifies it as file ")),
+        "{findings:?}"
+    );
 }
 
 #[test]

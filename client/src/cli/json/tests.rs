@@ -265,7 +265,10 @@ fn bad_rows_are_refused_by_column() {
         (r#"{"p":"x","q":1,"b":"true"}"#, "column b: \"true\" is not a valid boolean; expected true or false"),
         (r#"{"p":"x","q":1,"s":"1.5"}"#, "column s: \"1.5\" is not a valid double; expected a number, or one of"),
         (r#"{"p":"x","q":1,"a":"é"}"#, "column a: ascii: byte 0 is 0xc3"),
-        (r#"{"p":"x","q":1,"t":"123e4567-e89b-42d3-a456-426614174000"}"#, "column t: timeuuid: a UUID of version 4"),
+        (
+            r#"{"p":"x","q":1,"t":"123e4567-e89b-42d3-a456-426614174000"}"#,
+            "column t: timeuuid: expected a version 1 UUID, found version 4",
+        ),
         (r#"{"p":"x","q":1,"a":{}}"#, "column a: {} is not a valid ascii"),
         (r#"{"p":"x","q":1"#, "invalid JSON object: EOF while parsing an object at column 14"),
         (r#"[1]"#, "invalid JSON object: invalid type: sequence, expected an object with one member per column"),

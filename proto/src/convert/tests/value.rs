@@ -186,7 +186,7 @@ fn parts_that_do_not_fit_are_named() {
     let given = items(vec![value::from_model(Value::Integer(1)), value::from_model(Value::Integer(128))]);
     assert!(value::to_bytes(given, &list).unwrap_err().reason.starts_with("value 2 in it: tinyint: 128"));
     let error = value::to_bytes(items(vec![value::null()]), &list).unwrap_err();
-    assert!(error.reason.contains("null cannot lie in collections"), "{error}");
+    assert!(error.reason.contains("collections cannot contain null"), "{error}");
     let map = Type::Map { key: Arc::new(Type::Int), value: Arc::new(Type::Int), frozen: true };
     let uneven = v1::value::Entries { keys: vec![value::from_model(Value::Integer(1))], values: Vec::new() };
     assert!(value::to_bytes(v1::Value { kind: Some(Kind::Map(uneven)) }, &map).is_err());

@@ -63,7 +63,7 @@ impl Behind {
     }
 
     /// Whether later pieces may close the time.
-    fn is_open(&self) -> bool {
+    pub(super) fn is_open(&self) -> bool {
         matches!(self.chain, Err(Incomplete::NotClosed { .. }))
     }
 

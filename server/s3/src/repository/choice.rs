@@ -76,9 +76,10 @@ impl Repository {
         if let Some(backup) = backup {
             let reached = self.reach(backup, at).await?;
             return match wanted.scope(&reached.state) {
-                Some(scope) if !reached.manifest.scope.covers(scope, &reached.state) => {
-                    Err(refused(backup, "it does not hold what is asked for".to_owned()))
-                }
+                Some(scope) if !reached.manifest.scope.covers(scope, &reached.state) => Err(refused(
+                    backup,
+                    "this backup does not contain the requested data; see `trefoil backup list`".to_owned(),
+                )),
                 _ => Ok(reached),
             };
         }
@@ -102,9 +103,9 @@ fn none_holds(wanted: &Wanted, at: Option<Stamp>, entries: &[IndexEntry]) -> Err
     let oldest = entries.iter().find(|entry| wanted.may_be_in(entry.scope)).map(|entry| entry.cut);
     let reason = match (oldest, at) {
         (Some(cut), Some(at)) if cut > at => {
-            format!("no backup has a cut at {at} or before; the oldest cut is at {cut}")
+            format!("no backup was taken at or before {at}; the oldest is from {cut}")
         }
-        _ => "no complete backup holds what is asked for".to_owned(),
+        _ => "no complete backup contains the requested data; see `trefoil backup list`".to_owned(),
     };
     Error::new(Class::Invalid, "read", layout::INDEX, reason)
 }

@@ -61,7 +61,8 @@ impl Repository {
         let touched = Lease { until: Stamp(lease.until.0 ^ 1), ..lease };
         self.store.replace(layout::LEASE, touched.encode(), tag.as_ref()).await?;
         let written = self.store.head(layout::LEASE).await?;
-        let missing = || Error::new(Class::Retry, "HEAD", layout::LEASE, "it was just written and is not there");
+        let missing =
+            || Error::new(Class::Retry, "HEAD", layout::LEASE, "the lease was not found right after it was written");
         let bucket_now = Stamp(written.ok_or_else(missing)?.modified_at_s.saturating_mul(1_000_000));
         let skew_us = now.0.saturating_sub(bucket_now.0);
         if skew_us.saturating_abs() <= CLOCK_SKEW_MAX_US {

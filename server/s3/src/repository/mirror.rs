@@ -186,7 +186,7 @@ impl Repository {
         }));
         let with_length = keys.into_iter().map(|key| match listed.get(&key) {
             Some(bytes) => Ok((key, *bytes)),
-            None => Err(Error::new(Class::NotFound, "read", key, "a backup lists it, and it is not there")),
+            None => Err(Error::new(Class::NotFound, "read", key, "the object is missing, although a backup lists it")),
         });
         with_length.collect()
     }
@@ -204,7 +204,7 @@ impl Repository {
         }
         let object = self.get(key).await?;
         if object.len() as u64 != bytes || hash.is_some_and(|hash| Sha256::of(&object)[..] != hash[..]) {
-            return Err(damaged(key, "it is not what its key says; it was not copied"));
+            return Err(damaged(key, "the content does not match the key; the object was not copied"));
         }
         match to.store.create(key, object).await? {
             Creation::New => Ok(()),

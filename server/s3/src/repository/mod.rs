@@ -109,7 +109,7 @@ impl Repository {
             let key = layout::part(manifest.backup, listed.node);
             let bytes = self.get(&key).await?;
             if trefoil::backup::Listed::of(&bytes) != listed.object {
-                return Err(damaged(&key, "it is not the part that the manifest lists"));
+                return Err(damaged(&key, "the part does not match the manifest"));
             }
             let part = decoded(&key, Part::decode(&key, &bytes))?;
             self.own(&key, part.cluster)?;
@@ -146,7 +146,7 @@ impl Repository {
                     return Ok(head);
                 }
                 Err(needed) if needed > wanted && needed <= object.whole_bytes => wanted = needed,
-                Err(_) => return Err(damaged(&key, "it is shorter than its head")),
+                Err(_) => return Err(damaged(&key, "the object is shorter than its header")),
             }
         }
     }
@@ -190,7 +190,7 @@ impl Repository {
         if cluster == self.cluster {
             return Ok(());
         }
-        Err(damaged(key, format!("it is an object of cluster {cluster}, not of {}", self.cluster)))
+        Err(damaged(key, format!("the object belongs to cluster {cluster}, not to {}", self.cluster)))
     }
 }
 

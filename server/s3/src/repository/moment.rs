@@ -86,10 +86,35 @@ impl Reached {
         let reach = |at: &Stamp| {
             let chains = self.logs.iter().map(|log| (log.part.node, Chain::of(&log.part, &log.pieces, *at)));
             let present = chains.filter_map(|(node, chain)| Some((node, chain.ok()?))).collect();
-            check(&self.state, self.manifest.scope.keyspaces(&self.state), &present).is_ok()
+            self.check_quorum(&present).is_ok()
         };
         let cut = self.manifest.cut;
         told.into_iter().rev().filter(|told| *told > cut).find(reach).unwrap_or(cut)
+    }
+
+    /// Fails unless the logs of a quorum of every vnode reach the point in time. The error says how far they do reach.
+    fn check_complete(&self) -> Result<()> {
+        let complete = self.logs.iter().filter_map(|log| Some((log.part.node, *log.chain.as_ref().ok()?)));
+        let mut present: BTreeMap<NodeId, Chain> = complete.collect();
+        let Err(no_quorum) = self.check_quorum(&present) else { return Ok(()) };
+        // Would waiting help? Count the logs that only lag as if they had arrived.
+        let lagging = self.logs.iter().filter(|log| log.is_open());
+        present.extend(lagging.map(|log| (log.part.node, Chain { pieces: log.pieces.len() })));
+        let advice = if self.check_quorum(&present).is_ok() {
+            "choose an earlier time or, if the cluster is running, try again in a minute".to_owned()
+        } else {
+            let broken = self.logs.iter().filter(|log| !log.is_open()).filter_map(|log| log.chain.as_ref().err());
+            let causes: Vec<String> = [&no_quorum].into_iter().chain(broken).map(Incomplete::to_string).collect();
+            format!("{}; choose an earlier time or another backup", causes.join("; "))
+        };
+        let (at, latest) = (self.at, self.latest());
+        // A backup that has lost log chunks does not even reach its own cut.
+        let reach = if latest < at { format!("reaches {latest}, not") } else { "does not reach".to_owned() };
+        Err(refused(self.manifest.backup, format!("the archive {reach} {at}; {advice}")))
+    }
+
+    fn check_quorum(&self, present: &BTreeMap<NodeId, Chain>) -> Result<(), Incomplete> {
+        check(&self.state, self.manifest.scope.keyspaces(&self.state), present)
     }
 }
 
@@ -115,7 +140,13 @@ impl Repository {
         let manifest = self.manifest(backup).await?;
         let at = at.unwrap_or(manifest.cut);
         if manifest.cut > at {
-            return Err(refused(backup, format!("its cut is at {}, which is later than {at}", manifest.cut)));
+            return Err(refused(
+                backup,
+                format!(
+                    "this backup is from {}, which is after {at}; choose an older backup or a later time",
+                    manifest.cut
+                ),
+            ));
         }
         let (parts, span) = (self.parts(&manifest).await?, Span::new(&manifest, at));
         let logs = parts.into_iter().map(|part| async move {
@@ -138,24 +169,8 @@ impl Repository {
 
     /// The moment that was reached, if there is enough of it.
     pub(super) async fn whole(&self, reached: Reached) -> Result<Moment> {
+        reached.check_complete()?;
         let Reached { at, manifest, state, loading, mut logs } = reached;
-        let (mut present, mut faults, mut hint) = (BTreeMap::new(), Vec::new(), "");
-        for Behind { part, chain, .. } in &logs {
-            match chain {
-                Ok(chain) => drop(present.insert(part.node, *chain)),
-                Err(incomplete) => {
-                    if matches!(incomplete, Incomplete::NotClosed { .. }) {
-                        hint =
-                            "; logs are archived up to a time some minutes after it, so that this may be asked again";
-                    }
-                    faults.push(incomplete.to_string());
-                }
-            }
-        }
-        check(&state, manifest.scope.keyspaces(&state), &present).map_err(|incomplete| {
-            faults.insert(0, incomplete.to_string());
-            refused(manifest.backup, format!("it does not reach {at}: {}{hint}", faults.join("; ")))
-        })?;
         try_join_all(logs.iter_mut().map(|log| self.all_names(log, at))).await?;
         let source = |Behind { part, pieces, names, .. }| (part.node, Source { part, pieces, names });
         Ok(Moment { at, manifest, state, sources: logs.into_iter().map(source).collect(), loading })
@@ -170,7 +185,8 @@ impl Moment {
             return Ok(());
         }
         let name = self.state.table(table).map_or_else(|| table.to_string(), |table| table.name.clone());
-        let text = "was loaded by a restore after this backup, which does not hold what was loaded: begin with a backup that was made later";
+        let text =
+            "was restored after this backup was taken, so the backup lacks the restored data; use a later backup";
         Err(refused(self.manifest.backup, format!("table {name} {text}")))
     }
 

@@ -102,7 +102,7 @@ impl Repository {
             pruned.waiting = (pruned.waiting.0 + keys.len() as u64, pruned.waiting.1 + bytes);
             let list = Condemned { cluster: self.cluster, prune: prune.id, published_at: now, keys };
             if self.store.create(&list.key(), list.encode()).await? == Creation::AlreadyThere {
-                return Err(Error::new(Class::Conflict, "PUT", list.key(), "another run has this id"));
+                return Err(Error::new(Class::Conflict, "PUT", list.key(), "another prune run has the same ID"));
             }
         }
         for seen in &pruned.due {

@@ -104,8 +104,9 @@ impl Run {
             self.next = Some(last);
         }
         if self.bytes > self.bytes_max.max(PARTITION_BYTES_MAX) {
-            let reason =
-                format!("the logs behind the backup hold more than {PARTITION_BYTES_MAX} bytes of one partition");
+            let reason = format!(
+                "the archived commit logs hold more than {PARTITION_BYTES_MAX} bytes for one partition; use a later backup or an earlier time"
+            );
             return Err(Error::invalid("table", reason));
         }
         Ok(())

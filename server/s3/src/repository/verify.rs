@@ -108,7 +108,7 @@ impl Repository {
         found.count(listed.object.bytes);
         let Some(bytes) = self.told(found, key.clone(), self.get(&key).await)? else { return Ok(()) };
         if Listed::of(&bytes) != listed.object {
-            found.fault(key, "it is not the piece that the manifest lists");
+            found.fault(key, "the log chunk does not match the manifest");
             return Ok(());
         }
         let piece = decoded(&key, trefoil::backup::Piece::decode(&key, &bytes));
@@ -124,9 +124,9 @@ impl Repository {
             Err(error) if error.is_archived() => return Ok(Some(error.reason)),
             meta => meta?,
         };
-        let Some(meta) = meta else { return Ok(Some("it is not there".to_owned())) };
+        let Some(meta) = meta else { return Ok(Some("the object is missing".to_owned())) };
         if meta.bytes != bytes {
-            return Ok(Some(format!("it has {} bytes, and should have {bytes}", meta.bytes)));
+            return Ok(Some(format!("size is {} bytes, expected {bytes}", meta.bytes)));
         }
         if how == Thoroughness::Lengths {
             return Ok(None);
@@ -139,7 +139,7 @@ impl Repository {
             hasher.update(&self.store.get(key, Some(window)).await?.bytes);
         }
         let fits = hasher.finish()[..] == hash[..];
-        Ok((!fits).then(|| "its SHA-256 is another one: it is damaged".to_owned()))
+        Ok((!fits).then(|| "SHA-256 mismatch: the object is damaged".to_owned()))
     }
 
     /// The value, or a fault; an error stays one where it says nothing of the object.
@@ -147,7 +147,7 @@ impl Repository {
         match outcome {
             Ok(value) => Ok(Some(value)),
             Err(error) if error.class == Class::NotFound => {
-                found.fault(key, "it is not there");
+                found.fault(key, "the object is missing");
                 Ok(None)
             }
             Err(error) if error.class == Class::Damaged => {

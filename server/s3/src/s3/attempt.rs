@@ -61,10 +61,10 @@ impl S3 {
             }
             if !self.budget.spend() {
                 let error = with_first(error, first);
-                let reason = format!("{}; it was not tried again, since so many requests fail", error.reason);
+                let reason = format!("{}; not retried, because too many requests are failing", error.reason);
                 return Err(Error { reason, ..error });
             }
-            tracing::debug!(%error, attempt, "a request to the object store is tried again");
+            tracing::debug!(%error, attempt, "retrying a request to the object store");
             first.get_or_insert_with(|| error.reason.clone());
             let pause = self.limits.pause_before(attempt, rand::random::<f64>());
             sleep(error.retry_after.map_or(pause, |asked| pause.max(asked.min(RETRY_AFTER_MAX)))).await;
@@ -79,7 +79,7 @@ impl S3 {
     ) -> Result<T> {
         let _permit = self.gate.enter(ask.bytes).await;
         timeout(deadline, once).await.unwrap_or_else(|_| {
-            let reason = format!("no answer within {} s", deadline.as_secs_f64());
+            let reason = format!("no response within {} s", deadline.as_secs_f64());
             Err(Error::new(Class::Retry, ask.call, self.place(ask.key), reason))
         })
     }

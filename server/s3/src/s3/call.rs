@@ -32,9 +32,9 @@ impl S3 {
         let mut body = BytesMut::with_capacity(expected.unwrap_or(0).min(ROOM_BYTES_MAX) as usize);
         let mut stream = answer.body;
         // The time that an attempt may take grows with its bytes; a transfer that has stopped is not waited for so long.
-        let silent = |_| fail("nothing more came of it".to_owned());
+        let silent = |_| fail("the download stalled".to_owned());
         while let Some(piece) = timeout(self.limits.attempt, stream.next()).await.map_err(silent)? {
-            let piece = piece.map_err(|cause| fail(format!("cut short: {cause}")))?;
+            let piece = piece.map_err(|cause| fail(format!("the download was interrupted: {cause}")))?;
             if (body.len() + piece.len()) as u64 > bytes_max {
                 return Err(fail(format!("the store sent more than the {bytes_max} bytes requested")));
             }
@@ -42,7 +42,7 @@ impl S3 {
         }
         let came = body.len() as u64;
         if expected.is_some_and(|expected| expected != came) {
-            return Err(fail(format!("{came} bytes came of {bytes_max}")));
+            return Err(fail(format!("received {came} of {bytes_max} bytes")));
         }
         Ok(Object { bytes: body.freeze(), whole_bytes: whole.unwrap_or(came), tag })
     }

@@ -172,7 +172,10 @@ impl ObjectStore for S3 {
             let ask = Ask { call: "GET", key, bytes: range.end.saturating_sub(range.start) };
             let object = self.attempts(ask, |_| self.get_once(key, range.clone())).await?;
             if object.whole_bytes < range.end {
-                let reason = format!("bytes {}..{} are asked for of {}", range.start, range.end, object.whole_bytes);
+                let reason = format!(
+                    "bytes {}..{} were requested, but the object size is {}",
+                    range.start, range.end, object.whole_bytes
+                );
                 return Err(Error::new(Class::Damaged, "GET", self.place(key), reason));
             }
             Ok(object)

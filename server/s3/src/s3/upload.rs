@@ -74,7 +74,7 @@ impl S3 {
             && let Err(error) = self.attempt(self.limits.attempt, abort, self.give_up_once(key, &id)).await
             && !error.is_not_found()
         {
-            tracing::warn!(%error, "an upload in parts could not be given up; its parts stay until prune finds them");
+            tracing::warn!(%error, "cannot abort a multipart upload; its parts remain until a prune removes them");
         }
         made
     }
@@ -85,7 +85,7 @@ impl S3 {
         let request = request.body(ByteStream::from_body_1_x(body));
         let sent = request.customize().interceptor(SignedAs(sha256)).send();
         // The time that an attempt may take grows with its bytes; a transfer that has stopped is not waited for so long.
-        let stopped = || Error::new(Class::Retry, "PUT", self.place(key), "nothing more of it was taken");
+        let stopped = || Error::new(Class::Retry, "PUT", self.place(key), "the upload stalled");
         let sent = while_it_moves(sent, &left, self.limits.attempt).await.ok_or_else(stopped)?;
         sent.map(drop).map_err(|failed| unread.lock().take().unwrap_or_else(|| self.failed("PUT", key, &failed)))
     }
@@ -95,7 +95,14 @@ impl S3 {
         let request = request.set_server_side_encryption(self.encryption_header());
         let request = request.set_ssekms_key_id(self.encryption.kms_key_id().map(str::to_owned));
         let answer = request.send().await.map_err(|failed| self.failed("PUT", key, &failed))?;
-        let none = || Error::new(Class::Damaged, "PUT", self.place(key), "the store began an upload without an id");
+        let none = || {
+            Error::new(
+                Class::Damaged,
+                "PUT",
+                self.place(key),
+                "the store started a multipart upload without an upload ID",
+            )
+        };
         answer.upload_id.ok_or_else(none)
     }
 

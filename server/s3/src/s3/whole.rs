@@ -31,7 +31,7 @@ impl S3 {
                 return Ok(whole);
             }
         }
-        Err(Error::new(Class::Retry, "GET", self.place(key), "it was replaced again and again while it was read"))
+        Err(Error::new(Class::Retry, "GET", self.place(key), "the object kept changing while it was being read"))
     }
 
     /// The object that begins with `first`; none if it was replaced meanwhile.

@@ -40,7 +40,7 @@ fn a_time_before_the_cut_or_behind_a_gap_is_refused_before_anything_is_read() {
     let world = world(3, 120);
     let moment = |at| world.runtime.block_on(world.repository.moment_of(&Wanted::All, When::At(at), None)).map(drop);
     let error = moment(Stamp(world.manifest.cut.0 - 1)).unwrap_err();
-    assert!(error.reason.contains("the oldest cut is at"), "{error}");
+    assert!(error.reason.contains("the oldest is from"), "{error}");
     let late = world.records.last().unwrap().stamp();
     moment(late).unwrap();
     // One node's log has a gap: the others are a quorum. Then another one's: nobody can tell what is missing.
@@ -53,8 +53,18 @@ fn a_time_before_the_cut_or_behind_a_gap_is_refused_before_anything_is_read() {
     assert_eq!(world.found(late, TokenRange::ALL), world.expected(late, TokenRange::ALL));
     world.spoil(&last(2), |_| None);
     let error = moment(late).unwrap_err();
-    assert!(error.reason.contains("take part") && error.reason.contains("gap"), "{error}");
+    assert!(error.reason.contains("required replicas") && error.reason.contains("gap"), "{error}");
     moment(world.manifest.cut).unwrap();
+}
+
+#[test]
+fn a_time_that_is_not_archived_yet_is_refused_with_the_time_that_is() {
+    let world = world(3, 120);
+    let moment = |when| world.runtime.block_on(world.repository.moment_of(&Wanted::All, when, None)).map(|at| at.at);
+    let latest = moment(When::Latest).unwrap();
+    let at = Stamp(latest.0 + 60_000_000);
+    let advice = "choose an earlier time or, if the cluster is running, try again in a minute";
+    assert_eq!(moment(When::At(at)).unwrap_err().reason, format!("the archive reaches {latest}, not {at}; {advice}"));
 }
 
 /// A restore waits for each question in turn, and a listing is the slowest of them.
@@ -102,7 +112,7 @@ fn what_is_asked_for_is_taken_from_the_newest_backup_that_holds_it() {
     assert_eq!(base(&table, When::At(cut(2)), None).unwrap(), (0xb0_01, cut(2)), "the newest of then");
     assert_eq!(base(&table, When::At(late), Some(full)).unwrap(), (full, late));
     let error = base(&table, When::At(late), Some(0xb0_02)).unwrap_err();
-    assert!(error.class == Class::Invalid && error.reason.contains("does not hold"), "{error}");
+    assert!(error.class == Class::Invalid && error.reason.contains("does not contain"), "{error}");
 }
 
 /// What a restore loads is in no log: a table that was loaded after the backup would come back empty, and is refused.

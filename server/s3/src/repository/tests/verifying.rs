@@ -36,7 +36,7 @@ fn b035_without_a_manifest_there_is_no_backup() {
     world.spoil(&world.manifest.key(), |_| None);
     let moment = world.runtime.block_on(world.repository.moment_of(&Wanted::All, When::Cut, None));
     assert!(moment.map(drop).unwrap_err().is_not_found());
-    assert_eq!(world.verify(Thoroughness::Bytes), [(world.manifest.key(), "it is not there".to_owned())]);
+    assert_eq!(world.verify(Thoroughness::Bytes), [(world.manifest.key(), "the object is missing".to_owned())]);
 }
 
 #[test]
@@ -46,5 +46,5 @@ fn an_object_of_another_cluster_is_refused() {
     let bytes = world.manifest.encode();
     world.runtime.block_on(other.store().create(&world.manifest.key(), bytes)).unwrap();
     let error = world.runtime.block_on(other.manifest(world.manifest.backup)).unwrap_err();
-    assert!(error.reason.contains("of cluster"), "{error}");
+    assert!(error.reason.contains("belongs to cluster"), "{error}");
 }
