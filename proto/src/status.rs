@@ -12,7 +12,7 @@ use tonic::{Code, Status};
 
 use crate::v1::error_detail::Kind;
 use crate::v1::{
-    Error, ErrorDetail, InvalidDetail, Outcome, OverloadedDetail, SchemaMismatchDetail, TimeoutDetail,
+    Consistency, Error, ErrorDetail, InvalidDetail, Outcome, OverloadedDetail, SchemaMismatchDetail, TimeoutDetail,
     UnavailableDetail,
 };
 
@@ -71,7 +71,7 @@ impl Error {
     /// Too few replicas are alive; none was contacted.
     pub fn unavailable(detail: UnavailableDetail) -> Error {
         let UnavailableDetail { required, alive, .. } = detail;
-        let level = detail.consistency().as_str_name();
+        let level = level_name(detail.consistency());
         let verb = if alive == 1 { "is" } else { "are" };
         let message = format!("{level} needs {}, but {alive} {verb} alive", replicas(required));
         Error::with(Code::Unavailable, message, Outcome::NotApplied, Kind::Unavailable(detail))
@@ -80,7 +80,7 @@ impl Error {
     /// Too few replicas answered in time; `outcome` is that of a write, [`Outcome::NotApplied`] for a read.
     pub fn timeout(detail: TimeoutDetail, outcome: Outcome) -> Error {
         let TimeoutDetail { required, received, .. } = detail;
-        let level = detail.consistency().as_str_name();
+        let level = level_name(detail.consistency());
         let message = format!("timed out: {level} needs {}, but {received} responded in time", replicas(required));
         Error::with(Code::DeadlineExceeded, message, outcome, Kind::Timeout(detail))
     }
@@ -137,6 +137,11 @@ impl Error {
     }
 }
 
+/// The name that users know a level by: "QUORUM", not "CONSISTENCY_QUORUM".
+fn level_name(level: Consistency) -> &'static str {
+    level.as_str_name().trim_start_matches("CONSISTENCY_")
+}
+
 /// "1 replica", "2 replicas".
 fn replicas(count: u32) -> String {
     format!("{count} {}", if count == 1 { "replica" } else { "replicas" })
@@ -147,7 +152,6 @@ mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
 
     use super::*;
-    use crate::v1::Consistency;
 
     #[test]
     fn an_error_survives_as_a_status() {

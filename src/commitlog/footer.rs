@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::kept::Everywhere;
+use super::retention::Everywhere;
 use super::segment::FOOTER;
 use crate::Result;
 use crate::codec::CheckedRecord;

@@ -56,21 +56,21 @@ use crate::model::Identity;
 use crate::vfs::Vfs;
 use crate::{Error, Result};
 
+mod archive;
 mod footer;
 mod frames;
-mod kept;
 mod position;
 mod replay;
+mod retention;
 mod segment;
-mod since;
 mod spares;
 #[cfg(test)]
 mod tests;
 mod writer;
 
-pub use kept::{Everywhere, Named, Reading};
+pub use archive::{Gathering, LogRange, Logged, Since, Stretch};
 pub use position::Position;
-pub use since::{Gathering, LogRange, Logged, Since, Stretch};
+pub use retention::{Everywhere, Named, Reading};
 pub use spares::Spares;
 pub use writer::CommitLog;
 

@@ -25,9 +25,9 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use super::footer::Contents;
-use super::kept::Everywhere;
 use super::position::Position;
 use super::replay::Past;
+use super::retention::Everywhere;
 use super::segment::{HEADER_BYTES, MARK_BYTES, put_mark};
 use super::spares::{HARDLY_USED_BYTES, Spares};
 use super::{LogOptions, segment};

@@ -41,14 +41,14 @@ struct Merging {
     /// Those that stand before the least partition.
     having: Vec<usize>,
     /// Those that have a row of the present partition at hand, by the order of these.
-    lanes: Vec<Lane>,
+    cursors: Vec<Cursor>,
     /// Those that have more than rows at hand.
     left: Vec<usize>,
 }
 
 /// A source and the beginning of its row's key, as a number.
 #[derive(Debug, Clone, Copy)]
-struct Lane {
+struct Cursor {
     source: usize,
     head: u64,
 }
@@ -96,8 +96,8 @@ impl Merging {
             let source = self.having[at];
             match self.sources[source].enter()? {
                 Some((_, Progress::Row)) => {
-                    let (lane, before) = self.place(source, 0);
-                    self.lanes.insert(before, lane);
+                    let (cursor, before) = self.place(source, 0);
+                    self.cursors.insert(before, cursor);
                 }
                 Some((_, Progress::More)) => self.left.push(source),
                 Some((_, Progress::End)) | None => {}
@@ -109,7 +109,7 @@ impl Merging {
             return Ok(());
         }
         // All go on together from where they are, in a partition that the sink knows.
-        self.left.extend(self.lanes.drain(..).map(|lane| lane.source));
+        self.left.extend(self.cursors.drain(..).map(|cursor| cursor.source));
         let left = self.sources.iter_mut().enumerate().filter(|(source, _)| self.left.contains(source));
         let left = left.map(|(_, source)| Rest { source, header: Some(header.clone()) }).collect();
         self.left.clear();
@@ -126,7 +126,7 @@ impl Merging {
 
     /// Takes rows up to the end of the partition, or until a source has something else at hand.
     fn rows(&mut self, steps: &mut Steps<'_>, sink: &mut impl Sink) -> Result<()> {
-        while let Some(first) = self.lanes.first()
+        while let Some(first) = self.cursors.first()
             && self.left.is_empty()
         {
             steps.step()?;
@@ -146,13 +146,13 @@ impl Merging {
     /// How many sources have a row of this key, which is the least.
     #[inline]
     fn ties(&self, head: u64, key: &[u8]) -> usize {
-        let has_it = |lane: &&Lane| lane.head == head && self.sources[lane.source].key_and_head().0 == key;
-        1 + self.lanes[1..].iter().take_while(has_it).count()
+        let has_it = |cursor: &&Cursor| cursor.head == head && self.sources[cursor.source].key_and_head().0 == key;
+        1 + self.cursors[1..].iter().take_while(has_it).count()
     }
 
     /// What the first sources' rows make together.
     fn merged(&self, ties: usize) -> Result<Cow<'_, [u8]>> {
-        let rows = self.lanes[..ties].iter().map(|lane| self.sources[lane.source].row());
+        let rows = self.cursors[..ties].iter().map(|cursor| self.sources[cursor.source].row());
         let mut made = Cow::Borrowed(&[][..]);
         for (at, row) in rows.enumerate() {
             let (_, row) = row?;
@@ -172,26 +172,27 @@ impl Merging {
     /// Goes over the first row.
     #[inline]
     fn advance(&mut self) -> Result<()> {
-        let source = self.lanes[0].source;
+        let source = self.cursors[0].source;
         match self.sources[source].advance()? {
             Progress::Row => {
-                let (lane, before) = self.place(source, 1);
-                self.lanes.copy_within(1..1 + before, 0);
-                self.lanes[before] = lane;
+                let (cursor, before) = self.place(source, 1);
+                self.cursors.copy_within(1..1 + before, 0);
+                self.cursors[before] = cursor;
             }
-            Progress::More => self.left.push(self.lanes.remove(0).source),
-            Progress::End => drop(self.lanes.remove(0)),
+            Progress::More => self.left.push(self.cursors.remove(0).source),
+            Progress::End => drop(self.cursors.remove(0)),
         }
         Ok(())
     }
 
-    /// The lane of a source that has come to a row, and how many of the lanes from `from` on come before it.
+    /// The cursor of a source that has come to a row, and how many of the cursors from `from` on come before it.
     #[inline]
-    fn place(&self, source: usize, from: usize) -> (Lane, usize) {
+    fn place(&self, source: usize, from: usize) -> (Cursor, usize) {
         let (key, head) = self.sources[source].key_and_head();
-        let is_before =
-            |lane: &&Lane| lane.head < head || (lane.head == head && self.sources[lane.source].key_and_head().0 < key);
-        (Lane { source, head }, self.lanes[from..].iter().take_while(is_before).count())
+        let is_before = |cursor: &&Cursor| {
+            cursor.head < head || (cursor.head == head && self.sources[cursor.source].key_and_head().0 < key)
+        };
+        (Cursor { source, head }, self.cursors[from..].iter().take_while(is_before).count())
     }
 }
 

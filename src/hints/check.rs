@@ -103,7 +103,7 @@ struct Log<'a> {
 
 /// What other files say of a segment, in bytes from its beginning.
 #[derive(Clone, Copy)]
-struct Told {
+struct KnownExtent {
     /// Where it ends; `None`: nobody says.
     end: Option<u64>,
     /// It was durable up to there at least.
@@ -122,7 +122,7 @@ impl Log<'_> {
         for number in numbers.into_iter().rev() {
             let before = next.filter(|header| header.segment == number + 1).map(|header| header.end_before);
             let within = |place: Place| if place.segment == number { place.offset } else { 0 };
-            let told = Told {
+            let told = KnownExtent {
                 end: before.filter(|end| *end > 0),
                 durable: within(durable),
                 acknowledged: within(acknowledged),
@@ -172,7 +172,7 @@ impl Log<'_> {
     }
 
     /// Looks at a segment as a start would; answers its header unless it was never used.
-    fn check_segment(&self, number: u64, told: Told, report: &mut HintsReport) -> Result<Option<Header>> {
+    fn check_segment(&self, number: u64, told: KnownExtent, report: &mut HintsReport) -> Result<Option<Header>> {
         let path = path(&self.directory, number, ENDING);
         let bytes = self.read_file(&path)?;
         report.segments += 1;
@@ -201,7 +201,7 @@ impl Log<'_> {
         Ok(bytes.into())
     }
 
-    fn check_frames(&self, header: &Header, bytes: &Bytes, told: Told, path: &Path, report: &mut HintsReport) {
+    fn check_frames(&self, header: &Header, bytes: &Bytes, told: KnownExtent, path: &Path, report: &mut HintsReport) {
         let (number, len) = (header.segment, bytes.len() as u64);
         // What stands behind the end that the next segment tells was never durable, or was given up.
         let end = told.end.map_or(len, |end| end.clamp(HEADER_BYTES, len));

@@ -124,7 +124,7 @@ pub struct Delivery {
     /// Bytes that may be sent now, and when that was so; below 0 while a large one is paid off.
     allowance: i64,
     refilled: Option<Instant>,
-    turn: Option<Turn>,
+    turn: Option<Batch>,
     /// The node is left alone until then.
     rests_until: Instant,
     counts: Counts,
@@ -132,7 +132,7 @@ pub struct Delivery {
 
 /// Hints that were sent one after the other, and are waited for together.
 #[derive(Debug, Clone, Copy)]
-struct Turn {
+struct Batch {
     began: Instant,
     sent: usize,
     /// Those that nothing is known of yet.
@@ -213,7 +213,7 @@ impl Delivery {
             return Step::Wait(None);
         };
         slot.state = State::Sent(hint.clone());
-        let turn = self.turn.get_or_insert(Turn { began: now.instant, sent: 0, waiting: 0 });
+        let turn = self.turn.get_or_insert(Batch { began: now.instant, sent: 0, waiting: 0 });
         (turn.sent, turn.waiting) = (turn.sent + 1, turn.waiting + 1);
         self.allowance -= hint.record.len().max(COST_LEAST_BYTES) as i64;
         Step::Send(slot.end, hint)

@@ -150,13 +150,13 @@ pub(super) fn put_mark(out: &mut Vec<u8>, at: Place, synced: u64) {
 }
 
 /// What one frame says.
-pub(super) enum Said {
+pub(super) enum Payload {
     Hint(Hint),
     Mark(u64),
 }
 
 /// Reads the payload of the frame that begins at `at`.
-pub(super) fn read_payload(payload: Bytes, at: Place) -> Result<Said> {
+pub(super) fn read_payload(payload: Bytes, at: Place) -> Result<Payload> {
     let mut reader = Reader::new("hint", payload);
     match reader.u8()? {
         HINT => {
@@ -166,7 +166,7 @@ pub(super) fn read_payload(payload: Bytes, at: Place) -> Result<Said> {
             if record.is_empty() {
                 return Err(reader.corrupt("the hint has no record").into());
             }
-            Ok(Said::Hint(Hint { written_at_us, keyspace, vnode, record }))
+            Ok(Payload::Hint(Hint { written_at_us, keyspace, vnode, record }))
         }
         MARK => {
             let synced = reader.u64()?;
@@ -174,7 +174,7 @@ pub(super) fn read_payload(payload: Bytes, at: Place) -> Result<Said> {
             if synced > at.offset {
                 return Err(reader.corrupt("the synced position is after the mark itself").into());
             }
-            Ok(Said::Mark(synced))
+            Ok(Payload::Mark(synced))
         }
         other => Err(reader.corrupt(format!("unknown kind {other:02x}")).into()),
     }
@@ -207,8 +207,8 @@ pub(super) fn walk(bytes: &Bytes, number: u64, start: u64, on_hint: &mut dyn FnM
         };
         let end = walk.end + length as u64;
         match read_payload(payload, at) {
-            Ok(Said::Hint(hint)) => on_hint(Stored { end: Place { offset: end, ..at }, hint }),
-            Ok(Said::Mark(synced)) => walk.synced = walk.synced.max(synced),
+            Ok(Payload::Hint(hint)) => on_hint(Stored { end: Place { offset: end, ..at }, hint }),
+            Ok(Payload::Mark(synced)) => walk.synced = walk.synced.max(synced),
             Err(_) => return Walk { broken: Some("the frame is neither a hint nor a mark"), ..walk },
         }
         walk.end = end;
@@ -231,7 +231,7 @@ fn finds_mark_beyond(bytes: &Bytes, number: u64, start: u64, beyond: u64) -> boo
         if bytes[at..].starts_with(&length) {
             let place = Place { segment: number, offset: at as u64 };
             if let Framed::Whole(payload, _) = read_frame(&bytes.slice(at..), place.salt())
-                && let Ok(Said::Mark(synced)) = read_payload(payload, place)
+                && let Ok(Payload::Mark(synced)) = read_payload(payload, place)
                 && synced > beyond
             {
                 return true;

@@ -18,7 +18,7 @@ use std::convert::Infallible;
 use bytes::Bytes;
 use prefetch_index::prefetch_index;
 
-use super::near::Spread;
+use super::interpolation::Spread;
 use super::order::{Disorder, Order};
 use crate::codec::EncodedRow;
 use crate::codec::entry::{

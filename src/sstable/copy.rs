@@ -42,10 +42,10 @@ pub struct BlockCopy {
     source: Arc<Sstable>,
     wanted: Wanted,
     pieces: VecDeque<Piece>,
-    way: Way,
+    way: Mode,
 }
 
-enum Way {
+enum Mode {
     Whole(Box<Whole>),
     Part(Box<Builder>),
 }
@@ -80,11 +80,11 @@ impl BlockCopy {
             check_contiguous(source, &pieces)?;
             let mut output = Output::new(vfs.create(&options.directory.join(file_name(options.id)))?);
             output.put(&format::header(options.id))?;
-            Way::Whole(Box::new(Whole { output, options }))
+            Mode::Whole(Box::new(Whole { output, options }))
         } else {
             let (expected_partitions, expected_rows) = wanted.contents(source);
             let options = BuilderOptions { expected_partitions, expected_rows, ..options };
-            Way::Part(Box::new(Builder::create(vfs, options)?))
+            Mode::Part(Box::new(Builder::create(vfs, options)?))
         };
         Ok(Some(BlockCopy { source: source.clone(), wanted, pieces: pieces.into(), way }))
     }
@@ -104,7 +104,7 @@ impl BlockCopy {
             return Err(Error::invalid("SSTable copy", "the supplied bytes are not the requested range"));
         };
         match &mut self.way {
-            Way::Whole(whole) => {
+            Mode::Whole(whole) => {
                 let mut bytes = BytesMut::from(bytes);
                 for number in piece.blocks {
                     let entry = self.source.index.entry(number)?;
@@ -113,7 +113,7 @@ impl BlockCopy {
                 }
                 whole.output.put(&bytes)
             }
-            Way::Part(builder) => {
+            Mode::Part(builder) => {
                 for number in piece.blocks {
                     let share = self.wanted.share(&self.source, number)?;
                     if share == Share::Nothing {
@@ -135,8 +135,8 @@ impl BlockCopy {
             return Err(Error::invalid("SSTable copy", "some of the requested ranges are missing"));
         }
         match self.way {
-            Way::Part(builder) => builder.finish(),
-            Way::Whole(whole) => {
+            Mode::Part(builder) => builder.finish(),
+            Mode::Whole(whole) => {
                 let Whole { output, options } = *whole;
                 let Sstable { index, filter, stats, vnodes, .. } = &*self.source;
                 let (table, stamps, columns) = (options.table, options.stamps, options.columns.clone());

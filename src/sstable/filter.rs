@@ -43,7 +43,7 @@ fn beyond_rows(partition: Token) -> u64 {
 
 /// Whether a filter knows rows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Knows {
+pub(super) enum Granularity {
     Partitions,
     Rows,
 }
@@ -51,12 +51,12 @@ pub(super) enum Knows {
 /// A finished filter.
 pub(super) struct Filter {
     bloom: Bloom,
-    knows: Knows,
+    knows: Granularity,
 }
 
 impl Filter {
     /// Takes a section's bytes, whose checksum was verified.
-    pub(super) fn open(bytes: Bytes, knows: Knows) -> Result<Filter> {
+    pub(super) fn open(bytes: Bytes, knows: Granularity) -> Result<Filter> {
         Ok(Filter { bloom: Bloom::open(bytes)?, knows })
     }
 
@@ -67,7 +67,7 @@ impl Filter {
 
     /// Asks for what is looked at first about a row of the partition, or without one about the partition.
     pub(super) fn prefetch(&self, partition: Token, row: Option<RowHash>) {
-        self.bloom.prefetch(row.filter(|_| self.knows == Knows::Rows).map_or(partition.0 as u64, |row| row.0));
+        self.bloom.prefetch(row.filter(|_| self.knows == Granularity::Rows).map_or(partition.0 as u64, |row| row.0));
     }
 
     /// `false`: nothing of the partition is in the file.
@@ -77,14 +77,14 @@ impl Filter {
 
     /// `false`: the row itself is not in the file.
     pub(super) fn may_hold_row(&self, partition: Token, row: RowHash) -> bool {
-        self.may_hold_partition(partition) && (self.knows == Knows::Partitions || self.bloom.may_contain(row.0))
+        self.may_hold_partition(partition) && (self.knows == Granularity::Partitions || self.bloom.may_contain(row.0))
     }
 
     /// `false`: nothing in the file concerns these rows of the partition.
     pub(super) fn may_concern_rows(&self, partition: Token, rows: &[RowHash]) -> bool {
         match self.knows {
-            Knows::Partitions => self.may_hold_partition(partition),
-            Knows::Rows => {
+            Granularity::Partitions => self.may_hold_partition(partition),
+            Granularity::Rows => {
                 rows.iter().any(|row| self.bloom.may_contain(row.0)) || self.bloom.may_contain(beyond_rows(partition))
             }
         }
@@ -94,7 +94,7 @@ impl Filter {
 impl Filter {
     /// `false`: the file has nothing of the partition but rows.
     pub(super) fn may_know_more_than_rows(&self, partition: Token) -> bool {
-        self.knows == Knows::Partitions || self.bloom.may_contain(beyond_rows(partition))
+        self.knows == Granularity::Partitions || self.bloom.may_contain(beyond_rows(partition))
     }
 }
 
@@ -174,9 +174,9 @@ impl Filter {
         let is_partition = matches!(fragment, Fragment::Partition(_));
         let [first, second] = known.fragment(fragment);
         match (self.knows, is_partition) {
-            (Knows::Rows, _) => [first, second].into_iter().flatten().all(|hash| self.bloom.may_contain(hash)),
-            (Knows::Partitions, true) => first.is_none_or(|hash| self.bloom.may_contain(hash)),
-            (Knows::Partitions, false) => true,
+            (Granularity::Rows, _) => [first, second].into_iter().flatten().all(|hash| self.bloom.may_contain(hash)),
+            (Granularity::Partitions, true) => first.is_none_or(|hash| self.bloom.may_contain(hash)),
+            (Granularity::Partitions, false) => true,
         }
     }
 }

@@ -22,7 +22,6 @@
 //! **Invariant:** whatever a stream leaves out lies outside the partitions and slices that were asked for. The filter (by
 //! partition and row) and the index (by exact place) decide which blocks are read; whole files are passed over by `skip.rs` alone.
 
-mod ahead;
 mod block;
 mod blocks;
 mod bloom;
@@ -32,19 +31,20 @@ mod copy;
 mod duplicates;
 mod filter;
 mod format;
-mod glance;
 mod index;
-mod near;
+mod interpolation;
 mod order;
 mod partitions;
 mod plain;
+mod point;
 mod prefetch;
+mod read_ahead;
 mod reader;
 mod rows;
 mod scan;
+mod sequential;
 mod skip;
 mod stats;
-mod through;
 mod verify;
 mod vnodes;
 
@@ -60,13 +60,13 @@ pub use self::cache::BlockCache;
 pub use self::copy::BlockCopy;
 pub(crate) use self::duplicates::distinct_bytes;
 pub use self::filter::RowHash;
-pub use self::glance::Point;
 pub use self::partitions::PartitionWatch;
 pub use self::plain::{Plain, PlainRows, Progress, Reached, RowsAhead};
+pub use self::point::Point;
 pub use self::reader::Sstable;
 pub use self::scan::PartitionStream;
+pub use self::sequential::Through;
 pub use self::stats::{Stats, put_columns, read_columns};
-pub use self::through::Through;
 pub use self::vnodes::{VnodeDirectory, VnodeSpan};
 use crate::Result;
 use crate::codec::EncodedRow;

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use smallvec::SmallVec;
 
 use super::block::Block;
-use super::glance::Point;
+use super::point::Point;
 use super::reader::Sstable;
 use crate::model::Token;
 

@@ -8,7 +8,7 @@ use uuid::Uuid;
 
 use super::block::Block;
 use super::cache::BlockCache;
-use super::filter::{Filter, Knows};
+use super::filter::{Filter, Granularity};
 use super::format::{self, BLOCK_CRC_BYTES, FOOTER_BYTES, HEADER_BYTES, Section};
 use super::index::Index;
 use super::stats::Stats;
@@ -57,7 +57,7 @@ impl Sstable {
         let [index, filter, stats, vnodes] = sections;
         let blocks_end = index.offset;
         let index = section(&*file, path, id, index, |bytes| Index::open(bytes, blocks_end))?;
-        let knows = if version > format::OLDEST_VERSION { Knows::Rows } else { Knows::Partitions };
+        let knows = if version > format::OLDEST_VERSION { Granularity::Rows } else { Granularity::Partitions };
         let filter = section(&*file, path, id, filter, |bytes| Filter::open(bytes, knows))?;
         let stats = section(&*file, path, id, stats, |bytes| Stats::decode(bytes, version))?;
         let vnodes = section(&*file, path, id, vnodes, VnodeDirectory::decode)?;

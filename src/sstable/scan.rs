@@ -10,7 +10,7 @@ use super::blocks::Blocks;
 use super::filter::RowHash;
 use super::reader::Sstable;
 use super::rows::{Rows, Selection, Whereabouts};
-use super::through::Through;
+use super::sequential::Through;
 use super::{Access, FragmentStream};
 use crate::Result;
 use crate::codec::EncodedRow;

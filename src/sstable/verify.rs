@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use super::READ_AHEAD_BYTES;
-use super::ahead::Ahead;
 use super::block::{Block, Continued, StaticRow};
 use super::filter::Known;
 use super::format::HEADER_BYTES;
 use super::order::Order;
+use super::read_ahead::ReadAhead;
 use super::reader::Sstable;
 use super::stats::Stats;
 use super::vnodes::VnodeBuilder;
@@ -53,7 +53,7 @@ impl Sstable {
     }
 
     fn verify_index(self: &Arc<Self>) -> Result<()> {
-        let mut ahead = Ahead::new(self, Arc::default());
+        let mut ahead = ReadAhead::new(self, Arc::default());
         let mut vnodes = VnodeBuilder::new(self.vnodes.bits);
         let mut end = HEADER_BYTES as u64;
         let mut last_header = None;

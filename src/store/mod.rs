@@ -45,7 +45,7 @@ mod compacting;
 pub mod digest;
 mod flush;
 mod identity;
-mod leaving;
+mod kway_merge;
 mod limits;
 mod load;
 mod manifest;
@@ -58,15 +58,15 @@ mod quarantine;
 mod read;
 mod recovery;
 mod replication;
+mod row_scan;
 mod scrub;
 mod snapshots;
 mod stopped;
-mod straight;
 mod table;
+mod table_lifecycle;
 #[cfg(test)]
 mod tests;
 mod view;
-mod weave;
 mod withdraw;
 mod write;
 

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::TableSpec;
-use super::weave::Weave;
+use super::kway_merge::KWayMerge;
 use crate::Result;
 use crate::codec::entry::{put_entry, put_header, put_row};
 use crate::codec::{EncodedRow, row};
@@ -209,7 +209,7 @@ impl<'a> PageBuilder<'a> {
     }
 
     /// Takes rows as they stand in blocks, at least one, until they end; where the page ends if it is full before that.
-    pub(super) fn entries(&mut self, rows: &mut Weave<'_>) -> Result<Option<PagePosition>> {
+    pub(super) fn entries(&mut self, rows: &mut KWayMerge<'_>) -> Result<Option<PagePosition>> {
         let ReadCommand { now_s, limit_rows, limit_bytes, .. } = *self.command;
         let Some(open) = &mut self.partition else { return Ok(None) };
         open.put_header(&mut self.out);

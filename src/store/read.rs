@@ -13,7 +13,7 @@ use bytes::Bytes;
 
 use super::page::PageBuilder;
 use super::point;
-use super::straight::Straight;
+use super::row_scan::RowScan;
 use super::view::View;
 use super::{Store, TableSpec};
 use crate::model::reconcile::merge_deletions;
@@ -158,7 +158,7 @@ impl Read<'_> {
     ) -> Result<Option<PagePosition>> {
         let direction = self.command.direction;
         if let [slice] = slices
-            && let Some(cut) = self.straight(key, slice, page)?
+            && let Some(cut) = self.scan_rows(key, slice, page)?
         {
             return Ok(cut);
         }
@@ -183,14 +183,14 @@ impl Read<'_> {
     }
 
     /// Where nothing but rows is there; `None` where there is more, and nothing has been taken.
-    fn straight(
+    fn scan_rows(
         &mut self,
         key: &PartitionKey,
         slice: &Slice,
         page: &mut PageBuilder,
     ) -> Result<Option<Option<PagePosition>>> {
         let Read { view, command, spec, access, .. } = *self;
-        let Some(found) = Straight::open(view, spec, command.direction, key, slice, access)? else { return Ok(None) };
+        let Some(found) = RowScan::open(view, spec, command.direction, key, slice, access)? else { return Ok(None) };
         let Some((cut, cost)) = found.run(key, page)? else {
             page.clear();
             return Ok(None);

@@ -29,7 +29,9 @@ use super::scrub::Scrub;
 use super::snapshots::Snapshots;
 use super::table::Table;
 use super::view::LiveFile;
-use super::{DATA_DIRECTORY, LOG_DIRECTORY, SNAPSHOTS_DIRECTORY, Store, StoreOptions, TableSpec, identity, leaving};
+use super::{
+    DATA_DIRECTORY, LOG_DIRECTORY, SNAPSHOTS_DIRECTORY, Store, StoreOptions, TableSpec, identity, table_lifecycle,
+};
 use crate::commitlog::{CommitLog, LogOptions};
 use crate::model::{Identity, TableId, VnodeBits};
 use crate::snapshot::Directory;
@@ -46,7 +48,7 @@ impl Store {
         vfs.create_dir(&data)?;
         let lock = vfs.lock(&identity::lock_path(&options.directory))?;
         let mut manifest = open_manifest(&vfs, &options.directory, &identity)?;
-        let dropped = leaving::dropped(manifest.state(), tables);
+        let dropped = table_lifecycle::dropped(manifest.state(), tables);
         let all: Vec<TableSpec> = tables.iter().cloned().chain(dropped).collect();
         let cache = Arc::new(BlockCache::new(options.cache_bytes));
         let files = Files {

@@ -77,7 +77,7 @@ enum NameChange {
 
 /// Which unsynced changes a crash spares: a third of the crashes go to the extremes, where many faults hide.
 #[derive(Clone, Copy)]
-enum Mercy {
+enum Survivors {
     All,
     None,
     Some,
@@ -114,12 +114,12 @@ impl MemoryVfs {
     /// Takes the power away and gives it back: what was not synced is kept, lost or torn, as `seed` decides.
     pub fn crash(&self, seed: u64) {
         let mut random = StdRng::seed_from_u64(seed);
-        let mercy = Mercy::draw(&mut random);
+        let survivors = Survivors::draw(&mut random);
         let mut state = self.state.lock();
-        state.lose_names(mercy, &mut random);
+        state.lose_names(survivors, &mut random);
         for inode in state.durable.values() {
             let mut inode = inode.lock();
-            inode.settle(mercy, &mut random);
+            inode.settle(survivors, &mut random);
             inode.now = inode.durable.clone();
         }
         state.names = state.durable.clone();
@@ -239,11 +239,11 @@ impl State {
         }
     }
 
-    fn lose_names(&mut self, mercy: Mercy, random: &mut StdRng) {
+    fn lose_names(&mut self, survivors: Survivors, random: &mut StdRng) {
         let mut lost = BTreeSet::new();
         for change in std::mem::take(&mut self.renamed) {
             let paths = change.paths();
-            if mercy.spares(random) && !paths.iter().any(|path| lost.contains(*path)) {
+            if survivors.spares(random) && !paths.iter().any(|path| lost.contains(*path)) {
                 change.apply(&mut self.durable);
             } else {
                 lost.extend(paths.into_iter().map(Path::to_owned));
@@ -252,20 +252,20 @@ impl State {
     }
 }
 
-impl Mercy {
-    fn draw(random: &mut StdRng) -> Mercy {
+impl Survivors {
+    fn draw(random: &mut StdRng) -> Survivors {
         match random.random_range(0..6) {
-            0 => Mercy::All,
-            1 => Mercy::None,
-            _ => Mercy::Some,
+            0 => Survivors::All,
+            1 => Survivors::None,
+            _ => Survivors::Some,
         }
     }
 
     fn spares(self, random: &mut StdRng) -> bool {
         match self {
-            Mercy::All => true,
-            Mercy::None => false,
-            Mercy::Some => random.random_bool(0.5),
+            Survivors::All => true,
+            Survivors::None => false,
+            Survivors::Some => random.random_bool(0.5),
         }
     }
 }
@@ -340,11 +340,11 @@ impl Inode {
     }
 
     /// Decides what of the unsynced changes reached the disk.
-    fn settle(&mut self, mercy: Mercy, random: &mut StdRng) {
+    fn settle(&mut self, survivors: Survivors, random: &mut StdRng) {
         for change in self.unsynced.drain(..) {
-            match mercy {
-                Mercy::Some if random.random_bool(0.4) => change.tear(&mut self.durable, random),
-                _ if mercy.spares(random) => change.apply(&mut self.durable),
+            match survivors {
+                Survivors::Some if random.random_bool(0.4) => change.tear(&mut self.durable, random),
+                _ if survivors.spares(random) => change.apply(&mut self.durable),
                 _ => {}
             }
         }
@@ -535,7 +535,7 @@ impl File for MemoryFile {
         self.run("sync", |state, inode| {
             if let Some(seed) = state.fails_sync() {
                 let mut random = StdRng::seed_from_u64(seed);
-                inode.settle(Mercy::draw(&mut random), &mut random);
+                inode.settle(Survivors::draw(&mut random), &mut random);
                 return Err(io::ErrorKind::Other);
             }
             // A sync that the power loss met leaves everything open; the crash decides.

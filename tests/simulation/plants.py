@@ -156,7 +156,7 @@ PLANTS = [
         "        self.below.is_some_and(|below| timestamp < below)",
         "        crate::planted(24) || self.below.is_some_and(|below| timestamp < below)")]),
     (25, "the promise is not kept over a restart, and nobody greeted reminds of it", [(
-        "src/received/exchange/greeting.rs",
+        "src/received/exchange/handshake.rs",
         "let promised = remembered.map(|report| report.closed_through);",
         "let promised = remembered.map(|report| report.closed_through).filter(|_| !crate::planted(25));"), (
         "src/received/exchange/mod.rs",

@@ -5,7 +5,7 @@
 //!     ├─ S3          any S3-compatible endpoint: retries, deadlines, limits   s3/
 //!     ├─ Memory      a bucket in memory                                       memory.rs
 //!     ├─ Faulty      any of them, failing by plan                             faulty.rs
-//!     └─ Below       any of them, under a prefix                              below.rs
+//!     └─ Below       any of them, under a prefix                              prefixed.rs
 //!   ObjectFiles      a read-only `vfs` whose files are objects                files.rs
 //!   repository       the backups of one cluster, for whoever reads them       repository/
 //!   local            an S3 of one's own on loopback (feature `local`)         local/
@@ -17,7 +17,6 @@
 //! **Invariants:** no byte of an object goes through a file of this machine on its way · what is answered has the length that
 //! was asked for · an error names the object, what was tried and what to do · credentials appear nowhere.
 
-mod below;
 mod encryption;
 mod error;
 mod faulty;
@@ -27,13 +26,13 @@ mod limits;
 pub mod local;
 mod location;
 mod memory;
+mod prefixed;
 pub mod repository;
 mod s3;
 mod store;
 #[cfg(test)]
 mod tests;
 
-pub use below::Below;
 pub use encryption::Encryption;
 pub use error::{Class, Error, Result};
 pub use faulty::{Call, Fault, Faulty};
@@ -41,6 +40,7 @@ pub use files::{Ahead, ObjectFiles, Whereabouts};
 pub use limits::Limits;
 pub use location::Location;
 pub use memory::Memory;
+pub use prefixed::Below;
 pub use s3::{Asked, S3, Traffic};
 pub use store::{
     Creation, Found, KEYS_PER_PAGE, KeyPage, Listed, Object, ObjectMeta, ObjectStore, Source, Tag, UnfinishedUpload,

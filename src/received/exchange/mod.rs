@@ -28,12 +28,12 @@ use super::told::{Reconciled, Told};
 use super::{ReceivedSet, Slice};
 use crate::codec::RecordKind;
 use crate::model::{Instant, KeyspaceId, MutationName, NodeId, Stamp, Vnode};
-pub use greeting::Greeted;
+pub use handshake::Greeted;
 use slice::SliceState;
 pub use slice::Standing;
 pub use whereabouts::Whereabouts;
 
-mod greeting;
+mod handshake;
 mod slice;
 #[cfg(test)]
 mod tests;

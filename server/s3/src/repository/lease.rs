@@ -28,7 +28,7 @@ const CLOCK_SKEW_MAX_US: i64 = 15 * 60 * 1_000_000;
 pub(super) type Clock<'a> = &'a (dyn Fn() -> Stamp + Sync);
 
 /// The right, as a run has it.
-pub(super) struct Right<'a> {
+pub(super) struct LeaseGuard<'a> {
     repository: &'a Repository,
     pub(super) run: Uuid,
     clock: Clock<'a>,
@@ -40,7 +40,7 @@ pub(super) struct Right<'a> {
 
 impl Repository {
     /// Takes the right for a run; refused while another one has it.
-    pub(super) async fn right_to_prune<'a>(&'a self, run: Uuid, clock: Clock<'a>) -> Result<Right<'a>> {
+    pub(super) async fn right_to_prune<'a>(&'a self, run: Uuid, clock: Clock<'a>) -> Result<LeaseGuard<'a>> {
         // The reading that is checked is the one that the lease starts from: a later jump ahead ends the lease.
         let now = clock();
         if self.checks_clock {
@@ -49,7 +49,7 @@ impl Repository {
         let (present, tag) = self.lease().await?;
         let lease = Lease::taken(self.cluster, present, run, now, LEASE_US).map_err(refused)?;
         self.store.replace(layout::LEASE, lease.encode(), tag.as_ref()).await?;
-        Ok(Right { repository: self, run, clock, since: now, until: Mutex::new(lease.until) })
+        Ok(LeaseGuard { repository: self, run, clock, since: now, until: Mutex::new(lease.until) })
     }
 
     /// Refuses a time that disagrees with the bucket's clock, which is read as the modification time of the lease after
@@ -90,7 +90,7 @@ impl Repository {
     }
 }
 
-impl Right<'_> {
+impl LeaseGuard<'_> {
     /// An error if it has ended. The clock tells; the bucket is not asked.
     pub(super) fn check(&self) -> Result<()> {
         let lease = Lease { cluster: self.repository.cluster, holder: self.run, until: *self.until.lock() };

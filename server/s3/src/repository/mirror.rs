@@ -23,7 +23,7 @@ use trefoil::model::{NodeId, Stamp};
 use uuid::Uuid;
 
 use super::layout::{self, Key};
-use super::lease::Right;
+use super::lease::LeaseGuard;
 use super::{AT_ONCE, Repository, core_error, damaged};
 use crate::{Class, Creation, Error, ObjectStore, Result, Source};
 
@@ -72,7 +72,7 @@ impl Repository {
     async fn copy_all(
         &self,
         to: &Repository,
-        right: &Right<'_>,
+        right: &LeaseGuard<'_>,
         progress: &(dyn Fn(u64, u64) + Sync),
     ) -> Result<Mirrored> {
         // The lease identifies the place, whichever host name or path style leads to it.

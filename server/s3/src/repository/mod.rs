@@ -12,16 +12,16 @@
 //! **Invariant:** nothing is read of an object of another cluster, of a damaged one, or of one that a later build wrote; the
 //! error names the object.
 
-mod behind;
-mod choice;
 mod discovery;
 mod extract;
 mod lease;
+mod log_tail;
 mod mirror;
-mod moment;
+mod point_in_time;
 mod prune;
 mod read;
 mod runs;
+mod selection;
 #[cfg(test)]
 mod tests;
 mod verify;
@@ -35,13 +35,13 @@ use trefoil::backup::{Index, Manifest, Part, Piece, PieceHead, layout};
 use trefoil::model::NodeId;
 use uuid::Uuid;
 
-pub use self::choice::{Wanted, When};
 pub use self::discovery::{Discovery, FoundCluster, Overview, describe_clusters, discover};
 pub use self::extract::Extract;
 pub use self::mirror::{Mirror, Mirrored};
-pub use self::moment::{CHOICE_VERSION, Moment, Source};
+pub use self::point_in_time::{CHOICE_VERSION, Moment, Source};
 pub use self::prune::{CONDEMNED_US, Prune, Pruned};
 pub use self::read::{Contents, TableAt};
+pub use self::selection::{Wanted, When};
 pub use self::verify::{Thoroughness, Verified};
 use crate::{Below, Class, Error, ObjectStore, Result};
 

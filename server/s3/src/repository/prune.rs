@@ -23,7 +23,7 @@ use trefoil::model::Stamp;
 use uuid::Uuid;
 
 use super::layout::{self, Key};
-use super::lease::Right;
+use super::lease::LeaseGuard;
 use super::{AT_ONCE, Repository, decoded};
 use crate::{Class, Creation, Error, Result, UnfinishedUpload};
 
@@ -86,7 +86,7 @@ impl Repository {
         outcome.and_then(|pruned| back.map(|()| pruned))
     }
 
-    async fn prune_by(&self, right: &Right<'_>, prune: &Prune) -> Result<Pruned> {
+    async fn prune_by(&self, right: &LeaseGuard<'_>, prune: &Prune) -> Result<Pruned> {
         let now = right.since;
         let facts = self.facts(prune, now).await?;
         let lists = self.condemned().await?;

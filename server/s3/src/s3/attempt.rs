@@ -19,7 +19,7 @@ const REQUEST_ID: &str = " (request ";
 
 /// What is asked.
 #[derive(Clone, Copy)]
-pub(super) struct Ask<'a> {
+pub(super) struct Request<'a> {
     pub call: &'static str,
     pub key: &'a str,
     /// About how many bytes are moved.
@@ -29,7 +29,7 @@ pub(super) struct Ask<'a> {
 impl S3 {
     /// Runs `once` until it succeeds, fails for good, or was tried as often as the limits allow. It is told how many attempts
     /// there were before.
-    pub(super) async fn attempts<T, F>(&self, ask: Ask<'_>, once: impl FnMut(u32) -> F) -> Result<T>
+    pub(super) async fn attempts<T, F>(&self, ask: Request<'_>, once: impl FnMut(u32) -> F) -> Result<T>
     where
         F: Future<Output = Result<T>>,
     {
@@ -40,7 +40,7 @@ impl S3 {
     pub(super) async fn attempts_within<T, F>(
         &self,
         deadline: Duration,
-        ask: Ask<'_>,
+        ask: Request<'_>,
         mut once: impl FnMut(u32) -> F,
     ) -> Result<T>
     where
@@ -74,7 +74,7 @@ impl S3 {
     pub(super) async fn attempt<T>(
         &self,
         deadline: Duration,
-        ask: Ask<'_>,
+        ask: Request<'_>,
         once: impl Future<Output = Result<T>>,
     ) -> Result<T> {
         let _permit = self.gate.enter(ask.bytes).await;

@@ -18,7 +18,7 @@ const HELD_AT_MOST: Duration = Duration::from_secs(15 * 60);
 
 /// What another provider tells, for as long as that is good.
 #[derive(Debug, Clone)]
-pub(super) struct Held(Arc<Inner>);
+pub(super) struct CachedCredentials(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
@@ -29,10 +29,10 @@ struct Inner {
     is_refused: AtomicBool,
 }
 
-impl Held {
-    pub(super) fn new(provider: impl ProvideCredentials + 'static) -> Held {
+impl CachedCredentials {
+    pub(super) fn new(provider: impl ProvideCredentials + 'static) -> CachedCredentials {
         let provider = SharedCredentialsProvider::new(provider);
-        Held(Arc::new(Inner { provider, last: Mutex::default(), is_refused: AtomicBool::new(false) }))
+        CachedCredentials(Arc::new(Inner { provider, last: Mutex::default(), is_refused: AtomicBool::new(false) }))
     }
 
     /// A store says that they have expired, whatever they say of themselves: the next request asks for others.
@@ -80,7 +80,7 @@ fn checked(credentials: Credentials, now: SystemTime) -> Result<Credentials, Cre
     Ok(credentials)
 }
 
-impl ProvideCredentials for Held {
+impl ProvideCredentials for CachedCredentials {
     fn provide_credentials<'a>(&'a self) -> future::ProvideCredentials<'a>
     where
         Self: 'a,

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use aws_sdk_s3::types::Object;
 
 use super::S3;
-use super::attempt::Ask;
+use super::attempt::Request;
 use crate::store::KEYS_PER_PAGE;
 use crate::{Class, Error, KeyPage, Listed, Result, UnfinishedUpload};
 
@@ -36,7 +36,7 @@ impl<T: Ord + Clone> Markers<T> {
 
 impl S3 {
     pub(super) async fn list_page(&self, prefix: &str, after: Option<&str>) -> Result<KeyPage> {
-        let ask = Ask { call: "LIST", key: prefix, bytes: 0 };
+        let ask = Request { call: "LIST", key: prefix, bytes: 0 };
         let request = self.client.list_objects_v2().bucket(&self.location.bucket).prefix(self.location.key(prefix));
         let request = request.max_keys(KEYS_PER_PAGE as i32).set_start_after(after.map(|key| self.location.key(key)));
         let (mut objects, mut token, mut markers) = (Vec::<Listed>::new(), None, Markers::<String>::default());
@@ -87,7 +87,7 @@ impl S3 {
     }
 
     pub(super) async fn list_uploads(&self, prefix: &str) -> Result<Vec<UnfinishedUpload>> {
-        let ask = Ask { call: "LIST", key: prefix, bytes: 0 };
+        let ask = Request { call: "LIST", key: prefix, bytes: 0 };
         let first = self.client.list_multipart_uploads().bucket(&self.location.bucket);
         let first = first.prefix(self.location.key(prefix));
         let (mut uploads, mut request) = (Vec::new(), first.clone());

@@ -19,8 +19,8 @@ mod list;
 mod put;
 mod streamed;
 mod traffic;
+mod unknown_length;
 mod upload;
-mod whole;
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -36,10 +36,10 @@ use aws_sdk_s3::config::{
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 
-use self::attempt::Ask;
+use self::attempt::Request;
 use self::call::Head;
 use self::conditional::Probe;
-use self::credentials::Held;
+use self::credentials::CachedCredentials;
 use self::environment::{Environment, direct_client, proxied_client};
 use self::put::Condition;
 use self::traffic::Budget;
@@ -56,7 +56,7 @@ pub struct S3 {
     location: Location,
     limits: Limits,
     gate: Gate,
-    credentials: Held,
+    credentials: CachedCredentials,
     budget: Budget,
     traffic: Arc<Traffic>,
     encryption: Encryption,
@@ -84,13 +84,13 @@ impl S3 {
         if location.endpoint.is_none() {
             location.endpoint = environment.endpoint(&location).await?;
         }
-        Ok(S3::open(location, limits, Held::new(environment), proxied_client())?.with_probe())
+        Ok(S3::open(location, limits, CachedCredentials::new(environment), proxied_client())?.with_probe())
     }
 
     /// Opens the door with the credentials that `provider` tells; it is asked when they are needed and again before they
     /// expire (B086). No request is made. The environment is not read, and the store is not probed.
     pub fn new(location: Location, limits: Limits, provider: impl ProvideCredentials + 'static) -> Result<S3> {
-        S3::open(location, limits, Held::new(provider), direct_client())
+        S3::open(location, limits, CachedCredentials::new(provider), direct_client())
     }
 
     /// Requests this server-side encryption for every object that is written.
@@ -104,7 +104,7 @@ impl S3 {
         S3 { probe: Some(Probe::default()), ..self }
     }
 
-    fn open(location: Location, limits: Limits, credentials: Held, http: SharedHttpClient) -> Result<S3> {
+    fn open(location: Location, limits: Limits, credentials: CachedCredentials, http: SharedHttpClient) -> Result<S3> {
         location.check()?;
         let mut config = aws_sdk_s3::Config::builder()
             .behavior_version(BehaviorVersion::latest())
@@ -152,7 +152,7 @@ impl S3 {
     }
 
     async fn find_head(&self, key: &str) -> Result<Option<Head>> {
-        let ask = Ask { call: "HEAD", key, bytes: 0 };
+        let ask = Request { call: "HEAD", key, bytes: 0 };
         match self.attempts(ask, |_| self.head_once(key)).await {
             Ok(head) => Ok(Some(head)),
             Err(error) if error.is_not_found() => Ok(None),
@@ -169,7 +169,7 @@ impl ObjectStore for S3 {
     fn get<'a>(&'a self, key: &'a str, range: Option<Range<u64>>) -> BoxFuture<'a, Result<Object>> {
         Box::pin(async move {
             let Some(range) = range else { return self.get_whole(key).await };
-            let ask = Ask { call: "GET", key, bytes: range.end.saturating_sub(range.start) };
+            let ask = Request { call: "GET", key, bytes: range.end.saturating_sub(range.start) };
             let object = self.attempts(ask, |_| self.get_once(key, range.clone())).await?;
             if object.whole_bytes < range.end {
                 let reason = format!(
@@ -228,7 +228,7 @@ impl ObjectStore for S3 {
 
     fn delete<'a>(&'a self, key: &'a str) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
-            let ask = Ask { call: "DELETE", key, bytes: 0 };
+            let ask = Request { call: "DELETE", key, bytes: 0 };
             match self.attempts(ask, |_| self.delete_once(key)).await {
                 Err(error) if !error.is_not_found() => Err(error),
                 _ => Ok(()),
@@ -242,7 +242,7 @@ impl ObjectStore for S3 {
 
     fn give_up_upload<'a>(&'a self, upload: &'a UnfinishedUpload) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
-            let ask = Ask { call: "DELETE", key: &upload.key, bytes: 0 };
+            let ask = Request { call: "DELETE", key: &upload.key, bytes: 0 };
             match self.attempts(ask, |_| self.give_up_once(&upload.key, &upload.id)).await {
                 Err(error) if !error.is_not_found() => Err(error),
                 _ => Ok(()),

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use md5::{Digest, Md5};
 
 use super::S3;
-use super::attempt::Ask;
+use super::attempt::Request;
 use crate::{Class, Encryption, Error, Result, Tag};
 
 /// Larger bodies are hashed on a blocking thread.
@@ -27,7 +27,7 @@ pub(super) enum Condition<'a> {
 impl S3 {
     /// Writes the object, with retries. A condition that does not hold is [`Class::Conflict`].
     pub(super) async fn put(&self, key: &str, body: &Bytes, condition: Condition<'_>) -> Result<Tag> {
-        let ask = Ask { call: "PUT", key, bytes: body.len() as u64 };
+        let ask = Request { call: "PUT", key, bytes: body.len() as u64 };
         let md5 = self.content_md5(key, body).await?;
         self.attempts(ask, |_| self.put_once(key, body.clone(), &md5, condition)).await
     }

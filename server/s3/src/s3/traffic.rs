@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
-use super::attempt::Ask;
+use super::attempt::Request;
 use crate::{Class, Error};
 
 /// As requests are called.
@@ -59,7 +59,7 @@ impl Traffic {
     }
 
     /// Takes note of an attempt, the first of its request or another one.
-    pub(super) fn note(&self, ask: Ask<'_>, attempt: u32, failed: Option<&Error>) {
+    pub(super) fn note(&self, ask: Request<'_>, attempt: u32, failed: Option<&Error>) {
         let Some(counts) = self.of(ask.call) else { return };
         let add = |count: &AtomicU64, number: u64| {
             count.fetch_add(number, Ordering::Relaxed);

@@ -21,7 +21,7 @@ use futures_util::stream::{self, StreamExt, TryStreamExt};
 use parking_lot::Mutex;
 use tokio::task::{JoinError, spawn_blocking};
 
-use super::attempt::Ask;
+use super::attempt::Request;
 use super::put::Condition;
 use super::streamed::{SignedAs, Streamed, while_it_moves};
 use super::{S3, created};
@@ -38,7 +38,7 @@ impl S3 {
         let Some(sha256) = source.sha256().filter(|_| is_streamed) else {
             return self.upload_buffered(key, source).await;
         };
-        let ask = Ask { call: "PUT", key, bytes };
+        let ask = Request { call: "PUT", key, bytes };
         match self.attempts(ask, |_| self.stream_once(key, source.clone(), sha256)).await {
             // Stores share no error code for an unsupported checksum. The status tells a rejection from a failed read.
             Err(error)
@@ -59,7 +59,7 @@ impl S3 {
             let body = self.off_runtime(key, move || InOrder::new(source).next(bytes)).await?;
             return created(self.put(key, &body, Condition::Absent).await.map(drop));
         }
-        let ask = Ask { call: "PUT", key, bytes: 0 };
+        let ask = Request { call: "PUT", key, bytes: 0 };
         let id = self.attempts(ask, |_| self.begin_once(key)).await?;
         let done = self.send_parts(key, &id, source).await;
         let made = match done {
@@ -69,7 +69,7 @@ impl S3 {
             }
             Err(error) => Err(error),
         };
-        let abort = Ask { call: "DELETE", ..ask };
+        let abort = Request { call: "DELETE", ..ask };
         if !matches!(made, Ok(Creation::New))
             && let Err(error) = self.attempt(self.limits.attempt, abort, self.give_up_once(key, &id)).await
             && !error.is_not_found()
@@ -120,7 +120,7 @@ impl S3 {
     /// Whoever comes to read next takes the next part, so that no part waits for another one's way to the store.
     async fn send_next(&self, key: &str, id: &str, reading: Arc<Mutex<InOrder>>, size: u64) -> Result<CompletedPart> {
         let (number, body) = self.read(key, reading, size).await?;
-        let ask = Ask { call: "PUT", key, bytes: body.len() as u64 };
+        let ask = Request { call: "PUT", key, bytes: body.len() as u64 };
         let md5 = self.content_md5(key, &body).await?;
         let tag = self.attempts(ask, |_| self.part_once(key, id, number, body.clone(), &md5)).await?;
         Ok(CompletedPart::builder().part_number(number).e_tag(tag).build())

@@ -13,7 +13,7 @@ use trefoil::model::{NodeId, Stamp, TableId, VnodeBits};
 use trefoil::received::{ReceivedSet, ReceivedSets, Slice};
 use uuid::Uuid;
 
-use super::behind::{Behind, Span, under_restore};
+use super::log_tail::{LogTail, Span, under_restore};
 use super::{Repository, decoded, layout};
 use crate::{Class, Error, Result};
 
@@ -75,7 +75,7 @@ pub(super) struct Reached {
     /// The cluster at the time, as far as the logs tell.
     pub(super) state: ClusterState,
     loading: BTreeSet<TableId>,
-    logs: Vec<Behind>,
+    logs: Vec<LogTail>,
 }
 
 impl Reached {
@@ -121,13 +121,13 @@ impl Reached {
 impl Repository {
     /// What the cluster at the time `at` is brought back from, beginning with `backup`.
     pub async fn moment(&self, at: Stamp, backup: Uuid) -> Result<Moment> {
-        self.whole(self.reach(backup, Some(at)).await?).await
+        self.complete_moment(self.reach(backup, Some(at)).await?).await
     }
 
     /// The same moment again, by its [logs](Moment::logs). Pieces that came since may close the log of another node,
     /// whose copies would be chosen then: whoever goes on with something, or does a part of it, must not see them.
     pub async fn moment_again(&self, at: Stamp, backup: Uuid, logs: &BTreeMap<NodeId, u64>) -> Result<Moment> {
-        self.whole(self.reach_by(backup, Some(at), Some(logs)).await?).await
+        self.complete_moment(self.reach_by(backup, Some(at), Some(logs)).await?).await
     }
 
     /// The logs behind a backup up to a time, or else up to its cut.
@@ -150,15 +150,15 @@ impl Repository {
         }
         let (parts, span) = (self.parts(&manifest).await?, Span::new(&manifest, at));
         let logs = parts.into_iter().map(|part| async move {
-            let Some(last) = last else { return self.log_behind(part, span).await };
+            let Some(last) = last else { return self.log_tail(part, span).await };
             let last = last.get(&part.node).copied().unwrap_or(0);
-            self.log_again(part, last, span).await
+            self.log_tail_up_to(part, last, span).await
         });
         let mut logs = try_join_all(logs).await?;
         // The latest state that any node had applied by then.
         let mut state = decoded(&manifest.key(), ClusterState::decode(manifest.state.clone()))?;
         let mut loading = under_restore(&state);
-        for Behind { states, .. } in &mut logs {
+        for LogTail { states, .. } in &mut logs {
             loading.extend(states.loading());
             if let Some(newest) = states.newest.take().filter(|newest| newest.epoch() > state.epoch()) {
                 state = newest;
@@ -168,11 +168,11 @@ impl Repository {
     }
 
     /// The moment that was reached, if there is enough of it.
-    pub(super) async fn whole(&self, reached: Reached) -> Result<Moment> {
+    pub(super) async fn complete_moment(&self, reached: Reached) -> Result<Moment> {
         reached.check_complete()?;
         let Reached { at, manifest, state, loading, mut logs } = reached;
         try_join_all(logs.iter_mut().map(|log| self.all_names(log, at))).await?;
-        let source = |Behind { part, pieces, names, .. }| (part.node, Source { part, pieces, names });
+        let source = |LogTail { part, pieces, names, .. }| (part.node, Source { part, pieces, names });
         Ok(Moment { at, manifest, state, sources: logs.into_iter().map(source).collect(), loading })
     }
 }

@@ -7,7 +7,7 @@
 use bytes::{Bytes, BytesMut};
 
 use super::S3;
-use super::attempt::Ask;
+use super::attempt::Request;
 use crate::{Class, Error, Object, ObjectStore, Result};
 
 /// What is asked for first of an object that is wanted whole.
@@ -45,7 +45,7 @@ impl S3 {
         let mut bytes = BytesMut::from(&first.bytes[..]);
         while (bytes.len() as u64) < first.whole_bytes {
             let range = bytes.len() as u64..first.whole_bytes.min(bytes.len() as u64 + RANGE_BYTES);
-            let ask = Ask { call: "GET", key, bytes: range.end - range.start };
+            let ask = Request { call: "GET", key, bytes: range.end - range.start };
             let next = self.attempts(ask, |_| self.get_once(key, range.clone())).await?;
             if next.tag != first.tag || next.whole_bytes != first.whole_bytes {
                 return Ok(None);
@@ -57,7 +57,7 @@ impl S3 {
 
     /// So many bytes, or all there are: only what comes is counted, which may be much less.
     pub(super) async fn get_first(&self, key: &str, bytes: u64) -> Result<Object> {
-        let ask = Ask { call: "GET", key, bytes: 0 };
+        let ask = Request { call: "GET", key, bytes: 0 };
         match self.attempts(ask, |_| self.get_once(key, 0..bytes)).await {
             Ok(object) => {
                 self.gate.moved(object.bytes.len() as u64);

@@ -13,10 +13,10 @@
 use std::cmp::Reverse;
 
 use super::TableSpec;
+use super::kway_merge::KWayMerge;
 use super::page::PageBuilder;
 use super::point::rows_sought;
 use super::view::View;
-use super::weave::Weave;
 use crate::Result;
 use crate::codec::EncodedRow;
 use crate::model::{
@@ -25,7 +25,7 @@ use crate::model::{
 use crate::sstable::{Access, FragmentStream, Plain, PlainRows, Progress};
 
 /// The sources of such a read, each with a row at hand; sorted by these rows while the page is filled.
-pub(super) struct Straight {
+pub(super) struct RowScan {
     sources: Vec<Source>,
     direction: Direction,
     cost: ReadCost,
@@ -39,7 +39,7 @@ enum Source {
 /// Where the page ends, if it is full, and what was touched.
 pub(super) type Ran = (Option<PagePosition>, ReadCost);
 
-impl Straight {
+impl RowScan {
     /// The rows of the partition within the slice; `None`: some source has more than rows.
     pub(super) fn open(
         view: &View,
@@ -48,9 +48,9 @@ impl Straight {
         key: &PartitionKey,
         slice: &Slice,
         access: Access,
-    ) -> Result<Option<Straight>> {
+    ) -> Result<Option<RowScan>> {
         let slices = std::slice::from_ref(slice);
-        let mut found = Straight { sources: Vec::new(), direction, cost: ReadCost::default() };
+        let mut found = RowScan { sources: Vec::new(), direction, cost: ReadCost::default() };
         for memtable in view.memtables() {
             let Some(mut stream) = memtable.partition(key, slices, direction)? else { continue };
             match stream.next()? {
@@ -116,7 +116,7 @@ impl Straight {
     /// Takes the first row, which no other source has, or as many as can be had at once from the blocks at hand.
     fn copy(&mut self, page: &mut PageBuilder) -> Result<(Option<PagePosition>, Progress)> {
         if matches!(self.sources[0], Source::File(_)) && page.takes_entries() {
-            return self.weave(page);
+            return self.merge_files(page);
         }
         self.cost.rows += 1;
         let (key, row) = self.sources[0].row()?;
@@ -131,16 +131,16 @@ impl Straight {
 
     /// Takes rows of all files by the least key: until one is in several sources, or a memtable's comes before it, or a
     /// block has ended.
-    fn weave(&mut self, page: &mut PageBuilder) -> Result<(Option<PagePosition>, Progress)> {
+    fn merge_files(&mut self, page: &mut PageBuilder) -> Result<(Option<PagePosition>, Progress)> {
         let files = self.sources.iter().enumerate().filter_map(|(at, source)| Some((at, source.file()?)));
         let until = self.sources.iter().find(|source| source.file().is_none()).map(Source::key);
-        let mut weave = Weave::new(files, until, self.direction);
-        let cut = page.entries(&mut weave)?;
-        self.cost.rows += weave.rows();
+        let mut merge = KWayMerge::new(files, until, self.direction);
+        let cut = page.entries(&mut merge)?;
+        self.cost.rows += merge.rows();
         if cut.is_some() {
             return Ok((cut, Progress::Row));
         }
-        let mut reached = weave.reached();
+        let mut reached = merge.reached();
         // From the last one, so that no other moves where one leaves.
         reached.sort_unstable_by_key(|(at, _)| Reverse(*at));
         let mut worst = Progress::Row;

@@ -45,7 +45,7 @@ impl Span {
 }
 
 /// The log behind a part.
-pub(super) struct Behind {
+pub(super) struct LogTail {
     pub(super) part: Part,
     /// Its pieces, without a gap. Their names and states are not in them any more.
     pub(super) pieces: Vec<PieceHead>,
@@ -56,10 +56,10 @@ pub(super) struct Behind {
     pub(super) chain: Result<Chain, Incomplete>,
 }
 
-impl Behind {
-    fn new(part: Part) -> Behind {
+impl LogTail {
+    fn new(part: Part) -> LogTail {
         let (names, chain) = (part.received.clone(), Err(Incomplete::NotClosed { node: part.node, told: None }));
-        Behind { part, pieces: Vec::new(), names, states: States::default(), chain }
+        LogTail { part, pieces: Vec::new(), names, states: States::default(), chain }
     }
 
     /// Whether later pieces may close the time.
@@ -155,46 +155,46 @@ pub(super) fn under_restore(state: &ClusterState) -> BTreeSet<TableId> {
 
 impl Repository {
     /// The pieces behind a part, without a gap, up to the one that closes the time, if one does.
-    pub(super) async fn log_behind(&self, part: Part, span: Span) -> Result<Behind> {
-        let mut behind = Behind::new(part);
-        let (node, first) = (behind.part.node, behind.part.first_piece);
+    pub(super) async fn log_tail(&self, part: Part, span: Span) -> Result<LogTail> {
+        let mut tail = LogTail::new(part);
+        let (node, first) = (tail.part.node, tail.part.first_piece);
         let next = first..first.saturating_add(NEXT_PIECES);
         let next = join_all(next.map(|number| self.head(node, number))).await;
         // What became of the others does not matter if these suffice, and shows below if they do not.
-        behind.take(next.into_iter().map_while(Result::ok).collect(), span)?;
-        if behind.is_open() {
-            let numbers = self.pieces(node, behind.next()).await?;
-            self.take_heads(&mut behind, numbers.into_iter(), span).await?;
+        tail.take(next.into_iter().map_while(Result::ok).collect(), span)?;
+        if tail.is_open() {
+            let numbers = self.pieces(node, tail.next()).await?;
+            self.take_heads(&mut tail, numbers.into_iter(), span).await?;
         }
-        Ok(behind)
+        Ok(tail)
     }
 
     /// The same pieces again as when `last` was the last of them, whatever has come since.
-    pub(super) async fn log_again(&self, part: Part, last: u64, span: Span) -> Result<Behind> {
+    pub(super) async fn log_tail_up_to(&self, part: Part, last: u64, span: Span) -> Result<LogTail> {
         let numbers = part.first_piece..=last;
-        let mut behind = Behind::new(part);
-        self.take_heads(&mut behind, numbers, span).await?;
-        Ok(behind)
+        let mut tail = LogTail::new(part);
+        self.take_heads(&mut tail, numbers, span).await?;
+        Ok(tail)
     }
 
     /// Takes in pieces by their numbers, until the time is closed or some are missing.
-    async fn take_heads(&self, behind: &mut Behind, mut numbers: impl Iterator<Item = u64>, span: Span) -> Result<()> {
-        let node = behind.part.node;
-        while behind.is_open() {
+    async fn take_heads(&self, tail: &mut LogTail, mut numbers: impl Iterator<Item = u64>, span: Span) -> Result<()> {
+        let node = tail.part.node;
+        while tail.is_open() {
             let some: Vec<u64> = numbers.by_ref().take(AT_ONCE).collect();
             if some.is_empty() {
                 break;
             }
             let asked = some.into_iter().map(|number| self.head(node, number));
             let heads: Vec<PieceHead> = stream::iter(asked).buffered(AT_ONCE).try_collect().await?;
-            behind.take(heads, span)?;
+            tail.take(heads, span)?;
         }
         Ok(())
     }
 
     /// Adds the names of those pieces that hold something later too: only their records tell which are of the time.
-    pub(super) async fn all_names(&self, behind: &mut Behind, at: Stamp) -> Result<()> {
-        let Behind { part, pieces, names, .. } = behind;
+    pub(super) async fn all_names(&self, tail: &mut LogTail, at: Stamp) -> Result<()> {
+        let LogTail { part, pieces, names, .. } = tail;
         for head in pieces.iter().filter(|head| has_later(head, at)) {
             let piece = self.piece(head.node, head.number).await?;
             let add = piece.for_each(|Logged { record, .. }| {

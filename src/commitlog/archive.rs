@@ -17,9 +17,9 @@ use std::cmp::Ordering;
 use bytes::Bytes;
 
 use super::frames::Frames;
-use super::kept::{Reading, UNREADABLE};
 use super::position::Position;
 use super::replay::SegmentFile;
+use super::retention::{Reading, UNREADABLE};
 use super::segment::{FOOTER, HEADER_BYTES, MARK};
 use super::writer::{CommitLog, Sealed};
 use crate::Result;

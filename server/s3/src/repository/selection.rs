@@ -8,7 +8,7 @@ use trefoil::metadata::ClusterState;
 use trefoil::model::Stamp;
 use uuid::Uuid;
 
-use super::moment::{Reached, refused};
+use super::point_in_time::{Reached, refused};
 use super::{Moment, Repository, layout};
 use crate::{Class, Error, Result};
 
@@ -60,10 +60,10 @@ impl Repository {
     pub async fn moment_of(&self, wanted: &Wanted, when: When, backup: Option<Uuid>) -> Result<Moment> {
         let base = self.base(wanted, when, backup).await?;
         if when != When::Latest {
-            return self.whole(base).await;
+            return self.complete_moment(base).await;
         }
         // Names may have meant something else then.
-        self.whole(self.base(wanted, When::At(base.latest()), backup).await?).await
+        self.complete_moment(self.base(wanted, When::At(base.latest()), backup).await?).await
     }
 
     /// The backup to begin with, and the logs behind it.

@@ -1,7 +1,7 @@
 //! The rows of several files by the least key, as long as each is in one of them only and until a block of one ends.
 //!
 //! ```text
-//! block of a   r1 r2   r5  r6             a lane each, sorted by the rows they are at: r1 and r2 come before any other lane's
+//! block of a   r1 r2   r5  r6             a cursor each, sorted by the rows they are at: r1 and r2 come before any other cursor's
 //! block of b         r4  r5       r7      row and stand side by side, so that both are taken as one piece; r5 is left to
 //!                                         whoever merges
 //! ```
@@ -16,9 +16,9 @@ use crate::model::Direction;
 use crate::sstable::{PlainRows, Reached, RowsAhead};
 
 /// See the module.
-pub(super) struct Weave<'a> {
+pub(super) struct KWayMerge<'a> {
     /// Sorted by the rows they are at, but for the first once it is over.
-    lanes: Vec<Lane<'a>>,
+    cursors: Vec<Cursor<'a>>,
     /// A row of another source: what is taken lies before it.
     until: Option<Place<'a>>,
     direction: Direction,
@@ -27,7 +27,7 @@ pub(super) struct Weave<'a> {
     taken: (u64, &'a [u8]),
 }
 
-struct Lane<'a> {
+struct Cursor<'a> {
     source: usize,
     ahead: RowsAhead<'a>,
     place: Place<'a>,
@@ -40,21 +40,21 @@ struct Place<'a> {
     key: &'a [u8],
 }
 
-impl<'a> Weave<'a> {
+impl<'a> KWayMerge<'a> {
     /// The rows of files, each with its number among the sources, as far as they lie before `until`. The files are sorted
     /// by the rows they are at.
     pub(super) fn new(
         files: impl Iterator<Item = (usize, &'a PlainRows)>,
         until: Option<&'a [u8]>,
         direction: Direction,
-    ) -> Weave<'a> {
-        let lane = |(source, rows): (usize, &'a PlainRows)| {
+    ) -> KWayMerge<'a> {
+        let cursor = |(source, rows): (usize, &'a PlainRows)| {
             let ahead = rows.ahead();
             let place = Place::of(&ahead, direction);
-            Lane { source, ahead, place }
+            Cursor { source, ahead, place }
         };
         let until = until.map(|key| Place { head: directed(head_of(key), direction), key });
-        Weave { lanes: files.map(lane).collect(), until, direction, is_over: false, taken: (0, &[]) }
+        KWayMerge { cursors: files.map(cursor).collect(), until, direction, is_over: false, taken: (0, &[]) }
     }
 
     /// Takes the next rows that stand side by side in a block: their entries, one behind the other. `wants_more` is shown
@@ -65,7 +65,7 @@ impl<'a> Weave<'a> {
         &mut self,
         mut wants_more: impl FnMut(&'a [u8], usize) -> Result<bool>,
     ) -> Result<Option<&'a [u8]>> {
-        let [first, others @ ..] = self.lanes.as_mut_slice() else { return Ok(None) };
+        let [first, others @ ..] = self.cursors.as_mut_slice() else { return Ok(None) };
         if self.is_over {
             return Ok(None);
         }
@@ -97,17 +97,17 @@ impl<'a> Weave<'a> {
         Ok(Some(entries))
     }
 
-    /// Sorts the first lane in again.
+    /// Sorts the first cursor in again.
     #[inline]
     fn sort_in(&mut self) {
         if self.is_over {
             return;
         }
         let mut at = 0;
-        while let [lane, next, ..] = &mut self.lanes[at..]
-            && next.place.is_before(&lane.place, self.direction)
+        while let [cursor, next, ..] = &mut self.cursors[at..]
+            && next.place.is_before(&cursor.place, self.direction)
         {
-            std::mem::swap(lane, next);
+            std::mem::swap(cursor, next);
             at += 1;
         }
     }
@@ -124,7 +124,7 @@ impl<'a> Weave<'a> {
 
     /// Where each source is, by its number.
     pub(super) fn reached(self) -> Vec<(usize, Reached)> {
-        self.lanes.iter().map(|lane| (lane.source, lane.ahead.reached())).collect()
+        self.cursors.iter().map(|cursor| (cursor.source, cursor.ahead.reached())).collect()
     }
 }
 

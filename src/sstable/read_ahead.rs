@@ -15,7 +15,7 @@ use crate::Result;
 use crate::codec::compress::read_block_into;
 
 /// See the module.
-pub(super) struct Ahead {
+pub(super) struct ReadAhead {
     file: Arc<Sstable>,
     buffer: Vec<u8>,
     /// Where the buffer begins in the file, and how much of it is the file's.
@@ -26,11 +26,11 @@ pub(super) struct Ahead {
     body: BytesMut,
 }
 
-impl Ahead {
+impl ReadAhead {
     /// Nothing is read yet; what will be is added to `read`.
-    pub(super) fn new(file: &Arc<Sstable>, read: Arc<AtomicU64>) -> Ahead {
+    pub(super) fn new(file: &Arc<Sstable>, read: Arc<AtomicU64>) -> ReadAhead {
         let (buffer, body) = (Vec::new(), BytesMut::new());
-        Ahead { file: Arc::clone(file), buffer, begin: 0, filled: 0, read, body }
+        ReadAhead { file: Arc::clone(file), buffer, begin: 0, filled: 0, read, body }
     }
 
     /// A block, where that of `before` was.

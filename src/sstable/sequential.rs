@@ -12,9 +12,9 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
-use super::ahead::Ahead;
 use super::block::{Block, Span};
 use super::plain::Progress;
+use super::read_ahead::ReadAhead;
 use super::reader::Sstable;
 use crate::codec::EncodedRow;
 use crate::codec::entry::row_behind_key;
@@ -24,7 +24,7 @@ use crate::{Error, Result};
 /// See the module. It stands before a partition, within one, or at the end of the file.
 pub struct Through {
     file: Arc<Sstable>,
-    ahead: Ahead,
+    ahead: ReadAhead,
     number: u32,
     /// `None`: at the end of the file.
     block: Option<Block>,
@@ -46,7 +46,7 @@ pub struct Through {
 impl Sstable {
     /// All of it. What is read is added to `read` as it goes, in bytes.
     pub fn through(self: &Arc<Self>, read: Arc<AtomicU64>) -> Result<Through> {
-        let mut ahead = Ahead::new(self, read);
+        let mut ahead = ReadAhead::new(self, read);
         let block = if self.index.count() > 0 { Some(ahead.block(0, None)?) } else { None };
         if block.as_ref().is_some_and(|block| block.continued().is_some()) {
             return Err(self.corrupt("the first block continues a partition"));
