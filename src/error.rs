@@ -1,8 +1,8 @@
-//! What can go wrong in the core, as facts that a caller can act on.
+//! The error type of the core.
 //!
-//! One type for the whole crate. A variant carries the facts; its text says what to check. [`Error::class`] drives
-//! what happens next: try again, report that it is not to be had now, quarantine a file, or tell the caller that the
-//! request itself is wrong. Bytes from a disk or a peer are never asserted about: they are [`Error::Corrupt`].
+//! The whole crate uses one type. Each variant carries the facts, and its message says what to check. [`Error::class`]
+//! tells the caller how to react: retry, report unavailability, quarantine a file, or reject the request as invalid.
+//! Bytes from a disk or a peer are never asserted on; bad ones yield [`Error::Corrupt`].
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -1,19 +1,19 @@
 //! The core of Trefoil, a replicated wide-column store.
 //!
-//! Nothing in this crate awaits, sleeps, spawns a thread, opens a socket or asks what time it is: protocols are
-//! state machines, files are behind [`vfs`], time is handed in. The same code therefore runs in production (crate
-//! `trefoil-server`) and in a seeded simulation.
+//! This crate never awaits, sleeps, spawns a thread, opens a socket or reads a clock. Protocols are state machines,
+//! file access goes through [`vfs`], and callers pass in the time. The same code therefore runs in production (the
+//! `trefoil-server` crate) and in a deterministic simulation.
 //!
 //! ```text
 //!  write   coordinator ──record──► commitlog ──position──► memtable ──flush──► sstable
-//!                 (names, stamps)     (fsync)                             (listed in the manifest)
+//!          (mutation ID, timestamp)   (fsync)                             (listed in the manifest)
 //!  read    coordinator ◄─fragments── store: one view = memtables + sstables, merged by model::merge
 //! ```
 //!
-//! Layers, lowest first; `tests/layering.rs` counts the arrows:
-//! [`model`], [`vfs`] · [`codec`] · [`received`] · [`commitlog`], [`memtable`], [`sstable`] · [`compaction`],
-//! [`snapshot`] · [`store`], [`backup`] · [`hints`] · and beside them, knowing no files: [`ring`], [`metadata`], [`liveness`], [`coordinator`],
-//! [`repair`], [`cql`].
+//! Layers, lowest first, as checked by `tests/layering.rs`: [`model`], [`vfs`] · [`codec`] · [`received`] ·
+//! [`commitlog`], [`memtable`], [`sstable`] · [`compaction`], [`snapshot`] · [`store`], [`backup`] · [`hints`].
+//!
+//! Beside them, without file access: [`ring`], [`metadata`], [`liveness`], [`coordinator`], [`repair`], [`cql`].
 
 pub mod backup;
 pub mod codec;

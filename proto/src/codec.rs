@@ -1,8 +1,8 @@
-//! How messages become bytes and come back: protobuf as everywhere, with less work for each field that is read.
+//! The gRPC codec: standard protobuf, with less overhead per decoded field.
 //!
-//! Messages of the hot path are a hundred small operations each, with some twenty fields in every one of them. `tonic_prost`
-//! reads these from a growing buffer that keeps account of itself at every byte. Here a message is taken out of that buffer
-//! first, which costs one reference.
+//! A message on the hot path holds about a hundred small operations of some twenty fields each. `tonic_prost` decodes
+//! them from a growable buffer that does bookkeeping for every byte. This codec first detaches the message from that
+//! buffer, at the cost of one reference count.
 
 use std::marker::PhantomData;
 

@@ -1,8 +1,8 @@
-//! The wire of Trefoil: what clients ask nodes and nodes ask each other.
+//! Trefoil's wire protocol, between clients and nodes and among nodes.
 //!
-//! [`v1`] is generated from `trefoil/v1/*.proto`, where everything is explained; one file per service. [`convert`] is the
-//! only place where these types and the core's model meet, [`status`] says how errors travel, [`codec`] how messages do,
-//! [`sequence`] those of a Pipe.
+//! [`v1`] is generated from `trefoil/v1/*.proto`, which has one documented file per service. [`convert`] is the only
+//! place that converts between these types and the core's model. [`status`] maps errors to gRPC statuses, [`codec`]
+//! encodes messages, and [`sequence`] encodes the batched messages of a Pipe.
 
 pub mod codec;
 pub mod convert;

@@ -1,8 +1,8 @@
-//! Messages that are nothing but a list of others, as they go over the wire.
+//! Messages that consist of one repeated field, kept in their encoded form.
 //!
-//! A message of a Pipe carries a hundred operations or answers. As a list of structures all of them would be made before the
-//! first is looked at, and measured again and again before the first is written. Here each is encoded when it is added and
-//! decoded when it is taken, while the processor still has it at hand; and how large it is costs nothing to know.
+//! A Pipe message carries about a hundred operations or responses. As a list of structs, all of them would be decoded
+//! before the first is used, and measured repeatedly before the first is written. Here each is encoded when it is added
+//! and decoded when it is taken, while it is still in the CPU cache, and the total size is always known.
 
 use std::fmt;
 use std::marker::PhantomData;

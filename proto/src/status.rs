@@ -1,7 +1,7 @@
-//! Errors on the wire: [`Error`] inside answers, [`Status`] of unary calls, and the same content in both.
+//! Errors on the wire: [`Error`] inside responses and [`Status`] for unary calls, with the same content.
 //!
-//! A status carries `google.rpc.Status` in its details, so that clients of any language find the [`ErrorDetail`] with
-//! the tools they have.
+//! A status carries `google.rpc.Status` in its details, so that clients in any language can extract the [`ErrorDetail`]
+//! with standard gRPC tools.
 
 use std::time::Duration;
 

@@ -1,8 +1,9 @@
-//! Whether what is in a bucket is a whole backup.
+//! Decides whether the objects in a bucket form a complete backup.
 //!
-//! A cut is complete if, for every vnode, a quorum of its replicas in each region have a part and a log that goes on from it
-//! without a gap until the node has told that it is closed through the cut. Whoever acknowledges at a quorum has the
-//! mutation in one of them; and whoever has seen it stamps later, so no cut has the second of two without the first.
+//! A cut is complete if, for every vnode, a quorum of the replicas in each region has uploaded a part and a gapless
+//! commit log from that part up to a closed timestamp at or after the cut. Every write acknowledged by a quorum is then
+//! on at least one of them. A write that depends on another has a later HLC timestamp, so no cut contains it without
+//! the write that it depends on.
 
 use std::collections::BTreeMap;
 use std::fmt;

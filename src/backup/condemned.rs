@@ -1,4 +1,4 @@
-//! What a run of prune is about to remove, who may prune, and what must not go, since a restore reads it.
+//! The objects that coordinate pruning: the list of objects marked for deletion, the prune lease, and restore holds.
 //!
 //! ```text
 //! condemned   prune 16 | published at i64 | keys varint | key bytes ...      ascending
@@ -6,12 +6,13 @@
 //! hold        restore 16 | backup 16 | until i64
 //! ```
 //!
-//! Prune publishes first, waits for longer than a backup may last, looks again at what is needed, and removes the rest. A backup
-//! that began before the publication is over by then, and its manifest speaks for what it needs. One that began later has
-//! read this list, and stores what it meets there once more, under a key with a suffix (B080).
+//! A prune publishes its list, waits longer than a backup may last, checks again which objects are needed, and deletes
+//! the rest. By then, any backup that started before the list was published has ended, and its manifest protects its
+//! objects. A backup that started later has read the list, and uploads any listed object again under a key with a
+//! suffix (tests `b080_*`).
 //!
-//! That holds for as long as the list is there, and another run may take it away. So a run removes only what it found
-//! out while it had the lease, and no longer than it has it without a pause.
+//! This holds only while the list exists, and another run may delete it. A run therefore acts only on findings made
+//! under its lease, and only while it has held the lease without interruption.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! All complete backups, so that listing them is one request. It says nothing that the manifests do not say.
+//! The index of complete backups, which makes listing them a single request. It is derived entirely from the manifests.
 //!
 //! ```text
 //! head   entries varint | (backup 16 | name | tag | scope | began at i64 | cut i64 | bytes varint | objects varint | absent varint) ...

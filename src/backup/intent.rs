@@ -1,5 +1,5 @@
-//! A backup under way: who sees to it, and how far it has come. Changed by comparing, so that two who see to it do not
-//! undo each other's steps.
+//! The record of a running backup: its driver and its progress. It is updated by compare-and-swap, so that two drivers
+//! cannot undo each other's steps.
 //!
 //! ```text
 //! head    backup 16 | name | tag | scope | began at i64 | driver u32 | driven at i64 | cut i64 (0: none yet) | phase u8 | why

@@ -1,16 +1,16 @@
-//! Keys of objects, below the prefix of the cluster. Made of ids and numbers alone: no host, address, token or name of anybody's
-//! is in them (B079, B091), and each part has a fixed width and ends with a slash.
+//! Object keys under a cluster's prefix. Keys consist only of IDs and numbers, never of a host, address, token or
+//! user-chosen name (tests `b079_*`, `b091_*`). Each component has a fixed width and ends with a slash.
 //!
 //! ```text
-//! obj/<2 hex>/<64 hex>[-<8 hex>]      an SSTable by its SHA-256; with a suffix where the plain key was condemned
-//! log/<node 8 hex>/<number 16 hex>    a piece of a node's log
-//! part/<backup>/<node 8 hex>          what one node holds for a backup
-//! backup/<backup>                     a complete backup
-//! intent/<backup>                     a backup under way
+//! obj/<2 hex>/<64 hex>[-<8 hex>]      an SSTable, by SHA-256; suffixed if the plain key is marked for deletion
+//! log/<node 8 hex>/<number 16 hex>    a chunk of a node's commit log
+//! part/<backup>/<node 8 hex>          one node's part of a backup
+//! backup/<backup>                     the manifest of a complete backup
+//! intent/<backup>                     a running backup
 //! index                               all complete backups
-//! condemned/<prune>                   what a prune is about to delete
-//! lease                               who prunes
-//! hold/<restore>                      what a restore reads
+//! condemned/<prune>                   the objects that a prune has marked for deletion
+//! lease                               the prune lease
+//! hold/<restore>                      protects a backup while a restore reads it
 //! ```
 
 use std::fmt::Write;

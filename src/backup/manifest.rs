@@ -1,4 +1,4 @@
-//! A complete backup.
+//! The manifest of a complete backup.
 //!
 //! ```text
 //! head   backup 16 | name | tag | scope | began at i64 | cut i64 | state bytes

@@ -1,17 +1,18 @@
-//! What of a bucket is needed, and what may go.
+//! The mark phase of pruning: decides which objects in a bucket are still needed.
 //!
 //! ```text
-//!   kept backups      by age, by count among those of the same, by tag; always the newest of everything, and of what is newer
-//!     their objects   manifest, parts, files, pieces up to the cut
-//!     their logs      every later piece, so that any time since the oldest of them can be had (not for those kept by a tag alone)
-//!                     by the time of the cut and by the time of the upload, since the nodes' clocks may have been wrong
-//!   being restored    the same, of whichever backup
-//!   under way         whatever the parts of a running or paused backup list, and the logs behind them
-//!   young             everything that was made within the grace period: uploaded, and not yet listed by anybody
+//!   retained backups  by age, by count per scope, or by tag; always the newest full backup and the newest of each
+//!                     scope backed up since
+//!     their objects   manifest, parts, SSTables, log chunks up to the cut
+//!     their logs      every later chunk, for point-in-time restore (not for backups retained only by a tag); "later"
+//!                     by both the cut and the upload time, because the nodes' clocks may have been wrong
+//!   being restored    the same, for any backup that a restore holds
+//!   in progress       the objects listed by the parts of a running or paused backup, and the logs after them
+//!   recent            objects created within the grace period, which may be uploaded but not yet listed
 //! ```
 //!
-//! Everything else is unneeded. It goes by manifests alone, never by what a key begins with (B079); what is no key of ours is
-//! never touched. Nothing is removed here: [`super::Condemned`] says how that happens.
+//! All other objects are unneeded. The decision is based on manifests, never on key prefixes (tests `b079_*`), and keys
+//! that are not ours are never touched. Nothing is deleted here: [`super::Condemned`] describes how deletion works.
 
 use std::collections::{BTreeMap, BTreeSet};
 

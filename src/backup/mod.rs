@@ -1,20 +1,24 @@
-//! What a backup is made of, as it stands in a bucket, and what follows from it. No request is made here.
+//! The objects that make up a backup in a bucket, and the decisions based on them. This module does no I/O.
 //!
 //! ```text
-//!   every node   SSTable ──as soon as it exists──► obj/..             log ──piece by piece──► log/<node>/<number>
-//!   a backup     snapshot of each node ─► part/<backup>/<node>
-//!                cut: later than every stamp in the parts ─► each log archived until it is closed through the cut
-//!                all there ─► backup/<backup>, written last ─► index
-//!   a restore    to T >= cut: the files of the parts, and all archived records stamped at or before T
+//!   every node   each new SSTable ─► obj/..          commit log, in chunks ─► log/<node>/<number>
+//!   a backup     a snapshot of each node ─► part/<backup>/<node>
+//!                choose a cut after every timestamp in the parts ─► archive each log until it is closed up to the cut
+//!                all uploaded ─► manifest backup/<backup>, written last ─► index
+//!   a restore    to time T >= cut: the parts' SSTables, plus all archived records with an HLC timestamp <= T
 //! ```
 //!
-//! Files cannot be cut by stamps, records can: so the files of a backup lie wholly before its cut, and everything later comes from
-//! the log. What is restored to T is what all mutations stamped at or before T amount to: a prefix of history,
-//! since whoever has seen a mutation stamps later than it.
+//! Log records can be filtered by HLC timestamp, but SSTables cannot. A backup's SSTables therefore lie entirely before
+//! its cut, and everything later comes from the commit log. A restore to T applies exactly the mutations with an HLC
+//! timestamp up to T. That is a causally consistent prefix of history, because a write that follows from another has a
+//! later timestamp.
 //!
-//! **Invariants:** an object is never changed once it is there, but for the index and intents · every own object carries its
-//! kind, version, cluster and hash · keys are made of ids and numbers alone · a manifest is the only definition of a
-//! backup, and lists nothing that is not there (B035).
+//! **Invariants:**
+//!
+//! - Objects are immutable, except for the index and intents.
+//! - Every object in our own format carries its kind, version, cluster ID and hash.
+//! - Keys consist only of IDs and numbers.
+//! - A backup is defined by its manifest alone, and a manifest lists only objects that exist (tests `b035_*`).
 
 mod complete;
 mod condemned;

@@ -1,11 +1,11 @@
-//! What all own objects have in common.
+//! The envelope shared by all backup objects other than SSTables.
 //!
 //! ```text
 //! object   magic "TRFLBKP1" | version u32 | kind u8 | cluster 16 | length of the head u64 | head | sha256 of all before
 //!          | body | sha256 of all before, if there is a body
 //! ```
 //!
-//! The head can be read and trusted without the body. Each kind has a version of its own.
+//! The header ("head") can be read and verified without the body. Each kind of object has its own version.
 
 use std::path::PathBuf;
 

@@ -1,4 +1,4 @@
-//! What one node holds for a backup.
+//! One node's part of a backup: its SSTables, commit log position and received sets.
 //!
 //! ```text
 //! head   backup 16 | node u32 | vnode bits u8 | made at i64 | position | first piece u64 | highest stamp i64

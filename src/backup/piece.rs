@@ -1,4 +1,4 @@
-//! A piece of a node's log.
+//! A log chunk ("piece"): an archived range of a node's commit log.
 //!
 //! ```text
 //! head   node u32 | number u64 | from position | to position | told i64 | made at i64 | records varint | [lowest i64 | highest i64]
@@ -6,9 +6,9 @@
 //! body   (length varint, block) ...     each block: (end position | record bytes) ...     version 1: without ends
 //! ```
 //!
-//! Pieces of a node are numbered without a gap, and each begins where the one before ends, unless something of the log
-//! went before it was archived. Each record says where in the log it ends, so that what files hold already can be told from
-//! what came after them by places alone.
+//! A node's chunks are numbered consecutively, and each starts where the previous one ends, unless part of the log was
+//! removed before it was archived. Each record carries its end position in the log, so positions alone show which
+//! records the SSTables already contain.
 
 use bytes::Bytes;
 use uuid::Uuid;

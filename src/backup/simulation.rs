@@ -1,8 +1,9 @@
-//! Dependent writes, and cuts: whoever issues a write after another one was acknowledged, and says what it has seen, finds both in a
-//! backup, or the first alone, or none; never the second without the first.
+//! Simulates dependent writes and backup cuts. If a client issues a write after another was acknowledged, and passes on
+//! the timestamp it observed, then a backup contains both, only the first, or neither, but never only the second.
 //!
-//! Three nodes, clocks up to 400 ms apart, messages late, doubled or lost, nodes that stop and start, logs whose archive pauses. Clock,
-//! names, chains and the check of completeness are the real ones; the promise is told 2 s behind the clock instead of 60.
+//! There are three nodes with clocks up to 400 ms apart. Messages are delayed, duplicated or lost, nodes restart, and
+//! archiving pauses. The clock, mutation IDs, log chains and completeness check are the real code; the closed timestamp
+//! trails the clock by 2 s instead of 60 s.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,8 +1,8 @@
-//! Whose copy of a vnode is read at a restore.
+//! Chooses which replicas' copies of a vnode a restore reads.
 //!
-//! Each replica's part and log together say which mutations it has. If one of them has every name that any has, its copy alone
-//! amounts to all of them: then the others need not be read at all. Names that were forgotten, since every replica had them,
-//! may be listed by one and not by the other; then nothing is concluded and all copies are read.
+//! A replica's part and log together list its mutation IDs. If one replica has every ID that any replica has, its copy
+//! is sufficient and the others are not read. IDs that all replicas had are eventually forgotten, so one replica may
+//! list them while another does not; in that case all copies are read.
 
 use crate::model::NodeId;
 use crate::received::ReceivedSet;

@@ -1,7 +1,7 @@
-//! A record that is one: what may be logged and applied.
+//! A validated record: the only kind that may be logged and applied.
 //!
-//! **Invariant:** there is none whose bytes are not a record, since each way to one checks them or made them itself. So
-//! each replica looks at a record's rows once, when it arrives, and neither the log nor the memtable need refuse it.
+//! **Invariant:** its bytes are a valid record, because every constructor either validates or encodes them. A replica
+//! therefore validates a record's rows once, on arrival, and neither the commit log nor the memtable has to reject it.
 
 use bytes::Bytes;
 

@@ -1,11 +1,11 @@
-//! Blocks of bytes, compressed with lz4 where that makes them smaller.
+//! Block compression: lz4, if it makes the block smaller.
 //!
 //! ```text
 //! block   kind u8 (0 stored, 1 lz4) | uncompressed length varint | the bytes, or their lz4 block
 //! ```
 //!
-//! Nothing in a block says how long it is: whoever holds it knows, and checks its checksum beforehand. A block that
-//! decompresses is not necessarily the one that this encoder would write, as lz4 has many ways to say one thing.
+//! A block does not store its compressed length: the caller knows it, and verifies the checksum first. The encoding is
+//! not canonical, because lz4 can represent the same data in several ways.
 
 use bytes::{Bytes, BytesMut};
 use lz4_flex::block::{compress_into, decompress_into, get_maximum_output_size};

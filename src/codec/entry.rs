@@ -1,4 +1,4 @@
-//! Fragments as bytes: the entries of SSTable blocks and of read answers between nodes.
+//! The encoding of fragments as entries, used in SSTable blocks and in read responses between nodes.
 //!
 //! ```text
 //! entry      kind u8 | body
@@ -8,7 +8,7 @@
 //! 4 close    bound length varint, bound
 //! ```
 //!
-//! An entry says nothing of its neighbours: whoever merges streams of them checks their order
+//! Entries are independent of their neighbours. Their order is checked when streams are merged
 //! ([`crate::model::merge`]).
 
 pub mod view;

@@ -1,6 +1,8 @@
-//! Frames: `length u32 | crc32 u32 | payload`. The checksum covers a salt that binds the frame to its place (so that a
-//! frame of another file or offset is not taken for this one), the length, and the payload, in this order, the two
-//! numbers little-endian. A payload is never empty, so that a frame never looks like unwritten zeros.
+//! Frames: `length u32 | crc32 u32 | payload`.
+//!
+//! The checksum covers a salt, the length and the payload, in that order, with both numbers little-endian. The salt
+//! binds a frame to its location, so that a frame from another file or offset is rejected. A payload is never empty, so
+//! zero-filled space never looks like a frame.
 
 use bytes::Bytes;
 

@@ -1,11 +1,11 @@
-//! Bytes: the encodings of everything that is stored or sent.
+//! The binary encodings of everything that is stored or sent.
 //!
-//! One encoding each for a mutation, a row and a stream entry; what the coordinator encodes once goes unchanged into
-//! its own log, to every peer, into the memtable and into files. Decoders are strict: they accept exactly what the
-//! encoder produces (so equal rows have equal bytes) and answer [`crate::Corrupt`] to everything else.
+//! Mutations, rows and stream entries have one encoding each. The coordinator encodes a write once, and the same bytes
+//! go to its commit log, every peer, the memtable and SSTables. Decoders are strict: they accept exactly the encoder's
+//! output, so that equal rows have equal bytes, and return [`crate::Corrupt`] for anything else.
 //!
 //! Integers are little-endian unless they are part of a key or a CQL value. Varints are LEB128 in their shortest form;
-//! signed ones are zigzag-coded.
+//! signed ones are zigzag-encoded.
 //!
 //! | persisted kind | magic | format version | written by |
 //! |---|---|---|---|

@@ -1,4 +1,4 @@
-//! Mutations as bytes.
+//! The encoding of mutations.
 //!
 //! ```text
 //! mutation  table 16 bytes | key length varint, key bytes | flags u8 | [partition deletion] | [static row] | rows | ranges

@@ -1,10 +1,10 @@
-//! Page positions as bytes: where a page ended, in the paging state that a client hands back.
+//! The encoding of page positions, used in the paging state that a client sends back.
 //!
 //! ```text
 //! position   key bytes | 0 header  ·  1 after, clustering bytes  ·  2 at, bound bytes  ·  3 end
 //! ```
 //!
-//! `bytes` stands for a varint length and that many bytes.
+//! `bytes` stands for a varint length followed by that many bytes.
 
 use super::varint::{Reader, put_bytes};
 use crate::Result;

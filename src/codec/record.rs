@@ -1,5 +1,5 @@
-//! A record: one mutation with its name and stamp, as it stands in the log, in a message to a peer, in a hint and in a
-//! backup. Encoded once, by the origin; everyone else passes the bytes on.
+//! A record: one mutation with its mutation ID ("name") and HLC timestamp ("stamp"). The commit log, peer messages,
+//! hints and backups all use this form. The origin encodes it once; other nodes pass the bytes on unchanged.
 //!
 //! ```text
 //! record    kind u8 | keyspace u32 | stamp i64 | origin u32 | incarnation u64 | sequence u64 | tags | mutation
@@ -9,7 +9,7 @@
 //! mutation  see codec/mutation.rs
 //! ```
 //!
-//! An origin is never node 0, a name's sequence is never 0. Tags strictly ascend.
+//! The origin is never node 0, and a mutation ID's sequence is never 0. Tags are in strictly ascending order.
 
 use bytes::Bytes;
 

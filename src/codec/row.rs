@@ -1,4 +1,4 @@
-//! Rows as bytes: the form in which they travel and are stored.
+//! The encoding of rows, on the wire and on disk.
 //!
 //! ```text
 //! row       flags u8 | base i64 | [marker] | [deletion] | count varint | cell ... | [complex columns]
@@ -18,10 +18,10 @@
 //! element   path bytes | kind u8 | [back varint] | body
 //! ```
 //!
-//! The empty row (no marker, deletion, cell or complex column) has no encoding, nor has a complex column without a
-//! deletion and elements; elements are no counters. Column ids, paths and the owners of shards strictly ascend. Seconds
-//! (expiry, ldt) are 0..=2^32-1, a ttl is 1..=630,720,000. A difference of timestamps may need all 64 bits. Reserved for
-//! later: kinds 5..7.
+//! An empty row (no marker, deletion, cell or complex column) has no encoding, nor does a complex column with neither a
+//! deletion nor elements. Elements cannot be counters. Column IDs, paths and shard owners are in strictly ascending
+//! order. Times in seconds (expiry, ldt: local deletion time) are 0..=2^32-1, and a TTL is 1..=630,720,000. A timestamp
+//! difference may need all 64 bits. Kinds 5..7 are reserved.
 
 mod shards;
 pub mod view;

@@ -1,7 +1,7 @@
-//! SHA-256, by which files and objects are told apart and known to be whole.
+//! SHA-256, which identifies files and objects and verifies their integrity.
 //!
-//! Every byte that is written to an SSTable, sent to a bucket or scrubbed goes through it. Many processors have no instructions for it:
-//! there it was two thirds of what the threads of a restore did, by another library.
+//! Every byte that is written to an SSTable, uploaded or scrubbed is hashed, so the choice of library matters: on
+//! processors without SHA instructions, a slower one took two thirds of a restore's CPU time.
 
 use std::fmt;
 

@@ -1,8 +1,8 @@
-//! Where everything goes that memtables and files hold: into files.
+//! A push interface for writing the contents of memtables and SSTables to new SSTables.
 //!
-//! Reads pull fragments out of a [`Stream`](crate::model::Stream), since only who asks knows when it has enough. Flushes and
-//! compactions take all there is, so it can be pushed, and what is pushed can be lent: a row is looked at where it lies and
-//! copied once, into its block.
+//! Reads pull fragments from a [`Stream`](crate::model::Stream), because only the reader knows when to stop. Flushes
+//! and compactions consume everything, so the source can push borrowed data: each row is inspected in place and copied
+//! once, into its block.
 
 use super::EncodedRow;
 use crate::Result;

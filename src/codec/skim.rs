@@ -1,7 +1,7 @@
-//! The outline of an entry (see [`super::entry`]) without decoding it: what kind it is, its key, where it ends.
+//! Finds the kind, key and end of an entry (see [`super::entry`]) without decoding it.
 //!
-//! A block of a file is walked this way once, when it enters the cache; searches then compare the borrowed keys, and
-//! only what a reader asked for is decoded.
+//! An SSTable block is skimmed once, when it enters the cache. Searches then compare the borrowed keys, and only the
+//! requested entries are decoded.
 
 use super::entry::{CLOSE, HAS_DELETION, HAS_STATIC_ROW, HEADER, OPEN, ROW, deletion_at};
 use super::varint::Cursor;

@@ -1,4 +1,4 @@
-//! Types of columns.
+//! The encoding of column types.
 //!
 //! ```text
 //! scalar, counter   code u8
@@ -9,8 +9,8 @@
 //! vector            code u8 | element | dimension varint
 //! ```
 //!
-//! A file says all fields of a user-defined type, so that it can be read by itself. Where the state of the cluster is at
-//! hand a type is only named: the count is 0.
+//! Files include all fields of a user-defined type, so that they are self-describing. Where the cluster state is
+//! available, a type is referred to by name and its field count is 0.
 
 use std::sync::Arc;
 

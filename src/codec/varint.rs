@@ -1,5 +1,5 @@
-//! Integers of variable length, and the two cursors that every decoder reads with: [`Cursor`] borrows its input,
-//! [`Reader`] owns it and hands out slices that share its memory.
+//! Variable-length integers, and the two cursors used by all decoders: [`Cursor`] borrows its input, while [`Reader`]
+//! owns it and returns slices that share its memory.
 
 use bytes::Bytes;
 

@@ -1,16 +1,16 @@
-//! The log for an archive: its records from a position on, and what stays until they are archived.
+//! Reads the commit log for archiving, and retains segments until they are archived.
 //!
 //! ```text
 //!   first ─────────► from ─────────────────────► to ──────────► synced ──────► end
-//!         archived before │ records, in log order │  next time  │ nobody may rely on it yet
+//!        already archived │ records, in log order │  next call  │ not durable yet
 //! ```
 //!
-//! One who ships the log away asks from where it was before, and is answered whole records up to a new position. All of it
-//! was durable when it was read, so a position that was once answered is before or at the end of the log after every crash.
+//! The archiver asks for records from its last position, and gets whole records and a new position. Only durable
+//! records are returned, so a returned position is never past the end of the log after a crash.
 //!
-//! While there is an archive, a segment stays until it is archived, or until the bound of what is kept is reached
-//! ([`super::LogOptions::kept_bytes_max`]). What goes before its time is told, and whoever asks for it is told where
-//! the log begins by now: a gap in the archive is seen at both ends.
+//! While archiving is enabled, a segment is retained until it is archived or the retention limit is reached
+//! ([`super::LogOptions::kept_bytes_max`]). Removing an unarchived segment logs an error, and a later request for it
+//! returns the log's new start, so both sides see the gap.
 
 use std::cmp::Ordering;
 

@@ -1,4 +1,4 @@
-//! What a segment holds, as its footer tells: which names, and between which stamps.
+//! The segment footer: the mutation IDs in the segment and their range of HLC timestamps.
 
 use bytes::Bytes;
 

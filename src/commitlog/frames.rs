@@ -1,5 +1,5 @@
-//! The frames of a segment, one behind the other, through a window that moves over the file: whoever reads a log needs room for its
-//! largest record, not for a segment.
+//! Iterates over a segment's frames through a sliding window, so that reading a log needs memory only for its largest
+//! record, not for a whole segment.
 
 use bytes::Bytes;
 

@@ -1,52 +1,58 @@
-//! The commit log of a node: what makes an acknowledgement true.
+//! A node's commit log (write-ahead log), which makes acknowledged writes durable.
 //!
 //! ```text
-//! segment   header 4 KiB | group | group | ... | seal | zeros, or what a recycled file held before
+//! segment   header 4 KiB | group | group | ... | seal | zeros, or the old contents of a recycled file
 //! group     mark | record | record | ...          one per append and segment, written by one system call
-//! seal      mark | footer                         nothing is read behind it
+//! seal      mark | footer                         nothing after it is read
 //!
 //! header    magic TRFLLOG1 | version u32 | cluster 16 bytes | node u32 | vnode bits u8 | segment u64 | capacity u64
-//!           | zeros | crc32 u32 of all before, at byte 4,092
-//! mark      FE | segment u64 | offset u64         everything before this position was durable when the mark was written
+//!           | zeros | crc32 u32 of all preceding bytes, at byte 4,092
+//! mark      FE | segment u64 | offset u64         the log was durable up to this position when the mark was written
 //! record    01 or 02, see codec/record.rs
 //! footer    FF | records varint | [lowest stamp i64 | highest stamp i64] | sets varint
-//!           | (keyspace u32 | vnode varint | received set) ...          stamps only if there are records; sets ascend
+//!           | (keyspace u32 | vnode varint | received set) ...     stamps only if there are records; sets ascending
 //! ```
 //!
-//! Mark, record and footer are frames (codec/frame.rs) salted with `segment << 32 ^ offset`. One file at a time is appended
-//! to. Files are zero-filled before they are used and recycled afterwards ([`Spares`]): an fsync that changes neither
-//! length nor block map has a much shorter tail. The salt tells a stale frame of a recycled file from a new one.
+//! Marks, records and footers are frames (codec/frame.rs) salted with `segment << 32 ^ offset`. Only one file is
+//! appended to at a time. Files are zero-filled before use and recycled afterwards ([`Spares`]), because an fsync that
+//! changes neither the length nor the block map has much lower tail latency. The salt distinguishes a recycled file's
+//! stale frames from new ones.
 //!
-//! # Torn tail or corruption (B040)
+//! # Torn tail or corruption
 //!
-//! A frame that does not read is a torn tail if a power loss can have left it so, that is, if no sync had covered it; then
-//! it was never acknowledged and is cut off. Else it is corruption, and the log says where instead of shrinking in silence.
-//! Both are told apart by what the log says of itself:
+//! An unreadable frame is a torn tail if a power loss could have caused it, that is, if no sync covered it. It was then
+//! never acknowledged, and is truncated. Otherwise it is corruption, and the log reports its location instead of
+//! silently losing data (tests `b040_*`). The log's own contents distinguish the two:
 //!
-//! - A segment is synced, sealed and synced again before the next one is made. So everything in any but the last segment
-//!   was durable: damage there is corruption.
-//! - In the last segment each group begins with a mark that says up to where the log was durable before. A broken frame
-//!   below the position of *any* mark, also of one behind it, is corruption; a power loss leaves no such thing, because
-//!   what a mark speaks of was durable before the mark was written. So is one below the position replay begins from.
-//! - What remains is damage to the last group of a log that was not closed: nothing was written after its sync that could
-//!   tell. [`CommitLog::close`] seals, so that a log that was shut down in order has no such group.
-//! - A last file without a mark and without a readable header, or shorter than it was made, counts as never used: other
-//!   programs and file systems leave such files, though this log does not.
+//! - A segment is synced, sealed and synced again before the next one is created. Every segment but the last was
+//!   therefore durable, and damage in it is corruption.
+//! - In the last segment, each group starts with a mark that records the synced position. A broken frame below the
+//!   position recorded by *any* mark, including a later one, is corruption: that data was durable before the mark was
+//!   written. So is a broken frame below the position at which replay starts.
+//! - That leaves damage to the last group of a log that was not closed, since nothing was written after its sync.
+//!   [`CommitLog::close`] seals the segment, so a cleanly shut down log has no such group.
+//! - A last file that has no mark, and has an unreadable header or is shorter than its preallocated size, counts as
+//!   never used. This log does not leave such files, but other programs and file systems do.
 //!
-//! Marks cost 25 bytes per group, and scanning for them is done only where a frame does not read.
+//! Marks cost 25 bytes per group. Replay scans for them only after an unreadable frame.
 //!
-//! # What is kept for others
+//! # Retention
 //!
-//! A segment that replay does not need any more stays while a replica may lack names in it, within a bound of bytes: whoever
-//! misses a name fetches it from here ([`Reading`]). Which names a segment has is known from its footer. Within the same
-//! bound it stays until an archive has it ([`Since`]).
+//! A segment that replay no longer needs is retained, up to a size limit, while another replica may lack its mutations.
+//! Replicas fetch missing mutations from it by ID ([`Reading`]); the footer lists the IDs in a segment. Within the same
+//! limit, a segment is also retained until it has been archived ([`Since`]).
 //!
 //! # Positions
 //!
-//! They are never used twice: replay seals the last segment where it cuts the torn tail off, and continues in a new one.
+//! Positions are never reused: replay seals the last segment where it truncates the torn tail, and continues in a new
+//! segment.
 //!
-//! **Invariants:** a segment exists only if the one before it is sealed and durable · a record is handed out by replay only
-//! if all records before it are · after a failed write of records or sync of a segment nothing more is written.
+//! **Invariants:**
+//!
+//! - A segment exists only if the previous one is sealed and durable.
+//! - Replay returns a record only if it returns all earlier records.
+//! - After a failed sync of a segment, nothing more is written. After a failed write of records, nothing is appended
+//!   until the segment has been sealed over it (see `writer.rs`).
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

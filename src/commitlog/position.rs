@@ -1,4 +1,4 @@
-//! Places in the log, and their bytes: `segment varint | offset varint`.
+//! Positions in the commit log, and their encoding: `segment varint | offset varint`.
 
 use crate::Result;
 use crate::codec::varint::{Reader, put_varint};

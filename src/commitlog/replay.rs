@@ -1,17 +1,17 @@
-//! Reading the log back: every record that was durable, in order, and where the log ends.
+//! Commit log replay: returns every durable record in order, and finds the end of the log.
 //!
 //! ```text
-//! last segment   ... | group | group | broken ......        no mark speaks of anything beyond: a torn tail
-//!                                    └─ cut by a seal here: nothing is read behind a seal
-//! then           write again what no mark proves durable · sync · seal · sync · next segment
+//! last segment   ... | group | group | broken ......        no mark covers the broken frame: a torn tail
+//!                                    └─ truncated by writing a seal here; nothing after a seal is read
+//! then           rewrite the data that no mark proves durable · sync · seal · sync · next segment
 //! ```
 //!
-//! The torn tail itself may stay. Were the power lost again before the seal is durable, the next replay ends where this
-//! one did, or further on if the first part of the seal happens to mend the chain; both are ends that the first power loss
-//! could have left, and nobody has built on this one, since the log was not open yet.
+//! The torn bytes themselves may remain. If power is lost again before the seal is durable, the next replay ends at the
+//! same position, or later if the start of the seal happens to repair the chain. The first power loss could have left
+//! either end, and nothing depends on this one because the log was not open yet.
 //!
-//! Why write again: after a failed sync the system may show bytes from its memory that never reached the disk, and a
-//! further sync does not write them. What replay hands out must be durable, so it is written once more.
+//! The rewrite is needed because, after a failed sync, the kernel may serve cached bytes that never reached the disk
+//! and that a further sync will not write. Replayed records must be durable, so they are written again.
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};

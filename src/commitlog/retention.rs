@@ -1,17 +1,17 @@
-//! What the log keeps for others, and how they get it.
+//! Retains segments for other replicas, and reads records from them.
 //!
 //! ```text
-//!   oldest ──────────────────► released ─────────────► active
-//!   │ in files here; kept while another may lack names │ needed by replay
+//!   oldest ──────────────────────────────────────► released ─────────────► active
+//!   │ flushed; retained while a replica may lack them │ needed for replay
 //! ```
 //!
-//! Whether a segment is still wanted is judged from its footer: a slice has names in it, and the highest stamp of the
-//! segment is behind what every replica of that slice is known to hold. Segments go oldest first, so that one that is
-//! wanted keeps those behind it. Footers of segments from before the start are not read at once: until somebody does, they
-//! count as wanted.
+//! A segment's footer decides whether it is still needed: it is if it has mutation IDs of some keyspace vnode and its
+//! highest HLC timestamp is after that vnode's reconciled watermark. Segments are removed oldest first, so a needed
+//! segment also retains all later ones. Footers of segments from before a restart are read lazily; until then those
+//! segments count as needed.
 //!
-//! Records are read beside the log, without its lock. A segment that is recycled meanwhile reads as damaged, since every
-//! frame is bound to its place; whoever comes upon that looks whether the segment is still there.
+//! Records are read without the log's lock. If a segment is recycled meanwhile it appears damaged, because every frame
+//! is bound to its position; the reader then checks whether the segment still exists.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! One segment file: its name, its header, and the marks between its records.
+//! One segment file: its name, its header, and the sync marks between its records.
 
 use std::path::{Path, PathBuf};
 

@@ -1,16 +1,16 @@
-//! Files that wait to become segments.
+//! Preallocated files for future segments.
 //!
-//! A new segment needs a file whose blocks are all there: an fsync that changes neither length nor block map has a much
-//! shorter tail. Filling 64 MiB takes longer than any write should wait, so files are filled ahead of time, and those
-//! that the log no longer needs are used again. Where none is ready, as in a node that has just started, a short one is made
-//! on the spot: nobody waits for more than that, and a node that is hardly written to writes little itself.
+//! A segment needs a fully allocated file, because an fsync that changes neither the length nor the block map has much
+//! lower tail latency. Filling 64 MiB takes longer than a write should wait, so files are filled in advance and
+//! obsolete segments are recycled. If no file is ready, as just after a start, a short one is created on demand. That
+//! bounds the wait, and a mostly idle node writes little.
 //!
 //! ```text
 //!   nothing ─fill, sync─► n.new ─► n.spare ─header, sync─► n.log ─discard─► n.spare, or removed
 //! ```
 //!
-//! **Invariant:** a file is named `.log` only once its header and its length are durable. A file of which any step failed
-//! is removed and never used: after a failed sync nothing is known of it, and on a full disk half a file is in the way.
+//! **Invariant:** a file is named `.log` only after its header and length are durable. If any step fails, the file is
+//! removed and never used: its state is unknown after a failed sync, and on a full disk it wastes space.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -1,22 +1,23 @@
-//! The end of the log that is written.
+//! Appends to the commit log, with group commit.
 //!
-//! Who calls, and when, is the server's: one thread drains its queue into [`CommitLog::append`], syncs once, and lets those
-//! who wait go; while the sync runs the next group gathers. So a group is as large as the disk is slow, without a timer.
-//! Where nobody waits, another thread syncs while that one goes on appending ([`CommitLog::unsynced`]).
+//! The server drives it: one thread drains its queue into [`CommitLog::append`], syncs once and acknowledges the
+//! writes, while the next group accumulates. Groups thus grow with the disk's latency, without a timer. If no write
+//! waits for the sync, another thread syncs while the first keeps appending ([`CommitLog::unsynced`]).
 //!
-//! Records of one append go into one buffer and one write per segment. The switch to the next segment syncs the old one
-//! before and after its seal, so that at most one segment ever holds what is not durable; that costs two syncs per
-//! segment and lets replay treat damage in any other one as what it is.
+//! The records of one append use one buffer and one write per segment. Switching segments syncs the old one before and
+//! after sealing it, so at most one segment holds unsynced data. That costs two syncs per segment, and lets replay
+//! treat damage in any other segment as corruption.
 //!
 //! # When the disk is full
 //!
-//! An append that fails may be tried again; none that was refused is ever read back once a later one was taken.
+//! A failed append may be retried. Once a later append has succeeded, a rejected one is never read back.
 //!
-//! - At a switch new room is asked for. A group straddles two segments only if it is larger than one, so the switch is
-//!   done before any of the group is written. It goes on where it stopped.
-//! - After a failed write of records nobody knows what stands behind the end. The segment is sealed there, over it, before
-//!   anything else is taken.
-//! - A failed sync of a segment, and a group that failed after a part of it was sealed, end the log until it is reopened.
+//! - A segment switch needs new space. A group spans two segments only if it is larger than one, so the switch happens
+//!   before any of the group is written. A failed switch resumes where it stopped.
+//! - After a failed write of records, the bytes past the end are unknown. The segment is sealed at that position,
+//!   overwriting them, before anything else is accepted.
+//! - After a failed sync of a segment, or a failure in a group of which a part is already sealed, the log rejects
+//!   writes until it is reopened.
 
 use std::collections::VecDeque;
 use std::path::PathBuf;

@@ -1,20 +1,23 @@
-//! Levels by density, and in each level the files that overlap.
+//! Groups SSTables into levels by density, and into overlapping sets within each level.
 //!
-//! The *density* of a file is its length divided by the share of the ring that it spans: what it would take if it went on
-//! alike over the whole ring. Cutting a file does not change it, merging files that overlap adds theirs up, as far as they
-//! do not hold the same rows. So it says how much data has come together here, whatever size files are cut to: a level.
+//! An SSTable's *density* is its size divided by the fraction of the ring that it spans. Splitting a file does not
+//! change its density; merging overlapping files adds their densities, less any duplicate rows. Density thus measures
+//! how much data has been merged, independently of file size, and determines the level.
 //!
 //! ```text
 //! level       0              1                 2
-//! density     up to          up to             up to            flush = size of a flush, f = the level's fan
-//!             flush·√f₀      flush·f₀·√f₁      flush·f₀·f₁·√f₂   (limits lie midway between what merging f files gives)
+//! density     up to          up to             up to             flush = size of a flush, f = the level's fanout
+//!             flush·√f₀      flush·f₀·√f₁      flush·f₀·f₁·√f₂   (each limit lies midway between two merge results)
 //! ```
 //!
-//! Of a level, files that overlap belong together, and those that overlap these (so that what is written does not overlap
-//! the rest of the level). A set is merged once `threshold` of its files lie on one token: `T<n>` waits for n, for `L<n>`
-//! and `N` two are enough, and so they are for each in a table at rest, where reads gain by it and no write costs more. With T4 each row is written about once per level, and a read meets up to three files of each;
-//! with L10 a read meets one, and each row is written about five times per level. This is the idea of Cassandra's unified
-//! strategy; that files are cut at aligned vnodes makes the sets of upper levels small, so that several go on at once.
+//! Within a level, transitively overlapping files form a set, so that the output does not overlap the rest of the
+//! level. A set is compacted once `threshold` of its files cover the same token: n for `T<n>`, and two for `L<n>` and
+//! `N`. In an idle table the threshold is always two, which helps reads at no cost to writes. With T4, each row is
+//! written about once per level and a read touches up to three files per level; with L10, a read touches one and each
+//! row is written about five times per level.
+//!
+//! This is the idea of Cassandra's unified compaction strategy. Splitting files at aligned vnode boundaries keeps the
+//! sets of upper levels small, so several can be compacted in parallel.
 
 use std::collections::BTreeMap;
 

@@ -1,12 +1,13 @@
-//! Files become one stream, which is pushed to where it is to be written.
+//! Merges SSTables into one stream and pushes it to a sink.
 //!
 //! ```text
-//! partition by partition:   only rows in the files that have it      the least key first; a row is lent as it stands
-//!                           more than rows in one of them            model::Merge, from there to the partition's end
+//! per partition:   the inputs hold only rows       k-way merge by key; rows are passed on without decoding
+//!                  an input holds more than rows   model::Merge, from there to the end of the partition
 //! ```
 //!
-//! Both say the same. Nearly all that is compacted are rows, most of them in one file only: these are neither decoded nor
-//! copied on their way, and their order costs one comparison of numbers where keys differ in their first eight bytes.
+//! Both paths produce the same output. Nearly all compacted data is rows, most of them in only one input. These are
+//! neither decoded nor copied, and ordering them costs one integer comparison if their keys differ in the first eight
+//! bytes.
 
 use std::borrow::Cow;
 use std::sync::Arc;

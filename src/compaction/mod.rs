@@ -1,17 +1,17 @@
-//! Fewer files: which of a table's files to make into others, and the making.
+//! Compaction: chooses which of a table's SSTables to merge, and merges them.
 //!
 //! ```text
-//! files of a table ─► windows of time, if the table has them ─► levels by density ─► sets that overlap ─► choices
-//!                     time_window.rs                            density.rs
+//! a table's SSTables ─► time windows, if configured ─► levels by density ─► overlapping sets ─► choices
+//!                       time_window.rs                 density.rs
 //!
-//! a choice:  its files ─► merged, paced ─► purged ─► cut into files     (the store makes them live, in one edit)
-//!                         merge.rs pace.rs purge.rs  outputs.rs          each pushes what it has to the next
+//! a choice:  inputs ─► merged, throttled ─► purged ─► split into files    (the store commits them in one edit)
+//!                      merge.rs  pace.rs    purge.rs  outputs.rs          each stage pushes to the next
 //! ```
 //!
-//! Deciding is a function of plain facts: the same files give the same choices, and no file is in two of them.
+//! Choosing is a pure function of file metadata: the same files give the same choices, and no file is in two of them.
 //!
-//! **Invariant:** whatever set of files is merged, reads answer the same. Which set it is only decides what reading and
-//! writing cost; what may be left out is decided by `purge.rs` from what is *not* in the set.
+//! **Invariant:** reads return the same results whichever files are merged. The choice affects only read and write
+//! amplification; `purge.rs` decides what may be dropped, based on the data *outside* the chosen set.
 
 use std::collections::BTreeSet;
 

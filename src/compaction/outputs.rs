@@ -1,13 +1,13 @@
-//! One stream into several files, cut between vnodes.
+//! Splits one stream into several SSTables at vnode boundaries.
 //!
 //! ```text
-//! vnodes      0 1 2 3 | 4 5 6 7 | 8 9 ...      shards: runs of 2^k vnodes, aligned, so that shards of any two sizes are
-//! files       ──────── ── ────── ──────        either disjoint or one within the other; a shard that is much larger
-//!                                               than the rest is cut within, where it has more than one vnode
+//! vnodes      0 1 2 3 | 4 5 6 7 | 8 9 ...      shards: aligned runs of 2^k vnodes, so any two shards are disjoint or
+//! files       ──────── ── ────── ──────        nested; a shard much larger than the rest is split further if it has
+//!                                              more than one vnode
 //! ```
 //!
-//! **Invariant:** a partition is never split (tests `b049_*`): cuts lie between partitions, where no range
-//! deletion is in force.
+//! **Invariant:** a partition is never split (tests `b049_*`). Files end between partitions, where no range tombstone
+//! is open.
 
 use std::ops::Range;
 

@@ -1,4 +1,4 @@
-//! A compaction that can be watched, slowed and stopped: between fragments.
+//! Lets a running compaction be observed, throttled and stopped between fragments.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

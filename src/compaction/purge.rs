@@ -1,17 +1,17 @@
-//! When a deletion may go, and the value of what has expired.
+//! Purges tombstones and drops the values of expired cells.
 //!
-//! A deletion, or what is left of an expired cell, shadows everything of its place that is not later. It may go once
-//! nothing that it shadows can turn up any more:
+//! A tombstone, or the remains of an expired cell, shadows all data in its scope that is not newer. It may be purged
+//! once no data that it shadows can appear again:
 //!
 //! ```text
-//! timestamp < purged_through - lateness      nothing that old is missing on any replica, or can still arrive
-//! timestamp < least timestamp of everything of the partition that the compaction does not read: other files,
-//!             memtables, records that are logged and not inserted
+//! timestamp < purged_through - lateness      no replica lacks data that old, and none can still arrive
+//! timestamp < the partition's lowest timestamp outside this compaction: in other SSTables, in memtables, and in
+//!             records that are logged but not yet inserted
 //! ```
 //!
-//! Both are one number per partition, handed in: the *limit*. Where nothing is known to be reconciled there is none, and
-//! nothing goes. Time alone never purges (tests `b002_*`); it only turns an expiring cell whose expiry has
-//! passed into an expired one, without its value, which is the same to every reader and every merge.
+//! The caller combines both into one number per partition, the *limit*. Without a reconciled watermark there is no
+//! limit and nothing is purged. Time alone never purges (tests `b002_*`): it only turns an expiring cell that is past
+//! its expiry into an expired cell without a value, which reads and merges treat identically.
 
 use bytes::Bytes;
 

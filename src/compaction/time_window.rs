@@ -1,9 +1,9 @@
-//! Windows of time, for series that expire.
+//! Time-window compaction, for time series that expire.
 //!
-//! A file belongs to the window of its greatest timestamp, and files of different windows are never merged. Within the
-//! newest window density decides as anywhere; in older ones, which get no more than what comes late, as few files as that
-//! allows are the aim, so that a read of an old range meets one. When everything in a file has expired and may go, it goes
-//! whole: nothing is read, and one edit of the manifest takes out all that are that far.
+//! An SSTable belongs to the window of its highest timestamp, and different windows are never merged. The newest window
+//! is compacted by density as usual. Older windows receive only late writes, and are compacted to as few files as
+//! possible so that a read of an old range touches one. A fully expired, purgeable SSTable is dropped without being
+//! read; one manifest edit removes all such files.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! ALTER TABLE: one of ADD, DROP, RENAME and WITH; ALTER TYPE: ADD or RENAME.
+//! Parses ALTER TABLE (ADD, DROP, RENAME or WITH) and ALTER TYPE (ADD or RENAME).
 
 use super::parser::Parser;
 use super::table;

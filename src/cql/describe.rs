@@ -1,4 +1,4 @@
-//! Schema to statements that read back as the same.
+//! Prints a schema as statements that parse back to the same schema.
 
 use super::lexer::is_plain_name;
 use super::types::is_type_word;

@@ -1,8 +1,8 @@
-//! Text to tokens, each with its place.
+//! Splits text into tokens with their line and column.
 //!
 //! ```text
-//! word      letter, then letters, digits, _          kept as written; whoever takes it for a name folds it
-//! quoted    "..."   with "" for a quote              a name whose case counts
+//! word      letter, then letters, digits, _          kept as written; the parser lowercases it if it is a name
+//! quoted    "..."   with "" for a quote              a case-sensitive name
 //! text      '...'   with '' for a quote
 //! number    -, digits
 //! comment   -- or // to the end of the line, /* to */

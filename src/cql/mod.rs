@@ -1,12 +1,13 @@
-//! Words: CQL's data definition language, read and printed.
+//! Parses and prints CQL's data definition language (DDL).
 //!
 //! ```text
-//! statements ──lexer──► tokens with places ──parser──► DdlStatement (model::ddl)      metadata decides what becomes of it
-//! Keyspace, Table ──describe──► statements that read back as the same
+//! statements ──lexer──► tokens ──parser──► DdlStatement (model::ddl), validated and applied by `metadata`
+//! Keyspace, Table ──describe──► statements that parse back to the same schema
 //! ```
 //!
-//! Understood: CREATE and DROP of KEYSPACE, TABLE and TYPE, ALTER of TABLE and TYPE, TRUNCATE, and USE. What CQL has beyond that is refused by its name, so that
-//! nothing is understood in part. Every error says where it is, what stands there and what would be right.
+//! The supported statements are CREATE and DROP of KEYSPACE, TABLE and TYPE; ALTER of TABLE and TYPE; TRUNCATE; and
+//! USE. Other CQL features are rejected by name, never partly accepted. Every error gives the position, the token found
+//! and the tokens expected.
 
 mod alter;
 mod describe;

@@ -1,4 +1,4 @@
-//! CREATE TABLE: columns, primary key, options.
+//! Parses CREATE TABLE: columns, primary key and options.
 
 use std::collections::BTreeMap;
 

@@ -1,8 +1,8 @@
-//! Types of columns, as words.
+//! Parses column types.
 //!
 //! ```text
 //! int, text, ...            list<int>   set<int>   map<text, int>   tuple<int, text>   vector<float, 3>
-//! frozen<list<int>>         frozen, as everything that lies inside of it and of tuples and vectors
+//! frozen<list<int>>         types nested in a frozen type, a tuple or a vector are frozen too
 //! address, "Address"        a user-defined type of the keyspace
 //! ```
 

@@ -1,11 +1,11 @@
-//! Verifies what the hints of a stopped node promise; nothing is written.
+//! Checks the hints of a stopped node, without writing anything:
 //!
-//! - Every segment is one of the node's for its target, and everything reads that was durable in it.
-//! - Every hint is a record, of the keyspace and the vnode that the hint names.
-//! - What is acknowledged ends where a hint ends, so that it can be read on from there.
-//! - No segment was set aside.
+//! - Every segment belongs to this node and its target, and all its synced data is readable.
+//! - Every hint holds a valid record of the keyspace and vnode given in the hint.
+//! - The acknowledged position is at the end of a hint, so delivery can resume there.
+//! - No segment was set aside as damaged.
 //!
-//! What a crash may leave and the next start tidies up is told as well, apart from the findings.
+//! Crash leftovers that the next start cleans up are reported as notes, separately from the findings.
 
 use std::fmt::Display;
 use std::path::{Path, PathBuf};

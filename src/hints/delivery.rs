@@ -1,19 +1,24 @@
-//! Which hint for a node goes out next, how fast, and when it is given up: decisions only, no files and no peers.
+//! Schedules hint delivery to one node: which hint to send next, how fast, and when to give up. It does no I/O.
 //!
 //! ```text
-//!   log ──load──► ahead ──► window:  done | sent | sent | waiting | waiting      in the order of the log: few bytes, few under way
-//!                             └─ acknowledged up to here                         sends wait for the node, for back-off, for the throttle
+//!   log ──load──► read-ahead ──► window:  done | sent | sent | waiting | waiting     in log order; bounded in size
+//!                                  └─ acknowledged up to here        sends wait for the node, backoff and the throttle
 //!
-//!   turn:  sent, as many as the window holds ──► all answered, after t ──► rest: twice t ──► the next turn
+//!   batch:  send a full window ──► all replies after time t ──► pause for 2t ──► the next batch
 //! ```
 //!
-//! A node that is back serves requests, too. How long it takes over a turn says how busy it is: an idle one gets thousands of hints in
-//! a second, a busy one has two thirds of its time for whoever waits for an answer. The longest rest bounds how long a log takes.
+//! A node that has returned also serves requests, and the time it takes for a batch shows how busy it is. An idle node
+//! receives thousands of hints per second; a busy one keeps two thirds of its time for clients. A cap on the pause
+//! bounds the total delivery time.
 //!
-//! **Invariants:** the window bounds what is held in memory (B119) · what is acknowledged is a prefix of the log: a hint
-//! that goes out again and again holds back those files that are behind it, and never loses one · what the node has no room
-//! for now goes out later, not faster · what comes too late does not go out again, as it would be later still: whoever
-//! carries hints has seen to it before it says so ([`late`](super::late)).
+//! **Invariants:**
+//!
+//! - The window bounds memory use (tests `b119_*`).
+//! - The acknowledged hints are a prefix of the log. A hint that is retried repeatedly delays the removal of later
+//!   files, but is never lost.
+//! - A hint rejected by an overloaded node is retried later, not sooner.
+//! - A hint rejected as too late is not retried, since it would only be later still. The sender handles it before
+//!   reporting that outcome ([`late`](super::late)).
 
 use std::collections::VecDeque;
 

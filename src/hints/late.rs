@@ -1,13 +1,14 @@
-//! What is to be done about a hint that comes too late for its node.
+//! Decides what to do with a hint that its target rejects as too late.
 //!
 //! ```text
-//!   TOO_LATE ─┬─ another replica has it ──► nothing: the node is told of it by name, and gets it as what it lacks
-//!             ├─ nobody has it ───────────► it is logged here under another name, and goes from here to all
-//!             └─ ... and it is so old that what deleted it may be purged ──► it is given up
+//!   TOO_LATE ─┬─ another replica has it ──► nothing: the target learns its ID and fetches it as a missing mutation
+//!             ├─ no replica has it ───────► log it here under a new mutation ID, and send it to all replicas
+//!             └─ ... and it is so old that a tombstone covering it may have been purged ──► discard it
 //! ```
 //!
-//! A node takes what is older than its promises only if another replica has told of it. So what nobody has told of is void
-//! under its name, however often it is sent; and a write that was acknowledged may be in nothing but this hint, after two losses.
+//! A node accepts a mutation at or below its closed timestamp only if another replica has reported it. An unreported
+//! mutation is therefore void under its ID, however often it is sent. Yet after two failures, this hint may be the only
+//! copy of an acknowledged write.
 
 use crate::Result;
 use crate::codec::CheckedRecord;

@@ -1,8 +1,8 @@
-//! The hints for one node: appended in the order in which they are missed, read from the oldest on, removed file by file.
+//! The hint log for one target node: appended in order, read oldest first, and removed file by file.
 //!
-//! Bounds are of bytes and of time and of nothing else: while one is reached new hints are not written, and the hole
-//! remains. A failed write leaves the log as it was; a failed sync leaves the segment with what was durable before, and the
-//! next append begins another.
+//! It is limited only by size and age. While a limit is reached, new hints are not written and the target keeps missing
+//! those mutations. A failed write leaves the log unchanged. After a failed sync, the segment ends at its previously
+//! synced position and the next append starts a new one.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;

@@ -1,19 +1,22 @@
-//! Hints: writes kept for a replica that missed them, in a log of its own for each such node.
+//! Hinted handoff: stores writes that a replica missed, in one log per target node, and delivers them later.
 //!
 //! ```text
-//!   append ─► <target>/00000000000000000007.hints ─► ...0008.hints      (log.rs: segments, bounds, what is acknowledged)
+//!   append ─► <target>/00000000000000000007.hints ─► ...0008.hints    log.rs: segments, limits, acknowledged position
 //!                        ▲ acknowledged             ▲ next
-//!                        └── window: sent, waiting ─┘                   (delivery.rs: which next, how fast, when to give up)
-//!                                       └─► route.rs: to the present owner of its vnode ─ TOO_LATE ─► late.rs: what else is to be done
+//!                        └── window: sent, waiting ─┘                 delivery.rs: order, rate, when to give up
+//!                                       └─► route.rs: to the vnode's current owner ─ TOO_LATE ─► late.rs
 //! ```
 //!
-//! A hint is the record as it was logged, unchanged: the same name, the same stamp. Delivering one twice does no harm, so
-//! what is acknowledged is saved now and then and not each time. [`check()`] looks at the hints of a stopped node.
+//! A hint is the logged record, unchanged, with the same mutation ID and HLC timestamp. Delivering it twice is
+//! harmless, so the acknowledged position is saved only periodically. [`check()`] verifies the hints of a stopped node.
 //!
-//! **Invariants:** a file goes only when every hint in it was acknowledged, is too old, or was dropped by an operator (B068) ·
-//! what cannot be read is never delivered, and never a reason not to start: its segment is set aside and counted · memory is
-//! bounded by the window (B119) · the window of time in which hints are written begins with the oldest one that is not
-//! delivered, as it stands on the disk (B067).
+//! **Invariants:**
+//!
+//! - A file is removed only when every hint in it was acknowledged, has expired, or was dropped by an operator (tests
+//!   `b068_*`).
+//! - Unreadable data is never delivered and never prevents a start: its segment is set aside and counted.
+//! - Memory use is bounded by the delivery window (tests `b119_*`).
+//! - The period for which hints are written starts at the oldest undelivered hint on disk (tests `b067_*`).
 
 mod check;
 pub mod delivery;

@@ -1,15 +1,13 @@
-//! Two places in the log of hints for one node, on disk: up to where hints are acknowledged, and up to where the log
-//! was durable.
+//! Persists two positions in a hint log: the acknowledged position and the synced position.
 //!
 //! ```text
 //! acknowledged   TRFLHNP1 | frame (codec/frame.rs, salt 1) around segment u64 | offset u64     replaced by rename
 //! durable        the same, salt 2                                                              written over, unsynced
 //! ```
 //!
-//! What is lost of the first costs no more than hints delivered twice. The second tells a last segment that has lost
-//! its end from one whose end a crash has torn. It says what was durable before it was written, so it is true whether
-//! or not the disk gets it, and nobody waits for that; without it the end counts as torn. A file that does not read
-//! stands for none.
+//! Losing the first only causes duplicate deliveries. The second distinguishes a last segment that lost synced data
+//! from one torn by a crash. It records a position that was already durable, so it is valid whether or not it reaches
+//! the disk, and nothing waits for it; without it, the end counts as torn. An unreadable file is treated as absent.
 
 use std::path::{Path, PathBuf};
 

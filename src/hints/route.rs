@@ -1,4 +1,4 @@
-//! Where a hint goes: to the present owner of its vnode in the zone of the node that missed it.
+//! Routes a hint to the current owner of its vnode in the original target's zone.
 
 use crate::model::{Keyspace, NodeId, Vnode};
 use crate::ring::Ring;

@@ -1,4 +1,4 @@
-//! One file of hints.
+//! One segment file of a hint log.
 //!
 //! ```text
 //! file      header | frame | frame | ...            named <number, 20 digits>.hints; frames as in codec/frame.rs
@@ -9,9 +9,9 @@
 //!           fe mark: synced u64: the bytes before it were durable when it was written
 //! ```
 //!
-//! A segment does not say where it ends: the next one does, once that is durable. So nothing has to be written to a
-//! file whose sync has failed. The last one ends with the last frame that reads, unless a mark behind it, or the file
-//! `durable` (progress.rs), shows that more was durable.
+//! A segment's end is recorded in the next segment's header, once it is durable, so nothing has to be written to a file
+//! whose sync has failed. The last segment ends at its last readable frame, unless a later mark or the file `durable`
+//! (progress.rs) shows that more had been synced.
 
 use std::path::{Path, PathBuf};
 

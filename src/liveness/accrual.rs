@@ -1,14 +1,14 @@
-//! How much the silence of one connection says, by how regularly it was heard before.
+//! The phi accrual failure detector, for one connection (Hayashibara, Défago, Yared, Katayama, 2004).
 //!
-//! The phi accrual detector (Hayashibara, Défago, Yared, Katayama: The phi accrual failure detector, 2004). Intervals between
-//! heartbeats are taken for normally distributed; `phi` is how unlikely it is that the next one still comes, as a power of
-//! ten: at 8 one in a hundred million. A connection whose heartbeats come irregularly is therefore given more time. Mean
-//! and deviation move with each heartbeat, so there is no window to keep.
+//! Heartbeat intervals are assumed to be normally distributed. `phi` is the negative base-10 logarithm of the
+//! probability that the next heartbeat will still arrive: at 8, one in a hundred million. A connection with irregular
+//! heartbeats therefore gets more time. The mean and deviation are moving averages, so no sample window is kept.
 //!
-//! Silence is what was listened to. Where this node itself was held up, by a busy machine or a debugger, what the peer said waits in
-//! the socket, and a clock that went on says nothing of the peer: from one look to the next at most [`LOOK_MAX_US`] count.
+//! Silence counts only while this node is running. If it was paused, by a busy machine or a debugger, the peer's
+//! heartbeats wait in the socket and the elapsed time says nothing about the peer. At most [`LOOK_MAX_US`] is therefore
+//! counted between two checks.
 //!
-//! Time is monotonic and handed in: what anybody does to the wall clock does not matter.
+//! The caller passes in monotonic time, so changes to the wall clock have no effect.
 
 use crate::model::Instant;
 

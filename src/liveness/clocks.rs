@@ -1,4 +1,4 @@
-//! Whose clock is wrong: that of a node from which a majority of all nodes differ the same way.
+//! Detects a wrong clock: one from which a majority of all nodes differ in the same direction.
 
 /// A clock is off once it differs by more than this, in microseconds: before stamps are refused for it.
 pub const OFF_US: i64 = 400_000;

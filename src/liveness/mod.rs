@@ -1,14 +1,14 @@
-//! Whom a node takes for alive: a peer with a connection that is heard on, and that says that it hears.
+//! Failure detection. A peer is alive if heartbeats pass in both directions on at least one connection.
 //!
 //! ```text
-//! each link    heartbeats both ways twice a second ──► Accrual: silent?        ┐
-//!              the peer's say how long it has heard nothing ──► deaf?          ├─► alive: one link is well
-//!              refused, reset, ended ──► gone at once                          ┘
+//! each link    heartbeats both ways, twice a second ──► Accrual: is the peer silent?   ┐
+//!              the peer reports how long it has received none ──► is the peer deaf?    ├─► alive: one link is healthy
+//!              refused, reset or closed ──► down at once                               ┘
 //! each peer    its clock, half a round trip ago ──► Offsets ──► OwnClock::judge
 //! ```
 //!
-//! Slow is not dead: a peer whose answers take long goes on being asked, after the others (`coordinator/plan.rs`). Liveness
-//! routes requests. It never moves data and never decides who is a member: that stands in the metadata log.
+//! A slow peer is not dead: it still receives requests, but is tried last (`coordinator/plan.rs`). Liveness only routes
+//! requests. It never moves data or decides membership, which is recorded in the metadata log.
 
 mod accrual;
 mod clocks;

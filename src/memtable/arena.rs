@@ -1,12 +1,12 @@
-//! Where the bytes of a shard's keys and rows live: chunks that are dropped whole with the memtable.
+//! The arena that holds a shard's keys and rows, in chunks that are freed together with the memtable.
 //!
 //! ```text
 //! piece   key length varint, key bytes | [row length varint, row]        the key of a partition has no row
 //! ```
 //!
-//! What stays of a piece elsewhere is its [`Place`], eight bytes. Whoever reads a piece shares its chunk's memory and
-//! nobody else's, so that a row never holds the message it came in; while a chunk is being filled its pieces are copied for
-//! readers. Bytes that are overwritten stay until the flush; they are counted, so that they bring the flush about.
+//! Other structures refer to a piece by its eight-byte [`Place`]. Readers share only the chunk's memory, so a row never
+//! pins the message that it arrived in; pieces of a chunk that is still being filled are copied for readers.
+//! Overwritten bytes remain until the flush, and count towards the flush threshold.
 
 use std::ops::Range;
 

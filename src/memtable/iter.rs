@@ -1,4 +1,4 @@
-//! Streams over a memtable. Fragments are taken in batches, each under one hold of one shard's lock.
+//! Streams over a memtable. Fragments are read in batches, each under one acquisition of one shard's lock.
 
 use std::sync::Arc;
 

@@ -1,13 +1,15 @@
-//! What was written and is not yet in a file: one memtable per table takes writes, older ones wait to be flushed.
+//! Memtables hold writes that are not yet in an SSTable. Each table has one active memtable, and older ones that wait
+//! to be flushed.
 //!
 //! ```text
-//! shard 0 .. 63   by the top bits of the token, so that the shards one after the other are the ring's order
-//!   lock ─► partitions by hash ─► deletion, static row, range deletions (rare) · rows, sorted
-//!           arena: chunks that hold keys and rows, dropped whole after the flush
+//! shard 0 .. 63   by the top bits of the token, so that shard order is ring order
+//!   lock ─► partitions by hash ─► deletion, static row, range tombstones (rare) · rows, sorted
+//!           arena: chunks that hold keys and rows, freed together after the flush
 //! ```
 //!
-//! A row is copied into the arena behind its key, and eight bytes say where; a write never holds the message it came in. What a deletion covers is dropped when
-//! it arrives (see `partition.rs`), so that a memtable never yields a row that an enclosing deletion of its own covers.
+//! A row is copied into the arena after its key and referred to by eight bytes, so a write never pins the message that
+//! it arrived in. Data shadowed by a tombstone is dropped on insertion (see `partition.rs`), so a memtable never yields
+//! a row that one of its own enclosing tombstones covers.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

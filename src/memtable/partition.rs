@@ -1,9 +1,9 @@
-//! One partition in memory.
+//! One partition in a memtable.
 //!
-//! **Invariant:** nothing held is covered by an enclosing deletion that is held. A deletion drops what it covers when it
-//! arrives, and what arrives later passes the deletions first. Reads and the flush then have nothing to shadow, and in
-//! the usual pattern, a queue whose consumed head is deleted again and again, each row is dropped once; the price is
-//! that a wide deletion looks at every row under it while it holds the shard.
+//! **Invariant:** no stored data is shadowed by a stored enclosing tombstone. A new tombstone drops the data that it
+//! covers, and new data is checked against the tombstones first. Reads and flushes then have nothing to filter, and in
+//! the common queue pattern, where the consumed head is deleted repeatedly, each row is dropped once. The cost is that
+//! a wide deletion visits every row under it while holding the shard's lock.
 
 use std::iter::Peekable;
 

@@ -1,9 +1,8 @@
-//! The partitions of one shard: found by hash, sorted when somebody wants to see them in order.
+//! The partitions of one shard: looked up by hash, and sorted on demand.
 //!
-//! The walk down an ordered map misses the processor's caches at each level, for each write and each read; a hash
-//! misses them once or twice. Scans and the flush pay for the order: the first of them behind a new partition sorts the
-//! shard's tokens. Partitions are never removed, so that a list of tokens stays right, though not complete, for as long
-//! as a scan uses it.
+//! An ordered map incurs a cache miss per level on every read and write; a hash table incurs one or two. Scans and
+//! flushes pay for ordering instead: the first one after a new partition sorts the shard's tokens. Partitions are never
+//! removed, so a sorted list stays valid, though possibly incomplete, for as long as a scan uses it.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};

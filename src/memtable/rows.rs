@@ -1,5 +1,4 @@
-//! The rows of one partition, sorted by key: one in place, a vector of places while they are some hundred, leaves once they
-//! are more.
+//! The rows of one partition, sorted by key: a single row inline, up to a few hundred in a vector, and more in leaves.
 //!
 //! ```text
 //! One    place
@@ -7,9 +6,9 @@
 //! Many   leaves, none of them empty; every key of a leaf is below every key of the next one
 //! ```
 //!
-//! Most partitions have one row or a handful. A single row is found without another miss of the processor's caches, and
-//! stored without an allocation. A tree of nodes that point to nodes would keep keys or handles to them; here eight bytes
-//! stay of a row, so that a vector of many is moved as fast as a node is walked.
+//! Most partitions have one row or a handful. A single row needs no allocation and no extra cache miss. A conventional
+//! tree would store keys or handles to them; here each row takes eight bytes, so shifting a vector is as fast as
+//! searching a tree node.
 
 use std::iter::{Chain, Flatten};
 use std::ops::Range;

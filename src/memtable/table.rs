@@ -1,13 +1,14 @@
-//! A hash table by token that grows a part at a time: linear hashing (Litwin, 1980).
+//! A hash table keyed by token that grows incrementally, by linear hashing (Litwin, 1980).
 //!
 //! ```text
-//! parts    0  1  2  3 │ 4  5       four on their way to eight: 0 has given half of what it held to 4, 1 to 5; 2 is next
-//! part     buckets of eight bytes, probed one after the other: a hash and the number of its entry
-//! entries  tokens with their values, as they came; growing moves none
+//! parts    0  1  2  3 │ 4  5       growing from four to eight: 0 was split into 0 and 4, 1 into 1 and 5; 2 is next
+//! part     eight-byte buckets with linear probing: a hash and an entry number
+//! entries  tokens and their values, in insertion order; growth never moves them
 //! ```
 //!
-//! A table that doubles when it is full moves all it holds while its writer waits, and takes twice the memory in one piece, each page of
-//! which the kernel has to zero. Here all pieces are small, and a new token touches one line of memory that is not near: its bucket.
+//! A table that doubles when full rehashes everything while the writer waits, and allocates one large region whose
+//! pages the kernel must zero. Here all allocations are small, and inserting a token touches one cold cache line: its
+//! bucket.
 
 use std::hash::{BuildHasher, RandomState};
 use std::num::NonZeroU32;

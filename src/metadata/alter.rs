@@ -1,4 +1,4 @@
-//! ALTER TABLE: its bytes in the log, and what it makes of a table.
+//! ALTER TABLE: its encoding in the metadata log, and its effect on a table.
 //!
 //! ```text
 //! body     keyspace text | name text | expected version varint (0: any) | renames varint | (old text | new text) ...

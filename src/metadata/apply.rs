@@ -1,8 +1,8 @@
-//! One entry makes one state into the next, or is refused.
+//! Applies one entry to the cluster state, or rejects it.
 //!
-//! Whether an entry fits can only be known when its turn has come, so refused entries stand in the log too: they move the
-//! epoch on and change nothing else. Nothing here may depend on anything but the arguments: every node applies the same
-//! entries, some of them long after the others.
+//! An entry can be validated only at its position in the log, so rejected entries are in the log too: they advance the
+//! epoch and change nothing else. This code must be a pure function of its arguments, because every node applies the
+//! same entries, some much later than others.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

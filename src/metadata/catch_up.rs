@@ -1,4 +1,4 @@
-//! Restores that finish on a quorum: which nodes have loaded the tables, and which still have to catch up.
+//! Restores that finish on a quorum: tracks which nodes have loaded the tables and which still have to catch up.
 //!
 //! ```text
 //!   task restored, node by node ─► a quorum of every vnode: the tables open ─► the last node: the restore is forgotten
@@ -6,11 +6,14 @@
 //! catch-up   restore 16 | plan bytes | tables varint | table id 16 ... | pending varint | node varint ...
 //! ```
 //!
-//! Each node's restore task has an id of its own, derived from the restore's, and [`Entry::Restored`] ends either a whole
+//! Each node's restore task has its own ID, derived from the restore's, and [`Entry::Restored`] ends either a whole
 //! restore or one task.
 //!
-//! **Invariants:** a node only ever leaves the pending set, so a late or repeated entry cannot make it load a second time ·
-//! the nodes that have loaded an open table are a quorum of every vnode in each region, as for a write at EACH_QUORUM.
+//! **Invariants:**
+//!
+//! - Nodes only ever leave the pending set, so a late or repeated entry cannot make a node load twice.
+//! - The nodes that have loaded an open table form a quorum of every vnode in each region, as for a write at
+//!   EACH_QUORUM.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! What the metadata log is a log of.
+//! The entries of the metadata log.
 //!
 //! ```text
 //!  format version u8 = 1 | kind u8 | body
@@ -10,7 +10,8 @@
 //!            80 generation
 //! ```
 //!
-//! An entry carries everything that its effect depends on, random ids included, so that applying it is a pure function.
+//! An entry carries everything that its effect depends on, including random IDs, so that applying it is a pure
+//! function.
 
 use std::collections::BTreeMap;
 

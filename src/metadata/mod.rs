@@ -1,18 +1,21 @@
-//! What the cluster agrees on: who is in it, who owns what, which keyspaces and tables there are.
+//! The replicated cluster state: membership, vnode ownership and schema.
 //!
 //! ```text
-//!  entry ──► apply(state, epoch, entry) ──► next state, verdict        pure: the same on every node, for ever
-//!  (entry.rs: what is asked,   (apply.rs)     (snapshot.rs: its bytes)
-//!   its bytes in the log)
+//!  entry ──► apply(state, epoch, entry) ──► next state, result       pure: the same on all nodes and versions
+//!  entry.rs  apply.rs                       snapshot.rs: its encoding
 //! ```
 //!
-//! The log itself, its votes and its files are the server's. Here an entry is bytes that somebody else has put in order,
-//! and a [`ClusterState`] is what all entries up to an [`Epoch`] amount to: immutable, shared, replaced whole.
+//! The server owns the Raft log, its elections and its files. Here, entries arrive already ordered, and a
+//! [`ClusterState`] is the result of applying all entries up to an [`Epoch`]. States are immutable, shared, and
+//! replaced as a whole.
 //!
-//! Invariants, checked by [`ClusterState::check`] wherever a state comes from bytes: those of [`crate::ring::Ring`];
-//! names are unique (keyspaces in the cluster, tables in their keyspace); every user-defined type lies in a keyspace, and
-//! whatever is made of it knows its fields; every table lies in a keyspace and is not among
-//! the dropped; every id is below the next one to be given.
+//! **Invariants,** checked by [`ClusterState::check`] whenever a state is decoded:
+//!
+//! - Those of [`crate::ring::Ring`].
+//! - Keyspace names are unique in the cluster, and table names in their keyspace.
+//! - Every user-defined type belongs to a keyspace, and every use of a type carries its resolved fields.
+//! - Every table belongs to a keyspace and is not listed as dropped.
+//! - Every ID is below the next one to be allocated.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

@@ -1,4 +1,4 @@
-//! Parts that entries and snapshots of the state share. The layouts are drawn in `docs/formats.md`.
+//! Encodings shared by metadata entries and state snapshots. `docs/formats.md` has the layouts.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU32;

@@ -1,4 +1,4 @@
-//! Why an entry had no effect.
+//! The reasons for rejecting a metadata entry.
 
 use bytes::Bytes;
 

@@ -1,5 +1,5 @@
-//! Tables under restore: made whole by one entry, with data that every node loads for itself, and open to nobody until another
-//! entry says that all is there, or that a quorum has it (`catch_up.rs`).
+//! Tables being restored. One entry creates them, each node loads its own data, and they stay closed until another
+//! entry records that all nodes, or a quorum (`catch_up.rs`), have finished.
 //!
 //! ```text
 //! begun     restore 16 | plan bytes | keyspaces varint | (name text | replication) ... | types varint | type ... | tables varint | table ...
@@ -8,11 +8,11 @@
 //! given up  restore 16
 //! ```
 //!
-//! A table comes back with the columns it had, under the same numbers, since its data speaks of columns by number; its id is new, so
-//! that nothing that is said of the old one concerns it.
+//! A restored table keeps its column IDs, because its data refers to columns by ID. It gets a new table ID, so that
+//! nothing recorded about the old table applies to it.
 //!
-//! **Invariant:** a table is under one restore at most, and nobody reads, writes, changes or drops it while it is. So
-//! whatever a node has loaded counts as if it had been there from the beginning: no mutation bears a name for it.
+//! **Invariant:** a table is in at most one restore, and cannot be read, written, altered or dropped meanwhile. Loaded
+//! data therefore counts as having always been there, and needs no mutation IDs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

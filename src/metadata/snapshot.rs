@@ -1,4 +1,4 @@
-//! The bytes of a whole [`ClusterState`]: what a node keeps on disk and hands to peers that are far behind.
+//! The encoding of a whole [`ClusterState`], which a node stores on disk and sends to peers that lag far behind.
 //!
 //! ```text
 //!  "TRFLMET1" | format version u8 | epoch | cluster | nodes | owners | placements | keyspaces | tables | dropped | started
@@ -6,9 +6,9 @@
 //!             | version 5: catch-ups
 //! ```
 //!
-//! A state is written in the lowest version that has room for what it holds.
+//! A state is written in the lowest format version that can represent it.
 //!
-//! Fields are drawn in `docs/formats.md`. Lists that have a key ascend by it, so equal states have equal bytes.
+//! `docs/formats.md` describes the fields. Keyed lists are sorted by key, so equal states have equal bytes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

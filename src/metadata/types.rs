@@ -1,12 +1,13 @@
-//! CREATE, ALTER and DROP TYPE: their bytes in the log, and what they make of the types and of the tables made of them.
+//! CREATE, ALTER and DROP TYPE: their encoding in the metadata log, and their effect on types and on the tables that
+//! use them.
 //!
 //! ```text
 //! create   keyspace text | name text | fields varint | (name text | type) ... | if not exists u8
 //! alter    keyspace text | name text | renames varint | (old text | new text) ... | added varint | (name text | type) ...
 //! ```
 //!
-//! In entries and snapshots a type only names others. In the state every type, and every column, knows the fields of all
-//! that it is made of: a change of one type is carried on to whatever uses it, and raises the version of tables.
+//! Entries and snapshots refer to nested types by name. In memory, every type and column carries the resolved fields of
+//! the types that it uses. Altering a type updates all its users and increments the affected tables' versions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! What may be asked of the schema and of a new cluster, whatever exists already.
+//! Validates schema definitions and bootstrap requests, independently of the current state.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! Arbitrary types, for the property tests of everything that knows types.
+//! Generates arbitrary column types for property tests.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The smallest things that are written: cells, row markers and deletions.
+//! The smallest units of data: cells, row markers and deletions.
 
 use bytes::Bytes;
 

@@ -1,7 +1,7 @@
-//! A column of many cells as one value: taken apart into elements where it is written, put together where it is read.
+//! Converts between a non-frozen column's value and its cells: split into elements on write, reassembled on read.
 //!
-//! The one value is that of the frozen type, in CQL bytes ([`super::value::parts`]); where its elements lie is said in
-//! [`super::complex`].
+//! The value is that of the frozen type, in CQL's serialized form ([`super::value::parts`]). [`super::complex`]
+//! describes the element paths.
 
 use bytes::Bytes;
 

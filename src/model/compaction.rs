@@ -1,12 +1,12 @@
-//! How a table's files are compacted, as `WITH compaction = {...}` says it.
+//! A table's compaction options, as set by `WITH compaction = {...}`.
 //!
 //! ```text
-//! scaling           'T4' (default); one parameter per level, the last one for all further levels: 'T8, T4, N, L10'
-//!                   T<n> tiered: waits for n overlapping files, writes each row least often
-//!                   L<n> leveled: merges at once with what overlaps, levels grow n-fold, reads touch the fewest files
-//!                   N    neither: the same as T2 and L2
-//! target_size_mib   '256' (default); a compaction's output is cut, at a vnode's end, once a file is this large
-//! window_s          absent (default), or seconds: files are kept apart by windows of time, for series that expire
+//! scaling           'T4' (default); one parameter per level, the last applying to all further levels: 'T8, T4, N, L10'
+//!                   T<n> tiered: waits for n overlapping files; lowest write amplification
+//!                   L<n> leveled: merges overlapping files at once, levels grow n-fold; lowest read amplification
+//!                   N    neutral: the same as T2 and L2
+//! target_size_mib   '256' (default); an output file ends at the next vnode boundary once it reaches this size
+//! window_s          absent (default), or seconds: separates files into time windows, for time series that expire
 //! ```
 
 use std::collections::BTreeMap;

@@ -1,7 +1,7 @@
-//! A column of many cells: a map, set, list or user type that is not frozen, so that its elements are written one by one.
+//! Complex columns: non-frozen maps, sets, lists and user-defined types, whose elements are written individually.
 //!
-//! Each element is a cell of its own at a *path* within the column, and is reconciled like any other cell. Writing the
-//! column as a whole deletes what was there before by a deletion of the column's own.
+//! Each element is a cell at a *path* within the column, and is reconciled like any other cell. Overwriting the whole
+//! column adds a column-level deletion that shadows the previous elements.
 //!
 //! | type | path | value |
 //! |---|---|---|
@@ -10,7 +10,7 @@
 //! | list | 16 bytes of a timeuuid, which give the element its place | the element's bytes |
 //! | user type | the field's position, two bytes, big-endian | the field's bytes |
 //!
-//! Paths are ordered as unsigned bytes here; whoever shows the column sorts by its type.
+//! Paths are ordered as unsigned bytes here; readers sort them by the column's type.
 
 use bytes::Bytes;
 

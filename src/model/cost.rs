@@ -1,7 +1,7 @@
-//! What a read has touched, as numbers: for the request that asks, the log of slow operations, and metrics.
+//! Counts the work done by a read, for request tracing, the slow operation log and metrics.
 //!
-//! Whoever touches something adds it to a plain number of its own; the numbers are gathered once, when the page is done.
-//! So counting takes neither an allocation nor a shared counter.
+//! Each component increments its own plain counter, and the counters are summed once per page. Counting therefore needs
+//! no allocation and no shared state.
 
 use std::ops::AddAssign;
 

@@ -1,8 +1,9 @@
-//! The content of a counter cell: who added how much.
+//! The contents of a counter cell: one shard per writer.
 //!
-//! A node adds to a counter in a *shard* of its own, which it opens anew each time it starts: what it had written before
-//! may be lost with its disk, and must never be counted from again. A shard is overwritten as a whole, with a greater
-//! clock, so that merging is commutative, associative and idempotent: for each shard the greater (clock, value) wins.
+//! A node increments a counter in its own *shard*, and opens a new shard at each start, because its earlier state may
+//! have been lost with its disk and must never be built upon. A shard is overwritten as a whole with a higher clock,
+//! and in a merge the higher (clock, value) wins for each shard. Merging is thus commutative, associative and
+//! idempotent.
 //!
 //! ```text
 //! node 1, run 7: clock 3, value 10          the value of the counter is 10 + 4 + 1: the sum of its shards,

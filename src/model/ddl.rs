@@ -1,5 +1,5 @@
-//! Changes of the schema, as they are asked for: parsed from words or received in a request, not yet checked against
-//! what exists. The metadata log turns them into [`super::Keyspace`]s and [`super::Table`]s, or refuses them.
+//! Requested schema changes, parsed from CQL or received over gRPC, and not yet validated against the current schema.
+//! The metadata log turns them into [`super::Keyspace`]s and [`super::Table`]s, or rejects them.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;

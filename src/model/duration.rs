@@ -1,4 +1,4 @@
-//! The bytes of a duration: three zigzag integers of variable length.
+//! The encoding of a duration: three variable-length zigzag integers.
 //!
 //! ```text
 //! duration   months | days | nanoseconds          each as below, zigzag-coded: 0, -1, 1, -2 are 0, 1, 2, 3
@@ -10,7 +10,7 @@
 //! 11111111 + 8 bytes             64 bits
 //! ```
 //!
-//! This is CQL's own format; everything of Trefoil's own uses the integers of `codec`.
+//! This is CQL's format; Trefoil's own formats use the varints of `codec`.
 
 use bytes::Bytes;
 

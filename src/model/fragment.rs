@@ -1,4 +1,4 @@
-//! Partitions as a stream of fragments: what every reader yields, every merge consumes, and every file and peer carries.
+//! Partitions as a stream of fragments: the form that readers yield, merges consume, and SSTables and peers carry.
 //!
 //! ```text
 //! forward   Partition(p1)  Row(r1)  Change(b1, Some d)  Row(r2)  Change(b2, None)  Row(r3)  Partition(p2) ...
@@ -6,16 +6,17 @@
 //! reverse   Partition(p1)  Row(r3)  Change(b2, Some d)  Row(r2)  Change(b1, None)  Row(r1)  Partition(p2) ...
 //! ```
 //!
-//! Range deletions travel as *changes*: from this position on, in the direction of the stream, this deletion (or none)
-//! is in force. A merge therefore keeps one deletion per source and never buffers a range, and a block of a file can
-//! start anywhere by naming the deletion that is in force there.
+//! Range tombstones are represented as *changes*: from this position on, in the direction of the stream, this deletion
+//! (or none) applies. A merge therefore holds one deletion per source and never buffers a range, and an SSTable block
+//! can start anywhere by recording the open deletion.
 //!
-//! Invariants of every stream, held by whoever yields it and checked where bytes are decoded:
-//! - partitions ascend by (token, key bytes) in both directions; only what is inside them is reversed;
-//! - within a partition the positions of rows and changes strictly ascend (reverse: descend); a [`Bound`] never equals
-//!   a [`ClusteringKey`];
-//! - two changes in a row differ in their deletion, the first is `Some`, the last of a partition is `None`;
-//! - when a stream is clipped (a slice, the end of a page) the deletion in force is opened and closed at the cut.
+//! **Invariants** of every stream, upheld by its producer and checked when bytes are decoded:
+//!
+//! - Partitions ascend by (token, key bytes) in both directions; only their contents are reversed.
+//! - Within a partition, the positions of rows and changes strictly ascend (descend, in reverse). A [`Bound`] never
+//!   equals a [`ClusteringKey`].
+//! - Consecutive changes differ in their deletion. A partition's first change is `Some` and its last is `None`.
+//! - Where a stream is clipped, by a slice or the end of a page, the open deletion is closed and reopened.
 
 use std::cmp::Ordering;
 

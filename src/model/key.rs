@@ -6,10 +6,10 @@
 //! bound            for each component  40 | enc ;  then 20 (before everything with this prefix) or 60 (after it)
 //! ```
 //!
-//! `ordered` draws the enc of each type and the two markers that stand for an empty value instead of `40`.
+//! `ordered` describes the `enc` of each type, and the two markers that replace `40` for an empty value.
 //!
-//! Above this file only bytes are compared: a descending column is inverted here and nowhere else (B034), and a bound
-//! never equals a key, so there is one total order over rows and the ends of ranges (B103).
+//! Code above this file compares only bytes. Descending columns are inverted here and nowhere else (tests `b034_*`),
+//! and a bound never equals a key, so rows and range bounds have one total order (tests `b103_*`).
 
 use std::borrow::Borrow;
 use std::cmp::Ordering;

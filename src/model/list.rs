@@ -1,14 +1,14 @@
-//! Where the elements of a list lie: paths that are timeuuids, made of nothing but the request, so that doing a write
-//! again, through whichever coordinator, writes the same elements.
+//! The paths of list elements: timeuuids derived only from the request, so that a retry through any coordinator writes
+//! the same elements.
 //!
 //! ```text
-//! time      appended: the timestamp; prepended: as far before 1970 as the timestamp lies behind it, so that a later
-//!           prepend lies before an earlier one. In steps of 100 ns since 1582, 60 bits
-//! low half  variant 10 | 30 bits of a hash of the request | 32 bits: the how many-th element of the write
+//! time      append: the write timestamp; prepend: the timestamp mirrored around 1970, so that later prepends sort
+//!           first. 60 bits, in units of 100 ns since 1582
+//! low half  variant 10 | 30 bits of a hash of the request | 32 bits: the element's index in the write
 //! ```
 //!
-//! The bytes of the low half but the first have their sign bits flipped, as CQL compares them as signed: the elements of
-//! one write lie in the order in which they were given.
+//! All bytes of the low half except the first have their sign bit flipped, because CQL compares them as signed. The
+//! elements of one write thus keep their order.
 
 use std::cmp::Ordering;
 

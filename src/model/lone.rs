@@ -1,7 +1,7 @@
-//! A partition of which a read sees one row: what most reads find, without streams.
+//! Point lookups: merges sources that hold at most one row of a partition, without building streams.
 //!
-//! The same as what [`super::Merge`] makes of sources that yield a header and at most one row: reads that ask for one
-//! row take this way first, and leave it where a source holds more.
+//! The result equals that of [`super::Merge`] over sources that yield a header and at most one row. Single-row reads
+//! try this path first, and fall back if a source holds more.
 
 use super::cell::Deletion;
 use super::key::ClusteringKey;

@@ -1,8 +1,8 @@
-//! Sorted runs become one run, by the rule of [`super::reconcile`].
+//! The k-way merge of sorted fragment streams, by the rule of [`super::reconcile`].
 //!
-//! Every reader of data, a memtable, a file, a peer's answer, is a [`Stream`] of fragments; [`Merge`] turns any number
-//! of them into one with the invariants of [`super::fragment`]. Rows are merged through [`Reconcile`] so that a row
-//! that only one source holds, under no deletion, passes through untouched, in whatever form it is.
+//! Every data source (a memtable, an SSTable, a peer's response) is a [`Stream`] of fragments. [`Merge`] combines any
+//! number of them into one that upholds the invariants of [`super::fragment`]. Rows are merged through [`Reconcile`],
+//! so a row that only one source holds and no tombstone covers passes through untouched, encoded or not.
 //!
 //! ```text
 //! a   Partition(p)  Row(1)               Change(3, D@5)  Row(4)         Change(6, None)
@@ -10,9 +10,9 @@
 //! out Partition(p)  Row(1)  Change(2, D@7)   Row(4)'     Change(5, D@5) Change(6, None)      Row(4)' = merged, under D@7
 //! ```
 //!
-//! Between partitions the least key is looked for among all sources. Within a partition the sources that hold it are
-//! kept sorted by what they yield next; the one that moved is sorted in again, which costs one comparison as long as it
-//! stays in front. Each source is one fragment ahead, nothing else is held: memory does not grow with the data.
+//! Between partitions, all sources are searched for the lowest key. Within a partition, its sources are kept sorted by
+//! their next fragment; the source that advanced is reinserted, which costs one comparison while it stays first. Only
+//! one fragment per source is buffered, so memory use does not grow with the data.
 
 use std::cmp::Ordering;
 use std::mem;

@@ -1,4 +1,4 @@
-//! What the data is: plain values, no files, no clock, no bytes of any format.
+//! The data model, as plain values: no files, no clock and no storage formats.
 //!
 //! ```text
 //! Keyspace ─► Table ─► Partition   key, token; Deletion?; static Row?
@@ -8,9 +8,9 @@
 //!                        └─► Range    Bound .. Bound; Deletion
 //! ```
 //!
-//! Two versions of anything become one by [`reconcile`], a pure function of the stored fields: commutative,
-//! associative, idempotent, and independent of when a replica compacted or looked at its clock. [`merge`] applies it
-//! to any number of sorted runs. All values are CQL wire bytes ([`Value`] is their typed face).
+//! [`reconcile`] merges two versions of any item. It is a pure function of the stored fields: commutative, associative,
+//! idempotent, and independent of when a replica compacted or read its clock. [`merge`] applies it to any number of
+//! sorted streams. All values are in CQL's serialized form; [`Value`] is their typed representation.
 
 #[cfg(test)]
 pub(crate) mod arbitrary;

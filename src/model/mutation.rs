@@ -1,4 +1,4 @@
-//! What one write changes in one partition.
+//! A mutation: the changes that one write makes to one partition.
 
 use super::cell::Deletion;
 use super::key::{Bound, ClusteringKey, PartitionKey};

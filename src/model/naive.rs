@@ -1,5 +1,5 @@
-//! The data model without any cleverness, for tests: everything that was ever said is kept and looked at again for each
-//! answer. What a memtable, a file, a merge or a store yields is compared with this.
+//! A naive reference implementation of the data model, for tests. It keeps every write and reevaluates all of them for
+//! each read. Memtables, SSTables, merges and stores are compared against it.
 
 use std::collections::BTreeMap;
 

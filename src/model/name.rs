@@ -1,4 +1,4 @@
-//! Names: of nodes, and of mutations.
+//! Node IDs and mutation IDs.
 
 use std::fmt;
 

@@ -1,4 +1,5 @@
-//! The byte order of clustering components: CQL bytes <-> bytes whose unsigned order is the order of the values.
+//! The byte-comparable encoding of clustering components: converts between CQL's serialized form and bytes whose
+//! unsigned order is the order of the values.
 //!
 //! ```text
 //! component            marker | enc
@@ -21,11 +22,11 @@
 //!   tuple, user type     the same, with 3f for a field that is null
 //! ```
 //!
-//! No `enc` of a type is the prefix of another, and no byte behind it (the markers and the ends of keys and bounds) is
-//! 00 or ff; so the order of a whole key is decided by its first component that differs. The empty value has a marker of its
-//! own because a type of fixed size uses up all its bytes; what is made of others has none, but for user types, whose empty
-//! value is one without fields. Every `enc` leads back to the CQL bytes it was made
-//! from, except that any NaN comes back as the canonical one.
+//! No `enc` of a type is a prefix of another, and the byte after it (a marker, or the end of a key or bound) is never
+//! 00 or ff. The first differing component therefore decides the order of two keys. The empty value needs its own
+//! marker because a fixed-size type uses all byte patterns. Composite types have no empty value, except user-defined
+//! types, where it is the value without fields. Every `enc` decodes to the original CQL bytes, except that any NaN
+//! becomes the canonical one.
 
 use std::cmp::Ordering;
 

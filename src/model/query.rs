@@ -1,8 +1,8 @@
-//! What one read asks of one replica, and how far the answer reaches.
+//! A read command for one replica, and the page that it returns.
 //!
-//! Pages are positions, not counts. A replica answers fragments up to a limit and says how far it got
-//! ([`PageEnd`]); whoever merges several answers trusts each only up to its own end, and asks again from there. Nothing
-//! but the position crosses from one page to the next.
+//! Paging uses positions, not counts. A replica returns fragments up to a limit and reports where it stopped
+//! ([`PageEnd`]). When pages are merged, each is valid only up to its own end, and the next read starts there. The
+//! position is the only state carried from one page to the next.
 
 use std::cmp::Ordering;
 

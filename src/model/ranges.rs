@@ -1,4 +1,4 @@
-//! The range deletions of one partition as a step function over its clustering order.
+//! The range tombstones of one partition, as a step function over its clustering order.
 //!
 //! ```text
 //! add [0,10]@5, then [5,15]@7
@@ -6,8 +6,8 @@
 //!   │  @5  │      @7      │          deletions [0,5)@5  [5,15]@7
 //! ```
 //!
-//! **Invariant:** neighbouring changes differ, the first is a deletion, the last is none. Everything that yields range
-//! deletions, in either direction and clipped anywhere, derives from this one form.
+//! **Invariant:** adjacent changes differ, the first is a deletion, and the last is none. All range tombstone output,
+//! in either direction and however clipped, is derived from this form.
 
 use std::borrow::Borrow;
 use std::collections::{BTreeMap, btree_map};

@@ -1,6 +1,6 @@
-//! The one rule by which two versions become one: a total order over stored fields, larger wins.
+//! Conflict resolution: a total order over stored fields, in which the greater version wins.
 //!
-//! Compared top to bottom:
+//! Fields are compared from top to bottom:
 //!
 //! | # | cells and row markers | why |
 //! |---|---|---|
@@ -11,14 +11,15 @@
 //! | 5 | expired > expiring | both are dead whenever an expired one exists; makes the order total |
 //! | 6 | value bytes, unsigned, a prefix is smaller | arbitrary but deterministic |
 //!
-//! Two counters become one shard by shard ([`super::Counter::merge`]). A counter loses to whatever is not one, and any
-//! deletion around it covers it, whatever the timestamps: else it would depend on the order of merging which shards were
-//! counted (`docs/decisions/0012-counters.md`).
+//! Two counters are merged shard by shard ([`super::Counter::merge`]). A counter loses to any non-counter, and any
+//! enclosing deletion shadows it regardless of timestamps; otherwise the merge order would decide which shards count
+//! (`docs/decisions/0012-counters.md`).
 //!
-//! A deletion covers what is inside and not strictly later, down the chain partition, range, row, complex column, cell.
+//! A deletion shadows everything in its scope that is not strictly newer. Scopes nest: partition, range, row, complex
+//! column, cell.
 //!
-//! A pure maximum of a total order is commutative, associative and idempotent. Never a word about the present time:
-//! that is what makes the outcome independent of compaction (tests `b001_*`).
+//! The maximum under a total order is commutative, associative and idempotent. The current time is never used, so the
+//! result does not depend on when compaction ran (tests `b001_*`).
 
 use std::cmp::Ordering;
 

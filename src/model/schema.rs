@@ -1,4 +1,4 @@
-//! Keyspaces, tables and columns: what the metadata log agrees on.
+//! The schema as recorded in the metadata log: keyspaces, tables and columns.
 
 use std::collections::BTreeMap;
 use std::fmt;

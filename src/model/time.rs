@@ -1,9 +1,9 @@
-//! Points in time, as plain numbers that are handed in. The core has no clock.
+//! Points in time, as plain numbers that callers pass in. The core has no clock.
 //!
-//! Three kinds that must never be mixed up: a [`Timestamp`] decides which of two writes wins and may be chosen by a
-//! client; a [`Stamp`] is an origin's hybrid logical clock and orders mutations causally; an [`Instant`] drives timers
-//! and has no meaning outside one process. Seconds since 1970 (expiry, local deletion time, "now" of a request) are
-//! `i64` fields whose names end in `_s`.
+//! There are three kinds, which must never be mixed up. A [`Timestamp`] is a write timestamp: it decides which of two
+//! writes wins, and a client may choose it. A [`Stamp`] is an HLC (hybrid logical clock) timestamp assigned by the
+//! origin, and orders mutations causally. An [`Instant`] drives timers and is meaningless outside its process. Seconds
+//! since 1970 (expiry, local deletion time, a request's "now") are `i64` fields whose names end in `_s`.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! Tokens and the slices of the ring.
+//! Tokens, token ranges and vnodes.
 //!
 //! A token is Cassandra's Murmur3 hash of a partition key: x64-128, first half, with *sign-extended* tail bytes, which
 //! the common Murmur3 libraries do not do (source: Cassandra's `MurmurHash`, and the vectors in the tests).

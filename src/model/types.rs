@@ -1,4 +1,4 @@
-//! The types of columns.
+//! Column types.
 
 use std::fmt;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Types that people define: named fields, each with its type.
+//! User-defined types: lists of named, typed fields.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,9 +1,9 @@
-//! Values with their types: the typed face of CQL wire bytes.
+//! Typed values, and their conversion to and from CQL's serialized form.
 //!
-//! Bytes are checked once, by [`validate`], where they enter the system; what is stored is valid. Where CQL would read
-//! several byte strings as one value, only one is let in (a boolean is 00 or 01, integers of variable length are
-//! in their shortest form), so that equal values have equal bytes in digests and ties. The exceptions are kept because
-//! CQL tells them apart or compares them elsewhere: the scales of a decimal, -0.0, and the payload of a NaN.
+//! [`validate`] checks bytes once, where they enter the system, so stored values are always valid. Where CQL accepts
+//! several encodings of one value, only the canonical one is allowed (a boolean is 00 or 01; variable-length integers
+//! are in their shortest form), so that equal values have equal bytes in digests and tie-breaks. The exceptions are
+//! forms that CQL distinguishes or compares elsewhere: a decimal's scale, -0.0, and a NaN's payload.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 

@@ -1,7 +1,7 @@
-//! Names as they come, one record after the other.
+//! Accumulates mutation IDs one record at a time.
 //!
-//! A replica meets every name three times: in the segment it logs, among what waits for an fsync, and in what it has. The
-//! slices that they belong to come in no order, so they are found by hash; whoever passes them on gets them in order.
+//! A replica handles every ID three times: for the log segment, for the records awaiting an fsync, and for its received
+//! sets. Keyspace vnodes occur in random order, so they are looked up by hash and sorted only on output.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};

@@ -1,16 +1,25 @@
-//! Which mutation names a replica has, per (keyspace, vnode): intervals of sequences by origin and incarnation.
+//! Received sets: the mutation IDs that a replica has in each keyspace vnode, stored as intervals of sequence numbers
+//! per origin and incarnation.
 //!
 //! ```text
-//! origin 1, incarnation 1700.. :  1────────────────────412      a replica that missed nothing: one interval a run
-//! origin 2, incarnation 1702.. :  1───87   90──────95           88 and 89 are missing, and everybody can see it
+//! origin 1, incarnation 1700.. :  1────────────────────412      nothing missed: one interval per incarnation
+//! origin 2, incarnation 1702.. :  1───87   90──────95           88 and 89 are visibly missing
 //! ```
 //!
-//! **Invariant:** a name enters a set only once its record is fsynced *and* inserted; only that is told to peers.
+//! **Invariant:** an ID enters a set only once its record is fsynced *and* inserted, and only such IDs are reported to
+//! peers.
 //!
 //! ```text
-//! namer     names and stamps             told      what a replica says of one slice: its set, and what all have
-//! gathered  sets that grow name by name  report    what it says of all, once a second     exchange  who has what
+//! namer      assigns mutation IDs and HLC timestamps
+//! gathered   accumulates sets record by record
+//! told       a replica's reported state for one keyspace vnode
+//! report     the message, sent once a second, that carries these states
+//! exchange   processes reports; closed timestamps and reconciled watermarks
+//! catch_up   resumes writes after the clocks were far ahead
 //! ```
+//!
+//! In identifiers, a *name* is a mutation ID, a *stamp* an HLC timestamp, a *slice* one vnode of one keyspace, a *run*
+//! one incarnation of an origin, and a *hole* a missing mutation.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;

@@ -1,13 +1,14 @@
-//! What names and stamps the mutations of one run of an origin.
+//! The hybrid logical clock (HLC), and the allocator of mutation IDs for one incarnation of an origin.
 //!
 //! ```text
-//!   wall ──►  next(wall) = max(wall, last + 1)  ──►  Stamp       while it is below the ceiling on disk
-//!   peers ─►  observe(stamp)                         Raise(to)   else: write `to` to the disk, then raised(to), again
-//!                                                    Ahead       own wall clock is too far behind: answer CLOCK
+//!   wall ──►  next(wall) = max(wall, last + 1)  ──►  Stamp       if it is below the persisted clock bound ("ceiling")
+//!   peers ─►  observe(stamp)                         Raise(to)   otherwise: persist `to`, call raised(to), and retry
+//!                                                    Ahead       the local wall clock is too far behind: reply CLOCK
 //! ```
 //!
-//! **Invariant:** stamps strictly rise, over restarts too: none is given that is not below a ceiling on disk, and a new
-//! run begins above the ceiling it finds. Both machines are pure: time is handed in, and the caller writes to the disk.
+//! **Invariant:** HLC timestamps strictly increase, even across restarts. Every timestamp is below a persisted clock
+//! bound, and a new incarnation starts above the bound that it finds. Both state machines are pure: the caller passes
+//! in the time and writes to the disk.
 
 use std::collections::HashMap;
 

@@ -1,18 +1,19 @@
-//! What a replica tells another about once a second.
+//! The replication report that a replica sends to each peer about once a second.
 //!
 //! ```text
 //!  report 7, base 5, acked 12, closed through 10:00:00
-//!     ks 1, vnode 30, placement 2, told ...        changed since report 5, the last of mine that you have
+//!     ks 1, vnode 30, placement 2, set ...         changed since report 5, the last one that the peer acknowledged
 //!     ks 1, vnode 31, placement 3, being rebuilt
 //! ```
 //!
-//! A report lists, whole, what changed since the last one that its reader acknowledged, so nothing is lost with a
-//! report that is: the next one lists it again. A reader that has not the base (it started again) does not take the
-//! report in; the `acked` of its own next report says so, and the sender begins with base 0, which lists everything.
-//! Where nothing changes it has no slice.
+//! A report carries the full state of every vnode that changed since the last acknowledged report, so a lost report
+//! does no harm: the next one repeats it. A receiver that lacks the base, because it restarted, ignores the report. The
+//! `acked` field of its own next report shows this, and the sender falls back to base 0, which lists everything. If
+//! nothing changed, a report lists no vnodes.
 //!
-//! What would take more than one message comes in several reports, those slices first that changed first. All but the last are closed
-//! through 0, which promises nothing: of what is left the reader has sets that are older than the promise.
+//! Changes that exceed one message are split over several reports, oldest first. All but the last have a closed
+//! timestamp of 0, which promises nothing, because the receiver's sets for the remaining vnodes are older than the real
+//! closed timestamp.
 
 use bytes::Bytes;
 

@@ -1,7 +1,7 @@
-//! The runs of one set: a sorted list, since they are few.
+//! The runs (origin and incarnation) of one received set, in a sorted list because they are few.
 //!
-//! A node meets every name three times and has a set for each vnode of each keyspace, most of them of one run for each
-//! replica. A tree's first node alone would take half a kilobyte for each of them, and a miss of the processor's caches more.
+//! A node handles every mutation ID three times and has a set for each keyspace vnode, usually with one run per
+//! replica. A tree's root node alone would cost half a kilobyte per set, and an extra cache miss.
 
 use smallvec::SmallVec;
 

@@ -1,15 +1,17 @@
-//! What a replica says of one slice: the names it has, and up to which run of each origin nothing is left to be said.
+//! A replica's reported state for one keyspace vnode: its received set, and an incarnation watermark ("floor") per
+//! origin.
 //!
 //! ```text
-//!  floors   n1 below 1702      every earlier run of n1: each of its names is in every replica, or void for ever
+//!  floors   n1 below 1702      each mutation of an earlier incarnation of n1 is on every replica or permanently void
 //!  set      n1 1702: 1──412   n2 1690: 1──87 90──95
 //! ```
 //!
-//! A node that starts often would list its runs for ever. Once all mutations of a run lie below what is reconciled, the
-//! replicas forget it; but they do so one after the other, and a set without the run must not look like one that misses
-//! it. So what is forgotten is said, by one number for each origin: the *floor*.
+//! Without the watermark, a node that restarts often would make the sets grow forever. Once all mutations of an
+//! incarnation are below the reconciled watermark, replicas drop it from their sets. They do so at different times, and
+//! a set that dropped an incarnation must not look like one that missed it, so the watermark records what was dropped.
 //!
-//! **Invariant:** a set lists no run below its own floors, so two replicas that have the same have equal values.
+//! **Invariant:** a set lists no incarnation below its own watermarks, so replicas with the same data have equal
+//! values.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;

@@ -1,8 +1,8 @@
-//! What waits to be rebuilt since too few replicas can give it, and what people have decided about it.
+//! Tracks rebuilds that are blocked by too few source replicas, and the operator's decisions about them.
 //!
-//! A quorum of the other replicas has everything that was acknowledged by a quorum. With fewer of them nobody can say what is missing, so
-//! nothing is rebuilt by itself. Whoever knows that the others will never come back may accept that, for what waits at that moment
-//! and no longer than until it is rebuilt.
+//! A quorum of the other replicas has every write that a quorum acknowledged. With fewer, it is unknown what is
+//! missing, so the rebuild does not start automatically. An operator who knows that the others will never return may
+//! accept the loss. That decision covers only the vnodes blocked at that moment, and only until they are rebuilt.
 
 use std::collections::{BTreeMap, BTreeSet};
 

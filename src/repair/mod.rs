@@ -1,17 +1,21 @@
-//! One slice made whole by the data of other replicas, where names do not say what is missing or no log has it any more.
+//! Repairs one keyspace vnode by copying data from other replicas. This is used when mutation IDs cannot identify the
+//! missing data, or when no commit log still has it.
 //!
 //! ```text
-//!   fill      a hole that no log fills: one replica that has the names. Its pages and ours, merged ─► what is missing here is logged
-//!   rebuild   something was lost here: at least a quorum of the others, or what people accept to be left. Their pages, merged ─► all of it is logged here, and each of
-//!             them gets what it lacks
-//!   at last   the names that they had told before their data was read are ours, too
+//!   fill      missing mutations are in no log. Source: one replica that has their IDs.
+//!             Merge its pages with ours ─► log the data that is missing here
+//!   rebuild   this node lost data. Sources: at least a quorum of the others, or fewer if an operator accepts the loss.
+//!             Merge their pages ─► log all of it here, and send each source the data that it lacks
+//!   finally   adopt the mutation IDs that the sources reported before their data was read
 //! ```
 //!
-//! [`Copying`] says what to do next, and whoever does it hands in what came. Nothing is kept: after an error, or the end of anyone, it
-//! begins again.
+//! [`Copying`] returns the next step, and the caller executes it and passes in the result. No progress is saved: after
+//! an error or a restart of any participant, the repair starts over.
 //!
-//! **Invariants:** what a source told was taken before its data is read, so whatever it names is in the data; and it counts only if replicas
-//! and tables are in the end what they were.
+//! **Invariants:**
+//!
+//! - A source's mutation IDs are fetched before its data is read, so the data includes every mutation that they list.
+//! - The result counts only if the vnode's replicas and tables are unchanged at the end.
 
 use crate::coordinator::read_repair::{self, Merged};
 use crate::model::{

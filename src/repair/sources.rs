@@ -1,4 +1,4 @@
-//! From whom data can be copied, by what each replica says that it has.
+//! Chooses the source replicas for a repair, based on their reported states.
 
 use std::collections::BTreeMap;
 

@@ -1,17 +1,18 @@
-//! Who holds what: the ring of tokens, shared out over the nodes of each zone.
+//! The token ring: which node owns each vnode in each zone.
 //!
 //! ```text
 //!             vnode   0    1    2    3    4    5  ...          owners: one node per (zone, vnode)
 //!  eu / a            n1   n4   n4   n1   n1   n4
-//!  eu / b            n2   n5   n5   n2   n2   n5               a zone holds one whole copy of the ring
+//!  eu / b            n2   n5   n5   n2   n2   n5               each zone holds one full copy of the ring
 //!  eu / c            n3   n6   n6   n3   n3   n6
-//!                     └── the replicas of a token: its column; fewer copies than zones: zones v, v + 1, ... of the column
+//!                     └── a token's replicas are its column; with fewer replicas than zones, zones v, v + 1, ...
 //! ```
 //!
-//! A [`Ring`] is immutable: the metadata log makes a new one. Nothing here knows which node is alive.
+//! A [`Ring`] is immutable: the metadata log creates a new one for each change. It knows nothing about liveness.
 //!
-//! Invariants, checked when a ring is made: every zone of a serving node owns every vnode; each owner is a node of that
-//! zone in a state that owns vnodes. Hence the replicas of any token lie in distinct zones.
+//! **Invariants,** checked when a ring is created: every zone with a serving node has an owner for every vnode, and
+//! each owner is a node of that zone in a state that may own vnodes. The replicas of a token are therefore in distinct
+//! zones.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! A member of the cluster, as the metadata log knows it.
+//! A cluster member, as recorded in the metadata log.
 
 use std::fmt;
 

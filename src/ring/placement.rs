@@ -1,10 +1,11 @@
-//! Sharing the vnodes of each zone out over its nodes.
+//! Assigns each zone's vnodes to its nodes.
 //!
-//! Law of [`assign`], a pure function: in each zone every vnode has one owner; two members of a zone differ by at most one
-//! vnode; no assignment that is balanced so moves fewer vnodes; equal arguments give equal answers.
+//! [`assign`] is a pure, deterministic function with these guarantees: in each zone every vnode has one owner; the
+//! vnode counts of a zone's members differ by at most one; and no other assignment with that balance moves fewer
+//! vnodes.
 //!
-//! Among the assignments that keep this law one is taken that has few *copysets*, sets of nodes that hold all copies of
-//! something (decision 0027). All zones deal from one shuffled deck of vnodes, in runs:
+//! Among such assignments it prefers one with few *copysets*, the sets of nodes that together hold all replicas of some
+//! data (decision 0027). All zones deal contiguous runs from the same shuffled deck of vnodes:
 //!
 //! ```text
 //!   deck      812  40  377  5 | 990  61  204  733 | 18  ...
@@ -13,9 +14,10 @@
 //!   zone c    n3 ............ | n6 .............. | n9
 //! ```
 //!
-//! Who has too many gives up the end of its run. Nothing depends on the id of a member that holds something, so zones
-//! that grow alike stay alike, also after nodes were replaced. The shuffle spreads each node over all tokens, as the
-//! shards of memtables expect, and over the vnode numbers by which keyspaces with fewer copies than zones rotate.
+//! A node with too many vnodes gives up the end of its run. The result does not depend on the IDs of existing owners,
+//! so zones that grow in the same way stay aligned, even after nodes are replaced. The shuffle spreads each node over
+//! the whole token range, as memtable shards expect, and over the vnode numbers that select the zones of keyspaces with
+//! fewer replicas than zones.
 
 use std::collections::BTreeMap;
 

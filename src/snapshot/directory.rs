@@ -1,4 +1,4 @@
-//! The directory of all snapshots: how one is made, found again and removed.
+//! The snapshot directory: creates, finds and removes snapshots.
 //!
 //! ```text
 //! make    directory ─► links ─► directory synced ─► manifest written, synced, renamed ─► directory synced

@@ -1,4 +1,4 @@
-//! The manifest of a snapshot: one frame, written whole.
+//! A snapshot's manifest: one frame, written atomically.
 //!
 //! ```text
 //! SNAPSHOT   magic "TRFLSNP1" | version u32 | frame, salt 0, of:

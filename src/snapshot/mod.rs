@@ -1,16 +1,20 @@
-//! A named set of SSTables that nothing takes away: hard links, and a manifest that says what they are.
+//! Snapshots: named sets of hard-linked SSTables, each described by a manifest.
 //!
 //! ```text
-//! snapshots/<id>/<uuid>.sst    a second name for the file; its bytes stay until the last name goes
-//! snapshots/<id>/SNAPSHOT      written last: without it the directory is garbage and goes at the next start
+//! snapshots/<id>/<uuid>.sst    a hard link; the data remains until its last link is removed
+//! snapshots/<id>/SNAPSHOT      written last; a directory without it is removed at the next start
 //! ```
 //!
-//! Directories bear ids. What people call a snapshot, its keyspaces and tables stands inside the manifest alone, so that
-//! no name, whatever it is, is ever taken for a path or a path for a name (B091).
+//! Directories are named by ID. The names of the snapshot, its keyspaces and its tables appear only inside the
+//! manifest, so a user-chosen name is never interpreted as a path, or a path as a name (tests `b091_*`).
 //!
-//! **Invariants:** every file that a manifest lists is in its directory · a manifest is whole or not there: its links are
-//! durable before it, and it goes, durably, before they do · every mutation whose name is in `received`, and every
-//! record of the log up to `position`, is in the files as far as it concerns the tables.
+//! **Invariants:**
+//!
+//! - Every file that a manifest lists is in its directory.
+//! - A manifest is either complete or absent. Its links are durable before it is written, and it is durably removed
+//!   before they are.
+//! - The files contain every mutation whose ID is in `received` and every log record up to `position`, for the tables
+//!   in the snapshot.
 
 mod directory;
 mod manifest;

@@ -1,4 +1,4 @@
-//! A block: the unit that is compressed, checked, read and cached. It decodes without any other.
+//! A block: the unit of compression, checksumming, reading and caching. Each block decodes independently.
 //!
 //! ```text
 //! block      prologue | entry (codec/entry.rs) ...          at least one entry; a row is never cut
@@ -9,9 +9,9 @@
 //! deletion, in force   timestamp i64 | ldt varint          block   number of the block that holds the static row
 //! ```
 //!
-//! Entries have no table of offsets in the file: whoever reads a block walks over it once (which also checks that it is
-//! whole and in order), and what is cached has the table made by that walk. So a row or partition is found by a
-//! search, and no row but the wanted one is decoded.
+//! The file stores no entry offsets. A reader walks the block once, which also validates its structure and order, and
+//! the cached block keeps the resulting offset table. Rows and partitions are then found by searching, and only the
+//! requested row is decoded.
 
 use std::convert::Infallible;
 

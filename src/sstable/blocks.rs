@@ -1,4 +1,4 @@
-//! The blocks of one file, as one stream asks for them, through the cache.
+//! Fetches one SSTable's blocks for one stream, through the block cache.
 
 use std::sync::Arc;
 

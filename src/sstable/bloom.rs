@@ -1,4 +1,4 @@
-//! A filter that says "surely not here" or "perhaps here" of a hash.
+//! A blocked bloom filter.
 //!
 //! ```text
 //! filter   line of 64 bytes ...        bit b of a line is bit b % 8 of its byte b / 8
@@ -7,13 +7,13 @@
 //! mix(x)   x ^= x >> 30, *= bf58476d1ce4e5b9, ^= x >> 27, *= 94d049bb133111eb, ^= x >> 31   (splitmix64)
 //! ```
 //!
-//! All probes of a hash fall into one cache line: a lookup costs one miss of the processor's cache instead of seven,
-//! for a few more false answers (about 1 % at ten bits a key). Tokens are hashes, but files hold slices of the ring, so that
-//! their high bits are all alike; hence the mixing.
+//! All probes for a hash fall into one cache line, so a lookup costs one cache miss instead of seven, at a slightly
+//! higher false positive rate (about 1 % at ten bits per key). Tokens are already hashes, but an SSTable covers a
+//! narrow token range in which the high bits are equal, so they are mixed again.
 //!
-//! How many keys come is known only when they have come. A builder makes room for as many as there may be and *folds* what
-//! is too large: of a number of lines that is k times another, every k lines that follow each other become one, and since a
-//! line is a scaled hash, that is the filter that the smaller number would have given.
+//! The number of keys is known only at the end. The builder allocates for the maximum and then *folds* the filter,
+//! combining every k consecutive lines into one. Because the line number is a scaled hash, the result equals the filter
+//! that the smaller size would have produced.
 
 use bytes::Bytes;
 use prefetch_index::prefetch_index;

@@ -1,8 +1,8 @@
-//! Writes a file: once, in order, front to back.
+//! Writes an SSTable sequentially, in key order.
 //!
-//! How long an entry is is known before it is decided which block it goes into, so nothing is ever taken back (tests
-//! `b113_*`). The content hash is computed over the bytes as they leave. After an error the builder refuses to
-//! finish: what it has written lacks something, and no manifest will ever list it.
+//! An entry's length is known before its block is chosen, so nothing is ever rolled back (tests `b113_*`). The content
+//! hash is computed as the bytes are written. After an error the builder refuses to finish, so no manifest ever lists
+//! an incomplete file.
 
 use std::sync::Arc;
 

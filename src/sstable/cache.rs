@@ -1,9 +1,8 @@
-//! Decoded blocks, kept while they are in use and there is room.
+//! The cache of decoded blocks.
 //!
-//! Blocks of all files share one budget. What is read once leaves before what was asked for again, so that a scan of
-//! everything does not push out what is in use; compaction reads past the cache altogether. A block's checksum is verified
-//! and its entries are walked when it comes in, not each time it is looked at. Blocks of a removed file are never asked for
-//! again and leave by themselves.
+//! All SSTables share one budget. Blocks read once are evicted before blocks read repeatedly, so a full scan does not
+//! evict the working set; compaction bypasses the cache. A block's checksum is verified and its entries are indexed on
+//! insertion, not on each access. Blocks of removed files are never requested again and age out.
 
 use std::hash::{BuildHasherDefault, Hasher};
 use std::sync::Arc;

@@ -1,18 +1,21 @@
-//! What a file holds of some tokens, as a file of its own: blocks are copied as they stand, compressed.
+//! Copies some token ranges of an SSTable into a new SSTable, keeping its blocks compressed.
 //!
 //! ```text
-//! source ── index ──► pieces: runs of blocks ──► their bytes, fetched by whoever copies ──► add, in order ──► finish
+//! source ── index ──► pieces: runs of blocks ──► their bytes, fetched by the caller ──► add, in order ──► finish
 //!
-//! block of       wanted tokens alone      the same bytes under a new checksum
-//!                others too               its wanted entries, written anew
-//! everything     of the file is wanted    no block is decoded; index, filter and vnode directory stay as they are
+//! a block with only wanted tokens     the same bytes, with a new checksum
+//! a block with other tokens too       its wanted entries, re-encoded
+//! the whole file is wanted            no block is decoded; the index, filter and vnode directory are reused
 //! ```
 //!
-//! Files are ordered by token, so what is wanted are runs of blocks, and only blocks at their ends hold partitions of others.
-//! Merging, encoding and compressing the same rows costs some twenty times as much.
+//! SSTables are sorted by token, so the wanted data is in runs of blocks, and only the blocks at their ends contain
+//! other partitions. Merging, encoding and compressing the same rows costs about twenty times as much.
 //!
-//! **Invariants:** the copy reads as the source does, within the tokens · a block is copied only if its own checksum fits where it
-//! stood: damage never gets a new one · what is known of a table and not of its rows (its id, its columns) is that of the copy.
+//! **Invariants:**
+//!
+//! - Within the token ranges, the copy reads the same as the source.
+//! - A block is copied only if its original checksum is valid, so damage never gets a new checksum.
+//! - Table-level metadata (the table ID and columns) is that of the copy, not the source.
 
 use std::collections::VecDeque;
 use std::ops::Range;

@@ -1,4 +1,4 @@
-//! What a file is asked before any of its blocks is: whether a partition is there, or a row of it.
+//! An SSTable's filter of partitions and rows, consulted before any block is read.
 //!
 //! ```text
 //! partition     token
@@ -6,11 +6,13 @@
 //! beyond rows   mix(token)         the partition has a deletion, a static row or range deletions
 //! ```
 //!
-//! All of them are added to one bloom filter. A lookup of one row asks for the row, and for what lies beyond rows, which
-//! concerns rows that are not there; only if neither is known is the file passed over. So a partition that is in every
-//! file costs a lookup no more than the files that have the row, as long as nothing wider was deleted in it.
+//! All three kinds of key go into one bloom filter. A single-row lookup probes for the row and for the "beyond rows"
+//! key, since partition-level data also affects rows that the file lacks. The file is skipped only if both are absent.
+//! So even if a partition is in every SSTable, a lookup reads only those that have the row, unless there are wider
+//! deletions.
 //!
-//! Ten bits for each, 1.25 bytes a row: 0.7 % of a row of 190 bytes, held in memory. Files of format 1 know no rows.
+//! Each key takes ten bits of memory: 1.25 bytes per row, or 0.7 % of a 190-byte row. Files of format 1 have no row
+//! keys.
 
 use bytes::Bytes;
 

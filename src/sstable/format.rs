@@ -1,4 +1,4 @@
-//! The frame of a file: header, footer and checksums.
+//! An SSTable's header, footer and checksums.
 //!
 //! ```text
 //! header   magic "TRFLSST1" | version u32 | file uuid 16 bytes | crc32 u32 over all before it
@@ -7,8 +7,8 @@
 //! section  offset u64 | length u64 | crc32 u32 over the file's uuid and the section's bytes
 //! ```
 //!
-//! Everything between header and footer belongs to a block or a section and nothing lies between them, so that every
-//! byte of a file is under a checksum. All of them begin with the file's uuid: a piece of another file never fits.
+//! Blocks and sections fill the space between the header and the footer without gaps, so every byte is covered by a
+//! checksum. Each checksum starts with the file's UUID, so data from another file never validates.
 
 use std::path::Path;
 

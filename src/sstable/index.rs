@@ -1,4 +1,4 @@
-//! One entry per block: where it begins in the order of partitions and rows, and where it stands in the file.
+//! The block index: one entry per block, with the block's first key and its location in the file.
 //!
 //! ```text
 //! index    entry ... | offset of each entry within the index u32 ... | count u32
@@ -6,8 +6,8 @@
 //! place    the clustering key or bound of the block's first entry; empty: it is the partition's header
 //! ```
 //!
-//! Entries ascend by (token, key, place), and the empty place comes before every other, so that one binary search finds
-//! the block of a partition as well as the block of a row in a wide partition. It is searched as it stands in the file.
+//! Entries ascend by (token, key, place), with the empty place first, so one binary search finds both the block of a
+//! partition and the block of a row in a wide partition. The index is searched in its encoded form.
 
 use bytes::Bytes;
 

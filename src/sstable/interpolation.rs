@@ -1,8 +1,8 @@
-//! Finding a token among ascending ones by interpolation: blocks in the index, partitions in a block.
+//! Interpolation search over sorted tokens: finds blocks in the index and partitions in a block.
 //!
-//! Tokens are hashes, spread evenly, so that each stands about where its value says. A few looks find it, where halving takes one for each
-//! doubling, nearly all of which miss the processor's cache (Perl, Itai and Avni, 1978). What is spread otherwise, a wide partition above
-//! all, is halved.
+//! Tokens are uniformly distributed hashes, so a token's value predicts its position. A few probes find it, whereas
+//! binary search needs one per doubling, nearly all of them cache misses (Perl, Itai and Avni, 1978). Skewed data, such
+//! as a wide partition, falls back to binary search.
 
 use std::cmp::Ordering;
 

@@ -1,4 +1,4 @@
-//! Sorted string tables: immutable files, one per flush or compaction.
+//! SSTables (sorted string tables): the immutable files written by flushes and compactions.
 //!
 //! ```text
 //! file        header | block ... | index | bloom filter | statistics | vnode directory | footer
@@ -12,15 +12,16 @@
 //! ```
 //!
 //! ```text
-//! partition, scan ──► rows ──► blocks ──► cache of decoded blocks ──► file ◄── ahead ◄── through    (all of it, past the cache)
+//! partition, scan ──► rows ──► blocks ──► block cache ──► file ◄── read_ahead ◄── sequential    (bypasses the cache)
 //! ```
 //!
-//! A block decodes by itself: one that begins inside a partition says which, whether that is deleted, its static row (or, of
-//! a large one, where it stands), and the range deletion in force. So one index (an entry per block, ordered by token, key and clustering
-//! place) serves as partition index and, inside wide partitions, as row index.
+//! Each block decodes independently. A block that starts inside a partition records the partition's key, its deletion,
+//! its static row (or the location of a large one), and the open range tombstone. One index, with an entry per block
+//! ordered by token, key and clustering position, therefore serves as both the partition index and the row index of
+//! wide partitions.
 //!
-//! **Invariant:** whatever a stream leaves out lies outside the partitions and slices that were asked for. The filter (by
-//! partition and row) and the index (by exact place) decide which blocks are read; whole files are passed over by `skip.rs` alone.
+//! **Invariant:** a stream omits only data outside the requested partitions and slices. The filter (by partition and
+//! row) and the index (by exact position) decide which blocks are read; only `skip.rs` skips whole files.
 
 mod block;
 mod blocks;

@@ -1,5 +1,5 @@
-//! The invariants of a forward stream (see `model::fragment`), watched fragment by fragment: by the builder before it
-//! writes one, and again when a block has been read.
+//! Checks the invariants of a forward stream (see `model::fragment`), fragment by fragment: in the builder before
+//! writing, and again when a block is read.
 
 use crate::model::{Deletion, Token};
 

@@ -1,4 +1,4 @@
-//! An eye on partitions that grow too large: told of when they are written to a file, since only then is their size known.
+//! Warns about large partitions. The check runs when an SSTable is written, because only then is their size known.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

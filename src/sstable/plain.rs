@@ -1,8 +1,8 @@
-//! The rows of one partition within a slice, as they stand in blocks, where the file holds nothing of it but rows.
+//! Reads a slice of a partition that contains only rows, directly from its blocks.
 //!
-//! That is what most reads of several rows find, and whoever copies rows from here to a page needs neither a fragment nor
-//! a decoded row: one entry of a block is one entry of a page. Whatever is more than rows, a deletion above all, is left to
-//! the streams of `scan.rs`; the filter knows beforehand.
+//! This covers most multi-row reads. A block entry is also a page entry, so rows are copied to the page without
+//! creating fragments or decoding. Partitions with anything else, especially tombstones, are left to the streams of
+//! `scan.rs`; the filter identifies them in advance.
 
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
-//! The shortest way to one row: what a file holds of a partition within a slice, if that is one row at most.
+//! Point lookup: reads a slice of one partition that contains at most one row.
 //!
-//! It answers what the streams of `scan.rs` would, without making one: a block is found, searched, and at most a header and
-//! a row are decoded. Whatever is more than that, a range deletion above all, is left to them.
+//! It returns the same result as the streams of `scan.rs` without building one: it finds and searches one block, and
+//! decodes at most a header and a row. Anything more, especially a range tombstone, is left to the streams.
 
 use super::Access;
 use super::block::{Block, Span, StaticRow};

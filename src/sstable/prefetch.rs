@@ -1,13 +1,14 @@
-//! Lookups that come together wait for memory together.
+//! Prefetches memory for a batch of point lookups, so that their cache misses overlap.
 //!
 //! ```text
 //!   filter ─► index ─► cache ─► the block's tokens ─► its table of entries ─► the row
 //! ```
 //!
-//! In a large cache each of these steps misses the processor's caches, and none can begin before the one before it has ended. Here
-//! a step is taken for all lookups before the next, as [`crate::memtable::Memtable::prefetch`] does.
+//! With a large block cache, each of these steps misses the CPU caches and depends on the previous one. Here each step
+//! is taken for all lookups before the next, as in [`crate::memtable::Memtable::prefetch`].
 //!
-//! **Invariant:** it changes nothing: no block is read, none counts as used, and what is damaged is left for the lookup to tell.
+//! **Invariant:** prefetching has no side effects. It reads no block, marks none as used, and leaves damage for the
+//! lookup to report.
 
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
-//! The blocks of a file, one after the other, read in large pieces and past the cache.
+//! Reads an SSTable's blocks sequentially, in large chunks, bypassing the block cache.
 //!
-//! One buffer serves a whole file, and one body all of its blocks, unless somebody keeps a row of it: fresh memory would be
-//! cleared first, and pushes what is in use out of the processor's caches.
+//! One read buffer serves the whole file, and one decompression buffer serves all blocks unless a caller still holds a
+//! row of it. Fresh memory would have to be zeroed, and would evict useful data from the CPU caches.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,4 +1,4 @@
-//! An open file, and the way to its blocks.
+//! An open SSTable, and access to its blocks.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

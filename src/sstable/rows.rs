@@ -1,4 +1,4 @@
-//! The rows and range changes of one partition, within slices, in either direction.
+//! Iterates over the rows and range tombstone changes of one partition, within slices, in either direction.
 //!
 //! ```text
 //! slice            (start ------------------ end)
@@ -6,10 +6,10 @@
 //!                                                           then r1 c1 r2 c2 r3, then close at end what c2 put in force
 //! ```
 //!
-//! An entry that stands exactly at an end of the slice lies outside: what it changes is told by opening or closing there.
-//! Backwards, a change says what is in force *below* it, which is what the change before it, or the block's prologue,
-//! put in force. Blocks are visited only while they can hold something of the slice; where one partition goes on in the
-//! next block, both must agree on the deletion in force, or the file is corrupt (tests `b100_*`).
+//! An entry exactly at a slice bound is outside the slice; its effect is expressed by opening or closing the deletion
+//! at that bound. In reverse, a change reports the deletion that applies *below* it, as set by the previous change or
+//! the block's prologue. Only blocks that can intersect the slice are visited. If a partition continues in the next
+//! block, both blocks must agree on the open deletion, or the file is corrupt (tests `b100_*`).
 
 use std::cmp::Ordering;
 use std::sync::Arc;

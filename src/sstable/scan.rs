@@ -1,4 +1,4 @@
-//! Streams over a file: one partition, the partitions of a range, all of it.
+//! Streams over an SSTable: one partition, a token range, or the whole file.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;

@@ -1,13 +1,13 @@
-//! A file from its beginning to its end, past the cache: what compactions read.
+//! A sequential scan of a whole SSTable that bypasses the cache, for compaction.
 //!
 //! ```text
 //! block    ... r7 r8 | header  r1  r2  c1  r3 | r4  r5  header ...
-//!                             at ─►        end                      at, end: what the block at hand has of the partition
+//!                             at ─►        end                      at, end: the partition's entries in this block
 //! ```
 //!
-//! Where there is nothing but rows, they are lent as they stand. Whoever comes upon more than that, or wants all in one form,
-//! asks for fragments. Every block is looked at once, in the order of the file, and must go on where the one before has ended:
-//! in the same partition, with the same range deletion in force, behind its last entry.
+//! Plain rows are lent out without decoding. A caller that meets other data, or wants a uniform representation, asks
+//! for fragments instead. Each block is visited once, in file order, and must continue the previous one: the same
+//! partition, the same open range tombstone, and a later position.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;

@@ -1,18 +1,18 @@
-//! What a read need not look for in a file, by what the file says of its contents as a whole.
+//! Decides from an SSTable's metadata whether a read can skip it.
 //!
 //! ```text
-//! keys         the partition, or the range of tokens, lies outside first .. last
-//! filter       it says that the partition is not there; or, of a read of single rows, that none of them is, and nothing
-//!              that concerns rows which are not (filter.rs)
-//! clustering   no slice meets least .. greatest, and nothing concerns rows anywhere ("must read")
-//! timestamps   everything is older than a deletion of the whole partition that was found elsewhere; or than a range
-//!              deletion: then the blocks within that range alone; or than every part of the one row that is sought
+//! keys         the partition or token range is outside first .. last
+//! filter       the partition is absent; or, for single-row reads, all the rows are absent and the partition has no
+//!              partition-level data (filter.rs)
+//! clustering   no slice intersects least .. greatest, and the "must read" flag is not set
+//! timestamps   all data is older than a partition deletion found elsewhere; or than a range tombstone, which skips
+//!              only the blocks in that range; or than every part of the single row being read
 //! ```
 //!
-//! **Invariant:** a read that skips answers the same bytes as one that does not. Bounds hold both ends of every range
-//! deletion, and a partition deletion or a static row forbids skipping by clustering (tests `b004_*`, `b023_*`).
-//! By timestamps only what lies *strictly* before the deletion is skipped: of two deletions of one timestamp the greater
-//! local deletion time is answered.
+//! **Invariant:** a read returns the same bytes with and without skipping. The clustering bounds include both ends of
+//! every range tombstone, and a partition deletion or static row disables skipping by clustering (tests `b004_*`,
+//! `b023_*`). Only data *strictly* older than a deletion is skipped, because of two deletions with the same timestamp,
+//! the one with the later local deletion time must be returned.
 
 use super::filter::RowHash;
 use super::reader::Sstable;

@@ -1,4 +1,4 @@
-//! What a file says about its contents as a whole.
+//! An SSTable's statistics: counts and bounds of its contents.
 //!
 //! ```text
 //! statistics  table 16 bytes | stamps i64, i64 | partitions, rows, cells, tombstones: varint each
@@ -11,9 +11,9 @@
 //! row columns count varint | (id, the first itself, then the difference, varint) ...       from format 2 on
 //! ```
 //!
-//! Invariant: the clustering bounds hold every row *and both ends of every range deletion*; a partition deletion or a
-//! static row concerns rows anywhere and sets "must read". Nobody may skip a file for a read by less than that (tests
-//! `b004_*`, `b023_*`).
+//! **Invariant:** the clustering bounds include every row *and both ends of every range tombstone*. A partition
+//! deletion or a static row can affect any row, and sets "must read". A read may not skip a file on weaker evidence
+//! (tests `b004_*`, `b023_*`).
 
 use bytes::Bytes;
 

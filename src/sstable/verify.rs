@@ -1,4 +1,4 @@
-//! Reads a file whole and believes nothing.
+//! Reads a whole SSTable and verifies its checksums, structure and metadata.
 
 use std::sync::Arc;
 

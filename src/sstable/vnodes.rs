@@ -1,13 +1,13 @@
-//! Where each vnode stands in a file.
+//! The vnode directory: the location of each vnode's data in an SSTable.
 //!
 //! ```text
 //! directory   vnode bits u8 | count varint | vnode ...    ascending, those without partitions are left out
 //! vnode       number varint | start, end of its blocks in the file: u64 each | partitions varint | rows varint
 //! ```
 //!
-//! Files are ordered by token, so a vnode is a run of blocks. Two neighbours may share the block in which one ends and the
-//! other begins; it belongs to the runs of both. (Cutting blocks at vnodes would make a thousand tiny blocks of every
-//! small file.)
+//! SSTables are sorted by token, so a vnode is a run of blocks. A block in which one vnode ends and the next starts
+//! belongs to both runs. (Splitting blocks at vnode boundaries would turn every small file into a thousand tiny
+//! blocks.)
 
 use std::ops::Range;
 

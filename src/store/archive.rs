@@ -1,11 +1,12 @@
-//! What an archive gets of a node: its log, record by record, and its files as soon as they are whole.
+//! The store's interface for archiving: commit log records, and SSTables as soon as they are complete.
 //!
 //! ```text
-//!   set_archived(p) ─► segments before p may go        log_since(p) ─► records, and the next p        by one, again and again
-//!   files_seen has grown ─► live_files ─► open_sealed ─► read to its end, though a compaction removes it meanwhile
+//!   set_archived(p) ─► segments before p may be removed      log_since(p) ─► records and the next p     one caller
+//!   files_seen has grown ─► live_files ─► open_sealed ─► readable to the end, even if a compaction removes it
 //! ```
 //!
-//! The store does not know what an archive is: nothing is archived until somebody says so, after each start anew.
+//! The store knows nothing about the archive itself. After each start, nothing counts as archived until the caller says
+//! so.
 
 use std::path::PathBuf;
 use std::sync::Arc;

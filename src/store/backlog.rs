@@ -1,4 +1,4 @@
-//! What compaction is doing, what waits for it, and what the files cost: numbers for people, metrics and whoever steers.
+//! Compaction statistics for operators, metrics and throttling: running compactions, the backlog, and amplification.
 
 use super::Store;
 use crate::compaction::{Action, overlap};

@@ -1,22 +1,22 @@
-//! What the manifest records: changes, and the state that they add up to.
+//! The changes recorded in the manifest, and the state that results from them.
 //!
 //! ```text
-//! edit     change ...                                    one frame of the manifest: all of it or nothing
-//! change   kind u8 | length varint | body                kinds from 80 on may be passed over by who does not know them
+//! edit     change ...                                    one frame of the manifest, applied atomically
+//! change   kind u8 | length varint | body                unknown kinds from 80 on may be skipped
 //!   01 file added      id 16 | table 16 | bytes varint | sha-256 32 | first stamp i64 | last stamp i64
 //!   02 file removed    id 16
-//!   03 flushed         table 16 | position                every record of the table that ends there or before is in a file
+//!   03 flushed         table 16 | position                the table's records up to there are in SSTables
 //!   04 table gone      table 16                           after its files were removed
 //!   05 received set    keyspace varint | vnode varint | set (received)             replaces the one before
-//!   06 replay from     position                           every record before it is in a file, or of a table that is gone
-//!   07 next file       number varint                      numbers below it have named files
+//!   06 replay from     position                           earlier records are flushed, or of dropped tables
+//!   07 next file       number varint                      lower numbers have been used
 //!   08 reconciled      keyspace varint | vnode varint | reconciled (received)       rises only
 //!   09 purged through  keyspace varint | vnode varint | stamp i64                    rises only
-//!   0a withdrawn        keyspace varint | vnode varint | placement varint    what was had and told of the slice counts no more
-//!   0b quarantined      id 16 | vnodes | reason bytes    a listed file that answers nothing; ends when it is removed
-//!   0c rebuilt          keyspace varint | vnode varint | position           ends that; no name logged before counts
-//!   0d keyspace gone    keyspace varint                   after its tables; forgets all that was known of its slices
-//!   81 table known     table (snapshot/manifest.rs)       takes the place of what was known; goes with the table
+//!   0a withdrawn        keyspace varint | vnode varint | placement varint    the vnode awaits a rebuild
+//!   0b quarantined      id 16 | vnodes | reason bytes    a listed file is out of service until it is removed
+//!   0c rebuilt          keyspace varint | vnode varint | position           ends that; earlier mutation IDs are ignored
+//!   0d keyspace gone    keyspace varint                   after its tables; drops the state of its vnodes
+//!   81 table known     table (snapshot/manifest.rs)       replaces the previous one; removed with the table
 //! position segment varint | offset varint
 //! ```
 

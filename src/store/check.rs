@@ -1,15 +1,14 @@
-//! Verifies what a stopped store promises about its files: a function per invariant, and nothing is written.
+//! Checks the files of a stopped store, with one function per invariant and without writing anything:
 //!
-//! - Identity and manifest read, and belong together.
-//! - Every listed file is there, is what it is listed as, and every byte of it fits its checksums and the hash.
-//! - So is every file of every snapshot, as the manifest of the snapshot says.
-//! - Every segment of the log reads, none is missing from where replay begins, and each record in it is well-formed.
-//! - No record before the place where replay begins is missing from the files, and none of their names from the sets.
-//! - The log does not end before a position up to which a table was flushed: positions are never used twice.
+//! - The identity file and the manifest are readable and match.
+//! - Every listed SSTable exists, matches its listing, and passes its checksums and hash.
+//! - So does every file of every snapshot, according to the snapshot's manifest.
+//! - Every commit log segment is readable, none is missing after the replay position, and each record is well-formed.
+//! - Every record before the replay position is in an SSTable, and its mutation ID is in the received sets.
+//! - The log does not end before any table's flushed position, so positions are never reused.
 //!
-//! What a crash may leave and the next start tidies up is told as well, apart from the findings; so is what somebody
-//! else has put there, which is not looked into. What lies beside the store in a node's directory belongs to others:
-//! hints have a check of their own.
+//! Crash leftovers that the next start cleans up are reported as notes, separately from the findings. So are foreign
+//! files, which are not inspected. Other parts of a node's directory are out of scope; hints have their own check.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;

@@ -1,14 +1,15 @@
-//! Files of a table become fewer. `compaction` decides and merges; here the result becomes live.
+//! Runs a compaction and commits its result. The `compaction` module chooses and merges the files.
 //!
 //! ```text
-//! claim inputs ─► merge, purge, write outputs ─► outputs synced ─► log synced if anything may be purged
-//!              ─► one manifest edit ─► view swapped ─► inputs go
+//! claim inputs ─► merge, purge, write outputs ─► sync outputs ─► sync the log if anything may be purged
+//!              ─► one manifest edit ─► swap the view ─► remove inputs
 //! ```
 //!
-//! Compactions of different files run at the same time, each on a thread of the caller's.
+//! Compactions of different files run concurrently, each on a thread of the caller's.
 //!
-//! **Invariant:** the inputs go only behind the durable edit that lists the outputs in their place; until then a failure,
-//! a stop or a crash leaves the inputs live and the outputs garbage (B010, B116). Readers that hold inputs read on.
+//! **Invariant:** inputs are removed only after the durable edit that replaces them with the outputs. Before that, a
+//! failure, stop or crash leaves the inputs live and the outputs as garbage (tests `b010_*`, `b116_*`). Readers that
+//! hold the inputs can keep reading them.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -1,10 +1,10 @@
-//! Which compactions are under way, and which files are not to be tried for a while.
+//! Tracks running compactions, and the SSTables temporarily excluded from compaction.
 //!
-//! **Invariant:** a file is an input of one compaction at a time. Claims are made and given back under one lock, and given
-//! back only once the view no longer lists what was replaced.
+//! **Invariant:** an SSTable is an input of at most one compaction. Claims are taken and released under one lock, and
+//! released only after the view no longer lists the replaced files.
 //!
-//! A compaction that fails sets aside the file that its error names, or all of its inputs, so that it neither takes the
-//! place of others nor is tried in a circle.
+//! A failed compaction excludes the file that its error names, or else all its inputs, so that it neither starves other
+//! compactions nor retries in a loop.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,13 +1,13 @@
-//! What partitions hold, in few bytes each: how replicas are compared without sending their data.
+//! Partition digests, which compare replicas without transferring their data.
 //!
 //! ```text
 //!   memtables, files ─► merged ─► normal form ─► a digest for each partition ─► a summary of a range
 //! ```
 //!
-//! Two replicas that would answer every read alike, now and after every merge to come, have equal digests, wherever their
-//! files are cut and whatever their compactions did: what has expired counts without its value, columns that were dropped
-//! do not count, and deletions below a bound, which may be purged on one replica and not yet on another, are left out.
-//! Live data always counts.
+//! Two replicas that would return the same result for every read, now and after any future merge, have equal digests,
+//! regardless of their file boundaries and compaction history. Expired cells are hashed without their values, dropped
+//! columns are ignored, and so are tombstones below a bound, which may be purged on one replica but not yet on another.
+//! Live data is always included.
 
 use std::collections::BTreeMap;
 

@@ -1,16 +1,16 @@
-//! Memtables become files, and the log that held them may go.
+//! Flushes memtables to SSTables and releases the commit log segments that held them.
 //!
 //! ```text
-//! freeze at position P ─► SSTable, synced ─► log synced ─► one manifest edit: the file, flushed up to P,
-//!                                                          received sets, replay from D ─► view swapped ─► log before D goes
+//! freeze at position P ─► write and sync the SSTable ─► sync the log ─► one manifest edit: the file, flushed up to P,
+//!                         received sets, replay from D ─► swap the view ─► release the log before D
 //! ```
 //!
-//! D is the least position before which the log holds nothing that is not in a file: the least beginning of all
-//! memtables that are left, or, where none is, what is inserted. A table without unflushed data therefore never pins the
-//! log (B044, B097). The sets in the edit hold every name before D, since the log was synced before they were taken.
+//! D is the position before which every record is in an SSTable: the earliest start of any remaining memtable or, if
+//! there is none, the inserted position. A table without unflushed data therefore never pins the log (tests `b044_*`,
+//! `b097_*`). The edit's sets contain every mutation ID before D, because the log was synced before they were taken.
 //!
-//! **Invariant:** log segments go only behind a durable edit. When anything fails before it, the memtable stays frozen,
-//! the log stays, and the next flush begins with that memtable (B028, B116).
+//! **Invariant:** log segments are released only after a durable edit. If anything fails earlier, the memtable stays
+//! frozen, the log is kept, and the next flush starts with that memtable (tests `b028_*`, `b116_*`).
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

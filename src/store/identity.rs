@@ -1,12 +1,12 @@
-//! Whose data a directory holds, and who may open it.
+//! The identity file and the lock of a data directory.
 //!
 //! ```text
 //! IDENTITY   magic "TRFLIDT1" | version u32 | frame (codec/frame.rs, salt 0) of: cluster uuid 16 | node u32 | vnode bits u8
 //! LOCK       empty; held while a process has the directory open
 //! ```
 //!
-//! The file is written last when a directory is made, so that where it stands the manifest stands too: a directory that
-//! has an identity and no manifest has lost something and is refused.
+//! The identity file is written last when a directory is created, so it implies that the manifest exists. A directory
+//! with an identity but no manifest has lost data and is rejected.
 
 use std::path::{Path, PathBuf};
 

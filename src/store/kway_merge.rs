@@ -1,13 +1,12 @@
-//! The rows of several files by the least key, as long as each is in one of them only and until a block of one ends.
+//! A k-way merge of undecoded rows from several SSTables. It runs until a row is in more than one file or a block ends.
 //!
 //! ```text
-//! block of a   r1 r2   r5  r6             a cursor each, sorted by the rows they are at: r1 and r2 come before any other cursor's
-//! block of b         r4  r5       r7      row and stand side by side, so that both are taken as one piece; r5 is left to
-//!                                         whoever merges
+//! block of a   r1 r2   r5  r6         one cursor per file, sorted by current row. r1 and r2 are adjacent and precede
+//! block of b         r4  r5       r7  every other cursor's row, so they are taken as one run; r5 is left to the caller
 //! ```
 //!
-//! Within a block the next row is a look at a table, so that the order is what costs: keys are compared by their first
-//! eight bytes, as one number, and further only where these are alike.
+//! Advancing within a block is a table lookup, so comparisons dominate the cost. Keys are compared by their first eight
+//! bytes as one integer, and in full only if those are equal.
 
 use std::cmp::Ordering;
 

@@ -1,22 +1,22 @@
-//! Below which timestamp a compaction may purge, partition by partition: the bound of MODEL's third section, computed from
-//! what the compaction really reads (B010).
+//! Computes each partition's purge limit: the timestamp below which a compaction may purge tombstones. It is based on
+//! the compaction's actual inputs (tests `b010_*`).
 //!
 //! ```text
 //! limit = min of   purged_through(keyspace, vnode) - lateness
-//!                  least timestamp of the partition in every other file that may hold it (as its statistics have it)
-//!                  least timestamp of the partition in every memtable, the active one too
-//! none  where      nothing is known to be reconciled, records were logged before the purge began and are not inserted, or
-//!                  a file of the table is quarantined, which may come back and hold anything, or
-//!                  the table is being loaded, and what is older may come later, or
-//!                  the table counts: a counter's deletion covers whatever its timestamp is
+//!                  the lowest timestamp, by its statistics, of every other SSTable that may hold the partition
+//!                  the partition's lowest timestamp in every memtable, including the active one
+//! no limit if      there is no reconciled watermark, or records logged before the purge began are not yet inserted, or
+//!                  an SSTable of the table is quarantined, since it may return with any data, or
+//!                  the table is being loaded, since older data may still arrive, or
+//!                  the table has counters, whose deletions apply regardless of timestamps
 //! ```
 //!
-//! Whatever arrives later has a stamp behind `purged_through`, hence timestamps behind the first line; so looking once, at
-//! any moment after what was logged is inserted, is enough.
+//! Any later write has an HLC timestamp after `purged_through`, and hence write timestamps above the first line. One
+//! check, at any time after the logged records have been inserted, is therefore enough.
 //!
-//! A memtable no longer has what was overwritten in it, but the log does. Were the later write lost with the power,
-//! replay would bring the older one back, and the deletion that covered it would be purged. So the log is synced after
-//! looking and before the edit of the manifest that lets anything go.
+//! Overwritten data is gone from the memtable but still in the commit log. If a power loss destroyed the newer write,
+//! replay would bring back the older one after its tombstone had been purged. The log is therefore synced after the
+//! check and before the manifest edit that purges anything.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

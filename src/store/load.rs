@@ -1,15 +1,16 @@
-//! Files that are made elsewhere than by flushes and compactions, and join all at once.
+//! Bulk loading: adds SSTables that come from neither a flush nor a compaction, atomically.
 //!
 //! ```text
-//! loader ─► write(stream): files of the table, cut as compactions cut them, synced ─► load: one manifest edit ─► view swapped
-//!        └► copy(file, tokens): one file, its blocks as they stand                ─┘
-//!              nothing lists them yet: garbage if the node stops here
+//! loader ─► write(stream): SSTables, split as in compaction, synced ─► load: one manifest edit ─► swap the view
+//!        └► copy(file, tokens): one SSTable, copied block by block  ─┘
+//!              not in the manifest yet: garbage if the node stops here
 //! ```
 //!
-//! Only a table that is being loaded takes them ([`super::Content::Loading`]). It may take writes meanwhile, but nothing of it
-//! is purged, since a deletion may be met by what it deletes in a later file.
+//! Only a table in the loading state accepts them ([`super::Content::Loading`]). It may accept writes meanwhile, but
+//! nothing is purged, because a later file may contain data that a tombstone shadows.
 //!
-//! **Invariant:** either all files of a load are live or none, and then they are removed; what was live stays.
+//! **Invariant:** either all files of a load become live, or none does and they are removed. Existing live files are
+//! unaffected.
 
 use std::ops::Range;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The one durable list of what is live.
+//! The manifest: the durable list of live files.
 //!
 //! ```text
 //! MANIFEST   magic "TRFLMAN1" | version u32 | frame | frame | ...
@@ -6,16 +6,17 @@
 //!            that stood in the file before
 //! ```
 //!
-//! An edit is appended and fsynced before anything relies on it, one at a time, so only the last frame can be torn; it is
-//! cut off. A damaged frame with a whole one behind it is corruption. A last edit that was whole and has rotted since looks
-//! torn; cutting it off is noticed all the same, since it refers to files and segments that went because of it: recovery
-//! misses them, and refuses before it removes anything.
+//! Edits are appended and fsynced one at a time, before anything relies on them, so only the last frame can be torn; it
+//! is truncated. A damaged frame followed by an intact one is corruption. A last edit that was intact and has since
+//! decayed looks torn, but truncating it is still detected: files and segments that were removed because of that edit
+//! are now missing, and recovery fails before it removes anything.
 //!
-//! A file that has grown is rewritten under another name and renamed.
+//! When the manifest has grown large, it is rewritten under another name and renamed.
 //!
-//! After a failed write or fsync nobody knows whether the edit is on the disk. The file is then not touched again: the
-//! next edit writes a new one, which settles it. Until then no file may go that the doubtful edit named. An edit that failed
-//! before the new file got its name surely did not happen, so that one tried again and again on a full disk takes no room.
+//! After a failed write or fsync, it is unknown whether the edit is on disk. The file is then not touched again: the
+//! next edit writes a new manifest, which settles the question. Until then, no file named by the doubtful edit may be
+//! removed. An edit that failed before the new manifest was renamed certainly did not happen, so repeated attempts on a
+//! full disk use no extra space.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! What the log's records become when they are applied: memtables, names, the clock. Replay and the write path share it.
+//! The in-memory state that applied records update: memtables, received sets and the clock. Replay and the write path
+//! share it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,13 +1,13 @@
-//! One node's data: all tables over one commit log.
+//! One node's storage engine: an LSM tree per table, over one shared commit log.
 //!
-//! The store is passive: it owns files and memory, and the caller owns threads and time. One thread appends, syncs and
-//! inserts in log order; any number read; one at a time flushes; any number compact.
+//! The store is passive: it owns files and memory, while the caller owns threads and time. One thread appends, syncs
+//! and inserts in log order. Any number of threads read or compact, and one at a time flushes.
 //!
 //! ```text
-//!   append(records) ─► sync() ─► insert(positions)         read(command) ─► one View per table, swapped whole
-//!                                   │ over its budget: Busy               = active memtable + frozen ones + SSTables
+//!   append(records) ─► sync() ─► insert(positions)         read(command) ─► one View per table, swapped atomically
+//!                                   │ over budget: Busy                   = active memtable + frozen ones + SSTables
 //!                                   ▼
-//!   flush_next(): frozen memtable ─► SSTable ─► manifest edit (files, flushed position, received sets) ─► log segments go
+//!   flush_next(): frozen memtable ─► SSTable ─► manifest edit (files, flushed position, received sets) ─► release log
 //! ```
 
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! Which names this replica has, as far as it may say so.
+//! The mutation IDs that this replica has and may report.
 //!
 //! ```text
 //!   inserted ──► pending ──a sync begins──► syncing ──it is done──► fresh ──somebody asks──► sets
@@ -6,11 +6,11 @@
 //!      └── synced already ────────────────────────────────────────────┘
 //! ```
 //!
-//! **Invariant:** a name is in a set only if its record is durable in the log *and* inserted. Records are inserted in
-//! log order, so two positions decide: up to where the log is synced, and up to where it is inserted.
+//! **Invariant:** an ID is in a received set only if its record is durable in the log *and* inserted. Records are
+//! inserted in log order, so two positions decide this: the synced position and the inserted position.
 //!
-//! What comes name by name is gathered by slice, and joined set by set: in a table that is synced every few seconds, a
-//! million names become told at once.
+//! IDs are accumulated per keyspace vnode and merged set by set, because in a table that is synced every few seconds, a
+//! million IDs can become reportable at once.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

@@ -1,4 +1,4 @@
-//! One page of an answer: merged fragments are encoded, and visible rows counted, until a limit cuts them.
+//! Builds one page of a read: encodes merged fragments and counts live rows until a limit is reached.
 
 use bytes::Bytes;
 

@@ -1,6 +1,6 @@
-//! Reads of one row of one partition, the most frequent ones: found in each source and encoded, without streams and
-//! without a merge. They answer the same bytes as the general path, to which they are left where a source holds more
-//! than one row within the slice, or a range deletion.
+//! Point lookups, the most frequent reads: one row is looked up in each source and encoded, without streams or a merge.
+//! They return the same bytes as the general path, and fall back to it if a source has a range tombstone or more than
+//! one row in the slice.
 
 use super::view::View;
 use crate::Result;

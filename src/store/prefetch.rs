@@ -1,4 +1,4 @@
-//! Reads that have come together are prepared together: memtable and files fetch what all of them will look at.
+//! Prefetches the memtable and SSTable memory that a batch of reads will touch.
 
 use smallvec::SmallVec;
 

@@ -1,16 +1,17 @@
-//! Files that are not what was written: taken out of use, and told.
+//! Quarantine: takes damaged SSTables out of service and reports them.
 //!
 //! ```text
-//!   corrupt or unreadable (a read, a compaction, a scrub, a start) ─► out of the view ─► manifest edit ─► status, metrics
-//!   at the next start: whole again, to the last byte? ─► back in use
+//!   damage found by a read, compaction, scrub or start ─► removed from the view ─► manifest edit ─► status, metrics
+//!   at the next start: fully intact again? ─► back in service
 //! ```
 //!
-//! A quarantined file answers nothing. Nor may reads go on without it: what it held may delete what other files hold. So
-//! reads of the table in the vnodes that it covers fail here, and others serve them. Writes go on.
+//! A quarantined SSTable serves no reads. Reads cannot simply proceed without it either, because its tombstones may
+//! shadow data in other files. Reads of the table in the vnodes that it covers therefore fail on this node, and other
+//! replicas serve them. Writes continue.
 //!
-//! The view changes first, the manifest after: where the edit fails the file is out of use all the same, the edit is tried
-//! again, and after a restart the damage is found again. A file that is missing is treated alike, unless the manifest
-//! itself has lost its end: then nobody knows what should be there.
+//! The view changes before the manifest. If the edit fails, the file stays out of service and the edit is retried;
+//! after a restart the damage is detected again. A missing file is treated the same way, unless the manifest itself has
+//! lost its end, in which case it is unknown which files should exist.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

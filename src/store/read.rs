@@ -1,8 +1,8 @@
-//! The local read path: one view of the table, its memtables and files merged, one page of the result.
+//! The local read path: takes one view of a table, merges its memtables and SSTables, and returns one page.
 //!
-//! A page is a position, not a count (`model::query`): nothing but where it ended crosses to the next one (B007). Visible
-//! rows are counted after the merge, so that a deleted row or partition counts for nothing (B050), and a partition of
-//! which only static values are visible counts once, on the page it begins on (B016).
+//! Paging uses positions, not counts (`model::query`): only the end position carries over to the next page (tests
+//! `b007_*`). Live rows are counted after the merge, so deleted rows and partitions do not count (tests `b050_*`). A
+//! partition with only live static values counts once, on the page where it starts (tests `b016_*`).
 //!
 //! ```text
 //! page 1   header  row  row  change(b, D)  row │ change(after the row, none)          ends After(row)

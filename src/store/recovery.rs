@@ -1,15 +1,16 @@
-//! Opening a data directory, after a clean stop or a crash: the same path.
+//! Opens a data directory. The same path runs after a clean shutdown and after a crash.
 //!
 //! ```text
-//! lock ─► identity ─► manifest ─► files opened ─► log replayed, synced ─► manifest written anew ─► unlisted files go
+//! lock ─► identity ─► manifest ─► open SSTables ─► replay and sync ─► rewrite the manifest ─► remove unlisted files
 //! ```
 //!
-//! A listed file that is damaged or missing does not keep the rest from starting (quarantine.rs); damage of the identity,
-//! the manifest or the log does.
+//! A damaged or missing SSTable does not prevent the start (quarantine.rs). Damage to the identity file, the manifest
+//! or the commit log does.
 //!
-//! Replay goes by position per table and never looks at names: what ends at or before a table's flushed position is in a
-//! file and is passed over (B008), everything else is inserted, and a table that was never flushed begins at nothing
-//! (B098). The sets are told only after the fsync: a record that was read back may still be in the page cache alone.
+//! Replay uses per-table positions, never mutation IDs. A record that ends at or before its table's flushed position is
+//! already in an SSTable and is skipped (tests `b008_*`); all others are inserted, and a table that was never flushed
+//! is replayed from the start (tests `b098_*`). Received sets are reported only after the fsync, because a replayed
+//! record may so far exist only in the page cache.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

@@ -1,14 +1,14 @@
-//! What replicas tell each other of a node's data, and what they get from its log.
+//! The store's interface for replication: closed timestamps, received sets, and log reads for other replicas.
 //!
 //! ```text
-//!   begin(lowest) ─► late ones refused ─► append ─► sync, insert ─► told        the one thread that logs
-//!   close(c) ─► sets that have grown ─► report                                  once a second
+//!   begin(lowest) ─► reject late records ─► append ─► sync, insert ─► reportable        the log thread
+//!   close(c) ─► sets that have grown ─► report                                          once a second
 //! ```
 //!
-//! **Invariant (the promise):** once [`Store::close_through`] has answered s, the sets taken after it hold every named record
-//! stamped at or before s that this node will ever have, except for what another replica lists already. Whoever logs first says
-//! what it is about to log and then looks at the promise; whoever promises first does so and then looks at what is about to be
-//! logged. Both under one lock, so that one of them sees the other.
+//! **Invariant (closed timestamp):** once [`Store::close_through`] has returned s, sets taken afterwards contain every
+//! mutation ID with an HLC timestamp up to s that this node will ever have, except those already reported by another
+//! replica. The log thread announces what it is about to log and then reads the closed timestamp; the closing thread
+//! publishes the closed timestamp and then reads that announcement. Both use one lock, so at least one sees the other.
 
 use std::collections::BTreeMap;
 

@@ -1,14 +1,14 @@
-//! Reads of several rows of one partition of which no source holds anything but rows: what most scans find.
+//! Row-only scans: multi-row reads of a partition in which every source holds only rows. This covers most scans.
 //!
 //! ```text
-//! file a   r1      r4  r5            the least key of all is copied from its block to the page, as it stands there;
-//! file b       r2  r4       r7       only where several sources have a row (r4) the versions are decoded and merged
+//! file a   r1      r4  r5            the row with the lowest key is copied from its block to the page unchanged;
+//! file b       r2  r4       r7       only rows that are in several sources (r4) are decoded and merged
 //! memory           r4   r6
 //! ```
 //!
-//! The answer is the same as that of [`crate::model::Merge`], which does this for fragments of every kind and pays for it with
-//! a fragment for each row. Where a source turns out to have more than rows the read begins anew there; files say so before
-//! anything was read, and a memtable as soon as its partition is looked at, unless a deletion arrives meanwhile.
+//! The result equals that of [`crate::model::Merge`], which handles all kinds of fragment but creates one per row. If a
+//! source turns out to hold more than rows, the read restarts on that path. SSTables reveal this before any data is
+//! read, and a memtable when its partition is first examined, unless a deletion arrives later.
 
 use std::cmp::Reverse;
 

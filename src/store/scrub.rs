@@ -1,15 +1,15 @@
-//! Files are read again now and then, though nobody asks for them, and compared with their hashes: damage is to be found
-//! while other replicas can still help, not by the read that needs the file.
+//! Scrubbing: periodically rereads each SSTable and checks its hash, so that damage is found while other replicas can
+//! still repair it, and not by the read that needs the file.
 //!
 //! ```text
 //!   period   ├───────────┬───────────────────────┬───────────────────────┬──►  time
-//!   file a         turn ─┘ (its id says where)    └─ turn again           └─ ...
+//!   file a          due ─┘ (offset from its ID)   └─ due again            └─ ...
 //! ```
 //!
-//! Each file has its turn once in a period, at a moment that follows from its id alone. So turns are spread evenly, and
-//! nothing has to be kept on disk for that to hold over restarts: a run begins with the turns of the day before it,
-//! lest a node that is started often passes over some for ever. A file that is made during a run was written just then,
-//! and waits for its next turn. Whatever waits longest comes first.
+//! Each file is due once per period, at a time derived from its ID. This spreads the work evenly and needs no
+//! persistent state. After a start, scrubbing begins with the files that were due during the previous day, so that a
+//! node that restarts often does not skip some forever. A newly written file waits until it is next due. The most
+//! overdue file is scrubbed first.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,17 +1,18 @@
-//! Snapshots of this node: what is in one, and for how long it stays.
+//! Takes this node's snapshots and applies their retention.
 //!
 //! ```text
-//! log synced ─► position and received sets taken ─► memtables flushed ─► files linked while the manifest is held ─► SNAPSHOT
+//! sync the log ─► take the position and received sets ─► flush ─► link files under the manifest lock ─► write SNAPSHOT
 //! ```
 //!
-//! A memtable is flushed, not copied: what is linked is whole by itself and needs no log. The sets are taken before the
-//! flush, so whatever they name is in the files; what is written meanwhile may be in them as well, and no set says so.
+//! Memtables are flushed, not copied, so the linked files are self-contained and need no commit log. The sets are taken
+//! before the flush, so the files contain every mutation that they list. The files may also contain concurrent writes
+//! that the sets do not list.
 //!
-//! A file that is out of use when the links are made is missing from them. What somebody asked for is refused then;
-//! what the store makes by itself goes on without the file, since the data goes in any case.
+//! A quarantined file is missing from the snapshot. A requested snapshot then fails, while an automatic one proceeds
+//! without the file, because the data is about to be removed anyway.
 //!
-//! What the store makes by itself, before a table's data goes, stays for a bounded time and a bounded number; what
-//! somebody asked for stays until somebody removes it.
+//! Automatic snapshots, taken before a table's data is removed, are limited in age and number. Requested snapshots are
+//! kept until they are explicitly removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;

@@ -1,7 +1,7 @@
-//! The files of a store that nobody has open: for tools, which read and never write.
+//! Read-only access to the files of a stopped store, for tools.
 //!
-//! Opening a [`super::Store`] repairs what a crash has left: it cuts the log, writes the manifest anew, removes files. Whoever
-//! wants to know what is on the disk must come before that.
+//! Opening a [`super::Store`] performs crash recovery: it truncates the log, rewrites the manifest and removes files.
+//! Tools use this module to see the disk as it was before that.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -1,7 +1,8 @@
 //! One table: its view, and the log positions that its memtables cover.
 //!
-//! **Invariant:** a memtable switch is exact. Inserting and freezing hold the same lock, and inserting goes in log order,
-//! so a frozen memtable and its elders hold every record of the table up to one position and none behind it (B020).
+//! **Invariant:** a memtable switch is exact. Inserting and freezing take the same lock, and inserts happen in log
+//! order, so a frozen memtable and its predecessors hold all of the table's records up to one position and none after
+//! it (tests `b020_*`).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,15 +1,14 @@
-//! Tables that come and go.
+//! Creates and drops tables in the store.
 //!
 //! ```text
-//! set_tables ─► a new table: the manifest knows it ─► it takes writes and reads
-//!            ─► one that is gone: closed, takes neither any more, and leaves ─► let_go: flushed, linked into a snapshot
-//!                                                                              ─► manifest edit ─► its files go
+//! set_tables ─► a new table: recorded in the manifest ─► serves reads and writes
+//!            ─► a dropped table: closed to both, now "leaving" ─► let_go: flushed, linked into a snapshot
+//!                                                                 ─► manifest edit ─► its files are removed
 //! ```
 //!
-//! The schema does not wait for the second half, which takes as long as a flush does. When that fails nothing of the table
-//! is lost: it stays among those that leave, with its files and the log behind its memtables, and the next call tries
-//! again. A restart finds it too, since the manifest knows every table until its data is gone, also one that was dropped
-//! while the node was down.
+//! Schema changes do not wait for `let_go`, which takes as long as a flush. If it fails, no data is lost: the table
+//! stays in the leaving state with its SSTables and log segments, and the next call retries. A restart finds it too,
+//! because the manifest lists every table until its data is removed, including one dropped while the node was down.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

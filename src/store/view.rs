@@ -1,4 +1,4 @@
-//! What a read of one table looks at: an immutable set of memtables and files, swapped whole.
+//! A table's view: the immutable set of memtables and SSTables that a read uses. It is swapped atomically.
 
 use std::cmp::Reverse;
 use std::ops::Range;

@@ -1,17 +1,18 @@
-//! A replica that has lost something of what it told: it has nothing of the slice any more, until it was rebuilt.
+//! Takes a keyspace vnode out of service after this replica has lost data that it had reported, until the vnode is
+//! rebuilt.
 //!
 //! ```text
-//!   withdraw ─► not read any more, no name told ─► manifest edit          at once, where the loss is found
-//!   clear ─► memtables flushed ─► a snapshot, as before a drop ─► every file without these vnodes     each time a rebuild begins
-//!   (data comes through the log, without names)
-//!   rebuilt ─► one edit: the names of the sources, what they purged ─► read and told again
+//!   withdraw ─► stop serving reads and reporting IDs ─► manifest edit                 as soon as the loss is found
+//!   clear ─► flush ─► snapshot, as before a drop ─► remove these vnodes from all SSTables    at each rebuild attempt
+//!   (the copied data arrives through the commit log, without mutation IDs)
+//!   rebuilt ─► one edit: the sources' IDs and purge watermark ─► serve reads and report again
 //! ```
 //!
-//! Also files that are whole go: what deleted their rows may have stood in the one that is lost, and be purged everywhere
-//! else. Files that hold other vnodes too are written anew without those that are withdrawn.
+//! Intact SSTables are removed too, because tombstones for their rows may have been in the lost file and purged on all
+//! other replicas. SSTables that also hold other vnodes are rewritten without the affected ones.
 //!
-//! **Invariant:** no name of a withdrawn slice is in a received set, whatever is met in the log: what is told begins with what
-//! the sources had told. Until then nothing of the slice is read, and nothing of it is purged.
+//! **Invariant:** while a vnode awaits its rebuild, none of its mutation IDs is in a received set, whatever the log
+//! contains; reporting resumes from the sources' sets. Until then the vnode is neither read nor purged.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

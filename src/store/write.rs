@@ -1,5 +1,5 @@
-//! The local write path: log, sync, insert. The order between them is the caller's: a `commit` table is inserted after
-//! the sync, a `periodic` one before it.
+//! The local write path: log, sync and insert. The caller chooses the order: writes to a `commit` table are inserted
+//! after the sync, and writes to a `periodic` table before it.
 
 use std::sync::atomic::Ordering;
 

@@ -1,4 +1,4 @@
-//! The file system of the machine.
+//! The real file system.
 #![allow(clippy::disallowed_methods, reason = "this is the door to files that everything else is kept to")]
 
 use std::fs::{self, OpenOptions, TryLockError};

@@ -1,9 +1,9 @@
-//! A layer that lets chosen calls fail, over any other file system.
+//! A fault injection layer over any other file system.
 //!
-//! A failed call has not happened, with two exceptions that real disks know: a [`Fault::ShortWrite`] has written a part,
-//! and after a failed sync nothing is known of what was written before. The layer takes a bad case of the latter: every
-//! later sync through the same handle succeeds without doing anything. (The memory version knows the worst, see
-//! [`super::memory::MemoryVfs::fail_next_sync`]: it survives closing the file.)
+//! A failed call has no effect, with two exceptions that also occur on real disks: a [`Fault::ShortWrite`] writes part
+//! of its data, and after a failed sync the state of earlier writes is unknown. This layer simulates a bad case of the
+//! latter: every later sync through the same handle succeeds without doing anything.
+//! ([`super::memory::MemoryVfs::fail_next_sync`] simulates the worst case, which persists after the file is closed.)
 
 use std::collections::BTreeMap;
 use std::io;

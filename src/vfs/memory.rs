@@ -1,18 +1,18 @@
-//! Files in memory that know what a power loss takes.
+//! An in-memory file system that simulates power loss.
 //!
 //! ```text
-//!             now                 durable              between them, until synced
-//!  contents   what reads see      what is on "disk"    writes and changes of length, in order
-//!  names      what opens see      what is on "disk"    creations, renames, links, removals, in order
+//!             current             durable              pending until synced
+//!  contents   seen by reads       on "disk"            writes and length changes, in order
+//!  names      seen by opens       on "disk"            creations, renames, links and removals, in order
 //! ```
 //!
-//! [`MemoryVfs::crash`] decides by a seed, for everything that is not synced, whether it happened: each write is kept,
-//! lost, or kept in some of its 512-byte sectors only; each change of a name is kept or lost, except that a change is
-//! lost whenever an earlier one of the same name is (a journal keeps that much order). Syncing a directory makes durable
-//! all changes that touch it. What survives is the durable state from then on, and handles from before are dead.
+//! [`MemoryVfs::crash`] uses a seed to decide the fate of each unsynced change. A write is kept, lost, or kept in only
+//! some of its 512-byte sectors. A name change is kept or lost, but is always lost if an earlier change of the same
+//! name is, as with a journal. Syncing a directory makes all changes that touch it durable. The surviving state becomes
+//! the durable state, and old handles become invalid.
 //!
-//! [`MemoryVfs::power_off_at`] stops the world in the middle: the n-th call fails, having done its work or not, and so
-//! does every call behind it until the crash.
+//! [`MemoryVfs::power_off_at`] cuts the power mid-operation: the n-th call fails, with or without its effect, and so
+//! does every later call until the crash.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

@@ -1,12 +1,12 @@
-//! The only door to files.
+//! The virtual file system, through which all file access goes.
 //!
-//! Everything durable goes through [`Vfs`], so that the same storage code runs on a disk ([`disk`]), on memory that
-//! forgets what was not synced ([`memory`]), and under a layer that fails the n-th call ([`faulty`]). One suite of tests
-//! runs on all of them. The layer [`cached`] bounds the number of open descriptors.
+//! Because all durable state goes through [`Vfs`], the same storage code runs on a disk ([`disk`]), in memory with
+//! simulated power loss ([`memory`]), and under fault injection ([`faulty`]). One test suite runs on all of them. The
+//! [`cached`] layer bounds the number of open descriptors.
 //!
-//! The contract is that of a POSIX file system at its worst: a write may survive a power loss in part, in any order and
-//! torn in the middle until [`File::sync`] returned; a created, renamed, linked or removed name may be undone until
-//! [`Vfs::sync_dir`] of its directory returned; after a failed sync nothing is known of what was written before it.
+//! The contract is that of a worst-case POSIX file system. Until [`File::sync`] returns, a power loss may keep writes
+//! partially, out of order or torn. Until [`Vfs::sync_dir`] returns for its directory, a creation, rename, link or
+//! removal may be undone. After a failed sync, the state of earlier writes is unknown.
 
 use std::path::Path;
 use std::sync::Arc;

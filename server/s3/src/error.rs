@@ -1,4 +1,4 @@
-//! What can go wrong with an object, as facts that a caller can act on.
+//! The error type of object store operations.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! A store that fails as it is told.
+//! An object store wrapper that injects faults, for tests.
 
 use std::collections::VecDeque;
 use std::ops::Range;

@@ -1,15 +1,15 @@
-//! Files that are objects: what reads SSTables from a disk reads them from a bucket by the same code.
+//! Exposes objects as read-only files, so that the same code reads SSTables from a disk and from a bucket.
 //!
 //! ```text
-//!   Sstable::open, scan ──read_at──► window that was read ahead ──or──► range GET, waited for
+//!   Sstable::open, scan ──read_at──► read-ahead window ──or──► a blocking range GET
 //! ```
 //!
-//! To be used from threads that may block, outside of any runtime. A file that is read in order gets larger and larger windows, so that
-//! the delay of a request is paid for many blocks at once; one that is read here and there pays for what it reads and
-//! a little more. The end of a file, where its sections stand, is read at once, and a small file whole. Whoever knows what it
-//! will need gets it [`Ahead`].
+//! Use it only from threads that may block, outside any async runtime. Sequential reads get growing windows, which
+//! amortizes request latency over many blocks; random reads fetch little more than they need. The end of a file, which
+//! holds its index and other sections, is fetched at once, and so is all of a small file. A caller that knows its
+//! ranges in advance can prefetch them with [`Ahead`].
 //!
-//! **Invariant:** an object whose length is not the one that is known is damaged, and never read.
+//! **Invariant:** an object whose length differs from the expected one is damaged and is never read.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;

@@ -1,21 +1,26 @@
-//! The door to S3: objects by key, whatever the endpoint; the limits under which they are moved; and files that are objects.
+//! Trefoil's object store client: access to any S3-compatible endpoint, with retries and limits, and the tools that
+//! read backups.
 //!
 //! ```text
 //!   ObjectStore      get, head, create, replace, upload, list, delete         store.rs
 //!     ├─ S3          any S3-compatible endpoint: retries, deadlines, limits   s3/
-//!     ├─ Memory      a bucket in memory                                       memory.rs
-//!     ├─ Faulty      any of them, failing by plan                             faulty.rs
-//!     └─ Below       any of them, under a prefix                              prefixed.rs
+//!     ├─ Memory      an in-memory bucket                                      memory.rs
+//!     ├─ Faulty      any of these, with injected faults                       faulty.rs
+//!     └─ Below       any of these, under a key prefix                         prefixed.rs
 //!   ObjectFiles      a read-only `vfs` whose files are objects                files.rs
-//!   repository       the backups of one cluster, for whoever reads them       repository/
-//!   local            an S3 of one's own on loopback (feature `local`)         local/
+//!   repository       reads, verifies, prunes and mirrors a cluster's backups  repository/
+//!   local            an embedded S3 server on loopback (feature `local`)      local/
 //! ```
 //!
-//! One suite of tests runs on all of them. Nothing is overwritten by accident: an object is made by `create` or `upload`, which
-//! find out that it is there already, or changed by `replace`, which compares first.
+//! One test suite runs against all implementations. Nothing is overwritten by accident: `create` and `upload` detect an
+//! existing object, and `replace` is a compare-and-swap.
 //!
-//! **Invariants:** no byte of an object goes through a file of this machine on its way · what is answered has the length that
-//! was asked for · an error names the object, what was tried and what to do · credentials appear nowhere.
+//! **Invariants:**
+//!
+//! - Object data is never staged in a local file.
+//! - A response has the requested length.
+//! - An error names the object, the operation and what to do.
+//! - Credentials never appear in any output.
 
 mod encryption;
 mod error;

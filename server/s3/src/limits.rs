@@ -1,4 +1,4 @@
-//! How much is moved at a time, how fast, and how long anybody waits for it.
+//! Limits on concurrency and bandwidth, and request timeouts.
 
 use std::num::NonZeroU64;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Where objects are.
+//! The location of objects: endpoint, region, bucket and prefix.
 
 use std::fmt;
 

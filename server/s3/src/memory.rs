@@ -1,4 +1,4 @@
-//! A bucket in memory.
+//! An in-memory bucket.
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, Range};

@@ -1,4 +1,4 @@
-//! A part of a bucket, by what its keys begin with.
+//! A view of an object store restricted to one key prefix.
 
 use std::ops::Range;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! What a bucket can be asked.
+//! The `ObjectStore` trait: the operations on a bucket.
 
 use std::fmt;
 use std::ops::Range;

@@ -1,4 +1,4 @@
-//! Entries read off their bytes, one by one: a page or an answer is walked without a handle on its memory for each part.
+//! Borrowed views of encoded entries, for walking a page without taking a reference count for each part.
 
 use super::super::varint::Cursor;
 use super::{CLOSE, HAS_DELETION, HAS_STATIC_ROW, HEADER, OPEN, ROW, deletion_at, partition_flags_at};

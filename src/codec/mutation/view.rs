@@ -1,5 +1,5 @@
-//! A mutation read off its bytes, part by part: what decodes it, checks it and applies it, so that there is one reading of
-//! the format.
+//! An incremental parser for encoded mutations. Decoding, validating and applying all use it, so the format is parsed
+//! in one place.
 
 use bytes::Bytes;
 use uuid::Uuid;

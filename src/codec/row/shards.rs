@@ -1,4 +1,4 @@
-//! The shards of a counter as bytes; the drawing stands in [`super`].
+//! The encoding of counter shards; see [`super`] for the layout.
 
 use super::super::varint::{Cursor, put_varint, put_zigzag};
 use crate::Result;

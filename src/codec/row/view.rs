@@ -1,8 +1,8 @@
-//! A row read off its bytes, part by part: what decodes, checks and answers questions about rows, so that there is one
-//! reading of the format.
+//! An incremental parser for encoded rows. Decoding, validating and inspecting all use it, so the format is parsed in
+//! one place.
 //!
-//! **Invariant:** whoever reads a [`RowView`] to the end without an error has seen exactly what the encoder would
-//! write for that row.
+//! **Invariant:** if a [`RowView`] is read to the end without an error, its bytes are exactly the encoder's output for
+//! that row.
 
 use bytes::Bytes;
 

@@ -1,8 +1,8 @@
-//! The order of the values of a type: that in which sets and maps ascend, and rows by a clustering column of the type.
+//! The sort order of each type, used for set elements, map keys and clustering columns.
 //!
-//! Lists, sets, vectors and maps compare element by element, the shorter one first; tuples and user types field by field,
-//! null first. An empty value lies before all others. What CQL compares as equal and has different bytes (1.0 and 1.00)
-//! is ordered by these.
+//! Lists, sets, vectors and maps compare element by element, with the shorter first on a tie. Tuples and user-defined
+//! types compare field by field, with null first. The empty value sorts before all others. Values that CQL considers
+//! equal but whose bytes differ (1.0 and 1.00) are ordered by their bytes.
 
 use std::cmp::Ordering;
 

@@ -1,4 +1,4 @@
-//! Values that are made of values: CQL bytes <-> the bytes of their parts.
+//! Composite values: converts between CQL's serialized form and the bytes of their elements.
 //!
 //! ```text
 //! list, set     count i32 | (length i32 | element) ...                     big-endian, as all of CQL
@@ -8,9 +8,9 @@
 //! vector        the elements, one behind the other; each behind its length (an unsigned vint) if it has no fixed one
 //! ```
 //!
-//! One value has one form: sets and maps ascend in the order of their type, without duplicates; there are no nulls but in
-//! tuples and user types; nothing inside is empty whose type has no empty value; a NaN inside is the canonical one.
-//! [`normalised`] makes the one form out of what CQL would accept beside it.
+//! Each value has one canonical form: sets and maps are sorted by their type's order and have no duplicates; only
+//! tuples and user-defined types contain nulls; a nested value is empty only if its type has an empty value; and a
+//! nested NaN is the canonical one. [`normalised`] converts the other forms that CQL accepts.
 
 use std::cmp::Ordering;
 

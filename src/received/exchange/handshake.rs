@@ -1,20 +1,21 @@
-//! What a node that starts is told about itself, and what it must have before it answers.
+//! The startup handshake: a starting node learns what it last reported, and which mutations it needs before serving
+//! reads.
 //!
 //! ```text
-//!  starting node          a peer, which may be starting itself
-//!      ── greet ──────────►  remembered(n): what n told last; and the highest clock ever heard from n, from its disk
-//!      ◄─ both, and its own report, whole ──
-//!   lost(...) is not empty: the disk holds less than was told ──► withdraw these slices
-//!   heard its report:       wanted = the names it holds that are not here ──► no reads of the slice until all are here
+//!  starting node n        a peer, which may be starting too
+//!      ── greet ──────────►  remembered(n): n's last report; and, from disk, the highest clock ever received from n
+//!      ◄─ both, and the peer's own full report ──
+//!   lost(...) is not empty: the disk holds less than n reported ──► these vnodes await a rebuild
+//!   the peer's report:      wanted = its mutation IDs that n lacks ──► no reads of the vnode until n has them
 //! ```
 //!
-//! A data directory may be older than what its node said with it: a disk image was put back, a volume came from a
-//! snapshot. Nothing on the disk itself tells; only those who listened know. So before a node names, accepts or answers
-//! anything it greets every peer that it can reach, and at least one.
+//! A data directory may be older than its node's last report, for example if a disk image or a volume snapshot was
+//! restored. The disk itself cannot show this; only the peers know. So before a node assigns mutation IDs, accepts
+//! writes or serves reads, it performs the handshake with every reachable peer, and with at least one.
 //!
-//! A peer that is starting itself answers with what it remembers and without a report of its own: it does not know yet
-//! whether it has what it told, and whoever heard of its new run would tell it a clock that its disk cannot know, which is
-//! a loss where nothing was lost.
+//! A peer that is itself starting replies with its remembered state but no report of its own. It does not yet know
+//! whether it still has the data it reported. Also, a node that received a report from its new incarnation would later
+//! return a clock value that its disk cannot know, which would look like data loss.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;

@@ -1,24 +1,25 @@
-//! Who has what, as one node knows it: it reports its own sets, takes in those of others, and finds out up to where all
-//! replicas of a slice have everything.
+//! One node's view of which replica has which mutations. It reports its own received sets, processes those of its
+//! peers, and computes each keyspace vnode's reconciled watermark: the time up to which all replicas have everything.
 //!
 //! ```text
 //!  own sets ──own_changed──►┌──────────┐──report_for──► a peer, once a second
 //!  ring ──────────place────►│ Exchange │◄──on_report─── a peer
 //!  clock ─publish, close───►└──────────┘
-//!      a record comes ──arrival──► apply it, or not          raised ──► manifest ──saved──► purgeable, ten minutes later
-//!                                                            holes ───► to be fetched from whoever has them
+//!      a record ──arrival──► apply or reject         raised ──► manifest ──saved──► purgeable, ten minutes later
+//!                                                    holes ───► missing mutations, fetched from other replicas
 //! ```
 //!
-//! **The promise.** A node publishes a stamp, `closed_through`, and then neither names nor accepts anything stamped so
-//! or before that it has not told, unless another replica has. It is asked for every record that is logged, so a
-//! promise is kept by all that is logged behind it; what was logged before and is not in a set yet keeps it from being
-//! *told* ([`Exchange::close`]).
+//! **The closed timestamp.** After a node publishes `closed_through`, it assigns no more mutation IDs at or below that
+//! timestamp, and accepts a mutation that old only if some replica has already reported it. Every record is checked
+//! before it is logged, so all later records respect the closed timestamp. An earlier record that is not yet in a
+//! received set delays *reporting* it ([`Exchange::close`]).
 //!
-//! **Invariant:** what is reconciled only rises, and rests on what every replica has told under one's own placement
-//! number.
+//! **Invariant:** the reconciled watermark only rises, and is based on reports from every replica under this node's
+//! placement version.
 //!
-//! Cost: a slice whose replicas are equal costs nothing, as what is reconciled follows from the nodes' closed_through;
-//! one that changed costs a comparison of a few intervals for each report. Memory: one set for each slice and replica.
+//! Cost: a vnode whose replicas are equal costs nothing, because its watermark follows from the nodes' closed
+//! timestamps. A vnode that changed costs a comparison of a few intervals per report. Memory: one set per vnode and
+//! replica.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;

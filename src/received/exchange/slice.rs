@@ -1,17 +1,19 @@
-//! What is known of one slice: own names, what each other replica told, and up to where all of them are equal.
+//! The state of one keyspace vnode: this node's mutation IDs, each other replica's report, and the reconciled
+//! watermark.
 //!
 //! ```text
-//!   Unheard ──every other replica told under the present placement──► Equal     reconciled = the lowest closed_through
-//!                                                                     │   ▲     of all replicas, and rises with it
-//!                                              a set grows: candidate ▼   │ all sets are equal
-//!                                                                    Waiting    reconciled stands, until every set
-//!                                                                     └───┘     has the candidate's names
+//!   Unheard ──all other replicas report under the current placement──► Equal    reconciled = the lowest closed_through
+//!                                                                      │   ▲    of all replicas, and rises with it
+//!                                               a set grows: candidate ▼   │ all sets are equal
+//!                                                                     Waiting   reconciled stays until every set
+//!                                                                      └───┘    contains the candidate's IDs
 //! ```
 //!
-//! A *candidate* is `(s, names)`: s, the lowest closed_through of all replicas at one moment, and the union of what
-//! they had told then. By their promises a name stamped s or before that is not in the union is void: nobody told it,
-//! and nobody will take it any more. So once all have the union, all mutations up to s are everywhere, whatever came
-//! since. No stamp need be kept for that; the names younger than s that the union holds only make it wait for longer.
+//! A *candidate* is a pair `(s, IDs)`: the lowest closed timestamp of all replicas at some moment, and the union of the
+//! IDs that they had reported by then. A mutation with a timestamp up to s that is not in the union is void: no replica
+//! reported it, and none will accept it any more. So once all replicas have the union, they have all mutations up to s,
+//! whatever has arrived since. No per-mutation timestamp is needed; IDs in the union that are newer than s only
+//! lengthen the wait.
 
 use std::borrow::Cow;
 

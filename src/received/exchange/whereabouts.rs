@@ -1,4 +1,5 @@
-//! Where a mutation is that another node has missed, by what replicas have told: whether a hint of it is of any use.
+//! Uses the replicas' reports to find who has a mutation that a node missed, and thus whether a hint for it is still
+//! useful.
 
 use super::Exchange;
 use crate::model::{MutationName, NodeId};

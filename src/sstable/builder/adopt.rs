@@ -1,8 +1,8 @@
-//! Blocks of other files that are taken over as they stand, compressed.
+//! Adopts compressed blocks of other SSTables without re-encoding them.
 //!
-//! What a block says of others (which partition it continues, in which block that one's static row stands) must be true in
-//! this file too; the checksum, which is bound to file and place, is made anew. Index, filter, statistics and vnode
-//! directory come from its entries, as if each had been added.
+//! A block's references to other blocks (the partition that it continues, and the block with that partition's static
+//! row) must also hold in the new file. Its checksum is bound to the file and offset, so it is recomputed. The index,
+//! filter, statistics and vnode directory are updated from its entries, as if each had been added.
 
 use super::Builder;
 use crate::Result;

@@ -1,4 +1,4 @@
-//! Reads of several rows of which sources hold nothing but rows (`row_scan.rs`, `kway_merge.rs`).
+//! Row-only scans (`row_scan.rs`, `kway_merge.rs`).
 
 use std::collections::BTreeMap;
 

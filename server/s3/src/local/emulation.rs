@@ -1,4 +1,4 @@
-//! Emulation of other stores' behaviour: a function that sees each request's headers and may change the exchange.
+//! Emulates other stores' behaviour, through a function that sees each request's headers and may alter the exchange.
 
 use std::collections::BTreeMap;
 use std::io;

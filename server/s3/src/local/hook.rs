@@ -1,4 +1,4 @@
-//! What goes wrong on the way to a server, and on the way back.
+//! Injects HTTP faults into the local server's requests and responses.
 
 use std::io;
 use std::sync::Arc;

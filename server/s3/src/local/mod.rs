@@ -1,11 +1,11 @@
-//! An S3 of one's own, on loopback: for `trefoild dev`, and for tests that need a real one.
+//! An embedded S3 server on loopback, for `trefoild dev` and for tests that need a real endpoint.
 //!
 //! ```text
-//!   connection ─► hook: let through | answer with an error | drop the answer | close | stall ─► s3s ─► files in a directory
+//!   connection ─► hook: pass | return an error | drop the response | close | stall ─► s3s ─► files in a directory
 //! ```
 //!
-//! It serves one pair of credentials from a directory. What it stores is as durable as files that nobody syncs: it is for
-//! trying things out, not for backups that matter.
+//! It serves one directory with one pair of credentials. It never syncs its files, so it is for experiments, not for
+//! real backups.
 
 mod emulation;
 mod hook;

@@ -1,5 +1,5 @@
-//! What of a table need not be merged: where one node's copy of a vnode suffices, its files amount to all copies. They may be taken
-//! over side by side, block by block, and none of the others is read.
+//! Finds the SSTables that need no merging. If one node's copy of a vnode is sufficient, its files can be copied block
+//! by block, and the other replicas' files are not read.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;

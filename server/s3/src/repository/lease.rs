@@ -1,8 +1,8 @@
-//! The right to prune: one run has it at a time, for as long as it says that it is still there.
+//! The prune lease: one run holds it at a time, and keeps it by renewing it.
 //!
-//! A run may be held up for hours: its process is stopped, or its machine sleeps. Another one may have had the right
-//! meanwhile, and then nothing holds any more that was found out before. So what is renewed must not have ended, and
-//! the clock is looked at before each thing that cannot be taken back.
+//! A run may be suspended for hours, if its process is stopped or its machine sleeps. Another run may have held the
+//! lease meanwhile, which invalidates all earlier findings. An expired lease is therefore never renewed, and the clock
+//! is checked before each irreversible step.
 
 use std::time::Duration;
 

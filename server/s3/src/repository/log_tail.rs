@@ -1,13 +1,13 @@
-//! The log behind a part of a backup, as far as a time needs it.
+//! The tail of a node's archived commit log, from its backup part up to a point in time.
 //!
 //! ```text
-//!   heads of pieces, some at a time ─► which follow and are needed ─► names: a set for each vnode · states: the newest
+//!   chunk headers, in batches ─► those that are contiguous and needed ─► mutation IDs per vnode · newest cluster state
 //! ```
 //!
-//! Where the backup is old there are thousands of pieces, each with names of every vnode: what these amount to is kept,
-//! and of each piece only what it takes to find and read it.
+//! An old backup is followed by thousands of chunks, each with mutation IDs for every vnode. Only the union of the IDs
+//! is kept, and for each chunk only enough to find and read it.
 //!
-//! **Invariant:** names and states are those of the pieces that are kept, and of no other.
+//! **Invariant:** the mutation IDs and states come from the retained chunks and no others.
 
 use std::collections::BTreeSet;
 

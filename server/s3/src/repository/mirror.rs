@@ -1,13 +1,13 @@
-//! A second copy of all backups, in another bucket: objects first, manifests behind them, the index last.
+//! Mirrors all backups to another bucket: data objects first, then manifests, then the index.
 //!
-//! What is there already is not copied again, so that a run goes on where the one before stopped. An object is compared with its
-//! hash on the way, and is not finished where that does not fit.
+//! Existing objects are not copied again, so a run resumes where the previous one stopped. Each object is checked
+//! against its hash in transit, and its upload is not completed on a mismatch.
 //!
-//! Pieces of logs have numbers for keys. Where the first bucket was lost and the nodes began another one, they begin at 1 again, and those
-//! in the copy are of another time. So what is there is compared by its end, which is the hash of all before it: every part, and of each
-//! log the last piece that both have.
+//! Log chunks are keyed by number. If the source bucket was lost and the nodes started a new one, numbering restarts at
+//! 1 and the mirror's chunks belong to another history. Existing objects are therefore compared by their trailing hash:
+//! every part, and for each log the last chunk that both buckets have.
 //!
-//! A run has the copy's right to prune: what it saw there is there when it lists it.
+//! A run holds the target's prune lease, so the objects that it saw there still exist when it lists them in a manifest.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;

@@ -1,16 +1,21 @@
-//! The backups of one cluster, as they lie in a bucket: what is read of them, and the tools that need no cluster.
+//! One cluster's backups in a bucket: reading them, and the maintenance tools that need no running cluster.
 //!
 //! ```text
-//!   Repository   objects of the cluster, decoded, and refused by name where they are not what they should be
-//!     moment     the base of a time: a backup, the logs behind it, whose copy of a vnode suffices      choice   which backup
-//!     behind     the log behind a part, as far as it is needed
-//!     read       a table at that time: merged files, records of the logs, both       extract   files that need no merging
-//!     verify     is a backup whole     prune   what no kept one needs goes     mirror   a second copy of all
-//!     lease      one run at a time does either          discovery   the clusters that have backups in a bucket
+//!   Repository        fetches, decodes and validates the cluster's objects
+//!     selection       chooses the base backup
+//!     point_in_time   the backup, logs and replica copies that make up a point in time
+//!     log_tail        one node's commit log after its part of the backup
+//!     read, runs      a table at that time: merged SSTables, log records, or both
+//!     extract         the SSTables that need no merging
+//!     verify          checks that a backup is intact
+//!     prune           deletes objects that no retained backup needs
+//!     mirror          copies all backups to another bucket
+//!     lease           allows one prune or mirror run at a time
+//!     discovery       finds the clusters that have backups in a bucket
 //! ```
 //!
-//! **Invariant:** nothing is read of an object of another cluster, of a damaged one, or of one that a later build wrote; the
-//! error names the object.
+//! **Invariant:** an object that is damaged, belongs to another cluster or has a newer format is never used, and the
+//! error names it.
 
 mod discovery;
 mod extract;

@@ -1,7 +1,8 @@
-//! What a time is made of: the newest backup whose cut is not later, the logs behind its parts up to where they are closed
-//! through that time, and the state of the cluster then.
+//! Resolves a point in time into a backup whose cut is not later, each node's log up to a closed timestamp at or after
+//! that time, and the cluster state at that time.
 //!
-//! A time that the logs do not reach, or that lies behind a gap in them, is refused here, before anything is read of any table.
+//! A time that the logs do not reach, or that lies after a gap in them, is rejected here, before any table data is
+//! read.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,15 +1,15 @@
-//! Removing what no kept backup needs: condemned first, removed by a later run.
+//! Deletes objects that no retained backup needs. One run marks them for deletion, and a later run deletes them.
 //!
 //! ```text
-//!   look       list, read, mark: what would go                                         the default
-//!   run        lease ─► index without the backups that go ─► condemned/<run>           at once
-//!              a list that has stood longer than a backup may last, and is still unneeded: manifests, parts, pieces,
-//!              files, in this order ─► the list itself                                 a day later
+//!   dry run    list, read, mark: report the objects to delete                                    the default
+//!   run        take the lease ─► remove expired backups from the index ─► write condemned/<run>  immediately
+//!              for each list older than a backup may last: delete the objects that are still     a day later
+//!              unneeded (manifests, parts, log chunks, SSTables, in that order) ─► the list
 //! ```
 //!
-//! Each step may be the last one of a run: the next one goes on. Nothing is removed that is needed when it is looked at
-//! anew, so that a backup which was under way meanwhile is whole or has failed (B080). Nor is anything after the lease
-//! has ended: a run that was held up for so long begins again.
+//! A run may stop after any step, and the next one continues. Objects are checked again before deletion, so a
+//! concurrent backup either is complete or has failed (tests `b080_*`). Nothing is deleted after the lease has expired;
+//! a run that was suspended for that long starts over.
 
 use std::collections::BTreeSet;
 use std::future::{Future, poll_fn};

@@ -1,13 +1,13 @@
-//! A table as it was at a time, straight from the bucket.
+//! Reads a table as of a point in time, directly from the bucket.
 //!
 //! ```text
-//!   files(range)      SSTables of the copies that suffice, merged, vnode by vnode      ┐
-//!   records(range)    records of their logs, stamped at the time or before             ├─ rows(range), in runs
+//!   files(range)      SSTables of the selected replicas, merged vnode by vnode     ┐
+//!   records(range)    their log records with an HLC timestamp up to that time      ├─ rows(range), in runs
 //! ```
 //!
-//! To be used from threads that may block, outside of any runtime. Of the files only the blocks in the range are read;
-//! logs are read whole, once for each call. An open file has its index and its filter in memory: so it is open only for
-//! as long as somebody reads it, and whoever does so at the same time shares it.
+//! Use it only from threads that may block, outside any async runtime. Only the SSTable blocks in the range are read;
+//! logs are read in full on each call. An open SSTable holds its index and filter in memory, so it stays open only
+//! while in use and is shared by concurrent readers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};

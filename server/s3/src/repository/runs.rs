@@ -1,12 +1,12 @@
-//! Rows of a table at a time, with no more of the logs in memory at once than is said.
+//! Reads a table's rows as of a point in time, with a memory limit on the buffered log records.
 //!
 //! ```text
 //!   tokens   ├── run 1 ──────┼── run 2 ──┼── run 3 ──────────┤
-//!            the logs are read once for each run; what lies behind the run's end is let go
+//!            the logs are read once per run; records after the run's end are discarded
 //! ```
 //!
-//! Where a run ends is found out while it is read: whenever there is too much of it, its last tokens are left to the next one. So
-//! logs that fit are read once, and others as often as they are larger than the room.
+//! A run's end is determined while reading: whenever it exceeds the limit, its last tokens are deferred to the next
+//! run. Logs that fit are read once, and larger ones about once per multiple of the limit.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,7 +1,8 @@
-//! Which backup something is brought back from: the newest that holds it.
+//! Selects the base backup for a restore: the newest one that contains the requested data.
 //!
-//! Backups are of everything, of a keyspace or of a table, by ids; people ask by names. Which id a name had at a time is known only from
-//! the logs up to then, behind whatever backup. So the newest one is looked at first, and where it is of something else an older one.
+//! A backup's scope (everything, a keyspace or a table) is given by ID, but users ask by name. Only the logs after some
+//! backup show which ID a name had at a given time. The newest backup is therefore examined first, and an older one if
+//! its scope does not match.
 
 use trefoil::backup::{IndexEntry, Scope};
 use trefoil::metadata::ClusterState;

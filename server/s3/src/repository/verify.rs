@@ -1,4 +1,5 @@
-//! Whether a backup is whole: every object there, of its length and hash; the logs without a gap; a quorum of every vnode.
+//! Verifies a backup: every object exists with the right length and hash, the logs have no gaps, and every vnode has a
+//! quorum.
 
 use std::collections::BTreeMap;
 

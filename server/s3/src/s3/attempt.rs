@@ -1,4 +1,4 @@
-//! Attempts at a request: what may be better later, and when it is tried again.
+//! The retry policy: which failures are transient, and how long to back off.
 
 use std::fmt::Debug;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! One attempt at each request.
+//! A single attempt at each kind of request.
 
 use std::ops::Range;
 

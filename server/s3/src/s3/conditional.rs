@@ -1,8 +1,8 @@
-//! Conditional writes, in which stores differ.
+//! Conditional writes, and the differences between stores.
 //!
 //! ```text
-//!   If-Match works only without quotes (Ceph RGW)      replace finds out, and sends that form from then on
-//!   the headers are rejected (Backblaze B2) or ignored  the probe finds out, and every write is refused
+//!   If-Match works only without quotes (Ceph RGW)       `replace` detects this and uses that form from then on
+//!   the headers are rejected (Backblaze B2) or ignored  a probe detects this, and all writes are rejected
 //! ```
 //!
 //! The probe runs before the first write, never before a read, and needs no permission to delete: it leaves one small

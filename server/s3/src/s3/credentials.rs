@@ -1,5 +1,5 @@
-//! Credentials that are looked at before anything is signed with them (B086), held while they are good, and asked for anew as soon
-//! as a store says that they have expired.
+//! Caches credentials. They are validated before use (tests `b086_*`), kept while valid, and refreshed as soon as the
+//! store reports that they have expired.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,4 +1,4 @@
-//! What the environment and the AWS configuration files decide: credentials, the default endpoint and proxies.
+//! Settings from the environment and the AWS configuration files: credentials, the default endpoint and proxies.
 
 use aws_config::profile::ProfileFileCredentialsProvider;
 use aws_config::provider_config::ProviderConfig;

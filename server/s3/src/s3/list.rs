@@ -2,7 +2,7 @@
 //!
 //! A store may end a page anywhere, even before its first key: S3 does so in a long run of delete markers.
 //!
-//! **Invariant:** a [`KeyPage`] ascends, holds only keys that were asked for, and is empty only at the end of the listing.
+//! **Invariant:** a [`KeyPage`] is sorted, holds only requested keys, and is empty only at the end of the listing.
 
 use std::collections::BTreeSet;
 

@@ -1,14 +1,14 @@
-//! A bucket of any S3-compatible store.
+//! The client for a bucket in any S3-compatible store.
 //!
 //! ```text
-//!   call ─► gate (requests at once, bytes in a second) ─► attempt, with a deadline by its bytes ─► answer, its length checked
-//!             ▲                                              │ failed, and may be better later
-//!             └───────────── pause, longer each time ◄───────┘
+//!   call ─► limits (concurrency, bandwidth) ─► attempt, with a deadline scaled to its size ─► response, length checked
+//!             ▲                                   │ transient failure
+//!             └────────── growing backoff ◄───────┘
 //! ```
 //!
-//! Attempts, pauses and deadlines are ours, not those of the library: it retries nothing, so that what is tried is counted once and
-//! a delay that the store asks for is kept (B083). Where much fails, little of it is tried again: the retries of all requests
-//! together have a budget.
+//! This module owns retries, backoff and deadlines. The SDK's retries are disabled, so each attempt is counted once and
+//! a delay requested by the store is honoured (tests `b083_*`). All requests share a retry budget, which limits retries
+//! when many fail.
 
 mod attempt;
 mod call;

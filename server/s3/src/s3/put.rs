@@ -1,4 +1,4 @@
-//! PUT of an object in memory, with its condition, checksum and encryption.
+//! PUT of an in-memory object, with its condition, checksum and encryption.
 
 use aws_sdk_s3::operation::put_object::builders::PutObjectFluentBuilder;
 use aws_sdk_s3::primitives::ByteStream;

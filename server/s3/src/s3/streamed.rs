@@ -1,13 +1,13 @@
-//! Something whose hash is known, on its way as the body of one request: read and hashed once, while what came before is sent.
+//! Streams data with a known hash as one request body. It is read and hashed once, while earlier parts are being sent.
 //!
 //! ```text
-//!   Source ─► a thread that may block: read, hash ─► a few parts ahead ─► the library ─► the store, which hashes it too
+//!   Source ─► a blocking thread: read, hash ─► a short queue ─► the SDK ─► the store, which also hashes it
 //! ```
 //!
-//! The request is signed with the hash that the whole must have, so that the library need not look at the body first, and the
-//! body need not be in memory.
+//! The request is signed with the expected hash, so the SDK need not read the body first and the body need not fit in
+//! memory.
 //!
-//! **Invariant:** the last part is sent only if the hash is right: of what was damaged no object is made.
+//! **Invariant:** the last part is sent only if the hash matches, so damaged data never becomes an object.
 
 use std::pin::Pin;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! What was asked of a store, and how many of the requests that failed may be tried again.
+//! Request counters and the retry budget.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

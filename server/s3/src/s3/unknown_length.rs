@@ -1,7 +1,7 @@
-//! Objects whose length nobody has told: by one request where they are small, as nearly all are that are read so.
+//! Downloads objects of unknown length. Nearly all are small and take one request.
 //!
 //! ```text
-//!   GET, the first MiB ─► all of it │ its length and the rest of it ─► of the same version: both │ replaced meanwhile: again
+//!   GET the first MiB ─► done, or the total length is now known ─► GET the rest ─► start over if the version changed
 //! ```
 
 use bytes::{Bytes, BytesMut};

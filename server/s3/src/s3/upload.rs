@@ -1,14 +1,16 @@
-//! What is read while it is sent: in one request where its hash is known and it is not too large, else in parts.
+//! Streaming uploads: a single request if the hash is known and the object is small enough, otherwise a multipart
+//! upload.
 //!
 //! ```text
-//!   begin ─► part 1, part 2, ... some at once, each tried again by itself ─► complete, unless an object is there
-//!     └───────────── anything failed: give up, so that the parts are not paid for
+//!   create ─► part 1, part 2, ... concurrently, each retried separately ─► complete, unless the object exists
+//!     └───────────── on any failure: abort, so that the parts are not billed
 //! ```
 //!
-//! Parts are read one after the other and sent beside each other: the last one is sent only if the hash of all is what it must be.
+//! Parts are read sequentially and sent concurrently. The last part is sent only if the hash of the whole matches.
 //!
-//! Every body carries a checksum header, as Object Lock requires. A streamed one carries its known SHA-256, because an MD5 would
-//! need a second read. If the store rejects that header, bodies are buffered and carry `Content-MD5` like all others.
+//! Every body carries a checksum header, as Object Lock requires. A streamed one carries its known SHA-256, because an
+//! MD5 would need a second read. If the store rejects that header, bodies are buffered and carry `Content-MD5` like all
+//! others.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
