@@ -104,7 +104,8 @@ pub enum Error {
 
     /// Memory that waits to be flushed is at its budget; the write was not begun. Try again when a flush is done.
     #[error(
-        "memtables are full ({held_bytes} of {budget_bytes} bytes); the write was not applied, retry when a flush has finished"
+        "memtables are full ({held_bytes} of {budget_bytes} bytes); the write was not applied, retry when a flush has \
+         finished"
     )]
     Busy {
         /// Bytes held by all memtables.

@@ -61,7 +61,8 @@ impl fmt::Display for Incomplete {
             }
             Incomplete::NoQuorum { keyspace, vnode, region, present, needed } => write!(
                 f,
-                "the backup has {present} of the {needed} required replicas of vnode {} of keyspace {keyspace} in region {region}",
+                "the backup has {present} of the {needed} required replicas of vnode {} of keyspace {keyspace} in \
+                 region {region}",
                 vnode.0
             ),
         }

@@ -116,7 +116,7 @@ impl Lease {
     /// The same lease for longer, given the one that there is; refused if it ended meanwhile, whoever has it by now.
     pub fn kept(present: Option<Lease>, holder: Uuid, now: Stamp, for_us: i64) -> Result<Lease> {
         let Some(lease) = present.filter(|lease| lease.holder == holder && lease.until > now) else {
-            let reason = "this run was held up for longer than it may have it without a sign; begin it again";
+            let reason = "expired while this run was suspended; run the command again";
             return Err(Error::invalid("prune lease", reason));
         };
         Ok(Lease { until: Stamp(now.0.saturating_add(for_us)), ..lease })

@@ -61,7 +61,8 @@ pub(super) fn replay(vfs: &Arc<dyn Vfs>, options: &LogOptions, from: Position, o
             match file.check_header() {
                 Ok(()) => (file.len, None),
                 Err(error) if error.damage().is_some() => {
-                    tracing::error!(%error, "skipping an unreadable commit log segment that was retained only for other replicas");
+                    tracing::error!(%error, "skipping an unreadable commit log segment that was retained only for \
+                        other replicas");
                     (file.len, Some(Contents::default()))
                 }
                 Err(error) => return Err(error),

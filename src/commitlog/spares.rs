@@ -169,7 +169,8 @@ impl Spares {
     fn abandon(&self, path: &Path) {
         let outcome = self.vfs.exists(path).and_then(|exists| if exists { self.vfs.remove(path) } else { Ok(()) });
         if let Err(error) = outcome {
-            tracing::warn!(file = %path.display(), %error, "cannot remove an unused commit log file; the next start will remove it");
+            tracing::warn!(file = %path.display(), %error, "cannot remove an unused commit log file; the next start \
+                will remove it");
         }
     }
 }

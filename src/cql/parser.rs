@@ -117,7 +117,8 @@ impl Parser {
             let region = self.text("a region name in single quotes")?;
             if region == "class" || region == "replication_factor" {
                 return Err(place.error(format!(
-                    "found '{region}', expected a region name: there are no replication strategies; give the replication factor of each region, as in {{'local': 3}}"
+                    "found '{region}', expected a region name: there are no replication strategies; give the \
+                     replication factor of each region, as in {{'local': 3}}"
                 )));
             }
             self.expect_symbol(':')?;

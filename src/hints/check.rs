@@ -160,7 +160,7 @@ impl Log<'_> {
             if let Some(number) = number_of(&name, ENDING) {
                 numbers.push(number);
             } else if number_of(&name, DAMAGED).is_some() {
-                let reason = "it did not read and was set aside; not all that was in it was delivered";
+                let reason = "set aside as unreadable; some of its hints were not delivered";
                 report.findings.push(Corrupt { file: Some(path), ..Corrupt::new("hint segment", reason) }.into());
             } else if name.ends_with(".new") {
                 report.note(&path, "incomplete; it will be rewritten");

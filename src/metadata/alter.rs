@@ -163,7 +163,8 @@ fn no_first_counter(subject: &str, table: &Table, add: &[ColumnDefinition]) -> s
     match add.iter().find(|column| column.ty == Type::Counter) {
         Some(counter) if !counts => {
             let explanation = format!(
-                "cannot add counter column {} to a table without counters: previously deleted rows might ignore increments; create a separate table for counters",
+                "cannot add counter column {} to a table without counters: previously deleted rows might ignore \
+                 increments; create a separate table for counters",
                 counter.name
             );
             Err(Refusal::new(Reason::BadType, subject, explanation))

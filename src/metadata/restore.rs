@@ -247,7 +247,8 @@ impl ClusterState {
             if let Some(ty) = grown.iter().find(|ty| is_key && types::holds(&column.ty, ty)) {
                 let (column, ty) = (&column.name, &ty.name);
                 let explanation = format!(
-                    "primary key column {column} uses type {ty}, which has gained fields since the backup; the restored keys would not match"
+                    "primary key column {column} uses type {ty}, which has gained fields since the backup; the \
+                     restored keys would not match"
                 );
                 return Err(Refusal::new(Reason::Exists, subject, explanation));
             }

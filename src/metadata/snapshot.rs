@@ -104,7 +104,8 @@ impl ClusterState {
         let version = reader.u8()?;
         if !(FORMAT_VERSION..=FORMAT_VERSION_WITH_CATCH_UPS).contains(&version) {
             let reason = format!(
-                "format version {version} is not supported; this build reads {FORMAT_VERSION} to {FORMAT_VERSION_WITH_CATCH_UPS}"
+                "format version {version} is not supported; this build reads {FORMAT_VERSION} to \
+                 {FORMAT_VERSION_WITH_CATCH_UPS}"
             );
             return Err(reader.corrupt(reason).into());
         }

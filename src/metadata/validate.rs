@@ -70,7 +70,8 @@ pub(super) fn replication(keyspace: &str, copies: &BTreeMap<String, u32>, ring: 
         }
         if copies == 0 || copies > zones {
             let explanation = format!(
-                "replication factor {copies} in region {region} must be between 1 and the number of zones, {zones}, because each replica needs its own zone; omit a region that should hold no replicas"
+                "replication factor {copies} in region {region} must be between 1 and the number of zones, {zones}, \
+                 because each replica needs its own zone; omit a region that should hold no replicas"
             );
             return Err(Refusal::new(Reason::BadCopies, subject, explanation));
         }

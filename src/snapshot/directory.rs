@@ -104,7 +104,7 @@ impl Directory {
         match snapshot.files.iter().map(|file| file_name(file.id)).find(|name| !there.contains(name)) {
             None => Ok(()),
             Some(name) => {
-                let reason = "a file that the snapshot lists is missing";
+                let reason = "an SSTable listed in the snapshot is missing";
                 Err(Corrupt { file: Some(directory.join(name)), ..Corrupt::new("table", reason) }.into())
             }
         }
@@ -127,7 +127,8 @@ impl Directory {
         };
         make().inspect_err(|_| {
             if let Err(error) = self.remove(id) {
-                tracing::warn!(snapshot = %id, %error, "cannot remove an incomplete snapshot; the next start will remove it");
+                tracing::warn!(snapshot = %id, %error, "cannot remove an incomplete snapshot; the next start will \
+                    remove it");
             }
         })
     }

@@ -65,7 +65,8 @@ impl Store {
                 return Ok(Since::Records(LogRange { ends_at_damage: true, ..gathering.finish(from) }));
             }
             let first = log.behind(reading).ok_or_else(|| error.clone())?;
-            tracing::error!(%error, "cannot archive part of the commit log; the archive has a gap until the next backup");
+            tracing::error!(%error, "cannot archive part of the commit log; the archive has a gap until the next \
+                backup");
             return Ok(Since::Gone { first });
         }
         Ok(Since::Records(gathering.finish(from)))

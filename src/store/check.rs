@@ -237,14 +237,16 @@ impl Stopped {
         let manifest = Manifest::path(&self.directory);
         for (table, Lost { records, first }) in &logged.early {
             let reason = format!(
-                "replay would skip unflushed records of table {table} ({records} in all); the first ends at byte {} of log segment {}",
+                "replay would skip unflushed records of table {table} ({records} in all); the first ends at byte {} \
+                 of log segment {}",
                 first.offset, first.segment
             );
             report.fault("manifest", reason, manifest.clone());
         }
         for ((keyspace, vnode), Lost { records, first }) in &logged.unsaved {
             let reason = format!(
-                "mutation IDs of keyspace {}, vnode {} are not saved ({records} in all); the first record ends at byte {} of log segment {}",
+                "mutation IDs of keyspace {}, vnode {} are not saved ({records} in all); the first record ends at \
+                 byte {} of log segment {}",
                 keyspace.0, vnode.0, first.offset, first.segment
             );
             report.fault("manifest", reason, manifest.clone());

@@ -230,7 +230,8 @@ impl Store {
     pub(super) fn remove_file(&self, path: &Path) {
         let outcome = self.vfs.exists(path).and_then(|exists| if exists { self.vfs.remove(path) } else { Ok(()) });
         if let Err(error) = outcome {
-            tracing::warn!(file = %path.display(), %error, "cannot remove an unused SSTable; the next start will remove it");
+            tracing::warn!(file = %path.display(), %error, "cannot remove an unused SSTable; the next start will \
+                remove it");
         }
     }
 }

@@ -233,7 +233,8 @@ pub(super) fn tell(path: &Path, table: &Table, quarantine: &Quarantine) {
         table = %format_args!("{keyspace}.{table} ({})", spec.id),
         vnodes,
         reason = quarantine.reason,
-        "quarantined a damaged SSTable; this node cannot serve reads of the table in the affected vnodes; see docs/recovery.md"
+        "quarantined a damaged SSTable; this node cannot serve reads of the table in the affected vnodes; see \
+         docs/recovery.md"
     );
 }
 

@@ -182,7 +182,8 @@ impl Files<'_> {
         let opened = self.open_whole(meta).and_then(|sstable| {
             if before.is_some() {
                 sstable.verify(&meta.hash)?;
-                tracing::warn!(file = %self.path(meta).display(), "a quarantined SSTable is intact again and back in use");
+                tracing::warn!(file = %self.path(meta).display(), "a quarantined SSTable is intact again and back in \
+                    use");
             }
             Ok(sstable)
         });
@@ -221,7 +222,7 @@ impl Files<'_> {
         let is_news = |meta: &&&SstableMeta| !state.quarantined.contains_key(&meta.id);
         match missing_files.iter().find(is_news).filter(|_| self.is_manifest_torn) {
             Some(meta) => {
-                let reason = "a file that the manifest lists is missing, and the end of the manifest is damaged";
+                let reason = "an SSTable listed in the manifest is missing, and the end of the manifest is damaged";
                 Err(missing("table", reason, &self.path(meta)))
             }
             None => Ok(missing_files),

@@ -171,7 +171,8 @@ impl Store {
             Err(_) if !log.has(reading) => {}
             // Whoever lacks names that it had can be made whole without.
             Err(error) if error.damage().is_some() && log.write_off(reading) => {
-                tracing::error!(%error, "cannot read a commit log segment; its mutations cannot be sent to other replicas");
+                tracing::error!(%error, "cannot read a commit log segment; its mutations cannot be sent to other \
+                    replicas");
             }
             Err(error) => return Err(error),
         }

@@ -246,7 +246,8 @@ impl Store {
         let expired = own.iter().enumerate().filter(|(at, own)| *at >= kept_most || own.made_at_us < oldest_us);
         for (_, snapshot) in expired {
             self.snapshots.remove(snapshot.id)?;
-            tracing::info!(snapshot = snapshot.name, id = %snapshot.id, "removed an expired snapshot of a dropped or truncated table");
+            tracing::info!(snapshot = snapshot.name, id = %snapshot.id, "removed an expired snapshot of a dropped or \
+                truncated table");
         }
         Ok(())
     }
@@ -300,7 +301,8 @@ impl Store {
     fn keep_aside(&self, draft: &Draft, id: Uuid) {
         let path = self.file_path(id);
         let linked = draft.link(&path, id);
-        tracing::error!(file = %path.display(), is_linked = linked.is_ok(), "a snapshot is incomplete because one of the table's SSTables is quarantined");
+        tracing::error!(file = %path.display(), is_linked = linked.is_ok(), "a snapshot is incomplete because one of \
+            the table's SSTables is quarantined");
     }
 
     /// A digest of what no other snapshot of any node has in common with it.

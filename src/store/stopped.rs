@@ -33,7 +33,7 @@ impl Stopped {
     /// Takes hold of the store in `directory`; [`Error::Locked`] if a node has it open.
     pub fn open(vfs: Arc<dyn Vfs>, directory: &Path) -> Result<Stopped> {
         if !Stopped::is_at(&*vfs, directory)? {
-            let reason = "it holds neither MANIFEST nor IDENTITY; name a node's data directory";
+            let reason = "contains neither MANIFEST nor IDENTITY; specify a node's data directory";
             return Err(Error::invalid(directory.display().to_string(), reason));
         }
         // Made by whoever opens the store first; a tool makes nothing.

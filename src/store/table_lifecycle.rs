@@ -120,7 +120,8 @@ impl Store {
         let named = if name.is_empty() { String::new() } else { format!("{keyspace}.{name}-") };
         let name = format!("{verb}-{named}{}", spec.id);
         let made = self.take_snapshot(&name, cause, now_us, self.held_now()?, std::slice::from_ref(table))?;
-        tracing::info!(snapshot = made.name, id = %made.id, bytes = made.bytes(), "saved a snapshot of a dropped or truncated table");
+        tracing::info!(snapshot = made.name, id = %made.id, bytes = made.bytes(), "saved a snapshot of a dropped or \
+            truncated table");
         Ok(())
     }
 

@@ -41,7 +41,8 @@ impl Location {
         let is_part = |part: &str| !matches!(part, "" | "." | "..") && part.chars().all(is_key);
         if !prefix.is_empty() && (prefix.len() > PREFIX_BYTES_MAX || !prefix.split('/').all(is_part)) {
             return refuse(format!(
-                "prefix {prefix:?} must consist of letters, digits and -_.= in segments separated by single slashes, at most {PREFIX_BYTES_MAX} bytes"
+                "prefix {prefix:?} must consist of letters, digits and -_.= in segments separated by single slashes, \
+                 at most {PREFIX_BYTES_MAX} bytes"
             ));
         }
         match endpoint {

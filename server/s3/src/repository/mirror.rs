@@ -77,7 +77,7 @@ impl Repository {
     ) -> Result<Mirrored> {
         // The lease identifies the place, whichever host name or path style leads to it.
         if self.is_leased_by(right.run).await {
-            let reason = "the target is the source itself; name another bucket or prefix";
+            let reason = "the target is the source itself; choose another bucket or prefix";
             return Err(Error::new(Class::Invalid, "mirror", format!("cluster {}", self.cluster), reason));
         }
         let index = self.index().await?;
@@ -215,8 +215,8 @@ impl Repository {
 }
 
 fn another(key: &str) -> Error {
-    let reason = "the copy has another object under this key: it is of another time of this cluster, whose log was begun anew; \
-                  copy to a prefix of its own";
+    let reason = "the target holds a different object under this key, from before this cluster's log archive was \
+        restarted; mirror to a new prefix";
     Error::new(Class::Conflict, "PUT", key, reason)
 }
 

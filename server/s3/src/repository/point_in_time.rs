@@ -98,20 +98,22 @@ impl Reached {
         let complete = self.logs.iter().filter_map(|log| Some((log.part.node, *log.chain.as_ref().ok()?)));
         let mut present: BTreeMap<NodeId, Chain> = complete.collect();
         let Err(no_quorum) = self.check_quorum(&present) else { return Ok(()) };
-        // Would waiting help? Count the logs that only lag as if they had arrived.
-        let lagging = self.logs.iter().filter(|log| log.is_open());
-        present.extend(lagging.map(|log| (log.part.node, Chain { pieces: log.pieces.len() })));
-        let advice = if self.check_quorum(&present).is_ok() {
-            "choose an earlier time or, if the cluster is running, try again in a minute".to_owned()
-        } else {
-            let broken = self.logs.iter().filter(|log| !log.is_open()).filter_map(|log| log.chain.as_ref().err());
-            let causes: Vec<String> = [&no_quorum].into_iter().chain(broken).map(Incomplete::to_string).collect();
-            format!("{}; choose an earlier time or another backup", causes.join("; "))
-        };
         let (at, latest) = (self.at, self.latest());
         // A backup that has lost log chunks does not even reach its own cut.
         let reach = if latest < at { format!("reaches {latest}, not") } else { "does not reach".to_owned() };
-        Err(refused(self.manifest.backup, format!("the archive {reach} {at}; {advice}")))
+        // Would waiting help? Count the logs that only lag as if they had arrived.
+        let (lagging, others): (Vec<&LogTail>, Vec<&LogTail>) = self.logs.iter().partition(|log| log.is_open());
+        present.extend(lagging.iter().map(|log| (log.part.node, Chain { pieces: log.pieces.len() })));
+        let reason = if self.check_quorum(&present).is_ok() {
+            let nodes: Vec<String> = lagging.iter().map(|log| log.part.node.to_string()).collect();
+            let advice = "choose an earlier time or, if the cluster is running, try again in a minute";
+            format!("the archive {reach} {at} (waiting for {}); {advice}", nodes.join(", "))
+        } else {
+            let gaps = others.iter().filter_map(|log| log.chain.as_ref().err());
+            let causes: Vec<String> = [&no_quorum].into_iter().chain(gaps).map(Incomplete::to_string).collect();
+            format!("the archive {reach} {at}: {}; choose an earlier time or another backup", causes.join("; "))
+        };
+        Err(refused(self.manifest.backup, reason))
     }
 
     fn check_quorum(&self, present: &BTreeMap<NodeId, Chain>) -> Result<(), Incomplete> {

@@ -166,7 +166,7 @@ impl Repository {
         for (backup, node) in missing.filter(|(backup, _)| kept.contains_key(backup)) {
             if !facts.parts.iter().any(|part| (part.backup, part.node) == (backup, node)) {
                 let reason =
-                    "a kept backup lists it, and it is not there; verify the backup before anything is removed";
+                    "the object is missing, although a retained backup lists it; verify the backup before pruning";
                 return Err(Error::new(Class::Damaged, "read", layout::part(backup, node), reason));
             }
         }

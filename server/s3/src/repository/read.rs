@@ -235,7 +235,7 @@ impl TableAt {
         let path = PathBuf::from(file.key());
         let sstable = Sstable::open(objects, &path, self.cache.clone())?;
         if sstable.id() != file.meta.id || sstable.stats().table != self.table {
-            let reason = "it is another file than the one that is listed";
+            let reason = "the SSTable does not match the backup's listing";
             return Err(Corrupt::new("SSTable", reason).at(&path, 0).into());
         }
         Ok(sstable)

@@ -105,7 +105,8 @@ impl Run {
         }
         if self.bytes > self.bytes_max.max(PARTITION_BYTES_MAX) {
             let reason = format!(
-                "the archived commit logs hold more than {PARTITION_BYTES_MAX} bytes for one partition; use a later backup or an earlier time"
+                "the archived commit logs hold more than {PARTITION_BYTES_MAX} bytes for one partition; use a later \
+                 backup or an earlier time"
             );
             return Err(Error::invalid("table", reason));
         }

@@ -64,7 +64,10 @@ fn a_time_that_is_not_archived_yet_is_refused_with_the_time_that_is() {
     let latest = moment(When::Latest).unwrap();
     let at = Stamp(latest.0 + 60_000_000);
     let advice = "choose an earlier time or, if the cluster is running, try again in a minute";
-    assert_eq!(moment(When::At(at)).unwrap_err().reason, format!("the archive reaches {latest}, not {at}; {advice}"));
+    assert_eq!(
+        moment(When::At(at)).unwrap_err().reason,
+        format!("the archive reaches {latest}, not {at} (waiting for n1, n2, n3); {advice}")
+    );
 }
 
 /// A restore waits for each question in turn, and a listing is the slowest of them.
