@@ -129,11 +129,7 @@ impl Index {
 
     /// As [`Index::leading`], where every block that begins before `token` is wanted and none behind it: only those that
     /// begin at the token are decoded and asked about.
-    pub(super) fn leading_by_interpolation(
-        &self,
-        token: Token,
-        wanted: impl Fn(&IndexEntry<'_>) -> bool,
-    ) -> Result<u32> {
+    pub(super) fn leading_interpolated(&self, token: Token, wanted: impl Fn(&IndexEntry<'_>) -> bool) -> Result<u32> {
         self.tokens.leading(token, |block| self.token(block), |block| Ok(wanted(&self.entry(block)?)))
     }
 
@@ -201,7 +197,7 @@ mod tests {
             for token in [sought, near, near.saturating_add(1), near.saturating_sub(1)].map(Token) {
                 for place in [0, nth % 64, u16::MAX] {
                     let is_wanted = |entry: &IndexEntry<'_>| (entry.token, entry.place) <= (token, &place.to_be_bytes()[..]);
-                    prop_assert_eq!(index.leading_by_interpolation(token, is_wanted).unwrap(), index.leading(is_wanted).unwrap());
+                    prop_assert_eq!(index.leading_interpolated(token, is_wanted).unwrap(), index.leading(is_wanted).unwrap());
                 }
             }
         }

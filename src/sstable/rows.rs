@@ -307,7 +307,7 @@ pub(super) fn seek_block(
     direction: Direction,
 ) -> Result<Option<u32>> {
     let (token, key) = (key.token(), key.bytes().as_ref());
-    let begun = index.leading_by_interpolation(token, |entry| {
+    let begun = index.leading_interpolated(token, |entry| {
         let by_place = || match direction {
             Direction::Forward => compare_with_first_behind(entry.place, &slice.start).is_le(),
             Direction::Reverse => entry.place < slice.end.bytes().as_ref(),

@@ -14,7 +14,7 @@
 //!   09 purged through  keyspace varint | vnode varint | stamp i64                    rises only
 //!   0a withdrawn        keyspace varint | vnode varint | placement varint    the vnode awaits a rebuild
 //!   0b quarantined      id 16 | vnodes | reason bytes    a listed file is out of service until it is removed
-//!   0c rebuilt          keyspace varint | vnode varint | position           ends that; earlier mutation IDs are ignored
+//!   0c rebuilt          keyspace varint | vnode varint | position           ends that; earlier IDs are ignored
 //!   0d keyspace gone    keyspace varint                   after its tables; drops the state of its vnodes
 //!   81 table known     table (snapshot/manifest.rs)       replaces the previous one; removed with the table
 //! position segment varint | offset varint

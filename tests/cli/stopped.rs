@@ -447,7 +447,7 @@ fn garbage_is_refused_by_name() {
     let folder = directory.path().to_str().unwrap();
     assert!(fails(&["sstable", "stats", folder]).1.contains(&format!("there is no .sst file in {folder}")));
     assert!(
-        fails(&["check", "--dir", folder]).1.contains(&format!("{folder}: it holds neither MANIFEST nor IDENTITY"))
+        fails(&["check", "--dir", folder]).1.contains(&format!("{folder}: contains neither MANIFEST nor IDENTITY"))
     );
     assert!(fails(&["sstable", "dump", "/nowhere.sst"]).1.contains("cannot open /nowhere.sst"));
     let contents = [Vec::new(), vec![0; 10], vec![0xff; 5_000], b"TRFLSST1".repeat(100)];

@@ -125,7 +125,7 @@ fn a_prune_that_was_held_up_for_long_removes_nothing_more() {
     let repository = Repository::new(Arc::new(counting), CLUSTER);
     let held_up = || Stamp(later.0 + if deletions.load(Ordering::Relaxed) < 2 { 0 } else { LEASE_US });
     let error = world.runtime.block_on(repository.prune(&prune(2, rules.clone()), &held_up)).unwrap_err();
-    assert!(error.is_conflict() && error.reason.contains("held up"), "{error}");
+    assert!(error.is_conflict() && error.reason.contains("was suspended"), "{error}");
     assert_eq!(deletions.load(Ordering::Relaxed), 2);
     let again = world.runtime.block_on(repository.prune(&prune(3, rules), &held_up)).unwrap();
     assert!(again.removed.0 > 0, "who begins again goes on with it");
