@@ -235,7 +235,7 @@ mod tests {
             (("scaling", "é4"), "scaling", "'é4'"),
             (("scaling", "N2"), "scaling", "'N2'"),
             (("scaling", "T4,"), "scaling", "''"),
-            (("scaling", long.as_str()), "scaling", "17 levels"),
+            (("scaling", long.as_str()), "scaling", "levels, not 17"),
             (("target_size_mib", "0"), "target_size_mib", "1 to 1048576"),
             (("target_size_mib", "4 GiB"), "target_size_mib", "'4 GiB'"),
             (("window_s", "0"), "window_s", "omit it"),

@@ -153,7 +153,7 @@ fn no_field_comes_to_a_type_that_a_key_is_made_of() {
         let (_, verdict) = apply(&state, at(9), &added(name, vec![field("f", Type::Int)]));
         let refusal = verdict.unwrap_err();
         assert_eq!(refusal.reason, Reason::InUse);
-        assert!(refusal.to_string().contains("column who of table ks.t, part of its primary key"), "{refusal}");
+        assert!(refusal.to_string().contains("primary key column who of table ks.t"), "{refusal}");
     }
     after(&state, 9, &renamed("address", &[("street", "road")]));
 }

@@ -54,7 +54,7 @@ fn what_cannot_be_a_type_is_refused_with_the_reason() {
         (Type::Vector { element: Arc::new(Type::Float), dimension: 8_193 }, "1 to 8192 dimensions"),
         (Type::Tuple([].into()), "1 to 1000 elements"),
         (deep, "more than 8 deep"),
-        (wide, "more than 4000 types"),
+        (wide, "more than 4000 nested types"),
     ] {
         let refused = ty.refused().unwrap();
         assert!(refused.contains(reason), "{refused}");

@@ -170,7 +170,7 @@ fn a_store_in_use_and_a_directory_without_one_are_refused() {
     node.write(&rows(1, [(1, value("v", 1))]));
     let refusal = |path| Stopped::open(node.vfs.clone(), Path::new(path)).err().unwrap().to_string();
     assert!(refusal(NODE).contains("/node is in use by another process"), "{}", refusal(NODE));
-    assert!(refusal("/node/data").starts_with("/node/data: it holds neither"), "{}", refusal("/node/data"));
+    assert!(refusal("/node/data").starts_with("/node/data: contains neither"), "{}", refusal("/node/data"));
     let vfs = node.vfs.clone();
     drop(node);
     let held = Stopped::open(vfs.clone(), Path::new(NODE)).unwrap();

@@ -149,7 +149,7 @@ fn a_table_that_was_loaded_after_the_backup_is_not_restored_from_it() {
     let moment = learned(BASE);
     assert!(moment.state.restores().is_empty() && moment.state.table(copy).is_some());
     let error = moment.check_whole(copy).unwrap_err();
-    assert!(error.class == Class::Invalid && error.reason.contains("table copy was loaded by a restore"), "{error}");
+    assert!(error.class == Class::Invalid && error.reason.contains("table copy was restored after"), "{error}");
     moment.check_whole(TABLE).unwrap();
 }
 
