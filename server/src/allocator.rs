@@ -19,11 +19,11 @@ unsafe extern "C" {
     fn mi_option_get(option: c_int) -> c_long;
 }
 
-/// Keeps freed memory from here on, unless the environment says otherwise (`MIMALLOC_PURGE_DELAY`, in milliseconds). To be
-/// called first, while the process has one thread.
+/// Keeps freed memory from here on, unless the environment says otherwise (`MIMALLOC_PURGE_DELAY`, in milliseconds). To
+/// be called first, while the process has one thread.
 pub fn keep_freed_memory() {
-    // SAFETY: the function stores a number in a table of its library, at a place that the library checks; it is unsafe only
-    // in that no other thread may store or read one meanwhile. The caller is the first thing that `main` does.
+    // SAFETY: the function stores a number in a table of its library, at a place that the library checks; it is unsafe
+    // only in that no other thread may store or read one meanwhile. The caller is the first thing that `main` does.
     unsafe { mi_option_set_default(PURGE_DELAY, KEPT_MS) }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! now()            monotonic: deadlines and timers
-//! wall_us()        the node's time: the system clock, without the steps that the node holds (timekeeper.rs)
+//! wall_us()        the node's time: the system clock, without the steps that the node holds (jobs/timekeeping)
 //! stamp_us()       the physical part of HLC timestamps: wall_us(), or ahead of it during a catch-up
 //! TrustedClock     never ahead of wall_us(): the only time by which anything is removed
 //! ```

@@ -1,7 +1,8 @@
 //! The administrative operations that all front ends share: schema, status, snapshots, backups, restores and so on.
 //!
-//! Each file adds the methods of one topic to [`Admin`]. Arguments and results are the messages of `trefoil_proto`, used
-//! as plain data. The node that receives a request fans it out to the nodes concerned, where [`Admin::answer`] handles it.
+//! Each file adds the methods of one topic to [`Admin`]. Arguments and results are the messages of `trefoil_proto`,
+//! used as plain data. The node that receives a request fans it out to the nodes concerned, where [`Admin::answer`]
+//! handles it.
 
 pub(crate) mod alarms;
 mod backup;

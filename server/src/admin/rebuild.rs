@@ -28,8 +28,8 @@ impl Admin {
         Ok(v1::RebuildResponse { nodes: self.rebuild_on(&nodes, call).await })
     }
 
-    /// What waits for more replicas than there are on each of these nodes, in their order, after the loss was accepted if that is
-    /// asked.
+    /// What waits for more replicas than there are on each of these nodes, in their order, after the loss was accepted
+    /// if that is asked.
     async fn rebuild_on(&self, nodes: &[NodeId], call: v1::RebuildCall) -> Vec<v1::NodeRebuild> {
         let own = || async { self.own_rebuild(&call) }.boxed();
         let failed = |error| v1::NodeRebuild { error, ..v1::NodeRebuild::default() };

@@ -24,7 +24,8 @@ const WATCH_INTERVAL: Duration = Duration::from_secs(30);
 impl Admin {
     /// The current topology.
     pub(crate) fn topology(&self) -> v1::Topology {
-        // Uses the metadata log's state, because only the log notifies watchers. Requests get that state a moment later.
+        // Uses the metadata log's state, because only the log notifies watchers. Requests get that state a moment
+        // later.
         topology(&self.log().state(), &self.shared().peers.alive(), self.cluster.node())
     }
 

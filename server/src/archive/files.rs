@@ -1,7 +1,8 @@
 //! Uploads SSTables to the bucket, each under its hash.
 //!
 //! What a compaction makes is uploaded as its inputs were: the bytes that go to the bucket are those that flushes and
-//! compactions write, each once, so that their factor is the write amplification that `trefoil compaction` shows (B089).
+//! compactions write, each once, so that their factor is the write amplification that `trefoil compaction` shows
+//! (B089).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -24,11 +25,11 @@ use super::{Archive, StepError, off_runtime};
 use crate::clock;
 use crate::foreground::Foreground;
 
-/// Files under way at once; the door has its own bounds of requests and bytes.
+/// Concurrent uploads. The S3 client has its own limits on requests and bytes.
 pub(crate) const AT_ONCE: usize = 8;
 
-/// After so many failures a pass ends, if they are of the kind that passes: the bucket is out of reach, and to ask for all the rest
-/// is of no use before the pause.
+/// After so many failures a pass ends, if they are of the kind that passes: the bucket is out of reach, and to ask for
+/// all the rest is of no use before the pause.
 pub(crate) const FAILURES_MAX: usize = 16;
 
 /// What is known of a file's whereabouts before the bucket is asked.
@@ -174,8 +175,8 @@ impl Archive {
     }
 }
 
-/// Looks at all files of the node, and uploads what the bucket lacks. `known` are those that the bucket was seen to have,
-/// `presence` is that of all others.
+/// Looks at all files of the node, and uploads what the bucket lacks. `known` are those that the bucket was seen to
+/// have, `presence` is that of all others.
 pub(crate) async fn upload_missing(
     archive: &Arc<Archive>,
     store: &Arc<Store>,

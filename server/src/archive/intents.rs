@@ -1,7 +1,7 @@
 //! Intents, the objects that record running backups, and the index. Any node changes them by conditional writes.
 //!
-//! A backup can end while its intent cannot be changed: the bucket is down, or refuses conditional writes. The nodes then
-//! keep the end in memory, treat the backup as over, and record the end when the bucket allows it.
+//! A backup can end while its intent cannot be changed: the bucket is down, or refuses conditional writes. The nodes
+//! then keep the end in memory, treat the backup as over, and record the end when the bucket allows it.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -176,8 +176,8 @@ impl Archive {
         if over.is_some() { Ok(over) } else { self.intent(backup).await }
     }
 
-    /// Changes an intent that is not over, however often others change it meanwhile. What `change` refuses stays as it is.
-    /// If the bucket refuses the conditional write, the backup has failed.
+    /// Changes an intent that is not over, however often others change it meanwhile. What `change` refuses stays as it
+    /// is. If the bucket refuses the conditional write, the backup has failed.
     pub async fn change(&self, backup: Uuid, change: impl Fn(&mut Intent) -> bool) -> Result<Intent, JobError> {
         match self.unrecorded_end(backup) {
             Some((phase, _)) => Err(JobError::Over(backup, phase)),

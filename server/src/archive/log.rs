@@ -51,8 +51,8 @@ impl Archive {
         self.wanted.fetch_max(cut.0, Ordering::Relaxed);
     }
 
-    /// The last piece of a node in the bucket. Numbers have no gaps at their end, so that a few listings find it, whatever was
-    /// pruned at the beginning.
+    /// The last piece of a node in the bucket. Numbers have no gaps at their end, so that a few listings find it,
+    /// whatever was pruned at the beginning.
     pub(crate) async fn last_piece(&self, node: NodeId) -> Result<Option<u64>, StepError> {
         let prefix = layout::log_of(node);
         // There is one numbered `low`, unless it is 0, and none above `high`.

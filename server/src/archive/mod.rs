@@ -1,4 +1,5 @@
-//! This node's archive in the backup bucket: its state, and the operations on the bucket. [`crate::jobs::backup`] runs them.
+//! This node's archive in the backup bucket: its state, and the operations on the bucket. [`crate::jobs::backup`] runs
+//! them.
 //!
 //! ```text
 //!   files     obj/<hash>              each SSTable once
@@ -67,11 +68,11 @@ pub struct Counts {
     pub failed: AtomicU64,
 }
 
-/// A node's share of the archive in the bucket.
+/// This node's archive in the backup bucket.
 pub struct Archive {
     pub(crate) settings: BackupSettings,
-    /// Everything below the cluster's id.
     traffic: Option<Arc<Traffic>>,
+    /// Everything under the cluster's ID.
     repository: Repository,
     /// The objects of the repository.
     pub(crate) bucket: Arc<dyn ObjectStore>,
@@ -104,7 +105,7 @@ pub struct Archive {
 }
 
 impl Archive {
-    /// Opens the door to the bucket. No request is made. `states`: those that it does not know yet.
+    /// Creates the S3 client, without making a request. `states` holds the metadata versions that await archiving.
     pub async fn open(
         mut settings: BackupSettings,
         identity: Identity,

@@ -75,8 +75,8 @@ impl Archive {
         }
     }
 
-    /// Where to begin in the archived log for what is not in files that were made then and hold everything before `position`, and for
-    /// what was so of the cluster since: with the first piece that was made later.
+    /// Where to begin in the archived log for what is not in files that were made then and hold everything before
+    /// `position`, and for what was so of the cluster since: with the first piece that was made later.
     pub(crate) async fn first_piece(&self, end: End, position: Position, made_at: Stamp) -> Result<u64, StepError> {
         let mut number = end.number + 1;
         while number > 1 {

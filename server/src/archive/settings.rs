@@ -33,7 +33,7 @@ pub enum Bucket {
     At(Location, Limits),
     /// The same, with server-side encryption requested for every object.
     Encrypted(Location, Limits, Encryption),
-    /// A door that is open already.
+    /// An object store that the caller supplies.
     Given(Arc<dyn ObjectStore>),
 }
 

@@ -1,8 +1,8 @@
 //! Metadata versions that await archiving in a log chunk. A point-in-time restore uses the version that was current
 //! then.
 //!
-//! While the bucket is out of reach they are kept as they are: what two of them have in common, tables above all, is in memory once. Then
-//! each piece tells some of them, and is closed only up to where the next one begins.
+//! While the bucket is out of reach they are kept as they are: what two of them have in common, tables above all, is in
+//! memory once. Then each piece tells some of them, and is closed only up to where the next one begins.
 //!
 //! ```text
 //! untold/<number, 16 hex digits>    a piece of this number (src/backup/piece.rs), without records, which tells one state
@@ -32,9 +32,9 @@ const NAME: &str = "untold";
 /// A state that is being written.
 const NEW: &str = "new";
 
-/// States that no piece has told yet, the oldest first. One in which a restore is under way is told by every piece until another one
-/// is: what a restore loads is in no log, so whoever begins with a backup that was made meanwhile has to learn of it, and reads only the
-/// pieces behind that. The same holds while this node catches up on a restore.
+/// States that no piece has told yet, the oldest first. One in which a restore is under way is told by every piece
+/// until another one is: what a restore loads is in no log, so whoever begins with a backup that was made meanwhile has
+/// to learn of it, and reads only the pieces behind that. The same holds while this node catches up on a restore.
 pub struct States {
     vfs: Arc<dyn Vfs>,
     directory: PathBuf,
@@ -147,7 +147,8 @@ impl States {
         self.vfs.sync_dir(&self.directory)
     }
 
-    /// What the next piece tells, and up to where it may be closed then: behind that another state is in force, which it does not tell.
+    /// What the next piece tells, and up to where it may be closed then: behind that another state is in force, which
+    /// it does not tell.
     pub(crate) fn next(&self) -> (Vec<StateAt>, Stamp) {
         let (mut told, mut bytes) = (Vec::new(), 0);
         for Known { applied_at, state, .. } in &self.memory.lock().known {

@@ -18,8 +18,8 @@ const AGE_MAX: u32 = 2;
 /// How the archive of a node stands.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Standing {
-    /// How old the newest mutation may be that a loss of the cluster now would cost; while the bucket has not told, it counts from the
-    /// start.
+    /// How old the newest mutation may be that a loss of the cluster now would cost; while the bucket has not told, it
+    /// counts from the start.
     pub rpo: Duration,
     /// More than this is too much.
     pub rpo_max: Duration,

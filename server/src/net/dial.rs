@@ -11,8 +11,8 @@ use super::{CONNECTION_WINDOW, STREAM_WINDOW};
 /// Time to a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Where nodes are to be dialled, if not where they say: `address=other,...`. For tests, which put something in between that
-/// loses what they want lost.
+/// Where nodes are to be dialled, if not where they say: `address=other,...`. For tests, which put something in between
+/// that loses what they want lost.
 const ROUTES: &str = "TREFOIL_PEER_ROUTES";
 
 fn routed(address: &str) -> &str {

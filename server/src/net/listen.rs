@@ -30,7 +30,8 @@ const STREAMS_MAX: u32 = 1_024;
 /// An accepted socket, not yet registered with a runtime, and its slot in the port's limit.
 pub(crate) type Counted = (std::net::TcpStream, Slot);
 
-/// Binds `address` without listening: a port that is in use is detected at once, and nobody can connect before [`open`].
+/// Binds `address` without listening: a port that is in use is detected at once, and nobody can connect before
+/// [`open`].
 pub(crate) fn bind(address: &str) -> io::Result<TcpSocket> {
     let address: SocketAddr = address.parse().map_err(io::Error::other)?;
     let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;

@@ -92,8 +92,8 @@ pub async fn learn_metadata(
     Ok(())
 }
 
-/// Greets every other node that can be reached, and at least one, unless the node is to start without. A node that has no
-/// others greets nobody.
+/// Greets every other node that can be reached, and at least one, unless the node is to start without. A node that has
+/// no others greets nobody.
 pub async fn greet(
     rpc: &dyn PeerRpc,
     ring: &Ring,
@@ -160,7 +160,8 @@ pub fn answer_while_starting(heard: &HeardClocks, from: NodeId) -> v1::Greeted {
     v1::Greeted { clock: heard.of(from).0, ..v1::Greeted::default() }
 }
 
-/// Takes in what the others know, before anything is answered. `ceiling`: that of the clock, as it was found on the disk.
+/// Takes in what the others know, before anything is answered. `ceiling`: that of the clock, as it was found on the
+/// disk.
 ///
 /// # Errors
 /// The manifest does not say that something was lost; the node must not go on.

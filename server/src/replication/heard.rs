@@ -33,8 +33,8 @@ pub struct HeardClocks {
 }
 
 impl HeardClocks {
-    /// Reads the file in the data directory; nobody was heard if there is none. Damage is an error: a peer that had lost data
-    /// would not be told.
+    /// Reads the file in the data directory; nobody was heard if there is none. Damage is an error: a peer that had
+    /// lost data would not be told.
     pub fn open(vfs: Arc<dyn Vfs>, directory: &Path) -> Result<HeardClocks> {
         let path = directory.join(NAME);
         let mut clocks = BTreeMap::new();

@@ -4,8 +4,9 @@
 //!   call 7 ─► its records, each with a ticket of number 7 ─► log thread ─► completions ─► those of 7 are counted, others passed over
 //! ```
 //!
-//! Whoever waits may give up: a caller whose time is up is dropped with its call, and what it had queued completes all the same, during
-//! the next call. Names are taken over by what a call answers, so no call may take the completions of another for its own.
+//! Whoever waits may give up: a caller whose time is up is dropped with its call, and what it had queued completes all
+//! the same, during the next call. Names are taken over by what a call answers, so no call may take the completions of
+//! another for its own.
 
 use std::time::Duration;
 
@@ -39,8 +40,8 @@ impl Intake {
         Intake { lane, turn: Mutex::new(Turn { completions, call: 0 }) }
     }
 
-    /// Hands all records to `submit`, and waits until they are durable and visible: in a `periodic` table, too, since the names
-    /// that are taken over speak of them.
+    /// Hands all records to `submit`, and waits until they are durable and visible: in a `periodic` table, too, since
+    /// the names that are taken over speak of them.
     pub(crate) async fn log_all(
         &self,
         records: Vec<CheckedRecord>,

@@ -1,8 +1,8 @@
 //! The watermark that repair data without a mutation ID may claim: its sources held every write up to it *before* they
 //! were read.
 //!
-//! What is reconciled is so on every replica, whoever knows it. So a coordinator that is a replica takes its own word, from long
-//! enough ago that the reads it is about began later.
+//! What is reconciled is so on every replica, whoever knows it. So a coordinator that is a replica takes its own word,
+//! from long enough ago that the reads it is about began later.
 
 use std::collections::BTreeMap;
 

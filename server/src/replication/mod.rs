@@ -7,8 +7,8 @@
 //!   at start: the peers' record of this node shows whether its data directory is current                handshake
 //! ```
 //!
-//! The protocol is [`trefoil::received::exchange`], and [`crate::jobs::catch_up`] drives it. The log thread and the lanes
-//! consult this state directly, but only for records at or below the closed timestamp.
+//! The protocol is [`trefoil::received::exchange`], and [`crate::jobs::catch_up`] drives it. The log thread and the
+//! lanes consult this state directly, but only for records at or below the closed timestamp.
 //!
 //! **Invariant:** a closed timestamp is published first, then the store is asked for writes still in flight, and only
 //! then are the sets of mutation IDs read for a report.
@@ -137,7 +137,8 @@ pub struct Replication {
 }
 
 impl Replication {
-    /// At the start of the run `incarnation`, with what the store has; `closed`: what no promise of an earlier run exceeded.
+    /// At the start of the run `incarnation`, with what the store has; `closed`: what no promise of an earlier run
+    /// exceeded.
     pub fn new(
         identity: Identity,
         incarnation: u64,
@@ -187,8 +188,8 @@ impl Replication {
         &self.counts
     }
 
-    /// Up to which stamp every replica of the slice held everything before any read began that is under way: what data says
-    /// of itself that is written back.
+    /// Up to which stamp every replica of the slice held everything before any read began that is under way: what data
+    /// says of itself that is written back.
     pub fn known_through(&self, slice: Slice) -> Stamp {
         self.known.lock().through(slice)
     }
@@ -198,8 +199,8 @@ impl Replication {
         self.exchange.lock().status().collect()
     }
 
-    /// A report came from a peer, over a connection that has proved it to be `from`. Of those that wait for their turn only the newest
-    /// is taken in: it tells all that the peer has not been told to be here.
+    /// A report came from a peer, over a connection that has proved it to be `from`. Of those that wait for their turn
+    /// only the newest is taken in: it tells all that the peer has not been told to be here.
     pub async fn on_report(&self, from: NodeId, report: Bytes) {
         let earlier = self.reports.lock().insert(from, report);
         if earlier.is_none() {
@@ -245,8 +246,8 @@ impl Replication {
         self.forget_dropped(state);
     }
 
-    /// Lets go what is known of keyspaces that are gone. Others may tell of them for a while, and of ones that are yet to be heard of
-    /// here: those stay.
+    /// Lets go what is known of keyspaces that are gone. Others may tell of them for a while, and of ones that are yet
+    /// to be heard of here: those stay.
     pub(crate) fn forget_dropped(&self, state: &ClusterState) {
         let is_dropped = |slice: &Slice| state.is_keyspace_dropped(slice.0);
         let mut exchange = self.exchange.lock();
@@ -261,8 +262,8 @@ impl Replication {
         self.withheld.load().is_empty() || self.exchange.lock().is_whole(slice)
     }
 
-    /// Whether these slices have by now what they waited for: what came since the last report is looked at, too. Asked for every
-    /// read of them, so it looks at nothing else until they have.
+    /// Whether these slices have by now what they waited for: what came since the last report is looked at, too. Asked
+    /// for every read of them, so it looks at nothing else until they have.
     fn has_caught_up(&self, slices: &[Slice]) -> bool {
         let sets: Vec<_> = slices.iter().map(|slice| (*slice, self.store.received_of(*slice))).collect();
         let mut exchange = self.exchange.lock();
@@ -302,8 +303,8 @@ impl Replication {
         self.published.store(published.0, Ordering::Relaxed);
     }
 
-    /// Raises the closed timestamp ahead of its usual lag; the next round reports it. The caller has made `through` durable,
-    /// and the node's clock is past it.
+    /// Raises the closed timestamp ahead of its usual lag; the next round reports it. The caller has made `through`
+    /// durable, and the node's clock is past it.
     pub(crate) fn close_early(&self, through: Stamp) {
         self.exchange.lock().publish(through);
         self.publish_what_is_promised();

@@ -1,8 +1,8 @@
 //! Paces work that covers all vnodes, so that it does not take a processor from requests.
 //!
 //! Every second each replica tells every other one what it has, and under load that is news of nearly every vnode: some
-//! milliseconds of work. At a stretch they would keep requests from a processor, whatever the thread's priority, since the
-//! kernel wakes threads where they ran.
+//! milliseconds of work. At a stretch they would keep requests from a processor, whatever the thread's priority, since
+//! the kernel wakes threads where they ran.
 
 use std::time::Duration;
 
@@ -11,8 +11,8 @@ use crate::clock;
 /// How many times as long as a piece took is the rest behind it.
 const REST: u64 = 2;
 
-/// Pieces are taken together up to this, in microseconds. A runtime rests for a millisecond at least: with one behind each report, most of
-/// which are empty, a second would not suffice for some hundred peers.
+/// Pieces are taken together up to this, in microseconds. A runtime rests for a millisecond at least: with one behind
+/// each report, most of which are empty, a second would not suffice for some hundred peers.
 const TOGETHER_US: u64 = 500;
 
 /// One piece at a time.

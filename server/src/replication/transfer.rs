@@ -25,8 +25,8 @@ const METADATA_PATIENCE: Duration = Duration::from_secs(10);
 /// How often it is looked whether they have.
 const LOOK: Duration = Duration::from_millis(10);
 
-/// Waits until this node goes by metadata as late as `epoch`. A table of which it has yet to hear would be copied by nobody, and the
-/// names of what was written to it be taken over all the same.
+/// Waits until this node goes by metadata as late as `epoch`. A table of which it has yet to hear would be copied by
+/// nobody, and the names of what was written to it be taken over all the same.
 pub(crate) async fn wait_for_epoch(cluster: &ArcSwap<ClusterState>, epoch: Epoch) -> Result<(), String> {
     let caught_up = async {
         while cluster.load().epoch() < epoch {
@@ -38,7 +38,8 @@ pub(crate) async fn wait_for_epoch(cluster: &ArcSwap<ClusterState>, epoch: Epoch
 }
 
 impl Replication {
-    /// Tells another replica what this one has of a slice, before that one reads it. `epoch`: of the metadata that this node has.
+    /// Tells another replica what this one has of a slice, before that one reads it. `epoch`: of the metadata that this
+    /// node has.
     pub async fn told(
         self: &Arc<Self>,
         placement: u64,

@@ -53,7 +53,8 @@ impl BackupContext {
         Ok(v1::BackupPart { drained_us, wait_left_ms: wait_left.as_millis() as u64, ..self.told(progress) })
     }
 
-    /// Drains this node's writes through the cut, and closes it if the driver says so. Returns the cut once it is drained.
+    /// Drains this node's writes through the cut, and closes it if the driver says so. Returns the cut once it is
+    /// drained.
     async fn approach_cut(&self, make: &v1::MakePart) -> Stamp {
         let cut = Stamp(make.cut_us);
         let Some(early_close) = self.early_close.as_ref().filter(|_| cut.0 > 0) else { return Stamp::default() };
@@ -118,7 +119,8 @@ impl BackupContext {
         told.into_iter().flatten().collect()
     }
 
-    /// Tells the live nodes that a backup is over, and how if the bucket does not say so. The others find out by themselves.
+    /// Tells the live nodes that a backup is over, and how if the bucket does not say so. The others find out by
+    /// themselves.
     pub(super) async fn drop_parts(&self, backup: Uuid) {
         let unrecorded = |(phase, reason)| v1::DropPart { unrecorded_phase: phase_to_proto(phase).into(), reason };
         let call = about(backup, Call::Drop(self.archive.unrecorded_end(backup).map(unrecorded).unwrap_or_default()));

@@ -371,7 +371,8 @@ impl Job {
             }
         }
         self.are_there(files).await?;
-        // All that took its time: prune relies on no manifest being written of a backup that has lasted too long (B080).
+        // All that took its time: prune relies on no manifest being written of a backup that has lasted too long
+        // (B080).
         if !self.may_complete().await? {
             return Ok(Step::Waits(
                 "this node may no longer complete the backup: it was paused, cancelled, taken over or timed out"

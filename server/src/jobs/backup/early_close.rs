@@ -3,15 +3,15 @@
 //! ```text
 //!   every node: clock past the cut, its writes up to the cut finished ─► driver ─► every node: persist the cut, close it
 //!
-//! closed    the format of the file `clock` (ceiling.rs), around the highest cut that was closed early
+//! closed    the format of the file `clock` (timekeeping/bound.rs), around the highest cut that was closed early
 //! ```
 //!
-//! The usual lag exists so that no write in flight is refused. Here every coordinator first confirms that it has none, so each
-//! acknowledged write up to the cut is in its replicas' logs before any of them closes. Hints and missing mutations pass a closed
-//! timestamp as always: another replica has reported them, or they get a new mutation ID.
+//! The usual lag exists so that no write in flight is refused. Here every coordinator first confirms that it has none,
+//! so each acknowledged write up to the cut is in its replicas' logs before any of them closes. Hints and missing
+//! mutations pass a closed timestamp as always: another replica has reported them, or they get a new mutation ID.
 //!
-//! **Invariant:** a cut is on disk before it is closed. A new run otherwise keeps only what lies the usual lag below the clock's
-//! persisted bound.
+//! **Invariant:** a cut is on disk before it is closed. A new run otherwise keeps only what lies the usual lag below
+//! the clock's persisted bound.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -49,7 +49,8 @@ impl EarlyClose {
         Ok(EarlyClose { shared, lanes, file: Arc::new(Mutex::new(file)) })
     }
 
-    /// Whether this node has finished every write that it stamped at or before `cut`, and will stamp no other, in any run.
+    /// Whether this node has finished every write that it stamped at or before `cut`, and will stamp no other, in any
+    /// run.
     pub(crate) async fn is_drained(&self, cut: Stamp) -> bool {
         let is_past = || self.shared.naming.turn(cut).is_ok_and(|turn| turn.stamp > cut);
         if self.shared.peers.own_clock_off().is_some() || !is_past() {

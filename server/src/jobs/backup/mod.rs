@@ -40,7 +40,7 @@ use driver::drive;
 pub(crate) use calls::phase_to_proto;
 pub(crate) use early_close::EarlyClose;
 
-/// What a node needs to see to backups.
+/// Handles shared by this node's backup tasks.
 pub struct BackupContext {
     shared: Arc<Shared>,
     rpc: Arc<dyn PeerRpc>,
@@ -49,11 +49,11 @@ pub struct BackupContext {
     driving: Mutex<BTreeMap<Uuid, Option<Instant>>>,
     /// Without it every backup waits out the lag of the closed timestamps.
     early_close: Option<EarlyClose>,
-    /// Since when a backup is due and nobody begins it.
+    /// Since when a backup has been due without any node starting it.
     due_since: Mutex<Option<Instant>>,
 }
 
-/// Begins everything that goes on until [`Archive::stop`].
+/// Starts the uploads and the scheduler, which run until [`Archive::stop`].
 pub fn run(context: &Arc<BackupContext>) {
     let archive = &context.archive;
     let store = context.shared.replica.store();
@@ -80,7 +80,7 @@ impl BackupContext {
         BackupContext { early_close: Some(early_close), ..self }
     }
 
-    /// The node's share of the archive.
+    /// This node's archive.
     pub fn archive(&self) -> &Arc<Archive> {
         &self.archive
     }
@@ -89,14 +89,14 @@ impl BackupContext {
         self.archive.identity.node
     }
 
-    /// Begins a backup, which this node sees to.
+    /// Starts a backup, which this node drives.
     pub async fn begin(self: &Arc<Self>, job: NewJob) -> Result<Intent, JobError> {
         let intent = self.archive.announce(job).await?;
         self.drive(intent.backup);
         Ok(intent)
     }
 
-    /// Sees to a backup, unless it does already.
+    /// Starts driving a backup, unless this node already does.
     fn drive(self: &Arc<Self>, backup: Uuid) {
         if self.driving.lock().insert(backup, None).is_some() {
             return;

@@ -15,8 +15,8 @@ use super::{BackupContext, part};
 use crate::archive::{JobError, NewJob};
 use crate::clock;
 
-/// From one look at all jobs to the next, at most.
-const LOOK_AT_JOBS: Duration = Duration::from_secs(30);
+/// The longest interval between two checks.
+const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(30);
 
 /// From one backup that is due to the next try, if it failed.
 const DUE_AGAIN: Duration = Duration::from_secs(3_600);
@@ -28,11 +28,11 @@ const AFTER_RESTORE: Duration = Duration::from_secs(2);
 const NEXT_NODE: Duration = Duration::from_secs(5);
 
 pub(super) async fn run(context: Arc<BackupContext>) {
-    let every = LOOK_AT_JOBS.min(context.archive.settings.log_every);
+    let every = CHECK_INTERVAL_MAX.min(context.archive.settings.log_every);
     // Nodes that start together are not linked yet at their first look: each would take itself for the first.
-    let mut sees_to = SeesTo::WhatIsBegun;
+    let mut check = Check::Running;
     loop {
-        match context.look_at_jobs(sees_to).await {
+        match context.check_backups(check).await {
             Ok(()) => context.archive.succeeded("checking for due and abandoned backups"),
             Err(error) => context.archive.failed("checking for due and abandoned backups", error.to_string()),
         }
@@ -41,22 +41,23 @@ pub(super) async fn run(context: Arc<BackupContext>) {
             Err(error) => context.archive.failed("recording the end of a backup", error.to_string()),
         }
         tokio::time::sleep(every).await;
-        sees_to = SeesTo::WhatIsDue;
+        check = Check::RunningAndDue;
     }
 }
 
-/// What a look at all jobs is for.
+/// The scope of one check of the scheduler.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum SeesTo {
+enum Check {
     /// Backups under way, and what is left of those that are over.
-    WhatIsBegun,
+    Running,
     /// The next backup, too.
-    WhatIsDue,
+    RunningAndDue,
 }
 
 impl BackupContext {
-    /// A restore has ended. What it has loaded is in no log, so that no older backup brings it back: a backup of everything
-    /// follows. Every node calls this; the first one begins it, and each of the others a little later if nobody has.
+    /// A restore has ended. What it has loaded is in no log, so that no older backup brings it back: a backup of
+    /// everything follows. Every node calls this; the first one begins it, and each of the others a little later if
+    /// nobody has.
     pub(crate) fn begin_after_restore(self: &Arc<Self>) {
         let context = self.clone();
         let ended = Stamp(clock::wall_us());
@@ -81,7 +82,7 @@ impl BackupContext {
         Ok(())
     }
 
-    async fn look_at_jobs(self: &Arc<Self>, sees_to: SeesTo) -> Result<(), JobError> {
+    async fn check_backups(self: &Arc<Self>, check: Check) -> Result<(), JobError> {
         let index = self.archive.index().await?;
         let intents = self.archive.intents().await?;
         for intent in intents.iter().filter(|intent| !intent.phase.is_over()) {
@@ -89,9 +90,9 @@ impl BackupContext {
                 self.drive(intent.backup);
             }
         }
-        self.clear_away().await?;
+        self.remove_stale_snapshots().await?;
         let complete = index.entries.iter().filter(|entry| entry.scope == Scope::All).map(|entry| entry.began_at);
-        if sees_to == SeesTo::WhatIsBegun || !self.is_due(complete, &intents) {
+        if check == Check::Running || !self.is_due(complete, &intents) {
             *self.due_since.lock() = None;
             return Ok(());
         }
@@ -105,8 +106,8 @@ impl BackupContext {
         Ok(())
     }
 
-    /// How many nodes are to see to what nobody does before this one: those that are seen alive and have a lower number, but for
-    /// the one that has failed to.
+    /// How many nodes are to see to what nobody does before this one: those that are seen alive and have a lower
+    /// number, but for the one that has failed to.
     fn turn(&self, failed: Option<NodeId>) -> u32 {
         let alive = self.shared.peers.alive();
         alive.iter().filter(|node| **node < self.own() && Some(**node) != failed).count() as u32
@@ -158,8 +159,8 @@ impl BackupContext {
         !complete.any(|at| within(at, every)) && !intents.iter().any(|intent| is_under_way(&intent))
     }
 
-    /// Snapshots of backups that are over go, if this node was not told.
-    async fn clear_away(&self) -> Result<(), JobError> {
+    /// Removes the snapshots of finished backups whose end this node was not notified of.
+    async fn remove_stale_snapshots(&self) -> Result<(), JobError> {
         let list = self.shared.replica.store().snapshots();
         for snapshot in list.whole.values().filter(|snapshot| snapshot.cause == Cause::Backup) {
             let Some(backup) = snapshot.name.strip_prefix("backup-").and_then(|id| Uuid::parse_str(id).ok()) else {

@@ -49,7 +49,8 @@ pub(crate) async fn compare(cluster: &Cluster, slice: Slice, node: NodeId) -> Re
     adopted.ok_or("the task was aborted")?.map_err(|error| error.to_string())
 }
 
-/// Asks another replica what it has of a slice. Whoever copies by the answer goes by metadata that know every table of which it speaks.
+/// Asks another replica what it has of a slice. Whoever copies by the answer goes by metadata that know every table of
+/// which it speaks.
 pub(super) async fn found(cluster: &Cluster, node: NodeId, slice: Slice) -> Result<Found, String> {
     let call = Call::Told(v1::ToldSlice { keyspace: slice.0.0, vnode: slice.1.0 });
     let found = v1::FoundSet::decode(ask(cluster, node, call).await?).map_err(|error| error.to_string())?;

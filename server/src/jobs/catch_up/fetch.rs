@@ -34,7 +34,8 @@ const PATIENCE: Duration = Duration::from_secs(4);
 /// Slices in one question.
 const SLICES_MAX: usize = 256;
 
-/// Records that are queued for the log at once. Its thread is woken between two such pieces, also for what clients write meanwhile.
+/// Records that are queued for the log at once. Its thread is woken between two such pieces, also for what clients
+/// write meanwhile.
 const RECORDS_AT_ONCE: usize = 64;
 
 /// How long a replica may look through its log.

@@ -1,4 +1,5 @@
-//! Keeps this replica in step with the others: sends replication reports, fetches missing mutations, rebuilds lost vnodes.
+//! Keeps this replica in step with the others: sends replication reports, fetches missing mutations, rebuilds lost
+//! vnodes.
 //!
 //! ```text
 //!   fetch     missing mutations, by ID, from a peer's commit log

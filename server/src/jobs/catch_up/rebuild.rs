@@ -9,9 +9,9 @@
 //!     ─► one edit: told again, read again                                                         Store::rebuilt
 //! ```
 //!
-//! The sources are at least a quorum of the other replicas, whole, under the new number; with fewer of them it waits, unless people accept
-//! the loss ([`trefoil::repair::Losses`]). They are made equal on the way: data that
-//! was once written back without its name may be all that is left of a write whose name went with what was lost here.
+//! The sources are at least a quorum of the other replicas, whole, under the new number; with fewer of them it waits,
+//! unless people accept the loss ([`trefoil::repair::Losses`]). They are made equal on the way: data that was once
+//! written back without its name may be all that is left of a write whose name went with what was lost here.
 //!
 //! From whom it can come, and what is read and written in which order, is [`trefoil::repair`]'s to say.
 
@@ -90,16 +90,16 @@ async fn attempt(cluster: Arc<Cluster>) {
     }
 }
 
-/// On the own disk first: a node that ends in between must not tell what it lost under the next number. Answers the quarantined files
-/// of which everything is withdrawn.
+/// On the own disk first: a node that ends in between must not tell what it lost under the next number. Answers the
+/// quarantined files of which everything is withdrawn.
 async fn withdraw(cluster: &Cluster) -> Result<BTreeSet<Uuid>, String> {
     let quarantined = withdraw_quarantined(cluster).await?;
     announce(cluster).await?;
     Ok(quarantined)
 }
 
-/// Withdraws the vnodes that quarantined files may hold, where others have them too; these files. A table that is being restored loads
-/// the file's rows anew by itself.
+/// Withdraws the vnodes that quarantined files may hold, where others have them too; these files. A table that is being
+/// restored loads the file's rows anew by itself.
 async fn withdraw_quarantined(cluster: &Cluster) -> Result<BTreeSet<Uuid>, String> {
     let replication = cluster.shared.replication.clone();
     // The disk may not know yet of what was withdrawn before: it was full, say.

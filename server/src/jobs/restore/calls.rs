@@ -16,7 +16,7 @@ use super::task::Order;
 const SHARE_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl RestoreContext {
-    /// Asks a node, this one perhaps, about its share of a restore. The error is for people.
+    /// Starts, queries or ends the restore task of a node, which may be this one.
     pub(crate) async fn call_task(&self, node: NodeId, call: v1::RestoreCall) -> Result<v1::RestoreShare, String> {
         if node == self.cluster.node() {
             return self.own_task(call).await;
@@ -53,7 +53,7 @@ impl RestoreContext {
     }
 }
 
-/// What a node is asked about its share.
+/// What a node is asked about its task.
 pub(crate) fn call(restore: Uuid, action: v1::RestoreAction, order: Option<v1::RestoreOrder>) -> v1::RestoreCall {
     v1::RestoreCall { restore: Bytes::copy_from_slice(restore.as_bytes()), action: action.into(), order }
 }

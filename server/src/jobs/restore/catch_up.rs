@@ -5,8 +5,8 @@
 //!                                └─ objects are gone, or it keeps failing: from a replica ──┘
 //! ```
 //!
-//! Until then the store treats the tables as loading: they take writes, answer no reads and purge nothing, so that a deletion
-//! made meanwhile still covers the row that is loaded after it.
+//! Until then the store treats the tables as loading: they take writes, answer no reads and purge nothing, so that a
+//! deletion made meanwhile still covers the row that is loaded after it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -107,7 +107,8 @@ impl Task {
         context.call_task(own, begin).await.map(drop)
     }
 
-    /// Compares each own vnode of the tables' keyspaces with a replica that has loaded them, and logs what is missing here.
+    /// Compares each own vnode of the tables' keyspaces with a replica that has loaded them, and logs what is missing
+    /// here.
     async fn copy(&mut self, context: &RestoreContext, state: &ClusterState, catch_up: &CatchUp) -> Result<(), String> {
         let shared = &context.cluster.shared;
         let keyspaces: BTreeSet<KeyspaceId> =

@@ -8,11 +8,12 @@
 //!        RestoreGivenUp in the metadata ─► every node: end
 //! ```
 //!
-//! Looks are close together at first and rarer later, so that a small table is open as soon as it is loaded and a large one costs
-//! no more than a few calls a second; a change of the metadata is looked at at once.
+//! Looks are close together at first and rarer later, so that a small table is open as soon as it is loaded and a large
+//! one costs no more than a few calls a second; a change of the metadata is looked at at once.
 //!
-//! Nothing is kept here: what is to be done stands in the metadata, what is done on the nodes. So whoever drives may stop at any
-//! moment and another goes on; that two of them drive at a time does no harm, since beginning what is begun does nothing.
+//! Nothing is kept here: what is to be done stands in the metadata, what is done on the nodes. So whoever drives may
+//! stop at any moment and another goes on; that two of them drive at a time does no harm, since beginning what is begun
+//! does nothing.
 //!
 //! **Invariant:** a node is recorded as loaded only after it has said so itself.
 
@@ -37,13 +38,15 @@ const LOOK_FIRST: Duration = Duration::from_millis(10);
 /// The same where nothing has changed for long.
 const LOOK_LAST: Duration = Duration::from_millis(200);
 
-/// Each pause is so many times as long as the one before: the end of a restore is seen late by some hundredths of its time.
+/// Each pause is so many times as long as the one before: the end of a restore is seen late by some hundredths of its
+/// time.
 const LOOK_GROWTH: f32 = 1.03;
 
 /// How long the metadata log may take.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// After how long a node that stopped is ordered to go on: at once where that may help, later where something must be mended first.
+/// After how long a node that stopped is ordered to go on: at once where that may help, later where something must be
+/// mended first.
 const AGAIN: Duration = Duration::from_secs(2);
 const AGAIN_DAMAGED: Duration = Duration::from_secs(30);
 
@@ -115,7 +118,7 @@ impl Driver {
         }
     }
 
-    /// One round. Returns the nodes that have not loaded their shares, unless one of them is still worth waiting for.
+    /// One round. Returns the nodes that have not loaded their tasks, unless one of them is still worth waiting for.
     async fn load(&mut self, restore: Uuid, order: &v1::RestoreOrder, nodes: &[NodeId]) -> Option<BTreeSet<NodeId>> {
         let looks =
             nodes.iter().map(|node| self.context.call_task(*node, call(restore, v1::RestoreAction::Look, None)));
@@ -187,7 +190,8 @@ impl Driver {
         tracing::warn!(%restore, ?absent, "restore complete on a quorum; its tables are open, and the absent nodes catch up later");
     }
 
-    /// Sees to it that a backup follows on a restore that has ended: on every node, since the one that drove it may be gone by now.
+    /// Sees to it that a backup follows on a restore that has ended: on every node, since the one that drove it may be
+    /// gone by now.
     fn follow(&mut self, state: &ClusterState) {
         let now = state.restores().iter().map(|(restore, known)| (*restore, known.tables.clone())).collect();
         let before = std::mem::replace(&mut self.under_way, now);
@@ -207,7 +211,7 @@ impl Driver {
         let over: Vec<Uuid> =
             self.ended.keys().filter(|restore| !state.restores().contains_key(restore)).copied().collect();
         for restore in over {
-            // A node that catches up keeps its share.
+            // A node that catches up keeps its task.
             let is_pending = |node: &NodeId| state.catch_up(restore).is_some_and(|open| open.pending.contains(node));
             let nodes = self.ended.remove(&restore).unwrap_or_default();
             let (mut silent, nodes): (Vec<NodeId>, Vec<NodeId>) = nodes.into_iter().partition(is_pending);

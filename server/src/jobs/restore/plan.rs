@@ -332,7 +332,7 @@ pub(super) fn order_in(plan: &Bytes) -> Option<v1::RestoreOrder> {
     v1::RestoreRecord::decode(plan.clone()).ok()?.order
 }
 
-/// A place as the door to S3 takes it.
+/// Converts a bucket address from its protobuf form.
 pub fn location(place: &v1::BackupPlace) -> Location {
     Location {
         endpoint: Some(place.endpoint.clone()).filter(|endpoint| !endpoint.is_empty()),
@@ -343,7 +343,7 @@ pub fn location(place: &v1::BackupPlace) -> Location {
     }
 }
 
-/// A location as requests and orders tell it.
+/// Converts a bucket address to its protobuf form.
 pub fn place(location: &Location) -> v1::BackupPlace {
     let Location { endpoint, region, bucket, prefix, path_style } = location.clone();
     v1::BackupPlace { endpoint: endpoint.unwrap_or_default(), region, bucket, prefix, path_style }

@@ -7,8 +7,8 @@
 //! ```
 //!
 //! Whoever has lost something may have handed out before, without its name, what was left nowhere else. So names do not
-//! tell who has what of the vnode, and a restore reads all copies of it ([`ClusterState::names_tell`]). Once all replicas were found to hold the
-//! same they do again, and one copy is enough.
+//! tell who has what of the vnode, and a restore reads all copies of it ([`ClusterState::names_tell`]). Once all
+//! replicas were found to hold the same they do again, and one copy is enough.
 //!
 //! The lowest node that is seen alive does it. What was found stands in the metadata; nothing else is kept.
 
@@ -29,7 +29,8 @@ const LOOK: Duration = Duration::from_secs(2);
 /// How long the metadata log may take.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The longest pause between two comparisons of a vnode whose replicas differ. What they lack comes with reads, or with the next loss.
+/// The longest pause between two comparisons of a vnode whose replicas differ. What they lack comes with reads, or with
+/// the next loss.
 const PAUSE_MAX: Duration = Duration::from_secs(3_600);
 
 /// Compares what there is to compare, for as long as the node runs. `behind`: longer than a mutation is on its way.

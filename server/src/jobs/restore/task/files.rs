@@ -5,8 +5,9 @@
 //!   all others ─► groups of them ─► all copies, merged as a read would ─► new files ────────────────────┴─► one edit ─► noted
 //! ```
 //!
-//! What is copied stays as many files as it was; compaction makes them fewer afterwards, as it would have there. Nothing is
-//! merged, encoded or compressed, so that the bucket sets the pace. A group is as many vnodes as are worth a file.
+//! What is copied stays as many files as it was; compaction makes them fewer afterwards, as it would have there.
+//! Nothing is merged, encoded or compressed, so that the bucket sets the pace. A group is as many vnodes as are worth a
+//! file.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -5,8 +5,8 @@
 //!   files of all tables, one queue ─► workers ┴─► all done, or the first failure ends all
 //! ```
 //!
-//! Nothing waits for anything else: data merges to the same whatever comes first, since nothing of a table is purged while it is
-//! loaded.
+//! Nothing waits for anything else: data merges to the same whatever comes first, since nothing of a table is purged
+//! while it is loaded.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,11 +24,11 @@ use super::logs::Logs;
 use super::order::{Order, Owned};
 use super::{Standing, Task, TaskContext};
 
-/// Steps that are carried out at once: some wait for the bucket or the disk while others work. Each holds some 16 MiB of what was
-/// fetched ahead.
+/// Steps that are carried out at once: some wait for the bucket or the disk while others work. Each holds some 16 MiB
+/// of what was fetched ahead.
 const WORKERS: usize = 8;
 
-/// Why a share has stopped.
+/// Why a task has stopped.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Failure {
     /// For people; names the object, if one is to blame.
@@ -52,7 +52,7 @@ impl From<trefoil_s3::Error> for Failure {
     }
 }
 
-/// What a share has to do.
+/// What a task has to do.
 pub(super) struct Job {
     pub(super) context: Arc<TaskContext>,
     pub(super) task: Arc<Task>,
@@ -66,7 +66,7 @@ pub(super) struct Job {
     pub(super) has_failed: AtomicBool,
 }
 
-/// A part of what a share has to do.
+/// A part of what a task has to do.
 enum Work<'a> {
     Logs(Logs<'a>),
     Files(&'a Files<'a>, Step),

@@ -1,12 +1,12 @@
 //! Replays the archived commit logs: the records up to the point in time that are in no SSTable of the backup.
 //!
-//! Pieces are read node by node, in the order of the log, some ahead. What a record says goes into a memtable of its table; when
-//! those have grown they become files, and what was read up to there is noted. A record is left out that is in the
-//! files of its node already (it stands before the part's position, or its name is in the part), and one that came from
-//! another copy before.
+//! Pieces are read node by node, in the order of the log, some ahead. What a record says goes into a memtable of its
+//! table; when those have grown they become files, and what was read up to there is noted. A record is left out that is
+//! in the files of its node already (it stands before the part's position, or its name is in the part), and one that
+//! came from another copy before.
 //!
-//! What is left out for being in the files matters: a deletion may have been purged there together with what it deleted, and
-//! what it deleted must not come again without it.
+//! What is left out for being in the files matters: a deletion may have been purged there together with what it
+//! deleted, and what it deleted must not come again without it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::Path;

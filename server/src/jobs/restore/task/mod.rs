@@ -11,7 +11,8 @@
 //!
 //! **Invariants:** data is live before the checkpoint lists it. Loading twice changes nothing. All nodes read the same
 //! objects, also after a restart. The result is the merge of all copies and logs at the point in time, tombstones
-//! included, and nothing is purged meanwhile. A damaged object stops the task, is named in the error, and is not loaded.
+//! included, and nothing is purged meanwhile. A damaged object stops the task, is named in the error, and is not
+//! loaded.
 
 mod checkpoint;
 mod files;
@@ -46,13 +47,13 @@ use checkpoint::CheckpointFile;
 use job::{Failure, Job};
 use order::{Owned, planned_logs};
 
-/// The way to a bucket.
+/// Connects restore tasks to buckets.
 pub trait Buckets: Send + Sync + 'static {
-    /// Opens the door to it.
+    /// Connects to a bucket.
     fn open(&self, location: Location, limits: Limits) -> BoxFuture<'_, trefoil_s3::Result<Arc<dyn ObjectStore>>>;
 }
 
-/// Buckets as they are, with the credentials of this process.
+/// Real S3 buckets, with the credentials of this process.
 pub struct S3Buckets;
 
 impl Buckets for S3Buckets {
@@ -61,9 +62,9 @@ impl Buckets for S3Buckets {
     }
 }
 
-/// What shares stand on.
+/// The handles that restore tasks use.
 pub struct TaskContext {
-    /// Where notes are kept.
+    /// The file system of the checkpoints.
     pub vfs: Arc<dyn Vfs>,
     /// Their directory.
     pub directory: PathBuf,
@@ -75,17 +76,17 @@ pub struct TaskContext {
     pub runtime: Handle,
     /// Where data comes from.
     pub buckets: Arc<dyn Buckets>,
-    /// What a share gives way to.
+    /// Throttles the tasks while the lanes are busy.
     pub foreground: Arc<Foreground>,
 }
 
-/// The shares of all restores that this node was ordered to load since it was started.
+/// The restore tasks that this node was ordered to run since it started.
 pub struct RestoreTasks {
     context: Arc<TaskContext>,
     all: Mutex<BTreeMap<Uuid, Arc<Task>>>,
 }
 
-/// One of them.
+/// This node's task of one restore.
 struct Task {
     restore: Uuid,
     order: [u8; 32],
@@ -120,8 +121,8 @@ impl RestoreTasks {
         RestoreTasks { context: Arc::new(context), all: Mutex::default() }
     }
 
-    /// Begins a share, or goes on with it; nothing if it is under way or done. The error says why it cannot be begun here
-    /// and now: the tables are not there, or not to be loaded. Blocks for as long as reading notes takes.
+    /// Begins a task, or goes on with it; nothing if it is under way or done. The error says why it cannot be begun
+    /// here and now: the tables are not there, or not to be loaded. Blocks for as long as reading notes takes.
     pub fn begin(&self, restore: Uuid, mut order: Order, state: &ClusterState) -> Result<v1::RestoreShare, String> {
         // Open tables can be dropped before a node has caught up.
         order.tables.retain(|(_, table)| !state.is_dropped(*table));
@@ -132,10 +133,10 @@ impl RestoreTasks {
         let logs = planned_logs(restore, state)?;
         let digest = owned.digest(&order, logs.as_ref());
         let mut all = self.all.lock();
-        if let Some(share) = all.get(&restore) {
-            let goes_on = matches!(*share.standing.lock(), Standing::Running | Standing::Done);
-            if goes_on && share.order == digest {
-                return Ok(share.tell());
+        if let Some(task) = all.get(&restore) {
+            let goes_on = matches!(*task.standing.lock(), Standing::Running | Standing::Done);
+            if goes_on && task.order == digest {
+                return Ok(task.tell());
             }
             if goes_on {
                 return Err(format!(
@@ -152,7 +153,7 @@ impl RestoreTasks {
             notes.logs.clear();
         }
         let standing = if notes.is_done { Standing::Done } else { Standing::Running };
-        let share = Arc::new(Task {
+        let task = Arc::new(Task {
             restore,
             order: digest,
             stop: AtomicBool::new(false),
@@ -162,30 +163,30 @@ impl RestoreTasks {
         });
         if matches!(standing, Standing::Running) {
             let (context, notes, has_failed) = (self.context.clone(), Mutex::new(notes), AtomicBool::new(false));
-            let job = Job { context, task: share.clone(), order, logs, owned, notes, file, has_failed };
+            let job = Job { context, task: task.clone(), order, logs, owned, notes, file, has_failed };
             let started = std::thread::Builder::new().name("restore".to_owned()).spawn(move || job.carry_out());
-            *share.thread.lock() = Some(started.map_err(|error| format!("cannot start a thread: {error}"))?);
+            *task.thread.lock() = Some(started.map_err(|error| format!("cannot start a thread: {error}"))?);
         }
-        let told = share.tell();
-        all.insert(restore, share);
+        let told = task.tell();
+        all.insert(restore, task);
         Ok(told)
     }
 
-    /// How far a share is.
+    /// The progress of a task.
     pub fn look(&self, restore: Uuid) -> v1::RestoreShare {
-        self.all.lock().get(&restore).map(|share| share.tell()).unwrap_or_default()
+        self.all.lock().get(&restore).map(|task| task.tell()).unwrap_or_default()
     }
 
-    /// Stops a share if it is under way, and forgets its notes. Blocks until its threads have ended.
+    /// Stops a task if it is running, and removes its checkpoint. Blocks until its threads have ended.
     pub fn end(&self, restore: Uuid) -> Result<(), String> {
-        let share = self.all.lock().get(&restore).cloned();
-        share.iter().for_each(|share| share.halt());
+        let task = self.all.lock().get(&restore).cloned();
+        task.iter().for_each(|task| task.halt());
         let file = CheckpointFile::new(self.context.vfs.clone(), self.context.directory.clone(), restore);
         file.remove().map_err(|error| error.to_string())?;
         let mut all = self.all.lock();
         // Not one that was begun meanwhile.
-        if let (Some(share), Some(present)) = (share, all.get(&restore))
-            && Arc::ptr_eq(&share, present)
+        if let (Some(task), Some(present)) = (task, all.get(&restore))
+            && Arc::ptr_eq(&task, present)
         {
             all.remove(&restore);
         }
@@ -195,8 +196,8 @@ impl RestoreTasks {
     /// Stops all of them; ordered again they go on. Blocks until their threads have ended.
     pub fn stop(&self) {
         let all: Vec<Arc<Task>> = self.all.lock().values().cloned().collect();
-        all.iter().for_each(|share| share.stop.store(true, Ordering::Relaxed));
-        all.iter().for_each(|share| share.halt());
+        all.iter().for_each(|task| task.stop.store(true, Ordering::Relaxed));
+        all.iter().for_each(|task| task.halt());
     }
 }
 

@@ -85,7 +85,7 @@ async fn b077_a_restore_brings_data_and_no_state_of_the_cluster_that_was() {
     }
 }
 
-/// A share whose bucket fails now and then stops and goes on where it was, with or without a restart of its node.
+/// A task whose bucket fails now and then stops and goes on where it was, with or without a restart of its node.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_share_that_stopped_goes_on() {
     let source = Source::new(THREE, 3).await;
@@ -156,7 +156,7 @@ async fn a_share_that_an_earlier_build_has_planned_reads_its_logs_again() {
     assert_eq!(target.rows(), source.rows(at));
 }
 
-/// The power goes in the middle of a share: what is noted as loaded is there, and going on leads to the same.
+/// The power goes in the middle of a task: what is noted as loaded is there, and going on leads to the same.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_share_survives_the_loss_of_power() {
     let source = Source::new(THREE, 5).await;

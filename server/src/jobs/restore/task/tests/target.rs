@@ -1,4 +1,4 @@
-//! A cluster that something is restored into: each node its store and its shares.
+//! A cluster that something is restored into: each node its store and its tasks.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -117,7 +117,7 @@ impl Target {
         Order { location, cluster: self.cluster, backup: BACKUP, through: at, tables, bytes_per_s: None }
     }
 
-    /// Lets a node load its share; answers how that ended.
+    /// Lets a node load its task; answers how that ended.
     pub async fn load(&self, node: usize, bucket: Arc<dyn ObjectStore>, at: Stamp) -> v1::RestoreShare {
         let shares = self.nodes[node].shares(bucket);
         let begun = self.nodes[node].begin(&shares, self.order(at), &self.state).await;
