@@ -1,6 +1,8 @@
 //! One node in this process, in memory, asked over gRPC as any client asks.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
+mod public_paths;
+
 use std::net::TcpListener;
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -1,0 +1,178 @@
+//! The layers of the server and the client.
+//!
+//! A table lists modules from top to bottom, and a module may import only those that are listed after it. Every module
+//! is listed exactly once, so the imports cannot form a cycle. Test code may import anything.
+
+use super::imports::{Segments, paths, root_exports};
+use super::report;
+use super::sources::{Source, sources};
+
+/// The layers of a crate: the modules of each, and its purpose.
+type Layers = &'static [(&'static [&'static str], &'static str)];
+
+const SERVER: Layers = &[
+    (&["compat"], "released paths of items that have moved"),
+    (&["main", "dev", "serve", "node", "descriptors", "huge_pages", "config"], "composition"),
+    (&["api::grpc", "api::http"], "front ends: decode, call one function, encode"),
+    (&["admin"], "operations that the front ends share"),
+    (&["jobs::restore", "jobs::backup", "jobs::verify", "jobs::catch_up", "jobs::timekeeping"], "background work"),
+    (&["cluster"], "handles that jobs share"),
+    (&["coordinate"], "requests in flight"),
+    (&["replication", "archive"], "state, without tasks of its own"),
+    (&["bootstrap", "metadata_log", "peers", "hints", "replica"], "one node's storage and links"),
+    (&["net"], "listen, dial, connection limits"),
+    (&["foreground", "runtime", "metrics", "priority", "signal", "allocator", "clock"], "the process"),
+];
+
+const CLIENT: Layers = &[
+    (&["bin", "cli"], "the command line, which is built on the library's public API"),
+    (&["backup", "restores", "clock", "admin"], "administrative calls"),
+    (&["select", "increment", "write", "place"], "request builders"),
+    (&["schema_fetch"], "fetches table definitions"),
+    (&["client"], "routing and retries of one request"),
+    (&["schema", "timestamps", "routing", "node", "pipe", "retry"], "the client's state and connections"),
+    (&["row", "value", "error"], "data types"),
+];
+
+#[test]
+fn the_server_imports_only_downwards() {
+    report(upward_imports(&sources("server/src"), SERVER));
+}
+
+#[test]
+fn the_client_imports_only_downwards() {
+    report(upward_imports(&sources("client/src"), CLIENT));
+}
+
+/// A method that a higher layer adds to a type of a lower one could be called from below without any import.
+#[test]
+fn the_server_adds_methods_to_a_type_only_in_its_own_module() {
+    let all = sources("server/src");
+    let mut faults = Vec::new();
+    for source in all.iter().filter(|source| source.module() != "compat") {
+        let own = module_of(&source.module_path(), SERVER);
+        for (number, line) in source.statements() {
+            let Some(name) = inherent_impl(line) else { continue };
+            let mut siblings = all.iter().filter(|other| module_of(&other.module_path(), SERVER) == own);
+            if !siblings.any(|other| other.statements().any(|(_, line)| declares(line, name))) {
+                faults.push(format!("{}:{number}: {name} is declared in another module", source.path));
+            }
+        }
+    }
+    report(faults);
+}
+
+fn upward_imports(all: &[Source], layers: Layers) -> Vec<String> {
+    let order: Vec<&str> = layers.iter().flat_map(|(modules, _)| modules.iter().copied()).collect();
+    let mut faults = Vec::new();
+    for module in &order {
+        let exists = all.iter().any(|source| module_of(&source.module_path(), layers) == Some(module));
+        if !exists || order.iter().filter(|other| *other == module).count() > 1 {
+            faults.push(format!("{module} must exist, and be in the table of layers once"));
+        }
+    }
+    let root = all.iter().filter(|source| source.module() == "lib").flat_map(root_exports).collect::<Vec<_>>();
+    let aliases: Vec<String> = all.iter().flat_map(paths).filter_map(|path| alias(&path)).collect();
+    for source in all.iter().filter(|source| source.module() != "lib" && !source.code.is_empty()) {
+        let Some(own) = module_of(&source.module_path(), layers) else {
+            if !is_container(source, &order) {
+                faults.push(format!("{}: its module is not in the table of layers", source.path));
+            }
+            continue;
+        };
+        if own == "compat" {
+            continue;
+        }
+        let above: Vec<&str> = order.iter().copied().take_while(|module| *module != own).collect();
+        for path in paths(source) {
+            if alias(&path).is_some_and(|alias| is_within(&alias, own)) {
+                continue;
+            }
+            let path = root.iter().find(|export| export.last() == path.first()).unwrap_or(&path).join("::");
+            // Importing a container, such as `jobs`, counts as importing every module in it.
+            let upward = above.iter().find(|module| is_within(&path, module) || is_within(module, &path));
+            if let Some(module) = upward {
+                faults.push(format!("{}: {own} imports {path}, but {module} is above it", source.path));
+            } else if aliases.iter().any(|alias| is_within(&path, alias)) {
+                faults.push(format!("{}: {path} is an alias in compat; import the item itself", source.path));
+            }
+        }
+        for (number, line) in source.statements().filter(|(_, line)| !line.starts_with("pub use crate::compat::")) {
+            let is_imported = |alias: &&String| {
+                paths(source).iter().any(|path| alias.strip_prefix(&path.join("::")).is_some_and(is_one_segment))
+            };
+            for alias in aliases.iter().filter(|alias| line.contains(*alias)).filter(is_imported) {
+                faults.push(format!("{}:{number}: {alias} is an alias in compat; use the item itself", source.path));
+            }
+        }
+    }
+    faults
+}
+
+/// The listed module that contains the module `path`.
+fn module_of(path: &[&str], layers: Layers) -> Option<&'static str> {
+    let path = path.join("::");
+    layers.iter().flat_map(|(modules, _)| modules.iter().copied()).find(|module| is_within(&path, module))
+}
+
+fn is_within(path: &str, module: &str) -> bool {
+    path.strip_prefix(module).is_some_and(|rest| rest.is_empty() || rest.starts_with("::"))
+}
+
+fn is_one_segment(rest: &str) -> bool {
+    rest.starts_with("::") && rest.matches("::").count() == 1
+}
+
+/// For `compat::metrics::render`, which `metrics` re-exports, the released path `metrics::render`.
+fn alias(path: &Segments) -> Option<String> {
+    (path.len() > 2 && path[0] == "compat").then(|| path[1..].join("::"))
+}
+
+/// Whether `source` only declares listed modules, as `jobs/mod.rs` does.
+fn is_container(source: &Source, order: &[&str]) -> bool {
+    let own = source.module_path().join("::");
+    order.iter().any(|module| is_within(module, &own))
+        && source.statements().all(|(_, line)| line.is_empty() || line.starts_with("pub(crate) mod "))
+}
+
+/// The type of a line `impl Type {`.
+fn inherent_impl(line: &str) -> Option<&str> {
+    let rest = line.strip_prefix("impl").filter(|rest| !rest.contains(" for "))?;
+    let rest = if rest.starts_with('<') { rest.split_once("> ")?.1 } else { rest.strip_prefix(' ')? };
+    rest.split(['<', ' ']).next()
+}
+
+fn declares(line: &str, name: &str) -> bool {
+    let words: Vec<&str> = line.split([' ', '<', '(', ';']).collect();
+    words.windows(2).any(|pair| matches!(pair[0], "struct" | "enum" | "type") && pair[1] == name)
+}
+
+#[test]
+fn upward_imports_are_found_however_they_are_written() {
+    const LAYERS: Layers = &[(&["compat", "jobs::high", "jobs::low", "base"], "")];
+    let faults = |low: &str| {
+        let files = [
+            ("lib.rs", "pub use compat::old;"),
+            ("compat.rs", "use crate::jobs::high;"),
+            ("jobs/mod.rs", "pub(crate) mod high;"),
+            ("jobs/high.rs", "use super::low;"),
+            ("jobs/low/mod.rs", low),
+            ("base.rs", "pub use crate::compat::base::moved;"),
+        ];
+        upward_imports(&files.map(|(path, text)| Source::parse(format!("src/{path}"), text)), LAYERS).len()
+    };
+    assert_eq!(faults("use crate::base::{self, Item};\n// crate::jobs::high"), 0);
+    for planted in [
+        "use crate::jobs::high::Item;",
+        "use crate::{base,\n    jobs::high};",
+        "use super::high;",
+        "use crate::jobs;",
+        "fn f() { crate::jobs::high::g() }",
+        "use crate::old::Item;",
+        "use crate::compat::old;",
+        "use crate::base::moved;",
+        "use crate::base;\nfn f() { base::moved() }",
+    ] {
+        assert_eq!(faults(planted), 1, "{planted}");
+    }
+}
