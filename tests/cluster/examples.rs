@@ -91,7 +91,7 @@ fn help_texts(program: &str) -> Vec<Script> {
         let mut process = std::process::Command::new(Path::new(TREFOILD).with_file_name(program));
         let output = process.args(command.split(' ').skip(1)).arg("--help").output().unwrap();
         assert!(output.status.success(), "{command} --help: {output:?}");
-        let help = String::from_utf8(output.stdout).unwrap();
+        let help = String::from_utf8(output.stdout).unwrap().replace("\\\n", "");
         let names = section(&help, "commands:").filter_map(|line| line[2..].split(' ').next());
         pending.extend(names.filter(|name| !["", "help"].contains(name)).map(|name| format!("{command} {name}")));
         let examples: Vec<Example> = section(&help, "example").map(Example::new).collect();

@@ -1,5 +1,5 @@
-//! CSV as RFC 4180 has it, with what an import needs beyond: the line each record begins at, its bytes as they were (for
-//! the file of rejects), and whether a field stood in quotes, since a null does not.
+//! An RFC 4180 reader and writer. For imports, the reader also keeps the line number of each record, its raw bytes (for
+//! the reject file), and whether each field was quoted (a quoted field is never null).
 //!
 //! A record is read in bounded memory, so that a quote that is never closed does not swallow the rest of a large file.
 

@@ -13,8 +13,8 @@ A full primary key deletes one row. A shorter key deletes all rows with that pre
 key alone deletes the partition, including its static columns.
 
 Examples:
-  trefoil delete demo.flights '{\"origin\": \"JFK\", \"year\": 2013, \"month\": 1, \"day\": 1, \"sched_dep_time\": 2359, \"carrier\": \"XX\", \"flight\": 1}'
-  trefoil delete demo.flights '{\"origin\": \"JFK\", \"year\": 2013, \"month\": 1, \"day\": 31}'")]
+  trefoil delete demo.flights '{\"origin\": \"JFK\", \"year\": 2013, \"month\": 1, \"day\": 31}'
+  trefoil delete demo.flights '{\"origin\": \"LGA\", \"year\": 2013, \"month\": 12}'")]
 pub struct Delete {
     /// The table
     #[arg(value_name = "KS.TABLE")]

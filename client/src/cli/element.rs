@@ -19,7 +19,8 @@ replacing the other elements. ELEMENT is a map key, a field name, a set element,
 element, as `element get` prints it but without quotes.
 
 Examples:
-  echo 'CREATE TABLE IF NOT EXISTS demo.users (id int PRIMARY KEY, phones map<text, text>, tags set<int>);' | trefoil schema apply -
+  echo 'CREATE TABLE IF NOT EXISTS demo.users (id int PRIMARY KEY, phones map<text, text>, tags set<int>);' \\
+    | trefoil schema apply -
   trefoil element put demo.users '{\"id\": 1}' phones home '\"555-1234\"' --ttl 3600
   trefoil element append demo.users '{\"id\": 1}' tags '[3, 4]'
   trefoil element remove demo.users '{\"id\": 1}' tags '[3]'

@@ -13,7 +13,8 @@ An increment is not idempotent, so it is never retried after an unknown outcome:
 have been applied.
 
 Examples:
-  echo 'CREATE TABLE IF NOT EXISTS demo.hits (page text PRIMARY KEY, views counter, bytes counter);' | trefoil schema apply -
+  echo 'CREATE TABLE IF NOT EXISTS demo.hits (page text PRIMARY KEY, views counter, bytes counter);' \\
+    | trefoil schema apply -
   trefoil increment demo.hits '{\"page\": \"/\"}' views=1 bytes=1432")]
 pub struct Increment {
     /// The table

@@ -1,4 +1,4 @@
-//! Rows of a stream that was merged without a cluster, printed as those that a cluster answers.
+//! Prints the visible rows of a stream that was merged offline, from a snapshot or a backup.
 
 use std::sync::Arc;
 

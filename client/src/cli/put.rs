@@ -17,8 +17,9 @@ Omitted columns keep their values; null deletes a value. With only the partition
 writes static columns.
 
 Examples:
-  trefoil put demo.flights '{\"origin\": \"JFK\", \"year\": 2013, \"month\": 1, \"day\": 1, \"sched_dep_time\": 2359, \"carrier\": \"XX\", \"flight\": 1, \"dest\": \"SFO\"}'
-  trefoil put demo.flights '{\"origin\": \"JFK\", \"year\": 2013, \"month\": 1, \"day\": 1, \"sched_dep_time\": 2359, \"carrier\": \"XX\", \"flight\": 1, \"dest\": null}' --consistency ALL")]
+  echo 'CREATE TABLE IF NOT EXISTS demo.kv (key int PRIMARY KEY, value text);' | trefoil schema apply -
+  trefoil put demo.kv '{\"key\": 1, \"value\": \"one\"}' --ttl 3600
+  trefoil put demo.kv '{\"key\": 1, \"value\": null}' --consistency QUORUM")]
 pub struct Put {
     /// The table
     #[arg(value_name = "KS.TABLE")]

@@ -121,7 +121,8 @@ pub fn troubles(node: u32, report: &NodeReport) -> impl Iterator<Item = String> 
         let minutes = keyspace.lag_ms.unwrap_or(0) / 60_000;
         let who = if silent.is_empty() { String::new() } else { format!("; waiting for {}", output::nodes(&silent)) };
         format!(
-            "node {node}: {}: the reconciled watermark is {minutes} minutes old, so newer tombstones are not purged{who}",
+            "node {node}: {}: the reconciled watermark is {minutes} minutes old, \
+             so newer tombstones are not purged{who}",
             keyspace.keyspace
         )
     });

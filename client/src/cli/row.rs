@@ -1,4 +1,4 @@
-//! Rows and keys as people give them: what is said of each column, sorted into key and cells.
+//! Validates the column values of an input row or key, and splits them into key and cells.
 
 use std::fmt;
 

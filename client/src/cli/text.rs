@@ -1,8 +1,8 @@
 //! Values as text: one form for each type, the same in JSON strings, CSV fields and error messages.
 //!
-//! The forms stand in `docs/data-model.md`. **Invariant:** what [`print`] writes, [`parse`] reads as an equal value, and each
-//! value has one form only (of a NaN the payload is lost; that is the one exception). [`parse`] takes nothing that
-//! would have to be rounded, cut or guessed at.
+//! `docs/data-model.md` lists the forms. **Invariant:** [`parse`] reads the output of [`print`] as an equal value, and
+//! each value has exactly one printed form (except that a NaN loses its payload). [`parse`] rejects input that would
+//! have to be rounded, truncated or guessed at.
 
 use std::fmt::Write;
 

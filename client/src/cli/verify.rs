@@ -27,8 +27,7 @@ partition is printed with the row count and digest on each node. The exit code i
 vnode was compared on all replicas and none differs.
 
 Examples:
-  trefoil verify demo.flights
-  trefoil verify demo.flights --json --name-at-most 10")]
+  trefoil verify demo.flights --name-at-most 10")]
 pub struct Verify {
     /// The table
     #[arg(value_name = "KS.TABLE")]

@@ -12,8 +12,7 @@ use uuid::Uuid;
 use super::super::Global;
 use super::super::error::{Error, Result};
 
-/// Where the backups are. Without --bucket the cluster is asked. Credentials come from the usual places (environment, profile,
-/// instance role).
+/// The options that locate backups. Without `--bucket`, the location comes from the running cluster.
 #[derive(Debug, Clone, Args)]
 pub struct Bucket {
     /// The backup bucket [default: ask the running cluster]

@@ -63,8 +63,8 @@ pub struct PruneBackups {
     /// Keep every backup and object uploaded within this many hours, regardless of the other rules
     #[arg(long, value_name = "HOURS", default_value_t = 48, value_parser = clap::value_parser!(u32).range(25..))]
     grace_h: u32,
-    /// Server-side encryption of the objects that prune writes: bucket-default, sse-s3 or sse-kms; by default the cluster's,
-    /// unless --bucket is given
+    /// Server-side encryption of the objects that prune writes: bucket-default, sse-s3 or sse-kms [default: the
+    /// cluster's setting, unless --bucket is given]
     #[arg(long, value_name = "MODE")]
     encryption: Option<String>,
     /// The KMS key for sse-kms

@@ -40,8 +40,8 @@ impl PollRetry {
     }
 }
 
-/// Whether every node would say the same at any time. FAILED_PRECONDITION is none of these: it is said by a node without
-/// backups, and the next one may have them.
+/// Whether a retry cannot help. FAILED_PRECONDITION is not final: it comes from a node without backup settings, and the
+/// next node may have them.
 fn is_final(error: &Error) -> bool {
     matches!(error.code(), Code::InvalidArgument | Code::NotFound | Code::Unimplemented)
 }

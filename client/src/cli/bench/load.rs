@@ -1,4 +1,4 @@
-//! Operations, and what they took.
+//! Runs the operations of a benchmark and records their latencies.
 
 use std::cell::RefCell;
 use std::time::Duration;

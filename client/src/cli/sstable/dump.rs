@@ -1,4 +1,4 @@
-//! `trefoil sstable dump`: what is in a file, a line for each fragment.
+//! `trefoil sstable dump`: prints the contents of an SSTable, one line per fragment.
 //!
 //! ```text
 //! {"file": ..., "id": ..., "table": ..., "columns": [{"id": 3, "type": "int"}, ...]}          before the others
@@ -7,12 +7,12 @@
 //! {"change": PLACE, "deletion": DELETION or null}        the range deletion in force from here on
 //! ```
 //!
-//! A complex column is `{"column": ..., "deletion": DELETION, "elements": [CELL with "path", ...]}`; a counter has `shards`
-//! and their sum as `value`. What a fragment does not have is left out. No more than a block is held at a time.
+//! A complex column is `{"column": ..., "deletion": DELETION, "elements": [CELL with "path", ...]}`; a counter has
+//! `shards`, and their sum as `value`. Absent parts are omitted. Only one block is held in memory at a time.
 //!
-//! A file knows the types of its columns by their numbers: values and paths are shown as docs/data-model.md says. Names of
-//! columns and what keys are made of stand in the manifest beside the file. Where there is one keys and places are objects,
-//! else the stored bytes in hex (the head says which); bounds of ranges always are, and bytes that are no value of their type.
+//! An SSTable stores column IDs and types, so values and paths are always decoded. Column names and key types come from
+//! a manifest next to the file; without one, keys are printed in hex. So are range bounds, and bytes that are invalid
+//! for their type.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufWriter, Write};

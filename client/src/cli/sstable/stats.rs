@@ -1,4 +1,4 @@
-//! `trefoil sstable stats`: what a file says about its contents.
+//! `trefoil sstable stats`: prints the statistics of an SSTable.
 
 use std::fmt::Display;
 use std::path::Path;
