@@ -27,7 +27,7 @@ pub fn exact(time: Stamp) -> String {
 
 #[cfg(all(test, feature = "backup"))]
 mod tests {
-    use super::*;
+    use super::{Stamp, exact, parse};
 
     #[test]
     fn an_exact_time_is_parsed_back_unchanged() {
