@@ -1,4 +1,4 @@
-//! How a node finds out who it is.
+//! Bootstrap: forms a new cluster from its initial members, and establishes this node's identity at each start.
 //!
 //! ```text
 //!  directory holds a state ──────────────────────────────► that is who it is, if the configuration agrees
@@ -73,8 +73,8 @@ pub struct InitialMember {
 pub enum BootstrapError {
     /// This node is not on its own list.
     #[error(
-        "{address} in {zone} is not an initial member of cluster {cluster}; adding nodes is not available yet. Check \
-         cluster.initial_members: {found}"
+        "{address} in {zone} is not an initial member of cluster {cluster}, and adding nodes is not supported yet; \
+         check cluster.initial_members: {found}"
     )]
     NotListed {
         /// This node's address.
@@ -87,7 +87,9 @@ pub enum BootstrapError {
         found: String,
     },
     /// Another member was given another list.
-    #[error("{address} was configured differently: {difference}. Every initial member needs the same list")]
+    #[error(
+        "{address} was configured differently: {difference}; every initial member needs the same [cluster] section"
+    )]
     Different {
         /// Who.
         address: String,
@@ -166,7 +168,7 @@ impl BootstrapHandler {
         }
         let Some(node) = state.ring().nodes().find(|node| node.peer_address == hello.peer_address) else {
             return refuse(format!(
-                "{} is not an initial member of cluster {}; adding nodes is not available yet",
+                "{} is not an initial member of cluster {}, and adding nodes is not supported yet",
                 hello.peer_address,
                 state.name()
             ));
@@ -176,8 +178,8 @@ impl BootstrapHandler {
         }
         if state.has_started(node.id) {
             return refuse(format!(
-                "{} at {} has been part of cluster {} before and its data directory is empty now; check data_dir, or \
-                 restore it: replacing a lost node is not available yet",
+                "{} at {} has been part of cluster {} before, but its data directory is empty; check data_dir or \
+                 restore the directory (see docs/recovery.md); replacing a lost node is not supported yet",
                 node.id,
                 hello.peer_address,
                 state.name()
@@ -217,7 +219,9 @@ pub(crate) async fn enter_unchecked(
             handler.empty.get_or_init(|| ());
             let (id, state) = be_born(handler, &*rpc, timing).await?;
             files.begin(id, &state)?;
-            files.read_state()?.ok_or_else(|| Error::invalid("metadata/state", "it vanished after it was written"))?
+            files
+                .read_state()?
+                .ok_or_else(|| Error::invalid("metadata/state", "the file is missing although it was just written"))?
         }
     };
     check_identity(&handler.config, saved.node, &saved.state)?;
@@ -251,31 +255,27 @@ fn check_listed(config: &BootstrapConfig) -> Result<(), BootstrapError> {
 /// A directory belongs to one node at one place: what the configuration says must be what the log says.
 fn check_identity(config: &BootstrapConfig, id: NodeId, state: &ClusterState) -> Result<(), Error> {
     let Some(Node { zone, peer_address, client_address, .. }) = state.ring().node(id) else {
-        return Err(Error::invalid(format!("node {id}"), "the cluster does not know it"));
+        return Err(Error::invalid(format!("node {id}"), "it is not a member of the cluster"));
     };
     let known = [
         ("cluster", state.name().to_string(), config.cluster.clone()),
         ("zone", zone.to_string(), config.zone.to_string()),
         ("peer address", peer_address.clone(), config.peer_address.clone()),
         ("client address", client_address.clone(), config.client_address.clone()),
-        (
-            "cluster's number of vnodes",
-            state.ring().vnode_bits().count().to_string(),
-            config.vnode_bits.count().to_string(),
-        ),
+        ("number of vnodes", state.ring().vnode_bits().count().to_string(), config.vnode_bits.count().to_string()),
     ];
     for (what, logged, configured) in known {
         if logged != configured {
             let reason = format!(
-                "its {what} is {logged} since birth, the configuration says {configured}; check data_dir and the \
-                 configuration (changing it is not available yet)"
+                "its {what} was {logged} at bootstrap, but the settings say {configured}; this cannot be changed, so \
+                 check data_dir and the settings"
             );
             return Err(Error::invalid(format!("node {id} of cluster {}", state.name()), reason));
         }
     }
     match first_difference(&config.initial_members, &members_of(state)) {
         Some(difference) => {
-            let reason = format!("{difference} (\"there\" is the cluster as it began)");
+            let reason = format!("{difference} (\"there\" is the cluster's list from its bootstrap)");
             Err(Error::invalid("cluster.initial_members", reason))
         }
         None => Ok(()),
@@ -316,7 +316,7 @@ async fn be_born(
             Round::Born(state) => return Ok((number_of(&handler.config, &state)?, *state)),
             Round::AllEmpty(hellos) if is_first(&handler.config) => {
                 let state = decide(&handler.config, &hellos)?;
-                tracing::info!(cluster = %state.cluster(), name = state.name(), "a cluster is born");
+                tracing::info!(cluster = %state.cluster(), name = state.name(), "bootstrapped a new cluster");
                 return Ok((number_of(&handler.config, &state)?, state));
             }
             Round::AllEmpty(_) => {}
@@ -356,11 +356,11 @@ async fn ask_all(handler: &BootstrapHandler, rpc: &dyn PeerRpc) -> Result<Round,
         let introduction = match answer.map(Introduction::decode) {
             Ok(Ok(introduction)) => introduction,
             Ok(Err(garbled)) => {
-                missing.push(format!("{address} gives an answer that is not understood: {garbled}"));
+                missing.push(format!("{address} sent an invalid response: {garbled}"));
                 continue;
             }
             Err(error) => {
-                missing.push(format!("{address} {error}"));
+                missing.push(format!("{address} is {error}"));
                 continue;
             }
         };
@@ -443,10 +443,12 @@ impl Hello {
     }
 
     fn decode(bytes: Bytes) -> Result<Hello> {
-        let mut reader = Reader::new("greeting of an empty node", bytes);
+        let mut reader = Reader::new("bootstrap request", bytes);
         let version = reader.u8()?;
         if version != FORMAT_VERSION {
-            return Err(reader.corrupt(format!("version {version}, this build reads {FORMAT_VERSION}")).into());
+            return Err(reader
+                .corrupt(format!("unsupported version {version}; this build reads {FORMAT_VERSION}"))
+                .into());
         }
         let (cluster, vnode_bits) = (reader.text()?, reader.u8()?);
         let (peer_address, client_address) = (reader.text()?, reader.text()?);
@@ -470,7 +472,7 @@ impl Hello {
             return Some(format!("cluster.name is {} there, {} here", other.cluster, self.cluster));
         }
         if self.vnode_bits != other.vnode_bits {
-            return Some(format!("it makes 2^{} vnodes, this node 2^{}", other.vnode_bits, self.vnode_bits));
+            return Some(format!("cluster.vnodes is 2^{} there, 2^{} here", other.vnode_bits, self.vnode_bits));
         }
         first_difference(&self.members, &other.members)
     }
@@ -494,12 +496,12 @@ impl Introduction {
     }
 
     fn decode(bytes: Bytes) -> Result<Introduction> {
-        let mut reader = Reader::new("answer of a member", bytes);
+        let mut reader = Reader::new("bootstrap response", bytes);
         Ok(match reader.u8()? {
             1 => Introduction::Empty(Hello::decode(reader.rest())?),
             2 => Introduction::Born(Box::new(ClusterState::decode(reader.rest())?)),
             3 => Introduction::Refused(String::from_utf8_lossy(&reader.rest()).into_owned()),
-            other => return Err(reader.corrupt(format!("no answer has kind {other}")).into()),
+            other => return Err(reader.corrupt(format!("unknown response kind {other}")).into()),
         })
     }
 }

@@ -53,7 +53,7 @@ impl Budget {
         };
         let budget = Budget::divide(limit, demand);
         let Budget { sstables, client_connections, peer_connections, http_connections, .. } = budget;
-        tracing::info!(limit, sstables, client_connections, peer_connections, http_connections, "file descriptors");
+        tracing::info!(limit, sstables, client_connections, peer_connections, http_connections, "descriptor limits");
         if budget.total() > limit {
             tracing::warn!(
                 "this process may open {limit} files, but its settings can need {}; raise the hard limit \

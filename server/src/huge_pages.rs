@@ -12,7 +12,7 @@ pub fn choose(storage: &StorageConfig) {
     if !storage.huge_pages
         && let Err(error) = rustix::thread::disable_transparent_huge_pages(true)
     {
-        tracing::warn!(%error, "huge pages cannot be turned off for this process: writes may wait for them");
+        tracing::warn!(%error, "cannot disable transparent huge pages; writes may stall briefly");
     }
 }
 

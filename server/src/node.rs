@@ -153,7 +153,7 @@ pub enum StartError {
     #[error(transparent)]
     Core(#[from] trefoil::Error),
     /// The way to the backups is not one.
-    #[error("cannot go to the backups: {0}")]
+    #[error("cannot use the backup bucket: {0}; check the [backup] settings")]
     Backup(#[from] trefoil_s3::Error),
     /// A thread could not be started.
     #[error("cannot start a thread: {0}")]
@@ -292,7 +292,7 @@ impl Node {
         // Dropping a runtime joins its thread.
         let dropped = tokio::task::spawn_blocking(move || drop(runtimes)).await;
         if let Err(error) = dropped {
-            tracing::error!(%error, "a thread with a runtime did not stop cleanly");
+            tracing::error!(%error, "a runtime thread did not stop cleanly");
         }
         stopped.unwrap_or_else(|error| {
             tracing::error!(%error, "the replica did not stop cleanly");

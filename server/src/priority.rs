@@ -26,7 +26,7 @@ pub fn step_back(behind: Behind) {
     };
     // For Linux the priority of "this process" is that of the calling thread alone.
     if let Err(error) = rustix::process::setpriority_process(None, niceness) {
-        tracing::debug!(%error, "the priority of a background thread stays as it is");
+        tracing::debug!(%error, "cannot lower the priority of a background thread");
     }
 }
 

@@ -65,7 +65,7 @@ impl Drop for ThreadRuntime {
         if let Some(thread) = self.thread.take()
             && thread.join().is_err()
         {
-            tracing::error!("the thread of a runtime panicked");
+            tracing::error!("a runtime thread panicked");
         }
     }
 }

@@ -34,7 +34,7 @@ async fn a_file_of_settings_with_an_error_is_refused_by_name() {
         (changed("segment_mib = 48", "segment_mib = 4"), "storage.segment_mib = 4: must be".to_owned()),
         (changed("vnodes = 64", "vnodes = 100"), "cluster.vnodes = 100: must be a power of two".to_owned()),
         (changed("data_dir = \"data\"", ""), "node.data_dir is missing".to_owned()),
-        (changed("[limits]", "[limits"), "is not TOML".to_owned()),
+        (changed("[limits]", "[limits"), "invalid TOML".to_owned()),
         (changed("client_address = \"127.0.0.1", "client_address = \"0.0.0.0"), "node.client_address".to_owned()),
     ];
     let mut node = Process::new(directory.path().join("node"), place, &good);

@@ -130,7 +130,7 @@ async fn files_are_merged_by_themselves_and_on_demand_and_a_dead_node_is_named()
     cluster.kill(3);
     cluster.sees_alive(1, &[1, 2].into()).await;
     let told = compaction(&cluster.door(1)).await;
-    assert_eq!((files(&told), told[2].error.as_str()), (vec![1, 1], "it is not seen alive"));
+    assert_eq!((files(&told), told[2].error.as_str()), (vec![1, 1], "it is down or unreachable"));
 }
 
 /// Six MiB at one MiB a second take a while, in which the metrics tell how far it is and what is left.

@@ -69,7 +69,7 @@ async fn an_absent_node_catches_up_and_until_then_counts_for_no_read_and_no_back
     assert_eq!(door.read(*key, One).await.unwrap(), Some(*value));
     expect(&past.cluster, "restore status", 0, &["catching up", "app.kv"]).await;
     assert!(trefoil(&past.cluster, "status").await.1.contains("has not loaded restored table app.kv"));
-    assert!(trefoil(&past.cluster, "snapshot create partial").await.1.contains("has not loaded restored table kv"));
+    assert!(trefoil(&past.cluster, "snapshot create partial").await.1.contains("has not loaded restored table app.kv"));
 
     let client = client(&past).await;
     let open = client.restore_report(None).await.unwrap().catching_up.remove(0);

@@ -57,7 +57,7 @@ async fn every_node_makes_lists_and_removes_and_a_dead_one_is_named() {
     cluster.kill(3);
     cluster.sees_alive(1, &[1, 2].into()).await;
     let half = create(&cluster.door(1), "half", None).await;
-    assert_eq!(errors(&half), [(3, "it is not seen alive")]);
+    assert_eq!(errors(&half), [(3, "it is down or unreachable")]);
     cluster.start_one(3).await;
     let removed = remove(&cluster.door(3), "half").await;
     assert_eq!(removed.iter().map(|node| node.snapshots.len()).collect::<Vec<_>>(), [1, 1, 0], "{removed:?}");

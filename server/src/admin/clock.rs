@@ -60,7 +60,7 @@ impl Survey {
         if self.reports.len() <= self.unreachable.len() {
             let nodes = &self.unreachable;
             return Err(Status::unavailable(format!(
-                "cannot resume writes: nodes {nodes:?} do not answer; start them"
+                "cannot resume writes: too many nodes are unreachable ({nodes:?}); start them"
             )));
         }
         if let Some((node, _)) = self.reports.iter().find(|(_, report)| report.catch_up_end_us.is_none()) {

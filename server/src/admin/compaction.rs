@@ -1,4 +1,4 @@
-//! Compaction of all nodes: the node that is asked asks each of them.
+//! Compaction operations, fanned out to the nodes concerned.
 
 use bytes::Bytes;
 use futures_util::FutureExt;

@@ -1,4 +1,4 @@
-//! One question to several nodes, the own one among them.
+//! Sends one admin call to several nodes, including this one.
 
 use std::time::Duration;
 
@@ -36,7 +36,7 @@ impl Admin {
                 match own {
                     Some(own) => own.await.map_err(|status| status.message().to_owned()),
                     None if is_alive => self.ask_one(node, kind, body, time).await,
-                    None => Err("it is not seen alive".to_owned()),
+                    None => Err("it is down or unreachable".to_owned()),
                 }
             }
         };

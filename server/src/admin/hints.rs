@@ -1,4 +1,4 @@
-//! Hints of all nodes: the node that is asked asks each of them.
+//! Hint operations (show, pause, resume, drop), fanned out to the nodes concerned.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +18,7 @@ impl Admin {
     pub(crate) async fn hints(&self, request: v1::HintsRequest) -> Result<v1::HintsResponse, Status> {
         let v1::HintsRequest { action, nodes, target } = request;
         if v1::HintsAction::try_from(action).is_err() {
-            let detail = v1::InvalidDetail::new(format!("{action} is nothing that can be done about hints"));
+            let detail = v1::InvalidDetail::new(format!("unknown hints action {action}"));
             return Err(v1::Error::invalid(detail).into_status());
         }
         let nodes = self.nodes(nodes)?;
@@ -48,7 +48,7 @@ impl Admin {
             Ok(v1::HintsAction::Resume) => Action::Resume,
             Ok(v1::HintsAction::Drop) => Action::Drop,
             // Not to be taken for a question.
-            Err(_) => return Err(Status::invalid_argument("this build does not know what to do about hints")),
+            Err(_) => return Err(Status::invalid_argument("unknown hints action; the node may run an older release")),
         };
         let hints = &self.shared().hints;
         let target = (call.target != 0).then_some(NodeId(call.target));

@@ -44,7 +44,7 @@ pub(super) fn table_named(state: &ClusterState, reference: &v1::TableRef) -> Res
 }
 
 pub(super) fn table_missing() -> Status {
-    v1::Error::invalid(v1::InvalidDetail::new("the table is missing")).into_status()
+    v1::Error::invalid(v1::InvalidDetail::new("the request names no table")).into_status()
 }
 
 pub(super) fn known_node(state: &ClusterState, id: u32) -> Result<NodeId, Status> {

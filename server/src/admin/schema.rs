@@ -153,7 +153,7 @@ fn refusal_code(reason: Reason) -> Code {
 pub(super) fn describe(state: &ClusterState, request: &v1::DescribeRequest) -> Result<v1::DescribeResponse, v1::Error> {
     let v1::DescribeRequest { keyspace: only, table: only_table } = request;
     if only.is_empty() && !only_table.is_empty() {
-        return Err(v1::Error::invalid(v1::InvalidDetail::new("a table is named without its keyspace")));
+        return Err(v1::Error::invalid(v1::InvalidDetail::new("a table name needs a keyspace")));
     }
     let not_found = |what: &str| v1::Error::not_found(v1::InvalidDetail::new(what).table(only, only_table));
     if !only.is_empty() && state.keyspace_named(only).is_none() {

@@ -1,4 +1,4 @@
-//! Snapshots of all nodes: the node that is asked asks each of them.
+//! Snapshot operations, fanned out to the nodes concerned.
 
 use bytes::Bytes;
 use futures_util::FutureExt;
@@ -27,7 +27,7 @@ impl Admin {
         let invalid = |error: &trefoil::Error| v1::Error::invalid(v1::InvalidDetail::from_core(error)).into_status();
         check_name(&name).map_err(|error| invalid(&error))?;
         if !keyspace.is_empty() && table.is_some() {
-            let detail = v1::InvalidDetail::new("a snapshot is of a keyspace or of a table, not of both");
+            let detail = v1::InvalidDetail::new("name a keyspace or a table for the snapshot, not both");
             return Err(v1::Error::invalid(detail).into_status());
         }
         let keyspace = match keyspace.as_str() {
@@ -79,7 +79,7 @@ impl Admin {
     }
 
     async fn own_snapshots(&self, call: v1::SnapshotCall) -> Result<v1::NodeSnapshots, Status> {
-        let call = call.call.ok_or_else(|| Status::invalid_argument("nothing is asked"))?;
+        let call = call.call.ok_or_else(|| Status::invalid_argument("the snapshot request is empty"))?;
         if let Call::Make(make) = &call {
             self.check_loaded(scope(make)?)?;
         }
@@ -98,7 +98,11 @@ impl Admin {
             SnapshotScope::Table(id) => table.id == id,
         });
         let Some(table) = missing else { return Ok(()) };
-        let text = format!("this node has not loaded restored table {} yet; see `trefoil restore status`", table.name);
+        let keyspace = state.keyspace(table.keyspace).map_or("", |keyspace| keyspace.name.as_str());
+        let text = format!(
+            "this node has not loaded restored table {keyspace}.{} yet; see `trefoil restore status`",
+            table.name
+        );
         Err(Status::failed_precondition(text))
     }
 }
@@ -133,7 +137,7 @@ fn scope(make: &v1::MakeSnapshot) -> Result<SnapshotScope, Status> {
             let table = convert::table_id_to_model(table);
             table.map(SnapshotScope::Table).map_err(|invalid| v1::Error::invalid(invalid).into_status())
         }
-        (Some(_), _) => Err(Status::invalid_argument("a keyspace or a table, not both")),
+        (Some(_), _) => Err(Status::invalid_argument("name a keyspace or a table, not both")),
     }
 }
 

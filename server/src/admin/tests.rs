@@ -70,7 +70,7 @@ fn what_is_described_is_what_was_asked_for() {
     assert_eq!(describe("b", "t"), ok("b", "t"));
     assert_eq!(describe("x", ""), Err("x: there is no such keyspace".to_owned()));
     assert_eq!(describe("b", "x"), Err("b.x: there is no such table".to_owned()));
-    assert_eq!(describe("", "t"), Err("a table is named without its keyspace".to_owned()));
+    assert_eq!(describe("", "t"), Err("a table name needs a keyspace".to_owned()));
 }
 
 /// Its timestamps are older than the coordinator's clock by their way there: a client could write nothing to such a

@@ -69,7 +69,7 @@ struct Page {
 impl Health {
     /// A node that has just begun to start.
     pub fn starting() -> Arc<Health> {
-        let condition = Condition::Starting("settings are read".to_owned());
+        let condition = Condition::Starting("reading the settings".to_owned());
         Arc::new(Health { condition: ArcSwap::from_pointee(condition) })
     }
 
@@ -149,7 +149,7 @@ async fn metrics(State(page): State<Page>) -> impl IntoResponse {
 pub async fn ask_health(address: SocketAddr) -> io::Result<(u16, String)> {
     let asked = tokio::time::timeout(ASK_TIMEOUT, ask(address, "/healthz"));
     let answer = asked.await.map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "no answer from the HTTP port"))??;
-    let malformed = || io::Error::new(io::ErrorKind::InvalidData, "what listens there does not speak HTTP");
+    let malformed = || io::Error::new(io::ErrorKind::InvalidData, "the response is not HTTP");
     let (head, body) = answer.split_once("\r\n\r\n").ok_or_else(malformed)?;
     let status = head.split(' ').nth(1).and_then(|status| status.parse().ok()).ok_or_else(malformed)?;
     Ok((status, body.trim_end().to_owned()))

@@ -76,7 +76,9 @@ async fn a_stranger_is_turned_away() {
     let unlisted = nodes.sites[2].config.clone();
     nodes.sites[2].config.peer_address = "n9".into();
     let text = refusal(&nodes.sites[2]).await;
-    assert!(text.contains("n9 in eu/c is not an initial member of cluster demo; adding nodes is not available yet"));
+    assert!(
+        text.contains("n9 in eu/c is not an initial member of cluster demo, and adding nodes is not supported yet")
+    );
     nodes.sites[2].config = unlisted;
     nodes.sites[2].config.zone.name = "b".into();
     assert!(refusal(&nodes.sites[2]).await.contains("it is listed there in eu/c"));
@@ -86,7 +88,10 @@ async fn a_stranger_is_turned_away() {
     let mut late = Nodes::new(&["a", "b", "c", "c"]);
     let late = late.sites.pop().unwrap().on(&nodes.net);
     let text = refusal(&late).await;
-    assert!(text.contains("n4 is not an initial member of cluster demo; adding nodes is not available yet"), "{text}");
+    assert!(
+        text.contains("n4 is not an initial member of cluster demo, and adding nodes is not supported yet"),
+        "{text}"
+    );
     nodes.stop().await;
 }
 
@@ -99,7 +104,7 @@ async fn an_emptied_directory_does_not_come_back_as_the_same_node() {
         let full = std::mem::replace(&mut nodes.sites[at].vfs, MemoryVfs::new());
         nodes.sites[at].vfs.create_dir(std::path::Path::new("data")).unwrap();
         let text = refusal(&nodes.sites[at]).await;
-        assert!(text.contains("has been part of cluster demo before and its data directory is empty now"), "{text}");
+        assert!(text.contains("has been part of cluster demo before, but its data directory is empty"), "{text}");
         nodes.sites[at].vfs = full;
         nodes.sites[at].start().await.unwrap();
     }
@@ -115,10 +120,10 @@ async fn a_directory_belongs_to_one_node_at_one_place() {
     let config = nodes.sites[1].config.clone();
     type Change = fn(&mut BootstrapConfig);
     let changes: [(&str, Change); 4] = [
-        ("its zone is eu/b since birth, the configuration says eu/c", |config| config.zone.name = "c".into()),
-        ("its peer address is n2", |config| config.peer_address = "n3".into()),
-        ("its client address is client-n2", |config| config.client_address = "elsewhere".into()),
-        ("its cluster is demo", |config| config.cluster = "other".into()),
+        ("its zone was eu/b at bootstrap, but the settings say eu/c", |config| config.zone.name = "c".into()),
+        ("its peer address was n2", |config| config.peer_address = "n3".into()),
+        ("its client address was client-n2", |config| config.client_address = "elsewhere".into()),
+        ("its cluster was demo", |config| config.cluster = "other".into()),
     ];
     for (expected, change) in changes {
         change(&mut nodes.sites[1].config);

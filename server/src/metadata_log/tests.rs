@@ -143,7 +143,7 @@ async fn a_minority_refuses_in_time_and_names_the_silent() {
         assert!(began.elapsed() < Duration::from_secs(3), "within its deadline");
         let Err(error @ ProposeError::Unavailable { .. }) = refused else { panic!("{refused:?}") };
         let text = error.to_string();
-        assert!(text.contains("no quorum (voters: 3)") && text.contains("n2 is not reached"), "{text}");
+        assert!(text.contains("no quorum (voters: 3)") && text.contains("n2 is unreachable"), "{text}");
         assert_eq!(keyspaces(&nodes.sites[at].log()), ["before"], "the state serves on");
     }
     nodes.sites[1].start().await.unwrap();

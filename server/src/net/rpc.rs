@@ -1,4 +1,4 @@
-//! Single questions between nodes, as the metadata log and the birth of a cluster ask them.
+//! Unary calls between nodes, as used by the metadata log and by bootstrap.
 //!
 //! The node asks over `trefoil.v1.Peer/Call`; tests have a net within their process.
 
@@ -36,13 +36,13 @@ pub trait PeerRpc: Send + Sync + 'static {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CallError {
     /// It was surely not handled: no connection, no address.
-    #[error("not reached: {0}")]
+    #[error("unreachable: {0}")]
     NotSent(String),
     /// It may have been handled: the connection broke or the time was up after it was sent.
-    #[error("no answer: {0}")]
+    #[error("not responding: {0}")]
     Lost(String),
     /// The other side says that it did nothing, and why.
-    #[error("refused: {0}")]
+    #[error("refusing the request: {0}")]
     Refused(String),
 }
 

@@ -22,7 +22,7 @@ impl Node {
         until(patience, || self.shared.cluster.load().epoch() >= goal).await;
         let own = self.shared.cluster.load().epoch();
         if own < goal {
-            tracing::warn!(%own, %goal, "this node begins to serve by metadata that are not the latest");
+            tracing::warn!(%own, %goal, "starting to serve with outdated metadata");
         }
     }
 }

@@ -87,7 +87,7 @@ async fn first_stamp(reached: Stamp, store: &Store, behind: Duration) -> (Hybrid
             }
             Tick::Ahead(behind_us) => {
                 if !std::mem::replace(&mut reported, true) {
-                    tracing::warn!(behind_ms = behind_us / 1_000, "waiting until the clock passes what was promised");
+                    tracing::warn!(behind_ms = behind_us / 1_000, "waiting for the clock to pass earlier timestamps");
                 }
                 tokio::time::sleep(LOOK).await;
             }

@@ -66,7 +66,7 @@ impl Follower {
             if let Err(error) = &followed {
                 tracing::error!(
                     error,
-                    "the new state of the cluster was not taken over; requests keep the old one meanwhile"
+                    "cannot apply the new cluster state; requests use the previous one until a retry succeeds"
                 );
             }
             tokio::select! {

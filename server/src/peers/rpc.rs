@@ -1,4 +1,4 @@
-//! Single questions to other nodes.
+//! Unary calls to other nodes.
 
 use std::collections::HashMap;
 use std::time::Duration;

@@ -131,7 +131,7 @@ fn asked(
     let reply = Reply::Pipe(answers.clone(), id);
     let timeout = (timeout_ms > 0).then(|| Duration::from_millis(u64::from(timeout_ms)));
     let Some(operation) = op else {
-        let invalid = v1::InvalidDetail::new("the operation is empty or of a later release");
+        let invalid = v1::InvalidDetail::new("the operation is empty or needs a newer server release");
         reply.send(Answer::Error(Box::new(v1::Error::invalid(invalid))));
         return None;
     };
@@ -158,7 +158,7 @@ async fn page(lane: &Arc<Lane>, request: v1::ReadRequest, timeout: Option<Durati
 }
 
 fn mixed_up() -> Status {
-    let text = "the request was answered with something else";
+    let text = "internal error: the response type does not match the request";
     v1::Error::new(Code::Internal, text, v1::Outcome::Unknown).into_status()
 }
 

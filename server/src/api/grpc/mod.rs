@@ -69,7 +69,7 @@ pub(crate) fn routes(lane: Arc<Lane>, admin: Arc<Admin>, health: HealthService) 
         (Ok(v1), Ok(v1alpha)) => {
             routes.add_service(v1).add_service(v1alpha);
         }
-        (Err(error), _) | (_, Err(error)) => tracing::error!(%error, "reflection is not served"),
+        (Err(error), _) | (_, Err(error)) => tracing::error!(%error, "cannot start gRPC reflection"),
     }
     routes.routes()
 }

@@ -16,7 +16,8 @@ pub(super) struct SchemaService(pub(super) Arc<Admin>);
 impl Schema for SchemaService {
     async fn apply(&self, request: Request<v1::ApplyRequest>) -> Result<Response<v1::ApplyResponse>, Status> {
         let timeout = deadline::timeout(request.metadata());
-        let ddl = request.into_inner().ddl.ok_or_else(|| v1::InvalidDetail::new("the change of the schema is missing"));
+        let ddl =
+            request.into_inner().ddl.ok_or_else(|| v1::InvalidDetail::new("the request contains no schema change"));
         let statement = ddl.and_then(ddl_to_model).map_err(|invalid| v1::Error::invalid(invalid).into_status())?;
         self.0.apply_schema(statement, timeout).await.map(Response::new).map_err(v1::Error::into_status)
     }

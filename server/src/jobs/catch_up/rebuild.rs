@@ -218,7 +218,7 @@ async fn sources(cluster: &Cluster, slice: Slice, ground: &Ground) -> Result<Sou
     let ask = |node: NodeId| async move {
         match alive.contains(&node) {
             true => (node, found(cluster, node, slice).await),
-            false => (node, Err("it is not seen alive".to_owned())),
+            false => (node, Err("it is down or unreachable".to_owned())),
         }
     };
     let others = ground.replicas.nodes.iter().map(|replica| replica.node);

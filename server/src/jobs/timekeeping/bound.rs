@@ -58,7 +58,7 @@ pub async fn keep_raised(file: Arc<CeilingFile>, shared: Arc<Shared>) {
             Ok(()) => naming.ceiling_raised(ceiling, clock::now().since_us(began)),
             Err(reason) => {
                 if naming.obstacle().is_none() {
-                    tracing::error!(reason, "the clock's ceiling could not be written; it is tried again and again");
+                    tracing::error!(reason, "cannot persist the clock bound; retrying");
                 }
                 naming.ceiling_not_raised(reason);
             }
@@ -150,18 +150,18 @@ fn encode(ceiling: Stamp) -> Vec<u8> {
 }
 
 fn decode(bytes: Bytes) -> Result<Stamp> {
-    let corrupt = |reason: &str| Error::from(Corrupt::new("clock ceiling", reason));
+    let corrupt = |reason: &str| Error::from(Corrupt::new("persisted clock bound", reason));
     if bytes.len() < MAGIC.len() || bytes[..MAGIC.len()] != *MAGIC {
         return Err(corrupt("it does not begin with TRFLCLK1"));
     }
     let frame = bytes.slice(MAGIC.len()..);
     let Framed::Whole(payload, taken) = read_frame(&frame, SALT) else {
-        return Err(corrupt("its checksum does not fit"));
+        return Err(corrupt("checksum mismatch"));
     };
     if taken != frame.len() {
-        return Err(corrupt("there is something behind its end"));
+        return Err(corrupt("unexpected bytes after its end"));
     }
-    let mut reader = Reader::new("clock ceiling", payload);
+    let mut reader = Reader::new("persisted clock bound", payload);
     let ceiling = reader.i64()?;
     reader.end()?;
     Ok(Stamp(ceiling))

@@ -138,7 +138,7 @@ impl Judge {
             self.published.set_step_on_probation(step_us);
         } else if !was_on_probation {
             let gap_s = offset_us.saturating_sub(trusted_us) / 1_000_000;
-            tracing::info!(gap_s, "the clock has gained on the trusted time; expired data is removed an hour later");
+            tracing::info!(gap_s, "the clock jumped ahead of the trusted time; expiry follows in an hour");
         }
     }
 }
@@ -165,13 +165,13 @@ fn ticks() -> tokio::time::Interval {
 }
 
 fn load(file: &CeilingFile) -> Option<i64> {
-    let read = file.read().inspect_err(|error| tracing::error!(%error, "a clock file cannot be read and is ignored"));
+    let read = file.read().inspect_err(|error| tracing::error!(%error, "cannot read a clock file; ignoring it"));
     read.ok().map(|stamp| stamp.0).filter(|us| *us > 0)
 }
 
 /// Returns whether the time is durable.
 fn save(file: &CeilingFile, us: i64) -> bool {
-    file.write(Stamp(us)).inspect_err(|error| tracing::warn!(%error, "a clock file cannot be written")).is_ok()
+    file.write(Stamp(us)).inspect_err(|error| tracing::warn!(%error, "cannot write a clock file")).is_ok()
 }
 
 async fn save_off_runtime(file: &Arc<CeilingFile>, us: i64) -> bool {
@@ -208,8 +208,8 @@ pub(crate) fn stepped_alarm(shared: &Shared) -> Option<String> {
     }
     let step_us = shared.replica.trusted_clock().step_on_probation_us()?;
     Some(format!(
-        "this node has followed its system clock, which stepped {}; if the new time is wrong, correct it: expired data is \
-         removed by it {} minutes after the step",
+        "this node has followed its system clock, which stepped {}; if the new time is wrong, correct it: {} minutes \
+         after the step, data that has expired by the new time is removed",
         clock::describe_step(step_us),
         PROBATION_US / 60_000_000
     ))

@@ -45,7 +45,7 @@ impl Verifier {
             let answer = answer.map_err(|error| error.to_string())?;
             v1::DigestAnswer::decode(answer).map_err(|error| error.to_string())?
         } else {
-            return Err("it is not seen alive".to_owned());
+            return Err("it is down or unreachable".to_owned());
         };
         let page = replication::digest_page(&answer).map_err(|error| error.to_string())?;
         let known_through = Stamp(answer.known_through_us);
