@@ -27,7 +27,7 @@ async fn run_suggestions(options: &[&str]) -> Vec<String> {
 async fn the_suggestions_after_the_demo_read_it_and_back_it_up() {
     let outputs = run_suggestions(&["--demo"]).await;
     let [status, rows, backup] = &outputs[..] else { panic!("{outputs:#?}") };
-    assert!(status.contains("serving"), "{status}");
+    assert_eq!(status.matches(" up ").count(), 3, "{status}");
     assert_eq!(rows.matches("JFK").count(), 3, "{rows}");
     assert!(backup.contains("complete"), "{backup}");
 }

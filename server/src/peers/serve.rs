@@ -175,7 +175,7 @@ pub(super) fn check_hello(theirs: &v1::Hello, ours: &v1::Hello) -> Result<(), St
         ));
     }
     if theirs.node_id == ours.node_id {
-        return Err(format!("the peer has this node's own id, {}", ours.node_id));
+        return Err(format!("the peer also claims to be node {}", ours.node_id));
     }
     Ok(())
 }
