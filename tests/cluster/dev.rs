@@ -113,7 +113,8 @@ async fn dev_starts_stops_and_resumes_a_cluster() {
 
     // A node that dies stays dead, and the others serve.
     signal(nodes[&2], "KILL").unwrap();
-    dev.says("node 2").await;
+    // Stopping dev before it has seen the death would count as an unclean stop.
+    dev.says(&format!("node 2: pid {} has ended", nodes[&2])).await;
     assert_eq!(dev.flights(2).await, 3_007);
     assert!(dev.child.try_wait().unwrap().is_none(), "it stays up: {}", dev.said());
     signal(dev.child.id(), "INT").unwrap();
