@@ -29,6 +29,7 @@ pub mod metadata;
 pub mod model;
 pub mod received;
 pub mod repair;
+pub mod requests;
 pub mod ring;
 pub mod snapshot;
 pub mod sstable;

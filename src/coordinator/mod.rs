@@ -1,15 +1,14 @@
-//! What a node does with a request: whom to ask, when enough have answered, what to answer. State machines only; the
-//! server sends, waits and keeps the time.
+//! The state machines of a single write or read command: which replicas to ask, when enough have answered, and what the
+//! answer is. Replicas are indices here; [`crate::requests`] connects them to nodes, links and deadlines.
 //!
 //! ```text
-//! write   Requirement::new(level, regions) ─► WriteOp::start(alive) ─► send to all live replicas
-//!         acknowledge / fail / expire ─► the answer, once
-//! read    nearest_first ─► ReadOp (page and digests, widen, merge, repair) ─► Assembler (rows, limits) ─► ReadOp from there, or a page
+//! write   Requirement::new(level, regions) ─► WriteOp::start(alive) ─► acknowledge / fail / expire ─► one answer
+//! read    nearest_first ─► ReadOp (data and digests, merge, read repair) ─► Assembler (rows, limits) ─► page
 //! ```
 //!
-//! **Invariants:** an acknowledgement counts once, by replica · whether a level can be met is decided before anything is
-//! sent (B110) · what lies outside a level's scope is neither asked nor repaired (B109) · an answer is complete up to
-//! its end position and says nothing beyond.
+//! **Invariants:** each replica's acknowledgement counts once · whether a level can be met is decided before anything is
+//! sent (B110) · a read neither asks nor repairs replicas outside its level's scope (B109) · an answer is complete up to
+//! its end position and says nothing about later rows.
 
 pub mod assemble;
 pub mod choice;

@@ -86,7 +86,7 @@ impl PagingState {
         let refuse = |reason: &str| Error::invalid("paging_state", reason);
         let (body, crc) = state.split_last_chunk::<4>().ok_or_else(|| refuse("too short to be a paging state"))?;
         if crc32fast::hash(body) != u32::from_le_bytes(*crc) {
-            return Err(refuse("damaged; hand back the bytes of the page before unchanged"));
+            return Err(refuse("damaged; pass the previous page's paging state unchanged"));
         }
         let mut reader = Reader::new("paging state", state.slice(..body.len()));
         let decoded = PagingState::decode_body(&mut reader, fingerprint);
@@ -100,11 +100,13 @@ impl PagingState {
         let version = reader.u8()?;
         if version != VERSION {
             return Err(reader
-                .corrupt(format!("version {version}, this node knows {VERSION}; begin the read again"))
+                .corrupt(format!("version {version}, this node knows {VERSION}; restart the read"))
                 .into());
         }
         if reader.u64()? != fingerprint {
-            return Err(reader.corrupt("of another request; pages of one read must ask for the same thing").into());
+            return Err(reader
+                .corrupt("belongs to another request; all pages of a read must use the same request")
+                .into());
         }
         let rows_left = Some(reader.varint()?).filter(|rows| *rows != 0);
         let target = reader.varint_u32()?;
@@ -115,7 +117,7 @@ impl PagingState {
                 let rows_in_partition = reader.varint_u32()?;
                 Start::Resume(Resume { position: read_position(reader)?, rows_in_partition })
             }
-            other => return Err(reader.corrupt(format!("{other} is no kind of start")).into()),
+            other => return Err(reader.corrupt(format!("unknown start kind {other}")).into()),
         };
         reader.end()?;
         Ok(PagingState { target, start, rows_left })

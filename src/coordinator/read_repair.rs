@@ -85,7 +85,7 @@ pub fn decode(page: &Page, command: &ReadCommand) -> Result<Vec<Fragment<Encoded
     }
     order.finish().map_err(|reason| reader.corrupt(reason))?;
     if !is_progress(command, &page.end) {
-        return Err(reader.corrupt("an end that is not behind the page before").into());
+        return Err(reader.corrupt("the page does not end after the previous page").into());
     }
     Ok(fragments)
 }

@@ -33,6 +33,7 @@ use crate::model::{KeyspaceId, MutationName, NodeId, Vnode};
 pub mod catch_up;
 pub mod exchange;
 pub mod gathered;
+pub mod lagged;
 pub mod namer;
 pub mod report;
 mod runs;

@@ -234,7 +234,11 @@ async fn what_counters_do_not_have_is_refused_and_deleted_ones_stay_deleted() {
         ..request(1, 1, All)
     };
     assert!(refused(with_timestamp).await.contains("counters take no timestamp"));
-    assert!(refused(IncrementRequest { adds: Vec::new(), ..request(1, 1, All) }).await.contains("nothing is added"));
+    assert!(
+        refused(IncrementRequest { adds: Vec::new(), ..request(1, 1, All) })
+            .await
+            .contains("the increment names no counter")
+    );
     let named = |column: &str| CounterAdd { column: column.to_owned(), add: 1 };
     let adds = |adds: Vec<CounterAdd>| IncrementRequest { adds, ..request(1, 1, All) };
     assert!(refused(adds(vec![named("x")])).await.contains("there is no such column"));

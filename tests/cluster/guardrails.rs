@@ -72,12 +72,18 @@ async fn what_is_near_a_limit_is_told_and_what_is_beyond_it_refused() {
     assert_eq!(warnings(mutate("p", vec![blob(1, "a", 2_048)])).await, "");
     assert_eq!(
         warnings(mutate("p", vec![blob(1, "a", 2_049)])).await,
-        "a: a value of 2049 bytes is above the 2048 of value_kib_warn"
+        "a: a value of 2049 bytes exceeds the warning threshold of 2048 (guardrails.value_kib_warn)"
     );
     let row = warnings(mutate("p", vec![blob(1, "a", 2_000), blob(1, "b", 2_000)])).await;
-    assert!(row.contains("a row of 4000 bytes is above the 3072 of row_kib_warn"), "{row}");
+    assert!(
+        row.contains("a row of 4000 bytes exceeds the warning threshold of 3072 (guardrails.row_kib_warn)"),
+        "{row}"
+    );
     let key = warnings(mutate(&"k".repeat(101), vec![blob(1, "a", 1)])).await;
-    assert!(key.contains("a partition key of 101 bytes is above the 100 of key_bytes_warn"), "{key}");
+    assert!(
+        key.contains("a partition key of 101 bytes exceeds the warning threshold of 100 (guardrails.key_bytes_warn)"),
+        "{key}"
+    );
 
     let refused = async |request| {
         let error = door.mutate(request).await.unwrap_err();
@@ -85,9 +91,12 @@ async fn what_is_near_a_limit_is_told_and_what_is_beyond_it_refused() {
         error.message
     };
     let value = refused(mutate("p", vec![blob(2, "a", 4_097)])).await;
-    assert!(value.contains("app.t: a: 4097 bytes; at most 4096 are possible (guardrails.value_kib_max)"), "{value}");
+    assert!(
+        value.contains("app.t: a: a value of 4097 bytes exceeds the limit of 4096 (guardrails.value_kib_max)"),
+        "{value}"
+    );
     let row = refused(mutate("p", vec![blob(2, "a", 3_000), blob(2, "b", 3_200)])).await;
-    assert!(row.contains("a row of 6200 bytes; at most 6144"), "{row}");
+    assert!(row.contains("a row of 6200 bytes exceeds the limit of 6144"), "{row}");
 
     // A row that grew over several writes is told of when it is read.
     door.mutate(mutate("p", vec![blob(1, "b", 2_000), blob(1, "d", 2_000)])).await.unwrap();
@@ -96,23 +105,23 @@ async fn what_is_near_a_limit_is_told_and_what_is_beyond_it_refused() {
 
     let ranges = vec![ClusteringRange { from: vec![integer(1)], ..ClusteringRange::default() }; 3];
     let error = door.read_page(slice("p", ranges)).await.unwrap_err();
-    assert!(error.message.contains("a read of 3 ranges; at most 2"), "{error:?}");
+    assert!(error.message.contains("a read of 3 ranges exceeds the limit of 2"), "{error:?}");
 
     let batch = async |count: usize| {
         let mutations = (0..count).filter_map(|at| mutate(&format!("q{at}"), vec![blob(1, "a", 1)]).mutation).collect();
         answer(door.data().batch(timed(BatchRequest { options: options(Quorum), mutations })).await)
     };
     assert!(batch(2).await.unwrap().warnings.is_empty());
-    assert!(batch(3).await.unwrap().warnings[0].contains("a batch of 3 mutations is above the 2"));
-    assert!(batch(4).await.unwrap_err().message.contains("a batch of 4 mutations; at most 3"));
+    assert!(batch(3).await.unwrap().warnings[0].contains("a batch of 3 mutations exceeds the warning threshold of 2"));
+    assert!(batch(4).await.unwrap_err().message.contains("a batch of 4 mutations exceeds the limit of 3"));
 
     let columns = door.apply("CREATE TABLE app.u (p int PRIMARY KEY, a int, b int, c int, d int, e int, f int, g int)");
-    assert!(columns.await.unwrap_err().message.contains("app.u: a table of 8 columns; at most 7"));
+    assert!(columns.await.unwrap_err().message.contains("app.u: a table of 8 columns exceeds the limit of 7"));
     door.apply("CREATE TABLE app.u (p int PRIMARY KEY)").await.unwrap();
     let columns = door.apply("ALTER TABLE app.u ADD (a int, b int, c int, d int, e int, f int, g int)");
-    assert!(columns.await.unwrap_err().message.contains("app.u: a table of 8 columns; at most 7"));
+    assert!(columns.await.unwrap_err().message.contains("app.u: a table of 8 columns exceeds the limit of 7"));
     let tables = door.apply("CREATE TABLE app.w (p int PRIMARY KEY)").await.unwrap_err();
-    assert!(tables.message.contains("app.w: there are 3 tables; at most 3"), "{tables:?}");
+    assert!(tables.message.contains("app.w: another table exceeds the limit of 3"), "{tables:?}");
     door.apply("CREATE TABLE IF NOT EXISTS app.u (p int PRIMARY KEY)").await.unwrap();
 
     let metrics = get(cluster.node(1).place.http, "/metrics").await.unwrap();
@@ -132,17 +141,23 @@ async fn every_guardrail_holds_where_none_is_set() {
     let (_cluster, door) = with_guardrails("").await;
     let warnings = async |request| door.mutate(request).await.unwrap().warnings.join("; ");
     let value = warnings(mutate("p", vec![blob(1, "a", MIB + 1)])).await;
-    assert_eq!(value, "a: a value of 1048577 bytes is above the 1048576 of value_kib_warn");
+    assert_eq!(
+        value,
+        "a: a value of 1048577 bytes exceeds the warning threshold of 1048576 (guardrails.value_kib_warn)"
+    );
     let row = warnings(mutate("p", ["a", "b", "d"].map(|column| blob(2, column, 3 * MIB / 2)).into())).await;
-    assert!(row.contains("a row of 4718592 bytes is above the 4194304 of row_kib_warn"), "{row}");
+    assert!(
+        row.contains("a row of 4718592 bytes exceeds the warning threshold of 4194304 (guardrails.row_kib_warn)"),
+        "{row}"
+    );
     let key = warnings(mutate(&"k".repeat(4_097), vec![blob(1, "a", 1)])).await;
-    assert_eq!(key, "a partition key of 4097 bytes is above the 4096 of key_bytes_warn");
+    assert_eq!(key, "a partition key of 4097 bytes exceeds the warning threshold of 4096 (guardrails.key_bytes_warn)");
     let largest = vec![blob(3, "a", 8 * MIB), blob(3, "b", 8 * MIB), blob(3, "d", 1)];
     let row = door.mutate(mutate("p", largest)).await.unwrap_err();
-    assert!(row.message.contains("a row of 16777217 bytes; at most 16777216"), "{row:?}");
+    assert!(row.message.contains("a row of 16777217 bytes exceeds the limit of 16777216"), "{row:?}");
     let ranges = vec![ClusteringRange { from: vec![integer(1)], ..ClusteringRange::default() }; 1_001];
     let ranges = door.read_page(slice("p", ranges)).await.unwrap_err();
-    assert!(ranges.message.contains("a read of 1001 ranges; at most 1000"), "{ranges:?}");
+    assert!(ranges.message.contains("a read of 1001 ranges exceeds the limit of 1000"), "{ranges:?}");
 
     let batch = async |count: usize, bytes: usize| {
         let one = |at: usize| mutate(&format!("q{at}"), vec![blob(1, "a", bytes)]).mutation;
@@ -150,23 +165,31 @@ async fn every_guardrail_holds_where_none_is_set() {
         answer(door.data().batch(timed(BatchRequest { options: options(Quorum), mutations })).await)
     };
     assert_eq!(batch(1_000, 1).await.unwrap().warnings, Vec::<String>::new());
-    assert!(batch(1_001, 1).await.unwrap().warnings[0].contains("a batch of 1001 mutations is above the 1000"));
-    assert!(batch(6, MIB).await.unwrap().warnings[0].contains("above the 5242880 of batch_kib_warn"));
-    assert!(batch(20_001, 1).await.unwrap_err().message.contains("a batch of 20001 mutations; at most 20000"));
+    assert!(
+        batch(1_001, 1).await.unwrap().warnings[0]
+            .contains("a batch of 1001 mutations exceeds the warning threshold of 1000")
+    );
+    assert!(batch(6, MIB).await.unwrap().warnings[0].contains("threshold of 5242880 (guardrails.batch_kib_warn)"));
+    assert!(
+        batch(20_001, 1).await.unwrap_err().message.contains("a batch of 20001 mutations exceeds the limit of 20000")
+    );
 
     for (partition, dead) in [("some", 1_001), ("many", 100_001)] {
         door.mutate(mutate(partition, (0..dead).map(delete).collect())).await.unwrap();
         door.mutate(mutate(partition, vec![blob(dead, "a", 1)])).await.unwrap();
     }
     let page = door.read_page(slice("some", Vec::new())).await.unwrap();
-    assert_eq!(page.warnings, ["app.t: the page met 1001 tombstones, above the 1000 of tombstones_warn"]);
+    assert_eq!(
+        page.warnings,
+        ["app.t: a page with 1001 tombstones exceeds the warning threshold of 1000 (guardrails.tombstones_warn)"]
+    );
     let many = door.read_page(slice("many", Vec::new())).await.unwrap_err();
     let Some(Detail::Limit(limit)) = many.kind() else { panic!("{many:?}") };
     assert_eq!((limit.limit, limit.found), (100_000, 100_001));
 
     let columns: String = (0..500).map(|number| format!(", c{number} int")).collect();
     let table = door.apply(&format!("CREATE TABLE app.u (p int PRIMARY KEY{columns})")).await.unwrap_err();
-    assert!(table.message.contains("app.u: a table of 501 columns; at most 500"), "{table:?}");
+    assert!(table.message.contains("app.u: a table of 501 columns exceeds the limit of 500"), "{table:?}");
 }
 
 /// A read that would pass over too many tombstones is an error that names them, never an answer with less in it.
@@ -181,7 +204,10 @@ async fn too_many_tombstones_fail_a_read() {
     assert_eq!((page.rows.len(), page.warnings.len()), (1, 0), "{page:?}");
     let page = door.read_page(slice("some", Vec::new())).await.unwrap();
     assert_eq!(page.rows.len(), 1);
-    assert_eq!(page.warnings, ["app.t: the page met 15 tombstones, above the 10 of tombstones_warn"]);
+    assert_eq!(
+        page.warnings,
+        ["app.t: a page with 15 tombstones exceeds the warning threshold of 10 (guardrails.tombstones_warn)"]
+    );
     for level in [Consistency::One, Quorum, All] {
         let error = door.read_page(at_level(slice("many", Vec::new()), level)).await.unwrap_err();
         assert_eq!(error.status_code(), Code::FailedPrecondition, "{error:?}");

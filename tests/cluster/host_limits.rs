@@ -196,7 +196,7 @@ async fn keyspaces_beyond_the_guardrail_are_refused_and_existing_ones_stay_usabl
     cluster.door(1).apply("CREATE KEYSPACE second").await.unwrap();
     let refused = cluster.door(1).apply("CREATE KEYSPACE third").await.unwrap_err();
     assert_eq!(refused.status_code(), Code::InvalidArgument);
-    let expected = "third: there are 2 keyspaces; at most 2 are possible (guardrails.keyspaces_max)";
+    let expected = "third: another keyspace exceeds the limit of 2 (guardrails.keyspaces_max)";
     assert!(refused.message.contains(expected), "{refused:?}");
     assert_eq!(metric(&cluster, 1, "trefoil_guardrail_refusals_total{guardrail=\"keyspaces\"}").await, 1.0);
     cluster.door(1).apply("DROP KEYSPACE second").await.unwrap();

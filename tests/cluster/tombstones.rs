@@ -71,7 +71,9 @@ async fn a_scan_pages_through_any_number_of_expired_rows() {
     rows.sort_unstable();
     assert_eq!(rows, (0..100).map(|nth| nth * 1_201).collect::<Vec<_>>());
     assert!(pages.len() > 1, "the guardrail still limits the work of one page");
-    assert_eq!(pages[0].warnings, ["app.t: the scan skipped more than 1000 tombstones in a page (tombstones_warn)"]);
+    let warning = "app.t: the number of tombstones in a page of the scan exceeds the warning threshold of 1000 \
+                   (guardrails.tombstones_warn)";
+    assert_eq!(pages[0].warnings, [warning]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -11,7 +11,7 @@ use super::faults::AHEAD_US;
 use super::node::{Node, Process};
 use super::random::Random;
 use super::scheduler::{EPOCH_US, Sim, Tally};
-use super::schema::PARTITIONS;
+use super::schema::{COUNTERS, PARTITIONS};
 use super::shape::Shape;
 use super::workload::Workload;
 
@@ -47,7 +47,8 @@ pub fn run(seed: u64, is_traced: bool) -> Report {
     let shape = Shape::draw(&mut random);
     let skews: Vec<i64> = (0..shape.nodes()).map(|_| random.between(-shape.skew_us, shape.skew_us)).collect();
     let sim = Sim::new(seed, shape, random, is_traced);
-    let nodes = skews.into_iter().enumerate().map(|(at, skew_us)| Node::new(at, skew_us, sim.ring.clone())).collect();
+    let nodes =
+        skews.into_iter().enumerate().map(|(at, skew_us)| Node::new(at, skew_us, sim.shape.state.clone())).collect();
     let workload = Workload::new(sim.shape.clients);
     let mut cluster = Cluster { sim, nodes, workload };
     cluster.run();
@@ -64,6 +65,11 @@ impl Cluster {
         for client in 0..self.sim.shape.clients {
             self.sim.after(1_000_000, Event::Want { client });
         }
+        self.sim.after(1_000_000, Event::Increment);
+        for _ in 0..3 {
+            let delay = self.sim.delay(0, TURMOIL_US);
+            self.sim.after(delay, Event::AddColumn);
+        }
         self.plan_fault();
         self.sim.at(TURMOIL_US, Event::Calm);
         self.sim.at(TURMOIL_US + SETTLING_US, Event::Inspect);
@@ -78,7 +84,7 @@ impl Cluster {
     }
 
     fn happen(&mut self, event: Event) {
-        if let Event::Timer { node, run, .. } | Event::Expire { node, run, .. } | Event::Look { node, run, .. } = event
+        if let Event::Timer { node, run, .. } = event
             && !self.is_alive(node, run)
         {
             return;
@@ -102,8 +108,8 @@ impl Cluster {
             Event::Begin { node } => self.nodes[node].begin(sim),
             Event::Learn { node } => self.nodes[node].learn(sim),
             Event::Timer { node, timer, .. } => self.nodes[node].on_timer(sim, timer),
-            Event::Expire { node, id, .. } => self.nodes[node].expire(sim, id),
-            Event::Look { node, id, .. } => self.nodes[node].look(sim, id),
+            Event::Increment => self.send_increments(),
+            Event::AddColumn => sim.add_column(),
             Event::Request { node, call, request } => self.request(node, call, request),
             Event::Answer { call, answer } => self.workload.on_answer(sim, call, answer),
             Event::GiveUp { call } => self.workload.give_up(sim, call),
@@ -151,13 +157,12 @@ impl Cluster {
 
     fn request(&mut self, node: usize, call: u64, request: Request) {
         if self.nodes[node].process.is_none() {
-            let delay = self.sim.delay(100, 2_000);
-            return self.sim.after(delay, Event::Answer { call, answer: Answer::NotApplied });
+            return self.sim.answer(call, Answer::NotApplied);
         }
         let (node, sim) = (&mut self.nodes[node], &mut self.sim);
         match request {
             Request::Write { write, level, observed } => node.mutate(sim, call, write, level, observed),
-            Request::Read { read, level, observed, state } => node.read(sim, call, read, level, observed, &state),
+            Request::Read { read, level, observed, state } => node.read(sim, call, &read, level, observed, &state),
         }
     }
 
@@ -169,8 +174,8 @@ impl Cluster {
         for node in &mut self.nodes {
             match &node.process {
                 None => self.sim.fail(format!("n{} has not come back", node.at)),
-                Some(process) if !process.ops.is_empty() => {
-                    self.sim.fail(format!("n{} still has {} operations", node.at, process.ops.len()));
+                Some(process) if !process.lane.in_flight.is_idle() => {
+                    self.sim.fail(format!("n{} still has operations in flight", node.at));
                 }
                 Some(process) if process.hints.values().any(|target| !target.is_drained()) => {
                     self.sim.fail(format!("n{} still has hints", node.at));
@@ -221,7 +226,11 @@ impl Cluster {
             }
             let expected = self.sim.history.expect_everything(table, self.sim.now_us);
             let fastest_s = (EPOCH_US + self.sim.now_us as i64 + AHEAD_US) / 1_000_000;
-            if let Err(fault) = self.sim.history.check(&expected, &shown, (now_s, fastest_s)) {
+            let checked = match table {
+                COUNTERS => self.sim.check_counters(&shown),
+                _ => self.sim.history.check(&expected, &shown, (now_s, fastest_s)),
+            };
+            if let Err(fault) = checked {
                 return self.sim.fail(format!("in the end {fault}"));
             }
         }
@@ -250,7 +259,7 @@ impl Cluster {
             tokens: schema.bits.range(vnode),
             after: None,
             now_s,
-            purged_before: Some(Timestamp(purged.0 - schema.tables[table].lateness_us())),
+            purged_before: Some(Timestamp(purged.0 - schema.tables[table].lateness_us)),
         };
         let mut digests = Vec::new();
         for (at, Process { store, .. }) in &processes {

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use trefoil::codec::{CheckedRecord, RecordKind};
 use trefoil::compaction::Unpaced;
+use trefoil::metadata::Entry;
 use trefoil::model::{Durability, Instant, NodeId, Page, ReadCommand, Stamp, Vnode};
 use trefoil::received::Slice;
 use trefoil::repair::{Copying, Demand, Found, Ground, Sources, Step, to_renumber};
@@ -76,9 +77,9 @@ impl Node {
             return sim.note(|| format!("n{} cannot withdraw: {error}", self.at));
         }
         let withdrawn = self.running().store.withdrawn();
-        let unnumbered = to_renumber(&self.ring, &withdrawn);
+        let unnumbered = to_renumber(self.state.ring(), &withdrawn);
         if !unnumbered.is_empty() {
-            return sim.renumber(unnumbered);
+            return sim.propose(&Entry::Withdrawn { node: self.id(), vnodes: unnumbered });
         }
         let slices: Vec<Slice> = withdrawn.keys().copied().collect();
         match slices.is_empty() {
@@ -128,7 +129,7 @@ impl Node {
     }
 
     fn withdraw_quarantined(&mut self, sim: &mut Sim) -> trefoil::Result<()> {
-        let (own, ring, now) = (self.id(), self.ring.clone(), Instant(sim.now_us));
+        let (own, ring, now) = (self.id(), self.state.ring().clone(), Instant(sim.now_us));
         let process = self.running();
         let withdrawn = process.store.withdrawn();
         // The disk may not know yet of what was withdrawn before.
@@ -161,7 +162,7 @@ impl Node {
 
     fn ground(&self, sim: &Sim, slice: Slice) -> Ground {
         let tables: Vec<_> = sim.shape.schema.tables.iter().filter(|table| table.keyspace.id == slice.0).collect();
-        let replicas = self.ring.replicas_of(&tables[0].keyspace, slice.1);
+        let replicas = self.state.ring().replicas_of(&tables[0].keyspace, slice.1);
         Ground { replicas, tables: tables.iter().map(|table| table.id).collect() }
     }
 
@@ -190,7 +191,7 @@ impl Node {
 
     /// Tells what is here of a slice, before its data is read.
     pub fn on_ask_found(&mut self, sim: &mut Sim, from: usize, id: u64, slice: Slice) {
-        let placement = self.ring.placement(slice.1);
+        let placement = self.state.ring().placement(slice.1);
         let process = self.running();
         let known_through = process.exchange.reconciled(slice);
         let names = process.store.received_of(slice);
@@ -357,14 +358,14 @@ impl Node {
     fn log_copied(&mut self, sim: &mut Sim, record: CheckedRecord, ticket: Ticket) {
         let deadline_us = sim.now_us + PATIENCE_US;
         // Durable in periodic tables, too, since names are taken over that speak of it.
-        let _ = self.submit(sim, Job { record, durability: Durability::Commit, deadline_us, ticket });
+        self.submit(sim, Job { record, durability: Durability::Commit, deadline_us, ticket });
     }
 
     /// Another replica gives this one what it lacks.
     pub fn on_given(&mut self, sim: &mut Sim, from: usize, id: u64, placement: u64, record: Bytes) {
         let Ok((record, _)) = CheckedRecord::check(record) else { return };
-        let slice = (record.keyspace(), self.ring.vnode_bits().vnode(record.token()));
-        if self.ring.placement(slice.1) == placement && self.running().exchange.is_whole(slice) {
+        let slice = (record.keyspace(), self.state.ring().vnode_bits().vnode(record.token()));
+        if self.state.ring().placement(slice.1) == placement && self.running().exchange.is_whole(slice) {
             self.log_copied(sim, record, Ticket::Given { peer: from, id });
         }
     }

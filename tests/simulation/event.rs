@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use trefoil::coordinator::{Consistency, Digest, FailureReason, Unseen};
-use trefoil::hints::Place;
+use trefoil::coordinator::{Consistency, FailureReason, Unseen};
 use trefoil::model::{Direction, Page, ReadCommand, Stamp};
 use trefoil::received::{ReceivedSet, Slice};
 use trefoil::repair::Found;
+use trefoil::requests::{Reply, WriteRequest};
 
 use super::faults::Fault;
 
@@ -51,18 +51,6 @@ pub enum Event {
         run: u64,
         timer: Timer,
     },
-    /// The deadline of an operation.
-    Expire {
-        node: usize,
-        run: u64,
-        id: u64,
-    },
-    /// Answers to a read may be late.
-    Look {
-        node: usize,
-        run: u64,
-        id: u64,
-    },
     /// A request reaches a node.
     Request {
         node: usize,
@@ -82,6 +70,10 @@ pub enum Event {
     Want {
         client: usize,
     },
+    /// A burst of counter increments.
+    Increment,
+    /// A schema change.
+    AddColumn,
     /// Something goes wrong.
     Trouble,
     /// What goes wrong, or comes right again.
@@ -104,6 +96,10 @@ pub enum Timer {
     Synced,
     /// Records of periodic tables are synced.
     SyncPeriodic,
+    /// The deadlines of requests are checked.
+    Sweep,
+    /// A disk read, a sync for a read, or deferred work runs.
+    Pending,
     Ping,
     Ceiling,
     Flush,
@@ -121,42 +117,15 @@ pub enum Timer {
 /// What nodes send each other.
 #[derive(Debug, Clone)]
 pub enum Message {
-    Write {
-        id: u64,
+    Request {
+        to: Return,
         placement: u64,
         timeout_us: u64,
-        record: Bytes,
+        work: Work,
     },
-    Read {
-        id: u64,
-        placement: u64,
-        command: Arc<ReadCommand>,
-        /// The digest alone is wanted, without this.
-        digest: Option<Unseen>,
-    },
-    Acknowledged {
-        id: u64,
-    },
-    /// Make durable what you showed.
-    Sync {
-        id: u64,
-    },
-    Synced {
-        id: u64,
-    },
-    /// `reconciled`: up to where the sender knew everything to be everywhere before it read.
-    Page {
-        id: u64,
-        page: Page,
-        reconciled: Stamp,
-    },
-    Digest {
-        id: u64,
-        digest: Digest,
-    },
-    Failed {
-        id: u64,
-        reason: FailureReason,
+    Reply {
+        to: Return,
+        reply: Reply,
     },
     /// `unheard_us`: how long ago the last one came the other way.
     Ping {
@@ -201,15 +170,23 @@ pub enum Message {
         id: u64,
         outcome: Result<(), FailureReason>,
     },
-    Hint {
-        place: Place,
-        placement: u64,
-        record: Bytes,
-    },
-    HintTaken {
-        place: Place,
-        outcome: Result<(), FailureReason>,
-    },
+}
+
+/// The operation that a reply belongs to. Ids restart with each run, and a stray message can outlive its run.
+#[derive(Debug, Clone, Copy)]
+pub struct Return {
+    pub run: u64,
+    pub id: u64,
+}
+
+/// An owned [`trefoil::requests::ToPeer`].
+#[derive(Debug, Clone)]
+pub enum Work {
+    Write(Bytes),
+    Hint(Bytes),
+    Read(Arc<ReadCommand>, Option<Unseen>),
+    Sync,
+    Forward(Box<WriteRequest>),
 }
 
 /// What a client asks.
@@ -257,25 +234,28 @@ impl Message {
     /// What of it becomes part of the hash of a run.
     pub fn digest(&self) -> u64 {
         match self {
-            Message::Write { id, record, .. } => id << 8 | 1 | (record.len() as u64) << 40,
-            Message::Read { id, .. } => id << 8 | 2,
-            Message::Acknowledged { id } => id << 8 | 3,
-            Message::Page { id, page, .. } => id << 8 | 4 | u64::from(crc32fast::hash(&page.entries)) << 32,
-            Message::Digest { id, digest } => id << 8 | 12 | u64::from(crc32fast::hash(&digest.0)) << 32,
-            Message::Failed { id, reason } => id << 8 | 5 | (*reason as u64) << 40,
+            Message::Request { to, work: Work::Write(record) | Work::Hint(record), .. } => {
+                to.id << 8 ^ 1 ^ u64::from(crc32fast::hash(record)) << 32
+            }
+            Message::Request { to, .. } => to.id << 8 | 2,
+            Message::Reply { to, reply } => {
+                let content = match reply {
+                    Reply::Page(page, ..) => crc32fast::hash(&page.entries),
+                    Reply::Digest(digest, _) => crc32fast::hash(&digest.0),
+                    Reply::Failed(reason, _) => 1 + *reason as u32,
+                    _ => 0,
+                };
+                to.id << 8 ^ 3 ^ u64::from(content) << 32
+            }
             Message::Ping { .. } => 6,
             Message::Report { report } => 7 | u64::from(crc32fast::hash(report)) << 8,
             Message::Fetch { names, .. } => 8 | names.count() << 8,
-            Message::Hint { place, .. } => 10 | place.offset << 8,
-            Message::HintTaken { place, outcome } => 11 | place.offset << 8 | u64::from(outcome.is_ok()) << 40,
             Message::Records { records, .. } => 9 | (records.len() as u64) << 8,
             Message::AskFound { id, .. } => id << 8 | 13,
             Message::Found { id, found } => id << 8 | 14 | found.placement << 40,
             Message::AskPage { id, .. } => id << 8 | 15,
             Message::CopyPage { id, page } => id << 8 | 16 | u64::from(crc32fast::hash(&page.entries)) << 32,
             Message::Give { id, record, .. } => id << 8 | 17 | (record.len() as u64) << 40,
-            Message::Sync { id } => id << 8 | 19,
-            Message::Synced { id } => id << 8 | 20,
             Message::Given { id, outcome } => id << 8 | 18 | u64::from(outcome.is_ok()) << 40,
         }
     }

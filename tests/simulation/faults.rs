@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use trefoil::metadata::ClusterState;
 use trefoil::model::{NodeId, Stamp};
-use trefoil::ring::Ring;
 use trefoil::vfs::faulty::FaultyVfs;
 use trefoil::vfs::memory::MemoryVfs;
 
@@ -49,7 +49,7 @@ pub enum Fault {
 /// What a node's disk was.
 pub struct Image {
     memory: MemoryVfs,
-    ring: Arc<Ring>,
+    state: Arc<ClusterState>,
     heard: BTreeMap<NodeId, Stamp>,
 }
 
@@ -188,8 +188,8 @@ impl Cluster {
     }
 
     fn plan_set_back(&mut self, node: usize, after_us: u64) {
-        let Node { memory, ring, heard, .. } = &self.nodes[node];
-        let image = Image { memory: memory.image(), ring: ring.clone(), heard: heard.clone() };
+        let Node { memory, state, heard, .. } = &self.nodes[node];
+        let image = Image { memory: memory.image(), state: state.clone(), heard: heard.clone() };
         self.nodes[node].image = Some(image);
         self.sim.after(after_us, Event::PutBack { node });
     }
@@ -202,11 +202,11 @@ impl Cluster {
         if self.sim.damaged.is_some() || self.nodes[node].process.is_none() || !others.into_iter().all(can_tell) {
             return;
         }
-        let Some(Image { memory, ring, heard }) = self.nodes[node].image.take() else { return };
+        let Some(Image { memory, state, heard }) = self.nodes[node].image.take() else { return };
         self.sim.note(|| format!("the disk of n{node} is set back"));
         self.lose_power(node);
         let target = &mut self.nodes[node];
-        (target.ring, target.heard, target.damaged) = (ring, heard, None);
+        (target.state, target.heard, target.damaged) = (state, heard, None);
         // Of its clock others know what it promised, not each stamp.
         target.last_given = Stamp(0);
         target.disk = FaultyVfs::new(Arc::new(memory.clone()));

@@ -6,22 +6,15 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use trefoil::codec::CheckedRecord;
-use trefoil::coordinator::{FailureReason, indices};
 use trefoil::hints::delivery::{Delivery, Limits, Now, Outcome, Reach, Step};
-use trefoil::hints::late::{Remedy, remedy};
 use trefoil::hints::{Hint, HintLog, LogOptions, Place, targets};
-use trefoil::model::{Identity, Instant, NodeId, Stamp, VnodeBits};
-use trefoil::received::exchange::{Exchange, Whereabouts};
-use trefoil::received::namer::Tick;
+use trefoil::model::{Identity, Instant, NodeId};
+use trefoil::received::Slice;
 use trefoil::vfs::Vfs;
 
-use super::event::{Message, Timer};
-use super::log::{Job, Ticket};
+use super::event::Timer;
 use super::node::{Node, Process};
 use super::scheduler::Sim;
-use super::shape::{node_id, place_of};
-use super::write::{TIMEOUT_US, Write};
 
 const DIRECTORY: &str = "/node/hints";
 
@@ -43,26 +36,8 @@ pub struct HintsFor {
     log: HintLog,
     delivery: Delivery,
     reach: Reach,
-    /// Those under way.
-    sent: BTreeMap<Place, Sent>,
     /// Those sent of which it is not known what became, and when they are too old.
     undecided: BTreeMap<Place, i64>,
-}
-
-/// A hint under way.
-struct Sent {
-    hint: Hint,
-    /// Until when an answer is waited for.
-    until_us: u64,
-    errand: Errand,
-}
-
-/// What it is under way for.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Errand {
-    Deliver,
-    /// It came too late for that, and is being logged by who keeps it.
-    NameAnew,
 }
 
 impl HintsFor {
@@ -77,20 +52,46 @@ impl HintsFor {
         };
         let log = HintLog::open(vfs, options)?;
         let delivery = Delivery::new(LIMITS, log.acknowledged());
-        Ok(HintsFor { log, delivery, reach: Reach::Away, sent: BTreeMap::new(), undecided: BTreeMap::new() })
+        Ok(HintsFor { log, delivery, reach: Reach::Away, undecided: BTreeMap::new() })
     }
 
     pub fn is_drained(&self) -> bool {
         self.log.pending_bytes() == 0
     }
 
-    fn outcome(&mut self, place: Place, outcome: Outcome, now: Instant) {
-        if self.sent.remove(&place).is_some() {
-            if !matches!(outcome, Outcome::Lost | Outcome::NotNow) {
-                self.undecided.remove(&place);
+    /// The next hint to send now.
+    fn next(&mut self, now: Now) -> Option<(Place, Hint)> {
+        loop {
+            match self.delivery.step(self.log.end(), self.reach, now) {
+                Step::Wait(_) => return None,
+                Step::Send(place, hint) => {
+                    self.undecided.insert(place, hint.written_at_us + LIMITS.kept_us);
+                    return Some((place, hint));
+                }
+                Step::Load(from, bytes) => {
+                    let loaded = self.log.load(from, bytes).ok().filter(|loaded| loaded.next != from)?;
+                    self.delivery.loaded(loaded.hints, loaded.next);
+                }
             }
-            self.delivery.outcome(place, outcome, now);
         }
+    }
+
+    fn finish(&mut self, place: Place, outcome: Outcome, now: Instant) {
+        if !matches!(outcome, Outcome::Lost | Outcome::NotNow) {
+            self.undecided.remove(&place);
+        }
+        self.delivery.outcome(place, outcome, now);
+    }
+
+    /// Persists the progress. Returns a hint that it skips although the hint is neither delivered nor expired.
+    fn save(&mut self, now: Now) -> Option<Place> {
+        let through = self.delivery.acknowledged();
+        let skipped = self.undecided.range(..=through).find(|(_, until)| **until >= now.wall_us).map(|(at, _)| *at);
+        self.undecided.retain(|place, _| *place > through);
+        let _ = self.log.acknowledge(through);
+        let _ = self.log.sync();
+        let _ = self.log.save();
+        skipped
     }
 }
 
@@ -102,179 +103,51 @@ pub fn open_all(vfs: &Arc<dyn Vfs>, owner: Identity) -> trefoil::Result<BTreeMap
 }
 
 impl Node {
-    /// Keeps hints for whoever misses a write by now.
-    pub fn keep_hints(&mut self, sim: &Sim, write: &mut Write) {
-        let wall_us = self.wall_us(sim);
-        for replica in indices(write.op.take_missed()) {
-            let (target, owner) = (write.nodes[replica].node, self.identity(sim));
-            let hint = Hint {
-                written_at_us: wall_us,
-                keyspace: write.slice.0,
-                vnode: write.slice.1,
-                record: write.record.clone(),
-            };
-            let vfs: Arc<dyn Vfs> = Arc::new(self.disk.clone());
-            // A disk that fails keeps no hints: the hole is filled otherwise.
-            let kept = match self.running().hints.entry(target) {
-                Entry::Occupied(kept) => kept.into_mut(),
-                Entry::Vacant(vacant) => match HintsFor::open(vfs, owner, target) {
-                    Ok(opened) => vacant.insert(opened),
-                    Err(_) => continue,
-                },
-            };
-            kept.log.append(&[hint], wall_us);
-        }
+    pub fn store_hint(&mut self, sim: &Sim, target: NodeId, (keyspace, vnode): Slice, record: &Bytes) {
+        let (wall_us, owner) = (self.wall_us(sim), self.identity(sim));
+        let vfs: Arc<dyn Vfs> = Arc::new(self.disk.clone());
+        let kept = match self.running().hints.entry(target) {
+            Entry::Occupied(kept) => kept.into_mut(),
+            Entry::Vacant(vacant) => match HintsFor::open(vfs, owner, target) {
+                Ok(opened) => vacant.insert(opened),
+                // A failing disk stores no hints; the replica fetches the mutation instead.
+                Err(_) => return,
+            },
+        };
+        kept.log.append(&[Hint { written_at_us: wall_us, keyspace, vnode, record: record.clone() }], wall_us);
     }
 
-    /// Sends what can be sent to whom it is for.
+    /// Sends the hints that their deliveries release.
     pub fn deliver_hints(&mut self, sim: &mut Sim) {
-        let (now_us, now) = (sim.now_us, Now { instant: Instant(sim.now_us), wall_us: self.wall_us(sim) });
-        let own = self.id();
-        let bits = sim.shape.schema.bits;
-        let Process { hints, liveness, exchange, .. } = self.running();
-        let (mut letters, mut forgotten) = (Vec::new(), None);
-        for (node, target) in hints {
-            let is_reached = *node == own || liveness.is_alive(*node, now.instant);
-            let reach = if is_reached { Reach::Alive } else { Reach::Away };
+        let (own, now) = (self.id(), Now { instant: Instant(sim.now_us), wall_us: self.wall_us(sim) });
+        let targets: Vec<NodeId> = self.running().hints.keys().copied().collect();
+        for node in targets {
+            let Process { hints, liveness, .. } = self.running();
+            let reach = if node == own || liveness.is_alive(node, now.instant) { Reach::Alive } else { Reach::Away };
+            let target = hints.get_mut(&node).unwrap();
             if std::mem::replace(&mut target.reach, reach) != reach && reach == Reach::Alive {
                 target.delivery.came_back();
             }
-            let late: Vec<Place> =
-                target.sent.iter().filter(|(_, sent)| sent.until_us < now_us).map(|(at, _)| *at).collect();
-            late.into_iter().for_each(|place| target.outcome(place, Outcome::Lost, now.instant));
-            loop {
-                match target.delivery.step(target.log.end(), reach, now) {
-                    Step::Wait(_) => break,
-                    Step::Send(place, hint) if whereabouts(exchange, bits, &hint, *node) == Whereabouts::There => {
-                        target.undecided.remove(&place);
-                        target.delivery.outcome(place, Outcome::Acknowledged, now.instant);
-                    }
-                    Step::Send(place, hint) => {
-                        let sent = Sent { hint: hint.clone(), until_us: now_us + TIMEOUT_US, errand: Errand::Deliver };
-                        target.sent.insert(place, sent);
-                        target.undecided.insert(place, hint.written_at_us + LIMITS.kept_us);
-                        letters.push((*node, place, hint));
-                    }
-                    Step::Load(from, bytes) => match target.log.load(from, bytes) {
-                        Ok(loaded) if loaded.next == from => break,
-                        Ok(loaded) => target.delivery.loaded(loaded.hints, loaded.next),
-                        Err(_) => break,
-                    },
+            while let Some((place, hint)) = self.running().hints.get_mut(&node).unwrap().next(now) {
+                sim.note(|| format!("{own} sends a hint for {node}, {place:?}"));
+                let sent = self.coordinate(sim, |coordinator| {
+                    coordinator.node.route_hint(node, place, &hint).and_then(|routed| coordinator.send_hint(routed))
+                });
+                if let Err(outcome) = sent {
+                    self.running().hints.get_mut(&node).unwrap().finish(place, outcome, now.instant);
                 }
             }
-            let through = target.delivery.acknowledged();
-            let done = target.undecided.range(..=through).find(|(_, until)| **until >= now.wall_us);
-            forgotten = forgotten.or(done.map(|(place, _)| (*node, *place)));
-            target.undecided.retain(|place, _| *place > through);
-            let _ = target.log.acknowledge(through);
-            let _ = target.log.sync();
-            let _ = target.log.save();
-        }
-        if let Some((node, place)) = forgotten {
-            sim.fail(format!("n{} takes a hint for {node} at {place:?} for delivered", self.at));
-        }
-        for (node, place, hint) in letters {
-            sim.note(|| format!("n{} delivers a hint to {node}, {place:?}", self.at));
-            if let Err(reason) = self.send_hint(sim, node, place, &hint) {
-                self.on_hint_outcome(sim, node, place, Err(reason));
+            if let Some(place) = self.running().hints.get_mut(&node).unwrap().save(now) {
+                sim.fail(format!("{own} treats the undelivered hint for {node} at {place:?} as delivered"));
             }
         }
         self.timer(sim, LOOK_US, Timer::Hints);
     }
 
-    fn send_hint(&mut self, sim: &mut Sim, node: NodeId, place: Place, hint: &Hint) -> Result<(), FailureReason> {
-        let (record, placement) = (hint.record.clone(), self.ring.placement(hint.vnode));
-        if node == self.id() {
-            return self.take_hint(sim, record, placement, Ticket::OwnHint(place));
+    pub fn finish_hint(&mut self, sim: &mut Sim, node: NodeId, place: Place, outcome: Outcome) {
+        if outcome == Outcome::Acknowledged {
+            sim.count("hints delivered");
         }
-        self.send(sim, place_of(node), Message::Hint { place, placement, record })
+        self.running().hints.get_mut(&node).unwrap().finish(place, outcome, Instant(sim.now_us));
     }
-
-    /// A hint comes: the same tests as for a write.
-    pub fn take_hint(
-        &mut self,
-        sim: &mut Sim,
-        record: Bytes,
-        placement: u64,
-        ticket: Ticket,
-    ) -> Result<(), FailureReason> {
-        let (record, durability) = self.check_write(sim, record, placement)?;
-        let deadline_us = sim.now_us + TIMEOUT_US;
-        self.submit(sim, Job { record, durability, deadline_us, ticket })
-    }
-
-    /// What became of a hint that was sent.
-    pub fn on_hint_outcome(&mut self, sim: &mut Sim, node: NodeId, place: Place, outcome: Result<(), FailureReason>) {
-        let outcome = match outcome {
-            Ok(()) => {
-                sim.count("hints delivered");
-                Outcome::Acknowledged
-            }
-            Err(FailureReason::TooLate) => match self.after_all(sim, node, place) {
-                Some(outcome) => outcome,
-                None => return,
-            },
-            Err(FailureReason::Malformed) => Outcome::Unacceptable,
-            Err(FailureReason::Disconnected | FailureReason::Expired) => Outcome::Lost,
-            Err(_) => Outcome::NotNow,
-        };
-        if let Some(target) = self.running().hints.get_mut(&node) {
-            target.outcome(place, outcome, Instant(sim.now_us));
-        }
-    }
-
-    /// Sees to a hint that came too late; what becomes of it, unless it is on its way under another name.
-    fn after_all(&mut self, sim: &mut Sim, node: NodeId, place: Place) -> Option<Outcome> {
-        let (own, wall_us, bits) = (self.id(), self.wall_us(sim), sim.shape.schema.bits);
-        let process = self.running();
-        let sent = process.hints.get_mut(&node).and_then(|target| target.sent.get_mut(&place));
-        // An answer may come twice.
-        let sent = sent.filter(|sent| sent.errand == Errand::Deliver)?;
-        let whereabouts = whereabouts(&process.exchange, bits, &sent.hint, node);
-        let record = CheckedRecord::trusted(sent.hint.record.clone()).unwrap();
-        let slice = (sent.hint.keyspace, sent.hint.vnode);
-        let table = &sim.shape.schema.tables[sim.shape.schema.table_of(record.table()).unwrap()];
-        match remedy(whereabouts, &record, Stamp(wall_us), table.lateness_s).unwrap() {
-            Remedy::Leave | Remedy::GiveUp => return Some(Outcome::TooLate),
-            Remedy::NameAnew if !process.exchange.is_whole(slice) => return Some(Outcome::NotNow),
-            Remedy::NameAnew => {}
-        }
-        let durability = table.durability;
-        let Tick::Stamp(stamp) = process.clock.next(wall_us) else { return Some(Outcome::NotNow) };
-        let name = process.namer.name(slice.0, slice.1);
-        sent.errand = Errand::NameAnew;
-        sent.until_us = sim.now_us + TIMEOUT_US;
-        self.gave(sim, stamp);
-        sim.named(slice, name, stamp);
-        sim.count("hints named anew");
-        sim.note(|| format!("{own} names {:?} anew: {name:?} at {}", record.kind(), stamp.0));
-        let job = Job {
-            record: record.named_anew(name, stamp),
-            durability,
-            deadline_us: sim.now_us + TIMEOUT_US,
-            ticket: Ticket::NamedAnew { node, place },
-        };
-        self.submit(sim, job).err().map(|_| Outcome::NotNow)
-    }
-
-    /// What came too late is in the own log under another name, or is not.
-    pub fn on_named_anew(&mut self, sim: &Sim, node: NodeId, place: Place, outcome: Result<(), FailureReason>) {
-        let outcome = if outcome.is_ok() { Outcome::TooLate } else { Outcome::NotNow };
-        if let Some(target) = self.running().hints.get_mut(&node) {
-            target.outcome(place, outcome, Instant(sim.now_us));
-        }
-    }
-
-    /// What was sent on a connection that is gone is sent again.
-    pub fn hints_lost(&mut self, sim: &Sim, peer: usize) {
-        let Some(target) = self.running().hints.get_mut(&node_id(peer)) else { return };
-        let sent: Vec<Place> = target.sent.keys().copied().collect();
-        sent.into_iter().for_each(|place| target.outcome(place, Outcome::Lost, Instant(sim.now_us)));
-    }
-}
-
-/// Who has what a node has missed.
-fn whereabouts(exchange: &Exchange, bits: VnodeBits, hint: &Hint, node: NodeId) -> Whereabouts {
-    let record = CheckedRecord::trusted(hint.record.clone()).unwrap();
-    record.name(bits).map_or(Whereabouts::Nowhere, |(slice, name)| exchange.whereabouts(slice, name, node))
 }

@@ -34,8 +34,8 @@ pub struct Change {
     pub partition: u8,
     pub rows: Range<u8>,
     pub kind: Kind,
-    /// So much before its stamp lies its timestamp, where the client chose one.
-    pub back_us: i64,
+    /// Its timestamp, if the client chose one.
+    pub timestamp_us: Option<i64>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -48,16 +48,9 @@ pub enum Kind {
 }
 
 impl Change {
-    pub fn timestamp(&self, stamp: Stamp) -> i64 {
-        stamp.0 - self.back_us
-    }
-
-    /// Time to live and expiry, if it has one.
-    pub fn expiry_s(&self, stamp: Stamp) -> Option<(u32, i64)> {
+    fn expiry_s(&self, stamp: Stamp) -> Option<i64> {
         match self.kind {
-            Kind::Put { ttl_s } | Kind::Update { ttl_s } if ttl_s > 0 => {
-                Some((ttl_s, stamp.seconds() + i64::from(ttl_s)))
-            }
+            Kind::Put { ttl_s } | Kind::Update { ttl_s } if ttl_s > 0 => Some(stamp.seconds() + i64::from(ttl_s)),
             _ => None,
         }
     }
@@ -80,8 +73,8 @@ pub enum Outcome {
 struct Write {
     change: Change,
     outcome: Outcome,
-    /// Timestamp and expiry, once a node has stamped it.
-    stamped: Option<(i64, Option<i64>)>,
+    /// Its timestamp and its earliest and latest expiry, once a node has stamped it.
+    stamped: Option<(i64, Option<(i64, i64)>)>,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -144,10 +137,13 @@ impl History {
         &self.writes[write as usize].change
     }
 
-    /// A node has given the write its stamp.
-    pub fn stamped(&mut self, write: u64, stamp: Stamp) {
-        let write = &mut self.writes[write as usize];
-        write.stamped = Some((write.change.timestamp(stamp), write.change.expiry_s(stamp).map(|(_, expiry)| expiry)));
+    /// A node has stamped the write. A forwarded write may be stamped by two nodes, but must keep its timestamp.
+    pub fn stamped(&mut self, id: u64, stamp: Stamp, timestamp: i64) -> Result<(), String> {
+        let write = &mut self.writes[id as usize];
+        let expiry = write.change.expiry_s(stamp).map(|expiry| (expiry, expiry));
+        let (first, expiries) = write.stamped.get_or_insert((timestamp, expiry));
+        *expiries = expiries.zip(expiry).map(|(known, new)| (known.0.min(new.0), known.1.max(new.1)));
+        if *first == timestamp { Ok(()) } else { Err(format!("write {id} has timestamps {first} and {timestamp}")) }
     }
 
     pub fn not_applied(&mut self, write: u64) {
@@ -273,7 +269,7 @@ impl History {
         match (write.outcome, write.stamped) {
             (Outcome::NotApplied, _) => Err(format!("write {id} was declared not applied")),
             (_, None) => Err(format!("write {id} was never stamped")),
-            (_, Some((_, Some(expiry)))) if expiry <= now_s.0 => Err(format!("write {id} has expired")),
+            (_, Some((_, Some((_, expiry))))) if expiry <= now_s.0 => Err(format!("write {id} has expired")),
             (_, Some((timestamp, _))) if floor.is_some_and(|floor| timestamp < floor) => Err(format!(
                 "write {id} at {timestamp} is seen where {} was acknowledged or seen",
                 self.of(at, floor.unwrap_or_default())
@@ -287,7 +283,7 @@ impl History {
         let writes = self.places[at].writes.iter().map(|id| &self.writes[*id as usize]);
         let stamped = writes.filter(|write| write.outcome != Outcome::NotApplied).filter_map(|write| {
             let (timestamp, expiry) = write.stamped?;
-            (write.change.is_deletion() || expiry.is_some_and(|expiry| expiry <= now_s)).then_some(timestamp)
+            (write.change.is_deletion() || expiry.is_some_and(|(expiry, _)| expiry <= now_s)).then_some(timestamp)
         });
         stamped.filter(|timestamp| *timestamp >= floor).min()
     }

@@ -2,17 +2,16 @@
 //! that before the acknowledgement, insert, acknowledge. Between append and insert time passes, and power may go.
 
 use trefoil::Error;
-use trefoil::codec::{CheckedRecord, Record, RecordKind};
+use trefoil::codec::CheckedRecord;
 use trefoil::commitlog::Position;
 use trefoil::coordinator::FailureReason;
-use trefoil::hints::Place;
-use trefoil::model::{Durability, MutationName, NodeId, Stamp};
-use trefoil::received::Slice;
+use trefoil::model::Durability;
+use trefoil::requests::Reply;
+use trefoil::requests::admission::{self, screen_group};
 
 use super::event::{Message, Timer};
-use super::node::{Node, Reply, refusal};
+use super::node::Node;
 use super::oracle::Synced;
-use super::replication::Verdict;
 use super::scheduler::Sim;
 
 /// How long records of periodic tables wait for their sync.
@@ -30,31 +29,12 @@ pub struct Job {
 /// Whom to tell.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Ticket {
-    Own(u64),
-    Peer {
-        peer: usize,
-        id: u64,
-    },
-    Hint {
-        peer: usize,
-        place: Place,
-    },
-    /// A hint for oneself.
-    OwnHint(Place),
-    /// What came too late as a hint for that node.
-    NamedAnew {
-        node: NodeId,
-        place: Place,
-    },
-    /// What was asked for by name is told with the set that it is in.
-    Nobody,
+    /// An operation of the core's request handling.
+    Request(u64),
     /// Data that this node copies.
     Copied(u64),
     /// Data that a peer gives this node.
-    Given {
-        peer: usize,
-        id: u64,
-    },
+    Given { peer: usize, id: u64 },
 }
 
 #[derive(Default)]
@@ -70,6 +50,10 @@ pub struct Log {
 }
 
 impl Log {
+    pub fn queued(&self) -> usize {
+        self.queue.len()
+    }
+
     pub fn is_idle(&self) -> bool {
         self.queue.is_empty() && self.group.is_empty()
     }
@@ -77,10 +61,9 @@ impl Log {
 
 impl Node {
     /// Queues a write for the log thread.
-    pub fn submit(&mut self, sim: &mut Sim, job: Job) -> Result<(), FailureReason> {
+    pub fn submit(&mut self, sim: &mut Sim, job: Job) {
         self.running().log.queue.push(job);
         self.wake_log(sim, 50);
-        Ok(())
     }
 
     fn wake_log(&mut self, sim: &mut Sim, delay_us: u64) {
@@ -117,7 +100,7 @@ impl Node {
             }
             Err(Error::Busy { .. }) => {
                 process.store.cancel_append();
-                process.log.queue = jobs;
+                process.log.queue.splice(..0, jobs);
                 process.log.is_awake = false;
                 let _ = self.flush(sim);
                 self.wake_log(sim, 5_000);
@@ -132,34 +115,14 @@ impl Node {
 
     /// Takes from the queue what may be logged. Whoever promises must see before what is about to be.
     fn admit(&mut self, sim: &mut Sim) -> Vec<Job> {
-        let jobs = std::mem::take(&mut self.running().log.queue);
-        let decode = |job: Job| {
-            let record = Record::decode(job.record.bytes().clone()).unwrap();
-            let slice = (record.keyspace, sim.shape.schema.bits.vnode(job.record.token()));
-            (job, record, slice)
-        };
-        let decoded: Vec<_> = jobs.into_iter().map(decode).collect();
-        let named = decoded.iter().filter(|(_, record, _)| matches!(record.kind, RecordKind::Named(_)));
-        let lowest = named.map(|(_, record, _)| record.stamp).min();
-        let is_group = !decoded.is_empty();
-        if is_group {
-            self.running().store.begin_append(lowest.unwrap_or(Stamp(i64::MAX)));
+        let (mut jobs, mut removed) = (std::mem::take(&mut self.running().log.queue), Vec::new());
+        let process = &*self.running();
+        screen_group(&mut jobs, &process.store, process, |job, result| removed.push((job.ticket, result)));
+        for (ticket, result) in removed {
+            sim.note(|| format!("n{} does not log {ticket:?}: {result:?}", self.at));
+            self.done(sim, ticket, result.map_err(|(reason, _)| reason));
         }
-        let mut admitted = Vec::new();
-        for (job, record, slice) in decoded {
-            match self.verdict(sim, &record, slice) {
-                Verdict::Apply => admitted.push(job),
-                Verdict::Here => self.done(sim, job.ticket, Ok(())),
-                Verdict::Refused(reason) => {
-                    sim.note(|| format!("n{} refuses {:?} of {slice:?} at {}", self.at, record.kind, record.stamp.0));
-                    self.done(sim, job.ticket, Err(reason));
-                }
-            }
-        }
-        if is_group && admitted.is_empty() {
-            self.running().store.cancel_append();
-        }
-        admitted
+        jobs
     }
 
     pub fn on_synced(&mut self, sim: &mut Sim) {
@@ -186,7 +149,7 @@ impl Node {
     fn insert(&mut self, sim: &mut Sim, synced: Synced) {
         for (job, end) in std::mem::take(&mut self.running().log.group) {
             let inserted = self.running().store.insert(&job.record, end).map_err(|error| refusal(&error));
-            if let (Ok(()), Some(named)) = (inserted, named(sim, &job.record)) {
+            if let (Ok(()), Some(named)) = (inserted, job.record.name(sim.shape.schema.bits)) {
                 sim.applied(self.at, named, synced);
             }
             self.done(sim, job.ticket, inserted);
@@ -216,31 +179,24 @@ impl Node {
     }
 
     fn done(&mut self, sim: &mut Sim, ticket: Ticket, outcome: Result<(), FailureReason>) {
-        let reply = match (ticket, outcome) {
-            (Ticket::Own(id), Ok(())) => return self.on_reply(sim, id, self.id(), Reply::Acknowledged),
-            (Ticket::Own(id), Err(reason)) => return self.on_reply(sim, id, self.id(), Reply::Failed(reason)),
-            (Ticket::OwnHint(place), outcome) => return self.on_hint_outcome(sim, self.id(), place, outcome),
-            (Ticket::NamedAnew { node, place }, outcome) => return self.on_named_anew(sim, node, place, outcome),
-            (Ticket::Nobody, outcome) => {
-                return sim.note(|| format!("n{} takes what it had asked for: {outcome:?}", self.at));
+        match ticket {
+            Ticket::Request(id) => {
+                let result = outcome.map(|()| Reply::Acknowledged).map_err(|reason| (reason, String::new()));
+                self.on_own_reply(sim, id, result);
             }
-            (Ticket::Copied(id), outcome) => {
-                return self.on_written(sim, id, outcome.map_err(|reason| format!("{reason:?}")));
-            }
-            (Ticket::Given { peer, id }, outcome) => (peer, Message::Given { id, outcome }),
-            (Ticket::Peer { peer, id }, Ok(())) => (peer, Message::Acknowledged { id }),
-            (Ticket::Peer { peer, id }, Err(reason)) => (peer, Message::Failed { id, reason }),
-            (Ticket::Hint { peer, place }, outcome) => (peer, Message::HintTaken { place, outcome }),
-        };
-        // Without a connection it is for the peer to ask again.
-        let _ = self.send(sim, reply.0, reply.1);
+            Ticket::Copied(id) => self.on_written(sim, id, outcome.map_err(|reason| format!("{reason:?}"))),
+            // Without a connection the peer starts over.
+            Ticket::Given { peer, id } => drop(self.send(sim, peer, Message::Given { id, outcome }).is_ok()),
+        }
     }
 }
 
-/// The name of a record, if it has one.
-fn named(sim: &Sim, record: &CheckedRecord) -> Option<(Slice, MutationName)> {
-    let vnode = sim.shape.schema.bits.vnode(record.token());
-    let record = Record::decode(record.bytes().clone()).ok()?;
-    let RecordKind::Named(name) = record.kind else { return None };
-    Some(((record.keyspace, vnode), name))
+impl AsRef<CheckedRecord> for Job {
+    fn as_ref(&self) -> &CheckedRecord {
+        &self.record
+    }
+}
+
+fn refusal(error: &Error) -> FailureReason {
+    admission::refusal(error).0
 }

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!   seed ─► shape (nodes, zones, speeds, luck)
-//!           scheduler ─► event ─┬─► node: Store, HybridClock, Namer, WriteOp, ReadOp, ...  ─► messages ─► network ─► events
+//!           scheduler ─► event ─┬─► node: requests::Coordinator, Store, Exchange, ...      ─► messages ─► network ─► events
 //!                               ├─► workload: clients ─► history: may this answer be?
 //!                               └─► faults: power, processes, wires, clocks, disks
 //!   nine minutes of that, then calm; a minute later everything must be equal, whole and empty-handed
@@ -49,6 +49,8 @@ mod event;
 mod faults;
 mod hints;
 mod history;
+mod host;
+mod increments;
 mod log;
 mod metadata;
 mod network;
@@ -57,8 +59,8 @@ mod oracle;
 #[allow(dead_code, reason = "shared with the model, which draws more kinds")]
 #[path = "../model/random.rs"]
 mod random;
-mod read;
 mod replication;
+mod requests;
 mod scheduler;
 mod schema;
 mod shape;
@@ -66,17 +68,23 @@ mod shape;
 mod soak;
 mod start;
 mod workload;
-mod write;
 
 /// Seeds in the ordinary suite.
 const SEEDS: u64 = 150;
 
 /// What so many seeds must have met, or they show little.
-const REACHED: [&str; 20] = [
+const REACHED: [&str; 27] = [
     "writes acknowledged",
     "writes unknown",
     "reads",
-    "reads repaired",
+    "read repairs",
+    "speculative reads",
+    "writes forwarded",
+    "requests refused as stale",
+    "records given a new ID",
+    "increments acknowledged",
+    "increments queued",
+    "columns added",
     "hints delivered",
     "records fetched",
     "records too late",

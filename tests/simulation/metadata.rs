@@ -1,39 +1,83 @@
-//! The metadata log, as far as losses need it: numbers of placements. Every node learns of each entry, some late.
+//! The metadata log without Raft: one list of entries. Every node applies each of them, some nodes late.
 
-use std::collections::BTreeMap;
+use std::sync::Arc;
 
-use trefoil::model::{Instant, Vnode};
+use bytes::Bytes;
+use trefoil::metadata::{Applied, ClusterState, Entry, Epoch, apply};
+use trefoil::model::{AlterTable, ColumnDefinition, ColumnKind, Instant, Type};
 
 use super::event::Event;
 use super::node::Node;
 use super::scheduler::Sim;
+use super::schema::{COUNTERS, specs};
+
+/// The committed entries.
+pub struct MetadataLog {
+    /// The encoded entries by index, after those that every node starts with.
+    entries: Vec<(Epoch, Bytes)>,
+    latest: ClusterState,
+}
+
+impl MetadataLog {
+    pub fn new(first: &ClusterState) -> MetadataLog {
+        MetadataLog { entries: Vec::new(), latest: first.clone() }
+    }
+}
+
+/// The state after one more entry, and whether the entry changed anything.
+pub fn applied(state: &ClusterState, entry: &Entry) -> (ClusterState, Applied) {
+    let (next, verdict) = apply(state, Epoch { index: state.epoch().index + 1, ..state.epoch() }, entry);
+    (next, verdict.unwrap())
+}
 
 impl Sim {
-    /// Gives placements their next number, unless they have it.
-    pub fn renumber(&mut self, vnodes: BTreeMap<Vnode, u64>) {
-        let present = vnodes.into_iter().filter(|(vnode, placement)| self.ring.placement(*vnode) == *placement);
-        let raised: Vec<Vnode> = present.map(|(vnode, _)| vnode).collect();
-        if !raised.is_empty() {
-            self.note(|| format!("placements of {raised:?} are renumbered"));
-            self.ring = self.ring.renumbered(raised).into();
-            for node in 0..self.shape.nodes() {
-                let most = *self.random.pick(&[20_000, 20_000, 5_000_000]);
-                let delay = self.delay(500, most);
-                self.after(delay, Event::Learn { node });
-            }
+    /// Commits an entry, unless it would change nothing.
+    pub fn propose(&mut self, entry: &Entry) {
+        let (next, Applied::Changed) = applied(&self.metadata.latest, entry) else { return };
+        self.note(|| format!("committed {entry:?}"));
+        self.metadata.entries.push((next.epoch(), entry.encode().into()));
+        self.metadata.latest = next;
+        for node in 0..self.shape.nodes() {
+            let most = *self.random.pick(&[20_000, 20_000, 5_000_000]);
+            let delay = self.delay(500, most);
+            self.after(delay, Event::Learn { node });
         }
+    }
+
+    /// Adds a column to a table. Nodes that know it write to it, so their records reach replicas that do not.
+    pub fn add_column(&mut self) {
+        let id = self.shape.schema.tables[self.random.below(COUNTERS as u64) as usize].id;
+        let table = self.metadata.latest.table(id).unwrap();
+        let column =
+            ColumnDefinition { name: format!("c{}", table.version), ty: Type::Blob, kind: ColumnKind::Regular };
+        let alter = AlterTable {
+            keyspace: self.metadata.latest.keyspace(table.keyspace).unwrap().name.clone(),
+            name: table.name.clone(),
+            add: vec![column],
+            ..AlterTable::default()
+        };
+        self.count("columns added");
+        self.propose(&Entry::AlterTable(alter));
     }
 }
 
 impl Node {
-    /// Goes by the latest metadata from now on.
-    pub fn learn(&mut self, sim: &Sim) {
+    /// Applies the entries that this node lacks.
+    pub fn learn(&mut self, sim: &mut Sim) {
         let Some(process) = &mut self.process else { return };
-        self.ring = sim.ring.clone();
+        let mut state = ClusterState::clone(&self.state);
+        for (epoch, entry) in sim.metadata.entries.iter().filter(|(epoch, _)| *epoch > self.state.epoch()) {
+            state = apply(&state, *epoch, &Entry::decode(entry.clone()).unwrap()).0;
+        }
+        assert_eq!(state, sim.metadata.latest, "all nodes compute the same metadata");
+        if process.store.set_tables(&specs(&state)).is_err() {
+            return sim.after(500_000, Event::Learn { node: self.at });
+        }
+        self.state = Arc::new(state);
         for slice in sim.shape.slices() {
             let replicas = sim.shape.replicas_of(slice);
             if replicas.contains(&super::shape::node_id(self.at)) {
-                process.exchange.place(slice, self.ring.placement(slice.1), &replicas, Instant(sim.now_us));
+                process.exchange.place(slice, self.state.ring().placement(slice.1), &replicas, Instant(sim.now_us));
             }
         }
     }

@@ -5,36 +5,36 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use trefoil::codec::CheckedRecord;
 use trefoil::codec::frame::{Framed, put_frame, read_frame};
 use trefoil::compaction::Unpaced;
-use trefoil::coordinator::{Digest, FailureReason, ReplicaMask, bit, digest};
+use trefoil::coordinator::FailureReason;
 use trefoil::liveness::{Heartbeat, LinkId, Liveness};
-use trefoil::model::{Durability, Identity, Instant, NodeId, ReadCommand, Stamp, Target, Vnode};
+use trefoil::metadata::ClusterState;
+use trefoil::model::{Identity, Instant, NodeId, Stamp, VnodeBits};
 use trefoil::received::exchange::Exchange;
-use trefoil::received::namer::{HybridClock, Namer};
-use trefoil::ring::{Replicas, Ring};
-use trefoil::store::{Access, Store};
+use trefoil::received::lagged::LaggedWatermarks;
+use trefoil::requests::Stamper;
+use trefoil::store::Store;
 use trefoil::vfs::Vfs;
 use trefoil::vfs::faulty::FaultyVfs;
 use trefoil::vfs::memory::MemoryVfs;
-use trefoil::{Class, Error, Result};
+use trefoil::{Class, Result};
 use uuid::Uuid;
 
 use super::copying::Copier;
-use super::event::{Event, Message, Timer};
+use super::event::{Event, Message, Timer, Work};
 use super::faults::Image;
 use super::hints::HintsFor;
-use super::log::{Job, Log, Ticket};
+use super::host::Lane;
+use super::log::Log;
 use super::network::STRAY;
-use super::read::ReadSession;
 use super::scheduler::{EPOCH_US, Sim};
-use super::shape::{node_id, place_of};
+use super::shape::node_id;
 use super::start::Starting;
-use super::write::Write;
 
 pub const DIRECTORY: &str = "/node";
 const CEILING: &str = "/node/clock";
@@ -51,8 +51,8 @@ pub struct Node {
     /// The disk is open, and others are asked what they know.
     pub starting: Option<Starting>,
     pub process: Option<Process>,
-    /// The ring as it knows it, on disk like how far the clocks of others had come.
-    pub ring: Arc<Ring>,
+    /// The metadata that it has applied. Like `heard`, it counts as part of the disk.
+    pub state: Arc<ClusterState>,
     pub heard: BTreeMap<NodeId, Stamp>,
     /// A file that is damaged, and when that is found out at the latest.
     pub damaged: Option<(Uuid, u64)>,
@@ -69,14 +69,15 @@ pub struct Node {
 /// What a node is while it runs.
 pub struct Process {
     pub store: Store,
-    pub clock: HybridClock,
-    pub namer: Namer,
+    pub bits: VnodeBits,
+    pub incarnation: u64,
+    pub stamper: Rc<Stamper>,
+    pub watermarks: LaggedWatermarks,
     pub exchange: Exchange,
     pub hints: BTreeMap<NodeId, HintsFor>,
     pub liveness: Liveness,
     pub log: Log,
-    pub ops: BTreeMap<u64, Op>,
-    pub last_id: u64,
+    pub lane: Lane,
     /// When the last heartbeat came from each peer.
     pub heard_us: Vec<u64>,
     /// The connection to each peer.
@@ -84,24 +85,8 @@ pub struct Process {
     pub copier: Copier,
 }
 
-/// Something that a node has begun for a client.
-pub enum Op {
-    Write(Box<Write>),
-    Read(Box<ReadSession>),
-}
-
-/// What the own replica or a peer says to an operation.
-#[derive(Debug)]
-pub enum Reply {
-    Acknowledged,
-    Synced,
-    Page(trefoil::model::Page, Stamp),
-    Digest(Digest),
-    Failed(FailureReason),
-}
-
 impl Node {
-    pub fn new(at: usize, skew_us: i64, ring: Arc<Ring>) -> Node {
+    pub fn new(at: usize, skew_us: i64, state: Arc<ClusterState>) -> Node {
         let memory = MemoryVfs::new();
         let disk = FaultyVfs::new(Arc::new(memory.clone()));
         Node {
@@ -112,7 +97,7 @@ impl Node {
             run: 0,
             starting: None,
             process: None,
-            ring,
+            state,
             heard: BTreeMap::new(),
             damaged: None,
             image: None,
@@ -192,6 +177,8 @@ impl Node {
                 self.sync_periodic(sim);
                 self.timer(sim, 1_000_000, timer);
             }
+            Timer::Sweep => self.sweep(sim),
+            Timer::Pending => self.run_pending(sim),
             Timer::Ping => self.ping(sim),
             Timer::Report => self.report(sim),
             Timer::Hints => self.deliver_hints(sim),
@@ -199,10 +186,10 @@ impl Node {
             Timer::Copy => self.look_after_losses(sim),
             Timer::Ceiling => {
                 let wall_us = self.wall_us(sim);
-                if let Some(ceiling) = self.running().clock.wants_ceiling(wall_us)
+                if let Some(ceiling) = self.running().stamper.wanted_bound(|| wall_us)
                     && self.write_ceiling(ceiling).is_ok()
                 {
-                    self.running().clock.raised(ceiling);
+                    self.running().stamper.bound_persisted(ceiling, 0);
                 }
                 self.timer(sim, 250_000, timer);
             }
@@ -292,12 +279,7 @@ impl Node {
         if let Some(link) = process.links[peer].take() {
             process.liveness.disconnected(node_id(peer), link, "lost".to_owned());
         }
-        let waiting: Vec<u64> =
-            process.ops.iter().filter(|(_, op)| op.waits_for(node_id(peer))).map(|(id, _)| *id).collect();
-        for id in waiting {
-            self.on_reply(sim, id, node_id(peer), Reply::Failed(FailureReason::Disconnected));
-        }
-        self.hints_lost(sim, peer);
+        self.coordinate(sim, |coordinator| coordinator.on_disconnected(node_id(peer)));
     }
 
     /// Sends a message, unless there is no connection.
@@ -305,10 +287,12 @@ impl Node {
         let (from, now_us) = (self.at, sim.now_us);
         let sent = sim.network.send(from, to, now_us, &mut sim.random);
         let (generation, arrivals) = sent.ok_or(FailureReason::Disconnected)?;
-        if let Some(at_us) = sim.network.stray(now_us, &mut sim.random) {
+        // Everything else must tolerate duplicates. A forwarded increment relies on its stream to deliver it once.
+        let is_repeatable = !matches!(message, Message::Request { work: Work::Forward(_), .. });
+        if let Some(at_us) = sim.network.stray(now_us, &mut sim.random).filter(|_| is_repeatable) {
             sim.at(at_us, Event::Deliver { from, to, generation: STRAY, message: message.clone() });
         }
-        for at_us in arrivals.into_iter().flatten() {
+        for at_us in arrivals.into_iter().flatten().take(if is_repeatable { 2 } else { 1 }) {
             sim.at(at_us, Event::Deliver { from, to, generation, message: message.clone() });
         }
         Ok(())
@@ -328,49 +312,16 @@ impl Node {
             }
         }
         match message {
-            Message::Write { id, placement, timeout_us, record } => {
-                let deadline_us = now_us + timeout_us;
-                let queued = self.check_write(sim, record, placement).and_then(|(record, durability)| {
-                    let ticket = Ticket::Peer { peer: from, id };
-                    self.submit(sim, Job { record, durability, deadline_us, ticket })
-                });
-                if let Err(reason) = queued {
-                    let _ = self.send(sim, from, Message::Failed { id, reason });
-                }
+            Message::Request { to, placement, timeout_us, work } => {
+                self.serve(sim, (from, to), placement, timeout_us, work);
             }
-            Message::Read { id, placement, command, digest: unseen } => {
-                let reply = match self.serve_read(sim, &command, placement) {
-                    Ok((page, reconciled)) => match unseen {
-                        None => Message::Page { id, page, reconciled },
-                        Some(unseen) => Message::Digest { id, digest: digest(&page, unseen).unwrap() },
-                    },
-                    Err(reason) => Message::Failed { id, reason },
-                };
-                let _ = self.send(sim, from, reply);
+            Message::Reply { to, reply } if to.run == self.run => {
+                self.coordinate(sim, |coordinator| coordinator.on_replies(node_id(from), [(to.id, reply)]));
             }
-            Message::Sync { id } => {
-                let reply = match self.secure(sim) {
-                    Ok(()) => Message::Synced { id },
-                    Err(reason) => Message::Failed { id, reason },
-                };
-                let _ = self.send(sim, from, reply);
-            }
-            Message::Acknowledged { id } => self.on_reply(sim, id, node_id(from), Reply::Acknowledged),
-            Message::Synced { id } => self.on_reply(sim, id, node_id(from), Reply::Synced),
-            Message::Page { id, page, reconciled } => {
-                self.on_reply(sim, id, node_id(from), Reply::Page(page, reconciled));
-            }
-            Message::Digest { id, digest } => self.on_reply(sim, id, node_id(from), Reply::Digest(digest)),
-            Message::Failed { id, reason } => self.on_reply(sim, id, node_id(from), Reply::Failed(reason)),
+            Message::Reply { .. } => {}
             Message::Ping { .. } => {}
             Message::Report { report } => self.on_report(sim, from, report),
             Message::Fetch { slice, names } => self.on_fetch(sim, from, slice, names),
-            Message::Hint { place, placement, record } => {
-                if let Err(reason) = self.take_hint(sim, record, placement, Ticket::Hint { peer: from, place }) {
-                    let _ = self.send(sim, from, Message::HintTaken { place, outcome: Err(reason) });
-                }
-            }
-            Message::HintTaken { place, outcome } => self.on_hint_outcome(sim, node_id(from), place, outcome),
             Message::Records { slice, records } => self.on_records(sim, from, slice, records),
             Message::AskFound { id, slice } => self.on_ask_found(sim, from, id, slice),
             Message::Found { id, found } => self.on_found(sim, node_id(from), id, *found),
@@ -382,117 +333,4 @@ impl Node {
             }
         }
     }
-
-    /// The tests at arrival, in their order: every byte, placement, table, clock.
-    pub fn check_write(
-        &mut self,
-        sim: &mut Sim,
-        record: Bytes,
-        placement: u64,
-    ) -> Result<(CheckedRecord, Durability), FailureReason> {
-        let (record, _) = CheckedRecord::check(record).map_err(|_| FailureReason::Malformed)?;
-        let ring = self.ring.clone();
-        if placement != ring.placement(ring.vnode_bits().vnode(record.token())) {
-            return Err(FailureReason::Stale);
-        }
-        let table = sim.shape.schema.table_of(record.table()).ok_or(FailureReason::Stale)?;
-        let durability = sim.shape.schema.tables[table].durability;
-        let wall_us = self.wall_us(sim);
-        self.running().clock.observe(record.stamp(), wall_us).map_err(|_| FailureReason::Clock)?;
-        Ok((record, durability))
-    }
-
-    /// Reads the own data.
-    pub fn serve_read(
-        &mut self,
-        sim: &mut Sim,
-        command: &ReadCommand,
-        placement: u64,
-    ) -> Result<(trefoil::model::Page, Stamp), FailureReason> {
-        let schema = &sim.shape.schema;
-        let keyspace = schema.table_of(command.table).map(|table| schema.tables[table].keyspace.id);
-        let keyspace = keyspace.ok_or(FailureReason::Stale)?;
-        let (vnodes, own): (Vec<Vnode>, u64) = match &command.target {
-            Target::Partition(key) => {
-                let vnode = schema.bits.vnode(key.token());
-                (vec![vnode], self.ring.placement(vnode))
-            }
-            Target::Scan(tokens) => {
-                let is_asked = |vnode: &Vnode| schema.bits.range(*vnode).up_to.is_none_or(|last| tokens.contains(last));
-                let vnodes = (0..schema.bits.count()).map(Vnode).filter(is_asked).collect();
-                (vnodes, self.ring.placement_in(*tokens))
-            }
-        };
-        if placement != own {
-            return Err(FailureReason::Stale);
-        }
-        let slices = vnodes.into_iter().map(|vnode| (keyspace, vnode));
-        if !slices.clone().all(|slice| self.running().exchange.may_answer(slice)) {
-            return Err(FailureReason::Storage);
-        }
-        let reconciled = self.reconciled_in(slices);
-        let page = self.running().store.read(command, Access::Disk).map_err(|error| {
-            sim.note(|| format!("n{} cannot read: {error}", self.at));
-            refusal(&error)
-        })?;
-        Ok((page, reconciled))
-    }
-
-    /// The own replica or a peer has answered an operation.
-    pub fn on_reply(&mut self, sim: &mut Sim, id: u64, from: NodeId, reply: Reply) {
-        match self.running().ops.get(&id) {
-            Some(Op::Write(_)) => self.on_write_reply(sim, id, from, reply),
-            Some(Op::Read(_)) => self.on_read_reply(sim, id, from, reply),
-            None => {}
-        }
-    }
-
-    pub fn expire(&mut self, sim: &mut Sim, id: u64) {
-        match self.running().ops.get(&id) {
-            Some(Op::Write(_)) => self.expire_write(sim, id),
-            Some(Op::Read(_)) => self.expire_read(sim, id),
-            None => {}
-        }
-    }
-
-    /// An id for an operation, of which the node's later runs will have none alike.
-    pub fn next_id(&mut self) -> u64 {
-        let run = self.run;
-        let process = self.running();
-        process.last_id += 1;
-        run << 32 | process.last_id
-    }
-
-    /// The live ones among the replicas; a node is always alive to itself.
-    pub fn alive(&mut self, sim: &Sim, replicas: &Replicas) -> ReplicaMask {
-        let (own, now) = (self.id(), Instant(sim.now_us));
-        let liveness = &self.running().liveness;
-        let is_alive = |node: NodeId| node == own || liveness.is_alive(node, now);
-        let alive = replicas.nodes.iter().enumerate().filter(|(_, replica)| is_alive(replica.node));
-        alive.fold(0, |mask, (at, _)| mask | bit(at))
-    }
-}
-
-impl Op {
-    fn waits_for(&self, node: NodeId) -> bool {
-        match self {
-            Op::Write(write) => write.waits_for(node),
-            Op::Read(session) => session.waits_for(node),
-        }
-    }
-}
-
-/// A core error as what a coordinator is told.
-pub fn refusal(error: &Error) -> FailureReason {
-    match (error, error.class()) {
-        (Error::UnknownTable { .. }, _) => FailureReason::Stale,
-        (_, Class::Retry) => FailureReason::Overloaded,
-        (_, Class::Unavailable | Class::Corrupt) => FailureReason::Storage,
-        (_, Class::Invalid) => FailureReason::Malformed,
-    }
-}
-
-/// Whether this node is the one at this place.
-pub fn is_at(node: NodeId, at: usize) -> bool {
-    place_of(node) == at
 }

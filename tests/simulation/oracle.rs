@@ -70,8 +70,9 @@ impl Sim {
         self.oracle.unsynced.remove(&node_id(node));
     }
 
-    /// A client is told that so many replicas have its write.
-    pub fn acknowledged(&mut self, slice: Slice, name: MutationName, replicas: usize) {
+    /// The write that `origin` has stamped with `stamp` is acknowledged at a level that needs this many replicas.
+    pub fn acknowledged(&mut self, origin: NodeId, slice: Slice, stamp: Stamp, replicas: usize) {
+        let name = *self.oracle.names[&(slice, stamp)].iter().rfind(|name| name.origin == origin).unwrap();
         let holders = self.oracle.applied.get(&(slice, name)).map_or(0, BTreeSet::len);
         if holders < replicas {
             self.fail(format!("{name:?} of {slice:?} is acknowledged by {replicas} replicas, and {holders} have it"));

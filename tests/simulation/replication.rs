@@ -1,19 +1,18 @@
 //! What a node tells the others of what it has, and gets from them: the shell around [`Exchange`].
 
 use bytes::Bytes;
-use trefoil::codec::{CheckedRecord, Record, RecordKind};
+use trefoil::codec::{CheckedRecord, RecordKind};
 use trefoil::commitlog::Everywhere;
-use trefoil::coordinator::FailureReason;
-use trefoil::model::{Durability, Instant, NodeId, Stamp};
-use trefoil::received::exchange::{Arrival, Exchange};
+use trefoil::model::{Instant, NodeId, Stamp};
+use trefoil::received::exchange::Exchange;
 use trefoil::received::report::Report;
 use trefoil::received::{ReceivedSet, ReceivedSets, Slice};
+use trefoil::requests::admission::{Closed, Judgement};
 use trefoil::store::Store;
 
 use super::cluster::TURMOIL_US;
 use super::event::{Message, Timer};
-use super::log::{Job, Ticket};
-use super::node::Node;
+use super::node::{Node, Process};
 use super::scheduler::Sim;
 use super::shape::{Shape, node_id, place_of};
 
@@ -23,15 +22,6 @@ const REPORT_US: u64 = 1_000_000;
 const BEHIND_US: u64 = 2_000_000;
 /// Bytes of records that are asked for at once.
 const FETCH_BYTES: usize = 64 << 10;
-const FETCH_TIMEOUT_US: u64 = 10_000_000;
-
-/// What becomes of a record that comes.
-pub enum Verdict {
-    Apply,
-    /// It is here, and is acknowledged once more.
-    Here,
-    Refused(FailureReason),
-}
 
 /// So many bytes of slices are told in one report: `TREFOIL_SIM_REPORT_BYTES`, or all at once.
 fn part_bytes() -> usize {
@@ -52,7 +42,7 @@ pub fn start(node: &Node, incarnation: u64, closed: Stamp, store: &Store, sim: &
         let held = reconciled.get(&slice).cloned().unwrap_or_default();
         let purged = purged.get(&slice).copied().unwrap_or_default();
         exchange.restore(slice, sets.remove(&slice).unwrap_or_default(), held, purged, now);
-        exchange.place(slice, node.ring.placement(slice.1), &replicas, now);
+        exchange.place(slice, node.state.ring().placement(slice.1), &replicas, now);
     }
     store.withdrawn().keys().for_each(|slice| exchange.withdraw(*slice, now));
     exchange
@@ -64,7 +54,7 @@ impl Node {
         let (wall_us, now) = (self.wall_us(sim), Instant(sim.now_us));
         let at = self.at;
         let process = self.running();
-        let promised = process.exchange.publish(process.clock.closable(wall_us));
+        let promised = process.exchange.publish(process.stamper.closable(|| wall_us));
         let through = process.store.close_through(promised);
         for (slice, set) in process.store.take_grown() {
             process.exchange.own_changed(slice, &set, now);
@@ -122,35 +112,8 @@ impl Node {
         }
         for record in records {
             sim.count("records fetched");
-            let deadline_us = sim.now_us + FETCH_TIMEOUT_US;
-            let checked = CheckedRecord::check(record).map_err(|error| error.to_string());
-            match checked {
-                Ok((record, _)) => {
-                    let durability = Durability::Commit;
-                    let _ = self.submit(sim, Job { record, durability, deadline_us, ticket: Ticket::Nobody });
-                }
-                Err(error) => sim.fail(format!("n{} was sent {error}", self.at)),
-            }
+            self.coordinate(sim, |coordinator| coordinator.node.accept_fetched(record));
         }
-    }
-
-    /// The tests that are made where records are logged, in the order of the log.
-    pub fn verdict(&mut self, sim: &mut Sim, record: &Record, slice: Slice) -> Verdict {
-        let is_whole = self.running().exchange.is_whole(slice);
-        if matches!(record.kind, RecordKind::Named(_)) && !is_whole {
-            return Verdict::Refused(FailureReason::Storage);
-        }
-        let verdict = match self.running().exchange.judge(slice, record.kind, record.stamp) {
-            Arrival::Apply => Verdict::Apply,
-            Arrival::Received => Verdict::Here,
-            Arrival::Purged | Arrival::Closed => Verdict::Refused(FailureReason::TooLate),
-        };
-        match verdict {
-            Verdict::Refused(_) => sim.count("records too late"),
-            Verdict::Here => sim.count("records that were here"),
-            Verdict::Apply => {}
-        }
-        verdict
     }
 
     /// Saves what is reconciled, and purges by what was saved long ago.
@@ -166,6 +129,7 @@ impl Node {
                 sim.claimed(at, *slice, reconciled.through);
             }
         }
+        process.watermarks.rotate(&raised);
         let purgeable = process.exchange.purgeable(now);
         let changes: Vec<_> = purgeable.iter().map(|((keyspace, vnode), stamp)| (*keyspace, *vnode, *stamp)).collect();
         if process.store.raise_purged_through(&changes).is_ok() {
@@ -183,11 +147,26 @@ impl Node {
         let _ = process.store.read_kept_log();
         self.timer(sim, sim.shape.settling.save_us, Timer::Save);
     }
+}
 
-    /// Up to where everything is known to be everywhere in all of these vnodes: what goes with data that has no names.
-    pub fn reconciled_in(&mut self, slices: impl Iterator<Item = Slice>) -> Stamp {
-        let exchange = &self.running().exchange;
-        slices.map(|slice| exchange.reconciled(slice)).min().unwrap_or_default()
+impl Closed for Process {
+    fn closed_through(&self) -> Stamp {
+        self.exchange.published()
+    }
+
+    fn accepts(&self, record: &CheckedRecord) -> bool {
+        !matches!(record.kind(), RecordKind::Named(_)) || self.exchange.is_whole(self.slice_of(record))
+    }
+
+    fn judge_old(&self, record: &CheckedRecord) -> Judgement {
+        let slice = self.slice_of(record);
+        Judgement::of_old(record, slice, &self.store, || self.exchange.judge(slice, record.kind(), record.stamp()))
+    }
+}
+
+impl Process {
+    fn slice_of(&self, record: &CheckedRecord) -> Slice {
+        (record.keyspace(), self.bits.vnode(record.token()))
     }
 }
 

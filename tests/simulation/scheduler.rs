@@ -1,12 +1,10 @@
 //! The one clock and the one queue: whatever happens, happens here, in an order that the seed decides.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
-use trefoil::ring::Ring;
-
-use super::event::Event;
-use super::history::History;
+use super::event::{Answer, Event};
+use super::history::{History, Outcome};
+use super::metadata::MetadataLog;
 use super::network::Network;
 use super::oracle::Oracle;
 use super::random::Random;
@@ -26,8 +24,9 @@ pub struct Sim {
     pub network: Network,
     pub history: History,
     pub shape: Shape,
-    /// The latest metadata: who has what, under which numbers.
-    pub ring: Arc<Ring>,
+    /// The outcome of each counter increment.
+    pub increments: Vec<Outcome>,
+    pub metadata: MetadataLog,
     /// The node whose disk has lost something: one at a time, as what two of three have lost nobody can give back.
     pub damaged: Option<usize>,
     pub oracle: Oracle,
@@ -53,7 +52,8 @@ impl Sim {
             random,
             network,
             history,
-            ring: Arc::new(shape.ring.clone()),
+            increments: Vec::new(),
+            metadata: MetadataLog::new(&shape.state),
             damaged: None,
             shape,
             oracle: Oracle::default(),
@@ -75,6 +75,12 @@ impl Sim {
     pub fn at(&mut self, at_us: u64, event: Event) {
         self.order += 1;
         self.queue.insert((at_us.max(self.now_us), self.order), event);
+    }
+
+    /// Sends a client its answer.
+    pub fn answer(&mut self, call: u64, answer: Answer) {
+        let delay = self.delay(100, 2_000);
+        self.after(delay, Event::Answer { call, answer });
     }
 
     /// What happens next; the clock goes on to it.

@@ -1,39 +1,50 @@
-//! What the simulated cluster stores: few partitions of few rows, so that writers, deleters and readers meet.
+//! The simulated cluster's tables: few partitions of few rows, so that writers, deleters and readers collide.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use trefoil::codec::EncodedRow;
+use trefoil::coordinator::ResultRow;
+use trefoil::metadata::{ClusterState, Entry};
 use trefoil::model::{
-    Bound, Cell, CellKind, ClusteringKey, ColumnId, CompactionOptions, Deletion, Durability, Fragment, Keyspace,
-    KeyspaceId, Liveness, LivenessKind, Mutation, MutationBuilder, Order, PartitionKey, Row, Slice, Stamp, TableId,
-    Timestamp, Type, VnodeBits,
+    self, ClusteringKey, ColumnDefinition, ColumnId, ColumnKind, CreateKeyspace, CreateTable, Durability, Fragment,
+    Keyspace, Order, PartitionKey, Row, Slice, TableId, TableOptions, Type, VnodeBits,
 };
+use trefoil::requests::changes::{self, CellOp, ChangeOp, ClusteringRange, RowWrite};
 use trefoil::store::TableSpec;
 use uuid::Uuid;
 
 use super::history::{Change, Kind};
+use super::metadata::applied;
 
 pub const PARTITIONS: u8 = 12;
 pub const ROWS: u8 = 6;
-pub const VALUE: ColumnId = ColumnId(1);
-/// How far behind its stamp a write's timestamp may lie: where it is short deletions are soon purged, where it is long what came too
-/// late may be named anew.
-const LATENESS_S: [u32; 2] = [3, 20];
 pub const VNODE_BITS: u8 = 2;
 
-/// A table, by its place in this list.
+/// The column after the partition key and the clustering column.
+pub const VALUE: ColumnId = ColumnId(3);
+
+/// The index of the counter table, which is also the number of the other tables.
+pub const COUNTERS: usize = 3;
+
+/// Paging states are tied to a request by a fingerprint; here all requests share one.
+pub const FINGERPRINT: u64 = 1;
+
+/// Keyspace, durability, lateness in seconds and value type of each table. With a short lateness tombstones are purged
+/// soon; with a long one a late write can get a new ID.
+const TABLES: [(&str, Durability, u32, Type); 4] = [
+    ("whole", Durability::Commit, 3, Type::Blob),
+    ("whole", Durability::Periodic, 3, Type::Blob),
+    ("two", Durability::Commit, 20, Type::Blob),
+    ("whole", Durability::Commit, 20, Type::Counter),
+];
+
+/// What never changes about a table.
 pub struct Table {
     pub id: TableId,
     pub keyspace: Keyspace,
     pub durability: Durability,
-    pub lateness_s: u32,
-}
-
-impl Table {
-    pub fn lateness_us(&self) -> i64 {
-        i64::from(self.lateness_s) * 1_000_000
-    }
+    pub lateness_us: i64,
 }
 
 pub struct Schema {
@@ -44,44 +55,38 @@ pub struct Schema {
 }
 
 impl Schema {
-    /// Two tables that share a keyspace of full copies, one of each durability, and one with two copies.
-    pub fn new(region: &str) -> Schema {
-        let whole = Keyspace { id: KeyspaceId(1), name: "whole".to_owned(), replication: BTreeMap::new() };
-        let replication = BTreeMap::from([(region.to_owned(), 2)]);
-        let two = Keyspace { id: KeyspaceId(2), name: "two".to_owned(), replication };
-        let table = |number: u128, keyspace: &Keyspace, durability, lateness_s| Table {
-            id: TableId(Uuid::from_u128(number)),
-            keyspace: keyspace.clone(),
-            durability,
-            lateness_s,
-        };
-        let [short_s, long_s] = LATENESS_S;
+    /// Creates keyspace `whole` with a replica in every zone, keyspace `two` with two in `region`, and the tables.
+    pub fn create(state: &mut ClusterState, region: &str) -> Schema {
+        for (name, replication) in [("whole", BTreeMap::new()), ("two", BTreeMap::from([(region.to_owned(), 2)]))] {
+            let create = CreateKeyspace { name: name.to_owned(), replication, if_not_exists: false };
+            *state = applied(state, &Entry::CreateKeyspace(create)).0;
+        }
+        let mut tables = Vec::new();
+        for (number, (keyspace, durability, lateness_s, value)) in (1..).zip(TABLES) {
+            let column = |name: &str, ty, kind| ColumnDefinition { name: name.to_owned(), ty, kind };
+            let table = CreateTable {
+                keyspace: keyspace.to_owned(),
+                name: format!("t{number}"),
+                columns: vec![
+                    column("k", Type::Blob, ColumnKind::PartitionKey),
+                    column("c", Type::Blob, ColumnKind::Clustering(Order::Ascending)),
+                    column("v", value, ColumnKind::Regular),
+                ],
+                options: TableOptions { durability, lateness_s, ..TableOptions::default() },
+                if_not_exists: false,
+            };
+            let id = TableId(Uuid::from_u128(number));
+            *state = applied(state, &Entry::CreateTable { id, table }).0;
+            let keyspace = Keyspace::clone(state.keyspace_named(keyspace).unwrap());
+            tables.push(Table { id, keyspace, durability, lateness_us: i64::from(lateness_s) * 1_000_000 });
+        }
+        let row_key = |number| ClusteringKey::encode(&clustering(number), &[(Type::Blob, Order::Ascending)]).unwrap();
         Schema {
-            tables: vec![
-                table(1, &whole, Durability::Commit, short_s),
-                table(2, &whole, Durability::Periodic, short_s),
-                table(3, &two, Durability::Commit, long_s),
-            ],
+            tables,
             partitions: (0..PARTITIONS).map(|number| PartitionKey::from_bytes(vec![number].into())).collect(),
             rows: (0..ROWS).map(row_key).collect(),
-            bits: VnodeBits::new(VNODE_BITS).unwrap(),
+            bits: state.ring().vnode_bits(),
         }
-    }
-
-    pub fn specs(&self) -> Vec<TableSpec> {
-        let spec = |table: &Table| TableSpec {
-            id: table.id,
-            keyspace: table.keyspace.id,
-            durability: table.durability,
-            lateness_s: table.lateness_s,
-            compaction: CompactionOptions::default(),
-            clustering: vec![(Type::Blob, Order::Ascending)],
-            columns: vec![(VALUE, Type::Blob)],
-            content: Default::default(),
-            live: None,
-            label: Default::default(),
-        };
-        self.tables.iter().map(spec).collect()
     }
 
     pub fn table_of(&self, id: TableId) -> Option<usize> {
@@ -100,43 +105,45 @@ impl Schema {
         Slice::one(self.row(row))
     }
 
-    /// A change as a node writes it that stamps it with `stamp`.
-    pub fn mutation(&self, change: &Change, id: u64, stamp: Stamp) -> Mutation {
-        let (timestamp, ldt_s) = (change.timestamp(stamp), stamp.seconds());
-        let deletion = Deletion { timestamp: Timestamp(timestamp), ldt_s };
-        let mut builder = MutationBuilder::new(self.tables[change.table].id, self.partition(change.partition).clone());
-        match change.kind {
-            Kind::Put { .. } | Kind::Update { .. } => {
-                let row = put(change, id, stamp);
-                builder.add_row(self.row(change.rows.start).clone(), row);
-            }
-            Kind::DeleteRow => {
-                let row = Row { deletion: Some(deletion), ..Row::default() };
-                builder.add_row(self.row(change.rows.start).clone(), row);
-            }
+    /// The resolved form of write number `write`. Its value holds that number.
+    pub fn change(&self, table: &model::Table, change: &Change, write: u64) -> changes::Change {
+        let first = clustering(change.rows.start);
+        // The lengths vary, so that pages and blocks end anywhere.
+        let mut value = write.to_be_bytes().to_vec();
+        value.resize(8 + (write % 37) as usize, 7);
+        let mut cells = vec![(VALUE, CellOp::Set(Some(value.into())))];
+        let added = table.columns.last().filter(|column| column.id != VALUE);
+        cells.extend(added.map(|column| (column.id, CellOp::Set(Some(Bytes::new())))));
+        let (op, ttl_s) = match change.kind {
+            Kind::Put { ttl_s } => (ChangeOp::Insert(RowWrite { clustering: first, cells }), Some(ttl_s)),
+            Kind::Update { ttl_s } => (ChangeOp::Update(RowWrite { clustering: first, cells }), Some(ttl_s)),
+            Kind::DeleteRow => (ChangeOp::DeleteRow(first), None),
             Kind::DeleteRange => {
-                let (start, end) = self.bounds(change);
-                builder.delete_range(start, end, deletion);
+                let to = clustering(change.rows.end - 1);
+                (ChangeOp::DeleteRange(ClusteringRange { from: first, to, ..ClusteringRange::default() }), None)
             }
-            Kind::DeletePartition => builder.delete_partition(deletion),
-        }
-        builder.finish()
+            Kind::DeletePartition => (ChangeOp::DeletePartition, None),
+        };
+        changes::Change { timestamp: None, ttl_s, op }
     }
 
-    /// The number of a row.
-    pub fn row_number(&self, key: &ClusteringKey) -> Option<u8> {
-        (0..ROWS).find(|number| self.row(*number) == key)
+    /// Partition, row and number of each value in a client's page.
+    pub fn results(&self, rows: &[ResultRow], now_s: i64) -> Vec<(u8, u8, u64)> {
+        let result = |row: &ResultRow| {
+            Some((row.partition.bytes()[0], self.row_number(row.clustering.as_ref()?)?, number_in(&row.row, now_s)?))
+        };
+        rows.iter().filter_map(result).collect()
     }
 
-    /// Partition, row and write of every value that can be seen.
+    /// Partition, row and number of each value in a replica's page.
     pub fn shown(&self, fragments: &[Fragment<EncodedRow>], now_s: i64) -> Vec<(u8, u8, u64)> {
         let (mut shown, mut partition) = (Vec::new(), 0);
         for fragment in fragments {
             match fragment {
                 Fragment::Partition(header) => partition = header.key.bytes()[0],
                 Fragment::Row(key, row) => {
-                    let write = row.decode().ok().and_then(|row| written_by(&row, now_s));
-                    shown.extend(self.row_number(key).zip(write).map(|(row, write)| (partition, row, write)));
+                    let number = row.decode().ok().and_then(|row| number_in(&row, now_s));
+                    shown.extend(self.row_number(key).zip(number).map(|(row, number)| (partition, row, number)));
                 }
                 Fragment::Change(..) => {}
             }
@@ -144,38 +151,33 @@ impl Schema {
         shown
     }
 
-    fn bounds(&self, change: &Change) -> (Bound, Bound) {
-        (self.row(change.rows.start).before(), self.row(change.rows.end - 1).after())
+    fn row_number(&self, key: &ClusteringKey) -> Option<u8> {
+        (0..ROWS).find(|number| self.row(*number) == key)
     }
 }
 
-fn row_key(number: u8) -> ClusteringKey {
-    ClusteringKey::encode(&[Bytes::from(vec![number])], &[(Type::Blob, Order::Ascending)]).unwrap()
-}
-
-/// The row that a write of a value leaves; its value says which write it was.
-fn put(change: &Change, id: u64, stamp: Stamp) -> Row {
-    let timestamp = Timestamp(change.timestamp(stamp));
-    // Of different lengths, so that pages and blocks end anywhere.
-    let mut value = id.to_be_bytes().to_vec();
-    value.resize(8 + (id % 37) as usize, 7);
-    let value = Bytes::from(value);
-    let (cell, marker) = match change.expiry_s(stamp) {
-        Some((ttl_s, expiry_s)) => {
-            (CellKind::Expiring { value, ttl_s, expiry_s }, LivenessKind::Expiring { ttl_s, expiry_s })
-        }
-        None => (CellKind::Live(value), LivenessKind::Live),
+/// The tables as the store needs them.
+pub fn specs(state: &ClusterState) -> Vec<TableSpec> {
+    let spec = |table: &model::Table| TableSpec {
+        id: table.id,
+        keyspace: table.keyspace,
+        durability: table.options.durability,
+        lateness_s: table.options.lateness_s,
+        compaction: table.options.compaction.clone(),
+        clustering: table.clustering_types(),
+        columns: table.columns.iter().map(|column| (column.id, column.ty.clone())).collect(),
+        content: Default::default(),
+        live: None,
+        label: Default::default(),
     };
-    let is_insert = matches!(change.kind, Kind::Put { .. });
-    Row {
-        marker: is_insert.then_some(Liveness { timestamp, kind: marker }),
-        cells: vec![(VALUE, Cell { timestamp, kind: cell })],
-        ..Row::default()
-    }
+    state.tables().map(|table| spec(table)).collect()
 }
 
-/// The write that a visible row is of.
-pub fn written_by(row: &Row, now_s: i64) -> Option<u64> {
-    let value = row.cell(VALUE)?.value_at(now_s)?;
-    value.first_chunk::<8>().map(|id| u64::from_be_bytes(*id))
+fn clustering(row: u8) -> Vec<Bytes> {
+    vec![vec![row].into()]
+}
+
+/// The write that a visible row comes from, or the value of its counter.
+fn number_in(row: &Row, now_s: i64) -> Option<u64> {
+    row.cell(VALUE)?.bytes_at(now_s)?.first_chunk::<8>().map(|number| u64::from_be_bytes(*number))
 }

@@ -1,10 +1,12 @@
 //! What a seed decides before anything happens: how many nodes, where, how fast, how unlucky.
 
-use std::collections::BTreeMap;
+use std::sync::Arc;
 
-use trefoil::model::NodeId;
+use trefoil::metadata::{Birth, ClusterState, Member, birth};
+use trefoil::model::{NodeId, VnodeBits};
 use trefoil::received::namer::CLOSED_BEHIND_US;
-use trefoil::ring::{Node, NodeState, Ring, Zone};
+use trefoil::ring::{Ring, Zone};
+use uuid::Uuid;
 
 use super::random::Random;
 use super::schema::{Schema, VNODE_BITS};
@@ -38,7 +40,9 @@ const HASTY: Settling =
 
 pub struct Shape {
     pub schema: Schema,
-    pub ring: Ring,
+    /// The metadata that every node starts with, and its ring. Vnodes never change owners.
+    pub state: Arc<ClusterState>,
+    pub ring: Arc<Ring>,
     /// Region and zone of each node.
     pub regions: Vec<u16>,
     pub zones: Vec<u16>,
@@ -53,6 +57,8 @@ pub struct Shape {
     pub settling: Settling,
     /// Of ten thousand messages so many come again when nobody expects them any more.
     pub strays: u64,
+    /// A replica ends its page after this many bytes.
+    pub page_bytes_max: u32,
     pub clients: usize,
     /// How long a client rests between two requests, on average.
     pub rest_us: u64,
@@ -74,9 +80,11 @@ impl Shape {
                 places.extend(std::iter::repeat_n((region, region * 3 + zone), nodes_in_zone));
             }
         }
-        let schema = Schema::new(REGIONS[0]);
+        let mut state = bootstrap(&places);
+        let schema = Schema::create(&mut state, REGIONS[0]);
         Shape {
-            ring: ring(&places, &schema),
+            ring: state.ring().clone(),
+            state: Arc::new(state),
             schema,
             regions: places.iter().map(|(region, _)| *region).collect(),
             zones: places.iter().map(|(_, zone)| *zone).collect(),
@@ -86,6 +94,7 @@ impl Shape {
             report_us: *random.pick(&[1_000_000, 1_000_000, 20_000_000]),
             settling: *random.pick(&[USUAL, HASTY]),
             strays: *random.pick(&[0, 10, 50]),
+            page_bytes_max: *random.pick(&[200, 100_000, 100_000]),
             clients: 4,
             rest_us: *random.pick(&[150_000, 400_000, 800_000]),
             calm_us: (!random.one_in(20)).then(|| *random.pick(&[4_000_000, 10_000_000, 30_000_000])),
@@ -115,15 +124,12 @@ pub fn place_of(node: NodeId) -> usize {
     node.0 as usize - 1
 }
 
-fn ring(places: &[(u16, u16)], schema: &Schema) -> Ring {
-    let node = |(at, (region, zone)): (usize, &(u16, u16))| {
-        let zone = Zone { region: REGIONS[usize::from(*region)].to_owned(), name: zone.to_string() };
-        let id = node_id(at);
-        let address = String::new();
-        let node = Node { id, zone, state: NodeState::Serving, peer_address: address.clone(), client_address: address };
-        (id, node)
+fn bootstrap(places: &[(u16, u16)]) -> ClusterState {
+    let member = |(at, (region, zone)): (usize, &(u16, u16))| Member {
+        zone: Zone { region: REGIONS[usize::from(*region)].to_owned(), name: zone.to_string() },
+        peer_address: format!("n{at}:1"),
+        client_address: format!("n{at}:2"),
     };
-    let nodes: BTreeMap<NodeId, Node> = places.iter().enumerate().map(node).collect();
-    assert_eq!(schema.bits.bits(), VNODE_BITS);
-    Ring::at_birth(schema.bits, nodes).unwrap()
+    let (members, vnode_bits) = (places.iter().enumerate().map(member).collect(), VnodeBits::new(VNODE_BITS).unwrap());
+    birth(&Birth { cluster: Uuid::from_u128(1), name: "simulation".to_owned(), vnode_bits, members }).unwrap()
 }

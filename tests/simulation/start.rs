@@ -6,13 +6,16 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::rc::Rc;
 use std::sync::Arc;
 
 use trefoil::liveness::Liveness;
 use trefoil::model::{NodeId, Stamp};
 use trefoil::received::Slice;
 use trefoil::received::exchange::Greeted;
+use trefoil::received::lagged::LaggedWatermarks;
 use trefoil::received::namer::{HybridClock, Namer, Tick};
+use trefoil::requests::Stamper;
 use trefoil::store::{Store, StoreOptions};
 use trefoil::vfs::Vfs;
 use trefoil::{Class, Error, Result};
@@ -21,10 +24,12 @@ use super::cluster::Cluster;
 use super::copying::Copier;
 use super::event::{Event, Timer};
 use super::hints;
+use super::host::Lane;
 use super::log::Log;
 use super::node::{DIRECTORY, Node, Process};
 use super::replication;
 use super::scheduler::Sim;
+use super::schema::specs;
 use super::shape::node_id;
 
 /// How soon others are greeted again of whom none has answered, and the clock is looked at again that has not passed yet what was
@@ -106,7 +111,7 @@ impl Node {
             log_kept_bytes_max: 1 << 20,
             snapshots: Default::default(),
         };
-        let store = Store::open(vfs, options, self.identity(sim), &sim.shape.schema.specs())?;
+        let store = Store::open(vfs, options, self.identity(sim), &specs(&self.state))?;
         Ok(Starting { store, ceiling: self.read_ceiling()?, greeted: Vec::new() })
     }
 
@@ -189,15 +194,16 @@ impl Node {
         sim.begins(self.at, &store.withdrawn());
         let vfs: Arc<dyn Vfs> = Arc::new(self.disk.clone());
         Ok(Process {
+            watermarks: LaggedWatermarks::new(&store.saved_reconciled()),
             store,
-            clock,
-            namer,
+            bits: identity.vnode_bits,
+            incarnation: namer.incarnation(),
+            stamper: Rc::new(Stamper::new(clock, namer)),
             exchange,
             hints: hints::open_all(&vfs, identity)?,
             liveness: Liveness::default(),
             log: Log::default(),
-            ops: BTreeMap::new(),
-            last_id: 0,
+            lane: Lane::default(),
             links: vec![None; sim.shape.nodes()],
             heard_us: vec![sim.now_us; sim.shape.nodes()],
             copier: Copier::default(),
@@ -205,7 +211,7 @@ impl Node {
     }
 
     fn take_part(&mut self, sim: &mut Sim, process: Process) {
-        sim.note(|| format!("n{} starts, run {}", self.at, process.namer.incarnation()));
+        sim.note(|| format!("n{} starts, run {}", self.at, process.incarnation));
         self.run += 1;
         // What it tells from now on; the part that the manifest had is in no set that grows later.
         let sets = process.store.received();

@@ -11,13 +11,13 @@ use super::faults::AHEAD_US;
 use super::history::{Change, Expected, Kind};
 use super::random::Random;
 use super::scheduler::{EPOCH_US, Sim};
-use super::schema::{PARTITIONS, ROWS};
+use super::schema::{COUNTERS, PARTITIONS, ROWS};
 use super::shape::{Shape, place_of};
 
 /// A client waits no longer; longer than any coordinator takes.
 const PATIENCE_US: u64 = 8_000_000;
 
-/// How far a timestamp that a client chose lies behind the stamp at most: the lateness of most tables.
+/// How far a timestamp that a client chose lies in the past at most: the lateness of most tables.
 const BACK_MAX_US: i64 = 3_000_000;
 
 const LEVELS: [Consistency; 8] = [
@@ -91,10 +91,10 @@ impl Workload {
             Taste::Writer | Taste::Deleter => sim.random.one_in(5),
         };
         if is_read {
-            let read = draw_read(&mut sim.random, self.clients[client].taste, sim.shape.schema.tables.len());
+            let read = draw_read(&mut sim.random, self.clients[client].taste);
             self.begin_read(sim, client, read, level);
         } else {
-            let change = draw_change(&mut sim.random, self.clients[client].taste, sim.shape.schema.tables.len());
+            let change = draw_change(&mut sim.random, self.clients[client].taste, EPOCH_US + sim.now_us as i64);
             self.begin_write(sim, client, change, level);
         }
     }
@@ -103,7 +103,11 @@ impl Workload {
         let table = &sim.shape.schema.tables[change.table];
         let key = sim.shape.schema.partition(change.partition);
         let replicas = sim.shape.ring.replicas(&table.keyspace, key.token());
-        let coordinator = place_of(sim.random.pick(&replicas.nodes).node);
+        // A client that is not token-aware makes nodes forward.
+        let coordinator = match sim.random.one_in(4) {
+            true => sim.random.below(sim.shape.nodes() as u64) as usize,
+            false => place_of(sim.random.pick(&replicas.nodes).node),
+        };
         let required = required(&sim.shape, change.table, level, coordinator);
         let write = sim.history.begin_write(change);
         let observed = self.observed(sim, client);
@@ -221,7 +225,7 @@ pub fn required(shape: &Shape, table: usize, level: Consistency, node: usize) ->
     }
 }
 
-fn draw_read(random: &mut Random, taste: Taste, tables: usize) -> Read {
+fn draw_read(random: &mut Random, taste: Taste) -> Read {
     let partition = random.below(u64::from(PARTITIONS)) as u8;
     let scans = if matches!(taste, Taste::Scanner) { 3 } else { 20 };
     let target = match random.below(scans) {
@@ -230,7 +234,7 @@ fn draw_read(random: &mut Random, taste: Taste, tables: usize) -> Read {
         _ => ReadTarget::Partition(partition),
     };
     Read {
-        table: random.below(tables as u64) as usize,
+        table: random.below(COUNTERS as u64) as usize,
         target,
         direction: if random.one_in(4) { Direction::Reverse } else { Direction::Forward },
         page_rows: *random.pick(&[1, 2, 5, 1_000, 1_000]),
@@ -238,7 +242,7 @@ fn draw_read(random: &mut Random, taste: Taste, tables: usize) -> Read {
     }
 }
 
-fn draw_change(random: &mut Random, taste: Taste, tables: usize) -> Change {
+fn draw_change(random: &mut Random, taste: Taste, now_us: i64) -> Change {
     let row = random.below(u64::from(ROWS)) as u8;
     let ttl_s = if random.one_in(5) { 1 + random.below(60) as u32 } else { 0 };
     let deletions = if matches!(taste, Taste::Deleter) { 2 } else { 6 };
@@ -255,10 +259,10 @@ fn draw_change(random: &mut Random, taste: Taste, tables: usize) -> Change {
         _ => row..row + 1,
     };
     Change {
-        table: random.below(tables as u64) as usize,
+        table: random.below(COUNTERS as u64) as usize,
         partition: random.below(u64::from(PARTITIONS)) as u8,
         rows,
         kind,
-        back_us: if random.one_in(10) { random.between(0, BACK_MAX_US) } else { 0 },
+        timestamp_us: random.one_in(10).then(|| now_us - random.between(0, BACK_MAX_US)),
     }
 }

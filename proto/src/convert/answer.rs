@@ -136,7 +136,7 @@ fn expiry(cell: &ModelCell) -> Option<(u32, i64)> {
 }
 
 /// How a request names the element that lies at a path; `None` of a field that this node does not know yet.
-fn path_value(path: &Bytes, ty: &Type, form: ValueForm) -> Option<Value> {
+pub(super) fn path_value(path: &Bytes, ty: &Type, form: ValueForm) -> Option<Value> {
     match ty {
         Type::Map { key: named, .. } | Type::Set { element: named, .. } => {
             Some(value::from_bytes(path.clone(), named, form))

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use trefoil::model::{Bound, ClusteringKey, Column, Order, PartitionKey, Slice, Table, Type};
+use trefoil::requests::{Invalid, changes};
 
 use super::{Result, value};
 use crate::v1::{ClusteringRange, InvalidDetail, Value};
@@ -13,15 +14,32 @@ pub fn partition_key(
 ) -> Result<PartitionKey> {
     let values = values.into_iter();
     if values.len() != table.partition_key().count() {
-        return Err(wrong_count("partition key", values.len(), &table.partition_key().collect::<Vec<_>>()));
+        return Err(Invalid::wrong_count("partition key", values.len(), table.partition_key()).into());
     }
     let components = components(values, table.partition_key())?;
     PartitionKey::encode(&components, table.partition_types()).map_err(|error| InvalidDetail::from_core(&error))
 }
 
+/// The CQL bytes of the first clustering columns of `table`.
+pub(super) fn clustering_prefix(values: Vec<Value>, table: &Table) -> Result<Vec<Bytes>> {
+    let columns = || table.clustering().map(|(column, _)| column);
+    if values.len() > columns().count() {
+        return Err(Invalid::wrong_count("clustering key", values.len(), columns()).into());
+    }
+    components(values.into_iter(), columns())
+}
+
+/// A range of rows of `table` with its values as CQL bytes.
+pub(super) fn clustering_range(range: ClusteringRange, table: &Table) -> Result<changes::ClusteringRange> {
+    let ClusteringRange { from, from_exclusive, to, to_exclusive } = range;
+    let (from, to) = (clustering_prefix(from, table)?, clustering_prefix(to, table)?);
+    Ok(changes::ClusteringRange { from, from_exclusive, to, to_exclusive })
+}
+
 /// How the clustering columns of one table are encoded: made once per request, not per row.
 #[derive(Debug)]
 pub struct Clustering<'a> {
+    table: &'a Table,
     columns: Vec<&'a Column>,
     types: Vec<(Type, Order)>,
 }
@@ -29,7 +47,8 @@ pub struct Clustering<'a> {
 impl<'a> Clustering<'a> {
     /// That of `table`.
     pub fn new(table: &'a Table) -> Clustering<'a> {
-        Clustering { columns: table.clustering().map(|(column, _)| column).collect(), types: table.clustering_types() }
+        let columns = table.clustering().map(|(column, _)| column).collect();
+        Clustering { table, columns, types: table.clustering_types() }
     }
 
     /// Whether the table has no clustering columns, hence one row per partition.
@@ -40,7 +59,7 @@ impl<'a> Clustering<'a> {
     /// The clustering key of one value per column.
     pub fn key(&self, values: Vec<Value>) -> Result<ClusteringKey> {
         if values.len() != self.columns.len() {
-            return Err(wrong_count("clustering key", values.len(), &self.columns));
+            return Err(Invalid::wrong_count("clustering key", values.len(), self.columns.iter().copied()).into());
         }
         let components = components(values.into_iter(), self.columns.iter().copied())?;
         ClusteringKey::encode(&components, &self.types).map_err(|error| InvalidDetail::from_core(&error))
@@ -48,21 +67,13 @@ impl<'a> Clustering<'a> {
 
     /// All rows that begin with `values`: one row, if there is one for each column.
     pub fn prefix(&self, values: Vec<Value>) -> Result<Slice> {
-        let prefix = self.components(values)?;
+        let prefix = clustering_prefix(values, self.table)?;
         Ok(Slice { start: self.before(&prefix)?, end: self.after(&prefix)? })
     }
 
     /// The rows of a range; `start >= end` if there can be none.
     pub fn range(&self, range: ClusteringRange) -> Result<Slice> {
-        if (range.from_exclusive && range.from.is_empty()) || (range.to_exclusive && range.to.is_empty()) {
-            return Err(InvalidDetail::new("the range has an exclusive end without values"));
-        }
-        let from = self.components(range.from)?;
-        let to = self.components(range.to)?;
-        Ok(Slice {
-            start: if range.from_exclusive { self.after(&from)? } else { self.before(&from)? },
-            end: if range.to_exclusive { self.before(&to)? } else { self.after(&to)? },
-        })
+        Ok(clustering_range(range, self.table)?.slice(&self.types)?)
     }
 
     /// The values of an encoded key.
@@ -73,13 +84,6 @@ impl<'a> Clustering<'a> {
     /// The clustering columns in key order.
     pub fn columns(&self) -> &[&'a Column] {
         &self.columns
-    }
-
-    fn components(&self, values: Vec<Value>) -> Result<Vec<Bytes>> {
-        if values.len() > self.columns.len() {
-            return Err(wrong_count("clustering key", values.len(), &self.columns));
-        }
-        components(values.into_iter(), self.columns.iter().copied())
     }
 
     fn before(&self, prefix: &[Bytes]) -> Result<Bound> {
@@ -116,9 +120,4 @@ fn components<'a>(
         Err(invalid) => Err(invalid.column(&column.name)),
     };
     values.zip(columns).map(encode).collect()
-}
-
-fn wrong_count(what: &str, found: usize, columns: &[&Column]) -> InvalidDetail {
-    let names: Vec<&str> = columns.iter().map(|column| column.name.as_str()).collect();
-    InvalidDetail::new(format!("{found} values for the {what} ({})", names.join(", ")))
 }

@@ -1,27 +1,28 @@
-//! Wire and model, both ways, and nothing else: used by server and client alike.
+//! Conversions between protobuf messages and the core's types, used by the server and the client.
 //!
 //! ```text
-//! client request   v1::Mutation ─► mutation ─► model::Mutation          v1::ReadRequest ─► read ─► targets, slices, columns
-//! client answer    model keys, rows ─► answer ─► v1::Row
-//! nodes            model::ReadCommand ◄─► peer ◄─► v1::ReadOperation         v1::Greeted, FoundSet, DigestAnswer ─► replication
+//! client request   v1::Change ─► mutation ─► requests::changes::Change     v1::ReadRequest ─► read ─► targets, columns
+//! client response  model keys and rows ─► answer ─► v1::Row
+//! between nodes    model::ReadCommand ◄─► peer ◄─► v1::ReadOperation       requests::WriteRequest ─► forward ─► v1
 //! schema           model::Table, DdlStatement ◄─► schema ◄─► v1::Table, v1::Ddl
 //! ```
 //!
-//! What a client sends is checked here once and for all: behind this module there are only values that fit their
-//! columns, complete keys, and timestamps within bounds. Whatever does not fit is answered with an
-//! [`InvalidDetail`] that names the culprit.
+//! Client input is validated here: every value that leaves this module fits the type of its column. Invalid input gets an
+//! [`InvalidDetail`] that names the column and the change.
 
 use std::fmt;
 
 use trefoil::Error as CoreError;
+use trefoil::requests::Invalid;
 
 use crate::v1::cell_write::Op;
 use crate::v1::{CellWrite, InvalidDetail, Value};
 
 pub mod answer;
-mod collection;
 pub mod counter;
+pub mod forward;
 pub mod key;
+pub mod level;
 pub mod mutation;
 pub mod peer;
 pub mod read;
@@ -78,6 +79,13 @@ impl InvalidDetail {
     /// What the core found wrong with one value or key.
     pub fn from_core(error: &CoreError) -> InvalidDetail {
         InvalidDetail::new(error.to_string())
+    }
+}
+
+impl From<Invalid> for InvalidDetail {
+    fn from(Invalid { reason, keyspace, table, column, change }: Invalid) -> InvalidDetail {
+        let op_index = change.and_then(|index| u32::try_from(index).ok());
+        InvalidDetail { reason, keyspace, table, column, op_index }
     }
 }
 

@@ -51,7 +51,7 @@ pub fn wanted_digest(operation: &ReadOperation) -> Option<Unseen> {
 
 /// A read of one replica from its wire form.
 pub fn read_command(operation: ReadOperation) -> Result<ReadCommand> {
-    let table = Uuid::from_slice(&operation.table).map_err(|_| corrupt("the table id has not 16 bytes"))?;
+    let table = Uuid::from_slice(&operation.table).map_err(|_| corrupt("the table id is not 16 bytes long"))?;
     let target = match operation.target {
         Some(Target::Partition(bytes)) => ModelTarget::Partition(PartitionKey::from_bytes(bytes)),
         Some(Target::Scan(span)) => {
@@ -106,7 +106,7 @@ pub fn digest(page: &ReplicaPage) -> Result<Option<Digest>> {
     if page.digest.is_empty() {
         return Ok(None);
     }
-    let digest = page.digest.as_ref().try_into().map_err(|_| corrupt("a digest has not 16 bytes"))?;
+    let digest = page.digest.as_ref().try_into().map_err(|_| corrupt("a digest is not 16 bytes long"))?;
     if page.end.is_some() || !page.entries.is_empty() {
         return Err(corrupt("a digest and a page at once").into());
     }
@@ -165,7 +165,7 @@ fn position_to_model(position: PagePosition) -> Result<ModelPosition> {
         Some(Row::After(bytes)) => RowPosition::After(ClusteringKey::from_bytes(bytes)?),
         Some(Row::At(bytes)) => RowPosition::At(Bound::from_bytes(bytes)?),
         Some(Row::End(_)) => RowPosition::End,
-        None => return Err(corrupt("a position has no place in its partition").into()),
+        None => return Err(corrupt("a page position has no row position").into()),
     };
     Ok(ModelPosition { partition: PartitionKey::from_bytes(position.partition), row })
 }

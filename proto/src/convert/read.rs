@@ -8,6 +8,8 @@ use crate::MULTI_GET_KEYS_MAX;
 use crate::v1::read_request::Target as WireTarget;
 use crate::v1::{ClusteringRange, InvalidDetail, Key, Projection, ReadRequest, ValueForm};
 
+pub use trefoil::requests::ReadTarget;
+
 const INVERTED_TOKENS: &str =
     "the token range ends before it begins and selects no rows; it does not wrap around, so scan its two halves";
 
@@ -24,15 +26,6 @@ pub struct ReadParts {
     pub per_partition_limit: Option<u32>,
     /// What is answered of each row.
     pub projection: ProjectionParts,
-}
-
-/// Partitions and the rows of each.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ReadTarget {
-    /// Which partitions.
-    pub target: Target,
-    /// Which rows: ascending, not overlapping; never empty.
-    pub slices: Vec<Slice>,
 }
 
 /// What is answered of each row.
@@ -129,7 +122,7 @@ fn slices(ranges: Vec<ClusteringRange>, clustering: &Clustering<'_>, warnings: &
 
 fn multi_get(keys: Vec<Key>, table: &Table, clustering: &Clustering<'_>) -> Result<Vec<ReadTarget>> {
     if keys.is_empty() || keys.len() > MULTI_GET_KEYS_MAX {
-        return Err(InvalidDetail::new(format!("{} keys; 1 to {MULTI_GET_KEYS_MAX} are possible", keys.len())));
+        return Err(InvalidDetail::new(format!("{} keys; a read takes 1 to {MULTI_GET_KEYS_MAX}", keys.len())));
     }
     let one = |key: Key| {
         let target = Target::Partition(partition_key(key.partition, table)?);

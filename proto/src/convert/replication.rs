@@ -27,7 +27,7 @@ pub fn greeted(v1::Greeted { clock, remembered, report, rest }: v1::Greeted) -> 
 
 /// What a replica has of a slice that another one is about to copy.
 pub fn found(found: v1::FoundSet) -> Result<Found> {
-    let mut reader = Reader::new("what a replica told", found.told.clone());
+    let mut reader = Reader::new("a replica's received set", found.told.clone());
     let told = (!found.told.is_empty()).then(|| Told::decode(&mut reader)).transpose()?;
     reader.end()?;
     Ok(Found {
@@ -49,7 +49,7 @@ pub fn digest_page(answer: &v1::DigestAnswer) -> Result<DigestPage> {
     };
     let partitions = answer.keys.iter().map(partition).collect::<Result<Vec<_>>>()?;
     if answer.has_more && partitions.is_empty() {
-        return Err(corrupt("it says that there is more and tells nothing").into());
+        return Err(corrupt("it announces more partitions but lists none").into());
     }
     if partitions.windows(2).any(|pair| pair[0].key >= pair[1].key) {
         return Err(corrupt("its partitions are not in order").into());

@@ -73,7 +73,7 @@ pub fn table_id(id: TableId) -> Bytes {
 pub fn table_id_to_model(id: &[u8]) -> Result<TableId> {
     Uuid::from_slice(id)
         .map(TableId)
-        .map_err(|_| InvalidDetail::new(format!("a table id of {} bytes; it has 16", id.len())))
+        .map_err(|_| InvalidDetail::new(format!("the table id has {} bytes instead of 16", id.len())))
 }
 
 /// Whether the caller's view of a table, as far as it says, is that of `table`.
@@ -149,7 +149,8 @@ fn durability_to_model(durability: i32) -> Result<Option<ModelDurability>> {
 }
 
 fn compaction_to_model(words: &BTreeMap<String, String>) -> Result<CompactionOptions> {
-    CompactionOptions::from_map(words).map_err(|error| InvalidDetail::new(format!("of its compaction, {error}")))
+    CompactionOptions::from_map(words)
+        .map_err(|error| InvalidDetail::new(format!("invalid compaction options: {error}")))
 }
 
 fn options_to_model(options: TableOptions) -> Result<ModelOptions> {
@@ -293,7 +294,7 @@ pub fn ddl_to_model(ddl: Ddl) -> Result<DdlStatement> {
         Some(Op::TruncateTable(truncate)) => {
             Ok(DdlStatement::TruncateTable(TruncateTable { keyspace: truncate.keyspace, name: truncate.name }))
         }
-        None => Err(InvalidDetail::new("the change of the schema is missing")),
+        None => Err(InvalidDetail::new("the schema change is missing")),
     }
 }
 

@@ -44,14 +44,12 @@ pub fn ty_to_model(ty: Type, keyspace: &str) -> Result<ModelType> {
 
 fn converted(ty: Type, keyspace: &str, depth: usize) -> Result<ModelType> {
     if depth > TYPE_DEPTH_MAX {
-        return Err(InvalidDetail::new(format!("has types that lie in each other more than {TYPE_DEPTH_MAX} deep")));
+        return Err(InvalidDetail::new(format!("has types nested more than {TYPE_DEPTH_MAX} deep")));
     }
     let Some(kind) = ty.kind else { return Err(unknown()) };
     let frozen = ty.frozen;
     if frozen && matches!(kind, Kind::Scalar(_) | Kind::Tuple(_) | Kind::Vector(_)) {
-        return Err(InvalidDetail::new(
-            "is said to be frozen, but only lists, sets, maps and user-defined types can be",
-        ));
+        return Err(InvalidDetail::new("is marked frozen, but only lists, sets, maps and user-defined types can be"));
     }
     let inside = |ty: Type| converted(ty, keyspace, depth + 1);
     let boxed = |ty: Option<Box<Type>>| inside(*ty.ok_or_else(unknown)?).map(Arc::new);

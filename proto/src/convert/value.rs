@@ -26,7 +26,10 @@ pub fn to_bytes(value: Value, ty: &Type) -> Result<Option<Bytes>> {
         Carried::Model(value) => value.encode(ty).map_err(|error| InvalidDetail::from_core(&error))?,
     };
     if bytes.len() > VALUE_BYTES_MAX {
-        return Err(InvalidDetail::new(format!("{} bytes, at most {VALUE_BYTES_MAX} are possible", bytes.len())));
+        return Err(InvalidDetail::new(format!(
+            "a value of {} bytes exceeds the limit of {VALUE_BYTES_MAX}",
+            bytes.len()
+        )));
     }
     Ok(Some(bytes))
 }

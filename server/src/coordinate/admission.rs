@@ -1,4 +1,4 @@
-//! How much a node takes on at once: requests in flight, by number and by bytes. More is refused before it is begun.
+//! The limit on a node's client requests in flight, by number and by bytes. Further requests are refused before they start.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -7,7 +7,7 @@ use std::time::Duration;
 use tonic::Code;
 use trefoil_proto::v1;
 
-/// When to come again after a refusal.
+/// How long a refused client should wait.
 const RETRY_AFTER: Duration = Duration::from_millis(20);
 
 /// The requests in flight on a node, over all lanes.
@@ -19,14 +19,14 @@ pub struct Admission {
     closed: AtomicBool,
 }
 
-/// A place taken, given back when dropped.
+/// One admitted request; dropping it frees its share of the limit.
 pub struct Permit {
     admission: Arc<Admission>,
     bytes: u64,
 }
 
 impl Admission {
-    /// Admits so many requests and bytes of requests.
+    /// Admits up to this many requests and bytes at a time.
     pub fn new(requests_max: u64, bytes_max: u64) -> Admission {
         Admission {
             requests_max,
@@ -37,7 +37,7 @@ impl Admission {
         }
     }
 
-    /// Takes a place for a request of `bytes`, or says what is full.
+    /// Admits a request of `bytes`, or names the limit that is reached.
     pub fn admit(self: &Arc<Self>, bytes: usize) -> Result<Permit, v1::Error> {
         let bytes = bytes as u64;
         if self.closed.load(Ordering::Relaxed) {
@@ -55,7 +55,7 @@ impl Admission {
         Ok(Permit { admission: self.clone(), bytes })
     }
 
-    /// Admits nothing more: the node stops. Streams that are open are told so with each request.
+    /// Refuses all further requests, also on open streams, because the node is stopping.
     pub fn close(&self) {
         self.closed.store(true, Ordering::Relaxed);
     }

@@ -25,11 +25,11 @@ use std::thread::JoinHandle;
 
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
+use trefoil::Error;
 use trefoil::codec::CheckedRecord;
 use trefoil::coordinator::FailureReason;
 use trefoil::model::{Durability, Instant, Page, ReadCommand, ReadCost, TableId};
 use trefoil::store::{Access, ScrubStatus, Store};
-use trefoil::{Class, Error};
 
 use crate::clock::{self, TrustedClock};
 use crate::priority::Behind;
@@ -43,6 +43,8 @@ use log_thread::LogQueue;
 use readers::{ReadJob, ReaderQueue};
 pub use scrub::ScrubSettings;
 use scrub::Scrubber;
+pub use trefoil::requests::Refusal;
+pub use trefoil::requests::admission::refusal;
 
 /// The largest record: what nodes can send each other. It is below half of the smallest log segment, beyond which the log
 /// would refuse the whole group that the record is in.
@@ -96,9 +98,6 @@ impl AsRef<CheckedRecord> for WriteJob {
         &self.record
     }
 }
-
-/// Why the replica does not do something, as a coordinator is told, and for people.
-pub type Refusal = (FailureReason, String);
 
 /// Where completions of one lane go: each message holds all that became ready together.
 pub type Completions = mpsc::UnboundedSender<Vec<Completion>>;
@@ -286,18 +285,6 @@ fn join(thread: JoinHandle<()>) {
     if thread.join().is_err() {
         tracing::error!("a replica thread panicked");
     }
-}
-
-/// A core error as what a coordinator is told.
-pub fn refusal(error: &Error) -> Refusal {
-    let reason = match (error, error.class()) {
-        (Error::UnknownTable { .. }, _) => FailureReason::Stale,
-        _ if error.is_disk_full() => FailureReason::DiskFull,
-        (_, Class::Retry) => FailureReason::Overloaded,
-        (_, Class::Unavailable | Class::Corrupt) => FailureReason::Storage,
-        (_, Class::Invalid) => FailureReason::Malformed,
-    };
-    (reason, error.to_string())
 }
 
 /// Completions gathered by lane, sent with one message each.

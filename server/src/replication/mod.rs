@@ -16,7 +16,6 @@
 pub(crate) mod handshake;
 mod heard;
 mod intake;
-mod known;
 mod losses;
 mod pacer;
 mod save;
@@ -38,7 +37,8 @@ use trefoil::codec::{CheckedRecord, RecordKind};
 use trefoil::metadata::ClusterState;
 use trefoil::model::{Identity, Instant, NodeId, ReadCommand, Stamp, Vnode};
 use trefoil::received::Slice;
-use trefoil::received::exchange::{Arrival, Exchange, SliceStatus, Taken, Whereabouts};
+use trefoil::received::exchange::{Exchange, SliceStatus, Taken, Whereabouts};
+use trefoil::received::lagged::LaggedWatermarks;
 use trefoil::received::report::Report;
 use trefoil::repair::Losses;
 use trefoil::store::Store;
@@ -50,7 +50,6 @@ use crate::replica::{Arrivals, Judgement};
 pub use crate::compat::replication::{Peering, greeting, run};
 pub use heard::HeardClocks;
 pub use intake::Intake;
-use known::Known;
 use pacer::Pacer;
 pub use status::{Other, Summary, age_s};
 pub(crate) use transfer::{ANSWER_BYTES_MAX, wait_for_epoch};
@@ -123,7 +122,7 @@ pub struct Replication {
     pub(crate) exchange: Mutex<Exchange>,
     /// As [`Exchange::published`], for those who only compare.
     published: AtomicI64,
-    known: Mutex<Known>,
+    known: Mutex<LaggedWatermarks>,
     /// When each peer's last report came.
     heard: Mutex<BTreeMap<NodeId, Instant>>,
     /// Of each peer the newest report that waits to be taken in.
@@ -151,7 +150,7 @@ impl Replication {
         let mut exchange =
             Exchange::new(identity.node, incarnation, closed, purge_after_us).in_parts_of(REPORT_SLICES_BYTES_MAX);
         let (mut reconciled, purged) = (store.saved_reconciled(), store.saved_purged_through());
-        let known = Mutex::new(Known::new(&reconciled));
+        let known = Mutex::new(LaggedWatermarks::new(&reconciled));
         let now = clock::now();
         let mut sets: BTreeMap<Slice, _> = store.take_grown().into_iter().collect();
         sets.extend(store.received().into_iter().filter(|(slice, _)| !sets.contains_key(slice)).collect::<Vec<_>>());
@@ -351,14 +350,8 @@ impl Arrivals for Replication {
 
     fn judge(&self, record: &CheckedRecord) -> Judgement {
         let slice = (record.keyspace(), self.identity.vnode_bits.vnode(record.token()));
-        let judgement = match record.kind() {
-            RecordKind::Named(name) if self.store.has_name(slice, name) => Judgement::Received,
-            kind => match self.exchange.lock().judge(slice, kind, record.stamp()) {
-                Arrival::Apply => Judgement::Apply,
-                Arrival::Received => Judgement::Received,
-                Arrival::Purged | Arrival::Closed => Judgement::TooLate,
-            },
-        };
+        let arrival = || self.exchange.lock().judge(slice, record.kind(), record.stamp());
+        let judgement = Judgement::of_old(record, slice, &self.store, arrival);
         if judgement == Judgement::TooLate {
             self.counts.too_late.fetch_add(1, Ordering::Relaxed);
         }

@@ -93,6 +93,7 @@ fn written_by(request_id: &[u8], timestamp: i64, ttl_s: Option<u32>, writes: Vec
     let cells = writes.into_iter().map(|(column, op)| CellWrite { column: column.to_owned(), op: Some(op) });
     let row = RowWrite { clustering: vec![int(5), text("x")], cells: cells.collect() };
     let change = Change { timestamp_us: None, ttl_s, op: Some(v1::change::Op::Update(row)) };
+    super::assert_forwarding_preserves(std::slice::from_ref(&change), &table);
     mutation(&context, key::partition_key(partition(), &table)?, vec![change])
 }
 
@@ -286,15 +287,15 @@ fn what_reads_before_it_writes_is_refused_and_says_why() {
 #[test]
 fn refusals_name_what_is_wrong() {
     let cases = [
-        ("e", Op::Prepend(ints(&set(), &[1])), "`prepend` cannot be done to a set<int>: only lists have a front"),
+        ("e", Op::Prepend(ints(&set(), &[1])), "`prepend` cannot be applied to a set<int>: only lists have a front"),
         ("u", Op::Append(int(1)), "its fields are set one by one"),
         ("u", Op::Remove(int(1)), "its fields are deleted one by one"),
         ("u", element(text("z"), int(1)), "u has no such field"),
         ("u", element(int(2), int(1)), "u has no such field"),
         ("u", element(value::raw("a".into()), int(1)), "a field is named by its position"),
         ("e", element(int(1), int(1)), "an element of a set has no value"),
-        ("m", element(value::null(), text("x")), "null has no elements and is none"),
-        ("e", Op::Append(value::null()), "null has no elements and is none"),
+        ("m", element(value::null(), text("x")), "cannot take null"),
+        ("e", Op::Append(value::null()), "cannot take null"),
         ("m", Op::SetElement(Element { path: Some(int(1)), value: None }), "the element has no value"),
         ("f", Op::Append(ints(&set(), &[1])), "is of type frozen<set<int>>, which has no elements of its own"),
         ("v", Op::DeleteElement(int(1)), "is of type int, which has no elements of its own"),
@@ -317,5 +318,5 @@ fn refusals_name_what_is_wrong() {
     let row = RowWrite { clustering: vec![int(5), text("x")], cells };
     let change = Change { timestamp_us: None, ttl_s: None, op: Some(v1::change::Op::Update(row)) };
     let before_1970 = mutation(&context, key::partition_key(partition(), &long).unwrap(), vec![change]).unwrap_err();
-    assert!(before_1970.reason.contains("gives the elements no place"), "{}", before_1970.reason);
+    assert!(before_1970.reason.contains("cannot order list elements"), "{}", before_1970.reason);
 }

@@ -43,6 +43,13 @@ fn table() -> Table {
     }
 }
 
+/// Asserts that a node to which these changes are forwarded resolves them to the same bytes.
+fn assert_forwarding_preserves(changes: &[v1::Change], table: &Table) {
+    let Ok(resolved) = super::mutation::resolve(changes.to_vec(), table) else { return };
+    let forwarded = super::forward::changes(&resolved, table).unwrap();
+    assert_eq!(super::mutation::resolve(forwarded, table).unwrap(), resolved);
+}
+
 fn int(value: i64) -> v1::Value {
     v1::Value { kind: Some(Kind::Integer(value)) }
 }

@@ -28,6 +28,7 @@ fn change(op: Op) -> Change {
 
 fn convert_in(table: &Table, changes: Vec<Change>) -> Result<Mutation> {
     let context = WriteContext { table, stamp: STAMP, default_timestamp: None, request_id: b"" };
+    super::assert_forwarding_preserves(&changes, table);
     mutation(&context, key::partition_key(partition(), table)?, changes)
 }
 
@@ -117,7 +118,7 @@ fn what_is_refused_names_the_culprit() {
         (update("c", int(1)), "#0: c: is part of the key, not a cell"),
         (update("v", text("1")), "#0: v: is of type int, the value is in the form `text`"),
         (update("v", Value::default()), "#0: v: the value is empty"),
-        (update("w", large), "#0: w: 8388609 bytes, at most 8388608"),
+        (update("w", large), "#0: w: a value of 8388609 bytes exceeds the limit of 8388608"),
         (change(Op::Update(write(vec![]))), "#0: the update names no column"),
         (change(Op::Update(write(vec![cell("v", int(1)), cell("v", int(2))]))), "#0: v: is written twice"),
         (change(Op::Insert(RowWrite::default())), "#0: 0 values for the clustering key (c, d)"),
@@ -125,7 +126,7 @@ fn what_is_refused_names_the_culprit() {
             change(Op::Update(RowWrite { clustering: vec![], cells: vec![cell("s", text("")), cell("v", int(1))] })),
             "#0: 0 values for the clustering key",
         ),
-        (row(vec![int(1)]), "#0: 1 values for the clustering key (c, d)"),
+        (row(vec![int(1)]), "#0: 1 value for the clustering key (c, d)"),
         (row(vec![int(1), value::null()]), "#0: d: null in a key"),
         (row(vec![text("1"), text("x")]), "#0: c: is of type int"),
         (row(vec![int(1), text(&"x".repeat(65_536))]), "Key length"),

@@ -126,7 +126,7 @@ fn what_is_refused_names_the_culprit() {
         (target(WireTarget::Slice(v1::Slice::default())), "0 values for the partition key (p, q)"),
         (columns(&["v", "nope"]), "nope: there is no such column"),
         (columns(&["v", "v"]), "v: is named twice"),
-        (keys(vec![]), "0 keys; 1 to 1000 are possible"),
+        (keys(vec![]), "0 keys; a read takes 1 to 1000"),
         (keys(vec![Key::default(); MULTI_GET_KEYS_MAX + 1]), "1001 keys"),
         (keys(vec![Key { partition: vec![int(1), int(1)], clustering: vec![] }]), "#0: p: is of type text"),
         (

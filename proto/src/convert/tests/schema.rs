@@ -146,7 +146,7 @@ fn changes_that_make_no_sense_are_refused_by_name() {
         v1::ddl::Op::CreateTable(v1::CreateTable { table: Some(table), if_not_exists: false })
     };
     let cases = [
-        (None, "the change of the schema is missing"),
+        (None, "the schema change is missing"),
         (Some(v1::ddl::Op::CreateKeyspace(v1::CreateKeyspace::default())), "the keyspace is missing"),
         (Some(v1::ddl::Op::CreateTable(v1::CreateTable::default())), "the table is missing"),
         (Some(table(column(0, v1::ColumnKind::Regular, false))), "k.t: c: has no known type"),

@@ -49,6 +49,18 @@ proptest! {
         prop_assert_eq!(value::to_bytes(raw, &ty), Ok(Some(stored)));
     }
 
+    /// Arbitrary bytes include encodings that the typed form would change, such as decimals with leading zeros.
+    #[test]
+    fn a_forwarded_value_keeps_its_bytes((ty, model) in typed(), other in prop::collection::vec(0..3_u8, 0..9)) {
+        let mut table = super::table();
+        table.columns[5].ty = ty;
+        for value in [value::from_model(model), value::raw(other.into())] {
+            let write = v1::RowWrite { clustering: Vec::new(), cells: vec![v1::CellWrite::set("v", value)] };
+            let change = v1::Change { op: Some(v1::change::Op::Update(write)), ..v1::Change::default() };
+            super::assert_forwarding_preserves(&[change], &table);
+        }
+    }
+
     #[test]
     fn a_value_of_another_form_is_refused((ty, _) in typed(), (other, model) in typed()) {
         prop_assume!(std::mem::discriminant(&model) != std::mem::discriminant(&sample(&ty)));

@@ -2,11 +2,11 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "tests")]
 
-mod again;
 mod asking;
 mod early_close;
 mod late;
 mod outcomes;
+mod retries;
 mod site;
 
 use std::time::Duration;
@@ -26,8 +26,8 @@ use trefoil_proto::v1::pipe_operation::Op as Operation;
 use asking::Asking;
 use site::{Site, error_of, multi_get, write};
 
-use super::LaneHandle;
-use super::request::{Batch, Kind, Reply, Request};
+use super::grpc::{Batch, Request};
+use super::{Kind, LaneHandle, Reply};
 use crate::clock;
 use crate::peers::LinkEvents;
 
@@ -124,7 +124,7 @@ async fn a_write_is_acknowledged_at_its_level() {
 #[tokio::test]
 async fn the_warnings_of_a_partition_are_told_once() {
     let (sender, receiver) = oneshot::channel();
-    let request = |kind, reply| Request::new(kind, reply, clock::after(LONG), Bytes::new(), None);
+    let request = |kind, reply| Request::new(kind, reply, Bytes::new(), None);
     let batch = Batch::new(request(Kind::Batch, Reply::Unary(sender)), vec![0, 1, 0], Vec::new());
     for part in 0..2 {
         let written =

@@ -222,3 +222,24 @@ async fn b061_a_node_whose_clock_is_off_hands_mutations_on_until_it_is_right() {
     let answer = site.ask(write("all", 1, Consistency::All), LONG).await;
     assert!(matches!(answer, Answer::Write(_)), "{answer:?}");
 }
+
+/// All nodes are alive, so a count of live replicas would send an operator looking for a dead node.
+#[tokio::test]
+async fn a_level_that_the_keyspace_can_never_meet_names_the_cause() {
+    let site = Site::new().await;
+    let refusal = async |operation: Operation| match site.ask(operation, LONG).await {
+        Answer::Error(error) if error.status_code() == Code::Unavailable => error.message,
+        other => panic!("{other:?}"),
+    };
+    let read = |keyspace: &str, level: Consistency| Operation::Read(Box::new(multi_get(keyspace, 0..1, level)));
+    let message = refusal(read("two", Consistency::Three)).await;
+    assert!(message.starts_with("THREE needs 3 replicas, but keyspace two has only 2"), "{message}");
+    site.parts();
+    for operation in [write("far", 1, Consistency::LocalQuorum), read("far", Consistency::LocalQuorum)] {
+        let message = refusal(operation).await;
+        assert!(
+            message.starts_with("LOCAL_QUORUM needs a replica in region eu, but keyspace far has none"),
+            "{message}"
+        );
+    }
+}

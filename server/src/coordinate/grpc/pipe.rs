@@ -1,4 +1,4 @@
-//! The answers of one Pipe: whatever is ready goes into one message, encoded when it became ready.
+//! The answers of one Pipe. Each is encoded when it is ready, and all that are ready share one message.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -110,7 +110,7 @@ impl State {
 
 fn too_large(answer: &PipeAnswer, size: usize) -> PipeAnswer {
     let text =
-        format!("the answer takes {size} bytes, at most {ANSWER_BYTES_MAX} fit in a message; ask for less at once");
+        format!("the answer takes {size} bytes, but a message holds {ANSWER_BYTES_MAX}; ask for fewer rows or columns");
     let outcome = match answer.result {
         Some(pipe_answer::Result::Page(_)) => Outcome::NotApplied,
         _ => Outcome::Unknown,

@@ -1,0 +1,110 @@
+//! Unlogged batches: one write per partition, and one answer for all of them.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use trefoil::model::{PartitionKey, TableId};
+use trefoil::requests::WriteRequest;
+use trefoil_proto::v1;
+use trefoil_proto::v1::pipe_answer::Result as Answer;
+
+use super::request::{Arrival, Reply, Request};
+use super::write::Destination;
+use crate::metrics::labels::Kind;
+
+/// The changes for one partition, or the reason why its table or key is invalid.
+type Part = (Result<Destination, v1::Error>, Vec<v1::Change>);
+
+/// A batch whose parts are in flight.
+pub struct Batch {
+    state: Mutex<State>,
+}
+
+struct State {
+    request: Option<Request>,
+    /// The part of each mutation of the request.
+    parts: Vec<usize>,
+    results: Vec<Option<v1::batch_item::Result>>,
+    /// Warnings about the batch as a whole.
+    warnings: Vec<String>,
+    unanswered: usize,
+}
+
+impl Arrival<'_> {
+    /// Admits and resolves a batch, and adds its valid parts to `writes`.
+    pub(super) fn batch(&self, request: v1::BatchRequest, reply: Reply, writes: &mut Vec<(WriteRequest, Request)>) {
+        let options = request.options.unwrap_or_default();
+        let Some((admitted, level)) = self.admit(Kind::Batch, &options, reply) else { return };
+        let checked = match request.mutations.len() {
+            0 => Err(v1::InvalidDetail::new("the batch has no mutations")),
+            mutations => self.shared.guardrails.check_batch(mutations, self.bytes).map_err(Into::into),
+        };
+        let Some((warnings, admitted)) = admitted.with(checked.map_err(v1::Error::invalid)) else { return };
+        let (parts, part_of) = self.group_by_partition(request.mutations);
+        let batch = Batch::new(admitted, part_of, warnings);
+        for (number, (destination, changes)) in parts.into_iter().enumerate() {
+            let part = Request::new(Kind::Mutate, Reply::Part(batch.clone(), number), options.request_id.clone(), None);
+            writes.extend(part.with(destination.and_then(|to| self.changes(to, changes, level, options.clone()))));
+        }
+    }
+
+    /// Joins the mutations of each partition, however they name it. Also returns the part of each mutation.
+    fn group_by_partition(&self, mutations: Vec<v1::Mutation>) -> (Vec<Part>, Vec<usize>) {
+        let mut parts: Vec<Part> = Vec::with_capacity(mutations.len());
+        let mut by_key: HashMap<(TableId, PartitionKey), usize> = HashMap::new();
+        let mut part_of = Vec::with_capacity(mutations.len());
+        for v1::Mutation { table, partition, changes } in mutations {
+            let destination = self.destination(table.as_ref(), partition);
+            let key = destination.as_ref().ok().map(|to| (to.table.table.id, to.key.clone()));
+            let part = key.map_or(parts.len(), |key| *by_key.entry(key).or_insert(parts.len()));
+            part_of.push(part);
+            match parts.get_mut(part) {
+                Some((_, joined)) => joined.extend(changes),
+                None => parts.push((destination, changes)),
+            }
+        }
+        (parts, part_of)
+    }
+}
+
+impl Batch {
+    /// A batch whose mutations belong to these parts.
+    pub fn new(request: Request, parts: Vec<usize>, warnings: Vec<String>) -> Arc<Batch> {
+        let count = parts.iter().max().map_or(0, |last| last + 1);
+        let results = (0..count).map(|_| None).collect();
+        let state = State { request: Some(request), parts, results, warnings, unanswered: count };
+        Arc::new(Batch { state: Mutex::new(state) })
+    }
+
+    pub(super) fn finish_part(&self, part: usize, answer: Answer) {
+        let mut state = self.state.lock();
+        state.results[part] = Some(match answer {
+            Answer::Write(write) => v1::batch_item::Result::Write(write),
+            Answer::Error(error) => v1::batch_item::Result::Error(*error),
+            Answer::Batch(_) | Answer::Page(_) => {
+                let text = "a part of a batch got the wrong kind of answer";
+                v1::batch_item::Result::Error(v1::Error::new(tonic::Code::Internal, text, v1::Outcome::Unknown))
+            }
+        });
+        state.unanswered -= 1;
+        if state.unanswered > 0 {
+            return;
+        }
+        let parts = std::mem::take(&mut state.parts);
+        let item = |part: usize| {
+            let result = state.results[part].clone();
+            // Only a part's first mutation carries its warnings; repeating them could exceed the message size.
+            if let Some(v1::batch_item::Result::Write(write)) = &mut state.results[part] {
+                write.warnings.clear();
+            }
+            v1::BatchItem { result }
+        };
+        let items = parts.into_iter().map(item).collect();
+        let warnings = std::mem::take(&mut state.warnings);
+        if let Some(request) = state.request.take() {
+            drop(state);
+            request.finish(Answer::Batch(v1::BatchResult { items, warnings }));
+        }
+    }
+}

@@ -1,0 +1,78 @@
+//! The protobuf front end of a lane: admits requests, resolves them against the schema, and encodes their results.
+
+mod batch;
+mod outcome;
+mod pipe;
+mod read;
+mod request;
+mod table;
+mod write;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use trefoil::requests::Failure;
+use trefoil_proto::v1::pipe_operation::Op as Operation;
+
+use super::lane::Lane;
+use crate::clock;
+use crate::metrics::labels::Kind;
+
+#[cfg(test)]
+pub(super) use batch::Batch;
+pub(super) use outcome::{decode_write, encode_write};
+pub use pipe::{AnswerQueue, Answers};
+pub(super) use read::Reader;
+pub use request::Reply;
+pub(super) use request::{Request, peer_answer};
+pub(super) use write::Forwarded;
+
+use request::Arrival;
+
+/// A client's operation as it arrived.
+pub struct Incoming {
+    /// The operation.
+    pub operation: Operation,
+    /// Its encoded size.
+    pub bytes: usize,
+    /// Its timeout, if it has one.
+    pub timeout: Option<Duration>,
+    /// Where the answer is sent.
+    pub reply: Reply,
+}
+
+impl Lane {
+    /// Starts a client's operation; the answer is sent to `reply`. Never blocks.
+    pub fn begin(self: &Arc<Self>, operation: Operation, timeout: Option<Duration>, reply: Reply) {
+        let bytes = operation.encoded_len();
+        self.begin_together([Incoming { operation, bytes, timeout, reply }]);
+    }
+
+    /// Starts operations that arrived together. It resolves all, then starts all writes, then all reads, so that the
+    /// code of each phase stays in the instruction cache.
+    pub fn begin_together(self: &Arc<Self>, operations: impl IntoIterator<Item = Incoming>) {
+        let (shared, now, state) = (&*self.shared, clock::now(), self.shared.cluster.load());
+        let (mut writes, mut reads) = (Vec::new(), Vec::new());
+        for Incoming { operation, bytes, timeout, reply } in operations {
+            let timeout = timeout.unwrap_or(shared.limits.timeout_default).min(shared.limits.timeout_max);
+            let deadline = now.plus_us(u64::try_from(timeout.as_micros()).unwrap_or(u64::MAX));
+            if timeout.is_zero() {
+                let request = Request::new(Kind::of(&operation), reply, Bytes::new(), None);
+                request.finish_write(Err(Failure::expired_in_queue()));
+                continue;
+            }
+            let arrival = Arrival { shared, state: &state, bytes, deadline, hops: 0 };
+            match operation {
+                Operation::Mutate(request) => writes.extend(arrival.mutate(*request, reply)),
+                Operation::Increment(request) => writes.extend(arrival.increment(*request, reply)),
+                Operation::Batch(request) => arrival.batch(*request, reply, &mut writes),
+                Operation::Read(request) => reads.extend(arrival.read(*request, reply)),
+            }
+        }
+        self.coordinate(|coordinator| {
+            writes.into_iter().for_each(|(request, writer)| coordinator.write(request, writer));
+            coordinator.read(reads);
+        });
+    }
+}

@@ -1,0 +1,217 @@
+//! Resolves reads and encodes their pages.
+
+use bytes::Bytes;
+use prost::Message;
+use trefoil::coordinator::{Consistency, PagingState, ResultRow};
+use trefoil::model::{PartitionKey, ReadCommand, ReadCost, Stamp, Token};
+use trefoil::requests::{Cause, Failure, ReadRequest, ReadTarget, ResultPage, TableView};
+use trefoil_proto::convert::answer::Projector;
+use trefoil_proto::convert::read::{ProjectionParts, read_with_warnings};
+use trefoil_proto::convert::{peer, value};
+use trefoil_proto::v1;
+use trefoil_proto::v1::error_detail::Kind as Detail;
+use trefoil_proto::v1::pipe_answer::Result as Answer;
+use trefoil_proto::v1::read_request::Target;
+
+use super::outcome::encode_failure;
+use super::pipe::ANSWER_BYTES_MAX;
+use super::request::{Arrival, Reply, Request};
+use super::table;
+use crate::coordinate::guardrails::{Guardrails, KEY_SHOWN_BYTES_MAX, show_key};
+use crate::metrics::labels::Kind;
+
+/// A page whose stored rows are larger is measured before it is sent, because it may exceed a message.
+const MEASURED_ABOVE_BYTES: u64 = 4 << 20;
+
+/// A read in flight, and how to present its page.
+pub(in crate::coordinate) struct Reader {
+    request: Request,
+    presentation: Presentation,
+}
+
+struct Presentation {
+    projection: ProjectionParts,
+    /// Warnings about the request itself.
+    warnings: Vec<String>,
+    /// Whether the page reports its cost.
+    is_traced: bool,
+}
+
+impl Arrival<'_> {
+    /// Admits and resolves a read. Answers a refused one and returns `None`.
+    pub(super) fn read(&self, mut request: v1::ReadRequest, reply: Reply) -> Option<(ReadRequest, Reader)> {
+        let options = request.options.take().unwrap_or_default();
+        let (admitted, level) = self.admit(Kind::Read, &options, reply)?;
+        let ((read, presentation), request) = admitted.with(self.resolve_read(request, level, &options))?;
+        Some((read, Reader { request, presentation }))
+    }
+
+    #[inline]
+    fn resolve_read(
+        &self,
+        mut request: v1::ReadRequest,
+        level: Consistency,
+        options: &v1::Options,
+    ) -> Result<(ReadRequest, Presentation), v1::Error> {
+        let (limits, guardrails) = (&self.shared.limits, &self.shared.guardrails);
+        let table = table::resolve(self.state, request.table.as_ref())?;
+        let ranges = match &request.target {
+            Some(Target::Slice(slice)) => slice.ranges.len(),
+            Some(Target::Scan(scan)) => scan.ranges.len(),
+            Some(Target::MultiGet(_)) | None => 0,
+        };
+        guardrails.check_ranges(ranges).map_err(|invalid| table::invalid(&table, invalid.into()))?;
+        let paging_state = std::mem::take(&mut request.paging_state);
+        let page_rows = if request.page_rows == 0 { limits.page_rows_default } else { request.page_rows };
+        let page_bytes = if request.page_bytes == 0 { u32::MAX } else { request.page_bytes };
+        let resolved = read_with_warnings(request, &table.table);
+        let (parts, warnings) = resolved.map_err(|detail| table::invalid(&table, detail))?;
+        let mut read = ReadRequest {
+            table,
+            targets: parts.targets,
+            direction: parts.direction,
+            limit: parts.limit,
+            per_partition_limit: parts.per_partition_limit,
+            page_rows,
+            page_bytes: page_bytes.min(limits.page_bytes_default),
+            paging: None,
+            guards: guardrails.of_reads(),
+            level,
+            deadline: self.deadline,
+            observed: Stamp(options.observed_stamp),
+        };
+        if !paging_state.is_empty() {
+            let paging = PagingState::decode(&paging_state, fingerprint(&read));
+            let paging = paging.map_err(|error| table::invalid(&read.table, v1::InvalidDetail::from_core(&error)))?;
+            read.paging = Some(Box::new(paging));
+        }
+        Ok((read, Presentation { projection: parts.projection, warnings, is_traced: options.trace }))
+    }
+}
+
+impl Reader {
+    /// Answers the read.
+    pub(in crate::coordinate) fn finish(
+        self,
+        guardrails: &Guardrails,
+        read: &ReadRequest,
+        cost: &ReadCost,
+        result: Result<ResultPage, Failure>,
+    ) {
+        let page = match result {
+            Ok(page) => self.presentation.encode(guardrails, read, cost, page),
+            Err(failure) => Err(match &*failure.cause {
+                Cause::TooManyTombstones { partition, found } => {
+                    too_many_tombstones(guardrails, &read.table, partition, *found)
+                }
+                _ => encode_failure(failure),
+            }),
+        };
+        self.request.finish_with_cost(page.map_or_else(|error| Answer::Error(Box::new(error)), Answer::Page), cost);
+    }
+}
+
+impl Presentation {
+    fn encode(
+        self,
+        guardrails: &Guardrails,
+        read: &ReadRequest,
+        cost: &ReadCost,
+        page: ResultPage,
+    ) -> Result<Box<v1::ReadPage>, v1::Error> {
+        let table = &read.table;
+        let mut warnings = self.warnings;
+        warnings.iter_mut().for_each(|warning| *warning = format!("{}: {warning}", table.name()));
+        guardrails.check_page(read, &page, &mut warnings);
+        let projector = Projector::new(&table.table, &self.projection, page.now_s);
+        let rows = project(&projector, &page.rows).map_err(|error| {
+            let text = format!("stored keys do not match the schema of {}: {error}", table.name());
+            v1::Error::new(tonic::Code::DataLoss, text, v1::Outcome::NotApplied)
+        })?;
+        let encoded = Box::new(v1::ReadPage {
+            columns: projector.columns(),
+            rows,
+            paging_state: page.next.as_ref().map_or_else(Bytes::new, |next| next.encode(fingerprint(read))),
+            stamp: page.stamp.0,
+            table_version: table.table.version,
+            warnings,
+            cost: self.is_traced.then(|| v1::ReadCost { commands: page.commands.into(), ..peer::read_cost(cost) }),
+        });
+        match page.bytes > MEASURED_ABOVE_BYTES && encoded.encoded_len() > ANSWER_BYTES_MAX {
+            true => Err(page_too_large(&encoded, &page.rows, table)),
+            false => Ok(encoded),
+        }
+    }
+}
+
+fn project(projector: &Projector<'_>, results: &[ResultRow]) -> trefoil::Result<Vec<v1::Row>> {
+    let mut rows = Vec::with_capacity(results.len());
+    let mut partition: Option<(&PartitionKey, Vec<v1::Value>)> = None;
+    for result in results {
+        if partition.as_ref().is_none_or(|(key, _)| **key != result.partition) {
+            partition = Some((&result.partition, projector.partition(&result.partition)?));
+        }
+        let Some((_, values)) = &partition else { continue };
+        rows.push(match (&result.clustering, &result.static_row) {
+            (Some(key), static_row) => projector.row(values, key, &result.row, static_row.as_deref())?,
+            (None, Some(static_row)) => projector.static_row(values, static_row)?,
+            (None, None) => continue,
+        });
+    }
+    Ok(rows)
+}
+
+/// A hash of what must stay the same from page to page: the targets, their order and the limits. Paging states that
+/// clients hold contain it, so its bytes must not change.
+fn fingerprint(read: &ReadRequest) -> u64 {
+    let mut bytes = Vec::new();
+    for ReadTarget { target, slices } in &read.targets {
+        let command = ReadCommand {
+            table: read.table.table.id,
+            target: target.clone(),
+            slices: slices.clone(),
+            direction: read.direction,
+            after: None,
+            now_s: 0,
+            limit_rows: read.per_partition_limit.unwrap_or(0),
+            limit_bytes: 0,
+        };
+        bytes.extend_from_slice(&peer::read_operation(&command).encode_length_delimited_to_vec());
+    }
+    bytes.extend_from_slice(&read.limit.unwrap_or(0).to_le_bytes());
+    Token::of(&bytes).0 as u64
+}
+
+fn too_many_tombstones(guardrails: &Guardrails, view: &TableView, partition: &PartitionKey, found: u64) -> v1::Error {
+    let message = guardrails.refuse_tombstones(view, partition, found);
+    // A long key would not fit in the HTTP headers that carry a gRPC status.
+    let fits = partition.bytes().len() <= KEY_SHOWN_BYTES_MAX;
+    let components = partition.decode(view.table.partition_types()).ok().filter(|_| fits).unwrap_or_default();
+    let values = components.into_iter().zip(view.table.partition_key());
+    let detail = v1::LimitDetail {
+        guardrail: "tombstones_max".to_owned(),
+        keyspace: view.keyspace.name.clone(),
+        table: view.table.name.clone(),
+        partition: values.map(|(bytes, column)| value::from_bytes(bytes, &column.ty, v1::ValueForm::Typed)).collect(),
+        found,
+        limit: guardrails.tombstones_max,
+    };
+    v1::Error::with(tonic::Code::FailedPrecondition, message, v1::Outcome::NotApplied, Detail::Limit(detail))
+}
+
+/// The error of a page that exceeds a message. `results` are the rows from which it was projected.
+fn page_too_large(page: &v1::ReadPage, results: &[ResultRow], view: &TableView) -> v1::Error {
+    let largest = page.rows.iter().map(Message::encoded_len).zip(results).max_by_key(|(bytes, _)| *bytes);
+    let (bytes, partition) =
+        largest.map_or_else(Default::default, |(bytes, row)| (bytes, show_key(&row.partition, &view.table)));
+    let advice = match bytes > ANSWER_BYTES_MAX {
+        true => "Select only its smaller columns, or delete or overwrite the large ones",
+        false => "Ask for fewer rows per page, or select fewer columns",
+    };
+    let message = format!(
+        "{}: a row of {bytes} bytes in partition {partition} makes the answer exceed the {ANSWER_BYTES_MAX} bytes of a \
+         message. {advice}",
+        view.name()
+    );
+    v1::Error::new(tonic::Code::OutOfRange, message, v1::Outcome::NotApplied)
+}

@@ -1,0 +1,173 @@
+//! An admitted request: where its answer is sent, the permit that it holds, and its metrics and slow log.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tokio::sync::oneshot;
+use trefoil::coordinator::Consistency;
+use trefoil::metadata::ClusterState;
+use trefoil::model::{Instant, ReadCost};
+use trefoil::requests::{Failure, WriteResult};
+use trefoil_proto::convert::level;
+use trefoil_proto::v1::pipe_answer::Result as Answer;
+use trefoil_proto::{REQUEST_ID_BYTES_MAX, v1};
+
+use super::batch::Batch;
+use super::outcome::encode_write;
+use super::pipe::AnswerQueue;
+use crate::coordinate::admission::Permit;
+use crate::coordinate::shared::Shared;
+use crate::metrics::labels::Kind;
+use crate::peers::ReplyQueue;
+use crate::{clock, metrics};
+
+/// Requests that take longer are logged.
+const SLOW_US: u64 = 500_000;
+
+/// Where an answer is sent.
+pub enum Reply {
+    /// To a unary call.
+    Unary(oneshot::Sender<Answer>),
+    /// To a Pipe, under the id that its client chose.
+    Pipe(Arc<AnswerQueue>, u64),
+    /// To the node that forwarded the request.
+    Peer(ReplyQueue, u64),
+    /// To its position in a batch.
+    Part(Arc<Batch>, usize),
+}
+
+/// A request in flight.
+pub struct Request {
+    reply: Reply,
+    kind: Kind,
+    started: Instant,
+    request_id: Bytes,
+    /// Held until the answer. The parts of a batch share the batch's permit.
+    _permit: Option<Permit>,
+}
+
+/// The circumstances under which a request is admitted and resolved.
+pub(super) struct Arrival<'a> {
+    pub(super) shared: &'a Shared,
+    pub(super) state: &'a Arc<ClusterState>,
+    /// The encoded size of the request.
+    pub(super) bytes: usize,
+    pub(super) deadline: Instant,
+    /// How often the request has been forwarded.
+    pub(super) hops: u32,
+}
+
+impl Arrival<'_> {
+    /// Admits a request and checks its options. Answers a refused request and returns `None`.
+    pub(super) fn admit(&self, kind: Kind, options: &v1::Options, reply: Reply) -> Option<(Request, Consistency)> {
+        let length = options.request_id.len();
+        let admitted = match length <= REQUEST_ID_BYTES_MAX {
+            true => self.shared.admission.admit(self.bytes),
+            false => {
+                let reason = format!("request_id has {length} bytes; the limit is {REQUEST_ID_BYTES_MAX}");
+                Err(v1::Error::invalid(v1::InvalidDetail::new(reason)))
+            }
+        };
+        let level = level::to_model(options.consistency).map_err(v1::Error::invalid);
+        match admitted.and_then(|permit| Ok((permit, level?))) {
+            Ok((permit, level)) => Some((Request::new(kind, reply, options.request_id.clone(), Some(permit)), level)),
+            Err(error) => {
+                Request::new(kind, reply, Bytes::new(), None).fail(error);
+                None
+            }
+        }
+    }
+}
+
+impl Request {
+    /// A request that starts now.
+    pub fn new(kind: Kind, reply: Reply, request_id: Bytes, permit: Option<Permit>) -> Request {
+        Request { reply, kind, started: clock::lately(), request_id, _permit: permit }
+    }
+
+    /// Pairs a resolved operation with this request, or answers with the error.
+    pub(super) fn with<T>(self, resolved: Result<T, v1::Error>) -> Option<(T, Request)> {
+        match resolved {
+            Ok(operation) => Some((operation, self)),
+            Err(error) => {
+                self.fail(error);
+                None
+            }
+        }
+    }
+
+    /// Answers with the result of a write.
+    pub fn finish_write(self, result: Result<WriteResult, Failure>) {
+        self.finish(encode_write(result));
+    }
+
+    /// Answers with an error.
+    pub fn fail(self, error: v1::Error) {
+        self.finish(Answer::Error(Box::new(error)));
+    }
+
+    /// Answers a request that has read nothing.
+    pub fn finish(self, answer: Answer) {
+        self.finish_with_cost(answer, &ReadCost::default());
+    }
+
+    pub(super) fn finish_with_cost(self, answer: Answer, cost: &ReadCost) {
+        let elapsed_us = clock::lately().since_us(self.started);
+        let code = match &answer {
+            Answer::Error(error) => error.status_code(),
+            _ => tonic::Code::Ok,
+        };
+        // Batch parts and forwarded writes are counted where the client's request arrived.
+        if !matches!(self.reply, Reply::Part(..) | Reply::Peer(..)) {
+            metrics::request(self.kind, code, elapsed_us);
+        }
+        if self.kind == Kind::Read {
+            metrics::read_cost(cost);
+        }
+        if elapsed_us > SLOW_US {
+            self.log_slow(elapsed_us, code, &answer, cost);
+        }
+        self.reply.send(answer);
+    }
+
+    fn log_slow(&self, elapsed_us: u64, code: tonic::Code, answer: &Answer, cost: &ReadCost) {
+        let warnings = match answer {
+            Answer::Write(write) => write.warnings.join("; "),
+            Answer::Batch(batch) => batch.warnings.join("; "),
+            Answer::Page(page) => page.warnings.join("; "),
+            Answer::Error(error) => error.message.clone(),
+        };
+        let ReadCost { sstables_read, blocks_cached, blocks_read, bytes_read, rows, tombstones, .. } = *cost;
+        tracing::warn!(
+            kind = self.kind.name(),
+            request_id = %self.request_id.escape_ascii(),
+            elapsed_ms = elapsed_us / 1_000,
+            outcome = ?code,
+            sstables = sstables_read,
+            blocks = blocks_cached + blocks_read,
+            blocks_read,
+            bytes_read,
+            rows,
+            tombstones,
+            warnings,
+            "slow operation"
+        );
+    }
+}
+
+impl Reply {
+    /// Sends the answer. The caller may have left.
+    pub fn send(self, answer: Answer) {
+        match self {
+            Reply::Unary(sender) => drop(sender.send(answer)),
+            Reply::Pipe(queue, id) => queue.push(v1::PipeAnswer { id, result: Some(answer) }),
+            Reply::Peer(queue, id) => queue.send(v1::PeerReply { id, result: Some(peer_answer(answer)) }),
+            Reply::Part(batch, part) => batch.finish_part(part, answer),
+        }
+    }
+}
+
+/// The answer to a forwarded write in the peer protocol.
+pub(in crate::coordinate) fn peer_answer(answer: Answer) -> v1::peer_reply::Result {
+    v1::peer_reply::Result::Answer(Box::new(v1::PipeAnswer { id: 0, result: Some(answer) }))
+}

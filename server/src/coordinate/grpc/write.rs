@@ -1,0 +1,135 @@
+//! Resolves mutations and increments, from clients and from nodes that forward them.
+
+use trefoil::coordinator::Consistency;
+use trefoil::metadata::ClusterState;
+use trefoil::model::{Instant, PartitionKey, Stamp, Timestamp};
+use trefoil::requests::{Pinned, TableView, WriteBody, WriteRequest};
+use trefoil_proto::convert::{counter, key, mutation, schema};
+use trefoil_proto::v1;
+use trefoil_proto::v1::pipe_operation::Op as Operation;
+
+use super::request::{Arrival, Reply, Request};
+use super::table;
+use crate::coordinate::shared::Shared;
+use crate::metrics::labels::Kind;
+
+/// A write that another node has forwarded to this one.
+pub(in crate::coordinate) struct Forwarded {
+    write: ForwardedWrite,
+    bytes: usize,
+    hops: u32,
+}
+
+enum ForwardedWrite {
+    Mutate(Box<v1::MutateRequest>),
+    Increment(Box<v1::IncrementRequest>),
+}
+
+/// The partition that a write is for.
+pub(super) struct Destination {
+    pub(super) table: TableView,
+    pinned: Pinned,
+    pub(super) key: PartitionKey,
+}
+
+impl Forwarded {
+    /// `None` unless the request holds a mutation or an increment.
+    pub(in crate::coordinate) fn new(request: v1::ForwardedRequest, bytes: usize) -> Option<Forwarded> {
+        let write = match request.operation?.op? {
+            Operation::Mutate(request) => ForwardedWrite::Mutate(request),
+            Operation::Increment(request) => ForwardedWrite::Increment(request),
+            Operation::Batch(_) | Operation::Read(_) => return None,
+        };
+        Some(Forwarded { write, bytes, hops: request.hops })
+    }
+
+    /// False if the write names a table, or a version of it, that `state` does not have.
+    pub(in crate::coordinate) fn fits(&self, state: &ClusterState) -> bool {
+        let reference = match &self.write {
+            ForwardedWrite::Mutate(request) => request.mutation.as_ref().and_then(|mutation| mutation.table.as_ref()),
+            ForwardedWrite::Increment(request) => request.table.as_ref(),
+        };
+        reference.is_none_or(|named| table::find(state, named).is_some_and(|table| schema::fits(named, table)))
+    }
+
+    /// Admits and resolves the write. Answers a refused one and returns `None`.
+    pub(in crate::coordinate) fn resolve(
+        self,
+        shared: &Shared,
+        deadline: Instant,
+        reply: Reply,
+    ) -> Option<(WriteRequest, Request)> {
+        let arrival = Arrival { shared, state: &shared.cluster.load(), bytes: self.bytes, deadline, hops: self.hops };
+        match self.write {
+            ForwardedWrite::Mutate(request) => arrival.mutate(*request, reply),
+            ForwardedWrite::Increment(request) => arrival.increment(*request, reply),
+        }
+    }
+}
+
+impl Arrival<'_> {
+    /// Admits and resolves a mutation. Answers a refused one and returns `None`.
+    pub(super) fn mutate(&self, request: v1::MutateRequest, reply: Reply) -> Option<(WriteRequest, Request)> {
+        let options = request.options.unwrap_or_default();
+        let (admitted, level) = self.admit(Kind::Mutate, &options, reply)?;
+        let Some(v1::Mutation { table, partition, changes }) = request.mutation else {
+            return admitted.with(Err(v1::Error::invalid(v1::InvalidDetail::new("the request has no mutation"))));
+        };
+        let destination = self.destination(table.as_ref(), partition);
+        admitted.with(destination.and_then(|destination| self.changes(destination, changes, level, options)))
+    }
+
+    /// Admits and resolves an increment. Answers a refused one and returns `None`.
+    pub(super) fn increment(&self, request: v1::IncrementRequest, reply: Reply) -> Option<(WriteRequest, Request)> {
+        let options = request.options.clone().unwrap_or_default();
+        let (admitted, level) = self.admit(Kind::Increment, &options, reply)?;
+        let pinned = pinned(request.table.as_ref());
+        admitted.with(table::resolve(self.state, request.table.as_ref()).and_then(|table| {
+            let increment =
+                counter::increment(request, &table.table).map_err(|detail| table::invalid(&table, detail))?;
+            let destination = Destination { table, pinned, key: increment.key.clone() };
+            Ok(self.request(destination, WriteBody::Increment(Box::new(increment)), level, options))
+        }))
+    }
+
+    pub(super) fn destination(
+        &self,
+        reference: Option<&v1::TableRef>,
+        partition: Vec<v1::Value>,
+    ) -> Result<Destination, v1::Error> {
+        let table = table::resolve(self.state, reference)?;
+        let key = key::partition_key(partition, &table.table).map_err(|detail| table::invalid(&table, detail))?;
+        Ok(Destination { table, pinned: pinned(reference), key })
+    }
+
+    pub(super) fn changes(
+        &self,
+        destination: Destination,
+        changes: Vec<v1::Change>,
+        level: Consistency,
+        options: v1::Options,
+    ) -> Result<WriteRequest, v1::Error> {
+        let table = &destination.table;
+        let changes = mutation::resolve(changes, &table.table).map_err(|detail| table::invalid(table, detail))?;
+        Ok(self.request(destination, WriteBody::Changes(changes), level, options))
+    }
+
+    fn request(&self, to: Destination, body: WriteBody, level: Consistency, options: v1::Options) -> WriteRequest {
+        WriteRequest {
+            table: to.table,
+            pinned: to.pinned,
+            key: to.key,
+            body,
+            level,
+            deadline: self.deadline,
+            observed: Stamp(options.observed_stamp),
+            default_timestamp: options.default_timestamp_us.map(Timestamp),
+            request_id: options.request_id,
+            hops: self.hops,
+        }
+    }
+}
+
+fn pinned(reference: Option<&v1::TableRef>) -> Pinned {
+    reference.map_or_else(Pinned::default, |named| Pinned { id: !named.id.is_empty(), version: named.version != 0 })
+}

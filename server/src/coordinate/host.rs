@@ -1,0 +1,233 @@
+//! The core's [`Host`] on a real node.
+
+use std::sync::{Arc, Weak};
+
+use bytes::Bytes;
+use trefoil::codec::CheckedRecord;
+use trefoil::coordinator::{FailureReason, ReplicaMask, bit};
+use trefoil::hints::Place;
+use trefoil::hints::delivery::Outcome;
+use trefoil::model::{Durability, Instant, Mutation, NodeId, Page, ReadCommand, ReadCost, Stamp, Table};
+use trefoil::received::Slice;
+use trefoil::received::catch_up::CatchUp;
+use trefoil::received::exchange::Whereabouts;
+use trefoil::requests::{
+    Callers, ClockFault, CounterLocks, Deferred, Failure, Host, Invalid, Limits, ReadMetric, ReadRequest, Refusal,
+    Reply, ResultPage, ToPeer, WriteRequest, WriteResult,
+};
+use trefoil::ring::Replicas;
+use uuid::Uuid;
+
+use super::grpc::{self, Forwarded, Reader, Request};
+use super::lane::Lane;
+use super::peer_wire::{self, PeerCaller};
+use crate::replica::{Judgement, Ticket, WriteJob, judge};
+use crate::{clock, metrics};
+
+/// A node's locks on counter partitions.
+#[derive(Default)]
+pub struct CounterTurns(pub(super) CounterLocks<NodeCallers>);
+
+/// The handles that operations keep on a real node.
+pub(super) struct NodeCallers;
+
+impl Callers for NodeCallers {
+    type Writer = Request;
+    type Reader = Reader;
+    type Peer = PeerCaller;
+    type Forwarded = Box<Forwarded>;
+    type Lane = Weak<Lane>;
+}
+
+/// A lane during one call into the core.
+pub(super) struct LaneHost<'a>(pub(super) &'a Lane);
+
+impl LaneHost<'_> {
+    fn ticket(&self, id: u64) -> Ticket {
+        Ticket { lane: self.0.number, id }
+    }
+}
+
+impl Host for LaneHost<'_> {
+    type Callers = NodeCallers;
+
+    fn id(&self) -> NodeId {
+        self.0.shared.identity.node
+    }
+
+    fn incarnation(&self) -> u64 {
+        self.0.shared.incarnation
+    }
+
+    fn limits(&self) -> Limits {
+        let limits = &self.0.shared.limits;
+        Limits { mutation_bytes_max: limits.mutation_bytes_max, page_bytes_max: limits.page_bytes_default }
+    }
+
+    fn new_request_id(&mut self) -> Bytes {
+        Bytes::copy_from_slice(Uuid::new_v4().as_bytes())
+    }
+
+    fn now(&self) -> Instant {
+        clock::now()
+    }
+
+    fn recently(&self) -> Instant {
+        clock::lately()
+    }
+
+    fn wall_us(&self) -> i64 {
+        clock::wall_us()
+    }
+
+    fn majority_wall_us(&self) -> i64 {
+        self.0.shared.peers.wall_us()
+    }
+
+    fn trusted_wall_us(&self) -> i64 {
+        self.0.shared.replica.trusted_clock().now_us()
+    }
+
+    fn catch_up(&self) -> CatchUp {
+        clock::catch_up()
+    }
+
+    fn clock_fault(&self) -> Option<ClockFault> {
+        let offset = || self.0.shared.peers.own_clock_off().map(ClockFault::Offset);
+        clock::held_step_us().map(ClockFault::Stepped).or_else(offset)
+    }
+
+    fn alive(&self, replicas: &Replicas) -> ReplicaMask {
+        let alive = self.0.shared.peers.alive();
+        let live = replicas.nodes.iter().enumerate().filter(|(_, replica)| alive.contains(&replica.node));
+        live.fold(0, |mask, (at, _)| mask | bit(at))
+    }
+
+    fn backlog(&self, node: NodeId) -> u64 {
+        if node == self.id() { 0 } else { self.0.links.read().get(&node).map_or(0, |link| link.in_flight()) }
+    }
+
+    fn send(
+        &mut self,
+        node: NodeId,
+        id: u64,
+        placement: u64,
+        deadline: Instant,
+        request: ToPeer<'_>,
+    ) -> Result<(), FailureReason> {
+        let operation = peer_wire::encode_request(id, placement, deadline, request)?;
+        self.0.links.read().get(&node).ok_or(FailureReason::Disconnected)?.send(operation)
+    }
+
+    fn log(
+        &mut self,
+        id: u64,
+        record: CheckedRecord,
+        durability: Durability,
+        deadline: Instant,
+    ) -> Result<(), Refusal> {
+        self.0.shared.replica.submit(WriteJob { record, durability, deadline, ticket: self.ticket(id) })
+    }
+
+    fn queued_writes(&self) -> usize {
+        self.0.shared.replica.queued_writes()
+    }
+
+    fn read(
+        &mut self,
+        id: u64,
+        command: &Arc<ReadCommand>,
+        deadline: Instant,
+    ) -> Option<Result<(Page, ReadCost), Refusal>> {
+        self.0.shared.replica.read(command, deadline, self.ticket(id))
+    }
+
+    fn prefetch<'c>(&self, commands: impl Iterator<Item = &'c ReadCommand>) {
+        self.0.shared.replica.store().prefetch(commands);
+    }
+
+    fn sync(&mut self, id: u64) {
+        self.0.shared.replica.sync(self.ticket(id));
+    }
+
+    fn is_intact(&self, slice: Slice) -> bool {
+        self.0.shared.replication.is_whole(slice)
+    }
+
+    fn reconciled(&self, slice: Slice) -> Stamp {
+        self.0.shared.replication.known_through(slice)
+    }
+
+    fn judge(&mut self, record: &CheckedRecord) -> Judgement {
+        judge(&*self.0.shared.replication, record)
+    }
+
+    fn whereabouts(&self, record: &CheckedRecord, node: NodeId) -> Whereabouts {
+        self.0.shared.replication.whereabouts(record, node)
+    }
+
+    fn store_hint(&mut self, target: NodeId, (keyspace, vnode): Slice, record: &Bytes) {
+        self.0.shared.hints.keep(target, keyspace, vnode, record.clone());
+    }
+
+    fn finish_hint(&mut self, target: NodeId, place: Place, outcome: Outcome) {
+        self.0.shared.hints.outcome(target, place, outcome);
+    }
+
+    fn check_mutation(&self, mutation: &Mutation, table: &Table) -> Result<Vec<String>, Invalid> {
+        self.0.shared.guardrails.check_write(mutation, table)
+    }
+
+    fn lacks_schema(&self, forwarded: &Box<Forwarded>, peer: &PeerCaller) -> bool {
+        let state = self.0.shared.cluster.load();
+        !forwarded.fits(&state) && self.0.shared.peers.epoch_of(peer.node).is_some_and(|epoch| epoch > state.epoch())
+    }
+
+    fn resolve(
+        &mut self,
+        forwarded: Box<Forwarded>,
+        peer: PeerCaller,
+        deadline: Instant,
+    ) -> Option<(WriteRequest, Request)> {
+        forwarded.resolve(&self.0.shared, deadline, grpc::Reply::Peer(peer.replies, peer.id))
+    }
+
+    fn finish_write(&mut self, writer: Request, result: Result<WriteResult, Failure>) {
+        writer.finish_write(result);
+    }
+
+    fn finish_read(
+        &mut self,
+        reader: Reader,
+        request: &ReadRequest,
+        cost: ReadCost,
+        result: Result<ResultPage, Failure>,
+    ) {
+        reader.finish(&self.0.shared.guardrails, request, &cost, result);
+    }
+
+    fn reply(&mut self, peer: PeerCaller, reply: Reply) {
+        peer.send(peer_wire::encode_reply(reply, &self.0.shared));
+    }
+
+    fn lane(&self) -> Weak<Lane> {
+        self.0.this.clone()
+    }
+
+    fn defer(&mut self, lane: Weak<Lane>, work: Deferred<NodeCallers>) {
+        let Some(lane) = lane.upgrade() else { return };
+        tokio::spawn(async move {
+            clock::tick();
+            lane.coordinate(|coordinator| coordinator.resume(work));
+        });
+    }
+
+    fn count(&mut self, metric: ReadMetric) {
+        match metric {
+            ReadMetric::DigestMismatch => metrics::read_differs(),
+            ReadMetric::Repair => metrics::read_repair(1),
+            ReadMetric::Speculated => metrics::read_speculated(),
+            ReadMetric::SpeculationWon => metrics::read_speculation_won(),
+        }
+    }
+}

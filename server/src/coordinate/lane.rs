@@ -1,0 +1,181 @@
+//! One request thread: its operations in flight, its links to the other nodes, and its deadline sweep.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::{Mutex, RwLock};
+use tokio::sync::Notify;
+use tokio::time::MissedTickBehavior;
+use trefoil::model::{NodeId, Stamp};
+use trefoil::requests::{Context, Coordinator, InFlight, Reply};
+use trefoil_proto::v1;
+
+use super::host::{LaneHost, NodeCallers};
+use super::peer_wire;
+use super::shared::Shared;
+use crate::clock;
+use crate::peers::{self, Link, LinkEvents, ReplyQueue};
+use crate::replica::{Completion, Outcome};
+
+/// One sweep of all deadlines at this interval replaces a timer per operation.
+const SWEEP_INTERVAL: Duration = Duration::from_millis(10);
+
+/// Sweeps stop after this many found nothing, so an idle node sleeps but occasional requests need no wake-up each.
+const IDLE_SWEEPS_MAX: u32 = 100;
+
+/// One runtime's share of request handling.
+pub struct Lane {
+    pub(super) number: usize,
+    pub(super) shared: Arc<Shared>,
+    pub(super) this: Weak<Lane>,
+    /// Taken by the lane's own thread for each batch, and briefly by other threads. Never taken while holding the
+    /// lock of [`super::Naming`].
+    in_flight: Mutex<InFlight<NodeCallers>>,
+    /// Notified when the lane stops being idle.
+    busy: Notify,
+    pub(super) links: RwLock<BTreeMap<NodeId, Arc<Link>>>,
+}
+
+/// A lane as its links see it.
+pub struct LaneHandle(pub Arc<Lane>);
+
+impl Lane {
+    /// A lane without operations or links.
+    pub fn new(number: usize, shared: Arc<Shared>) -> Arc<Lane> {
+        Arc::new_cyclic(|this| Lane {
+            number,
+            shared,
+            this: this.clone(),
+            in_flight: Mutex::default(),
+            busy: Notify::new(),
+            links: RwLock::default(),
+        })
+    }
+
+    /// The state that all lanes share.
+    pub fn shared(&self) -> &Arc<Shared> {
+        &self.shared
+    }
+
+    /// Calls into the core with the lane's operations.
+    pub(super) fn coordinate<T>(&self, call: impl FnOnce(&mut Coordinator<'_, LaneHost<'_>>) -> T) -> T {
+        let mut in_flight = self.in_flight.lock();
+        let (was_idle, counters) = (in_flight.is_idle(), &self.shared.counters.0);
+        let result = self.with_node(|node| call(&mut Coordinator { node, in_flight: &mut in_flight, counters }));
+        if was_idle && !in_flight.is_idle() {
+            self.busy.notify_one();
+        }
+        result
+    }
+
+    /// Calls into the core without the lane's operations, and without its lock.
+    pub(super) fn with_node<T>(&self, call: impl FnOnce(Context<'_, LaneHost<'_>>) -> T) -> T {
+        let state = self.shared.cluster.load();
+        call(Context { host: LaneHost(self), state: &state, stamper: &self.shared.naming.0 })
+    }
+
+    /// Executes the requests of one message from `peer`; the replies are sent to `replies`.
+    pub fn serve(self: &Arc<Self>, peer: NodeId, operations: Vec<v1::PeerOperation>, replies: &ReplyQueue) {
+        let now = clock::now();
+        let decode = |operation: v1::PeerOperation| peer_wire::decode_request(peer, operation, replies, now);
+        self.coordinate(|coordinator| coordinator.serve(operations.into_iter().filter_map(decode)));
+    }
+
+    /// Handles results from the node's own replica.
+    pub fn complete(self: &Arc<Self>, completions: Vec<Completion>) {
+        clock::tick();
+        let reply = |Completion { id, outcome }: Completion| match outcome {
+            Outcome::Written => (id, Reply::Acknowledged),
+            Outcome::Read(page, cost) => (id, Reply::Page(page, cost, None)),
+            Outcome::Synced => (id, Reply::Synced),
+            Outcome::Failed(reason, text) => {
+                tracing::debug!(reason = text, "the local replica refused an operation");
+                (id, Reply::Failed(reason, text))
+            }
+        };
+        let own = self.shared.identity.node;
+        self.coordinate(|coordinator| coordinator.on_replies(own, completions.into_iter().map(reply)));
+    }
+
+    /// Handles deadlines, retries and requests that wait for the schema, until the future is dropped.
+    pub async fn keep_deadlines(self: Arc<Self>) {
+        let mut ticks = tokio::time::interval(SWEEP_INTERVAL);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut idle_sweeps = 0;
+        loop {
+            if idle_sweeps >= IDLE_SWEEPS_MAX {
+                // An operation that started since the last sweep has left a permit.
+                self.busy.notified().await;
+                idle_sweeps = 0;
+            }
+            ticks.tick().await;
+            let is_idle = self.coordinate(|coordinator| {
+                coordinator.sweep();
+                coordinator.in_flight.is_idle()
+            });
+            idle_sweeps = if is_idle { idle_sweeps + 1 } else { 0 };
+        }
+    }
+
+    /// Queues a record that was fetched from another replica's log. Returns whether it was accepted.
+    pub fn take_found(&self, record: Bytes) -> bool {
+        self.with_node(|mut node| node.accept_fetched(record))
+    }
+
+    /// Ends all writes because the node is stopping. Replicas that have not acknowledged get hints.
+    pub fn give_up_writes(&self) {
+        self.coordinate(|coordinator| coordinator.end_all_writes());
+    }
+
+    /// Whether no peer waits for the node's own replica.
+    pub fn serves_nobody(&self) -> bool {
+        !self.in_flight.lock().is_serving_peers()
+    }
+
+    /// Whether a write with a timestamp at or before `through` is in flight.
+    pub(crate) fn has_write_through(&self, through: Stamp) -> bool {
+        self.in_flight.lock().has_write_through(through)
+    }
+
+    /// The nodes that this lane has links to.
+    pub fn linked(&self) -> BTreeSet<NodeId> {
+        self.links.read().keys().copied().collect()
+    }
+
+    /// Adds a link.
+    pub fn add_link(&self, link: Arc<Link>) {
+        self.links.write().insert(link.node, link);
+    }
+
+    /// Sends a heartbeat with the metadata epoch to all peers now.
+    pub fn ping_all(&self) {
+        let epoch = Some(peers::epoch_to_proto(self.shared.cluster.load().epoch()));
+        for link in self.links.read().values() {
+            link.ping(epoch);
+        }
+    }
+
+    /// Sends a replication report. Returns whether the peer is connected.
+    pub fn report(&self, node: NodeId, report: Bytes) -> bool {
+        self.links.read().get(&node).is_some_and(|link| link.report(report))
+    }
+}
+
+impl LinkEvents for LaneHandle {
+    fn replies(&self, peer: NodeId, replies: Vec<v1::PeerReply>) {
+        clock::tick();
+        let decode = |reply: v1::PeerReply| (reply.id, peer_wire::decode_reply(peer, reply.result, &self.0.shared));
+        self.0.coordinate(|coordinator| coordinator.on_replies(peer, replies.into_iter().map(decode)));
+    }
+
+    fn lost(&self, peer: NodeId) {
+        clock::tick();
+        self.0.coordinate(|coordinator| coordinator.on_disconnected(peer));
+    }
+
+    fn hello(&self) -> v1::Hello {
+        self.0.shared.hello()
+    }
+}

@@ -1,0 +1,100 @@
+//! The state that all lanes of a node share.
+
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use bytes::Bytes;
+use trefoil::metadata::ClusterState;
+use trefoil::model::Identity;
+use trefoil_proto::v1;
+
+use super::admission::Admission;
+use super::guardrails::Guardrails;
+use super::host::CounterTurns;
+use super::naming::Naming;
+use crate::archive::Archive;
+use crate::clock;
+use crate::hints::Hints;
+use crate::peers::{self, Peers};
+use crate::replica::Replica;
+use crate::replication::Replication;
+
+/// Limits on one request, from the settings.
+#[derive(Debug, Clone)]
+pub struct Limits {
+    /// The timeout of requests that have none.
+    pub timeout_default: Duration,
+    /// The longest timeout.
+    pub timeout_max: Duration,
+    /// Rows per page, unless the request sets them.
+    pub page_rows_default: u32,
+    /// Bytes per page, unless the request asks for fewer.
+    pub page_bytes_default: u32,
+    /// The largest encoded mutation of one partition.
+    pub mutation_bytes_max: usize,
+}
+
+/// The parts of a node that requests use.
+pub struct Shared {
+    /// The node's and the cluster's ids.
+    pub identity: Identity,
+    /// The metadata in force. The store has all its tables.
+    pub cluster: ArcSwap<ClusterState>,
+    /// The other nodes.
+    pub peers: Arc<Peers>,
+    /// The node's own data.
+    pub replica: Arc<Replica>,
+    /// HLC timestamps and mutation IDs.
+    pub naming: Naming,
+    /// Which replica has which mutations.
+    pub replication: Arc<Replication>,
+    /// The limit on requests in flight.
+    pub admission: Arc<Admission>,
+    /// The limits on one request.
+    pub limits: Limits,
+    /// The guardrails.
+    pub guardrails: Guardrails,
+    /// Hints for other nodes.
+    pub hints: Arc<Hints>,
+    /// Locks on counter partitions.
+    pub counters: CounterTurns,
+    /// The backup archive, if backups are configured.
+    pub archive: Option<Arc<Archive>>,
+    /// Why this node has stopped taking part in the metadata log, if it has.
+    pub dropped_out: Arc<OnceLock<String>>,
+    /// The HLC timestamp at which this process started.
+    pub incarnation: u64,
+}
+
+impl Shared {
+    /// This node's handshake message.
+    pub fn hello(&self) -> v1::Hello {
+        v1::Hello {
+            protocol_min: peers::PROTOCOL_MIN,
+            protocol_max: peers::PROTOCOL_MAX,
+            cluster_id: Bytes::copy_from_slice(self.identity.cluster.as_bytes()),
+            node_id: self.identity.node.0,
+            incarnation: self.incarnation,
+            epoch: Some(peers::epoch_to_proto(self.cluster.load().epoch())),
+            clock_us: clock::wall_us(),
+        }
+    }
+
+    /// The current storage failure, if any. A full disk heals without a restart; a stopped metadata log does not.
+    pub fn storage_failure(&self) -> Option<String> {
+        let failure = self.replica.storage_failure().or_else(|| self.replica.write_refusal());
+        let failure = failure.map(|error| error.to_string()).or_else(|| self.naming.obstacle());
+        let text = |reason: String| format!("files cannot be written, writes are refused meanwhile: {reason}");
+        failure.map(text).or_else(|| self.dropped_out.get().cloned())
+    }
+
+    /// Why this node's storage makes it refuse writes, if it does. The health checks fail meanwhile. May block.
+    pub(crate) fn write_failure(&self) -> Option<String> {
+        if let Some(cause) = self.replica.store().log_failure() {
+            return Some(format!("the commit log takes no more writes since {cause}"));
+        }
+        let cause = self.naming.obstacle().or_else(|| self.replica.write_refusal().map(|error| error.to_string()))?;
+        Some(format!("writes are refused: {cause}"))
+    }
+}

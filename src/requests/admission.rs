@@ -1,0 +1,250 @@
+//! Replica admission: which records and reads a replica accepts from other nodes.
+//!
+//! A record is checked against the placement version, the schema, the clock and the closed timestamp, in that order. The
+//! last check runs twice: on arrival, so that the sender learns the result early, and just before the append
+//! ([`screen_group`]), where it is binding. It is one comparison for nearly every record, because the closed timestamp
+//! lags a minute behind the clock.
+
+use bytes::Bytes;
+
+use super::Context;
+use super::host::{Host, Refusal};
+use super::messages::Reply;
+use crate::codec::{CheckedRecord, RecordKind};
+use crate::coordinator::FailureReason;
+use crate::model::{ColumnId, Durability, ReadCommand, Stamp, Target};
+use crate::received::Slice;
+use crate::received::exchange::Arrival;
+use crate::store::Store;
+use crate::{Class, Error};
+
+/// Why a replica that is awaiting a rebuild or catching up refuses a request.
+pub const NOT_WHOLE: &str = "this replica is still fetching missing data from the other replicas";
+
+/// Why a record below the closed timestamp is refused.
+pub const TOO_LATE: &str = "the record is older than this node's closed timestamp, and no replica has reported it";
+
+/// Hints are refused while more records than this wait for the log: a few group commits.
+const HINTS_YIELD_ABOVE: usize = 4_096;
+
+/// How long a fetched record may wait for the log, in microseconds.
+const FETCHED_TIMEOUT_US: u64 = 10_000_000;
+
+/// An id that no operation has.
+const NO_OPERATION: u64 = u64::MAX;
+
+/// What to do with a record.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Judgement {
+    /// Log it.
+    Apply,
+    /// The replica has it already, and it may be too old to apply again: acknowledge it.
+    Received,
+    /// It is too old.
+    TooLate,
+    /// Its vnode is awaiting a rebuild.
+    NotWhole,
+}
+
+/// A replica's closed timestamp, and what it knows about older records.
+pub trait Closed {
+    /// The published closed timestamp. Records with an ID and a later timestamp need no further check.
+    fn closed_through(&self) -> Stamp;
+
+    /// False for a record with an ID whose vnode is awaiting a rebuild.
+    fn accepts(&self, record: &CheckedRecord) -> bool;
+
+    /// Judges a record that has no ID or is not after the closed timestamp: see [`Judgement::of_old`].
+    fn judge_old(&self, record: &CheckedRecord) -> Judgement;
+}
+
+impl Judgement {
+    /// Judges an old record of `slice`. `arrival` asks the replica's [`crate::received::exchange::Exchange`], which does
+    /// not know yet what the store has received since the last report.
+    pub fn of_old(record: &CheckedRecord, slice: Slice, store: &Store, arrival: impl FnOnce() -> Arrival) -> Judgement {
+        if matches!(record.kind(), RecordKind::Named(name) if store.has_name(slice, name)) {
+            return Judgement::Received;
+        }
+        match arrival() {
+            Arrival::Apply => Judgement::Apply,
+            Arrival::Received => Judgement::Received,
+            Arrival::Purged | Arrival::Closed => Judgement::TooLate,
+        }
+    }
+
+    /// The result for the sender of a record that is not to be logged.
+    fn early_result(self) -> Option<Result<(), Refusal>> {
+        match self {
+            Judgement::Apply => None,
+            Judgement::Received => Some(Ok(())),
+            Judgement::TooLate => Some(Err((FailureReason::TooLate, TOO_LATE.to_owned()))),
+            Judgement::NotWhole => Some(Err((FailureReason::Storage, NOT_WHOLE.to_owned()))),
+        }
+    }
+}
+
+/// Judges a record on arrival.
+pub fn judge(closed: &(impl Closed + ?Sized), record: &CheckedRecord) -> Judgement {
+    if !closed.accepts(record) {
+        return Judgement::NotWhole;
+    }
+    match named_stamp(record) {
+        Some(stamp) if stamp > closed.closed_through() => Judgement::Apply,
+        _ => closed.judge_old(record),
+    }
+}
+
+/// Announces a group of records to the store, and removes those that must not be logged. `removed` receives each of
+/// them with the result for its sender. If any record remains, the caller must append the group or cancel the append.
+pub fn screen_group<J: AsRef<CheckedRecord>>(
+    jobs: &mut Vec<J>,
+    store: &Store,
+    closed: &(impl Closed + ?Sized),
+    mut removed: impl FnMut(&J, Result<(), Refusal>),
+) {
+    if jobs.is_empty() {
+        return;
+    }
+    let (mut lowest, mut any_without_id) = (Stamp(i64::MAX), false);
+    for job in jobs.iter() {
+        match named_stamp(job.as_ref()) {
+            Some(stamp) => lowest = lowest.min(stamp),
+            None => any_without_id = true,
+        }
+    }
+    let closed_through = store.begin_append(lowest);
+    if !any_without_id && lowest > closed_through {
+        return;
+    }
+    jobs.retain(|job| {
+        let is_recent = named_stamp(job.as_ref()).is_some_and(|stamp| stamp > closed_through);
+        let result = if is_recent { None } else { closed.judge_old(job.as_ref()).early_result() };
+        result.map(|result| removed(job, result)).is_none()
+    });
+    if jobs.is_empty() {
+        store.cancel_append();
+    }
+}
+
+/// A storage error as a coordinator sees it.
+pub fn refusal(error: &Error) -> Refusal {
+    let reason = match (error, error.class()) {
+        (Error::UnknownTable { .. }, _) => FailureReason::Stale,
+        _ if error.is_disk_full() => FailureReason::DiskFull,
+        (_, Class::Retry) => FailureReason::Overloaded,
+        (_, Class::Unavailable | Class::Corrupt) => FailureReason::Storage,
+        (_, Class::Invalid) => FailureReason::Malformed,
+    };
+    (reason, error.to_string())
+}
+
+/// The timestamp of a record that has a mutation ID.
+fn named_stamp(record: &CheckedRecord) -> Option<Stamp> {
+    matches!(record.kind(), RecordKind::Named(_)).then(|| record.stamp())
+}
+
+/// How to treat a record whose table was dropped.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum DroppedTable {
+    /// Log it without effect, so that its ID is received.
+    Accept,
+    /// Refuse it: its coordinator has not learned of the drop, and an acknowledgement would lose a row that belongs in
+    /// the table's successor. The ID arrives later as a hint.
+    Refuse,
+}
+
+/// Why a request is not executed.
+pub(super) enum Obstacle {
+    /// It is answered with this reply instead.
+    Answered(Box<Reply>),
+    /// This node does not know the table or one of its columns yet.
+    SchemaBehind,
+}
+
+impl Obstacle {
+    fn stale(placement: u64) -> Obstacle {
+        Obstacle::Answered(Box::new(Reply::Stale(placement)))
+    }
+
+    fn failed((reason, text): Refusal) -> Obstacle {
+        Obstacle::Answered(Box::new(Reply::Failed(reason, text)))
+    }
+
+    /// The failure of a hint that this node holds for itself. One that it has already counts as stale and is retried;
+    /// routing then finds the mutation.
+    pub(super) fn into_reason(self) -> FailureReason {
+        match self {
+            Obstacle::Answered(reply) if matches!(*reply, Reply::Failed(..)) => reply.into_reason(),
+            Obstacle::Answered(_) | Obstacle::SchemaBehind => FailureReason::Stale,
+        }
+    }
+}
+
+impl<H: Host> Context<'_, H> {
+    /// Queues a record that was fetched from another replica's log; nobody waits for it. Returns whether it was accepted.
+    pub fn accept_fetched(&mut self, record: Bytes) -> bool {
+        let Ok((record, last_column)) = CheckedRecord::check(record) else { return false };
+        self.stamper.observe_stored(record.stamp(), || self.stamp_us());
+        let ring = self.state.ring();
+        let placement = ring.placement(ring.vnode_bits().vnode(record.token()));
+        let deadline = self.host.now().plus_us(FETCHED_TIMEOUT_US);
+        self.admit_record(&record, last_column, placement, DroppedTable::Accept)
+            .is_ok_and(|durability| self.host.log(NO_OPERATION, record, durability, deadline).is_ok())
+    }
+
+    /// Checks a record on arrival and returns the durability of its table.
+    pub(super) fn admit_record(
+        &mut self,
+        record: &CheckedRecord,
+        last_column: Option<ColumnId>,
+        placement: u64,
+        dropped: DroppedTable,
+    ) -> Result<Durability, Obstacle> {
+        let state = self.state;
+        let own = state.ring().placement(state.ring().vnode_bits().vnode(record.token()));
+        if placement != own {
+            return Err(Obstacle::stale(own));
+        }
+        // Values of dropped columns are logged with the rest and have no effect.
+        let is_known = |column: ColumnId| state.next_column(record.table()).is_some_and(|next| column < next);
+        let durability = match (state.table(record.table()), dropped) {
+            (Some(table), _) if last_column.is_none_or(is_known) => table.options.durability,
+            (None, DroppedTable::Accept) if state.is_dropped(record.table()) => Durability::Commit,
+            (None, DroppedTable::Refuse) if state.is_dropped(record.table()) => return Err(Obstacle::stale(own)),
+            _ => return Err(Obstacle::SchemaBehind),
+        };
+        if let Err(ahead) = self.observe(record.stamp()) {
+            let text = format!("the timestamp is {} ms ahead of this node's clock", ahead.0 / 1_000);
+            return Err(Obstacle::failed((FailureReason::Clock, text)));
+        }
+        match self.host.judge(record).early_result() {
+            None => Ok(durability),
+            Some(Ok(())) => Err(Obstacle::Answered(Box::new(Reply::Acknowledged))),
+            Some(Err(refusal)) => Err(Obstacle::failed(refusal)),
+        }
+    }
+
+    /// Hints are accepted only while live writes do not queue up.
+    pub(super) fn admit_hint(&self) -> Result<(), Obstacle> {
+        match self.host.queued_writes() {
+            waiting if waiting <= HINTS_YIELD_ABOVE => Ok(()),
+            waiting => {
+                Err(Obstacle::failed((FailureReason::Overloaded, format!("{waiting} records wait for the log"))))
+            }
+        }
+    }
+
+    /// Checks a read and returns the reconciled watermark of its vnodes.
+    pub(super) fn admit_read(&self, command: &ReadCommand, placement: u64) -> Result<Stamp, Obstacle> {
+        let ring = self.state.ring();
+        let own = match &command.target {
+            Target::Partition(key) => ring.placement(ring.vnode_bits().vnode(key.token())),
+            Target::Scan(range) => ring.placement_in(*range),
+        };
+        match self.state.table(command.table) {
+            Some(table) if placement == own => Ok(self.reconciled(table.keyspace, &command.target)),
+            None if !self.state.is_dropped(command.table) => Err(Obstacle::SchemaBehind),
+            _ => Err(Obstacle::stale(own)),
+        }
+    }
+}

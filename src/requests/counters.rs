@@ -1,0 +1,276 @@
+//! Counter increments.
+//!
+//! ```text
+//!   lock the partition ─► read this node's shard ─► log its next state ─► unlock ─► send it to the other replicas
+//! ```
+//!
+//! Each incarnation of a replica adds to a shard of its own, so replicas never contend for one.
+//!
+//! **Invariants:** between reading the shard and inserting its next state no other increment of the partition runs on
+//! this node, so no shard clock is used twice · no other replica sees a state that this one has not logged · an
+//! incarnation never writes a shard of an earlier one (B029) · an increment that may have been applied is never repeated
+//! (B011).
+
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+use super::Coordinator;
+use super::changes::Increment;
+use super::dispatch::{Deferred, DeferredWork};
+use super::failure::{Cause, Failure, RETRY_AFTER_MS};
+use super::host::{Callers, Host, Writer};
+use super::in_flight::Op;
+use super::messages::Reply;
+use super::operation::{WriteBody, WriteRequest, WriteResult};
+use super::stamps::NoStamp;
+use super::write::{Waiting, Write};
+use crate::Result;
+use crate::codec::entry::{Trust, read_entry};
+use crate::codec::varint::Reader;
+use crate::codec::{CheckedRecord, RecordKind};
+use crate::coordinator::FailureReason;
+use crate::model::{Direction, Fragment, Instant, Page, PartitionKey, ReadCommand, Row, Shard, Stamp, TableId, Target};
+use crate::ring::Replicas;
+
+/// Increments that may wait for one partition; more are refused.
+const WAITING_MAX: usize = 1_024;
+
+/// A read of counters ends after this many bytes; the counters of one row are far smaller.
+const READ_BYTES_MAX: u32 = 16 << 20;
+
+type Partition = (TableId, PartitionKey);
+
+/// Increments that wait for a lock, each with the request thread that it belongs to.
+type Queue<C> = VecDeque<(<C as Callers>::Lane, Box<CounterWrite<C>>)>;
+
+/// A node's locks on counter partitions. A partition is locked while it has an entry.
+pub struct CounterLocks<C: Callers> {
+    partitions: Mutex<BTreeMap<Partition, Queue<C>>>,
+}
+
+impl<C: Callers> Default for CounterLocks<C> {
+    fn default() -> CounterLocks<C> {
+        CounterLocks { partitions: Mutex::default() }
+    }
+}
+
+/// An increment that the node's own replica has not logged yet.
+pub(super) struct CounterWrite<C: Callers> {
+    request: WriteRequest,
+    /// `None` after the deadline.
+    writer: Option<C::Writer>,
+    /// Set while the next state of the shard is being logged; until then the shard is being read.
+    logging: Option<Box<Write<C>>>,
+}
+
+impl<C: Callers> CounterWrite<C> {
+    pub(super) fn deadline(&self) -> Instant {
+        self.request.deadline
+    }
+
+    /// `None` once the caller is answered: the lock is held until the replica replies, however long that takes.
+    pub(super) fn due(&self) -> Option<Instant> {
+        self.writer.is_some().then_some(self.request.deadline)
+    }
+
+    pub(super) fn stamp(&self) -> Option<Stamp> {
+        self.logging.as_ref().map(|write| write.stamp())
+    }
+
+    fn increment(&self) -> &Increment {
+        match &self.request.body {
+            WriteBody::Increment(increment) => increment,
+            WriteBody::Changes(_) => unreachable!("only increments become counter writes"),
+        }
+    }
+
+    fn partition(&self) -> Partition {
+        (self.request.table.table.id, self.request.key.clone())
+    }
+}
+
+impl<H: Host> Coordinator<'_, H> {
+    /// Starts an increment that this node may coordinate.
+    pub(super) fn increment(&mut self, request: WriteRequest, writer: Writer<H>, replicas: &Replicas) {
+        // Refuse a level that cannot be met before anything waits for it (B110).
+        if let Err(failure) = self.node.write_op(request.level, &request.table, replicas) {
+            return self.node.host.finish_write(writer, Err(failure));
+        }
+        let mut counter = Box::new(CounterWrite { request, writer: Some(writer), logging: None });
+        let is_locked = match self.counters.partitions.lock().entry(counter.partition()) {
+            Entry::Vacant(vacant) => {
+                vacant.insert(Queue::new());
+                true
+            }
+            Entry::Occupied(queue) if queue.get().len() >= WAITING_MAX => false,
+            Entry::Occupied(mut queue) => return queue.get_mut().push_back((self.node.host.lane(), counter)),
+        };
+        match is_locked {
+            true => self.read_shard(counter),
+            false => self.fail_increment(&mut counter, Failure::overloaded("counters", RETRY_AFTER_MS)),
+        }
+    }
+
+    /// Reads what this incarnation has added so far. The increment holds the lock.
+    pub(super) fn read_shard(&mut self, counter: Box<CounterWrite<H::Callers>>) {
+        let command = Arc::new(ReadCommand {
+            table: counter.request.table.table.id,
+            target: Target::Partition(counter.request.key.clone()),
+            slices: vec![counter.increment().slice()],
+            direction: Direction::Forward,
+            after: None,
+            now_s: self.node.host.wall_us().div_euclid(1_000_000),
+            limit_rows: 1,
+            limit_bytes: READ_BYTES_MAX,
+        });
+        let id = self.in_flight.ops.reserve();
+        let reply = match self.node.host.read(id, &command, counter.deadline()) {
+            None => return self.in_flight.ops.settle(id, Some(Op::Counter(counter))),
+            Some(Ok((page, cost))) => Reply::Page(page, cost, None),
+            Some(Err((reason, text))) => Reply::Failed(reason, text),
+        };
+        self.in_flight.ops.settle(id, None);
+        self.on_counter_reply(counter, reply);
+    }
+
+    /// The node's own replica has read or logged the shard.
+    pub(super) fn on_counter_reply(&mut self, mut counter: Box<CounterWrite<H::Callers>>, reply: Reply) {
+        match (counter.logging.take(), reply) {
+            (None, Reply::Page(page, ..)) if counter.writer.is_some() => self.log_shard(counter, page),
+            (Some(mut write), Reply::Acknowledged) => {
+                self.unlock(&counter.partition());
+                let stamp = write.stamp();
+                let result = WriteResult { stamp, timestamp: stamp.timestamp(), warnings: Vec::new() };
+                write.caller = counter.writer.map(|writer| (writer, result));
+                self.replicate(write, None);
+            }
+            (logging, Reply::Failed(reason, text)) => {
+                self.abort_increment(counter, replica_failed(logging.is_some(), reason, &text));
+            }
+            _ => self.abort_increment(counter, Failure::expired_in_queue()),
+        }
+    }
+
+    /// Logs the next state of this node's shard.
+    fn log_shard(&mut self, mut counter: Box<CounterWrite<H::Callers>>, page: Page) {
+        let request = &counter.request;
+        let (table, deadline) = (&request.table.table, request.deadline);
+        let replicas = request.table.replicas(request.key.token());
+        let rows = rows_of(page)
+            .map_err(|error| Failure::not_applied(Cause::Corrupt(format!("cannot read the counters: {error}"))));
+        let checked = rows.and_then(|rows| Ok((rows, self.node.write_op(request.level, &request.table, &replicas)?)));
+        let ((static_row, row), op) = match checked {
+            Ok(checked) => checked,
+            Err(failure) => return self.abort_increment(counter, failure),
+        };
+        let mut guard = match self.node.next_stamp(request.observed) {
+            Ok(guard) => guard,
+            Err(NoStamp::Soon) => return self.wait_for_stamp(Waiting::Counter(counter), deadline),
+            Err(no_stamp) => return self.abort_increment(counter, no_stamp.into()),
+        };
+        let host = &mut self.node.host;
+        let shard = Shard { node: host.id(), incarnation: host.incarnation(), clock: 0, value: 0 };
+        let mutation = counter.increment().mutation(shard, guard.stamp.timestamp(), &static_row, &row);
+        let name = guard.name(table.keyspace, replicas.vnode);
+        let record = CheckedRecord::encode(RecordKind::Named(name), table.keyspace, guard.stamp, &mutation);
+        host.on_stamped(&record, counter.writer.as_ref().map(|writer| (writer, guard.stamp.timestamp())));
+        let id = self.in_flight.ops.reserve();
+        let queued = host.log(id, record.clone(), table.options.durability, deadline);
+        drop(guard);
+        match queued {
+            Ok(()) => {
+                counter.logging = Some(Write::new(op, replicas, record, request));
+                self.in_flight.ops.settle(id, Some(Op::Counter(counter)));
+            }
+            Err((reason, text)) => {
+                self.in_flight.ops.settle(id, None);
+                self.abort_increment(counter, replica_failed(false, reason, &text));
+            }
+        }
+    }
+
+    /// Fails an increment that holds the lock.
+    pub(super) fn abort_increment(&mut self, mut counter: Box<CounterWrite<H::Callers>>, failure: Failure) {
+        self.unlock(&counter.partition());
+        self.fail_increment(&mut counter, failure);
+    }
+
+    fn fail_increment(&mut self, counter: &mut CounterWrite<H::Callers>, failure: Failure) {
+        if let Some(writer) = counter.writer.take() {
+            self.node.host.finish_write(writer, Err(failure));
+        }
+    }
+
+    /// Passes the lock to the next increment that still has time.
+    fn unlock(&mut self, partition: &Partition) {
+        loop {
+            let mut partitions = self.counters.partitions.lock();
+            let Some((lane, mut counter)) = partitions.get_mut(partition).and_then(Queue::pop_front) else {
+                partitions.remove(partition);
+                return;
+            };
+            drop(partitions);
+            if counter.deadline() > self.node.host.now() {
+                // Deferred, because a queue of increments that fail at once would otherwise recurse.
+                return self.node.host.defer(lane, Deferred(DeferredWork::Counter(counter)));
+            }
+            self.fail_increment(&mut counter, Failure::expired_in_queue());
+        }
+    }
+
+    /// Fails the increments that have waited for a lock until their deadline.
+    pub(super) fn expire_counter_waiters(&mut self) {
+        let now = self.node.host.now();
+        let is_late = |(_, counter): &(_, Box<CounterWrite<H::Callers>>)| counter.deadline() <= now;
+        let mut late = Queue::new();
+        for queue in self.counters.partitions.lock().values_mut().filter(|queue| queue.iter().any(is_late)) {
+            let (expired, left): (Queue<_>, Queue<_>) = std::mem::take(queue).into_iter().partition(is_late);
+            late.extend(expired);
+            *queue = left;
+        }
+        late.into_iter().for_each(|(_, mut counter)| self.fail_increment(&mut counter, Failure::expired_in_queue()));
+    }
+
+    /// Answers the caller at the deadline. The increment keeps the lock until the replica replies.
+    pub(super) fn on_counter_due(&mut self, mut counter: Box<CounterWrite<H::Callers>>) -> Op<H::Callers> {
+        let cause = Cause::DeadlineExceeded("the coordinating replica did not answer in time".to_owned());
+        let failure = if counter.logging.is_some() { Failure::unknown(cause) } else { Failure::not_applied(cause) };
+        self.fail_increment(&mut counter, failure);
+        Op::Counter(counter)
+    }
+}
+
+/// The static row and the regular row in a page.
+fn rows_of(page: Page) -> Result<(Row, Row)> {
+    let (mut static_row, mut row) = (Row::default(), Row::default());
+    let mut reader = Reader::new("counters", page.entries);
+    while reader.remaining() > 0 {
+        match read_entry(&mut reader, Trust::Trusted)? {
+            Fragment::Partition(header) => {
+                static_row = header.static_row.map(|row| row.decode()).transpose()?.unwrap_or_default();
+            }
+            Fragment::Row(_, found) => row = found.decode()?,
+            Fragment::Change(..) => {}
+        }
+    }
+    Ok((static_row, row))
+}
+
+/// The node's own replica failed to read or log the shard. No other replica has seen the increment.
+fn replica_failed(was_logging: bool, reason: FailureReason, text: &str) -> Failure {
+    let message = format!("the coordinating replica did not apply the increment: {text}");
+    match reason {
+        FailureReason::Overloaded => Failure::not_applied(Cause::Overloaded {
+            stage: "replica",
+            retry_after_ms: RETRY_AFTER_MS,
+            message: Some(message),
+        }),
+        FailureReason::Expired => Failure::not_applied(Cause::DeadlineExceeded(message)),
+        // The record may be in the log anyway, where the next start would find it.
+        _ if was_logging => Failure::unknown(Cause::Unavailable(message)),
+        _ => Failure::not_applied(Cause::Unavailable(message)),
+    }
+}

@@ -1,0 +1,113 @@
+//! Routes replies and timeouts to the operation that they belong to.
+
+use super::Coordinator;
+use super::counters::CounterWrite;
+use super::host::{Callers, Host};
+use super::in_flight::Op;
+use super::messages::Reply;
+use super::read::{ReadSession, Step};
+use crate::coordinator::FailureReason;
+use crate::hints::delivery::Outcome;
+use crate::model::NodeId;
+
+/// Work that continues in a later call: see [`Host::defer`].
+pub struct Deferred<C: Callers>(pub(super) DeferredWork<C>);
+
+pub(super) enum DeferredWork<C: Callers> {
+    /// A long read that has yielded the thread.
+    Read(Box<ReadSession<C>>),
+    /// An increment that has received the lock on its partition.
+    Counter(Box<CounterWrite<C>>),
+}
+
+impl<H: Host> Coordinator<'_, H> {
+    /// Handles replies from one node, which may be this one, by the ids of their operations.
+    pub fn on_replies(&mut self, from: NodeId, replies: impl IntoIterator<Item = (u64, Reply)>) {
+        let mut steps = Vec::new();
+        for (id, reply) in replies {
+            let Some(op) = self.take_op(id, &mut steps) else { continue };
+            let next = match op {
+                Op::Write(write) => self.on_write_reply(write, from, reply),
+                Op::Read(session) => self.on_read_reply(id, session, (from, reply), &mut steps),
+                Op::Served(served) => {
+                    self.finish_served(served, reply);
+                    None
+                }
+                Op::Forward(forward) => {
+                    self.on_forward_reply(forward, reply);
+                    None
+                }
+                Op::Counter(counter) => {
+                    self.on_counter_reply(counter, reply);
+                    None
+                }
+                Op::Hint(hint) => {
+                    self.on_hint_reply(*hint, reply);
+                    None
+                }
+                Op::Unstamped(_) | Op::Active => Some(op),
+            };
+            self.in_flight.ops.settle(id, next);
+        }
+        self.continue_reads(steps);
+    }
+
+    /// Handles a broken link. Requests that were in flight on it may or may not have been executed.
+    pub fn on_disconnected(&mut self, peer: NodeId) {
+        let waiting = self.in_flight.ops.waiting_for(peer);
+        let lost = |id: u64| (id, Reply::Failed(FailureReason::Disconnected, String::new()));
+        self.on_replies(peer, waiting.into_iter().map(lost));
+    }
+
+    /// Handles deadlines, retries and speculative reads. Call it every 10 ms unless [`super::InFlight::is_idle`].
+    pub fn sweep(&mut self) {
+        self.serve_schema_waiters();
+        self.expire_counter_waiters();
+        let mut steps = Vec::new();
+        for id in self.in_flight.ops.due(self.node.host.now()) {
+            let Some(op) = self.take_op(id, &mut steps) else { continue };
+            let next = match op {
+                Op::Read(session) => self.on_read_due(id, session, &mut steps),
+                Op::Counter(counter) => Some(self.on_counter_due(counter)),
+                Op::Write(write) => {
+                    self.retry_or_end(write);
+                    None
+                }
+                Op::Unstamped(unstamped) => {
+                    self.retry_unstamped(*unstamped);
+                    None
+                }
+                Op::Forward(forward) => {
+                    self.on_forward_due(forward);
+                    None
+                }
+                Op::Hint(hint) => {
+                    self.finish_hint(*hint, Outcome::Lost);
+                    None
+                }
+                Op::Served(_) | Op::Active => Some(op),
+            };
+            self.in_flight.ops.settle(id, next);
+        }
+        self.continue_reads(steps);
+    }
+
+    /// Continues work that was deferred.
+    pub fn resume(&mut self, deferred: Deferred<H::Callers>) {
+        match deferred.0 {
+            DeferredWork::Read(session) => self.run_reads(vec![session]),
+            DeferredWork::Counter(counter) => self.read_shard(counter),
+        }
+    }
+
+    /// Takes an operation out of the slab. A read that is among the pending `steps` takes its step first.
+    fn take_op(&mut self, id: u64, steps: &mut Vec<Step<H::Callers>>) -> Option<Op<H::Callers>> {
+        match self.in_flight.ops.take(id)? {
+            Op::Active => {
+                self.continue_reads(std::mem::take(steps));
+                self.in_flight.ops.take(id)
+            }
+            op => Some(op),
+        }
+    }
+}

@@ -1,0 +1,182 @@
+//! Forwarding of writes that this node may not coordinate, because it is not an intact replica or its clock is off.
+//!
+//! **Invariants:** the default timestamp and the request id are fixed before the first hop, so changes can be sent to a
+//! second replica after the first was lost · an increment is sent again only if it was certainly not applied · once
+//! any attempt had an unknown outcome, so has the request (B011).
+
+use super::Coordinator;
+use super::failure::{Cause, Effect, Failure, Invalid};
+use super::host::{Callers, ClockFault, Host, Writer};
+use super::in_flight::Op;
+use super::messages::{Reply, ToPeer};
+use super::operation::{WriteBody, WriteRequest};
+use super::routing::is_local;
+use crate::coordinator::{Distance, FailureReason, Unavailable, nearest_first};
+use crate::model::{Instant, NodeId, Stamp, Timestamp};
+use crate::received::namer::AHEAD_MAX_US;
+use crate::ring::Replicas;
+
+/// How often a write is forwarded at most.
+const HOPS_MAX: u32 = 3;
+
+/// A write that another node coordinates for this one.
+pub(super) struct Forward<C: Callers> {
+    /// The current coordinator.
+    pub(super) node: NodeId,
+    /// The remaining candidates, nearest last.
+    others: Vec<NodeId>,
+    request: WriteRequest,
+    writer: C::Writer,
+    /// The effect of the attempts so far.
+    effect: Effect,
+}
+
+impl<C: Callers> Forward<C> {
+    pub(super) fn deadline(&self) -> Instant {
+        self.request.deadline
+    }
+}
+
+impl<H: Host> Coordinator<'_, H> {
+    /// Forwards a write to the nearest live replica.
+    pub(super) fn forward(&mut self, mut request: WriteRequest, writer: Writer<H>, replicas: &Replicas) {
+        let others = if request.hops < HOPS_MAX { self.candidates(&request, replicas) } else { Vec::new() };
+        if others.is_empty() {
+            let failure = self.cannot_forward(&request, replicas);
+            return self.node.host.finish_write(writer, Err(failure));
+        }
+        request.hops += 1;
+        if matches!(request.body, WriteBody::Changes(_)) {
+            if request.default_timestamp.is_none() {
+                let timestamp_us = timestamp_after(request.observed, self.node.majority_stamp_us());
+                request.default_timestamp = Some(Timestamp(timestamp_us));
+                // The caller remembers only the HLC timestamp, so that must not be older than this one.
+                request.observed = Stamp(timestamp_us);
+            }
+            if request.request_id.is_empty() {
+                request.request_id = self.node.host.new_request_id();
+            }
+        }
+        let node = self.node.host.id();
+        self.send_to_next(Box::new(Forward { node, others, request, writer, effect: Effect::NotApplied }));
+    }
+
+    /// The live replicas that may coordinate the write, nearest last.
+    fn candidates(&self, request: &WriteRequest, replicas: &Replicas) -> Vec<NodeId> {
+        let distances = self.node.distances(&request.table.state, replicas);
+        let order = nearest_first(&distances, self.node.host.alive(replicas), 0);
+        // A replica in another region would apply a local level to its own region.
+        let is_suitable = |at: &usize| match distances[*at] {
+            Distance::Own => false,
+            Distance::Remote => !is_local(request.level),
+            Distance::Zone | Distance::Region => true,
+        };
+        order.into_iter().rev().filter(is_suitable).map(|at| replicas.nodes[at].node).collect()
+    }
+
+    fn cannot_forward(&self, request: &WriteRequest, replicas: &Replicas) -> Failure {
+        let (node, is_out_of_hops) = (&self.node, request.hops >= HOPS_MAX);
+        let message = match node.host.clock_fault() {
+            Some(fault) if is_out_of_hops || replicas.contains(node.host.id()) => describe(fault),
+            _ if is_out_of_hops => "the request was forwarded too often; the nodes disagree about the ring".to_owned(),
+            _ => {
+                let required = node.requirement(request.level, &request.table.state, replicas).required();
+                return node.too_few_alive(request.level, &request.table, replicas, Unavailable { required, alive: 0 });
+            }
+        };
+        Failure::not_applied(Cause::Unavailable(message))
+    }
+
+    /// Sends the write to the nearest remaining candidate that is connected.
+    fn send_to_next(&mut self, mut forward: Box<Forward<H::Callers>>) {
+        let id = self.in_flight.ops.reserve();
+        let failure = loop {
+            let Some(node) = forward.others.pop() else {
+                let message = "no replica of the partition can be reached".to_owned();
+                break Failure::not_applied(Cause::Unavailable(message));
+            };
+            forward.node = node;
+            match self.node.host.send(node, id, 0, forward.deadline(), ToPeer::Forward(&forward.request)) {
+                Ok(()) => return self.in_flight.ops.settle(id, Some(Op::Forward(forward))),
+                Err(FailureReason::Malformed) => {
+                    let reason = "the mutation is too large to forward to a replica; split it into several writes";
+                    break forward.request.table.refuse(Invalid::new(reason));
+                }
+                Err(_) => {}
+            }
+        };
+        self.in_flight.ops.settle(id, None);
+        self.fail_forward(forward, failure);
+    }
+
+    pub(super) fn on_forward_reply(&mut self, mut forward: Box<Forward<H::Callers>>, reply: Reply) {
+        let (failure, may_retry) = match reply {
+            Reply::Forwarded(Ok(result)) => return self.node.host.finish_write(forward.writer, Ok(result)),
+            Reply::Forwarded(Err(failure)) => {
+                let may_retry = failure.allows_failover();
+                (failure, may_retry)
+            }
+            reply => {
+                let reason = reply.into_reason();
+                if !is_refusal(reason) {
+                    forward.effect = Effect::Unknown;
+                }
+                let is_idempotent = matches!(forward.request.body, WriteBody::Changes(_));
+                let message = format!("{} did not coordinate the request: {}", forward.node, reason.name());
+                let failure = Failure::not_applied(Cause::Unavailable(message));
+                (failure, is_idempotent || forward.effect == Effect::NotApplied)
+            }
+        };
+        match may_retry && !forward.others.is_empty() {
+            true => self.send_to_next(forward),
+            false => self.fail_forward(forward, failure),
+        }
+    }
+
+    pub(super) fn on_forward_due(&mut self, forward: Box<Forward<H::Callers>>) {
+        let message = format!("{} did not answer in time", forward.node);
+        self.fail_forward(forward, Failure::unknown(Cause::DeadlineExceeded(message)));
+    }
+
+    #[expect(clippy::boxed_local, reason = "every caller has it boxed")]
+    fn fail_forward(&mut self, forward: Box<Forward<H::Callers>>, mut failure: Failure) {
+        if forward.effect == Effect::Unknown {
+            failure.effect = Effect::Unknown;
+        }
+        self.node.host.finish_write(forward.writer, Err(failure));
+    }
+}
+
+/// Whether a node that fails for this reason has certainly not started the write.
+fn is_refusal(reason: FailureReason) -> bool {
+    match reason {
+        FailureReason::Overloaded | FailureReason::Stale | FailureReason::Clock | FailureReason::Expired => true,
+        FailureReason::Disconnected
+        | FailureReason::Storage
+        | FailureReason::DiskFull
+        | FailureReason::Malformed
+        | FailureReason::TooLarge
+        | FailureReason::TooLate => false,
+    }
+}
+
+/// The timestamp for a caller that has seen `observed`: later than that, unless no correct clock can have issued it.
+fn timestamp_after(observed: Stamp, now_us: i64) -> i64 {
+    let is_credible = observed.0 < now_us.saturating_add(AHEAD_MAX_US);
+    if is_credible { now_us.max(observed.0.saturating_add(1)) } else { now_us }
+}
+
+fn describe(fault: ClockFault) -> String {
+    match fault {
+        ClockFault::Stepped(step_us) => format!(
+            "this node's system clock has stepped {} s {}, and no other replica can coordinate; see `trefoil clock`",
+            step_us.unsigned_abs().saturating_add(500_000) / 1_000_000,
+            if step_us > 0 { "ahead" } else { "back" }
+        ),
+        ClockFault::Offset(offset_us) => format!(
+            "this node's clock is {} ms {} the others', and no other replica can be reached; see `trefoil clock`",
+            offset_us.unsigned_abs() / 1_000,
+            if offset_us > 0 { "ahead of" } else { "behind" }
+        ),
+    }
+}

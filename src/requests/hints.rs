@@ -1,0 +1,161 @@
+//! Sending hints. Each is an operation in the slab, so broken links and deadlines are handled as for any request.
+//!
+//! ```text
+//!   hint ─► its replica has reported the mutation ─► done
+//!        ─► sent ─┬─ acknowledged ─► done
+//!                 └─ too late ─┬─ another replica has it, or it is too old ─► done
+//!                              └─ no replica has it ─► logged here under a new ID, from where the others fetch it
+//! ```
+
+use super::admission::DroppedTable;
+use super::host::Host;
+use super::in_flight::Op;
+use super::messages::{Reply, ToPeer};
+use super::{Context, Coordinator};
+use crate::codec::CheckedRecord;
+use crate::coordinator::FailureReason;
+use crate::hints::delivery::Outcome;
+use crate::hints::late::{Remedy, remedy};
+use crate::hints::{Hint, Place, route};
+use crate::model::{Instant, NodeId, Stamp, Table, Vnode};
+use crate::received::exchange::Whereabouts;
+
+/// How long a replica may take to log a hint, in microseconds.
+const TIMEOUT_US: u64 = 5_000_000;
+
+/// A hint that still needs to be delivered, and its destination.
+pub struct RoutedHint(HintInFlight);
+
+/// A hint that was sent.
+pub(super) struct HintInFlight {
+    /// The node for which it was stored.
+    target: NodeId,
+    /// Its position in that node's hint log.
+    place: Place,
+    /// The node to which it was sent.
+    pub(super) node: NodeId,
+    pub(super) deadline: Instant,
+    vnode: Vnode,
+    record: CheckedRecord,
+    /// Whether it came too late and is being logged here under a new ID.
+    has_new_id: bool,
+}
+
+impl<H: Host> Context<'_, H> {
+    /// Finds the replica that has `target`'s role today. An error is the final outcome of the hint.
+    pub fn route_hint(&self, target: NodeId, place: Place, hint: &Hint) -> Result<RoutedHint, Outcome> {
+        let keyspace = self.state.keyspace(hint.keyspace).map(|keyspace| &**keyspace);
+        let node = route::destination(self.state.ring(), keyspace, hint.vnode, target, self.host.id());
+        let record = CheckedRecord::trusted(hint.record.clone()).map_err(|_| Outcome::Unacceptable)?;
+        if self.host.whereabouts(&record, node) == Whereabouts::There {
+            return Err(Outcome::Acknowledged);
+        }
+        let deadline = self.host.now().plus_us(TIMEOUT_US);
+        Ok(RoutedHint(HintInFlight { target, place, node, deadline, vnode: hint.vnode, record, has_new_id: false }))
+    }
+
+    /// Logs a hint that is meant for this node.
+    fn log_own_hint(&mut self, id: u64, hint: &HintInFlight, placement: u64) -> Result<(), FailureReason> {
+        let checked = CheckedRecord::check(hint.record.bytes().clone());
+        let (record, last_column) = checked.map_err(|_| FailureReason::Malformed)?;
+        let admitted = self.admit_record(&record, last_column, placement, DroppedTable::Accept);
+        let durability = admitted.map_err(|obstacle| obstacle.into_reason())?;
+        self.log(id, record, durability, hint.deadline)
+    }
+}
+
+impl<H: Host> Coordinator<'_, H> {
+    /// Sends a hint. Its outcome is either returned as the error or passed to [`Host::finish_hint`].
+    pub fn send_hint(&mut self, RoutedHint(hint): RoutedHint) -> Result<(), Outcome> {
+        let (id, placement) = (self.in_flight.ops.reserve(), self.node.state.ring().placement(hint.vnode));
+        let sent = match hint.node == self.node.host.id() {
+            true => self.node.log_own_hint(id, &hint, placement),
+            false => self.node.host.send(hint.node, id, placement, hint.deadline, ToPeer::Hint(hint.record.bytes())),
+        };
+        let Err(outcome) = sent.map_err(outcome_of) else {
+            self.in_flight.ops.settle(id, Some(Op::Hint(Box::new(hint))));
+            return Ok(());
+        };
+        self.in_flight.ops.settle(id, None);
+        if outcome != Outcome::TooLate {
+            return Err(outcome);
+        }
+        self.finish_hint(hint, outcome);
+        Ok(())
+    }
+
+    pub(super) fn on_hint_reply(&mut self, hint: HintInFlight, reply: Reply) {
+        let is_logged = matches!(reply, Reply::Acknowledged);
+        self.finish_hint(hint, if is_logged { Outcome::Acknowledged } else { outcome_of(reply.into_reason()) });
+    }
+
+    pub(super) fn finish_hint(&mut self, hint: HintInFlight, outcome: Outcome) {
+        let (target, place) = (hint.target, hint.place);
+        let outcome = match (hint.has_new_id, outcome) {
+            (false, Outcome::TooLate) => match self.rescue_late_hint(hint) {
+                Ok(()) => return,
+                Err(outcome) => outcome,
+            },
+            (false, outcome) => outcome,
+            (true, Outcome::Acknowledged) => Outcome::TooLate,
+            // Delivery starts over.
+            (true, _) => Outcome::NotNow,
+        };
+        self.node.host.finish_hint(target, place, outcome);
+    }
+
+    /// Handles a hint that came too late. `Ok` means that it is queued for this node's log; an error is its outcome.
+    fn rescue_late_hint(&mut self, hint: HintInFlight) -> Result<(), Outcome> {
+        let (host, state) = (&self.node.host, self.node.state);
+        let table = state.table(hint.record.table()).ok_or(Outcome::TooLate)?;
+        let whereabouts = host.whereabouts(&hint.record, hint.node);
+        let remedy_at = |wall_us: i64| {
+            let stamp = Stamp(host.catch_up().stamp_us(wall_us));
+            remedy(whereabouts, &hint.record, stamp, table.options.lateness_s).map_err(|_| Outcome::Unacceptable)
+        };
+        match remedy_at(host.wall_us())? {
+            Remedy::Leave => Err(Outcome::TooLate),
+            Remedy::NameAnew => self.log_under_new_id(hint, table),
+            // The hint may be the last copy of a write, so only the trusted time can give it up.
+            Remedy::GiveUp if remedy_at(host.trusted_wall_us())? != Remedy::GiveUp => Err(Outcome::NotNow),
+            Remedy::GiveUp => {
+                let (table, stamp) = (&table.name, hint.record.stamp().0);
+                tracing::warn!(table, stamp, "dropped a hint: no replica has the write, and it is too old to retry");
+                Err(Outcome::TooLate)
+            }
+        }
+    }
+
+    fn log_under_new_id(&mut self, hint: HintInFlight, table: &Table) -> Result<(), Outcome> {
+        let (own, state) = (self.node.host.id(), self.node.state);
+        let replicas = state.keyspace(table.keyspace).map(|keyspace| state.ring().replicas_of(keyspace, hint.vnode));
+        let replicas = replicas.filter(|replicas| replicas.contains(own)).ok_or(Outcome::TooLate)?;
+        if !self.node.may_coordinate(table.keyspace, &replicas) {
+            return Err(Outcome::NotNow);
+        }
+        let mut guard = self.node.next_stamp(Stamp::default()).map_err(|_| Outcome::NotNow)?;
+        let record = hint.record.named_anew(guard.name(table.keyspace, hint.vnode), guard.stamp);
+        self.node.host.on_stamped(&record, None);
+        let (id, deadline) = (self.in_flight.ops.reserve(), self.node.host.now().plus_us(TIMEOUT_US));
+        let queued = self.node.log(id, record, table.options.durability, deadline);
+        drop(guard);
+        let hint = HintInFlight { node: own, deadline, has_new_id: true, ..hint };
+        self.in_flight.ops.settle(id, queued.is_ok().then(|| Op::Hint(Box::new(hint))));
+        queued.map_err(|_| Outcome::NotNow)
+    }
+}
+
+/// What a replica's failure means for a hint.
+fn outcome_of(reason: FailureReason) -> Outcome {
+    match reason {
+        FailureReason::TooLate => Outcome::TooLate,
+        FailureReason::Malformed => Outcome::Unacceptable,
+        FailureReason::Disconnected | FailureReason::Expired => Outcome::Lost,
+        FailureReason::Overloaded
+        | FailureReason::Storage
+        | FailureReason::DiskFull
+        | FailureReason::Stale
+        | FailureReason::Clock
+        | FailureReason::TooLarge => Outcome::NotNow,
+    }
+}

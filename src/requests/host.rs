@@ -1,0 +1,185 @@
+//! Everything that request handling needs from its surroundings.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::admission::Judgement;
+use super::dispatch::Deferred;
+use super::failure::{Failure, Invalid};
+use super::messages::{Reply, ToPeer};
+use super::operation::{ReadRequest, ResultPage, WriteRequest, WriteResult};
+use crate::codec::CheckedRecord;
+use crate::coordinator::{FailureReason, ReadAnswer, ReplicaMask};
+use crate::hints::Place;
+use crate::hints::delivery::Outcome;
+use crate::model::{Durability, Instant, Mutation, NodeId, Page, ReadCommand, ReadCost, Stamp, Table, Timestamp};
+use crate::received::Slice;
+use crate::received::catch_up::CatchUp;
+use crate::received::exchange::Whereabouts;
+use crate::ring::Replicas;
+
+/// Why the node's own replica refuses an operation, and a message for the log.
+pub type Refusal = (FailureReason, String);
+
+/// The host's handles that operations keep while they are in flight.
+pub trait Callers: Sized {
+    /// Receives the result of a write.
+    type Writer;
+    /// Receives the result of a read.
+    type Reader;
+    /// Receives the reply to a peer's request.
+    type Peer;
+    /// A forwarded write as it arrived.
+    type Forwarded;
+    /// A request thread.
+    type Lane;
+}
+
+/// Size limits from the node's settings.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Limits {
+    /// The largest encoded mutation.
+    pub mutation_bytes_max: usize,
+    /// A replica ends its page after this many bytes.
+    pub page_bytes_max: u32,
+}
+
+/// Why a node's clock must not stamp mutations.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ClockFault {
+    /// The system clock has stepped ahead by this many microseconds, and the step is not accepted.
+    Stepped(i64),
+    /// The clock is this many microseconds ahead of the majority of nodes.
+    Offset(i64),
+}
+
+/// Events of reads that the host counts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ReadMetric {
+    /// Replicas returned different data.
+    DigestMismatch,
+    /// A read repair mutation was sent.
+    Repair,
+    /// A speculative read was sent.
+    Speculated,
+    /// A speculative read answered before the replica that it replaced.
+    SpeculationWon,
+}
+
+/// A node's clocks, links, storage and callers. No method may block or call back into the coordinator.
+pub trait Host {
+    /// The handles of this host.
+    type Callers: Callers;
+
+    /// This node's id.
+    fn id(&self) -> NodeId;
+    /// The incarnation of this process.
+    fn incarnation(&self) -> u64;
+    /// The size limits.
+    fn limits(&self) -> Limits;
+    /// A request id that no other request has.
+    fn new_request_id(&mut self) -> Bytes;
+
+    /// Reads the monotonic clock.
+    fn now(&self) -> Instant;
+    /// The last result of [`Host::now`], which is cheaper than another reading.
+    fn recently(&self) -> Instant;
+    /// The node's time in microseconds since 1970.
+    fn wall_us(&self) -> i64;
+    /// The same, corrected by the majority of nodes if this node's clock is off.
+    fn majority_wall_us(&self) -> i64;
+    /// A time that has certainly passed. Data is given up by this time only.
+    fn trusted_wall_us(&self) -> i64;
+    /// The mapping from wall time to HLC timestamps.
+    fn catch_up(&self) -> CatchUp;
+    /// What is wrong with the clock, if anything.
+    fn clock_fault(&self) -> Option<ClockFault>;
+
+    /// The live replicas. This node is always alive.
+    fn alive(&self, replicas: &Replicas) -> ReplicaMask;
+    /// Requests sent to `node` and not answered yet.
+    fn backlog(&self, node: NodeId) -> u64;
+    /// Sends a request. [`FailureReason::Malformed`] means that it is too large for a message.
+    fn send(
+        &mut self,
+        node: NodeId,
+        id: u64,
+        placement: u64,
+        deadline: Instant,
+        request: ToPeer<'_>,
+    ) -> Result<(), FailureReason>;
+
+    /// Queues a record for the commit log. Unless it is refused here, a reply with `id` follows.
+    fn log(&mut self, id: u64, record: CheckedRecord, durability: Durability, deadline: Instant)
+    -> Result<(), Refusal>;
+    /// Records that wait for the commit log.
+    fn queued_writes(&self) -> usize;
+    /// Reads from the node's own replica. `None` means that a reply with `id` follows.
+    fn read(
+        &mut self,
+        id: u64,
+        command: &Arc<ReadCommand>,
+        deadline: Instant,
+    ) -> Option<Result<(Page, ReadCost), Refusal>>;
+    /// Announces reads that are about to start, so that their cache misses can overlap.
+    fn prefetch<'c>(&self, _commands: impl Iterator<Item = &'c ReadCommand>) {}
+    /// Makes everything readable durable. A reply with `id` follows.
+    fn sync(&mut self, id: u64);
+
+    /// Whether the node holds the vnode and is not awaiting a rebuild of it.
+    fn is_intact(&self, slice: Slice) -> bool;
+    /// The reconciled watermark as it stood before any read in flight started.
+    fn reconciled(&self, slice: Slice) -> Stamp;
+    /// Applies [`super::admission::judge`] to a record.
+    fn judge(&mut self, record: &CheckedRecord) -> Judgement;
+    /// Which replicas have reported a record that `node` missed.
+    fn whereabouts(&self, record: &CheckedRecord, node: NodeId) -> Whereabouts;
+    /// Stores a hint for a replica that missed a record.
+    fn store_hint(&mut self, target: NodeId, slice: Slice, record: &Bytes);
+    /// Reports the outcome of a hint that was sent.
+    fn finish_hint(&mut self, target: NodeId, place: Place, outcome: Outcome);
+
+    /// Applies the guardrails to a mutation and returns their warnings.
+    fn check_mutation(&self, mutation: &Mutation, table: &Table) -> Result<Vec<String>, Invalid>;
+    /// Whether a forwarded write names a table that the sender may know and this node does not know yet.
+    fn lacks_schema(&self, forwarded: &Forwarded<Self>, peer: &Peer<Self>) -> bool;
+    /// Admits and resolves a forwarded write. Returns `None` after answering the peer with an error.
+    fn resolve(
+        &mut self,
+        forwarded: Forwarded<Self>,
+        peer: Peer<Self>,
+        deadline: Instant,
+    ) -> Option<(WriteRequest, Writer<Self>)>;
+    /// Answers a write.
+    fn finish_write(&mut self, writer: Writer<Self>, result: Result<WriteResult, Failure>);
+    /// Answers a read.
+    fn finish_read(
+        &mut self,
+        reader: Reader<Self>,
+        request: &ReadRequest,
+        cost: ReadCost,
+        result: Result<ResultPage, Failure>,
+    );
+    /// Answers a peer.
+    fn reply(&mut self, peer: Peer<Self>, reply: Reply);
+
+    /// The current request thread.
+    fn lane(&self) -> Lane<Self>;
+    /// Passes `work` to [`super::Coordinator::resume`] of `lane`, after the current call has returned.
+    fn defer(&mut self, lane: Lane<Self>, work: Deferred<Self::Callers>);
+
+    /// Counts an event.
+    fn count(&mut self, metric: ReadMetric);
+    /// Observes a record that has received a new mutation ID. If this is the first ID that the node gives to a write, the
+    /// write's caller and default timestamp are included.
+    fn on_stamped(&mut self, _record: &CheckedRecord, _write: Option<(&Writer<Self>, Timestamp)>) {}
+    /// Observes the merged answer to one command of a read.
+    fn on_command_answered(&mut self, _reader: &Reader<Self>, _command: &ReadCommand, _answer: &ReadAnswer) {}
+}
+
+type Forwarded<H> = <<H as Host>::Callers as Callers>::Forwarded;
+type Lane<H> = <<H as Host>::Callers as Callers>::Lane;
+pub(super) type Peer<H> = <<H as Host>::Callers as Callers>::Peer;
+pub(super) type Reader<H> = <<H as Host>::Callers as Callers>::Reader;
+pub(super) type Writer<H> = <<H as Host>::Callers as Callers>::Writer;

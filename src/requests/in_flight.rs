@@ -1,0 +1,168 @@
+//! The operations in flight on one request thread.
+
+use slab::Slab;
+
+use super::counters::CounterWrite;
+use super::forward::Forward;
+use super::hints::HintInFlight;
+use super::host::Callers;
+use super::read::{LatencyTracker, ReadSession};
+use super::schema_wait::SchemaWait;
+use super::serve::Served;
+use super::write::{Unstamped, Write};
+use crate::model::{Instant, NodeId, Stamp};
+
+/// The due time of an operation without a deadline.
+const NEVER: Instant = Instant(u64::MAX);
+
+/// The lasting state of one request thread.
+pub struct InFlight<C: Callers> {
+    pub(super) ops: Ops<C>,
+    pub(super) schema_wait: SchemaWait<C>,
+    pub(super) latency: LatencyTracker,
+}
+
+/// One operation.
+pub(super) enum Op<C: Callers> {
+    /// A write that this node coordinates.
+    Write(Box<Write<C>>),
+    /// A write or increment that waits for a timestamp.
+    Unstamped(Box<Unstamped<C>>),
+    /// A read that this node coordinates.
+    Read(Box<ReadSession<C>>),
+    /// A write that another node coordinates for this one.
+    Forward(Box<Forward<C>>),
+    /// An increment that waits for the node's own replica.
+    Counter(Box<CounterWrite<C>>),
+    /// A peer's request that waits for the node's own replica.
+    Served(Served<C>),
+    /// A hint that was sent.
+    Hint(Box<HintInFlight>),
+    /// The id is reserved for an operation that is being worked on in the current call.
+    Active,
+}
+
+impl<C: Callers> Op<C> {
+    /// When the operation needs attention even without a reply.
+    fn due(&self) -> Instant {
+        match self {
+            Op::Write(write) => write.due(),
+            Op::Unstamped(unstamped) => unstamped.retry_at,
+            Op::Read(read) => read.due(),
+            Op::Forward(forward) => forward.deadline(),
+            Op::Counter(counter) => counter.due().unwrap_or(NEVER),
+            Op::Hint(hint) => hint.deadline,
+            // The node's own replica always replies.
+            Op::Served(_) | Op::Active => NEVER,
+        }
+    }
+
+    fn waits_for(&self, node: NodeId) -> bool {
+        match self {
+            Op::Write(write) => write.waits_for(node),
+            Op::Read(read) => read.waits_for(node),
+            Op::Forward(forward) => forward.node == node,
+            Op::Hint(hint) => hint.node == node,
+            Op::Unstamped(_) | Op::Counter(_) | Op::Served(_) | Op::Active => false,
+        }
+    }
+}
+
+impl<C: Callers> Default for InFlight<C> {
+    fn default() -> InFlight<C> {
+        let ops = Ops { slots: Slab::new(), generation: 0 };
+        InFlight { ops, schema_wait: SchemaWait::default(), latency: LatencyTracker::default() }
+    }
+}
+
+impl<C: Callers> InFlight<C> {
+    /// Whether nothing is in flight, so that no sweep is needed.
+    pub fn is_idle(&self) -> bool {
+        self.ops.slots.is_empty() && self.schema_wait.is_empty()
+    }
+
+    /// Whether a peer waits for the node's own replica.
+    pub fn is_serving_peers(&self) -> bool {
+        self.ops.slots.iter().any(|(_, slot)| matches!(slot.op, Op::Served(_)))
+    }
+
+    /// Whether this thread coordinates a write with a timestamp at or before `through`.
+    pub fn has_write_through(&self, through: Stamp) -> bool {
+        self.ops.slots.iter().any(|(_, slot)| match &slot.op {
+            Op::Write(write) => write.stamp() <= through,
+            Op::Counter(counter) => counter.stamp().is_some_and(|stamp| stamp <= through),
+            _ => false,
+        })
+    }
+}
+
+/// The slab of operations. An id is a generation in the upper half and a slot in the lower half.
+pub(super) struct Ops<C: Callers> {
+    slots: Slab<Slot<C>>,
+    generation: u32,
+}
+
+struct Slot<C: Callers> {
+    generation: u32,
+    /// Kept outside the operation, so that a sweep over thousands of them dereferences none.
+    due: Instant,
+    op: Op<C>,
+}
+
+impl<C: Callers> Ops<C> {
+    /// Adds an operation and returns its id.
+    pub(super) fn insert(&mut self, op: Op<C>) -> u64 {
+        self.generation = self.generation.wrapping_add(1);
+        let slot = self.slots.insert(Slot { generation: self.generation, due: op.due(), op });
+        id_of(self.generation, slot)
+    }
+
+    /// Reserves an id. [`Ops::settle`] must follow.
+    pub(super) fn reserve(&mut self) -> u64 {
+        self.insert(Op::Active)
+    }
+
+    /// Takes an operation out and keeps its id reserved; `None` if it has ended. [`Ops::settle`] must follow.
+    pub(super) fn take(&mut self, id: u64) -> Option<Op<C>> {
+        let slot = self.slots.get_mut(slot_of(id)).filter(|slot| u64::from(slot.generation) == id >> 32)?;
+        Some(std::mem::replace(&mut slot.op, Op::Active))
+    }
+
+    /// Stores an operation under its reserved id, or frees the id.
+    pub(super) fn settle(&mut self, id: u64, op: Option<Op<C>>) {
+        match op {
+            Some(op) => {
+                let slot = &mut self.slots[slot_of(id)];
+                (slot.due, slot.op) = (op.due(), op);
+            }
+            None => drop(self.slots.remove(slot_of(id))),
+        }
+    }
+
+    /// The operations that are due.
+    pub(super) fn due(&self, now: Instant) -> Vec<u64> {
+        self.ids(|slot| slot.due <= now)
+    }
+
+    /// The operations that wait for a node.
+    pub(super) fn waiting_for(&self, node: NodeId) -> Vec<u64> {
+        self.ids(|slot| slot.op.waits_for(node))
+    }
+
+    /// The writes that this node coordinates.
+    pub(super) fn writes(&self) -> Vec<u64> {
+        self.ids(|slot| matches!(slot.op, Op::Write(_)))
+    }
+
+    fn ids(&self, matches: impl Fn(&Slot<C>) -> bool) -> Vec<u64> {
+        self.slots.iter().filter(|(_, slot)| matches(slot)).map(|(at, slot)| id_of(slot.generation, at)).collect()
+    }
+}
+
+fn id_of(generation: u32, slot: usize) -> u64 {
+    u64::from(generation) << 32 | slot as u64
+}
+
+fn slot_of(id: u64) -> usize {
+    (id & 0xffff_ffff) as usize
+}

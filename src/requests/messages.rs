@@ -1,0 +1,92 @@
+//! Messages between a coordinator and a replica, without a wire format.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::failure::Failure;
+use super::host::Callers;
+use super::operation::{WriteRequest, WriteResult};
+use crate::codec::CheckedRecord;
+use crate::coordinator::{Digest, FailureReason, Unseen};
+use crate::model::{ColumnId, Instant, Page, ReadCommand, ReadCost, Stamp};
+
+/// A request to send to a peer.
+#[derive(Debug, Clone, Copy)]
+pub enum ToPeer<'a> {
+    /// Log this record.
+    Write(&'a Bytes),
+    /// Log this record, which the peer missed earlier.
+    Hint(&'a Bytes),
+    /// Read; if the second field is set, a digest is enough.
+    Read(&'a Arc<ReadCommand>, Option<Unseen>),
+    /// Make everything readable durable.
+    Sync,
+    /// Coordinate this write.
+    Forward(&'a WriteRequest),
+}
+
+/// A request received from a peer.
+pub struct PeerRequest<C: Callers> {
+    /// Where the reply is sent.
+    pub peer: C::Peer,
+    /// The placement version by which the sender routed the request.
+    pub placement: u64,
+    /// The sender waits until then.
+    pub deadline: Instant,
+    /// What to do.
+    pub work: PeerWork<C>,
+}
+
+/// [`ToPeer`] on the receiving side.
+pub enum PeerWork<C: Callers> {
+    /// A record to log, and the highest column id in it.
+    Write(CheckedRecord, Option<ColumnId>),
+    /// The same for a hint. It never waits, because the sender retries.
+    Hint(CheckedRecord, Option<ColumnId>),
+    /// A read; if the second field is set, a digest is enough.
+    Read(Arc<ReadCommand>, Option<Unseen>),
+    /// Make everything readable durable.
+    Sync,
+    /// A write to coordinate, not resolved yet, and its size in bytes.
+    Forward(C::Forwarded, usize),
+}
+
+/// The reply of a peer or of the node's own replica.
+#[derive(Debug, Clone)]
+pub enum Reply {
+    /// The record is visible, and as durable as its table requires.
+    Acknowledged,
+    /// The data that was read. Only peers send watermarks.
+    Page(Page, ReadCost, Option<Watermarks>),
+    /// The digest of that data.
+    Digest(Digest, ReadCost),
+    /// Everything that was readable is durable.
+    Synced,
+    /// The result of a forwarded write.
+    Forwarded(Result<WriteResult, Failure>),
+    /// The replica has other metadata or does not serve the vnode yet. Holds its placement version, or 0.
+    Stale(u64),
+    /// The replica failed, with a message for the log.
+    Failed(FailureReason, String),
+}
+
+/// The timestamps that accompany a peer's page.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Watermarks {
+    /// All replicas held everything up to this time before the page was read.
+    pub reconciled: Stamp,
+    /// The latest HLC timestamp that the peer has seen.
+    pub seen: Stamp,
+}
+
+impl Reply {
+    /// The reason why an operation that expects another kind of reply fails.
+    pub(super) fn into_reason(self) -> FailureReason {
+        match self {
+            Reply::Failed(reason, _) => reason,
+            Reply::Stale(_) => FailureReason::Stale,
+            _ => FailureReason::Malformed,
+        }
+    }
+}

@@ -1,0 +1,69 @@
+//! Requests in flight on one request thread: the coordinator side and the replica side of every read and write.
+//!
+//! ```text
+//!   front end ──write, read──► Coordinator ──► Op in a slab ──► Host::log, Host::read ──► own replica ─┐
+//!   peer ───────serve────────►     ▲                       └──► Host::send ──► peers ──────────────────┤
+//!   timer ──────sweep────────►     └──────────────────────────── on_replies ◄──────────────────────────┘
+//! ```
+//!
+//! Operations arrive resolved: tables are looked up, columns are ids and values are CQL bytes. The module knows no wire
+//! format, and reaches clocks, links and the disk only through [`Host`]. The server and the simulation both run it.
+//!
+//! There is no task, timer or channel per operation. An operation is an entry of a slab, found by the id that replies
+//! carry. Ids include a generation, so a late reply never reaches another operation.
+//!
+//! **Invariants:** every request is answered exactly once, by its deadline · a mutation that was sent to any replica
+//! runs to its end, even if the caller has left (B073) · from then on every failure has [`Effect::Unknown`].
+
+pub mod admission;
+pub mod changes;
+mod counters;
+mod dispatch;
+mod failure;
+mod forward;
+mod hints;
+mod host;
+mod in_flight;
+mod messages;
+mod operation;
+mod read;
+mod retry;
+mod routing;
+mod schema_wait;
+mod serve;
+mod stamps;
+mod write;
+
+use std::sync::Arc;
+
+use crate::metadata::ClusterState;
+
+pub use counters::CounterLocks;
+pub use dispatch::Deferred;
+pub use failure::{Cause, Effect, Failure, Invalid};
+pub use hints::RoutedHint;
+pub use host::{Callers, ClockFault, Host, Limits, ReadMetric, Refusal};
+pub use in_flight::InFlight;
+pub use messages::{PeerRequest, PeerWork, Reply, ToPeer, Watermarks};
+pub use operation::{Pinned, ReadRequest, ReadTarget, ResultPage, TableView, WriteBody, WriteRequest, WriteResult};
+pub use stamps::{NoStamp, StampGuard, Stamper};
+
+/// A node as requests see it during one call.
+pub struct Context<'a, H> {
+    /// Clocks, links and storage.
+    pub host: H,
+    /// The metadata in force. The store has all its tables.
+    pub state: &'a Arc<ClusterState>,
+    /// The node's source of HLC timestamps and mutation IDs.
+    pub stamper: &'a Stamper,
+}
+
+/// The entry points of request handling. Built for one call; the lasting state is in [`InFlight`].
+pub struct Coordinator<'a, H: Host> {
+    /// The node.
+    pub node: Context<'a, H>,
+    /// The operations of this request thread.
+    pub in_flight: &'a mut InFlight<H::Callers>,
+    /// The counter locks, which all request threads of a node share.
+    pub counters: &'a CounterLocks<H::Callers>,
+}

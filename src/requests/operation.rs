@@ -1,0 +1,169 @@
+//! Resolved operations and their results: what every front end builds and receives.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::changes::{Change, Increment};
+use super::failure::{Cause, Failure, Invalid};
+use crate::coordinator::{Consistency, LargeRow, PagingState, ReadGuards, ResultRow};
+use crate::metadata::ClusterState;
+use crate::model::{
+    Direction, Instant, Keyspace, PartitionKey, Slice, Stamp, Table, TableId, Target, Timestamp, Token,
+};
+use crate::ring::Replicas;
+
+/// A table, with the metadata in which it was looked up.
+#[derive(Debug, Clone)]
+pub struct TableView {
+    /// The metadata.
+    pub state: Arc<ClusterState>,
+    /// The table's keyspace.
+    pub keyspace: Arc<Keyspace>,
+    /// The table.
+    pub table: Arc<Table>,
+}
+
+impl TableView {
+    /// The table with this id, if `state` has it.
+    pub fn of(state: &Arc<ClusterState>, id: TableId) -> Option<TableView> {
+        let table = state.table(id)?.clone();
+        let keyspace = state.keyspace(table.keyspace)?.clone();
+        Some(TableView { state: state.clone(), keyspace, table })
+    }
+
+    /// `keyspace.table`, for messages.
+    pub fn name(&self) -> String {
+        format!("{}.{}", self.keyspace.name, self.table.name)
+    }
+
+    pub(super) fn replicas(&self, token: Token) -> Replicas {
+        self.state.ring().replicas(&self.keyspace, token)
+    }
+
+    /// The failure of a request that is invalid for this table.
+    pub(super) fn refuse(&self, invalid: Invalid) -> Failure {
+        let (keyspace, table) = (self.keyspace.name.clone(), self.table.name.clone());
+        Failure::not_applied(Cause::Invalid(Invalid { keyspace, table, ..invalid }))
+    }
+}
+
+/// What the client required of the table besides its name. A forwarded write requires the same.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Pinned {
+    /// The table must have the same id.
+    pub id: bool,
+    /// The table must have the same version.
+    pub version: bool,
+}
+
+/// A write to one partition.
+#[derive(Debug, Clone)]
+pub struct WriteRequest {
+    /// The table.
+    pub table: TableView,
+    /// What the client required of the table.
+    pub pinned: Pinned,
+    /// The partition.
+    pub key: PartitionKey,
+    /// What to write.
+    pub body: WriteBody,
+    /// The consistency level.
+    pub level: Consistency,
+    /// The request is answered by then.
+    pub deadline: Instant,
+    /// The latest HLC timestamp that the client has seen. The write gets a later one.
+    pub observed: Stamp,
+    /// The timestamp of changes that have none; the HLC timestamp if absent.
+    pub default_timestamp: Option<Timestamp>,
+    /// Identifies the request across retries, so that list elements get the same positions. May be empty.
+    pub request_id: Bytes,
+    /// How often the request has been forwarded.
+    pub hops: u32,
+}
+
+/// The content of a write.
+#[derive(Debug, Clone)]
+pub enum WriteBody {
+    /// Inserts, updates and deletions. Applying them twice with the same timestamp and request id is harmless.
+    Changes(Vec<Change>),
+    /// Counter additions, which must never be applied twice.
+    Increment(Box<Increment>),
+}
+
+/// An acknowledged write.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct WriteResult {
+    /// The HLC timestamp of the mutation.
+    pub stamp: Stamp,
+    /// The timestamp of the changes that had none.
+    pub timestamp: Timestamp,
+    /// Guardrail warnings.
+    pub warnings: Vec<String>,
+}
+
+/// A read of one page.
+#[derive(Debug, Clone)]
+pub struct ReadRequest {
+    /// The table.
+    pub table: TableView,
+    /// What to read, in the order of the result.
+    pub targets: Vec<ReadTarget>,
+    /// The order of rows within a partition.
+    pub direction: Direction,
+    /// Maximum rows over all pages.
+    pub limit: Option<u64>,
+    /// Maximum rows per partition.
+    pub per_partition_limit: Option<u32>,
+    /// Maximum rows in this page.
+    pub page_rows: u32,
+    /// The page ends after this many bytes.
+    pub page_bytes: u32,
+    /// Where the previous page ended.
+    pub paging: Option<Box<PagingState>>,
+    /// Limits on tombstones and row size.
+    pub guards: ReadGuards,
+    /// The consistency level.
+    pub level: Consistency,
+    /// The request is answered by then.
+    pub deadline: Instant,
+    /// The latest HLC timestamp that the client has seen.
+    pub observed: Stamp,
+}
+
+impl ReadRequest {
+    /// Whether it reads a token range.
+    pub fn is_scan(&self) -> bool {
+        self.targets.first().is_some_and(|first| matches!(first.target, Target::Scan(_)))
+    }
+}
+
+/// Partitions, and the rows to read of each.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ReadTarget {
+    /// The partitions.
+    pub target: Target,
+    /// Clustering ranges: ascending, disjoint, at least one.
+    pub slices: Vec<Slice>,
+}
+
+/// One page of a read.
+#[derive(Debug)]
+pub struct ResultPage {
+    /// The visible rows.
+    pub rows: Vec<ResultRow>,
+    /// Where the next page starts; `None` on the last page.
+    pub next: Option<PagingState>,
+    /// The time at which TTLs were evaluated, in seconds since 1970.
+    pub now_s: i64,
+    /// An HLC timestamp that is not older than any of the rows.
+    pub stamp: Stamp,
+    /// Replica read commands that the page took.
+    pub commands: u32,
+    /// The stored size of the rows.
+    pub bytes: u64,
+    /// Tombstones that count against the guardrail.
+    pub skipped_tombstones: u64,
+    /// The largest row above the warning threshold.
+    pub large_row: Option<LargeRow>,
+}

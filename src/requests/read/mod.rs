@@ -1,0 +1,224 @@
+//! Reads that this node coordinates. One page takes as many replica commands as it needs.
+//!
+//! ```text
+//!   request ─► target ─► for a scan: the next run of vnodes with equal replicas ─► round ─► Assembler ─┬─► page
+//!                ▲                                                                                     │
+//!                └──────────── next command: where the answer ended, or the next target ◄──────────────┘
+//! ```
+//!
+//! Each command has its own id in the slab, so a late reply to one never reaches the next. `round.rs` runs one command.
+
+mod round;
+mod session;
+mod speculation;
+
+use std::sync::Arc;
+
+use super::Coordinator;
+use super::dispatch::{Deferred, DeferredWork};
+use super::failure::{Cause, Failure};
+use super::host::{Host, Reader};
+use super::in_flight::Op;
+use super::operation::{ReadRequest, ReadTarget, TableView};
+use crate::coordinator::{Extent, FailureReason, Next, ReadAnswer, ReadError, ReadOp, Start};
+use crate::model::{ReadCommand, Slice, Stamp, Target, Timestamp};
+
+pub(super) use round::Step;
+use round::{Event, Round};
+pub(super) use session::ReadSession;
+use session::StaleRetry;
+pub(super) use speculation::LatencyTracker;
+
+/// The backoff of a command that failed because nodes have different metadata, in microseconds.
+const STALE_RETRY_US: u64 = 20_000;
+
+/// Reads that are served from memory yield the thread after this many microseconds: a thread that does not answer
+/// heartbeats is considered dead.
+const RUN_US_MAX: u64 = 2_000;
+
+type Session<H> = Box<ReadSession<<H as Host>::Callers>>;
+
+impl<H: Host> Coordinator<'_, H> {
+    /// Starts reads that arrived together.
+    pub fn read(&mut self, reads: impl IntoIterator<Item = (ReadRequest, Reader<H>)>) {
+        let node = &self.node;
+        let start = |(request, reader): (ReadRequest, Reader<H>)| {
+            // A timestamp that is not credible is no reason to refuse a read.
+            let _ = node.observe(request.observed);
+            ReadSession::new(request, reader, node.host.recently(), node.host.majority_wall_us())
+        };
+        let sessions = reads.into_iter().map(start).collect();
+        self.run_reads(sessions);
+    }
+
+    /// Runs sessions side by side until each is answered or waits for a replica.
+    pub(super) fn run_reads(&mut self, mut sessions: Vec<Session<H>>) {
+        if sessions.is_empty() {
+            return;
+        }
+        let began = self.node.host.now();
+        // A loop, not recursion: each of a thousand commands may be answered from memory at once.
+        while !sessions.is_empty() {
+            let steps = sessions.into_iter().filter_map(|session| self.next_command(session)).collect();
+            sessions = self.run_steps(steps);
+            if self.node.host.now().since_us(began) > RUN_US_MAX {
+                // One by one, because a pass over all of them might take many times as long.
+                let host = &mut self.node.host;
+                sessions.into_iter().for_each(|session| host.defer(host.lane(), Deferred(DeferredWork::Read(session))));
+                return;
+            }
+        }
+    }
+
+    /// Continues commands that have pending actions.
+    pub(super) fn continue_reads(&mut self, steps: Vec<Step<H::Callers>>) {
+        if !steps.is_empty() {
+            let sessions = self.run_steps(steps);
+            self.run_reads(sessions);
+        }
+    }
+
+    /// Starts the session's next command; `None` if the session was answered instead.
+    fn next_command(&mut self, mut session: Session<H>) -> Option<Step<H::Callers>> {
+        let Some(ReadTarget { target, slices }) = session.request.targets.get(session.target) else {
+            self.answer_page(session, None);
+            return None;
+        };
+        if session.has_done_enough(|| self.node.host.now()) {
+            let next = session.pause();
+            self.answer_page(session, Some(next));
+            return None;
+        }
+        let is_whole = *slices == [Slice::all()];
+        // An empty list selects whole partitions too, and is shorter on the wire.
+        let slices = if is_whole { Vec::new() } else { slices.clone() };
+        let (target, replicas) = session.route(target);
+        session.commands += 1;
+        session.assembler.begin_target(if is_whole { Extent::WholePartitions } else { Extent::Slices });
+        // Equally near replicas share the partitions. Each always gets the same ones, which its cache then holds.
+        let spread = match &target {
+            Target::Partition(key) => key.token().0 as usize,
+            Target::Scan(_) => session.commands as usize,
+        };
+        let (node, ReadRequest { table, level, .. }) = (&self.node, &session.request);
+        let purged_below = self.purged_below(table, &target);
+        let command = Arc::new(ReadCommand {
+            table: table.table.id,
+            target,
+            slices,
+            direction: session.request.direction,
+            after: session.after.clone(),
+            now_s: session.now_s,
+            limit_rows: session.assembler.wanted(),
+            limit_bytes: node.host.limits().page_bytes_max,
+        });
+        let (distances, alive) = (node.distances(&table.state, &replicas), node.host.alive(&replicas));
+        let order = self.in_flight.latency.order(&replicas, &distances, alive, spread, |id| node.host.backlog(id));
+        let (requirement, mut actions) = (node.requirement(*level, &table.state, &replicas), Vec::new());
+        match ReadOp::start(command, requirement, &order, purged_below, table.table.options.durability, &mut actions) {
+            Ok(op) => {
+                session.round = Some(Round::new(op, replicas, node.host.recently()));
+                Some(Step { session, id: self.in_flight.ops.reserve(), actions })
+            }
+            Err(unavailable) => {
+                let failure = node.too_few_alive(*level, table, &replicas, unavailable);
+                self.fail_read(session, failure);
+                None
+            }
+        }
+    }
+
+    /// Tombstones below this timestamp may be purged on some replicas and not on others, so digests ignore them.
+    fn purged_below(&self, table: &TableView, target: &Target) -> Option<Timestamp> {
+        let reconciled = self.node.reconciled(table.keyspace.id, target);
+        let lateness_us = i64::from(table.table.options.lateness_s) * 1_000_000;
+        (reconciled > Stamp::default()).then(|| Timestamp(reconciled.0.saturating_sub(lateness_us)))
+    }
+
+    /// Handles the end of a command. Returns the session if it needs another command.
+    fn end_command(&mut self, mut session: Session<H>, result: Result<ReadAnswer, ReadError>) -> Option<Session<H>> {
+        let round = session.round.take()?;
+        self.record_latencies(&round);
+        let answer = match result {
+            Ok(answer) => answer,
+            Err(error) => {
+                let is_stale = is_stale(&error);
+                let failure = Failure::of_read(session.request.level, error, &round.replicas.nodes);
+                let at = self.node.host.now().plus_us(STALE_RETRY_US);
+                if is_stale && at < session.request.deadline {
+                    // The node that lags is already fetching the metadata.
+                    session.stale = Some(StaleRetry { at, failure });
+                    self.in_flight.ops.insert(Op::Read(session));
+                } else {
+                    self.fail_read(session, failure);
+                }
+                return None;
+            }
+        };
+        self.node.host.on_command_answered(&session.reader, round.command(), &answer);
+        match session.assembler.take(answer) {
+            Ok(Next::ReadAfter(position)) => {
+                session.after = Some(position);
+                return Some(session);
+            }
+            Ok(Next::Complete) => {
+                session.advance(&round.command().target);
+                return Some(session);
+            }
+            Ok(Next::PageFull(resume)) => self.answer_page(session, Some(Start::Resume(resume))),
+            Ok(Next::TooManyTombstones { partition, found }) => {
+                session.cost.tombstones = found;
+                self.fail_read(session, Failure::not_applied(Cause::TooManyTombstones { partition, found }));
+            }
+            Err(error) => {
+                let message = format!("cannot decode the data that the replicas returned: {error}");
+                self.fail_read(session, Failure::not_applied(Cause::Corrupt(message)));
+            }
+        }
+        None
+    }
+
+    /// Handles a read whose speculation, retry or deadline is due.
+    pub(super) fn on_read_due(
+        &mut self,
+        id: u64,
+        mut session: Session<H>,
+        steps: &mut Vec<Step<H::Callers>>,
+    ) -> Option<Op<H::Callers>> {
+        let has_time = self.node.host.now() < session.request.deadline;
+        let Some(StaleRetry { failure, .. }) = session.stale.take() else {
+            return self.on_read_event(id, session, if has_time { Event::Late } else { Event::Expired }, steps);
+        };
+        match TableView::of(self.node.state, session.request.table.table.id).filter(|_| has_time) {
+            Some(TableView { state, keyspace, .. }) => {
+                // Route by the new metadata, but keep the columns that the caller has resolved.
+                (session.request.table.state, session.request.table.keyspace) = (state, keyspace);
+                session.commands -= 1;
+                self.run_reads(vec![session]);
+            }
+            None => self.fail_read(session, failure),
+        }
+        None
+    }
+
+    /// Answers with a page. `next` is where the next page starts within the current target, or `None` at the end.
+    fn answer_page(&mut self, session: Session<H>, next: Option<Start>) {
+        let stamp = self.node.now_or_seen();
+        let (request, reader, cost, page) = session.into_page(next, stamp);
+        self.node.host.finish_read(reader, &request, cost, Ok(page));
+    }
+
+    #[expect(clippy::boxed_local, reason = "every caller has it boxed")]
+    fn fail_read(&mut self, session: Session<H>, failure: Failure) {
+        let ReadSession { request, reader, cost, .. } = *session;
+        self.node.host.finish_read(reader, &request, cost, Err(failure));
+    }
+}
+
+/// Whether a replica failed because its metadata differs from this node's.
+fn is_stale(error: &ReadError) -> bool {
+    match error {
+        ReadError::Failed { reasons, .. } => reasons.iter().any(|(_, reason)| *reason == FailureReason::Stale),
+        ReadError::Timeout { .. } => false,
+    }
+}

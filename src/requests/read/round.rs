@@ -1,0 +1,342 @@
+//! One command of a read: data and digest requests, speculation, and read repair.
+//!
+//! [`ReadOp`] decides; this file sends. Besides replies, a command has one timer ([`Round::wake_at`]). It triggers a
+//! speculative read when the first answers are late, and stops waiting for optional replicas after a digest mismatch.
+
+use super::Session;
+use super::session::ReadSession;
+use crate::codec::{CheckedRecord, RecordKind};
+use crate::coordinator::{
+    Digest, FailureReason, ReadAction, ReadAnswer, ReadError, ReadOp, ReplicaMask, Waiting, Want, bit, indices,
+};
+use crate::model::{Instant, Mutation, NodeId, Page, ReadCommand, ReadCost, Stamp};
+use crate::requests::Coordinator;
+use crate::requests::host::{Callers, Host, ReadMetric};
+use crate::requests::in_flight::Op;
+use crate::requests::messages::{Reply, ToPeer};
+use crate::ring::Replicas;
+
+/// After a digest mismatch, how long to wait for replicas that the level does not need, in microseconds. At most a
+/// quarter of the remaining time is used.
+const WIDEN_US_MAX: u64 = 200_000;
+
+/// After this many bytes of repairs to one replica, the rest wait for acknowledgements. With the largest record on top,
+/// that fits the queues of a link and of the log.
+const REPAIR_WINDOW_BYTES: usize = 8 << 20;
+
+/// One command and its replicas.
+pub(super) struct Round {
+    op: ReadOp,
+    pub(super) replicas: Replicas,
+    repairs: Vec<Repair>,
+    began: Instant,
+    /// Replicas that were asked at the start and whose latency is not recorded yet.
+    timed: ReplicaMask,
+    /// The replica of the speculative read.
+    speculative: Option<usize>,
+    /// What the command was waiting for when its timer was last set.
+    waiting: Waiting,
+    pub(super) wake_at: Option<Instant>,
+    /// The lowest reconciled watermark that came with the pages.
+    reconciled: Option<Stamp>,
+}
+
+/// The read repair of one replica.
+struct Repair {
+    replica: usize,
+    /// Records that are sent and not acknowledged.
+    in_flight: usize,
+    /// Mutations to send once those are acknowledged.
+    pending: Vec<Mutation>,
+}
+
+/// An input of a command. Replicas are indices.
+pub(super) enum Event {
+    Page(usize, Page, ReadCost),
+    Digest(usize, Digest, ReadCost),
+    Failed(usize, FailureReason),
+    Synced(usize),
+    /// A replica acknowledged one repair record.
+    Repaired(usize),
+    /// [`Round::wake_at`] has come.
+    Late,
+    Expired,
+}
+
+/// A command with pending actions. Its id is reserved meanwhile.
+#[must_use = "nothing else continues the read"]
+pub(in crate::requests) struct Step<C: Callers> {
+    pub(super) session: Box<ReadSession<C>>,
+    pub(super) id: u64,
+    pub(super) actions: Vec<ReadAction>,
+}
+
+/// The result of a step's actions.
+enum Acted {
+    Ended(Result<ReadAnswer, ReadError>),
+    /// Events that happened at once. If there are none, the command waits for replies.
+    Events(Vec<Event>),
+}
+
+impl Round {
+    pub(super) fn new(op: ReadOp, replicas: Replicas, began: Instant) -> Round {
+        let (timed, waiting, repairs) = (op.outstanding(), Waiting::Nothing, Vec::new());
+        Round { op, replicas, repairs, began, timed, speculative: None, waiting, wake_at: None, reconciled: None }
+    }
+
+    pub(super) fn command(&self) -> &ReadCommand {
+        self.op.command()
+    }
+
+    fn node(&self, replica: usize) -> NodeId {
+        self.replicas.nodes[replica].node
+    }
+}
+
+impl<C: Callers> Step<C> {
+    /// The command, if this step sends it to `node`.
+    fn command_for(&self, node: NodeId) -> Option<&ReadCommand> {
+        let round = self.session.round.as_ref()?;
+        let asks = |action: &ReadAction| matches!(action, ReadAction::Ask(replica, _) if round.node(*replica) == node);
+        self.actions.iter().any(asks).then(|| round.command())
+    }
+}
+
+impl<H: Host> Coordinator<'_, H> {
+    /// Runs commands until they wait for replies. Returns the sessions that need another command.
+    ///
+    /// Each phase runs for all commands before the next starts: the code of one command exceeds the instruction cache.
+    pub(super) fn run_steps(&mut self, mut steps: Vec<Step<H::Callers>>) -> Vec<Session<H>> {
+        let (own, mut ended) = (self.node.host.id(), Vec::new());
+        while !steps.is_empty() {
+            self.node.host.prefetch(steps.iter().filter_map(|step| step.command_for(own)));
+            let acted: Vec<(Step<H::Callers>, Acted)> = steps.into_iter().map(|step| self.act(step)).collect();
+            // Local reads have taken time; refresh `recently`.
+            self.node.host.now();
+            steps = Vec::new();
+            for (mut step, acted) in acted {
+                match acted {
+                    Acted::Ended(result) => {
+                        self.in_flight.ops.settle(step.id, None);
+                        ended.push((step.session, result));
+                    }
+                    Acted::Events(events) if events.is_empty() => {
+                        self.set_timer(&mut step.session);
+                        self.in_flight.ops.settle(step.id, Some(Op::Read(step.session)));
+                    }
+                    Acted::Events(events) => {
+                        events.into_iter().for_each(|event| self.apply(&mut step.session, event, &mut step.actions));
+                        steps.push(step);
+                    }
+                }
+            }
+        }
+        ended.into_iter().filter_map(|(session, result)| self.end_command(session, result)).collect()
+    }
+
+    fn act(&mut self, mut step: Step<H::Callers>) -> (Step<H::Callers>, Acted) {
+        let (session, id) = (&mut *step.session, step.id);
+        let (mut events, mut answer) = (Vec::new(), None);
+        for action in step.actions.drain(..) {
+            match action {
+                ReadAction::Ask(replica, want) => events.extend(self.ask(session, id, replica, Some(want))),
+                ReadAction::Secure(replica) => events.extend(self.ask(session, id, replica, None)),
+                ReadAction::Repair(replica, mutations) => events.extend(self.repair(session, id, replica, mutations)),
+                ReadAction::Answer(result) => answer = Some(result),
+            }
+        }
+        (step, answer.map_or(Acted::Events(events), Acted::Ended))
+    }
+
+    /// Asks a replica for data or a digest, or, without `want`, to make what it returned durable.
+    fn ask(&mut self, session: &ReadSession<H::Callers>, id: u64, replica: usize, want: Option<Want>) -> Option<Event> {
+        let (round, host, deadline) = (session.round.as_ref()?, &mut self.node.host, session.request.deadline);
+        let (node, command) = (round.node(replica), round.op.command());
+        let request = match (node == host.id(), want) {
+            // A local page serves as its own digest.
+            (true, Some(_)) => {
+                return Some(match host.read(id, command, deadline)? {
+                    Ok((page, cost)) => Event::Page(replica, page, cost),
+                    Err((reason, text)) => {
+                        tracing::debug!(reason = text, "the local replica refused a read");
+                        Event::Failed(replica, reason)
+                    }
+                });
+            }
+            (true, None) => {
+                host.sync(id);
+                return None;
+            }
+            (false, Some(Want::Page)) => ToPeer::Read(command, None),
+            (false, Some(Want::Digest)) => ToPeer::Read(command, Some(round.op.unseen())),
+            (false, None) => ToPeer::Sync,
+        };
+        let sent = host.send(node, id, round.replicas.placement, deadline, request);
+        sent.err().map(|reason| Event::Failed(replica, reason))
+    }
+
+    /// Sends a replica the data that it lacks, as records without a mutation ID.
+    fn repair(
+        &mut self,
+        session: &mut ReadSession<H::Callers>,
+        id: u64,
+        replica: usize,
+        mutations: Vec<Mutation>,
+    ) -> Option<Event> {
+        let (round, request) = (session.round.as_mut()?, &session.request);
+        let (own, node, made_at) = (self.node.host.id(), round.node(replica), self.node.now_or_seen());
+        let (ring, table) = (request.table.state.ring(), &request.table.table);
+        let (mut mutations, mut sent_bytes, mut in_flight) = (mutations.into_iter(), 0, 0);
+        while sent_bytes < REPAIR_WINDOW_BYTES
+            && let Some(mutation) = mutations.next()
+        {
+            let (host, vnode) = (&mut self.node.host, ring.vnode_bits().vnode(mutation.key.token()));
+            let known_through = host.reconciled((table.keyspace, vnode)).max(round.reconciled.unwrap_or_default());
+            let kind = RecordKind::Nameless { composer: own, known_through };
+            let record = CheckedRecord::encode(kind, table.keyspace, made_at, &mutation);
+            host.count(ReadMetric::Repair);
+            in_flight += 1;
+            sent_bytes += record.bytes().len();
+            let sent = match node == own {
+                true => self.node.log(id, record, table.options.durability, request.deadline),
+                false => host.send(node, id, ring.placement(vnode), request.deadline, ToPeer::Write(record.bytes())),
+            };
+            if let Err(reason) = sent {
+                return Some(Event::Failed(replica, reason));
+            }
+        }
+        round.repairs.push(Repair { replica, in_flight, pending: mutations.collect() });
+        None
+    }
+
+    pub(in crate::requests) fn on_read_reply(
+        &mut self,
+        id: u64,
+        mut session: Session<H>,
+        (from, reply): (NodeId, Reply),
+        steps: &mut Vec<Step<H::Callers>>,
+    ) -> Option<Op<H::Callers>> {
+        let Some(round) = &mut session.round else { return Some(Op::Read(session)) };
+        let Some(replica) = round.replicas.nodes.iter().position(|replica| replica.node == from) else {
+            return Some(Op::Read(session));
+        };
+        let event = match reply {
+            Reply::Page(page, cost, watermarks) => {
+                if let Some(watermarks) = watermarks {
+                    let reconciled = watermarks.reconciled;
+                    round.reconciled = Some(round.reconciled.map_or(reconciled, |lowest| lowest.min(reconciled)));
+                    // A timestamp that is too far ahead comes from a wrong clock, as its owner will find out.
+                    let _ = self.node.observe(watermarks.seen);
+                }
+                Event::Page(replica, page, cost)
+            }
+            Reply::Digest(digest, cost) => Event::Digest(replica, digest, cost),
+            Reply::Synced => Event::Synced(replica),
+            Reply::Acknowledged => Event::Repaired(replica),
+            reply => Event::Failed(replica, reply.into_reason()),
+        };
+        self.on_read_event(id, session, event, steps)
+    }
+
+    /// Applies an event. If actions follow, the command joins `steps` and its id stays reserved.
+    pub(super) fn on_read_event(
+        &mut self,
+        id: u64,
+        mut session: Session<H>,
+        event: Event,
+        steps: &mut Vec<Step<H::Callers>>,
+    ) -> Option<Op<H::Callers>> {
+        let mut actions = Vec::new();
+        self.apply(&mut session, event, &mut actions);
+        if actions.is_empty() {
+            self.set_timer(&mut session);
+            return Some(Op::Read(session));
+        }
+        steps.push(Step { session, id, actions });
+        Some(Op::Active)
+    }
+
+    fn apply(&mut self, session: &mut ReadSession<H::Callers>, event: Event, actions: &mut Vec<ReadAction>) {
+        let Some(round) = &mut session.round else { return };
+        if let Event::Page(replica, _, cost) | Event::Digest(replica, _, cost) = &event {
+            session.cost += *cost;
+            if round.timed & bit(*replica) != 0 {
+                round.timed &= !bit(*replica);
+                let elapsed_us = self.node.host.recently().since_us(round.began);
+                self.in_flight.latency.answered(round.node(*replica), elapsed_us);
+            }
+        }
+        match event {
+            Event::Page(replica, page, _) => round.op.page(replica, page, actions),
+            Event::Digest(replica, digest, _) => round.op.digest(replica, digest, actions),
+            Event::Failed(replica, reason) => {
+                if matches!(reason, FailureReason::Stale | FailureReason::Storage | FailureReason::Overloaded) {
+                    self.in_flight.latency.refused(round.node(replica));
+                }
+                round.timed &= !bit(replica);
+                round.op.fail(replica, reason, actions);
+            }
+            Event::Synced(replica) => round.op.secured(replica, actions),
+            Event::Repaired(replica) => {
+                let open = round.repairs.iter_mut().find(|repair| repair.replica == replica && repair.in_flight > 0);
+                let Some(repair) = open else { return };
+                repair.in_flight -= 1;
+                match (repair.in_flight, repair.pending.is_empty()) {
+                    (0, true) => round.op.repaired(replica, actions),
+                    (0, false) => actions.push(ReadAction::Repair(replica, std::mem::take(&mut repair.pending))),
+                    _ => {}
+                }
+            }
+            Event::Late => self.on_late(round, actions),
+            Event::Expired => round.op.expire(actions),
+        }
+    }
+
+    fn on_late(&mut self, round: &mut Round, actions: &mut Vec<ReadAction>) {
+        round.wake_at = None;
+        match round.op.waiting() {
+            Waiting::Answers if self.in_flight.latency.try_speculate() => {
+                round.speculative = round.op.speculate(actions);
+                if round.speculative.is_some() {
+                    self.node.host.count(ReadMetric::Speculated);
+                }
+            }
+            Waiting::Pages => round.op.settle(actions),
+            Waiting::Answers | Waiting::Repairs | Waiting::Nothing => {}
+        }
+    }
+
+    /// Sets the timer when a command enters another phase.
+    fn set_timer(&mut self, session: &mut ReadSession<H::Callers>) {
+        let Some(round) = &mut session.round else { return };
+        let waiting = round.op.waiting();
+        if waiting == std::mem::replace(&mut round.waiting, waiting) {
+            return;
+        }
+        round.wake_at = match waiting {
+            Waiting::Answers if round.op.can_speculate() => {
+                let asked = indices(round.op.outstanding()).map(|replica| round.node(replica));
+                Some(round.began.plus_us(self.in_flight.latency.speculation_delay_us(asked)))
+            }
+            Waiting::Pages => {
+                self.node.host.count(ReadMetric::DigestMismatch);
+                let now = self.node.host.now();
+                Some(now.plus_us(WIDEN_US_MAX.min(session.request.deadline.since_us(now) / 4)))
+            }
+            Waiting::Answers | Waiting::Repairs | Waiting::Nothing => None,
+        };
+    }
+
+    /// Records how long the replicas that never answered were awaited.
+    pub(super) fn record_latencies(&mut self, round: &Round) {
+        let late = round.timed & round.op.outstanding();
+        if late == 0 {
+            return;
+        }
+        let elapsed_us = self.node.host.recently().since_us(round.began);
+        indices(late).for_each(|replica| self.in_flight.latency.abandoned(round.node(replica), elapsed_us));
+        if round.speculative.is_some_and(|replica| round.op.outstanding() & bit(replica) == 0) {
+            self.node.host.count(ReadMetric::SpeculationWon);
+        }
+    }
+}

@@ -1,0 +1,177 @@
+//! The progress of one page through its targets.
+
+use super::round::Round;
+use crate::coordinator::{Assembler, PageLimits, PagingState, ReadGuards, Start};
+use crate::model::{Instant, LiveColumns, NodeId, PagePosition, ReadCost, Stamp, Target, Token, TokenRange, Vnode};
+use crate::requests::failure::Failure;
+use crate::requests::host::Callers;
+use crate::requests::operation::{ReadRequest, ReadTarget, ResultPage, TableView};
+use crate::ring::Replicas;
+
+/// A page is returned unfilled after this many commands, so that a scan of an empty table ends.
+const COMMANDS_MAX: u32 = 4_096;
+
+/// A read in flight.
+pub(in crate::requests) struct ReadSession<C: Callers> {
+    pub(super) request: ReadRequest,
+    pub(super) reader: C::Reader,
+    started: Instant,
+    pub(super) cost: ReadCost,
+    pub(super) now_s: i64,
+    rows_left: Option<u64>,
+    pub(super) assembler: Assembler,
+    /// The index of the current target.
+    pub(super) target: usize,
+    /// Where the next command starts within the target.
+    pub(super) after: Option<PagePosition>,
+    /// For a scan: the tokens that no command has covered yet.
+    remaining: TokenRange,
+    pub(super) commands: u32,
+    /// The current command.
+    pub(super) round: Option<Round>,
+    /// Set instead of `round` while a command waits for its retry.
+    pub(super) stale: Option<StaleRetry>,
+}
+
+/// The retry of a command that failed because nodes have different metadata.
+pub(super) struct StaleRetry {
+    pub(super) at: Instant,
+    /// The answer if no time is left.
+    pub(super) failure: Failure,
+}
+
+impl<C: Callers> ReadSession<C> {
+    pub(super) fn new(request: ReadRequest, reader: C::Reader, started: Instant, wall_us: i64) -> Box<ReadSession<C>> {
+        let (now_s, paging) = (wall_us.div_euclid(1_000_000), request.paging.as_deref());
+        let rows_left = paging.map_or(request.limit, |state| state.rows_left);
+        let rows = request.page_rows.min(rows_left.and_then(|left| u32::try_from(left).ok()).unwrap_or(u32::MAX));
+        let limits = PageLimits {
+            rows: rows.max(1),
+            bytes: u64::from(request.page_bytes),
+            rows_per_partition: request.per_partition_limit,
+        };
+        // Too many tombstones end the page of a scan instead of failing it: see `has_done_enough`.
+        let tombstones_max = if request.is_scan() { u64::MAX } else { request.guards.tombstones_max };
+        let start = paging.map_or(&Start::Beginning, |state| &state.start);
+        let assembler = Assembler::new(limits, now_s, LiveColumns::of(&request.table.table), start.resume())
+            .guarded(ReadGuards { tombstones_max, ..request.guards });
+        let target = paging.map_or(0, |state| state.target as usize);
+        let after = start.resume().map(|resume| resume.position.clone());
+        let mut remaining = tokens_of(request.targets.get(target));
+        if let Start::Behind(token) = start {
+            remaining.after = remaining.after.max(Some(*token));
+        } else if let Some(position) = &after {
+            // Earlier partitions are done; the one at the position may have more rows.
+            remaining.after = position.partition.token().0.checked_sub(1).map(Token).max(remaining.after);
+        }
+        Box::new(ReadSession {
+            request,
+            reader,
+            started,
+            cost: ReadCost::default(),
+            now_s,
+            rows_left,
+            assembler,
+            target,
+            after,
+            remaining,
+            commands: 0,
+            round: None,
+            stale: None,
+        })
+    }
+
+    pub(in crate::requests) fn due(&self) -> Instant {
+        let wake_at = match &self.round {
+            Some(round) => round.wake_at,
+            None => self.stale.as_ref().map(|stale| stale.at),
+        };
+        wake_at.map_or(self.request.deadline, |wake_at| wake_at.min(self.request.deadline))
+    }
+
+    /// True for every replica of the current command: failing one that is not awaited changes nothing.
+    pub(in crate::requests) fn waits_for(&self, node: NodeId) -> bool {
+        self.round.as_ref().is_some_and(|round| round.replicas.contains(node))
+    }
+
+    /// Whether the page is returned although it is not full.
+    pub(super) fn has_done_enough(&self, now: impl FnOnce() -> Instant) -> bool {
+        let is_half_spent = |now: Instant| now.since_us(self.started) > self.request.deadline.since_us(now);
+        self.commands >= COMMANDS_MAX
+            || self.assembler.skipped_tombstones() > self.request.guards.tombstones_max
+            || (self.commands > 0 && is_half_spent(now()))
+    }
+
+    /// Where the next page starts if this one ends before the next command.
+    pub(super) fn pause(&self) -> Start {
+        match (self.after.clone(), self.remaining.after) {
+            (Some(position), _) => Start::Resume(self.assembler.pause(position)),
+            (None, Some(token)) => Start::Behind(token),
+            (None, None) => Start::Beginning,
+        }
+    }
+
+    /// The target of the next command and its replicas. For a scan, the longest run of vnodes with the same replicas.
+    pub(super) fn route(&self, target: &Target) -> (Target, Replicas) {
+        let TableView { state, keyspace, .. } = &self.request.table;
+        if let Target::Partition(key) = target {
+            return (target.clone(), self.request.table.replicas(key.token()));
+        }
+        let (ring, bits) = (state.ring(), state.ring().vnode_bits());
+        // The ring orders the replicas differently for each vnode; only the set matters here.
+        let sorted = |vnode: Vnode| {
+            let mut replicas = ring.replicas_of(keyspace, vnode);
+            replicas.nodes.sort_unstable_by_key(|replica| replica.node);
+            replicas
+        };
+        let first = self.remaining.after.map_or(Token(i64::MIN), |after| Token(after.0.saturating_add(1)));
+        let last = self.remaining.up_to.map_or(Vnode(bits.count() - 1), |up_to| bits.vnode(up_to));
+        let mut vnode = bits.vnode(first);
+        let mut replicas = sorted(vnode);
+        while vnode < last && sorted(Vnode(vnode.0 + 1)).nodes == replicas.nodes {
+            vnode.0 += 1;
+        }
+        let up_to = match (bits.range(vnode).up_to, self.remaining.up_to) {
+            (Some(end), Some(up_to)) => Some(end.min(up_to)),
+            (end, up_to) => end.or(up_to),
+        };
+        let run = TokenRange { after: self.remaining.after, up_to };
+        replicas.placement = ring.placement_in(run);
+        (Target::Scan(run), replicas)
+    }
+
+    /// Moves past a command that returned all of `covered`: to the next run of a scan, or to the next target.
+    pub(super) fn advance(&mut self, covered: &Target) {
+        self.after = None;
+        match covered {
+            Target::Scan(run) if run.up_to.is_some() && run.up_to != self.remaining.up_to => {
+                self.remaining.after = run.up_to;
+            }
+            _ => {
+                self.target += 1;
+                self.remaining = tokens_of(self.request.targets.get(self.target));
+            }
+        }
+    }
+
+    /// Ends the session with the rows that it has.
+    #[inline]
+    pub(super) fn into_page(self, next: Option<Start>, stamp: Stamp) -> (ReadRequest, C::Reader, ReadCost, ResultPage) {
+        let ReadSession { request, reader, mut cost, now_s, rows_left, assembler, target, commands, .. } = self;
+        cost.tombstones = assembler.tombstones();
+        let (bytes, skipped_tombstones) = (assembler.bytes(), assembler.skipped_tombstones());
+        let large_row = assembler.large_row().cloned();
+        let rows = assembler.into_rows();
+        let rows_left = rows_left.map(|left| left.saturating_sub(rows.len() as u64));
+        let next = next.filter(|_| rows_left != Some(0));
+        let next = next.map(|start| PagingState { target: target as u32, start, rows_left });
+        (request, reader, cost, ResultPage { rows, next, now_s, stamp, commands, bytes, skipped_tombstones, large_row })
+    }
+}
+
+fn tokens_of(target: Option<&ReadTarget>) -> TokenRange {
+    match target {
+        Some(ReadTarget { target: Target::Scan(range), .. }) => *range,
+        _ => TokenRange::ALL,
+    }
+}

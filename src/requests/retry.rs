@@ -1,0 +1,100 @@
+//! Retries of writes that missed their consistency level.
+//!
+//! | a replica answered | retry |
+//! |---|---|
+//! | stale: other placement version, or unknown table | the same record, routed by the metadata of that moment |
+//! | too late: below its closed timestamp | the same mutation under a new ID, once, if its timestamps allow it |
+//! | anything else, or no time is left | none; the outcome is unknown |
+//!
+//! **Invariants:** each attempt is a new operation and counts acknowledgements from zero, because those given under
+//! another placement no longer count · cells keep their timestamps, so applying the mutation twice changes nothing.
+
+use super::Coordinator;
+use super::host::Host;
+use super::operation::TableView;
+use super::stamps::StampGuard;
+use super::write::Write;
+use crate::coordinator::{FailureReason, WriteError};
+use crate::model::{Durability, Instant, Stamp};
+
+/// The first backoff in microseconds. It doubles each time, because every attempt logs the record again.
+const BACKOFF_US: u64 = 20_000;
+
+/// How often the backoff doubles at most.
+const DOUBLINGS_MAX: u32 = 6;
+
+/// The retries so far.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Attempts {
+    stale: u32,
+    /// Retries after TOO_LATE, at most one: if a fresh mutation ID is also too late, the next would be too.
+    late: u32,
+}
+
+/// A scheduled retry.
+#[derive(Debug)]
+pub(super) struct Retry {
+    pub(super) at: Instant,
+    needs_new_id: bool,
+    /// The answer if the retry cannot start.
+    pub(super) error: WriteError,
+}
+
+impl Retry {
+    /// Decides whether and when a failed write is retried.
+    pub(super) fn after(error: &WriteError, attempts: Attempts, now: Instant, deadline: Instant) -> Option<Retry> {
+        let WriteError::Failed { reasons, .. } = error else { return None };
+        let has = |wanted: FailureReason| reasons.iter().any(|(_, reason)| *reason == wanted);
+        let needs_new_id = match (has(FailureReason::TooLate), has(FailureReason::Stale)) {
+            (true, _) if attempts.late == 0 => true,
+            (false, true) => false,
+            _ => return None,
+        };
+        let at = now.plus_us(BACKOFF_US << attempts.stale.min(DOUBLINGS_MAX));
+        (at < deadline).then(|| Retry { at, needs_new_id, error: error.clone() })
+    }
+}
+
+impl<'a, H: Host> Coordinator<'a, H> {
+    /// Handles a write whose retry or deadline is due.
+    pub(super) fn retry_or_end(&mut self, mut write: Box<Write<H::Callers>>) {
+        match self.prepare_retry(&mut write) {
+            Some((durability, guard)) => {
+                self.replicate(write, Some(durability));
+                drop(guard);
+            }
+            None => self.end_write(write),
+        }
+    }
+
+    /// Resets the write for its next attempt under the current metadata. Leaves it unchanged if there can be none.
+    fn prepare_retry(&mut self, write: &mut Write<H::Callers>) -> Option<(Durability, Option<StampGuard<'a>>)> {
+        let needs_new_id = write.retry.as_ref()?.needs_new_id;
+        if self.node.host.now() >= write.deadline {
+            return None;
+        }
+        let table = TableView::of(self.node.state, write.record.table())?;
+        let (replicas, options) = (table.replicas(write.record.token()), &table.table.options);
+        if !self.node.may_coordinate(table.keyspace.id, &replicas) {
+            return None;
+        }
+        let op = self.node.write_op(write.level, &table, &replicas).ok()?;
+        let (_, result) = write.caller.as_mut()?;
+        let guard = if needs_new_id {
+            let mut guard = self.node.next_stamp(Stamp::default()).ok()?;
+            if !write.record.may_be_named_at(guard.stamp, options.lateness_s).ok()? {
+                return None;
+            }
+            write.record = write.record.named_anew(guard.name(table.keyspace.id, replicas.vnode), guard.stamp);
+            self.node.host.on_stamped(&write.record, None);
+            result.stamp = guard.stamp;
+            write.attempts.late += 1;
+            Some(guard)
+        } else {
+            write.attempts.stale += 1;
+            None
+        };
+        (write.op, write.replicas, write.retry) = (op, replicas, None);
+        Some((options.durability, guard))
+    }
+}

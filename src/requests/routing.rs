@@ -1,0 +1,147 @@
+//! Where replicas are, as seen from this node, and what a consistency level requires of them.
+
+use smallvec::SmallVec;
+
+use super::Context;
+use super::failure::{Cause, Failure};
+use super::host::Host;
+use super::operation::TableView;
+use super::stamps::{NoStamp, StampGuard};
+use crate::coordinator::{Consistency, Distance, REPLICAS_MAX, Requirement, Unavailable, WriteOp};
+use crate::metadata::ClusterState;
+use crate::model::{KeyspaceId, NodeId, Stamp, Target, Token, Vnode};
+use crate::received::namer::{AHEAD_MAX_US, ClockAhead};
+use crate::ring::{RegionNumber, Replica, Replicas};
+
+/// One value per replica, on the stack for up to three regions of three zones.
+pub(super) type PerReplica<T> = SmallVec<[T; 9]>;
+
+impl<'a, H: Host> Context<'a, H> {
+    /// Issues the next timestamp, later than `observed` if that is credible.
+    pub(super) fn next_stamp(&self, observed: Stamp) -> Result<StampGuard<'a>, NoStamp> {
+        self.stamper.next(observed, || self.stamp_us())
+    }
+
+    /// Advances the clock to a timestamp from elsewhere.
+    pub(super) fn observe(&self, stamp: Stamp) -> Result<(), ClockAhead> {
+        self.stamper.observe(stamp, || self.stamp_us())
+    }
+
+    /// The physical part of HLC timestamps.
+    pub(super) fn stamp_us(&self) -> i64 {
+        self.host.catch_up().stamp_us(self.host.wall_us())
+    }
+
+    /// The same by the clocks of the majority.
+    pub(super) fn majority_stamp_us(&self) -> i64 {
+        self.host.catch_up().stamp_us(self.host.majority_wall_us())
+    }
+
+    /// The current time, but not before any timestamp that a reader may have seen here. Timestamps that only a wrong
+    /// clock can have issued are ignored.
+    pub(super) fn now_or_seen(&self) -> Stamp {
+        let (now_us, seen) = (self.majority_stamp_us(), self.stamper.seen());
+        let is_credible = seen.0 <= now_us.saturating_add(AHEAD_MAX_US);
+        if is_credible { seen.max(Stamp(now_us)) } else { Stamp(now_us) }
+    }
+
+    /// Whether this node may assign mutation IDs in a vnode: it must be an intact replica with a correct clock.
+    pub(super) fn may_coordinate(&self, keyspace: KeyspaceId, replicas: &Replicas) -> bool {
+        replicas.contains(self.host.id())
+            && self.host.clock_fault().is_none()
+            && self.host.is_intact((keyspace, replicas.vnode))
+    }
+
+    /// The lowest reconciled watermark of the vnodes of a target.
+    pub(super) fn reconciled(&self, keyspace: KeyspaceId, target: &Target) -> Stamp {
+        let bits = self.state.ring().vnode_bits();
+        let tokens = match target {
+            Target::Partition(key) => return self.host.reconciled((keyspace, bits.vnode(key.token()))),
+            Target::Scan(tokens) => tokens,
+        };
+        let first = tokens.after.map_or(0, |after| bits.vnode(Token(after.0.saturating_add(1))).0);
+        let last = tokens.up_to.map_or(bits.count() - 1, |up_to| bits.vnode(up_to).0);
+        (first..=last).map(|vnode| self.host.reconciled((keyspace, Vnode(vnode)))).min().unwrap_or_default()
+    }
+
+    /// Starts counting acknowledgements, unless too few replicas are alive (B110).
+    pub(super) fn write_op(
+        &self,
+        level: Consistency,
+        table: &TableView,
+        replicas: &Replicas,
+    ) -> Result<WriteOp, Failure> {
+        WriteOp::start(self.requirement(level, &table.state, replicas), self.host.alive(replicas))
+            .map_err(|unavailable| self.too_few_alive(level, table, replicas, unavailable))
+    }
+
+    /// What a level requires of these replicas.
+    pub(super) fn requirement(&self, level: Consistency, state: &ClusterState, replicas: &Replicas) -> Requirement {
+        let mut regions = [0; REPLICAS_MAX];
+        for (region, replica) in regions.iter_mut().zip(&replicas.nodes) {
+            *region = replica.region.0;
+        }
+        // A node that is not in the ring is local to no replica.
+        let own = self.own_region(state, replicas).map_or(u16::MAX, |region| region.0);
+        Requirement::new(level, &regions[..replicas.len().min(REPLICAS_MAX)], own)
+    }
+
+    /// The failure of a request whose level cannot be met. It says so if no running node could change that.
+    #[cold]
+    pub(super) fn too_few_alive(
+        &self,
+        level: Consistency,
+        table: &TableView,
+        replicas: &Replicas,
+        Unavailable { required, alive }: Unavailable,
+    ) -> Failure {
+        let (keyspace, state) = (&table.keyspace.name, &table.state);
+        let in_region = self.own_region(state, replicas).map_or(0, |region| replicas.count_in(region));
+        let misconfiguration = match state.ring().node(self.host.id()) {
+            Some(own) if is_local(level) && in_region == 0 => Some(format!(
+                "{level} needs a replica in region {}, but keyspace {keyspace} has none there; connect to a node in a \
+                 region that has one, or use a level such as QUORUM",
+                own.zone.region
+            )),
+            _ if replicas.len() < required as usize => Some(format!(
+                "{level} needs {required} replicas, but keyspace {keyspace} has only {}; use a lower consistency level",
+                replicas.len()
+            )),
+            _ => None,
+        };
+        Failure::not_applied(Cause::TooFewAlive { level, required, alive, misconfiguration })
+    }
+
+    /// How far each replica is from this node.
+    pub(super) fn distances(&self, state: &ClusterState, replicas: &Replicas) -> PerReplica<Distance> {
+        if let Some(own) = self.own_replica(replicas) {
+            // No two replicas share a zone.
+            let distance = |other: &Replica| match other {
+                _ if other.node == own.node => Distance::Own,
+                _ if other.region == own.region => Distance::Region,
+                _ => Distance::Remote,
+            };
+            return replicas.nodes.iter().map(distance).collect();
+        }
+        let own = state.ring().node(self.host.id()).map(|node| &node.zone);
+        let distance = |id: NodeId| match (own, state.ring().node(id).map(|node| &node.zone)) {
+            (Some(own), Some(zone)) if own == zone => Distance::Zone,
+            (Some(own), Some(zone)) if own.region == zone.region => Distance::Region,
+            _ => Distance::Remote,
+        };
+        replicas.nodes.iter().map(|replica| distance(replica.node)).collect()
+    }
+
+    fn own_region(&self, state: &ClusterState, replicas: &Replicas) -> Option<RegionNumber> {
+        self.own_replica(replicas).map(|own| own.region).or_else(|| state.ring().region_of(self.host.id()))
+    }
+
+    fn own_replica<'r>(&self, replicas: &'r Replicas) -> Option<&'r Replica> {
+        replicas.nodes.iter().find(|replica| replica.node == self.host.id())
+    }
+}
+
+/// Whether a level counts only replicas in the coordinator's region.
+pub(super) fn is_local(level: Consistency) -> bool {
+    matches!(level, Consistency::LocalOne | Consistency::LocalQuorum)
+}

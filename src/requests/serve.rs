@@ -1,0 +1,167 @@
+//! The replica side: executes the requests of other coordinators.
+
+use super::Coordinator;
+use super::admission::{DroppedTable, Obstacle};
+use super::host::{Callers, Host, Peer};
+use super::in_flight::Op;
+use super::messages::{PeerRequest, PeerWork, Reply, Watermarks};
+use crate::coordinator::{FailureReason, Unseen, digest};
+use crate::model::{Durability, Instant, ReadCommand, Stamp};
+
+/// A page up to this size is sent in place of its digest: comparing its bytes is cheaper than hashing on both sides.
+const PAGE_FOR_DIGEST_BYTES_MAX: usize = 512;
+
+/// Reads of one message that are prefetched together. The limit bounds the memory that a peer's message can claim.
+const READS_TOGETHER_MAX: usize = 64;
+
+/// A peer's request that the node's own replica is executing.
+pub(super) struct Served<C: Callers> {
+    peer: C::Peer,
+    /// For a read: set if a digest is enough.
+    digest: Option<Unseen>,
+    /// For a read: the reconciled watermark before it started.
+    reconciled: Stamp,
+}
+
+/// What admission found out about a request.
+struct Admitted {
+    durability: Durability,
+    reconciled: Stamp,
+}
+
+impl<H: Host> Coordinator<'_, H> {
+    /// Executes the requests of one message from a peer.
+    pub fn serve(&mut self, requests: impl IntoIterator<Item = PeerRequest<H::Callers>>) {
+        let (mut requests, mut reads) = (requests.into_iter(), Vec::new());
+        while let Some(request) = requests.next() {
+            if !matches!(request.work, PeerWork::Read(..)) {
+                self.serve_one(request);
+                continue;
+            }
+            if reads.capacity() == 0 {
+                let remaining = requests.size_hint().1.unwrap_or(READS_TOGETHER_MAX);
+                reads.reserve(READS_TOGETHER_MAX.min(remaining + 1));
+            }
+            reads.push(request);
+            if reads.len() == READS_TOGETHER_MAX {
+                self.serve_reads(&mut reads);
+            }
+        }
+        self.serve_reads(&mut reads);
+    }
+
+    fn serve_reads(&mut self, reads: &mut Vec<PeerRequest<H::Callers>>) {
+        self.node.host.prefetch(reads.iter().filter_map(command_of));
+        reads.drain(..).for_each(|request| self.serve_one(request));
+    }
+
+    /// Starts a request, answers it, or lets it wait for the schema.
+    fn serve_one(&mut self, request: PeerRequest<H::Callers>) {
+        match self.admit(&request) {
+            Ok(admitted) => self.execute(request, admitted),
+            Err(Obstacle::Answered(reply)) => {
+                tracing::debug!(?reply, "answered a peer's request without executing it");
+                self.node.host.reply(request.peer, *reply);
+            }
+            Err(Obstacle::SchemaBehind) => {
+                let may_wait = !matches!(request.work, PeerWork::Hint(..)) && self.in_flight.schema_wait.has_room();
+                match may_wait {
+                    true => self.in_flight.schema_wait.push(request),
+                    false => self.node.host.reply(request.peer, Reply::Stale(0)),
+                }
+            }
+        }
+    }
+
+    /// Retries the requests that wait for the schema if it has changed, and refuses those past their deadline.
+    pub(super) fn serve_schema_waiters(&mut self) {
+        let (retry, expired) = self.in_flight.schema_wait.take(self.node.state.epoch(), self.node.host.now());
+        retry.into_iter().for_each(|request| self.serve_one(request));
+        expired.into_iter().for_each(|request| self.node.host.reply(request.peer, Reply::Stale(0)));
+    }
+
+    fn admit(&mut self, request: &PeerRequest<H::Callers>) -> Result<Admitted, Obstacle> {
+        let (node, placement) = (&mut self.node, request.placement);
+        let mut admitted = Admitted { durability: Durability::Commit, reconciled: Stamp::default() };
+        match &request.work {
+            PeerWork::Write(record, last_column) => {
+                admitted.durability = node.admit_record(record, *last_column, placement, DroppedTable::Refuse)?;
+            }
+            PeerWork::Hint(record, last_column) => {
+                node.admit_hint()?;
+                admitted.durability = node.admit_record(record, *last_column, placement, DroppedTable::Accept)?;
+            }
+            PeerWork::Read(command, _) => admitted.reconciled = node.admit_read(command, placement)?,
+            PeerWork::Forward(forwarded, _) if node.host.lacks_schema(forwarded, &request.peer) => {
+                return Err(Obstacle::SchemaBehind);
+            }
+            PeerWork::Forward(..) | PeerWork::Sync => {}
+        }
+        Ok(admitted)
+    }
+
+    fn execute(&mut self, request: PeerRequest<H::Callers>, Admitted { durability, reconciled }: Admitted) {
+        let PeerRequest { peer, deadline, work, .. } = request;
+        let (host, ops) = (&mut self.node.host, &mut self.in_flight.ops);
+        let (id, digest, done) = match work {
+            PeerWork::Forward(forwarded, _) => return self.coordinate_forwarded(forwarded, peer, deadline),
+            PeerWork::Write(record, _) | PeerWork::Hint(record, _) => {
+                let id = ops.reserve();
+                (id, None, host.log(id, record, durability, deadline).err().map(Err))
+            }
+            PeerWork::Read(command, digest) => {
+                let id = ops.reserve();
+                (id, digest, host.read(id, &command, deadline))
+            }
+            PeerWork::Sync => {
+                let id = ops.reserve();
+                host.sync(id);
+                (id, None, None)
+            }
+        };
+        let served = Served { peer, digest, reconciled };
+        let reply = match done {
+            None => return ops.settle(id, Some(Op::Served(served))),
+            Some(Ok((page, cost))) => Reply::Page(page, cost, None),
+            Some(Err((reason, text))) => Reply::Failed(reason, text),
+        };
+        ops.settle(id, None);
+        self.finish_served(served, reply);
+    }
+
+    fn coordinate_forwarded(
+        &mut self,
+        forwarded: <H::Callers as Callers>::Forwarded,
+        peer: Peer<H>,
+        deadline: Instant,
+    ) {
+        if let Some((request, writer)) = self.node.host.resolve(forwarded, peer, deadline) {
+            self.write(request, writer);
+        }
+    }
+
+    /// Passes the reply of the node's own replica to the peer.
+    pub(super) fn finish_served(&mut self, served: Served<H::Callers>, reply: Reply) {
+        let reply = match reply {
+            Reply::Page(page, cost, _) => {
+                let unseen = served.digest.filter(|_| page.entries.len() > PAGE_FOR_DIGEST_BYTES_MAX);
+                match unseen.map(|unseen| digest(&page, unseen)) {
+                    None => {
+                        let watermarks = Watermarks { reconciled: served.reconciled, seen: self.node.stamper.seen() };
+                        Reply::Page(page, cost, Some(watermarks))
+                    }
+                    Some(Ok(digest)) => Reply::Digest(digest, cost),
+                    Some(Err(error)) => Reply::Failed(FailureReason::Storage, error.to_string()),
+                }
+            }
+            // This replica does not serve the data yet; the coordinator may retry.
+            Reply::Failed(FailureReason::Stale, _) => Reply::Stale(0),
+            reply => reply,
+        };
+        self.node.host.reply(served.peer, reply);
+    }
+}
+
+fn command_of<C: Callers>(request: &PeerRequest<C>) -> Option<&ReadCommand> {
+    if let PeerWork::Read(command, _) = &request.work { Some(command) } else { None }
+}

@@ -1,0 +1,134 @@
+//! HLC timestamps and mutation IDs for the mutations that a node coordinates.
+
+use parking_lot::{Mutex, MutexGuard};
+
+use crate::model::{KeyspaceId, MutationName, Stamp, Vnode};
+use crate::received::namer::{CEILING_STEP_US_MAX, ClockAhead, HybridClock, Namer, Tick};
+
+/// How long writes wait for the next clock bound to be persisted, in microseconds. After that the disk may be hung:
+/// refuse them, so that clients try another node.
+const BOUND_WAIT_US: i64 = 1_000_000;
+
+/// A node's clock and its source of mutation IDs. One lock covers both, so timestamps rise with the sequence numbers.
+///
+/// Methods take the physical time as a closure and call it under the lock: an earlier reading could be far behind a
+/// timestamp that another thread has issued since.
+pub struct Stamper {
+    state: Mutex<State>,
+}
+
+struct State {
+    clock: HybridClock,
+    namer: Namer,
+    /// Why the last attempt to persist the clock bound failed.
+    obstacle: Option<String>,
+}
+
+/// Why no timestamp can be issued now.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum NoStamp {
+    /// The wall clock is this many microseconds behind the timestamps that the node has issued or seen.
+    Behind(i64),
+    /// The persisted clock bound was just reached and is being raised.
+    Soon,
+    /// The same, and raising it is taking long.
+    Ceiling,
+    /// The persisted clock bound was reached and cannot be raised, for this reason.
+    Stuck(String),
+}
+
+/// A timestamp, and the lock that blocks later ones. Hold it until the mutation is queued for the log: a thread that
+/// sees the clock past this timestamp may then rely on finding the mutation in the queue.
+pub struct StampGuard<'a> {
+    state: MutexGuard<'a, State>,
+    /// The timestamp.
+    pub stamp: Stamp,
+}
+
+impl Stamper {
+    /// Issues timestamps from `clock` and IDs from `namer`.
+    pub fn new(clock: HybridClock, namer: Namer) -> Stamper {
+        Stamper { state: Mutex::new(State { clock, namer, obstacle: None }) }
+    }
+
+    /// Issues the next timestamp, later than `observed` if that is credible.
+    pub fn next(&self, observed: Stamp, time_us: impl FnOnce() -> i64) -> Result<StampGuard<'_>, NoStamp> {
+        let mut state = self.state.lock();
+        let time_us = time_us();
+        // A client's timestamp that is too far ahead may come from a node with a wrong clock: ignore it.
+        let _ = state.clock.observe(observed, time_us);
+        match state.clock.next(time_us) {
+            Tick::Stamp(stamp) => Ok(StampGuard { state, stamp }),
+            Tick::Raise(_) => Err(match &state.obstacle {
+                Some(reason) => NoStamp::Stuck(reason.clone()),
+                None if time_us.saturating_sub(state.clock.ceiling().0) < BOUND_WAIT_US => NoStamp::Soon,
+                None => NoStamp::Ceiling,
+            }),
+            Tick::Ahead(behind_us) => Err(NoStamp::Behind(behind_us)),
+        }
+    }
+
+    /// Advances the clock to another node's timestamp. Fails if that is new and too far ahead of the physical time.
+    pub fn observe(&self, stamp: Stamp, time_us: impl FnOnce() -> i64) -> Result<(), ClockAhead> {
+        let mut state = self.state.lock();
+        if stamp <= state.clock.last() { Ok(()) } else { state.clock.observe(stamp, time_us()) }
+    }
+
+    /// Observes the timestamp of a mutation that another replica has stored. A node that is stalled by timestamps far in
+    /// the future accepts it too, if it is at most twice as far ahead: it serves no reads while it lacks the mutation.
+    pub(super) fn observe_stored(&self, stamp: Stamp, time_us: impl FnOnce() -> i64) {
+        let mut state = self.state.lock();
+        let last = state.clock.last();
+        let stalled_us = last.0.saturating_sub(time_us());
+        if stalled_us > CEILING_STEP_US_MAX {
+            // A refusal shows again when the mutation is checked.
+            let _ = state.clock.observe(stamp, last.0.saturating_add(stalled_us));
+        }
+    }
+
+    /// The latest timestamp issued or seen.
+    pub fn seen(&self) -> Stamp {
+        self.state.lock().clock.last()
+    }
+
+    /// The persisted clock bound.
+    pub fn bound(&self) -> Stamp {
+        self.state.lock().clock.ceiling()
+    }
+
+    /// The closed timestamp that the node may publish now. Later mutations get later timestamps, and earlier ones are
+    /// already queued for the log.
+    pub fn closable(&self, time_us: impl FnOnce() -> i64) -> Stamp {
+        self.state.lock().clock.closable(time_us())
+    }
+
+    /// The clock bound that should be persisted now, if any.
+    pub fn wanted_bound(&self, time_us: impl FnOnce() -> i64) -> Option<Stamp> {
+        self.state.lock().clock.wants_ceiling(time_us())
+    }
+
+    /// Records that `bound` is on disk, and how long writing it took.
+    pub fn bound_persisted(&self, bound: Stamp, took_us: u64) {
+        let mut state = self.state.lock();
+        state.clock.raised(bound);
+        state.clock.ceiling_took(took_us);
+        state.obstacle = None;
+    }
+
+    /// Records why the bound could not be persisted.
+    pub fn bound_not_persisted(&self, reason: String) {
+        self.state.lock().obstacle = Some(reason);
+    }
+
+    /// Why the last attempt to persist the bound failed, if it did.
+    pub fn obstacle(&self) -> Option<String> {
+        self.state.lock().obstacle.clone()
+    }
+}
+
+impl StampGuard<'_> {
+    /// Assigns the mutation ID that belongs to this timestamp.
+    pub fn name(&mut self, keyspace: KeyspaceId, vnode: Vnode) -> MutationName {
+        self.state.namer.name(keyspace, vnode)
+    }
+}

@@ -1,0 +1,285 @@
+//! Writes that this node coordinates: stamp, encode once, send to every live replica, count acknowledgements.
+
+use bytes::Bytes;
+
+use super::changes::{self, Change, WriteContext};
+use super::counters::CounterWrite;
+use super::failure::{Failure, Invalid};
+use super::host::{Callers, Host, Writer};
+use super::in_flight::Op;
+use super::messages::{Reply, ToPeer};
+use super::operation::{WriteBody, WriteRequest, WriteResult};
+use super::retry::{Attempts, Retry};
+use super::stamps::{NoStamp, StampGuard};
+use super::{Context, Coordinator};
+use crate::codec::{CheckedRecord, RecordKind};
+use crate::coordinator::{Consistency, FailureReason, WriteError, WriteOp, indices};
+use crate::model::{Durability, Instant, NodeId, Stamp};
+use crate::received::catch_up::CatchUp;
+use crate::ring::Replicas;
+
+/// How often a write that waits for a timestamp tries again, in microseconds.
+const STAMP_POLL_US: u64 = 10_000;
+
+/// A write that has its mutation ID.
+pub(super) struct Write<C: Callers> {
+    pub(super) op: WriteOp,
+    pub(super) replicas: Replicas,
+    pub(super) record: CheckedRecord,
+    /// The caller and its result, until it is answered.
+    pub(super) caller: Option<(C::Writer, WriteResult)>,
+    pub(super) level: Consistency,
+    pub(super) deadline: Instant,
+    pub(super) attempts: Attempts,
+    /// Set while the write has failed and waits for another attempt.
+    pub(super) retry: Option<Retry>,
+}
+
+/// A request that waits for the clock bound to be persisted.
+///
+/// A disk sometimes takes a second for that. Requests wait as they do for a slow log, because clients would use up
+/// their retries within a moment.
+pub(super) struct Unstamped<C: Callers> {
+    waiting: Waiting<C>,
+    pub(super) retry_at: Instant,
+}
+
+pub(super) enum Waiting<C: Callers> {
+    Write(Box<WriteRequest>, C::Writer),
+    /// It holds the lock on its partition.
+    Counter(Box<CounterWrite<C>>),
+}
+
+impl<C: Callers> Write<C> {
+    /// A first attempt that has no caller yet.
+    pub(super) fn new(op: WriteOp, replicas: Replicas, record: CheckedRecord, request: &WriteRequest) -> Box<Write<C>> {
+        let (level, deadline, attempts) = (request.level, request.deadline, Attempts::default());
+        Box::new(Write { op, replicas, record, caller: None, level, deadline, attempts, retry: None })
+    }
+
+    pub(super) fn stamp(&self) -> Stamp {
+        self.record.stamp()
+    }
+
+    pub(super) fn due(&self) -> Instant {
+        self.retry.as_ref().map_or(self.deadline, |retry| retry.at)
+    }
+
+    pub(super) fn waits_for(&self, node: NodeId) -> bool {
+        self.index_of(node).is_some_and(|replica| self.op.outstanding() >> replica & 1 == 1)
+    }
+
+    fn index_of(&self, node: NodeId) -> Option<usize> {
+        self.replicas.nodes.iter().position(|replica| replica.node == node)
+    }
+}
+
+impl<H: Host> Coordinator<'_, H> {
+    /// Starts a write, or forwards it to a replica if this node may not coordinate it.
+    pub fn write(&mut self, mut request: WriteRequest, writer: Writer<H>) {
+        let table = &request.table;
+        let replicas = table.replicas(request.key.token());
+        let is_increment = matches!(request.body, WriteBody::Increment(_));
+        // An increment reads the node's own replica first.
+        let cannot_read = is_increment && table.state.is_catching_up(self.node.host.id(), table.table.id);
+        if cannot_read || !self.node.may_coordinate(table.keyspace.id, &replicas) {
+            return self.forward(request, writer, &replicas);
+        }
+        let WriteBody::Changes(changes) = &mut request.body else { return self.increment(request, writer, &replicas) };
+        let mut guard = match self.node.next_stamp(request.observed) {
+            Ok(guard) => guard,
+            Err(NoStamp::Soon) => {
+                let deadline = request.deadline;
+                return self.wait_for_stamp(Waiting::Write(Box::new(request), writer), deadline);
+            }
+            Err(no_stamp) => return self.node.host.finish_write(writer, Err(no_stamp.into())),
+        };
+        let changes = std::mem::take(changes);
+        let prepared = self.node.write_op(request.level, &request.table, &replicas).and_then(|op| {
+            let encoded = self.node.encode(&request, changes, &replicas, &mut guard);
+            Ok((op, encoded.map_err(|invalid| request.table.refuse(invalid))?))
+        });
+        match prepared {
+            Ok((op, (record, result))) => {
+                self.node.host.on_stamped(&record, Some((&writer, result.timestamp)));
+                let mut write = Write::new(op, replicas, record, &request);
+                write.caller = Some((writer, result));
+                self.replicate(write, Some(request.table.table.options.durability));
+            }
+            Err(failure) => self.node.host.finish_write(writer, Err(failure)),
+        }
+        drop(guard);
+    }
+
+    /// Sends the record to every live replica. `durability` is `None` if the node's own replica has logged it already.
+    pub(super) fn replicate(&mut self, mut write: Box<Write<H::Callers>>, durability: Option<Durability>) {
+        let (id, own) = (self.in_flight.ops.reserve(), self.node.host.id());
+        self.node.store_hints(&mut write);
+        for replica in indices(write.op.targets()) {
+            let (host, node) = (&mut self.node.host, write.replicas.nodes[replica].node);
+            let sent = match (node == own, durability) {
+                (true, None) => continue,
+                (true, Some(durability)) => self.node.log(id, write.record.clone(), durability, write.deadline),
+                (false, _) => {
+                    host.send(node, id, write.replicas.placement, write.deadline, ToPeer::Write(write.record.bytes()))
+                }
+            };
+            if let Err(reason) = sent {
+                self.node.count_reply(&mut write, node, Err(reason));
+            }
+        }
+        if durability.is_none() {
+            self.node.count_reply(&mut write, own, Ok(()));
+        }
+        self.in_flight.ops.settle(id, unless_finished(write));
+    }
+
+    pub(super) fn on_write_reply(
+        &mut self,
+        mut write: Box<Write<H::Callers>>,
+        from: NodeId,
+        reply: Reply,
+    ) -> Option<Op<H::Callers>> {
+        let outcome = if matches!(reply, Reply::Acknowledged) { Ok(()) } else { Err(reply.into_reason()) };
+        self.node.count_reply(&mut write, from, outcome);
+        unless_finished(write)
+    }
+
+    /// Ends a write without waiting for the remaining replicas. They get hints.
+    pub(super) fn end_write(&mut self, mut write: Box<Write<H::Callers>>) {
+        let outcome = write.op.expire();
+        self.node.store_hints(&mut write);
+        if let Some(outcome) = write.retry.take().map(|retry| Err(retry.error)).or(outcome) {
+            self.node.answer(&mut write, outcome);
+        }
+    }
+
+    /// Ends all writes because the node is stopping.
+    pub fn end_all_writes(&mut self) {
+        for id in self.in_flight.ops.writes() {
+            if let Some(Op::Write(write)) = self.in_flight.ops.take(id) {
+                self.end_write(write);
+                self.in_flight.ops.settle(id, None);
+            }
+        }
+    }
+
+    pub(super) fn wait_for_stamp(&mut self, waiting: Waiting<H::Callers>, deadline: Instant) {
+        let retry_at = self.node.host.now().plus_us(STAMP_POLL_US).min(deadline);
+        self.in_flight.ops.insert(Op::Unstamped(Box::new(Unstamped { waiting, retry_at })));
+    }
+
+    pub(super) fn retry_unstamped(&mut self, unstamped: Unstamped<H::Callers>) {
+        let now = self.node.host.now();
+        match unstamped.waiting {
+            Waiting::Write(request, writer) if now < request.deadline => self.write(*request, writer),
+            Waiting::Write(_, writer) => self.node.host.finish_write(writer, Err(NoStamp::Soon.into())),
+            Waiting::Counter(counter) if now < counter.deadline() => self.read_shard(counter),
+            Waiting::Counter(counter) => self.abort_increment(counter, NoStamp::Soon.into()),
+        }
+    }
+}
+
+impl<H: Host> Context<'_, H> {
+    /// Builds the mutation, checks it, assigns its ID and encodes it.
+    fn encode(
+        &self,
+        request: &WriteRequest,
+        changes: Vec<Change>,
+        replicas: &Replicas,
+        guard: &mut StampGuard<'_>,
+    ) -> Result<(CheckedRecord, WriteResult), Invalid> {
+        let (table, stamp) = (&*request.table.table, guard.stamp);
+        let own_id = request_id(self.host.id(), stamp);
+        let request_id = if request.request_id.is_empty() { &own_id } else { &request.request_id[..] };
+        let context = WriteContext { table, stamp, default_timestamp: request.default_timestamp, request_id };
+        let catch_up = self.host.catch_up();
+        check_catch_up(catch_up, &context, &changes)?;
+        let now_s = catch_up.wall_us(stamp).div_euclid(1_000_000);
+        let mutation = changes::build(&context, now_s, request.key.clone(), changes)?;
+        let warnings = self.host.check_mutation(&mutation, table)?;
+        let name = guard.name(table.keyspace, replicas.vnode);
+        let record = CheckedRecord::encode(RecordKind::Named(name), table.keyspace, stamp, &mutation);
+        let (size, size_max) = (record.bytes().len(), self.host.limits().mutation_bytes_max);
+        if size > size_max {
+            // The ID stays unused: no replica will ever report it.
+            return Err(Invalid::new(format!(
+                "the mutation takes {size} bytes, but the limit is {size_max}; split it into several writes"
+            )));
+        }
+        Ok((record, WriteResult { stamp, timestamp: context.timestamp(), warnings }))
+    }
+
+    /// Queues a record for the node's own log.
+    pub(super) fn log(
+        &mut self,
+        id: u64,
+        record: CheckedRecord,
+        durability: Durability,
+        deadline: Instant,
+    ) -> Result<(), FailureReason> {
+        self.host.log(id, record, durability, deadline).map_err(|(reason, text)| {
+            tracing::debug!(reason = text, "the local replica refused a record");
+            reason
+        })
+    }
+
+    /// Counts one replica's reply. Answers the caller, or schedules a retry, as soon as the outcome is decided.
+    fn count_reply(&mut self, write: &mut Write<H::Callers>, from: NodeId, reply: Result<(), FailureReason>) {
+        let Some(replica) = write.index_of(from) else { return };
+        let outcome = match reply {
+            Ok(()) => write.op.acknowledge(replica),
+            Err(reason) => write.op.fail(replica, reason),
+        };
+        if let (Some(Err(error)), true) = (&outcome, write.caller.is_some()) {
+            write.retry = Retry::after(error, write.attempts, self.host.now(), write.deadline);
+        }
+        // Only replicas that miss the last attempt get hints.
+        if write.retry.is_none() {
+            if let Some(outcome) = outcome {
+                self.answer(write, outcome);
+            }
+            self.store_hints(write);
+        }
+    }
+
+    fn answer(&mut self, write: &mut Write<H::Callers>, outcome: Result<(), WriteError>) {
+        let Some((writer, result)) = write.caller.take() else { return };
+        let outcome = outcome.map_err(|error| Failure::of_write(write.level, error, &write.replicas.nodes));
+        self.host.finish_write(writer, outcome.map(|()| result));
+    }
+
+    /// Stores a hint for each replica that is now known to miss the write.
+    fn store_hints(&mut self, write: &mut Write<H::Callers>) {
+        for replica in indices(write.op.take_missed()) {
+            let record: &Bytes = write.record.bytes();
+            let slice = (write.record.keyspace(), write.replicas.vnode);
+            self.host.store_hint(write.replicas.nodes[replica].node, slice, record);
+        }
+    }
+}
+
+fn unless_finished<C: Callers>(write: Box<Write<C>>) -> Option<Op<C>> {
+    (write.retry.is_some() || write.op.outstanding() != 0).then_some(Op::Write(write))
+}
+
+/// While timestamps run ahead of the clock, refuses one that comes from a client's wall clock.
+fn check_catch_up(catch_up: CatchUp, context: &WriteContext<'_>, changes: &[Change]) -> Result<(), Invalid> {
+    let Some(lowest_us) = catch_up.lowest_timestamp_us(context.stamp) else { return Ok(()) };
+    let mut timestamps = changes.iter().map(|change| change.timestamp.unwrap_or(context.timestamp()).0);
+    let Some(timestamp_us) = timestamps.find(|timestamp_us| *timestamp_us < lowest_us) else { return Ok(()) };
+    Err(Invalid::new(format!(
+        "timestamp {timestamp_us} µs would lose against earlier writes: the cluster's timestamps (now {} µs) run ahead of \
+         the clock until {}; omit the timestamp, or see `trefoil clock`",
+        context.stamp.0,
+        Stamp(catch_up.end_us)
+    )))
+}
+
+/// The id of a request that has none. No node issues a timestamp twice.
+fn request_id(node: NodeId, stamp: Stamp) -> [u8; 12] {
+    let mut id = [0; 12];
+    id[..4].copy_from_slice(&node.0.to_be_bytes());
+    id[4..].copy_from_slice(&stamp.0.to_be_bytes());
+    id
+}

@@ -1,0 +1,412 @@
+//! The core's [`Host`] on a simulated node. Its callbacks also feed the oracle and the history.
+
+use std::cell::Cell;
+use std::collections::VecDeque;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use trefoil::codec::CheckedRecord;
+use trefoil::coordinator::{Consistency, FailureReason, ReadAnswer, ReplicaMask, bit};
+use trefoil::hints::Place;
+use trefoil::hints::delivery::Outcome;
+use trefoil::model::{Durability, Instant, Mutation, NodeId, Page, ReadCommand, ReadCost, Stamp, Table, Timestamp};
+use trefoil::received::Slice;
+use trefoil::received::catch_up::CatchUp;
+use trefoil::received::exchange::Whereabouts;
+use trefoil::received::namer::AHEAD_MAX_US;
+use trefoil::requests::admission::{self, Judgement, NOT_WHOLE};
+use trefoil::requests::{
+    Callers, ClockFault, Context, Coordinator, Deferred, Effect, Failure, Host, Invalid, Limits, ReadMetric,
+    ReadRequest, Refusal, Reply, ResultPage, TableView, ToPeer, WriteRequest, WriteResult,
+};
+use trefoil::ring::Replicas;
+use trefoil::store::Access;
+
+use super::event::{Answer, Message, Return, Timer, Work};
+use super::log::{Job, Ticket};
+use super::node::{Node, Process};
+use super::scheduler::Sim;
+use super::schema::{COUNTERS, FINGERPRINT};
+use super::shape::{node_id, place_of};
+use super::workload::required;
+
+/// The sweep interval, as in the server.
+const SWEEP_US: u64 = 10_000;
+
+pub struct SimCallers;
+
+impl Callers for SimCallers {
+    type Writer = Writer;
+    type Reader = Reader;
+    type Peer = (usize, Return);
+    type Forwarded = Box<WriteRequest>;
+    type Lane = ();
+}
+
+/// A write's caller, and what the checks need to know about the write.
+pub struct Writer {
+    caller: Caller,
+    /// Its number in the history, or among the increments.
+    number: u64,
+    table: usize,
+    level: Consistency,
+    observed: Stamp,
+    /// Set once this node has stamped the write.
+    slice: Cell<Option<Slice>>,
+}
+
+pub enum Caller {
+    Client(u64),
+    /// The result is recorded directly.
+    Increments,
+    Peer(usize, Return),
+}
+
+pub struct Reader {
+    pub call: u64,
+    /// The replicas that its level needs.
+    pub required: usize,
+    pub began_us: u64,
+}
+
+/// Work that a real node hands to another thread or task.
+pub enum Pending {
+    Read(u64, Arc<ReadCommand>),
+    Sync(u64),
+    Deferred(Deferred<SimCallers>),
+}
+
+/// The lane of a simulated node.
+#[derive(Default)]
+pub struct Lane {
+    pub in_flight: trefoil::requests::InFlight<SimCallers>,
+    counters: Rc<trefoil::requests::CounterLocks<SimCallers>>,
+    pending: VecDeque<Pending>,
+    is_sweeping: bool,
+}
+
+pub struct SimHost<'a> {
+    node: &'a mut Node,
+    sim: &'a mut Sim,
+}
+
+impl Writer {
+    /// The request id holds the write's number, so that it survives forwarding.
+    pub fn new(sim: &Sim, request: &WriteRequest, caller: Caller) -> Writer {
+        let number = u64::from_be_bytes(request.request_id[..].try_into().unwrap());
+        let table = sim.shape.schema.table_of(request.table.table.id).unwrap();
+        Writer { caller, number, table, level: request.level, observed: request.observed, slice: Cell::new(None) }
+    }
+}
+
+impl Node {
+    /// Calls into the core's request handling.
+    pub fn coordinate<T>(&mut self, sim: &mut Sim, call: impl FnOnce(&mut Coordinator<'_, SimHost<'_>>) -> T) -> T {
+        let state = self.state.clone();
+        let Process { lane, stamper, .. } = self.running();
+        let (mut in_flight, counters, stamper) =
+            (std::mem::take(&mut lane.in_flight), lane.counters.clone(), stamper.clone());
+        let node = Context { host: SimHost { node: self, sim }, state: &state, stamper: &stamper };
+        let result = call(&mut Coordinator { node, in_flight: &mut in_flight, counters: &counters });
+        let lane = &mut self.running().lane;
+        lane.in_flight = in_flight;
+        if !lane.in_flight.is_idle() && !std::mem::replace(&mut lane.is_sweeping, true) {
+            self.timer(sim, SWEEP_US, Timer::Sweep);
+        }
+        result
+    }
+
+    pub fn sweep(&mut self, sim: &mut Sim) {
+        self.running().lane.is_sweeping = false;
+        self.coordinate(sim, |coordinator| coordinator.sweep());
+    }
+
+    /// Runs the oldest pending work.
+    pub fn run_pending(&mut self, sim: &mut Sim) {
+        let (id, result) = match self.running().lane.pending.pop_front().unwrap() {
+            Pending::Deferred(work) => return self.coordinate(sim, |coordinator| coordinator.resume(work)),
+            Pending::Read(id, command) => {
+                (id, self.read_store(sim, &command).map(|(page, cost)| Reply::Page(page, cost, None)))
+            }
+            Pending::Sync(id) => {
+                let synced = self.running().store.sync().inspect(|_| sim.synced(self.at));
+                (id, synced.map(|_| Reply::Synced).map_err(|error| admission::refusal(&error)))
+            }
+        };
+        self.on_own_reply(sim, id, result);
+    }
+
+    pub fn on_own_reply(&mut self, sim: &mut Sim, id: u64, result: Result<Reply, Refusal>) {
+        let (own, reply) = (self.id(), result.unwrap_or_else(|(reason, text)| Reply::Failed(reason, text)));
+        self.coordinate(sim, |coordinator| coordinator.on_replies(own, [(id, reply)]));
+    }
+
+    fn read_store(&mut self, sim: &mut Sim, command: &ReadCommand) -> Result<(Page, ReadCost), Refusal> {
+        self.running().store.read_with_cost(command, Access::Disk).map_err(|error| {
+            sim.note(|| format!("n{} cannot read: {error}", self.at));
+            admission::refusal(&error)
+        })
+    }
+}
+
+impl SimHost<'_> {
+    fn process(&self) -> &Process {
+        self.node.process.as_ref().unwrap()
+    }
+
+    fn later(&mut self, work: Pending) {
+        self.node.running().lane.pending.push_back(work);
+        let delay = self.sim.delay(20, 400);
+        self.node.timer(self.sim, delay, Timer::Pending);
+    }
+}
+
+impl Host for SimHost<'_> {
+    type Callers = SimCallers;
+
+    fn id(&self) -> NodeId {
+        self.node.id()
+    }
+
+    fn incarnation(&self) -> u64 {
+        self.process().incarnation
+    }
+
+    fn limits(&self) -> Limits {
+        Limits { mutation_bytes_max: 1 << 20, page_bytes_max: self.sim.shape.page_bytes_max }
+    }
+
+    fn new_request_id(&mut self) -> Bytes {
+        unreachable!("every simulated write has an id")
+    }
+
+    fn now(&self) -> Instant {
+        Instant(self.sim.now_us)
+    }
+
+    fn recently(&self) -> Instant {
+        self.now()
+    }
+
+    fn wall_us(&self) -> i64 {
+        self.node.wall_us(self.sim)
+    }
+
+    fn majority_wall_us(&self) -> i64 {
+        self.wall_us()
+    }
+
+    fn trusted_wall_us(&self) -> i64 {
+        self.wall_us()
+    }
+
+    fn catch_up(&self) -> CatchUp {
+        CatchUp::default()
+    }
+
+    fn clock_fault(&self) -> Option<ClockFault> {
+        None
+    }
+
+    fn alive(&self, replicas: &Replicas) -> ReplicaMask {
+        let is_alive = |node: NodeId| node == self.id() || self.process().liveness.is_alive(node, self.now());
+        let alive = replicas.nodes.iter().enumerate().filter(|(_, replica)| is_alive(replica.node));
+        alive.fold(0, |mask, (at, _)| mask | bit(at))
+    }
+
+    fn backlog(&self, _node: NodeId) -> u64 {
+        0
+    }
+
+    fn send(
+        &mut self,
+        node: NodeId,
+        id: u64,
+        placement: u64,
+        deadline: Instant,
+        request: ToPeer<'_>,
+    ) -> Result<(), FailureReason> {
+        let work = match request {
+            ToPeer::Write(record) => Work::Write(record.clone()),
+            ToPeer::Hint(record) => Work::Hint(record.clone()),
+            ToPeer::Read(command, unseen) => Work::Read(command.clone(), unseen),
+            ToPeer::Sync => Work::Sync,
+            ToPeer::Forward(request) => {
+                self.sim.count("writes forwarded");
+                Work::Forward(Box::new(request.clone()))
+            }
+        };
+        let (to, timeout_us) = (Return { run: self.node.run, id }, deadline.since_us(self.now()));
+        self.node.send(self.sim, place_of(node), Message::Request { to, placement, timeout_us, work })
+    }
+
+    fn log(
+        &mut self,
+        id: u64,
+        record: CheckedRecord,
+        durability: Durability,
+        deadline: Instant,
+    ) -> Result<(), Refusal> {
+        self.node.submit(self.sim, Job { record, durability, deadline_us: deadline.0, ticket: Ticket::Request(id) });
+        Ok(())
+    }
+
+    fn queued_writes(&self) -> usize {
+        self.process().log.queued()
+    }
+
+    fn read(&mut self, id: u64, command: &Arc<ReadCommand>, _: Instant) -> Option<Result<(Page, ReadCost), Refusal>> {
+        let Process { store, exchange, .. } = self.process();
+        let (keyspace, first, last) = store.asked(command).unwrap();
+        if !(first.0..=last.0).all(|vnode| exchange.may_answer((keyspace, trefoil::model::Vnode(vnode)))) {
+            return Some(Err((FailureReason::Stale, NOT_WHOLE.to_owned())));
+        }
+        // A cache miss.
+        if self.sim.random.one_in(4) {
+            self.later(Pending::Read(id, command.clone()));
+            return None;
+        }
+        Some(self.node.read_store(self.sim, command))
+    }
+
+    fn sync(&mut self, id: u64) {
+        self.later(Pending::Sync(id));
+    }
+
+    fn is_intact(&self, slice: Slice) -> bool {
+        self.process().exchange.is_whole(slice)
+    }
+
+    fn reconciled(&self, slice: Slice) -> Stamp {
+        self.process().watermarks.through(slice)
+    }
+
+    fn judge(&mut self, record: &CheckedRecord) -> Judgement {
+        let judgement = admission::judge(self.process(), record);
+        if judgement == Judgement::TooLate {
+            self.sim.count("records too late");
+        }
+        judgement
+    }
+
+    fn whereabouts(&self, record: &CheckedRecord, node: NodeId) -> Whereabouts {
+        let Process { store, exchange, .. } = self.process();
+        let Some((slice, name)) = record.name(self.sim.shape.schema.bits) else { return Whereabouts::Nowhere };
+        match exchange.whereabouts(slice, name, node) {
+            Whereabouts::Nowhere if store.has_name(slice, name) => Whereabouts::Elsewhere,
+            whereabouts => whereabouts,
+        }
+    }
+
+    fn store_hint(&mut self, target: NodeId, slice: Slice, record: &Bytes) {
+        self.node.store_hint(self.sim, target, slice, record);
+    }
+
+    fn finish_hint(&mut self, target: NodeId, place: Place, outcome: Outcome) {
+        self.node.finish_hint(self.sim, target, place, outcome);
+    }
+
+    fn check_mutation(&self, _mutation: &Mutation, _table: &Table) -> Result<Vec<String>, Invalid> {
+        Ok(Vec::new())
+    }
+
+    fn lacks_schema(&self, forwarded: &Box<WriteRequest>, _peer: &(usize, Return)) -> bool {
+        let table = &forwarded.table.table;
+        self.node.state.table(table.id).is_none_or(|own| own.version < table.version)
+    }
+
+    fn resolve(
+        &mut self,
+        forwarded: Box<WriteRequest>,
+        (peer, to): (usize, Return),
+        deadline: Instant,
+    ) -> Option<(WriteRequest, Writer)> {
+        let table = TableView::of(&self.node.state, forwarded.table.table.id).unwrap();
+        let request = WriteRequest { table, deadline, ..*forwarded };
+        let writer = Writer::new(self.sim, &request, Caller::Peer(peer, to));
+        Some((request, writer))
+    }
+
+    fn finish_write(&mut self, writer: Writer, result: Result<WriteResult, Failure>) {
+        if let (Ok(result), Some(slice)) = (&result, writer.slice.get()) {
+            let replicas = required(&self.sim.shape, writer.table, writer.level, self.node.at);
+            self.sim.acknowledged(node_id(self.node.at), slice, result.stamp, replicas);
+        }
+        let answer = match &result {
+            Ok(result) => Answer::Written { stamp: result.stamp },
+            Err(Failure { effect: Effect::NotApplied, .. }) => Answer::NotApplied,
+            Err(Failure { effect: Effect::Unknown, .. }) => Answer::Unknown,
+        };
+        self.sim
+            .note(|| format!("n{} ends write {} of table {}: {result:?}", self.node.at, writer.number, writer.table));
+        match writer.caller {
+            Caller::Client(call) => self.sim.answer(call, answer),
+            Caller::Increments => self.sim.increment_ended(writer.number, &answer),
+            Caller::Peer(peer, to) => self.reply((peer, to), Reply::Forwarded(result)),
+        }
+    }
+
+    fn finish_read(&mut self, reader: Reader, _: &ReadRequest, _: ReadCost, result: Result<ResultPage, Failure>) {
+        let answer = match result {
+            Ok(ResultPage { rows, next, now_s, stamp, .. }) => {
+                let next = next.map_or_else(Bytes::new, |next| next.encode(FINGERPRINT));
+                Answer::Page { rows: self.sim.shape.schema.results(&rows, now_s), now_s, next, stamp }
+            }
+            Err(failure) => {
+                if matches!(*failure.cause, trefoil::requests::Cause::Corrupt(_)) {
+                    self.sim.fail(format!("n{}: {failure:?}", self.node.at));
+                }
+                Answer::NotApplied
+            }
+        };
+        self.sim.answer(reader.call, answer);
+    }
+
+    fn reply(&mut self, (peer, to): (usize, Return), reply: Reply) {
+        if matches!(reply, Reply::Stale(_)) {
+            self.sim.count("requests refused as stale");
+        }
+        // Without a connection the peer's operation times out.
+        let _ = self.node.send(self.sim, peer, Message::Reply { to, reply });
+    }
+
+    fn lane(&self) {}
+
+    fn defer(&mut self, (): (), work: Deferred<SimCallers>) {
+        self.sim.count("increments queued");
+        self.later(Pending::Deferred(work));
+    }
+
+    fn count(&mut self, metric: ReadMetric) {
+        self.sim.count(match metric {
+            ReadMetric::DigestMismatch => "digest mismatches",
+            ReadMetric::Repair => "read repairs",
+            ReadMetric::Speculated => "speculative reads",
+            ReadMetric::SpeculationWon => "speculative reads that won",
+        });
+    }
+
+    fn on_stamped(&mut self, record: &CheckedRecord, write: Option<(&Writer, Timestamp)>) {
+        let ((slice, name), stamp) = (record.name(self.sim.shape.schema.bits).unwrap(), record.stamp());
+        self.node.gave(self.sim, stamp);
+        self.sim.named(slice, name, stamp);
+        let number = write.map(|(writer, _)| (writer.table, writer.number));
+        self.sim.note(|| format!("n{} gives {name:?} at {} to (table, write) {number:?}", self.node.at, stamp.0));
+        let Some((writer, timestamp)) = write else { return self.sim.count("records given a new ID") };
+        writer.slice.set(Some(slice));
+        if stamp <= writer.observed && writer.observed.0 <= self.wall_us() + AHEAD_MAX_US {
+            self.sim
+                .fail(format!("n{} issues {stamp:?} to a client that has seen {:?}", self.node.at, writer.observed));
+        }
+        if writer.table != COUNTERS
+            && let Err(fault) = self.sim.history.stamped(writer.number, stamp, timestamp.0)
+        {
+            self.sim.fail(fault);
+        }
+    }
+
+    fn on_command_answered(&mut self, reader: &Reader, command: &ReadCommand, answer: &ReadAnswer) {
+        self.sim.history.answered(&self.sim.shape.schema, command, answer, reader.required, reader.began_us);
+    }
+}
