@@ -100,7 +100,7 @@ impl Sim {
         }
     }
 
-    /// What a disk lacks that was set back by so little that nobody can tell counts no more (docs/replication.md, "Greeting"): the node
+    /// What a disk lacks that was set back by so little that nobody can tell counts no more (docs/replication.md, "Startup handshake"): the node
     /// gets it from others as holes, and what only it had is gone.
     fn holds_no_more_than(&mut self, node: NodeId, store: &Store) {
         let (received, reconciled) = (store.received(), store.saved_reconciled());

@@ -3,7 +3,7 @@
 
     tests/simulation/plants.py                  every fault, up to 300 seeds each
     tests/simulation/plants.py 3 17             these
-    TREFOIL_SIM_SEEDS=3000 tests/simulation/plants.py 28
+    tests/simulation/plants.py seeds=3000 28    with more seeds
 
 The copy is made in target/plants and built once. Every fault is in it, and the environment variable PLANT says which one is
 awake; with none the seeds must pass. A line that is not where a fault is to be planted stops the script: it has to follow the code.
@@ -20,7 +20,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 COPY = ROOT / "target/plants/tree"
-TARGET = Path(os.environ.get("TREFOIL_PLANTS_TARGET", ROOT / "target/plants/target"))
+TARGET = ROOT / "target/plants/target"
 
 SWITCH = """
 /// Which planted fault is awake.
@@ -200,6 +200,34 @@ PLANTS = [
         "                if self.durability == Durability::Periodic && merged.lacking() != 0 {\n",
         "                if crate::planted(32) {\n                    self.secured = self.paged();\n                }\n"
         "                if self.durability == Durability::Periodic && merged.lacking() != 0 {\n")]),
+    (33, "a forwarded increment is sent again after an unknown outcome", [(
+        "src/requests/forward.rs",
+        "(failure, is_idempotent || forward",
+        "(failure, is_idempotent || crate::planted(33) || forward")]),
+    (34, "a forwarded write that was lost on its way counts as not applied", [(
+        "src/requests/forward.rs",
+        "if forward.effect == Effect::Unknown {",
+        "if forward.effect == Effect::Unknown && !crate::planted(34) {")]),
+    (35, "the timestamp of a forwarded write is not fixed before the first hop", [(
+        "src/requests/forward.rs",
+        "if request.default_timestamp.is_none() {",
+        "if request.default_timestamp.is_none() && !crate::planted(35) {")]),
+    (36, "increments do not lock their partition", [(
+        "src/requests/counters.rs",
+        "            Entry::Occupied(queue) if",
+        "            Entry::Occupied(_) if crate::planted(36) => true,\n            Entry::Occupied(queue) if")]),
+    (37, "a stale replica counts as an acknowledgement", [(
+        "src/requests/write.rs",
+        "if matches!(reply, Reply::Acknowledged) {",
+        "if matches!(reply, Reply::Acknowledged) || (crate::planted(37) && matches!(reply, Reply::Stale(_))) {")]),
+    (38, "a late write gets a new ID whatever its timestamps are", [(
+        "src/requests/retry.rs",
+        "if !write.record.may_be_named_at(",
+        "if !crate::planted(38) && !write.record.may_be_named_at(")]),
+    (39, "the log does not check records against the closed timestamp", [(
+        "src/requests/admission.rs",
+        "if !any_without_id && lowest > closed_through {",
+        "if crate::planted(39) || !any_without_id && lowest > closed_through {")]),
 ]
 
 
@@ -238,16 +266,17 @@ def build():
 
 def run(binary, number, what):
     begun = time.monotonic()
-    env = {"TREFOIL_SIM_SEEDS": "300", **os.environ, "PLANT": str(number), "RUST_BACKTRACE": "0"}
+    soak = "\n".join(["seeds=300", *(pair for pair in sys.argv[1:] if "=" in pair)])
+    env = {**os.environ, "TREFOIL_SOAK": soak, "PLANT": str(number), "RUST_BACKTRACE": "0"}
     told = subprocess.run([binary, "seeds", "--nocapture"], env=env, cwd=COPY, capture_output=True, text=True, errors="replace")
-    seed = re.search(r"TREFOIL_SIM_SEED=(\d+)", told.stderr + told.stdout)
+    seed = re.search(r"soak simulation seed=(\d+)", told.stderr + told.stdout)
     why = re.search(r"panicked at .*\n(.*)", told.stderr)
     found = f"seed {seed[1]}" if seed else "not found" if told.returncode == 0 else "ended otherwise"
     print(f"{number:>3}  {found:>12}  {time.monotonic() - begun:5.0f} s  {what}: {why[1][:160] if why else ''}", flush=True)
 
 
 def main():
-    wanted = {int(number) for number in sys.argv[1:]}
+    wanted = {int(number) for number in sys.argv[1:] if "=" not in number}
     copy_tree()
     plant()
     binary = build()

@@ -23,16 +23,11 @@ const BEHIND_US: u64 = 2_000_000;
 /// Bytes of records that are asked for at once.
 const FETCH_BYTES: usize = 64 << 10;
 
-/// So many bytes of slices are told in one report: `TREFOIL_SIM_REPORT_BYTES`, or all at once.
-fn part_bytes() -> usize {
-    std::env::var("TREFOIL_SIM_REPORT_BYTES").map_or(usize::MAX, |bytes| bytes.parse().unwrap())
-}
-
 /// What a node knows when it starts: what it has saved, and nothing of the others.
 pub fn start(node: &Node, incarnation: u64, closed: Stamp, store: &Store, sim: &Sim) -> Exchange {
     let (own, now) = (node.id(), Instant(sim.now_us));
     let exchange = Exchange::new(own, incarnation, closed, sim.shape.settling.purge_after_us);
-    let mut exchange = exchange.in_parts_of(part_bytes());
+    let mut exchange = exchange.in_parts_of(sim.shape.report_bytes_max);
     let (mut sets, reconciled, purged) = (store.received(), store.saved_reconciled(), store.saved_purged_through());
     for slice in sim.shape.slices() {
         let replicas = sim.shape.replicas_of(slice);

@@ -57,6 +57,8 @@ pub struct Shape {
     pub settling: Settling,
     /// Of ten thousand messages so many come again when nobody expects them any more.
     pub strays: u64,
+    /// A report is split into parts of this many bytes.
+    pub report_bytes_max: usize,
     /// A replica ends its page after this many bytes.
     pub page_bytes_max: u32,
     pub clients: usize,
@@ -94,6 +96,7 @@ impl Shape {
             report_us: *random.pick(&[1_000_000, 1_000_000, 20_000_000]),
             settling: *random.pick(&[USUAL, HASTY]),
             strays: *random.pick(&[0, 10, 50]),
+            report_bytes_max: *random.pick(&[usize::MAX, usize::MAX, usize::MAX, 400]),
             page_bytes_max: *random.pick(&[200, 100_000, 100_000]),
             clients: 4,
             rest_us: *random.pick(&[150_000, 400_000, 800_000]),
