@@ -14,6 +14,7 @@
 //! [`commitlog`], [`memtable`], [`sstable`] · [`compaction`], [`snapshot`] · [`store`], [`backup`] · [`hints`].
 //!
 //! Beside them, without file access: [`ring`], [`metadata`], [`liveness`], [`coordinator`], [`repair`], [`cql`].
+//! [`requests`] is on top: it handles reads and writes with all of these.
 
 pub mod backup;
 pub mod codec;

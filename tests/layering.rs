@@ -45,6 +45,11 @@ const ARROWS: &[(&str, &[&str], &str)] = &[
     ("metadata", &["model", "codec", "ring"], "the cluster's metadata; independent of table data"),
     ("liveness", &["model", "codec", "ring", "received"], "heartbeats carry changes of the received sets"),
     ("repair", &["model", "received", "ring", "coordinator"], "reconciles replicas with the merge rule of read repair"),
+    (
+        "requests",
+        &["model", "codec", "received", "ring", "metadata", "coordinator", "hints", "store"],
+        "runs requests on a node; uses the store only to screen records before an append",
+    ),
     ("coordinator", &["model", "codec"], "counts responses; replicas are only indices here"),
     (
         "hints",
