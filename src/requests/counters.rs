@@ -57,6 +57,13 @@ impl<C: Callers> Default for CounterLocks<C> {
     }
 }
 
+impl<C: Callers> CounterLocks<C> {
+    /// Whether no partition is locked.
+    pub fn is_empty(&self) -> bool {
+        self.partitions.lock().is_empty()
+    }
+}
+
 /// An increment that the node's own replica has not logged yet.
 pub(super) struct CounterWrite<C: Callers> {
     request: WriteRequest,

@@ -27,6 +27,8 @@ impl<H: Host> Coordinator<'_, H> {
         for (id, reply) in replies {
             let Some(op) = self.take_op(id, &mut steps) else { continue };
             let next = match op {
+                // These wait for the node's own replica, whatever a faulty peer sends.
+                Op::Served(_) | Op::Counter(_) if from != self.node.host.id() => Some(op),
                 Op::Write(write) => self.on_write_reply(write, from, reply),
                 Op::Read(session) => self.on_read_reply(id, session, (from, reply), &mut steps),
                 Op::Served(served) => {

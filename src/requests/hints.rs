@@ -36,6 +36,8 @@ pub(super) struct HintInFlight {
     pub(super) node: NodeId,
     pub(super) deadline: Instant,
     vnode: Vnode,
+    /// The placement version under which `node` was chosen.
+    placement: u64,
     record: CheckedRecord,
     /// Whether it came too late and is being logged here under a new ID.
     has_new_id: bool,
@@ -50,15 +52,16 @@ impl<H: Host> Context<'_, H> {
         if self.host.whereabouts(&record, node) == Whereabouts::There {
             return Err(Outcome::Acknowledged);
         }
-        let deadline = self.host.now().plus_us(TIMEOUT_US);
-        Ok(RoutedHint(HintInFlight { target, place, node, deadline, vnode: hint.vnode, record, has_new_id: false }))
+        let (vnode, deadline) = (hint.vnode, self.host.now().plus_us(TIMEOUT_US));
+        let placement = self.state.ring().placement(vnode);
+        Ok(RoutedHint(HintInFlight { target, place, node, deadline, vnode, placement, record, has_new_id: false }))
     }
 
     /// Logs a hint that is meant for this node.
-    fn log_own_hint(&mut self, id: u64, hint: &HintInFlight, placement: u64) -> Result<(), FailureReason> {
+    fn log_own_hint(&mut self, id: u64, hint: &HintInFlight) -> Result<(), FailureReason> {
         let checked = CheckedRecord::check(hint.record.bytes().clone());
         let (record, last_column) = checked.map_err(|_| FailureReason::Malformed)?;
-        let admitted = self.admit_record(&record, last_column, placement, DroppedTable::Accept);
+        let admitted = self.admit_record(&record, last_column, hint.placement, DroppedTable::Accept);
         let durability = admitted.map_err(|obstacle| obstacle.into_reason())?;
         self.log(id, record, durability, hint.deadline)
     }
@@ -67,9 +70,9 @@ impl<H: Host> Context<'_, H> {
 impl<H: Host> Coordinator<'_, H> {
     /// Sends a hint. Its outcome is either returned as the error or passed to [`Host::finish_hint`].
     pub fn send_hint(&mut self, RoutedHint(hint): RoutedHint) -> Result<(), Outcome> {
-        let (id, placement) = (self.in_flight.ops.reserve(), self.node.state.ring().placement(hint.vnode));
+        let (id, placement) = (self.in_flight.ops.reserve(), hint.placement);
         let sent = match hint.node == self.node.host.id() {
-            true => self.node.log_own_hint(id, &hint, placement),
+            true => self.node.log_own_hint(id, &hint),
             false => self.node.host.send(hint.node, id, placement, hint.deadline, ToPeer::Hint(hint.record.bytes())),
         };
         let Err(outcome) = sent.map_err(outcome_of) else {

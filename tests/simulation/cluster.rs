@@ -174,7 +174,7 @@ impl Cluster {
         for node in &mut self.nodes {
             match &node.process {
                 None => self.sim.fail(format!("n{} has not come back", node.at)),
-                Some(process) if !process.lane.in_flight.is_idle() => {
+                Some(process) if !process.lane.in_flight.is_idle() || !process.lane.counters.is_empty() => {
                     self.sim.fail(format!("n{} still has operations in flight", node.at));
                 }
                 Some(process) if process.hints.values().any(|target| !target.is_drained()) => {

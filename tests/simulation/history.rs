@@ -141,7 +141,7 @@ impl History {
     pub fn stamped(&mut self, id: u64, stamp: Stamp, timestamp: i64) -> Result<(), String> {
         let write = &mut self.writes[id as usize];
         let expiry = write.change.expiry_s(stamp).map(|expiry| (expiry, expiry));
-        let (first, expiries) = write.stamped.get_or_insert((timestamp, expiry));
+        let (first, expiries) = write.stamped.get_or_insert((write.change.timestamp_us.unwrap_or(timestamp), expiry));
         *expiries = expiries.zip(expiry).map(|(known, new)| (known.0.min(new.0), known.1.max(new.1)));
         if *first == timestamp { Ok(()) } else { Err(format!("write {id} has timestamps {first} and {timestamp}")) }
     }

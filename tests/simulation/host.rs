@@ -52,6 +52,7 @@ pub struct Writer {
     table: usize,
     level: Consistency,
     observed: Stamp,
+    default_timestamp: Option<Timestamp>,
     /// Set once this node has stamped the write.
     slice: Cell<Option<Slice>>,
 }
@@ -81,7 +82,7 @@ pub enum Pending {
 #[derive(Default)]
 pub struct Lane {
     pub in_flight: trefoil::requests::InFlight<SimCallers>,
-    counters: Rc<trefoil::requests::CounterLocks<SimCallers>>,
+    pub counters: Rc<trefoil::requests::CounterLocks<SimCallers>>,
     pending: VecDeque<Pending>,
     is_sweeping: bool,
 }
@@ -96,7 +97,8 @@ impl Writer {
     pub fn new(sim: &Sim, request: &WriteRequest, caller: Caller) -> Writer {
         let number = u64::from_be_bytes(request.request_id[..].try_into().unwrap());
         let table = sim.shape.schema.table_of(request.table.table.id).unwrap();
-        Writer { caller, number, table, level: request.level, observed: request.observed, slice: Cell::new(None) }
+        let WriteRequest { level, observed, default_timestamp, .. } = *request;
+        Writer { caller, number, table, level, observed, default_timestamp, slice: Cell::new(None) }
     }
 }
 
@@ -395,6 +397,9 @@ impl Host for SimHost<'_> {
         self.sim.note(|| format!("n{} gives {name:?} at {} to (table, write) {number:?}", self.node.at, stamp.0));
         let Some((writer, timestamp)) = write else { return self.sim.count("records given a new ID") };
         writer.slice.set(Some(slice));
+        if timestamp != writer.default_timestamp.unwrap_or(stamp.timestamp()) {
+            self.sim.fail(format!("write {} gets {timestamp:?} at {stamp:?}", writer.number));
+        }
         if stamp <= writer.observed && writer.observed.0 <= self.wall_us() + AHEAD_MAX_US {
             self.sim
                 .fail(format!("n{} issues {stamp:?} to a client that has seen {:?}", self.node.at, writer.observed));

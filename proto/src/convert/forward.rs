@@ -1,6 +1,6 @@
 //! Forwarded writes: a resolved [`WriteRequest`] becomes the protobuf request that another node resolves again.
 //!
-//! The receiver may have another version of the schema. Columns therefore travel by name, and values in their typed form
+//! The receiver may have another version of the schema. Columns therefore travel by name, and scalars in their typed form
 //! wherever that preserves their bytes, so that a changed type is an error there instead of a misread value.
 
 use bytes::Bytes;
@@ -119,8 +119,12 @@ fn key<'a>(values: &[Bytes], columns: impl Iterator<Item = &'a Column>) -> Vec<V
     values.iter().zip(columns).map(|(bytes, column)| exact(bytes, &column.ty)).collect()
 }
 
-/// The typed form of a value if it converts back to the same bytes, otherwise the raw form.
+/// The typed form of a scalar if it converts back to the same bytes, otherwise the raw form. The typed form of a vector
+/// or collection could be too large for a message.
 fn exact(bytes: &Bytes, ty: &Type) -> Value {
+    if !ty.is_scalar() {
+        return value::raw(bytes.clone());
+    }
     let typed = value::from_bytes(bytes.clone(), ty, ValueForm::Typed);
     let has_one_encoding = matches!(ty, Type::Ascii | Type::Text | Type::Blob | Type::Int | Type::BigInt | Type::Uuid);
     match has_one_encoding || value::to_bytes(typed.clone(), ty).is_ok_and(|again| again.as_ref() == Some(bytes)) {

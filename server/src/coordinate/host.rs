@@ -3,6 +3,7 @@
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
+use tokio::runtime::Handle;
 use trefoil::codec::CheckedRecord;
 use trefoil::coordinator::{FailureReason, ReplicaMask, bit};
 use trefoil::hints::Place;
@@ -36,7 +37,7 @@ impl Callers for NodeCallers {
     type Reader = Reader;
     type Peer = PeerCaller;
     type Forwarded = Box<Forwarded>;
-    type Lane = Weak<Lane>;
+    type Lane = (Weak<Lane>, Handle);
 }
 
 /// A lane during one call into the core.
@@ -210,13 +211,13 @@ impl Host for LaneHost<'_> {
         peer.send(peer_wire::encode_reply(reply, &self.0.shared));
     }
 
-    fn lane(&self) -> Weak<Lane> {
-        self.0.this.clone()
+    fn lane(&self) -> (Weak<Lane>, Handle) {
+        (self.0.this.clone(), Handle::current())
     }
 
-    fn defer(&mut self, lane: Weak<Lane>, work: Deferred<NodeCallers>) {
+    fn defer(&mut self, (lane, runtime): (Weak<Lane>, Handle), work: Deferred<NodeCallers>) {
         let Some(lane) = lane.upgrade() else { return };
-        tokio::spawn(async move {
+        runtime.spawn(async move {
             clock::tick();
             lane.coordinate(|coordinator| coordinator.resume(work));
         });

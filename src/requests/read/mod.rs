@@ -202,6 +202,7 @@ impl<H: Host> Coordinator<'_, H> {
     }
 
     /// Answers with a page. `next` is where the next page starts within the current target, or `None` at the end.
+    #[expect(clippy::boxed_local, reason = "every caller has it boxed")]
     fn answer_page(&mut self, session: Session<H>, next: Option<Start>) {
         let stamp = self.node.now_or_seen();
         let (request, reader, cost, page) = session.into_page(next, stamp);

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use prost::Message;
 use trefoil::model::{PartitionKey, TableId};
 use trefoil::requests::WriteRequest;
 use trefoil_proto::v1;
@@ -34,18 +35,18 @@ struct State {
 impl Arrival<'_> {
     /// Admits and resolves a batch, and adds its valid parts to `writes`.
     pub(super) fn batch(&self, request: v1::BatchRequest, reply: Reply, writes: &mut Vec<(WriteRequest, Request)>) {
-        let options = request.options.unwrap_or_default();
-        let Some((admitted, level)) = self.admit(Kind::Batch, &options, reply) else { return };
+        let (bytes, options) = (request.encoded_len(), request.options.unwrap_or_default());
+        let Some(admitted) = self.admit(Kind::Batch, &options, reply) else { return };
         let checked = match request.mutations.len() {
             0 => Err(v1::InvalidDetail::new("the batch has no mutations")),
-            mutations => self.shared.guardrails.check_batch(mutations, self.bytes).map_err(Into::into),
+            mutations => self.shared.guardrails.check_batch(mutations, bytes).map_err(Into::into),
         };
         let Some((warnings, admitted)) = admitted.with(checked.map_err(v1::Error::invalid)) else { return };
         let (parts, part_of) = self.group_by_partition(request.mutations);
         let batch = Batch::new(admitted, part_of, warnings);
         for (number, (destination, changes)) in parts.into_iter().enumerate() {
             let part = Request::new(Kind::Mutate, Reply::Part(batch.clone(), number), options.request_id.clone(), None);
-            writes.extend(part.with(destination.and_then(|to| self.changes(to, changes, level, options.clone()))));
+            writes.extend(part.with(destination.and_then(|to| self.changes(to, changes, options.clone()))));
         }
     }
 

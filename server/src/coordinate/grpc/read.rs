@@ -2,12 +2,12 @@
 
 use bytes::Bytes;
 use prost::Message;
-use trefoil::coordinator::{Consistency, PagingState, ResultRow};
+use trefoil::coordinator::{PagingState, ResultRow};
 use trefoil::model::{PartitionKey, ReadCommand, ReadCost, Stamp, Token};
 use trefoil::requests::{Cause, Failure, ReadRequest, ReadTarget, ResultPage, TableView};
 use trefoil_proto::convert::answer::Projector;
 use trefoil_proto::convert::read::{ProjectionParts, read_with_warnings};
-use trefoil_proto::convert::{peer, value};
+use trefoil_proto::convert::{level, peer, value};
 use trefoil_proto::v1;
 use trefoil_proto::v1::error_detail::Kind as Detail;
 use trefoil_proto::v1::pipe_answer::Result as Answer;
@@ -41,8 +41,8 @@ impl Arrival<'_> {
     /// Admits and resolves a read. Answers a refused one and returns `None`.
     pub(super) fn read(&self, mut request: v1::ReadRequest, reply: Reply) -> Option<(ReadRequest, Reader)> {
         let options = request.options.take().unwrap_or_default();
-        let (admitted, level) = self.admit(Kind::Read, &options, reply)?;
-        let ((read, presentation), request) = admitted.with(self.resolve_read(request, level, &options))?;
+        let admitted = self.admit(Kind::Read, &options, reply)?;
+        let ((read, presentation), request) = admitted.with(self.resolve_read(request, &options))?;
         Some((read, Reader { request, presentation }))
     }
 
@@ -50,10 +50,10 @@ impl Arrival<'_> {
     fn resolve_read(
         &self,
         mut request: v1::ReadRequest,
-        level: Consistency,
         options: &v1::Options,
     ) -> Result<(ReadRequest, Presentation), v1::Error> {
         let (limits, guardrails) = (&self.shared.limits, &self.shared.guardrails);
+        let level = level::to_model(options.consistency).map_err(v1::Error::invalid)?;
         let table = table::resolve(self.state, request.table.as_ref())?;
         let ranges = match &request.target {
             Some(Target::Slice(slice)) => slice.ranges.len(),

@@ -4,11 +4,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
-use trefoil::coordinator::Consistency;
 use trefoil::metadata::ClusterState;
 use trefoil::model::{Instant, ReadCost};
 use trefoil::requests::{Failure, WriteResult};
-use trefoil_proto::convert::level;
 use trefoil_proto::v1::pipe_answer::Result as Answer;
 use trefoil_proto::{REQUEST_ID_BYTES_MAX, v1};
 
@@ -58,8 +56,8 @@ pub(super) struct Arrival<'a> {
 }
 
 impl Arrival<'_> {
-    /// Admits a request and checks its options. Answers a refused request and returns `None`.
-    pub(super) fn admit(&self, kind: Kind, options: &v1::Options, reply: Reply) -> Option<(Request, Consistency)> {
+    /// Admits a request. Answers a refused one and returns `None`.
+    pub(super) fn admit(&self, kind: Kind, options: &v1::Options, reply: Reply) -> Option<Request> {
         let length = options.request_id.len();
         let admitted = match length <= REQUEST_ID_BYTES_MAX {
             true => self.shared.admission.admit(self.bytes),
@@ -68,9 +66,8 @@ impl Arrival<'_> {
                 Err(v1::Error::invalid(v1::InvalidDetail::new(reason)))
             }
         };
-        let level = level::to_model(options.consistency).map_err(v1::Error::invalid);
-        match admitted.and_then(|permit| Ok((permit, level?))) {
-            Ok((permit, level)) => Some((Request::new(kind, reply, options.request_id.clone(), Some(permit)), level)),
+        match admitted {
+            Ok(permit) => Some(Request::new(kind, reply, options.request_id.clone(), Some(permit))),
             Err(error) => {
                 Request::new(kind, reply, Bytes::new(), None).fail(error);
                 None

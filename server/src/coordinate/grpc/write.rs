@@ -1,10 +1,9 @@
 //! Resolves mutations and increments, from clients and from nodes that forward them.
 
-use trefoil::coordinator::Consistency;
 use trefoil::metadata::ClusterState;
 use trefoil::model::{Instant, PartitionKey, Stamp, Timestamp};
 use trefoil::requests::{Pinned, TableView, WriteBody, WriteRequest};
-use trefoil_proto::convert::{counter, key, mutation, schema};
+use trefoil_proto::convert::{counter, key, level, mutation, schema};
 use trefoil_proto::v1;
 use trefoil_proto::v1::pipe_operation::Op as Operation;
 
@@ -71,24 +70,24 @@ impl Arrival<'_> {
     /// Admits and resolves a mutation. Answers a refused one and returns `None`.
     pub(super) fn mutate(&self, request: v1::MutateRequest, reply: Reply) -> Option<(WriteRequest, Request)> {
         let options = request.options.unwrap_or_default();
-        let (admitted, level) = self.admit(Kind::Mutate, &options, reply)?;
+        let admitted = self.admit(Kind::Mutate, &options, reply)?;
         let Some(v1::Mutation { table, partition, changes }) = request.mutation else {
             return admitted.with(Err(v1::Error::invalid(v1::InvalidDetail::new("the request has no mutation"))));
         };
         let destination = self.destination(table.as_ref(), partition);
-        admitted.with(destination.and_then(|destination| self.changes(destination, changes, level, options)))
+        admitted.with(destination.and_then(|destination| self.changes(destination, changes, options)))
     }
 
     /// Admits and resolves an increment. Answers a refused one and returns `None`.
     pub(super) fn increment(&self, request: v1::IncrementRequest, reply: Reply) -> Option<(WriteRequest, Request)> {
         let options = request.options.clone().unwrap_or_default();
-        let (admitted, level) = self.admit(Kind::Increment, &options, reply)?;
+        let admitted = self.admit(Kind::Increment, &options, reply)?;
         let pinned = pinned(request.table.as_ref());
         admitted.with(table::resolve(self.state, request.table.as_ref()).and_then(|table| {
             let increment =
                 counter::increment(request, &table.table).map_err(|detail| table::invalid(&table, detail))?;
             let destination = Destination { table, pinned, key: increment.key.clone() };
-            Ok(self.request(destination, WriteBody::Increment(Box::new(increment)), level, options))
+            self.request(destination, WriteBody::Increment(Box::new(increment)), options)
         }))
     }
 
@@ -106,27 +105,26 @@ impl Arrival<'_> {
         &self,
         destination: Destination,
         changes: Vec<v1::Change>,
-        level: Consistency,
         options: v1::Options,
     ) -> Result<WriteRequest, v1::Error> {
         let table = &destination.table;
         let changes = mutation::resolve(changes, &table.table).map_err(|detail| table::invalid(table, detail))?;
-        Ok(self.request(destination, WriteBody::Changes(changes), level, options))
+        self.request(destination, WriteBody::Changes(changes), options)
     }
 
-    fn request(&self, to: Destination, body: WriteBody, level: Consistency, options: v1::Options) -> WriteRequest {
-        WriteRequest {
+    fn request(&self, to: Destination, body: WriteBody, options: v1::Options) -> Result<WriteRequest, v1::Error> {
+        Ok(WriteRequest {
             table: to.table,
             pinned: to.pinned,
             key: to.key,
             body,
-            level,
+            level: level::to_model(options.consistency).map_err(v1::Error::invalid)?,
             deadline: self.deadline,
             observed: Stamp(options.observed_stamp),
             default_timestamp: options.default_timestamp_us.map(Timestamp),
             request_id: options.request_id,
             hops: self.hops,
-        }
+        })
     }
 }
 
