@@ -266,7 +266,7 @@ impl CommitLog {
     fn check(&self, record: &CheckedRecord) -> Result<()> {
         let (bytes, largest) = (record.bytes().len(), self.options.segment_bytes / 2);
         if bytes as u64 > largest {
-            let reason = format!("{bytes} bytes; the log takes at most {largest}, half a segment");
+            let reason = format!("{bytes} bytes exceed the commit log's limit of {largest} (half a segment)");
             return Err(Error::invalid("record", reason));
         }
         Ok(())

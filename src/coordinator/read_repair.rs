@@ -119,7 +119,7 @@ impl Order {
             Fragment::Partition(header) => {
                 self.finish()?;
                 if self.partition.as_ref().is_some_and(|before| *before >= header.key) {
-                    return Err("partitions do not ascend");
+                    return Err("partitions are not in ascending order");
                 }
                 self.partition = Some(header.key.clone());
                 self.place = None;
@@ -128,7 +128,7 @@ impl Order {
             Fragment::Row(key, _) => self.step(key.bytes()),
             Fragment::Change(bound, deletion) => {
                 if self.in_force == *deletion {
-                    return Err("a change that changes nothing");
+                    return Err("a redundant range tombstone bound");
                 }
                 self.in_force = *deletion;
                 self.step(bound.bytes())
@@ -148,7 +148,7 @@ impl Order {
     }
 
     fn finish(&self) -> Result<(), &'static str> {
-        if self.in_force.is_some() { Err("a range deletion that never ends") } else { Ok(()) }
+        if self.in_force.is_some() { Err("an unclosed range tombstone") } else { Ok(()) }
     }
 }
 

@@ -228,9 +228,10 @@ impl<H: Host> Context<'_, H> {
     pub(super) fn admit_hint(&self) -> Result<(), Obstacle> {
         match self.host.queued_writes() {
             waiting if waiting <= HINTS_YIELD_ABOVE => Ok(()),
-            waiting => {
-                Err(Obstacle::failed((FailureReason::Overloaded, format!("{waiting} records wait for the log"))))
-            }
+            waiting => Err(Obstacle::failed((
+                FailureReason::Overloaded,
+                format!("the commit log queue has {waiting} records"),
+            ))),
         }
     }
 

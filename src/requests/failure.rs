@@ -193,7 +193,7 @@ impl From<NoStamp> for Failure {
         Failure::not_applied(Cause::Unavailable(match no_stamp {
             NoStamp::Soon | NoStamp::Ceiling => return Failure::overloaded("clock", 20),
             NoStamp::Stuck(reason) => {
-                format!("this node coordinates no writes until it can write its clock to the disk: {reason}")
+                format!("this node cannot coordinate writes, because it cannot persist its clock bound: {reason}")
             }
             NoStamp::Behind(micros) => format!(
                 "this node's clock is {} ms behind the timestamps it has issued or seen; it refuses writes until it \

@@ -137,7 +137,7 @@ fn bad_changes() -> Vec<Case> {
         (with(Change::default()), Code::InvalidArgument, "#1: the change has no operation"),
         (cell("w", integer(1)), Code::InvalidArgument, "app.t: #1: w: there is no such column"),
         (cell("p", text("x")), Code::InvalidArgument, "#1: p: is part of the key"),
-        (cell("v", text("x")), Code::InvalidArgument, "#1: v: is of type int, the value is in the form `text`"),
+        (cell("v", text("x")), Code::InvalidArgument, "#1: v: is of type int, but the value was sent as `text`"),
         (cell("v", integer(1 << 40)), Code::InvalidArgument, "#1: v: "),
         (cell("v", Value::default()), Code::InvalidArgument, "#1: v: the value is empty"),
         (cell("v", value(Kind::Raw(Bytes::from_static(b"123")))), Code::InvalidArgument, "#1: v: "),

@@ -42,7 +42,7 @@ enum Carried {
 }
 
 fn carried(kind: Kind, ty: &Type) -> Result<Carried> {
-    let wrong = |form: &str| Err(InvalidDetail::new(format!("is of type {}, the value is in the form `{form}`", ty)));
+    let wrong = |form: &str| Err(InvalidDetail::new(format!("is of type {ty}, but the value was sent as `{form}`")));
     let sized = |form: &str, bytes: Bytes| {
         if bytes.is_empty() {
             return Err(InvalidDetail::new(format!("an empty `{form}`; empty values are written as `raw`")));

@@ -96,7 +96,12 @@ impl States {
             Ok([StateAt { applied_at, state }]) if head.cluster == self.identity.cluster => {
                 Ok(Known { number, applied_at, state: ClusterState::decode(state)? })
             }
-            _ => Err(Corrupt::new("untold state", "it is of another cluster, or not one state").at(&path, 0).into()),
+            _ => Err(Corrupt::new(
+                "unarchived cluster state",
+                "it belongs to another cluster, or does not hold exactly one state",
+            )
+            .at(&path, 0)
+            .into()),
         }
     }
 

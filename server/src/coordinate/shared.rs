@@ -85,14 +85,16 @@ impl Shared {
     pub fn storage_failure(&self) -> Option<String> {
         let failure = self.replica.storage_failure().or_else(|| self.replica.write_refusal());
         let failure = failure.map(|error| error.to_string()).or_else(|| self.naming.obstacle());
-        let text = |reason: String| format!("files cannot be written, writes are refused meanwhile: {reason}");
+        let text = |reason: String| format!("cannot write to disk, so writes are refused: {reason}");
         failure.map(text).or_else(|| self.dropped_out.get().cloned())
     }
 
     /// Why this node's storage makes it refuse writes, if it does. The health checks fail meanwhile. May block.
     pub(crate) fn write_failure(&self) -> Option<String> {
         if let Some(cause) = self.replica.store().log_failure() {
-            return Some(format!("the commit log takes no more writes since {cause}"));
+            return Some(format!(
+                "the commit log accepts no more writes ({cause}); check the disk, then restart the node"
+            ));
         }
         let cause = self.naming.obstacle().or_else(|| self.replica.write_refusal().map(|error| error.to_string()))?;
         Some(format!("writes are refused: {cause}"))

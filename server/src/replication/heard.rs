@@ -90,7 +90,7 @@ fn encode(clocks: &BTreeMap<NodeId, Stamp>) -> Vec<u8> {
 }
 
 fn decode(bytes: Bytes) -> Result<BTreeMap<NodeId, Stamp>> {
-    let corrupt = |reason: &str| Error::from(Corrupt::new("heard clocks", reason));
+    let corrupt = |reason: &str| Error::from(Corrupt::new("peer clocks", reason));
     if bytes.len() < MAGIC.len() || bytes[..MAGIC.len()] != *MAGIC {
         return Err(corrupt("the magic number is not TRFLHRD1"));
     }
@@ -101,7 +101,7 @@ fn decode(bytes: Bytes) -> Result<BTreeMap<NodeId, Stamp>> {
     if taken != frame.len() {
         return Err(corrupt("unexpected bytes after the end"));
     }
-    let mut reader = Reader::new("heard clocks", payload);
+    let mut reader = Reader::new("peer clocks", payload);
     let mut clocks = BTreeMap::new();
     for _ in 0..reader.count(ENTRY_BYTES)? {
         let (node, stamp) = (NodeId(reader.u32()?), Stamp(reader.i64()?));

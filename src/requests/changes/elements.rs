@@ -39,7 +39,7 @@ impl ElementOp {
         let (name, why) = match (self, ty) {
             (ElementOp::Append, Type::User { .. }) => ("append", "its fields are set one by one, by `set_element`"),
             (ElementOp::Prepend, Type::List { .. }) => return Ok(()),
-            (ElementOp::Prepend, _) => ("prepend", "only lists have a front"),
+            (ElementOp::Prepend, _) => ("prepend", "only lists support it"),
             (ElementOp::Remove, Type::List { .. }) => {
                 ("remove", "removing elements by value reads the list first; delete them by their ids")
             }

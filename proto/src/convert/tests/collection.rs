@@ -287,7 +287,7 @@ fn what_reads_before_it_writes_is_refused_and_says_why() {
 #[test]
 fn refusals_name_what_is_wrong() {
     let cases = [
-        ("e", Op::Prepend(ints(&set(), &[1])), "`prepend` cannot be applied to a set<int>: only lists have a front"),
+        ("e", Op::Prepend(ints(&set(), &[1])), "`prepend` cannot be applied to a set<int>: only lists support it"),
         ("u", Op::Append(int(1)), "its fields are set one by one"),
         ("u", Op::Remove(int(1)), "its fields are deleted one by one"),
         ("u", element(text("z"), int(1)), "u has no such field"),

@@ -116,7 +116,7 @@ fn what_is_refused_names_the_culprit() {
         (Change::default(), "#0: the change has no operation"),
         (update("x", int(1)), "#0: x: there is no such column"),
         (update("c", int(1)), "#0: c: is part of the key, not a cell"),
-        (update("v", text("1")), "#0: v: is of type int, the value is in the form `text`"),
+        (update("v", text("1")), "#0: v: is of type int, but the value was sent as `text`"),
         (update("v", Value::default()), "#0: v: the value is empty"),
         (update("w", large), "#0: w: a value of 8388609 bytes exceeds the limit of 8388608"),
         (change(Op::Update(write(vec![]))), "#0: the update names no column"),

@@ -6,7 +6,7 @@
 //! ```
 //!
 //! The driver sends every node the same [`Order`] and polls its progress. After a restart or a failure, a task resumes
-//! from its checkpoint when it is ordered again. SSTables are always written anew, because table IDs, owners and vnodes
+//! from its checkpoint when it is restarted. SSTables are always rewritten, because table IDs, owners and vnodes
 //! differ from the backup's.
 //!
 //! **Invariants:** data is live before the checkpoint lists it. Loading twice changes nothing. All nodes read the same

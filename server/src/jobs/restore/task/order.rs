@@ -99,10 +99,10 @@ impl Owned {
         let ring = state.ring();
         let bits = ring.vnode_bits();
         let vnodes = order.tables.iter().map(|(_, id)| {
-            let table = state.table(*id).ok_or_else(|| format!("table {id} is not known to this node yet"))?;
+            let table = state.table(*id).ok_or_else(|| format!("this node's metadata does not have table {id} yet"))?;
             let keyspace = state.keyspace(table.keyspace);
             let keyspace =
-                keyspace.ok_or_else(|| format!("the keyspace of table {id} is not known to this node yet"))?;
+                keyspace.ok_or_else(|| format!("the keyspace of this node's metadata does not have table {id} yet"))?;
             let all = (0..bits.count()).map(Vnode);
             Ok(all.filter(|vnode| ring.is_replica(keyspace, *vnode, node)).collect())
         });
