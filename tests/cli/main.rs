@@ -349,7 +349,7 @@ async fn compaction_is_shown_node_by_node_and_begun() {
     let output = cli.run(&["compaction"]).await;
     let ((shown, error), code) = (texts(&output), output.status.code());
     let begin = "node 1: 1 running, backlog 4 SSTables, 3.00 KiB\n  demo.flights: 4 SSTables, 4.00 KiB, 25 % read\n\
-                 node 2: it is not seen alive\n";
+                 node 2: it is down or unreachable\n";
     assert!(shown.starts_with(begin) && shown.contains("2.5") && shown.contains("1.2"), "{shown}");
     assert_eq!((code, error.contains("failed on 1 of 2 nodes")), (Some(1), true), "{error}");
     let (lines, _) = texts(&cli.run(&["compaction", "--json"]).await);
@@ -384,7 +384,7 @@ async fn replicas_are_compared_and_what_differs_is_named() {
     let ((shown, error), code) = (texts(&output), output.status.code());
     assert!(shown.contains("no difference was found; 1 of 2 vnodes could not be compared"), "{shown}");
     assert_eq!((code, error.contains("1 of 2 vnodes could not be compared")), (Some(1), true), "{error}");
-    assert!(error.contains("node 3: it is not seen alive"), "{error}");
+    assert!(error.contains("node 3: it is down or unreachable"), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
@@ -460,7 +460,7 @@ async fn hints_are_shown_paused_and_dropped() {
     let cli = Cli::start(always).await;
     let output = cli.run(&["hints"]).await;
     let ((shown, error), code) = (texts(&output), output.status.code());
-    assert!(shown.starts_with("node 2: it is not seen alive\n"), "{shown}");
+    assert!(shown.starts_with("node 2: it is down or unreachable\n"), "{shown}");
     assert!(["4.00 KiB", "70 s", "waiting for the node"].iter().all(|text| shown.contains(text)), "{shown}");
     assert_eq!((code, error.contains("failed on 1 of 2 nodes")), (Some(1), true), "{error}");
     let paused = cli.ok(&["hints", "pause", "--node", "1"]).await;
@@ -477,7 +477,7 @@ async fn a_loss_is_shown_and_accepted_only_with_a_yes() {
     let cli = Cli::start(always).await;
     let shown = cli.ok(&["rebuild"]).await;
     let expected =
-        "node 1: demo: 4 vnodes (3, 7-9) blocked, 1 of 2 required replicas available: n3: it is not seen alive\n";
+        "node 1: demo: 4 vnodes (3, 7-9) blocked, 1 of 2 required replicas available: n3: it is down or unreachable\n";
     assert!(shown.starts_with(expected) && shown.contains("other: 4 vnodes (3, 7-9) cannot be rebuilt"), "{shown}");
     let output = cli.run(&["rebuild", "--accept-loss", "--keyspace", "demo"]).await;
     let ((meaning, error), code) = (texts(&output), output.status.code());

@@ -34,7 +34,7 @@ impl v1::cluster_server::Cluster for Node {
             },
             "flights" => v1::VerifyProgress {
                 vnodes_not_compared: 1,
-                not_compared: vec![v1::NotCompared { node: 3, reason: "it is not seen alive".to_owned() }],
+                not_compared: vec![v1::NotCompared { node: 3, reason: "it is down or unreachable".to_owned() }],
                 ..done
             },
             _ => done,
@@ -107,7 +107,7 @@ impl v1::cluster_server::Cluster for Node {
             backlog_files: 4,
             ..Default::default()
         };
-        let dead = v1::NodeCompaction { node: 2, error: "it is not seen alive".to_owned(), ..Default::default() };
+        let dead = v1::NodeCompaction { node: 2, error: "it is down or unreachable".to_owned(), ..Default::default() };
         Ok(Response::new(v1::CompactionResponse { nodes: vec![whole, dead] }))
     }
 
@@ -130,7 +130,7 @@ impl v1::cluster_server::Cluster for Node {
             ..Default::default()
         };
         let keeps = v1::NodeHints { node: 1, targets: vec![hints], ..Default::default() };
-        let silent = v1::NodeHints { node: 2, error: "it is not seen alive".to_owned(), ..Default::default() };
+        let silent = v1::NodeHints { node: 2, error: "it is down or unreachable".to_owned(), ..Default::default() };
         let nodes =
             [keeps, silent].into_iter().filter(|node| asked.nodes.is_empty() || asked.nodes.contains(&node.node));
         Ok(Response::new(v1::HintsResponse { nodes: nodes.collect() }))
@@ -143,7 +143,7 @@ impl v1::cluster_server::Cluster for Node {
             vnodes: vec![v1::VnodeRun { first: 3, last: 3 }, v1::VnodeRun { first: 7, last: 9 }],
             needed: 2,
             found: 1,
-            why_not: "n3: it is not seen alive".to_owned(),
+            why_not: "n3: it is down or unreachable".to_owned(),
             accepted: asked.action() == v1::RebuildAction::AcceptLoss,
         };
         let nobodys = v1::WaitingVnodes { keyspace: "other".to_owned(), found: 0, accepted: false, ..waiting.clone() };
@@ -182,7 +182,7 @@ impl v1::cluster_server::Cluster for Node {
             damage: String::new(),
         };
         let one = v1::NodeSnapshots { node: 1, snapshots: vec![snapshot.clone()], ..Default::default() };
-        let error = if name == "half" { "it is not seen alive".to_owned() } else { String::new() };
+        let error = if name == "half" { "it is down or unreachable".to_owned() } else { String::new() };
         let snapshots = if error.is_empty() { vec![snapshot] } else { Vec::new() };
         let nodes = vec![one, v1::NodeSnapshots { node: 2, error, snapshots, only_bytes: 0 }];
         self.cluster.store.lock().snapshots = nodes.clone();
