@@ -145,7 +145,7 @@ fn bad_changes() -> Vec<Case> {
         (
             cell("b", value(Kind::Blob(vec![0; VALUE_BYTES_MAX + 1].into()))),
             Code::InvalidArgument,
-            "#1: b: 8388609 bytes",
+            "#1: b: a value of 8388609 bytes",
         ),
         (with(of(Op::Insert(twice))), Code::InvalidArgument, "#1: v: is written twice"),
         (with(of(Op::Insert(RowWrite::default()))), Code::InvalidArgument, "#1: "),
@@ -172,7 +172,7 @@ fn bad_changes() -> Vec<Case> {
         (
             Asked::Write(mutate(one_row.to_vec())),
             Code::InvalidArgument,
-            "app.t: a row of 18874368 bytes; at most 16777216",
+            "app.t: a row of 18874368 bytes exceeds the limit of 16777216",
         ),
         (Asked::Write(mutate(three.to_vec())), Code::InvalidArgument, "app.t: the mutation takes 188"),
         (Asked::Write(mutate([&three[..], &three[..1]].concat())), Code::OutOfRange, "20971520"),

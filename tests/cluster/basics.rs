@@ -113,7 +113,7 @@ async fn b122_the_client_port_is_closed_until_the_node_serves() {
 async fn until_starting(cluster: &Cluster, id: u32) {
     let http = cluster.node(id).place.http;
     until("it says that it is starting", async || match get(http, "/healthz").await {
-        Ok(answer) if answer.starts_with("HTTP/1.1 503") && answer.contains("starting: other members") => Ok(()),
+        Ok(answer) if answer.starts_with("HTTP/1.1 503") && answer.contains("starting: contacting") => Ok(()),
         Ok(answer) => Err(answer),
         Err(error) => Err(error.to_string()),
     })
