@@ -7,7 +7,7 @@
 //!   at start: the peers' record of this node shows whether its data directory is current                handshake
 //! ```
 //!
-//! The protocol is [`trefoil::received::exchange`], and [`crate::jobs::catch_up`] drives it. The log thread and the
+//! The protocol is [`trefoil::received::exchange`], and `jobs::catch_up` drives it. The log thread and the
 //! lanes consult this state directly, but only for records at or below the closed timestamp.
 //!
 //! **Invariant:** a closed timestamp is published first, then the store is asked for writes still in flight, and only
