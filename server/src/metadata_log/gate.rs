@@ -103,10 +103,16 @@ pub(super) async fn recover(log: Arc<RaftLog>, raft: Raft, files: Files, gate: A
         let own = own_standing(&raft).await?;
         let permit = recovery.record(own, round);
         if recovery.is_suspect() {
-            report(&gate, waiting_for(&log, &recovery, &permit));
+            // The alarm is raised before the mark is written, and cleared only after the mark is removed.
+            if !permit.is_final {
+                report(&gate, waiting_for(&log, &recovery, &permit));
+            }
             // A restart must not forget the suspicion. If the mark cannot be removed, the next start recovers once more.
             if permit.is_final || !is_marked {
                 is_marked = mark(&files, !permit.is_final).await;
+            }
+            if permit.is_final {
+                report(&gate, None);
             }
         }
         raft.runtime_config().elect(permit.campaigns);
