@@ -70,7 +70,7 @@ mod start;
 mod workload;
 
 /// Seeds in the ordinary suite.
-const SEEDS: u64 = 150;
+const SEEDS: u64 = 300;
 
 /// What so many seeds must have met, or they show little.
 const REACHED: [&str; 27] = [
