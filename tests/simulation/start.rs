@@ -148,17 +148,14 @@ impl Node {
 
     /// The clock, what no promise of an earlier run exceeded, and the start stamp of this one; none if it cannot be given yet. The
     /// ceiling of the clock is not on the disk yet.
-    fn first_stamp(&mut self, sim: &mut Sim, starting: &Starting) -> Option<(HybridClock, Stamp, Stamp)> {
+    fn first_stamp(&self, sim: &Sim, starting: &Starting) -> Option<(HybridClock, Stamp, Stamp)> {
         let reached = starting.greeted.iter().map(|(_, greeted)| greeted.clock).fold(starting.ceiling, Stamp::max);
         let behind_us = sim.shape.settling.closed_behind_us;
         let mut clock = HybridClock::new(reached, starting.store.last_stamp()).closing_behind(behind_us);
         let closed = clock.closed_at_start();
         loop {
             match clock.next(self.wall_us(sim)) {
-                Tick::Stamp(start) => {
-                    self.gave(sim, start);
-                    return Some((clock, closed, start));
-                }
+                Tick::Stamp(start) => return Some((clock, closed, start)),
                 Tick::Raise(to) => clock.raised(to),
                 Tick::Ahead(_) => return None,
             }
@@ -191,6 +188,8 @@ impl Node {
         }
         // Not before what is lost is withdrawn: a disk that was set back is known by its ceiling, and the node may end in between.
         self.write_ceiling(clock.ceiling())?;
+        // A start that fails before this point has shown its timestamp to nobody.
+        self.gave(sim, start);
         sim.begins(self.at, &store.withdrawn());
         let vfs: Arc<dyn Vfs> = Arc::new(self.disk.clone());
         Ok(Process {
