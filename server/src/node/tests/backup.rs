@@ -189,7 +189,7 @@ async fn a_backup_of_running_nodes_is_complete() {
     let snapshots =
         || tried.nodes.iter().map(|(node, _)| node.shared.replica.store().snapshots().whole.len()).sum::<usize>();
     eventually(|| snapshots() == 0).await;
-    assert!(tried.archive(0).standing().newest_age.is_some());
+    eventually(|| tried.archive(0).standing().newest_age.is_some()).await;
     tried.stop().await;
 }
 
