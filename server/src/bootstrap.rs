@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use trefoil::codec::varint::{Reader, put_bytes, put_varint};
-use trefoil::metadata::{Birth, ClusterState, Entry, Epoch, Member, Refusal};
+use trefoil::metadata::{Birth, ClusterState, Entry, Epoch, Level, Member, Refusal};
 use trefoil::model::{NodeId, VnodeBits};
 use trefoil::ring::{Node, Zone};
 use trefoil::vfs::Vfs;
@@ -392,12 +392,13 @@ fn decide(config: &BootstrapConfig, hellos: &[Hello]) -> Result<ClusterState, Re
         peer_address: member.address.clone(),
         client_address: client_address(&member.address),
     });
-    trefoil::metadata::birth(&Birth {
+    let birth = Birth {
         cluster: Uuid::new_v4(),
         name: config.cluster.clone(),
         vnode_bits: config.vnode_bits,
         members: members.collect(),
-    })
+    };
+    trefoil::metadata::birth_at(&birth, Level::NEWEST)
 }
 
 /// Has it written in the log that this node has started, before it does anything that it could be missed for.

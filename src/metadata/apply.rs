@@ -10,7 +10,7 @@ use std::sync::Arc;
 use super::entry::{Birth, Entry, Member};
 use super::refusal::{Reason, Refusal};
 use super::validate::{KEYSPACES_MAX, TABLES_MAX};
-use super::{ClusterState, Epoch, KnownTable, validate};
+use super::{ClusterState, Epoch, KnownTable, Level, validate};
 use crate::model::{
     Column, ColumnDefinition, ColumnId, CreateKeyspace, CreateTable, DropKeyspace, DropTable, Keyspace, KeyspaceId,
     NodeId, Table, TableId, TruncateTable, UserTypes, Vnode,
@@ -29,8 +29,13 @@ pub enum Applied {
 /// How it went with an entry.
 pub type Verdict = Result<Applied, Refusal>;
 
-/// The first state of a cluster, before any entry.
+/// The first state of a cluster at level 1, before any entry.
 pub fn birth(birth: &Birth) -> Result<ClusterState, Refusal> {
+    birth_at(birth, Level::ONE)
+}
+
+/// The first state of a cluster at `level`, before any entry.
+pub fn birth_at(birth: &Birth, level: Level) -> Result<ClusterState, Refusal> {
     validate::birth(birth)?;
     let member = |(at, member): (usize, &Member)| {
         let id = NodeId(at as u32 + 1);
@@ -45,6 +50,7 @@ pub fn birth(birth: &Birth) -> Result<ClusterState, Refusal> {
         epoch: Epoch::default(),
         cluster: birth.cluster,
         name: birth.name.clone(),
+        level,
         ring: Arc::new(ring),
         keyspaces: BTreeMap::new(),
         tables: BTreeMap::new(),
@@ -63,6 +69,9 @@ pub fn birth(birth: &Birth) -> Result<ClusterState, Refusal> {
 /// The state after `entry`, which stands in the log at `epoch`, and how it went with it.
 pub fn apply(state: &ClusterState, epoch: Epoch, entry: &Entry) -> (ClusterState, Verdict) {
     let mut next = ClusterState { epoch, ..state.clone() };
+    if let Err(refusal) = state.require_level(entry.level(), "this change") {
+        return (next, Err(refusal));
+    }
     let verdict = match entry {
         Entry::CreateKeyspace(ask) => next.create_keyspace(ask),
         Entry::DropKeyspace(ask) => next.drop_keyspace(ask),
@@ -79,6 +88,7 @@ pub fn apply(state: &ClusterState, epoch: Epoch, entry: &Entry) -> (ClusterState
         Entry::NodeStarted(node) => next.node_started(*node),
         Entry::Withdrawn { node, vnodes } => next.withdrawn(*node, vnodes),
         Entry::Compared { keyspace, vnodes } => next.compared(*keyspace, vnodes),
+        Entry::LevelRaised(level) => next.raise_level(*level),
     };
     if verdict == Ok(Applied::Changed) {
         next.index_names();

@@ -5,8 +5,8 @@
 //!
 //!  kind  1 create keyspace   2 drop keyspace   3 create table   4 drop table   5 alter table   6 truncate table
 //!       7 create type   8 alter type   9 drop type   10 restore begun   11 restored   12 restore given up
-//!       16 node started   32 withdrawn   33 compared
-//!  reserved: 13-15 further schema, 17-31 nodes and their states, 33-47 moves of vnodes, 48-63 settings, 64-79 roles,
+//!       16 node started   32 withdrawn   33 compared   48 level raised
+//!  reserved: 13-15 further schema, 17-31 nodes and their states, 34-47 moves of vnodes, 49-63 settings, 64-79 roles,
 //!            80 generation
 //! ```
 //!
@@ -19,7 +19,7 @@ use bytes::Bytes;
 use uuid::Uuid;
 
 use super::restore::{self, RestoreBegun};
-use super::{alter, parts, types};
+use super::{Level, alter, parts, sections, types};
 use crate::Result;
 use crate::codec::varint::{Reader, put_varint};
 use crate::model::{
@@ -87,6 +87,8 @@ pub enum Entry {
         /// something was lost since.
         vnodes: BTreeMap<Vnode, u64>,
     },
+    /// Every node supports this level, and none can be rolled back to a build that does not.
+    LevelRaised(Level),
 }
 
 /// How a cluster begins. Not an entry: whoever decides it hands the first state itself to the others.
@@ -181,6 +183,10 @@ impl Entry {
                 put_varint(&mut out, u64::from(keyspace.0));
                 put_placements(&mut out, vnodes);
             }
+            Entry::LevelRaised(level) => {
+                out.push(48);
+                put_varint(&mut out, u64::from(level.0));
+            }
         }
         out
     }
@@ -224,6 +230,7 @@ impl Entry {
             16 => Entry::NodeStarted(NodeId(reader.varint_u32()?)),
             32 => Entry::Withdrawn { node: NodeId(reader.varint_u32()?), vnodes: placements(&mut reader)? },
             33 => Entry::Compared { keyspace: KeyspaceId(reader.varint_u32()?), vnodes: placements(&mut reader)? },
+            48 => Entry::LevelRaised(sections::level(&mut reader)?),
             other => return Err(reader.corrupt(format!("unknown entry kind {other}")).into()),
         };
         reader.end()?;

@@ -31,19 +31,22 @@ mod alter;
 mod apply;
 mod catch_up;
 mod entry;
+mod level;
 mod parts;
 mod refusal;
 mod restore;
 mod restored_types;
+mod sections;
 mod snapshot;
 #[cfg(test)]
 mod tests;
 mod types;
 mod validate;
 
-pub use apply::{Applied, Verdict, apply, birth};
+pub use apply::{Applied, Verdict, apply, birth, birth_at};
 pub use catch_up::CatchUp;
 pub use entry::{Birth, Entry, Member};
+pub use level::Level;
 pub use refusal::{Reason, Refusal};
 pub use restore::{Restore, RestoreBegun, RestoredTable};
 pub use snapshot::{decode_table, encode_table};
@@ -72,6 +75,7 @@ pub struct ClusterState {
     epoch: Epoch,
     cluster: Uuid,
     name: String,
+    level: Level,
     ring: Arc<Ring>,
     keyspaces: BTreeMap<KeyspaceId, Arc<Keyspace>>,
     tables: BTreeMap<TableId, KnownTable>,

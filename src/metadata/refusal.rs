@@ -45,11 +45,17 @@ pub enum Reason {
     UnknownType = 17,
     /// Something else is made of it.
     InUse = 18,
+    /// The change needs a higher cluster level.
+    Level = 19,
+    /// There is no role of this name.
+    UnknownRole = 20,
+    /// There is no index of this name.
+    UnknownIndex = 21,
 }
 
 impl Reason {
     /// Every reason, by ascending number.
-    pub const ALL: [Reason; 18] = [
+    pub const ALL: [Reason; 21] = [
         Reason::UnknownNode,
         Reason::Exists,
         Reason::UnknownKeyspace,
@@ -68,6 +74,9 @@ impl Reason {
         Reason::BadType,
         Reason::UnknownType,
         Reason::InUse,
+        Reason::Level,
+        Reason::UnknownRole,
+        Reason::UnknownIndex,
     ];
 
     /// The number that travels.

@@ -3,7 +3,7 @@
 //! ```text
 //!  "TRFLMET1" | format version u8 | epoch | cluster | nodes | owners | placements | keyspaces | tables | dropped | started
 //!             | from version 2 on: types | from version 3 on: restores | from version 4 on: compared
-//!             | version 5: catch-ups
+//!             | from version 5 on: catch-ups | version 6: level and sections (sections.rs)
 //! ```
 //!
 //! A state is written in the lowest format version that can represent it.
@@ -17,7 +17,7 @@ use bytes::Bytes;
 
 use super::catch_up::{catch_ups, put_catch_ups};
 use super::restore::{put_restores, restores};
-use super::{ClusterState, Epoch, KnownTable, parts, types};
+use super::{ClusterState, Epoch, KnownTable, Level, parts, sections, types};
 use crate::codec::varint::{Reader, put_varint};
 use crate::model::types::UnknownType;
 use crate::model::usertype::resolved;
@@ -31,6 +31,7 @@ const FORMAT_VERSION_WITH_TYPES: u8 = 2;
 const FORMAT_VERSION_WITH_RESTORES: u8 = 3;
 const FORMAT_VERSION_WITH_COMPARED: u8 = 4;
 const FORMAT_VERSION_WITH_CATCH_UPS: u8 = 5;
+const FORMAT_VERSION_WITH_LEVEL: u8 = 6;
 
 impl ClusterState {
     /// The state's bytes.
@@ -80,10 +81,16 @@ impl ClusterState {
         if version >= FORMAT_VERSION_WITH_CATCH_UPS {
             put_catch_ups(&mut out, &self.catch_ups);
         }
+        if version >= FORMAT_VERSION_WITH_LEVEL {
+            sections::put(&mut out, self);
+        }
         out
     }
 
     fn format_version(&self) -> u8 {
+        if self.level > Level::ONE {
+            return FORMAT_VERSION_WITH_LEVEL;
+        }
         if !self.catch_ups.is_empty() {
             return FORMAT_VERSION_WITH_CATCH_UPS;
         }
@@ -102,10 +109,10 @@ impl ClusterState {
             return Err(reader.corrupt("bad magic number, expected TRFLMET1").into());
         }
         let version = reader.u8()?;
-        if !(FORMAT_VERSION..=FORMAT_VERSION_WITH_CATCH_UPS).contains(&version) {
+        if !(FORMAT_VERSION..=FORMAT_VERSION_WITH_LEVEL).contains(&version) {
             let reason = format!(
                 "format version {version} is not supported; this build reads {FORMAT_VERSION} to \
-                 {FORMAT_VERSION_WITH_CATCH_UPS}"
+                 {FORMAT_VERSION_WITH_LEVEL}"
             );
             return Err(reader.corrupt(reason).into());
         }
@@ -113,6 +120,7 @@ impl ClusterState {
             epoch: Epoch { generation: reader.varint_u32()?, index: reader.varint()? },
             cluster: parts::uuid(&mut reader)?,
             name: reader.text()?,
+            level: Level::ONE,
             next_node: reader.varint_u32()?,
             next_keyspace: reader.varint_u32()?,
             ring: Arc::new(ring(&mut reader)?),
@@ -138,6 +146,9 @@ impl ClusterState {
         }
         if version >= FORMAT_VERSION_WITH_CATCH_UPS {
             state.catch_ups = catch_ups(&mut reader)?;
+        }
+        if version >= FORMAT_VERSION_WITH_LEVEL {
+            sections::read(&mut reader, &mut state)?;
         }
         if state.format_version() != version {
             return Err(reader.corrupt("the format version does not match the content").into());

@@ -135,6 +135,8 @@ fn refusal_code(reason: Reason) -> Code {
         | Reason::UnknownTable
         | Reason::UnknownColumn
         | Reason::UnknownType
+        | Reason::UnknownRole
+        | Reason::UnknownIndex
         | Reason::UnknownNode => Code::NotFound,
         Reason::UnknownRegion
         | Reason::BadCopies
@@ -145,7 +147,7 @@ fn refusal_code(reason: Reason) -> Code {
         | Reason::BadOption
         | Reason::BadType
         | Reason::BadMembers => Code::InvalidArgument,
-        Reason::TooMany | Reason::OtherVersion | Reason::InUse => Code::FailedPrecondition,
+        Reason::TooMany | Reason::OtherVersion | Reason::InUse | Reason::Level => Code::FailedPrecondition,
     }
 }
 

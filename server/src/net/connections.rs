@@ -13,6 +13,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tonic::transport::server::Connected;
 
+use super::remote::Remote;
 use crate::clock;
 
 /// A refusal keeps the alarm raised for this long, and further ones out of the log.
@@ -123,10 +124,10 @@ impl Connection {
 }
 
 impl Connected for Connection {
-    type ConnectInfo = <TcpStream as Connected>::ConnectInfo;
+    type ConnectInfo = Remote;
 
     fn connect_info(&self) -> Self::ConnectInfo {
-        self.stream.connect_info()
+        Remote { address: self.stream.peer_addr().ok(), ..Remote::default() }
     }
 }
 

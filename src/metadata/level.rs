@@ -1,0 +1,80 @@
+//! The cluster level: which metadata entries and stored formats a cluster may use.
+//!
+//! A cluster stays at its level while its nodes are upgraded, so that every node can still read what the others write
+//! and a rollback is possible. [`Entry::LevelRaised`] ends that.
+
+use std::fmt;
+
+use super::{Applied, ClusterState, Entry, Reason, Refusal, Verdict};
+
+/// A set of metadata entries and stored formats. Each level includes those below it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Level(pub u32);
+
+impl Level {
+    /// The formats of the first release.
+    pub const ONE: Level = Level(1);
+    /// Adds the entries and formats that `docs/formats.md` marks as level 2.
+    pub const TWO: Level = Level(2);
+    /// The highest level that this build supports.
+    pub const NEWEST: Level = Level::TWO;
+}
+
+impl fmt::Display for Level {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+impl Entry {
+    /// The lowest cluster level at which this entry is allowed.
+    pub fn level(&self) -> Level {
+        match self {
+            Entry::CreateKeyspace(_)
+            | Entry::DropKeyspace(_)
+            | Entry::CreateTable { .. }
+            | Entry::DropTable(_)
+            | Entry::AlterTable(_)
+            | Entry::TruncateTable { .. }
+            | Entry::CreateType(_)
+            | Entry::AlterType(_)
+            | Entry::DropType(_)
+            | Entry::RestoreBegun(_)
+            | Entry::Restored(_)
+            | Entry::RestoreGivenUp(_)
+            | Entry::NodeStarted(_)
+            | Entry::Withdrawn { .. }
+            | Entry::Compared { .. } => Level::ONE,
+            // Its proposer has checked that every node supports the new level.
+            Entry::LevelRaised(_) => Level::ONE,
+        }
+    }
+}
+
+impl ClusterState {
+    /// The cluster's level.
+    pub fn level(&self) -> Level {
+        self.level
+    }
+
+    /// Refuses `feature`, which needs the level `needed`, if the cluster is below that level.
+    pub fn require_level(&self, needed: Level, feature: &str) -> Result<(), Refusal> {
+        if self.level >= needed {
+            return Ok(());
+        }
+        let explanation = format!(
+            "needs cluster level {needed}, but the cluster is at level {}; upgrade all nodes, then run `trefoil \
+             upgrade finish`",
+            self.level
+        );
+        Err(Refusal::new(Reason::Level, feature, explanation))
+    }
+
+    pub(super) fn raise_level(&mut self, level: Level) -> Verdict {
+        if level <= self.level {
+            return Ok(Applied::AlreadySo);
+        }
+        self.level = level;
+        Ok(Applied::Changed)
+    }
+}

@@ -1,0 +1,72 @@
+//! The part of an encoded [`ClusterState`] that exists from level 2 on.
+//!
+//! ```text
+//!  level varint | section ...          section = tag u8 | length varint | body
+//! ```
+//!
+//! Tags ascend, and a section with nothing to say is left out, so that equal states have equal bytes.
+
+use super::{ClusterState, Level};
+use crate::Result;
+use crate::codec::varint::{Reader, put_bytes, put_varint};
+
+/// The encoding of one optional part of the state.
+struct Section {
+    tag: u8,
+    /// Appends the body: nothing if the state has no such part.
+    put: fn(&mut Vec<u8>, &ClusterState),
+    /// Reads the body into the state.
+    read: fn(&mut Reader, &mut ClusterState) -> Result<()>,
+}
+
+/// All sections, by ascending tag.
+const SECTIONS: &[Section] = &[];
+
+pub(super) fn put(out: &mut Vec<u8>, state: &ClusterState) {
+    put_varint(out, u64::from(state.level.0));
+    for section in SECTIONS {
+        let body = section.body(state);
+        if !body.is_empty() {
+            out.push(section.tag);
+            put_bytes(out, &body);
+        }
+    }
+}
+
+/// Reads the level and the sections, which take up the rest of `reader`.
+pub(super) fn read(reader: &mut Reader, state: &mut ClusterState) -> Result<()> {
+    state.level = level(reader)?;
+    let mut unread = SECTIONS.iter();
+    while reader.remaining() > 0 {
+        let tag = reader.u8()?;
+        let Some(section) = unread.find(|section| section.tag == tag) else {
+            return Err(reader.corrupt(format!("section {tag} is unknown or out of order")).into());
+        };
+        let body = reader.bytes()?;
+        let mut fields = Reader::new("cluster state", body.clone());
+        (section.read)(&mut fields, state)?;
+        fields.end()?;
+        if body.is_empty() || section.body(state) != body {
+            return Err(reader.corrupt(format!("section {tag} is not in its canonical form")).into());
+        }
+    }
+    Ok(())
+}
+
+/// Reads a level above the first that this build supports.
+pub(super) fn level(reader: &mut Reader) -> Result<Level> {
+    let level = Level(reader.varint_u32()?);
+    if !(Level::TWO..=Level::NEWEST).contains(&level) {
+        let reason = format!("cluster level {level} is not supported; this build supports up to {}", Level::NEWEST);
+        return Err(reader.corrupt(reason).into());
+    }
+    Ok(level)
+}
+
+impl Section {
+    fn body(&self, state: &ClusterState) -> Vec<u8> {
+        let mut body = Vec::new();
+        (self.put)(&mut body, state);
+        body
+    }
+}
