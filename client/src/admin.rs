@@ -20,6 +20,7 @@ use trefoil_proto::v1::{
 
 use crate::client::Client;
 use crate::error::{Error, Result};
+use crate::transport::Channel;
 
 /// The timeout of these calls. A schema change waits up to ten seconds for slow nodes.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -159,7 +160,7 @@ impl Client {
         Ok(messages.map_err(|status| Error::from_status(&status)))
     }
 
-    async fn cluster(&self) -> Result<ClusterClient<tonic::transport::Channel>> {
+    async fn cluster(&self) -> Result<ClusterClient<Channel>> {
         Ok(ClusterClient::new(self.any_channel().await?).max_decoding_message_size(MESSAGE_BYTES_MAX))
     }
 }

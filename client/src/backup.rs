@@ -1,7 +1,6 @@
 //! Calls that start, control and list backups.
 
 use bytes::Bytes;
-use tonic::transport::Channel;
 use trefoil_proto::v1::backup_client::BackupClient;
 use trefoil_proto::v1::{
     BackupJob, BackupLocation, BackupStatusRequest, BackupStatusResponse, CancelBackupRequest, CompleteBackup,
@@ -12,6 +11,7 @@ use uuid::Uuid;
 use crate::admin::{SnapshotOf, request, table_ref};
 use crate::client::Client;
 use crate::error::{Error, Result};
+use crate::transport::Channel;
 
 impl Client {
     /// Starts a backup of a table, a keyspace or all tables, and returns at once. Poll [`Client::backup_status`] until

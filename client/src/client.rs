@@ -1,4 +1,7 @@
-//! The client: its settings, its connections to a cluster, and the retry loop that every request goes through.
+//! The client: its connections to a cluster, and the retry loop that every request goes through.
+
+mod builder;
+mod topology_watch;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,97 +13,20 @@ use bytes::Bytes;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::coop::unconstrained;
 use tokio::task::{JoinHandle, yield_now};
-use tokio::time::{Instant, sleep, timeout, timeout_at};
-use tonic::transport::Channel;
+use tokio::time::{Instant, sleep, timeout_at};
 use trefoil::model::{NodeId, Token};
-use trefoil_proto::MESSAGE_BYTES_MAX;
-use trefoil_proto::v1::cluster_client::ClusterClient;
 use trefoil_proto::v1::{self, Consistency, Options, Outcome, pipe_answer, pipe_operation};
 
 use crate::error::{Error, Result};
-use crate::node::{CONNECT_TIMEOUT, Node, describe, endpoint};
+use crate::node::Node;
 use crate::pipe::Deadlines;
 use crate::retry::{ATTEMPTS_MAX, Budget, Decision, Failure, Repetition, backoff, decide};
 use crate::routing::{Home, Order, Reach, Topology};
 use crate::schema::SchemaCache;
 use crate::timestamps::Timestamps;
+use crate::transport::Channel;
 
-/// A topology watch that is silent for this long is abandoned. Nodes send a message every 30 seconds.
-const WATCH_SILENCE_MAX: Duration = Duration::from_secs(75);
-
-/// The pause before the topology is requested from the next node.
-const WATCH_PAUSE: Duration = Duration::from_millis(200);
-
-/// The settings of a [`Client`]. All of them have defaults.
-#[derive(Debug, Clone)]
-pub struct ClientBuilder {
-    endpoints: Vec<String>,
-    home: Home,
-    consistency: Consistency,
-    timeout: Duration,
-    attempt_timeout: Duration,
-    in_flight_max: usize,
-    requests_max: usize,
-}
-
-impl ClientBuilder {
-    /// Sets the client's region. Its nodes are preferred, and requests at LOCAL_ONE and LOCAL_QUORUM go to no others.
-    /// The default is the region of the first node reached.
-    pub fn region(mut self, region: impl Into<String>) -> ClientBuilder {
-        self.home.region = Some(region.into());
-        self
-    }
-
-    /// Sets the client's availability zone, whose replicas are preferred. By default requests rotate over the replicas
-    /// in the client's region.
-    pub fn zone(mut self, zone: impl Into<String>) -> ClientBuilder {
-        self.home.zone = Some(zone.into());
-        self
-    }
-
-    /// Sets the default consistency level of requests. The default is LOCAL_QUORUM.
-    pub fn consistency(mut self, consistency: Consistency) -> ClientBuilder {
-        self.consistency = consistency;
-        self
-    }
-
-    /// Sets the default time limit of a request, including all its attempts. The default is 15 s.
-    pub fn timeout(mut self, timeout: Duration) -> ClientBuilder {
-        self.timeout = timeout;
-        self
-    }
-
-    /// Sets the time limit of one attempt, excluding its wait in the client's queue. The default is 3 s.
-    pub fn attempt_timeout(mut self, timeout: Duration) -> ClientBuilder {
-        self.attempt_timeout = timeout;
-        self
-    }
-
-    /// Limits the operations in flight to one node; further requests wait in a queue. The default is 1,024.
-    ///
-    /// A request waits for one node for at most the attempt timeout, then tries the next node. It fails without being
-    /// sent when its remaining time is less than both the attempt timeout and half of its own timeout.
-    pub fn in_flight_max(mut self, operations: usize) -> ClientBuilder {
-        self.in_flight_max = operations.clamp(1, Semaphore::MAX_PERMITS);
-        self
-    }
-
-    /// Limits the requests that are in flight or queued, over all nodes. Further requests fail at once with
-    /// [`Error::Overloaded`]. The default is 250,000.
-    pub fn requests_max(mut self, requests: usize) -> ClientBuilder {
-        self.requests_max = requests.clamp(1, Semaphore::MAX_PERMITS);
-        self
-    }
-
-    /// Connects to the cluster. Returns once the topology is known and one node is connected.
-    ///
-    /// # Errors
-    ///
-    /// [`Error::Unreachable`] if no node is reached within [`ClientBuilder::timeout`]. Until then it keeps trying.
-    pub async fn connect(self) -> Result<Client> {
-        Client::connect_with(self).await
-    }
-}
+pub use builder::ClientBuilder;
 
 /// A connection to a cluster. Create one per process and clone it: clones share connections, caches and limits.
 #[derive(Debug, Clone)]
@@ -128,6 +54,8 @@ pub(crate) struct Shared {
     changed: watch::Sender<()>,
     /// The last failure to learn the topology.
     trouble: ArcSwap<String>,
+    /// Set while every known address rejects the client, or is rejected by it.
+    rejection: ArcSwapOption<Error>,
     budget: Budget,
     /// One permit per unfinished request.
     admission: Semaphore,
@@ -179,15 +107,7 @@ impl Client {
     /// Starts to configure a client. `endpoints` are the addresses (`host:port`) of some nodes of the cluster, from
     /// which the client learns the others. One is enough, but list several so that it can connect while a node is down.
     pub fn builder<I: IntoIterator<Item: Into<String>>>(endpoints: I) -> ClientBuilder {
-        ClientBuilder {
-            endpoints: endpoints.into_iter().map(Into::into).collect(),
-            home: Home::default(),
-            consistency: Consistency::LocalQuorum,
-            timeout: Duration::from_secs(15),
-            attempt_timeout: Duration::from_secs(3),
-            in_flight_max: 1_024,
-            requests_max: 250_000,
-        }
+        ClientBuilder::new(endpoints.into_iter().map(Into::into).collect())
     }
 
     /// Connects with the default settings. See [`ClientBuilder::connect`].
@@ -204,6 +124,7 @@ impl Client {
             view: ArcSwapOption::empty(),
             changed: watch::Sender::new(()),
             trouble: ArcSwap::from_pointee("no node has responded yet".to_owned()),
+            rejection: ArcSwapOption::empty(),
             budget: Budget::new(budget),
             retries: AtomicU64::new(0),
             retried: AtomicU64::new(0),
@@ -214,7 +135,7 @@ impl Client {
             requests: AtomicU64::new(0),
             schema: SchemaCache::default(),
         });
-        let watcher = Arc::new(Watcher(tokio::spawn(follow_topology(shared.clone()))));
+        let watcher = Arc::new(Watcher(tokio::spawn(topology_watch::follow(shared.clone()))));
         shared.plan(None, Reach::Anywhere, deadline).await?;
         Ok(Client { shared, _watcher: watcher })
     }
@@ -384,6 +305,9 @@ impl Shared {
             if let Some(plan) = self.plan_now(target, reach) {
                 return Ok(plan);
             }
+            if let Some(rejection) = self.rejection.load_full() {
+                return Err(Error::clone(&rejection));
+            }
             if timeout_at(deadline, changed.changed()).await.is_err() {
                 return Err(self.unreachable());
             }
@@ -399,9 +323,13 @@ impl Shared {
     }
 
     fn unreachable(&self) -> Error {
-        let reason = match self.view.load().is_some() {
-            true => "the client has no connection to any node that can serve the request".to_owned(),
-            false => self.trouble.load().to_string(),
+        let reason = match self.view.load().as_ref() {
+            Some(view) => {
+                let failure = view.nodes.values().find_map(|node| node.failure());
+                let cause = failure.map(|failure| format!(" ({failure})")).unwrap_or_default();
+                format!("the client has no connection to any node that can serve the request{cause}")
+            }
+            None => self.trouble.load().to_string(),
         };
         Error::Unreachable { tried: self.addresses().join(", "), reason }
     }
@@ -457,7 +385,8 @@ impl Shared {
         }
         let node = |(id, address): (NodeId, &str)| {
             let kept = before.as_ref().and_then(|view| view.nodes.get(&id)).filter(|node| node.address == address);
-            let start = || Node::start(address.to_owned(), self.settings.in_flight_max, self.changed.clone());
+            let ClientBuilder { transport, in_flight_max, .. } = &self.settings;
+            let start = || Node::start(address.to_owned(), transport.clone(), *in_flight_max, self.changed.clone());
             (id, kept.cloned().unwrap_or_else(|| Arc::new(start())))
         };
         let nodes = topology.addresses().map(node).collect();
@@ -510,53 +439,6 @@ impl Attempts {
     /// [`Error::Unreachable`] is returned only for a request that was never sent.
     fn or_no_answer(&self, unreachable: Error) -> Error {
         if self.sent == 0 { unreachable } else { self.no_answer(unreachable.to_string()) }
-    }
-}
-
-/// Keeps the topology current by watching one node, and the next one when that watch ends.
-async fn follow_topology(shared: Arc<Shared>) {
-    loop {
-        for address in shared.addresses() {
-            let reason = watch_topology(&shared, &address).await;
-            tracing::debug!(address, reason, "topology watch ended");
-            shared.trouble.store(Arc::new(format!("{address}: {reason}")));
-            sleep(WATCH_PAUSE).await;
-        }
-    }
-}
-
-/// Watches one node's topology; returns the reason why the watch ended.
-async fn watch_topology(shared: &Shared, address: &str) -> String {
-    let endpoint = match endpoint(address) {
-        Ok(endpoint) => endpoint,
-        Err(error) => return describe(&error),
-    };
-    let channel = match endpoint.connect().await {
-        Ok(channel) => channel,
-        Err(error) => return describe(&error),
-    };
-    let mut client = ClusterClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
-    let mut topologies = match timeout(CONNECT_TIMEOUT, client.watch(v1::WatchRequest {})).await {
-        Ok(Ok(response)) => {
-            shared.timestamps.learn(response.metadata());
-            response.into_inner()
-        }
-        Ok(Err(status)) => return status.message().to_owned(),
-        Err(_) => return "timed out requesting the topology".to_owned(),
-    };
-    loop {
-        match timeout(WATCH_SILENCE_MAX, topologies.message()).await {
-            Ok(Ok(Some(message))) => match Topology::new(message) {
-                Ok(topology) if shared.is_of_another_cluster(&topology) => {
-                    return "the address now belongs to a different cluster".to_owned();
-                }
-                Ok(topology) => shared.set_topology(topology),
-                Err(reason) => return format!("the node sent an invalid topology: {reason}"),
-            },
-            Ok(Ok(None)) => return "the node closed the topology stream".to_owned(),
-            Ok(Err(status)) => return status.message().to_owned(),
-            Err(_) => return "the node stopped sending topology updates".to_owned(),
-        }
     }
 }
 

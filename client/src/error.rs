@@ -58,6 +58,13 @@ pub enum Error {
         requests_max: usize,
     },
 
+    /// The TLS settings cannot be used. Nothing was sent.
+    #[error("invalid TLS settings: {reason}")]
+    Tls {
+        /// The file or setting, and its fault.
+        reason: String,
+    },
+
     /// A column of a result cannot be read as the requested type, or the response is malformed.
     #[error("{}{reason}", column_prefix(column))]
     Column {
@@ -73,9 +80,11 @@ impl Error {
     /// [`Outcome::Unknown`]. A write with an unknown outcome may still become visible later.
     pub fn outcome(&self) -> Outcome {
         match self {
-            Error::Unreachable { .. } | Error::Invalid(_) | Error::Overloaded { .. } | Error::Column { .. } => {
-                Outcome::NotApplied
-            }
+            Error::Unreachable { .. }
+            | Error::Invalid(_)
+            | Error::Overloaded { .. }
+            | Error::Tls { .. }
+            | Error::Column { .. } => Outcome::NotApplied,
             Error::Refused { outcome, .. } | Error::NoAnswer { outcome, .. } => *outcome,
         }
     }
@@ -84,7 +93,7 @@ impl Error {
     pub fn code(&self) -> Code {
         match self {
             Error::Unreachable { .. } => Code::Unavailable,
-            Error::Invalid(_) | Error::Column { .. } => Code::InvalidArgument,
+            Error::Invalid(_) | Error::Tls { .. } | Error::Column { .. } => Code::InvalidArgument,
             Error::Refused { error, .. } => error.status_code(),
             Error::NoAnswer { .. } => Code::DeadlineExceeded,
             Error::Overloaded { .. } => Code::ResourceExhausted,
@@ -128,7 +137,7 @@ impl Error {
             Error::Invalid(invalid) => {
                 Error::Refused { error: Box::new(v1::Error::invalid(invalid)), outcome, attempts: 1 }
             }
-            other @ (Error::Overloaded { .. } | Error::Column { .. }) => {
+            other @ (Error::Overloaded { .. } | Error::Tls { .. } | Error::Column { .. }) => {
                 Error::NoAnswer { outcome, waited: Duration::ZERO, attempts: 1, reason: other.to_string() }
             }
         }

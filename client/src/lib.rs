@@ -1,6 +1,6 @@
 //! The Rust client of Trefoil.
 //!
-//! Depend on it with `default-features = false`: the default features, `cli` and `backup`, only build the `trefoil`
+//! Depend on it with `default-features = false`: the default features only build the `trefoil`
 //! command line. The client needs a Tokio runtime. `docs/clients.md` is its guide, and `client/examples` has complete
 //! programs.
 //!
@@ -56,6 +56,8 @@ mod select;
 #[cfg(test)]
 mod tests;
 mod timestamps;
+mod tls;
+mod transport;
 mod value;
 mod write;
 
@@ -67,6 +69,7 @@ pub use retry::Repetition;
 pub use row::{CellMetadata, ElementMetadata, FromRow, Heading, Row, path_type};
 pub use schema::TableView;
 pub use select::{Page, Pages, Rows, Select};
+pub use tls::Tls;
 /// Parses CQL schema statements for [`Client::apply`].
 pub use trefoil::cql::parse as parse_cql;
 pub use trefoil::model::{Token, TokenRange, Type, Value};

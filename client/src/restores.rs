@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use tonic::Request;
-use tonic::transport::Channel;
 use trefoil_proto::MESSAGE_BYTES_MAX;
 use trefoil_proto::v1::restore_client::RestoreClient;
 use trefoil_proto::v1::{
@@ -14,6 +13,7 @@ use uuid::Uuid;
 
 use crate::client::Client;
 use crate::error::{Error, Result};
+use crate::transport::Channel;
 
 /// Planning checks every object of a backup.
 const PLAN_TIMEOUT: Duration = Duration::from_secs(600);

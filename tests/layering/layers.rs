@@ -30,7 +30,10 @@ const CLIENT: Layers = &[
     (&["select", "increment", "write", "place"], "request builders"),
     (&["schema_fetch"], "fetches table definitions"),
     (&["client"], "routing and retries of one request"),
-    (&["schema", "timestamps", "routing", "node", "pipe", "retry"], "the client's state and connections"),
+    (
+        &["schema", "timestamps", "routing", "node", "pipe", "retry", "transport", "tls"],
+        "the client's state and connections",
+    ),
     (&["row", "value", "error"], "data types"),
 ];
 

@@ -51,7 +51,8 @@ impl Global {
 
     async fn client(&self, timeout: Duration, in_flight_max: usize) -> Result<Client> {
         let builder = Client::builder(self.endpoints()).consistency(self.consistency).timeout(timeout);
-        Ok(builder.in_flight_max(in_flight_max).connect().await?)
+        let builder = self.credentials.apply(builder.in_flight_max(in_flight_max))?;
+        builder.connect().await.map_err(|error| self.credentials.explain(error))
     }
 
     /// Fails if all endpoints refuse connections for the whole wait.

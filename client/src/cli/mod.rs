@@ -17,6 +17,7 @@ mod compaction;
 mod completions;
 mod connect;
 mod consistency;
+mod credentials;
 mod csv;
 mod delete;
 mod destination;
@@ -109,6 +110,8 @@ struct Global {
         value_name = "LEVEL"
     )]
     consistency: Consistency,
+    #[command(flatten)]
+    credentials: credentials::Credentials,
 }
 
 #[derive(Debug, Subcommand)]

@@ -1,0 +1,71 @@
+//! The background task that keeps a client's topology current.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
+use trefoil_proto::v1::cluster_client::ClusterClient;
+use trefoil_proto::{MESSAGE_BYTES_MAX, v1};
+
+use super::Shared;
+use crate::routing::Topology;
+use crate::transport::{Broken, CONNECT_TIMEOUT};
+
+/// A topology watch that is silent for this long is abandoned. Nodes send a message every 30 seconds.
+const WATCH_SILENCE_MAX: Duration = Duration::from_secs(75);
+
+/// The pause before the topology is requested from the next node.
+const WATCH_PAUSE: Duration = Duration::from_millis(200);
+
+/// Watches one node, and the next one when that watch ends.
+pub(super) async fn follow(shared: Arc<Shared>) {
+    loop {
+        let addresses = shared.addresses();
+        let mut rejections = 0;
+        for address in &addresses {
+            let Err(broken) = watch(&shared, address).await;
+            tracing::debug!(address, reason = broken.reason(), "topology watch ended");
+            // One node may lag behind on a new role or certificate, so requests fail early only if all reject.
+            let rejection = broken.rejection(address);
+            rejections += usize::from(rejection.is_some());
+            if rejection.is_none() || rejections == addresses.len() {
+                shared.rejection.store(rejection.map(Arc::new));
+                shared.changed.send_replace(());
+            }
+            // A rejection says more than the refused connections that follow it in the same round.
+            if rejections == 0 || !matches!(broken, Broken::Transient(_)) {
+                shared.trouble.store(Arc::new(format!("{address}: {}", broken.reason())));
+            }
+            sleep(WATCH_PAUSE).await;
+        }
+        if addresses.is_empty() {
+            shared.trouble.store(Arc::new("no endpoint was given".to_owned()));
+            return;
+        }
+    }
+}
+
+/// Watches one node's topology until that fails.
+async fn watch(shared: &Shared, address: &str) -> Result<Infallible, Broken> {
+    let ended = |reason: &str| Broken::Transient(reason.to_owned());
+    let channel = shared.settings.transport.connect(address).await?;
+    let mut client = ClusterClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
+    let response = timeout(CONNECT_TIMEOUT, client.watch(v1::WatchRequest {})).await;
+    let response = response.map_err(|_| ended("timed out requesting the topology"))?.map_err(Broken::of_status)?;
+    shared.rejection.store(None);
+    shared.timestamps.learn(response.metadata());
+    let mut topologies = response.into_inner();
+    loop {
+        let message = timeout(WATCH_SILENCE_MAX, topologies.message()).await;
+        let message = message.map_err(|_| ended("the node stopped sending topology updates"))?;
+        let message =
+            message.map_err(Broken::of_status)?.ok_or_else(|| ended("the node closed the topology stream"))?;
+        let topology =
+            Topology::new(message).map_err(|reason| ended(&format!("the node sent an invalid topology: {reason}")))?;
+        if shared.is_of_another_cluster(&topology) {
+            return Err(ended("the address now belongs to a different cluster"));
+        }
+        shared.set_topology(topology);
+    }
+}
