@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use clap::{CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
 use trefoil_server::allocator;
-use trefoil_server::dev::{self, DevOptions};
+use trefoil_server::dev::{self, DevOptions, ExtraOptions};
 use trefoil_server::serve::{self, StopWhen};
 
 #[global_allocator]
@@ -40,7 +40,12 @@ enum Command {
     #[command(
         after_help = "EXAMPLES:\n  trefoild dev --demo\n  trefoild dev --dir /tmp/six --nodes-per-zone 2 --port 9500"
     )]
-    Dev(DevOptions),
+    Dev {
+        #[command(flatten)]
+        options: DevOptions,
+        #[command(flatten)]
+        extra: ExtraOptions,
+    },
     /// Print a shell completion script.
     #[command(after_help = "EXAMPLES:\n  source <(trefoild completions bash)")]
     Completions {
@@ -56,7 +61,7 @@ fn main() -> ExitCode {
             let stop_when = if until_input_ends { StopWhen::InputEnds } else { StopWhen::Signalled };
             serve::serve(&config, stop_when).map_err(|error| error.to_string())
         }
-        Command::Dev(options) => dev::run(&options).map_err(|error| error.to_string()),
+        Command::Dev { options, extra } => dev::run_with(&options, &extra).map_err(|error| error.to_string()),
         Command::Completions { shell } => print_completions(shell),
     };
     match done {

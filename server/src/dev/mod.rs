@@ -68,6 +68,24 @@ pub struct DevOptions {
     pub demo: bool,
 }
 
+/// The options of `trefoild dev` beside [`DevOptions`], whose fields are fixed.
+#[derive(Debug, Clone, Default, Args)]
+#[non_exhaustive]
+pub struct ExtraOptions {
+    /// Region of all nodes, such as the datacenter that a Cassandra schema names. Fixed at the first start [default:
+    /// local]
+    #[arg(long, value_name = "NAME", value_parser = region_name)]
+    pub region: Option<String>,
+}
+
+fn region_name(text: &str) -> Result<String, &'static str> {
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
+    if (1..=64).contains(&text.len()) && text.chars().all(is_allowed) {
+        return Ok(text.to_owned());
+    }
+    Err("a region name has 1 to 64 letters, digits, '-', '_' and '.'")
+}
+
 /// Why there is no cluster.
 #[derive(Debug, thiserror::Error)]
 pub enum DevError {
@@ -83,6 +101,19 @@ pub enum DevError {
         found: Shape,
         /// What was asked for.
         asked: Shape,
+    },
+    /// The directory holds a cluster in another region.
+    #[error(
+        "{} holds a cluster in region {found}, not {asked}; omit --region, or choose another --dir",
+        directory.display()
+    )]
+    Region {
+        /// The directory.
+        directory: PathBuf,
+        /// The region of its nodes.
+        found: String,
+        /// The requested region.
+        asked: String,
     },
     /// More nodes than ports.
     #[error("with --port {port} the cluster needs ports up to {last}, but the highest is 65535; choose a lower --port")]
@@ -183,6 +214,11 @@ pub enum DevError {
 
 /// Runs a cluster until it is told to stop.
 pub fn run(options: &DevOptions) -> Result<(), DevError> {
+    run_with(options, &ExtraOptions::default())
+}
+
+/// Like [`run`], with further options.
+pub fn run_with(options: &DevOptions, extra: &ExtraOptions) -> Result<(), DevError> {
     let built = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
     let runtime = built.map_err(|source| DevError::Io { what: "start the threads of", path: program(), source })?;
     runtime.block_on(async {
@@ -192,7 +228,8 @@ pub fn run(options: &DevOptions) -> Result<(), DevError> {
         let directory =
             directory.map_err(|source| DevError::Io { what: "resolve", path: options.dir.clone(), source })?;
         shape.settle(&directory)?;
-        let places = shape.places(&directory);
+        let mut places = shape.places(&directory);
+        shape::settle_region(&directory, &mut places, extra.region.as_deref())?;
         // Before the settings are written: what cannot be served is not settled.
         #[cfg(feature = "dev-s3")]
         let _bucket = bucket::serve(&directory, options.port).await?;

@@ -14,7 +14,7 @@ use trefoil::ring::Zone;
 use super::{DevError, DevOptions, io_error};
 use crate::config::{ClusterConfig, Config, MemberConfig, NodeConfig};
 
-/// The region of all nodes.
+/// The region of all nodes, unless `--region` names another.
 const REGION: &str = "local";
 
 /// Commit log that each node keeps for the others: they are on one disk.
@@ -42,6 +42,7 @@ pub(super) struct Place {
     pub number: u32,
     /// The name of its zone.
     pub zone: String,
+    region: String,
     directory: PathBuf,
     port: u16,
 }
@@ -96,12 +97,28 @@ impl Shape {
             number: index + 1,
             // There are at most 26 zones.
             zone: char::from(b'a' + (index / u32::from(self.nodes_per_zone)) as u8).to_string(),
+            region: REGION.to_owned(),
             directory: directory.join(format!("node-{}", index + 1)),
             // The last port was found to be one.
             port: self.port + (index * PORT_STEP) as u16,
         };
         (0..self.nodes()).map(place).collect()
     }
+}
+
+/// Puts the nodes into the requested region, or into the one that existing settings name. The two must not differ.
+pub(super) fn settle_region(directory: &Path, places: &mut [Place], asked: Option<&str>) -> Result<(), DevError> {
+    // A node reports its own unreadable settings when it starts.
+    let found = places.iter().find_map(|place| Config::load(&place.settings()).ok());
+    let found = found.map(|config| config.node.zone.region);
+    if let (Some(found), Some(asked)) = (&found, asked)
+        && found != asked
+    {
+        return Err(DevError::Region { directory: directory.to_owned(), found: found.clone(), asked: asked.into() });
+    }
+    let region = found.as_deref().or(asked).unwrap_or(REGION);
+    places.iter_mut().for_each(|place| region.clone_into(&mut place.region));
+    Ok(())
 }
 
 impl Place {
@@ -150,7 +167,7 @@ impl Place {
     }
 
     fn config(&self, shape: &Shape, places: &[Place]) -> Config {
-        let zone = |name: &str| Zone { region: REGION.to_owned(), name: name.to_owned() };
+        let zone = |name: &str| Zone { region: self.region.clone(), name: name.to_owned() };
         let member = |place: &Place| MemberConfig { address: place.address(1), zone: zone(&place.zone) };
         // All nodes share this machine's cores.
         let cores = available_parallelism().map_or(1, usize::from);

@@ -79,3 +79,21 @@ async fn the_port_of_the_bucket_is_named_if_it_is_taken() {
     let Err(error) = bucket::serve(directory.path(), first).await else { panic!("port {taken} is taken") };
     assert!(error.to_string().contains(&format!("port {taken} is in use (S3 for backups)")), "{error}");
 }
+
+#[test]
+fn the_region_is_fixed_at_the_first_start() {
+    let directory = tempfile::tempdir().unwrap();
+    let shape = Shape::new(&options(2, 1, 9440)).unwrap();
+    let start = |region: Option<&str>| {
+        let mut places = shape.places(directory.path());
+        shape::settle_region(directory.path(), &mut places, region)?;
+        places.iter().try_for_each(|place| place.write_settings(&shape, &places))?;
+        let region = Config::load(&places[1].settings()).unwrap().node.zone.region;
+        std::fs::remove_file(places[1].settings()).unwrap();
+        Ok::<String, DevError>(region)
+    };
+    assert_eq!(start(Some("dc1")).unwrap(), "dc1");
+    assert_eq!(start(None).unwrap(), "dc1");
+    let error = start(Some("dc2")).unwrap_err().to_string();
+    assert!(error.contains("holds a cluster in region dc1, not dc2; omit --region"), "{error}");
+}
