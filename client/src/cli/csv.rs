@@ -3,7 +3,11 @@
 //!
 //! A record is read in bounded memory, so that a quote that is never closed does not swallow the rest of a large file.
 
+mod style;
+
 use std::io::{self, BufRead, Read};
+
+pub use style::Style;
 
 /// The longest record, in bytes; a row holds one mutation at most.
 const RECORD_BYTES_MAX: u64 = 64 << 20;

@@ -10,6 +10,7 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 
 use super::error::{Error, Result};
+use super::output::{self, Screened};
 use super::rows::is_gzip;
 
 /// Symbolic links that are followed to find the file, at most; the limit of Linux.
@@ -40,15 +41,15 @@ impl Destination {
     /// written to, never replaced, and a symbolic link is followed.
     pub fn open(path: Option<&Path>) -> Result<Destination> {
         let Some(path) = path.filter(|path| *path != Path::new("-")) else {
-            return Ok(Destination { writer: Writer::Plain(Box::new(io::stdout())), temporary: None });
+            return Ok(Destination { writer: Writer::Plain(Box::new(output::stdout())), temporary: None });
         };
         let failed = |source| Error::file("write to", path, source);
         let (output, temporary): (Box<dyn Write + Send>, _) = match fs::metadata(path).ok() {
             Some(found) if metadata_of(io::stdout()).is_some_and(|stdout| is_same_file(&stdout, &found)) => {
-                (Box::new(io::stdout()), None)
+                (Box::new(output::stdout()), None)
             }
             Some(found) if !found.is_file() => {
-                (Box::new(File::options().write(true).open(path).map_err(failed)?), None)
+                (Box::new(Screened::new(File::options().write(true).open(path).map_err(failed)?)), None)
             }
             previous => {
                 let temporary = Temporary::create(follow_links(path).map_err(failed)?)?;

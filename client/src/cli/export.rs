@@ -11,7 +11,7 @@ use super::error::Result;
 use super::progress::{Progress, Summary};
 use super::rows::{Format, Printer};
 use super::table_name::TableName;
-use super::{Global, output, scan};
+use super::{Global, csv, output, scan};
 
 /// Arguments of `trefoil export`.
 #[derive(Debug, Args)]
@@ -36,9 +36,8 @@ pub struct Export {
     /// Only these columns, in this order
     #[arg(long, value_name = "A,B", value_delimiter = ',')]
     columns: Option<Vec<String>>,
-    /// The text that represents null in CSV [default: an empty field]
-    #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
-    null: String,
+    #[command(flatten)]
+    csv: csv::Style,
 }
 
 impl Export {
@@ -60,7 +59,7 @@ impl Export {
         let client = global.connect().await?;
         let name = self.table.to_string();
         let view = client.table(&name).await?;
-        let form = scan::form(Format::for_output(self.format, self.file.as_deref(), Format::Csv), &self.null)?;
+        let form = scan::form(Format::for_output(self.format, self.file.as_deref(), Format::Csv), &self.csv)?;
         let columns = self.columns.as_deref();
         let mut rows = scan::rows(&client, &name, &view.table, columns)?;
         let mut printer = Printer::new(&view.table, columns, form, out)?;

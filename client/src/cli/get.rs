@@ -7,7 +7,7 @@ use super::error::Result;
 use super::report::Report;
 use super::rows::{Form, Printer};
 use super::table_name::TableName;
-use super::{Global, json};
+use super::{Global, json, output};
 
 /// Arguments of `trefoil get`.
 #[derive(Debug, Args)]
@@ -46,7 +46,7 @@ impl Get {
         for ((column, _), value) in view.table.clustering().zip(key.clustering) {
             select = select.key(&column.name, value);
         }
-        let mut printer = Printer::new(&view.table, None, Form::JsonLines, std::io::stdout().lock())?;
+        let mut printer = Printer::new(&view.table, None, Form::JsonLines, output::stdout())?;
         if self.trace {
             select = select.trace();
         }

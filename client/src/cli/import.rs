@@ -8,6 +8,9 @@
 //! therefore idempotent, and the later of two lines with the same key wins in whatever order they arrive. An import can
 //! retry through node failures and resume at any line.
 
+mod csv_file;
+mod input;
+mod json_file;
 mod load;
 mod rejects;
 mod source;
@@ -24,6 +27,7 @@ use super::progress::{Progress, Summary};
 use super::rows::Format;
 use super::table_name::TableName;
 use super::{Global, output, scan};
+use csv_file::CsvOptions;
 use load::{Load, Loaded, Target};
 use rejects::RejectFile;
 use source::{Rejects, Source};
@@ -54,9 +58,8 @@ pub struct Import {
     /// Input format [default: from the file extension]
     #[arg(long)]
     format: Option<Format>,
-    /// The text that represents null in CSV [default: an empty field]
-    #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
-    null: String,
+    #[command(flatten)]
+    csv: CsvOptions,
     /// Skip the first N lines; a CSV header counts as a line, but is still read
     #[arg(long, value_name = "N", default_value_t = 0)]
     skip_lines: u64,
@@ -105,14 +108,14 @@ impl Import {
     pub async fn run(self, global: &Global) -> Result<()> {
         let started = Instant::now();
         let format = self.format()?;
-        scan::form(format, &self.null)?;
+        scan::form(format, &self.csv.style)?;
         if let Some(reject) = &self.reject {
             rejects::check_is_not_input(reject, &self.file)?;
         }
         let client = global.connect_with(load::TIMEOUT, self.in_flight as usize).await?;
         let name = self.table.to_string();
         let view = client.table(&name).await?;
-        let source = Source::open(&self.file, format, view.table.clone().into(), self.null, self.skip_lines)?;
+        let source = Source::open(&self.file, format, view.table.clone().into(), &self.csv, self.skip_lines)?;
         // After the input, so that an import that cannot start leaves the file alone.
         let reject_file = self.reject.as_deref().map(|path| RejectFile::open(path, self.skip_lines > 0)).transpose()?;
         let rejects = Rejects::new(self.max_errors, reject_file.clone());

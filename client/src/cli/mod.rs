@@ -174,7 +174,15 @@ enum Command {
 
 /// Runs the command of this process's arguments.
 pub fn run() -> ExitCode {
-    let CommandLine { global, command } = CommandLine::parse();
+    let CommandLine { global, command } = match CommandLine::try_parse() {
+        Ok(line) => line,
+        // The message may quote an argument.
+        Err(error) if error.use_stderr() && std::env::args_os().any(has_controls) => {
+            output::note(error.to_string().trim_end());
+            return ExitCode::from(2);
+        }
+        Err(error) => error.exit(),
+    };
     // One thread: the transport costs a third more on two, and every command waits for the cluster most of its time.
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
@@ -186,6 +194,10 @@ pub fn run() -> ExitCode {
         Err(error) if error.is_broken_pipe() => ExitCode::SUCCESS,
         Err(error) => report(&global, &error),
     }
+}
+
+fn has_controls(argument: std::ffi::OsString) -> bool {
+    argument.to_string_lossy().contains(output::is_control)
 }
 
 fn report(global: &Global, error: &Error) -> ExitCode {

@@ -1,5 +1,10 @@
 //! Printing: results go to stdout; progress, warnings and errors go to stderr.
+//!
+//! Data, names and comments may contain control characters, which a terminal would execute. Everything that the
+//! command line prints passes through this module, which escapes them on a terminal and in every message. Results that
+//! go to a file or a pipe are exact.
 
+use std::borrow::Cow;
 use std::fmt::Display;
 use std::io::{self, IsTerminal, Write};
 
@@ -10,7 +15,7 @@ use super::error::{Error, Result};
 
 /// Prints a result and ends the line.
 pub fn line(text: &str) -> Result<()> {
-    let mut stdout = io::stdout().lock();
+    let mut stdout = stdout();
     let printed = stdout.write_all(text.as_bytes()).and_then(|()| stdout.write_all(b"\n"));
     printed.and_then(|()| stdout.flush()).map_err(Error::stdout)
 }
@@ -18,7 +23,76 @@ pub fn line(text: &str) -> Result<()> {
 /// Prints a line to stderr, ignoring a closed stream.
 pub fn note(text: &str) {
     let mut stderr = io::stderr().lock();
-    let _ = stderr.write_all(text.as_bytes()).and_then(|()| stderr.write_all(b"\n"));
+    let _ = stderr.write_all(escaped_lines(text).as_bytes()).and_then(|()| stderr.write_all(b"\n"));
+}
+
+/// The standard output, for results that are written piece by piece.
+pub fn stdout() -> Screened<io::Stdout> {
+    Screened::new(io::stdout())
+}
+
+/// A writer that escapes control characters if it leads to a terminal.
+pub struct Screened<W> {
+    out: W,
+    /// On a terminal, the incomplete last line: a write may end within a character.
+    pending: Option<Vec<u8>>,
+}
+
+impl<W: IsTerminal> Screened<W> {
+    /// Wraps a stream or a file.
+    pub fn new(out: W) -> Screened<W> {
+        Screened { pending: out.is_terminal().then(Vec::new), out }
+    }
+}
+
+impl<W: Write> Screened<W> {
+    fn write_pending(&mut self) -> io::Result<()> {
+        let Some(pending) = self.pending.as_mut().map(std::mem::take) else { return Ok(()) };
+        self.out.write_all(escaped_lines(&String::from_utf8_lossy(&pending)).as_bytes())
+    }
+}
+
+impl<W: Write> Write for Screened<W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let Some(pending) = &mut self.pending else { return self.out.write(bytes) };
+        let Some(last) = bytes.iter().rposition(|byte| *byte == b'\n') else {
+            pending.extend_from_slice(bytes);
+            return Ok(bytes.len());
+        };
+        pending.extend_from_slice(&bytes[..=last]);
+        self.write_pending().map(|()| last + 1)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.write_pending().and_then(|()| self.out.flush())
+    }
+}
+
+/// Whether a terminal would act on the character: C0, DEL, C1, or a bidirectional embedding, override or isolate.
+pub fn is_control(character: char) -> bool {
+    character.is_control() || matches!(character, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
+/// A name or value for use within one line: line breaks and tabs are escaped too.
+pub fn escaped(text: &str) -> Cow<'_, str> {
+    escaped_except(text, |_| false)
+}
+
+/// Text whose tabs and line ends are layout.
+fn escaped_lines(text: &str) -> Cow<'_, str> {
+    escaped_except(text, |rest| rest.starts_with(['\n', '\t']) || rest.starts_with("\r\n"))
+}
+
+/// Uses the escapes of JSON, so that a JSON document keeps its meaning.
+fn escaped_except(text: &str, is_kept: fn(&str) -> bool) -> Cow<'_, str> {
+    let mut out = String::new();
+    let mut copied = 0;
+    for (at, control) in text.char_indices().filter(|(at, found)| is_control(*found) && !is_kept(&text[*at..])) {
+        out += &text[copied..at];
+        out += &format!("\\u{:04x}", u32::from(control));
+        copied = at + control.len_utf8();
+    }
+    if copied == 0 { Cow::Borrowed(text) } else { Cow::Owned(out + &text[copied..]) }
 }
 
 /// Asks for confirmation. Without a terminal it fails, naming the `preview` command to run before passing `--yes`.
@@ -29,7 +103,7 @@ pub fn confirm(question: &str, preview: &str) -> Result<()> {
         )));
     }
     let mut stderr = io::stderr();
-    let asked = write!(stderr, "{question} [y/N] ").and_then(|()| stderr.flush());
+    let asked = write!(stderr, "{} [y/N] ", escaped_lines(question)).and_then(|()| stderr.flush());
     asked.map_err(|source| Error::io("write to", "the standard error", source))?;
     let mut answer = String::new();
     io::stdin().read_line(&mut answer).map_err(|source| Error::io("read from", "the standard input", source))?;
@@ -61,7 +135,12 @@ pub fn table(columns: &[(&str, Align)], rows: Vec<Vec<String>>) -> String {
             }
         }
     }
-    table.add_rows(rows);
+    if io::stdout().is_terminal() {
+        // Before the widths are measured.
+        table.add_rows(rows.iter().map(|row| row.iter().map(|cell| escaped(cell))));
+    } else {
+        table.add_rows(rows);
+    }
     table.trim_fmt()
 }
 
@@ -81,4 +160,34 @@ pub fn count(number: impl Display, noun: &str) -> String {
 pub fn nodes(ids: &[u32]) -> String {
     let ids: Vec<String> = ids.iter().map(u32::to_string).collect();
     format!("{} {}", if ids.len() == 1 { "node" } else { "nodes" }, ids.join(", "))
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+
+    use super::*;
+
+    const TEXT: &str = "é\u{1b}[2J\u{9b}\u{7f}\u{202e}\rx\ty\r\nlast\0";
+
+    #[test]
+    fn a_terminal_gets_escapes_and_a_pipe_the_exact_bytes_however_the_writes_are_split() {
+        for size in 1..TEXT.len() {
+            let written = |pending| {
+                let mut screened = Screened { out: Vec::new(), pending };
+                TEXT.as_bytes().chunks(size).for_each(|chunk| screened.write_all(chunk).unwrap());
+                screened.flush().unwrap();
+                String::from_utf8(screened.out).unwrap()
+            };
+            assert_eq!(written(Some(Vec::new())), "é\\u001b[2J\\u009b\\u007f\\u202e\\u000dx\ty\r\nlast\\u0000");
+            assert_eq!(written(None), TEXT);
+        }
+    }
+
+    #[test]
+    fn escaped_json_has_the_same_value_and_one_line() {
+        let json = serde_json::json!(TEXT).to_string();
+        assert_eq!(serde_json::from_str::<String>(&escaped_lines(&json)).unwrap(), TEXT);
+        assert!(!escaped(TEXT).contains(is_control));
+    }
 }

@@ -4,6 +4,8 @@ use std::fmt;
 
 use trefoil::model::{Column, ColumnKind, Table, Value};
 
+use super::output;
+
 /// What is wrong with an input, and with which column.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Fault {
@@ -28,7 +30,7 @@ impl Fault {
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.column {
-            Some(column) => write!(f, "column {column}: {}", self.reason),
+            Some(column) => write!(f, "column {}: {}", output::escaped(column), self.reason),
             None => f.write_str(&self.reason),
         }
     }

@@ -9,7 +9,7 @@ use trefoil_client::Row;
 
 use super::error::{Error, Result};
 use super::row::{Fault, place_of};
-use super::{csv, json, text};
+use super::{csv, json};
 
 /// The formats of files of rows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -47,11 +47,8 @@ pub fn is_gzip(path: &Path) -> bool {
 pub enum Form<'a> {
     /// One object per line.
     JsonLines,
-    /// CSV with a header and this word for null.
-    Csv {
-        /// Never in quotes; a text that reads the same is put in quotes.
-        null: &'a str,
-    },
+    /// CSV with a header.
+    Csv(&'a csv::Style),
 }
 
 /// Prints rows.
@@ -80,12 +77,10 @@ impl<'a, W: Write> Printer<'a, W> {
         let (line, scratch) = (String::new(), String::new());
         let mut printer =
             Printer { columns, form, out: BufWriter::with_capacity(1 << 16, out), line, scratch, bytes: 0 };
-        if let Form::Csv { null } = form {
+        if let Form::Csv(style) = form {
             for (at, (name, _)) in printer.columns.iter().enumerate() {
-                if at > 0 {
-                    printer.line.push(',');
-                }
-                csv::print(name, null, &mut printer.line);
+                style.separate(at, &mut printer.line);
+                style.print_name(name, &mut printer.line);
             }
             printer.write_line()?;
         }
@@ -96,7 +91,7 @@ impl<'a, W: Write> Printer<'a, W> {
     pub fn print(&mut self, row: &Row) -> Result<()> {
         match self.form {
             Form::JsonLines => self.print_json(row)?,
-            Form::Csv { null } => self.print_csv(row, null)?,
+            Form::Csv(style) => self.print_csv(row, style)?,
         }
         self.write_line()
     }
@@ -125,21 +120,14 @@ impl<'a, W: Write> Printer<'a, W> {
         Ok(())
     }
 
-    fn print_csv(&mut self, row: &Row, null: &str) -> Result<()> {
+    fn print_csv(&mut self, row: &Row, style: &csv::Style) -> Result<()> {
         for (at, (name, ty)) in self.columns.iter().enumerate() {
-            if at > 0 {
-                self.line.push(',');
-            }
-            self.scratch.clear();
+            style.separate(at, &mut self.line);
             match stored(row, name, ty)? {
-                Stored::Null => {
-                    self.line.push_str(null);
-                    continue;
-                }
-                Stored::Empty => {}
-                Stored::Value(value) => text::print(&value, ty, &mut self.scratch),
+                Stored::Null => style.print_null(&mut self.line),
+                Stored::Empty => style.print_empty(&mut self.line),
+                Stored::Value(value) => style.print_value(&value, ty, &mut self.scratch, &mut self.line),
             }
-            csv::print(&self.scratch, null, &mut self.line);
         }
         Ok(())
     }

@@ -5,12 +5,12 @@ use futures_util::TryStreamExt;
 use trefoil::model::{ColumnKind, Table};
 use trefoil_client::{Client, Rows, Select};
 
-use super::error::{Error, Result};
+use super::error::Result;
 use super::progress::Progress;
 use super::report::Report;
 use super::rows::{Form, Format, Printer, columns_of};
 use super::table_name::TableName;
-use super::{Global, output};
+use super::{Global, csv, output};
 
 /// Arguments of `trefoil scan`.
 #[derive(Debug, Args)]
@@ -34,9 +34,8 @@ pub struct Scan {
     /// Only these columns, in this order
     #[arg(long, value_name = "A,B", value_delimiter = ',')]
     columns: Option<Vec<String>>,
-    /// The text that represents null in CSV [default: an empty field]
-    #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
-    null: String,
+    #[command(flatten)]
+    csv: csv::Style,
     /// Print the cost of the read (SSTables, blocks, tombstones) to stderr
     #[arg(long)]
     trace: bool,
@@ -53,10 +52,10 @@ impl Scan {
             return output::line(&text);
         }
         let view = client.table(&name).await?;
-        let form = form(self.format, &self.null)?;
+        let form = form(self.format, &self.csv)?;
         let select = select(&client, &name, &view.table, self.columns.as_deref())?;
         let (mut pages, mut report) = (traced(select, self.trace).pages(), Report::default());
-        let mut printer = Printer::new(&view.table, self.columns.as_deref(), form, std::io::stdout().lock())?;
+        let mut printer = Printer::new(&view.table, self.columns.as_deref(), form, output::stdout())?;
         while let Some(page) = pages.try_next().await? {
             report.page(&page);
             page.rows.iter().try_for_each(|row| printer.print(row))?;
@@ -68,13 +67,11 @@ impl Scan {
 }
 
 /// How rows are printed in a format.
-pub fn form(format: Format, null: &str) -> Result<Form<'_>> {
-    if null.contains(['"', ',', '\n', '\r']) {
-        return Err(Error::Usage("--null must not contain quotes, commas or line breaks"));
-    }
+pub fn form(format: Format, style: &csv::Style) -> Result<Form<'_>> {
+    style.check(format == Format::Csv)?;
     Ok(match format {
         Format::Jsonl => Form::JsonLines,
-        Format::Csv => Form::Csv { null },
+        Format::Csv => Form::Csv(style),
     })
 }
 

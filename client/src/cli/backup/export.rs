@@ -20,7 +20,7 @@ use super::super::destination::Destination;
 use super::super::error::{Error, Result};
 use super::super::rows::{Form, Format};
 use super::super::table_name::TableName;
-use super::super::{Global, json, merged, output, point_in_time, scan};
+use super::super::{Global, csv, json, merged, output, point_in_time, scan};
 use super::bucket::Bucket;
 
 /// Arguments of `trefoil backup export`.
@@ -48,9 +48,8 @@ pub struct ExportBackup {
     /// Output format [default: from the file extension, else jsonl]
     #[arg(long)]
     format: Option<Format>,
-    /// The text that represents null in CSV [default: an empty field]
-    #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
-    null: String,
+    #[command(flatten)]
+    csv: csv::Style,
     /// Export only part I of N of the token ring, to run N exports in parallel
     #[arg(long, value_name = "I/N", default_value = "1/1", hide_default_value = true)]
     part: PartOf,
@@ -114,7 +113,7 @@ impl PartOf {
 impl ExportBackup {
     /// Runs the command.
     pub async fn run(self, global: &Global) -> Result<()> {
-        let ExportBackup { table, moment, output: file, format, null, part } = self;
+        let ExportBackup { table, moment, output: file, format, csv, part } = self;
         let format = Format::for_output(format, file.as_deref(), Format::Jsonl);
         let at = moment.at;
         let (source, table) = moment.open(&table, global).await?;
@@ -124,7 +123,7 @@ impl ExportBackup {
                 // A part without vnodes still gets its file.
                 None => Box::new(Merge::new(Vec::<FragmentStream>::new(), Direction::Forward)),
             };
-            merged::print(&table, rows, scan::form(format, &null)?, at.seconds(), Destination::open(file.as_deref())?)
+            merged::print(&table, rows, scan::form(format, &csv)?, at.seconds(), Destination::open(file.as_deref())?)
         })
         .await?;
         let text = format!("{} as of {at}", output::count(count, "row"));

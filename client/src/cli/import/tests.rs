@@ -21,7 +21,9 @@ fn read(name: &str, content: &[u8], skip: u64, rejects: Rejects) -> (Vec<Numbere
     let path = directory.path().join(name);
     std::fs::write(&path, content).unwrap();
     let format = if name.contains("csv") { Format::Csv } else { Format::Jsonl };
-    let source = Source::open(&path, format, table().into(), "NA".to_owned(), skip).unwrap();
+    let mut options = CsvOptions::default();
+    options.style.null = "NA".to_owned();
+    let source = Source::open(&path, format, table().into(), &options, skip).unwrap();
     let (mut chunks, thread) = source.start(rejects, Progress::of_file(0));
     let (mut rows, mut bad) = (Vec::new(), None);
     while let Some(chunk) = chunks.blocking_recv() {
@@ -121,7 +123,7 @@ fn a_header_must_name_columns_and_the_whole_partition_key() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("rows.csv");
         std::fs::write(&path, header).unwrap();
-        let opened = Source::open(&path, Format::Csv, table().into(), String::new(), 0);
+        let opened = Source::open(&path, Format::Csv, table().into(), &CsvOptions::default(), 0);
         let error = opened.err().unwrap().to_string();
         assert!(error.starts_with(reason), "{header:?}: {error}");
     }

@@ -15,7 +15,7 @@ use super::super::destination::Destination;
 use super::super::error::{Error, Result};
 use super::super::rows::Format;
 use super::super::table_name::TableName;
-use super::super::{Global, merged, offline, output, scan};
+use super::super::{Global, csv, merged, offline, output, scan};
 
 /// Arguments of `trefoil snapshot export`.
 #[derive(Debug, Args)]
@@ -43,9 +43,8 @@ pub struct Export {
     /// Output format [default: from the file extension, else csv]
     #[arg(long)]
     format: Option<Format>,
-    /// The text that represents null in CSV [default: an empty field]
-    #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
-    null: String,
+    #[command(flatten)]
+    csv: csv::Style,
 }
 
 impl Export {
@@ -69,7 +68,7 @@ impl Export {
         }
         let now_s = jiff::Timestamp::now().as_second();
         let file = self.output.as_deref();
-        let form = scan::form(Format::for_output(self.format, file, Format::Csv), &self.null)?;
+        let form = scan::form(Format::for_output(self.format, file, Format::Csv), &self.csv)?;
         let rows =
             merged::print(&table, Merge::new(sources, Direction::Forward), form, now_s, Destination::open(file)?)?;
         let text = format!("{} from {}", output::count(rows, "row"), output::count(snapshots.len(), "snapshot"));

@@ -15,7 +15,7 @@
 //! for their type.
 
 use std::collections::BTreeMap;
-use std::io::{self, BufWriter, Write};
+use std::io::{BufWriter, Write};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -29,6 +29,7 @@ use trefoil::model::{
 use trefoil::sstable::Sstable;
 
 use super::super::error::{Error, Result};
+use super::super::output;
 use super::super::text::hex;
 use super::super::{json as rows, offline};
 
@@ -42,7 +43,7 @@ struct Shape<'a> {
 /// Prints one file; `tables` are those of which a manifest tells.
 pub fn dump(path: &Path, tables: &BTreeMap<TableId, Table>) -> Result<()> {
     let sstable = offline::open(path)?;
-    let mut out = BufWriter::with_capacity(1 << 16, io::stdout().lock());
+    let mut out = BufWriter::with_capacity(1 << 16, output::stdout());
     let dumped = print(path, &sstable, tables.get(&sstable.stats().table), &mut out);
     // What was read before a fault is whole.
     out.flush().map_err(Error::stdout)?;
