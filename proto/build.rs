@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use prost::Message;
 
-const FILES: [&str; 9] = [
+const FILES: &[&str] = &[
     "trefoil/v1/types.proto",
     "trefoil/v1/errors.proto",
     "trefoil/v1/schema.proto",
@@ -15,6 +15,7 @@ const FILES: [&str; 9] = [
     "trefoil/v1/backup.proto",
     "trefoil/v1/peer.proto",
     "trefoil/v1/restore.proto",
+    "trefoil/v1/upgrade.proto",
 ];
 
 /// What is large and passes through queues: an acknowledgement is not to take the room of a page.

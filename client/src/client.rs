@@ -168,6 +168,17 @@ impl Client {
         let plan = self.shared.plan(None, Reach::Anywhere, deadline).await?;
         plan.nodes().find_map(|node| node.channel()).ok_or_else(|| self.shared.unreachable())
     }
+
+    /// A channel to one node, if it is connected within `patience`.
+    pub(crate) async fn channel_to(&self, node: NodeId, patience: Duration) -> Option<Channel> {
+        let (mut changed, deadline) = (self.shared.changed.subscribe(), Instant::now() + patience);
+        loop {
+            let channel = self.shared.view.load().as_ref().and_then(|view| view.nodes.get(&node)?.channel());
+            if channel.is_some() || timeout_at(deadline, changed.changed()).await.is_err() {
+                return channel;
+            }
+        }
+    }
 }
 
 impl Shared {

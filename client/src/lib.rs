@@ -58,6 +58,7 @@ mod tests;
 mod timestamps;
 mod tls;
 mod transport;
+mod upgrade;
 mod value;
 mod write;
 

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! Each node's restore task has its own ID, derived from the restore's, and [`Entry::Restored`] ends either a whole
-//! restore or one task.
+//! restore or one task. A task's entry enters the log only from cluster level 2 on ([`ClusterState::admit`]).
 //!
 //! **Invariants:**
 //!
@@ -21,7 +21,7 @@ use bytes::Bytes;
 use uuid::Uuid;
 
 use super::apply::{Applied, Verdict};
-use super::{ClusterState, Entry, parts};
+use super::{ClusterState, Entry, Level, parts};
 use crate::Result;
 use crate::codec::varint::{Reader, put_bytes, put_varint};
 use crate::model::{KeyspaceId, NodeId, TableId, Vnode};
@@ -78,8 +78,18 @@ impl ClusterState {
         self.catch_ups.get(&restore).is_some_and(|catch_up| !catch_up.pending.contains(&node))
     }
 
-    /// The `absent` nodes that are replicas of a vnode of `tables` in a region where the others are no quorum. The tables
-    /// can open without the absent nodes if there is none.
+    /// The `absent` nodes without which the restored `tables` cannot open. At level 1 that is all of them.
+    pub fn needed_for_restore(&self, tables: &BTreeSet<TableId>, absent: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
+        if self.level < Level::TWO { absent.clone() } else { self.needed_for_quorum(tables, absent) }
+    }
+
+    /// Whether the end of this task would begin a catch-up, which the first release does not know.
+    pub(super) fn is_first_task_to_end(&self, task: Uuid) -> bool {
+        let mut restores = self.restores.keys().filter(|restore| !self.catch_ups.contains_key(restore));
+        restores.any(|restore| self.ring.nodes().any(|node| task_id(*restore, node.id) == task))
+    }
+
+    /// The `absent` nodes that are replicas of a vnode of `tables` in a region where the others are no quorum.
     pub fn needed_for_quorum(&self, tables: &BTreeSet<TableId>, absent: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
         let keyspaces: BTreeSet<KeyspaceId> = tables.iter().filter_map(|id| Some(self.table(*id)?.keyspace)).collect();
         let mut needed = BTreeSet::new();

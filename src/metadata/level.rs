@@ -18,6 +18,11 @@ impl Level {
     pub const TWO: Level = Level(2);
     /// The highest level that this build supports.
     pub const NEWEST: Level = Level::TWO;
+
+    /// The level in a protocol message. The first release sends none, which reads as 0.
+    pub fn announced(number: u32) -> Level {
+        Level(number).max(Level::ONE)
+    }
 }
 
 impl fmt::Display for Level {
@@ -68,6 +73,17 @@ impl ClusterState {
             self.level
         );
         Err(Refusal::new(Reason::Level, feature, explanation))
+    }
+
+    /// Refuses an entry that must not enter the log at this level, because an older build could not decode it or would
+    /// apply it differently.
+    pub fn admit(&self, entry: &Entry) -> Result<(), Refusal> {
+        match entry {
+            Entry::Restored(task) if self.is_first_task_to_end(*task) => {
+                self.require_level(Level::TWO, "finishing a restore on a quorum")
+            }
+            entry => self.require_level(entry.level(), "this change"),
+        }
     }
 
     pub(super) fn raise_level(&mut self, level: Level) -> Verdict {

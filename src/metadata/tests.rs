@@ -20,6 +20,7 @@ use crate::ring::Zone;
 
 mod alter;
 mod catch_up;
+mod level;
 mod restore;
 mod restored_types;
 mod types;

@@ -63,8 +63,12 @@ impl Cluster {
 
     /// The same, with a node in each of these zones; a zone that is named again has more of them.
     pub fn prepare_in(zones: &[&str], settings: Settings) -> Cluster {
+        Cluster::prepare_at(zones.iter().map(|zone| Place::new(*zone)).collect(), settings)
+    }
+
+    /// The same, with a node in each of these places.
+    pub fn prepare_at(places: Vec<Place>, settings: Settings) -> Cluster {
         let directory = tempfile::tempdir().unwrap();
-        let places: Vec<Place> = zones.iter().map(|zone| Place::new(*zone)).collect();
         let node = |(at, place): (usize, &Place)| {
             let text = settings_text(place, &places, &settings);
             Process::new(directory.path().join(format!("node-{}", at + 1)), place.clone(), &text)

@@ -82,6 +82,8 @@ mod stuck_rebuild;
 mod system_clock;
 mod tombstones;
 mod types;
+mod upgrade;
+mod upgrade_soak;
 mod verify;
 mod voters;
 mod wait;

@@ -8,6 +8,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status, Streaming};
+use trefoil::metadata::Level;
 use trefoil_proto::v1::Consistency::All;
 use trefoil_proto::v1::peer_client::PeerClient;
 use trefoil_proto::v1::{
@@ -46,6 +47,8 @@ async fn greeting(cluster: &Cluster) -> Hello {
         incarnation: 1,
         epoch: topology.epoch,
         clock_us: 0,
+        level_max: Level::NEWEST.0,
+        level: Level::NEWEST.0,
     }
 }
 
@@ -61,6 +64,8 @@ async fn a_link_of_a_stranger_is_refused() {
         (Some(Hello { protocol_min: 7, protocol_max: 9, ..good.clone() }), Code::FailedPrecondition, "versions 7 to 9"),
         (Some(Hello { node_id: 1, ..good.clone() }), Code::FailedPrecondition, "node 1"),
         (Some(Hello { node_id: 77, ..good.clone() }), Code::FailedPrecondition, "node 77"),
+        (Some(Hello { level_max: 0, level: 0, ..good.clone() }), Code::FailedPrecondition, "level 1 at most"),
+        (Some(Hello { level_max: 9, level: 9, ..good.clone() }), Code::FailedPrecondition, "is at level 9"),
     ];
     for (hello, code, names) in cases {
         let refused = link(&cluster, hello).await.expect_err(names);
@@ -117,12 +122,14 @@ async fn garbage_in_single_questions_is_refused() {
         CallKind::Metadata,
         CallKind::Propose,
         CallKind::Flush,
+        CallKind::PinLevel,
     ];
     let mut stub = stub(&cluster).await;
     for kind in kinds.map(i32::from).into_iter().chain([0, 99]) {
         for body in [&b"\xff"[..], &[0xff; 300], &[7; 40]] {
             let (body, cluster_id) = (Bytes::copy_from_slice(body), cluster_id.clone());
-            let mut request = tonic::Request::new(CallRequest { kind, body, cluster_id, node_id: 2 });
+            let level_max = Level::NEWEST.0;
+            let mut request = tonic::Request::new(CallRequest { kind, body, cluster_id, node_id: 2, level_max });
             request.set_timeout(Duration::from_secs(10));
             let refused = stub.call(request).await.expect_err("garbage");
             assert_ne!(refused.code(), Code::DeadlineExceeded, "kind {kind}: {refused:?}");
@@ -133,6 +140,10 @@ async fn garbage_in_single_questions_is_refused() {
         CallRequest { kind: CallKind::Metadata.into(), cluster_id: Bytes::from_static(&[9; 16]), ..Default::default() };
     let refused = stub.call(foreign).await.unwrap_err();
     assert!(refused.message().contains("another cluster"), "{refused:?}");
+    let old = CallRequest { kind: CallKind::Report.into(), cluster_id, node_id: 2, ..Default::default() };
+    let refused = stub.call(old).await.unwrap_err();
+    assert!(refused.message().contains("level 1 at most"), "{refused:?}");
+    assert!(cluster.node(1).log().contains("refusing a peer: node 2 runs a build that supports cluster level 1"));
     lives_on(&cluster).await;
     cluster.door(2).apply("CREATE TABLE app.after (k int PRIMARY KEY)").await.unwrap();
 }

@@ -75,6 +75,7 @@ impl Default for Settings {
 pub struct Process {
     pub place: Place,
     directory: PathBuf,
+    program: PathBuf,
     child: Option<Child>,
     /// Where its data is, if not in the directory.
     disk: Option<SmallDisk>,
@@ -140,6 +141,7 @@ impl Process {
         let process = Process {
             place,
             directory,
+            program: env!("CARGO_BIN_EXE_trefoild").into(),
             child: None,
             disk: None,
             slow_disk: None,
@@ -167,7 +169,7 @@ impl Process {
     pub fn start(&mut self) {
         assert!(self.child.is_none(), "it runs already");
         let log = OpenOptions::new().create(true).append(true).open(self.log_file()).unwrap();
-        let program = env!("CARGO_BIN_EXE_trefoild");
+        let program = self.program.to_str().unwrap();
         let mut command = self.disk.as_ref().map_or_else(|| Command::new(program), |disk| disk.command(program));
         if let Some(arguments) = &self.ulimit {
             command = Command::new("sh");
@@ -175,6 +177,11 @@ impl Process {
         }
         command.envs(&self.variables);
         self.child = Some(serve(command, &self.settings_file(), &log));
+    }
+
+    /// From its next start on it runs this `trefoild`.
+    pub fn set_program(&mut self, program: PathBuf) {
+        self.program = program;
     }
 
     /// Sets a variable of its environment; counts from the next start on.

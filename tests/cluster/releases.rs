@@ -17,9 +17,12 @@ const RELEASES: [&str; 1] = ["0ae2ea8"];
 const TABLES: [&str; 3] = ["events", "users", "hits"];
 
 /// The first port of the fixtures' clusters; a node keeps its addresses.
-const PORT: u16 = 11_440;
+pub const PORT: u16 = 11_440;
 
-fn unpack(release: &str) -> TempDir {
+/// Held by the test that runs the cluster of a fixture.
+pub static PORTS_IN_USE: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+
+pub fn unpack(release: &str) -> TempDir {
     let directory = tempfile::tempdir().unwrap();
     let archive = format!("{}/../tests/releases/{release}.tar.gz", env!("CARGO_MANIFEST_DIR"));
     assert!(Command::new("tar").args(["-xzf", &archive, "-C"]).arg(directory.path()).status().unwrap().success());
@@ -73,6 +76,7 @@ async fn the_files_and_snapshots_of_each_release_are_read_offline() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_killed_cluster_of_each_release_starts_with_all_its_rows() {
+    let _ports = PORTS_IN_USE.lock().await;
     for release in RELEASES {
         let fixture = unpack(release);
         std::fs::rename(fixture.path().join("cluster"), fixture.path().join("dev")).unwrap();

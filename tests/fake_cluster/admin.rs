@@ -67,6 +67,7 @@ impl v1::cluster_server::Cluster for Node {
             answered_by: 1,
             epoch: Some(v1::Epoch { generation: 0, index: 1 }),
             metadata_leader: 1,
+            level: 2,
             nodes: vec![
                 v1::NodeStatus { node: Some(node.clone()), report: Some(report), vnodes: 4 },
                 v1::NodeStatus { node: Some(v1::Node { id: 2, ..node }), report: None, vnodes: 0 },

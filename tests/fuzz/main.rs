@@ -30,8 +30,8 @@ fn root() -> PathBuf {
 
 /// Kept samples whose names begin with one of these.
 fn kept(prefixes: &[&str]) -> Vec<Vec<u8>> {
-    let mut paths: Vec<_> =
-        fs::read_dir(root().join("tests/golden/data/v1")).unwrap().map(|entry| entry.unwrap().path()).collect();
+    let entries = ["v1", "v2"].map(|level| fs::read_dir(root().join("tests/golden/data").join(level)).unwrap());
+    let mut paths: Vec<_> = entries.into_iter().flatten().map(|entry| entry.unwrap().path()).collect();
     paths.sort();
     let is_one = |path: &&PathBuf| {
         let name = path.file_stem().unwrap().to_str().unwrap();

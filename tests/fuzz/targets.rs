@@ -84,7 +84,7 @@ pub const TARGETS: &[Decoder] = &[
     ("received_set", &["src/received/mod.rs"], received_set),
     ("report", &["src/received/report.rs", "src/received/told.rs"], report),
     ("metadata_entry", &["src/metadata/entry.rs", "src/metadata/parts.rs", "src/codec/types.rs"], metadata_entry),
-    ("cluster_state", &["src/metadata/snapshot.rs"], cluster_state),
+    ("cluster_state", &["src/metadata/snapshot.rs", "src/metadata/sections.rs"], cluster_state),
     ("refusal", &["src/metadata/refusal.rs"], refusal),
     ("clock_ceiling", &["server/src/jobs/timekeeping/bound.rs"], clock_ceiling),
     ("heard_clocks", &["server/src/replication/heard.rs"], heard_clocks),

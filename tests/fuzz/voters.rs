@@ -40,7 +40,7 @@ fn of(decoder: &str) -> Vec<Vec<u8>> {
         "news" => vec![vec![0], vec![1, 2, 7, 2, 8, 9, 8, 0], vec![2, 5, 5]],
         "question for news" => vec![vec![1, 40]],
         "vote file" => payload("metadata-vote"),
-        "state file" => payload("metadata-state"),
+        "state file" => [payload("metadata-state"), payload("pinned-state")].concat(),
         "answer to a proposal" => vec![
             vec![1, 0, 40, 0],
             vec![1, 0, 40, 1],

@@ -1,7 +1,8 @@
 //! The files of `data/`: bytes in hex, of one thing each.
 //!
 //! A file is written once and never changed. `.ci/run soak golden` writes the missing ones. A format that changes gets
-//! new names in a directory of its own version, and the old files stay with the tests that decode them.
+//! new names in a directory of its own version, and the old files stay with the tests that decode them. A name
+//! without a directory is in `v1`; the formats of cluster level 2 are named `v2/...`.
 #![allow(clippy::disallowed_methods, reason = "the files are the test's own, not the store's")]
 
 use std::fmt::Write as _;
@@ -25,7 +26,7 @@ pub fn golden(name: &str, bytes: &[u8]) -> Bytes {
 /// The kept bytes of `name`, for what may be written in many ways and must be readable in all of them. `bytes` are
 /// written if the file is missing and writing was asked for.
 pub fn kept(name: &str, bytes: &[u8]) -> Bytes {
-    let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/golden/data/v1").join(name).with_extension("hex");
+    let path = data().join(if name.contains('/') { "" } else { "v1" }).join(name).with_extension("hex");
     if !path.exists() {
         assert!(crate::soak::is_set("write"), "{} is missing; write it with: .ci/run soak golden", path.display());
         let mut file = File::create_new(&path).expect("a new file");
@@ -35,6 +36,17 @@ pub fn kept(name: &str, bytes: &[u8]) -> Bytes {
     let digits: Vec<u8> = text.bytes().filter(|byte| !byte.is_ascii_whitespace()).collect();
     let byte = |pair: &[u8]| u8::from_str_radix(str::from_utf8(pair).expect("ASCII"), 16).expect("hex digits");
     digits.chunks(2).map(byte).collect()
+}
+
+/// The samples in `v2` whose names begin with `prefix`.
+pub fn level_2(prefix: &str) -> Vec<Bytes> {
+    let paths = fs::read_dir(data().join("v2")).expect("a directory").map(|entry| entry.expect("an entry").path());
+    let names = paths.filter_map(|path| Some(path.file_stem()?.to_str()?.to_owned()));
+    names.filter(|name| name.starts_with(prefix)).map(|name| kept(&format!("v2/{name}"), &[])).collect()
+}
+
+fn data() -> PathBuf {
+    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/golden/data")
 }
 
 /// Pairs of digits, 32 to a line, which is how they are kept.

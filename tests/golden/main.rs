@@ -4,6 +4,7 @@ mod backup;
 mod bytes;
 mod hints;
 mod kept;
+mod levels;
 mod log;
 mod merge;
 mod metadata;

@@ -150,7 +150,8 @@ fn entries_are_kept() {
 /// A kind that is added has no sample yet, and fails this. The fuzz targets begin with these samples too.
 #[test]
 fn there_is_an_entry_of_every_kind() {
-    let kept: BTreeSet<u8> = entries().iter().map(|(_, entry)| entry.encode()[1]).collect();
+    let mut kept: BTreeSet<u8> = entries().iter().map(|(_, entry)| entry.encode()[1]).collect();
+    kept.extend(crate::kept::level_2("metadata-").iter().map(|entry| entry[1]));
     // Whoever knows a kind complains of what it lacks.
     let is_known = |kind: &u8| match Entry::decode(Bytes::from(vec![1, *kind])) {
         Ok(_) => true,

@@ -26,7 +26,7 @@ const SERVER: Layers = &[
 
 const CLIENT: Layers = &[
     (&["bin", "cli"], "the command line, which is built on the library's public API"),
-    (&["backup", "restores", "clock", "admin"], "administrative calls"),
+    (&["backup", "restores", "clock", "upgrade", "admin"], "administrative calls"),
     (&["select", "increment", "write", "place"], "request builders"),
     (&["schema_fetch"], "fetches table definitions"),
     (&["client"], "routing and retries of one request"),

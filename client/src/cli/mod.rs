@@ -51,6 +51,7 @@ mod sstable;
 mod status;
 mod table_name;
 mod text;
+mod upgrade;
 mod verify;
 
 use std::process::ExitCode;
@@ -150,6 +151,9 @@ enum Command {
     Rebuild(rebuild::Rebuild),
     /// Show the cluster's clock, or resume writes after the clocks were far ahead
     Clock(clock::Clock),
+    /// Show or finish a rolling upgrade
+    #[command(subcommand)]
+    Upgrade(upgrade::UpgradeCommand),
     /// Create, list, remove and export local snapshots
     #[command(subcommand)]
     Snapshot(snapshot::SnapshotCommand),
@@ -229,6 +233,7 @@ impl Command {
             Command::Hints(command) => command.run(global).await,
             Command::Rebuild(command) => command.run(global).await,
             Command::Clock(command) => command.run(global).await,
+            Command::Upgrade(command) => command.run(global).await,
             Command::Snapshot(command) => command.run(global).await,
             Command::Backup(command) => command.run(global).await,
             Command::Restore(command) => command.run(global).await,

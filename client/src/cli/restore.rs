@@ -442,7 +442,7 @@ fn obstacles(restore: &RestoreProgress) -> Vec<String> {
     let mut lines: Vec<String> = restore.nodes.iter().filter_map(stopped).collect();
     if !restore.waits_for.is_empty() {
         lines.push(format!(
-            "waiting for {}: needed for a quorum; to stop waiting, run `trefoil restore cancel {}`",
+            "waiting for {}: the restore cannot finish otherwise; to stop waiting, run `trefoil restore cancel {}`",
             nodes(&restore.waits_for),
             id(&restore.restore)
         ));

@@ -1,6 +1,7 @@
 //! `trefoil status`: the state of each node, and problems that need attention.
 
 use serde_json::{Value as Json, json};
+use trefoil::metadata::Level;
 use trefoil_proto::v1::{
     Alarm, ArchiveStanding, Epoch, NodeState, NodeStatus, PeerView, QuarantinedFile, StatusResponse,
 };
@@ -47,8 +48,17 @@ impl Status {
             None if self.replication => replication::show(&status.nodes)?,
             None => show(&status)?,
         }
-        status.nodes.iter().flat_map(troubles).chain(overdue(&status.nodes)).try_for_each(|line| output::line(&line))
+        let lines = status.nodes.iter().flat_map(troubles).chain(overdue(&status.nodes));
+        lines.chain(unfinished(&status)).try_for_each(|line| output::line(&line))
     }
+}
+
+/// A reminder while a node supports a higher level than the cluster's.
+fn unfinished(status: &StatusResponse) -> Option<String> {
+    let level = Level::announced(status.level);
+    let mut reports = status.nodes.iter().filter_map(|node| node.report.as_ref());
+    let is_unfinished = reports.any(|report| Level(report.level_max) > level);
+    is_unfinished.then(|| format!("an upgrade from cluster level {level} is unfinished; see `trefoil upgrade status`"))
 }
 
 fn show(status: &StatusResponse) -> Result<()> {
@@ -233,6 +243,7 @@ fn as_json(status: &StatusResponse) -> Json {
         "answered_by": status.answered_by,
         "epoch": epoch_json(status.epoch.as_ref()),
         "metadata_leader": (status.metadata_leader != 0).then_some(status.metadata_leader),
+        "level": Level::announced(status.level).0,
         "nodes": status.nodes.iter().map(node_json).collect::<Vec<_>>(),
     })
 }
@@ -242,6 +253,7 @@ fn node_json(status: &NodeStatus) -> Json {
     let report = status.report.as_ref().map(|report| {
         json!({
             "version": report.version,
+            "level_max": Level::announced(report.level_max).0,
             "epoch": epoch_json(report.epoch.as_ref()),
             "uptime_s": report.uptime_s,
             "voter": report.voter,

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use tonic::Status;
+use trefoil::metadata::Level;
 use trefoil::model::{NodeId, Stamp};
 use trefoil::received::catch_up::CatchUp;
 use trefoil::ring::NodeState;
@@ -90,6 +91,9 @@ impl Admin {
         let Some(bound_us) = survey.reports.iter().filter_map(|(_, report)| report.stalled_below_us).max() else {
             return Ok(survey.status());
         };
+        // After a rollback, the first release would find timestamps ahead of its clock on every node.
+        let allowed = self.state().require_level(Level::TWO, "resuming writes");
+        allowed.map_err(|refusal| Status::failed_precondition(refusal.to_string()))?;
         self.shared().peers.extend_catch_up(CatchUp::from_bound(Stamp(bound_us), clock::wall_us()));
         let (end_us, deadline) = (clock::catch_up().end_us, clock::after(SPREAD_TIMEOUT));
         loop {

@@ -22,6 +22,7 @@ mod status;
 #[cfg(test)]
 mod tests;
 mod topology;
+mod upgrade;
 mod verify;
 
 use std::sync::Arc;

@@ -10,7 +10,7 @@ use prost::Message;
 use tokio::runtime::Handle;
 use tokio::task::spawn_blocking;
 use tonic::{Code, Status};
-use trefoil::metadata::{ClusterState, Entry, Refusal, apply};
+use trefoil::metadata::{ClusterState, Entry, Level, Refusal, apply};
 use trefoil::model::{NodeId, TableId};
 use trefoil_proto::v1;
 use trefoil_s3::repository::describe_clusters;
@@ -64,9 +64,10 @@ impl Admin {
         let alive = self.shared().peers.alive();
         let down: BTreeSet<NodeId> =
             state.ring().nodes().map(|node| node.id).filter(|id| !alive.contains(id)).collect();
-        let needed = state.restores().get(&restore).map(|known| state.needed_for_quorum(&known.tables, &down));
+        let needed = state.restores().get(&restore).map(|known| state.needed_for_restore(&known.tables, &down));
         let warn = |node: &NodeId| {
             let effect = match needed.as_ref().is_some_and(|needed| needed.contains(node)) {
+                true if state.level() < Level::TWO => "at cluster level 1, the restore waits until it is back",
                 true => "some vnodes have no quorum without it, so the restore waits until it is back",
                 false => "the restore finishes without it, and it loads its copy when it is back",
             };
@@ -88,7 +89,7 @@ impl Admin {
             let is_stopped = share.as_ref().map_or(true, |share| share.state() == v1::RestoreShareState::Stopped);
             is_stopped && !state.has_loaded(restore, **node)
         });
-        let waits_for = state.needed_for_quorum(tables, &stalled.map(|(node, _)| *node).collect());
+        let waits_for = state.needed_for_restore(tables, &stalled.map(|(node, _)| *node).collect());
         let shares = nodes.iter().zip(shares).map(|(node, share)| match share {
             Ok(share) => v1::NodeRestore { node: node.0, share: Some(share), error: String::new() },
             Err(error) => v1::NodeRestore { node: node.0, share: None, error },

@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 use prost::Message;
 use tonic::Status;
 use trefoil::liveness::View;
-use trefoil::metadata::ClusterState;
+use trefoil::metadata::{ClusterState, Level};
 use trefoil::model::{NodeId, Vnode};
 use trefoil::ring::Node;
 use trefoil::store::QuarantinedFile;
@@ -48,6 +48,7 @@ impl Admin {
             answered_by: self.shared().identity.node.0,
             epoch: Some(epoch_to_proto(state.epoch())),
             metadata_leader: self.log().leader().map_or(0, |leader| leader.0),
+            level: state.level().0,
         })
     }
 
@@ -79,6 +80,8 @@ impl Admin {
             stalled_below_us: stalled_below(self.shared()).map(|bound| bound.0),
             catch_up_end_us: Some(clock::catch_up().end_us),
             clock_us: clock::wall_us(),
+            level_max: Level::NEWEST.0,
+            level_pinned: self.log().pinned_level().0,
             alarms: alarms::active(self.shared()),
             ..v1::NodeReport::default()
         };

@@ -10,7 +10,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 use trefoil::metadata::{ClusterState, Epoch};
 use trefoil::model::NodeId;
-use trefoil::ring::{Node, NodeState};
+use trefoil::ring::Node;
 use trefoil_proto::v1;
 
 use super::Admin;
@@ -77,20 +77,14 @@ impl Watcher {
 }
 
 pub(super) fn node(node: &Node, alive: &BTreeSet<NodeId>) -> v1::Node {
-    let state = match node.state {
-        NodeState::Serving => v1::NodeState::Serving,
-        // No node comes into any other state yet, and the wire has no numbers for them.
-        NodeState::Joining | NodeState::Draining | NodeState::Leaving | NodeState::Down | NodeState::Gone => {
-            v1::NodeState::Unspecified
-        }
-    };
     v1::Node {
         id: node.id.0,
         region: node.zone.region.clone(),
         zone: node.zone.name.clone(),
         client_address: node.client_address.clone(),
         peer_address: node.peer_address.clone(),
-        state: state.into(),
+        // Clients know the numbers of all states, and reject a topology that has any other.
+        state: i32::from(node.state.code()),
         alive: alive.contains(&node.id),
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
-use trefoil::metadata::ClusterState;
+use trefoil::metadata::{ClusterState, Level};
 use trefoil::model::Identity;
 use trefoil_proto::v1;
 
@@ -78,6 +78,8 @@ impl Shared {
             incarnation: self.incarnation,
             epoch: Some(peers::epoch_to_proto(self.cluster.load().epoch())),
             clock_us: clock::wall_us(),
+            level_max: Level::NEWEST.0,
+            level: self.cluster.load().level().0,
         }
     }
 

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //!  state   frame: version u8 | node varint | Raft's position | cluster state     replaced whole after every change
+//!          version 2 has a pinned level varint after the version: builds below that level refuse the directory
 //!  vote    frame: version u8 | vote                                              replaced whole
 //!  origin, recovering    whether the directory may be an older copy; see `files/origin.rs`
 //!  log     "TRFLMLG1" | version u8 | frames, each salted with its offset:
@@ -22,7 +23,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use trefoil::codec::frame::{FRAME_HEADER_BYTES, Framed, put_frame, read_frame};
 use trefoil::codec::varint::{Reader, put_varint};
-use trefoil::metadata::ClusterState;
+use trefoil::metadata::{ClusterState, Level};
 use trefoil::model::NodeId;
 use trefoil::vfs::{File, Vfs};
 use trefoil::{Corrupt, Error, Result};
@@ -36,6 +37,8 @@ mod origin;
 const ROOM_PAUSE: Duration = Duration::from_millis(200);
 
 const FORMAT_VERSION: u8 = 1;
+/// The version of `state` while the directory is pinned to a level above that of its cluster state.
+const FORMAT_VERSION_PINNED: u8 = 2;
 const LOG_MAGIC: &[u8; 8] = b"TRFLMLG1";
 const LOG_HEADER_BYTES: u64 = 9;
 const STATE_SALT: u64 = u64::from_le_bytes(*b"metastat");
@@ -63,6 +66,8 @@ pub(crate) struct Saved {
     pub(crate) node: NodeId,
     pub(super) position: Position,
     pub(crate) state: ClusterState,
+    /// The level that a build must support to open the directory.
+    pub(super) pinned: Level,
 }
 
 impl Files {
@@ -90,14 +95,20 @@ impl Files {
         decode_saved(payload).map(Some).map_err(|error| error.in_file(&self.directory.join("state"), 0))
     }
 
-    /// Makes this node's identity, position and state durable.
-    pub(super) fn write_state(&self, node: NodeId, position: &Position, state: &ClusterState) -> Result<()> {
-        self.replace("state", STATE_SALT, &encode_saved(node, position, state))
+    /// Makes this node's identity, position, state and pinned level durable.
+    pub(super) fn write_state(
+        &self,
+        node: NodeId,
+        position: &Position,
+        state: &ClusterState,
+        pinned: Level,
+    ) -> Result<()> {
+        self.replace("state", STATE_SALT, &encode_saved(node, position, state, pinned))
     }
 
     /// Takes up an identity: the first thing that is ever written to a directory.
     pub(crate) fn begin(&self, node: NodeId, state: &ClusterState) -> Result<()> {
-        self.write_state(node, &Position::default(), state)
+        self.write_state(node, &Position::default(), state, state.level())
     }
 
     pub(super) fn read_vote(&self) -> Result<Option<Vote>> {
@@ -200,8 +211,12 @@ fn version(reader: &mut Reader) -> Result<()> {
 }
 
 /// The payload of `state`.
-pub(super) fn encode_saved(node: NodeId, position: &Position, state: &ClusterState) -> Vec<u8> {
+pub(super) fn encode_saved(node: NodeId, position: &Position, state: &ClusterState, pinned: Level) -> Vec<u8> {
     let mut payload = vec![FORMAT_VERSION];
+    if pinned > state.level() {
+        payload = vec![FORMAT_VERSION_PINNED];
+        put_varint(&mut payload, u64::from(pinned.0));
+    }
     put_varint(&mut payload, u64::from(node.0));
     position.applied.put(&mut payload);
     position.membership.put(&mut payload);
@@ -212,14 +227,34 @@ pub(super) fn encode_saved(node: NodeId, position: &Position, state: &ClusterSta
 /// Reads what [`encode_saved`] wrote.
 pub(super) fn decode_saved(payload: Bytes) -> Result<Saved> {
     let mut reader = Reader::new("metadata state", payload);
-    version(&mut reader)?;
+    let pinned = pinned_level(&mut reader)?;
     let node = NodeId(reader.varint_u32()?);
     let position = Position { applied: Option::read(&mut reader)?, membership: StoredMembership::read(&mut reader)? };
     let state = ClusterState::decode(reader.rest())?;
     if state.ring().node(node).is_none() {
         return Err(reader.corrupt(format!("it belongs to {node}, which is not a member of the cluster")).into());
     }
-    Ok(Saved { node, position, state })
+    if pinned.is_some_and(|pinned| pinned <= state.level()) {
+        return Err(reader.corrupt("the format version does not match the content").into());
+    }
+    Ok(Saved { node, position, pinned: pinned.unwrap_or(state.level()), state })
+}
+
+/// Reads the version of `state`, and the pinned level if that version has one.
+fn pinned_level(reader: &mut Reader) -> Result<Option<Level>> {
+    let reason = match reader.u8()? {
+        FORMAT_VERSION => return Ok(None),
+        FORMAT_VERSION_PINNED => match Level(reader.varint_u32()?) {
+            level if level <= Level::NEWEST => return Ok(Some(level)),
+            level => format!(
+                "the directory needs a build that supports cluster level {level}, and this one supports up to {}; a \
+                 node cannot be rolled back after `trefoil upgrade finish`",
+                Level::NEWEST
+            ),
+        },
+        other => format!("unsupported format version {other}; this build reads up to {FORMAT_VERSION_PINNED}"),
+    };
+    Err(reader.corrupt(reason).into())
 }
 
 /// The payload of `vote`.

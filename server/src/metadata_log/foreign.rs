@@ -32,7 +32,8 @@ pub const EXACT: &[Decoder] = &[
     ("question for news", |bytes| pull::read_question(bytes).map(pull::question)),
     ("vote file", |payload| files::decode_vote(payload).map(|vote| files::encode_vote(&vote).into())),
     ("state file", |payload| {
-        files::decode_saved(payload).map(|saved| files::encode_saved(saved.node, &saved.position, &saved.state).into())
+        let saved = files::decode_saved(payload)?;
+        Ok(files::encode_saved(saved.node, &saved.position, &saved.state, saved.pinned).into())
     }),
 ];
 

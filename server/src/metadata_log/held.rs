@@ -2,13 +2,14 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use trefoil::codec::varint::{Reader, put_bytes, put_varint};
-use trefoil::metadata::{ClusterState, Entry, Epoch, Verdict, apply};
+use trefoil::metadata::{ClusterState, Entry, Epoch, Level, Verdict, apply};
 use trefoil::model::NodeId;
 use trefoil::{Error, Result};
 
@@ -24,6 +25,10 @@ pub(super) struct Held {
     state: ArcSwap<ClusterState>,
     epoch: watch::Sender<Epoch>,
     tail: Mutex<Tail>,
+    /// Held while the file `state` is written, since [`Held::pin`] writes it too.
+    writing: Mutex<()>,
+    /// The level of the last [`Held::pin`]. Readers do not wait for the disk.
+    pinned: AtomicU32,
 }
 
 /// Entries after `from`, without a gap up to the state.
@@ -47,6 +52,8 @@ impl Held {
             state: ArcSwap::from_pointee(saved.state),
             epoch: watch::Sender::new(epoch),
             tail: Mutex::new(Tail { from: epoch, entries: VecDeque::new() }),
+            writing: Mutex::new(()),
+            pinned: AtomicU32::new(saved.pinned.0),
         };
         (Arc::new(held), saved.position)
     }
@@ -79,7 +86,7 @@ impl Held {
 
     /// Makes what was advanced to durable, then visible. Blocks on the disk.
     pub(super) fn publish(&self, advance: Advance, position: &Position) -> Result<()> {
-        self.files.write_state(self.me, position, &advance.state)?;
+        self.write(position, &advance.state)?;
         self.tail.lock().extend(advance.entries);
         self.show(advance.state);
         Ok(())
@@ -89,10 +96,36 @@ impl Held {
     pub(super) fn replace(&self, state: ClusterState, position: &Position) -> Result<()> {
         let held = self.state();
         let later = if state.epoch() > held.epoch() { Arc::new(state) } else { Arc::clone(&held) };
-        self.files.write_state(self.me, position, &later)?;
+        self.write(position, &later)?;
         if !Arc::ptr_eq(&later, &held) {
             *self.tail.lock() = Tail { from: later.epoch(), entries: VecDeque::new() };
             self.show(later);
+        }
+        Ok(())
+    }
+
+    fn write(&self, position: &Position, state: &ClusterState) -> Result<()> {
+        let _writing = self.writing.lock();
+        self.files.write_state(self.me, position, state, self.pinned_level())
+    }
+
+    /// The level that a build must support to open the directory.
+    pub(super) fn pinned_level(&self) -> Level {
+        Level(self.pinned.load(Ordering::Relaxed)).max(self.state().level())
+    }
+
+    /// Makes the directory durably refuse builds that do not support `level`. Blocks on the disk.
+    pub(super) fn pin(&self, level: Level) -> Result<()> {
+        if level > Level::NEWEST {
+            let reason = format!("this build supports up to level {}", Level::NEWEST);
+            return Err(Error::invalid(format!("cluster level {level}"), reason));
+        }
+        let _writing = self.writing.lock();
+        if level > self.pinned_level() {
+            let saved = self.files.read_state()?.ok_or_else(|| Error::invalid("metadata/state", "it is missing"))?;
+            self.files.write_state(self.me, &saved.position, &saved.state, level)?;
+            self.pinned.store(level.0, Ordering::Relaxed);
+            tracing::info!(%level, "finishing an upgrade: builds below this level no longer open the data directory");
         }
         Ok(())
     }

@@ -12,6 +12,7 @@
 //! Invariants:
 //! - A state becomes visible only after it is durable on this node, and its epoch never decreases.
 //! - A voter acknowledges a vote or an entry only after it is durable.
+//! - No entry above the cluster level enters the log: a voter of an older build would stop at it.
 //! - Only [`MetadataLog::propose`] waits for a quorum.
 //! - A voter that may have lost state does not participate until it has recovered (`recovery.rs`).
 
@@ -21,7 +22,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
-use trefoil::metadata::{Applied, ClusterState, Entry, Epoch, Refusal};
+use trefoil::metadata::{Applied, ClusterState, Entry, Epoch, Level, Refusal};
 use trefoil::model::NodeId;
 use trefoil_proto::v1::CallKind;
 
@@ -63,6 +64,12 @@ pub trait MetadataLog: Send + Sync {
     /// The latest state that is durable here.
     fn state(&self) -> Arc<ClusterState>;
 
+    /// The level that a build must support to open this node's directory: the cluster's, or a higher one while an
+    /// upgrade is being finished.
+    fn pinned_level(&self) -> Level {
+        self.state().level()
+    }
+
     /// The epoch of the state, and every change of it.
     fn watch(&self) -> watch::Receiver<Epoch>;
 
@@ -96,7 +103,7 @@ pub struct Proposed {
 /// Why an entry had no effect, or may have had none.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
-    /// It stands in the log and was refused. It will never have an effect.
+    /// It was refused, in the log or before it. It will never have an effect.
     #[error(transparent)]
     Refused(#[from] Refusal),
     /// It is not in the log and will not be.

@@ -111,6 +111,8 @@ pub(super) fn read_question(bytes: Bytes) -> Result<(Duration, Bytes)> {
 
 impl RaftLog {
     pub(super) async fn propose_anywhere(&self, entry: &Entry, deadline: Duration) -> Result<Proposed, ProposeError> {
+        // The leader checks this too, unless it runs the first release.
+        self.held().state().admit(entry)?;
         let bytes = Bytes::from(entry.encode());
         if bytes.len() > ENTRY_BYTES_MAX {
             return Err(ProposeError::TooLarge { bytes: bytes.len() });
@@ -210,6 +212,11 @@ impl RaftLog {
             }
             Ok(Err(error)) => return Reply::NotNow(format!("is the leader but has no quorum: {error}")),
             Err(_) => return Reply::NotNow("is the leader but cannot reach a quorum".into()),
+        }
+        // The state is current now, and its level can only rise.
+        let state = self.held().state();
+        if let Ok(Err(refusal)) = Entry::decode(entry.clone()).map(|entry| state.admit(&entry)) {
+            return Reply::Done(state.epoch(), Err(refusal));
         }
         let left = until.saturating_duration_since(Instant::now());
         // An entry has no verdict, and no effect, at an index that an adopted state has used (`pull::adopt`).

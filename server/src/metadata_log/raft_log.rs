@@ -12,10 +12,10 @@ use openraft::raft::{AppendEntriesRequest, VoteRequest};
 use openraft::{Config, EmptyNode, RaftMetrics, SnapshotPolicy};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
-use trefoil::metadata::{ClusterState, Entry, Epoch};
+use trefoil::metadata::{ClusterState, Entry, Epoch, Level};
 use trefoil::model::NodeId;
 use trefoil::{Error, Result};
-use trefoil_proto::v1::CallKind;
+use trefoil_proto::v1::{CallKind, PinLevelCall};
 
 use super::files::{Files, Saved};
 use super::gate::{self, DirectoryCheck, Gate};
@@ -170,6 +170,12 @@ impl RaftLog {
                 }
                 Ok(self.propose_here(entry, wait).await.encode())
             }
+            CallKind::PinLevel => {
+                let call: PinLevelCall = prost::Message::decode(body).map_err(refused)?;
+                let (held, level) = (Arc::clone(&self.held), Level(call.level));
+                tokio::task::spawn_blocking(move || held.pin(level)).await.map_err(refused)?.map_err(refused)?;
+                Ok(Bytes::new())
+            }
             _ => self.answer_voter(kind, body).await,
         }
     }
@@ -294,6 +300,10 @@ impl MetadataLog for RaftLog {
 
     fn state(&self) -> Arc<ClusterState> {
         self.held.state()
+    }
+
+    fn pinned_level(&self) -> Level {
+        self.held.pinned_level()
     }
 
     fn watch(&self) -> watch::Receiver<Epoch> {

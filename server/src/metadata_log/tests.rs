@@ -25,6 +25,7 @@ use super::wire::{SnapshotMessage, Wire};
 use super::*;
 use crate::in_process::{Nodes, PATIENCE, keyspace};
 
+mod levels;
 mod restored;
 mod trouble;
 
@@ -389,7 +390,11 @@ fn state_and_vote_survive_power_loss_at_any_call() {
         for term in 1..4 {
             let position = Position { applied: Some(log_id(term, term)), ..Position::default() };
             let vote = Vote::new(term, VoterId(2));
-            if files.write_vote(&vote).and_then(|()| files.write_state(NodeId(2), &position, &state)).is_err() {
+            if files
+                .write_vote(&vote)
+                .and_then(|()| files.write_state(NodeId(2), &position, &state, Level::ONE))
+                .is_err()
+            {
                 break;
             }
             durable = Some((vote, position));
@@ -533,7 +538,7 @@ fn whatever_a_peer_sends_is_read_or_refused() {
 /// The kept bytes of a file of `metadata/`; `.ci/run soak golden` writes them if they are missing.
 #[allow(clippy::disallowed_methods, reason = "the samples are the test's own, not the node's")]
 fn golden(name: &str, bytes: &[u8]) -> Vec<u8> {
-    let path = format!("{}/../tests/golden/data/v1/{name}.hex", env!("CARGO_MANIFEST_DIR"));
+    let path = format!("{}/../tests/golden/data/{name}.hex", env!("CARGO_MANIFEST_DIR"));
     let hex: Vec<String> =
         bytes.chunks(32).map(|line| line.iter().map(|byte| format!("{byte:02x} ")).collect()).collect();
     let hex: String = hex.iter().map(|line: &String| format!("{}\n", line.trim_end())).collect();
@@ -561,7 +566,7 @@ fn the_files_are_kept() {
     );
     let voters = |log_id| types::StoredMembership::new(log_id, membership.clone());
     let position = Position { applied: Some(log_id(1, 2)), membership: voters(Some(log_id(0, 0))) };
-    files.write_state(NodeId(2), &position, &seed(&[("eu", "a"), ("eu", "b")])).unwrap();
+    files.write_state(NodeId(2), &position, &seed(&[("eu", "a"), ("eu", "b")]), Level::ONE).unwrap();
     files.write_vote(&Vote::new_committed(3, VoterId(1))).unwrap();
     let (mut log, _) = LogFile::open(files.clone()).unwrap();
     log.rewrite(&Logged { purged: Some(log_id(1, 1)), entries: [(2, entry(1, 2))].into() }).unwrap();
@@ -570,7 +575,7 @@ fn the_files_are_kept() {
     log.append(&vec![blank.clone(), change.clone()]).unwrap();
     log.truncate(4).unwrap();
     for (name, kept) in [("state", "metadata-state"), ("vote", "metadata-vote"), ("log", "metadata-log")] {
-        let bytes = golden(kept, &contents(&vfs, name));
+        let bytes = golden(&format!("v1/{kept}"), &contents(&vfs, name));
         let file = vfs.open(&Path::new("data/metadata").join(name)).unwrap();
         file.set_len(0).unwrap();
         file.write_at(&bytes, 0).unwrap();

@@ -10,7 +10,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tonic::Status;
 use tonic::service::Routes;
-use trefoil::metadata::Epoch;
+use trefoil::metadata::{Epoch, Level};
 use trefoil::model::NodeId;
 use trefoil_proto::v1;
 use trefoil_proto::v1::CallKind as K;
@@ -125,6 +125,10 @@ impl PeerEvents for LanePort {
 
     fn cluster(&self) -> Option<uuid::Uuid> {
         self.port.bootstrap.log().map(|log| log.state().cluster())
+    }
+
+    fn level(&self) -> Level {
+        self.port.bootstrap.log().map_or(Level::ONE, |log| log.state().level())
     }
 
     fn is_member(&self, node: NodeId) -> bool {

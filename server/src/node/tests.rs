@@ -190,7 +190,8 @@ async fn a_node_that_starts_hears_no_other_cluster() {
         let cluster_id = Bytes::copy_from_slice(cluster.as_bytes());
         // Whether there is news after epoch 0.0.
         let body = Bytes::from_static(&[0, 0]);
-        port.call(tonic::Request::new(v1::CallRequest { kind: K::Metadata.into(), body, cluster_id, node_id: 2 }))
+        let (kind, level_max) = (K::Metadata.into(), trefoil::metadata::Level::NEWEST.0);
+        port.call(tonic::Request::new(v1::CallRequest { kind, body, cluster_id, node_id: 2, level_max }))
     };
     ask(log.state().cluster()).await.unwrap();
     let refused = ask(uuid::Uuid::from_u128(1)).await.unwrap_err();

@@ -19,7 +19,7 @@ use trefoil_proto::v1::peer_client::PeerClient as Stub;
 use super::heartbeat::{Heartbeats, in_step};
 use super::parts::Reassembly;
 use super::queue::{Outbox, Outgoing, Refused};
-use super::{Peers, epoch_from_proto, rpc, serve};
+use super::{Peers, epoch_from_proto, level, rpc, serve};
 use crate::net::dial;
 
 /// Time from the call to the other side's hello.
@@ -53,6 +53,8 @@ struct Open {
 /// A connection that was made, as it is received from.
 struct Receiving {
     id: LinkId,
+    /// As in the peer's handshake.
+    level_max: u32,
     heartbeats: Arc<Heartbeats>,
     replies: Streaming<v1::PeerMessage>,
 }
@@ -167,7 +169,7 @@ async fn connect(link: &Link, peers: &Peers, events: &dyn LinkEvents) -> Result<
     if let Some(epoch) = hello.epoch {
         peers.told(link.node, epoch_from_proto(&epoch));
     }
-    Ok(Receiving { id, heartbeats, replies })
+    Ok(Receiving { id, level_max: hello.level_max, heartbeats, replies })
 }
 
 /// Hands on what comes until the stream ends, and says why it did.
@@ -175,7 +177,7 @@ async fn receive(
     link: &Link,
     peers: &Peers,
     events: &dyn LinkEvents,
-    Receiving { id, heartbeats, mut replies }: Receiving,
+    Receiving { id, level_max, heartbeats, mut replies }: Receiving,
 ) -> String {
     let (mut looks, mut pings) = (in_step(LOOK), in_step(PING_INTERVAL));
     let mut large_reply = Reassembly::default();
@@ -186,7 +188,11 @@ async fn receive(
             biased;
             message = replies.message() => message,
             _ = pings.tick() => {
-                link.ping(events.hello().epoch);
+                let ours = events.hello();
+                if let Err(fault) = level::check(link.node.0, level_max, ours.level) {
+                    return fault;
+                }
+                link.ping(ours.epoch);
                 continue;
             }
             _ = looks.tick() => match peers.fault(link.node, id) {

@@ -11,6 +11,7 @@
 mod agreement;
 mod clocks;
 mod heartbeat;
+mod level;
 mod link;
 mod parts;
 mod queue;

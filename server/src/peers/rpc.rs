@@ -7,6 +7,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
+use trefoil::metadata::Level;
 use trefoil_proto::v1::peer_client::PeerClient as Stub;
 use trefoil_proto::{MESSAGE_BYTES_MAX, v1};
 
@@ -42,8 +43,13 @@ impl PeerClient {
         body: Bytes,
         timeout: Duration,
     ) -> Result<Bytes, Status> {
-        let request =
-            v1::CallRequest { kind: kind.into(), body, cluster_id: caller.cluster.clone(), node_id: caller.node };
+        let request = v1::CallRequest {
+            kind: kind.into(),
+            body,
+            cluster_id: caller.cluster.clone(),
+            node_id: caller.node,
+            level_max: Level::NEWEST.0,
+        };
         if transfer::is_needed(&request) {
             match transfer::call(self.channel(address)?, address, &request, timeout).await {
                 // A node of an earlier release; nothing was done.

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures_util::Stream;
 use tokio::sync::watch;
 use tonic::{Request, Response, Status, Streaming};
-use trefoil::metadata::Epoch;
+use trefoil::metadata::{Epoch, Level};
 use trefoil::model::NodeId;
 use trefoil_proto::v1;
 use trefoil_proto::v1::peer_server::Peer;
@@ -15,7 +15,7 @@ use uuid::Uuid;
 
 use super::heartbeat::{Heartbeats, in_step};
 use super::queue::{Outbox, ReplyQueue};
-use super::{PROTOCOL_MAX, PROTOCOL_MIN, epoch_from_proto, link};
+use super::{PROTOCOL_MAX, PROTOCOL_MIN, epoch_from_proto, level, link};
 
 /// What the node does with what peers ask.
 #[tonic::async_trait]
@@ -43,6 +43,11 @@ pub trait PeerEvents: Send + Sync + 'static {
     /// The cluster that this node belongs to. It answers others long before it serves, and is to know from the first of
     /// them on.
     fn cluster(&self) -> Option<Uuid>;
+
+    /// The cluster level, as far as this node knows.
+    fn level(&self) -> Level {
+        Level::ONE
+    }
 
     /// Whether `node` is one of the cluster's, as far as this node knows.
     fn is_member(&self, node: NodeId) -> bool;
@@ -84,7 +89,7 @@ impl<E: PeerEvents> Peer for PeerService<E> {
         if first.accepts_reply_parts {
             replies.0.allow_reply_parts();
         }
-        tokio::spawn(serve(self.events.clone(), NodeId(theirs.node_id), messages, replies, self.stop.clone()));
+        tokio::spawn(serve(self.events.clone(), theirs, messages, replies, self.stop.clone()));
         Ok(Response::new(Box::pin(outgoing)))
     }
 
@@ -99,6 +104,7 @@ impl<E: PeerEvents> Peer for PeerService<E> {
         if self.events.cluster().is_some_and(is_foreign) {
             return Err(Status::failed_precondition("the request comes from a node of another cluster"));
         }
+        level::check(request.node_id, request.level_max, self.events.level().0).map_err(Status::failed_precondition)?;
         let body = self.events.call(kind, NodeId(request.node_id), request.body).await?;
         Ok(Response::new(v1::CallResponse { body }))
     }
@@ -107,12 +113,12 @@ impl<E: PeerEvents> Peer for PeerService<E> {
 /// Takes in one peer's operations until its stream ends or this node stops.
 async fn serve<E: PeerEvents>(
     events: Arc<E>,
-    peer: NodeId,
+    theirs: v1::Hello,
     mut messages: Streaming<v1::PeerMessage>,
     replies: ReplyQueue,
     mut stop: watch::Receiver<bool>,
 ) {
-    let (outbox, heartbeats) = (&replies.0, Heartbeats::new());
+    let (peer, outbox, heartbeats) = (NodeId(theirs.node_id), &replies.0, Heartbeats::new());
     let heartbeat = |hello: v1::Hello| v1::Ping { state_hash: events.state_hash(), ..heartbeats.beat(hello.epoch) };
     let mut pings = in_step(link::PING_INTERVAL);
     let mut stopped = pin!(stop.wait_for(|stop| *stop));
@@ -143,6 +149,10 @@ async fn serve<E: PeerEvents>(
                 Err(_) => return outbox.close(),
             },
             _ = pings.tick() => {
+                // The level may have risen since the handshake.
+                if level::check(peer.0, theirs.level_max, events.level().0).is_err() {
+                    return outbox.end();
+                }
                 if let Ok(hello) = events.hello() {
                     outbox.ping(heartbeat(hello));
                 }
@@ -162,7 +172,7 @@ async fn next_message(
     messages.message().await
 }
 
-/// Whether two nodes can talk: one cluster, a common protocol, two different nodes.
+/// Whether two nodes can talk: one cluster, a common protocol and level, two different nodes.
 pub(super) fn check_hello(theirs: &v1::Hello, ours: &v1::Hello) -> Result<(), String> {
     if theirs.cluster_id != ours.cluster_id {
         return Err(format!("node {} belongs to another cluster", theirs.node_id));
@@ -177,5 +187,6 @@ pub(super) fn check_hello(theirs: &v1::Hello, ours: &v1::Hello) -> Result<(), St
     if theirs.node_id == ours.node_id {
         return Err(format!("the peer also claims to be node {}", ours.node_id));
     }
-    Ok(())
+    level::check(theirs.node_id, theirs.level_max, ours.level)?;
+    level::check(ours.node_id, ours.level_max, theirs.level)
 }

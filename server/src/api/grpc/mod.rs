@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   Data                                       ─► the lane of the connection's runtime
-//!   Schema, Cluster, Clock, Backup, Restore    ─► Admin
+//!   the other services of trefoil.v1           ─► Admin
 //!   health, reflection                         answered here
 //! ```
 
@@ -14,6 +14,7 @@ mod deadline;
 mod health;
 mod restore;
 mod schema;
+mod upgrade;
 
 use std::sync::Arc;
 
@@ -26,6 +27,7 @@ use trefoil_proto::v1::cluster_server::ClusterServer;
 use trefoil_proto::v1::data_server::DataServer;
 use trefoil_proto::v1::restore_server::RestoreServer;
 use trefoil_proto::v1::schema_server::SchemaServer;
+use trefoil_proto::v1::upgrade_server::UpgradeServer;
 use trefoil_proto::{FILE_DESCRIPTOR_SET, MESSAGE_BYTES_MAX};
 
 use crate::admin::Admin;
@@ -34,13 +36,14 @@ use crate::coordinate::Lane;
 pub(crate) use health::HealthService;
 
 /// The services that reflection lists: those of the client port.
-const SERVICES: [&str; 7] = [
+const SERVICES: [&str; 8] = [
     "trefoil.v1.Data",
     "trefoil.v1.Schema",
     "trefoil.v1.Cluster",
     "trefoil.v1.Restore",
     "trefoil.v1.Backup",
     "trefoil.v1.Clock",
+    "trefoil.v1.Upgrade",
     "grpc.health.v1.Health",
 ];
 
@@ -60,6 +63,7 @@ pub(crate) fn routes(lane: Arc<Lane>, admin: Arc<Admin>, health: HealthService) 
         .add_service(limited!(SchemaServer::new(schema::SchemaService(admin.clone()))))
         .add_service(limited!(ClusterServer::new(cluster::ClusterService(admin.clone()))))
         .add_service(limited!(ClockServer::new(clock::ClockService(admin.clone()))))
+        .add_service(limited!(UpgradeServer::new(upgrade::UpgradeService(admin.clone()))))
         .add_service(limited!(BackupServer::new(backup::BackupService(admin.clone()))))
         .add_service(limited!(RestoreServer::new(restore::RestoreService(admin))))
         .add_service(HealthServer::new(health));

@@ -112,7 +112,7 @@ impl Driver {
             let Some(absent) = self.load(*restore, &order, &unrecorded).await else { continue };
             if absent.is_empty() {
                 self.finish(*restore).await;
-            } else if state.needed_for_quorum(&known.tables, &absent).is_empty() {
+            } else if state.needed_for_restore(&known.tables, &absent).is_empty() {
                 self.finish_on_quorum(*restore, &unrecorded, &absent).await;
             }
         }

@@ -78,6 +78,10 @@ pub async fn plan(
     if moment.state.keyspaces().next().is_none() {
         return Err(PlanError::Nothing(format!("{source} had no keyspaces at {}", moment.at)));
     }
+    // Every node reads the backup, and a node of an older build could not.
+    let readable = state.require_level(moment.state.level(), "restoring this backup");
+    readable
+        .map_err(|refusal| v1::Error::new(Code::FailedPrecondition, refusal.to_string(), v1::Outcome::NotApplied))?;
     let wanted = Wanted::of(&moment, &what, &request)?;
     let types = wanted.types(&moment.state, &state);
     if wanted.tables.is_empty() && !wanted.left_out.is_empty() {

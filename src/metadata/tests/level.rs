@@ -1,0 +1,58 @@
+//! Cluster levels: raising one, what level 1 keeps out of the log, and the encoding.
+
+use super::restore::{after, begun};
+use super::*;
+
+const RAISE: Entry = Entry::LevelRaised(Level::TWO);
+
+/// The offset of the format version in an encoded state.
+const VERSION_AT: usize = 8;
+
+#[test]
+fn raising_changes_the_level_alone_and_only_once() {
+    let before = with_table();
+    let raised = after(&before, 4, &RAISE);
+    assert_eq!(raised, ClusterState { epoch: at(4), level: Level::TWO, ..before.clone() });
+    assert_eq!(apply(&raised, at(4), &RAISE), (raised.clone(), Ok(Applied::AlreadySo)));
+    assert_eq!(apply(&raised, at(4), &Entry::LevelRaised(Level::ONE)).0.level(), Level::TWO);
+    assert_eq!((before.encode()[VERSION_AT], raised.encode()[VERSION_AT]), (1, 6));
+}
+
+#[test]
+fn a_refusal_names_the_feature_and_the_command() {
+    let refusal = with_table().require_level(Level::TWO, "roles").unwrap_err();
+    assert_eq!((refusal.reason, refusal.subject.as_str()), (Reason::Level, "roles"));
+    assert!(refusal.explanation.contains("`trefoil upgrade finish`"), "{refusal}");
+    assert_eq!(Refusal::decode(refusal.encode().into()).unwrap(), refusal);
+    assert_eq!(birth_at(&seed(), Level::TWO).unwrap().require_level(Level::TWO, "roles"), Ok(()));
+}
+
+/// The first release would ignore the end of one node's task, and its state would differ from then on.
+#[test]
+fn a_restore_finishes_on_a_quorum_only_from_level_2() {
+    let state = after(&birth(&seed()).unwrap(), 1, &create_keyspace("old", &[("eu", 3)]));
+    let state = after(&state, 2, &Entry::RestoreBegun(begun()));
+    let (restore, absent) = (begun().restore, BTreeSet::from([NodeId(3)]));
+    let (task, tables) = (Entry::task_restored(restore, NodeId(1)), &state.restores()[&restore].tables);
+    assert_eq!(state.admit(&task).unwrap_err().reason, Reason::Level);
+    assert_eq!(state.needed_for_restore(tables, &absent), absent);
+    assert_eq!((state.admit(&Entry::Restored(restore)), state.admit(&RAISE)), (Ok(()), Ok(())));
+    let raised = after(&state, 3, &RAISE);
+    assert_eq!(raised.admit(&task), Ok(()));
+    assert_eq!(raised.needed_for_restore(tables, &absent), BTreeSet::new());
+}
+
+#[test]
+fn unknown_levels_and_sections_are_refused() {
+    let bytes = birth_at(&seed(), Level::TWO).unwrap().encode();
+    let (level, head) = bytes.split_last().unwrap();
+    assert_eq!(*level, 2);
+    let beyond = Level::NEWEST.0 as u8 + 1;
+    let cases: [(&[u8], &str); 3] =
+        [(&[1], "level 1 is not supported"), (&[beyond], "is not supported"), (&[2, 200, 1, 0], "section 200")];
+    for (tail, expected) in cases {
+        let error = ClusterState::decode([head, tail].concat().into()).unwrap_err();
+        assert!(error.to_string().contains(expected), "{tail:?}: {error}");
+    }
+    assert!(Entry::decode(Entry::LevelRaised(Level(beyond.into())).encode().into()).is_err());
+}

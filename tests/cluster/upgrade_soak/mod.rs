@@ -1,0 +1,239 @@
+//! The soak `upgrade`: clusters in which a release and this build run side by side.
+
+mod load;
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use prost::Message;
+use serde_json::json;
+use trefoil_client::{Client, Consistency};
+use trefoil_proto::v1::peer_client::PeerClient;
+use trefoil_proto::v1::{CallKind, CallRequest, PinLevelCall};
+
+use crate::bucket::Bucket;
+use crate::cluster::Cluster;
+use crate::door::table;
+use crate::process::Settings;
+use crate::restore::{Model, text};
+use crate::restore_refusals::expect;
+use crate::soak;
+use crate::upgrade::{apply_when_possible, json_of};
+use crate::verify::become_equal;
+use crate::wait::{SOAK_PATIENCE, until};
+use load::Load;
+
+const THIS_BUILD: &str = env!("CARGO_BIN_EXE_trefoild");
+
+/// The directory of the release's binaries, which are built if they are not there.
+fn release() -> PathBuf {
+    static BUILDING: std::sync::Mutex<()> = std::sync::Mutex::new(());
+    let commit: String = soak::parameter("commit").expect("this test runs only as: .ci/run soak upgrade");
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    let binaries = soak::parameter("binaries").unwrap_or_else(|| root.join("target/releases").join(&commit));
+    let _building = BUILDING.lock().unwrap();
+    let built = Command::new(root.join("tests/releases/build.sh")).arg(&commit).arg(&binaries).status().unwrap();
+    assert!(built.success(), "cannot build {commit}");
+    binaries
+}
+
+/// Runs the release's command line, which must succeed, and returns its standard output.
+async fn run(program: &Path, endpoints: &[String], words: &str) -> String {
+    let mut command = tokio::process::Command::new(program);
+    command.args(words.split(' ')).env("TREFOIL_ENDPOINT", endpoints.join(",")).kill_on_drop(true);
+    command.env("AWS_ACCESS_KEY_ID", crate::bucket::ACCESS_KEY).env("AWS_SECRET_ACCESS_KEY", crate::bucket::SECRET_KEY);
+    let output = tokio::time::timeout(SOAK_PATIENCE, command.output()).await.expect(words).unwrap();
+    assert!(output.status.success(), "{words}: {}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8(output.stdout).unwrap()
+}
+
+/// A cluster under load that began on the release.
+struct Rolling {
+    cluster: Cluster,
+    load: Load,
+    release: PathBuf,
+    restarts: u32,
+}
+
+impl Rolling {
+    async fn start(bucket: &Bucket) -> Rolling {
+        let release = release();
+        // Node 4 does not vote, and pulls the metadata from the others.
+        let mut cluster = Cluster::prepare_in(&["a", "b", "c", "a"], bucket.settings());
+        cluster.ids().for_each(|id| cluster.node_mut(id).set_program(release.join("trefoild")));
+        cluster.begin().await;
+        cluster.door(1).apply("CREATE TABLE app.hits (k bigint PRIMARY KEY, n counter)").await.unwrap();
+        let load = Load::start(cluster.endpoints(), release.join("trefoil")).await;
+        Rolling { cluster, load, release, restarts: 0 }
+    }
+
+    async fn released_cli(&self, words: &str) -> String {
+        run(&self.release.join("trefoil"), &self.cluster.endpoints(), words).await
+    }
+
+    /// Restarts a node with another program as docs/upgrading.md says, and changes the schema through two nodes.
+    async fn replace(&mut self, id: u32, program: &Path) {
+        println!("node {id}: {}", program.display());
+        let requests = soak::count("requests", 1_000);
+        assert!(self.cluster.terminate(id).await.success());
+        self.load.advance(requests / 2).await;
+        self.cluster.node_mut(id).set_program(program.to_owned());
+        self.cluster.start_one(id).await;
+        self.cluster.whole().await;
+        self.restarts += 1;
+        let create = format!("CREATE TABLE IF NOT EXISTS app.t{} (k int PRIMARY KEY, v set<text>)", self.restarts);
+        apply_when_possible(&self.cluster, id, &create).await;
+        apply_when_possible(&self.cluster, id % 4 + 1, &format!("DROP TABLE IF EXISTS app.t{}", self.restarts - 1))
+            .await;
+        self.no_alarms().await;
+        self.load.advance(requests / 2).await;
+    }
+
+    async fn no_alarms(&self) {
+        for id in self.cluster.ids() {
+            let client = Client::connect(self.cluster.node(id).place.client.to_string()).await.unwrap();
+            until("all nodes are at one epoch without an alarm", async || {
+                let status = client.status().await.map_err(text)?;
+                let mut reports = status.nodes.iter().map(|node| node.report.as_ref());
+                let is_well = reports.all(|report| {
+                    report.is_some_and(|it| {
+                        it.alarms.is_empty() && it.storage_failure.is_empty() && it.epoch == status.epoch
+                    })
+                });
+                if is_well { Ok(()) } else { Err(text(status)) }
+            })
+            .await;
+        }
+    }
+
+    /// Backs up and restores a table with the release's command line.
+    async fn back_up_and_restore(&self, name: &str) {
+        self.released_cli("flush").await;
+        self.released_cli("backup create --wait").await;
+        self.restore(name).await;
+    }
+
+    async fn restore(&self, name: &str) {
+        self.released_cli(&format!("restore run --table app.kv --as {name} --yes")).await;
+        let rows = self.released_cli(&format!("scan app.{name} --consistency ALL")).await;
+        assert!(rows.lines().count() > 0, "app.{name} is empty");
+    }
+
+    async fn levels(&self) -> serde_json::Value {
+        let status = json_of(&self.cluster, "upgrade status").await;
+        let nodes = status["nodes"].as_array().unwrap().iter();
+        json!([status["level"], nodes.map(|node| &node["level_max"]).collect::<Vec<_>>()])
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the binaries of a release: .ci/run soak upgrade"]
+async fn upgrade_roll_back_upgrade_and_finish_under_load() {
+    let bucket = Bucket::serve().await;
+    let mut rolling = Rolling::start(&bucket).await;
+    let (old, new) = (rolling.release.join("trefoild"), Path::new(THIS_BUILD));
+    expect(&rolling.cluster, "upgrade status", 1, &["all reachable nodes run the first release"]).await;
+    // Node 1 drives backups and restores: first as the only upgraded node, later as the only one that is not.
+    rolling.replace(1, new).await;
+    assert_eq!(rolling.levels().await, json!([1, [2, 1, 1, 1]]));
+    expect(&rolling.cluster, "upgrade finish --down 2", 1, &["node 2 supports only level 1", "node 4 supports"]).await;
+    rolling.back_up_and_restore("mixed").await;
+    for id in [2, 3, 4] {
+        rolling.replace(id, new).await;
+    }
+    rolling.back_up_and_restore("upgraded").await;
+    rolling.replace(1, &old).await;
+    rolling.back_up_and_restore("mixed_again").await;
+    for id in [4, 3, 2] {
+        rolling.replace(id, &old).await;
+    }
+    rolling.restore("rolled_back").await;
+    rolling.released_cli("backup verify").await;
+    for id in [4, 3, 2, 1] {
+        rolling.replace(id, new).await;
+    }
+    assert_eq!(rolling.levels().await, json!([1, [2, 2, 2, 2]]));
+    expect(&rolling.cluster, "upgrade finish", 0, &["now at level 2"]).await;
+    rolling.back_up_and_restore("finished").await;
+
+    assert!(rolling.cluster.terminate(2).await.success());
+    refuses_its_directory(&mut rolling.cluster, 2, &old, "format version 6").await;
+    rolling.replace(3, new).await;
+
+    let Rolling { cluster, load, .. } = rolling;
+    let expected = load.stop().await;
+    let client = Client::builder(cluster.endpoints()).consistency(Consistency::Quorum).connect().await.unwrap();
+    let rows = client.select("app.kv").all().await.unwrap();
+    let rows: Model = rows.iter().map(|row| (row.get("k").unwrap(), row.get("v").unwrap())).collect();
+    assert!(rows == expected.rows, "the table differs from the acknowledged writes");
+    let count: i64 = client.select("app.hits").key("k", 1_i64).one().await.unwrap().unwrap().get("n").unwrap();
+    assert!(expected.count.contains(&count), "the counter is {count}, not in {:?}", expected.count);
+    become_equal(&cluster.door(1), table()).await;
+    assert!(!cluster.ids().any(|id| cluster.node(id).log().contains("metadata differs")));
+}
+
+/// Starts a stopped node with the program `old`, which must exit with `reason`, and then with this build.
+async fn refuses_its_directory(cluster: &mut Cluster, id: u32, old: &Path, reason: &str) {
+    let node = cluster.node_mut(id);
+    node.set_program(old.to_owned());
+    node.start();
+    assert!(!node.ended().await.success());
+    let log = node.log();
+    let last = log.lines().last().unwrap();
+    assert!(last.contains("metadata/state") && last.contains(reason), "{last}");
+    println!("the release says: {last}");
+    node.set_program(THIS_BUILD.into());
+    cluster.start_one(id).await;
+    cluster.whole().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the binaries of a release: .ci/run soak upgrade"]
+async fn a_pinned_directory_and_a_node_that_was_left_out_keep_the_release_out() {
+    let (old, mut cluster) = (release().join("trefoild"), Cluster::prepare(1, Settings::default()));
+    // The first member decides the level of a new cluster.
+    [1, 3].into_iter().for_each(|id| cluster.node_mut(id).set_program(old.clone()));
+    cluster.begin().await;
+    assert!(cluster.terminate(1).await.success());
+    cluster.node_mut(1).set_program(THIS_BUILD.into());
+    cluster.start_one(1).await;
+    apply_when_possible(&cluster, 1, "CREATE KEYSPACE IF NOT EXISTS first").await;
+
+    // As if `finish` had been interrupted after it pinned node 2.
+    let mut peer = PeerClient::connect(format!("http://{}", cluster.node(2).place.peer)).await.unwrap();
+    let (kind, body) = (CallKind::PinLevel.into(), PinLevelCall { level: 2 }.encode_to_vec().into());
+    peer.call(CallRequest { kind, body, node_id: 1, ..CallRequest::default() }).await.unwrap();
+    cluster.kill(2);
+    refuses_its_directory(&mut cluster, 2, &old, "version 2").await;
+    expect(&cluster, "upgrade status", 0, &["still to upgrade: node 3", "node 2 cannot be rolled back"]).await;
+    apply_when_possible(&cluster, 1, "CREATE KEYSPACE IF NOT EXISTS second").await;
+
+    cluster.kill(3);
+    cluster.settled().await;
+    apply_when_possible(&cluster, 1, "CREATE KEYSPACE IF NOT EXISTS third").await;
+    expect(&cluster, "upgrade finish --down 3", 0, &["now at level 2", "refused until upgraded: node 3"]).await;
+    cluster.node_mut(3).start();
+    logs(&cluster, 1, "refusing a peer: node 3 runs a build that supports cluster level 1").await;
+    cluster.sees_alive(1, &[1, 2].into()).await;
+    cluster.kill(3);
+    cluster.node_mut(3).set_program(THIS_BUILD.into());
+    cluster.start_one(3).await;
+    apply_when_possible(&cluster, 3, "CREATE KEYSPACE IF NOT EXISTS fourth").await;
+    cluster.door(3).write(1, 1, Consistency::All).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the binaries of a release: .ci/run soak upgrade"]
+async fn a_new_cluster_of_this_build_waits_for_a_member_of_the_release_to_be_upgraded() {
+    let (old, mut cluster) = (release().join("trefoild"), Cluster::prepare(1, Settings::default()));
+    cluster.node_mut(3).set_program(old);
+    cluster.ids().for_each(|id| cluster.node_mut(id).start());
+    logs(&cluster, 3, "but the cluster is at level 2; upgrade that node").await;
+    cluster.kill(3);
+    cluster.node_mut(3).set_program(THIS_BUILD.into());
+    cluster.begin().await;
+}
+
+async fn logs(cluster: &Cluster, id: u32, line: &str) {
+    until(line, async || if cluster.node(id).log().contains(line) { Ok(()) } else { Err("not logged") }).await;
+}
