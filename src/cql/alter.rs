@@ -86,7 +86,7 @@ fn options(parser: &mut Parser) -> Result<OptionChanges> {
         if given.contains(&option) {
             return Err(place.error(format!("the option {option} is given twice")));
         }
-        if option == "lateness" || option == "clustering" {
+        if option == "lateness" || option == "timestamps" || option == "clustering" {
             return Err(place.error(format!("the option {option} cannot be changed after the table is created")));
         }
         table::set_option(parser, &mut options, &option, place)?;

@@ -2,7 +2,9 @@
 
 use super::lexer::is_plain_name;
 use super::types::is_type_word;
-use crate::model::{Column, ColumnKind, CompactionOptions, Durability, Keyspace, Order, Table, Type, UserType};
+use crate::model::{
+    Column, ColumnKind, CompactionOptions, Durability, Keyspace, Order, Table, Timestamps, Type, UserType,
+};
 
 /// The statements that make `keyspace`, and `types` and `tables`, which live in it.
 pub fn describe<'a>(
@@ -109,6 +111,9 @@ fn options_of(table: &Table, clustering: &[(&Column, Order)]) -> Vec<String> {
         options.push(format!("default_time_to_live = {}", table.options.default_ttl_s));
     }
     options.push(format!("lateness = {}", table.options.lateness_s));
+    if table.options.timestamps == Timestamps::Any {
+        options.push("timestamps = 'any'".to_owned());
+    }
     let durability = match table.options.durability {
         Durability::Commit => "commit",
         Durability::Periodic => "periodic",

@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use super::lexer::{Kind, Place};
 use super::parser::Parser;
 use super::types::column_type;
-use crate::model::{ColumnDefinition, ColumnKind, CompactionOptions, CreateTable, Durability, Order, TableOptions};
+use crate::model::{
+    ColumnDefinition, ColumnKind, CompactionOptions, CreateTable, Durability, Order, TableOptions, Timestamps,
+};
 use crate::{Error, Result};
 
 /// What follows `CREATE TABLE`.
@@ -190,10 +192,10 @@ fn with(parser: &mut Parser) -> Result<(TableOptions, Option<Orders>)> {
 }
 
 pub(super) fn set_option(parser: &mut Parser, options: &mut TableOptions, option: &str, place: Place) -> Result<()> {
-    if !["comment", "default_time_to_live", "lateness", "durability", "compaction"].contains(&option) {
+    if !["comment", "default_time_to_live", "lateness", "durability", "compaction", "timestamps"].contains(&option) {
         return Err(place.error(format!(
-            "found the option {option}, expected comment, default_time_to_live, lateness, durability, compaction or \
-             CLUSTERING ORDER BY"
+            "found the option {option}, expected comment, default_time_to_live, lateness, durability, compaction, \
+             timestamps or CLUSTERING ORDER BY"
         )));
     }
     parser.expect_symbol('=')?;
@@ -202,6 +204,7 @@ pub(super) fn set_option(parser: &mut Parser, options: &mut TableOptions, option
         "default_time_to_live" => options.default_ttl_s = parser.number("a number of seconds")?,
         "lateness" => options.lateness_s = parser.number("a number of seconds")?,
         "durability" => options.durability = durability(parser)?,
+        "timestamps" => options.timestamps = timestamps(parser)?,
         _ => options.compaction = compaction(parser)?,
     }
     Ok(())
@@ -241,6 +244,16 @@ fn durability(parser: &mut Parser) -> Result<Durability> {
     };
     parser.text("a string")?;
     Ok(durability)
+}
+
+fn timestamps(parser: &mut Parser) -> Result<Timestamps> {
+    let timestamps = match &parser.token().kind {
+        Kind::Text(text) if text == "bounded" => Timestamps::Bounded,
+        Kind::Text(text) if text == "any" => Timestamps::Any,
+        _ => return Err(parser.unexpected("'bounded' or 'any'")),
+    };
+    parser.text("a string")?;
+    Ok(timestamps)
 }
 
 /// What follows `CLUSTERING`.

@@ -12,7 +12,7 @@ use crate::model::arbitrary::{Users, any_type};
 use crate::model::{
     AlterTable, AlterType, Column, ColumnDefinition, ColumnId, ColumnKind, CompactionOptions, CreateKeyspace,
     CreateTable, CreateType, DdlStatement, DropKeyspace, DropTable, DropType, Durability, Field, Keyspace, KeyspaceId,
-    OptionChanges, Order, Scaling, Table, TableId, TableOptions, TruncateTable, Type, UserType,
+    OptionChanges, Order, Scaling, Table, TableId, TableOptions, Timestamps, TruncateTable, Type, UserType,
 };
 
 fn column(name: &str, ty: Type, kind: ColumnKind) -> ColumnDefinition {
@@ -74,6 +74,7 @@ fn a_table_with_everything() {
     let options = TableOptions {
         default_ttl_s: 86_400,
         lateness_s: 7_200,
+        timestamps: Timestamps::Bounded,
         durability: Durability::Periodic,
         comment: "what's ordered -- not a comment".to_owned(),
         compaction: CompactionOptions::new(
@@ -184,7 +185,7 @@ fn nothing_but_blanks_is_no_statement() {
 }
 
 /// Text, where the error is, and words that it must contain.
-const REFUSED: [(&str, &str, &str); 67] = [
+const REFUSED: [(&str, &str, &str); 69] = [
     ("INSERT INTO k.t", "line 1, column 1", "found INSERT, expected CREATE, ALTER, DROP, TRUNCATE or USE"),
     ("ALTER KEYSPACE k", "line 1, column 7", "found KEYSPACE, expected TABLE or TYPE"),
     ("CREATE TYPE k.t", "line 1, column 16", "expected '('"),
@@ -196,6 +197,8 @@ const REFUSED: [(&str, &str, &str); 67] = [
     ("ALTER TABLE k.t ADD v int DROP w", "line 1, column 27", "found DROP, expected ';'"),
     ("ALTER TABLE k.t DROP", "line 1, column 21", "expected a column name"),
     ("ALTER TABLE k.t RENAME a b", "line 1, column 26", "found b, expected TO"),
+    ("ALTER TABLE k.t WITH timestamps = 'any'", "line 1, column 22", "cannot be changed after the table is created"),
+    ("CREATE TABLE k.t (a int PRIMARY KEY) WITH timestamps = 'old'", "line 1, column 56", "'bounded' or 'any'"),
     ("ALTER TABLE k.t WITH lateness = 1", "line 1, column 22", "cannot be changed after the table is created"),
     (
         "ALTER TABLE k.t WITH CLUSTERING ORDER BY (a)",
@@ -345,8 +348,10 @@ fn any_name() -> impl Strategy<Value = String> {
 
 fn any_options() -> impl Strategy<Value = TableOptions> {
     let durability = prop_oneof![Just(Durability::Commit), Just(Durability::Periodic)];
-    (any::<u32>(), any::<u32>(), durability, "[ -~\né']{0,20}", any_compaction()).prop_map(
-        |(default_ttl_s, lateness_s, durability, comment, compaction)| TableOptions {
+    let timestamps = prop_oneof![3 => Just(Timestamps::Bounded), 1 => Just(Timestamps::Any)];
+    (any::<u32>(), any::<u32>(), durability, "[ -~\né']{0,20}", any_compaction(), timestamps).prop_map(
+        |(default_ttl_s, lateness_s, durability, comment, compaction, timestamps)| TableOptions {
+            timestamps,
             default_ttl_s,
             lateness_s,
             durability,

@@ -6,6 +6,7 @@
 use std::fmt;
 
 use super::{Applied, ClusterState, Entry, Reason, Refusal, Verdict};
+use crate::model::{TableOptions, Timestamps};
 
 /// A set of metadata entries and stored formats. Each level includes those below it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -31,20 +32,30 @@ impl fmt::Display for Level {
     }
 }
 
+/// The lowest cluster level at which a table may have these options.
+pub(super) fn of_options(options: &TableOptions) -> Level {
+    match options.timestamps {
+        Timestamps::Bounded => Level::ONE,
+        Timestamps::Any => Level::TWO,
+    }
+}
+
 impl Entry {
     /// The lowest cluster level at which this entry is allowed.
     pub fn level(&self) -> Level {
         match self {
+            Entry::CreateTable { table, .. } => of_options(&table.options),
+            Entry::RestoreBegun(begun) => {
+                begun.tables.iter().map(|restored| of_options(&restored.table.options)).max().unwrap_or(Level::ONE)
+            }
             Entry::CreateKeyspace(_)
             | Entry::DropKeyspace(_)
-            | Entry::CreateTable { .. }
             | Entry::DropTable(_)
             | Entry::AlterTable(_)
             | Entry::TruncateTable { .. }
             | Entry::CreateType(_)
             | Entry::AlterType(_)
             | Entry::DropType(_)
-            | Entry::RestoreBegun(_)
             | Entry::Restored(_)
             | Entry::RestoreGivenUp(_)
             | Entry::NodeStarted(_)

@@ -229,6 +229,9 @@ impl ClusterState {
             if self.dropped.contains(&table.id) {
                 return broken(format!("table {} is listed as both live and dropped", table.name));
             }
+            if level::of_options(&table.options) > self.level {
+                return broken(format!("table {} has an option above the cluster's level", table.name));
+            }
             let ids: BTreeSet<u32> = table.columns.iter().map(|column| column.id.0).collect();
             if ids.len() != table.columns.len() || ids.last().is_some_and(|last| last >= next_column) {
                 return broken(format!("table {} has a duplicate or unallocated column ID", table.name));

@@ -7,12 +7,16 @@ use uuid::Uuid;
 
 use crate::codec::types::{UserTypes, put_type, take_type};
 use crate::codec::varint::{Reader, put_bytes, put_varint};
-use crate::model::{ColumnKind, CompactionOptions, Durability, Order, Scaling, TableOptions, Type, VnodeBits};
+use crate::model::{
+    ColumnKind, CompactionOptions, Durability, Order, Scaling, TableOptions, Timestamps, Type, VnodeBits,
+};
 use crate::ring::Zone;
 use crate::{Error, Result};
 
 /// Beside the durability of a table: options of compaction follow.
 const HAS_COMPACTION: u8 = 0x80;
+/// Beside the durability of a table: it accepts any timestamp. Level 2.
+const ANY_TIMESTAMPS: u8 = 0x40;
 /// Scaling of a level: N.
 const NEUTRAL: u8 = 0;
 /// Beside the fan of a level's scaling: L rather than T.
@@ -118,12 +122,13 @@ pub(super) fn column_nature(reader: &mut Reader) -> Result<(Type, ColumnKind)> {
 }
 
 pub(super) fn put_options(out: &mut Vec<u8>, options: &TableOptions) {
-    let TableOptions { default_ttl_s, lateness_s, durability, comment, compaction } = options;
+    let TableOptions { default_ttl_s, lateness_s, durability, comment, compaction, timestamps } = options;
     put_varint(out, u64::from(*default_ttl_s));
     put_varint(out, u64::from(*lateness_s));
     let own_compaction = *compaction != CompactionOptions::default();
     out.push(
         if own_compaction { HAS_COMPACTION } else { 0 }
+            | if *timestamps == Timestamps::Any { ANY_TIMESTAMPS } else { 0 }
             | match durability {
                 Durability::Commit => 1,
                 Durability::Periodic => 2,
@@ -166,7 +171,7 @@ pub(super) fn options(reader: &mut Reader) -> Result<TableOptions> {
     let default_ttl_s = reader.varint_u32()?;
     let lateness_s = reader.varint_u32()?;
     let code = reader.u8()?;
-    let durability = match code & !HAS_COMPACTION {
+    let durability = match code & !(HAS_COMPACTION | ANY_TIMESTAMPS) {
         1 => Durability::Commit,
         2 => Durability::Periodic,
         other => return Err(reader.corrupt(format!("unknown durability {other}")).into()),
@@ -176,5 +181,6 @@ pub(super) fn options(reader: &mut Reader) -> Result<TableOptions> {
     if code & HAS_COMPACTION != 0 && compaction == CompactionOptions::default() {
         return Err(reader.corrupt("default compaction options are encoded explicitly").into());
     }
-    Ok(TableOptions { default_ttl_s, lateness_s, durability, comment, compaction })
+    let timestamps = if code & ANY_TIMESTAMPS != 0 { Timestamps::Any } else { Timestamps::Bounded };
+    Ok(TableOptions { default_ttl_s, lateness_s, durability, comment, compaction, timestamps })
 }

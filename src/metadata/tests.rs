@@ -14,7 +14,7 @@ use uuid::Uuid;
 use super::*;
 use crate::model::{
     AlterTable, ColumnDefinition, ColumnKind, CompactionOptions, CreateKeyspace, CreateTable, DropKeyspace, DropTable,
-    Durability, OptionChanges, Order, Scaling, TableOptions, Token, TruncateTable, Type, Vnode, VnodeBits,
+    Durability, OptionChanges, Order, Scaling, TableOptions, Timestamps, Token, TruncateTable, Type, Vnode, VnodeBits,
 };
 use crate::ring::Zone;
 
@@ -124,8 +124,10 @@ fn any_options() -> impl Strategy<Value = TableOptions> {
     let compaction = (vec(scaling, 1..4), 1..=1u32 << 20, any::<u32>())
         .prop_map(|(scaling, mib, window_s)| CompactionOptions::new(scaling, mib, NonZeroU32::new(window_s)).unwrap());
     let compaction = prop_oneof![Just(CompactionOptions::default()), compaction];
-    (0u32..650_000_000, any::<u32>(), durability, ".{0,5}", compaction).prop_map(
-        |(default_ttl_s, lateness_s, durability, comment, compaction)| TableOptions {
+    let timestamps = prop_oneof![3 => Just(Timestamps::Bounded), 1 => Just(Timestamps::Any)];
+    (0u32..650_000_000, any::<u32>(), durability, ".{0,5}", compaction, timestamps).prop_map(
+        |(default_ttl_s, lateness_s, durability, comment, compaction, timestamps)| TableOptions {
+            timestamps,
             default_ttl_s,
             lateness_s,
             durability,

@@ -136,6 +136,7 @@ impl OptionChanges {
             comment: comment.as_ref().unwrap_or(&options.comment).clone(),
             compaction: compaction.as_ref().unwrap_or(&options.compaction).clone(),
             lateness_s: options.lateness_s,
+            timestamps: options.timestamps,
         }
     }
 }

@@ -63,6 +63,7 @@ pub use ranges::Ranges;
 pub use row::{Place, Row};
 pub use schema::{
     Column, ColumnId, ColumnKind, Durability, Keyspace, KeyspaceId, LiveColumns, Order, Table, TableId, TableOptions,
+    Timestamps,
 };
 pub use time::{Instant, Stamp, Timestamp};
 pub use token::{Token, TokenRange, Vnode, VnodeBits, fingerprint};

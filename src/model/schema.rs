@@ -128,6 +128,16 @@ pub enum Durability {
     Periodic,
 }
 
+/// Which write timestamps a table accepts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Timestamps {
+    /// From the table's lateness behind the clock to three days ahead of it.
+    #[default]
+    Bounded,
+    /// All. A write further back than the lateness suspends tombstone purging for a while. Needs cluster level 2.
+    Any,
+}
+
 /// What `WITH` says about a table.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TableOptions {
@@ -141,6 +151,8 @@ pub struct TableOptions {
     pub comment: String,
     /// How its files are compacted.
     pub compaction: CompactionOptions,
+    /// Which write timestamps it accepts. Fixed when the table is created.
+    pub timestamps: Timestamps,
 }
 
 impl Default for TableOptions {
@@ -151,6 +163,7 @@ impl Default for TableOptions {
             durability: Durability::Commit,
             comment: String::new(),
             compaction: CompactionOptions::default(),
+            timestamps: Timestamps::Bounded,
         }
     }
 }

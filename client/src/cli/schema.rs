@@ -5,7 +5,7 @@ use std::io::Read;
 use clap::{Args, Subcommand};
 use serde_json::{Value as Json, json};
 use trefoil::cql;
-use trefoil::model::{ColumnKind, CreateType, DdlStatement, Durability, Keyspace, Order, Table, UserType};
+use trefoil::model::{ColumnKind, CreateType, DdlStatement, Durability, Keyspace, Order, Table, Timestamps, UserType};
 use trefoil_client::Schema;
 
 use super::error::{Error, Result};
@@ -187,6 +187,7 @@ fn table_json(table: &Table) -> Json {
         "columns": columns.collect::<Vec<_>>(),
         "default_ttl_s": table.options.default_ttl_s,
         "lateness_s": table.options.lateness_s,
+        "timestamps": if table.options.timestamps == Timestamps::Any { "any" } else { "bounded" },
         "durability": durability,
         "comment": table.options.comment,
         "compaction": table.options.compaction.to_map(),

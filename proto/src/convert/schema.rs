@@ -13,6 +13,7 @@ use trefoil::model::usertype::UserTypes;
 use trefoil::model::{
     Column as ModelColumn, ColumnId, ColumnKind as ModelKind, CompactionOptions, Durability as ModelDurability,
     Keyspace as ModelKeyspace, KeyspaceId, Order, Table as ModelTable, TableId, TableOptions as ModelOptions,
+    Timestamps,
 };
 use uuid::Uuid;
 
@@ -128,6 +129,10 @@ fn options(options: &ModelOptions) -> TableOptions {
         comment: options.comment.clone(),
         durability: durability_to_proto(options.durability).into(),
         compaction: options.compaction.to_map(),
+        timestamps: match options.timestamps {
+            Timestamps::Bounded => v1::Timestamps::Bounded.into(),
+            Timestamps::Any => v1::Timestamps::Any.into(),
+        },
     }
 }
 
@@ -157,12 +162,18 @@ fn options_to_model(options: TableOptions) -> Result<ModelOptions> {
     let defaults = ModelOptions::default();
     let durability = durability_to_model(options.durability)?.unwrap_or(defaults.durability);
     let compaction = compaction_to_model(&options.compaction)?;
+    let timestamps = match v1::Timestamps::try_from(options.timestamps) {
+        Ok(v1::Timestamps::Bounded) => Timestamps::Bounded,
+        Ok(v1::Timestamps::Any) => Timestamps::Any,
+        Err(_) => return Err(InvalidDetail::new(format!("timestamps option {} is not known", options.timestamps))),
+    };
     Ok(ModelOptions {
         default_ttl_s: options.default_ttl_s,
         lateness_s: options.lateness_s.unwrap_or(defaults.lateness_s),
         durability,
         comment: options.comment,
         compaction,
+        timestamps,
     })
 }
 

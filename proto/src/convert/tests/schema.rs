@@ -10,7 +10,7 @@ use trefoil::model::ddl::{
 use trefoil::model::usertype::UserTypes;
 use trefoil::model::{
     Column, ColumnId, ColumnKind, CompactionOptions, Durability, Field, KeyspaceId, Order, Scaling, Table, TableId,
-    TableOptions, Type, UserType,
+    TableOptions, Timestamps, Type, UserType,
 };
 use uuid::Uuid;
 
@@ -41,8 +41,10 @@ fn compactions() -> impl Strategy<Value = CompactionOptions> {
 
 fn options() -> impl Strategy<Value = TableOptions> {
     let durability = prop::sample::select(vec![Durability::Commit, Durability::Periodic]);
-    (any::<u32>(), any::<u32>(), durability, ".{0,9}", compactions()).prop_map(
-        |(default_ttl_s, lateness_s, durability, comment, compaction)| TableOptions {
+    let timestamps = prop_oneof![3 => Just(Timestamps::Bounded), 1 => Just(Timestamps::Any)];
+    (any::<u32>(), any::<u32>(), durability, ".{0,9}", compactions(), timestamps).prop_map(
+        |(default_ttl_s, lateness_s, durability, comment, compaction, timestamps)| TableOptions {
+            timestamps,
             default_ttl_s,
             lateness_s,
             durability,
