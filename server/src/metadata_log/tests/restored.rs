@@ -233,7 +233,7 @@ fn origin_is_kept_and_any_other_contents_make_the_directory_suspect() {
     assert!(!files.is_suspect(true).unwrap());
     assert!(files.is_suspect(false).unwrap(), "a directory of the first release may be a copy");
     files.mark_suspect(false).unwrap();
-    let bytes = golden("metadata-origin", &contents(&vfs, "origin"));
+    let bytes = golden("v1/metadata-origin", &contents(&vfs, "origin"));
     assert!(!files.is_suspect(false).unwrap());
     let file = vfs.open(Path::new("data/metadata/origin")).unwrap();
     for at in 0..bytes.len() {
