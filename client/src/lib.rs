@@ -77,3 +77,13 @@ pub use trefoil::model::{Token, TokenRange, Type, Value};
 pub use trefoil_proto::v1::{Consistency, Outcome, ReadCost, WriteResult};
 pub use value::{FromValue, IntoValue};
 pub use write::{Batch, ToRow, Write};
+
+// The command line belongs to the binary, which a fuzz target cannot link.
+#[cfg(feature = "fuzzing")]
+extern crate self as trefoil_client;
+#[cfg(feature = "fuzzing")]
+#[allow(dead_code, reason = "only the parsers are called")]
+mod cli;
+#[cfg(feature = "fuzzing")]
+#[doc(hidden)]
+pub use cli::fuzz;

@@ -66,9 +66,9 @@ async fn a_continued_import_has_each_bad_line_once_in_its_reject_file() {
         let (_, error) = cli.fails(&import).await;
         assert!(error.contains("skip it with --skip-lines 3"), "{error}");
         cli.ok(&[&import[..], &["--skip-lines", "3"]].concat()).await;
-        assert_eq!(read(&reject), format!("{first}{second}"));
+        assert_eq!(read(&reject), format!("{HEADER}{first}{second}"));
         cli.fails(&[&["import", "demo.flights", name(&cli.path("missing.csv"))], &options[..]].concat()).await;
-        assert_eq!(read(&reject), format!("{first}{second}"), "an import that cannot start leaves it alone");
+        assert_eq!(read(&reject), format!("{HEADER}{first}{second}"), "an import that cannot start leaves it alone");
     }
 }
 

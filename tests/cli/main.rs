@@ -8,6 +8,7 @@ mod connect;
 #[path = "../fake_cluster/mod.rs"]
 mod fake_cluster;
 mod files;
+mod foreign_files;
 mod stopped;
 
 use std::path::{Path, PathBuf};
@@ -250,7 +251,7 @@ async fn a_bad_line_stops_an_import_which_then_goes_on() {
     let forgiven = ["--max-errors", "1", "--reject", reject.to_str().unwrap()];
     let (_, error) = cli.fails(&[&import[..], &forgiven].concat()).await;
     assert!(error.contains("skipped line 502: column flight"), "{error}");
-    assert_eq!(std::fs::read_to_string(&reject).unwrap(), "JFK,2013,2013-01-01,many,x\n");
+    assert_eq!(std::fs::read_to_string(&reject).unwrap(), "origin,year,day,flight,tail\nJFK,2013,2013-01-01,many,x\n");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]

@@ -33,6 +33,7 @@ mod bad_requests;
 mod bad_starts;
 mod basics;
 mod bucket;
+mod cassandra;
 mod chaos;
 mod client_examples;
 mod clocks;

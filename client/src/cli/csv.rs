@@ -1,16 +1,33 @@
-//! An RFC 4180 reader and writer. For imports, the reader also keeps the line number of each record, its raw bytes (for
-//! the reject file), and whether each field was quoted (a quoted field is never null).
+//! Splits CSV into records and fields; `style` writes them.
 //!
-//! A record is read in bounded memory, so that a quote that is never closed does not swallow the rest of a large file.
+//! The `csv` crate does not report whether a field was quoted, which distinguishes null from text, and it accepts
+//! misplaced quotes and records of any length. This reader also keeps each record's line number and raw bytes, for
+//! messages and the reject file.
 
+pub mod cqlsh;
+pub mod dsbulk;
+pub mod excel;
+pub mod literal;
 mod style;
 
-use std::io::{self, BufRead, Read};
+use std::io::{self, BufRead};
 
-pub use style::Style;
+use super::lines::{self, Lines, RECORD_BYTES_MAX};
+pub use style::{Dialect, Style};
 
-/// The longest record, in bytes; a row holds one mutation at most.
-const RECORD_BYTES_MAX: u64 = 64 << 20;
+/// The most fields in a record: as many as a spreadsheet has columns.
+const FIELDS_MAX: usize = 16_384;
+
+/// How records are split into fields.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Syntax {
+    /// The separator.
+    pub delimiter: u8,
+    /// Decides how a quote is escaped.
+    pub dialect: Dialect,
+    /// Whether spaces around fields are layout.
+    pub is_padded: bool,
+}
 
 /// Where in a record the reader is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -18,28 +35,45 @@ enum State {
     FieldStart,
     Plain,
     Quoted,
-    /// Behind a quote inside a quoted field: its end, or the first half of a doubled one.
+    /// After a quote inside a quoted field: its end, or the first half of a doubled one.
     Quote,
+    /// After a backslash in a plain field.
+    PlainEscape,
+    /// After a backslash in a quoted field.
+    QuotedEscape,
+}
+
+/// How a field was written.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Quoting {
+    /// Without quotes. Only such a field can be null.
+    #[default]
+    None,
+    /// In quotes.
+    Quoted,
+    /// After a pair of quotes; see [`cqlsh`].
+    Verbatim,
 }
 
 /// Reads records.
 #[derive(Debug)]
 pub struct Reader<R> {
-    input: R,
-    /// Lines read so far.
-    lines: u64,
+    lines: Lines<R>,
+    syntax: Syntax,
 }
 
-/// One record. Kept from one to the next for its buffers.
+/// One record. It is reused for its buffers.
 #[derive(Debug, Default)]
 pub struct Record {
-    /// The line it begins at, counted from 1.
+    /// The line where it starts, counted from 1.
     pub line: u64,
-    /// Its bytes as they were, with the end of the line.
+    /// Its original bytes, with the line end.
     pub raw: Vec<u8>,
     text: Vec<u8>,
-    /// The end of each field in `text`, and whether it was in quotes.
-    fields: Vec<(usize, bool)>,
+    /// The end of each field in `text`.
+    fields: Vec<(usize, Quoting)>,
+    /// Of the field that is being read.
+    quoting: Quoting,
 }
 
 /// A field of a record.
@@ -47,28 +81,27 @@ pub struct Record {
 pub struct Field<'a> {
     /// Its text, without quotes.
     pub text: &'a str,
-    /// Whether it stood in quotes.
-    pub quoted: bool,
+    /// How it was written.
+    pub quoting: Quoting,
 }
 
-/// What came of reading on.
+/// The result of reading a record.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Next {
     /// A record.
     Record,
-    /// What was read is no record; the next line may begin one.
+    /// A malformed record; the next line may start a valid one.
     Bad(String),
+    /// The input ends within a quoted field.
+    Unterminated,
     /// Nothing is left.
     End,
 }
 
 impl<R: BufRead> Reader<R> {
-    /// Reads from `input`; a byte order mark at its beginning is skipped.
-    pub fn new(mut input: R) -> io::Result<Reader<R>> {
-        if input.fill_buf()?.starts_with(b"\xef\xbb\xbf") {
-            input.consume(3);
-        }
-        Ok(Reader { input, lines: 0 })
+    /// Reads records from the remaining lines.
+    pub fn new(lines: Lines<R>, syntax: Syntax) -> Reader<R> {
+        Reader { lines, syntax }
     }
 
     /// Reads the next record; empty lines are skipped.
@@ -77,28 +110,23 @@ impl<R: BufRead> Reader<R> {
         let mut state = State::FieldStart;
         loop {
             let begin = record.raw.len();
-            let room = RECORD_BYTES_MAX.saturating_sub(begin as u64);
-            if (&mut self.input).take(room).read_until(b'\n', &mut record.raw)? == 0 {
-                return Ok(if begin == 0 { Next::End } else { Next::Bad("unterminated quoted field".to_owned()) });
+            if !self.lines.read(&mut record.raw, RECORD_BYTES_MAX)? {
+                return Ok(if begin == 0 { Next::End } else { Next::Unterminated });
             }
-            if record.raw.len() as u64 == RECORD_BYTES_MAX {
-                // Where the next record would begin is anybody's guess.
-                let from = record.line.max(1);
-                let reason = format!("the record that starts at line {from} is longer than {RECORD_BYTES_MAX} bytes");
-                return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
-            }
-            self.lines += 1;
             if begin == 0 {
-                record.line = self.lines;
-                if matches!(record.raw.as_slice(), b"\n" | b"\r\n") {
+                record.line = self.lines.count;
+                if lines::content(&record.raw).is_empty() {
                     record.raw.clear();
                     continue;
                 }
             }
-            match record.take_line(begin, &mut state) {
+            if record.raw.len() >= RECORD_BYTES_MAX {
+                return Err(lines::too_long(record.line));
+            }
+            match record.take_line(begin, &mut state, self.syntax) {
                 Ok(true) => return Ok(Next::Record),
                 Ok(false) => {}
-                Err(reason) => return Ok(Next::Bad(reason)),
+                Err(reason) => return Ok(Next::Bad(format!("field {}: {reason}", record.len() + 1))),
             }
         }
     }
@@ -109,51 +137,62 @@ impl Record {
         self.raw.clear();
         self.text.clear();
         self.fields.clear();
+        self.quoting = Quoting::None;
     }
 
-    /// Takes the line that begins at `begin` of the raw bytes; whether the record ends with it.
-    fn take_line(&mut self, begin: usize, state: &mut State) -> Result<bool, String> {
-        let line = &self.raw[begin..];
-        let content = line.strip_suffix(b"\n").unwrap_or(line);
-        let content = content.strip_suffix(b"\r").unwrap_or(content);
+    /// Splits the line that starts at `begin` of the raw bytes. Returns whether it completes the record.
+    fn take_line(&mut self, begin: usize, state: &mut State, syntax: Syntax) -> Result<bool, String> {
+        let Record { raw, text, fields, quoting, .. } = self;
+        let Syntax { delimiter, dialect, is_padded } = syntax;
+        let is_cqlsh = dialect == Dialect::Cqlsh;
+        let content = lines::content(&raw[begin..]);
         for &byte in content {
             *state = match (*state, byte) {
-                (State::FieldStart, b'"') => State::Quoted,
-                (State::FieldStart | State::Plain, b',') => {
-                    self.fields.push((self.text.len(), false));
+                (State::FieldStart | State::Plain | State::Quote, _) if byte == delimiter => {
+                    if fields.len() + 1 == FIELDS_MAX {
+                        return Err(format!("a record can have at most {FIELDS_MAX} fields"));
+                    }
+                    fields.push((text.len(), std::mem::take(quoting)));
                     State::FieldStart
                 }
-                (State::Quote, b',') => {
-                    self.fields.push((self.text.len(), true));
-                    State::FieldStart
+                (State::FieldStart, b'"') => {
+                    *quoting = Quoting::Quoted;
+                    State::Quoted
                 }
+                (State::FieldStart | State::Quote, b' ') if is_padded => *state,
+                (State::FieldStart | State::Plain, b'\\') if is_cqlsh => State::PlainEscape,
+                (State::FieldStart | State::Plain, _) => push(text, byte, State::Plain),
                 (State::Quoted, b'"') => State::Quote,
-                (State::Quote, b'"') => {
-                    self.text.push(b'"');
-                    State::Quoted
+                (State::Quoted, b'\\') if dialect.escapes_with_backslash() => State::QuotedEscape,
+                (State::Quoted, _) => push(text, byte, State::Quoted),
+                (State::Quote, b'"') if !is_cqlsh => push(text, byte, State::Quoted),
+                (State::Quote, _) if is_cqlsh && text.len() == fields.last().map_or(0, |(end, _)| *end) => {
+                    *quoting = Quoting::Verbatim;
+                    if byte == b'\\' { State::PlainEscape } else { push(text, byte, State::Plain) }
                 }
-                (State::Quote, _) => {
-                    let field = self.fields.len() + 1;
-                    return Err(format!(
-                        "field {field}: text after the closing quote; double any quote inside a field"
-                    ));
-                }
-                (State::Quoted, _) => {
-                    self.text.push(byte);
-                    State::Quoted
-                }
-                (State::FieldStart | State::Plain, _) => {
-                    self.text.push(byte);
-                    State::Plain
+                (State::Quote, _) => return Err(misplaced_quote(dialect, content)),
+                (State::PlainEscape | State::QuotedEscape, _) => {
+                    if !matches!(byte, b'"' | b'\\') && *quoting != Quoting::Verbatim {
+                        if is_cqlsh {
+                            return Err(cqlsh::OLD_ESCAPES.to_owned());
+                        }
+                        text.push(b'\\');
+                    }
+                    push(text, byte, if *state == State::PlainEscape { State::Plain } else { State::Quoted })
                 }
             };
         }
-        if *state == State::Quoted {
-            self.text.extend_from_slice(&line[content.len()..]);
-            return Ok(false);
-        }
-        self.fields.push((self.text.len(), *state == State::Quote));
-        Ok(true)
+        *state = match *state {
+            State::Quoted => State::Quoted,
+            State::QuotedEscape => push(text, b'\\', State::Quoted),
+            State::PlainEscape => State::Plain,
+            State::FieldStart | State::Plain | State::Quote => {
+                fields.push((text.len(), *quoting));
+                return Ok(true);
+            }
+        };
+        text.extend_from_slice(&raw[begin + content.len()..]);
+        Ok(false)
     }
 
     /// The number of fields.
@@ -161,32 +200,39 @@ impl Record {
         self.fields.len()
     }
 
+    /// Whether all fields are empty or white space, as in a spreadsheet's empty row.
+    pub fn is_blank(&self) -> bool {
+        self.text.trim_ascii().is_empty()
+    }
+
     /// A field, or why it has no text. There are [`Record::len`].
     pub fn field(&self, at: usize) -> Result<Field<'_>, String> {
         let begin = at.checked_sub(1).map_or(0, |before| self.fields[before].0);
-        let (end, quoted) = self.fields[at];
+        let (end, quoting) = self.fields[at];
         match std::str::from_utf8(&self.text[begin..end]) {
-            Ok(text) => Ok(Field { text, quoted }),
-            Err(error) => Err(format!("invalid UTF-8 at byte {} of the field", error.valid_up_to())),
+            Ok(text) => Ok(Field { text, quoting }),
+            Err(error) => Err(format!("invalid UTF-8 at byte {} of the field; {ENCODING_HINT}", error.valid_up_to())),
         }
     }
 }
 
-/// Writes a field that is not null: in quotes where it must be, or where it would be taken for a null.
-pub fn print(text: &str, null: &str, out: &mut String) {
-    let special = |character| matches!(character, '"' | ',' | '\n' | '\r');
-    if text != null && !text.contains(special) {
-        out.push_str(text);
-        return;
-    }
-    out.push('"');
-    for part in text.split_inclusive('"') {
-        out.push_str(part);
-        if part.ends_with('"') {
-            out.push('"');
-        }
-    }
-    out.push('"');
+/// Advice for bytes that are not UTF-8. Single-byte encodings cannot be told apart without guessing.
+pub const ENCODING_HINT: &str = "name the file's encoding, such as --encoding windows-1252";
+
+fn push(text: &mut Vec<u8>, byte: u8, next: State) -> State {
+    text.push(byte);
+    next
+}
+
+fn misplaced_quote(dialect: Dialect, line: &[u8]) -> String {
+    let advice = if dialect.escapes_with_backslash() {
+        "this dialect writes a quote inside a field as \\\""
+    } else if line.windows(2).any(|pair| pair == b"\\\"") {
+        "for quotes escaped with a backslash, pass --dialect cqlsh or --dialect dsbulk"
+    } else {
+        "double any quote inside a field"
+    };
+    format!("text after the closing quote; {advice}")
 }
 
 #[cfg(test)]

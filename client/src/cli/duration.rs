@@ -4,6 +4,8 @@ use std::fmt::Write;
 
 use trefoil::model::Value;
 
+use super::text::shown;
+
 /// What a unit counts.
 #[derive(Clone, Copy, PartialEq)]
 enum Part {
@@ -39,8 +41,9 @@ const UNITS: [Unit; 10] = [
 
 /// The duration of a text, or why it is none.
 pub fn parse(text: &str) -> Result<Value, String> {
-    let wrong =
-        |what: &str| format!("{text:?} is not a valid duration: {what}; expected a value like 1y2mo3d4h5m6s7ms8us9ns");
+    let wrong = |what: &str| {
+        format!("{} is not a valid duration: {what}; expected a value like 1y2mo3d4h5m6s7ms8us9ns", shown(text))
+    };
     let (sign, mut rest) = text.strip_prefix('-').map_or((1, text), |rest| (-1, rest));
     if rest.is_empty() {
         return Err(wrong("it is empty"));

@@ -6,11 +6,16 @@
 //!
 //! Each row gets its timestamp when its line is read, and timestamps increase with the line number. Writing a row is
 //! therefore idempotent, and the later of two lines with the same key wins in whatever order they arrive. An import can
-//! retry through node failures and resume at any line.
+//! retry through node failures and resume at any line. Counters are the exception; see `counters`.
 
+mod counters;
 mod csv_file;
+mod encoding;
+#[cfg(any(test, feature = "fuzzing"))]
+pub mod fuzz;
 mod input;
 mod json_file;
+mod layout;
 mod load;
 mod rejects;
 mod source;
@@ -26,7 +31,8 @@ use super::error::{Error, Result};
 use super::progress::{Progress, Summary};
 use super::rows::Format;
 use super::table_name::TableName;
-use super::{Global, output, scan};
+use super::{Global, output};
+use counters::CounterLoad;
 use csv_file::CsvOptions;
 use load::{Load, Loaded, Target};
 use rejects::RejectFile;
@@ -38,13 +44,16 @@ const IN_FLIGHT: &str = "64";
 /// Arguments of `trefoil import`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-A CSV file starts with a header that names the columns, in any order. A JSON Lines file has one
-object per line. If two lines have the same key, the later one wins.
+A CSV file has a header that names the columns, in any order; the separator, the line ends and a
+title above the header are detected. A JSON Lines file has one object per line. If two lines have
+the same key, the later one wins. See docs/import-export.md.
 
 A bad line stops the import, which prints the --skip-lines value to resume with. Importing a line
-twice is harmless.
+twice is harmless, except for counters: their values are added.
 
 Examples:
+  trefoil export demo.flights for-cqlsh.csv --dialect cqlsh
+  trefoil import demo.flights for-cqlsh.csv --dialect cqlsh
   trefoil export demo.flights flights.csv.gz --null NA
   trefoil import demo.flights flights.csv.gz --null NA --consistency QUORUM
   trefoil import demo.flights flights.csv.gz --null NA --skip-lines 2500 --max-errors 100 --reject bad.csv")]
@@ -108,7 +117,7 @@ impl Import {
     pub async fn run(self, global: &Global) -> Result<()> {
         let started = Instant::now();
         let format = self.format()?;
-        scan::form(format, &self.csv.style)?;
+        self.csv.check(format == Format::Csv)?;
         if let Some(reject) = &self.reject {
             rejects::check_is_not_input(reject, &self.file)?;
         }
@@ -123,8 +132,13 @@ impl Import {
         let position = source.position();
         let (chunks, thread) = source.start(rejects, progress.clone());
         let target = Target { client: &client, name, view };
-        let load = Load::new(target, self.in_flight as usize, self.skip_lines, progress.clone(), position.clone());
-        let loaded = load.run(chunks).await;
+        let (in_flight, skip_lines) = (self.in_flight as usize, self.skip_lines);
+        let loaded = if counters::has_counters(&target.view.table) {
+            let (progress, position) = (progress.clone(), position.clone());
+            CounterLoad { target, in_flight, skip_lines, progress, position }.run(chunks).await
+        } else {
+            Load::new(target, in_flight, skip_lines, progress.clone(), position.clone()).run(chunks).await
+        };
         progress.clear();
         if let (Err(stopped), Some(file)) = (&loaded, &reject_file) {
             file.stop_after(stopped.done_through);

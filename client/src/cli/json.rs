@@ -12,6 +12,12 @@ use super::output::count;
 use super::row::{Fault, Given, KeyInput, RowInput, checked, place_of};
 use super::text;
 
+/// The most elements in one JSON text or CQL literal: as many as fit in the largest value.
+const ELEMENTS_MAX: usize = trefoil_proto::VALUE_BYTES_MAX / 4;
+
+/// Reads the text of a scalar or of a map's key.
+pub type Scalars<'a> = &'a dyn Fn(&str, &Type) -> Result<Value, String>;
+
 /// The members of an object, in order. serde_json's own map would keep the last of two members of one name in silence.
 struct Members(Vec<(String, serde_json::Value)>);
 
@@ -110,15 +116,27 @@ pub fn object(text: &str) -> Result<String, String> {
 
 /// The row of a JSON object.
 pub fn read_row(text: &str, table: &Table) -> Result<RowInput, Fault> {
-    RowInput::new(table, read_members(text, table)?)
+    RowInput::new(table, read_members(text, table, &read_value)?)
+}
+
+/// The row of a line of a file. An export prints a value of zero bytes as `""`; most types read that as null.
+pub fn read_imported_row(text: &str, table: &Table, scalars: Scalars<'_>) -> Result<RowInput, Fault> {
+    let read = |json: &serde_json::Value, ty: &Type| match json.as_str() {
+        Some("") if ty.is_scalar() && !ty.has_empty_value() => Ok(None),
+        _ => read_value_with(json, ty, scalars),
+    };
+    RowInput::new(table, read_members(text, table, &read)?)
 }
 
 /// The key of a JSON object, or the beginning of one.
 pub fn read_key(text: &str, table: &Table) -> Result<KeyInput, Fault> {
-    KeyInput::new(table, read_members(text, table)?)
+    KeyInput::new(table, read_members(text, table, &read_value)?)
 }
 
-fn read_members(text: &str, table: &Table) -> Result<Vec<Given>, Fault> {
+type ReadMember<'a> = &'a dyn Fn(&serde_json::Value, &Type) -> Result<Option<Value>, String>;
+
+fn read_members(text: &str, table: &Table, read: ReadMember<'_>) -> Result<Vec<Given>, Fault> {
+    check_size(text).map_err(Fault::new)?;
     let Members(members) = serde_json::from_str(text).map_err(|error| Fault::new(syntax(&error)))?;
     if table.columns.iter().any(|column| column.ty.any(&mut has_members)) {
         serde_json::from_str::<NoneTwice>(text).map_err(|error| Fault::new(syntax(&error)))?;
@@ -130,7 +148,7 @@ fn read_members(text: &str, table: &Table) -> Result<Vec<Given>, Fault> {
         if given[place] != Given::Unset {
             return Err(Fault::of(&name, "appears twice"));
         }
-        given[place] = match read_value(&value, &column.ty).map_err(|reason| Fault::of(&name, reason))? {
+        given[place] = match read(&value, &column.ty).map_err(|reason| Fault::of(&name, reason))? {
             Some(value) => checked(value, column)?,
             None => Given::Null,
         };
@@ -145,6 +163,29 @@ fn syntax(error: &serde_json::Error) -> String {
     format!("invalid JSON object: {} at column {}", &text[..end], error.column())
 }
 
+/// Refuses a text with too many elements. A parsed element takes far more memory than its text.
+pub fn check_size(text: &str) -> Result<(), String> {
+    if text.len() <= ELEMENTS_MAX {
+        return Ok(());
+    }
+    let (mut elements, mut quote, mut is_escaped) = (0, None, false);
+    for byte in text.bytes() {
+        match (quote, byte) {
+            _ if is_escaped => is_escaped = false,
+            (Some(b'"'), b'\\') => is_escaped = true,
+            (Some(open), _) if byte == open => quote = None,
+            (None, b'"' | b'\'') => quote = Some(byte),
+            (None, b',' | b'[' | b'{' | b'(') => elements += 1,
+            _ => {}
+        }
+    }
+    if elements > ELEMENTS_MAX {
+        Err(format!("found {elements} elements; the limit is {ELEMENTS_MAX}"))
+    } else {
+        Ok(())
+    }
+}
+
 /// Any JSON, if no object in it has a name twice.
 pub fn parse(text: &str) -> Result<serde_json::Value, String> {
     serde_json::from_str::<NoneTwice>(text)
@@ -154,26 +195,31 @@ pub fn parse(text: &str) -> Result<serde_json::Value, String> {
 
 /// The value of a JSON value as a `ty`; `None` for null.
 pub fn read_value(json: &serde_json::Value, ty: &Type) -> Result<Option<Value>, String> {
+    read_value_with(json, ty, &text::parse)
+}
+
+/// The same, with a reader for the scalars that are JSON strings.
+pub fn read_value_with(json: &serde_json::Value, ty: &Type, scalars: Scalars<'_>) -> Result<Option<Value>, String> {
     use serde_json::Value as Json;
     match json {
         Json::Null => Ok(None),
         Json::Bool(value) if *ty == Type::Boolean => Ok(Some(Value::Boolean(*value))),
-        Json::Number(number) if is_number(ty) => text::parse(number.as_str(), ty).map(Some),
-        Json::String(text) if ty.is_scalar() && !is_number(ty) && *ty != Type::Boolean => {
-            text::parse(text, ty).map(Some)
+        Json::Number(number) if is_number(ty) || matches!(ty, Type::VarInt | Type::Decimal) => {
+            text::parse(number.as_str(), ty).map(Some)
         }
+        Json::String(text) if ty.is_scalar() && !is_number(ty) && *ty != Type::Boolean => scalars(text, ty).map(Some),
         Json::String(text) if is_float(ty) && matches!(text.as_str(), "NaN" | "Infinity" | "-Infinity") => {
             text::parse(text, ty).map(Some)
         }
-        Json::Array(values) if !ty.is_scalar() && !has_members(ty) => read_array(values, ty).map(Some),
-        Json::Object(members) if has_members(ty) => read_object(members, ty).map(Some),
+        Json::Array(values) if !ty.is_scalar() && !has_members(ty) => read_array(values, ty, scalars).map(Some),
+        Json::Object(members) if has_members(ty) => read_object(members, ty, scalars).map(Some),
         other => Err(format!("{} is not a valid {}; expected {}", text::shown_json(other), ty, form(ty))),
     }
 }
 
-fn read_array(values: &[serde_json::Value], ty: &Type) -> Result<Value, String> {
+fn read_array(values: &[serde_json::Value], ty: &Type, scalars: Scalars<'_>) -> Result<Value, String> {
     let read = |(at, value): (usize, &serde_json::Value)| match ty.part(at) {
-        Some(part) => read_value(value, part).map_err(|reason| format!("element {}: {reason}", at + 1)),
+        Some(part) => read_value_with(value, part, scalars).map_err(|reason| format!("element {}: {reason}", at + 1)),
         None => Err(format!("expected {} for {ty}, found {}", count(at, "element"), values.len())),
     };
     let read: Vec<Option<Value>> = values.iter().enumerate().map(read).collect::<Result<_, _>>()?;
@@ -193,12 +239,16 @@ fn read_array(values: &[serde_json::Value], ty: &Type) -> Result<Value, String> 
     }
 }
 
-fn read_object(members: &serde_json::Map<String, serde_json::Value>, ty: &Type) -> Result<Value, String> {
+fn read_object(
+    members: &serde_json::Map<String, serde_json::Value>,
+    ty: &Type,
+    scalars: Scalars<'_>,
+) -> Result<Value, String> {
     let place = |name: &str, reason: String| format!("{}: {reason}", text::shown(name));
     if let Type::Map { key, value: ty, .. } = ty {
         let pair = |(name, value): (&String, &serde_json::Value)| {
-            let key = text::parse(name, key).map_err(|reason| place(name, reason))?;
-            let value = read_value(value, ty).map_err(|reason| place(name, reason))?;
+            let key = scalars(name, key).map_err(|reason| place(name, reason))?;
+            let value = read_value_with(value, ty, scalars).map_err(|reason| place(name, reason))?;
             Ok((key, value.ok_or_else(|| place(name, "cannot be null".to_owned()))?))
         };
         return members.iter().map(pair).collect::<Result<_, String>>().map(Value::Map);
@@ -210,7 +260,7 @@ fn read_object(members: &serde_json::Map<String, serde_json::Value>, ty: &Type) 
             let known: Vec<_> = fields.iter().map(|field| field.name.as_str()).collect();
             place(name, format!("no such field; the fields are {}", known.join(", ")))
         })?;
-        values[at] = read_value(value, &fields[at].ty).map_err(|reason| place(name, reason))?;
+        values[at] = read_value_with(value, &fields[at].ty, scalars).map_err(|reason| place(name, reason))?;
     }
     Ok(Value::Tuple(values))
 }

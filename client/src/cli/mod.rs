@@ -31,6 +31,7 @@ mod hints;
 mod import;
 mod increment;
 mod json;
+mod lines;
 mod merged;
 mod offline;
 mod output;
@@ -47,6 +48,7 @@ mod rows;
 mod scan;
 mod schema;
 mod snapshot;
+mod spelling;
 mod sstable;
 mod status;
 mod table_name;
@@ -60,6 +62,8 @@ use clap::{Args, Parser, Subcommand};
 use trefoil_client::Consistency;
 
 use error::{Error, Result};
+#[cfg(feature = "fuzzing")]
+pub use import::fuzz;
 
 const AFTER_HELP: &str = "\
 Exit codes: 0 success, 1 failure, 2 usage error. docs/data-model.md describes how values are written

@@ -3,8 +3,12 @@
 use std::fmt;
 
 use trefoil::model::{Column, ColumnKind, Table, Value};
+use trefoil_proto::VALUE_BYTES_MAX;
 
 use super::output;
+
+/// The longest name in a message, in characters. A column's name is shorter, but a file may name anything.
+const NAME_SHOWN_MAX: usize = 200;
 
 /// What is wrong with an input, and with which column.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -23,7 +27,7 @@ impl Fault {
 
     /// A fault of one column.
     pub fn of(column: &str, reason: impl Into<String>) -> Fault {
-        Fault { column: Some(column.to_owned()), reason: reason.into() }
+        Fault { column: Some(column.chars().take(NAME_SHOWN_MAX).collect()), reason: reason.into() }
     }
 }
 
@@ -70,8 +74,17 @@ pub struct KeyInput {
     pub clustering: Vec<Value>,
 }
 
-/// Checks that a value is one of the column's type.
+/// Checks that a value is one of the column's type, and not too large.
 pub fn checked(value: Value, column: &Column) -> Result<Given, Fault> {
+    let bytes = match &value {
+        Value::Text(text) => text.len(),
+        Value::Blob(bytes) => bytes.len(),
+        _ => 0,
+    };
+    if bytes > VALUE_BYTES_MAX {
+        let reason = format!("a value of {bytes} bytes exceeds the limit of {VALUE_BYTES_MAX}");
+        return Err(Fault::of(&column.name, reason));
+    }
     // The text forms of all other types yield valid values only.
     let checked_already = !matches!(
         value,

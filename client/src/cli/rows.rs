@@ -73,11 +73,16 @@ pub fn columns_of<'a>(table: &'a Table, names: Option<&[String]>) -> Result<Vec<
 impl<'a, W: Write> Printer<'a, W> {
     /// Prints these columns of a table, in this order; all of them if there are no names. CSV begins with its header.
     pub fn new(table: &'a Table, names: Option<&[String]>, form: Form<'a>, out: W) -> Result<Printer<'a, W>> {
-        let columns = columns_of(table, names)?.into_iter().map(|column| (column.name.as_str(), &column.ty)).collect();
+        let mut columns = columns_of(table, names)?;
+        if let (Form::Csv(style), None) = (form, names) {
+            style.order(&mut columns);
+        }
+        let columns = columns.into_iter().map(|column| (column.name.as_str(), &column.ty)).collect();
         let (line, scratch) = (String::new(), String::new());
         let mut printer =
             Printer { columns, form, out: BufWriter::with_capacity(1 << 16, out), line, scratch, bytes: 0 };
         if let Form::Csv(style) = form {
+            printer.line.push_str(style.file_start());
             for (at, (name, _)) in printer.columns.iter().enumerate() {
                 style.separate(at, &mut printer.line);
                 style.print_name(name, &mut printer.line);
@@ -133,7 +138,10 @@ impl<'a, W: Write> Printer<'a, W> {
     }
 
     fn write_line(&mut self) -> Result<()> {
-        self.line.push('\n');
+        self.line.push_str(match self.form {
+            Form::JsonLines => "\n",
+            Form::Csv(style) => style.line_end(),
+        });
         self.bytes += self.line.len() as u64;
         let written = self.out.write_all(self.line.as_bytes());
         self.line.clear();

@@ -26,7 +26,7 @@ pub struct Scan {
     #[arg(value_name = "KS.TABLE")]
     table: TableName,
     /// Print only the number of rows
-    #[arg(long, conflicts_with_all = ["format", "columns", "null"])]
+    #[arg(long, conflicts_with_all = ["format", "columns", "null", "dialect", "delimiter"])]
     count: bool,
     /// Output format
     #[arg(long, default_value = "jsonl")]

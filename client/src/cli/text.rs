@@ -2,7 +2,7 @@
 //!
 //! `docs/data-model.md` lists the forms. **Invariant:** [`parse`] reads the output of [`print`] as an equal value, and
 //! each value has exactly one printed form (except that a NaN loses its payload). [`parse`] rejects input that would
-//! have to be rounded, truncated or guessed at.
+//! have to be truncated or guessed at. It rounds only a `float` or `double`, to the nearest one, and never to zero.
 
 use std::fmt::Write;
 
@@ -48,16 +48,16 @@ pub fn parse(text: &str, ty: &Type) -> Result<Value, String> {
         Type::Duration => Some(duration::parse(text)?),
         Type::Uuid | Type::TimeUuid => uuid(text),
         Type::Inet => text.parse().ok().map(Value::Inet),
-        _ => return composite(text, ty),
+        _ => return composite(text, ty, &parse),
     };
     value.ok_or_else(|| format!("{} is not a valid {}; expected {}", shown(text), ty, form(ty)))
 }
 
 /// A value that is made of others stands as JSON wherever it is a text.
-fn composite(text: &str, ty: &Type) -> Result<Value, String> {
+pub fn composite(text: &str, ty: &Type, scalars: json::Scalars<'_>) -> Result<Value, String> {
     let json = json::parse(text)
         .map_err(|reason| format!("{} is not a valid {ty} ({reason}); expected {}", shown(text), form(ty)))?;
-    match json::read_value(&json, ty)? {
+    match json::read_value_with(&json, ty, scalars)? {
         Some(value) => Ok(value),
         None => Err(format!("{} is not a valid {ty}; expected {}", shown(text), form(ty))),
     }
@@ -206,7 +206,7 @@ fn print_decimal(scale: i32, unscaled: &BigInt, out: &mut String) -> std::fmt::R
 
 fn float<F>(text: &str, nan: F, infinity: F, is_finite: fn(F) -> bool) -> Result<Option<F>, String>
 where
-    F: std::str::FromStr + std::ops::Neg<Output = F> + Copy,
+    F: std::str::FromStr + std::ops::Neg<Output = F> + Copy + Default + PartialEq,
 {
     match text {
         "NaN" => return Ok(Some(nan)),
@@ -219,10 +219,17 @@ where
         return Ok(None);
     }
     match text.parse::<F>() {
+        Ok(value) if value == F::default() && !is_zero(text) => {
+            Err(format!("{} would be rounded to zero", shown(text)))
+        }
         Ok(value) if is_finite(value) => Ok(Some(value)),
         Ok(_) => Err(format!("{} is out of range", shown(text))),
         Err(_) => Ok(None),
     }
+}
+
+fn is_zero(number: &str) -> bool {
+    number.bytes().take_while(|byte| !matches!(byte, b'e' | b'E')).all(|byte| !matches!(byte, b'1'..=b'9'))
 }
 
 fn infinite(value: f64) -> &'static str {
@@ -325,6 +332,9 @@ fn timestamp(text: &str) -> Result<Option<Value>, String> {
     }
     if !begins_like(text, "0000-00-00T00:00:00") || text.ends_with(']') {
         return Ok(None);
+    }
+    if text[17..].starts_with("60") {
+        return Err(format!("{} is a leap second, which a timestamp cannot hold", shown(text)));
     }
     let Ok(instant) = text.parse::<Timestamp>() else { return Ok(None) };
     if instant.subsec_nanosecond() % 1_000_000 != 0 {

@@ -10,15 +10,17 @@ type Fields = Vec<(String, bool)>;
 
 /// Lines, fields and raw bytes of all records, and what was bad.
 fn read_all(bytes: &[u8]) -> Vec<(u64, Result<Fields, String>, Vec<u8>)> {
-    let mut reader = Reader::new(bytes).unwrap();
+    let mut reader =
+        Reader::new(Lines::new(bytes), Syntax { delimiter: b',', dialect: Dialect::Standard, is_padded: false });
     let mut record = Record::default();
     let mut all = Vec::new();
     loop {
         let fields = match reader.read(&mut record).unwrap() {
             Next::End => return all,
             Next::Bad(reason) => Err(reason),
+            Next::Unterminated => Err("unterminated".to_owned()),
             Next::Record => (0..record.len())
-                .map(|at| record.field(at).map(|field| (field.text.to_owned(), field.quoted)))
+                .map(|at| record.field(at).map(|field| (field.text.to_owned(), field.quoting == Quoting::Quoted)))
                 .collect(),
         };
         all.push((record.line, fields, record.raw.clone()));
@@ -58,41 +60,11 @@ fn a_bad_record_does_not_end_the_reading() {
         "field 1: text after the closing quote; double any quote inside a field"
     );
     assert!(all[1].1.is_ok());
-    assert_eq!(all[2].1.as_ref().unwrap_err(), "invalid UTF-8 at byte 0 of the field");
-    assert_eq!((all[3].0, all[3].1.as_ref().unwrap_err().as_str()), (4, "unterminated quoted field"));
-}
-
-#[test]
-fn a_byte_order_mark_is_no_part_of_the_first_field() {
-    assert_eq!(texts(b"\xef\xbb\xbfa,b\n"), [["a", "b"]]);
+    assert_eq!(all[2].1.as_ref().unwrap_err(), &format!("invalid UTF-8 at byte 0 of the field; {ENCODING_HINT}"));
+    assert_eq!((all[3].0, all[3].1.as_ref().unwrap_err().as_str()), (4, "unterminated"));
 }
 
 proptest! {
-    #[test]
-    fn what_is_printed_reads_as_the_same(
-        fields in prop::collection::vec("[a,\"\r\n é]{0,5}|NA", 1..5),
-        nulls in prop::collection::vec(any::<bool>(), 5),
-    ) {
-        let mut text = String::new();
-        for (at, (field, null)) in fields.iter().zip(&nulls).enumerate() {
-            if at > 0 {
-                text.push(',');
-            }
-            if *null { text.push_str("NA") } else { print(field, "NA", &mut text) }
-        }
-        text.push_str("\nlast\n");
-        let all = read_all(text.as_bytes());
-        let is_blank = text.starts_with('\n');
-        prop_assert_eq!(all.len(), if is_blank { 1 } else { 2 });
-        if !is_blank {
-            let read = all[0].1.as_ref().unwrap();
-            for (((text, quoted), field), null) in read.iter().zip(&fields).zip(&nulls) {
-                prop_assert_eq!(text == "NA" && !quoted, *null);
-                prop_assert!(*null || text == field);
-            }
-        }
-    }
-
     /// The csv crate reads the same fields.
     #[test]
     fn fields_are_those_that_others_read(

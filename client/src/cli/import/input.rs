@@ -11,7 +11,9 @@ use flate2::bufread::MultiGzDecoder;
 use crate::cli::error::{Error, Result};
 use crate::cli::rows::is_gzip;
 
-const BUFFER_BYTES: usize = 1 << 16;
+/// The size of read buffers.
+pub const BUFFER_BYTES: usize = 1 << 16;
+const GZIP_MAGIC: &[u8] = b"\x1f\x8b";
 
 /// How far the file has been read; shared with the thread.
 #[derive(Debug, Clone, Default)]
@@ -69,8 +71,8 @@ pub fn open(path: &Path, position: &Position) -> Result<(Input, u64)> {
         let bytes = file.metadata().map_err(failed)?.len();
         (Box::new(file), bytes)
     };
-    let counted = BufReader::with_capacity(BUFFER_BYTES, Counting { input, position: position.clone() });
-    let input: Input = if is_gzip(path) {
+    let mut counted = BufReader::with_capacity(BUFFER_BYTES, Counting { input, position: position.clone() });
+    let input: Input = if is_gzip(path) || counted.fill_buf().map_err(failed)?.starts_with(GZIP_MAGIC) {
         Box::new(BufReader::with_capacity(BUFFER_BYTES, MultiGzDecoder::new(counted)))
     } else {
         Box::new(counted)

@@ -1,33 +1,50 @@
 //! The rows of a JSON Lines file.
 
-use std::io::{self, BufRead, Read};
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
 use trefoil::model::Table;
 
 use super::csv_file::CsvOptions;
+use super::encoding;
 use super::input::Input;
 use super::source::Records;
-use crate::cli::error::Result;
+use crate::cli::csv::{Dialect, ENCODING_HINT};
+use crate::cli::error::{Error, Result};
 use crate::cli::json;
+use crate::cli::lines::{self, Lines, RECORD_BYTES_MAX};
 use crate::cli::row::{Fault, RowInput};
-
-/// The longest line, in bytes.
-const LINE_BYTES_MAX: u64 = 64 << 20;
+use crate::cli::spelling::Spelling;
 
 /// A JSON Lines file.
 pub struct JsonFile {
-    input: Input,
+    lines: Lines<Input>,
     table: Arc<Table>,
-    line: u64,
+    spelling: Spelling,
+    header: Vec<u8>,
     raw: Vec<u8>,
 }
 
 impl JsonFile {
-    /// Starts to read.
-    pub fn open(input: Input, _path: &Path, table: Arc<Table>, _options: &CsvOptions) -> Result<JsonFile> {
-        Ok(JsonFile { input, table, line: 0, raw: Vec::new() })
+    /// Finds the encoding.
+    pub fn open(input: Input, path: &Path, table: Arc<Table>, options: &CsvOptions) -> Result<JsonFile> {
+        let input = encoding::decoded(input, options.encoding).map_err(|source| Error::file("read", path, source))?;
+        let spelling = Spelling::new(&options.conventions, Dialect::Standard, "", b',');
+        Ok(JsonFile { lines: Lines::new(input), table, spelling, header: options.reject_start(), raw: Vec::new() })
+    }
+
+    fn row(&self) -> Result<RowInput, Fault> {
+        let text = std::str::from_utf8(&self.raw).map_err(|error| {
+            Fault::new(format!("invalid UTF-8 at byte {} of the line; {ENCODING_HINT}", error.valid_up_to()))
+        })?;
+        if text.starts_with('[') || text.trim_end() == "{" {
+            return Err(Fault::new(
+                "expected one complete JSON object per line; convert an array with `jq -c '.[]'`, \
+                 and indented objects with `jq -c`",
+            ));
+        }
+        json::read_imported_row(text.trim_end(), &self.table, &|text, ty| self.spelling.value(text, ty))
     }
 }
 
@@ -35,16 +52,14 @@ impl Records for JsonFile {
     fn next(&mut self, skip_lines: u64) -> io::Result<Option<(u64, Result<RowInput, Fault>)>> {
         loop {
             self.raw.clear();
-            if self.input.as_mut().take(LINE_BYTES_MAX).read_until(b'\n', &mut self.raw)? == 0 {
+            if !self.lines.read(&mut self.raw, RECORD_BYTES_MAX)? {
                 return Ok(None);
             }
-            self.line += 1;
-            if self.raw.len() as u64 == LINE_BYTES_MAX && !self.raw.ends_with(b"\n") {
-                let reason = format!("line {} is longer than {LINE_BYTES_MAX} bytes", self.line);
-                return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
+            if self.raw.len() >= RECORD_BYTES_MAX {
+                return Err(lines::too_long(self.lines.count));
             }
-            if self.line > skip_lines && !self.raw.trim_ascii().is_empty() {
-                return Ok(Some((self.line, json_row(&self.raw, &self.table))));
+            if self.lines.count > skip_lines && !self.raw.trim_ascii().is_empty() {
+                return Ok(Some((self.lines.count, self.row())));
             }
         }
     }
@@ -52,11 +67,12 @@ impl Records for JsonFile {
     fn raw(&self) -> &[u8] {
         &self.raw
     }
-}
 
-fn json_row(raw: &[u8], table: &Table) -> Result<RowInput, Fault> {
-    match std::str::from_utf8(raw) {
-        Ok(text) => json::read_row(text.trim_end(), table),
-        Err(error) => Err(Fault::new(format!("invalid UTF-8 at byte {} of the line", error.valid_up_to()))),
+    fn header(&self) -> &[u8] {
+        &self.header
+    }
+
+    fn notice(&mut self) -> Option<String> {
+        self.spelling.notice()
     }
 }

@@ -21,9 +21,9 @@ use crate::cli::put::insert;
 /// How long one request may take, with the attempts of the client.
 pub const TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a row is retried before the import stops; long enough for a node to restart.
-const RETRY_TIME_MAX: Duration = Duration::from_secs(60);
+pub const RETRY_TIME_MAX: Duration = Duration::from_secs(60);
 /// Pause before a request that the client has given up is begun anew.
-const PAUSE: Duration = Duration::from_millis(200);
+pub const PAUSE: Duration = Duration::from_millis(200);
 /// Rows in one request, at most.
 const GROUP_ROWS_MAX: usize = 64;
 /// Bytes of lines in flight, at most (one request is always let through).
@@ -276,7 +276,7 @@ async fn send(target: &Target<'_>, load: u64, group: Group, together: &mut bool)
 }
 
 /// Whether the same request may succeed later.
-fn is_retryable(error: &ClientError) -> bool {
+pub fn is_retryable(error: &ClientError) -> bool {
     matches!(
         error.code(),
         Code::Unavailable | Code::DeadlineExceeded | Code::Aborted | Code::ResourceExhausted | Code::Cancelled

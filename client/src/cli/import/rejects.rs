@@ -48,11 +48,12 @@ impl RejectFile {
         Ok(RejectFile(Arc::new(Mutex::new(Some(open)))))
     }
 
-    /// Appends a line of the input. In a `.gz` file each line is a gzip member, so the file is always complete.
-    pub fn write(&self, line: u64, raw: &[u8]) -> io::Result<()> {
+    /// Appends a line of the input, after the `header` if it is the first. In a `.gz` file each line is a gzip member,
+    /// so the file is always complete.
+    pub fn write(&self, line: u64, header: &[u8], raw: &[u8]) -> io::Result<()> {
         let mut guard = self.0.lock();
         let Some(open) = guard.as_mut() else { return Ok(()) };
-        let mut bytes = raw.to_vec();
+        let mut bytes = if open.bytes == 0 { [header, raw].concat() } else { raw.to_vec() };
         if !raw.ends_with(b"\n") {
             bytes.push(b'\n');
         }

@@ -9,6 +9,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use tokio::sync::mpsc;
 use trefoil::model::Table;
 
+use super::counters::StaticOnce;
 use super::csv_file::{CsvFile, CsvOptions};
 use super::input;
 pub use super::input::Position;
@@ -62,14 +63,14 @@ impl Rejects {
     }
 
     /// Whether one more is forgiven; it is then written.
-    fn take(&mut self, line: u64, raw: &[u8]) -> io::Result<bool> {
+    fn take(&mut self, line: u64, records: &dyn Records) -> io::Result<bool> {
         if self.left == 0 {
             return Ok(false);
         }
         self.left -= 1;
         self.count += 1;
         if let Some(file) = &self.file {
-            file.write(line, raw)?;
+            file.write(line, records.header(), records.raw())?;
         }
         Ok(true)
     }
@@ -87,6 +88,11 @@ pub trait Records: Send {
     /// The size of the last record, which bounds the memory of the rows in flight.
     fn bytes(&self) -> usize {
         self.raw().len()
+    }
+
+    /// What the reject file must start with, so that it can be imported.
+    fn header(&self) -> &[u8] {
+        &[]
     }
 
     /// A message for the user about how the file is being read, if there is a new one.
@@ -116,10 +122,10 @@ impl Source {
         let position = Position::default();
         let (input, file_bytes) = input::open(path, &position)?;
         let records: Box<dyn Records> = match format {
-            Format::Jsonl => Box::new(JsonFile::open(input, path, table, options)?),
-            Format::Csv => Box::new(CsvFile::open(input, path, table, options)?),
+            Format::Jsonl => Box::new(JsonFile::open(input, path, table.clone(), options)?),
+            Format::Csv => Box::new(CsvFile::open(input, path, table.clone(), options, skip_lines)?),
         };
-        Ok(Source::new(records, file_bytes, position, skip_lines))
+        Ok(Source::new(StaticOnce::wrap(records, table), file_bytes, position, skip_lines))
     }
 
     /// A source of any records. Their reader advances `position` towards `file_bytes`.
@@ -180,7 +186,7 @@ impl Source {
                     self.last_timestamp_us = now_us().max(self.last_timestamp_us + 1);
                     rows.push(NumberedRow { line, timestamp_us: self.last_timestamp_us, bytes: length, row });
                 }
-                Err(fault) => match rejects.take(line, self.records.raw()) {
+                Err(fault) => match rejects.take(line, self.records.as_ref()) {
                     Ok(true) => progress.note(&format!("skipped line {line}: {fault}")),
                     Ok(false) => return End::Bad(Some(line), fault.to_string()),
                     Err(error) => return End::Bad(None, format!("cannot write the --reject file: {error}")),

@@ -2,6 +2,9 @@
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 
+mod dialects;
+mod layouts;
+
 use std::io::Write;
 
 use super::source::{Chunk, NumberedRow};
@@ -89,7 +92,10 @@ fn bad_lines_are_refused_for_what_they_are() {
         (b"1,x\n", "expected 5 fields, found 2"),
         (b"1,x,1,NA,NA\n", "column c: key column must have a value"),
         (b"NA,x,1,2013-01-31,NA\n", "column q: key column must have a value"),
-        (b"1,\xff,1,2013-01-31,NA\n", "column p: invalid UTF-8 at byte 0 of the field"),
+        (
+            b"1,\xff,1,2013-01-31,NA\n",
+            "column p: invalid UTF-8 at byte 0 of the field; name the file's encoding, such as --encoding windows-1252",
+        ),
         (b"1,\"x,1,2013-01-31,NA\n", "unterminated quoted field"),
     ];
     for (line, reason) in cases {
@@ -108,7 +114,7 @@ fn forgiven_lines_are_kept_as_they_were() {
     assert_eq!((lines(&rows), count), (vec![4], 2));
     assert_eq!(bad, Some((Some(5), "expected 5 fields, found 2".to_owned())));
     let kept = std::fs::read(&reject).unwrap();
-    assert_eq!(String::from_utf8(kept).unwrap(), "1,x,1\n1,y,2,2013-01-31,\"b\"\"ad\"\r\n");
+    assert_eq!(String::from_utf8(kept).unwrap(), format!("{HEADER}1,x,1\n1,y,2,2013-01-31,\"b\"\"ad\"\r\n"));
 }
 
 #[test]

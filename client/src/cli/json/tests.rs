@@ -77,27 +77,27 @@ proptest! {
     }
 }
 
-fn list(element: &Type) -> Type {
+pub fn list(element: &Type) -> Type {
     Type::List { element: Arc::new(element.clone()), frozen: true }
 }
 
-fn set(element: &Type) -> Type {
+pub fn set(element: &Type) -> Type {
     Type::Set { element: Arc::new(element.clone()), frozen: true }
 }
 
-fn map(key: &Type, value: &Type) -> Type {
+pub fn map(key: &Type, value: &Type) -> Type {
     Type::Map { key: Arc::new(key.clone()), value: Arc::new(value.clone()), frozen: true }
 }
 
 /// `first` of one type and `"a b"` of another.
-fn user(first: &Type, second: &Type) -> Type {
+pub fn user(first: &Type, second: &Type) -> Type {
     let field = |name: &str, ty: &Type| Field { name: name.to_owned(), ty: ty.clone() };
     let fields = vec![field("first", first), field("a \"b\"", second)];
     Type::User { definition: Arc::new(UserType { fields, ..UserType::named("k", "t") }), frozen: true }
 }
 
 /// A value of a type made of two others, in its one form.
-fn composite_value() -> impl Strategy<Value = (Type, Value)> {
+pub fn composite_value() -> impl Strategy<Value = (Type, Value)> {
     let ordered = || prop::sample::select(Type::SCALARS.to_vec()).prop_filter("no order", |ty| *ty != Type::Duration);
     let shape = 0..8usize;
     (ordered(), ordered(), shape).prop_flat_map(|(one, other, shape)| {
@@ -261,7 +261,7 @@ fn bad_rows_are_refused_by_column() {
         (r#"{"p":"x","q":"1"}"#, "column q: \"1\" is not a valid int; expected an integer without quotes"),
         (r#"{"p":"x","q":1.5}"#, "column q: \"1.5\" is not a valid int"),
         (r#"{"p":"x","q":1e0}"#, "column q: \"1e+0\" is not a valid int"),
-        (r#"{"p":"x","q":1,"n":5}"#, "column n: 5 is not a valid varint; expected a JSON string containing an integer"),
+        (r#"{"p":"x","q":1,"n":5.5}"#, "column n: \"5.5\" is not a valid varint; expected an integer"),
         (r#"{"p":"x","q":1,"b":"true"}"#, "column b: \"true\" is not a valid boolean; expected true or false"),
         (r#"{"p":"x","q":1,"s":"1.5"}"#, "column s: \"1.5\" is not a valid double; expected a number, or one of"),
         (r#"{"p":"x","q":1,"a":"é"}"#, "column a: ascii: byte 0 is 0xc3"),

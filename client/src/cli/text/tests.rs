@@ -143,6 +143,8 @@ fn other_forms_are_read_where_they_are_no_guess() {
         (Type::Double, "1400", "1400.0"),
         (Type::Blob, "0xFF", "0xff"),
         (Type::Int, "-0", "0"),
+        (Type::Double, "0.0e-999", "0.0"),
+        (Type::Float, "16777217", "16777216.0"),
     ];
     for (ty, text, canonical) in cases {
         assert_eq!(printed(&parse(text, &ty).unwrap(), &ty), canonical);
@@ -165,6 +167,8 @@ fn what_is_no_value_is_refused_with_the_reason() {
         (Type::Decimal, "1e2147483649", "exponent out of range"),
         (Type::Decimal, "1e99999999999999999999", "exponent out of range"),
         (Type::Float, "1e39", "out of range"),
+        (Type::Float, "1e-60", "would be rounded to zero"),
+        (Type::Timestamp, "2016-12-31T23:59:60Z", "is a leap second"),
         (Type::Double, "inf", "is not a valid double"),
         (Type::Double, "1e400", "out of range"),
         (Type::Boolean, "True", "expected true or false"),
