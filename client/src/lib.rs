@@ -39,6 +39,8 @@
 // (names and values to keys and cells); client and retry (the retry loop); routing (the order of nodes); node; pipe.
 mod admin;
 mod backup;
+#[cfg(feature = "certs")]
+pub mod certs;
 mod client;
 mod clock;
 mod error;

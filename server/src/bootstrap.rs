@@ -31,6 +31,7 @@ use uuid::Uuid;
 use crate::metadata_log::{Files, MetadataLog, ProposeError, RaftLog, Timing};
 use crate::net::rpc::{CallError, PeerRpc};
 
+pub(crate) mod certificate;
 #[cfg(test)]
 mod tests;
 
@@ -115,6 +116,8 @@ pub enum BootstrapError {
 /// Answers other nodes about birth and metadata, from before this node knows who it is until it stops.
 pub struct BootstrapHandler {
     config: BootstrapConfig,
+    /// The node that the TLS certificate identifies; `None` without TLS.
+    certified: Option<NodeId>,
     /// Set once the directory has been found empty: until then this node says nothing about itself.
     empty: OnceLock<()>,
     /// The first member that asked with another list, and how it differs.
@@ -125,7 +128,17 @@ pub struct BootstrapHandler {
 impl BootstrapHandler {
     /// A desk that does not know yet whether the directory is empty.
     pub fn new(config: BootstrapConfig) -> Arc<BootstrapHandler> {
-        Arc::new(BootstrapHandler { config, empty: OnceLock::new(), different: OnceLock::new(), log: OnceLock::new() })
+        BootstrapHandler::with_certificate(config, None)
+    }
+
+    /// As [`BootstrapHandler::new`], for a node whose TLS certificate identifies it as `certified`.
+    pub(crate) fn with_certificate(config: BootstrapConfig, certified: Option<NodeId>) -> Arc<BootstrapHandler> {
+        let (empty, different, log) = Default::default();
+        Arc::new(BootstrapHandler { config, certified, empty, different, log })
+    }
+
+    pub(crate) fn certified(&self) -> Option<NodeId> {
+        self.certified
     }
 
     /// The log, from the moment on that this node knows who it is: before its peers know that it has started.
@@ -216,6 +229,7 @@ pub(crate) async fn enter_unchecked(
         Some(saved) => saved,
         None => {
             check_listed(&handler.config)?;
+            certificate::check_founder(handler)?;
             handler.empty.get_or_init(|| ());
             let (id, state) = be_born(handler, &*rpc, timing).await?;
             files.begin(id, &state)?;
@@ -225,6 +239,7 @@ pub(crate) async fn enter_unchecked(
         }
     };
     check_identity(&handler.config, saved.node, &saved.state)?;
+    certificate::check_directory(handler, saved.node)?;
     let is_newborn = saved.state.epoch() == Epoch::default();
     let log = RaftLog::open(files, saved, rpc, timing).await?;
     let log = Arc::clone(handler.log.get_or_init(|| log));

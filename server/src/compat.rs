@@ -135,7 +135,11 @@ pub(crate) mod runtime {
 
     /// Accepts sockets without a limit and hands them to the lanes in turn, until the task is dropped.
     pub async fn accept(listener: TcpListener, lanes: Vec<mpsc::UnboundedSender<TcpStream>>) {
-        listen::distribute(listener, lanes, Some).await;
+        for lane in lanes.iter().cycle() {
+            if listen::accept(&listener).await.0.into_std().is_ok_and(|socket| lane.send(socket).is_err()) {
+                return;
+            }
+        }
     }
 }
 

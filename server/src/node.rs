@@ -51,7 +51,9 @@ use crate::jobs;
 use crate::jobs::restore::task::{RestoreTasks, S3Buckets, TaskContext};
 use crate::jobs::timekeeping::{CeilingFile, Timekeeper, keep_raised};
 use crate::metadata_log::{MetadataLog, RaftLog, Timing};
-use crate::net::listen;
+use crate::net::accept::Acceptor;
+use crate::net::transport::{Transport, TransportError, TransportSettings};
+use crate::net::{connections, listen};
 use crate::peers::Peers;
 use crate::priority::Behind;
 use crate::replica::{CompactionSettings, Completion, Completions, Replica, ScrubSettings};
@@ -100,6 +102,8 @@ pub struct NodeSettings {
     pub admission: Arc<Admission>,
     /// Runtimes of the data path; at least 1.
     pub lanes: usize,
+    /// Whether and how connections use TLS.
+    pub transport: TransportSettings,
 }
 
 impl NodeSettings {
@@ -129,6 +133,7 @@ impl NodeSettings {
             backup: config.backup_of_nodes(),
             admission: Arc::new(config.limits.admission()),
             lanes: config.node.runtimes,
+            transport: config.transport(),
         }
     }
 }
@@ -158,6 +163,9 @@ pub enum StartError {
     /// A thread could not be started.
     #[error("cannot start a thread: {0}")]
     Thread(io::Error),
+    /// TLS is required but missing, or its files cannot be used.
+    #[error(transparent)]
+    Transport(#[from] TransportError),
 }
 
 /// A running node.
@@ -178,15 +186,21 @@ impl Node {
     /// Starts a node and returns once it serves. Before a cluster is born that can take as long as the other initial
     /// members need to appear.
     pub async fn start(settings: NodeSettings, vfs: Arc<dyn Vfs>) -> Result<Node, StartError> {
-        let peer_listener = listen("node.peer_address", &settings.peer_address)?;
+        let transport = Transport::open(&settings.transport, &settings.birth.cluster)?;
+        Node::launch(transport, settings, vfs).await
+    }
+
+    /// As [`Node::start`], for a caller that has opened the transport for a port of its own.
+    pub(crate) async fn launch(net: Transport, settings: NodeSettings, vfs: Arc<dyn Vfs>) -> Result<Node, StartError> {
+        let peer_port = Acceptor::new(&connections::PEER, listen("node.peer_address", &settings.peer_address)?, &net);
         let client_port = claim("node.client_address", &settings.client_address)?;
         let replicating = ThreadRuntime::start_behind("replication", Behind::Short).map_err(StartError::Thread)?;
-        let handler = BootstrapHandler::new(settings.birth.clone());
+        let handler = BootstrapHandler::with_certificate(settings.birth.clone(), net.tls().map(|tls| tls.node()));
         let port = Arc::new(PeerPort::new(handler.clone(), replicating.handle().clone()));
         let runtimes = start_runtimes(settings.lanes)?;
         let (stop_peers, clients) = (watch::channel(false).0, ClientPort::default());
-        let mut tasks = vec![serve_peers(peer_listener, &runtimes, &port, &stop_peers)];
-        let rpc = Arc::new(AddressBook::new(handler.clone()));
+        let mut tasks = vec![serve_peers(peer_port, &runtimes, &port, &stop_peers)];
+        let rpc = Arc::new(AddressBook::new(handler.clone(), net.clone()));
         let heard = Arc::new(HeardClocks::open(vfs.clone(), &settings.data_directory)?);
         let _ = port.heard.set(heard.clone()); // Set once, and early: voters need a handshake before they vote.
         let log =
@@ -209,7 +223,7 @@ impl Node {
         let shared = Arc::new(Shared {
             identity,
             cluster: ArcSwap::new(state),
-            peers: Arc::new(Peers::new(identity.node)),
+            peers: Arc::new(Peers::with_transport(identity.node, net)),
             replica: start_replica(store, completions, &settings, &replication, &timekeeper)?,
             replication,
             naming,

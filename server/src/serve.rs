@@ -25,6 +25,7 @@ use crate::coordinate::Shared;
 use crate::descriptors::Budget;
 use crate::huge_pages;
 use crate::net::connections;
+use crate::net::transport::Transport;
 use crate::node::{Node, NodeSettings, StartError};
 use crate::signal::StopSignals;
 
@@ -116,10 +117,11 @@ async fn run(config: &Config, handle: &PrometheusHandle, stop_when: StopWhen) ->
     let vfs = Arc::new(limit_descriptors(config));
     let health = Health::starting();
     let parts = Arc::new(OnceLock::new());
-    let stop_http = start_http(config, handle, &health, &parts).await?;
+    let transport = Transport::open(&config.transport(), &config.cluster.name).map_err(StartError::from)?;
+    let stop_http = start_http(config, &transport, handle, &health, &parts).await?;
     health.set(Condition::Starting("contacting the other members, then replaying the commit log".to_owned()));
     let started = tokio::select! {
-        started = Node::start(NodeSettings::new(config), vfs) => started?,
+        started = Node::launch(transport, NodeSettings::new(config), vfs) => started?,
         signal = signals.next_signal() => {
             tracing::info!(signal, "stopped during startup");
             return Ok(());
@@ -161,6 +163,7 @@ fn limit_descriptors(config: &Config) -> CachedVfs {
 
 async fn start_http(
     config: &Config,
+    transport: &Transport,
     handle: &PrometheusHandle,
     health: &Arc<Health>,
     parts: &Arc<OnceLock<Arc<Shared>>>,
@@ -171,7 +174,8 @@ async fn start_http(
     let (asked, shown, looked) = (handle.clone(), parts.clone(), parts.clone());
     let render = Arc::new(move || metrics::render(&asked, &shown));
     let look = Arc::new(move || looked.get().map(|shared| trouble(shared)).unwrap_or_default());
-    let served = http::serve(listener, health.clone(), look, render, async { drop(stopped.await) });
+    let served =
+        http::serve_on(transport.clone(), listener, health.clone(), look, render, async { drop(stopped.await) });
     tokio::spawn(async move {
         if let Err(error) = served.await {
             tracing::error!(%error, "the HTTP server failed");

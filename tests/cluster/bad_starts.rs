@@ -10,7 +10,7 @@ use crate::cluster::Cluster;
 use crate::process::{Place, Process, Settings, settings_text};
 
 /// Starts a node that ends by itself; what it said, if it failed.
-async fn refused(node: &mut Process) -> String {
+pub async fn refused(node: &mut Process) -> String {
     let before = node.log().len();
     node.start();
     let status = node.ended().await;

@@ -2,15 +2,18 @@
 //! numbers here are those that the cluster gives.
 
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 use std::process::ExitStatus;
 
 use tempfile::TempDir;
 use trefoil_client::Client;
+use trefoil_client::certs::{Directory, Validity};
 use trefoil_proto::v1::HintsAction;
 
 use crate::bucket::Bucket;
 use crate::door::Door;
-use crate::process::{Place, Process, Settings, get, settings_text};
+use crate::identity::Identity;
+use crate::process::{Place, Process, Settings, settings_text};
 use crate::wait::until;
 
 /// The zones of every cluster here; all are in the region `local`.
@@ -24,7 +27,7 @@ pub struct Cluster {
     nodes: Vec<Process>,
     settings: Settings,
     /// Dropped after the nodes.
-    _directory: TempDir,
+    directory: TempDir,
 }
 
 impl Cluster {
@@ -77,7 +80,32 @@ impl Cluster {
         if !settings.backup.is_empty() {
             nodes.iter_mut().for_each(Bucket::give_credentials);
         }
-        Cluster { nodes, settings, _directory: directory }
+        Cluster { nodes, settings, directory }
+    }
+
+    /// Creates a CA and certificates, and gives all nodes `[tls]` settings for their next start. From then on the
+    /// harness connects as the client `admin`. Returns the CA, which can issue further certificates.
+    pub fn use_tls(&mut self) -> Directory {
+        let (certs, nodes) = (self.certs(), self.nodes.len() as u32);
+        let directory = Directory::init(&certs, &self.settings.cluster_name, nodes, &[], Validity::days(90)).unwrap();
+        for (id, node) in (1..).zip(&mut self.nodes) {
+            let own = format!("../certs/node-{id}");
+            node.add_settings(&format!(
+                "[tls]\nca_file = \"{own}/ca.crt\"\ncert_file = \"{own}/tls.crt\"\nkey_file = \"{own}/tls.key\"\n"
+            ));
+            node.tls_client = Some(certs.join("admin"));
+        }
+        directory
+    }
+
+    /// The directory of [`Cluster::use_tls`], as `trefoil certs init` lays it out.
+    pub fn certs(&self) -> PathBuf {
+        self.directory.path().join("certs")
+    }
+
+    /// The client `admin` of [`Cluster::use_tls`].
+    pub fn admin(&self) -> Identity {
+        Identity::read(&self.certs().join("admin"))
     }
 
     /// The numbers of all nodes.
@@ -115,7 +143,11 @@ impl Cluster {
 
     /// Requests to this node and no other.
     pub fn door(&self, id: u32) -> Door {
-        Door::new(self.node(id).place.client)
+        let node = self.node(id);
+        match &node.tls_client {
+            Some(directory) => Door::over(Identity::read(directory).channel(node.place.client)),
+            None => Door::new(node.place.client),
+        }
     }
 
     /// Starts all nodes that do not run; returns when all serve and see each other.
@@ -148,7 +180,7 @@ impl Cluster {
     pub async fn whole(&self) {
         for id in self.running() {
             until(&format!("node {id} reads all its vnodes"), async || {
-                let text = get(self.node(id).place.http, "/metrics").await.map_err(|error| error.to_string())?;
+                let text = self.node(id).get("/metrics").await.map_err(|error| error.to_string())?;
                 let line = text.lines().find(|line| line.starts_with("trefoil_replication_vnodes_not_read "));
                 match line {
                     Some("trefoil_replication_vnodes_not_read 0") => Ok(()),

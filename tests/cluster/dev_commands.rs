@@ -25,7 +25,16 @@ async fn run_suggestions(options: &[&str]) -> Vec<String> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_suggestions_after_the_demo_read_it_and_back_it_up() {
-    let outputs = run_suggestions(&["--demo"]).await;
+    check_demo(&["--demo"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_demo_and_its_suggestions_work_with_tls() {
+    check_demo(&["--demo", "--tls"]).await;
+}
+
+async fn check_demo(options: &[&str]) {
+    let outputs = run_suggestions(options).await;
     let [status, rows, backup] = &outputs[..] else { panic!("{outputs:#?}") };
     assert_eq!(status.matches(" up ").count(), 3, "{status}");
     assert_eq!(rows.matches("JFK").count(), 3, "{rows}");

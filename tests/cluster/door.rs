@@ -37,6 +37,11 @@ impl Door {
         Door { channel: endpoint.connect_timeout(Duration::from_secs(5)).connect_lazy() }
     }
 
+    /// Uses a channel that the caller has set up, such as one with TLS.
+    pub fn over(channel: Channel) -> Door {
+        Door { channel }
+    }
+
     pub fn data(&self) -> DataClient<Channel> {
         DataClient::new(self.channel.clone())
             .max_decoding_message_size(MESSAGE_BYTES_MAX)

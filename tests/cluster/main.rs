@@ -7,6 +7,7 @@
 //!   slow_disk.rs   a disk that can be made slow               bucket.rs    an S3 that can be made to fail
 //!   partial.rs     a table of which parts of rows are written
 //!   system_clock.rs  a system clock that can be stepped
+//!   identity.rs    TLS connections with any certificate
 //!   own.rs         what a stopped node has in its own files
 //! ```
 //!
@@ -52,6 +53,7 @@ mod guardrails;
 mod health;
 mod hints;
 mod host_limits;
+mod identity;
 mod kills;
 mod large_rows;
 mod levels;
@@ -81,6 +83,8 @@ mod steps;
 mod stopping;
 mod stuck_rebuild;
 mod system_clock;
+mod tls;
+mod tls_files;
 mod tombstones;
 mod types;
 mod upgrade;

@@ -8,9 +8,10 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::{LazyLock, Mutex};
 use std::time::Duration;
 
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 
+use crate::identity::Identity;
 use crate::slow_disk::SlowDisk;
 use crate::small_disk::SmallDisk;
 use crate::wait::until_or_last;
@@ -74,6 +75,8 @@ impl Default for Settings {
 /// A node: its directory with settings, data and log, and its process while there is one.
 pub struct Process {
     pub place: Place,
+    /// The TLS directory with which the harness connects to it; `None` for plaintext.
+    pub tls_client: Option<PathBuf>,
     directory: PathBuf,
     program: PathBuf,
     child: Option<Child>,
@@ -140,6 +143,7 @@ impl Process {
         fs::create_dir_all(&directory).unwrap();
         let process = Process {
             place,
+            tls_client: None,
             directory,
             program: env!("CARGO_BIN_EXE_trefoild").into(),
             child: None,
@@ -155,6 +159,19 @@ impl Process {
     /// Writes the file of settings; counts from the next start on.
     pub fn configure(&self, settings: &str) {
         fs::write(self.settings_file(), settings).unwrap();
+    }
+
+    /// Adds sections to the file of settings.
+    pub fn add_settings(&self, sections: &str) {
+        self.configure(&(fs::read_to_string(self.settings_file()).unwrap() + sections));
+    }
+
+    /// The response of its HTTP port, with the head.
+    pub async fn get(&self, path: &str) -> std::io::Result<String> {
+        match &self.tls_client {
+            Some(directory) => Identity::read(directory).get(self.place.http, path).await,
+            None => get(self.place.http, path).await,
+        }
     }
 
     pub fn settings_file(&self) -> PathBuf {
@@ -223,13 +240,12 @@ impl Process {
 
     /// Waits until the node says that it serves.
     pub async fn ready(&mut self) {
-        let (http, what) = (self.place.http, format!("{} serves", self.place.client));
-        let child = self.child.as_mut().unwrap();
+        let what = format!("{} serves", self.place.client);
         let waited = until_or_last(&what, async || {
-            if let Some(status) = child.try_wait().unwrap() {
+            if let Some(status) = self.child.as_mut().unwrap().try_wait().unwrap() {
                 return Err(format!("it ended: {status}"));
             }
-            match get(http, "/healthz").await {
+            match self.get("/healthz").await {
                 Ok(answer) if answer.starts_with("HTTP/1.1 200") => Ok(()),
                 Ok(answer) => Err(answer),
                 Err(error) => Err(error.to_string()),
@@ -339,8 +355,17 @@ async fn ended(child: &mut Child) -> ExitStatus {
 
 /// An HTTP answer with its head.
 pub async fn get(address: SocketAddr, path: &str) -> std::io::Result<String> {
+    get_over(TcpStream::connect(address), address, path).await
+}
+
+/// The same over any connection.
+pub async fn get_over<S: AsyncRead + AsyncWrite + Unpin>(
+    connect: impl Future<Output = std::io::Result<S>>,
+    address: SocketAddr,
+    path: &str,
+) -> std::io::Result<String> {
     let exchange = async {
-        let mut stream = TcpStream::connect(address).await?;
+        let mut stream = connect.await?;
         stream
             .write_all(format!("GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n").as_bytes())
             .await?;

@@ -26,6 +26,7 @@ const SERVER: Layers = &[
 
 const CLIENT: Layers = &[
     (&["bin", "cli"], "the command line, which is built on the library's public API"),
+    (&["certs"], "issuing and reading certificates"),
     (&["backup", "restores", "clock", "upgrade", "admin"], "administrative calls"),
     (&["select", "increment", "write", "place"], "request builders"),
     (&["schema_fetch"], "fetches table definitions"),

@@ -81,6 +81,10 @@ pub enum Error {
     #[error(transparent)]
     Store(#[from] trefoil::Error),
 
+    /// A certificate cannot be issued or read.
+    #[error(transparent)]
+    Certificates(#[from] trefoil_client::certs::Error),
+
     /// An object store request failed, or an object is damaged.
     #[cfg(feature = "backup")]
     #[error(transparent)]

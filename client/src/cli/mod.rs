@@ -11,6 +11,7 @@
 
 mod backup;
 mod bench;
+mod certs;
 mod check;
 mod clock;
 mod compaction;
@@ -169,6 +170,9 @@ enum Command {
     Restore(restore::RestoreCommand),
     /// Compare all replicas of a table
     Verify(verify::Verify),
+    /// Create a private CA and TLS certificates for nodes and clients
+    #[command(subcommand, after_help = certs::EXAMPLES)]
+    Certs(certs::CertsCommand),
     /// Measure read and write throughput and latency
     Bench(bench::Bench),
     /// Check a stopped node's data directory for corruption
@@ -243,6 +247,7 @@ impl Command {
             Command::Restore(command) => command.run(global).await,
             Command::Verify(command) => command.run(global).await,
             Command::Bench(command) => command.run(global).await,
+            Command::Certs(command) => command.run(global),
             Command::Check(command) => command.run(global),
             Command::Sstable(command) => command.run(global),
             Command::Completions(command) => command.run(),

@@ -275,6 +275,7 @@ fn node_json(status: &NodeStatus) -> Json {
             "hints_paused": report.hints_paused,
             "peers": report.peers.iter().map(peer_json).collect::<Vec<_>>(),
             "clock_off_us": report.clock_off_us,
+            "certificate_expires_s": report.certificate_expires_s,
             "replication": replication::as_json(report),
             "archive": report.archive.as_ref().map(archive_json),
             "log_failure": (!report.log_failure.is_empty()).then_some(&report.log_failure),

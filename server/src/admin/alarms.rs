@@ -15,6 +15,9 @@ type Check = fn(&Shared) -> Option<String>;
 /// Every alarm by its name, which is stable.
 const ALARMS: &[(&str, Check)] = &[
     ("connections_refused", |_| connections::alarm()),
+    ("insecure", |shared| shared.peers.transport().insecure_alarm()),
+    ("certificate_expiry", |shared| shared.peers.transport().tls()?.expiry_alarm()),
+    ("certificate_reload", |shared| shared.peers.transport().tls()?.reload_alarm()),
     ("clock_behind", timekeeping::behind_alarm),
     ("clock_stepped", timekeeping::stepped_alarm),
     ("metadata_mismatch", |shared| shared.peers.agreement().mismatch()),

@@ -80,6 +80,7 @@ impl Admin {
             stalled_below_us: stalled_below(self.shared()).map(|bound| bound.0),
             catch_up_end_us: Some(clock::catch_up().end_us),
             clock_us: clock::wall_us(),
+            certificate_expires_s: self.shared().peers.transport().tls().map(|tls| tls.expires_s()),
             level_max: Level::NEWEST.0,
             level_pinned: self.log().pinned_level().0,
             alarms: alarms::active(self.shared()),

@@ -11,16 +11,20 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use axum::Router;
 use axum::extract::State;
+use axum::extract::connect_info::Connected;
 use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::IntoResponse;
 use axum::routing::get;
-use axum::serve::Listener;
+use axum::serve::{IncomingStream, Listener};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 
+use crate::net::accept::Acceptor;
 use crate::net::connections::{self, Connection};
-use crate::net::listen;
+use crate::net::dial;
+use crate::net::remote::Remote;
+use crate::net::transport::Transport;
 
 /// How long a node may take to say how it is.
 const ASK_TIMEOUT: Duration = Duration::from_secs(2);
@@ -92,30 +96,45 @@ pub async fn serve(
     render: Render,
     stop: impl Future<Output = ()> + Send + 'static,
 ) -> io::Result<()> {
-    axum::serve(Limited(listener), router(health, look, render)).with_graceful_shutdown(stop).await
+    serve_on(Transport::default(), listener, health, look, render, stop).await
 }
 
-/// A listener that closes the connections beyond the limit of the HTTP port.
-struct Limited(TcpListener);
+/// As [`serve`], with TLS if `transport` has it.
+pub(crate) async fn serve_on(
+    transport: Transport,
+    listener: TcpListener,
+    health: Arc<Health>,
+    look: Look,
+    render: Render,
+    stop: impl Future<Output = ()> + Send + 'static,
+) -> io::Result<()> {
+    let service = router(health, look, render).into_make_service_with_connect_info::<Remote>();
+    axum::serve(HttpPort(Acceptor::new(&connections::HTTP, listener, &transport)), service)
+        .with_graceful_shutdown(stop)
+        .await
+}
 
-impl Listener for Limited {
+/// The connections of the HTTP port, as axum takes them.
+struct HttpPort(Acceptor);
+
+impl Listener for HttpPort {
     type Io = Connection;
-    type Addr = SocketAddr;
+    type Addr = Option<SocketAddr>;
 
-    async fn accept(&mut self) -> (Connection, SocketAddr) {
-        loop {
-            let (stream, address) = Listener::accept(&mut self.0).await;
-            // Without keepalive a connection whose other side has vanished would hold its slot for ever.
-            if listen::set_up(&stream).is_ok()
-                && let Some(slot) = connections::HTTP.admit()
-            {
-                return (Connection::new(stream, slot), address);
-            }
-        }
+    async fn accept(&mut self) -> (Connection, Option<SocketAddr>) {
+        let connection = self.0.next().await;
+        let address = connection.remote().address;
+        (connection, address)
     }
 
-    fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.0.local_addr()
+    fn local_addr(&self) -> io::Result<Option<SocketAddr>> {
+        self.0.listener().local_addr().map(Some)
+    }
+}
+
+impl Connected<IncomingStream<'_, HttpPort>> for Remote {
+    fn connect_info(incoming: IncomingStream<'_, HttpPort>) -> Remote {
+        incoming.io().remote().clone()
     }
 }
 
@@ -147,7 +166,12 @@ async fn metrics(State(page): State<Page>) -> impl IntoResponse {
 
 /// Asks a node for its health: the HTTP status and what it says.
 pub async fn ask_health(address: SocketAddr) -> io::Result<(u16, String)> {
-    let asked = tokio::time::timeout(ASK_TIMEOUT, ask(address, "/healthz"));
+    ask_health_on(&Transport::default(), address).await
+}
+
+/// As [`ask_health`], with the TLS files of a node of its cluster.
+pub(crate) async fn ask_health_on(transport: &Transport, address: SocketAddr) -> io::Result<(u16, String)> {
+    let asked = tokio::time::timeout(ASK_TIMEOUT, ask(transport, address, "/healthz"));
     let answer = asked.await.map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "no answer from the HTTP port"))??;
     let malformed = || io::Error::new(io::ErrorKind::InvalidData, "the response is not HTTP");
     let (head, body) = answer.split_once("\r\n\r\n").ok_or_else(malformed)?;
@@ -156,8 +180,9 @@ pub async fn ask_health(address: SocketAddr) -> io::Result<(u16, String)> {
 }
 
 /// The whole answer to a question.
-async fn ask(address: SocketAddr, path: &str) -> io::Result<String> {
-    let mut stream = TcpStream::connect(address).await?;
+async fn ask(transport: &Transport, address: SocketAddr, path: &str) -> io::Result<String> {
+    let uri = format!("http://{address}").parse().map_err(io::Error::other)?;
+    let mut stream = dial::connect(transport, uri, None).await.map_err(io::Error::other)?;
     let request = format!("GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).await?;
     let mut answer = Vec::new();
@@ -196,8 +221,8 @@ mod tests {
         assert_eq!(ask_health(address).await.unwrap(), (503, "failed: the log".to_owned()));
         health.set(Condition::Stopping);
         assert_eq!(ask_health(address).await.unwrap(), (503, "stopping".to_owned()));
-        assert!(ask(address, "/metrics").await.unwrap().ends_with("up 1\n"));
-        assert!(ask(address, "/other").await.unwrap().starts_with("HTTP/1.1 404"));
+        assert!(ask(&Transport::default(), address, "/metrics").await.unwrap().ends_with("up 1\n"));
+        assert!(ask(&Transport::default(), address, "/other").await.unwrap().starts_with("HTTP/1.1 404"));
 
         stop.send(()).unwrap();
         served.await.unwrap().unwrap();

@@ -15,6 +15,7 @@ use super::settings::{
     PAGE_ROWS_DEFAULT, REQUEST_MIB_IN_FLIGHT, REQUESTS_IN_FLIGHT, SEGMENT_MIB, TIMEOUT_DEFAULT_MS, TIMEOUT_MAX_MS,
     addresses, runtimes,
 };
+use super::tls;
 use super::{
     ClusterConfig, CompactionConfig, Config, ConfigError, GuardrailsConfig, HintsConfig, LimitsConfig, LogConfig,
     LogFormat, MemberConfig, NodeConfig, Problem, ReplicationConfig, ScrubConfig, SnapshotsConfig, StorageConfig,
@@ -47,6 +48,7 @@ impl Config {
         let config = Config {
             cluster: cluster(root.section("cluster")?)?,
             node: node(root.section("node")?, base)?,
+            tls: root.has("tls").then(|| tls::load(root.section("tls")?, base)).transpose()?,
             storage: storage(root.section("storage")?)?,
             compaction: compaction(root.section("compaction")?)?,
             scrub: scrub(root.section("scrub")?)?,

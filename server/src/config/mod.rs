@@ -15,8 +15,11 @@ mod section;
 mod settings;
 #[cfg(test)]
 mod tests;
+mod tls;
 mod write;
 
+pub use crate::net::tls::{TlsConfig, TlsError};
+pub use crate::net::transport::{TransportError, TransportSettings};
 pub use backup::BackupConfig;
 
 use std::fmt;
@@ -41,6 +44,8 @@ pub struct Config {
     pub cluster: ClusterConfig,
     /// This node.
     pub node: NodeConfig,
+    /// Its certificate and the trusted CAs; `None` for plaintext.
+    pub tls: Option<TlsConfig>,
     /// Sizes of its store.
     pub storage: StorageConfig,
     /// How its files are compacted.

@@ -192,6 +192,7 @@ impl Config {
             replication: ReplicationConfig::default(),
             snapshots: SnapshotsConfig::default(),
             hints: HintsConfig::default(),
+            tls: None,
             backup: None,
             limits: LimitsConfig::default(),
             guardrails: GuardrailsConfig::default(),

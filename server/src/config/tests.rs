@@ -141,11 +141,16 @@ fn a_wrong_setting_is_named() {
             "guardrails.value_kib_max = 8193: must be a whole number from 1 to 8192",
         ),
         ("log", "level = \"loud\"", "log.level = \"loud\": must be one of error, warn, info, debug, trace"),
-        ("log", "format = 1", "log.format = 1: must be one of text, json"),
         (
             "tls",
+            "ca_file = \"ca.crt\"",
+            "tls.cert_file is missing: it must be the path of a PEM file with this node's certificate",
+        ),
+        ("log", "format = 1", "log.format = 1: must be one of text, json"),
+        (
+            "ssl",
             "key = \"k\"",
-            "tls is not a setting; the file accepts cluster, node, storage, compaction, scrub, replication, \
+            "ssl is not a setting; the file accepts cluster, node, tls, storage, compaction, scrub, replication, \
              snapshots, hints, backup, limits, guardrails, log",
         ),
     ];

@@ -8,6 +8,7 @@ use super::settings::{
     PAGE_KIB_DEFAULT, PAGE_ROWS_DEFAULT, REQUEST_MIB_IN_FLIGHT, REQUESTS_IN_FLIGHT, SEGMENT_MIB, TIMEOUT_DEFAULT_MS,
     TIMEOUT_MAX_MS, runtimes,
 };
+use super::tls;
 use super::{
     CompactionConfig, Config, GuardrailsConfig, HintsConfig, LimitsConfig, ReplicationConfig, ScrubConfig,
     SnapshotsConfig,
@@ -22,6 +23,7 @@ impl Config {
         [
             self.cluster_text(),
             self.node_text(),
+            self.tls.as_ref().map_or_else(tls::absent_text, tls::text),
             self.storage_text(),
             compaction_text(&self.compaction),
             scrub_text(&self.scrub),

@@ -1,9 +1,10 @@
 //! The demo: a sample of real flights, written through the client and read back.
 
+use std::path::Path;
 use std::time::Instant;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
-use trefoil_client::{Client, Consistency, Write};
+use trefoil_client::{Client, Consistency, Tls, Write};
 
 use super::DevError;
 
@@ -25,8 +26,12 @@ const IN_FLIGHT: usize = 256;
 const TEXTS: [&str; 4] = ["carrier", "tailnum", "origin", "dest"];
 
 /// Writes the sample at QUORUM, reads it back at QUORUM, and says how it went.
-pub(super) async fn run(endpoints: &[String]) -> Result<String, DevError> {
-    let client = Client::builder(endpoints.to_vec()).consistency(Consistency::Quorum).connect().await?;
+pub(super) async fn run(endpoints: &[String], tls_dir: Option<&Path>) -> Result<String, DevError> {
+    let mut builder = Client::builder(endpoints.to_vec()).consistency(Consistency::Quorum);
+    if let Some(directory) = tls_dir {
+        builder = builder.tls(Tls::from_directory(directory)?);
+    }
+    let client = builder.connect().await?;
     for statement in trefoil::cql::parse(SCHEMA)? {
         client.apply(&statement).await?;
     }

@@ -5,6 +5,7 @@
 //!   DIR/node-1/node.toml    settings; written once, so edits are kept
 //!             /node.log     the node's log, appended to by every run
 //!             /data         its data directory
+//!   DIR/certs               with `--tls`: a CA, and the certificates of the nodes and the client `admin`
 //!   DIR/s3                  the backup bucket, served by the parent process
 //! ```
 //!
@@ -20,6 +21,7 @@ mod next_steps;
 mod shape;
 #[cfg(test)]
 mod tests;
+mod tls;
 
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -31,8 +33,11 @@ use tokio::time::Instant;
 
 use child::{Child, Ended};
 use shape::{Place, Shape};
+use tls::Access;
 
 use crate::api::http;
+use crate::config::TransportError;
+use crate::net::transport::Transport;
 use crate::signal::StopSignals;
 
 /// The client port of the first node, and the default endpoint of `trefoil`.
@@ -76,6 +81,9 @@ pub struct ExtraOptions {
     /// local]
     #[arg(long, value_name = "NAME", value_parser = region_name)]
     pub region: Option<String>,
+    /// Use TLS on all ports, with certificates that are created in DIR/certs. Fixed at the first start.
+    #[arg(long)]
+    pub tls: bool,
 }
 
 fn region_name(text: &str) -> Result<String, &'static str> {
@@ -196,6 +204,12 @@ pub enum DevError {
         /// Where it logs.
         log: PathBuf,
     },
+    /// The certificates could not be created.
+    #[error(transparent)]
+    Certificates(#[from] trefoil_client::certs::Error),
+    /// The certificates of an earlier run cannot be used.
+    #[error(transparent)]
+    Transport(#[from] TransportError),
     /// The sample could not be loaded.
     #[error("the demo failed: {0}")]
     Demo(#[from] trefoil_client::Error),
@@ -222,7 +236,7 @@ pub fn run_with(options: &DevOptions, extra: &ExtraOptions) -> Result<(), DevErr
     let built = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
     let runtime = built.map_err(|source| DevError::Io { what: "start the threads of", path: program(), source })?;
     runtime.block_on(async {
-        let shape = Shape::new(options)?;
+        let shape = Shape::new(options)?.with_tls(extra.tls);
         // Absolute, so that the printed commands work from anywhere.
         let directory = std::path::absolute(&options.dir);
         let directory =
@@ -237,13 +251,14 @@ pub fn run_with(options: &DevOptions, extra: &ExtraOptions) -> Result<(), DevErr
             place.ports_are_free()?;
             place.write_settings(&shape, &places)?;
         }
+        let access = extra.tls.then(|| tls::prepare(&directory, shape::CLUSTER, places.len() as u32)).transpose()?;
         let signals = StopSignals::take_over();
         let signals = signals.map_err(|source| DevError::Io {
             what: "install the signal handlers of",
             path: program(),
             source,
         })?;
-        Cluster::start(places)?.run(options, signals).await
+        Cluster::start(places, access)?.run(options, signals).await
     })
 }
 
@@ -256,15 +271,18 @@ struct Cluster {
     children: Vec<Child>,
     /// One task for each child, which ends with it.
     ends: JoinSet<Ended>,
+    /// `None` without TLS.
+    access: Option<Access>,
 }
 
 impl Cluster {
-    fn start(places: Vec<Place>) -> Result<Cluster, DevError> {
-        let mut cluster = Cluster { children: Vec::new(), ends: JoinSet::new() };
+    fn start(places: Vec<Place>, access: Option<Access>) -> Result<Cluster, DevError> {
+        let scheme = if access.is_some() { "https" } else { "http" };
+        let mut cluster = Cluster { children: Vec::new(), ends: JoinSet::new(), access };
         for place in places {
             let (child, end) = child::start(&program(), place)?;
             say(&format!(
-                "node {}: pid {}, zone {}, endpoint {}, metrics http://{}/metrics, again: {}",
+                "node {}: pid {}, zone {}, endpoint {}, metrics {scheme}://{}/metrics, again: {}",
                 child.place.number,
                 child.pid,
                 child.place.zone,
@@ -291,10 +309,11 @@ impl Cluster {
         #[cfg(feature = "dev-s3")]
         say(&bucket::about(options.port));
         say("ready");
+        let tls_dir = self.access.as_ref().map(|access| access.admin.clone());
         if options.demo {
             let endpoints: Vec<String> = self.children.iter().map(|child| child.place.client_address()).collect();
             let loaded = tokio::select! {
-                loaded = demo::run(&endpoints) => loaded,
+                loaded = demo::run(&endpoints, tls_dir.as_deref()) => loaded,
                 _ = signals.next_signal() => return self.stop().await,
             };
             match loaded {
@@ -305,7 +324,7 @@ impl Cluster {
                 }
             }
         }
-        say(&next_steps::text(options, &program()));
+        say(&next_steps::text(options, &program(), tls_dir.as_deref()));
         loop {
             tokio::select! {
                 _ = signals.next_signal() => return self.stop().await,
@@ -317,9 +336,10 @@ impl Cluster {
     /// Waits until every node serves, or one has ended.
     async fn until_ready(&mut self) -> Result<(), DevError> {
         let deadline = Instant::now() + START_TIMEOUT;
+        let transport = self.access.as_ref().map_or_else(Transport::default, |access| access.transport.clone());
         for at in 0..self.children.len() {
             loop {
-                let reason = match http::ask_health(self.children[at].place.http_address()).await {
+                let reason = match http::ask_health_on(&transport, self.children[at].place.http_address()).await {
                     Ok((200, _)) => break,
                     Ok((_, reason)) => reason,
                     Err(error) => error.to_string(),

@@ -12,7 +12,7 @@ const SCHEMA: &str =
     "CREATE KEYSPACE IF NOT EXISTS app; CREATE TABLE IF NOT EXISTS app.users (id int PRIMARY KEY, name text);";
 
 /// A heading, then one indented command per line. `server` is the path of this program.
-pub(super) fn text(options: &DevOptions, server: &Path) -> String {
+pub(super) fn text(options: &DevOptions, server: &Path, tls_dir: Option<&Path>) -> String {
     let (mut cli, note) = match find_cli(server) {
         Some(cli) => (cli, ""),
         None => (CLI.to_owned(), " (first build `trefoil` with `cargo build --release` and put it on the PATH)"),
@@ -20,6 +20,11 @@ pub(super) fn text(options: &DevOptions, server: &Path) -> String {
     // The variable may name another cluster.
     if options.port != DEFAULT_PORT || env::var_os("TREFOIL_ENDPOINT").is_some() {
         cli += &format!(" --endpoint 127.0.0.1:{}", options.port);
+    }
+    let mut preface = String::new();
+    if let Some(directory) = tls_dir.map(quoted) {
+        cli += &format!(" --tls-dir {directory}");
+        preface = format!("TLS is on. Pass --tls-dir as below, or set it once: export TREFOIL_TLS_DIR={directory}\n");
     }
     let mut commands = vec![format!("{cli} status")];
     if options.demo {
@@ -32,7 +37,7 @@ pub(super) fn text(options: &DevOptions, server: &Path) -> String {
     if cfg!(feature = "dev-s3") {
         commands.push(format!("{cli} backup create --wait"));
     }
-    format!("Ctrl-C stops the cluster. Try these in another terminal{note}:\n  {}", commands.join("\n  "))
+    format!("{preface}Ctrl-C stops the cluster. Try these in another terminal{note}:\n  {}", commands.join("\n  "))
 }
 
 /// How a shell starts the command line. The copy beside `server` is preferred, since it has the same version.

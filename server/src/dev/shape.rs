@@ -14,6 +14,9 @@ use trefoil::ring::Zone;
 use super::{DevError, DevOptions, io_error};
 use crate::config::{ClusterConfig, Config, MemberConfig, NodeConfig};
 
+/// The name of every development cluster.
+pub(super) const CLUSTER: &str = "dev";
+
 /// The region of all nodes, unless `--region` names another.
 const REGION: &str = "local";
 
@@ -33,6 +36,8 @@ pub struct Shape {
     zones: u16,
     nodes_per_zone: u16,
     port: u16,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    tls: bool,
 }
 
 /// One node of it.
@@ -49,8 +54,9 @@ pub(super) struct Place {
 
 impl fmt::Display for Shape {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Shape { zones, nodes_per_zone, port } = self;
-        write!(f, "--zones {zones} --nodes-per-zone {nodes_per_zone} --port {port}")
+        let Shape { zones, nodes_per_zone, port, tls } = self;
+        let tls = if *tls { " --tls" } else { "" };
+        write!(f, "--zones {zones} --nodes-per-zone {nodes_per_zone} --port {port}{tls}")
     }
 }
 
@@ -58,12 +64,16 @@ impl Shape {
     /// What the command line asks for, if there are ports enough.
     pub(super) fn new(options: &DevOptions) -> Result<Shape, DevError> {
         let DevOptions { zones, nodes_per_zone, port, .. } = *options;
-        let shape = Shape { zones, nodes_per_zone, port };
+        let shape = Shape { zones, nodes_per_zone, port, tls: false };
         let last = u32::from(port) + ((shape.nodes() - 1) * PORT_STEP + 2).max(u32::from(BUCKET_OFFSET));
         match u16::try_from(last) {
             Ok(_) => Ok(shape),
             Err(_) => Err(DevError::Ports { nodes: shape.nodes(), port, last }),
         }
+    }
+
+    pub(super) fn with_tls(self, tls: bool) -> Shape {
+        Shape { tls, ..self }
     }
 
     fn nodes(self) -> u32 {
@@ -173,7 +183,7 @@ impl Place {
         let cores = available_parallelism().map_or(1, usize::from);
         let runtimes = (cores / 2 / shape.nodes() as usize).max(1);
         let cluster = ClusterConfig {
-            name: "dev".to_owned(),
+            name: CLUSTER.to_owned(),
             vnodes: VnodeBits::DEFAULT,
             initial_members: places.iter().map(member).collect(),
         };
@@ -187,6 +197,7 @@ impl Place {
         };
         let mut config = Config::of_member(cluster, node);
         config.storage.log_kept_mib = LOG_KEPT_MIB;
+        config.tls = shape.tls.then(|| super::tls::settings(self.number));
         #[cfg(feature = "dev-s3")]
         {
             config.backup = Some(super::bucket::settings(shape.port));

@@ -20,6 +20,7 @@ const READ_REPAIRS: &str = "trefoil_read_repair_mutations_total";
 const READ_DIFFERS: &str = "trefoil_reads_differing_total";
 const READ_SPECULATED: &str = "trefoil_reads_speculated_total";
 const READ_SPECULATION_WON: &str = "trefoil_reads_speculation_won_total";
+const TLS_REFUSALS: &str = "trefoil_tls_refusals_total";
 const GUARDRAIL_WARNINGS: &str = "trefoil_guardrail_warnings_total";
 const GUARDRAIL_REFUSALS: &str = "trefoil_guardrail_refusals_total";
 
@@ -134,6 +135,11 @@ pub fn read_speculation_won() {
     READ_ROUND_METRICS[2].increment(1);
 }
 
+/// A port with TLS refused a connection.
+pub(crate) fn tls_refusal(port: &'static str, reason: &'static str) {
+    counter!(TLS_REFUSALS, "port" => port, "reason" => reason).increment(1);
+}
+
 /// Gives the recorder the help of the counters.
 pub(crate) fn describe() {
     describe_counter!(REQUESTS, "Client requests answered, by `kind` and `outcome` (the gRPC code)");
@@ -141,6 +147,7 @@ pub(crate) fn describe() {
     describe_counter!(READ_DIFFERS, "Reads with a digest mismatch between replicas");
     describe_counter!(READ_SPECULATED, "Speculative reads: one more replica was asked because another was slow");
     describe_counter!(READ_SPECULATION_WON, "Speculative reads that answered before the slow replica");
+    describe_counter!(TLS_REFUSALS, "Connections refused during the TLS handshake, by `port` and `reason`");
     describe_counter!(GUARDRAIL_WARNINGS, "Requests above a warning threshold, by `guardrail`");
     describe_counter!(GUARDRAIL_REFUSALS, "Requests refused, by `guardrail`");
 }

@@ -4,6 +4,7 @@
 //! in the backlog would hang. The counts are statics because the descriptors belong to the process.
 
 use std::io::{self, IoSlice};
+use std::os::fd::AsFd;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
@@ -11,23 +12,34 @@ use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
+use tokio_rustls::server::TlsStream;
 use tonic::transport::server::Connected;
 
 use super::remote::Remote;
+use super::tls::Socket;
 use crate::clock;
 
 /// A refusal keeps the alarm raised for this long, and further ones out of the log.
 const REMEMBERED: Duration = Duration::from_secs(30);
 
-pub(crate) static CLIENT: Port = Port::new("client");
-pub(crate) static PEER: Port = Port::new("peer");
-pub(crate) static HTTP: Port = Port::new("http");
+pub(crate) static CLIENT: Port = Port::new(Service::Client, "client");
+pub(crate) static PEER: Port = Port::new(Service::Peer, "peer");
+pub(crate) static HTTP: Port = Port::new(Service::Http, "http");
 
 /// All ports of a node.
 pub(crate) static PORTS: [&Port; 3] = [&CLIENT, &PEER, &HTTP];
 
+/// The purpose of a port.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Service {
+    Client,
+    Peer,
+    Http,
+}
+
 /// The connections of one port; unlimited until [`Port::limit_to`].
 pub(crate) struct Port {
+    pub(super) service: Service,
     pub(crate) name: &'static str,
     open: AtomicU64,
     max: AtomicU64,
@@ -41,15 +53,28 @@ pub(crate) struct Port {
 /// Counts one connection until it is dropped.
 pub(crate) struct Slot(&'static Port);
 
-/// A socket that counts against its port's limit.
+/// A stream of bytes in both directions.
+pub(crate) trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
+
+/// An accepted socket, after its TLS handshake if it has one.
+pub(super) enum Stream {
+    Plain(TcpStream),
+    Tls(Box<TlsStream<Socket>>),
+}
+
+/// An incoming connection that counts against its port's limit.
 pub(crate) struct Connection {
-    stream: TcpStream,
+    stream: Stream,
+    remote: Remote,
     _slot: Slot,
 }
 
 impl Port {
-    const fn new(name: &'static str) -> Port {
+    const fn new(service: Service, name: &'static str) -> Port {
         Port {
+            service,
             name,
             open: AtomicU64::new(0),
             max: AtomicU64::new(u64::MAX),
@@ -118,8 +143,33 @@ impl Drop for Slot {
 }
 
 impl Connection {
-    pub(crate) fn new(stream: TcpStream, slot: Slot) -> Connection {
-        Connection { stream, _slot: slot }
+    pub(super) fn new(stream: Stream, remote: Remote, slot: Slot) -> Connection {
+        Connection { stream, remote, _slot: slot }
+    }
+
+    /// Registers the socket with the current runtime, so that its events wake no other thread.
+    pub(super) fn adopt(self) -> io::Result<Connection> {
+        let stream = match self.stream {
+            Stream::Plain(socket) => Stream::Plain(TcpStream::from_std(socket.into_std()?)?),
+            Stream::Tls(mut stream) => {
+                // A TLS stream cannot be taken apart and put together again, so its socket is replaced by a duplicate.
+                let socket = stream.get_mut().0.get_mut();
+                *socket = TcpStream::from_std(socket.as_fd().try_clone_to_owned()?.into())?;
+                Stream::Tls(stream)
+            }
+        };
+        Ok(Connection { stream, ..self })
+    }
+
+    pub(crate) fn remote(&self) -> &Remote {
+        &self.remote
+    }
+
+    fn io(&mut self) -> Pin<&mut dyn Io> {
+        match &mut self.stream {
+            Stream::Plain(socket) => Pin::new(socket),
+            Stream::Tls(stream) => Pin::new(&mut **stream),
+        }
     }
 }
 
@@ -127,19 +177,19 @@ impl Connected for Connection {
     type ConnectInfo = Remote;
 
     fn connect_info(&self) -> Self::ConnectInfo {
-        Remote { address: self.stream.peer_addr().ok(), ..Remote::default() }
+        self.remote.clone()
     }
 }
 
 impl AsyncRead for Connection {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_read(cx, buffer)
+        self.io().poll_read(cx, buffer)
     }
 }
 
 impl AsyncWrite for Connection {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(cx, bytes)
+        self.io().poll_write(cx, bytes)
     }
 
     fn poll_write_vectored(
@@ -147,18 +197,18 @@ impl AsyncWrite for Connection {
         cx: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write_vectored(cx, slices)
+        self.io().poll_write_vectored(cx, slices)
     }
 
     fn is_write_vectored(&self) -> bool {
-        self.stream.is_write_vectored()
+        true
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(cx)
+        self.io().poll_flush(cx)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(cx)
+        self.io().poll_shutdown(cx)
     }
 }

@@ -14,7 +14,8 @@ use tonic::service::Routes;
 use tonic::transport::Server;
 use tonic::transport::server::Connected;
 
-use super::connections::{Connection, Port, Slot};
+use super::accept::Acceptor;
+use super::connections::Connection;
 use super::{CONNECTION_WINDOW, STREAM_WINDOW};
 use crate::runtime::ThreadRuntime;
 
@@ -26,9 +27,6 @@ const SILENCE: Duration = Duration::from_secs(20);
 
 /// Concurrent calls per connection.
 const STREAMS_MAX: u32 = 1_024;
-
-/// An accepted socket, not yet registered with a runtime, and its slot in the port's limit.
-pub(crate) type Counted = (std::net::TcpStream, Slot);
 
 /// Binds `address` without listening: a port that is in use is detected at once, and nobody can connect before
 /// [`open`].
@@ -46,15 +44,14 @@ pub(crate) fn open(socket: TcpSocket) -> io::Result<TcpListener> {
     socket.listen(BACKLOG)
 }
 
-/// Serves `routes` on `runtime` for the sockets of [`accept_within`], until `stop` turns true.
+/// Serves `routes` on `runtime` for the connections of [`distribute`], until `stop` turns true.
 pub(crate) fn serve(
     runtime: &ThreadRuntime,
     routes: Routes,
-    sockets: mpsc::UnboundedReceiver<Counted>,
+    connections: mpsc::UnboundedReceiver<Connection>,
     stop: watch::Receiver<bool>,
 ) {
-    let register = |(socket, slot)| TcpStream::from_std(socket).map(|stream| Connection::new(stream, slot));
-    serve_incoming(runtime, routes, UnboundedReceiverStream::new(sockets).map(register), stop);
+    serve_incoming(runtime, routes, UnboundedReceiverStream::new(connections).map(Connection::adopt), stop);
 }
 
 /// As [`serve`], for any stream of connections.
@@ -83,7 +80,7 @@ pub(crate) fn serve_incoming<T: AsyncRead + AsyncWrite + Connected + Unpin + Sen
 }
 
 /// Enables TCP keepalive. HTTP/2 pings would cost a lock and a clock reading for every frame.
-pub(crate) fn set_up(socket: &TcpStream) -> io::Result<()> {
+fn set_up(socket: &TcpStream) -> io::Result<()> {
     socket.set_nodelay(true)?;
     sockopt::set_socket_keepalive(socket, true)?;
     sockopt::set_tcp_keepidle(socket, SILENCE / 2)?;
@@ -95,37 +92,27 @@ pub(crate) fn set_up(socket: &TcpStream) -> io::Result<()> {
     Ok(())
 }
 
-/// As [`distribute`], closing the connections that exceed the port's limit.
-pub(crate) async fn accept_within(
-    port: &'static Port,
-    listener: TcpListener,
-    lanes: Vec<mpsc::UnboundedSender<Counted>>,
-) {
-    distribute(listener, lanes, |socket| Some((socket, port.admit()?))).await;
+/// Hands the connections of a port to the lanes in turn, until the task is dropped.
+pub(crate) async fn distribute(mut acceptor: Acceptor, lanes: Vec<mpsc::UnboundedSender<Connection>>) {
+    for lane in lanes.iter().cycle() {
+        if lane.send(acceptor.next().await).is_err() {
+            return;
+        }
+    }
 }
 
-/// Hands accepted sockets to the lanes in turn, until the task is dropped. A failed accept is retried.
-pub(crate) async fn distribute<T>(
-    listener: TcpListener,
-    lanes: Vec<mpsc::UnboundedSender<T>>,
-    admit: impl Fn(std::net::TcpStream) -> Option<T>,
-) {
-    for lane in lanes.iter().cycle() {
-        let accepted = match listener.accept().await {
-            Ok((socket, _)) => set_up(&socket).and_then(|()| socket.into_std()),
+/// The next socket, and the address of its other side. A failed accept is retried.
+pub(crate) async fn accept(listener: &TcpListener) -> (TcpStream, SocketAddr) {
+    loop {
+        match listener.accept().await {
+            Ok((socket, address)) => match set_up(&socket) {
+                Ok(()) => return (socket, address),
+                Err(error) => tracing::debug!(%error, "a connection closed before it was served"),
+            },
             Err(error) => {
                 tracing::warn!(%error, "cannot accept a connection");
                 tokio::time::sleep(Duration::from_millis(100)).await;
-                continue;
             }
-        };
-        match accepted {
-            Ok(socket) => {
-                if admit(socket).is_some_and(|socket| lane.send(socket).is_err()) {
-                    return;
-                }
-            }
-            Err(error) => tracing::debug!(%error, "a connection closed before it was served"),
         }
     }
 }

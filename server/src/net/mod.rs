@@ -1,18 +1,24 @@
-//! Transport: every socket of the client, peer and HTTP ports is accepted or dialled here, so TLS belongs here too.
+//! Transport: every socket of the client, peer and HTTP ports is accepted or dialled here, with or without TLS.
 //!
 //! ```text
-//!   listen        accepts sockets and hands them to the lanes
+//!   listen        binds ports, hands connections to the lanes and serves gRPC on them
+//!   accept        accepts the connections of a port and runs their TLS handshakes
 //!   connections   limits the connections of each port
-//!   dial          configures channels to other nodes
+//!   dial          opens channels to other nodes
+//!   transport     whether a node uses TLS
+//!   tls           its certificates, their reloading, and the checks of the other side
 //!   remote        who is at the other side of an incoming connection
 //!   rpc           the trait through which a node calls another
 //! ```
 
+pub(crate) mod accept;
 pub(crate) mod connections;
 pub(crate) mod dial;
 pub(crate) mod listen;
 pub(crate) mod remote;
 pub(crate) mod rpc;
+pub(crate) mod tls;
+pub(crate) mod transport;
 
 /// HTTP/2 flow-control windows, in bytes. They are fixed: with many small frames in flight, the HTTP/2 library closes a
 /// connection whose window is small or adaptive.

@@ -3,9 +3,11 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use tonic::{Request, Status};
 use trefoil::model::NodeId;
 
-/// The other side of a connection. Every request carries a clone in its extensions.
+/// The other side of a connection. Every request carries a clone in its extensions: as it is on the gRPC ports, and
+/// as `axum::extract::ConnectInfo<Remote>` on the HTTP port.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Remote {
     /// Its IP address and port.
@@ -23,4 +25,22 @@ pub(crate) enum Subject {
     Node(NodeId),
     /// A client, with the common name of its certificate.
     Client(Arc<str>),
+}
+
+impl Remote {
+    /// The sender of a gRPC request.
+    pub(crate) fn of<T>(request: &Request<T>) -> Remote {
+        request.extensions().get().cloned().unwrap_or_default()
+    }
+
+    /// Checks the node ID that a request on the peer port claims against the certificate, if the connection has one.
+    pub(crate) fn check_claim(&self, claimed: u32) -> Result<(), Status> {
+        match &self.certificate {
+            Some(Subject::Node(node)) if node.0 != claimed => Err(Status::failed_precondition(format!(
+                "the caller claims to be node {claimed}, but its certificate is that of node {}",
+                node.0
+            ))),
+            _ => Ok(()),
+        }
+    }
 }

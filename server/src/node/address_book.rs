@@ -11,6 +11,7 @@ use trefoil_proto::v1;
 use crate::bootstrap::BootstrapHandler;
 use crate::metadata_log::MetadataLog;
 use crate::net::rpc::{CallError, PeerRpc};
+use crate::net::transport::Transport;
 use crate::peers::{Caller, PeerClient};
 
 /// Single questions by node number, with the addresses of the present members.
@@ -20,12 +21,14 @@ pub struct AddressBook {
 }
 
 impl AddressBook {
-    pub(super) fn new(handler: Arc<BootstrapHandler>) -> AddressBook {
-        AddressBook { client: PeerClient::default(), handler }
+    pub(super) fn new(handler: Arc<BootstrapHandler>, transport: Transport) -> AddressBook {
+        AddressBook { client: PeerClient::new(transport), handler }
     }
 
     fn caller(&self) -> Caller {
-        let Some(log) = self.handler.log() else { return Caller::default() };
+        let Some(log) = self.handler.log() else {
+            return Caller { node: self.handler.certified().map_or(0, |node| node.0), ..Caller::default() };
+        };
         Caller { cluster: Bytes::copy_from_slice(log.state().cluster().as_bytes()), node: log.me().0 }
     }
 
@@ -46,7 +49,7 @@ impl PeerRpc for AddressBook {
             let Some(address) = self.address(target) else {
                 return Err(CallError::NotSent(format!("{target} has no address")));
             };
-            self.call_address(&address, kind, body, timeout).await
+            Ok(self.client.call_node(&self.caller(), Some(target), &address, kind, body, timeout).await?)
         })
     }
 

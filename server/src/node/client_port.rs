@@ -8,6 +8,7 @@ use tokio::sync::{mpsc, watch};
 use super::Node;
 use crate::admin::Admin;
 use crate::api::grpc::{self, HealthService};
+use crate::net::accept::Acceptor;
 use crate::net::{connections, listen};
 
 /// What ends the service to clients.
@@ -36,6 +37,7 @@ impl Node {
             sockets.push(sender);
         }
         self.tasks.push(tokio::spawn(health.clone().follow(self.shared.clone())));
-        self.tasks.push(tokio::spawn(listen::accept_within(&connections::CLIENT, listener, sockets)));
+        let acceptor = Acceptor::new(&connections::CLIENT, listener, self.shared.peers.transport());
+        self.tasks.push(tokio::spawn(listen::distribute(acceptor, sockets)));
     }
 }

@@ -4,7 +4,6 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use prost::Message;
-use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
@@ -17,10 +16,11 @@ use trefoil_proto::v1::CallKind as K;
 
 use super::clock_check;
 use crate::admin::Admin;
-use crate::bootstrap::BootstrapHandler;
+use crate::bootstrap::{BootstrapHandler, certificate};
 use crate::coordinate::Lane;
 use crate::metadata_log::MetadataLog;
-use crate::net::{connections, listen};
+use crate::net::accept::Acceptor;
+use crate::net::listen;
 use crate::peers::{PeerEvents, PeerService, ReplyQueue};
 use crate::replication::{HeardClocks, handshake};
 use crate::runtime::ThreadRuntime;
@@ -56,7 +56,7 @@ pub(super) struct LanePort {
 }
 
 pub(super) fn serve_peers(
-    listener: TcpListener,
+    acceptor: Acceptor,
     runtimes: &[ThreadRuntime],
     port: &Arc<PeerPort>,
     stop: &watch::Sender<bool>,
@@ -73,7 +73,7 @@ pub(super) fn serve_peers(
         listen::serve(runtime, Routes::new(service).add_service(transfer), receiver, stop.subscribe());
         sockets.push(sender);
     }
-    tokio::spawn(listen::accept_within(&connections::PEER, listener, sockets))
+    tokio::spawn(listen::distribute(acceptor, sockets))
 }
 
 #[tonic::async_trait]
@@ -102,6 +102,9 @@ impl PeerEvents for LanePort {
     async fn call(&self, kind: v1::CallKind, from: NodeId, body: Bytes) -> Result<Bytes, Status> {
         if kind == K::Greet {
             return self.port.answer_greeting(from, body);
+        }
+        if kind == K::Birth {
+            certificate::check_request(from, &body)?;
         }
         let is_own =
             matches!(kind, K::Report | K::Flush | K::Snapshot | K::Compaction | K::Hints | K::Digests | K::Replication)

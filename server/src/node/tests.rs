@@ -73,6 +73,7 @@ async fn cluster_with(
         scrub: crate::config::ScrubConfig::default().of_thread(),
         replication: replication.clone(),
         backup: backup(at),
+        transport: Default::default(),
         limits: Limits {
             timeout_default: Duration::from_secs(10),
             timeout_max: Duration::from_secs(60),
@@ -180,7 +181,7 @@ async fn a_node_that_starts_hears_no_other_cluster() {
     };
     let (desk, vfs, data) = (BootstrapHandler::new(config), MemoryVfs::new(), std::path::Path::new("data"));
     vfs.create_dir(data).unwrap();
-    let rpc = Arc::new(AddressBook::new(desk.clone()));
+    let rpc = Arc::new(AddressBook::new(desk.clone(), Default::default()));
     let log = bootstrap::enter(&desk, Arc::new(vfs), data, rpc, Timing::default()).await.unwrap();
     let events = Arc::new(peer_port::LanePort { lane: 0, port: Arc::new(PeerPort::new(desk, Handle::current())) });
     assert!(events.hello().is_err(), "it does not serve yet");

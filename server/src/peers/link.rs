@@ -142,7 +142,8 @@ pub async fn run_link(link: Arc<Link>, peers: Arc<Peers>, events: Arc<dyn LinkEv
 }
 
 async fn connect(link: &Link, peers: &Peers, events: &dyn LinkEvents) -> Result<Receiving, String> {
-    let channel: Channel = dial::endpoint(&link.address)?.connect().await.map_err(|error| chain(&error))?;
+    let (endpoint, connector) = (dial::endpoint(&link.address)?, dial::connector(peers.transport(), Some(link.node)));
+    let channel: Channel = endpoint.connect_with_connector(connector).await.map_err(|error| chain(&error))?;
     let outbox = Arc::new(Outbox::default());
     let hello =
         v1::PeerMessage { hello: Some(events.hello()), accepts_reply_parts: true, ..v1::PeerMessage::default() };

@@ -33,6 +33,7 @@ use trefoil::ring::Ring;
 use trefoil_proto::v1;
 
 use crate::clock;
+use crate::net::transport::Transport;
 use agreement::Agreement;
 
 pub use link::{Link, LinkEvents, run_link};
@@ -54,6 +55,7 @@ pub struct Peers {
     steps: clocks::Steps,
     epochs: Mutex<BTreeMap<NodeId, Epoch>>,
     agreement: Agreement,
+    transport: Transport,
     /// Rises whenever a peer comes, goes or tells a new epoch.
     changes: watch::Sender<u64>,
 }
@@ -61,7 +63,13 @@ pub struct Peers {
 impl Peers {
     /// Nobody is known yet.
     pub fn new(own: NodeId) -> Peers {
+        Peers::with_transport(own, Transport::default())
+    }
+
+    /// As [`Peers::new`], with links that use `transport`.
+    pub(crate) fn with_transport(own: NodeId, transport: Transport) -> Peers {
         Peers {
+            transport,
             own,
             liveness: Mutex::default(),
             alive: ArcSwap::from_pointee(BTreeSet::from([own])),
@@ -71,6 +79,11 @@ impl Peers {
             agreement: Agreement::default(),
             changes: watch::channel(0).0,
         }
+    }
+
+    /// How this node's connections are protected.
+    pub(crate) fn transport(&self) -> &Transport {
+        &self.transport
     }
 
     /// The nodes that requests may be sent to, this one included.

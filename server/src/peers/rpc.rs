@@ -8,11 +8,13 @@ use parking_lot::Mutex;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 use trefoil::metadata::Level;
+use trefoil::model::NodeId;
 use trefoil_proto::v1::peer_client::PeerClient as Stub;
 use trefoil_proto::{MESSAGE_BYTES_MAX, v1};
 
 use super::transfer;
-use crate::net::dial::endpoint;
+use crate::net::dial::{connector, endpoint};
+use crate::net::transport::Transport;
 
 pub(super) fn stub(stub: Stub<Channel>) -> Stub<Channel> {
     stub.max_decoding_message_size(MESSAGE_BYTES_MAX).max_encoding_message_size(MESSAGE_BYTES_MAX)
@@ -21,7 +23,8 @@ pub(super) fn stub(stub: Stub<Channel>) -> Stub<Channel> {
 /// Asks single questions of nodes by address, over one channel each.
 #[derive(Default)]
 pub struct PeerClient {
-    channels: Mutex<HashMap<String, Channel>>,
+    transport: Transport,
+    channels: Mutex<HashMap<(Option<NodeId>, String), Channel>>,
 }
 
 /// Who asks.
@@ -34,10 +37,27 @@ pub struct Caller {
 }
 
 impl PeerClient {
+    pub(crate) fn new(transport: Transport) -> PeerClient {
+        PeerClient { transport, ..PeerClient::default() }
+    }
+
     /// Asks `address` and waits at most `timeout`: for the answer, or for each part of one that comes in parts.
     pub async fn call(
         &self,
         caller: &Caller,
+        address: &str,
+        kind: v1::CallKind,
+        body: Bytes,
+        timeout: Duration,
+    ) -> Result<Bytes, Status> {
+        self.call_node(caller, None, address, kind, body, timeout).await
+    }
+
+    /// As [`PeerClient::call`]. With TLS, only `target` can answer, if it is given.
+    pub(crate) async fn call_node(
+        &self,
+        caller: &Caller,
+        target: Option<NodeId>,
         address: &str,
         kind: v1::CallKind,
         body: Bytes,
@@ -51,7 +71,7 @@ impl PeerClient {
             level_max: Level::NEWEST.0,
         };
         if transfer::is_needed(&request) {
-            match transfer::call(self.channel(address)?, address, &request, timeout).await {
+            match transfer::call(self.channel(target, address)?, address, &request, timeout).await {
                 // A node of an earlier release; nothing was done.
                 Err(status) if status.code() == Code::Unimplemented => {}
                 answer => return answer,
@@ -59,7 +79,7 @@ impl PeerClient {
         }
         let mut request = tonic::Request::new(request);
         request.set_timeout(timeout);
-        let mut stub = stub(Stub::new(self.channel(address)?));
+        let mut stub = stub(Stub::new(self.channel(target, address)?));
         let answer = tokio::time::timeout(timeout, stub.call(request)).await;
         match answer {
             Ok(response) => Ok(response?.into_inner().body),
@@ -67,9 +87,10 @@ impl PeerClient {
         }
     }
 
-    fn channel(&self, address: &str) -> Result<Channel, Status> {
+    fn channel(&self, target: Option<NodeId>, address: &str) -> Result<Channel, Status> {
+        let key = (target, address.to_owned());
         let mut channels = self.channels.lock();
-        if let Some(channel) = channels.get(address) {
+        if let Some(channel) = channels.get(&key) {
             return Ok(channel.clone());
         }
         // Links have heartbeats of their own.
@@ -78,8 +99,8 @@ impl PeerClient {
             .http2_keep_alive_interval(Duration::from_secs(2))
             .keep_alive_timeout(Duration::from_secs(4))
             .keep_alive_while_idle(true);
-        let channel = endpoint.connect_lazy();
-        channels.insert(address.to_owned(), channel.clone());
+        let channel = endpoint.connect_with_connector_lazy(connector(&self.transport, target));
+        channels.insert(key, channel.clone());
         Ok(channel)
     }
 }

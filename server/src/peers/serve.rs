@@ -16,6 +16,7 @@ use uuid::Uuid;
 use super::heartbeat::{Heartbeats, in_step};
 use super::queue::{Outbox, ReplyQueue};
 use super::{PROTOCOL_MAX, PROTOCOL_MIN, epoch_from_proto, level, link};
+use crate::net::remote::Remote;
 
 /// What the node does with what peers ask.
 #[tonic::async_trait]
@@ -73,10 +74,12 @@ impl<E: PeerEvents> Peer for PeerService<E> {
     type LinkStream = MessageStream;
 
     async fn link(&self, request: Request<Streaming<v1::PeerMessage>>) -> Result<Response<MessageStream>, Status> {
+        let remote = Remote::of(&request);
         let mut messages = request.into_inner();
         let first = messages.message().await?.unwrap_or_default();
         let theirs =
             first.hello.ok_or_else(|| Status::invalid_argument("the first message of a link must be a handshake"))?;
+        remote.check_claim(theirs.node_id)?;
         let ours = self.events.hello()?;
         check_hello(&theirs, &ours).map_err(Status::failed_precondition)?;
         if !self.events.is_member(NodeId(theirs.node_id)) {
@@ -94,6 +97,7 @@ impl<E: PeerEvents> Peer for PeerService<E> {
     }
 
     async fn call(&self, request: Request<v1::CallRequest>) -> Result<Response<v1::CallResponse>, Status> {
+        Remote::of(&request).check_claim(request.get_ref().node_id)?;
         let request = request.into_inner();
         let kind =
             v1::CallKind::try_from(request.kind).ok().filter(|kind| *kind != v1::CallKind::Unspecified).ok_or_else(

@@ -67,9 +67,10 @@ impl<E: PeerEvents> PeerTransfer for PeerService<E> {
     type CallStream = Pin<Box<dyn Stream<Item = Result<v1::MessagePart, Status>> + Send>>;
 
     async fn call(&self, request: Request<Streaming<v1::MessagePart>>) -> Result<Response<Self::CallStream>, Status> {
-        let request = receive(request.into_inner(), Reassembly::up_to(REQUEST_BYTES_MAX), PART_TIMEOUT).await?;
+        let (metadata, extensions, parts) = request.into_parts();
+        let request = receive(parts, Reassembly::up_to(REQUEST_BYTES_MAX), PART_TIMEOUT).await?;
         let request = v1::CallRequest::decode(request).map_err(|error| Status::invalid_argument(error.to_string()))?;
-        let response = Peer::call(self, Request::new(request)).await?.into_inner();
+        let response = Peer::call(self, Request::from_parts(metadata, extensions, request)).await?.into_inner();
         Ok(Response::new(Box::pin(stream::iter(Parts::of(response.body).map(Ok)))))
     }
 }

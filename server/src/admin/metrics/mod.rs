@@ -62,6 +62,7 @@ const QUARANTINED: &str = "trefoil_sstables_quarantined";
 const LOG_FAILED: &str = "trefoil_log_failed";
 const STORAGE_FAILED: &str = "trefoil_storage_failed";
 const ALARMS: &str = "trefoil_alarms";
+const TLS_EXPIRY: &str = "trefoil_tls_expiry_timestamp_seconds";
 const SNAPSHOTS: &str = "trefoil_snapshots";
 const SNAPSHOT_ONLY_BYTES: &str = "trefoil_snapshot_only_bytes";
 const TABLES_LEAVING: &str = "trefoil_tables_leaving";
@@ -132,6 +133,9 @@ fn look_at(shared: &Shared) {
     gauge!(LOG_FAILED).set(if shared.replica.store().log_failure().is_some() { 1.0 } else { 0.0 });
     gauge!(STORAGE_FAILED).set(if shared.storage_failure().is_some() { 1.0 } else { 0.0 });
     gauge!(ALARMS).set(alarms::active(shared).len() as f64);
+    if let Some(tls) = shared.peers.transport().tls() {
+        gauge!(TLS_EXPIRY).set(tls.expires_s() as f64);
+    }
     gauge!(SNAPSHOTS).set(store.snapshots as f64);
     gauge!(SNAPSHOT_ONLY_BYTES).set(store.snapshot_only_bytes as f64);
     gauge!(TABLES_LEAVING).set(store.tables_leaving as f64);
@@ -299,6 +303,7 @@ fn describe() {
         "1 while files cannot be written, or after the metadata log has stopped on this node"
     );
     describe_gauge!(ALARMS, "Active alarms; `trefoil status` shows their causes");
+    describe_gauge!(TLS_EXPIRY, "When the node's certificate, or a CA that it depends on, expires (Unix time)");
     describe_gauge!(SNAPSHOTS, "Snapshots, including damaged ones");
     describe_gauge!(SNAPSHOT_ONLY_BYTES, Unit::Bytes, "Disk space held only by snapshots");
     describe_gauge!(TABLES_LEAVING, "Dropped or truncated tables whose data is not yet removed");

@@ -1,0 +1,46 @@
+//! Checks that a node's TLS certificate identifies the node that it is, or is about to become.
+
+use bytes::Bytes;
+use trefoil::model::NodeId;
+use trefoil::{Error, Result};
+
+use super::{BootstrapHandler, Hello, InitialMember};
+use crate::net::rpc::CallError;
+
+/// Checks the own certificate of a node with an empty directory.
+pub(super) fn check_founder(handler: &BootstrapHandler) -> Result<()> {
+    let id = founder_id(&handler.config.initial_members, &handler.config.peer_address);
+    id.map_or(Ok(()), |id| check_own(handler, id, "its position in cluster.initial_members"))
+}
+
+/// Checks the own certificate of a node whose directory is that of node `id`.
+pub(super) fn check_directory(handler: &BootstrapHandler, id: NodeId) -> Result<()> {
+    check_own(handler, id, "its data directory")
+}
+
+/// Checks that the sender of a bootstrap request asks for the ID that it has claimed, and that its certificate has
+/// confirmed. Without TLS, a node that has no ID claims 0.
+pub(crate) fn check_request(claimed: NodeId, body: &Bytes) -> Result<(), CallError> {
+    let hello = Hello::decode(body.clone()).map_err(|error| CallError::Refused(error.to_string()))?;
+    if claimed.0 == 0 || founder_id(&hello.members, &hello.peer_address) == Some(claimed) {
+        return Ok(());
+    }
+    Err(CallError::Refused(format!(
+        "the caller is node {0}, but {1:?} is not initial member {0}",
+        claimed.0, hello.peer_address
+    )))
+}
+
+fn check_own(handler: &BootstrapHandler, id: NodeId, source: &str) -> Result<()> {
+    let Some(certified) = handler.certified.filter(|certified| *certified != id) else { return Ok(()) };
+    let reason = format!(
+        "it is the certificate of node {}, but this is node {1} according to {source}; use the certificate of node {1}",
+        certified.0, id.0
+    );
+    Err(Error::invalid("tls.cert_file", reason))
+}
+
+/// An initial member's ID is its position in the list.
+fn founder_id(members: &[InitialMember], address: &str) -> Option<NodeId> {
+    members.iter().position(|member| member.address == address).map(|at| NodeId(at as u32 + 1))
+}

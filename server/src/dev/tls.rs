@@ -1,0 +1,42 @@
+//! `trefoild dev --tls`: the certificates of a development cluster, in `DIR/certs`.
+
+use std::path::{Path, PathBuf};
+
+use trefoil_client::certs::{ADMIN, Directory, Host, Validity};
+
+use super::DevError;
+use crate::config::{TlsConfig, TransportSettings};
+use crate::net::transport::Transport;
+
+const DIRECTORY: &str = "certs";
+
+/// Long enough that nobody has to renew them.
+const VALID_DAYS: u32 = 3_650;
+
+/// For tools that verify the host they connect to, such as curl.
+const HOSTS: [&str; 2] = ["localhost", "127.0.0.1"];
+
+/// The way into a cluster with TLS.
+pub(super) struct Access {
+    /// The TLS directory of the client `admin`.
+    pub admin: PathBuf,
+    /// For health checks.
+    pub transport: Transport,
+}
+
+/// Creates a CA and all certificates in the cluster's `directory`, unless an earlier run has.
+pub(super) fn prepare(directory: &Path, cluster: &str, nodes: u32) -> Result<Access, DevError> {
+    let certs = directory.join(DIRECTORY);
+    if !certs.exists() {
+        let hosts = HOSTS.map(|name| Host { node: None, name: name.to_owned() });
+        Directory::init(&certs, cluster, nodes, &hosts, Validity::days(VALID_DAYS))?;
+    }
+    let tls = Some(TlsConfig::in_directory(certs.join("node-1")));
+    let transport = Transport::open(&TransportSettings { tls, ..TransportSettings::default() }, cluster)?;
+    Ok(Access { admin: certs.join(ADMIN), transport })
+}
+
+/// The `[tls]` settings of a node, relative to its settings file.
+pub(super) fn settings(node: u32) -> TlsConfig {
+    TlsConfig::in_directory(format!("../{DIRECTORY}/node-{node}"))
+}

@@ -1,0 +1,123 @@
+//! The server's side of a handshake: verifies and identifies the other side, or tells it why it is refused.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio_rustls::TlsAcceptor;
+use trefoil_client::certs::Holder;
+
+use super::refusal::{Reason, explain, tls_error};
+use super::{Tls, buffered, holder};
+use crate::net::connections::{Io, Port, Service, Stream};
+use crate::net::remote::{Remote, Subject};
+
+/// The first byte of a TLS connection: the content type of a handshake record.
+const HANDSHAKE_RECORD: u8 = 22;
+
+/// A refused connection is read for this long and this many bytes. Closing it with unread input would reset it, and
+/// the other side might never see the reason.
+const LINGER: Duration = Duration::from_secs(1);
+const LINGER_BYTES_MAX: u64 = 64 << 10;
+
+const PLAINTEXT: &str = "this port requires TLS, but the connection is plaintext";
+
+impl Tls {
+    /// Returns the connection once it has sent its first byte of application data; `None` if it was refused or closed.
+    /// The caller limits the time.
+    pub(in crate::net) async fn accept(
+        &self,
+        port: &Port,
+        socket: TcpStream,
+        address: SocketAddr,
+    ) -> Option<(Stream, Remote)> {
+        let refuse = |reason, detail: &str| self.refusals.record(port.name, address, reason, detail);
+        let mut first = [0];
+        // A connection that closes without a byte, such as a load balancer's probe, is not worth a warning.
+        socket.peek(&mut first).await.ok().filter(|length| *length > 0)?;
+        if first != [HANDSHAKE_RECORD] {
+            if self.allows_plaintext() {
+                return Some((Stream::Plain(socket), Remote { address: Some(address), ..Remote::default() }));
+            }
+            refuse(Reason::Plaintext, PLAINTEXT);
+            close(socket, &farewell(port.service, PLAINTEXT)).await;
+            return None;
+        }
+        let mut stream = match self.acceptor(port.service).accept(buffered(socket)).into_fallible().await {
+            Ok(stream) => stream,
+            Err((error, socket)) => {
+                let (reason, detail) = explain(tls_error(&error)?);
+                refuse(reason, &detail);
+                // rustls has sent an alert.
+                close(socket, &[]).await;
+                return None;
+            }
+        };
+        match self.identify(port.service, holder(stream.get_ref().1)) {
+            Ok(certificate) => {
+                stream.fill_buf().await.ok()?;
+                Some((
+                    Stream::Tls(Box::new(stream)),
+                    Remote { address: Some(address), is_encrypted: true, certificate },
+                ))
+            }
+            Err((reason, detail)) => {
+                refuse(reason, &detail);
+                close(stream, &farewell(port.service, &detail)).await;
+                None
+            }
+        }
+    }
+
+    fn acceptor(&self, service: Service) -> TlsAcceptor {
+        let credentials = self.credentials.load();
+        TlsAcceptor::from(match service {
+            Service::Client => credentials.client_port.clone(),
+            Service::Peer => credentials.peer_port.clone(),
+            Service::Http => credentials.http_port.clone(),
+        })
+    }
+
+    /// Decides whether the holder of a verified certificate may use a port, and as whom.
+    fn identify(&self, service: Service, holder: Option<Holder>) -> Result<Option<Subject>, (Reason, String)> {
+        if let Some(node) = self.member(holder.as_ref()) {
+            return Ok(Some(Subject::Node(node)));
+        }
+        match (holder, service) {
+            (Some(Holder::Node { id, domain }), _) => Err((
+                Reason::OtherCluster,
+                format!("the certificate is that of node {id} of another cluster, {domain:?}"),
+            )),
+            (Some(Holder::Client(name)), Service::Peer) => Err((
+                Reason::NotANode,
+                format!("the certificate is that of the client {name:?}, but this is the peer port"),
+            )),
+            (_, Service::Peer) => Err((Reason::NotANode, "the certificate does not identify one node".to_owned())),
+            (Some(Holder::Client(name)), _) => Ok(Some(Subject::Client(name.into()))),
+            _ => Ok(None),
+        }
+    }
+}
+
+/// The reason for a refusal in the protocol of the port, so that clients can show it.
+fn farewell(service: Service, reason: &str) -> Vec<u8> {
+    const EMPTY_SETTINGS: [u8; 9] = [0, 0, 0, 4, 0, 0, 0, 0, 0];
+    /// After the length: the type GOAWAY, no flags, stream 0; the last stream 0, and the code INADEQUATE_SECURITY.
+    const GOAWAY: [u8; 14] = [7, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 12];
+    if service == Service::Http {
+        return format!("HTTP/1.1 400 Bad Request\r\nConnection: close\r\n\r\n{reason}\n").into_bytes();
+    }
+    let length = (8 + reason.len() as u32).to_be_bytes();
+    [&EMPTY_SETTINGS, &length[1..], &GOAWAY, reason.as_bytes()].concat()
+}
+
+async fn close(mut stream: impl Io, farewell: &[u8]) {
+    let closed = async {
+        stream.write_all(farewell).await?;
+        stream.shutdown().await?;
+        tokio::io::copy(&mut stream.take(LINGER_BYTES_MAX), &mut tokio::io::sink()).await
+    };
+    // The connection is dropped whatever the outcome.
+    let _ = tokio::time::timeout(LINGER, closed).await;
+}
