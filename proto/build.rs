@@ -9,6 +9,7 @@ const FILES: &[&str] = &[
     "trefoil/v1/types.proto",
     "trefoil/v1/errors.proto",
     "trefoil/v1/schema.proto",
+    "trefoil/v1/cql.proto",
     "trefoil/v1/data.proto",
     "trefoil/v1/cluster.proto",
     "trefoil/v1/clock.proto",

@@ -13,8 +13,8 @@
 //! Layers, lowest first, as checked by `tests/layering.rs`: [`model`], [`vfs`] · [`codec`] · [`received`] ·
 //! [`commitlog`], [`memtable`], [`sstable`] · [`compaction`], [`snapshot`] · [`store`], [`backup`] · [`hints`].
 //!
-//! Beside them, without file access: [`ring`], [`metadata`], [`liveness`], [`coordinator`], [`repair`], [`cql`].
-//! [`requests`] is on top: it handles reads and writes with all of these.
+//! Beside them, without file access: [`ring`], [`metadata`], [`liveness`], [`coordinator`], [`repair`], [`cql`],
+//! [`ddl`]. [`requests`] is on top: it handles reads and writes with all of these.
 
 pub mod backup;
 pub mod codec;
@@ -22,6 +22,7 @@ pub mod commitlog;
 pub mod compaction;
 pub mod coordinator;
 pub mod cql;
+pub mod ddl;
 mod error;
 pub mod hints;
 pub mod liveness;

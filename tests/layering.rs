@@ -43,6 +43,7 @@ const ARROWS: &[(&str, &[&str], &str)] = &[
     ),
     ("ring", &["model"], "maps tokens to owners"),
     ("metadata", &["model", "codec", "ring"], "the cluster's metadata; independent of table data"),
+    ("ddl", &["model", "cql", "ring", "metadata"], "resolves parsed statements against the cluster state"),
     ("liveness", &["model", "codec", "ring", "received"], "heartbeats carry changes of the received sets"),
     ("repair", &["model", "received", "ring", "coordinator"], "reconciles replicas with the merge rule of read repair"),
     (

@@ -1,21 +1,25 @@
 //! Schema changes and the operator's calls: status, flush, compaction, hints, rebuild, snapshots, verification.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::{Stream, TryStreamExt};
 use tonic::Request;
 use trefoil::model::ddl::DdlStatement;
-use trefoil::model::{Keyspace, Table, UserTypes};
+use trefoil::model::{InertOptions, Keyspace, Table, UserTypes};
 use trefoil_proto::MESSAGE_BYTES_MAX;
+use trefoil_proto::convert::options::inert_to_model;
 use trefoil_proto::convert::schema::{ddl, keyspace_to_model, table_to_model};
 use trefoil_proto::convert::types::user_types_to_model;
 use trefoil_proto::v1::cluster_client::ClusterClient;
+use trefoil_proto::v1::cql_client::CqlClient;
 use trefoil_proto::v1::schema_client::SchemaClient;
 use trefoil_proto::v1::{
-    ApplyRequest, ApplyResponse, CompactRequest, CompactionRequest, CreateSnapshotRequest, DescribeRequest,
-    FlushRequest, FlushResponse, HintsAction, HintsRequest, ListSnapshotsRequest, NodeCompaction, NodeHints,
-    NodeRebuild, NodeSnapshots, RebuildAction, RebuildRequest, RemoveSnapshotRequest, RingRequest, StatusRequest,
-    StatusResponse, TableRef, Topology, VerifyProgress, VerifyRequest,
+    ApplyRequest, ApplyResponse, ApplySchemaRequest, ApplySchemaResponse, CompactRequest, CompactionRequest,
+    CreateSnapshotRequest, DescribeRequest, FlushRequest, FlushResponse, HintsAction, HintsRequest,
+    ListSnapshotsRequest, NodeCompaction, NodeHints, NodeRebuild, NodeSnapshots, RebuildAction, RebuildRequest,
+    RemoveSnapshotRequest, RingRequest, StatusRequest, StatusResponse, TableRef, Topology, VerifyProgress,
+    VerifyRequest,
 };
 
 use crate::client::Client;
@@ -24,6 +28,9 @@ use crate::transport::Channel;
 
 /// The timeout of these calls. A schema change waits up to ten seconds for slow nodes.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A script gets one more second for each of its statements, up to this many.
+const SCRIPT_SECONDS_MAX: usize = 3_600;
 
 /// A snapshot first flushes memtables, on all nodes in parallel.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(150);
@@ -48,8 +55,24 @@ impl Client {
         response.map(tonic::Response::into_inner).map_err(|status| Error::from_status(&status))
     }
 
+    /// Checks CQL schema statements, as Cassandra and ScyllaDB write them, and applies them in order. It is never
+    /// retried. Mistakes in the text are not an `Err`: check `problems` and `failure` in the response.
+    pub async fn apply_cql(&self, script: ApplySchemaRequest) -> Result<ApplySchemaResponse> {
+        let seconds = script.text.matches(';').count().min(SCRIPT_SECONDS_MAX);
+        let mut request = Request::new(script);
+        request.set_timeout(CALL_TIMEOUT + Duration::from_secs(seconds as u64));
+        let mut client = CqlClient::new(self.any_channel().await?).max_decoding_message_size(MESSAGE_BYTES_MAX);
+        let response = client.apply_schema(request).await;
+        response.map(tonic::Response::into_inner).map_err(|status| Error::from_status(&status))
+    }
+
     /// Fetches all keyspaces, tables and types.
     pub async fn schema(&self) -> Result<Schema> {
+        Ok(self.schema_with_options().await?.0)
+    }
+
+    /// Like [`Client::schema`], and also returns the inert options of the keyspaces that have any, by name.
+    pub async fn schema_with_options(&self) -> Result<(Schema, BTreeMap<String, InertOptions>)> {
         let mut client = SchemaClient::new(self.any_channel().await?).max_decoding_message_size(MESSAGE_BYTES_MAX);
         let response = client.describe(request(DescribeRequest::default())).await;
         let described = response.map_err(|status| Error::from_status(&status))?.into_inner();
@@ -60,7 +83,8 @@ impl Client {
         });
         let keyspaces = described.keyspaces.into_iter().map(keyspace_to_model).collect();
         let tables = tables.collect::<Result<_, _>>()?;
-        Ok(Schema { keyspaces, tables, types })
+        let options = described.keyspace_options.into_iter().map(|(name, of)| (name, inert_to_model(of.inert)));
+        Ok((Schema { keyspaces, tables, types }, options.collect()))
     }
 
     /// Lists the nodes, each with its status report.

@@ -76,7 +76,7 @@ pub use tls::Tls;
 /// Parses CQL schema statements for [`Client::apply`].
 pub use trefoil::cql::parse as parse_cql;
 pub use trefoil::model::{Token, TokenRange, Type, Value};
-pub use trefoil_proto::v1::{Consistency, Outcome, ReadCost, WriteResult};
+pub use trefoil_proto::v1::{ApplySchemaRequest, ApplySchemaResponse, Consistency, Outcome, ReadCost, WriteResult};
 pub use value::{FromValue, IntoValue};
 pub use write::{Batch, ToRow, Write};
 

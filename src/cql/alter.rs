@@ -1,69 +1,110 @@
 //! Parses ALTER TABLE (ADD, DROP, RENAME or WITH) and ALTER TYPE (ADD or RENAME).
 
+use super::lexer::Kind;
+use super::options::{TableChanges, each_option};
 use super::parser::Parser;
-use super::table;
-use super::types::{column_type, field};
-use crate::Result;
-use crate::model::{AlterTable, AlterType, ColumnDefinition, ColumnKind, OptionChanges, TableOptions};
+use super::problem::{Parsed, Problem};
+use super::statement::Statement;
+use super::table::{MASKS, column};
+use super::types::field;
+use crate::model::{AlterTable, AlterType};
 
 /// What follows `ALTER TABLE`.
-pub(super) fn alter_table(parser: &mut Parser) -> Result<AlterTable> {
+pub(super) fn alter_table(parser: &mut Parser) -> Parsed<Statement> {
     let if_exists = parser.if_exists()?;
     let (keyspace, name) = parser.table_name()?;
-    let mut alter = AlterTable { keyspace, name, if_exists, ..AlterTable::default() };
-    if parser.accept_word("add") {
-        let keyspace = alter.keyspace.clone();
-        alter.add = list(parser, |parser| added(parser, &keyspace))?;
-    } else if parser.accept_word("drop") {
-        alter.drop = list(parser, |parser| parser.name("a column name"))?;
-    } else if parser.accept_word("rename") {
-        alter.rename = renames(parser)?;
-    } else if parser.accept_word("with") {
-        alter.set = options(parser)?;
-    } else {
-        return Err(parser.unexpected("ADD, DROP, RENAME or WITH"));
+    let mut alter = AlterTable { keyspace: keyspace.clone(), name, if_exists, ..AlterTable::default() };
+    let (mut changes, mut conditional) = (TableChanges::default(), false);
+    match parser.accept_one_of(&["add", "drop", "rename", "with", "alter"]) {
+        Some("add") => {
+            conditional = parser.if_not_exists()?;
+            alter.add = list(parser, |parser| column(parser, &keyspace, "a column name"))?;
+        }
+        Some("drop") => {
+            conditional = parser.if_exists()?;
+            alter.drop = dropped(parser)?;
+        }
+        Some("rename") => {
+            conditional = parser.if_exists()?;
+            alter.rename = renames(parser)?;
+        }
+        Some("with") => each_option(parser, |parser, name, place| match name {
+            "lateness" | "timestamps" | "clustering" | "id" => {
+                Err(place.error(format!("the option {name} cannot be changed after the table is created")))
+            }
+            _ => changes.option(parser, name, place),
+        })?,
+        Some(_) => return Err(altered_column(parser)?),
+        None => return Err(parser.unexpected("ADD, DROP, RENAME or WITH")),
     }
-    Ok(alter)
+    alter.set = changes.set;
+    Ok(Statement::AlterTable { alter, inert: changes.inert, conditional })
 }
 
 /// What follows `ALTER TYPE`.
-pub(super) fn alter_type(parser: &mut Parser) -> Result<AlterType> {
+pub(super) fn alter_type(parser: &mut Parser) -> Parsed<Statement> {
+    let if_exists = parser.if_exists()?;
     let (keyspace, name) = parser.name_in_keyspace("a type name")?;
-    let mut alter = AlterType { keyspace, name, ..AlterType::default() };
+    let mut alter = AlterType { keyspace: keyspace.clone(), name, ..AlterType::default() };
+    let conditional;
     if parser.accept_word("add") {
-        let keyspace = alter.keyspace.clone();
+        conditional = parser.if_not_exists()?;
         alter.add = list(parser, |parser| field(parser, &keyspace))?;
     } else if parser.accept_word("rename") {
+        conditional = parser.if_exists()?;
         alter.rename = renames(parser)?;
+    } else if parser.is_word("alter") {
+        return Err(parser.place().error("changing the type of a field is not supported; add another field"));
     } else {
         return Err(parser.unexpected("ADD or RENAME (fields cannot be dropped)"));
     }
-    Ok(alter)
+    Ok(Statement::AlterType { alter, if_exists, conditional })
+}
+
+/// The refusal of what follows `ALTER TABLE t ALTER`.
+fn altered_column(parser: &mut Parser) -> Parsed<Problem> {
+    parser.if_exists()?;
+    parser.name("a column name")?;
+    let place = parser.place();
+    Ok(match parser.accept_one_of(&["type", "masked", "drop"]) {
+        Some("type") => place.error("changing the type of a column is not supported; add another column"),
+        Some(_) => place.error(MASKS),
+        None => parser.unexpected("TYPE, MASKED or DROP MASKED"),
+    })
+}
+
+/// `a, b [USING TIMESTAMP n]`
+fn dropped(parser: &mut Parser) -> Parsed<Vec<String>> {
+    let place = parser.place();
+    let names = list(parser, |parser| parser.name("a column name"))?;
+    if names == ["compact"] && parser.is_word("storage") {
+        return Err(place.error("DROP COMPACT STORAGE is not supported: no table has it; remove the statement"));
+    }
+    if parser.accept_word("using") {
+        parser.expect_word("timestamp")?;
+        if !matches!(parser.token().kind, Kind::Number(_)) {
+            return Err(parser.unexpected("a timestamp in microseconds"));
+        }
+        parser.advance();
+        parser.findings.notices.push("USING TIMESTAMP is ignored: a dropped column loses all its data".to_owned());
+    }
+    Ok(names)
 }
 
 /// `a, b, c` or `(a, b, c)`
-fn list<T>(parser: &mut Parser, mut element: impl FnMut(&mut Parser) -> Result<T>) -> Result<Vec<T>> {
-    let enclosed = parser.accept_symbol('(');
+fn list<T>(parser: &mut Parser, mut element: impl FnMut(&mut Parser) -> Parsed<T>) -> Parsed<Vec<T>> {
+    if parser.accept_symbol('(') {
+        return parser.elements(')', element);
+    }
     let mut elements = vec![element(parser)?];
     while parser.accept_symbol(',') {
         elements.push(element(parser)?);
     }
-    if enclosed && !parser.accept_symbol(')') {
-        return Err(parser.unexpected("',' or ')'"));
-    }
     Ok(elements)
 }
 
-/// `name type [STATIC]`
-fn added(parser: &mut Parser, keyspace: &str) -> Result<ColumnDefinition> {
-    let name = parser.name("a column name")?;
-    let ty = column_type(parser, keyspace)?;
-    let kind = if parser.accept_word("static") { ColumnKind::Static } else { ColumnKind::Regular };
-    Ok(ColumnDefinition { name, ty, kind })
-}
-
 /// `a TO b AND c TO d`
-fn renames(parser: &mut Parser) -> Result<Vec<(String, String)>> {
+fn renames(parser: &mut Parser) -> Parsed<Vec<(String, String)>> {
     let mut renames = Vec::new();
     loop {
         let old = parser.name("a column name")?;
@@ -71,34 +112,6 @@ fn renames(parser: &mut Parser) -> Result<Vec<(String, String)>> {
         renames.push((old, parser.name("the new column name")?));
         if !parser.accept_word("and") {
             return Ok(renames);
-        }
-    }
-}
-
-/// `option = value AND ...`
-fn options(parser: &mut Parser) -> Result<OptionChanges> {
-    let mut set = OptionChanges::default();
-    let mut options = TableOptions::default();
-    let mut given: Vec<String> = Vec::new();
-    loop {
-        let place = parser.place();
-        let option = parser.name("an option name")?;
-        if given.contains(&option) {
-            return Err(place.error(format!("the option {option} is given twice")));
-        }
-        if option == "lateness" || option == "timestamps" || option == "clustering" {
-            return Err(place.error(format!("the option {option} cannot be changed after the table is created")));
-        }
-        table::set_option(parser, &mut options, &option, place)?;
-        match option.as_str() {
-            "comment" => set.comment = Some(std::mem::take(&mut options.comment)),
-            "default_time_to_live" => set.default_ttl_s = Some(options.default_ttl_s),
-            "durability" => set.durability = Some(options.durability),
-            _ => set.compaction = Some(std::mem::take(&mut options.compaction)),
-        }
-        given.push(option);
-        if !parser.accept_word("and") {
-            return Ok(set);
         }
     }
 }

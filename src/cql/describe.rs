@@ -1,9 +1,13 @@
 //! Prints a schema as statements that parse back to the same schema.
 
-use super::lexer::is_plain_name;
+use std::collections::BTreeMap;
+
+use super::lexer::{is_plain_name, number_length};
 use super::types::is_type_word;
+use crate::model::inert::COMPACTION;
 use crate::model::{
-    Column, ColumnKind, CompactionOptions, Durability, Keyspace, Order, Table, Timestamps, Type, UserType,
+    Column, ColumnKind, CompactionOptions, Durability, Index, IndexKind, InertOptions, InertValue, Keyspace, Order,
+    Table, Timestamps, Type, UserType,
 };
 
 /// The statements that make `keyspace`, and `types` and `tables`, which live in it.
@@ -12,12 +16,24 @@ pub fn describe<'a>(
     types: impl IntoIterator<Item = &'a UserType>,
     tables: impl IntoIterator<Item = &'a Table>,
 ) -> String {
-    let mut text = format!("CREATE KEYSPACE {}", name(&keyspace.name));
+    describe_with_options(keyspace, &InertOptions::new(), types, tables)
+}
+
+/// Like [`describe`], with the keyspace's inert options.
+pub fn describe_with_options<'a>(
+    keyspace: &Keyspace,
+    inert: &InertOptions,
+    types: impl IntoIterator<Item = &'a UserType>,
+    tables: impl IntoIterator<Item = &'a Table>,
+) -> String {
+    let mut options = Vec::new();
     if !keyspace.replication.is_empty() {
         let regions = keyspace.replication.iter().map(|(region, copies)| format!("{}: {copies}", quoted(region)));
-        text += &format!(" WITH replication = {{{}}}", regions.collect::<Vec<_>>().join(", "));
+        options.push(format!("replication = {{{}}}", regions.collect::<Vec<_>>().join(", ")));
     }
-    text += ";\n";
+    options.extend(inert.iter().map(inert_option));
+    let with = if options.is_empty() { "" } else { " WITH " };
+    let mut text = format!("CREATE KEYSPACE {}{with}{};\n", name(&keyspace.name), options.join(" AND "));
     for definition in made_before_used(types.into_iter().collect()) {
         text += "\n";
         text += &describe_type(definition);
@@ -91,7 +107,22 @@ fn describe_table(keyspace: &str, table: &Table) -> String {
         text += &format!("{}{option}", if at == 0 { " WITH " } else { "\n    AND " });
     }
     text += ";\n";
+    for index in &table.options.indexes {
+        text += &format!("\n{};\n", describe_index(keyspace, table, &partition, index));
+    }
     text
+}
+
+fn describe_index(keyspace: &str, table: &Table, partition: &str, index: &Index) -> String {
+    let column = table.column_by_id(index.column).map(|column| name(&column.name)).unwrap_or_default();
+    let target = index.target.word().map_or(column.clone(), |word| format!("{word}({column})"));
+    let head = format!("INDEX {} ON {}.{}", name(&index.name), name(keyspace), name(&table.name));
+    let text = match index.kind {
+        IndexKind::Plain => format!("CREATE {head} ({target})"),
+        IndexKind::Local => format!("CREATE {head} (({partition}), {target})"),
+        IndexKind::StorageAttached => format!("CREATE CUSTOM {head} ({target}) USING 'sai'"),
+    };
+    if index.options.is_empty() { text } else { format!("{text} WITH OPTIONS = {}", map(&index.options)) }
 }
 
 /// Lateness and durability are always said, since they matter and their defaults may change.
@@ -119,12 +150,31 @@ fn options_of(table: &Table, clustering: &[(&Column, Order)]) -> Vec<String> {
         Durability::Periodic => "periodic",
     };
     options.push(format!("durability = '{durability}'"));
-    if table.options.compaction != CompactionOptions::default() {
-        let words = table.options.compaction.to_map();
-        let words = words.iter().map(|(option, value)| format!("{}: {}", quoted(option), quoted(value)));
-        options.push(format!("compaction = {{{}}}", words.collect::<Vec<_>>().join(", ")));
+    let mut compaction = match table.options.inert.get(COMPACTION) {
+        Some(InertValue::Map(inert)) => inert.clone(),
+        _ => BTreeMap::new(),
+    };
+    if table.options.compaction != CompactionOptions::default() || !compaction.is_empty() {
+        compaction.extend(table.options.compaction.to_map());
+        options.push(format!("{COMPACTION} = {}", map(&compaction)));
     }
+    options.extend(table.options.inert.iter().filter(|(option, _)| *option != COMPACTION).map(inert_option));
     options
+}
+
+fn inert_option((option, value): (&String, &InertValue)) -> String {
+    let is_bare = |text: &str| text == "true" || text == "false" || number_length(text) == Some(text.len());
+    let value = match value {
+        InertValue::Scalar(text) if is_bare(text) => text.clone(),
+        InertValue::Scalar(text) => quoted(text),
+        InertValue::Map(entries) => map(entries),
+    };
+    format!("{} = {value}", name(option))
+}
+
+fn map(entries: &BTreeMap<String, String>) -> String {
+    let entries = entries.iter().map(|(key, value)| format!("{}: {}", quoted(key), quoted(value)));
+    format!("{{{}}}", entries.collect::<Vec<_>>().join(", "))
 }
 
 /// A type as it must be written to be read as itself. Types of other keyspaces cannot be used, so names say none.

@@ -1,42 +1,29 @@
-//! Splits text into tokens with their line and column.
+//! Splits text into tokens with their line and column, one at a time.
 //!
 //! ```text
 //! word      letter, then letters, digits, _          kept as written; the parser lowercases it if it is a name
 //! quoted    "..."   with "" for a quote              a case-sensitive name
-//! text      '...'   with '' for a quote
+//! text      '...'   with '' for a quote, or $$...$$
 //! number    -, digits
+//! constant  any other literal: 0.01, 1e-4, 0xcafe, 5s, a UUID
 //! comment   -- or // to the end of the line, /* to */
 //! ```
+//!
+//! A line ends with LF, CR LF or CR. A byte order mark counts as white space.
 
 use std::fmt;
 
-use crate::{Error, Result};
+use super::problem::Place;
 
-/// A place in the text, both counted from 1, columns in characters.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Place {
-    line: usize,
-    column: usize,
-}
-
-impl Place {
-    /// An error at this place.
-    pub(super) fn error(self, reason: impl Into<String>) -> Error {
-        Error::invalid(self.to_string(), reason)
-    }
-}
-
-impl fmt::Display for Place {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "line {}, column {}", self.line, self.column)
-    }
-}
+const BYTE_ORDER_MARK: char = '\u{feff}';
 
 /// A token and where it begins.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Token {
     pub(super) kind: Kind,
     pub(super) place: Place,
+    /// Whether no other token ends on its line before it.
+    pub(super) starts_line: bool,
 }
 
 /// What a token is.
@@ -46,7 +33,10 @@ pub(super) enum Kind {
     Quoted(String),
     Text(String),
     Number(String),
+    Constant(String),
     Symbol(char),
+    /// Not a token, for this reason.
+    Invalid(String),
     End,
 }
 
@@ -54,11 +44,11 @@ pub(super) enum Kind {
 impl fmt::Display for Kind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Kind::Word(word) => write!(f, "{}", shortened(word)),
+            Kind::Word(text) | Kind::Number(text) | Kind::Constant(text) => write!(f, "{}", shortened(text)),
             Kind::Quoted(name) => write!(f, "\"{}\"", shortened(name)),
             Kind::Text(text) => write!(f, "the string '{}'", shortened(text)),
-            Kind::Number(digits) => write!(f, "{}", shortened(digits)),
             Kind::Symbol(symbol) => write!(f, "'{symbol}'"),
+            Kind::Invalid(reason) => f.write_str(reason),
             Kind::End => write!(f, "the end of the input"),
         }
     }
@@ -73,124 +63,139 @@ fn shortened(text: &str) -> String {
     }
 }
 
-/// The tokens of `text`; the last one is [`Kind::End`].
-pub(super) fn tokens(text: &str) -> Result<Vec<Token>> {
-    // Some editors begin a file with a byte order mark.
-    let text = text.strip_prefix('\u{feff}').unwrap_or(text);
-    let mut lexer = Lexer { rest: text, place: Place { line: 1, column: 1 } };
-    let mut tokens = Vec::new();
-    loop {
-        lexer.skip_blanks()?;
-        let place = lexer.place;
-        let kind = lexer.token()?;
-        let ended = kind == Kind::End;
-        tokens.push(Token { kind, place });
-        if ended {
-            return Ok(tokens);
-        }
-    }
-}
-
-struct Lexer<'a> {
+pub(super) struct Lexer<'a> {
     rest: &'a str,
     place: Place,
+    cr_ends_comment: bool,
 }
 
-impl Lexer<'_> {
-    fn token(&mut self) -> Result<Kind> {
-        let Some(first) = self.rest.chars().next() else { return Ok(Kind::End) };
-        let negative = first == '-' && self.rest[1..].starts_with(|c: char| c.is_ascii_digit());
+impl<'a> Lexer<'a> {
+    pub(super) fn new(text: &'a str, cr_ends_comment: bool) -> Lexer<'a> {
+        Lexer { rest: text.strip_prefix(BYTE_ORDER_MARK).unwrap_or(text), place: Place::START, cr_ends_comment }
+    }
+
+    /// The next token; [`Kind::End`] from the end of the text on.
+    pub(super) fn next_token(&mut self) -> Token {
+        let before = self.place;
+        let (place, kind) = match self.skip_blanks() {
+            Ok(()) => (self.place, self.kind()),
+            Err(comment) => (comment, Kind::Invalid("the comment that begins here has no closing */".to_owned())),
+        };
+        Token { kind, place, starts_line: place.line > before.line }
+    }
+
+    fn kind(&mut self) -> Kind {
+        let Some(first) = self.rest.chars().next() else { return Kind::End };
+        if starts_with_uuid(self.rest) {
+            return Kind::Constant(self.take(UUID_BYTES).to_owned());
+        }
+        if let Some(length) = number_length(self.rest) {
+            let literal = self.take(length).to_owned() + self.run(is_word_char);
+            let is_integer = literal.bytes().skip(1).all(|digit| digit.is_ascii_digit());
+            return if is_integer { Kind::Number(literal) } else { Kind::Constant(literal) };
+        }
+        let unclosed = |what, end| Kind::Invalid(format!("the {what} that begins here has no closing {end}"));
         match first {
-            '\'' => self.enclosed('\'', "text").map(Kind::Text),
-            '"' => self.enclosed('"', "name").map(Kind::Quoted),
-            'A'..='Z' | 'a'..='z' => Ok(Kind::Word(self.run(is_word_char))),
-            _ if negative || first.is_ascii_digit() => self.number(),
+            '\'' => self.enclosed('\'').map_or_else(|| unclosed("text", "'"), Kind::Text),
+            '"' => self.enclosed('"').map_or_else(|| unclosed("name", "\""), Kind::Quoted),
+            '$' if self.accept("$$") => {
+                self.until("$$").map_or_else(|| unclosed("text", "$$"), |text| Kind::Text(text.to_owned()))
+            }
+            'A'..='Z' | 'a'..='z' => Kind::Word(self.run(is_word_char).to_owned()),
             _ => {
-                self.bump();
-                Ok(Kind::Symbol(first))
+                self.take(first.len_utf8());
+                Kind::Symbol(first)
             }
         }
     }
 
-    fn number(&mut self) -> Result<Kind> {
-        let place = self.place;
-        let mut digits = String::from(if self.accept("-") { "-" } else { "" });
-        digits += &self.run(is_word_char);
-        if digits.bytes().skip(1).all(|digit| digit.is_ascii_digit()) {
-            return Ok(Kind::Number(digits));
+    /// The text between two quotes, in which a doubled quote stands for one. `None` without a closing quote.
+    fn enclosed(&mut self, quote: char) -> Option<String> {
+        let mut bytes = [0; 4];
+        let quote = &*quote.encode_utf8(&mut bytes);
+        self.accept(quote);
+        let mut content = self.until(quote)?.to_owned();
+        while self.accept(quote) {
+            content += quote;
+            content += self.until(quote)?;
         }
-        Err(place.error(format!(
-            "found {}, expected a number or a name (names that begin with a digit need quotes)",
-            shortened(&digits)
-        )))
+        Some(content)
     }
 
-    /// What stands between two quotes; a doubled quote stands for one.
-    fn enclosed(&mut self, quote: char, what: &str) -> Result<String> {
-        let place = self.place;
-        self.bump();
-        let mut content = String::new();
-        while let Some(c) = self.bump() {
-            if c != quote {
-                content.push(c);
-            } else if self.rest.starts_with(quote) {
-                self.bump();
-                content.push(quote);
-            } else {
-                return Ok(content);
-            }
-        }
-        Err(place.error(format!("the {what} that begins here has no closing {quote}")))
-    }
-
-    /// Skips white space and comments.
-    fn skip_blanks(&mut self) -> Result<()> {
+    /// Skips white space and comments. The error is the position of a comment that never ends.
+    fn skip_blanks(&mut self) -> Result<(), Place> {
+        let cr_ends_comment = self.cr_ends_comment;
         loop {
+            self.run(|c| c.is_whitespace() || c == BYTE_ORDER_MARK);
             let place = self.place;
-            if self.rest.starts_with(char::is_whitespace) {
-                self.run(char::is_whitespace);
-            } else if self.accept("--") || self.accept("//") {
-                self.run(|c| c != '\n');
+            if self.accept("--") || self.accept("//") {
+                self.run(|c| c != '\n' && !(c == '\r' && cr_ends_comment));
             } else if self.accept("/*") {
-                while !self.accept("*/") {
-                    if self.bump().is_none() {
-                        return Err(place.error("the comment that begins here has no closing */"));
-                    }
-                }
+                self.until("*/").ok_or(place)?;
             } else {
                 return Ok(());
             }
         }
     }
 
-    fn run(&mut self, belongs: impl Fn(char) -> bool) -> String {
-        let mut run = String::new();
-        while let Some(c) = self.rest.chars().next().filter(|c| belongs(*c)) {
-            self.bump();
-            run.push(c);
-        }
-        run
+    /// Takes the text before `end`, and `end`. Without one it takes everything and returns `None`.
+    fn until(&mut self, end: &str) -> Option<&'a str> {
+        let text = self.take(self.rest.find(end).unwrap_or(self.rest.len()));
+        self.accept(end).then_some(text)
+    }
+
+    fn run(&mut self, belongs: impl Fn(char) -> bool) -> &'a str {
+        self.take(self.rest.find(|c| !belongs(c)).unwrap_or(self.rest.len()))
     }
 
     fn accept(&mut self, symbols: &str) -> bool {
         let found = self.rest.starts_with(symbols);
         if found {
-            for _ in symbols.chars() {
-                self.bump();
-            }
+            self.take(symbols.len());
         }
         found
     }
 
-    fn bump(&mut self) -> Option<char> {
-        let c = self.rest.chars().next()?;
-        self.rest = &self.rest[c.len_utf8()..];
-        match c {
-            '\n' => self.place = Place { line: self.place.line + 1, column: 1 },
-            _ => self.place.column += 1,
+    fn take(&mut self, bytes: usize) -> &'a str {
+        let (taken, rest) = self.rest.split_at(bytes);
+        for (at, c) in taken.char_indices() {
+            if c == '\n' || (c == '\r' && !self.rest[at + 1..].starts_with('\n')) {
+                self.place = Place { line: self.place.line.saturating_add(1), column: 1 };
+            } else {
+                self.place.column = self.place.column.saturating_add(1);
+            }
         }
-        Some(c)
+        self.rest = rest;
+        taken
     }
+}
+
+const UUID_BYTES: usize = 36;
+
+pub(super) fn starts_with_uuid(text: &str) -> bool {
+    let fits = |(at, byte): (usize, &u8)| match at {
+        8 | 13 | 18 | 23 => *byte == b'-',
+        _ => byte.is_ascii_hexdigit(),
+    };
+    text.as_bytes().get(..UUID_BYTES).is_some_and(|bytes| bytes.iter().enumerate().all(fits))
+}
+
+/// The length of the number at the start of `text`: `-12`, `0.5`, `1.0E-4`.
+pub(super) fn number_length(text: &str) -> Option<usize> {
+    let bytes = text.as_bytes();
+    let digits_from = |at: usize| {
+        let digits = bytes.iter().skip(at).take_while(|byte| byte.is_ascii_digit()).count();
+        (digits > 0).then_some(at + digits)
+    };
+    let mut end = digits_from(usize::from(text.starts_with('-')))?;
+    if bytes.get(end) == Some(&b'.') {
+        end = digits_from(end + 1).unwrap_or(end + 1);
+    }
+    if matches!(bytes.get(end), Some(b'e' | b'E')) {
+        let sign = usize::from(matches!(bytes.get(end + 1), Some(b'+' | b'-')));
+        end = digits_from(end + 1 + sign).unwrap_or(end);
+    }
+    Some(end)
 }
 
 /// Whether a word may go on with `c`.
@@ -201,7 +206,7 @@ fn is_word_char(c: char) -> bool {
 /// Whether `name`, written without quotes, is read as itself: a lower-case word that CQL does not keep for itself.
 pub(super) fn is_plain_name(name: &str) -> bool {
     let plain = name.chars().all(|c| is_word_char(c) && !c.is_ascii_uppercase());
-    plain && name.starts_with(|c: char| c.is_ascii_lowercase()) && !is_reserved(name)
+    plain && name.starts_with(|c: char| c.is_ascii_lowercase()) && !is_reserved(name) && !ONCE_RESERVED.contains(&name)
 }
 
 /// Whether CQL keeps `word` (in lower case) for itself.
@@ -209,8 +214,11 @@ pub(super) fn is_reserved(word: &str) -> bool {
     RESERVED.contains(&word)
 }
 
+/// Words that Cassandra 3 reserved. They are accepted as names, and printed in quotes.
+const ONCE_RESERVED: [&str; 5] = ["default", "mbean", "mbeans", "replace", "unset"];
+
 /// The words that CQL does not take as names unless they are quoted.
-const RESERVED: [&str; 62] = [
+const RESERVED: [&str; 57] = [
     "add",
     "allow",
     "alter",
@@ -223,7 +231,6 @@ const RESERVED: [&str; 62] = [
     "by",
     "columnfamily",
     "create",
-    "default",
     "delete",
     "desc",
     "describe",
@@ -243,8 +250,6 @@ const RESERVED: [&str; 62] = [
     "keyspace",
     "limit",
     "materialized",
-    "mbean",
-    "mbeans",
     "modify",
     "nan",
     "norecursive",
@@ -256,7 +261,6 @@ const RESERVED: [&str; 62] = [
     "order",
     "primary",
     "rename",
-    "replace",
     "revoke",
     "schema",
     "select",
@@ -266,7 +270,6 @@ const RESERVED: [&str; 62] = [
     "token",
     "truncate",
     "unlogged",
-    "unset",
     "update",
     "use",
     "using",

@@ -1,23 +1,33 @@
-//! Parses and prints CQL's data definition language (DDL).
+//! Parses and prints CQL's data definition language (DDL), as Cassandra and ScyllaDB write it.
 //!
 //! ```text
-//! statements ──lexer──► tokens ──parser──► DdlStatement (model::ddl), validated and applied by `metadata`
+//! text ──lexer──► tokens ──parser──► Script, which `ddl` plans against a cluster
 //! Keyspace, Table ──describe──► statements that parse back to the same schema
 //! ```
 //!
-//! The supported statements are CREATE and DROP of KEYSPACE, TABLE and TYPE; ALTER of TABLE and TYPE; TRUNCATE; and
-//! USE. Other CQL features are rejected by name, never partly accepted. Every error gives the position, the token found
-//! and the tokens expected.
+//! The supported statements are CREATE, ALTER and DROP of KEYSPACE, TABLE and TYPE; CREATE and DROP INDEX; TRUNCATE;
+//! and USE. Other CQL features are rejected by name, never partly accepted. Every problem has a line and a column, and
+//! parsing resumes at the next statement.
 
 mod alter;
+mod compaction;
 mod describe;
+mod index;
+mod keyspace;
 mod lexer;
+mod options;
 mod parser;
+mod problem;
+mod script;
+mod statement;
 mod table;
 mod types;
 
-pub use describe::{describe, describe_with_types};
-pub use parser::parse;
+pub use describe::{describe, describe_with_options, describe_with_types};
+pub use problem::{Place, Problem};
+pub(crate) use script::PROBLEMS_MAX;
+pub use script::{Item, SCRIPT_MAX_BYTES, Script, Settings, parse};
+pub use statement::{Replication, Statement};
 
 #[cfg(test)]
 mod tests;

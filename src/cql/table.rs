@@ -1,36 +1,51 @@
 //! Parses CREATE TABLE: columns, primary key and options.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 
-use super::lexer::{Kind, Place};
+use super::lexer::starts_with_uuid;
+use super::options::{COMPACT_STORAGE, TableChanges, each_option, either};
 use super::parser::Parser;
+use super::problem::{Parsed, Place};
 use super::types::column_type;
-use crate::model::{
-    ColumnDefinition, ColumnKind, CompactionOptions, CreateTable, Durability, Order, TableOptions, Timestamps,
-};
-use crate::{Error, Result};
+use crate::model::{ColumnDefinition, ColumnKind, CreateTable, InertValue, Order, TableOptions, Timestamps};
+
+pub(super) const MASKS: &str = "column masks (MASKED WITH) are not supported";
+
+const GC_GRACE: &str = "gc_grace_seconds";
+
+/// Cassandra's default for `gc_grace_seconds`: ten days.
+const GC_GRACE_DEFAULT_S: u32 = 864_000;
 
 /// What follows `CREATE TABLE`.
-pub(super) fn create_table(parser: &mut Parser) -> Result<CreateTable> {
+pub(super) fn create_table(parser: &mut Parser) -> Parsed<CreateTable> {
     let if_not_exists = parser.if_not_exists()?;
     let (keyspace, name) = parser.table_name()?;
+    if parser.is_word("like") {
+        return Err(parser.place().error("CREATE TABLE ... LIKE is not supported; list the columns"));
+    }
     let mut body = Body::default();
     parser.expect_symbol('(')?;
-    loop {
-        body.element(parser, &keyspace)?;
-        if parser.accept_symbol(')') {
-            break;
-        }
-        if !parser.accept_symbol(',') {
-            return Err(parser.unexpected("',' or ')'"));
-        }
-    }
-    if body.key.is_none() {
+    parser.elements(')', |parser| body.element(parser, &keyspace))?;
+    let Some(key) = body.key.take() else {
         return Err(parser.place().error(format!("the table {name} has no PRIMARY KEY")));
-    }
+    };
     let (options, orders) = with(parser)?;
-    let columns = body.columns(orders)?;
+    let columns = body.columns(key, orders)?;
     Ok(CreateTable { keyspace, name, columns, options, if_not_exists })
+}
+
+/// `name type [STATIC]`
+pub(super) fn column(parser: &mut Parser, keyspace: &str, expected: &str) -> Parsed<ColumnDefinition> {
+    let name = parser.name(expected)?;
+    let ty = column_type(parser, keyspace)?;
+    let kind = if parser.accept_word("static") { ColumnKind::Static } else { ColumnKind::Regular };
+    if parser.is_word("masked") {
+        return Err(parser.place().error(MASKS));
+    }
+    if parser.is_word("check") || parser.is_word("not") {
+        return Err(parser.place().error("column constraints (CHECK, NOT NULL) are not supported"));
+    }
+    Ok(ColumnDefinition { name, ty, kind })
 }
 
 /// A name and where it stands.
@@ -47,6 +62,7 @@ type Orders = Vec<(Named, Order)>;
 struct Body {
     /// As declared; key columns are regular until the key is known.
     columns: Vec<ColumnDefinition>,
+    names: BTreeSet<String>,
     key: Option<Key>,
 }
 
@@ -57,30 +73,29 @@ struct Key {
 
 impl Body {
     /// One column, or the primary key.
-    fn element(&mut self, parser: &mut Parser, keyspace: &str) -> Result<()> {
+    fn element(&mut self, parser: &mut Parser, keyspace: &str) -> Parsed<()> {
         let place = parser.place();
         if parser.accept_word("primary") {
             parser.expect_word("key")?;
             let key = primary_key(parser)?;
             return self.set_key(key, place);
         }
-        let name = parser.name("a column name or PRIMARY KEY")?;
-        if self.columns.iter().any(|column| column.name == name) {
-            return Err(place.error(format!("the column {name} is declared twice")));
-        }
-        let ty = column_type(parser, keyspace)?;
-        let kind = if parser.accept_word("static") { ColumnKind::Static } else { ColumnKind::Regular };
+        let column = column(parser, keyspace, "a column name or PRIMARY KEY")?;
         let key_place = parser.place();
         if parser.accept_word("primary") {
             parser.expect_word("key")?;
-            let partition = vec![Named { name: name.clone(), place }];
+            let partition = vec![Named { name: column.name.clone(), place }];
             self.set_key(Key { partition, clustering: Vec::new() }, key_place)?;
         }
-        self.columns.push(ColumnDefinition { name, ty, kind });
+        if self.names.insert(column.name.clone()) {
+            self.columns.push(column);
+        } else {
+            parser.report(place.error(format!("the column {} is declared twice", column.name)));
+        }
         Ok(())
     }
 
-    fn set_key(&mut self, key: Key, place: Place) -> Result<()> {
+    fn set_key(&mut self, key: Key, place: Place) -> Parsed<()> {
         if self.key.replace(key).is_some() {
             return Err(place.error("the PRIMARY KEY is given twice"));
         }
@@ -88,8 +103,7 @@ impl Body {
     }
 
     /// The columns in the order that [`CreateTable`] asks for.
-    fn columns(mut self, orders: Option<Orders>) -> Result<Vec<ColumnDefinition>> {
-        let Some(key) = self.key.take() else { return Ok(self.columns) };
+    fn columns(mut self, key: Key, orders: Orders) -> Parsed<Vec<ColumnDefinition>> {
         let orders = orders_of(&key.clustering, orders)?;
         let mut columns = Vec::with_capacity(self.columns.len());
         for named in key.partition {
@@ -103,7 +117,7 @@ impl Body {
     }
 
     /// Takes a column into the key.
-    fn take(&mut self, Named { name, place }: Named, kind: ColumnKind) -> Result<ColumnDefinition> {
+    fn take(&mut self, Named { name, place }: Named, kind: ColumnKind) -> Parsed<ColumnDefinition> {
         let Some(at) = self.columns.iter().position(|column| column.name == name) else {
             return Err(place.error(format!("the key column {name} is not declared, or appears in the key twice")));
         };
@@ -115,34 +129,29 @@ impl Body {
     }
 }
 
-/// The order of each clustering column; ascending unless CLUSTERING ORDER says otherwise, which then must name them all.
-fn orders_of(clustering: &[Named], orders: Option<Orders>) -> Result<Vec<Order>> {
-    let Some(orders) = orders else { return Ok(vec![Order::Ascending; clustering.len()]) };
-    let expected = || clustering.iter().map(|column| column.name.as_str()).collect::<Vec<_>>().join(", ");
+/// The order of each clustering column. CLUSTERING ORDER BY names the first ones, and the rest ascend.
+fn orders_of(clustering: &[Named], orders: Orders) -> Parsed<Vec<Order>> {
     for (at, (named, _)) in orders.iter().enumerate() {
         if clustering.get(at).is_none_or(|column| column.name != named.name) {
-            let place = named.place;
-            return Err(place.error(format!(
+            let expected: Vec<&str> = clustering.iter().map(|column| column.name.as_str()).collect();
+            return Err(named.place.error(format!(
                 "found {} in CLUSTERING ORDER BY, expected the clustering columns in key order: ({})",
                 named.name,
-                expected()
+                expected.join(", ")
             )));
         }
     }
-    match orders.last() {
-        Some((last, _)) if orders.len() < clustering.len() => {
-            Err(last.place.error(format!("CLUSTERING ORDER BY ends too early, expected ({})", expected())))
-        }
-        _ => Ok(orders.into_iter().map(|(_, order)| order).collect()),
-    }
+    let mut orders: Vec<Order> = orders.into_iter().map(|(_, order)| order).collect();
+    orders.resize(clustering.len(), Order::Ascending);
+    Ok(orders)
 }
 
 /// `(a, b, c)` or `((a, b), c)`
-fn primary_key(parser: &mut Parser) -> Result<Key> {
+fn primary_key(parser: &mut Parser) -> Parsed<Key> {
     parser.expect_symbol('(')?;
-    let partition = if parser.accept_symbol('(') { names(parser)? } else { vec![named(parser)?] };
+    let partition = if parser.accept_symbol('(') { parser.elements(')', named)? } else { vec![named(parser)?] };
     let clustering = if parser.accept_symbol(',') {
-        names(parser)?
+        parser.elements(')', named)?
     } else if parser.accept_symbol(')') {
         Vec::new()
     } else {
@@ -151,129 +160,73 @@ fn primary_key(parser: &mut Parser) -> Result<Key> {
     Ok(Key { partition, clustering })
 }
 
-fn named(parser: &mut Parser) -> Result<Named> {
+fn named(parser: &mut Parser) -> Parsed<Named> {
     let place = parser.place();
     Ok(Named { name: parser.name("a column name")?, place })
 }
 
-/// Names up to and including the closing parenthesis.
-fn names(parser: &mut Parser) -> Result<Vec<Named>> {
-    let mut names = vec![named(parser)?];
-    while !parser.accept_symbol(')') {
-        if !parser.accept_symbol(',') {
-            return Err(parser.unexpected("',' or ')'"));
-        }
-        names.push(named(parser)?);
+/// `[WITH ... AND ...]`: the options, and CLUSTERING ORDER BY.
+fn with(parser: &mut Parser) -> Parsed<(TableOptions, Orders)> {
+    let (mut changes, mut orders) = (TableChanges::default(), Orders::new());
+    let (mut lateness_s, mut timestamps) = (None, Timestamps::Bounded);
+    if parser.accept_word("with") {
+        each_option(parser, |parser, name, place| {
+            match name {
+                "clustering" => orders = clustering_order(parser)?,
+                "compact" if parser.accept_word("storage") => parser.report(place.error(COMPACT_STORAGE)),
+                "id" => table_id(parser)?,
+                "lateness" => {
+                    parser.expect_symbol('=')?;
+                    lateness_s = Some(parser.number("a number of seconds")?);
+                }
+                "timestamps" => {
+                    parser.expect_symbol('=')?;
+                    timestamps = either(parser, [("bounded", Timestamps::Bounded), ("any", Timestamps::Any)])?;
+                }
+                _ => changes.option(parser, name, place)?,
+            }
+            Ok(())
+        })?;
     }
-    Ok(names)
-}
-
-/// `WITH ... AND ...`: the options, and CLUSTERING ORDER if it is given.
-fn with(parser: &mut Parser) -> Result<(TableOptions, Option<Orders>)> {
-    let mut options = TableOptions::default();
-    let mut orders = None;
-    let mut given: Vec<String> = Vec::new();
-    let mut more = parser.accept_word("with");
-    while more {
-        let place = parser.place();
-        let option = parser.name("an option name or CLUSTERING ORDER BY")?;
-        if given.contains(&option) {
-            return Err(place.error(format!("the option {option} is given twice")));
-        }
-        if option == "clustering" {
-            orders = Some(clustering_order(parser)?);
-        } else {
-            set_option(parser, &mut options, &option, place)?;
-        }
-        given.push(option);
-        more = parser.accept_word("and");
+    let mut options = changes.set.apply_to(&TableOptions::default());
+    options.inert = changes.inert;
+    options.timestamps = if parser.settings.any_timestamps { Timestamps::Any } else { timestamps };
+    if let Some(lateness_s) = lateness_s {
+        options.lateness_s = lateness_s;
+    } else if options.timestamps == Timestamps::Any {
+        // Tombstones then cover late writes for as long as they did in Cassandra.
+        options.lateness_s = options.lateness_s.max(gc_grace_s(&options));
+        parser.findings.inert.retain(|name| name != GC_GRACE);
     }
     Ok((options, orders))
 }
 
-pub(super) fn set_option(parser: &mut Parser, options: &mut TableOptions, option: &str, place: Place) -> Result<()> {
-    if !["comment", "default_time_to_live", "lateness", "durability", "compaction", "timestamps"].contains(&option) {
-        return Err(place.error(format!(
-            "found the option {option}, expected comment, default_time_to_live, lateness, durability, compaction, \
-             timestamps or CLUSTERING ORDER BY"
-        )));
+fn gc_grace_s(options: &TableOptions) -> u32 {
+    match options.inert.get(GC_GRACE) {
+        Some(InertValue::Scalar(text)) => text.parse().unwrap_or(GC_GRACE_DEFAULT_S),
+        _ => GC_GRACE_DEFAULT_S,
     }
+}
+
+/// What follows `ID`. An ID is never used twice, so the cluster chooses it.
+fn table_id(parser: &mut Parser) -> Parsed<()> {
     parser.expect_symbol('=')?;
-    match option {
-        "comment" => options.comment = parser.text("a string in single quotes")?,
-        "default_time_to_live" => options.default_ttl_s = parser.number("a number of seconds")?,
-        "lateness" => options.lateness_s = parser.number("a number of seconds")?,
-        "durability" => options.durability = durability(parser)?,
-        "timestamps" => options.timestamps = timestamps(parser)?,
-        _ => options.compaction = compaction(parser)?,
+    let place = parser.place();
+    if !starts_with_uuid(&parser.scalar()?) {
+        parser.report(place.error("the option id must be a UUID"));
     }
+    parser.findings.notices.push("WITH ID is ignored: the cluster assigns table IDs".to_owned());
     Ok(())
 }
 
-/// `{'option': 'value', ...}`; a number needs no quotes.
-fn compaction(parser: &mut Parser) -> Result<CompactionOptions> {
-    let begin = parser.place();
-    let mut map = BTreeMap::new();
-    parser.expect_symbol('{')?;
-    while !parser.accept_symbol('}') {
-        let place = parser.place();
-        let option = parser.text("a compaction option in single quotes")?;
-        parser.expect_symbol(':')?;
-        let value = match &parser.token().kind {
-            Kind::Number(_) => parser.number("a number")?.to_string(),
-            _ => parser.text("a number, or a string in single quotes")?,
-        };
-        if map.insert(option, value).is_some() {
-            return Err(place.error("the option is given twice"));
-        }
-        if !parser.accept_symbol(',') && parser.token().kind != Kind::Symbol('}') {
-            return Err(parser.unexpected("',' or '}'"));
-        }
-    }
-    CompactionOptions::from_map(&map).map_err(|error| match error {
-        Error::Invalid { subject, reason } => begin.error(format!("{subject}: {reason}")),
-        other => other,
-    })
-}
-
-fn durability(parser: &mut Parser) -> Result<Durability> {
-    let durability = match &parser.token().kind {
-        Kind::Text(text) if text == "commit" => Durability::Commit,
-        Kind::Text(text) if text == "periodic" => Durability::Periodic,
-        _ => return Err(parser.unexpected("'commit' or 'periodic'")),
-    };
-    parser.text("a string")?;
-    Ok(durability)
-}
-
-fn timestamps(parser: &mut Parser) -> Result<Timestamps> {
-    let timestamps = match &parser.token().kind {
-        Kind::Text(text) if text == "bounded" => Timestamps::Bounded,
-        Kind::Text(text) if text == "any" => Timestamps::Any,
-        _ => return Err(parser.unexpected("'bounded' or 'any'")),
-    };
-    parser.text("a string")?;
-    Ok(timestamps)
-}
-
 /// What follows `CLUSTERING`.
-fn clustering_order(parser: &mut Parser) -> Result<Orders> {
+fn clustering_order(parser: &mut Parser) -> Parsed<Orders> {
     parser.expect_word("order")?;
     parser.expect_word("by")?;
     parser.expect_symbol('(')?;
-    let mut orders = Vec::new();
-    loop {
+    parser.elements(')', |parser| {
         let column = named(parser)?;
-        let descending = parser.accept_word("desc");
-        if !descending {
-            parser.accept_word("asc");
-        }
-        orders.push((column, if descending { Order::Descending } else { Order::Ascending }));
-        if parser.accept_symbol(')') {
-            return Ok(orders);
-        }
-        if !parser.accept_symbol(',') {
-            return Err(parser.unexpected("ASC, DESC, ',' or ')'"));
-        }
-    }
+        let descending = parser.accept_one_of(&["asc", "desc"]) == Some("desc");
+        Ok((column, if descending { Order::Descending } else { Order::Ascending }))
+    })
 }

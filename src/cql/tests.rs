@@ -83,6 +83,7 @@ fn a_table_with_everything() {
             std::num::NonZeroU32::new(3_600),
         )
         .unwrap(),
+        ..TableOptions::default()
     };
     assert_eq!(table.options, options);
 }
@@ -185,9 +186,10 @@ fn nothing_but_blanks_is_no_statement() {
 }
 
 /// Text, where the error is, and words that it must contain.
-const REFUSED: [(&str, &str, &str); 69] = [
-    ("INSERT INTO k.t", "line 1, column 1", "found INSERT, expected CREATE, ALTER, DROP, TRUNCATE or USE"),
-    ("ALTER KEYSPACE k", "line 1, column 7", "found KEYSPACE, expected TABLE or TYPE"),
+const REFUSED: &[(&str, &str, &str)] = &[
+    ("INSERT INTO k.t", "line 1, column 1", "INSERT is not supported"),
+    ("MAKE k.t", "line 1, column 1", "found MAKE, expected CREATE, ALTER, DROP, TRUNCATE or USE"),
+    ("ALTER KEYSPACE k", "line 1, column 17", "expected WITH"),
     ("CREATE TYPE k.t", "line 1, column 16", "expected '('"),
     ("CREATE TYPE k.t ()", "line 1, column 18", "expected a field name"),
     ("ALTER TYPE k.t DROP f", "line 1, column 16", "fields cannot be dropped"),
@@ -208,7 +210,7 @@ const REFUSED: [(&str, &str, &str); 69] = [
     ("ALTER TABLE k.t WITH comment = 'a' AND comment = 'b'", "line 1, column 40", "given twice"),
     ("TRUNCATE TABLE", "line 1, column 15", "expected a table name"),
     ("TRUNCATE t", "line 1, column 10", "expected KEYSPACE.t, or a preceding USE"),
-    ("CREATE INDEX ON k.t (v)", "line 1, column 8", "found INDEX, expected KEYSPACE, TABLE or TYPE"),
+    ("CREATE INDEX ON k.t (v)", "line 1, column 1", "use `Client::apply_cql`"),
     ("DROP TYPE t", "line 1, column 11", "expected KEYSPACE.t, or a preceding USE"),
     ("CREATE KEYSPACE k CREATE KEYSPACE l", "line 1, column 19", "found CREATE, expected ';'"),
     ("CREATE KEYSPACE", "line 1, column 16", "found the end of the input, expected a keyspace name"),
@@ -217,8 +219,8 @@ const REFUSED: [(&str, &str, &str); 69] = [
     ("CREATE KEYSPACE 2k", "line 1, column 17", "names that begin with a digit need quotes"),
     ("CREATE KEYSPACE Select", "line 1, column 17", "put it in double quotes"),
     ("CREATE KEYSPACE IF EXISTS k", "line 1, column 20", "found EXISTS, expected NOT"),
-    ("CREATE KEYSPACE k WITH replication = {'class': 'SimpleStrategy'}", "line 1, column 39", "{'local': 3}"),
-    ("CREATE KEYSPACE k WITH replication = {'replication_factor': 3}", "line 1, column 39", "{'local': 3}"),
+    ("CREATE KEYSPACE k WITH replication = {'class': 'SimpleStrategy'}", "line 1, column 1", "no DdlStatement"),
+    ("CREATE KEYSPACE k WITH replication = {'replication_factor': 3}", "line 1, column 1", "no DdlStatement"),
     ("CREATE KEYSPACE k WITH replication = {'local': 0}", "line 1, column 48", "expected 1 or more"),
     (
         "CREATE KEYSPACE k WITH replication = {'local': -1}",
@@ -230,7 +232,7 @@ const REFUSED: [(&str, &str, &str); 69] = [
     ("CREATE KEYSPACE k WITH replication = {'a' 1}", "line 1, column 43", "found 1, expected ':'"),
     ("CREATE KEYSPACE k WITH replication = {'a': 1", "line 1, column 45", "expected ',' or '}'"),
     ("CREATE KEYSPACE k WITH replication = {} AND replication = {}", "line 1, column 45", "given twice"),
-    ("CREATE KEYSPACE k WITH durable_writes = true", "line 1, column 24", "durability is a table option"),
+    ("CREATE KEYSPACE k WITH durable_writes = true", "line 1, column 1", "no DdlStatement"),
     ("CREATE KEYSPACE k; /* no end", "line 1, column 20", "no closing */"),
     ("CREATE KEYSPACE \"k", "line 1, column 17", "no closing \""),
     ("CREATE TABLE k.t (a int PRIMARY KEY) WITH comment = 'no end", "line 1, column 53", "no closing '"),
@@ -254,15 +256,11 @@ const REFUSED: [(&str, &str, &str); 69] = [
     ("CREATE TABLE k.t (a vector<float, 99999>)", "line 1, column 35", "99999 dimensions is too large"),
     ("CREATE TABLE k.t (a vector<float, 0>)", "line 1, column 21", "1 to 8192 dimensions"),
     ("CREATE TABLE k.t (a int PRIMARY KEY, u other.address)", "line 1, column 40", "a type of keyspace k"),
-    ("CREATE TABLE k.t (a 'org.x.Y' PRIMARY KEY)", "line 1, column 21", "or the name of a user-defined type"),
+    ("CREATE TABLE k.t (a 'org.x.Y' PRIMARY KEY)", "line 1, column 21", "the custom type 'org.x.Y'"),
     ("CREATE TABLE k.t (a select)", "line 1, column 21", "or the name of a user-defined type"),
-    (
-        "CREATE TABLE k.t (a int PRIMARY KEY) WITH gc_grace_seconds = 1",
-        "line 1, column 43",
-        "found the option gc_grace_seconds",
-    ),
+    ("CREATE TABLE k.t (a int PRIMARY KEY) WITH grace = 1", "line 1, column 43", "found the unknown option grace"),
     ("CREATE TABLE k.t (a int PRIMARY KEY) WITH comment = 1", "line 1, column 53", "found 1, expected a string"),
-    ("CREATE TABLE k.t (a int PRIMARY KEY) WITH lateness = 1.5", "line 1, column 55", "found '.', expected ';'"),
+    ("CREATE TABLE k.t (a int PRIMARY KEY) WITH lateness = 1.5", "line 1, column 54", "found 1.5, expected a number"),
     ("CREATE TABLE k.t (a int PRIMARY KEY) WITH lateness = 1 AND lateness = 1", "line 1, column 60", "given twice"),
     (
         "CREATE TABLE k.t (a int PRIMARY KEY) WITH durability = 'never'",
@@ -274,20 +272,22 @@ const REFUSED: [(&str, &str, &str); 69] = [
         "line 1, column 79",
         "in key order: (b)",
     ),
-    (
-        "CREATE TABLE k.t (a int, b int, c int, PRIMARY KEY (a, b, c)) WITH CLUSTERING ORDER BY (b)",
-        "line 1, column 89",
-        "ends too early, expected (b, c)",
-    ),
 ];
 
 #[test]
 fn errors_say_where_what_was_found_and_what_was_expected() {
-    for (text, place, words) in REFUSED {
+    for &(text, place, words) in REFUSED {
         let error = parse(text).unwrap_err().to_string();
         assert!(error.starts_with(&format!("{place}: ")), "{text}\n{error}");
         assert!(error.contains(words), "{text}\n{error}");
     }
+}
+
+#[test]
+fn only_a_script_ends_a_comment_at_a_lone_carriage_return() {
+    let text = "-- comment\rDROP KEYSPACE k;\r";
+    assert_eq!(parse(text).unwrap(), []);
+    assert_eq!(Script::parse(text, &Settings::default()).items[0].place, Place { line: 2, column: 1 });
 }
 
 #[test]
@@ -357,6 +357,7 @@ fn any_options() -> impl Strategy<Value = TableOptions> {
             durability,
             comment,
             compaction,
+            ..TableOptions::default()
         },
     )
 }

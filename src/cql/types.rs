@@ -3,14 +3,16 @@
 //! ```text
 //! int, text, ...            list<int>   set<int>   map<text, int>   tuple<int, text>   vector<float, 3>
 //! frozen<list<int>>         types nested in a frozen type, a tuple or a vector are frozen too
+//! '...marshal.UTF8Type'     Cassandra's class of a scalar type
 //! address, "Address"        a user-defined type of the keyspace
 //! ```
 
 use std::sync::Arc;
 
 use super::lexer::{Kind, is_reserved};
+use super::options::class_name;
 use super::parser::Parser;
-use crate::Result;
+use super::problem::Parsed;
 use crate::model::types::TYPE_DEPTH_MAX;
 use crate::model::{CreateType, Field, Type, UserType};
 
@@ -22,7 +24,7 @@ pub(super) fn is_type_word(word: &str) -> bool {
 }
 
 /// A type; user-defined ones of `keyspace` are named only.
-pub(super) fn column_type(parser: &mut Parser, keyspace: &str) -> Result<Type> {
+pub(super) fn column_type(parser: &mut Parser, keyspace: &str) -> Parsed<Type> {
     let place = parser.place();
     let ty = TypeParser { parser, keyspace }.ty(1)?;
     // Only of the whole: what surrounds a type may freeze it.
@@ -33,35 +35,27 @@ pub(super) fn column_type(parser: &mut Parser, keyspace: &str) -> Result<Type> {
 }
 
 /// What follows `CREATE TYPE`.
-pub(super) fn create_type(parser: &mut Parser) -> Result<CreateType> {
+pub(super) fn create_type(parser: &mut Parser) -> Parsed<CreateType> {
     let if_not_exists = parser.if_not_exists()?;
     let (keyspace, name) = parser.name_in_keyspace("a type name")?;
     parser.expect_symbol('(')?;
-    let mut fields = Vec::new();
-    loop {
-        fields.push(field(parser, &keyspace)?);
-        if parser.accept_symbol(')') {
-            return Ok(CreateType { definition: UserType { keyspace, name, fields }, if_not_exists });
-        }
-        if !parser.accept_symbol(',') {
-            return Err(parser.unexpected("',' or ')'"));
-        }
-    }
+    let fields = parser.elements(')', |parser| field(parser, &keyspace))?;
+    Ok(CreateType { definition: UserType { keyspace, name, fields }, if_not_exists })
 }
 
 /// `name type`
-pub(super) fn field(parser: &mut Parser, keyspace: &str) -> Result<Field> {
+pub(super) fn field(parser: &mut Parser, keyspace: &str) -> Parsed<Field> {
     let name = parser.name("a field name")?;
     Ok(Field { name, ty: column_type(parser, keyspace)? })
 }
 
-struct TypeParser<'a> {
-    parser: &'a mut Parser,
+struct TypeParser<'a, 'text> {
+    parser: &'a mut Parser<'text>,
     keyspace: &'a str,
 }
 
-impl TypeParser<'_> {
-    fn ty(&mut self, depth: usize) -> Result<Type> {
+impl TypeParser<'_, '_> {
+    fn ty(&mut self, depth: usize) -> Parsed<Type> {
         if depth > 2 * TYPE_DEPTH_MAX {
             let place = self.parser.place();
             return Err(place.error(format!("types are nested more than {TYPE_DEPTH_MAX} deep")));
@@ -91,7 +85,7 @@ impl TypeParser<'_> {
         Ok(ty)
     }
 
-    fn tuple(&mut self, depth: usize) -> Result<Type> {
+    fn tuple(&mut self, depth: usize) -> Parsed<Type> {
         let mut elements = vec![self.ty(depth + 1)?.freeze()];
         while self.parser.accept_symbol(',') {
             elements.push(self.ty(depth + 1)?.freeze());
@@ -99,7 +93,7 @@ impl TypeParser<'_> {
         Ok(Type::Tuple(elements.into()))
     }
 
-    fn vector(&mut self, depth: usize) -> Result<Type> {
+    fn vector(&mut self, depth: usize) -> Parsed<Type> {
         let element = Arc::new(self.ty(depth + 1)?.freeze());
         self.parser.expect_symbol(',')?;
         let place = self.parser.place();
@@ -109,9 +103,15 @@ impl TypeParser<'_> {
     }
 
     /// A scalar type, or one that is defined elsewhere.
-    fn named(&mut self, word: &str) -> Result<Type> {
+    fn named(&mut self, word: &str) -> Parsed<Type> {
         if let Some(ty) = Type::from_word(word) {
             self.parser.accept_word(word);
+            return Ok(ty);
+        }
+        if let Kind::Text(class) = &self.parser.token().kind {
+            let unsupported = || self.parser.place().error(format!("the custom type '{class}' is not supported"));
+            let ty = marshal_class(class).ok_or_else(unsupported)?;
+            self.parser.advance();
             return Ok(ty);
         }
         let is_name = !word.is_empty() && !is_reserved(word);
@@ -129,4 +129,23 @@ impl TypeParser<'_> {
         }
         Ok(Type::User { definition: Arc::new(UserType::named(keyspace, name)), frozen: false })
     }
+}
+
+/// The scalar type that one of Cassandra's classes implements.
+fn marshal_class(class: &str) -> Option<Type> {
+    let name = class_name(class);
+    Type::from_word(match name.strip_suffix("type")? {
+        "byte" => "tinyint",
+        "bytes" => "blob",
+        "countercolumn" => "counter",
+        "date" => "timestamp",
+        "inetaddress" => "inet",
+        "int32" => "int",
+        "integer" => "varint",
+        "long" => "bigint",
+        "short" => "smallint",
+        "simpledate" => "date",
+        "utf8" => "text",
+        same => same,
+    })
 }

@@ -18,7 +18,8 @@ use super::{ClusterState, KnownTable, entry, parts, validate};
 use crate::Result;
 use crate::codec::varint::{Reader, put_varint};
 use crate::model::{
-    AlterTable, Column, ColumnDefinition, ColumnId, ColumnKind, Durability, OptionChanges, Table, Type, UserTypes,
+    AlterTable, Column, ColumnDefinition, ColumnId, ColumnKind, Durability, InertOptions, OptionChanges, Table, Type,
+    UserTypes,
 };
 
 const DEFAULT_TTL: u8 = 0x01;
@@ -106,7 +107,7 @@ fn durability(reader: &mut Reader) -> Result<Durability> {
 
 impl ClusterState {
     /// Changes nothing unless it answers [`Applied::Changed`].
-    pub(super) fn alter_table(&mut self, ask: &AlterTable) -> Verdict {
+    pub(super) fn alter_table(&mut self, ask: &AlterTable, inert: &InertOptions) -> Verdict {
         let id = match self.find_table(&ask.keyspace, &ask.name) {
             Ok(id) => id,
             Err(refusal) => return absent(ask.if_exists, refusal),
@@ -114,7 +115,7 @@ impl ClusterState {
         self.not_under_restore(id)?;
         let Some(known) = self.tables.get_mut(&id) else { return Ok(Applied::AlreadySo) };
         let subject = format!("table {}.{}", ask.keyspace, ask.name);
-        let altered = altered(known, ask, &self.types, &subject)?;
+        let altered = altered(known, ask, inert, &self.types, &subject)?;
         if altered.table.columns == known.table.columns && altered.table.options == known.table.options {
             return Ok(Applied::AlreadySo);
         }
@@ -126,6 +127,7 @@ impl ClusterState {
 fn altered(
     known: &KnownTable,
     ask: &AlterTable,
+    inert: &InertOptions,
     types: &UserTypes,
     subject: &str,
 ) -> std::result::Result<KnownTable, Refusal> {
@@ -149,11 +151,20 @@ fn altered(
     let definitions: Vec<_> = change.columns.iter().map(definition).collect();
     validate::columns(subject, &definitions)?;
     no_first_counter(subject, table, &add)?;
-    let options = ask.set.apply_to(&table.options);
+    keeps_indexed_columns(subject, table, &change.columns)?;
+    let mut options = ask.set.apply_to(&table.options);
+    options.inert.extend(inert.clone());
     validate::options_of(subject, &definitions, &options)?;
     let Change { columns, next_column, .. } = change;
     let table = Table { version: table.version.saturating_add(1), columns, options, ..Table::clone(table) };
     Ok(KnownTable { table: Arc::new(table), next_column })
+}
+
+fn keeps_indexed_columns(subject: &str, table: &Table, kept: &[Column]) -> std::result::Result<(), Refusal> {
+    let mut indexes = table.options.indexes.iter();
+    let Some(index) = indexes.find(|index| kept.iter().all(|column| column.id != index.column)) else { return Ok(()) };
+    let column = table.column_by_id(index.column).map_or("", |column| &column.name);
+    Err(Refusal::new(Reason::InUse, subject, format!("column {column} has the index {}; drop that first", index.name)))
 }
 
 /// A table that has no counter gets none. Its deletions are purged, by one replica sooner than by another, and one that

@@ -12,8 +12,8 @@ use super::refusal::{Reason, Refusal};
 use super::validate::{KEYSPACES_MAX, TABLES_MAX};
 use super::{ClusterState, Epoch, KnownTable, Level, validate};
 use crate::model::{
-    Column, ColumnDefinition, ColumnId, CreateKeyspace, CreateTable, DropKeyspace, DropTable, Keyspace, KeyspaceId,
-    NodeId, Table, TableId, TruncateTable, UserTypes, Vnode,
+    Column, ColumnDefinition, ColumnId, CreateKeyspace, CreateTable, DropKeyspace, DropTable, InertOptions, Keyspace,
+    KeyspaceId, NodeId, Table, TableId, TruncateTable, UserTypes, Vnode,
 };
 use crate::ring::{Node, NodeState, Ring};
 
@@ -53,6 +53,7 @@ pub fn birth_at(birth: &Birth, level: Level) -> Result<ClusterState, Refusal> {
         level,
         ring: Arc::new(ring),
         keyspaces: BTreeMap::new(),
+        keyspace_options: BTreeMap::new(),
         tables: BTreeMap::new(),
         types: UserTypes::new(),
         dropped: BTreeSet::new(),
@@ -77,12 +78,18 @@ pub fn apply(state: &ClusterState, epoch: Epoch, entry: &Entry) -> (ClusterState
         Entry::DropKeyspace(ask) => next.drop_keyspace(ask),
         Entry::CreateTable { id, table } => next.create_table(*id, table),
         Entry::DropTable(ask) => next.drop_table(ask),
-        Entry::AlterTable(ask) => next.alter_table(ask),
+        Entry::AlterTable(ask) => next.alter_table(ask, &InertOptions::new()),
         Entry::TruncateTable { id, table } => next.truncate_table(*id, table),
         Entry::CreateType(ask) => next.create_type(ask),
         Entry::AlterType(ask) => next.alter_type(ask),
         Entry::DropType(ask) => next.drop_type(ask),
         Entry::RestoreBegun(begun) => next.begin_restore(begun),
+        Entry::CreateKeyspaceWith { keyspace, inert } => next.create_keyspace_with(keyspace, inert),
+        Entry::AlterKeyspace { name, inert, if_exists } => next.alter_keyspace(name, inert, *if_exists),
+        Entry::AlterTableWith { alter, inert } => next.alter_table(alter, inert),
+        Entry::CreateIndex(ask) => next.create_index(ask),
+        Entry::DropIndex(ask) => next.drop_index(ask),
+        Entry::RestoreBegunWith { begun, keyspace_options } => next.begin_restore_with(begun, keyspace_options),
         Entry::Restored(restore) => next.end_restore(*restore),
         Entry::RestoreGivenUp(restore) => next.give_up_restore(*restore),
         Entry::NodeStarted(node) => next.node_started(*node),
@@ -93,7 +100,8 @@ pub fn apply(state: &ClusterState, epoch: Epoch, entry: &Entry) -> (ClusterState
     if verdict == Ok(Applied::Changed) {
         next.index_names();
         next.forget_finished_catch_ups();
-        let ClusterState { compared, keyspaces, .. } = &mut next;
+        let ClusterState { compared, keyspaces, keyspace_options, .. } = &mut next;
+        keyspace_options.retain(|keyspace, _| keyspaces.contains_key(keyspace));
         compared.retain(|(keyspace, _)| keyspaces.contains_key(keyspace));
     }
     (next, verdict)
@@ -101,7 +109,7 @@ pub fn apply(state: &ClusterState, epoch: Epoch, entry: &Entry) -> (ClusterState
 
 /// Each step changes nothing unless it answers [`Applied::Changed`].
 impl ClusterState {
-    fn create_keyspace(&mut self, ask: &CreateKeyspace) -> Verdict {
+    pub(super) fn create_keyspace(&mut self, ask: &CreateKeyspace) -> Verdict {
         validate::keyspace_name(&ask.name)?;
         if self.names.contains_key(&ask.name) {
             return already(ask.if_not_exists, format!("keyspace {}", ask.name));

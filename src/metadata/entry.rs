@@ -5,8 +5,10 @@
 //!
 //!  kind  1 create keyspace   2 drop keyspace   3 create table   4 drop table   5 alter table   6 truncate table
 //!       7 create type   8 alter type   9 drop type   10 restore begun   11 restored   12 restore given up
+//!       13 create keyspace with options   14 alter keyspace   15 alter table with options
+//!       50 create index   51 drop index   52 restore begun with options
 //!       16 node started   32 withdrawn   33 compared   48 level raised
-//!  reserved: 13-15 further schema, 17-31 nodes and their states, 34-47 moves of vnodes, 49-63 settings, 64-79 roles,
+//!  reserved: 17-31 nodes and their states, 34-47 moves of vnodes, 49-63 settings, 64-79 roles,
 //!            80 generation
 //! ```
 //!
@@ -19,12 +21,12 @@ use bytes::Bytes;
 use uuid::Uuid;
 
 use super::restore::{self, RestoreBegun};
-use super::{Level, alter, parts, sections, types};
+use super::{Level, alter, indexes, inert, parts, sections, types};
 use crate::Result;
 use crate::codec::varint::{Reader, put_varint};
 use crate::model::{
-    AlterTable, AlterType, ColumnDefinition, CreateKeyspace, CreateTable, CreateType, DropKeyspace, DropTable,
-    DropType, KeyspaceId, NodeId, TableId, TruncateTable, Vnode, VnodeBits,
+    AlterTable, AlterType, ColumnDefinition, CreateIndex, CreateKeyspace, CreateTable, CreateType, DropIndex,
+    DropKeyspace, DropTable, DropType, InertOptions, KeyspaceId, NodeId, TableId, TruncateTable, Vnode, VnodeBits,
 };
 use crate::ring::Zone;
 
@@ -63,6 +65,40 @@ pub enum Entry {
     DropType(DropType),
     /// Tables come back, and are open to nobody until they are restored.
     RestoreBegun(RestoreBegun),
+    /// CREATE KEYSPACE with inert options.
+    CreateKeyspaceWith {
+        /// The keyspace.
+        keyspace: CreateKeyspace,
+        /// Its options.
+        inert: InertOptions,
+    },
+    /// ALTER KEYSPACE, which cannot change the replication.
+    AlterKeyspace {
+        /// The keyspace's name.
+        name: String,
+        /// The options to set; others are kept.
+        inert: InertOptions,
+        /// Do nothing if the keyspace does not exist.
+        if_exists: bool,
+    },
+    /// ALTER TABLE with inert options.
+    AlterTableWith {
+        /// The rest of the change.
+        alter: AlterTable,
+        /// The options to set; others are kept.
+        inert: InertOptions,
+    },
+    /// CREATE INDEX
+    CreateIndex(CreateIndex),
+    /// DROP INDEX
+    DropIndex(DropIndex),
+    /// [`Entry::RestoreBegun`] for keyspaces with inert options.
+    RestoreBegunWith {
+        /// The restore.
+        begun: RestoreBegun,
+        /// The options of the keyspaces that it creates, by name.
+        keyspace_options: BTreeMap<String, InertOptions>,
+    },
     /// All nodes have loaded what a restore brings: its tables are as any other. With the id of one node's task
     /// ([`Entry::task_restored`]): that node has.
     Restored(Uuid),
@@ -120,12 +156,7 @@ impl Entry {
     pub fn encode(&self) -> Vec<u8> {
         let mut out = vec![FORMAT_VERSION];
         match self {
-            Entry::CreateKeyspace(CreateKeyspace { name, replication, if_not_exists }) => {
-                out.push(1);
-                parts::put_text(&mut out, name);
-                parts::put_replication(&mut out, replication);
-                out.push(u8::from(*if_not_exists));
-            }
+            Entry::CreateKeyspace(ask) => put_keyspace(&mut out, 1, ask),
             Entry::DropKeyspace(DropKeyspace { name, if_exists }) => {
                 out.push(2);
                 parts::put_text(&mut out, name);
@@ -137,36 +168,33 @@ impl Entry {
                 put_table(&mut out, table);
             }
             Entry::DropTable(DropTable { keyspace, name, if_exists }) => {
-                out.push(4);
-                parts::put_text(&mut out, keyspace);
-                parts::put_text(&mut out, name);
-                out.push(u8::from(*if_exists));
+                put_drop(&mut out, 4, keyspace, name, *if_exists)
             }
-            Entry::AlterTable(ask) => {
-                out.push(5);
-                alter::put(&mut out, ask);
-            }
+            Entry::AlterTable(ask) => alter::put(begin(&mut out, 5), ask),
             Entry::TruncateTable { id, table: TruncateTable { keyspace, name } } => {
                 out.push(6);
                 out.extend_from_slice(id.0.as_bytes());
                 parts::put_text(&mut out, keyspace);
                 parts::put_text(&mut out, name);
             }
-            Entry::CreateType(ask) => {
-                out.push(7);
-                types::put_create(&mut out, ask);
-            }
-            Entry::AlterType(ask) => {
-                out.push(8);
-                types::put_alter(&mut out, ask);
-            }
+            Entry::CreateType(ask) => types::put_create(begin(&mut out, 7), ask),
+            Entry::AlterType(ask) => types::put_alter(begin(&mut out, 8), ask),
             Entry::DropType(DropType { keyspace, name, if_exists }) => {
-                out.push(9);
-                parts::put_text(&mut out, keyspace);
-                parts::put_text(&mut out, name);
-                out.push(u8::from(*if_exists));
+                put_drop(&mut out, 9, keyspace, name, *if_exists)
             }
-            Entry::RestoreBegun(begun) => restore::put_begun(&mut out, begun),
+            Entry::RestoreBegun(begun) => restore::put_begun(&mut out, 10, begun),
+            Entry::CreateKeyspaceWith { keyspace, inert } => inert::put_create_keyspace(&mut out, keyspace, inert),
+            Entry::AlterKeyspace { name, inert, if_exists } => {
+                inert::put_alter_keyspace(&mut out, name, inert, *if_exists)
+            }
+            Entry::AlterTableWith { alter, inert } => inert::put_alter_table(&mut out, alter, inert),
+            Entry::CreateIndex(ask) => indexes::put_create(&mut out, ask),
+            Entry::DropIndex(DropIndex { keyspace, name, if_exists }) => {
+                put_drop(&mut out, 51, keyspace, name, *if_exists)
+            }
+            Entry::RestoreBegunWith { begun, keyspace_options } => {
+                inert::put_restore(&mut out, begun, keyspace_options)
+            }
             Entry::Restored(restore) => restore::put_end(&mut out, 11, *restore),
             Entry::RestoreGivenUp(restore) => restore::put_end(&mut out, 12, *restore),
             Entry::NodeStarted(node) => {
@@ -200,11 +228,7 @@ impl Entry {
             return Err(reader.corrupt(reason).into());
         }
         let entry = match reader.u8()? {
-            1 => Entry::CreateKeyspace(CreateKeyspace {
-                name: reader.text()?,
-                replication: parts::replication(&mut reader)?,
-                if_not_exists: parts::flag(&mut reader)?,
-            }),
+            1 => Entry::CreateKeyspace(keyspace(&mut reader)?),
             2 => Entry::DropKeyspace(DropKeyspace { name: reader.text()?, if_exists: parts::flag(&mut reader)? }),
             3 => Entry::CreateTable { id: TableId(parts::uuid(&mut reader)?), table: table(&mut reader)? },
             4 => Entry::DropTable(DropTable {
@@ -227,6 +251,12 @@ impl Entry {
             10 => Entry::RestoreBegun(restore::begun(&mut reader)?),
             11 => Entry::Restored(parts::uuid(&mut reader)?),
             12 => Entry::RestoreGivenUp(parts::uuid(&mut reader)?),
+            13 => Entry::CreateKeyspaceWith { keyspace: keyspace(&mut reader)?, inert: inert::read(&mut reader)? },
+            14 => inert::alter_keyspace(&mut reader)?,
+            15 => Entry::AlterTableWith { alter: alter::read(&mut reader)?, inert: inert::read(&mut reader)? },
+            50 => Entry::CreateIndex(indexes::create(&mut reader)?),
+            51 => Entry::DropIndex(indexes::drop(&mut reader)?),
+            52 => inert::restore(&mut reader)?,
             16 => Entry::NodeStarted(NodeId(reader.varint_u32()?)),
             32 => Entry::Withdrawn { node: NodeId(reader.varint_u32()?), vnodes: placements(&mut reader)? },
             33 => Entry::Compared { keyspace: KeyspaceId(reader.varint_u32()?), vnodes: placements(&mut reader)? },
@@ -236,6 +266,31 @@ impl Entry {
         reader.end()?;
         Ok(entry)
     }
+}
+
+/// Appends an entry's kind, and returns the buffer for its body.
+fn begin(out: &mut Vec<u8>, kind: u8) -> &mut Vec<u8> {
+    out.push(kind);
+    out
+}
+
+pub(super) fn put_keyspace(out: &mut Vec<u8>, kind: u8, keyspace: &CreateKeyspace) {
+    out.push(kind);
+    parts::put_text(out, &keyspace.name);
+    parts::put_replication(out, &keyspace.replication);
+    out.push(u8::from(keyspace.if_not_exists));
+}
+
+fn keyspace(reader: &mut Reader) -> Result<CreateKeyspace> {
+    let (name, replication) = (reader.text()?, parts::replication(reader)?);
+    Ok(CreateKeyspace { name, replication, if_not_exists: parts::flag(reader)? })
+}
+
+fn put_drop(out: &mut Vec<u8>, kind: u8, keyspace: &str, name: &str, if_exists: bool) {
+    out.push(kind);
+    parts::put_text(out, keyspace);
+    parts::put_text(out, name);
+    out.push(u8::from(if_exists));
 }
 
 fn put_table(out: &mut Vec<u8>, table: &CreateTable) {

@@ -34,10 +34,8 @@ impl fmt::Display for Level {
 
 /// The lowest cluster level at which a table may have these options.
 pub(super) fn of_options(options: &TableOptions) -> Level {
-    match options.timestamps {
-        Timestamps::Bounded => Level::ONE,
-        Timestamps::Any => Level::TWO,
-    }
+    let is_plain = options.timestamps == Timestamps::Bounded && options.inert.is_empty() && options.indexes.is_empty();
+    if is_plain { Level::ONE } else { Level::TWO }
 }
 
 impl Entry {
@@ -48,6 +46,12 @@ impl Entry {
             Entry::RestoreBegun(begun) => {
                 begun.tables.iter().map(|restored| of_options(&restored.table.options)).max().unwrap_or(Level::ONE)
             }
+            Entry::CreateKeyspaceWith { .. }
+            | Entry::AlterKeyspace { .. }
+            | Entry::AlterTableWith { .. }
+            | Entry::CreateIndex(_)
+            | Entry::DropIndex(_)
+            | Entry::RestoreBegunWith { .. } => Level::TWO,
             Entry::CreateKeyspace(_)
             | Entry::DropKeyspace(_)
             | Entry::DropTable(_)

@@ -15,6 +15,7 @@
 //! - Keyspace names are unique in the cluster, and table names in their keyspace.
 //! - Every user-defined type belongs to a keyspace, and every use of a type carries its resolved fields.
 //! - Every table belongs to a keyspace and is not listed as dropped.
+//! - Every index has a column, and its name is unique in its keyspace.
 //! - Every ID is below the next one to be allocated.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,7 +24,9 @@ use std::sync::Arc;
 
 use uuid::Uuid;
 
-use crate::model::{ColumnId, Keyspace, KeyspaceId, LiveColumns, NodeId, Table, TableId, UserType, UserTypes, Vnode};
+use crate::model::{
+    ColumnId, InertOptions, Keyspace, KeyspaceId, LiveColumns, NodeId, Table, TableId, UserType, UserTypes, Vnode,
+};
 use crate::ring::Ring;
 use crate::{Error, Result};
 
@@ -31,6 +34,8 @@ mod alter;
 mod apply;
 mod catch_up;
 mod entry;
+mod indexes;
+mod inert;
 mod level;
 mod parts;
 mod refusal;
@@ -78,6 +83,8 @@ pub struct ClusterState {
     level: Level,
     ring: Arc<Ring>,
     keyspaces: BTreeMap<KeyspaceId, Arc<Keyspace>>,
+    /// Only of keyspaces that have any.
+    keyspace_options: BTreeMap<KeyspaceId, InertOptions>,
     tables: BTreeMap<TableId, KnownTable>,
     /// With all fields of the types that their fields name; so are the types of columns.
     types: UserTypes,
@@ -243,6 +250,7 @@ impl ClusterState {
             return broken(format!("table {table} is being restored but does not exist"));
         }
         self.check_types()?;
+        self.check_indexes()?;
         if let Some(node) = self.started.iter().find(|node| self.ring.node(**node).is_none()) {
             return broken(format!("{node} is recorded as started but does not exist"));
         }

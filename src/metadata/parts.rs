@@ -5,6 +5,7 @@ use std::num::NonZeroU32;
 
 use uuid::Uuid;
 
+use super::{indexes, inert};
 use crate::codec::types::{UserTypes, put_type, take_type};
 use crate::codec::varint::{Reader, put_bytes, put_varint};
 use crate::model::{
@@ -17,6 +18,10 @@ use crate::{Error, Result};
 const HAS_COMPACTION: u8 = 0x80;
 /// Beside the durability of a table: it accepts any timestamp. Level 2.
 const ANY_TIMESTAMPS: u8 = 0x40;
+/// Beside the durability of a table: inert options follow. Level 2.
+const HAS_INERT: u8 = 0x20;
+/// Beside the durability of a table: indexes follow. Level 2.
+const HAS_INDEXES: u8 = 0x10;
 /// Scaling of a level: N.
 const NEUTRAL: u8 = 0;
 /// Beside the fan of a level's scaling: L rather than T.
@@ -122,13 +127,16 @@ pub(super) fn column_nature(reader: &mut Reader) -> Result<(Type, ColumnKind)> {
 }
 
 pub(super) fn put_options(out: &mut Vec<u8>, options: &TableOptions) {
-    let TableOptions { default_ttl_s, lateness_s, durability, comment, compaction, timestamps } = options;
+    let TableOptions { default_ttl_s, lateness_s, durability, comment, compaction, timestamps, inert, indexes } =
+        options;
     put_varint(out, u64::from(*default_ttl_s));
     put_varint(out, u64::from(*lateness_s));
     let own_compaction = *compaction != CompactionOptions::default();
     out.push(
         if own_compaction { HAS_COMPACTION } else { 0 }
             | if *timestamps == Timestamps::Any { ANY_TIMESTAMPS } else { 0 }
+            | if inert.is_empty() { 0 } else { HAS_INERT }
+            | if indexes.is_empty() { 0 } else { HAS_INDEXES }
             | match durability {
                 Durability::Commit => 1,
                 Durability::Periodic => 2,
@@ -137,6 +145,12 @@ pub(super) fn put_options(out: &mut Vec<u8>, options: &TableOptions) {
     put_text(out, comment);
     if own_compaction {
         put_compaction(out, compaction);
+    }
+    if !inert.is_empty() {
+        inert::put(out, inert);
+    }
+    if !indexes.is_empty() {
+        indexes::put(out, indexes);
     }
 }
 
@@ -171,7 +185,7 @@ pub(super) fn options(reader: &mut Reader) -> Result<TableOptions> {
     let default_ttl_s = reader.varint_u32()?;
     let lateness_s = reader.varint_u32()?;
     let code = reader.u8()?;
-    let durability = match code & !(HAS_COMPACTION | ANY_TIMESTAMPS) {
+    let durability = match code & !(HAS_COMPACTION | ANY_TIMESTAMPS | HAS_INERT | HAS_INDEXES) {
         1 => Durability::Commit,
         2 => Durability::Periodic,
         other => return Err(reader.corrupt(format!("unknown durability {other}")).into()),
@@ -182,5 +196,10 @@ pub(super) fn options(reader: &mut Reader) -> Result<TableOptions> {
         return Err(reader.corrupt("default compaction options are encoded explicitly").into());
     }
     let timestamps = if code & ANY_TIMESTAMPS != 0 { Timestamps::Any } else { Timestamps::Bounded };
-    Ok(TableOptions { default_ttl_s, lateness_s, durability, comment, compaction, timestamps })
+    let inert = if code & HAS_INERT != 0 { inert::read(reader)? } else { BTreeMap::new() };
+    let indexes = if code & HAS_INDEXES != 0 { indexes::read(reader)? } else { Vec::new() };
+    if (code & HAS_INERT != 0 && inert.is_empty()) || (code & HAS_INDEXES != 0 && indexes.is_empty()) {
+        return Err(reader.corrupt("an empty list of options or indexes is encoded explicitly").into());
+    }
+    Ok(TableOptions { default_ttl_s, lateness_s, durability, comment, compaction, timestamps, inert, indexes })
 }

@@ -77,8 +77,8 @@ pub(super) fn put_end(out: &mut Vec<u8>, kind: u8, restore: Uuid) {
 }
 
 /// Appends kind and body of an entry that begins a restore.
-pub(super) fn put_begun(out: &mut Vec<u8>, begun: &RestoreBegun) {
-    out.push(10);
+pub(super) fn put_begun(out: &mut Vec<u8>, kind: u8, begun: &RestoreBegun) {
+    out.push(kind);
     out.extend_from_slice(begun.restore.as_bytes());
     put_bytes(out, &begun.plan);
     put_varint(out, begun.keyspaces.len() as u64);
@@ -257,6 +257,7 @@ impl ClusterState {
         if *next_column <= highest {
             return Err(Refusal::new(Reason::DuplicateColumn, subject, "a column has an unallocated ID"));
         }
+        self.name_restored_indexes(&mut table);
         let id = table.id;
         self.tables.insert(id, KnownTable { table: Arc::new(table), next_column: *next_column });
         Ok(id)

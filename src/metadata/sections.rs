@@ -6,7 +6,7 @@
 //!
 //! Tags ascend, and a section with nothing to say is left out, so that equal states have equal bytes.
 
-use super::{ClusterState, Level};
+use super::{ClusterState, Level, inert};
 use crate::Result;
 use crate::codec::varint::{Reader, put_bytes, put_varint};
 
@@ -20,7 +20,7 @@ struct Section {
 }
 
 /// All sections, by ascending tag.
-const SECTIONS: &[Section] = &[];
+const SECTIONS: &[Section] = &[Section { tag: 4, put: inert::put_section, read: inert::read_section }];
 
 pub(super) fn put(out: &mut Vec<u8>, state: &ClusterState) {
     put_varint(out, u64::from(state.level.0));

@@ -125,6 +125,7 @@ impl ClusterState {
             next_keyspace: reader.varint_u32()?,
             ring: Arc::new(ring(&mut reader)?),
             keyspaces: parts::ascending(&mut reader, keyspace)?,
+            keyspace_options: BTreeMap::new(),
             tables: parts::ascending(&mut reader, table)?,
             dropped: set(&mut reader, |reader| Ok(TableId(parts::uuid(reader)?)))?,
             started: set(&mut reader, |reader| Ok(NodeId(reader.varint_u32()?)))?,

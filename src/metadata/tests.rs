@@ -133,6 +133,7 @@ fn any_options() -> impl Strategy<Value = TableOptions> {
             durability,
             comment,
             compaction,
+            ..TableOptions::default()
         },
     )
 }

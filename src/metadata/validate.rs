@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::entry::Birth;
+use super::inert;
 use super::refusal::{Reason, Refusal};
 use crate::model::usertype::FIELDS_MAX;
 use crate::model::{ColumnDefinition, ColumnKind, CreateTable, TableOptions, Type, UserType, time::TTL_MAX_S};
@@ -83,9 +84,16 @@ pub(super) fn table_name(text: &str) -> Result<(), Refusal> {
     name("table", text, NAME_MAX_CHARS, &IDENTIFIER)
 }
 
+pub(super) fn index_name(text: &str) -> Result<(), Refusal> {
+    name("secondary index", text, NAME_MAX_CHARS, &IDENTIFIER)
+}
+
 pub(super) fn table(table: &CreateTable) -> Result<(), Refusal> {
     table_name(&table.name)?;
     let subject = format!("table {}.{}", table.keyspace, table.name);
+    if !table.options.indexes.is_empty() {
+        return Err(Refusal::new(Reason::BadOption, subject, "a new table cannot have indexes; use CREATE INDEX"));
+    }
     columns(&subject, &table.columns)?;
     options_of(&subject, &table.columns, &table.options)
 }
@@ -93,6 +101,7 @@ pub(super) fn table(table: &CreateTable) -> Result<(), Refusal> {
 /// Whether tables with these columns can have these options.
 pub(super) fn options_of(subject: &str, columns: &[ColumnDefinition], own: &TableOptions) -> Result<(), Refusal> {
     options(subject.to_owned(), own)?;
+    inert::check_size(subject, &own.inert)?;
     match columns.iter().find(|column| column.ty == Type::Counter && own.default_ttl_s > 0) {
         Some(counter) => {
             let explanation = format!("column {} is a counter, and counters cannot have a TTL", counter.name);

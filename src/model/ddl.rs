@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 
 use super::compaction::CompactionOptions;
+use super::inert::COMPACTION;
 use super::schema::{ColumnKind, Durability, TableOptions};
 use super::types::Type;
 use super::usertype::{Field, UserType};
@@ -130,6 +131,10 @@ impl OptionChanges {
     /// The options after the change.
     pub fn apply_to(&self, options: &TableOptions) -> TableOptions {
         let OptionChanges { default_ttl_s, durability, comment, compaction } = self;
+        let mut inert = options.inert.clone();
+        if compaction.is_some() {
+            inert.remove(COMPACTION);
+        }
         TableOptions {
             default_ttl_s: default_ttl_s.unwrap_or(options.default_ttl_s),
             durability: durability.unwrap_or(options.durability),
@@ -137,6 +142,8 @@ impl OptionChanges {
             compaction: compaction.as_ref().unwrap_or(&options.compaction).clone(),
             lateness_s: options.lateness_s,
             timestamps: options.timestamps,
+            inert,
+            indexes: options.indexes.clone(),
         }
     }
 }

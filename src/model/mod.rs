@@ -23,6 +23,8 @@ pub mod counter;
 pub mod ddl;
 mod duration;
 pub mod fragment;
+pub mod index;
+pub mod inert;
 pub mod key;
 pub mod list;
 pub mod lone;
@@ -53,6 +55,8 @@ pub use ddl::{
     DropTable, DropType, OptionChanges, TruncateTable,
 };
 pub use fragment::{Direction, Fragment, PartitionHeader};
+pub use index::{CreateIndex, DropIndex, Index, IndexKind, IndexTarget};
+pub use inert::{InertOptions, InertValue};
 pub use key::{Bound, ClusteringKey, Edge, PartitionKey, Slice};
 pub use lone::{Glance, Lone};
 pub use merge::{Merge, Reconcile, Step, Stream};

@@ -6,6 +6,8 @@ use std::fmt;
 use uuid::Uuid;
 
 use super::compaction::CompactionOptions;
+use super::index::Index;
+use super::inert::InertOptions;
 use super::types::Type;
 
 /// A keyspace's number, given by the metadata log and never reused: a name may come back, its number does not.
@@ -153,6 +155,10 @@ pub struct TableOptions {
     pub compaction: CompactionOptions,
     /// Which write timestamps it accepts. Fixed when the table is created.
     pub timestamps: Timestamps,
+    /// Options that are stored but have no effect.
+    pub inert: InertOptions,
+    /// Its declared indexes, by ascending name. Empty when a table is created.
+    pub indexes: Vec<Index>,
 }
 
 impl Default for TableOptions {
@@ -164,6 +170,8 @@ impl Default for TableOptions {
             comment: String::new(),
             compaction: CompactionOptions::default(),
             timestamps: Timestamps::Bounded,
+            inert: InertOptions::new(),
+            indexes: Vec::new(),
         }
     }
 }

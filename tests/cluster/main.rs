@@ -42,6 +42,7 @@ mod cluster;
 mod collections;
 mod compaction;
 mod counters;
+mod cql_scripts;
 mod damaged;
 mod dev;
 mod dev_commands;

@@ -116,7 +116,7 @@ fn samples(target: &str) -> Vec<Vec<u8>> {
         ]
         .map(targets::sample)
         .into(),
-        "cql_text" => cql_texts(),
+        "cql_text" => [cql_texts(), vec![include_bytes!("../data/cassandra.cql").to_vec()]].concat(),
         "paging_state" => paging_states(),
         "pipe_message" => vec![pipe_message()],
         "peer_answer" => answers::samples(),

@@ -20,10 +20,11 @@ use trefoil::codec::{CheckedRecord, EncodedRow, Record};
 use trefoil::commitlog::{CommitLog, LogOptions, Position, SEGMENT_BYTES_MIN};
 use trefoil::coordinator::{PagingState, read_repair};
 use trefoil::hints::HintLog;
-use trefoil::metadata::{ClusterState, Entry, Refusal};
+use trefoil::metadata::{self, ClusterState, Entry, Refusal};
 use trefoil::model::{
     Bound, ClusteringKey, Column, ColumnId, ColumnKind, Direction, Identity, NodeId, Order, Page, PageEnd,
-    PartitionKey, ReadCommand, ScanRange, Slice, Stamp, Stream, Table, Target, TokenRange, Type, Value, VnodeBits,
+    PartitionKey, ReadCommand, ScanRange, Slice, Stamp, Stream, Table, TableId, Target, TokenRange, Type, Value,
+    VnodeBits,
 };
 use trefoil::received::ReceivedSet;
 use trefoil::received::report::Report;
@@ -467,7 +468,7 @@ pub fn cluster_state(data: &[u8]) {
         state.check().expect("the invariants of a state that was read");
         assert_eq!(state.encode(), data, "accepted, and not as it is written");
     }
-    let _ = trefoil::metadata::decode_table(bytes(data));
+    let _ = metadata::decode_table(bytes(data));
 }
 
 pub fn refusal(data: &[u8]) {
@@ -501,7 +502,21 @@ pub fn value(data: &[u8]) {
 }
 
 pub fn cql_text(data: &[u8]) {
-    let _ = cql::parse(&String::from_utf8_lossy(data));
+    static CLUSTER: LazyLock<ClusterState> = LazyLock::new(|| {
+        let zone = trefoil::ring::Zone { region: "local".into(), name: "a".into() };
+        let members = vec![metadata::Member { zone, peer_address: "a:1".into(), client_address: "a:2".into() }];
+        let vnode_bits = VnodeBits::new(2).expect("few");
+        let birth = metadata::Birth { cluster: Uuid::nil(), name: "fuzz".into(), vnode_bits, members };
+        metadata::birth_at(&birth, metadata::Level::NEWEST).expect("a cluster")
+    });
+    let text = String::from_utf8_lossy(data);
+    let _ = cql::parse(&text);
+    let script = cql::Script::parse(&text, &cql::Settings::default());
+    let mut ids = (1..).map(|id| TableId(Uuid::from_u128(id)));
+    let new_id = || ids.next().expect("endless");
+    let run = trefoil::ddl::dry_run(&script, &CLUSTER, &Default::default(), new_id, |_, _| Ok(()));
+    assert!(run.problems.iter().all(|problem| !problem.message.contains(char::is_control)));
+    assert_eq!(ClusterState::decode(run.state.encode().into()).expect("a valid state"), run.state);
 }
 
 /// As it is, and under a right checksum.

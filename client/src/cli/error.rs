@@ -47,6 +47,19 @@ pub enum Error {
         error: trefoil::Error,
     },
 
+    /// A CQL file has several mistakes, which have already been printed.
+    #[error("{file}: found {}; no statement was applied", count(problems, "problem"))]
+    Mistakes {
+        /// The file.
+        file: String,
+        /// How many.
+        problems: usize,
+    },
+
+    /// The call that applies a CQL file ended without a result.
+    #[error("{0}; some statements may have been applied, see `trefoil schema show`")]
+    Interrupted(Box<trefoil_client::Error>),
+
     /// A statement was refused; earlier ones were applied.
     #[error("statement {number} ({statement}): {error}; {} applied before it", count(number - 1, "statement"))]
     Statement {

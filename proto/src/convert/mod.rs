@@ -24,6 +24,7 @@ pub mod forward;
 pub mod key;
 pub mod level;
 pub mod mutation;
+pub mod options;
 pub mod peer;
 pub mod read;
 pub mod replication;

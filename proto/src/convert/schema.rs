@@ -8,6 +8,7 @@ use trefoil::model::ddl::{
     AlterTable, AlterType, ColumnDefinition, CreateKeyspace, CreateTable, CreateType, DdlStatement, DropKeyspace,
     DropTable, DropType, OptionChanges, TruncateTable,
 };
+use trefoil::model::inert::check_table_option;
 use trefoil::model::types::UnknownType;
 use trefoil::model::usertype::UserTypes;
 use trefoil::model::{
@@ -17,6 +18,7 @@ use trefoil::model::{
 };
 use uuid::Uuid;
 
+use super::options::{index, index_to_model, inert, inert_to_model};
 use super::{Result, types};
 use crate::v1::ddl::Op;
 use crate::v1::{self, Column, ColumnKind, Ddl, Durability, InvalidDetail, Keyspace, Table, TableOptions, TableRef};
@@ -129,6 +131,8 @@ fn options(options: &ModelOptions) -> TableOptions {
         comment: options.comment.clone(),
         durability: durability_to_proto(options.durability).into(),
         compaction: options.compaction.to_map(),
+        inert: inert(&options.inert),
+        indexes: options.indexes.iter().map(index).collect(),
         timestamps: match options.timestamps {
             Timestamps::Bounded => v1::Timestamps::Bounded.into(),
             Timestamps::Any => v1::Timestamps::Any.into(),
@@ -174,6 +178,8 @@ fn options_to_model(options: TableOptions) -> Result<ModelOptions> {
         comment: options.comment,
         compaction,
         timestamps,
+        inert: inert_to_model(options.inert),
+        indexes: options.indexes.into_iter().map(index_to_model).collect::<Result<_>>()?,
     })
 }
 
@@ -343,7 +349,10 @@ fn create_table(create: v1::CreateTable) -> Result<DdlStatement> {
     let place = |invalid: InvalidDetail| invalid.table(&table.keyspace, &table.name);
     let columns = table.columns.into_iter().map(|column| column_to_model(column, &table.keyspace));
     let columns = columns.collect::<Result<_>>().map_err(place)?;
-    let options = options_to_model(table.options.unwrap_or_default()).map_err(place)?;
+    let options = TableOptions { indexes: Vec::new(), ..table.options.unwrap_or_default() };
+    let options = options_to_model(options).map_err(place)?;
+    let checked = options.inert.iter().try_for_each(|(name, value)| check_table_option(name, value));
+    checked.map_err(|reason| place(InvalidDetail::new(reason)))?;
     Ok(DdlStatement::CreateTable(CreateTable {
         keyspace: table.keyspace,
         name: table.name,

@@ -17,6 +17,7 @@ mod rebuild;
 mod replication;
 mod restore;
 mod schema;
+mod script;
 mod snapshots;
 mod status;
 #[cfg(test)]

@@ -51,7 +51,7 @@ impl Admin {
         let refused = |refusal: Refusal| schema::refused(refusal.into(), &state);
         planned.told.warnings = state.check_restored_types(&planned.begun.types).map_err(refused)?;
         // What the metadata log would refuse is no plan.
-        let entry = Entry::RestoreBegun(planned.begun.clone());
+        let entry = planned.entry();
         check_size(entry.encode().len(), planned.begun.tables.len())?;
         let (begun, verdict) = apply(&state, state.epoch(), &entry);
         verdict.map_err(refused)?;
@@ -140,7 +140,7 @@ impl Admin {
     pub(crate) async fn run_restore(&self, request: v1::RestoreRequest) -> Result<v1::RestoreBegan, Status> {
         let planned = self.plan(request).await.map_err(v1::Error::into_status)?;
         let restore = planned.begun.restore;
-        let proposed = self.log().propose(Entry::RestoreBegun(planned.begun), PROPOSE_TIMEOUT).await;
+        let proposed = self.log().propose(planned.entry(), PROPOSE_TIMEOUT).await;
         let proposed = proposed.map_err(|error| schema::refused(error, &self.log().state()).into_status())?;
         // Whoever does not know of it yet is told by the driver later.
         self.applied_everywhere(proposed.epoch, APPLY_TIMEOUT).await;

@@ -6,6 +6,7 @@ use tonic::Code;
 use trefoil::metadata::{Applied, ClusterState, Entry, Epoch, Reason, Refusal};
 use trefoil::model::ddl::DdlStatement;
 use trefoil::model::{NodeId, TableId};
+use trefoil_proto::convert::options::inert;
 use trefoil_proto::convert::schema as convert;
 use trefoil_proto::convert::types::user_type;
 use trefoil_proto::v1;
@@ -20,10 +21,10 @@ use crate::peers::epoch_to_proto;
 const LOOK: Duration = Duration::from_millis(10);
 
 /// How long the metadata log may take to decide.
-const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long the nodes seen alive may take to apply what was decided.
-const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Admin {
     /// Applies a schema change. `timeout` bounds the wait for the metadata log.
@@ -72,17 +73,7 @@ impl Admin {
 
 /// The entry that a statement becomes. The id of a new or emptied table is drawn here, once, for all nodes.
 pub(super) fn entry(statement: DdlStatement) -> Entry {
-    match statement {
-        DdlStatement::CreateKeyspace(create) => Entry::CreateKeyspace(create),
-        DdlStatement::DropKeyspace(drop) => Entry::DropKeyspace(drop),
-        DdlStatement::CreateTable(table) => Entry::CreateTable { id: TableId(Uuid::new_v4()), table },
-        DdlStatement::DropTable(drop) => Entry::DropTable(drop),
-        DdlStatement::AlterTable(alter) => Entry::AlterTable(alter),
-        DdlStatement::TruncateTable(table) => Entry::TruncateTable { id: TableId(Uuid::new_v4()), table },
-        DdlStatement::CreateType(create) => Entry::CreateType(create),
-        DdlStatement::AlterType(alter) => Entry::AlterType(alter),
-        DdlStatement::DropType(drop) => Entry::DropType(drop),
-    }
+    trefoil::ddl::entry(statement, TableId(Uuid::new_v4()))
 }
 
 /// The keyspace and the table, if there is one, that a statement is about.
@@ -105,7 +96,7 @@ pub(super) fn refused(error: ProposeError, state: &ClusterState) -> v1::Error {
     failure(error, (String::new(), String::new()), state)
 }
 
-fn failure(error: ProposeError, (keyspace, table): (String, String), state: &ClusterState) -> v1::Error {
+pub(super) fn failure(error: ProposeError, (keyspace, table): (String, String), state: &ClusterState) -> v1::Error {
     let text = error.to_string();
     match error {
         ProposeError::Refused(Refusal { reason: Reason::OtherVersion, .. }) => {
@@ -174,7 +165,11 @@ pub(super) fn describe(state: &ClusterState, request: &v1::DescribeRequest) -> R
     let is_asked_for = |keyspace: &str| keyspaces.iter().any(|asked| asked.name == keyspace);
     let types = state.types().filter(|definition| is_asked_for(&definition.keyspace));
     let types = types.map(|definition| user_type(definition));
+    let options = keyspaces.iter().filter_map(|keyspace| {
+        Some((keyspace.name.clone(), v1::KeyspaceOptions { inert: inert(state.keyspace_options(keyspace.id)?) }))
+    });
     Ok(v1::DescribeResponse {
+        keyspace_options: options.collect(),
         tables: tables.collect(),
         keyspaces: keyspaces.iter().map(|keyspace| convert::keyspace(keyspace)).collect(),
         epoch: Some(epoch_to_proto(state.epoch())),

@@ -50,6 +50,7 @@ fn options() -> impl Strategy<Value = TableOptions> {
             durability,
             comment,
             compaction,
+            ..TableOptions::default()
         },
     )
 }

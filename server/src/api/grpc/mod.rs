@@ -9,6 +9,7 @@
 mod backup;
 mod clock;
 mod cluster;
+mod cql;
 mod data;
 mod deadline;
 mod health;
@@ -24,6 +25,7 @@ use tonic_health::pb::health_server::HealthServer;
 use trefoil_proto::v1::backup_server::BackupServer;
 use trefoil_proto::v1::clock_server::ClockServer;
 use trefoil_proto::v1::cluster_server::ClusterServer;
+use trefoil_proto::v1::cql_server::CqlServer;
 use trefoil_proto::v1::data_server::DataServer;
 use trefoil_proto::v1::restore_server::RestoreServer;
 use trefoil_proto::v1::schema_server::SchemaServer;
@@ -36,9 +38,10 @@ use crate::coordinate::Lane;
 pub(crate) use health::HealthService;
 
 /// The services that reflection lists: those of the client port.
-const SERVICES: [&str; 8] = [
+const SERVICES: &[&str] = &[
     "trefoil.v1.Data",
     "trefoil.v1.Schema",
+    "trefoil.v1.Cql",
     "trefoil.v1.Cluster",
     "trefoil.v1.Restore",
     "trefoil.v1.Backup",
@@ -61,6 +64,7 @@ pub(crate) fn routes(lane: Arc<Lane>, admin: Arc<Admin>, health: HealthService) 
     routes
         .add_service(limited!(DataServer::new(data::DataService::new(lane))))
         .add_service(limited!(SchemaServer::new(schema::SchemaService(admin.clone()))))
+        .add_service(limited!(CqlServer::new(cql::CqlService(admin.clone()))))
         .add_service(limited!(ClusterServer::new(cluster::ClusterService(admin.clone()))))
         .add_service(limited!(ClockServer::new(clock::ClockService(admin.clone()))))
         .add_service(limited!(UpgradeServer::new(upgrade::UpgradeService(admin.clone()))))
@@ -82,7 +86,7 @@ fn reflection() -> tonic_reflection::server::Builder<'static> {
     let builder = tonic_reflection::server::Builder::configure()
         .register_encoded_file_descriptor_set(FILE_DESCRIPTOR_SET)
         .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET);
-    SERVICES.into_iter().fold(builder, |builder, service| builder.with_service_name(service))
+    SERVICES.iter().fold(builder, |builder, service| builder.with_service_name(*service))
 }
 
 #[cfg(test)]

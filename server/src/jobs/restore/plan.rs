@@ -9,8 +9,8 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use prost::Message;
 use tonic::Code;
 use trefoil::backup::StoredFile;
-use trefoil::metadata::{ClusterState, RestoreBegun, RestoredTable};
-use trefoil::model::{Keyspace, KeyspaceId, Stamp, Table, TableId, Type, UserType, Vnode};
+use trefoil::metadata::{ClusterState, Entry, RestoreBegun, RestoredTable};
+use trefoil::model::{InertOptions, Keyspace, KeyspaceId, Stamp, Table, TableId, Type, UserType, Vnode};
 use trefoil_proto::convert::schema as convert;
 use trefoil_proto::v1;
 use trefoil_proto::v1::restore_request::{What, When};
@@ -35,6 +35,19 @@ pub struct Plan {
     pub begun: RestoreBegun,
     /// What it does, for people.
     pub told: v1::RestorePlan,
+    /// The inert options of the keyspaces that it creates, by name.
+    keyspace_options: BTreeMap<String, InertOptions>,
+}
+
+impl Plan {
+    /// The metadata entry to propose.
+    pub fn entry(&self) -> Entry {
+        let (begun, keyspace_options) = (self.begun.clone(), self.keyspace_options.clone());
+        match keyspace_options.is_empty() {
+            true => Entry::RestoreBegun(begun),
+            false => Entry::RestoreBegunWith { begun, keyspace_options },
+        }
+    }
 }
 
 /// Why there is no plan.
@@ -99,8 +112,11 @@ pub async fn plan(
     let record = v1::RestoreRecord { order: Some(order), began_us: clock::wall_us(), logs: logs.collect() };
     let keyspaces = wanted.keyspaces(&request.regions);
     let told = told(&moment, &wanted, &state, &request, &keyspaces);
+    let created = wanted.keyspaces.iter().filter(|keyspace| !exists(keyspace));
+    let options = created.filter_map(|it| Some((it.name.clone(), moment.state.keyspace_options(it.id)?.clone())));
+    let keyspace_options = options.collect();
     let begun = RestoreBegun { restore, plan: record.encode_to_vec().into(), keyspaces, types, tables: wanted.tables };
-    Ok(Plan { begun, told })
+    Ok(Plan { begun, told, keyspace_options })
 }
 
 /// The moment that is asked for.

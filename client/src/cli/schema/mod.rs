@@ -1,40 +1,28 @@
 //! `trefoil schema`: applies and prints CQL schema statements.
 
-use std::io::Read;
+mod apply;
+
+use std::collections::BTreeMap;
 
 use clap::{Args, Subcommand};
 use serde_json::{Value as Json, json};
 use trefoil::cql;
-use trefoil::model::{ColumnKind, CreateType, DdlStatement, Durability, Keyspace, Order, Table, Timestamps, UserType};
+use trefoil::model::{
+    ColumnKind, Durability, Index, IndexKind, InertOptions, InertValue, Keyspace, Order, Table, Timestamps, UserType,
+};
 use trefoil_client::Schema;
 
+use self::apply::Apply;
 use super::error::{Error, Result};
 use super::{Global, output};
 
 /// Subcommands of `trefoil schema`.
 #[derive(Debug, Subcommand)]
 pub enum SchemaCommand {
-    /// Apply the CQL schema statements in a file, in order
+    /// Check the CQL schema statements in a file, then apply them in order
     Apply(Apply),
     /// Print the schema as CQL statements
     Show(Show),
-}
-
-/// Arguments of `trefoil schema apply`.
-#[derive(Debug, Args)]
-#[command(after_help = "\
-Accepts CREATE, ALTER, DROP, TRUNCATE and USE; docs/data-model.md has the syntax. The whole file is
-parsed first, so a syntax error changes nothing. The command stops at the first statement that is
-refused.
-
-Examples:
-  echo 'CREATE TABLE IF NOT EXISTS demo.kv (key int PRIMARY KEY, value text);' > kv.cql
-  trefoil schema apply kv.cql
-  echo 'DROP TABLE demo.kv;' | trefoil schema apply -")]
-pub struct Apply {
-    /// A file of CQL statements; - reads stdin
-    #[arg(value_name = "FILE.cql")]
-    file: String,
 }
 
 /// Arguments of `trefoil schema show`.
@@ -61,68 +49,22 @@ impl SchemaCommand {
     }
 }
 
-impl Apply {
-    async fn run(self, global: &Global) -> Result<()> {
-        let mut text = String::new();
-        let read = match self.file.as_str() {
-            "-" => std::io::stdin().read_to_string(&mut text),
-            file => std::fs::File::open(file).and_then(|mut file| file.read_to_string(&mut text)),
-        };
-        read.map_err(|source| Error::io("read", &self.file, source))?;
-        let statements = cql::parse(&text).map_err(|error| Error::Statements { file: self.file.clone(), error })?;
-        let client = global.connect().await?;
-        for (at, statement) in statements.iter().enumerate() {
-            let name = describe(statement);
-            let response = client.apply(statement).await.map_err(|error| Error::Statement {
-                number: at + 1,
-                statement: name.clone(),
-                error: Box::new(error),
-            })?;
-            if global.json {
-                let behind = &response.nodes_behind;
-                let done = json!({ "statement": name, "applied": response.applied, "nodes_behind": behind });
-                output::line(&done.to_string())?;
-                continue;
-            }
-            let done = if response.applied { "done" } else { "nothing to do" };
-            output::line(&format!("{name}: {done}"))?;
-            if !response.nodes_behind.is_empty() {
-                output::note(&format!("warning: not yet applied on {}", output::nodes(&response.nodes_behind)));
-            }
-        }
-        Ok(())
-    }
-}
-
-fn describe(statement: &DdlStatement) -> String {
-    match statement {
-        DdlStatement::CreateKeyspace(create) => format!("CREATE KEYSPACE {}", create.name),
-        DdlStatement::DropKeyspace(drop) => format!("DROP KEYSPACE {}", drop.name),
-        DdlStatement::CreateTable(create) => format!("CREATE TABLE {}.{}", create.keyspace, create.name),
-        DdlStatement::DropTable(drop) => format!("DROP TABLE {}.{}", drop.keyspace, drop.name),
-        DdlStatement::AlterTable(alter) => format!("ALTER TABLE {}.{}", alter.keyspace, alter.name),
-        DdlStatement::TruncateTable(truncate) => format!("TRUNCATE {}.{}", truncate.keyspace, truncate.name),
-        DdlStatement::CreateType(CreateType { definition, .. }) => {
-            format!("CREATE TYPE {}.{}", definition.keyspace, definition.name)
-        }
-        DdlStatement::AlterType(alter) => format!("ALTER TYPE {}.{}", alter.keyspace, alter.name),
-        DdlStatement::DropType(drop) => format!("DROP TYPE {}.{}", drop.keyspace, drop.name),
-    }
-}
-
 impl Show {
     async fn run(self, global: &Global) -> Result<()> {
-        let schema = global.connect().await?.schema().await?;
+        let (schema, options) = global.connect().await?.schema_with_options().await?;
         let selected = select(&schema, self.name.as_deref())?;
         if global.json {
-            return output::line(&as_json(&schema, &selected).to_string());
+            return output::line(&as_json(&schema, &options, &selected).to_string());
         }
         // Whoever asks for one table gets the types of its keyspace too: it may be made of them.
         let types_of = |keyspace: &Keyspace| {
             let of = schema.types.values().filter(|definition| definition.keyspace == keyspace.name);
             of.map(|definition| &**definition).collect::<Vec<_>>()
         };
-        let texts = selected.into_iter().map(|(keyspace, tables)| cql::describe(keyspace, types_of(keyspace), tables));
+        let texts = selected.into_iter().map(|(keyspace, tables)| {
+            let inert = options.get(&keyspace.name).cloned().unwrap_or_default();
+            cql::describe_with_options(keyspace, &inert, types_of(keyspace), tables)
+        });
         let text = texts.collect::<Vec<_>>().join("\n");
         if text.is_empty() { Ok(()) } else { output::line(text.trim_end()) }
     }
@@ -151,12 +93,18 @@ fn select<'a>(schema: &'a Schema, name: Option<&str>) -> Result<Vec<(&'a Keyspac
     }
 }
 
-fn as_json(schema: &Schema, selected: &[(&Keyspace, Vec<&Table>)]) -> Json {
+fn as_json(schema: &Schema, options: &BTreeMap<String, InertOptions>, selected: &[(&Keyspace, Vec<&Table>)]) -> Json {
     let keyspaces = selected.iter().map(|(keyspace, tables)| {
         let tables: Vec<Json> = tables.iter().map(|table| table_json(table)).collect();
         let types = schema.types.values().filter(|definition| definition.keyspace == keyspace.name);
         let types: Vec<Json> = types.map(|definition| type_json(definition)).collect();
-        json!({ "name": keyspace.name, "replication": keyspace.replication, "types": types, "tables": tables })
+        json!({
+            "name": keyspace.name,
+            "replication": keyspace.replication,
+            "inert_options": inert_json(options.get(&keyspace.name).unwrap_or(&InertOptions::new())),
+            "types": types,
+            "tables": tables,
+        })
     });
     json!({ "keyspaces": keyspaces.collect::<Vec<_>>() })
 }
@@ -191,5 +139,30 @@ fn table_json(table: &Table) -> Json {
         "durability": durability,
         "comment": table.options.comment,
         "compaction": table.options.compaction.to_map(),
+        "inert_options": inert_json(&table.options.inert),
+        "indexes": table.options.indexes.iter().map(|index| index_json(table, index)).collect::<Vec<_>>(),
+    })
+}
+
+fn inert_json(inert: &InertOptions) -> Json {
+    let option = |(name, value): (&String, &InertValue)| match value {
+        InertValue::Scalar(text) => (name.clone(), json!(text)),
+        InertValue::Map(entries) => (name.clone(), json!(entries)),
+    };
+    inert.iter().map(option).collect()
+}
+
+fn index_json(table: &Table, index: &Index) -> Json {
+    let kind = match index.kind {
+        IndexKind::Plain => "plain",
+        IndexKind::Local => "local",
+        IndexKind::StorageAttached => "sai",
+    };
+    json!({
+        "name": index.name,
+        "column": table.column_by_id(index.column).map(|column| &column.name),
+        "target": index.target.word().unwrap_or("column"),
+        "kind": kind,
+        "options": index.options,
     })
 }

@@ -1,0 +1,105 @@
+//! Applies a CQL script: a dry run of all its statements, then one metadata entry for each.
+
+use std::sync::Arc;
+
+use tokio::task::spawn_blocking;
+use tonic::Code;
+use trefoil::cql::{Problem, Script, Statement};
+use trefoil::ddl::{self, DryRun, RegionMap};
+use trefoil::metadata::{Applied, ClusterState, Entry};
+use trefoil::model::{DdlStatement, TableId};
+use trefoil_proto::v1;
+use uuid::Uuid;
+
+use super::Admin;
+use super::schema::{APPLY_TIMEOUT, PROPOSE_TIMEOUT, failure};
+use crate::metadata_log::{ENTRY_BYTES_MAX, ProposeError};
+use crate::peers::epoch_to_proto;
+
+impl Admin {
+    /// Checks all statements and, unless one has a problem or this is a dry run, applies them in order.
+    pub(crate) async fn apply_script(
+        self: &Arc<Admin>,
+        script: Script,
+        regions: RegionMap,
+        is_dry_run: bool,
+    ) -> Result<v1::ApplySchemaResponse, v1::Error> {
+        // Each statement copies the cluster state, which must not hold up a request thread.
+        let admin = self.clone();
+        let checked = spawn_blocking(move || {
+            let guard = |entry: &Entry, state: &ClusterState| admin.guard(entry, state);
+            (ddl::dry_run(&script, &admin.log().state(), &regions, new_id, guard), script, regions)
+        });
+        let internal = |error: String| v1::Error::new(Code::Internal, error, v1::Outcome::NotApplied);
+        let (DryRun { problems, changes, notices, .. }, script, regions) =
+            checked.await.map_err(|error| internal(error.to_string()))?;
+        if !problems.is_empty() {
+            let problems = problems.into_iter().map(problem).collect();
+            return Ok(v1::ApplySchemaResponse { problems, ..v1::ApplySchemaResponse::default() });
+        }
+        let mut response = v1::ApplySchemaResponse { notices, ..v1::ApplySchemaResponse::default() };
+        for (item, would_change) in script.items.iter().zip(changes) {
+            let applied = if is_dry_run { Ok(would_change) } else { self.commit(&item.statement, &regions).await };
+            match applied {
+                Ok(applied) => {
+                    response.results.push(v1::StatementResult { statement: item.statement.title(), applied })
+                }
+                Err(error) => {
+                    let (keyspace, name) = item.statement.subject();
+                    response.failure = Some(failure(error, (keyspace.into(), name.into()), &self.log().state()));
+                    break;
+                }
+            }
+        }
+        let epoch = self.log().state().epoch();
+        response.epoch = Some(epoch_to_proto(epoch));
+        if !is_dry_run && !response.results.is_empty() {
+            let behind = self.applied_everywhere(epoch, APPLY_TIMEOUT).await;
+            response.nodes_behind = behind.into_iter().map(|node| node.0).collect();
+        }
+        Ok(response)
+    }
+
+    /// Commits one statement; returns whether it changed the schema.
+    ///
+    /// A plan depends on the state: ADD IF NOT EXISTS leaves out the columns that exist. If another client changed the
+    /// table first, the entry is refused, this node catches up, and the statement is planned once more.
+    async fn commit(&self, statement: &Statement, regions: &RegionMap) -> Result<bool, ProposeError> {
+        let id = new_id();
+        let plan = || ddl::plan(statement, &self.log().state(), regions, id).map(|plan| plan.entry);
+        let Some(first) = plan()? else { return Ok(false) };
+        let mut proposed = self.log().propose(first.clone(), PROPOSE_TIMEOUT).await;
+        if matches!(proposed, Err(ProposeError::Refused(_))) {
+            let Some(second) = plan()? else { return Ok(false) };
+            if second != first {
+                proposed = self.log().propose(second, PROPOSE_TIMEOUT).await;
+            }
+        }
+        Ok(proposed?.applied == Applied::Changed)
+    }
+
+    /// The limits that this node checks before it proposes an entry.
+    fn guard(&self, entry: &Entry, state: &ClusterState) -> Result<(), String> {
+        let bytes = entry.encode().len();
+        if bytes > ENTRY_BYTES_MAX {
+            return Err(ProposeError::TooLarge { bytes }.to_string());
+        }
+        let statement = match entry.clone() {
+            Entry::CreateKeyspace(keyspace) | Entry::CreateKeyspaceWith { keyspace, .. } => {
+                DdlStatement::CreateKeyspace(keyspace)
+            }
+            Entry::CreateTable { table, .. } => DdlStatement::CreateTable(table),
+            Entry::AlterTable(alter) | Entry::AlterTableWith { alter, .. } => DdlStatement::AlterTable(alter),
+            _ => return Ok(()),
+        };
+        self.shared().guardrails.check_schema(&statement, state).map_err(|invalid| invalid.to_string())
+    }
+}
+
+fn new_id() -> TableId {
+    TableId(Uuid::new_v4())
+}
+
+fn problem(Problem { place, message }: Problem) -> v1::CqlProblem {
+    v1::CqlProblem { line: place.line, column: place.column, message }
+}

@@ -1,0 +1,115 @@
+//! Parses CREATE INDEX.
+
+use std::collections::BTreeMap;
+
+use super::options::{TableChanges, class_name, each_option, map};
+use super::parser::Parser;
+use super::problem::Parsed;
+use super::statement::Statement;
+use crate::model::{CreateIndex, IndexKind, IndexTarget};
+
+const VECTOR_SEARCH: &str = "vector search (ANN) indexes are not supported";
+
+/// The options of a storage-attached index, each true or false.
+const SAI_OPTIONS: [&str; 3] = ["ascii", "case_sensitive", "normalize"];
+
+/// What follows `CREATE [CUSTOM] INDEX`.
+pub(super) fn create_index(parser: &mut Parser, is_custom: bool) -> Parsed<Statement> {
+    let if_not_exists = parser.if_not_exists()?;
+    let name_place = parser.place();
+    let name = if parser.is_word("on") { None } else { Some(parser.qualified_name("an index name or ON", "")?) };
+    parser.expect_word("on")?;
+    let (keyspace, table) = parser.table_name()?;
+    if let Some((other, _)) = name.as_ref().filter(|(of, _)| !of.is_empty() && *of != keyspace) {
+        return Err(name_place.error(format!("the index is in keyspace {other}, but its table is in {keyspace}")));
+    }
+    parser.expect_symbol('(')?;
+    let is_local = parser.accept_symbol('(');
+    let mut partition_key = Vec::new();
+    if is_local {
+        partition_key = parser.elements(')', |parser| parser.name("a column name"))?;
+        parser.expect_symbol(',')?;
+    }
+    let targets_place = parser.place();
+    let mut targets = if parser.accept_symbol(')') { Vec::new() } else { parser.elements(')', target)? };
+    let kind = kind(parser, is_custom, is_local)?;
+    let (Some((column, target)), true) = (targets.pop(), targets.is_empty()) else {
+        return Err(targets_place.error("an index must have exactly one column"));
+    };
+    let options = options(parser, kind)?;
+    let name = name.map(|(_, name)| name);
+    let index = CreateIndex { keyspace, table, name, column, target, kind, options, if_not_exists };
+    parser.findings.notices.push("indexes are only declared: they hold no data, and reads do not use them".to_owned());
+    Ok(Statement::CreateIndex { index, partition_key })
+}
+
+/// `column`, or `KEYS(column)` and the like.
+fn target(parser: &mut Parser) -> Parsed<(String, IndexTarget)> {
+    let target = match parser.accept_one_of(&["keys", "values", "entries", "full"]) {
+        None => return Ok((parser.name("a column name")?, IndexTarget::Column)),
+        Some(name @ ("keys" | "values")) if !parser.is_symbol('(') => return Ok((name.into(), IndexTarget::Column)),
+        Some("keys") => IndexTarget::Keys,
+        Some("values") => IndexTarget::Values,
+        Some("entries") => IndexTarget::Entries,
+        Some(_) => IndexTarget::Full,
+    };
+    parser.expect_symbol('(')?;
+    let column = parser.name("a column name")?;
+    parser.expect_symbol(')')?;
+    Ok((column, target))
+}
+
+/// `[USING 'class']`
+fn kind(parser: &mut Parser, is_custom: bool, is_local: bool) -> Parsed<IndexKind> {
+    if !parser.accept_word("using") {
+        return match (is_custom, is_local) {
+            (true, _) => Err(parser.unexpected("USING")),
+            (false, true) => Ok(IndexKind::Local),
+            (false, false) => Ok(IndexKind::Plain),
+        };
+    }
+    let place = parser.place();
+    let class = parser.text("an index class in single quotes")?;
+    match class_name(&class).as_str() {
+        "sasiindex" => Err(place.error("SASI indexes are not supported; remove the index, or declare it USING 'sai'")),
+        "vector_index" => Err(place.error(VECTOR_SEARCH)),
+        _ if is_local => Err(place.error("a local index cannot have a class")),
+        "sai" | "storageattachedindex" => Ok(IndexKind::StorageAttached),
+        "legacy_local_table" => Ok(IndexKind::Plain),
+        _ => Err(place.error(format!("the custom index class {class} is not supported; use 'sai' or none"))),
+    }
+}
+
+/// `[WITH OPTIONS = {...} AND ...]`
+fn options(parser: &mut Parser, kind: IndexKind) -> Parsed<BTreeMap<String, String>> {
+    let mut options = BTreeMap::new();
+    if !parser.accept_word("with") {
+        return Ok(options);
+    }
+    each_option(parser, |parser, name, place| {
+        if name != "options" {
+            // In ScyllaDB an index is a table, and takes its options.
+            TableChanges::default().option(parser, name, place)?;
+            parser.findings.inert.clear();
+            parser.findings.notices = vec!["table options of an index are ignored".to_owned()];
+            return Ok(());
+        }
+        parser.expect_symbol('=')?;
+        options = map(parser)?;
+        for (key, value) in &mut options {
+            value.make_ascii_lowercase();
+            let reason = match key.as_str() {
+                "similarity_function" => VECTOR_SEARCH.to_owned(),
+                _ if kind != IndexKind::StorageAttached => "only an index USING 'sai' takes options".to_owned(),
+                _ if !SAI_OPTIONS.contains(&key.as_str()) => {
+                    format!("found the unknown index option '{key}', expected {}", SAI_OPTIONS.join(", "))
+                }
+                _ if value != "true" && value != "false" => format!("the index option '{key}' must be true or false"),
+                _ => continue,
+            };
+            return Err(place.error(reason));
+        }
+        Ok(())
+    })?;
+    Ok(options)
+}

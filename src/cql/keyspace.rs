@@ -1,0 +1,105 @@
+//! Parses CREATE and ALTER KEYSPACE.
+
+use std::collections::BTreeMap;
+
+use super::lexer::Kind;
+use super::options::{class_name, each_entry, each_option, inert_option};
+use super::parser::Parser;
+use super::problem::{Parsed, Place};
+use super::statement::{Replication, Statement};
+use crate::model::InertOptions;
+use crate::model::inert::check_keyspace_option;
+
+const FACTOR: &str = "replication_factor";
+
+/// What follows `CREATE KEYSPACE`.
+pub(super) fn create_keyspace(parser: &mut Parser) -> Parsed<Statement> {
+    let if_not_exists = parser.if_not_exists()?;
+    let name = parser.keyspace_name()?;
+    let (replication, inert) = if parser.accept_word("with") { options(parser)? } else { Default::default() };
+    let replication = replication.unwrap_or(Replication::Exact(BTreeMap::new()));
+    Ok(Statement::CreateKeyspace { name, replication, inert, if_not_exists })
+}
+
+/// What follows `ALTER KEYSPACE`.
+pub(super) fn alter_keyspace(parser: &mut Parser) -> Parsed<Statement> {
+    let if_exists = parser.if_exists()?;
+    let name = parser.keyspace_name()?;
+    parser.expect_word("with")?;
+    let (replication, inert) = options(parser)?;
+    Ok(Statement::AlterKeyspace { name, replication, inert, if_exists })
+}
+
+fn options(parser: &mut Parser) -> Parsed<(Option<Replication>, InertOptions)> {
+    let (mut found, mut inert) = (None, InertOptions::new());
+    each_option(parser, |parser, name, place| {
+        parser.expect_symbol('=')?;
+        match name {
+            "replication" => found = Some(replication(parser)?),
+            _ => inert_option(parser, &mut inert, (name, place), check_keyspace_option)?,
+        }
+        Ok(())
+    })?;
+    Ok((found, inert))
+}
+
+/// `{'class': 'Strategy', 'datacenter': factor, ...}`
+fn replication(parser: &mut Parser) -> Parsed<Replication> {
+    let begin = parser.place();
+    let (mut class, mut zero, mut factors) = (None, None, BTreeMap::new());
+    each_entry(parser, |parser, key| {
+        let place = parser.place();
+        if key == "class" {
+            class = Some((parser.text("a replication strategy in single quotes")?, place));
+            return Ok(());
+        }
+        let factor = factor(parser)?;
+        if factor == 0 && zero.is_none() {
+            zero = Some(place.error(format!(
+                "found replication factor 0 for '{key}', expected 1 or more; omit regions that hold no replicas"
+            )));
+        }
+        factors.insert(key.to_owned(), factor);
+        Ok(())
+    })?;
+    let default = factors.remove(FACTOR);
+    match class {
+        Some((class, place)) => strategy(&class, place, default, factors),
+        None if default.is_some() => strategy("NetworkTopologyStrategy", begin, default, factors),
+        None => zero.map_or(Ok(Replication::Exact(factors)), Err),
+    }
+}
+
+fn strategy(
+    class: &str,
+    place: Place,
+    default: Option<u32>,
+    datacenters: BTreeMap<String, u32>,
+) -> Parsed<Replication> {
+    match (class_name(class).as_str(), datacenters.keys().next()) {
+        ("networktopologystrategy", _) => Ok(Replication::Topology { default, datacenters }),
+        ("simplestrategy", None) => Ok(Replication::Simple(default)),
+        ("simplestrategy", Some(key)) => Err(place.error(format!(
+            "SimpleStrategy takes only '{FACTOR}', not '{key}'; use NetworkTopologyStrategy to name datacenters"
+        ))),
+        _ => Err(place.error(format!(
+            "the replication strategy {class} is not supported; use NetworkTopologyStrategy or SimpleStrategy"
+        ))),
+    }
+}
+
+/// `3`, `'3'`, or ScyllaDB's list of racks with one replica each.
+fn factor(parser: &mut Parser) -> Parsed<u32> {
+    if matches!(&parser.token().kind, Kind::Text(text) if text.contains('/')) {
+        return Err(parser.place().error("transient replication is not supported"));
+    }
+    if !parser.accept_symbol('[') {
+        return parser.number("a replication factor");
+    }
+    if parser.accept_symbol(']') {
+        return Ok(0);
+    }
+    let racks = parser.elements(']', |parser| parser.text("a rack name in single quotes"))?;
+    parser.findings.notices.push("a list of racks only sets the replication factor".to_owned());
+    Ok(u32::try_from(racks.len()).unwrap_or(u32::MAX))
+}

@@ -1,0 +1,59 @@
+//! A mistake in CQL text, and its position.
+
+use std::fmt;
+
+use crate::Error;
+
+/// Longest message, in characters. Names in a message come from the text and can have any length.
+const MESSAGE_MAX_CHARS: usize = 600;
+
+/// The result of parsing a part of a statement.
+pub(super) type Parsed<T> = Result<T, Problem>;
+
+/// A position in the text.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Place {
+    /// The line, from 1.
+    pub line: u32,
+    /// The column in characters, from 1.
+    pub column: u32,
+}
+
+impl Place {
+    pub(super) const START: Place = Place { line: 1, column: 1 };
+
+    /// A problem at this position. Control characters in `message` are escaped.
+    pub(crate) fn error(self, message: impl AsRef<str>) -> Problem {
+        let mut chars = message.as_ref().chars();
+        let mut message = String::new();
+        for c in chars.by_ref().take(MESSAGE_MAX_CHARS) {
+            if c.is_control() { message.extend(c.escape_debug()) } else { message.push(c) }
+        }
+        if chars.next().is_some() {
+            message += "...";
+        }
+        Problem { place: self, message }
+    }
+}
+
+impl fmt::Display for Place {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "line {}, column {}", self.line, self.column)
+    }
+}
+
+/// A mistake in CQL text.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{place}: {message}")]
+pub struct Problem {
+    /// Where it is.
+    pub place: Place,
+    /// What is wrong, in one line without control characters.
+    pub message: String,
+}
+
+impl From<Problem> for Error {
+    fn from(problem: Problem) -> Error {
+        Error::invalid(problem.place.to_string(), problem.message)
+    }
+}

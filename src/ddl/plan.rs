@@ -1,0 +1,175 @@
+//! Resolves one statement against a cluster state.
+
+use super::replication::{RegionMap, Resolver};
+use crate::cql::{Replication, Statement};
+use crate::metadata::{ClusterState, Entry, Reason, Refusal};
+use crate::model::{
+    AlterTable, AlterType, CreateIndex, CreateKeyspace, DdlStatement, Field, InertOptions, TableId, Timestamps, Type,
+};
+
+/// What a statement does to a cluster.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub struct Plan {
+    /// The entry to propose, which the metadata log may still refuse. `None`: there is nothing to do.
+    pub entry: Option<Entry>,
+    /// How the statement was translated, if the user should know.
+    pub notice: Option<String>,
+}
+
+impl From<Entry> for Plan {
+    fn from(entry: Entry) -> Plan {
+        Plan { entry: Some(entry), notice: None }
+    }
+}
+
+/// Plans `statement`. A new or truncated table gets the ID `id`, which must be random.
+///
+/// # Errors
+/// The statement does not fit the cluster's regions, or needs a higher cluster level.
+pub fn plan(statement: &Statement, state: &ClusterState, regions: &RegionMap, id: TableId) -> Result<Plan, Refusal> {
+    let resolver = Resolver { keyspace: statement.subject().0, ring: state.ring(), regions };
+    let plan = match statement {
+        Statement::Plain(DdlStatement::CreateType(create)) => {
+            let mut create = create.clone();
+            let notice = freeze_collections(&mut create.definition.fields);
+            Plan { entry: Some(Entry::CreateType(create)), notice }
+        }
+        Statement::Plain(plain) => entry(plain.clone(), id).into(),
+        Statement::CreateKeyspace { replication, inert, if_not_exists, .. } => {
+            create_keyspace(&resolver, state, replication, inert, *if_not_exists)?
+        }
+        Statement::AlterKeyspace { replication, inert, if_exists, .. } => {
+            alter_keyspace(&resolver, state, replication.as_ref(), inert, *if_exists)?
+        }
+        Statement::AlterTable { alter, inert, conditional } => alter_table(state, alter.clone(), inert, *conditional),
+        Statement::AlterType { alter, if_exists, conditional } => {
+            alter_type(state, alter.clone(), *if_exists, *conditional)
+        }
+        Statement::CreateIndex { index, partition_key } => {
+            check_local_index(state, index, partition_key)?;
+            Entry::CreateIndex(index.clone()).into()
+        }
+        Statement::DropIndex(drop) => Entry::DropIndex(drop.clone()).into(),
+    };
+    if let Some(entry) = &plan.entry {
+        state.require_level(entry.level(), &format!("{} ({})", statement.title(), feature(entry)))?;
+    }
+    Ok(plan)
+}
+
+/// The entry of a plain statement. A new or truncated table gets the ID `id`.
+pub fn entry(statement: DdlStatement, id: TableId) -> Entry {
+    match statement {
+        DdlStatement::CreateKeyspace(create) => Entry::CreateKeyspace(create),
+        DdlStatement::DropKeyspace(drop) => Entry::DropKeyspace(drop),
+        DdlStatement::CreateTable(table) => Entry::CreateTable { id, table },
+        DdlStatement::DropTable(drop) => Entry::DropTable(drop),
+        DdlStatement::AlterTable(alter) => Entry::AlterTable(alter),
+        DdlStatement::TruncateTable(table) => Entry::TruncateTable { id, table },
+        DdlStatement::CreateType(create) => Entry::CreateType(create),
+        DdlStatement::AlterType(alter) => Entry::AlterType(alter),
+        DdlStatement::DropType(drop) => Entry::DropType(drop),
+    }
+}
+
+/// The part of an entry that may need a higher level.
+fn feature(entry: &Entry) -> String {
+    let inert = match entry {
+        Entry::CreateTable { table, .. } if table.options.timestamps == Timestamps::Any => {
+            return "timestamps = 'any'".to_owned();
+        }
+        Entry::CreateTable { table, .. } => &table.options.inert,
+        Entry::CreateKeyspaceWith { inert, .. }
+        | Entry::AlterKeyspace { inert, .. }
+        | Entry::AlterTableWith { inert, .. } => inert,
+        _ => return "declared indexes".to_owned(),
+    };
+    format!("storing {}", inert.keys().map(String::as_str).collect::<Vec<_>>().join(", "))
+}
+
+fn create_keyspace(
+    resolver: &Resolver,
+    state: &ClusterState,
+    replication: &Replication,
+    inert: &InertOptions,
+    if_not_exists: bool,
+) -> Result<Plan, Refusal> {
+    let (replication, notice) = match resolver.resolve(replication) {
+        Err(_) if if_not_exists && state.keyspace_named(resolver.keyspace).is_some() => return Ok(Plan::default()),
+        resolved => resolved?,
+    };
+    let keyspace = CreateKeyspace { name: resolver.keyspace.to_owned(), replication, if_not_exists };
+    let entry = match inert.is_empty() {
+        true => Entry::CreateKeyspace(keyspace),
+        false => Entry::CreateKeyspaceWith { keyspace, inert: inert.clone() },
+    };
+    Ok(Plan { entry: Some(entry), notice })
+}
+
+fn alter_keyspace(
+    resolver: &Resolver,
+    state: &ClusterState,
+    replication: Option<&Replication>,
+    inert: &InertOptions,
+    if_exists: bool,
+) -> Result<Plan, Refusal> {
+    let name = resolver.keyspace.to_owned();
+    let Some(keyspace) = state.keyspace_named(&name) else {
+        let unknown = Refusal::new(Reason::UnknownKeyspace, format!("keyspace {name}"), "no such keyspace");
+        return if if_exists { Ok(Plan::default()) } else { Err(unknown) };
+    };
+    let mut notice = None;
+    if let Some(replication) = replication {
+        let factors;
+        (factors, notice) = resolver.resolve(replication)?;
+        resolver.check_unchanged(&keyspace.replication, &factors)?;
+    }
+    let entry = (!inert.is_empty()).then(|| Entry::AlterKeyspace { name, inert: inert.clone(), if_exists });
+    Ok(Plan { entry, notice })
+}
+
+fn alter_table(state: &ClusterState, mut alter: AlterTable, inert: &InertOptions, conditional: bool) -> Plan {
+    if conditional && let Some(table) = state.table_named(&alter.keyspace, &alter.name) {
+        alter.add.retain(|column| table.column(&column.name).is_none());
+        alter.drop.retain(|name| table.column(name).is_some());
+        alter.rename.retain(|(old, _)| table.column(old).is_some());
+    }
+    match inert.is_empty() {
+        true => Entry::AlterTable(alter).into(),
+        false => Entry::AlterTableWith { alter, inert: inert.clone() }.into(),
+    }
+}
+
+fn alter_type(state: &ClusterState, mut alter: AlterType, if_exists: bool, conditional: bool) -> Plan {
+    match state.types().find(|known| known.keyspace == alter.keyspace && known.name == alter.name) {
+        None if if_exists => return Plan::default(),
+        Some(known) if conditional => {
+            alter.add.retain(|field| known.position(&field.name).is_none());
+            alter.rename.retain(|(old, _)| known.position(old).is_some());
+        }
+        _ => {}
+    }
+    let notice = freeze_collections(&mut alter.add);
+    Plan { entry: Some(Entry::AlterType(alter)), notice }
+}
+
+/// Cassandra accepts `set<text>` as a field, and stores it as one value all the same.
+fn freeze_collections(fields: &mut [Field]) -> Option<String> {
+    let mut notice = None;
+    for field in fields.iter_mut().filter(|field| field.ty.is_complex() && !matches!(field.ty, Type::User { .. })) {
+        field.ty = field.ty.freeze();
+        notice = Some("collections in user-defined types are frozen".to_owned());
+    }
+    notice
+}
+
+fn check_local_index(state: &ClusterState, index: &CreateIndex, listed: &[String]) -> Result<(), Refusal> {
+    let Some(table) = state.table_named(&index.keyspace, &index.table) else { return Ok(()) };
+    let key: Vec<&str> = table.partition_key().map(|column| column.name.as_str()).collect();
+    if listed.is_empty() || key == listed {
+        return Ok(());
+    }
+    let explanation = format!("a local index must begin with the partition key, ({})", key.join(", "));
+    Err(Refusal::new(Reason::BadKey, format!("table {}.{}", index.keyspace, index.table), explanation))
+}

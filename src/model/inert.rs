@@ -1,0 +1,157 @@
+//! Inert options: options of Cassandra and ScyllaDB that are stored and described, but have no effect.
+//!
+//! The lists of known options are checked when a statement is read, never when a metadata entry is applied, so a later
+//! release may extend them.
+
+use std::collections::BTreeMap;
+
+/// The inert options of a keyspace or table, by name. Storing any needs cluster level 2.
+pub type InertOptions = BTreeMap<String, InertValue>;
+
+/// The value of an inert option. As in CQL, `1` and `'1'` are the same value.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum InertValue {
+    /// A string, number or boolean.
+    Scalar(String),
+    /// `{'key': 'value', ...}`
+    Map(BTreeMap<String, String>),
+}
+
+/// The table option that holds the inert keys of `compaction`.
+pub(crate) const COMPACTION: &str = "compaction";
+
+/// The values that an option takes.
+#[derive(Debug, Clone, Copy)]
+enum Shape {
+    Boolean,
+    Count,
+    Fraction,
+    Text,
+    /// A map with these keys; with any keys if none is listed.
+    Map(&'static [&'static str]),
+    /// The same, or a scalar: the option has had both forms.
+    MapOrScalar(&'static [&'static str]),
+}
+
+const KEYSPACE_OPTIONS: &[(&str, Shape)] =
+    &[("durable_writes", Shape::Boolean), ("storage", Shape::Map(&[])), ("tablets", Shape::Map(&[]))];
+
+const TABLE_OPTIONS: &[(&str, Shape)] = &[
+    ("additional_write_policy", Shape::Text),
+    ("allow_auto_snapshot", Shape::Boolean),
+    ("bloom_filter_fp_chance", Shape::Fraction),
+    ("caching", Shape::MapOrScalar(&["enabled", "keys", "rows_per_partition"])),
+    ("cdc", Shape::MapOrScalar(&["delta", "enabled", "postimage", "preimage", "ttl"])),
+    (COMPACTION, Shape::Map(COMPACTION_KEYS)),
+    ("compression", Shape::Map(COMPRESSION_KEYS)),
+    ("crc_check_chance", Shape::Fraction),
+    ("dclocal_read_repair_chance", Shape::Fraction),
+    ("extensions", Shape::Map(&[])),
+    ("gc_grace_seconds", Shape::Count),
+    ("incremental_backups", Shape::Boolean),
+    ("index_interval", Shape::Count),
+    ("max_index_interval", Shape::Count),
+    ("memtable", Shape::Text),
+    ("memtable_flush_period_in_ms", Shape::Count),
+    ("min_index_interval", Shape::Count),
+    ("nodesync", Shape::Map(&[])),
+    ("paxos_grace_seconds", Shape::Count),
+    ("per_partition_rate_limit", Shape::Map(&["max_reads_per_second", "max_writes_per_second"])),
+    ("populate_io_cache_on_flush", Shape::Boolean),
+    ("read_repair", Shape::Text),
+    ("read_repair_chance", Shape::Fraction),
+    ("replicate_on_write", Shape::Boolean),
+    ("speculative_retry", Shape::Text),
+    ("tablets", Shape::Map(&[])),
+    ("tombstone_gc", Shape::Map(&["mode", "propagation_delay_in_seconds"])),
+];
+
+const COMPRESSION_KEYS: &[&str] = &[
+    "chunk_length_in_kb",
+    "chunk_length_kb",
+    "class",
+    "compression_level",
+    "crc_check_chance",
+    "enabled",
+    "lz4_compressor_type",
+    "lz4_high_compressor_level",
+    "min_compress_ratio",
+    "sstable_compression",
+];
+
+const COMPACTION_KEYS: &[&str] = &[
+    "base_shard_count",
+    "base_time_seconds",
+    "bucket_high",
+    "bucket_low",
+    "cold_reads_to_omit",
+    "compaction_window_size",
+    "compaction_window_unit",
+    "enabled",
+    "expired_sstable_check_frequency_seconds",
+    "fanout_size",
+    "flush_size_override",
+    "log_all",
+    "max_sstable_age_days",
+    "max_sstables_to_compact",
+    "max_threshold",
+    "max_window_size_seconds",
+    "min_sstable_age",
+    "min_sstable_size",
+    "min_threshold",
+    "only_purge_repaired_tombstones",
+    "overlap_inclusion_method",
+    "parallelize_output_shards",
+    "provide_overlapping_tombstones",
+    "scaling_parameters",
+    "single_sstable_uplevel",
+    "space_amplification_goal",
+    "sstable_growth",
+    "sstable_size_in_mb",
+    "target_sstable_size",
+    "timestamp_resolution",
+    "tombstone_compaction_interval",
+    "tombstone_threshold",
+    "unchecked_tombstone_compaction",
+    "unsafe_aggressive_sstable_expiration",
+];
+
+/// Checks the name and value of an inert table option. The error says what is expected.
+pub fn check_table_option(name: &str, value: &InertValue) -> Result<(), String> {
+    let effective = "comment, compaction, default_time_to_live, durability, lateness, timestamps, CLUSTERING ORDER BY";
+    check(TABLE_OPTIONS, effective, name, value)
+}
+
+/// The same for a keyspace option.
+pub(crate) fn check_keyspace_option(name: &str, value: &InertValue) -> Result<(), String> {
+    check(KEYSPACE_OPTIONS, "replication", name, value)
+}
+
+fn check(known: &[(&str, Shape)], effective: &str, name: &str, value: &InertValue) -> Result<(), String> {
+    let Some((_, shape)) = known.iter().find(|(known, _)| *known == name) else {
+        return Err(format!(
+            "found the unknown option {name}, expected {effective} or an option that Cassandra or ScyllaDB describes"
+        ));
+    };
+    let is_valid = match (*shape, value) {
+        (Shape::Map(keys) | Shape::MapOrScalar(keys), InertValue::Map(map)) => {
+            let unknown = map.keys().find(|key| !keys.is_empty() && !keys.contains(&key.as_str()));
+            return unknown.map_or(Ok(()), |key| Err(format!("'{key}' is not a known key of the option {name}")));
+        }
+        (Shape::Map(_), _) | (_, InertValue::Map(_)) => false,
+        (Shape::Text | Shape::MapOrScalar(_), InertValue::Scalar(_)) => true,
+        (Shape::Boolean, InertValue::Scalar(text)) => {
+            ["true", "false", "yes", "no", "1", "0"].iter().any(|word| text.eq_ignore_ascii_case(word))
+        }
+        (Shape::Count, InertValue::Scalar(text)) => text.parse::<u32>().is_ok(),
+        (Shape::Fraction, InertValue::Scalar(text)) => text.parse().is_ok_and(|x: f64| (0.0..=1.0).contains(&x)),
+    };
+    let expected = match shape {
+        Shape::Boolean => "true or false",
+        Shape::Count => "a whole number from 0 to 4294967295",
+        Shape::Fraction => "a number from 0 to 1",
+        Shape::Text => "a string",
+        Shape::Map(_) | Shape::MapOrScalar(_) => "a map, as in {'key': 'value'}",
+    };
+    if is_valid { Ok(()) } else { Err(format!("the option {name} must be {expected}")) }
+}
