@@ -28,8 +28,10 @@ enum Command {
     /// On SIGTERM or Ctrl-C the node finishes its requests, flushes its memtables and exits with code 0.
     Serve {
         /// The settings file (TOML); see docs/settings.md.
+        ///
+        /// Variables such as TREFOIL_NODE_PEER_ADDRESS override it. Without a file they must give every required setting.
         #[arg(long, value_name = "FILE")]
-        config: PathBuf,
+        config: Option<PathBuf>,
         /// Also stop when standard input closes. For programs that start nodes as child processes.
         #[arg(long, hide = true)]
         until_input_ends: bool,
@@ -59,7 +61,7 @@ fn main() -> ExitCode {
     let done = match Arguments::parse().command {
         Command::Serve { config, until_input_ends } => {
             let stop_when = if until_input_ends { StopWhen::InputEnds } else { StopWhen::Signalled };
-            serve::serve(&config, stop_when).map_err(|error| error.to_string())
+            serve::serve_with(config.as_deref(), stop_when).map_err(|error| error.to_string())
         }
         Command::Dev { options, extra } => dev::run_with(&options, &extra).map_err(|error| error.to_string()),
         Command::Completions { shell } => print_completions(shell),

@@ -43,7 +43,7 @@ use crate::archive::{Archive, BackupSettings, States};
 use crate::bootstrap::{self, BootstrapConfig, BootstrapError, BootstrapHandler, InitialMember};
 use crate::clock;
 use crate::cluster::Cluster;
-use crate::config::{Config, MemberConfig};
+use crate::config::Config;
 use crate::coordinate::{Admission, CounterTurns, Guardrails, Lane, LanePostman, Limits, Shared};
 use crate::foreground::Foreground;
 use crate::hints::{Ground, HintSettings, Hints};
@@ -76,9 +76,9 @@ const LOOK: Duration = Duration::from_millis(10);
 pub struct NodeSettings {
     /// Where the metadata log and the clock's ceiling are; the store's directory lies within.
     pub data_directory: PathBuf,
-    /// Where peers connect, `host:port`.
+    /// Where the node listens for peers, `ip:port`; `birth` has the advertised address.
     pub peer_address: String,
-    /// Where clients connect, `host:port`.
+    /// Where the node listens for clients, `ip:port`; `birth` has the advertised address.
     pub client_address: String,
     /// Who this node is to be.
     pub birth: BootstrapConfig,
@@ -109,8 +109,8 @@ pub struct NodeSettings {
 impl NodeSettings {
     /// The settings of a configuration.
     pub fn new(config: &Config) -> NodeSettings {
-        let member =
-            |member: &MemberConfig| InitialMember { address: member.address.to_string(), zone: member.zone.clone() };
+        let members = config.cluster.initial_members.iter().zip(config.network.member_addresses(&config.cluster));
+        let members = members.map(|(member, address)| InitialMember { address, zone: member.zone.clone() });
         NodeSettings {
             data_directory: config.node.data_dir.clone(),
             peer_address: config.node.peer_address.to_string(),
@@ -118,10 +118,10 @@ impl NodeSettings {
             birth: BootstrapConfig {
                 cluster: config.cluster.name.clone(),
                 vnode_bits: config.cluster.vnodes,
-                peer_address: config.node.peer_address.to_string(),
-                client_address: config.node.client_address.to_string(),
+                peer_address: config.advertised_peer_address(),
+                client_address: config.advertised_client_address(),
                 zone: config.node.zone.clone(),
-                initial_members: config.cluster.initial_members.iter().map(member).collect(),
+                initial_members: members.collect(),
             },
             store: config.store(),
             compaction: config.compaction.of_threads(),

@@ -20,7 +20,7 @@ use trefoil::vfs::disk::DiskVfs;
 
 use crate::admin::{alarms, metrics};
 use crate::api::http::{self, Condition, Health, Trouble};
-use crate::config::{Config, ConfigError, LogConfig, LogFormat};
+use crate::config::{Config, ConfigError, Environment, LogConfig, LogFormat};
 use crate::coordinate::Shared;
 use crate::descriptors::Budget;
 use crate::huge_pages;
@@ -77,10 +77,20 @@ pub enum ServeError {
     Hurried,
 }
 
-/// Runs a node until it is told to stop.
+/// Runs a node until it is told to stop. Environment variables override the settings of `file`.
 pub fn serve(file: &Path, stop_when: StopWhen) -> Result<(), ServeError> {
-    let config = Config::load(file)?;
+    serve_with(Some(file), stop_when)
+}
+
+/// Like [`serve`], but without a file all required settings come from environment variables.
+pub fn serve_with(file: Option<&Path>, stop_when: StopWhen) -> Result<(), ServeError> {
+    let environment = Environment::of_process();
+    let (config, variables) = Config::load_with(file, &environment)?;
     start_log(&config.log);
+    environment.warn_of_ignored();
+    if !variables.is_empty() {
+        tracing::info!(variables = variables.join(", "), "using settings from the environment");
+    }
     huge_pages::choose(&config.storage);
     let handle =
         metrics::install().map_err(|source| ServeError::Process { what: "install the metrics recorder", source })?;
@@ -133,7 +143,7 @@ async fn run(config: &Config, handle: &PrometheusHandle, stop_when: StopWhen) ->
     health.set(Condition::Serving);
     tracing::info!(
         node = started.shared().identity.node.0,
-        client_address = %config.node.client_address,
+        client_address = %config.advertised_client_address(),
         http_address = %config.node.http_address,
         "serving"
     );

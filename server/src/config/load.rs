@@ -8,12 +8,14 @@ use trefoil::model::VnodeBits;
 use trefoil::ring::Zone;
 
 use super::backup;
+use super::environment::Environment;
+use super::network::{self, NetworkConfig};
 use super::section::Section;
 use super::settings;
 use super::settings::{
     CACHE_MIB, DROPPED_KEPT_DAYS, DROPPED_KEPT_MOST, LOG_KEPT_MIB, MEMTABLE_MIB, MUTATION_MIB_MAX, PAGE_KIB_DEFAULT,
     PAGE_ROWS_DEFAULT, REQUEST_MIB_IN_FLIGHT, REQUESTS_IN_FLIGHT, SEGMENT_MIB, TIMEOUT_DEFAULT_MS, TIMEOUT_MAX_MS,
-    addresses, runtimes,
+    runtimes,
 };
 use super::tls;
 use super::{
@@ -28,26 +30,50 @@ const NAME: &str = "a name of 1 to 64 letters, digits, '-', '_' and '.'";
 const MEMBERS: &str = "a list of { address = \"127.0.0.1:9441\", region = \"local\", zone = \"a\" }, one for each \
                        initial node of the cluster";
 
+/// Stands for the file in errors if there is none.
+const NO_FILE: &str = "the environment (no --config was given)";
+
 impl Config {
-    /// Reads and checks a file. A relative `node.data_dir` is taken from the directory of the file.
+    /// Reads and checks a file, ignoring the environment. A relative `node.data_dir` is taken from the directory of
+    /// the file.
     pub fn load(file: &Path) -> Result<Config, ConfigError> {
-        let text = std::fs::read_to_string(file).map_err(Problem::from);
-        let base = file.parent().unwrap_or(Path::new(""));
-        let config = text.and_then(|text| Config::parse(&text, base));
-        config.map_err(|problem| ConfigError { file: file.to_owned(), problem })
+        Config::load_with(Some(file), &Environment::default()).map(|(config, _)| config)
+    }
+
+    /// Reads the file, if any, with the overrides of `environment`. Also returns the names of the variables it used.
+    pub(crate) fn load_with(
+        file: Option<&Path>,
+        environment: &Environment,
+    ) -> Result<(Config, Vec<String>), ConfigError> {
+        let text = file.map_or(Ok(String::new()), std::fs::read_to_string).map_err(Problem::from);
+        let base = file.and_then(Path::parent).unwrap_or(Path::new(""));
+        let config = text.and_then(|text| Config::parse_with(&text, base, environment));
+        config.map_err(|problem| ConfigError { file: file.unwrap_or(Path::new(NO_FILE)).to_owned(), problem })
     }
 
     /// Checks the text of a file; a relative `node.data_dir` is taken from `base`.
     pub fn parse(text: &str, base: &Path) -> Result<Config, Problem> {
+        Config::parse_with(text, base, &Environment::default()).map(|(config, _)| config)
+    }
+
+    pub(super) fn parse_with(
+        text: &str,
+        base: &Path,
+        environment: &Environment,
+    ) -> Result<(Config, Vec<String>), Problem> {
         let table: Table = text.parse().map_err(|error: toml::de::Error| {
             let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or("");
             let reason = error.message().lines().collect::<Vec<_>>().join(", ");
             Problem::Syntax { line: before.matches('\n').count() + 1, reason }
         })?;
-        let mut root = Section::root(table);
+        let mut root = Section::root(table, environment.clone());
+        let mut network = NetworkConfig::default();
+        let cluster = cluster(root.section("cluster")?, &mut network)?;
+        let node = node(root.section("node")?, base, &mut network)?;
         let config = Config {
-            cluster: cluster(root.section("cluster")?)?,
-            node: node(root.section("node")?, base)?,
+            cluster,
+            node,
+            network,
             tls: root.has("tls").then(|| tls::load(root.section("tls")?, base)).transpose()?,
             storage: storage(root.section("storage")?)?,
             compaction: compaction(root.section("compaction")?)?,
@@ -60,8 +86,9 @@ impl Config {
             guardrails: guardrails(root.section("guardrails")?)?,
             log: log(root.section("log")?)?,
         };
+        let used = environment.taken(root.unused_environment());
         root.end()?;
-        Ok(config)
+        Ok((config, used))
     }
 }
 
@@ -74,23 +101,20 @@ fn zone(section: &mut Section) -> Result<Zone, Problem> {
     Ok(Zone { region: section.text("region", NAME, is_name)?, name: section.text("zone", NAME, is_name)? })
 }
 
-fn cluster(mut section: Section) -> Result<ClusterConfig, Problem> {
+fn cluster(mut section: Section, network: &mut NetworkConfig) -> Result<ClusterConfig, Problem> {
     let name = section.text("name", NAME, is_name)?;
-    let vnodes = vnodes(&mut section)?;
-    let mut initial_members: Vec<MemberConfig> = Vec::new();
+    let mut cluster = ClusterConfig { name, vnodes: vnodes(&mut section)?, initial_members: Vec::new() };
     for mut item in section.tables("initial_members", MEMBERS)? {
-        let address = item.address("address", None)?;
-        if initial_members.iter().any(|member| member.address == address) {
-            return Err(item.wrong("address", &Value::String(address.to_string()), "is listed twice".to_owned()));
-        }
-        initial_members.push(MemberConfig { address, zone: zone(&mut item)? });
+        let address = network::member(&mut item, &cluster, network)?;
+        cluster.initial_members.push(MemberConfig { address, zone: zone(&mut item)? });
         item.end()?;
     }
-    if initial_members.is_empty() {
+    if cluster.initial_members.is_empty() {
         return Err(section.wrong("initial_members", &Value::Array(Vec::new()), format!("must be {MEMBERS}")));
     }
+    network.seeds = network::seeds(&mut section)?;
     section.end()?;
-    Ok(ClusterConfig { name, vnodes, initial_members })
+    Ok(cluster)
 }
 
 fn vnodes(section: &mut Section) -> Result<VnodeBits, Problem> {
@@ -103,22 +127,10 @@ fn vnodes(section: &mut Section) -> Result<VnodeBits, Problem> {
     })
 }
 
-fn node(mut section: Section, base: &Path) -> Result<NodeConfig, Problem> {
+fn node(mut section: Section, base: &Path, network: &mut NetworkConfig) -> Result<NodeConfig, Problem> {
     let data_dir = section.text("data_dir", "the directory for the node's data", |text| !text.is_empty())?;
     let zone = zone(&mut section)?;
-    let [client, peer, http] = addresses();
-    let client_address = section.address("client_address", Some(client))?;
-    let peer_address = section.address("peer_address", Some(peer))?;
-    let http_address = section.address("http_address", Some(http))?;
-    for (key, address, others) in [
-        ("peer_address", peer_address, [client_address, http_address]),
-        ("http_address", http_address, [client_address, peer_address]),
-    ] {
-        if others.contains(&address) {
-            let reason = "client_address, peer_address and http_address must all differ".to_owned();
-            return Err(section.wrong(key, &Value::String(address.to_string()), reason));
-        }
-    }
+    let [client_address, peer_address, http_address] = network::ports(&mut section, network)?;
     let runtimes = section.number(&runtimes())? as usize;
     section.end()?;
     let data_dir = base.join(PathBuf::from(data_dir));

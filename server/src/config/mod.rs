@@ -2,15 +2,17 @@
 //!
 //! ```text
 //!  node.toml ──load.rs, section.rs──► Config ──► options of the store, limits, listeners, log
-//!              (ranges and defaults:    └──write.rs──► commented TOML that parses to the same Config
-//!               settings.rs, backup.rs)
+//!  environment  (ranges and defaults:   └──write.rs──► commented TOML that parses to the same Config
+//!                settings.rs, backup.rs)
 //! ```
 //!
 //! An unknown, missing or out-of-range setting is an error that names the file, the setting, the value and the valid
 //! values. Nothing is corrected silently, and no other module reads the file.
 
 mod backup;
+mod environment;
 mod load;
+mod network;
 mod section;
 mod settings;
 #[cfg(test)]
@@ -21,6 +23,8 @@ mod write;
 pub use crate::net::tls::{TlsConfig, TlsError};
 pub use crate::net::transport::{TransportError, TransportSettings};
 pub use backup::BackupConfig;
+pub(crate) use environment::{Environment, variables_of};
+pub use network::NetworkConfig;
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -46,6 +50,8 @@ pub struct Config {
     pub node: NodeConfig,
     /// Its certificate and the trusted CAs; `None` for plaintext.
     pub tls: Option<TlsConfig>,
+    /// Advertised addresses, seeds, and the opt-out from TLS and authentication.
+    pub network: NetworkConfig,
     /// Sizes of its store.
     pub storage: StorageConfig,
     /// How its files are compacted.
@@ -82,7 +88,7 @@ pub struct ClusterConfig {
 /// A node that the cluster begins with.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberConfig {
-    /// Its `node.peer_address`.
+    /// Its `node.peer_address`; the wildcard if that is a DNS name (see [`NetworkConfig::member_names`]).
     pub address: SocketAddr,
     /// Where it stands.
     pub zone: Zone,
@@ -95,9 +101,9 @@ pub struct NodeConfig {
     pub data_dir: PathBuf,
     /// Where it stands.
     pub zone: Zone,
-    /// Where clients reach it.
+    /// Where it listens for clients. Also advertised, unless [`NetworkConfig`] has another address.
     pub client_address: SocketAddr,
-    /// Where other nodes reach it.
+    /// Where it listens for other nodes. Also advertised, unless [`NetworkConfig`] has another address.
     pub peer_address: SocketAddr,
     /// Where metrics and health are.
     pub http_address: SocketAddr,

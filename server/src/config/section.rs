@@ -1,38 +1,55 @@
-//! One section of the file: settings are taken out one by one, what is left over is unknown.
+//! One section of the file: settings are taken out one by one, what is left over is unknown. An environment variable
+//! takes the place of the setting that it names.
 
-use std::net::SocketAddr;
-use std::str::FromStr;
+use std::collections::BTreeMap;
 
 use toml::{Table, Value};
 
 use super::Problem;
+use super::environment::{Environment, Variable};
 use super::settings::Number;
 
 /// A section that is being read.
+#[derive(Default)]
 pub(super) struct Section {
     name: String,
     table: Table,
     known: Vec<&'static str>,
+    /// In the root: the variables that no section has taken yet.
+    environment: Environment,
+    /// This section's variables, by the name of their setting in upper case.
+    variables: BTreeMap<String, Variable>,
 }
 
 impl Section {
     /// The whole file as a section without a name.
-    pub(super) fn root(table: Table) -> Section {
-        Section { name: String::new(), table, known: Vec::new() }
+    pub(super) fn root(table: Table, environment: Environment) -> Section {
+        Section { table, environment, ..Section::default() }
+    }
+
+    /// The variables that belong to none of the sections read so far.
+    pub(super) fn unused_environment(&self) -> &Environment {
+        &self.environment
     }
 
     /// A section of this section; empty if it is not there.
     pub(super) fn section(&mut self, key: &'static str) -> Result<Section, Problem> {
-        match self.take(key) {
-            None => Ok(Section { name: key.to_owned(), table: Table::new(), known: Vec::new() }),
-            Some(Value::Table(table)) => Ok(Section { name: key.to_owned(), table, known: Vec::new() }),
-            Some(other) => Err(self.wrong(key, &other, format!("is a section; write [{key}]"))),
+        let table = match self.take(key) {
+            None => Table::new(),
+            Some(Value::Table(table)) => table,
+            Some(other) => return Err(self.wrong(key, &other, format!("is a section; write [{key}]"))),
+        };
+        let variables = self.environment.take_section(key);
+        if let Some(Variable { name, value }) = variables.values().find(|variable| variable.value.to_str().is_none()) {
+            let reason = "must be valid UTF-8".to_owned();
+            return Err(Problem::Value { setting: name.clone(), value: format!("{value:?}"), reason });
         }
+        Ok(Section { name: key.to_owned(), table, variables, ..Section::default() })
     }
 
     /// Whether there is such a setting or section.
     pub(super) fn has(&mut self, key: &'static str) -> bool {
-        let found = self.table.contains_key(key);
+        let found = self.table.contains_key(key) || self.variable(key).is_some() || self.environment.has_section(key);
         if !found {
             self.known.push(key);
         }
@@ -43,9 +60,9 @@ impl Section {
     pub(super) fn tables(&mut self, key: &'static str, right: &str) -> Result<Vec<Section>, Problem> {
         let value = self.take(key).ok_or_else(|| self.missing(key, right))?;
         let Value::Array(items) = value else { return Err(self.wrong(key, &value, format!("must be {right}"))) };
-        let place = self.place(key);
+        let place = self.origin(key);
         let section = |(index, item)| match item {
-            Value::Table(table) => Ok(Section { name: format!("{place}[{index}]"), table, known: Vec::new() }),
+            Value::Table(table) => Ok(Section { name: format!("{place}[{index}]"), table, ..Section::default() }),
             other => Err(Problem::Value {
                 setting: format!("{place}[{index}]"),
                 value: other.to_string(),
@@ -78,7 +95,7 @@ impl Section {
         right: &str,
         is_right: impl Fn(&str) -> bool,
     ) -> Result<String, Problem> {
-        match self.take(key) {
+        match self.take_as(key, |text| Value::from(text)) {
             None => Err(self.missing(key, right)),
             Some(Value::String(text)) if is_right(&text) => Ok(text),
             Some(other) => Err(self.wrong(key, &other, format!("must be {right}"))),
@@ -98,6 +115,25 @@ impl Section {
         self.text(key, right, is_right).map(Some)
     }
 
+    /// A list of texts that each fit `is_right`; empty if it is left out. A variable may separate them by commas.
+    pub(super) fn texts(
+        &mut self,
+        key: &'static str,
+        right: &str,
+        is_right: impl Fn(&str) -> bool,
+    ) -> Result<Vec<String>, Problem> {
+        let list = |text: &str| match literal(text) {
+            list @ Value::Array(_) => list,
+            _ => {
+                Value::Array(text.split(',').map(str::trim).filter(|item| !item.is_empty()).map(Value::from).collect())
+            }
+        };
+        let Some(value) = self.take_as(key, list) else { return Ok(Vec::new()) };
+        let text = |item: &Value| item.as_str().filter(|text| is_right(text)).map(str::to_owned);
+        let texts = value.as_array().and_then(|items| items.iter().map(text).collect());
+        texts.ok_or_else(|| self.wrong(key, &value, format!("must be {right}")))
+    }
+
     /// One of some words.
     pub(super) fn word<T: Copy>(
         &mut self,
@@ -113,32 +149,24 @@ impl Section {
         })
     }
 
-    /// Where to listen, or where another node does: on this machine only, as long as nothing is encrypted.
-    pub(super) fn address(&mut self, key: &'static str, default: Option<SocketAddr>) -> Result<SocketAddr, Problem> {
-        const RIGHT: &str = "an IP address and a port, such as \"127.0.0.1:9440\"";
-        let Some(value) = self.take(key) else { return default.ok_or_else(|| self.missing(key, RIGHT)) };
-        let address = value.as_str().and_then(|text| SocketAddr::from_str(text).ok());
-        let address = address
-            .filter(|address| address.port() != 0)
-            .ok_or_else(|| self.wrong(key, &value, format!("must be {RIGHT}")))?;
-        if !address.ip().is_loopback() {
-            let reason = "must be a loopback address such as 127.0.0.1, because TLS is not supported yet";
-            return Err(self.wrong(key, &value, reason.to_owned()));
-        }
-        Ok(address)
+    /// The value of a setting that has a form of its own. A variable gives it in TOML, or as a bare text.
+    pub(super) fn take(&mut self, key: &'static str) -> Option<Value> {
+        self.take_as(key, literal)
     }
 
-    /// The value of a setting that has a form of its own.
-    pub(super) fn take(&mut self, key: &'static str) -> Option<Value> {
+    fn take_as(&mut self, key: &'static str, parse: impl Fn(&str) -> Value) -> Option<Value> {
         self.known.push(key);
-        self.table.remove(key)
+        let in_file = self.table.remove(key);
+        self.variable(key).map(|variable| parse(&variable.value.to_string_lossy())).or(in_file)
     }
 
     /// Nothing may be left over.
     pub(super) fn end(self) -> Result<(), Problem> {
-        let Some(key) = self.table.keys().next() else { return Ok(()) };
+        let is_known = |key: &str| self.known.iter().any(|known| known.to_ascii_uppercase() == key);
+        let variable = self.variables.iter().find(|(key, _)| !is_known(key)).map(|(_, variable)| variable.name.clone());
+        let Some(setting) = self.table.keys().next().map(|key| self.place(key)).or(variable) else { return Ok(()) };
         Err(Problem::Unknown {
-            setting: self.place(key),
+            setting,
             section: if self.name.is_empty() { "the file".to_owned() } else { self.name },
             known: self.known.join(", "),
         })
@@ -146,14 +174,29 @@ impl Section {
 
     /// A value that cannot be.
     pub(super) fn wrong(&self, key: &str, value: &Value, reason: String) -> Problem {
-        Problem::Value { setting: self.place(key), value: value.to_string(), reason }
+        Problem::Value { setting: self.origin(key), value: value.to_string(), reason }
     }
 
-    fn missing(&self, key: &str, right: &str) -> Problem {
+    /// A required setting that is left out; `right` describes its value.
+    pub(super) fn missing(&self, key: &str, right: &str) -> Problem {
         Problem::Missing { setting: self.place(key), reason: format!("it must be {right}") }
+    }
+
+    fn variable(&self, key: &str) -> Option<&Variable> {
+        self.variables.get(&key.to_ascii_uppercase())
+    }
+
+    /// The variable that gives a setting, or else its place in the file.
+    fn origin(&self, key: &str) -> String {
+        self.variable(key).map_or_else(|| self.place(key), |variable| variable.name.clone())
     }
 
     fn place(&self, key: &str) -> String {
         if self.name.is_empty() { key.to_owned() } else { format!("{}.{key}", self.name) }
     }
+}
+
+/// The TOML value that `text` spells, or else the text itself.
+fn literal(text: &str) -> Value {
+    text.trim().parse().unwrap_or_else(|_| Value::from(text))
 }

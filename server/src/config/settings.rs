@@ -1,13 +1,12 @@
 //! The numeric settings with their ranges, defaults and help, and the default of each section.
 
-use std::net::{Ipv4Addr, SocketAddr};
 use std::thread::available_parallelism;
 
 use tracing::Level;
 
 use super::{
     ClusterConfig, CompactionConfig, Config, GuardrailsConfig, HintsConfig, LimitsConfig, LogConfig, LogFormat,
-    NodeConfig, ReplicationConfig, ScrubConfig, SnapshotsConfig, StorageConfig,
+    NetworkConfig, NodeConfig, ReplicationConfig, ScrubConfig, SnapshotsConfig, StorageConfig,
 };
 
 /// A setting that is a whole number. The name ends in its unit.
@@ -175,17 +174,13 @@ pub(super) fn runtimes() -> Number {
     number("runtimes", 1, 64, default, "Threads that serve requests; the default is half the cores")
 }
 
-/// Where a node listens unless its file says otherwise: for clients, for peers, for HTTP.
-pub(super) fn addresses() -> [SocketAddr; 3] {
-    [9440, 9441, 9442].map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port)))
-}
-
 impl Config {
     /// The settings of a member of `cluster` that says no more than it must: `node` has what cannot be left out.
     pub fn of_member(cluster: ClusterConfig, node: NodeConfig) -> Config {
         Config {
             cluster,
             node,
+            network: NetworkConfig::default(),
             storage: StorageConfig::default(),
             compaction: CompactionConfig::default(),
             scrub: ScrubConfig::default(),

@@ -1,6 +1,9 @@
 //! What files say, and what is said of files that are wrong.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
+mod environment;
+mod network;
+
 use super::*;
 use std::path::Path;
 
@@ -178,22 +181,9 @@ fn a_wrong_beginning_is_named() {
             "cluster.initial_members = []: must be a list of { address = ",
         ),
         ("[{ address = \"127.0.0.1:9441\",", "[3, {", "cluster.initial_members[0] = 3: must be a list of { address = "),
-        (
-            "127.0.0.1:9441",
-            "node-1:9441",
-            "cluster.initial_members[0].address = \"node-1:9441\": must be an IP address",
-        ),
-        (
-            "127.0.0.1:9441",
-            "127.0.0.1:0",
-            "cluster.initial_members[0].address = \"127.0.0.1:0\": must be an IP address",
-        ),
-        (
-            "127.0.0.1:9441",
-            "10.0.0.1:9441",
-            "cluster.initial_members[0].address = \"10.0.0.1:9441\": must be a loopback address such as 127.0.0.1, \
-             because TLS is not supported yet",
-        ),
+        ("127.0.0.1:9441", "node-1", "cluster.initial_members[0].address = \"node-1\": must be a host and a port"),
+        ("127.0.0.1:9441", "127.0.0.1:0", "cluster.initial_members[0].address = \"127.0.0.1:0\": must be a host"),
+        ("127.0.0.1:9441", "[::]:9441", "cluster.initial_members[0].address = \"[::]:9441\": a wildcard cannot be"),
         ("zone = \"a\" }", "zone = \"a\", rack = 1 }", "cluster.initial_members[0].rack is not a setting"),
         (
             "zone = \"a\" }]",
@@ -204,7 +194,8 @@ fn a_wrong_beginning_is_named() {
         (
             "zone = \"a\"\n",
             "zone = \"a\"\nclient_address = \"0.0.0.0:9440\"",
-            "node.client_address = \"0.0.0.0:9440\": must be a loopback address",
+            "node.client_address = \"0.0.0.0:9440\": a wildcard cannot be advertised; to listen on all interfaces, \
+             set client_listen",
         ),
         (
             "zone = \"a\"\n",

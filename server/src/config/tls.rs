@@ -9,7 +9,11 @@ use super::{Config, Problem, TlsConfig, TransportSettings};
 impl Config {
     /// How the node protects its connections.
     pub(crate) fn transport(&self) -> TransportSettings {
-        TransportSettings { tls: self.tls.clone(), ..TransportSettings::default() }
+        TransportSettings {
+            tls: self.tls.clone(),
+            is_exposed: !self.is_loopback_only(),
+            allow_insecure: self.network.allow_insecure,
+        }
     }
 }
 

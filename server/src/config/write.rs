@@ -2,7 +2,6 @@
 
 use toml::Value;
 
-use super::backup;
 use super::settings::{
     self, CACHE_MIB, DROPPED_KEPT_DAYS, DROPPED_KEPT_MOST, LOG_KEPT_MIB, MEMTABLE_MIB, MUTATION_MIB_MAX, Number,
     PAGE_KIB_DEFAULT, PAGE_ROWS_DEFAULT, REQUEST_MIB_IN_FLIGHT, REQUESTS_IN_FLIGHT, SEGMENT_MIB, TIMEOUT_DEFAULT_MS,
@@ -13,6 +12,7 @@ use super::{
     CompactionConfig, Config, GuardrailsConfig, HintsConfig, LimitsConfig, ReplicationConfig, ScrubConfig,
     SnapshotsConfig,
 };
+use super::{backup, network};
 
 /// Comments are wrapped at this width.
 const COMMENT_CHARS_MAX: usize = 120;
@@ -46,19 +46,25 @@ impl Config {
              # Token ranges in the ring, fixed at bootstrap (a power of two from 1 to 65536, default 1024).\n\
              vnodes = {}\n\
              # Required. The same list, in the same order, on every node; `address` is the node's peer_address.\n\
+             # After bootstrap these addresses serve only as seeds.\n\
              initial_members = [\n",
             quoted(&self.cluster.name),
             self.cluster.vnodes.count()
         );
-        for member in &self.cluster.initial_members {
+        for (member, address) in self.cluster.initial_members.iter().zip(self.network.member_addresses(&self.cluster)) {
             text += &format!(
                 "  {{ address = \"{}\", region = {}, zone = {} }},\n",
-                member.address,
+                address,
                 quoted(&member.zone.region),
                 quoted(&member.zone.name)
             );
         }
-        text + "]\n"
+        format!(
+            "{text}]\n\
+             # Further peer addresses at which to ask for the addresses of nodes that have moved (default: none).\n\
+             seeds = {}\n",
+            Value::from(self.network.seeds.clone())
+        )
     }
 
     fn node_text(&self) -> String {
@@ -70,17 +76,11 @@ impl Config {
              # Required. The node's region and availability zone (Cassandra's datacenter and rack).\n\
              region = {}\n\
              zone = {}\n\
-             # Loopback only, because TLS is not supported yet (default ports 9440, 9441 and 9442 on 127.0.0.1).\n\
-             client_address = \"{}\"\n\
-             peer_address = \"{}\"\n\
-             http_address = \"{}\"\n\
-             {}",
+             {}{}",
             quoted(&node.data_dir.to_string_lossy()),
             quoted(&node.zone.region),
             quoted(&node.zone.name),
-            node.client_address,
-            node.peer_address,
-            node.http_address,
+            network::text(node, &self.network),
             line(&Number { default: 0, ..runtimes() }, node.runtimes as u64),
         )
     }

@@ -52,7 +52,12 @@ pub(super) fn start(program: &Path, place: Place) -> Result<(Child, impl Future<
     let open = || OpenOptions::new().create(true).append(true).open(&log_file);
     let (log, log_too) = open().and_then(|log| Ok((open()?, log))).map_err(io_error("open", &log_file))?;
     let settings = place.settings();
-    let mut child = Command::new(program)
+    let mut command = Command::new(program);
+    // These sections place a node in its cluster, so they must not come from the environment that all children share.
+    for name in crate::config::variables_of(&["cluster", "node", "backup", "tls", "auth"]) {
+        command.env_remove(name);
+    }
+    let mut child = command
         .arg("serve")
         .arg("--config")
         .arg(&settings)

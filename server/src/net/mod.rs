@@ -3,6 +3,7 @@
 //! ```text
 //!   listen        binds ports, hands connections to the lanes and serves gRPC on them
 //!   accept        accepts the connections of a port and runs their TLS handshakes
+//!   address       parses advertised addresses
 //!   connections   limits the connections of each port
 //!   dial          opens channels to other nodes
 //!   transport     whether a node uses TLS
@@ -12,6 +13,7 @@
 //! ```
 
 pub(crate) mod accept;
+pub(crate) mod address;
 pub(crate) mod connections;
 pub(crate) mod dial;
 pub(crate) mod listen;

@@ -1,0 +1,65 @@
+//! Listen and advertised addresses.
+
+use super::{LEAST, message, parse};
+use crate::node::NodeSettings;
+
+#[test]
+fn listen_and_advertised_addresses_derive_from_each_other_and_read_back() {
+    for (lines, listen, advertised, is_loopback) in [
+        ("", "127.0.0.1:9441", "127.0.0.1:9441", true),
+        ("peer_address = '10.0.0.1:7'", "10.0.0.1:7", "10.0.0.1:7", false),
+        ("peer_address = '[0:0::1]:7'", "[::1]:7", "[::1]:7", true),
+        ("peer_address = 'localhost:7'", "127.0.0.1:7", "localhost:7", true),
+        ("peer_address = 'DB-1.invalid:7'", "0.0.0.0:7", "db-1.invalid:7", false),
+        ("peer_address = 'db.invalid.:7'\npeer_listen = '[::]:8'", "[::]:8", "db.invalid.:7", false),
+        ("peer_address = 'db.invalid:7'\npeer_listen = '127.0.0.1:8'", "127.0.0.1:8", "db.invalid:7", false),
+        ("peer_address = '127.0.0.1:7'\npeer_listen = '0.0.0.0:7'", "0.0.0.0:7", "127.0.0.1:7", false),
+        ("peer_listen = '127.0.0.2:8'", "127.0.0.2:8", "127.0.0.2:8", true),
+        ("http_listen = '0.0.0.0:8'", "127.0.0.1:9441", "127.0.0.1:9441", false),
+    ] {
+        let mut config = parse(&format!("{LEAST}allow_insecure = true\n{lines}\n")).unwrap();
+        let settings = NodeSettings::new(&config);
+        assert_eq!((settings.peer_address.as_str(), settings.birth.peer_address.as_str()), (listen, advertised));
+        assert_eq!(config.is_loopback_only(), is_loopback, "{lines}");
+        config.network.seeds = vec!["localhost:1".to_owned(), "[::1]:2".to_owned()];
+        assert_eq!(parse(&config.to_toml()).unwrap(), config, "{lines}");
+    }
+}
+
+#[test]
+fn a_program_can_change_the_addresses_through_the_node_and_its_members() {
+    let text = LEAST.replace("127.0.0.1:9441", "db.invalid:9441") + "allow_insecure = true\n";
+    let mut config = parse(&text).unwrap();
+    assert_eq!(NodeSettings::new(&config).birth.initial_members[0].address, "db.invalid:9441");
+    assert_eq!(parse(&config.to_toml()).unwrap(), config);
+    assert!(!config.is_loopback_only());
+
+    config.node.peer_address = ([127, 0, 0, 9], 7).into();
+    config.cluster.initial_members[0].address = config.node.peer_address;
+    let settings = NodeSettings::new(&config);
+    for address in [&settings.peer_address, &settings.birth.peer_address, &settings.birth.initial_members[0].address] {
+        assert_eq!(address, "127.0.0.9:7");
+    }
+    assert!(config.is_loopback_only());
+    config.node.client_address = ([10, 0, 0, 1], 7).into();
+    assert!(!config.is_loopback_only());
+}
+
+#[test]
+fn a_wrong_address_is_named() {
+    for address in ["db", "db:", "db:0", "db:65536", "db:+1", ":1", "::1:7", "1.2.3.256:7", "a b:7", "a/b:7", "a..b:7"]
+    {
+        let found = message(&format!("{LEAST}peer_address = \"{address}\"\n"));
+        assert!(found.starts_with(&format!("node.peer_address = \"{address}\": must be a host and a port")), "{found}");
+    }
+    for (lines, expected) in [
+        ("peer_listen = \"db:7\"", "node.peer_listen = \"db:7\": must be an IP address and a port"),
+        ("peer_listen = \"[::]:7\"", "node.peer_address is missing: it must be the address at which others reach"),
+        ("client_address = \"a:7\"\npeer_address = \"b:7\"", "node.peer_address = \"b:7\": client_address listens on"),
+    ] {
+        let found = message(&format!("{LEAST}{lines}\n"));
+        assert!(found.starts_with(expected), "{found}");
+    }
+    let found = message(&LEAST.replace("[node]", "seeds = [\"0.0.0.0:1\"]\n[node]"));
+    assert!(found.starts_with("cluster.seeds = [\"0.0.0.0:1\"]: must be a list of peer addresses"), "{found}");
+}
