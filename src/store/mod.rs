@@ -10,7 +10,7 @@
 //!   flush_next(): frozen memtable ─► SSTable ─► manifest edit (files, flushed position, received sets) ─► release log
 //! ```
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -209,6 +209,11 @@ impl Store {
     /// compaction writes them to a file.
     pub fn watch_partitions(&self, bytes_warn: u64, rows_warn: u64) {
         self.partitions.watch(bytes_warn, rows_warn);
+    }
+
+    /// The directory that holds the store's files.
+    pub fn directory(&self) -> &Path {
+        &self.options.directory
     }
 
     /// Numbers for people and metrics.

@@ -22,6 +22,7 @@ mod credentials;
 mod csv;
 mod delete;
 mod destination;
+mod doctor;
 mod duration;
 mod element;
 mod error;
@@ -144,6 +145,8 @@ enum Command {
     Export(export::Export),
     /// Show the state of each node, and any problems
     Status(status::Status),
+    /// Check this host and the cluster: clocks, limits, disks, certificates, versions and the bucket
+    Doctor(doctor::Doctor),
     /// Show each node's share of the token ring
     Ring,
     /// Flush memtables to SSTables on every live node, and wait for completion
@@ -235,6 +238,7 @@ impl Command {
             Command::Import(command) => command.run(global).await,
             Command::Export(command) => command.run(global).await,
             Command::Status(status) => status.run(global).await,
+            Command::Doctor(command) => command.run(global).await,
             Command::Ring => ring::run(global).await,
             Command::Flush(command) => command.run(global).await,
             Command::Compaction(command) => command.run(global).await,

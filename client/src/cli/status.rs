@@ -121,7 +121,7 @@ fn cells(status: &NodeStatus) -> Vec<String> {
 }
 
 /// A node's problems, one per line.
-fn troubles(status: &NodeStatus) -> Vec<String> {
+pub(super) fn troubles(status: &NodeStatus) -> Vec<String> {
     let id = status.node.as_ref().map_or(0, |node| node.id);
     let Some(report) = &status.report else { return Vec::new() };
     let alarm = |alarm: &Alarm| format!("node {id}: ALARM {}: {}", alarm.name, alarm.message);
@@ -162,7 +162,7 @@ fn troubles(status: &NodeStatus) -> Vec<String> {
 }
 
 /// Warns if no node knows of a recent enough full backup.
-fn overdue(nodes: &[NodeStatus]) -> Option<String> {
+pub(super) fn overdue(nodes: &[NodeStatus]) -> Option<String> {
     let reports = || nodes.iter().filter_map(|node| node.report.as_ref());
     let archives = || reports().filter_map(|report| report.archive.as_ref());
     let most = archives().filter_map(|archive| archive.newest_age_max_ms).max()?;

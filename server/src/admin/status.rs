@@ -1,10 +1,12 @@
 //! The status of the cluster, and the report that this node gives of itself.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
 use prost::Message;
+use rustix::process::{Resource, getrlimit};
 use tonic::Status;
 use trefoil::liveness::View;
 use trefoil::metadata::{ClusterState, Level};
@@ -86,6 +88,7 @@ impl Admin {
             alarms: alarms::active(self.shared()),
             ..v1::NodeReport::default()
         };
+        report_host(&mut report, self.shared().replica.store().directory());
         self.report_hints(&mut report);
         self.report_replication(&mut report, &asked_for.vnodes_of);
         self.report_backup(&mut report);
@@ -110,6 +113,15 @@ impl Admin {
             answer.ok().and_then(|body| v1::NodeReport::decode(body).ok()).filter(|report| !report.version.is_empty())
         };
         join_all(nodes.iter().map(|node| ask(*node, body.clone()))).await
+    }
+}
+
+/// Adds the limit on open files, and the size of the file system of `directory`.
+fn report_host(report: &mut v1::NodeReport, directory: &Path) {
+    report.open_files_max = Some(getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX));
+    if let Ok(space) = rustix::fs::statvfs(directory) {
+        report.disk_total_bytes = Some(space.f_blocks.saturating_mul(space.f_frsize));
+        report.disk_free_bytes = Some(space.f_bavail.saturating_mul(space.f_frsize));
     }
 }
 
