@@ -83,7 +83,7 @@ enum Command {
         #[arg(long, default_value_t = 10)]
         seconds: u64,
     },
-    /// Some minutes of what clusters do most, for tests/bench/trained.
+    /// Runs the training workload of server/packaging/build-pgo, which takes a few minutes.
     #[command(hide = true)]
     Train,
     /// Measures the store beside other storage engines, prints tables, and rewrites their part of docs/performance.md.
