@@ -14,6 +14,7 @@ const FILES: &[&str] = &[
     "trefoil/v1/cluster.proto",
     "trefoil/v1/clock.proto",
     "trefoil/v1/backup.proto",
+    "trefoil/v1/roles.proto",
     "trefoil/v1/peer.proto",
     "trefoil/v1/restore.proto",
     "trefoil/v1/upgrade.proto",
@@ -46,6 +47,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     std::fs::write(out.join("trefoil.descriptors"), described.encode_to_vec())?;
     // `bytes` fields are slices of the received message; maps are ordered, so that equal messages have equal bytes.
     let generated = tonic_prost_build::configure().bytes(".").btree_map(".").codec_path("crate::codec::MessageCodec");
+    let generated = generated.skip_debug([".trefoil.v1.Password"]);
     let generated = SEQUENCES.iter().fold(generated, |generated, name| {
         generated.extern_path(format!(".trefoil.v1.{name}"), format!("crate::v1::{name}"))
     });

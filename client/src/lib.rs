@@ -50,6 +50,7 @@ mod pipe;
 mod place;
 mod restores;
 mod retry;
+mod roles;
 mod routing;
 mod row;
 mod schema;
@@ -75,6 +76,7 @@ pub use select::{Page, Pages, Rows, Select};
 pub use tls::Tls;
 /// Parses CQL schema statements for [`Client::apply`].
 pub use trefoil::cql::parse as parse_cql;
+pub use trefoil::metadata::{BucketPath, Grant, Right, Scope};
 pub use trefoil::model::{Token, TokenRange, Type, Value};
 pub use trefoil_proto::v1::{ApplySchemaRequest, ApplySchemaResponse, Consistency, Outcome, ReadCost, WriteResult};
 pub use value::{FromValue, IntoValue};

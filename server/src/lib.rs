@@ -6,6 +6,7 @@
 //!   serve  dev  node  config                         composition
 //!   api::{grpc, http}                                front ends
 //!   admin                                            operations that the front ends share
+//!   auth                                             identities, rights and the audit log
 //!   jobs::{backup, restore, catch_up, verify, ..}    background work
 //!   cluster                                          handles that jobs share
 //!   coordinate                                       requests in flight
@@ -19,6 +20,7 @@ mod admin;
 pub mod allocator;
 mod api;
 mod archive;
+mod auth;
 mod bootstrap;
 pub mod clock;
 mod cluster;

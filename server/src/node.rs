@@ -40,6 +40,7 @@ use trefoil::vfs::Vfs;
 
 use crate::admin::Admin;
 use crate::archive::{Archive, BackupSettings, States};
+use crate::auth::Auth;
 use crate::bootstrap::{self, BootstrapConfig, BootstrapError, BootstrapHandler, InitialMember};
 use crate::clock;
 use crate::cluster::Cluster;
@@ -98,6 +99,8 @@ pub struct NodeSettings {
     pub hints: HintSettings,
     /// Where backups go; none: there are none.
     pub backup: Option<BackupSettings>,
+    /// Identifies clients and checks their rights.
+    pub auth: Arc<Auth>,
     /// What is taken on at once.
     pub admission: Arc<Admission>,
     /// Runtimes of the data path; at least 1.
@@ -131,6 +134,7 @@ impl NodeSettings {
             guardrails: config.guardrails.of_requests(),
             hints: config.hints.bounds(),
             backup: config.backup_of_nodes(),
+            auth: Arc::new(Auth::new(config.auth_settings())),
             admission: Arc::new(config.limits.admission()),
             lanes: config.node.runtimes,
             transport: config.transport(),
@@ -160,6 +164,9 @@ pub enum StartError {
     /// The way to the backups is not one.
     #[error("cannot use the backup bucket: {0}; check the [backup] settings")]
     Backup(#[from] trefoil_s3::Error),
+    /// The audit log could not be opened.
+    #[error("cannot open the audit log: {0}; check auth.audit_dir")]
+    Audit(io::Error),
     /// A thread could not be started.
     #[error("cannot start a thread: {0}")]
     Thread(io::Error),
@@ -198,7 +205,7 @@ impl Node {
         let handler = BootstrapHandler::with_certificate(settings.birth.clone(), net.tls().map(|tls| tls.node()));
         let port = Arc::new(PeerPort::new(handler.clone(), replicating.handle().clone()));
         let runtimes = start_runtimes(settings.lanes)?;
-        let (stop_peers, clients) = (watch::channel(false).0, ClientPort::default());
+        let (stop_peers, clients) = (watch::channel(false).0, ClientPort::new(settings.auth.clone()));
         let mut tasks = vec![serve_peers(peer_port, &runtimes, &port, &stop_peers)];
         let rpc = Arc::new(AddressBook::new(handler.clone(), net.clone()));
         let heard = Arc::new(HeardClocks::open(vfs.clone(), &settings.data_directory)?);
@@ -256,7 +263,7 @@ impl Node {
         node.tasks.push(tokio::spawn(jobs::verify::compare_lost(admin.verifier.clone(), closed_behind)));
         node.catch_up().await;
         backups.iter().for_each(jobs::backup::run);
-        node.serve_clients(open(client_port, "node.client_address", &settings.client_address)?, &admin);
+        node.serve_clients(open(client_port, "node.client_address", &settings.client_address)?, &admin)?;
         Ok(node)
     }
 
@@ -296,7 +303,9 @@ impl Node {
         self.lanes.iter().for_each(|lane| lane.give_up_writes());
         let (replica, hints, restore_tasks) =
             (self.shared.replica.clone(), self.shared.hints.clone(), self.restore_tasks.clone());
+        let auth = self.clients.auth.clone();
         let stopped = tokio::task::spawn_blocking(move || {
+            auth.flush();
             restore_tasks.stop();
             hints.stop();
             replica.stop()

@@ -20,6 +20,7 @@ use trefoil::vfs::disk::DiskVfs;
 
 use crate::admin::{alarms, metrics};
 use crate::api::http::{self, Condition, Health, Trouble};
+use crate::auth::Auth;
 use crate::config::{Config, ConfigError, Environment, LogConfig, LogFormat};
 use crate::coordinate::Shared;
 use crate::descriptors::Budget;
@@ -128,10 +129,11 @@ async fn run(config: &Config, handle: &PrometheusHandle, stop_when: StopWhen) ->
     let health = Health::starting();
     let parts = Arc::new(OnceLock::new());
     let transport = Transport::open(&config.transport(), &config.cluster.name).map_err(StartError::from)?;
-    let stop_http = start_http(config, &transport, handle, &health, &parts).await?;
+    let settings = NodeSettings::new(config);
+    let stop_http = start_http(config, &transport, &settings.auth, handle, &health, &parts).await?;
     health.set(Condition::Starting("contacting the other members, then replaying the commit log".to_owned()));
     let started = tokio::select! {
-        started = Node::launch(transport, NodeSettings::new(config), vfs) => started?,
+        started = Node::launch(transport, settings, vfs) => started?,
         signal = signals.next_signal() => {
             tracing::info!(signal, "stopped during startup");
             return Ok(());
@@ -174,6 +176,7 @@ fn limit_descriptors(config: &Config) -> CachedVfs {
 async fn start_http(
     config: &Config,
     transport: &Transport,
+    auth: &Arc<Auth>,
     handle: &PrometheusHandle,
     health: &Arc<Health>,
     parts: &Arc<OnceLock<Arc<Shared>>>,
@@ -184,8 +187,8 @@ async fn start_http(
     let (asked, shown, looked) = (handle.clone(), parts.clone(), parts.clone());
     let render = Arc::new(move || metrics::render(&asked, &shown));
     let look = Arc::new(move || looked.get().map(|shared| trouble(shared)).unwrap_or_default());
-    let served =
-        http::serve_on(transport.clone(), listener, health.clone(), look, render, async { drop(stopped.await) });
+    let pages = http::protected_pages(health.clone(), look, render, auth.clone());
+    let served = http::serve_on(transport.clone(), listener, pages, async { drop(stopped.await) });
     tokio::spawn(async move {
         if let Err(error) = served.await {
             tracing::error!(%error, "the HTTP server failed");

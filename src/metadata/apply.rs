@@ -62,6 +62,7 @@ pub fn birth_at(birth: &Birth, level: Level) -> Result<ClusterState, Refusal> {
         started: BTreeSet::new(),
         compared: BTreeSet::new(),
         next_keyspace: 1,
+        roles: Arc::default(),
         next_node,
         names: BTreeMap::new(),
     })
@@ -92,6 +93,7 @@ pub fn apply(state: &ClusterState, epoch: Epoch, entry: &Entry) -> (ClusterState
         Entry::RestoreBegunWith { begun, keyspace_options } => next.begin_restore_with(begun, keyspace_options),
         Entry::Restored(restore) => next.end_restore(*restore),
         Entry::RestoreGivenUp(restore) => next.give_up_restore(*restore),
+        Entry::Role(change) => next.change_role(change),
         Entry::NodeStarted(node) => next.node_started(*node),
         Entry::Withdrawn { node, vnodes } => next.withdrawn(*node, vnodes),
         Entry::Compared { keyspace, vnodes } => next.compared(*keyspace, vnodes),
@@ -100,6 +102,7 @@ pub fn apply(state: &ClusterState, epoch: Epoch, entry: &Entry) -> (ClusterState
     if verdict == Ok(Applied::Changed) {
         next.index_names();
         next.forget_finished_catch_ups();
+        next.forget_orphaned_grants();
         let ClusterState { compared, keyspaces, keyspace_options, .. } = &mut next;
         keyspace_options.retain(|keyspace, _| keyspaces.contains_key(keyspace));
         compared.retain(|(keyspace, _)| keyspaces.contains_key(keyspace));

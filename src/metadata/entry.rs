@@ -7,8 +7,8 @@
 //!       7 create type   8 alter type   9 drop type   10 restore begun   11 restored   12 restore given up
 //!       13 create keyspace with options   14 alter keyspace   15 alter table with options
 //!       50 create index   51 drop index   52 restore begun with options
-//!       16 node started   32 withdrawn   33 compared   48 level raised
-//!  reserved: 17-31 nodes and their states, 34-47 moves of vnodes, 49-63 settings, 64-79 roles,
+//!       16 node started   32 withdrawn   33 compared   48 level raised   64-68 roles
+//!  reserved: 17-31 nodes and their states, 34-47 moves of vnodes, 49-63 settings, 69-79 roles,
 //!            80 generation
 //! ```
 //!
@@ -21,6 +21,7 @@ use bytes::Bytes;
 use uuid::Uuid;
 
 use super::restore::{self, RestoreBegun};
+use super::roles::{self, RoleChange};
 use super::{Level, alter, indexes, inert, parts, sections, types};
 use crate::Result;
 use crate::codec::varint::{Reader, put_varint};
@@ -104,6 +105,8 @@ pub enum Entry {
     Restored(Uuid),
     /// A restore will not be finished: what it has made goes.
     RestoreGivenUp(Uuid),
+    /// A role is created, changed or dropped.
+    Role(RoleChange),
     /// A node has taken up its identity: from now on an empty directory that claims its address has lost data.
     NodeStarted(NodeId),
     /// A node has lost something of what it told of these vnodes. Their placements get the next number, so that
@@ -197,6 +200,7 @@ impl Entry {
             }
             Entry::Restored(restore) => restore::put_end(&mut out, 11, *restore),
             Entry::RestoreGivenUp(restore) => restore::put_end(&mut out, 12, *restore),
+            Entry::Role(change) => roles::put_change(&mut out, change),
             Entry::NodeStarted(node) => {
                 out.push(16);
                 put_varint(&mut out, u64::from(node.0));
@@ -261,6 +265,7 @@ impl Entry {
             32 => Entry::Withdrawn { node: NodeId(reader.varint_u32()?), vnodes: placements(&mut reader)? },
             33 => Entry::Compared { keyspace: KeyspaceId(reader.varint_u32()?), vnodes: placements(&mut reader)? },
             48 => Entry::LevelRaised(sections::level(&mut reader)?),
+            kind if roles::KINDS.contains(&kind) => Entry::Role(roles::read_change(kind, &mut reader)?),
             other => return Err(reader.corrupt(format!("unknown entry kind {other}")).into()),
         };
         reader.end()?;

@@ -65,6 +65,7 @@ impl Entry {
             | Entry::NodeStarted(_)
             | Entry::Withdrawn { .. }
             | Entry::Compared { .. } => Level::ONE,
+            Entry::Role(_) => Level::TWO,
             // Its proposer has checked that every node supports the new level.
             Entry::LevelRaised(_) => Level::ONE,
         }

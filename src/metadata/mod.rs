@@ -41,6 +41,7 @@ mod parts;
 mod refusal;
 mod restore;
 mod restored_types;
+mod roles;
 mod sections;
 mod snapshot;
 #[cfg(test)]
@@ -54,6 +55,7 @@ pub use entry::{Birth, Entry, Member};
 pub use level::Level;
 pub use refusal::{Reason, Refusal};
 pub use restore::{Restore, RestoreBegun, RestoredTable};
+pub use roles::{BucketPath, Grant, Object, PasswordHash, Right, Role, RoleAction, RoleChange, Scope};
 pub use snapshot::{decode_table, encode_table};
 pub use validate::{COLUMNS_MAX, KEYSPACES_MAX, NAME_MAX_CHARS, TABLES_MAX};
 
@@ -96,6 +98,7 @@ pub struct ClusterState {
     /// Of vnodes whose placements were renumbered: the keyspaces of which all replicas have been found to hold the same since.
     compared: BTreeSet<(KeyspaceId, Vnode)>,
     next_keyspace: u32,
+    roles: roles::Roles,
     next_node: u32,
     /// Derived from `keyspaces` and `tables`.
     names: BTreeMap<String, KeyspaceNames>,
@@ -251,6 +254,7 @@ impl ClusterState {
         }
         self.check_types()?;
         self.check_indexes()?;
+        self.check_roles().or_else(|refusal| broken(refusal.to_string()))?;
         if let Some(node) = self.started.iter().find(|node| self.ring.node(**node).is_none()) {
             return broken(format!("{node} is recorded as started but does not exist"));
         }

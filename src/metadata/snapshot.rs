@@ -130,6 +130,7 @@ impl ClusterState {
             dropped: set(&mut reader, |reader| Ok(TableId(parts::uuid(reader)?)))?,
             started: set(&mut reader, |reader| Ok(NodeId(reader.varint_u32()?)))?,
             types: UserTypes::new(),
+            roles: Arc::default(),
             restores: BTreeMap::new(),
             catch_ups: BTreeMap::new(),
             compared: BTreeSet::new(),

@@ -23,6 +23,7 @@ mod catch_up;
 mod level;
 mod restore;
 mod restored_types;
+mod roles;
 mod types;
 
 fn member(number: u32, region: &str, zone: &str) -> Member {

@@ -23,6 +23,8 @@ pub const NAME_MAX_CHARS: usize = 192;
 const KEYSPACE_NAME_MAX_CHARS: usize = 48;
 /// Longest name of a cluster, a region or a zone, in characters.
 const PLACE_NAME_MAX_CHARS: usize = 64;
+/// Longest name of a role, in characters: the limit of a common name in a certificate.
+const ROLE_NAME_MAX_CHARS: usize = 64;
 /// Longest `host:port`, in bytes.
 const ADDRESS_MAX_BYTES: usize = 300;
 /// Most nodes of a new cluster.
@@ -42,6 +44,10 @@ const PLACE: Alphabet = Alphabet {
     allows: |c| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.'),
     words: "letters, digits, underscores, hyphens and dots",
 };
+const ROLE: Alphabet = Alphabet {
+    allows: |c| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.' | '@'),
+    words: "letters, digits, underscores, hyphens, dots and at signs",
+};
 const ANYTHING: Alphabet = Alphabet { allows: |c| !c.is_control(), words: "characters other than control characters" };
 
 fn name(kind: &str, name: &str, max: usize, alphabet: &Alphabet) -> Result<(), Refusal> {
@@ -53,6 +59,10 @@ fn name(kind: &str, name: &str, max: usize, alphabet: &Alphabet) -> Result<(), R
     let explanation =
         format!("a {kind} name must consist of 1 to {max} {}; this one has length {chars}", alphabet.words);
     Err(Refusal::new(Reason::BadName, format!("{kind} \"{shown}\""), explanation))
+}
+
+pub(super) fn role_name(text: &str) -> Result<(), Refusal> {
+    name("role", text, ROLE_NAME_MAX_CHARS, &ROLE)
 }
 
 pub(super) fn keyspace_name(text: &str) -> Result<(), Refusal> {

@@ -73,6 +73,7 @@ mod replication;
 mod restore;
 mod restore_quorum;
 mod restore_refusals;
+mod roles;
 mod s3_stores;
 mod schema;
 mod slow_disk;

@@ -9,6 +9,7 @@ mod log;
 mod merge;
 mod metadata;
 mod received;
+mod roles;
 mod schema_options;
 #[path = "../soak/mod.rs"]
 mod soak;

@@ -15,6 +15,7 @@ const SERVER: Layers = &[
     (&["main", "dev", "serve", "node", "descriptors", "huge_pages", "config"], "composition"),
     (&["api::grpc", "api::http"], "front ends: decode, call one function, encode"),
     (&["admin"], "operations that the front ends share"),
+    (&["auth"], "identities, rights and the audit log"),
     (&["jobs::restore", "jobs::backup", "jobs::verify", "jobs::catch_up", "jobs::timekeeping"], "background work"),
     (&["cluster"], "handles that jobs share"),
     (&["coordinate"], "requests in flight"),
@@ -27,7 +28,7 @@ const SERVER: Layers = &[
 const CLIENT: Layers = &[
     (&["bin", "cli"], "the command line, which is built on the library's public API"),
     (&["certs"], "issuing and reading certificates"),
-    (&["backup", "restores", "clock", "upgrade", "admin"], "administrative calls"),
+    (&["backup", "restores", "roles", "clock", "upgrade", "admin"], "administrative calls"),
     (&["select", "increment", "write", "place"], "request builders"),
     (&["schema_fetch"], "fetches table definitions"),
     (&["client"], "routing and retries of one request"),

@@ -45,6 +45,7 @@ mod replication;
 mod report;
 mod restore;
 mod ring;
+mod role;
 mod row;
 mod rows;
 mod scan;
@@ -171,6 +172,9 @@ enum Command {
     /// Restore tables from a backup, optionally to a point in time
     #[command(subcommand)]
     Restore(restore::RestoreCommand),
+    /// Create, list and drop roles, and grant and revoke their rights
+    #[command(subcommand)]
+    Role(role::RoleCommand),
     /// Compare all replicas of a table
     Verify(verify::Verify),
     /// Create a private CA and TLS certificates for nodes and clients
@@ -249,6 +253,7 @@ impl Command {
             Command::Snapshot(command) => command.run(global).await,
             Command::Backup(command) => command.run(global).await,
             Command::Restore(command) => command.run(global).await,
+            Command::Role(command) => command.run(global).await,
             Command::Verify(command) => command.run(global).await,
             Command::Bench(command) => command.run(global).await,
             Command::Certs(command) => command.run(global),

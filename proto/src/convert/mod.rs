@@ -28,6 +28,7 @@ pub mod options;
 pub mod peer;
 pub mod read;
 pub mod replication;
+pub mod role;
 pub mod schema;
 #[cfg(test)]
 mod tests;

@@ -4,6 +4,7 @@
 //! used as plain data. The node that receives a request fans it out to the nodes concerned, where [`Admin::answer`]
 //! handles it.
 
+pub(crate) mod access;
 pub(crate) mod alarms;
 mod backup;
 mod clock;
@@ -16,6 +17,7 @@ mod names;
 mod rebuild;
 mod replication;
 mod restore;
+mod roles;
 mod schema;
 mod script;
 mod snapshots;

@@ -17,7 +17,8 @@ use trefoil_s3::repository::describe_clusters;
 use trefoil_s3::{Limits, Location, ObjectStore, S3};
 use uuid::Uuid;
 
-use super::{Admin, schema};
+use super::{Admin, access, schema};
+use crate::auth::Call;
 use crate::jobs::restore::{Plan, PlanError, call, failed, id, invalid, location, place, plan};
 use crate::metadata_log::ENTRY_BYTES_MAX;
 
@@ -28,13 +29,14 @@ const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
 const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Admin {
-    async fn plan(&self, request: v1::RestoreRequest) -> Result<Plan, v1::Error> {
-        let own = || self.backups.as_ref().and_then(|backups| backups.archive().location()).map(place);
+    async fn plan(&self, caller: &Call, request: v1::RestoreRequest) -> Result<Plan, v1::Error> {
+        let own = self.backups.as_ref().and_then(|backups| backups.archive().location()).map(place);
         let place = request
             .place
             .clone()
-            .or_else(own)
+            .or_else(|| own.clone())
             .ok_or_else(|| invalid("this cluster has no [backup] settings; name the bucket to restore from"))?;
+        let may_search_bucket = access::check_restore(caller, &request, &place, own.as_ref())?;
         let bucket: Arc<dyn ObjectStore> =
             Arc::new(S3::connect(location(&place), Limits::default()).await.map_err(failed)?);
         // States of the cluster are decoded, and thousands of names compared: not on a thread that serves.
@@ -42,7 +44,9 @@ impl Admin {
         let planned = spawn_blocking(move || runtime.block_on(plan(bucket, from, request, state))).await;
         let mut planned = match planned {
             Ok(Ok(planned)) => planned,
-            Ok(Err(PlanError::Nothing(reason))) => return Err(nothing_to_restore(&reason, &place).await),
+            Ok(Err(PlanError::Nothing(reason))) => {
+                return Err(nothing_to_restore(&reason, &place, may_search_bucket).await);
+            }
             Ok(Err(PlanError::Failed(error))) => return Err(error),
             Err(error) => return Err(v1::Error::new(Code::Internal, error.to_string(), v1::Outcome::NotApplied)),
         };
@@ -108,11 +112,13 @@ impl Admin {
     }
 }
 
-/// The refusal of a restore that would bring nothing back. It names the clusters in the bucket.
-async fn nothing_to_restore(reason: &str, place: &v1::BackupPlace) -> v1::Error {
-    let whole_bucket = Location { prefix: String::new(), ..location(place) };
-    let clusters = match S3::connect(whole_bucket, Limits::default()).await {
-        Ok(bucket) => describe_clusters(&(Arc::new(bucket) as Arc<dyn ObjectStore>), &place.prefix).await,
+/// The refusal of a restore that would bring nothing back. It names the clusters in the bucket, or only those below the
+/// prefix.
+async fn nothing_to_restore(reason: &str, place: &v1::BackupPlace, may_search_bucket: bool) -> v1::Error {
+    let (root, below) = if may_search_bucket { ("", place.prefix.as_str()) } else { (place.prefix.as_str(), "") };
+    let searched = Location { prefix: root.to_owned(), ..location(place) };
+    let clusters = match S3::connect(searched, Limits::default()).await {
+        Ok(bucket) => describe_clusters(&(Arc::new(bucket) as Arc<dyn ObjectStore>), below).await,
         Err(error) => error.to_string(),
     };
     let text = format!("nothing to restore: {reason}; name the cluster that was backed up with --cluster; {clusters}");
@@ -132,13 +138,21 @@ pub(super) fn check_size(bytes: usize, tables: usize) -> Result<(), v1::Error> {
 }
 
 impl Admin {
-    pub(crate) async fn plan_restore(&self, request: v1::RestoreRequest) -> Result<v1::RestorePlan, Status> {
-        let planned = self.plan(request).await.map_err(v1::Error::into_status)?;
+    pub(crate) async fn plan_restore(
+        &self,
+        caller: &Call,
+        request: v1::RestoreRequest,
+    ) -> Result<v1::RestorePlan, Status> {
+        let planned = self.plan(caller, request).await.map_err(v1::Error::into_status)?;
         Ok(planned.told)
     }
 
-    pub(crate) async fn run_restore(&self, request: v1::RestoreRequest) -> Result<v1::RestoreBegan, Status> {
-        let planned = self.plan(request).await.map_err(v1::Error::into_status)?;
+    pub(crate) async fn run_restore(
+        &self,
+        caller: &Call,
+        request: v1::RestoreRequest,
+    ) -> Result<v1::RestoreBegan, Status> {
+        let planned = self.plan(caller, request).await.map_err(v1::Error::into_status)?;
         let restore = planned.begun.restore;
         let proposed = self.log().propose(planned.entry(), PROPOSE_TIMEOUT).await;
         let proposed = proposed.map_err(|error| schema::refused(error, &self.log().state()).into_status())?;

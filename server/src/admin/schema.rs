@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tonic::Code;
-use trefoil::metadata::{Applied, ClusterState, Entry, Epoch, Reason, Refusal};
+use trefoil::metadata::{Applied, ClusterState, Entry, Epoch, Reason, Refusal, Right};
 use trefoil::model::ddl::DdlStatement;
 use trefoil::model::{NodeId, TableId};
 use trefoil_proto::convert::options::inert;
@@ -12,7 +12,8 @@ use trefoil_proto::convert::types::user_type;
 use trefoil_proto::v1;
 use uuid::Uuid;
 
-use super::Admin;
+use super::{Admin, access};
+use crate::auth::Call;
 use crate::clock;
 use crate::metadata_log::ProposeError;
 use crate::peers::epoch_to_proto;
@@ -30,11 +31,15 @@ impl Admin {
     /// Applies a schema change. `timeout` bounds the wait for the metadata log.
     pub(crate) async fn apply_schema(
         &self,
+        call: &Call,
         statement: DdlStatement,
         timeout: Option<Duration>,
     ) -> Result<v1::ApplyResponse, v1::Error> {
         let timeout = timeout.unwrap_or(PROPOSE_TIMEOUT).min(PROPOSE_TIMEOUT);
         let names = names(&statement);
+        let object = access::object(&names.0, &names.1);
+        call.about(format_args!("{} {object}", action(&statement)));
+        call.require(Right::Schema, object)?;
         let allowed = self.shared().guardrails.check_schema(&statement, &self.state());
         allowed.map_err(v1::Error::invalid)?;
         // What was handed to the log goes on even if the caller is gone; it is to be waited for all the same.
@@ -48,9 +53,19 @@ impl Admin {
         })
     }
 
-    /// Describes the keyspaces, tables and types that the request names, or all.
-    pub(crate) fn describe_schema(&self, request: &v1::DescribeRequest) -> Result<v1::DescribeResponse, v1::Error> {
-        describe(&self.state(), request)
+    /// Describes the keyspaces, tables and types that the request names, or all that the caller may see.
+    pub(crate) fn describe_schema(
+        &self,
+        call: &Call,
+        request: &v1::DescribeRequest,
+    ) -> Result<v1::DescribeResponse, v1::Error> {
+        if !request.keyspace.is_empty() {
+            call.require_sight(access::object(&request.keyspace, &request.table))?;
+        }
+        let state = self.state();
+        let mut schema = describe(&state, request)?;
+        access::hide_schema(call, &state, &mut schema);
+        Ok(schema)
     }
 
     /// Waits until every node seen alive, this one included, serves by `epoch`; at most for `patience`. Answers the nodes
@@ -88,6 +103,19 @@ fn names(statement: &DdlStatement) -> (String, String) {
         DdlStatement::CreateType(create) => (create.definition.keyspace.clone(), String::new()),
         DdlStatement::AlterType(alter) => (alter.keyspace.clone(), String::new()),
         DdlStatement::DropType(drop) => (drop.keyspace.clone(), String::new()),
+    }
+}
+
+/// What a statement does to the object that [`names`] returns, for the audit log.
+fn action(statement: &DdlStatement) -> &'static str {
+    match statement {
+        DdlStatement::CreateKeyspace(_) | DdlStatement::CreateTable(_) => "create",
+        DdlStatement::DropKeyspace(_) | DdlStatement::DropTable(_) => "drop",
+        DdlStatement::AlterTable(_) => "alter",
+        DdlStatement::TruncateTable(_) => "truncate",
+        DdlStatement::CreateType(_) => "create a type in",
+        DdlStatement::AlterType(_) => "alter a type in",
+        DdlStatement::DropType(_) => "drop a type in",
     }
 }
 

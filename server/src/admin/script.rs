@@ -6,24 +6,29 @@ use tokio::task::spawn_blocking;
 use tonic::Code;
 use trefoil::cql::{Problem, Script, Statement};
 use trefoil::ddl::{self, DryRun, RegionMap};
-use trefoil::metadata::{Applied, ClusterState, Entry};
+use trefoil::metadata::{Applied, ClusterState, Entry, Right};
 use trefoil::model::{DdlStatement, TableId};
 use trefoil_proto::v1;
 use uuid::Uuid;
 
-use super::Admin;
 use super::schema::{APPLY_TIMEOUT, PROPOSE_TIMEOUT, failure};
+use super::{Admin, access};
+use crate::auth::{Call, Denial};
 use crate::metadata_log::{ENTRY_BYTES_MAX, ProposeError};
+use crate::metrics::outcome_name;
 use crate::peers::epoch_to_proto;
 
 impl Admin {
     /// Checks all statements and, unless one has a problem or this is a dry run, applies them in order.
     pub(crate) async fn apply_script(
         self: &Arc<Admin>,
+        call: &Call,
         script: Script,
         regions: RegionMap,
         is_dry_run: bool,
     ) -> Result<v1::ApplySchemaResponse, v1::Error> {
+        script.items.iter().try_for_each(|item| authorize(call, &item.statement))?;
+        call.about(if is_dry_run { "dry run of a script" } else { "script" });
         // Each statement copies the cluster state, which must not hold up a request thread.
         let admin = self.clone();
         let checked = spawn_blocking(move || {
@@ -39,14 +44,13 @@ impl Admin {
         }
         let mut response = v1::ApplySchemaResponse { notices, ..v1::ApplySchemaResponse::default() };
         for (item, would_change) in script.items.iter().zip(changes) {
-            let applied = if is_dry_run { Ok(would_change) } else { self.commit(&item.statement, &regions).await };
+            let applied = if is_dry_run { Ok(would_change) } else { self.run(call, &item.statement, &regions).await };
             match applied {
                 Ok(applied) => {
                     response.results.push(v1::StatementResult { statement: item.statement.title(), applied })
                 }
                 Err(error) => {
-                    let (keyspace, name) = item.statement.subject();
-                    response.failure = Some(failure(error, (keyspace.into(), name.into()), &self.log().state()));
+                    response.failure = Some(error);
                     break;
                 }
             }
@@ -58,6 +62,17 @@ impl Admin {
             response.nodes_behind = behind.into_iter().map(|node| node.0).collect();
         }
         Ok(response)
+    }
+
+    /// Commits one statement if the caller still has the right, and records it in the audit log.
+    async fn run(&self, call: &Call, statement: &Statement, regions: &RegionMap) -> Result<bool, v1::Error> {
+        authorize(call, statement)?;
+        let record = call.record(Some(statement.title()));
+        let (keyspace, name) = statement.subject();
+        let committed = self.commit(statement, regions).await;
+        let committed = committed.map_err(|error| failure(error, (keyspace.into(), name.into()), &self.log().state()));
+        record.finish(outcome_name(committed.as_ref().map_or_else(v1::Error::status_code, |_| Code::Ok)));
+        committed
     }
 
     /// Commits one statement; returns whether it changed the schema.
@@ -94,6 +109,11 @@ impl Admin {
         };
         self.shared().guardrails.check_schema(&statement, state).map_err(|invalid| invalid.to_string())
     }
+}
+
+/// Requires the schema right on the statement's table or, if it names none, on its keyspace.
+fn authorize(call: &Call, statement: &Statement) -> Result<(), Denial> {
+    call.require(Right::Schema, access::object(statement.subject().0, statement.table().unwrap_or_default()))
 }
 
 fn new_id() -> TableId {

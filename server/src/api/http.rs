@@ -2,6 +2,8 @@
 //!
 //! It opens before everything else and closes last, so that a node that starts slowly or stops can say so.
 
+mod guard;
+
 use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
@@ -20,6 +22,7 @@ use axum::serve::{IncomingStream, Listener};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 
+use crate::auth::Auth;
 use crate::net::accept::Acceptor;
 use crate::net::connections::{self, Connection};
 use crate::net::dial;
@@ -96,19 +99,22 @@ pub async fn serve(
     render: Render,
     stop: impl Future<Output = ()> + Send + 'static,
 ) -> io::Result<()> {
-    serve_on(Transport::default(), listener, health, look, render, stop).await
+    serve_on(Transport::default(), listener, router(health, look, render), stop).await
+}
+
+/// The pages, behind `auth`.
+pub(crate) fn protected_pages(health: Arc<Health>, look: Look, render: Render, auth: Arc<Auth>) -> Router {
+    guard::protect(router(health, look, render), auth)
 }
 
 /// As [`serve`], with TLS if `transport` has it.
 pub(crate) async fn serve_on(
     transport: Transport,
     listener: TcpListener,
-    health: Arc<Health>,
-    look: Look,
-    render: Render,
+    pages: Router,
     stop: impl Future<Output = ()> + Send + 'static,
 ) -> io::Result<()> {
-    let service = router(health, look, render).into_make_service_with_connect_info::<Remote>();
+    let service = pages.into_make_service_with_connect_info::<Remote>();
     axum::serve(HttpPort(Acceptor::new(&connections::HTTP, listener, &transport)), service)
         .with_graceful_shutdown(stop)
         .await

@@ -7,6 +7,7 @@ use tracing::Level;
 use trefoil::model::VnodeBits;
 use trefoil::ring::Zone;
 
+use super::auth;
 use super::backup;
 use super::environment::Environment;
 use super::network::{self, NetworkConfig};
@@ -84,10 +85,12 @@ impl Config {
             backup: root.has("backup").then(|| backup::load(root.section("backup")?)).transpose()?,
             limits: limits(root.section("limits")?)?,
             guardrails: guardrails(root.section("guardrails")?)?,
+            auth: auth::load(root.section("auth")?, base)?,
             log: log(root.section("log")?)?,
         };
         let used = environment.taken(root.unused_environment());
         root.end()?;
+        auth::check(&config)?;
         Ok((config, used))
     }
 }

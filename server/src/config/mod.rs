@@ -9,6 +9,7 @@
 //! An unknown, missing or out-of-range setting is an error that names the file, the setting, the value and the valid
 //! values. Nothing is corrected silently, and no other module reads the file.
 
+mod auth;
 mod backup;
 mod environment;
 mod load;
@@ -22,6 +23,7 @@ mod write;
 
 pub use crate::net::tls::{TlsConfig, TlsError};
 pub use crate::net::transport::{TransportError, TransportSettings};
+pub use auth::AuthConfig;
 pub use backup::BackupConfig;
 pub(crate) use environment::{Environment, variables_of};
 pub use network::NetworkConfig;
@@ -70,6 +72,8 @@ pub struct Config {
     pub limits: LimitsConfig,
     /// What is refused, or told of.
     pub guardrails: GuardrailsConfig,
+    /// Authentication and the audit log.
+    pub auth: AuthConfig,
     /// What is logged.
     pub log: LogConfig,
 }

@@ -191,6 +191,7 @@ impl Config {
             backup: None,
             limits: LimitsConfig::default(),
             guardrails: GuardrailsConfig::default(),
+            auth: super::AuthConfig::default(),
             log: LogConfig::default(),
         }
     }

@@ -1,6 +1,7 @@
 //! What files say, and what is said of files that are wrong.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
+mod auth;
 mod environment;
 mod network;
 
@@ -154,7 +155,7 @@ fn a_wrong_setting_is_named() {
             "ssl",
             "key = \"k\"",
             "ssl is not a setting; the file accepts cluster, node, tls, storage, compaction, scrub, replication, \
-             snapshots, hints, backup, limits, guardrails, log",
+             snapshots, hints, backup, limits, guardrails, auth, log",
         ),
     ];
     for (section, line, expected) in cases {

@@ -2,6 +2,7 @@
 
 use toml::Value;
 
+use super::auth;
 use super::settings::{
     self, CACHE_MIB, DROPPED_KEPT_DAYS, DROPPED_KEPT_MOST, LOG_KEPT_MIB, MEMTABLE_MIB, MUTATION_MIB_MAX, Number,
     PAGE_KIB_DEFAULT, PAGE_ROWS_DEFAULT, REQUEST_MIB_IN_FLIGHT, REQUESTS_IN_FLIGHT, SEGMENT_MIB, TIMEOUT_DEFAULT_MS,
@@ -33,6 +34,7 @@ impl Config {
             self.backup.as_ref().map_or_else(backup::absent_text, backup::text),
             limits_text(&self.limits),
             guardrails_text(&self.guardrails),
+            auth::text(&self.auth),
             self.log_text(),
         ]
         .join("\n")

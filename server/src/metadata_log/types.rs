@@ -41,8 +41,15 @@ impl fmt::Display for VoterId {
 }
 
 /// An encoded metadata entry. The log does not look inside.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct Proposal(pub Bytes);
+
+/// Raft logs entries, and one may contain a password hash.
+impl fmt::Debug for Proposal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Proposal({} bytes)", self.0.len())
+    }
+}
 
 /// What applying an entry of the log came to; nothing for those that Raft writes for itself.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -2,6 +2,7 @@
 //!
 //! Gauges of the node's state are collected when `/metrics` is scraped, by `admin::metrics`.
 
+pub(crate) mod auth;
 mod buckets;
 pub(crate) mod labels;
 
@@ -142,6 +143,7 @@ pub(crate) fn tls_refusal(port: &'static str, reason: &'static str) {
 
 /// Gives the recorder the help of the counters.
 pub(crate) fn describe() {
+    auth::describe();
     describe_counter!(REQUESTS, "Client requests answered, by `kind` and `outcome` (the gRPC code)");
     describe_counter!(READ_REPAIRS, "Mutations written back by read repair");
     describe_counter!(READ_DIFFERS, "Reads with a digest mismatch between replicas");
@@ -154,6 +156,7 @@ pub(crate) fn describe() {
 
 /// Registers the counters with the installed recorder, so that they are shown while they are still 0.
 pub(crate) fn register() {
+    auth::register();
     LazyLock::force(&REQUEST_METRICS);
     LazyLock::force(&READ_REPAIR_METRIC);
     LazyLock::force(&READ_ROUND_METRICS);
@@ -171,7 +174,7 @@ pub(crate) fn show_histograms(text: &mut String) {
 }
 
 /// A gRPC code as its specification writes it.
-fn outcome_name(code: Code) -> &'static str {
+pub(crate) fn outcome_name(code: Code) -> &'static str {
     match code {
         Code::Ok => "OK",
         Code::Cancelled => "CANCELLED",

@@ -74,6 +74,7 @@ async fn cluster_with(
         replication: replication.clone(),
         backup: backup(at),
         transport: Default::default(),
+        auth: Arc::new(Auth::new(Default::default())),
         limits: Limits {
             timeout_default: Duration::from_secs(10),
             timeout_max: Duration::from_secs(60),

@@ -5,8 +5,10 @@ use std::sync::Arc;
 use tonic::{Request, Response, Status};
 use trefoil_proto::v1;
 use trefoil_proto::v1::backup_server::Backup;
+use uuid::Uuid;
 
-use crate::admin::Admin;
+use super::guard;
+use crate::admin::{Admin, access};
 
 pub(super) struct BackupService(pub(super) Arc<Admin>);
 
@@ -16,7 +18,9 @@ impl Backup for BackupService {
         &self,
         request: Request<v1::CreateBackupRequest>,
     ) -> Result<Response<v1::BackupJob>, Status> {
-        self.0.create_backup(request.into_inner()).await.map(Response::new)
+        let (call, request) = guard::open(request)?;
+        call.about(access::table_or_keyspace(request.table.as_ref(), &request.keyspace));
+        self.0.create_backup(request).await.map(Response::new)
     }
 
     async fn backup_status(
@@ -27,21 +31,27 @@ impl Backup for BackupService {
     }
 
     async fn pause_backup(&self, request: Request<v1::PauseBackupRequest>) -> Result<Response<v1::BackupJob>, Status> {
-        self.0.pause_backup(request.into_inner()).await.map(Response::new)
+        let (call, request) = guard::open(request)?;
+        call.about(backup(&request.backup));
+        self.0.pause_backup(request).await.map(Response::new)
     }
 
     async fn resume_backup(
         &self,
         request: Request<v1::ResumeBackupRequest>,
     ) -> Result<Response<v1::BackupJob>, Status> {
-        self.0.resume_backup(request.into_inner()).await.map(Response::new)
+        let (call, request) = guard::open(request)?;
+        call.about(backup(&request.backup));
+        self.0.resume_backup(request).await.map(Response::new)
     }
 
     async fn cancel_backup(
         &self,
         request: Request<v1::CancelBackupRequest>,
     ) -> Result<Response<v1::BackupJob>, Status> {
-        self.0.cancel_backup(request.into_inner()).await.map(Response::new)
+        let (call, request) = guard::open(request)?;
+        call.about(backup(&request.backup));
+        self.0.cancel_backup(request).await.map(Response::new)
     }
 
     async fn list_backups(
@@ -57,4 +67,9 @@ impl Backup for BackupService {
     ) -> Result<Response<v1::BackupLocation>, Status> {
         self.0.backup_location().map(Response::new)
     }
+}
+
+/// A backup, for the audit log.
+fn backup(id: &[u8]) -> String {
+    Uuid::from_slice(id).map_or_else(|_| "backup".to_owned(), |id| format!("backup {id}"))
 }

@@ -5,10 +5,12 @@ use std::sync::Arc;
 use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
 use tonic::{Request, Response, Status};
+use trefoil::metadata::{Object, Right};
 use trefoil_proto::v1;
 use trefoil_proto::v1::cluster_server::Cluster;
 
-use crate::admin::Admin;
+use super::guard;
+use crate::admin::{Admin, access};
 use crate::clock;
 
 pub(super) struct ClusterService(pub(super) Arc<Admin>);
@@ -22,12 +24,15 @@ impl Cluster for ClusterService {
         self.0.status(request.into_inner()).await.map(Response::new)
     }
 
-    async fn ring(&self, _: Request<v1::RingRequest>) -> Result<Response<v1::Topology>, Status> {
-        Ok(Response::new(self.0.topology()))
+    async fn ring(&self, request: Request<v1::RingRequest>) -> Result<Response<v1::Topology>, Status> {
+        let (call, _) = guard::open(request)?;
+        Ok(Response::new(access::hide_keyspaces(&call, self.0.topology())))
     }
 
     async fn flush(&self, request: Request<v1::FlushRequest>) -> Result<Response<v1::FlushResponse>, Status> {
-        self.0.flush(request.into_inner()).await.map(Response::new)
+        let (call, request) = guard::open(request)?;
+        call.about(access::table_or_keyspace(request.table.as_ref(), ""));
+        self.0.flush(request).await.map(Response::new)
     }
 
     async fn compaction(
@@ -38,22 +43,49 @@ impl Cluster for ClusterService {
     }
 
     async fn compact(&self, request: Request<v1::CompactRequest>) -> Result<Response<v1::CompactionResponse>, Status> {
-        self.0.compact(request.into_inner()).await.map(Response::new)
+        let (call, request) = guard::open(request)?;
+        call.about(access::table_or_keyspace(request.table.as_ref(), ""));
+        self.0.compact(request).await.map(Response::new)
     }
 
     async fn hints(&self, request: Request<v1::HintsRequest>) -> Result<Response<v1::HintsResponse>, Status> {
-        self.0.hints(request.into_inner()).await.map(Response::new)
+        let (call, request) = guard::open(request)?;
+        call.about(format_args!(
+            "{} on nodes {:?} for node {}",
+            request.action().as_str_name(),
+            request.nodes,
+            request.target
+        ));
+        if request.action != i32::from(v1::HintsAction::Unspecified) {
+            call.require(Right::Repair, Object::Cluster)?;
+        }
+        self.0.hints(request).await.map(Response::new)
     }
 
     async fn rebuild(&self, request: Request<v1::RebuildRequest>) -> Result<Response<v1::RebuildResponse>, Status> {
-        self.0.rebuild(request.into_inner()).await.map(Response::new)
+        let (call, request) = guard::open(request)?;
+        call.about(format_args!(
+            "{} in {}",
+            request.action().as_str_name(),
+            access::table_or_keyspace(None, &request.keyspace)
+        ));
+        if request.action != i32::from(v1::RebuildAction::Unspecified) {
+            call.require(Right::Admin, Object::Cluster)?;
+        }
+        self.0.rebuild(request).await.map(Response::new)
     }
 
     async fn create_snapshot(
         &self,
         request: Request<v1::CreateSnapshotRequest>,
     ) -> Result<Response<v1::SnapshotsResponse>, Status> {
-        self.0.create_snapshot(request.into_inner()).await.map(Response::new)
+        let (call, request) = guard::open(request)?;
+        call.about(format_args!(
+            "snapshot {} of {}",
+            request.name,
+            access::table_or_keyspace(request.table.as_ref(), &request.keyspace)
+        ));
+        self.0.create_snapshot(request).await.map(Response::new)
     }
 
     async fn list_snapshots(
@@ -67,17 +99,23 @@ impl Cluster for ClusterService {
         &self,
         request: Request<v1::RemoveSnapshotRequest>,
     ) -> Result<Response<v1::SnapshotsResponse>, Status> {
-        self.0.remove_snapshot(request.into_inner()).await.map(Response::new)
+        let (call, request) = guard::open(request)?;
+        call.about(format_args!("snapshot {}", request.name));
+        self.0.remove_snapshot(request).await.map(Response::new)
     }
 
-    async fn watch(&self, _: Request<v1::WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
+    async fn watch(&self, request: Request<v1::WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
+        let (call, _) = guard::open(request)?;
         let catch_up_end_us = clock::catch_up().end_us;
-        let mut response = Response::new(self.0.watch_topology(catch_up_end_us).map(Ok).boxed());
+        let visible = move |topology| Ok(access::hide_keyspaces(&call, topology));
+        let mut response = Response::new(self.0.watch_topology(catch_up_end_us).map(visible).boxed());
         response.metadata_mut().insert(trefoil_proto::CATCH_UP_HEADER, catch_up_end_us.into());
         Ok(response)
     }
 
     async fn verify(&self, request: Request<v1::VerifyRequest>) -> Result<Response<Self::VerifyStream>, Status> {
-        self.0.verify(request.into_inner()).map(Response::new)
+        let (call, request) = guard::open(request)?;
+        call.about(access::table_or_keyspace(request.table.as_ref(), ""));
+        self.0.verify(request).map(Response::new)
     }
 }

@@ -5,9 +5,11 @@ use std::sync::Arc;
 use tokio::task::spawn_blocking;
 use tonic::{Request, Response, Status};
 use trefoil::cql::{Script, Settings};
+use trefoil::metadata::Right;
 use trefoil_proto::v1;
 use trefoil_proto::v1::cql_server::Cql;
 
+use super::guard;
 use crate::admin::Admin;
 
 pub(super) struct CqlService(pub(super) Arc<Admin>);
@@ -18,12 +20,14 @@ impl Cql for CqlService {
         &self,
         request: Request<v1::ApplySchemaRequest>,
     ) -> Result<Response<v1::ApplySchemaResponse>, Status> {
-        let v1::ApplySchemaRequest { text, keyspace, regions, any_timestamps, dry_run } = request.into_inner();
+        let (call, request) = guard::open(request)?;
+        call.require_somewhere(Right::Schema)?;
+        let v1::ApplySchemaRequest { text, keyspace, regions, any_timestamps, dry_run } = request;
         let mut settings = Settings::default();
         settings.keyspace = Some(keyspace).filter(|name| !name.is_empty());
         settings.any_timestamps = any_timestamps;
         let script = spawn_blocking(move || Script::parse(&text, &settings)).await;
         let script = script.map_err(|error| Status::internal(error.to_string()))?;
-        self.0.apply_script(script, regions, dry_run).await.map(Response::new).map_err(v1::Error::into_status)
+        self.0.apply_script(&call, script, regions, dry_run).await.map(Response::new).map_err(v1::Error::into_status)
     }
 }

@@ -10,13 +10,16 @@ use std::time::Duration;
 use futures_util::{Stream, stream};
 use tokio::sync::oneshot;
 use tonic::{Code, Request, Response, Status, Streaming};
+use trefoil::metadata::{Object, Right};
 use trefoil::model::Instant;
+use trefoil_proto::convert::schema::table_id_to_model;
 use trefoil_proto::v1;
 use trefoil_proto::v1::data_server::Data;
 use trefoil_proto::v1::pipe_answer::Result as Answer;
 use trefoil_proto::v1::pipe_operation::Op as Operation;
 
-use super::deadline;
+use super::{deadline, guard};
+use crate::auth::{Call, Denial};
 use crate::clock;
 use crate::coordinate::{AnswerQueue, Answers, Incoming, Lane, Reply};
 
@@ -40,25 +43,29 @@ impl Data for DataService {
     type ReadStreamStream = Pin<Box<dyn Stream<Item = Result<v1::ReadPage, Status>> + Send>>;
 
     async fn pipe(&self, request: Request<Streaming<v1::PipeRequest>>) -> Result<Response<Answers>, Status> {
+        let (call, requests) = guard::open(request)?;
         let answers = Arc::new(AnswerQueue::default());
-        tokio::spawn(take_in(self.lane.clone(), request.into_inner(), answers.clone()));
+        tokio::spawn(take_in(self.lane.clone(), call, requests, answers.clone()));
         Ok(Response::new(Answers(answers)))
     }
 
     async fn read(&self, request: Request<v1::ReadRequest>) -> Result<Response<v1::ReadPage>, Status> {
         let timeout = deadline::timeout(request.metadata());
-        page(&self.lane, request.into_inner(), timeout).await.map(Response::new)
+        let (call, request) = guard::open(request)?;
+        page(&self.lane, &call, request, timeout).await.map(Response::new)
     }
 
     async fn read_stream(&self, request: Request<v1::ReadRequest>) -> Result<Response<Self::ReadStreamStream>, Status> {
         let deadline = deadline::timeout(request.metadata()).map(clock::after);
-        let pages = Pages { lane: self.lane.clone(), request: Some(request.into_inner()), deadline };
+        let (call, request) = guard::open(request)?;
+        let pages = Pages { lane: self.lane.clone(), call, request: Some(request), deadline };
         Ok(Response::new(Box::pin(stream::unfold(pages, Pages::next))))
     }
 
     async fn mutate(&self, request: Request<v1::MutateRequest>) -> Result<Response<v1::WriteResult>, Status> {
         let timeout = deadline::timeout(request.metadata());
-        match ask(&self.lane, Operation::Mutate(Box::new(request.into_inner())), timeout).await? {
+        let (call, request) = guard::open(request)?;
+        match ask(&self.lane, &call, Operation::Mutate(Box::new(request)), timeout).await? {
             Answer::Write(result) => Ok(Response::new(result)),
             _ => Err(mixed_up()),
         }
@@ -69,7 +76,8 @@ impl Data for DataService {
         request: Request<v1::IncrementRequest>,
     ) -> Result<Response<v1::WriteResult>, Status> {
         let timeout = deadline::timeout(request.metadata());
-        match ask(&self.lane, Operation::Increment(Box::new(request.into_inner())), timeout).await? {
+        let (call, request) = guard::open(request)?;
+        match ask(&self.lane, &call, Operation::Increment(Box::new(request)), timeout).await? {
             Answer::Write(result) => Ok(Response::new(result)),
             _ => Err(mixed_up()),
         }
@@ -77,7 +85,8 @@ impl Data for DataService {
 
     async fn batch(&self, request: Request<v1::BatchRequest>) -> Result<Response<v1::BatchResult>, Status> {
         let timeout = deadline::timeout(request.metadata());
-        match ask(&self.lane, Operation::Batch(Box::new(request.into_inner())), timeout).await? {
+        let (call, request) = guard::open(request)?;
+        match ask(&self.lane, &call, Operation::Batch(Box::new(request)), timeout).await? {
             Answer::Batch(result) => Ok(Response::new(result)),
             _ => Err(mixed_up()),
         }
@@ -85,10 +94,15 @@ impl Data for DataService {
 }
 
 /// Begins what comes over a Pipe, until the client has no more or is gone.
-async fn take_in(lane: Arc<Lane>, mut requests: Streaming<v1::PipeRequest>, answers: Arc<AnswerQueue>) {
+async fn take_in(
+    lane: Arc<Lane>,
+    call: Arc<Call>,
+    mut requests: Streaming<v1::PipeRequest>,
+    answers: Arc<AnswerQueue>,
+) {
     let fault = loop {
         match requests.message().await {
-            Ok(Some(request)) => match begin_all(&lane, request, &answers).await {
+            Ok(Some(request)) => match begin_all(&lane, &call, request, &answers).await {
                 Ok(()) => {}
                 Err(error) => break Some(Status::new(Code::Internal, error.to_string())),
             },
@@ -103,6 +117,7 @@ async fn take_in(lane: Arc<Lane>, mut requests: Streaming<v1::PipeRequest>, answ
 /// read from either.
 async fn begin_all(
     lane: &Arc<Lane>,
+    call: &Call,
     request: v1::PipeRequest,
     answers: &Arc<AnswerQueue>,
 ) -> Result<(), prost::DecodeError> {
@@ -116,7 +131,7 @@ async fn begin_all(
         // Nothing follows an error.
         let fault = together.pop_if(|last| last.is_err());
         answers.open(together.len()).await;
-        lane.begin_together(together.into_iter().flatten().filter_map(|operation| asked(operation, answers)));
+        lane.begin_together(together.into_iter().flatten().filter_map(|operation| asked(call, operation, answers)));
         if let Some(Err(error)) = fault {
             return Err(error);
         }
@@ -125,6 +140,7 @@ async fn begin_all(
 
 /// An operation of a Pipe as a lane takes it; none if it was refused.
 fn asked(
+    call: &Call,
     (bytes, v1::PipeOperation { id, timeout_ms, op }): (usize, v1::PipeOperation),
     answers: &Arc<AnswerQueue>,
 ) -> Option<Incoming> {
@@ -135,11 +151,43 @@ fn asked(
         reply.send(Answer::Error(Box::new(v1::Error::invalid(invalid))));
         return None;
     };
+    if let Err(denial) = authorize(call, &operation) {
+        reply.send(Answer::Error(Box::new(denial.into())));
+        return None;
+    }
     Some(Incoming { operation, bytes, timeout, reply })
 }
 
+/// Requires the right on every table of an operation. A batch is denied as a whole.
+fn authorize(call: &Call, operation: &Operation) -> Result<(), Denial> {
+    if call.is_unrestricted() {
+        return Ok(());
+    }
+    let write = |mutation: &v1::Mutation| require(call, Right::Write, mutation.table.as_ref());
+    match operation {
+        Operation::Read(request) => require(call, Right::Read, request.table.as_ref()),
+        Operation::Increment(request) => require(call, Right::Write, request.table.as_ref()),
+        Operation::Mutate(request) => request.mutation.iter().try_for_each(write),
+        Operation::Batch(request) => request.mutations.iter().try_for_each(write),
+    }
+}
+
+/// Finds the table as the lane does: by its names, or by its ID if it has none. The lane refuses a missing reference, and
+/// a paging state of another table.
+fn require(call: &Call, right: Right, table: Option<&v1::TableRef>) -> Result<(), Denial> {
+    let Some(v1::TableRef { keyspace, name, id, .. }) = table else { return Ok(()) };
+    if keyspace.is_empty()
+        && name.is_empty()
+        && let Ok(id) = table_id_to_model(id)
+    {
+        return call.require_by_id(right, id);
+    }
+    call.require(right, Object::Table(keyspace, name))
+}
+
 /// One operation and its answer; errors as the status of the call.
-async fn ask(lane: &Arc<Lane>, operation: Operation, timeout: Option<Duration>) -> Result<Answer, Status> {
+async fn ask(lane: &Arc<Lane>, call: &Call, operation: Operation, timeout: Option<Duration>) -> Result<Answer, Status> {
+    authorize(call, &operation)?;
     let (sender, receiver) = oneshot::channel();
     lane.begin(operation, timeout, Reply::Unary(sender));
     match receiver.await {
@@ -150,8 +198,13 @@ async fn ask(lane: &Arc<Lane>, operation: Operation, timeout: Option<Duration>) 
     }
 }
 
-async fn page(lane: &Arc<Lane>, request: v1::ReadRequest, timeout: Option<Duration>) -> Result<v1::ReadPage, Status> {
-    match ask(lane, Operation::Read(Box::new(request)), timeout).await? {
+async fn page(
+    lane: &Arc<Lane>,
+    call: &Call,
+    request: v1::ReadRequest,
+    timeout: Option<Duration>,
+) -> Result<v1::ReadPage, Status> {
+    match ask(lane, call, Operation::Read(Box::new(request)), timeout).await? {
         Answer::Page(page) => Ok(*page),
         _ => Err(mixed_up()),
     }
@@ -165,6 +218,7 @@ fn mixed_up() -> Status {
 /// A read as a stream: the next page is read when the one before has been taken.
 struct Pages {
     lane: Arc<Lane>,
+    call: Arc<Call>,
     /// Of the next page; `None` after the last.
     request: Option<v1::ReadRequest>,
     /// Of all pages together; without one each page has the node's default.
@@ -175,7 +229,7 @@ impl Pages {
     async fn next(mut self) -> Option<(Result<v1::ReadPage, Status>, Pages)> {
         let request = self.request.take()?;
         let left = self.deadline.map(|deadline| Duration::from_micros(deadline.since_us(clock::now())));
-        let page = page(&self.lane, request.clone(), left).await;
+        let page = page(&self.lane, &self.call, request.clone(), left).await;
         if let Ok(page) = &page
             && !page.paging_state.is_empty()
         {

@@ -5,6 +5,8 @@
 //!   the other services of trefoil.v1           ─► Admin
 //!   health, reflection                         answered here
 //! ```
+//!
+//! Every call first passes `guard`, which applies the table in `rules`.
 
 mod backup;
 mod clock;
@@ -12,8 +14,11 @@ mod cluster;
 mod cql;
 mod data;
 mod deadline;
+mod guard;
 mod health;
 mod restore;
+mod roles;
+mod rules;
 mod schema;
 mod upgrade;
 
@@ -28,11 +33,13 @@ use trefoil_proto::v1::cluster_server::ClusterServer;
 use trefoil_proto::v1::cql_server::CqlServer;
 use trefoil_proto::v1::data_server::DataServer;
 use trefoil_proto::v1::restore_server::RestoreServer;
+use trefoil_proto::v1::roles_server::RolesServer;
 use trefoil_proto::v1::schema_server::SchemaServer;
 use trefoil_proto::v1::upgrade_server::UpgradeServer;
 use trefoil_proto::{FILE_DESCRIPTOR_SET, MESSAGE_BYTES_MAX};
 
 use crate::admin::Admin;
+use crate::auth::Auth;
 use crate::coordinate::Lane;
 
 pub(crate) use health::HealthService;
@@ -43,6 +50,7 @@ const SERVICES: &[&str] = &[
     "trefoil.v1.Schema",
     "trefoil.v1.Cql",
     "trefoil.v1.Cluster",
+    "trefoil.v1.Roles",
     "trefoil.v1.Restore",
     "trefoil.v1.Backup",
     "trefoil.v1.Clock",
@@ -51,7 +59,7 @@ const SERVICES: &[&str] = &[
 ];
 
 /// All services of the client port, for the connections of one lane. The caller keeps `health` up to date.
-pub(crate) fn routes(lane: Arc<Lane>, admin: Arc<Admin>, health: HealthService) -> Routes {
+pub(crate) fn routes(lane: Arc<Lane>, admin: Arc<Admin>, auth: Arc<Auth>, health: HealthService) -> Routes {
     macro_rules! limited {
         ($server:expr) => {
             $server
@@ -65,6 +73,7 @@ pub(crate) fn routes(lane: Arc<Lane>, admin: Arc<Admin>, health: HealthService) 
         .add_service(limited!(DataServer::new(data::DataService::new(lane))))
         .add_service(limited!(SchemaServer::new(schema::SchemaService(admin.clone()))))
         .add_service(limited!(CqlServer::new(cql::CqlService(admin.clone()))))
+        .add_service(limited!(RolesServer::new(roles::RolesService(admin.clone()))))
         .add_service(limited!(ClusterServer::new(cluster::ClusterService(admin.clone()))))
         .add_service(limited!(ClockServer::new(clock::ClockService(admin.clone()))))
         .add_service(limited!(UpgradeServer::new(upgrade::UpgradeService(admin.clone()))))
@@ -79,7 +88,7 @@ pub(crate) fn routes(lane: Arc<Lane>, admin: Arc<Admin>, health: HealthService) 
         }
         (Err(error), _) | (_, Err(error)) => tracing::error!(%error, "cannot start gRPC reflection"),
     }
-    routes.routes()
+    guard::protect(routes.routes(), auth)
 }
 
 fn reflection() -> tonic_reflection::server::Builder<'static> {

@@ -5,7 +5,9 @@ use std::sync::Arc;
 use tonic::{Request, Response, Status};
 use trefoil_proto::v1;
 use trefoil_proto::v1::restore_server::Restore;
+use uuid::Uuid;
 
+use super::guard;
 use crate::admin::Admin;
 
 pub(super) struct RestoreService(pub(super) Arc<Admin>);
@@ -13,11 +15,13 @@ pub(super) struct RestoreService(pub(super) Arc<Admin>);
 #[tonic::async_trait]
 impl Restore for RestoreService {
     async fn plan_restore(&self, request: Request<v1::RestoreRequest>) -> Result<Response<v1::RestorePlan>, Status> {
-        self.0.plan_restore(request.into_inner()).await.map(Response::new)
+        let (call, request) = guard::open(request)?;
+        self.0.plan_restore(&call, request).await.map(Response::new)
     }
 
     async fn run_restore(&self, request: Request<v1::RestoreRequest>) -> Result<Response<v1::RestoreBegan>, Status> {
-        self.0.run_restore(request.into_inner()).await.map(Response::new)
+        let (call, request) = guard::open(request)?;
+        self.0.run_restore(&call, request).await.map(Response::new)
     }
 
     async fn restore_status(
@@ -31,6 +35,8 @@ impl Restore for RestoreService {
         &self,
         request: Request<v1::CancelRestoreRequest>,
     ) -> Result<Response<v1::CancelRestoreResponse>, Status> {
-        self.0.cancel_restore(request.into_inner()).await.map(Response::new)
+        let (call, request) = guard::open(request)?;
+        call.about(format_args!("restore {}", Uuid::from_slice(&request.restore).unwrap_or_default()));
+        self.0.cancel_restore(request).await.map(Response::new)
     }
 }

@@ -7,7 +7,7 @@ use trefoil_proto::convert::schema::ddl_to_model;
 use trefoil_proto::v1;
 use trefoil_proto::v1::schema_server::Schema;
 
-use super::deadline;
+use super::{deadline, guard};
 use crate::admin::Admin;
 
 pub(super) struct SchemaService(pub(super) Arc<Admin>);
@@ -16,13 +16,14 @@ pub(super) struct SchemaService(pub(super) Arc<Admin>);
 impl Schema for SchemaService {
     async fn apply(&self, request: Request<v1::ApplyRequest>) -> Result<Response<v1::ApplyResponse>, Status> {
         let timeout = deadline::timeout(request.metadata());
-        let ddl =
-            request.into_inner().ddl.ok_or_else(|| v1::InvalidDetail::new("the request contains no schema change"));
+        let (call, request) = guard::open(request)?;
+        let ddl = request.ddl.ok_or_else(|| v1::InvalidDetail::new("the request contains no schema change"));
         let statement = ddl.and_then(ddl_to_model).map_err(|invalid| v1::Error::invalid(invalid).into_status())?;
-        self.0.apply_schema(statement, timeout).await.map(Response::new).map_err(v1::Error::into_status)
+        self.0.apply_schema(&call, statement, timeout).await.map(Response::new).map_err(v1::Error::into_status)
     }
 
     async fn describe(&self, request: Request<v1::DescribeRequest>) -> Result<Response<v1::DescribeResponse>, Status> {
-        self.0.describe_schema(request.get_ref()).map(Response::new).map_err(v1::Error::into_status)
+        let (call, request) = guard::open(request)?;
+        self.0.describe_schema(&call, &request).map(Response::new).map_err(v1::Error::into_status)
     }
 }

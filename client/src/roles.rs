@@ -1,0 +1,62 @@
+//! Calls that manage roles. Changes need the admin right, and are never retried.
+
+use trefoil::metadata::Grant;
+use trefoil_proto::convert::role as convert;
+use trefoil_proto::v1::roles_client::RolesClient;
+use trefoil_proto::v1::{
+    CreateRoleRequest, DropRoleRequest, ListRolesRequest, Password, RightsRequest, Role, RoleChanged,
+    SetPasswordRequest,
+};
+
+use crate::admin::request;
+use crate::client::Client;
+use crate::error::{Error, Result};
+
+impl Client {
+    /// Creates a role without rights. Without a password, only a certificate with its name can identify it.
+    pub async fn create_role(&self, role: &str, password: Option<&str>, if_not_exists: bool) -> Result<RoleChanged> {
+        let message = CreateRoleRequest { role: role.to_owned(), password: password.map(wire), if_not_exists };
+        answer(RolesClient::new(self.any_channel().await?).create_role(request(message)).await)
+    }
+
+    /// Drops a role and ends its open streams.
+    pub async fn drop_role(&self, role: &str, if_exists: bool) -> Result<RoleChanged> {
+        let message = DropRoleRequest { role: role.to_owned(), if_exists };
+        answer(RolesClient::new(self.any_channel().await?).drop_role(request(message)).await)
+    }
+
+    /// Replaces or removes a role's password. A role may replace its own; this client then has to be built anew.
+    pub async fn set_password(&self, role: &str, password: Option<&str>) -> Result<RoleChanged> {
+        let message = SetPasswordRequest { role: role.to_owned(), password: password.map(wire) };
+        answer(RolesClient::new(self.any_channel().await?).set_password(request(message)).await)
+    }
+
+    /// Adds all of these grants to a role, or none.
+    pub async fn grant(&self, role: &str, grants: &[Grant]) -> Result<RoleChanged> {
+        answer(RolesClient::new(self.any_channel().await?).grant_rights(request(rights(role, grants))).await)
+    }
+
+    /// Removes all of these grants from a role, or none. It fails if the role lacks one of them.
+    pub async fn revoke(&self, role: &str, grants: &[Grant]) -> Result<RoleChanged> {
+        answer(RolesClient::new(self.any_channel().await?).revoke_rights(request(rights(role, grants))).await)
+    }
+
+    /// Lists all roles, or only the caller's own if it lacks the admin right.
+    pub async fn roles(&self) -> Result<Vec<Role>> {
+        let mut client =
+            RolesClient::new(self.any_channel().await?).max_decoding_message_size(trefoil_proto::MESSAGE_BYTES_MAX);
+        Ok(answer(client.list_roles(request(ListRolesRequest {})).await)?.roles)
+    }
+}
+
+fn wire(password: &str) -> Password {
+    Password { text: password.to_owned() }
+}
+
+fn rights(role: &str, grants: &[Grant]) -> RightsRequest {
+    RightsRequest { role: role.to_owned(), grants: grants.iter().map(convert::grant).collect() }
+}
+
+fn answer<T>(response: std::result::Result<tonic::Response<T>, tonic::Status>) -> Result<T> {
+    response.map(tonic::Response::into_inner).map_err(|status| Error::from_status(&status))
+}

@@ -1,0 +1,111 @@
+//! The rights that depend on the arguments of an administrative call, and the parts of an answer that a role may see.
+
+use std::collections::BTreeSet;
+
+use tonic::{Code, Status};
+use trefoil::metadata::{BucketPath, ClusterState, Object, Right};
+use trefoil::model::Type;
+use trefoil_proto::v1;
+use trefoil_proto::v1::restore_request::What;
+
+use crate::auth::{Call, Denial};
+
+/// When a throttled caller should try again.
+const RETRY_AFTER_MS: u32 = 1_000;
+
+impl From<Denial> for v1::Error {
+    fn from(denial: Denial) -> v1::Error {
+        let (text, outcome) = (denial.to_string(), v1::Outcome::NotApplied);
+        match denial {
+            Denial::Unauthenticated(_) => v1::Error::new(Code::Unauthenticated, text, outcome),
+            Denial::Forbidden(_) => v1::Error::new(Code::PermissionDenied, text, outcome),
+            Denial::Starting => v1::Error::new(Code::Unavailable, text, outcome),
+            Denial::Throttled => {
+                let detail = v1::OverloadedDetail { retry_after_ms: RETRY_AFTER_MS, stage: "logins".to_owned() };
+                v1::Error::with(Code::ResourceExhausted, text, outcome, v1::error_detail::Kind::Overloaded(detail))
+            }
+        }
+    }
+}
+
+impl From<Denial> for Status {
+    fn from(denial: Denial) -> Status {
+        v1::Error::from(denial).into_status()
+    }
+}
+
+/// The object with these names, of which the last or both may be empty.
+pub(super) fn object<'a>(keyspace: &'a str, table: &'a str) -> Object<'a> {
+    match (keyspace, table) {
+        ("", "") => Object::Cluster,
+        (_, "") => Object::Keyspace(keyspace),
+        _ => Object::Table(keyspace, table),
+    }
+}
+
+/// The object of a request that names a table, a keyspace or neither.
+pub(crate) fn table_or_keyspace<'a>(table: Option<&'a v1::TableRef>, keyspace: &'a str) -> Object<'a> {
+    table.map_or(object(keyspace, ""), |table| object(&table.keyspace, &table.name))
+}
+
+/// Removes the definitions that the caller may not see. A right on a table shows its keyspace and the types it uses.
+pub(super) fn hide_schema(call: &Call, state: &ClusterState, schema: &mut v1::DescribeResponse) {
+    if call.is_unrestricted() {
+        return;
+    }
+    schema.keyspaces.retain(|keyspace| call.sees(Object::Keyspace(&keyspace.name)));
+    schema.tables.retain(|table| call.sees(Object::Table(&table.keyspace, &table.name)));
+    schema.keyspace_options.retain(|keyspace, _| call.sees(Object::Keyspace(keyspace)));
+    let mut used = BTreeSet::new();
+    for table in schema.tables.iter().filter_map(|table| state.table_named(&table.keyspace, &table.name)) {
+        table.columns.iter().for_each(|column| add_user_types(&column.ty, &mut used));
+    }
+    schema.types.retain(|ty| used.contains(&(ty.keyspace.clone(), ty.name.clone())) || call.sees_all_of(&ty.keyspace));
+}
+
+fn add_user_types(ty: &Type, names: &mut BTreeSet<(String, String)>) {
+    if let Type::User { definition, .. } = ty
+        && !names.insert((definition.keyspace.clone(), definition.name.clone()))
+    {
+        return;
+    }
+    ty.parts().into_iter().for_each(|part| add_user_types(part, names));
+}
+
+/// Removes the keyspaces that the caller may not see.
+pub(crate) fn hide_keyspaces(call: &Call, mut topology: v1::Topology) -> v1::Topology {
+    if !call.may(Right::Monitor, Object::Cluster) {
+        topology.keyspaces.retain(|keyspace| call.sees(Object::Keyspace(&keyspace.name)));
+    }
+    topology
+}
+
+/// Denies a restore from `source` unless the caller may read there and may create and fill the tables. `own` is the
+/// node's backup location. Returns whether the caller may also learn of the rest of the source's bucket.
+pub(super) fn check_restore(
+    call: &Call,
+    request: &v1::RestoreRequest,
+    source: &v1::BackupPlace,
+    own: Option<&v1::BackupPlace>,
+) -> Result<bool, Denial> {
+    let path_of = |place: &v1::BackupPlace| BucketPath::new(&place.endpoint, &place.bucket, &place.prefix);
+    let path = path_of(source);
+    let (restored, target) = match &request.what {
+        Some(What::Keyspace(name)) => (Object::Keyspace(name), Object::Keyspace(name)),
+        Some(What::Table(table)) => (Object::Table(&table.keyspace, &table.name), Object::Keyspace(&table.keyspace)),
+        Some(What::All(_)) | None => (Object::Cluster, Object::Cluster),
+    };
+    call.about(format_args!("{restored} from {}", Object::Bucket(&path)));
+    call.require(Right::Schema, target)?;
+    call.require(Right::Write, target)?;
+    let is_own = |path: &BucketPath| own.is_some_and(|own| own.region == source.region && path_of(own).contains(path));
+    if !is_own(&path) {
+        call.require(Right::Restore, Object::Bucket(&path))?;
+        // The region becomes part of the host name, where a dot could select another host.
+        if source.region.contains('.') {
+            call.require(Right::Admin, Object::Cluster)?;
+        }
+    }
+    let bucket = BucketPath { prefix: String::new(), ..path };
+    Ok(is_own(&bucket) || call.may(Right::Restore, Object::Bucket(&bucket)))
+}

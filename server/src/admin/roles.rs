@@ -1,0 +1,117 @@
+//! Role operations. A change is committed to the metadata log and acknowledged once the live nodes have applied it.
+
+use std::time::Duration;
+
+use trefoil::metadata::{Applied, Entry, Grant, Level, Object, PasswordHash, Right, RoleAction, RoleChange};
+use trefoil_proto::convert::role as convert;
+use trefoil_proto::v1;
+
+use super::names::members;
+use super::{Admin, schema};
+use crate::auth::{Call, Secret};
+
+/// How long the metadata log may take to decide.
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long the live nodes may take to apply the decision.
+const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Most grants in one request.
+const GRANTS_MAX: usize = 100;
+
+impl Admin {
+    pub(crate) async fn create_role(
+        &self,
+        call: &Call,
+        request: v1::CreateRoleRequest,
+    ) -> Result<v1::RoleChanged, v1::Error> {
+        let v1::CreateRoleRequest { role, password, if_not_exists } = request;
+        call.about(format_args!("role {role}"));
+        self.change_role(role, RoleAction::Create { password: hash(call, password).await?, if_not_exists }).await
+    }
+
+    pub(crate) async fn drop_role(
+        &self,
+        call: &Call,
+        request: v1::DropRoleRequest,
+    ) -> Result<v1::RoleChanged, v1::Error> {
+        call.about(format_args!("role {}", request.role));
+        self.change_role(request.role, RoleAction::Drop { if_exists: request.if_exists }).await
+    }
+
+    pub(crate) async fn set_password(
+        &self,
+        call: &Call,
+        v1::SetPasswordRequest { role, password }: v1::SetPasswordRequest,
+    ) -> Result<v1::RoleChanged, v1::Error> {
+        call.about(format_args!("role {role}"));
+        // The holder of a certificate must not give itself a password, which would outlive the certificate.
+        if !call.knows_password_of(&role) || password.is_none() {
+            call.require(Right::Admin, Object::Cluster)?;
+        }
+        self.change_role(role, RoleAction::SetPassword(hash(call, password).await?)).await
+    }
+
+    pub(crate) async fn grant_rights(
+        &self,
+        call: &Call,
+        request: v1::RightsRequest,
+    ) -> Result<v1::RoleChanged, v1::Error> {
+        let grants = grants(call, &request.role, request.grants)?;
+        self.change_role(request.role, RoleAction::Grant(grants)).await
+    }
+
+    pub(crate) async fn revoke_rights(
+        &self,
+        call: &Call,
+        request: v1::RightsRequest,
+    ) -> Result<v1::RoleChanged, v1::Error> {
+        let grants = grants(call, &request.role, request.grants)?;
+        self.change_role(request.role, RoleAction::Revoke(grants)).await
+    }
+
+    /// All roles for an administrator; otherwise the caller's own.
+    pub(crate) fn list_roles(&self, call: &Call) -> v1::ListRolesResponse {
+        let (state, is_admin) = (self.log().state(), call.may(Right::Admin, Object::Cluster));
+        let visible = state.roles().filter(|(name, _)| is_admin || call.role().is_some_and(|own| **own == **name));
+        v1::ListRolesResponse { roles: visible.map(|(name, role)| convert::role(name, role)).collect() }
+    }
+
+    async fn change_role(&self, role: String, action: RoleAction) -> Result<v1::RoleChanged, v1::Error> {
+        let state = self.log().state();
+        state.require_level(Level::TWO, "managing roles").map_err(|refusal| schema::refused(refusal.into(), &state))?;
+        let entry = Entry::Role(RoleChange { role: role.clone(), action });
+        let proposed = self.log().propose(entry, PROPOSE_TIMEOUT).await;
+        let proposed = proposed.map_err(|error| schema::refused(error, &state))?;
+        self.applied_everywhere(proposed.epoch, APPLY_TIMEOUT).await;
+        let (state, own) = (self.log().state(), self.cluster.node());
+        // A node that seems down may be cut off and still serve clients, so it is reported too.
+        let epoch_of = |node| if node == own { Some(state.epoch()) } else { self.shared().peers.epoch_of(node) };
+        let behind = members(&state).filter(|node| epoch_of(node.id).is_none_or(|epoch| epoch < proposed.epoch));
+        Ok(v1::RoleChanged {
+            applied: proposed.applied == Applied::Changed,
+            role: state.role(&role).map(|found| convert::role(&role, found)),
+            nodes_behind: behind.map(|node| node.id.0).collect(),
+        })
+    }
+}
+
+async fn hash(call: &Call, password: Option<v1::Password>) -> Result<Option<PasswordHash>, v1::Error> {
+    let Some(password) = password else { return Ok(None) };
+    Ok(Some(call.hash_password(Secret::new_password(password.text).map_err(invalid)?).await?))
+}
+
+fn grants(call: &Call, role: &str, grants: Vec<v1::Grant>) -> Result<Vec<Grant>, v1::Error> {
+    if !(1..=GRANTS_MAX).contains(&grants.len()) {
+        return Err(invalid(format!("the request must contain 1 to {GRANTS_MAX} grants")));
+    }
+    let grants: Result<Vec<Grant>, _> = grants.into_iter().map(convert::grant_to_model).collect();
+    let grants = grants.map_err(v1::Error::invalid)?;
+    let listed: Vec<String> = grants.iter().map(Grant::to_string).collect();
+    call.about(format_args!("role {role}: {}", listed.join(", ")));
+    Ok(grants)
+}
+
+fn invalid(reason: String) -> v1::Error {
+    v1::Error::invalid(v1::InvalidDetail::new(reason))
+}

@@ -1,0 +1,50 @@
+//! The gRPC service `Roles`.
+
+use std::sync::Arc;
+
+use tonic::{Request, Response, Status};
+use trefoil_proto::v1;
+use trefoil_proto::v1::roles_server::Roles;
+
+use super::guard;
+use crate::admin::Admin;
+
+pub(super) struct RolesService(pub(super) Arc<Admin>);
+
+type Changed = Result<Response<v1::RoleChanged>, Status>;
+
+#[tonic::async_trait]
+impl Roles for RolesService {
+    async fn create_role(&self, request: Request<v1::CreateRoleRequest>) -> Changed {
+        let (call, request) = guard::open(request)?;
+        self.0.create_role(&call, request).await.map(Response::new).map_err(v1::Error::into_status)
+    }
+
+    async fn drop_role(&self, request: Request<v1::DropRoleRequest>) -> Changed {
+        let (call, request) = guard::open(request)?;
+        self.0.drop_role(&call, request).await.map(Response::new).map_err(v1::Error::into_status)
+    }
+
+    async fn set_password(&self, request: Request<v1::SetPasswordRequest>) -> Changed {
+        let (call, request) = guard::open(request)?;
+        self.0.set_password(&call, request).await.map(Response::new).map_err(v1::Error::into_status)
+    }
+
+    async fn grant_rights(&self, request: Request<v1::RightsRequest>) -> Changed {
+        let (call, request) = guard::open(request)?;
+        self.0.grant_rights(&call, request).await.map(Response::new).map_err(v1::Error::into_status)
+    }
+
+    async fn revoke_rights(&self, request: Request<v1::RightsRequest>) -> Changed {
+        let (call, request) = guard::open(request)?;
+        self.0.revoke_rights(&call, request).await.map(Response::new).map_err(v1::Error::into_status)
+    }
+
+    async fn list_roles(
+        &self,
+        request: Request<v1::ListRolesRequest>,
+    ) -> Result<Response<v1::ListRolesResponse>, Status> {
+        let (call, _) = guard::open(request)?;
+        Ok(Response::new(self.0.list_roles(&call)))
+    }
+}

@@ -1,0 +1,61 @@
+//! Authentication on the HTTP port. Every page needs the monitor right, except that `/healthz` gives anybody its status
+//! code and its first word.
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::body::to_bytes;
+use axum::extract::{ConnectInfo, Request, State};
+use axum::http::StatusCode;
+use axum::http::header::{AUTHORIZATION, RETRY_AFTER, WWW_AUTHENTICATE};
+use axum::middleware::{Next, from_fn_with_state};
+use axum::response::{IntoResponse, Response};
+use trefoil::metadata::{Object, Right};
+
+use crate::auth::{Auth, Denial, Login};
+use crate::net::remote::{Remote, Subject};
+
+/// Puts all of `router` behind the guard, if authentication is required.
+pub(super) fn protect(router: Router, auth: Arc<Auth>) -> Router {
+    if auth.is_required() { router.layer(from_fn_with_state(auth, guard)) } else { router }
+}
+
+async fn guard(State(auth): State<Arc<Auth>>, mut request: Request, next: Next) -> Response {
+    let remote = request.extensions().get::<ConnectInfo<Remote>>().map(|info| info.0.clone()).unwrap_or_default();
+    let login = request.headers_mut().remove(AUTHORIZATION).map(|header| Login::basic(header.as_bytes()));
+    let is_anonymous = login.is_none() && !matches!(remote.certificate, Some(Subject::Client(_)));
+    let (is_health, operation) = match request.uri().path() {
+        "/healthz" => (true, "GET /healthz"),
+        "/metrics" => (false, "GET /metrics"),
+        _ => (false, "unknown"),
+    };
+    if is_health && is_anonymous {
+        return first_word(next.run(request).await).await;
+    }
+    let call = auth.authenticate(operation, &remote, login).await;
+    match call.and_then(|call| call.require(Right::Monitor, Object::Cluster)) {
+        Ok(()) => next.run(request).await,
+        Err(_) if is_health => first_word(next.run(request).await).await,
+        Err(denial) => refuse(&denial),
+    }
+}
+
+async fn first_word(response: Response) -> Response {
+    let status = response.status();
+    let text = to_bytes(response.into_body(), usize::MAX).await.unwrap_or_default();
+    let word: String =
+        text.iter().take_while(|byte| byte.is_ascii_alphabetic()).map(|byte| char::from(*byte)).collect();
+    (status, word + "\n").into_response()
+}
+
+fn refuse(denial: &Denial) -> Response {
+    let text = format!("{denial}\n");
+    match denial {
+        Denial::Unauthenticated(_) => {
+            (StatusCode::UNAUTHORIZED, [(WWW_AUTHENTICATE, "Basic realm=\"trefoil\"")], text).into_response()
+        }
+        Denial::Forbidden(_) => (StatusCode::FORBIDDEN, text).into_response(),
+        Denial::Throttled => (StatusCode::TOO_MANY_REQUESTS, [(RETRY_AFTER, "1")], text).into_response(),
+        Denial::Starting => (StatusCode::SERVICE_UNAVAILABLE, text).into_response(),
+    }
+}

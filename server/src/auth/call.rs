@@ -1,0 +1,225 @@
+//! One call of an identified caller: the checks of its rights, and its audit record.
+
+use std::fmt::Display;
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use trefoil::metadata::{ClusterState, Grant, Object, PasswordHash, Right, Role, Scope};
+use trefoil::model::TableId;
+
+use super::audit::{Event, Log};
+use super::{Auth, Denial, Secret};
+
+/// The rights that allow seeing a definition.
+const DATA_RIGHTS: [Right; 3] = [Right::Read, Right::Write, Right::Schema];
+
+/// Who calls, and how that is known.
+pub(super) enum Identity {
+    /// Anybody, with all rights: authentication is off.
+    Unchecked,
+    /// A certificate named in `auth.superusers`.
+    Superuser(Arc<str>),
+    /// A certificate that names a role.
+    Certificate(Arc<str>),
+    /// A role, for as long as its password has this salt.
+    Password { role: Arc<str>, salt: [u8; 16] },
+}
+
+/// A call, or a stream of operations, whose caller has been identified.
+pub(crate) struct Call {
+    auth: Arc<Auth>,
+    operation: &'static str,
+    source: Option<SocketAddr>,
+    identity: Identity,
+    object: OnceLock<String>,
+    /// Whether the audit log has a denial of this call.
+    is_denied: AtomicBool,
+}
+
+/// An audit record. It is written when it is dropped, so that a caller cannot avoid it by hanging up.
+pub(crate) struct Record<'a> {
+    call: &'a Call,
+    step: Option<String>,
+    result: &'static str,
+}
+
+impl Record<'_> {
+    /// Writes the record with this result.
+    pub(crate) fn finish(mut self, result: &'static str) {
+        self.result = result;
+    }
+}
+
+impl Drop for Record<'_> {
+    fn drop(&mut self) {
+        let Record { call, step, result } = self;
+        if let Some(audit) = call.auth.audit.as_ref().filter(|_| !call.is_denied.load(Ordering::Relaxed)) {
+            let event = call.event(None);
+            audit.record(Log::Admin, Event { object: step.take().or(event.object), ..event }, result, None);
+        }
+    }
+}
+
+impl Call {
+    pub(super) fn new(
+        auth: Arc<Auth>,
+        operation: &'static str,
+        source: Option<SocketAddr>,
+        identity: Identity,
+    ) -> Call {
+        Call { auth, operation, source, identity, object: OnceLock::new(), is_denied: AtomicBool::new(false) }
+    }
+
+    /// The name of the caller's role or certificate; `None` if authentication is off.
+    pub(crate) fn role(&self) -> Option<&Arc<str>> {
+        match &self.identity {
+            Identity::Unchecked => None,
+            Identity::Superuser(name) | Identity::Certificate(name) | Identity::Password { role: name, .. } => {
+                Some(name)
+            }
+        }
+    }
+
+    /// Whether the caller has all rights, whatever happens to the roles.
+    pub(crate) fn is_unrestricted(&self) -> bool {
+        matches!(self.identity, Identity::Unchecked | Identity::Superuser(_))
+    }
+
+    /// Whether the caller has logged in with the password of the role `name`.
+    pub(crate) fn knows_password_of(&self, name: &str) -> bool {
+        matches!(&self.identity, Identity::Password { role, .. } if **role == *name)
+    }
+
+    /// Whether the caller has `right` on `object`. Nothing is recorded.
+    pub(crate) fn may(&self, right: Right, object: Object<'_>) -> bool {
+        self.test(|role, _| role.may(right, object)).unwrap_or(false)
+    }
+
+    /// Whether the caller may see the definition of `object`: it has a right on its data or, for a keyspace, on the
+    /// data of one of its tables.
+    pub(crate) fn sees(&self, object: Object<'_>) -> bool {
+        let is_within =
+            |grant: &Grant| matches!(&grant.scope, Scope::Table(keyspace, _) if object == Object::Keyspace(keyspace));
+        let sees =
+            |role: &Role| DATA_RIGHTS.iter().any(|right| role.may(*right, object)) || role.grants().any(is_within);
+        self.test(|role, _| sees(role)).unwrap_or(false)
+    }
+
+    /// Whether the caller may see the definitions of everything in a keyspace.
+    pub(crate) fn sees_all_of(&self, keyspace: &str) -> bool {
+        DATA_RIGHTS.iter().any(|right| self.may(*right, Object::Keyspace(keyspace)))
+    }
+
+    /// Denies the call unless the identity is still valid.
+    pub(crate) fn require_identity(&self) -> Result<(), Denial> {
+        self.test(|_, _| true).map(drop).map_err(|denial| self.deny(denial, None))
+    }
+
+    /// Denies the call unless the caller has `right` on `object`. The denial does not reveal whether the object exists.
+    pub(crate) fn require(&self, right: Right, object: Object<'_>) -> Result<(), Denial> {
+        self.conclude(self.test(|role, _| role.may(right, object)), right.name(), &object)
+    }
+
+    /// Denies the call unless the caller has `right` on any object at all.
+    pub(crate) fn require_somewhere(&self, right: Right) -> Result<(), Denial> {
+        let allowed = self.test(|role, _| role.grants().any(|grant| grant.right.includes(right)));
+        self.conclude(allowed, right.name(), &"any keyspace or table")
+    }
+
+    /// As [`Call::require`], for a table that is named by its ID.
+    pub(crate) fn require_by_id(&self, right: Right, id: TableId) -> Result<(), Denial> {
+        let allowed = self.test(|role, state| {
+            let table = state.table(id).and_then(|table| Some((state.keyspace(table.keyspace)?, table)));
+            role.may(
+                right,
+                table.map_or(Object::Cluster, |(keyspace, table)| Object::Table(&keyspace.name, &table.name)),
+            )
+        });
+        self.conclude(allowed, right.name(), &format_args!("the table with ID {id}"))
+    }
+
+    /// Denies the call unless [`Call::sees`] holds.
+    pub(crate) fn require_sight(&self, object: Object<'_>) -> Result<(), Denial> {
+        self.conclude(self.test(|_, _| self.sees(object)), "read, write or schema", &object)
+    }
+
+    /// Hashes a new password. Only administrators are exempt from the rate limit of logins.
+    pub(crate) async fn hash_password(&self, password: Secret) -> Result<PasswordHash, Denial> {
+        let is_attempt = !self.may(Right::Admin, Object::Cluster);
+        let hashed = self.auth.passwords.hash(self.source, password, is_attempt).await;
+        let hash = hashed.map_err(|denial| self.deny(denial, None))?;
+        // The caller's own password may have been reset while the hash was queued.
+        self.require_identity().map(|()| hash)
+    }
+
+    /// Waits until a change of the roles makes `check` fail, and returns its denial.
+    pub(crate) async fn revoked(&self, check: impl Fn(&Call) -> Result<(), Denial>) -> Denial {
+        let Some(mut epochs) = self.auth.log.get().map(|log| log.watch()) else { return Denial::Starting };
+        loop {
+            if let Err(denial) = check(self) {
+                return denial;
+            }
+            if epochs.changed().await.is_err() {
+                return std::future::pending().await;
+            }
+        }
+    }
+
+    /// Names the object of the call for its audit record. It must contain no values and no secrets.
+    pub(crate) fn about(&self, object: impl Display) {
+        if self.auth.audit.is_some() {
+            self.object.get_or_init(|| object.to_string());
+        }
+    }
+
+    /// Begins the audit record of this call or, with `step`, of one of several changes that it makes.
+    pub(crate) fn record(&self, step: Option<String>) -> Record<'_> {
+        Record { call: self, step, result: "CANCELLED" }
+    }
+
+    /// Applies `test` to the caller's role as it is now. Fails if the identity has ceased to be valid.
+    fn test(&self, test: impl FnOnce(&Role, &ClusterState) -> bool) -> Result<bool, Denial> {
+        let (name, salt) = match &self.identity {
+            Identity::Unchecked | Identity::Superuser(_) => return Ok(true),
+            Identity::Certificate(name) => (name, None),
+            Identity::Password { role, salt } => (role, Some(salt)),
+        };
+        let state = self.auth.state()?;
+        let Some(role) = state.role(name) else {
+            return Err(Denial::Unauthenticated(format!("role {name} has been dropped")));
+        };
+        if salt.is_some_and(|salt| role.password().is_none_or(|hash| hash.salt != *salt)) {
+            return Err(Denial::Unauthenticated(format!("the password of role {name} has changed; log in again")));
+        }
+        Ok(test(role, &state))
+    }
+
+    fn conclude(&self, allowed: Result<bool, Denial>, right: &str, object: &dyn Display) -> Result<(), Denial> {
+        let denial = match allowed {
+            Ok(true) => return Ok(()),
+            Ok(false) => {
+                let role = self.role().map_or("", |role| role);
+                Denial::Forbidden(format!("role {role} lacks the {right} right on {object}; see `trefoil role grant`"))
+            }
+            Err(denial) => denial,
+        };
+        Err(self.deny(denial, Some(object.to_string())))
+    }
+
+    fn deny(&self, denial: Denial, object: Option<String>) -> Denial {
+        self.is_denied.store(true, Ordering::Relaxed);
+        self.auth.record_denial(self.event(object), &denial);
+        denial
+    }
+
+    fn event(&self, checked: Option<String>) -> Event {
+        let method = match self.identity {
+            Identity::Unchecked => "none",
+            Identity::Superuser(_) | Identity::Certificate(_) => "certificate",
+            Identity::Password { .. } => "password",
+        };
+        let object = self.object.get().cloned().or(checked);
+        Event { role: self.role().cloned(), method, source: self.source, operation: self.operation, object }
+    }
+}

@@ -1,0 +1,183 @@
+//! Authentication, authorization and the audit log. Every front end uses them, and nothing here knows its protocol.
+//!
+//! ```text
+//!   certificate or password ─► Auth::authenticate ─► Call ─► Call::require(right, object) ─► Ok or Denial
+//!                                  └─► passwords       └─► audit
+//! ```
+//!
+//! **Invariants:**
+//!
+//! - A [`Call`] holds no rights. Each check reads the newest roles that this node has, so no cache delays a revocation.
+//! - Until the node has its metadata, only superusers are accepted.
+//! - Request threads neither hash passwords nor write files.
+
+mod audit;
+mod call;
+mod credentials;
+mod passwords;
+mod rate;
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::{Arc, OnceLock};
+
+use trefoil::metadata::{ClusterState, Object, Right};
+
+use crate::metadata_log::MetadataLog;
+use crate::metrics::auth::{self as metrics, DenialKind};
+use crate::net::remote::{Remote, Subject};
+use audit::{Audit, Event, Log};
+use call::Identity;
+use passwords::Passwords;
+
+pub(crate) use call::Call;
+pub(crate) use credentials::{Login, Secret};
+
+/// The settings of [`Auth`].
+#[derive(Debug, Clone, Default)]
+pub(crate) struct AuthSettings {
+    /// Whether callers must identify themselves. Otherwise everybody has all rights.
+    pub(crate) is_required: bool,
+    /// The common names of the certificates that have all rights.
+    pub(crate) superusers: Vec<String>,
+    /// The directory of the audit log and its size limit in bytes, if the node keeps one.
+    pub(crate) audit: Option<(PathBuf, u64)>,
+}
+
+/// Why a call is refused. The messages are for the caller.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Denial {
+    /// The caller has no identity, or no longer has one.
+    #[error("{0}")]
+    Unauthenticated(String),
+    /// Its role lacks a right.
+    #[error("{0}")]
+    Forbidden(String),
+    /// Its password was not checked.
+    #[error("too many logins or password changes from this address or on this node; retry in a second")]
+    Throttled,
+    /// The node does not have the roles yet.
+    #[error("the node is starting and cannot check credentials yet")]
+    Starting,
+}
+
+/// A node's authenticator.
+pub struct Auth {
+    settings: AuthSettings,
+    log: OnceLock<Arc<dyn MetadataLog>>,
+    passwords: Passwords,
+    audit: Option<Audit>,
+}
+
+impl Denial {
+    fn kind(&self) -> DenialKind {
+        match self {
+            Denial::Unauthenticated(_) => DenialKind::Unauthenticated,
+            Denial::Forbidden(_) => DenialKind::Forbidden,
+            Denial::Throttled => DenialKind::Throttled,
+            Denial::Starting => DenialKind::Starting,
+        }
+    }
+}
+
+impl Auth {
+    /// An authenticator that knows no roles yet.
+    pub(crate) fn new(settings: AuthSettings) -> Auth {
+        let audit = settings.audit.clone().map(|(directory, bytes_max)| Audit::new(directory, bytes_max));
+        Auth { settings, log: OnceLock::new(), passwords: Passwords::new(), audit }
+    }
+
+    /// Opens the audit log, and follows the roles in `log` from now on.
+    pub(crate) fn start(&self, log: Arc<dyn MetadataLog>) -> io::Result<()> {
+        self.audit.iter().try_for_each(Audit::start)?;
+        let state = log.state();
+        let has_admin = state.roles().any(|(_, role)| role.may(Right::Admin, Object::Cluster));
+        if self.is_required() && self.settings.superusers.is_empty() && !has_admin {
+            tracing::warn!(
+                "nobody can administer this node: no role has the admin right, and auth.superusers is empty"
+            );
+        }
+        // A node starts once.
+        let _ = self.log.set(log);
+        Ok(())
+    }
+
+    /// Writes the queued audit records. Blocks.
+    pub(crate) fn flush(&self) {
+        self.audit.iter().for_each(Audit::flush);
+    }
+
+    /// Whether callers must identify themselves.
+    pub(crate) fn is_required(&self) -> bool {
+        self.settings.is_required
+    }
+
+    /// Identifies the caller of `operation`. A login takes precedence over the certificate of the connection.
+    pub(crate) async fn authenticate(
+        self: &Arc<Self>,
+        operation: &'static str,
+        remote: &Remote,
+        login: Option<Login>,
+    ) -> Result<Call, Denial> {
+        let (method, claimed, identified) = match (login, &remote.certificate) {
+            _ if !self.is_required() => ("none", None, Ok(Identity::Unchecked)),
+            (Some(Login::Malformed), _) => ("password", None, Err(unauthenticated(credentials::EXPECTED))),
+            (Some(Login::Password { role, password }), _) => {
+                let identified = self.log_in(remote, &role, password).await;
+                // A name that is no role may be a password in the wrong field, so it is not recorded.
+                let is_known = identified.is_err() && self.state().is_ok_and(|state| state.role(&role).is_some());
+                ("password", is_known.then(|| role.into()), identified)
+            }
+            (None, Some(Subject::Client(name))) => ("certificate", Some(name.clone()), self.accept_certificate(name)),
+            (None, Some(Subject::Node(_))) => {
+                let text = "a node's certificate does not identify a client; use a client certificate or a password";
+                ("certificate", None, Err(unauthenticated(text)))
+            }
+            (None, None) => {
+                let text = "this cluster requires a client certificate, or a user name and a password";
+                ("none", None, Err(unauthenticated(text)))
+            }
+        };
+        let source = remote.address;
+        let identity = identified.inspect_err(|denial| {
+            self.record_denial(Event { role: claimed, method, source, operation, object: None }, denial);
+        })?;
+        Ok(Call::new(self.clone(), operation, source, identity))
+    }
+
+    async fn log_in(&self, remote: &Remote, role: &str, password: Secret) -> Result<Identity, Denial> {
+        let stored = self.state()?.role(role).and_then(|role| role.password().cloned());
+        let is_right = self.passwords.verify(remote.address, role, password, stored.as_ref()).await?;
+        match stored {
+            Some(stored) if is_right => Ok(Identity::Password { role: role.into(), salt: stored.salt }),
+            _ => Err(unauthenticated("wrong user name or password")),
+        }
+    }
+
+    fn accept_certificate(&self, name: &Arc<str>) -> Result<Identity, Denial> {
+        if self.settings.superusers.iter().any(|superuser| **superuser == **name) {
+            return Ok(Identity::Superuser(name.clone()));
+        }
+        if self.state()?.role(name).is_none() {
+            let text = format!("the certificate names {name:?}, which is not a role; see `trefoil role create`");
+            return Err(Denial::Unauthenticated(text));
+        }
+        Ok(Identity::Certificate(name.clone()))
+    }
+
+    /// The state of the metadata log, which unlike the state of the lanes does not wait for the store.
+    fn state(&self) -> Result<Arc<ClusterState>, Denial> {
+        self.log.get().map(|log| log.state()).ok_or(Denial::Starting)
+    }
+
+    fn record_denial(&self, event: Event, denial: &Denial) {
+        metrics::denial(denial.kind());
+        if let Some(audit) = &self.audit {
+            audit.record(Log::Denied, event, denial.kind().name(), Some(denial.to_string()));
+        }
+    }
+}
+
+fn unauthenticated(text: &str) -> Denial {
+    Denial::Unauthenticated(text.to_owned())
+}

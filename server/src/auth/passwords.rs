@@ -1,0 +1,362 @@
+//! Checks and hashes passwords with Argon2id, on one low-priority thread behind a bounded queue.
+//!
+//! A login is identified by a keyed MAC of the name, the password and the stored salt, so a password change invalidates
+//! everything that is cached about the old password. The first of these steps that applies decides:
+//!
+//! 1. The connection has already passed with this MAC, or the MAC is known to be wrong: answer at once.
+//! 2. The same login is being hashed: wait for that hash.
+//! 3. The source has used up its failures: refuse, even the right password. Otherwise step 4 would test guesses at any
+//!    rate.
+//! 4. The role has already passed with this MAC: accept.
+//! 5. Queue a hash.
+
+use std::collections::{HashMap, HashSet};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+use std::sync::{Arc, LazyLock, mpsc};
+
+use argon2::{Algorithm, Argon2, Params, Version};
+use parking_lot::Mutex;
+use ring::hmac;
+use subtle::ConstantTimeEq;
+use tokio::sync::{oneshot, watch};
+use trefoil::metadata::PasswordHash;
+
+use super::rate::{Rate, Usage};
+use super::{Denial, Secret};
+use crate::priority::{Behind, step_back};
+use crate::{clock, metrics};
+
+/// The cost of new hashes, as OWASP recommends it.
+const MEMORY_KIB: u32 = 19 << 10;
+const PASSES: u32 = 2;
+
+/// Most hashes that are queued or running, in all and for one source.
+const QUEUED_MAX: usize = 64;
+const QUEUED_PER_SOURCE_MAX: usize = 8;
+
+/// Distinct wrong passwords and own password changes of one source: 20 at once, then 5 per second.
+const ATTEMPTS: Rate = Rate { burst: 20, interval_us: 200_000 };
+
+/// Most entries of each cache. A full cache is emptied.
+const CACHED_MAX: usize = 16_384;
+
+type Mac = [u8; 32];
+type Job = Box<dyn FnOnce() + Send>;
+
+/// An IPv4 address or an IPv6 /64 network; `None` if the transport has no addresses.
+type Source = Option<IpAddr>;
+
+/// The password checker of a node.
+pub(super) struct Passwords {
+    key: hmac::Key,
+    /// Stands in for a missing hash, so that an unknown user takes as long as a wrong password.
+    decoy: PasswordHash,
+    state: Arc<Mutex<State>>,
+    /// The thread starts with the first job.
+    jobs: LazyLock<mpsc::Sender<Job>>,
+}
+
+#[derive(Default)]
+struct State {
+    by_connection: HashMap<SocketAddr, Mac>,
+    by_role: HashMap<String, Mac>,
+    /// A client that retries an outdated password must not use up the attempts of its host.
+    wrong: HashSet<Mac>,
+    queued: Vec<Queued>,
+    attempts: HashMap<Source, Usage>,
+}
+
+struct Queued {
+    mac: Mac,
+    source: Source,
+    is_right: watch::Receiver<bool>,
+}
+
+/// A place in the queue. Dropping it frees the place and wakes those who wait for the verdict.
+struct Place {
+    state: Arc<Mutex<State>>,
+    mac: Mac,
+    is_right: watch::Sender<bool>,
+}
+
+impl Passwords {
+    pub(super) fn new() -> Passwords {
+        Passwords {
+            key: hmac::Key::new(hmac::HMAC_SHA256, &rand::random::<[u8; 32]>()),
+            decoy: PasswordHash { digest: rand::random(), ..salted() },
+            state: Arc::default(),
+            jobs: LazyLock::new(start_thread),
+        }
+    }
+
+    /// Whether `password` matches `stored`, the hash of `role`.
+    pub(super) async fn verify(
+        &self,
+        connection: Option<SocketAddr>,
+        role: &str,
+        password: Secret,
+        stored: Option<&PasswordHash>,
+    ) -> Result<bool, Denial> {
+        let stored = stored.unwrap_or(&self.decoy);
+        let (mac, source) = (self.mac(role, &password, stored), source(connection));
+        let is_same = |known: Option<&Mac>| known.is_some_and(|known| known.ct_eq(&mac).into());
+        let (mut verdict, place) = {
+            let mut state = self.state.lock();
+            if is_same(connection.and_then(|connection| state.by_connection.get(&connection))) {
+                return Ok(true);
+            }
+            if state.wrong.contains(&mac) {
+                return Ok(false);
+            }
+            if let Some(queued) = state.queued.iter().find(|queued| is_same(Some(&queued.mac))) {
+                (queued.is_right.clone(), None)
+            } else {
+                state.attempt(source)?;
+                if is_same(state.by_role.get(role)) {
+                    state.refund(source);
+                    state.remember(connection, mac);
+                    return Ok(true);
+                }
+                let place = self.enqueue(&mut state, mac, source)?;
+                (place.is_right.subscribe(), Some(place))
+            }
+        };
+        if let Some(place) = place {
+            let (role, stored) = (role.to_owned(), stored.clone());
+            self.run(move || {
+                if let Some(digest) = digest(&password, &stored) {
+                    place.decide(role, source, digest.ct_eq(&stored.digest).into());
+                }
+            });
+        }
+        verdict.changed().await.map_err(|_| Denial::Throttled)?;
+        let is_right = *verdict.borrow();
+        if is_right {
+            self.state.lock().remember(connection, mac);
+        }
+        Ok(is_right)
+    }
+
+    /// Hashes a new password. With `is_attempt` it counts against the source's rate limit.
+    pub(super) async fn hash(
+        &self,
+        connection: Option<SocketAddr>,
+        password: Secret,
+        is_attempt: bool,
+    ) -> Result<PasswordHash, Denial> {
+        let source = source(connection);
+        let place = {
+            let mut state = self.state.lock();
+            if is_attempt {
+                state.attempt(source)?;
+            }
+            self.enqueue(&mut state, rand::random(), source)?
+        };
+        let (sender, receiver) = oneshot::channel();
+        self.run(move || {
+            let salted = salted();
+            let hash = digest(&password, &salted).map(|digest| PasswordHash { digest, ..salted });
+            drop(place);
+            // The caller may have left.
+            let _ = sender.send(hash);
+        });
+        receiver.await.ok().flatten().ok_or(Denial::Throttled)
+    }
+
+    fn mac(&self, role: &str, password: &Secret, stored: &PasswordHash) -> Mac {
+        let mut context = hmac::Context::with_key(&self.key);
+        for part in [&stored.salt[..], &(role.len() as u64).to_le_bytes(), role.as_bytes(), password.expose()] {
+            context.update(part);
+        }
+        let mut mac = Mac::default();
+        mac.copy_from_slice(context.sign().as_ref());
+        mac
+    }
+
+    fn enqueue(&self, state: &mut State, mac: Mac, source: Source) -> Result<Place, Denial> {
+        let of_source = state.queued.iter().filter(|queued| queued.source == source).count();
+        if state.queued.len() >= QUEUED_MAX || of_source >= QUEUED_PER_SOURCE_MAX {
+            return Err(Denial::Throttled);
+        }
+        let (sender, is_right) = watch::channel(false);
+        state.queued.push(Queued { mac, source, is_right });
+        Ok(Place { state: self.state.clone(), mac, is_right: sender })
+    }
+
+    fn run(&self, job: impl FnOnce() + Send + 'static) {
+        // Without a thread the job is dropped, which its caller reports.
+        let _ = self.jobs.send(Box::new(job));
+    }
+}
+
+impl State {
+    /// Counts an attempt of `source`, unless it has made too many.
+    fn attempt(&mut self, source: Source) -> Result<(), Denial> {
+        let now = clock::now();
+        if self.attempts.len() >= CACHED_MAX && !self.attempts.contains_key(&source) {
+            self.attempts.retain(|_, usage| !usage.is_idle(now));
+            if self.attempts.len() >= CACHED_MAX {
+                return Err(Denial::Throttled);
+            }
+        }
+        let usage = self.attempts.entry(source).or_default();
+        if !usage.has_room(ATTEMPTS, now) {
+            return Err(Denial::Throttled);
+        }
+        usage.add(ATTEMPTS, now);
+        Ok(())
+    }
+
+    fn refund(&mut self, source: Source) {
+        self.attempts.entry(source).and_modify(|usage| usage.refund(ATTEMPTS));
+    }
+
+    fn remember(&mut self, connection: Option<SocketAddr>, mac: Mac) {
+        if self.by_connection.len() >= CACHED_MAX {
+            self.by_connection.clear();
+        }
+        self.by_connection.extend(connection.map(|connection| (connection, mac)));
+    }
+}
+
+impl Place {
+    fn decide(self, role: String, source: Source, is_right: bool) {
+        let mut state = self.state.lock();
+        if state.by_role.len() >= CACHED_MAX {
+            state.by_role.clear();
+        }
+        if state.wrong.len() >= CACHED_MAX {
+            state.wrong.clear();
+        }
+        if is_right {
+            state.by_role.insert(role, self.mac);
+            state.refund(source);
+        } else {
+            state.wrong.insert(self.mac);
+        }
+        drop(state);
+        self.is_right.send_replace(is_right);
+    }
+}
+
+impl Drop for Place {
+    fn drop(&mut self) {
+        self.state.lock().queued.retain(|queued| !bool::from(queued.mac.ct_eq(&self.mac)));
+    }
+}
+
+fn start_thread() -> mpsc::Sender<Job> {
+    let (sender, jobs) = mpsc::channel::<Job>();
+    let started = std::thread::Builder::new().name("passwords".to_owned()).spawn(move || {
+        step_back(Behind::Short);
+        jobs.into_iter().for_each(|job| job());
+    });
+    if let Err(error) = started {
+        tracing::error!(%error, "cannot start the thread that checks passwords; restart the node");
+    }
+    sender
+}
+
+/// The parameters of a new hash, without its digest.
+fn salted() -> PasswordHash {
+    PasswordHash { memory_kib: MEMORY_KIB, passes: PASSES, salt: rand::random(), digest: [0; 32] }
+}
+
+/// The digest of `password` under the salt and cost of `hash`; `None` if there is no memory for it.
+fn digest(password: &Secret, hash: &PasswordHash) -> Option<[u8; 32]> {
+    metrics::auth::password_hashed();
+    let mut digest = [0; 32];
+    let params = Params::new(hash.memory_kib, hash.passes, 1, Some(digest.len())).ok()?;
+    let argon2 = Argon2::new(Algorithm::Argon2id, Version::V0x13, params);
+    argon2.hash_password_into(password.expose(), &hash.salt, &mut digest).ok()?;
+    Some(digest)
+}
+
+fn source(connection: Option<SocketAddr>) -> Source {
+    Some(match connection?.ip().to_canonical() {
+        IpAddr::V6(address) => IpAddr::V6(Ipv6Addr::from_bits(address.to_bits() >> 64 << 64)),
+        address => address,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+
+    use futures_util::FutureExt;
+    use futures_util::future::join_all;
+
+    use super::*;
+
+    fn secret(text: &str) -> Secret {
+        Secret::new_password(text.to_owned()).unwrap()
+    }
+
+    fn from(host: u8, port: u16) -> Option<SocketAddr> {
+        Some(([10, 0, 0, host], port).into())
+    }
+
+    /// Occupies the thread until the sender is dropped.
+    fn stall(passwords: &Passwords) -> mpsc::Sender<()> {
+        let (release, released) = mpsc::channel();
+        passwords.run(move || while released.recv().is_ok() {});
+        release
+    }
+
+    #[tokio::test]
+    async fn equal_logins_share_a_hash_and_are_cached_until_the_password_changes() {
+        let passwords = Passwords::new();
+        let stored = passwords.hash(None, secret("the right one"), false).await.unwrap();
+        let login = |port, text, stored| passwords.verify(from(1, port), "app", secret(text), Some(stored));
+        let stalled = stall(&passwords);
+        let mut logins: Vec<_> = (0..100).map(|port| login(port, "the right one", &stored).boxed()).collect();
+        assert!(logins.iter_mut().all(|login| login.now_or_never().is_none()));
+        assert_eq!(passwords.state.lock().queued.len(), 1);
+        drop(stalled);
+        assert!(join_all(logins).await.into_iter().all(|verdict| verdict == Ok(true)));
+        assert_eq!(login(0, "a wrong one", &stored).await, Ok(false));
+        let changed = passwords.hash(None, secret("the new one"), false).await.unwrap();
+
+        let stalled = stall(&passwords);
+        for _ in 0..100 {
+            assert_eq!(login(1_000, "the right one", &stored).now_or_never(), Some(Ok(true)));
+            assert_eq!(login(0, "a wrong one", &stored).now_or_never(), Some(Ok(false)));
+        }
+        drop(stalled);
+        assert_eq!(login(0, "the right one", &changed).await, Ok(false));
+    }
+
+    #[tokio::test]
+    async fn the_queue_is_bounded_for_each_source_and_for_all() {
+        let passwords = Passwords::new();
+        let _stalled = stall(&passwords);
+        let is_queued = |host: u8, number: usize| {
+            let guess = secret(&format!("guess {host} {number}"));
+            passwords.verify(from(host, 1), "unknown", guess, None).now_or_never().is_none()
+        };
+        let queued = (0..10).map(|host| (0..10).filter(|number| is_queued(host, *number)).count());
+        assert_eq!(queued.collect::<Vec<_>>(), [8, 8, 8, 8, 8, 8, 8, 8, 0, 0]);
+    }
+
+    #[tokio::test]
+    async fn a_throttled_source_cannot_test_guesses_against_the_cache() {
+        let passwords = Passwords::new();
+        let stored = passwords.hash(None, secret("the right one"), false).await.unwrap();
+        let login = |connection| passwords.verify(connection, "app", secret("the right one"), Some(&stored));
+        assert_eq!(login(from(1, 1)).await, Ok(true));
+        let mut exhausted = Usage::default();
+        (0..10_000).for_each(|_| exhausted.add(ATTEMPTS, clock::now()));
+        passwords.state.lock().attempts.insert(source(from(1, 1)), exhausted);
+        assert_eq!(login(from(1, 2)).await, Err(Denial::Throttled));
+        assert_eq!(login(from(1, 1)).await, Ok(true), "an established connection goes on");
+        assert_eq!(login(from(2, 1)).await, Ok(true), "other hosts are not affected");
+    }
+
+    #[test]
+    fn an_ipv6_network_is_one_source() {
+        let of = |address: &str| source(address.parse().ok());
+        assert_eq!(of("[2001:db8::1]:1"), of("[2001:db8::2:3]:2"));
+        assert_ne!(of("[2001:db8::1]:1"), of("[2001:db8:0:1::1]:1"));
+        assert_eq!(of("[::ffff:10.0.0.1]:1"), of("10.0.0.1:2"));
+    }
+}
