@@ -45,7 +45,11 @@ const ARROWS: &[(&str, &[&str], &str)] = &[
     ("metadata", &["model", "codec", "ring"], "the cluster's metadata; independent of table data"),
     ("ddl", &["model", "cql", "ring", "metadata"], "resolves parsed statements against the cluster state"),
     ("liveness", &["model", "codec", "ring", "received"], "heartbeats carry changes of the received sets"),
-    ("repair", &["model", "received", "ring", "coordinator"], "reconciles replicas with the merge rule of read repair"),
+    (
+        "repair",
+        &["model", "received", "ring", "metadata", "coordinator"],
+        "reconciles replicas with the merge rule of read repair",
+    ),
     (
         "requests",
         &["model", "codec", "received", "ring", "metadata", "coordinator", "hints", "store"],

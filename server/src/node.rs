@@ -280,6 +280,8 @@ impl Node {
         self.tasks.push(tokio::spawn(watch_peers(self.shared.clone(), self.log.clone())));
         self.tasks.push(tokio::spawn(timekeeper.run(self.shared.clone())));
         self.tasks.push(tokio::spawn(keep_raised(ceiling, self.shared.clone())));
+        self.tasks.push(tokio::spawn(jobs::catch_up::suspend_purging(cluster.clone())));
+        self.tasks.push(self.replicating.handle().spawn(jobs::catch_up::resume_purging(cluster.clone())));
         self.tasks.push(self.replicating.handle().spawn(jobs::catch_up::run(cluster)));
     }
 
@@ -442,6 +444,7 @@ async fn open_store(
     match opened {
         Ok(store) => {
             let store = store?;
+            store.set_purge_gates(|table| state.purge_gate(table));
             let guardrails = &settings.guardrails;
             if settings.backup.is_some() {
                 // Nothing of the log goes before the bucket has told what it has.

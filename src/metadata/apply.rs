@@ -61,6 +61,7 @@ pub fn birth_at(birth: &Birth, level: Level) -> Result<ClusterState, Refusal> {
         catch_ups: BTreeMap::new(),
         started: BTreeSet::new(),
         compared: BTreeSet::new(),
+        suspensions: BTreeMap::new(),
         next_keyspace: 1,
         roles: Arc::default(),
         next_node,
@@ -97,12 +98,15 @@ pub fn apply(state: &ClusterState, epoch: Epoch, entry: &Entry) -> (ClusterState
         Entry::NodeStarted(node) => next.node_started(*node),
         Entry::Withdrawn { node, vnodes } => next.withdrawn(*node, vnodes),
         Entry::Compared { keyspace, vnodes } => next.compared(*keyspace, vnodes),
+        Entry::PurgeSuspended { table, until } => next.suspend_purging(*table, *until),
+        Entry::ReplicasMerged(merged) => next.replicas_merged(merged),
         Entry::LevelRaised(level) => next.raise_level(*level),
     };
     if verdict == Ok(Applied::Changed) {
         next.index_names();
         next.forget_finished_catch_ups();
         next.forget_orphaned_grants();
+        next.forget_dropped_suspensions();
         let ClusterState { compared, keyspaces, keyspace_options, .. } = &mut next;
         keyspace_options.retain(|keyspace, _| keyspaces.contains_key(keyspace));
         compared.retain(|(keyspace, _)| keyspaces.contains_key(keyspace));

@@ -7,8 +7,9 @@
 //!       7 create type   8 alter type   9 drop type   10 restore begun   11 restored   12 restore given up
 //!       13 create keyspace with options   14 alter keyspace   15 alter table with options
 //!       50 create index   51 drop index   52 restore begun with options
-//!       16 node started   32 withdrawn   33 compared   48 level raised   64-68 roles
-//!  reserved: 17-31 nodes and their states, 34-47 moves of vnodes, 49-63 settings, 69-79 roles,
+//!       16 node started   32 withdrawn   33 compared   34 purge suspended   35 replicas merged
+//!       48 level raised   64-68 roles
+//!  reserved: 17-31 nodes and their states, 36-47 moves of vnodes, 49-63 settings, 69-79 roles,
 //!            80 generation
 //! ```
 //!
@@ -22,12 +23,14 @@ use uuid::Uuid;
 
 use super::restore::{self, RestoreBegun};
 use super::roles::{self, RoleChange};
+use super::suspension::{self, ReplicasMerged};
 use super::{Level, alter, indexes, inert, parts, sections, types};
 use crate::Result;
 use crate::codec::varint::{Reader, put_varint};
 use crate::model::{
     AlterTable, AlterType, ColumnDefinition, CreateIndex, CreateKeyspace, CreateTable, CreateType, DropIndex,
-    DropKeyspace, DropTable, DropType, InertOptions, KeyspaceId, NodeId, TableId, TruncateTable, Vnode, VnodeBits,
+    DropKeyspace, DropTable, DropType, InertOptions, KeyspaceId, NodeId, Stamp, TableId, TruncateTable, Vnode,
+    VnodeBits,
 };
 use crate::ring::Zone;
 
@@ -126,6 +129,15 @@ pub enum Entry {
         /// something was lost since.
         vnodes: BTreeMap<Vnode, u64>,
     },
+    /// Suspends tombstone purging in a table with `timestamps = 'any'`, or extends the suspension.
+    PurgeSuspended {
+        /// The table.
+        table: TableId,
+        /// Backdated writes are allowed up to this HLC timestamp.
+        until: Stamp,
+    },
+    /// All replicas of some vnodes of a suspended table have the same tombstones. Purging resumes after the last vnode.
+    ReplicasMerged(ReplicasMerged),
     /// Every node supports this level, and none can be rolled back to a build that does not.
     LevelRaised(Level),
 }
@@ -215,6 +227,8 @@ impl Entry {
                 put_varint(&mut out, u64::from(keyspace.0));
                 put_placements(&mut out, vnodes);
             }
+            Entry::PurgeSuspended { table, until } => suspension::put_suspended(&mut out, *table, *until),
+            Entry::ReplicasMerged(merged) => suspension::put_merged(&mut out, merged),
             Entry::LevelRaised(level) => {
                 out.push(48);
                 put_varint(&mut out, u64::from(level.0));
@@ -264,6 +278,8 @@ impl Entry {
             16 => Entry::NodeStarted(NodeId(reader.varint_u32()?)),
             32 => Entry::Withdrawn { node: NodeId(reader.varint_u32()?), vnodes: placements(&mut reader)? },
             33 => Entry::Compared { keyspace: KeyspaceId(reader.varint_u32()?), vnodes: placements(&mut reader)? },
+            34 => suspension::suspended(&mut reader)?,
+            35 => Entry::ReplicasMerged(suspension::merged(&mut reader)?),
             48 => Entry::LevelRaised(sections::level(&mut reader)?),
             kind if roles::KINDS.contains(&kind) => Entry::Role(roles::read_change(kind, &mut reader)?),
             other => return Err(reader.corrupt(format!("unknown entry kind {other}")).into()),

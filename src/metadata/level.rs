@@ -66,6 +66,7 @@ impl Entry {
             | Entry::Withdrawn { .. }
             | Entry::Compared { .. } => Level::ONE,
             Entry::Role(_) => Level::TWO,
+            Entry::PurgeSuspended { .. } | Entry::ReplicasMerged(_) => Level::TWO,
             // Its proposer has checked that every node supports the new level.
             Entry::LevelRaised(_) => Level::ONE,
         }

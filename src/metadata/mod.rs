@@ -44,6 +44,7 @@ mod restored_types;
 mod roles;
 mod sections;
 mod snapshot;
+mod suspension;
 #[cfg(test)]
 mod tests;
 mod types;
@@ -57,6 +58,7 @@ pub use refusal::{Reason, Refusal};
 pub use restore::{Restore, RestoreBegun, RestoredTable};
 pub use roles::{BucketPath, Grant, Object, PasswordHash, Right, Role, RoleAction, RoleChange, Scope};
 pub use snapshot::{decode_table, encode_table};
+pub use suspension::{ReplicasMerged, SuspendedTable};
 pub use validate::{COLUMNS_MAX, KEYSPACES_MAX, NAME_MAX_CHARS, TABLES_MAX};
 
 /// Which state of the cluster: that after the metadata entry `index` of a `generation` of the log.
@@ -97,6 +99,7 @@ pub struct ClusterState {
     started: BTreeSet<NodeId>,
     /// Of vnodes whose placements were renumbered: the keyspaces of which all replicas have been found to hold the same since.
     compared: BTreeSet<(KeyspaceId, Vnode)>,
+    suspensions: BTreeMap<TableId, suspension::Suspension>,
     next_keyspace: u32,
     roles: roles::Roles,
     next_node: u32,

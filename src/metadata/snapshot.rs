@@ -134,6 +134,7 @@ impl ClusterState {
             restores: BTreeMap::new(),
             catch_ups: BTreeMap::new(),
             compared: BTreeSet::new(),
+            suspensions: BTreeMap::new(),
             names: BTreeMap::new(),
         };
         if version >= FORMAT_VERSION_WITH_TYPES {

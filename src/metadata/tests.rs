@@ -24,6 +24,7 @@ mod level;
 mod restore;
 mod restored_types;
 mod roles;
+mod suspension;
 mod types;
 
 fn member(number: u32, region: &str, zone: &str) -> Member {

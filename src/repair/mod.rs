@@ -6,6 +6,8 @@
 //!             Merge its pages with ours ─► log the data that is missing here
 //!   rebuild   this node lost data. Sources: at least a quorum of the others, or fewer if an operator accepts the loss.
 //!             Merge their pages ─► log all of it here, and send each source the data that it lacks
+//!   merge     after backdated writes (merges.rs). Sources: all other replicas.
+//!             Merge their pages with ours ─► send each replica the data that it lacks; no mutation IDs are adopted
 //!   finally   adopt the mutation IDs that the sources reported before their data was read
 //! ```
 //!
@@ -26,9 +28,11 @@ use crate::received::told::Told;
 use crate::ring::Replicas;
 
 pub use losses::{Demand, Failure, Losses, Waiting};
+pub use merges::{MergeTask, Merges};
 pub use sources::{Found, Sources, to_renumber};
 
 mod losses;
+mod merges;
 mod sources;
 #[cfg(test)]
 mod tests;
@@ -115,6 +119,8 @@ enum Purpose {
     Fill,
     /// Nothing is here.
     Rebuild,
+    /// Any replica may lack something.
+    Merge,
 }
 
 impl Copying {
@@ -138,6 +144,14 @@ impl Copying {
         self.sources.known_through
     }
 
+    /// Takes this node's reconciled watermark, before pages are read. A merge needs it: replicas keep raising their
+    /// purge watermarks meanwhile, and would reject its data after some minutes.
+    pub fn observe_reconciled(&mut self, reconciled: Stamp) {
+        if self.purpose == Purpose::Merge {
+            self.sources.known_through = self.sources.known_through.max(reconciled);
+        }
+    }
+
     /// The placement under which it is copied.
     pub fn placement(&self) -> u64 {
         self.ground.replicas.placement
@@ -146,7 +160,7 @@ impl Copying {
     /// The next page, at the beginning and after each [`Step::Write`].
     pub fn next(&self) -> Step {
         let Some(table) = self.tables.last() else { return Step::Copied };
-        let own = (self.purpose == Purpose::Fill).then_some(self.own);
+        let own = (self.purpose != Purpose::Rebuild).then_some(self.own);
         Step::Read(own.into_iter().chain(self.sources.nodes.iter().copied()).collect(), self.command(*table))
     }
 
@@ -176,7 +190,7 @@ impl Copying {
         let static_bytes = repeated_static_bytes(&merged);
         let lacking = merged.differences.into_iter().map(|lacking| (node(lacking.replica), lacking.mutations));
         // Whoever only has names that are missing here is not looked after.
-        let lacking = lacking.filter(|(node, _)| self.purpose == Purpose::Rebuild || *node == self.own).collect();
+        let lacking = lacking.filter(|(node, _)| self.purpose != Purpose::Fill || *node == self.own).collect();
         self.static_bytes = static_bytes;
         match merged.end {
             PageEnd::At(position) => self.after = Some(position),

@@ -66,16 +66,34 @@ impl Sources {
         reconciled: Stamp,
         found: impl IntoIterator<Item = (NodeId, Result<Found, String>)>,
     ) -> Result<Sources, Obstacle> {
-        let mut asked = Vec::new();
         let needed = match demand {
             Demand::Quorum => replicas.len().saturating_sub(1) / 2 + 1,
             Demand::WhatIsLeft => 1,
         };
+        let found: Vec<_> = found.into_iter().collect();
+        let asked: Vec<NodeId> = found.iter().map(|(node, _)| *node).collect();
+        let (sources, why_not) = Sources::at_least(needed, replicas, reconciled, found)?;
+        let anywhere = sources.nodes.len();
+        // What was written at LOCAL_QUORUM may be at the lost replica and at one more of its region, and nowhere else yet.
+        let (near, found) = near(replicas, &asked, &sources.nodes);
+        let needed = near / 2 + 1;
+        match demand == Demand::Quorum && near > 0 && found < needed {
+            true => Err(Obstacle::TooFewNear { needed, found, anywhere, why_not }),
+            false => Ok(sources),
+        }
+    }
+
+    /// The intact replicas among `found`, which must be at least `needed`, and the reasons why the others are not.
+    pub(super) fn at_least(
+        needed: usize,
+        replicas: &Replicas,
+        reconciled: Stamp,
+        found: Vec<(NodeId, Result<Found, String>)>,
+    ) -> Result<(Sources, String), Obstacle> {
         let mut sources =
             Sources { nodes: Vec::new(), told: Told::default(), known_through: reconciled, purged: Stamp::default() };
         let mut why_not = Vec::new();
         for (node, found) in found {
-            asked.push(node);
             match found {
                 Ok(found) if found.placement != replicas.placement => {
                     why_not.push(format!("{node} has a different placement version"));
@@ -90,17 +108,8 @@ impl Sources {
                 Err(reason) => why_not.push(format!("{node}: {reason}")),
             }
         }
-        let anywhere = sources.nodes.len();
-        if anywhere < needed {
-            return Err(Obstacle::TooFew { needed, found: anywhere, why_not: why_not.join(", ") });
-        }
-        // What was written at LOCAL_QUORUM may be at the lost replica and at one more of its region, and nowhere else yet.
-        let (near, found) = near(replicas, &asked, &sources.nodes);
-        let needed = near / 2 + 1;
-        match demand == Demand::Quorum && near > 0 && found < needed {
-            true => Err(Obstacle::TooFewNear { needed, found, anywhere, why_not: why_not.join(", ") }),
-            false => Ok(sources),
-        }
+        let (found, why_not) = (sources.nodes.len(), why_not.join(", "));
+        if found < needed { Err(Obstacle::TooFew { needed, found, why_not }) } else { Ok((sources, why_not)) }
     }
 }
 

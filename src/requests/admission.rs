@@ -1,9 +1,9 @@
 //! Replica admission: which records and reads a replica accepts from other nodes.
 //!
-//! A record is checked against the placement version, the schema, the clock and the closed timestamp, in that order. The
-//! last check runs twice: on arrival, so that the sender learns the result early, and just before the append
-//! ([`screen_group`]), where it is binding. It is one comparison for nearly every record, because the closed timestamp
-//! lags a minute behind the clock.
+//! A record is checked against the placement version and the table's suspension count, the schema, the clock and the
+//! closed timestamp, in that order. The last check runs twice: on arrival, so that the sender learns the result early,
+//! and just before the append ([`screen_group`]), where it is binding. It is one comparison for nearly every record,
+//! because the closed timestamp lags a minute behind the clock.
 
 use bytes::Bytes;
 
@@ -12,7 +12,7 @@ use super::host::{Host, Refusal};
 use super::messages::Reply;
 use crate::codec::{CheckedRecord, RecordKind};
 use crate::coordinator::FailureReason;
-use crate::model::{ColumnId, Durability, ReadCommand, Stamp, Target};
+use crate::model::{ColumnId, Durability, ReadCommand, Stamp, TableId, Target, Timestamps};
 use crate::received::Slice;
 use crate::received::exchange::Arrival;
 use crate::store::Store;
@@ -153,11 +153,20 @@ pub(super) enum DroppedTable {
     Refuse,
 }
 
+/// What held before a peer's read started.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct AdmittedRead {
+    /// The reconciled watermark of its vnodes.
+    pub(super) reconciled: Stamp,
+    /// The table and its suspension count, if it can have suspensions.
+    pub(super) suspensions: Option<(TableId, u32)>,
+}
+
 /// Why a request is not executed.
 pub(super) enum Obstacle {
     /// It is answered with this reply instead.
     Answered(Box<Reply>),
-    /// This node does not know the table or one of its columns yet.
+    /// This node does not know the table, one of its columns or its latest suspension yet.
     SchemaBehind,
 }
 
@@ -185,10 +194,14 @@ impl<H: Host> Context<'_, H> {
     pub fn accept_fetched(&mut self, record: Bytes) -> bool {
         let Ok((record, last_column)) = CheckedRecord::check(record) else { return false };
         self.stamper.observe_stored(record.stamp(), || self.stamp_us());
+        if self.is_backdated_unknown(&record) {
+            return false;
+        }
         let ring = self.state.ring();
         let placement = ring.placement(ring.vnode_bits().vnode(record.token()));
+        let version = self.state.request_version(record.table(), placement);
         let deadline = self.host.now().plus_us(FETCHED_TIMEOUT_US);
-        self.admit_record(&record, last_column, placement, DroppedTable::Accept)
+        self.admit_record(&record, last_column, version, DroppedTable::Accept)
             .is_ok_and(|durability| self.host.log(NO_OPERATION, record, durability, deadline).is_ok())
     }
 
@@ -197,14 +210,12 @@ impl<H: Host> Context<'_, H> {
         &mut self,
         record: &CheckedRecord,
         last_column: Option<ColumnId>,
-        placement: u64,
+        version: u64,
         dropped: DroppedTable,
     ) -> Result<Durability, Obstacle> {
         let state = self.state;
         let own = state.ring().placement(state.ring().vnode_bits().vnode(record.token()));
-        if placement != own {
-            return Err(Obstacle::stale(own));
-        }
+        self.check_version(record.table(), version, own)?;
         // Values of dropped columns are logged with the rest and have no effect.
         let is_known = |column: ColumnId| state.next_column(record.table()).is_some_and(|next| column < next);
         let durability = match (state.table(record.table()), dropped) {
@@ -235,17 +246,31 @@ impl<H: Host> Context<'_, H> {
         }
     }
 
-    /// Checks a read and returns the reconciled watermark of its vnodes.
-    pub(super) fn admit_read(&self, command: &ReadCommand, placement: u64) -> Result<Stamp, Obstacle> {
+    /// Checks a read.
+    pub(super) fn admit_read(&self, command: &ReadCommand, version: u64) -> Result<AdmittedRead, Obstacle> {
         let ring = self.state.ring();
         let own = match &command.target {
             Target::Partition(key) => ring.placement(ring.vnode_bits().vnode(key.token())),
             Target::Scan(range) => ring.placement_in(*range),
         };
-        match self.state.table(command.table) {
-            Some(table) if placement == own => Ok(self.reconciled(table.keyspace, &command.target)),
-            None if !self.state.is_dropped(command.table) => Err(Obstacle::SchemaBehind),
-            _ => Err(Obstacle::stale(own)),
+        let table = match self.state.table(command.table) {
+            Some(table) => table,
+            None if self.state.is_dropped(command.table) => return Err(Obstacle::stale(own)),
+            None => return Err(Obstacle::SchemaBehind),
+        };
+        self.check_version(table.id, version, own)?;
+        let may_be_suspended = table.options.timestamps == Timestamps::Any;
+        Ok(AdmittedRead {
+            reconciled: self.reconciled(table.keyspace, &command.target),
+            suspensions: may_be_suspended.then(|| (table.id, self.state.suspension_count(table.id))),
+        })
+    }
+
+    /// Requires the sender to have this node's placement version, `own`, and its suspension count.
+    fn check_version(&self, table: TableId, version: u64, own: u64) -> Result<(), Obstacle> {
+        if version == self.state.request_version(table, own) {
+            return Ok(());
         }
+        Err(if self.state.lacks_suspension(table, version) { Obstacle::SchemaBehind } else { Obstacle::stale(own) })
     }
 }

@@ -36,8 +36,8 @@ pub(super) struct HintInFlight {
     pub(super) node: NodeId,
     pub(super) deadline: Instant,
     vnode: Vnode,
-    /// The placement version under which `node` was chosen.
-    placement: u64,
+    /// The placement version under which `node` was chosen, with the table's suspension count.
+    version: u64,
     record: CheckedRecord,
     /// Whether it came too late and is being logged here under a new ID.
     has_new_id: bool,
@@ -53,15 +53,15 @@ impl<H: Host> Context<'_, H> {
             return Err(Outcome::Acknowledged);
         }
         let (vnode, deadline) = (hint.vnode, self.host.now().plus_us(TIMEOUT_US));
-        let placement = self.state.ring().placement(vnode);
-        Ok(RoutedHint(HintInFlight { target, place, node, deadline, vnode, placement, record, has_new_id: false }))
+        let version = self.state.request_version(record.table(), self.state.ring().placement(vnode));
+        Ok(RoutedHint(HintInFlight { target, place, node, deadline, vnode, version, record, has_new_id: false }))
     }
 
     /// Logs a hint that is meant for this node.
     fn log_own_hint(&mut self, id: u64, hint: &HintInFlight) -> Result<(), FailureReason> {
         let checked = CheckedRecord::check(hint.record.bytes().clone());
         let (record, last_column) = checked.map_err(|_| FailureReason::Malformed)?;
-        let admitted = self.admit_record(&record, last_column, hint.placement, DroppedTable::Accept);
+        let admitted = self.admit_record(&record, last_column, hint.version, DroppedTable::Accept);
         let durability = admitted.map_err(|obstacle| obstacle.into_reason())?;
         self.log(id, record, durability, hint.deadline)
     }
@@ -70,10 +70,10 @@ impl<H: Host> Context<'_, H> {
 impl<H: Host> Coordinator<'_, H> {
     /// Sends a hint. Its outcome is either returned as the error or passed to [`Host::finish_hint`].
     pub fn send_hint(&mut self, RoutedHint(hint): RoutedHint) -> Result<(), Outcome> {
-        let (id, placement) = (self.in_flight.ops.reserve(), hint.placement);
+        let (id, version) = (self.in_flight.ops.reserve(), hint.version);
         let sent = match hint.node == self.node.host.id() {
             true => self.node.log_own_hint(id, &hint),
-            false => self.node.host.send(hint.node, id, placement, hint.deadline, ToPeer::Hint(hint.record.bytes())),
+            false => self.node.host.send(hint.node, id, version, hint.deadline, ToPeer::Hint(hint.record.bytes())),
         };
         let Err(outcome) = sent.map_err(outcome_of) else {
             self.in_flight.ops.settle(id, Some(Op::Hint(Box::new(hint))));
@@ -137,6 +137,10 @@ impl<H: Host> Coordinator<'_, H> {
             return Err(Outcome::NotNow);
         }
         let mut guard = self.node.next_stamp(Stamp::default()).map_err(|_| Outcome::NotNow)?;
+        // The decision was based on the wall clock, and the timestamp is a little later.
+        if !hint.record.may_be_named_at(guard.stamp, table.options.lateness_s).unwrap_or(false) {
+            return Err(Outcome::NotNow);
+        }
         let record = hint.record.named_anew(guard.name(table.keyspace, hint.vnode), guard.stamp);
         self.node.host.on_stamped(&record, None);
         let (id, deadline) = (self.in_flight.ops.reserve(), self.node.host.now().plus_us(TIMEOUT_US));

@@ -13,7 +13,9 @@ use crate::codec::CheckedRecord;
 use crate::coordinator::{FailureReason, ReadAnswer, ReplicaMask};
 use crate::hints::Place;
 use crate::hints::delivery::Outcome;
-use crate::model::{Durability, Instant, Mutation, NodeId, Page, ReadCommand, ReadCost, Stamp, Table, Timestamp};
+use crate::model::{
+    Durability, Instant, Mutation, NodeId, Page, ReadCommand, ReadCost, Stamp, Table, TableId, Timestamp,
+};
 use crate::received::Slice;
 use crate::received::catch_up::CatchUp;
 use crate::received::exchange::Whereabouts;
@@ -139,6 +141,14 @@ pub trait Host {
     fn store_hint(&mut self, target: NodeId, slice: Slice, record: &Bytes);
     /// Reports the outcome of a hint that was sent.
     fn finish_hint(&mut self, target: NodeId, place: Place, outcome: Outcome);
+
+    /// Reports a backdated write at `stamp`. The host proposes the entry that
+    /// [`crate::metadata::ClusterState::suspension_needed`] returns; without it such writes fail.
+    fn on_backdated(&mut self, _table: TableId, _stamp: Stamp) {}
+    /// The table's suspension count at this instant. `None` if the metadata cannot change during a call.
+    fn latest_suspension_count(&self, _table: TableId) -> Option<u32> {
+        None
+    }
 
     /// Applies the guardrails to a mutation and returns their warnings.
     fn check_mutation(&self, mutation: &Mutation, table: &Table) -> Result<Vec<String>, Invalid>;

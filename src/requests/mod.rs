@@ -16,6 +16,7 @@
 //! runs to its end, even if the caller has left (B073) · from then on every failure has [`Effect::Unknown`].
 
 pub mod admission;
+mod backdated;
 pub mod changes;
 mod counters;
 mod dispatch;

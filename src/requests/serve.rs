@@ -1,12 +1,12 @@
 //! The replica side: executes the requests of other coordinators.
 
 use super::Coordinator;
-use super::admission::{DroppedTable, Obstacle};
+use super::admission::{AdmittedRead, DroppedTable, Obstacle};
 use super::host::{Callers, Host, Peer};
 use super::in_flight::Op;
 use super::messages::{PeerRequest, PeerWork, Reply, Watermarks};
 use crate::coordinator::{FailureReason, Unseen, digest};
-use crate::model::{Durability, Instant, ReadCommand, Stamp};
+use crate::model::{Durability, Instant, ReadCommand};
 
 /// A page up to this size is sent in place of its digest: comparing its bytes is cheaper than hashing on both sides.
 const PAGE_FOR_DIGEST_BYTES_MAX: usize = 512;
@@ -19,14 +19,13 @@ pub(super) struct Served<C: Callers> {
     peer: C::Peer,
     /// For a read: set if a digest is enough.
     digest: Option<Unseen>,
-    /// For a read: the reconciled watermark before it started.
-    reconciled: Stamp,
+    read: AdmittedRead,
 }
 
 /// What admission found out about a request.
 struct Admitted {
     durability: Durability,
-    reconciled: Stamp,
+    read: AdmittedRead,
 }
 
 impl<H: Host> Coordinator<'_, H> {
@@ -82,7 +81,7 @@ impl<H: Host> Coordinator<'_, H> {
 
     fn admit(&mut self, request: &PeerRequest<H::Callers>) -> Result<Admitted, Obstacle> {
         let (node, placement) = (&mut self.node, request.placement);
-        let mut admitted = Admitted { durability: Durability::Commit, reconciled: Stamp::default() };
+        let mut admitted = Admitted { durability: Durability::Commit, read: AdmittedRead::default() };
         match &request.work {
             PeerWork::Write(record, last_column) => {
                 admitted.durability = node.admit_record(record, *last_column, placement, DroppedTable::Refuse)?;
@@ -91,7 +90,7 @@ impl<H: Host> Coordinator<'_, H> {
                 node.admit_hint()?;
                 admitted.durability = node.admit_record(record, *last_column, placement, DroppedTable::Accept)?;
             }
-            PeerWork::Read(command, _) => admitted.reconciled = node.admit_read(command, placement)?,
+            PeerWork::Read(command, _) => admitted.read = node.admit_read(command, placement)?,
             PeerWork::Forward(forwarded, _) if node.host.lacks_schema(forwarded, &request.peer) => {
                 return Err(Obstacle::SchemaBehind);
             }
@@ -100,7 +99,7 @@ impl<H: Host> Coordinator<'_, H> {
         Ok(admitted)
     }
 
-    fn execute(&mut self, request: PeerRequest<H::Callers>, Admitted { durability, reconciled }: Admitted) {
+    fn execute(&mut self, request: PeerRequest<H::Callers>, Admitted { durability, read }: Admitted) {
         let PeerRequest { peer, deadline, work, .. } = request;
         let (host, ops) = (&mut self.node.host, &mut self.in_flight.ops);
         let (id, digest, done) = match work {
@@ -119,7 +118,7 @@ impl<H: Host> Coordinator<'_, H> {
                 (id, None, None)
             }
         };
-        let served = Served { peer, digest, reconciled };
+        let served = Served { peer, digest, read };
         let reply = match done {
             None => return ops.settle(id, Some(Op::Served(served))),
             Some(Ok((page, cost))) => Reply::Page(page, cost, None),
@@ -142,12 +141,16 @@ impl<H: Host> Coordinator<'_, H> {
 
     /// Passes the reply of the node's own replica to the peer.
     pub(super) fn finish_served(&mut self, served: Served<H::Callers>, reply: Reply) {
+        let is_outdated =
+            served.read.suspensions.is_some_and(|(table, count)| self.node.is_suspended_since(table, count));
         let reply = match reply {
+            Reply::Page(..) if is_outdated => Reply::Stale(0),
             Reply::Page(page, cost, _) => {
                 let unseen = served.digest.filter(|_| page.entries.len() > PAGE_FOR_DIGEST_BYTES_MAX);
                 match unseen.map(|unseen| digest(&page, unseen)) {
                     None => {
-                        let watermarks = Watermarks { reconciled: served.reconciled, seen: self.node.stamper.seen() };
+                        let watermarks =
+                            Watermarks { reconciled: served.read.reconciled, seen: self.node.stamper.seen() };
                         Reply::Page(page, cost, Some(watermarks))
                     }
                     Some(Ok(digest)) => Reply::Digest(digest, cost),

@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 
-use super::changes::{self, Change, WriteContext};
+use super::backdated::not_suspended;
+use super::changes::{self, Change, TIMESTAMP_AHEAD_MAX_US, WriteContext};
 use super::counters::CounterWrite;
 use super::failure::{Failure, Invalid};
 use super::host::{Callers, Host, Writer};
@@ -14,7 +15,7 @@ use super::stamps::{NoStamp, StampGuard};
 use super::{Context, Coordinator};
 use crate::codec::{CheckedRecord, RecordKind};
 use crate::coordinator::{Consistency, FailureReason, WriteError, WriteOp, indices};
-use crate::model::{Durability, Instant, NodeId, Stamp};
+use crate::model::{Durability, Instant, NodeId, Stamp, Timestamps};
 use crate::received::catch_up::CatchUp;
 use crate::ring::Replicas;
 
@@ -35,7 +36,7 @@ pub(super) struct Write<C: Callers> {
     pub(super) retry: Option<Retry>,
 }
 
-/// A request that waits for the clock bound to be persisted.
+/// A request that waits for the clock bound to be persisted, or for purging to be suspended.
 ///
 /// A disk sometimes takes a second for that. Requests wait as they do for a slow log, because clients would use up
 /// their retries within a moment.
@@ -46,6 +47,8 @@ pub(super) struct Unstamped<C: Callers> {
 
 pub(super) enum Waiting<C: Callers> {
     Write(Box<WriteRequest>, C::Writer),
+    /// It waits for a suspension.
+    Backdated(Box<WriteRequest>, C::Writer),
     /// It holds the lock on its partition.
     Counter(Box<CounterWrite<C>>),
 }
@@ -94,6 +97,10 @@ impl<H: Host> Coordinator<'_, H> {
             }
             Err(no_stamp) => return self.node.host.finish_write(writer, Err(no_stamp.into())),
         };
+        if self.node.must_await_suspension(&request.table.table, changes, request.default_timestamp, guard.stamp) {
+            let deadline = request.deadline;
+            return self.wait_for_stamp(Waiting::Backdated(Box::new(request), writer), deadline);
+        }
         let changes = std::mem::take(changes);
         let prepared = self.node.write_op(request.level, &request.table, &replicas).and_then(|op| {
             let encoded = self.node.encode(&request, changes, &replicas, &mut guard);
@@ -115,14 +122,13 @@ impl<H: Host> Coordinator<'_, H> {
     pub(super) fn replicate(&mut self, mut write: Box<Write<H::Callers>>, durability: Option<Durability>) {
         let (id, own) = (self.in_flight.ops.reserve(), self.node.host.id());
         self.node.store_hints(&mut write);
+        let version = self.node.state.request_version(write.record.table(), write.replicas.placement);
         for replica in indices(write.op.targets()) {
             let (host, node) = (&mut self.node.host, write.replicas.nodes[replica].node);
             let sent = match (node == own, durability) {
                 (true, None) => continue,
                 (true, Some(durability)) => self.node.log(id, write.record.clone(), durability, write.deadline),
-                (false, _) => {
-                    host.send(node, id, write.replicas.placement, write.deadline, ToPeer::Write(write.record.bytes()))
-                }
+                (false, _) => host.send(node, id, version, write.deadline, ToPeer::Write(write.record.bytes())),
             };
             if let Err(reason) = sent {
                 self.node.count_reply(&mut write, node, Err(reason));
@@ -172,7 +178,12 @@ impl<H: Host> Coordinator<'_, H> {
     pub(super) fn retry_unstamped(&mut self, unstamped: Unstamped<H::Callers>) {
         let now = self.node.host.now();
         match unstamped.waiting {
-            Waiting::Write(request, writer) if now < request.deadline => self.write(*request, writer),
+            Waiting::Write(request, writer) | Waiting::Backdated(request, writer) if now < request.deadline => {
+                self.write(*request, writer);
+            }
+            Waiting::Backdated(request, writer) => {
+                self.node.host.finish_write(writer, Err(not_suspended(&request.table)));
+            }
             Waiting::Write(_, writer) => self.node.host.finish_write(writer, Err(NoStamp::Soon.into())),
             Waiting::Counter(counter) if now < counter.deadline() => self.read_shard(counter),
             Waiting::Counter(counter) => self.abort_increment(counter, NoStamp::Soon.into()),
@@ -196,8 +207,10 @@ impl<H: Host> Context<'_, H> {
         let catch_up = self.host.catch_up();
         check_catch_up(catch_up, &context, &changes)?;
         let now_s = catch_up.wall_us(stamp).div_euclid(1_000_000);
+        let far_ahead = far_ahead_warning(&context, &changes);
         let mutation = changes::build(&context, now_s, request.key.clone(), changes)?;
-        let warnings = self.host.check_mutation(&mutation, table)?;
+        let mut warnings = self.host.check_mutation(&mutation, table)?;
+        warnings.extend(far_ahead);
         let name = guard.name(table.keyspace, replicas.vnode);
         let record = CheckedRecord::encode(RecordKind::Named(name), table.keyspace, stamp, &mutation);
         let (size, size_max) = (record.bytes().len(), self.host.limits().mutation_bytes_max);
@@ -274,6 +287,21 @@ fn check_catch_up(catch_up: CatchUp, context: &WriteContext<'_>, changes: &[Chan
         context.stamp.0,
         Stamp(catch_up.end_us)
     )))
+}
+
+/// Warns of a timestamp so far ahead that only a table with `timestamps = 'any'` accepts it.
+fn far_ahead_warning(context: &WriteContext<'_>, changes: &[Change]) -> Option<String> {
+    if context.table.options.timestamps == Timestamps::Bounded {
+        return None;
+    }
+    let latest = changes.iter().map(|change| change.timestamp.unwrap_or(context.timestamp())).max()?;
+    (latest.0 > context.stamp.0.saturating_add(TIMESTAMP_AHEAD_MAX_US)).then(|| {
+        format!(
+            "timestamp {} µs is more than three days ahead of the clock; until then, ordinary writes cannot overwrite \
+             or delete this data",
+            latest.0
+        )
+    })
 }
 
 /// The id of a request that has none. No node issues a timestamp twice.

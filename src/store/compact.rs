@@ -77,6 +77,15 @@ impl Store {
         if changes.is_empty() { Ok(()) } else { manifest.commit(changes) }
     }
 
+    /// Sets each table's purge gate: its tombstones are purged only in vnodes whose purge watermark is above that. After
+    /// this returns, no compaction that purged under another gate can take effect.
+    ///
+    /// Gates are not stored. Set them after opening the store, before anything is compacted.
+    pub fn set_purge_gates(&self, gate_of: impl Fn(TableId) -> Stamp) {
+        let _manifest = self.manifest.lock();
+        self.memory.tables.load().iter().for_each(|(id, table)| table.set_purge_gate(gate_of(*id)));
+    }
+
     /// What is known of a keyspace; see [`Store::raise_purged_through`]. Of a vnode that is being rebuilt nothing may go.
     pub(super) fn purged_through(&self, keyspace: KeyspaceId) -> BTreeMap<Vnode, Stamp> {
         let manifest = self.manifest.lock();
@@ -167,32 +176,40 @@ impl Store {
 
     fn merge_files(&self, running: &Running, now_s: i64, pace: &dyn Pace) -> Result<()> {
         let (table, inputs) = (&running.table, &running.inputs);
-        let mut begun = Vec::new();
-        let written = self.write_merged(running, now_s, pace, &mut begun).and_then(|metas| {
-            self.vfs.sync_dir(&self.data_directory())?;
-            metas.into_iter().map(|meta| self.open_file(meta).map(Arc::new)).collect::<Result<Vec<_>>>()
-        });
-        let outputs = written.inspect_err(|_| begun.iter().for_each(|id| self.remove_file(&self.file_path(*id))))?;
-        let bytes = outputs.iter().map(|file| file.meta.bytes).sum();
-        self.replace_files(table, inputs, outputs)?;
+        // Starts over if the purge gate has changed, which happens twice per suspension.
+        let bytes = loop {
+            let mut begun = Vec::new();
+            let written = self.write_merged(running, now_s, pace, &mut begun).and_then(|(metas, gate)| {
+                self.vfs.sync_dir(&self.data_directory())?;
+                let outputs = metas.into_iter().map(|meta| self.open_file(meta).map(Arc::new));
+                Ok((outputs.collect::<Result<Vec<_>>>()?, gate))
+            });
+            let (outputs, gate) =
+                written.inspect_err(|_| begun.iter().for_each(|id| self.remove_file(&self.file_path(*id))))?;
+            let bytes = outputs.iter().map(|file| file.meta.bytes).sum();
+            if self.replace_purged(table, inputs, outputs, gate)? {
+                break bytes;
+            }
+        };
         table.work.compacted(bytes);
         self.compactions.fetch_add(1, Ordering::Relaxed);
         Ok(())
     }
 
-    /// Writes the outputs; `begun` are the files that there may be afterwards, whatever is answered.
+    /// Writes the outputs; `begun` are the files that there may be afterwards, whatever is answered. Also returns the
+    /// purge gate if anything may have been purged.
     fn write_merged(
         &self,
         running: &Running,
         now_s: i64,
         pace: &dyn Pace,
         begun: &mut Vec<Uuid>,
-    ) -> Result<Vec<SstableMeta>> {
+    ) -> Result<(Vec<SstableMeta>, Option<Stamp>)> {
         let Running { table, inputs, read, .. } = running;
         let spec = table.spec();
         let Some(stamps) = inputs.iter().map(|file| file.meta.stamps).reduce(|a, b| (a.0.min(b.0), a.1.max(b.1)))
         else {
-            return Ok(Vec::new());
+            return Ok((Vec::new(), None));
         };
         let facts: Vec<FileFacts> = inputs.iter().filter_map(|file| file.facts(false)).collect();
         let bits = self.identity.vnode_bits;
@@ -221,7 +238,7 @@ impl Store {
         let mut outputs = Outputs::new(cut, &mut begin);
         if spec.live.is_none() && !inputs.iter().any(|file| file.has_candidates(now_s)) {
             compaction::merge(sources, &mut steps, &mut outputs)?;
-            return outputs.finish();
+            return Ok((outputs.finish()?, None));
         }
         let mut limits = Limits::new(self, table, inputs);
         let mut purged = Purged::new(&mut outputs, now_s, spec.live.clone(), |key| limits.of(key));
@@ -230,7 +247,7 @@ impl Store {
         if limits.is_relied_on {
             self.sync()?;
         }
-        Ok(outputs)
+        Ok((outputs, limits.is_relied_on.then_some(limits.gate)))
     }
 
     /// Drops those of the inputs that nothing outside needs; whether there were any.
@@ -257,26 +274,38 @@ impl Store {
         }
         let gone: Vec<_> = gone.into_iter().cloned().collect();
         self.sync()?;
-        self.replace_files(table, &gone, Vec::new())?;
-        self.compactions.fetch_add(1, Ordering::Relaxed);
-        Ok(true)
+        let is_done = self.replace_purged(table, &gone, Vec::new(), Some(limits.gate))?;
+        self.compactions.fetch_add(u64::from(is_done), Ordering::Relaxed);
+        Ok(is_done)
     }
 
-    /// Lists `outputs` in the place of `inputs`, by one edit, and swaps the view. Whoever has left out anything that
-    /// [`Limits`] allowed has synced the log since.
+    /// Lists `outputs` in the place of `inputs`, by one edit, and swaps the view.
     pub(super) fn replace_files(
         &self,
         table: &Arc<Table>,
         inputs: &[Arc<LiveFile>],
         outputs: Vec<Arc<LiveFile>>,
     ) -> Result<()> {
+        self.replace_purged(table, inputs, outputs, None).map(drop)
+    }
+
+    /// The same after purging under `gate`; the caller has synced the log since. If the table has another gate by now,
+    /// removes the outputs instead and returns false.
+    fn replace_purged(
+        &self,
+        table: &Arc<Table>,
+        inputs: &[Arc<LiveFile>],
+        outputs: Vec<Arc<LiveFile>>,
+        gate: Option<Stamp>,
+    ) -> Result<bool> {
         let removed = inputs.iter().map(|file| Change::FileRemoved(file.meta.id));
         let added = outputs.iter().map(|file| Change::FileAdded(file.meta.clone()));
         let changes = removed.chain(added).collect();
         let mut manifest = self.manifest.lock();
-        if !self.is_live(table) {
+        let is_live = self.is_live(table);
+        if !is_live || gate.is_some_and(|gate| gate != table.purge_gate()) {
             outputs.iter().for_each(|file| self.remove_file(&self.file_path(file.meta.id)));
-            return Err(Error::Stopped);
+            return if is_live { Ok(false) } else { Err(Error::Stopped) };
         }
         if let Err(error) = manifest.commit(changes) {
             outputs.iter().for_each(|file| manifest.remove_once_settled(self.file_path(file.meta.id)));
@@ -285,7 +314,7 @@ impl Store {
         table.change_view(|view| view.with_replaced(inputs, outputs));
         drop(manifest);
         inputs.iter().for_each(|file| self.remove_file(&self.file_path(file.meta.id)));
-        Ok(())
+        Ok(true)
     }
 
     /// Whether the table is one of the store's: not once it was dropped.

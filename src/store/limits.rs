@@ -8,11 +8,13 @@
 //! no limit if      there is no reconciled watermark, or records logged before the purge began are not yet inserted, or
 //!                  an SSTable of the table is quarantined, since it may return with any data, or
 //!                  the table is being loaded, since older data may still arrive, or
+//!                  purged_through has not passed the table's purge gate, since backdated writes may still arrive, or
 //!                  the table has counters, whose deletions apply regardless of timestamps
 //! ```
 //!
 //! Any later write has an HLC timestamp after `purged_through`, and hence write timestamps above the first line. One
-//! check, at any time after the logged records have been inserted, is therefore enough.
+//! check, at any time after the logged records have been inserted, is therefore enough. A backdated write is
+//! the exception. It arrives only after the purge gate has changed, and that discards the compaction.
 //!
 //! Overwritten data is gone from the memtable but still in the commit log. If a power loss destroyed the newer write,
 //! replay would bring back the older one after its tombstone had been purged. The log is therefore synced after the
@@ -38,6 +40,8 @@ pub(super) struct Limits<'a> {
     inputs: &'a [Arc<LiveFile>],
     purged_through: BTreeMap<Vnode, Stamp>,
     lateness_us: i64,
+    /// The table's purge gate when this was made.
+    pub(super) gate: Stamp,
     /// Up to here the log was written when this was made, later than `purged_through` was read.
     appended: Position,
     /// Whether a limit was given for any partition.
@@ -46,7 +50,7 @@ pub(super) struct Limits<'a> {
 
 impl<'a> Limits<'a> {
     pub(super) fn new(store: &'a Store, table: &'a Table, inputs: &'a [Arc<LiveFile>]) -> Limits<'a> {
-        let spec = table.spec();
+        let (spec, gate) = (table.spec(), table.purge_gate());
         // One that does not count never will: the schema gives it no counters later.
         let counts = spec.columns.iter().any(|(_, ty)| *ty == Type::Counter);
         // Without the log nothing can be relied on until the next start; files become fewer all the same.
@@ -57,7 +61,7 @@ impl<'a> Limits<'a> {
         let appended = store.memory.names.lock().appended();
         drop(log);
         let lateness_us = i64::from(spec.lateness_s) * MICROS_PER_SECOND;
-        Limits { store, table, inputs, purged_through, lateness_us, appended, is_relied_on: false }
+        Limits { store, table, inputs, purged_through, lateness_us, gate, appended, is_relied_on: false }
     }
 
     /// The limit of a partition.
@@ -113,7 +117,8 @@ impl<'a> Limits<'a> {
     }
 
     fn of_time(&self, vnode: Vnode) -> Option<Timestamp> {
-        let through = self.purged_through.get(&vnode)?;
+        let through =
+            self.purged_through.get(&vnode).filter(|through| self.gate == Stamp::default() || **through > self.gate)?;
         Some(Timestamp(through.0.saturating_sub(self.lateness_us)))
     }
 

@@ -5,7 +5,7 @@
 //! it (tests `b020_*`).
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 use arc_swap::ArcSwap;
 use parking_lot::{Mutex, MutexGuard};
@@ -21,6 +21,8 @@ use crate::model::{Stamp, Token};
 pub(super) struct Table {
     spec: ArcSwap<TableSpec>,
     view: ArcSwap<View>,
+    /// See [`super::Store::set_purge_gates`]. Changed only with the manifest locked.
+    purge_gate: AtomicI64,
     /// What flushes and compactions have written.
     pub(super) work: Work,
     /// Held while records are inserted and while the view is changed.
@@ -122,7 +124,16 @@ impl Table {
     pub(super) fn new(spec: TableSpec, files: Vec<Arc<LiveFile>>, flushed: Position) -> Table {
         let active = Mutex::new(Active { last: flushed, ..Active::default() });
         let work = Work::new(&files);
-        Table { spec: ArcSwap::from_pointee(spec), view: ArcSwap::from_pointee(View::new(files)), work, active }
+        let (spec, view) = (ArcSwap::from_pointee(spec), ArcSwap::from_pointee(View::new(files)));
+        Table { spec, view, purge_gate: AtomicI64::new(0), work, active }
+    }
+
+    pub(super) fn purge_gate(&self) -> Stamp {
+        Stamp(self.purge_gate.load(Ordering::SeqCst))
+    }
+
+    pub(super) fn set_purge_gate(&self, gate: Stamp) {
+        self.purge_gate.store(gate.0, Ordering::SeqCst);
     }
 
     pub(super) fn spec(&self) -> Arc<TableSpec> {

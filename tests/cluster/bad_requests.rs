@@ -164,6 +164,7 @@ fn bad_changes() -> Vec<Case> {
         ),
         (at(73 * HOUR_US), Code::InvalidArgument, "more than three days ahead of the clock"),
         (at(-2 * HOUR_US), Code::InvalidArgument, "lateness of 3600 s behind the clock"),
+        (at(-2 * HOUR_US), Code::InvalidArgument, "WITH timestamps = 'any'"),
         (
             with(Change { timestamp_us: Some(i64::MIN), ..insert(1, "v", integer(1)) }),
             Code::InvalidArgument,

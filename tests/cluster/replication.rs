@@ -46,7 +46,7 @@ pub fn delete_request(key: i64) -> MutateRequest {
 }
 
 /// Flushes everything and makes one file of it.
-async fn flush_and_compact(door: &Door) {
+pub async fn flush_and_compact(door: &Door) {
     let mut client = ClusterClient::new(door.channel());
     // A node that is away is named in the answers.
     let _ = client.flush(timed(FlushRequest::default())).await;
@@ -54,7 +54,7 @@ async fn flush_and_compact(door: &Door) {
 }
 
 /// Bytes of the table's files on each node that answers.
-async fn file_bytes(door: &Door) -> Vec<u64> {
+pub async fn file_bytes(door: &Door) -> Vec<u64> {
     let told =
         answer(ClusterClient::new(door.channel()).compaction(timed(CompactionRequest::default())).await).unwrap();
     let whole = told.nodes.iter().filter(|node| node.error.is_empty());

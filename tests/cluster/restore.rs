@@ -42,6 +42,11 @@ impl Past {
     pub async fn begin() -> Past {
         let bucket = Bucket::serve().await;
         let cluster = Cluster::start_with(1, bucket.settings()).await;
+        Past::of(bucket, cluster).await
+    }
+
+    /// A running cluster that backs up to this bucket.
+    pub async fn of(bucket: Bucket, cluster: Cluster) -> Past {
         let id = cluster_id(&cluster).await;
         Past { bucket, cluster, id, model: Model::new(), steps: 0 }
     }
@@ -145,7 +150,7 @@ pub async fn empty(past: &Past, zones: &[&str], settings: Settings) -> Cluster {
 }
 
 /// Restores, and returns once the tables are open.
-async fn restore(cluster: &Cluster, request: RestoreRequest) {
+pub async fn restore(cluster: &Cluster, request: RestoreRequest) {
     let client = Client::connect(cluster.endpoints().remove(0)).await.unwrap();
     let began = client.run_restore(request).await.unwrap();
     over(&client, Some(Uuid::from_slice(&began.restore).unwrap())).await;

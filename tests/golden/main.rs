@@ -16,3 +16,4 @@ mod soak;
 mod sstable;
 mod states;
 mod store;
+mod suspensions;

@@ -6,6 +6,7 @@ use trefoil::model::{Direction, Fragment, ReadCommand, Slice, Stamp, Target, Tim
 use trefoil::store::Access;
 use trefoil::store::digest::{DigestRange, compare};
 
+use super::backdated::is_backdating;
 use super::event::{Answer, Event, Request};
 use super::faults::AHEAD_US;
 use super::node::{Node, Process};
@@ -44,7 +45,7 @@ pub struct Report {
 /// Runs one seed to its end.
 pub fn run(seed: u64, is_traced: bool) -> Report {
     let mut random = Random::new(seed);
-    let shape = Shape::draw(&mut random);
+    let shape = Shape::draw(&mut random, is_backdating(seed));
     let skews: Vec<i64> = (0..shape.nodes()).map(|_| random.between(-shape.skew_us, shape.skew_us)).collect();
     let sim = Sim::new(seed, shape, random, is_traced);
     let nodes =
@@ -53,6 +54,9 @@ pub fn run(seed: u64, is_traced: bool) -> Report {
     let mut cluster = Cluster { sim, nodes, workload };
     cluster.run();
     let sim = &mut cluster.sim;
+    if sim.history.seen_hidden > 0 {
+        sim.tally.insert("backdated writes seen hidden", sim.history.seen_hidden);
+    }
     let (trace, tally, failure) = (sim.trace(), std::mem::take(&mut sim.tally), sim.failure.take());
     Report { hash: sim.hash, events: sim.events, failure, trace, tally }
 }
@@ -72,7 +76,13 @@ impl Cluster {
         }
         self.plan_fault();
         self.sim.at(TURMOIL_US, Event::Calm);
-        self.sim.at(TURMOIL_US + SETTLING_US, Event::Inspect);
+        let mut settling_us = SETTLING_US;
+        if self.sim.shape.is_backdating {
+            self.begin_backdating();
+            // Merging starts only when everything else has settled.
+            settling_us *= 2;
+        }
+        self.sim.at(TURMOIL_US + settling_us, Event::Inspect);
         while self.sim.failure.is_none()
             && let Some(event) = self.sim.next()
         {
@@ -109,6 +119,9 @@ impl Cluster {
             Event::Learn { node } => self.nodes[node].learn(sim),
             Event::Timer { node, timer, .. } => self.nodes[node].on_timer(sim, timer),
             Event::Increment => self.send_increments(),
+            Event::Burst => self.burst(),
+            Event::Purge { node, table } => self.nodes[node].purge(sim, table),
+            Event::Audit(audit) => self.audit(audit),
             Event::AddColumn => sim.add_column(),
             Event::Request { node, call, request } => self.request(node, call, request),
             Event::Answer { call, answer } => self.workload.on_answer(sim, call, answer),
@@ -187,6 +200,10 @@ impl Cluster {
             }
         }
         self.inspect_knowledge();
+        let suspended = self.sim.metadata.latest().suspended_tables().next().map(|table| format!("{table:?}"));
+        if let Some(suspended) = suspended {
+            self.sim.fail(format!("purging has not resumed: {suspended}"));
+        }
         if self.sim.failure.is_none() {
             self.compare();
         }

@@ -1,5 +1,5 @@
-//! Data of other replicas on its way: what was lost here is rebuilt, and a hole that no log can fill is filled, as
-//! [`trefoil::repair`] says. The shell around it, one slice at a time.
+//! Data of other replicas on its way: what was lost here is rebuilt, and a hole that no log can fill is filled, and
+//! replicas are merged after backdated writes, as [`trefoil::repair`] says. The shell around it, one slice at a time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -11,14 +11,14 @@ use trefoil::compaction::Unpaced;
 use trefoil::metadata::Entry;
 use trefoil::model::{Durability, Instant, NodeId, Page, ReadCommand, Stamp, Vnode};
 use trefoil::received::Slice;
-use trefoil::repair::{Copying, Demand, Found, Ground, Sources, Step, to_renumber};
+use trefoil::repair::{Copying, Demand, Found, Ground, MergeTask, Merges, Sources, Step, to_renumber};
 use trefoil::store::{Access, Cleared};
 use trefoil::vfs::Vfs;
 use uuid::Uuid;
 
 use super::event::{Message, Timer};
 use super::log::{Job, Ticket};
-use super::node::Node;
+use super::node::{Node, Process};
 use super::scheduler::Sim;
 use super::shape::place_of;
 
@@ -40,6 +40,9 @@ pub struct Copier {
     last: u64,
     /// The quarantined files whose vnodes were withdrawn.
     quarantined: BTreeSet<Uuid>,
+    merges: Merges,
+    /// Set if the copy under way is a merge.
+    merging: Option<MergeTask>,
 }
 
 struct UnderWay {
@@ -61,6 +64,7 @@ enum Purpose {
     Rebuild,
     Finish(Box<Copying>),
     Fill,
+    Merge(Box<MergeTask>),
 }
 
 impl Node {
@@ -84,12 +88,24 @@ impl Node {
         let slices: Vec<Slice> = withdrawn.keys().copied().collect();
         match slices.is_empty() {
             true if self.damaged.is_none() && sim.damaged == Some(self.at) => sim.damaged = None,
-            true => {}
+            true => self.merge_next(sim),
             false => {
                 let slice = *sim.random.pick(&slices);
                 let others = sim.shape.replicas_of(slice).into_iter().filter(|node| *node != self.id()).collect();
                 self.ask_what_they_have(sim, slice, others, Purpose::Rebuild);
             }
+        }
+    }
+
+    /// Records the merges that count, and starts one that is due.
+    fn merge_next(&mut self, sim: &mut Sim) {
+        let (own, state) = (self.id(), self.state.clone());
+        let Process { copier, exchange, .. } = self.running();
+        copier.merges.confirmed(&state, exchange).iter().for_each(|entry| sim.record_merges(entry));
+        let due = copier.merges.due(own, &state, exchange);
+        if !due.is_empty() {
+            let task = sim.random.pick(&due).clone();
+            self.ask_what_they_have(sim, task.slice(), task.others(), Purpose::Merge(Box::new(task)));
         }
     }
 
@@ -185,7 +201,8 @@ impl Node {
         }
         let until_us = sim.now_us + PATIENCE_US;
         let under_way = UnderWay { slice, until_us, waiting, phase: Phase::Asking(purpose, found) };
-        self.running().copier.under_way = Some(under_way);
+        let copier = &mut self.running().copier;
+        (copier.under_way, copier.merging) = (Some(under_way), None);
         self.have_all_answered(sim);
     }
 
@@ -226,6 +243,11 @@ impl Node {
                 let begin = |sources| is_clear.then(|| Copying::rebuild(own, ground, range, sources));
                 Some(sources.map(begin))
             }
+            Purpose::Merge(task) => {
+                let copying = task.start(found.into_iter().collect());
+                self.running().copier.merging = Some(*task);
+                Some(copying)
+            }
             Purpose::Finish(copying) => {
                 let now = Sources::to_rebuild(&ground.replicas, Demand::Quorum, reconciled, found);
                 let rebuilt = now.and_then(|sources| copying.rebuilt(&ground, &sources));
@@ -257,7 +279,8 @@ impl Node {
         matches!(cleared, Ok(Cleared::Whole))
     }
 
-    fn go_on_copying(&mut self, sim: &mut Sim, slice: Slice, copying: Copying) {
+    fn go_on_copying(&mut self, sim: &mut Sim, slice: Slice, mut copying: Copying) {
+        copying.observe_reconciled(self.running().exchange.reconciled(slice));
         let mut step = copying.next();
         let (phase, waiting) = loop {
             step = match step {
@@ -287,9 +310,13 @@ impl Node {
         for node in nodes {
             if *node == self.id() {
                 pages.insert(*node, self.running().store.read(&command, Access::Disk).ok()?);
+                if self.running().copier.merging.is_some() {
+                    self.running().store.sync().ok()?;
+                    sim.synced(self.at);
+                }
             } else {
-                let id = self.question();
-                self.send(sim, place_of(*node), Message::AskPage { id, command: command.clone() }).ok()?;
+                let (id, suspensions) = (self.question(), self.state.suspension_count(command.table));
+                self.send(sim, place_of(*node), Message::AskPage { id, command: command.clone(), suspensions }).ok()?;
                 waiting.insert(id);
             }
         }
@@ -297,7 +324,10 @@ impl Node {
     }
 
     /// What it shows is durable: it may be all that is left of it.
-    pub fn on_ask_page(&mut self, sim: &mut Sim, from: usize, id: u64, command: &ReadCommand) {
+    pub fn on_ask_page(&mut self, sim: &mut Sim, from: usize, id: u64, command: &ReadCommand, suspensions: u32) {
+        if self.state.suspension_count(command.table) != suspensions {
+            return;
+        }
         let store = &self.running().store;
         let page = store.read(command, Access::Disk).and_then(|page| store.sync().map(|_| page));
         if let Ok(page) = page {
@@ -345,11 +375,14 @@ impl Node {
             let id = self.question();
             let record = CheckedRecord::encode(kind, slice.0, made_at, mutation);
             waiting.insert(id);
+            if self.running().copier.merging.is_some() {
+                sim.count("rows copied by merges");
+            }
             if node == self.id() {
                 self.log_copied(sim, record, Ticket::Copied(id));
             } else {
-                let (placement, record) = (copying.placement(), record.bytes().clone());
-                self.send(sim, place_of(node), Message::Give { id, placement, record }).ok()?;
+                let version = (copying.placement(), self.state.suspension_count(record.table()));
+                self.send(sim, place_of(node), Message::Give { id, version, record: record.bytes().clone() }).ok()?;
             }
         }
         Some(waiting)
@@ -362,10 +395,11 @@ impl Node {
     }
 
     /// Another replica gives this one what it lacks.
-    pub fn on_given(&mut self, sim: &mut Sim, from: usize, id: u64, placement: u64, record: Bytes) {
+    pub fn on_given(&mut self, sim: &mut Sim, from: usize, id: u64, version: (u64, u32), record: Bytes) {
         let Ok((record, _)) = CheckedRecord::check(record) else { return };
         let slice = (record.keyspace(), self.state.ring().vnode_bits().vnode(record.token()));
-        if self.state.ring().placement(slice.1) == placement && self.running().exchange.is_whole(slice) {
+        let own = (self.state.ring().placement(slice.1), self.state.suspension_count(record.table()));
+        if own == version && self.running().exchange.is_whole(slice) {
             self.log_copied(sim, record, Ticket::Given { peer: from, id });
         }
     }
@@ -386,7 +420,12 @@ impl Node {
     }
 
     fn on_copied(&mut self, sim: &mut Sim, slice: Slice, copying: Copying) {
-        let ground = self.ground(sim, slice);
+        let (ground, now) = (self.ground(sim, slice), Stamp(self.wall_us(sim)));
+        let Process { copier, exchange, .. } = self.running();
+        if let Some(task) = copier.merging.take() {
+            sim.note(|| format!("has merged {task:?}"));
+            return copier.merges.finish(task, exchange, now);
+        }
         if self.running().exchange.is_whole(slice) {
             let filled = copying.filled(&ground).map_err(|obstacle| obstacle.to_string());
             let store = &self.running().store;

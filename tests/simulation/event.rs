@@ -9,6 +9,7 @@ use trefoil::received::{ReceivedSet, Slice};
 use trefoil::repair::Found;
 use trefoil::requests::{Reply, WriteRequest};
 
+use super::audit::Audit;
 use super::faults::Fault;
 
 /// Something that happens to the whole, a node or a client. `run` is the life of a process: what was meant for an
@@ -74,6 +75,15 @@ pub enum Event {
     Increment,
     /// A schema change.
     AddColumn,
+    /// Clients begin to backdate their writes to a table.
+    Burst,
+    /// A node compacts a whole table.
+    Purge {
+        node: usize,
+        table: usize,
+    },
+    /// The replicas of a table with backdated writes are checked.
+    Audit(Audit),
     /// Something goes wrong.
     Trouble,
     /// What goes wrong, or comes right again.
@@ -155,6 +165,7 @@ pub enum Message {
     AskPage {
         id: u64,
         command: Arc<ReadCommand>,
+        suspensions: u32,
     },
     CopyPage {
         id: u64,
@@ -163,7 +174,8 @@ pub enum Message {
     /// Here is what you lack.
     Give {
         id: u64,
-        placement: u64,
+        /// The placement version, and the table's suspension count.
+        version: (u64, u32),
         record: Bytes,
     },
     Given {

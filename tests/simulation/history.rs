@@ -12,7 +12,12 @@
 //! What it shows must have been sent, must not have been declared "not applied", and must not have expired. Where it shows
 //! nothing, a deletion or an expiry at the floor or later must explain that. So an acknowledged write is seen by every later
 //! read that overlaps it, no read goes back behind an earlier one, and what was deleted stays deleted.
+//!
+//! A *backdated* write may show below the floor if a deletion or expiry that may have been purged before it explains the
+//! floor. It has a rule of its own: once a read that overlaps its acknowledgement has not shown it, no read that overlaps
+//! that one does.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use trefoil::codec::EncodedRow;
@@ -75,6 +80,16 @@ struct Write {
     outcome: Outcome,
     /// Its timestamp and its earliest and latest expiry, once a node has stamped it.
     stamped: Option<(i64, Option<(i64, i64)>)>,
+    /// The first HLC timestamp that it got, and the last under which it was backdated.
+    first_stamp: Stamp,
+    backdated_at: Option<Stamp>,
+}
+
+/// On how many replicas a backdated value is known to have arrived, and to be hidden.
+#[derive(Debug, Clone, Copy, Default)]
+struct Spread {
+    arrived: usize,
+    hidden: usize,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -82,6 +97,8 @@ struct Place {
     /// The writes that concern it.
     writes: Vec<u32>,
     floors: Floors,
+    /// Its acknowledged backdated values that never expire.
+    backdated: BTreeMap<u64, Spread>,
 }
 
 /// By number of replicas; index 0 is not used.
@@ -96,12 +113,17 @@ pub struct Expected {
     replicas: usize,
     /// Per place that the read covers.
     floors: Vec<(usize, Option<i64>)>,
+    /// The backdated writes that have arrived on a replica that it asks: place, write, and whether it must be hidden.
+    backdated: Vec<(usize, u64, bool)>,
 }
 
 pub struct History {
     writes: Vec<Write>,
     places: Vec<Place>,
     durabilities: Vec<Durability>,
+    lateness_us: Vec<i64>,
+    /// Backdated writes that a read has seen hidden.
+    pub seen_hidden: u64,
     /// Copies of each table's data.
     copies: Vec<usize>,
     /// When a node lost power last: what a periodic table had acknowledged before may be gone from it.
@@ -117,6 +139,8 @@ impl History {
             writes: Vec::new(),
             places: vec![Place::default(); places],
             durabilities: schema.tables.iter().map(|table| table.durability).collect(),
+            lateness_us: schema.tables.iter().map(|table| table.lateness_us).collect(),
+            seen_hidden: 0,
             copies,
             power_lost_us: 0,
             losses_us: Vec::new(),
@@ -129,7 +153,8 @@ impl History {
         for row in change.rows.clone() {
             self.places[place(change.table, change.partition, row)].writes.push(id as u32);
         }
-        self.writes.push(Write { change, outcome: Outcome::Unknown, stamped: None });
+        let first_stamp = Stamp(i64::MAX);
+        self.writes.push(Write { change, outcome: Outcome::Unknown, stamped: None, first_stamp, backdated_at: None });
         id
     }
 
@@ -140,10 +165,20 @@ impl History {
     /// A node has stamped the write. A forwarded write may be stamped by two nodes, but must keep its timestamp.
     pub fn stamped(&mut self, id: u64, stamp: Stamp, timestamp: i64) -> Result<(), String> {
         let write = &mut self.writes[id as usize];
+        write.first_stamp = write.first_stamp.min(stamp);
+        if timestamp < stamp.0 - self.lateness_us[write.change.table] {
+            write.backdated_at = write.backdated_at.max(Some(stamp));
+        }
         let expiry = write.change.expiry_s(stamp).map(|expiry| (expiry, expiry));
         let (first, expiries) = write.stamped.get_or_insert((write.change.timestamp_us.unwrap_or(timestamp), expiry));
         *expiries = expiries.zip(expiry).map(|(known, new)| (known.0.min(new.0), known.1.max(new.1)));
         if *first == timestamp { Ok(()) } else { Err(format!("write {id} has timestamps {first} and {timestamp}")) }
+    }
+
+    /// Whether a write is backdated, and has a value that never expires.
+    pub fn is_lasting_backdated(&self, write: u64) -> bool {
+        let Write { change, backdated_at, .. } = &self.writes[write as usize];
+        backdated_at.is_some() && matches!(change.kind, Kind::Put { ttl_s: 0 } | Kind::Update { ttl_s: 0 })
     }
 
     pub fn not_applied(&mut self, write: u64) {
@@ -152,13 +187,17 @@ impl History {
 
     /// A client was told that `replicas` have what it sent at `began_us`.
     pub fn acknowledged(&mut self, write: u64, replicas: usize, began_us: u64) {
-        let Write { change, outcome, stamped } = &mut self.writes[write as usize];
+        let Write { change, outcome, stamped, .. } = &mut self.writes[write as usize];
         *outcome = Outcome::Acknowledged;
         let (change, Some((timestamp, _))) = (change.clone(), *stamped) else { return };
         if self.is_forgotten(change.table, began_us) {
             return;
         }
         let replicas = self.left_of(replicas, change.table, began_us);
+        if self.is_lasting_backdated(write) {
+            let at = place(change.table, change.partition, change.rows.start);
+            self.places[at].backdated.insert(write, Spread { arrived: replicas, hidden: 0 });
+        }
         for row in change.rows {
             raise(&mut self.places[place(change.table, change.partition, row)].floors, replicas, timestamp);
         }
@@ -171,6 +210,9 @@ impl History {
         for (at, place) in self.places.iter_mut().enumerate() {
             let (copies, floors) = (self.copies[at / per_table], place.floors);
             place.floors = Floors::default();
+            for Spread { arrived, hidden } in place.backdated.values_mut() {
+                (*arrived, *hidden) = (left(*arrived, copies), left(*hidden, copies));
+            }
             for (replicas, floor) in floors.iter().enumerate().skip(1) {
                 if let Some(floor) = floor {
                     raise(&mut place.floors, left(replicas, copies), *floor);
@@ -185,6 +227,11 @@ impl History {
         losses.fold(replicas, |replicas, _| left(replicas, self.copies[table]))
     }
 
+    /// The same, also counting losses of power.
+    pub fn still_on(&self, replicas: usize, table: usize, began_us: u64) -> usize {
+        if self.is_forgotten(table, began_us) { 0 } else { self.left_of(replicas, table, began_us) }
+    }
+
     /// A node has lost power.
     pub fn power_lost(&mut self, now_us: u64) {
         self.power_lost_us = now_us;
@@ -192,7 +239,7 @@ impl History {
             if *durability == Durability::Periodic {
                 let first = place(table, 0, 0);
                 let places = &mut self.places[first..first + usize::from(PARTITIONS) * usize::from(ROWS)];
-                places.iter_mut().for_each(|place| place.floors = Floors::default());
+                places.iter_mut().for_each(|place| (place.floors, place.backdated) = Default::default());
             }
         }
     }
@@ -213,8 +260,12 @@ impl History {
     ) -> Expected {
         let shared = (self.copies[table] + 1).saturating_sub(replicas).max(1);
         let all = partitions.flat_map(|partition| rows.clone().map(move |row| place(table, partition, row)));
-        let floors = all.map(|place| (place, self.places[place].floors[shared])).collect();
-        Expected { table, began_us: now_us, replicas, floors }
+        let floors: Vec<_> = all.map(|place| (place, self.places[place].floors[shared])).collect();
+        let backdated = floors.iter().flat_map(|(place, _)| {
+            let arrived = self.places[*place].backdated.iter().filter(move |(_, spread)| spread.arrived >= shared);
+            arrived.map(move |(write, spread)| (*place, *write, spread.hidden >= shared))
+        });
+        Expected { table, began_us: now_us, replicas, backdated: backdated.collect(), floors }
     }
 
     /// Checks what a read showed: the write that each place's value is of. `now_s`: the second it was read as of, least
@@ -244,7 +295,29 @@ impl History {
                 raise(&mut self.places[*place].floors, replicas, explained);
             }
         }
+        for (place, write, is_hidden) in expected.backdated.iter().filter(|_| !is_forgotten) {
+            let is_shown = shown.contains(&(*place, *write));
+            if is_shown && *is_hidden {
+                return Err(format!("{}: backdated write {write} was seen hidden, and is back", self.describe(*place)));
+            }
+            if let Some(spread) = self.places[*place].backdated.get_mut(write).filter(|_| !is_shown) {
+                self.seen_hidden += u64::from(spread.hidden == 0);
+                spread.hidden = spread.hidden.max(replicas);
+            }
+        }
         Ok(())
+    }
+
+    /// Whether `write` is backdated, and a deletion or expiry at `floor` or later may have been purged before it came.
+    fn may_outlive(&self, write: &Write, at: usize, floor: i64) -> bool {
+        let Some(stamp) = write.backdated_at else { return false };
+        let purgeable = floor..stamp.0 - self.lateness_us[write.change.table];
+        self.places[at].writes.iter().map(|id| &self.writes[*id as usize]).any(|other| {
+            let Some((timestamp, expiry)) = other.stamped else { return false };
+            (other.change.is_deletion() || expiry.is_some())
+                && purgeable.contains(&timestamp)
+                && other.first_stamp < stamp
+        })
     }
 
     /// Where nothing is seen and something was, the least timestamp of what can be the reason: whatever it was, it is on as many
@@ -266,6 +339,7 @@ impl History {
         let Some(write) = self.writes.get(id as usize).filter(|_| self.places[at].writes.contains(&(id as u32))) else {
             return Err(format!("the value of write {id}, which was never sent there"));
         };
+        let floor = floor.filter(|floor| !self.may_outlive(write, at, *floor));
         match (write.outcome, write.stamped) {
             (Outcome::NotApplied, _) => Err(format!("write {id} was declared not applied")),
             (_, None) => Err(format!("write {id} was never stamped")),
@@ -349,6 +423,16 @@ fn left(replicas: usize, copies: usize) -> usize {
 
 fn raise(floors: &mut Floors, replicas: usize, timestamp: i64) {
     floors[1..=replicas.min(REPLICAS_MAX)].iter_mut().for_each(|floor| *floor = (*floor).max(Some(timestamp)));
+}
+
+/// The greatest timestamp of each partition and row in a forward page.
+pub fn newest_by_row(schema: &Schema, fragments: &[Fragment<EncodedRow>]) -> Vec<((u8, u8), i64)> {
+    let mut newest = Vec::new();
+    for (key, versions) in versions(fragments) {
+        let of = |row| Some(((key.bytes()[0], row), versions.of(schema, row, Direction::Forward)?));
+        newest.extend((0..ROWS).filter_map(of));
+    }
+    newest
 }
 
 /// What an answer says of one partition.

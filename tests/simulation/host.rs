@@ -10,7 +10,9 @@ use trefoil::codec::CheckedRecord;
 use trefoil::coordinator::{Consistency, FailureReason, ReadAnswer, ReplicaMask, bit};
 use trefoil::hints::Place;
 use trefoil::hints::delivery::Outcome;
-use trefoil::model::{Durability, Instant, Mutation, NodeId, Page, ReadCommand, ReadCost, Stamp, Table, Timestamp};
+use trefoil::model::{
+    Durability, Instant, Mutation, NodeId, Page, ReadCommand, ReadCost, Stamp, Table, TableId, Timestamp,
+};
 use trefoil::received::Slice;
 use trefoil::received::catch_up::CatchUp;
 use trefoil::received::exchange::Whereabouts;
@@ -69,6 +71,8 @@ pub struct Reader {
     /// The replicas that its level needs.
     pub required: usize,
     pub began_us: u64,
+    /// The number of the suspension that was in force here when it began.
+    pub suspension: Option<u32>,
 }
 
 /// Work that a real node hands to another thread or task.
@@ -250,6 +254,7 @@ impl Host for SimHost<'_> {
         durability: Durability,
         deadline: Instant,
     ) -> Result<(), Refusal> {
+        self.sim.audit_logged(self.node.at, &self.node.state, &record);
         self.node.submit(self.sim, Job { record, durability, deadline_us: deadline.0, ticket: Ticket::Request(id) });
         Ok(())
     }
@@ -307,6 +312,10 @@ impl Host for SimHost<'_> {
 
     fn finish_hint(&mut self, target: NodeId, place: Place, outcome: Outcome) {
         self.node.finish_hint(self.sim, target, place, outcome);
+    }
+
+    fn on_backdated(&mut self, table: TableId, stamp: Stamp) {
+        self.sim.on_backdated(table, stamp);
     }
 
     fn check_mutation(&self, _mutation: &Mutation, _table: &Table) -> Result<Vec<String>, Invalid> {
@@ -393,6 +402,7 @@ impl Host for SimHost<'_> {
         let ((slice, name), stamp) = (record.name(self.sim.shape.schema.bits).unwrap(), record.stamp());
         self.node.gave(self.sim, stamp);
         self.sim.named(slice, name, stamp);
+        self.sim.audit_stamped(record);
         let number = write.map(|(writer, _)| (writer.table, writer.number));
         self.sim.note(|| format!("n{} gives {name:?} at {} to (table, write) {number:?}", self.node.at, stamp.0));
         let Some((writer, timestamp)) = write else { return self.sim.count("records given a new ID") };
@@ -413,5 +423,6 @@ impl Host for SimHost<'_> {
 
     fn on_command_answered(&mut self, reader: &Reader, command: &ReadCommand, answer: &ReadAnswer) {
         self.sim.history.answered(&self.sim.shape.schema, command, answer, reader.required, reader.began_us);
+        self.sim.audit_answer(reader, command, answer);
     }
 }

@@ -13,12 +13,15 @@
 //! page through reads at every consistency level. Faults: process kills, power loss at or within any disk call,
 //! partitions in one or both directions, lost, duplicated and late messages, slow nodes, clock steps, full disks and
 //! hanging syncs. In half of the seeds the closed timestamp lags by three seconds instead of sixty, so that late
-//! messages exceed every bound. In a third, one disk at a time is corrupted or reverts to an older image.
+//! messages exceed every bound. In a third, one disk at a time is corrupted or reverts to an older image. In a
+//! quarter, tables take backdated writes (`backdated.rs`).
 //!
 //! The invariants:
 //!
 //! - An acknowledged write is on as many replicas as its level requires, and every later overlapping read sees it.
 //! - Reads are monotonic, and deleted data stays deleted, even if only a read has revealed the deletion.
+//! - The exception is a backdated write, which may outlive a deletion that could have been purged before it. Once a read
+//!   has seen it hidden, it stays hidden, and replicas agree on it before purging resumes.
 //! - No read returns data that was never sent, was reported as not applied, or has expired.
 //! - No HLC timestamp or mutation ID is issued twice.
 //! - A reported received set shrinks only if its replica lost data, and is backed by the log after a power loss.
@@ -30,6 +33,7 @@
 //! ```text
 //! .ci/run soak simulation seed=17                       one seed, with its trace if it fails
 //! .ci/run soak simulation seeds=100000 seconds=36000    until either limit is reached
+//! .ci/run soak simulation backdated=true                only the seeds with backdated writes
 //! ```
 #![allow(clippy::unwrap_used, reason = "tests")]
 #![allow(clippy::print_stdout, reason = "a soak tells how far it is")]
@@ -43,6 +47,8 @@ use std::time::{Duration, Instant};
 use cluster::Report;
 use scheduler::Tally;
 
+mod audit;
+mod backdated;
 mod cluster;
 mod copying;
 mod event;
@@ -73,7 +79,7 @@ mod workload;
 const SEEDS: u64 = 300;
 
 /// What so many seeds must have met, or they show little.
-const REACHED: [&str; 27] = [
+const REACHED: [&str; 32] = [
     "writes acknowledged",
     "writes unknown",
     "reads",
@@ -101,6 +107,11 @@ const REACHED: [&str; 27] = [
     "damaged files",
     "directories that were older",
     "slices rebuilt",
+    "suspensions",
+    "suspensions extended",
+    "suspensions ended",
+    "rows copied by merges",
+    "backdated writes seen hidden",
 ];
 
 /// Lines of the trace of a failure that are printed.
@@ -124,6 +135,9 @@ fn seeds() {
                     let seed = next.fetch_add(1, Ordering::Relaxed);
                     if seed >= seeds.end {
                         return;
+                    }
+                    if soak::is_set("backdated") && !backdated::is_backdating(seed) {
+                        continue;
                     }
                     let report = attempt(seed, false);
                     let mut reached = reached.lock().unwrap();

@@ -22,6 +22,10 @@ impl MetadataLog {
     pub fn new(first: &ClusterState) -> MetadataLog {
         MetadataLog { entries: Vec::new(), latest: first.clone() }
     }
+
+    pub fn latest(&self) -> &ClusterState {
+        &self.latest
+    }
 }
 
 /// The state after one more entry, and whether the entry changed anything.
@@ -65,6 +69,9 @@ impl Node {
     /// Applies the entries that this node lacks.
     pub fn learn(&mut self, sim: &mut Sim) {
         let Some(process) = &mut self.process else { return };
+        if sim.now_us < self.deaf_until_us {
+            return sim.at(self.deaf_until_us, Event::Learn { node: self.at });
+        }
         let mut state = ClusterState::clone(&self.state);
         for (epoch, entry) in sim.metadata.entries.iter().filter(|(epoch, _)| *epoch > self.state.epoch()) {
             state = apply(&state, *epoch, &Entry::decode(entry.clone()).unwrap()).0;
@@ -73,6 +80,7 @@ impl Node {
         if process.store.set_tables(&specs(&state)).is_err() {
             return sim.after(500_000, Event::Learn { node: self.at });
         }
+        process.store.set_purge_gates(|table| state.purge_gate(table));
         self.state = Arc::new(state);
         for slice in sim.shape.slices() {
             let replicas = sim.shape.replicas_of(slice);

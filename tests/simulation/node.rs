@@ -54,6 +54,8 @@ pub struct Node {
     /// The metadata that it has applied. Like `heard`, it counts as part of the disk.
     pub state: Arc<ClusterState>,
     pub heard: BTreeMap<NodeId, Stamp>,
+    /// It learns no metadata before this time.
+    pub deaf_until_us: u64,
     /// A file that is damaged, and when that is found out at the latest.
     pub damaged: Option<(Uuid, u64)>,
     /// What its disk was some time ago.
@@ -99,6 +101,7 @@ impl Node {
             process: None,
             state,
             heard: BTreeMap::new(),
+            deaf_until_us: 0,
             damaged: None,
             image: None,
             is_away: false,
@@ -230,7 +233,7 @@ impl Node {
     }
 
     /// Work that nobody waits for may fail where the disk does, and is done another time.
-    fn on_background(&mut self, sim: &mut Sim, what: &str, outcome: Result<()>) {
+    pub fn on_background(&mut self, sim: &mut Sim, what: &str, outcome: Result<()>) {
         if let Err(error) = outcome {
             sim.note(|| format!("n{} {what} failed: {error}", self.at));
             if matches!(error.class(), Class::Corrupt | Class::Invalid) && sim.damaged != Some(self.at) {
@@ -325,9 +328,9 @@ impl Node {
             Message::Records { slice, records } => self.on_records(sim, from, slice, records),
             Message::AskFound { id, slice } => self.on_ask_found(sim, from, id, slice),
             Message::Found { id, found } => self.on_found(sim, node_id(from), id, *found),
-            Message::AskPage { id, command } => self.on_ask_page(sim, from, id, &command),
+            Message::AskPage { id, command, suspensions } => self.on_ask_page(sim, from, id, &command, suspensions),
             Message::CopyPage { id, page } => self.on_copy_page(sim, node_id(from), id, page),
-            Message::Give { id, placement, record } => self.on_given(sim, from, id, placement, record),
+            Message::Give { id, version, record } => self.on_given(sim, from, id, version, record),
             Message::Given { id, outcome } => {
                 self.on_written(sim, id, outcome.map_err(|reason| format!("n{from}: {reason:?}")));
             }

@@ -198,6 +198,11 @@ impl Sim {
         replicas.into_iter().any(|other| other != node && self.oracle.held(other, slice, name))
     }
 
+    /// The highest reconciled watermark that any node has saved.
+    pub fn reconciled(&self, slice: Slice) -> Stamp {
+        self.oracle.claimed.get(&slice).copied().unwrap_or_default()
+    }
+
     /// A node counts on it that everything stamped so or before is in all replicas, or void.
     pub fn claimed(&mut self, node: usize, slice: Slice, through: Stamp) {
         let before = self.oracle.claimed.get(&slice).copied().unwrap_or(Stamp(i64::MIN));

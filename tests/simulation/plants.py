@@ -228,6 +228,30 @@ PLANTS = [
         "src/requests/admission.rs",
         "if !any_without_id && lowest > closed_through {",
         "if crate::planted(39) || !any_without_id && lowest > closed_through {")]),
+    (40, "a backdated write does not wait for its suspension", [(
+        "src/requests/backdated.rs",
+        "!self.state.allows_backdated(table.id, stamp)",
+        "!self.state.allows_backdated(table.id, stamp) && !crate::planted(40)")]),
+    (41, "compaction ignores the purge gate", [(
+        "src/store/limits.rs",
+        "self.gate == Stamp::default() ||",
+        "crate::planted(41) || self.gate == Stamp::default() ||")]),
+    (42, "requests do not carry the suspension count", [(
+        "src/metadata/suspension.rs",
+        "u64::from(self.suspension_count(table)) << PLACEMENT_BITS",
+        "u64::from(if crate::planted(42) { 0 } else { self.suspension_count(table) }) << PLACEMENT_BITS")]),
+    (43, "a backdated write is fetched by a node that does not know its suspension", [(
+        "src/requests/admission.rs",
+        "if self.is_backdated_unknown(&record) {",
+        "if self.is_backdated_unknown(&record) && !crate::planted(43) {")]),
+    (44, "digests leave old tombstones out during a suspension", [(
+        "src/requests/read/mod.rs",
+        "(reconciled > table.state.purge_gate(table.table.id))",
+        "(crate::planted(44) || reconciled > table.state.purge_gate(table.table.id))")]),
+    (45, "a merge gives nothing to the other replicas", [(
+        "src/repair/mod.rs",
+        "self.purpose != Purpose::Fill || *node",
+        "(self.purpose != Purpose::Fill && !(crate::planted(45) && self.purpose == Purpose::Merge)) || *node")]),
 ]
 
 

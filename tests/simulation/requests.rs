@@ -69,7 +69,10 @@ impl Node {
             deadline: Instant(sim.now_us + TIMEOUT_US),
             observed,
         };
-        let reader = Reader { call, required: required(&sim.shape, read.table, level, self.at), began_us: sim.now_us };
+        let id = request.table.table.id;
+        let suspension = self.state.suspended(id).map(|_| self.state.suspension_count(id));
+        let required = required(&sim.shape, read.table, level, self.at);
+        let reader = Reader { call, required, began_us: sim.now_us, suspension };
         self.coordinate(sim, |coordinator| coordinator.read([(request, reader)]));
     }
 

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use super::audit::Suspensions;
+use super::backdated::Backdating;
 use super::event::{Answer, Event};
 use super::history::{History, Outcome};
 use super::metadata::MetadataLog;
@@ -27,6 +29,8 @@ pub struct Sim {
     /// The outcome of each counter increment.
     pub increments: Vec<Outcome>,
     pub metadata: MetadataLog,
+    pub backdating: Backdating,
+    pub suspensions: Suspensions,
     /// The node whose disk has lost something: one at a time, as what two of three have lost nobody can give back.
     pub damaged: Option<usize>,
     pub oracle: Oracle,
@@ -54,6 +58,8 @@ impl Sim {
             history,
             increments: Vec::new(),
             metadata: MetadataLog::new(&shape.state),
+            backdating: Backdating::default(),
+            suspensions: Suspensions::new(),
             damaged: None,
             shape,
             oracle: Oracle::default(),

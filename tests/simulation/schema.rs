@@ -8,7 +8,7 @@ use trefoil::coordinator::ResultRow;
 use trefoil::metadata::{ClusterState, Entry};
 use trefoil::model::{
     self, ClusteringKey, ColumnDefinition, ColumnId, ColumnKind, CreateKeyspace, CreateTable, Durability, Fragment,
-    Keyspace, Order, PartitionKey, Row, Slice, TableId, TableOptions, Type, VnodeBits,
+    Keyspace, Order, PartitionKey, Row, Slice, TableId, TableOptions, Timestamps, Type, VnodeBits,
 };
 use trefoil::requests::changes::{self, CellOp, ChangeOp, ClusteringRange, RowWrite};
 use trefoil::store::TableSpec;
@@ -56,7 +56,7 @@ pub struct Schema {
 
 impl Schema {
     /// Creates keyspace `whole` with a replica in every zone, keyspace `two` with two in `region`, and the tables.
-    pub fn create(state: &mut ClusterState, region: &str) -> Schema {
+    pub fn create(state: &mut ClusterState, region: &str, timestamps: Timestamps) -> Schema {
         for (name, replication) in [("whole", BTreeMap::new()), ("two", BTreeMap::from([(region.to_owned(), 2)]))] {
             let create = CreateKeyspace { name: name.to_owned(), replication, if_not_exists: false };
             *state = applied(state, &Entry::CreateKeyspace(create)).0;
@@ -72,7 +72,7 @@ impl Schema {
                     column("c", Type::Blob, ColumnKind::Clustering(Order::Ascending)),
                     column("v", value, ColumnKind::Regular),
                 ],
-                options: TableOptions { durability, lateness_s, ..TableOptions::default() },
+                options: TableOptions { durability, lateness_s, timestamps, ..TableOptions::default() },
                 if_not_exists: false,
             };
             let id = TableId(Uuid::from_u128(number));

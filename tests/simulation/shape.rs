@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use trefoil::metadata::{Birth, ClusterState, Member, birth};
-use trefoil::model::{NodeId, VnodeBits};
+use trefoil::metadata::{Birth, ClusterState, Level, Member, birth_at};
+use trefoil::model::{NodeId, Timestamps, VnodeBits};
 use trefoil::received::namer::CLOSED_BEHIND_US;
 use trefoil::ring::{Ring, Zone};
 use uuid::Uuid;
@@ -70,10 +70,12 @@ pub struct Shape {
     pub skew_us: i64,
     /// Whether disks lose what was on them, one at a time.
     pub is_losing: bool,
+    /// Whether tables have `timestamps = 'any'` and take backdated writes.
+    pub is_backdating: bool,
 }
 
 impl Shape {
-    pub fn draw(random: &mut Random) -> Shape {
+    pub fn draw(random: &mut Random, is_backdating: bool) -> Shape {
         let regions = if random.one_in(8) { 2 } else { 1 };
         let nodes_in_zone = if regions == 1 && random.one_in(3) { 2 } else { 1 };
         let mut places = Vec::new();
@@ -82,8 +84,12 @@ impl Shape {
                 places.extend(std::iter::repeat_n((region, region * 3 + zone), nodes_in_zone));
             }
         }
-        let mut state = bootstrap(&places);
-        let schema = Schema::create(&mut state, REGIONS[0]);
+        let (level, timestamps) =
+            if is_backdating { (Level::TWO, Timestamps::Any) } else { (Level::ONE, Timestamps::Bounded) };
+        let mut state = bootstrap(&places, level);
+        let schema = Schema::create(&mut state, REGIONS[0], timestamps);
+        // Otherwise few suspensions would end within a run.
+        let usual = if is_backdating { HASTY } else { USUAL };
         Shape {
             ring: state.ring().clone(),
             state: Arc::new(state),
@@ -94,7 +100,7 @@ impl Shape {
             sync_us: *random.pick(&[200, 2_000, 20_000]),
             flush_us: *random.pick(&[20_000_000, 20_000_000, 20_000_000, 300_000_000]),
             report_us: *random.pick(&[1_000_000, 1_000_000, 20_000_000]),
-            settling: *random.pick(&[USUAL, HASTY]),
+            settling: *random.pick(&[usual, HASTY]),
             strays: *random.pick(&[0, 10, 50]),
             report_bytes_max: *random.pick(&[usize::MAX, usize::MAX, usize::MAX, 400]),
             page_bytes_max: *random.pick(&[200, 100_000, 100_000]),
@@ -103,6 +109,7 @@ impl Shape {
             calm_us: (!random.one_in(20)).then(|| *random.pick(&[4_000_000, 10_000_000, 30_000_000])),
             skew_us: *random.pick(&[1_000, 50_000, 200_000]),
             is_losing: random.one_in(3),
+            is_backdating,
         }
     }
 
@@ -127,12 +134,13 @@ pub fn place_of(node: NodeId) -> usize {
     node.0 as usize - 1
 }
 
-fn bootstrap(places: &[(u16, u16)]) -> ClusterState {
+fn bootstrap(places: &[(u16, u16)], level: Level) -> ClusterState {
     let member = |(at, (region, zone)): (usize, &(u16, u16))| Member {
         zone: Zone { region: REGIONS[usize::from(*region)].to_owned(), name: zone.to_string() },
         peer_address: format!("n{at}:1"),
         client_address: format!("n{at}:2"),
     };
     let (members, vnode_bits) = (places.iter().enumerate().map(member).collect(), VnodeBits::new(VNODE_BITS).unwrap());
-    birth(&Birth { cluster: Uuid::from_u128(1), name: "simulation".to_owned(), vnode_bits, members }).unwrap()
+    let birth = Birth { cluster: Uuid::from_u128(1), name: "simulation".to_owned(), vnode_bits, members };
+    birth_at(&birth, level).unwrap()
 }

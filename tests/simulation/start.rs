@@ -112,6 +112,7 @@ impl Node {
             snapshots: Default::default(),
         };
         let store = Store::open(vfs, options, self.identity(sim), &specs(&self.state))?;
+        store.set_purge_gates(|table| self.state.purge_gate(table));
         Ok(Starting { store, ceiling: self.read_ceiling()?, greeted: Vec::new() })
     }
 

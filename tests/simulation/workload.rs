@@ -92,9 +92,11 @@ impl Workload {
         };
         if is_read {
             let read = draw_read(&mut sim.random, self.clients[client].taste);
+            let read = if sim.shape.is_backdating { sim.aim_read(read) } else { read };
             self.begin_read(sim, client, read, level);
         } else {
             let change = draw_change(&mut sim.random, self.clients[client].taste, EPOCH_US + sim.now_us as i64);
+            let change = if sim.shape.is_backdating { sim.backdate(change) } else { change };
             self.begin_write(sim, client, change, level);
         }
     }

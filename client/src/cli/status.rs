@@ -3,7 +3,7 @@
 use serde_json::{Value as Json, json};
 use trefoil::metadata::Level;
 use trefoil_proto::v1::{
-    Alarm, ArchiveStanding, Epoch, NodeState, NodeStatus, PeerView, QuarantinedFile, StatusResponse,
+    Alarm, ArchiveStanding, Epoch, NodeState, NodeStatus, PeerView, QuarantinedFile, StatusResponse, SuspendedTable,
 };
 
 use super::error::Result;
@@ -49,6 +49,7 @@ impl Status {
             None => show(&status)?,
         }
         let lines = status.nodes.iter().flat_map(troubles).chain(overdue(&status.nodes));
+        let lines = lines.chain(suspended_tables(&status).iter().map(suspended_line));
         lines.chain(unfinished(&status)).try_for_each(|line| output::line(&line))
     }
 }
@@ -161,6 +162,24 @@ pub(super) fn troubles(status: &NodeStatus) -> Vec<String> {
     lines
 }
 
+/// The tables whose purging is suspended, according to the node that answered.
+fn suspended_tables(status: &StatusResponse) -> &[SuspendedTable] {
+    let own = status.nodes.iter().find(|own| own.node.as_ref().is_some_and(|node| node.id == status.answered_by));
+    own.and_then(|own| own.report.as_ref()).map_or(&[], |report| &report.purge_suspended)
+}
+
+fn suspended_line(SuspendedTable { keyspace, table, until_us, vnodes_merged, vnodes }: &SuspendedTable) -> String {
+    format!(
+        "table {keyspace}.{table}: tombstone purging is suspended for backdated writes until {}, and then until all \
+         replicas are merged ({vnodes_merged} of {vnodes} vnodes done)",
+        trefoil::model::Stamp(*until_us)
+    )
+}
+
+fn suspended_json(SuspendedTable { keyspace, table, until_us, vnodes_merged, vnodes }: &SuspendedTable) -> Json {
+    json!({ "keyspace": keyspace, "table": table, "until_us": until_us, "vnodes_merged": vnodes_merged, "vnodes": vnodes })
+}
+
 /// Warns if no node knows of a recent enough full backup.
 pub(super) fn overdue(nodes: &[NodeStatus]) -> Option<String> {
     let reports = || nodes.iter().filter_map(|node| node.report.as_ref());
@@ -244,6 +263,7 @@ fn as_json(status: &StatusResponse) -> Json {
         "epoch": epoch_json(status.epoch.as_ref()),
         "metadata_leader": (status.metadata_leader != 0).then_some(status.metadata_leader),
         "level": Level::announced(status.level).0,
+        "purge_suspended": suspended_tables(status).iter().map(suspended_json).collect::<Vec<_>>(),
         "nodes": status.nodes.iter().map(node_json).collect::<Vec<_>>(),
     })
 }

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use prost::Message;
 use tonic::Status;
+use trefoil::metadata::{ClusterState, SuspendedTable};
 use trefoil::model::{NodeId, Stamp, Vnode};
 use trefoil::received::exchange::SliceStatus;
 use trefoil_proto::convert::replication as convert;
@@ -18,6 +19,7 @@ impl Admin {
     /// What a report says of replicas; of the keyspace called `vnodes_of` each vnode by itself.
     pub(super) fn report_replication(&self, report: &mut v1::NodeReport, vnodes_of: &str) {
         let state = self.state();
+        report.purge_suspended = state.suspended_tables().filter_map(|table| suspended_table(&state, table)).collect();
         let whole = state.keyspace_named(vnodes_of).map(|keyspace| keyspace.id);
         for (keyspace, summary) in self.shared().replication.summaries(whole) {
             if let Some(keyspace) = state.keyspace(keyspace) {
@@ -49,17 +51,29 @@ impl Admin {
                 Ok(found.encode_to_vec().into())
             }
             Some(Call::Page(read)) => {
-                let page = catch_up::serve_page(&self.cluster, read).await;
+                let page = catch_up::serve_page(&self.cluster, read, call.suspension_count).await;
                 let page = page.map_err(|error| Status::unavailable(error.to_string()))?;
                 Ok(page.encode_to_vec().into())
             }
             Some(Call::Give(given)) => {
-                catch_up::accept_records(&self.cluster, given).await.map_err(Status::unavailable)?;
+                let accepted = catch_up::accept_records(&self.cluster, given, call.suspension_count).await;
+                accepted.map_err(Status::unavailable)?;
                 Ok(v1::GivenRecords {}.encode_to_vec().into())
             }
             None => Err(Status::unimplemented("the call is empty or comes from a newer release")),
         }
     }
+}
+
+fn suspended_table(state: &ClusterState, suspended: SuspendedTable<'_>) -> Option<v1::SuspendedTable> {
+    let table = state.table(suspended.table)?;
+    Some(v1::SuspendedTable {
+        keyspace: state.keyspace(table.keyspace)?.name.clone(),
+        table: table.name.clone(),
+        until_us: suspended.until.0,
+        vnodes_merged: suspended.merged.len() as u32,
+        vnodes: state.ring().vnode_bits().count(),
+    })
 }
 
 fn told(keyspace: String, summary: &Summary) -> v1::KeyspaceReplicas {

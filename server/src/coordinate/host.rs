@@ -8,7 +8,7 @@ use trefoil::codec::CheckedRecord;
 use trefoil::coordinator::{FailureReason, ReplicaMask, bit};
 use trefoil::hints::Place;
 use trefoil::hints::delivery::Outcome;
-use trefoil::model::{Durability, Instant, Mutation, NodeId, Page, ReadCommand, ReadCost, Stamp, Table};
+use trefoil::model::{Durability, Instant, Mutation, NodeId, Page, ReadCommand, ReadCost, Stamp, Table, TableId};
 use trefoil::received::Slice;
 use trefoil::received::catch_up::CatchUp;
 use trefoil::received::exchange::Whereabouts;
@@ -173,6 +173,14 @@ impl Host for LaneHost<'_> {
 
     fn finish_hint(&mut self, target: NodeId, place: Place, outcome: Outcome) {
         self.0.shared.hints.outcome(target, place, outcome);
+    }
+
+    fn on_backdated(&mut self, table: TableId, stamp: Stamp) {
+        self.0.shared.replication.on_backdated(&self.0.shared.cluster.load(), table, stamp);
+    }
+
+    fn latest_suspension_count(&self, table: TableId) -> Option<u32> {
+        Some(self.0.shared.cluster.load().suspension_count(table))
     }
 
     fn check_mutation(&self, mutation: &Mutation, table: &Table) -> Result<Vec<String>, Invalid> {

@@ -80,7 +80,12 @@ impl Follower {
 
     async fn follow(&mut self, state: Arc<ClusterState>) -> Result<(), String> {
         let (replica, specs) = (self.shared.replica.clone(), own_table_specs(&state, self.shared.identity.node));
-        let set = tokio::task::spawn_blocking(move || replica.store().set_tables(&specs)).await;
+        let next = state.clone();
+        let set = tokio::task::spawn_blocking(move || {
+            let store = replica.store();
+            store.set_tables(&specs).map(|()| store.set_purge_gates(|table| next.purge_gate(table)))
+        });
+        let set = set.await;
         set.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
         self.shared.replica.tables_changed();
         self.link_members(&state);

@@ -20,6 +20,7 @@ mod losses;
 mod pacer;
 mod save;
 mod status;
+mod suspensions;
 #[cfg(test)]
 mod tests;
 mod transfer;
@@ -133,6 +134,7 @@ pub struct Replication {
     pub(crate) losses: Mutex<Losses>,
     pub(crate) counts: Counts,
     pub(crate) pacer: Pacer,
+    wanted_suspensions: suspensions::WantedSuspensions,
 }
 
 impl Replication {
@@ -179,6 +181,7 @@ impl Replication {
             losses: Mutex::default(),
             counts: Counts::default(),
             pacer: Pacer::default(),
+            wanted_suspensions: suspensions::WantedSuspensions::default(),
         }
     }
 

@@ -352,9 +352,14 @@ impl Exchange {
         self.slices.get(&slice).map_or_else(Stamp::default, |state| state.purged)
     }
 
+    /// The latest known incarnation of a node; 0 if none is known.
+    pub(crate) fn incarnation_of(&self, node: NodeId) -> u64 {
+        self.latest.get(&node).copied().unwrap_or(0)
+    }
+
     /// What the manifest does not know yet, of all slices. Worth asking once a minute; it looks at every slice.
     pub fn raised(&self) -> Vec<(Slice, Reconciled)> {
-        let latest = |origin: NodeId| self.latest.get(&origin).copied().unwrap_or(0);
+        let latest = |origin: NodeId| self.incarnation_of(origin);
         let placed = self.slices.iter().filter(|(_, state)| state.placement > 0);
         placed
             .map(|(slice, state)| (*slice, state.reconciled(self.low(*slice), latest), &state.saved))

@@ -14,7 +14,7 @@ use crate::model::list::ListPaths;
 use crate::model::time::{EXPIRY_MAX_S, TTL_MAX_S};
 use crate::model::{
     Bound, Cell, CellKind, ClusteringKey, Column, ColumnId, ColumnKind, Deletion, Liveness, LivenessKind, Mutation,
-    MutationBuilder, Order, PartitionKey, Row, Slice, Stamp, Table, Timestamp, Type,
+    MutationBuilder, Order, PartitionKey, Row, Slice, Stamp, Table, Timestamp, Timestamps, Type,
 };
 
 pub use elements::{ElementOp, element_type, removed_type};
@@ -264,6 +264,9 @@ impl Builder<'_> {
         if timestamp < Timestamp::MIN {
             return Err(Invalid::new(format!("timestamp {} µs is reserved", timestamp.0)));
         }
+        if self.context.table.options.timestamps == Timestamps::Any {
+            return Ok(timestamp);
+        }
         if timestamp.0 > stamp.saturating_add(TIMESTAMP_AHEAD_MAX_US) {
             return Err(Invalid::new(format!(
                 "timestamp {} µs is more than three days ahead of the clock ({stamp} µs); is it in microseconds?",
@@ -272,7 +275,8 @@ impl Builder<'_> {
         }
         if timestamp.0 < stamp.saturating_sub(i64::from(lateness_s) * 1_000_000) {
             return Err(Invalid::new(format!(
-                "timestamp {} µs is more than the table's lateness of {lateness_s} s behind the clock ({stamp} µs)",
+                "timestamp {} µs is more than the table's lateness of {lateness_s} s behind the clock ({stamp} µs); \
+                 older writes need a table created WITH timestamps = 'any'",
                 timestamp.0
             )));
         }

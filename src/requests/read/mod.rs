@@ -21,7 +21,7 @@ use super::host::{Host, Reader};
 use super::in_flight::Op;
 use super::operation::{ReadRequest, ReadTarget, TableView};
 use crate::coordinator::{Extent, FailureReason, Next, ReadAnswer, ReadError, ReadOp, Start};
-use crate::model::{ReadCommand, Slice, Stamp, Target, Timestamp};
+use crate::model::{ReadCommand, Slice, Target, Timestamp};
 
 pub(super) use round::Step;
 use round::{Event, Round};
@@ -129,10 +129,12 @@ impl<H: Host> Coordinator<'_, H> {
     }
 
     /// Tombstones below this timestamp may be purged on some replicas and not on others, so digests ignore them.
+    /// While purging is suspended, all tombstones count: they may hide backdated writes.
     fn purged_below(&self, table: &TableView, target: &Target) -> Option<Timestamp> {
         let reconciled = self.node.reconciled(table.keyspace.id, target);
         let lateness_us = i64::from(table.table.options.lateness_s) * 1_000_000;
-        (reconciled > Stamp::default()).then(|| Timestamp(reconciled.0.saturating_sub(lateness_us)))
+        (reconciled > table.state.purge_gate(table.table.id))
+            .then(|| Timestamp(reconciled.0.saturating_sub(lateness_us)))
     }
 
     /// Handles the end of a command. Returns the session if it needs another command.

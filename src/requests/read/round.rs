@@ -9,11 +9,12 @@ use crate::codec::{CheckedRecord, RecordKind};
 use crate::coordinator::{
     Digest, FailureReason, ReadAction, ReadAnswer, ReadError, ReadOp, ReplicaMask, Waiting, Want, bit, indices,
 };
-use crate::model::{Instant, Mutation, NodeId, Page, ReadCommand, ReadCost, Stamp};
+use crate::model::{Instant, Mutation, NodeId, Page, ReadCommand, ReadCost, Stamp, Timestamps};
 use crate::requests::Coordinator;
 use crate::requests::host::{Callers, Host, ReadMetric};
 use crate::requests::in_flight::Op;
 use crate::requests::messages::{Reply, ToPeer};
+use crate::requests::operation::TableView;
 use crate::ring::Replicas;
 
 /// After a digest mismatch, how long to wait for replicas that the level does not need, in microseconds. At most a
@@ -171,7 +172,8 @@ impl<H: Host> Coordinator<'_, H> {
             (false, Some(Want::Digest)) => ToPeer::Read(command, Some(round.op.unseen())),
             (false, None) => ToPeer::Sync,
         };
-        let sent = host.send(node, id, round.replicas.placement, deadline, request);
+        let version = session.request.table.state.request_version(command.table, round.replicas.placement);
+        let sent = host.send(node, id, version, deadline, request);
         sent.err().map(|reason| Event::Failed(replica, reason))
     }
 
@@ -197,9 +199,10 @@ impl<H: Host> Coordinator<'_, H> {
             host.count(ReadMetric::Repair);
             in_flight += 1;
             sent_bytes += record.bytes().len();
+            let version = request.table.state.request_version(table.id, ring.placement(vnode));
             let sent = match node == own {
                 true => self.node.log(id, record, table.options.durability, request.deadline),
-                false => host.send(node, id, ring.placement(vnode), request.deadline, ToPeer::Write(record.bytes())),
+                false => host.send(node, id, version, request.deadline, ToPeer::Write(record.bytes())),
             };
             if let Err(reason) = sent {
                 return Some(Event::Failed(replica, reason));
@@ -258,6 +261,12 @@ impl<H: Host> Coordinator<'_, H> {
 
     fn apply(&mut self, session: &mut ReadSession<H::Callers>, event: Event, actions: &mut Vec<ReadAction>) {
         let Some(round) = &mut session.round else { return };
+        let event = match event {
+            Event::Page(replica, ..) if self.is_outdated(&session.request.table) => {
+                Event::Failed(replica, FailureReason::Stale)
+            }
+            event => event,
+        };
         if let Event::Page(replica, _, cost) | Event::Digest(replica, _, cost) = &event {
             session.cost += *cost;
             if round.timed & bit(*replica) != 0 {
@@ -290,6 +299,12 @@ impl<H: Host> Coordinator<'_, H> {
             Event::Late => self.on_late(round, actions),
             Event::Expired => round.op.expire(actions),
         }
+    }
+
+    /// Whether purging was suspended after the read had taken its metadata.
+    fn is_outdated(&self, TableView { state, table, .. }: &TableView) -> bool {
+        table.options.timestamps == Timestamps::Any
+            && self.node.is_suspended_since(table.id, state.suspension_count(table.id))
     }
 
     fn on_late(&mut self, round: &mut Round, actions: &mut Vec<ReadAction>) {

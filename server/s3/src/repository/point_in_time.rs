@@ -210,7 +210,8 @@ impl Moment {
     ///
     /// All are read too where names do not tell: where a replica has lost something and they were not compared since
     /// ([`ClusterState::names_tell`]), and where it is not known of each replica what it had. One that was gone by then
-    /// may have handed out before, without its name, what had reached nobody else.
+    /// may have handed out before, without its name, what had reached nobody else. And all are read where purging is
+    /// suspended: a tombstone that hides a backdated write may be left on one replica only.
     pub fn copies(&self, slice: Slice) -> Vec<NodeId> {
         let replicas = self.state.keyspace(slice.0).map(|keyspace| self.state.ring().replicas_of(keyspace, slice.1));
         let set = |source: &Source| source.names.get(&slice).cloned().unwrap_or_default();
@@ -225,8 +226,10 @@ impl Moment {
         sets.sort_by_key(|(node, _)| (self.state.ring().node(*node).map(|node| &node.zone), *node));
         let is_known = |node: &NodeId| self.sources.get(node).is_some_and(|source| source.is_known_at(self.at));
         let are_known = replicas.iter().flat_map(|replicas| &replicas.nodes).all(|replica| is_known(&replica.node));
+        let mut suspended = self.state.suspended_tables().filter_map(|suspended| self.state.table(suspended.table));
+        let is_suspended = suspended.any(|table| table.keyspace == slice.0);
         match covering(&sets) {
-            Covered::ByOne(node) if are_known && self.state.names_tell(slice) => vec![node],
+            Covered::ByOne(node) if are_known && !is_suspended && self.state.names_tell(slice) => vec![node],
             Covered::ByOne(_) | Covered::ByAll => sets.into_iter().map(|(node, _)| node).collect(),
         }
     }

@@ -23,6 +23,7 @@ const HOLES: &str = "trefoil_replication_holes";
 const VNODES_BEHIND: &str = "trefoil_replication_vnodes_behind";
 const LAG_SECONDS: &str = "trefoil_replication_lag_seconds";
 const PURGE_LAG_SECONDS: &str = "trefoil_replication_purge_lag_seconds";
+const PURGE_SUSPENDED: &str = "trefoil_replication_purge_suspended_tables";
 const KEYSPACE_HOLES: &str = "trefoil_keyspace_replication_holes";
 const KEYSPACE_LAG_SECONDS: &str = "trefoil_keyspace_replication_lag_seconds";
 const KEYSPACE_PURGE_LAG_SECONDS: &str = "trefoil_keyspace_replication_purge_lag_seconds";
@@ -51,6 +52,7 @@ pub(super) fn look_at(replication: &Replication, state: &ClusterState) {
     gauge!(WITHHELD).set(sum(|summary| summary.vnodes_not_read));
     gauge!(LAG_SECONDS).set(most(|summary| summary.lag_s));
     gauge!(PURGE_LAG_SECONDS).set(most(|summary| summary.purge_lag_s));
+    gauge!(PURGE_SUSPENDED).set(state.suspended_tables().count() as f64);
     let named = summaries.iter().filter_map(|(id, summary)| Some((state.keyspace(*id)?.name.as_str(), summary)));
     look_at_keyspaces(named);
 }
@@ -89,6 +91,7 @@ pub(super) fn describe() {
     describe_gauge!(VNODES_BEHIND, "Vnodes with missing mutations");
     describe_gauge!(LAG_SECONDS, Unit::Seconds, "Age of the reconciled watermark in the worst vnode");
     describe_gauge!(PURGE_LAG_SECONDS, Unit::Seconds, "Age that a tombstone needs to be purged, in the worst vnode");
+    describe_gauge!(PURGE_SUSPENDED, "Tables that purge no tombstones because of backdated writes");
     describe_gauge!(KEYSPACE_HOLES, "Missing mutations, by `keyspace`");
     describe_gauge!(
         KEYSPACE_LAG_SECONDS,

@@ -53,7 +53,7 @@ pub(crate) async fn compare(cluster: &Cluster, slice: Slice, node: NodeId) -> Re
 /// which it speaks.
 pub(super) async fn found(cluster: &Cluster, node: NodeId, slice: Slice) -> Result<Found, String> {
     let call = Call::Told(v1::ToldSlice { keyspace: slice.0.0, vnode: slice.1.0 });
-    let found = v1::FoundSet::decode(ask(cluster, node, call).await?).map_err(|error| error.to_string())?;
+    let found = v1::FoundSet::decode(ask(cluster, node, call, None).await?).map_err(|error| error.to_string())?;
     let epoch = found.epoch.as_ref().map(epoch_from_proto).unwrap_or_default();
     cluster.log.heard(node, epoch);
     wait_for_epoch(&cluster.shared.cluster, epoch).await?;

@@ -45,6 +45,7 @@ pub(super) async fn copy(cluster: &Cluster, slice: Slice, copying: &mut Copying)
         step = match step {
             Step::Copied => return Ok(()),
             Step::Read(nodes, command) => {
+                copying.observe_reconciled(replication.exchange.lock().reconciled(slice));
                 let pages = join_all(nodes.iter().map(|node| page_of(cluster, *node, &command))).await;
                 let named = |(page, node): (Result<Page, String>, &NodeId)| {
                     let table = table_name(cluster, command.table);
@@ -78,7 +79,7 @@ pub(super) async fn copy(cluster: &Cluster, slice: Slice, copying: &mut Copying)
     }
 }
 
-fn table_name(cluster: &Cluster, table: TableId) -> String {
+pub(super) fn table_name(cluster: &Cluster, table: TableId) -> String {
     cluster.shared.cluster.load().table(table).map_or_else(|| table.to_string(), |table| table.name.clone())
 }
 
@@ -103,10 +104,11 @@ fn batches(records: impl Iterator<Item = CheckedRecord>) -> Vec<Vec<CheckedRecor
 async fn page_of(cluster: &Cluster, node: NodeId, command: &ReadCommand) -> Result<Page, String> {
     if node == cluster.shared.identity.node {
         let (store, command) = (cluster.shared.replication.store.clone(), command.clone());
-        let page = off_runtime(move || store.read(&command, Access::Disk)).await.ok_or("the task was aborted")?;
+        let read = move || store.read(&command, Access::Disk).and_then(|page| store.sync().map(|_| page));
+        let page = off_runtime(read).await.ok_or("the task was aborted")?;
         return page.map_err(|error| error.to_string());
     }
-    let answer = ask(cluster, node, Call::Page(convert::read_operation(command))).await?;
+    let answer = ask(cluster, node, Call::Page(convert::read_operation(command)), Some(command.table)).await?;
     let page = v1::ReplicaPage::decode(answer).map_err(|error| error.to_string())?;
     convert::page(page).map(|(page, _)| page).map_err(|error| error.to_string())
 }
@@ -119,14 +121,17 @@ async fn give(
     placement: u64,
     records: Vec<CheckedRecord>,
 ) -> Result<(), String> {
+    let table = records.first().map(CheckedRecord::table);
     let records = records.iter().map(|record| record.bytes().clone()).collect();
     let call = Call::Give(v1::GiveRecords { keyspace: slice.0.0, vnode: slice.1.0, placement, records });
-    ask(cluster, node, call).await.map(drop)
+    ask(cluster, node, call, table).await.map(drop)
 }
 
-/// Asks another node about what it has, and waits for as long as a page may take.
-pub(super) async fn ask(cluster: &Cluster, node: NodeId, call: Call) -> Result<Bytes, String> {
-    let body = Bytes::from(v1::ReplicationCall { call: Some(call) }.encode_to_vec());
+/// Asks another node about what it has, and waits for as long as a page may take. `table` is the one whose data
+/// the call transfers.
+pub(super) async fn ask(cluster: &Cluster, node: NodeId, call: Call, table: Option<TableId>) -> Result<Bytes, String> {
+    let suspension_count = table.map_or(0, |table| cluster.state().suspension_count(table));
+    let body = Bytes::from(v1::ReplicationCall { call: Some(call), suspension_count }.encode_to_vec());
     let answer = cluster.rpc.call(node, v1::CallKind::Replication, body, PAGE_TIMEOUT).await;
     answer.map_err(|error| error.to_string())
 }
@@ -144,8 +149,13 @@ async fn rest(replication: &Replication, bytes: u64) {
 
 /// A page for another replica. What it shows is durable: it may be all that is left of it. The busier this node is
 /// with requests, the later it answers: whoever copies asks for one page after the other.
-pub(crate) async fn serve_page(cluster: &Cluster, read: v1::ReadOperation) -> trefoil::Result<v1::ReplicaPage> {
+pub(crate) async fn serve_page(
+    cluster: &Cluster,
+    read: v1::ReadOperation,
+    suspension_count: u32,
+) -> trefoil::Result<v1::ReplicaPage> {
     let command = convert::read_command(read)?;
+    let table = command.table;
     let (store, foreground) = (cluster.shared.replica.store().clone(), cluster.foreground.clone());
     let page = off_runtime(move || {
         let mut since = clock::now();
@@ -155,11 +165,25 @@ pub(crate) async fn serve_page(cluster: &Cluster, read: v1::ReadOperation) -> tr
         Ok(page)
     });
     let (page, cost) = page.await.unwrap_or(Err(trefoil::Error::Stopped))?;
+    // After the read, because a suspension may have begun during it.
+    check_suspension_count(cluster, table, suspension_count)?;
     Ok(convert::replica_page(page, &cost))
 }
 
+/// Backdated data must reach only nodes that have stopped purging its table.
+fn check_suspension_count(cluster: &Cluster, table: TableId, senders: u32) -> trefoil::Result<()> {
+    if cluster.state().suspension_count(table) == senders {
+        return Ok(());
+    }
+    Err(trefoil::Error::invalid("repair data", "one of the nodes has not learned yet that purging is suspended"))
+}
+
 /// Takes what another replica gives this one, which lacks it; answers once it is durable and can be read.
-pub(crate) async fn accept_records(cluster: &Cluster, given: v1::GiveRecords) -> Result<(), String> {
+pub(crate) async fn accept_records(
+    cluster: &Cluster,
+    given: v1::GiveRecords,
+    suspension_count: u32,
+) -> Result<(), String> {
     let slice = (KeyspaceId(given.keyspace), Vnode(given.vnode));
     let replication = &cluster.shared.replication;
     if cluster.shared.cluster.load().ring().placement(slice.1) != given.placement {
@@ -175,6 +199,7 @@ pub(crate) async fn accept_records(cluster: &Cluster, given: v1::GiveRecords) ->
         if !matches!(record.kind(), RecordKind::Nameless { .. }) || (record.keyspace(), vnode) != slice {
             return Err("a repair record has a mutation ID or belongs to another vnode".to_owned());
         }
+        check_suspension_count(cluster, record.table(), suspension_count).map_err(|error| error.to_string())?;
         records.push(record);
     }
     log_all(cluster, records).await

@@ -201,6 +201,7 @@ async fn fetch(cluster: Arc<Cluster>, node: NodeId, wanted: ReceivedSets, asked:
             wanted: wanted::encode(&wanted).into(),
             bytes_max: ANSWER_BYTES_MAX,
         })),
+        ..v1::ReplicationCall::default()
     };
     let body = Bytes::from(call.encode_to_vec());
     let answer = cluster.rpc.call(node, v1::CallKind::Replication, body, FETCH_TIMEOUT).await;

@@ -5,7 +5,8 @@
 //!   fetch     missing mutations, by ID, from a peer's commit log
 //!   compare   a whole vnode, if no commit log has them
 //!   rebuild   a vnode that this node lost, from a quorum of the other replicas
-//!   copy      the page transfer that compare and rebuild share
+//!   purging   suspended for backdated writes, and resumed once the replicas are merged
+//!   copy      the page transfer that compare, rebuild and purging share
 //! ```
 //!
 //! It runs on one thread, at a lower priority than the lanes. Its state is in [`crate::replication`].
@@ -13,6 +14,7 @@
 mod compare;
 mod copy;
 mod fetch;
+mod purging;
 mod rebuild;
 
 use std::sync::Arc;
@@ -33,6 +35,7 @@ use rebuild::Rebuilding;
 
 pub(crate) use compare::compare;
 pub(crate) use copy::{accept_records, serve_page};
+pub(crate) use purging::{resume_purging, suspend_purging};
 
 /// Reports between two looks at what the manifest and the log should know: a minute, by default.
 const REPORTS_PER_SAVE: u64 = 60;

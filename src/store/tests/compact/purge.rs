@@ -246,3 +246,35 @@ fn b010_a_full_disk_leaves_the_inputs() {
     assert!(node.store.compact_next(1_000, &Unpaced).unwrap());
     assert_eq!((node.files().len(), node.scan(TABLE).as_str()), (1, "p1 0 1 2 3 4"));
 }
+
+#[test]
+fn a_tombstone_stays_until_the_purge_watermark_has_passed_the_gate() {
+    let through = 1_000 + LATENESS;
+    for (gate, left) in [(i64::MAX, 1), (through, 1), (through - 1, 0)] {
+        let mut node = late_node();
+        node.flushed(&delete_row(1, 1, 999));
+        reconcile(&node, through);
+        node.store.set_purge_gates(|_| Stamp(gate));
+        while node.store.compact_next(1 << 40, &Unpaced).unwrap() {}
+        node.compact_at(1 << 40);
+        assert_eq!(tombstones(&node), left, "gate {gate}");
+    }
+}
+
+/// A backdated write that arrives meanwhile must not lose the tombstones that reads have seen hiding it.
+#[test]
+fn a_compaction_that_has_purged_starts_over_if_purging_is_suspended_meanwhile() {
+    struct Suspends<'a>(&'a Store);
+    impl Pace for Suspends<'_> {
+        fn spend(&self, _: u64) -> Proceed {
+            self.0.set_purge_gates(|_| Stamp(i64::MAX));
+            Proceed::On
+        }
+    }
+    let mut node = late_node();
+    node.flushed(&rows(1, (0..200).map(|row| (row, Row { deletion: Some(deletion(999)), ..Row::default() }))));
+    reconcile(&node, 1_000 + LATENESS);
+    node.store.compact_table(TABLE, 1 << 40, &Suspends(&node.store)).unwrap();
+    assert_eq!(node.store.status().compactions, 1);
+    assert_eq!(tombstones(&node.checked()), 200);
+}

@@ -1,0 +1,102 @@
+//! Suspends tombstone purging for backdated writes, and merges the replicas afterwards so that it resumes.
+//!
+//! [`trefoil::repair::Merges`] decides; this file asks peers, copies pages and proposes entries.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use trefoil::metadata::Entry;
+use trefoil::model::{NodeId, Stamp};
+use trefoil::repair::{MergeTask, Merges};
+
+use super::compare::found;
+use super::copy::{copy, table_name};
+use crate::clock;
+use crate::cluster::Cluster;
+
+/// How long the metadata log may take.
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The pause after a failed proposal or merge.
+const RETRY_PAUSE: Duration = Duration::from_secs(3);
+
+/// After merging for this long, progress is recorded and the remaining merges are determined again.
+const ROUND_MAX: Duration = Duration::from_secs(30);
+
+/// Proposes the suspensions that this node's backdated writes need. Runs until it is dropped.
+pub(crate) async fn suspend_purging(cluster: Arc<Cluster>) {
+    let replication = &cluster.shared.replication;
+    loop {
+        for (table, stamp) in replication.next_wanted_suspensions().await {
+            let Some(entry) = replication.suspension_needed(&cluster.log.state(), table, stamp) else { continue };
+            let table = table_name(&cluster, table);
+            match cluster.log.propose(entry, PROPOSE_TIMEOUT).await {
+                Ok(_) => tracing::info!(table, "tombstone purging is suspended for backdated writes"),
+                Err(error) => {
+                    tracing::warn!(table, %error, "cannot suspend tombstone purging; backdated writes fail meanwhile");
+                    tokio::time::sleep(RETRY_PAUSE).await;
+                }
+            }
+        }
+    }
+}
+
+/// Merges the vnodes of suspended tables for which this node is the first replica. Runs until it is dropped.
+pub(crate) async fn resume_purging(cluster: Arc<Cluster>) {
+    let (replication, mut merges) = (&cluster.shared.replication, Merges::default());
+    loop {
+        tokio::time::sleep(replication.settings.report).await;
+        let state = cluster.state();
+        if state.suspended_tables().next().is_none() {
+            continue;
+        }
+        record(&cluster, &mut merges).await;
+        let due = merges.due(cluster.node(), &state, &replication.exchange.lock());
+        let (mut failure, round_end) = (None, clock::after(ROUND_MAX));
+        for task in due {
+            if clock::now() >= round_end {
+                break;
+            }
+            match merge(&cluster, &task).await {
+                Ok(true) => merges.finish(task, &replication.exchange.lock(), Stamp(clock::stamp_us())),
+                Ok(false) => {}
+                Err(reason) => failure = Some((task.table(), reason)),
+            }
+        }
+        if let Some((table, reason)) = failure {
+            let table = table_name(&cluster, table);
+            tracing::warn!(table, reason, "cannot merge replicas to resume tombstone purging; retrying");
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+    }
+}
+
+/// Merges one vnode. Returns false if it is too early, or a replica is down.
+async fn merge(cluster: &Cluster, task: &MergeTask) -> Result<bool, String> {
+    let others = task.others();
+    if !others.iter().all(|node| cluster.shared.peers.alive().contains(node)) {
+        return Ok(false);
+    }
+    let ask = |node: NodeId| async move { (node, found(cluster, node, task.slice()).await) };
+    let found = join_all(others.into_iter().map(ask)).await;
+    let Some(mut copying) = task.start(found).map_err(|obstacle| obstacle.to_string())? else { return Ok(false) };
+    copy(cluster, task.slice(), &mut copying).await?;
+    Ok(true)
+}
+
+/// Records the merges that count by now.
+async fn record(cluster: &Cluster, merges: &mut Merges) {
+    let entries = merges.confirmed(&cluster.state(), &cluster.shared.replication.exchange.lock());
+    for entry in entries {
+        let Entry::ReplicasMerged(merged) = &entry else { continue };
+        let (id, table) = (merged.table, table_name(cluster, merged.table));
+        match cluster.log.propose(entry, PROPOSE_TIMEOUT).await {
+            Ok(_) if cluster.log.state().suspended(id).is_none() => {
+                tracing::info!(table, "tombstone purging has resumed");
+            }
+            Ok(_) => {}
+            Err(error) => tracing::warn!(table, %error, "cannot record merged replicas in the metadata log; retrying"),
+        }
+    }
+}
