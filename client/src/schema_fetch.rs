@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use tokio::task::coop::unconstrained;
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use tonic::Code;
 use trefoil_proto::MESSAGE_BYTES_MAX;
 use trefoil_proto::convert::types::user_types_to_model;
@@ -20,6 +20,9 @@ use crate::schema::TableView;
 
 /// The most schema refreshes for one request.
 const RENEWALS_MAX: u32 = 10;
+
+/// The most attempts of one schema fetch.
+const FETCH_ATTEMPTS_MAX: u32 = 5;
 
 /// The schema that one request uses, refreshed between its attempts.
 #[derive(Debug)]
@@ -84,14 +87,7 @@ impl Client {
         let Some((keyspace, table)) = name.split_once('.') else {
             return Err(InvalidDetail::new(format!("`{name}` is not of the form keyspace.table")).into());
         };
-        let channel = self.any_channel().await?;
-        let request = DescribeRequest { keyspace: keyspace.to_owned(), table: table.to_owned() };
-        let mut client = SchemaClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
-        let described = match client.describe(request).await {
-            Ok(response) => response.into_inner(),
-            Err(status) if status.code() == Code::NotFound => v1::DescribeResponse::default(),
-            Err(status) => return Err(Error::from_status(&status)),
-        };
+        let described = self.describe_table(keyspace, table).await?;
         let found = described.tables.into_iter().find(|found| found.keyspace == keyspace && found.name == table);
         let Some(found) = found else {
             self.shared.schema.tables.write().remove(name);
@@ -103,6 +99,28 @@ impl Client {
         let view = Arc::new(TableView::new(found, &types)?);
         self.shared.schema.tables.write().insert(name.to_owned(), view.clone());
         Ok(view)
+    }
+
+    /// Asks a node for the schema of a table, and another node if that one is stopping. The answer is empty if there is
+    /// no such table.
+    async fn describe_table(&self, keyspace: &str, table: &str) -> Result<v1::DescribeResponse> {
+        let mut attempts = 1;
+        loop {
+            let request = DescribeRequest { keyspace: keyspace.to_owned(), table: table.to_owned() };
+            let mut client = SchemaClient::new(self.any_channel().await?).max_decoding_message_size(MESSAGE_BYTES_MAX);
+            let status = match client.describe(request).await {
+                Ok(response) => return Ok(response.into_inner()),
+                Err(status) if status.code() == Code::NotFound => return Ok(v1::DescribeResponse::default()),
+                Err(status) => status,
+            };
+            // A closed connection shows as any of these.
+            let is_lost = matches!(status.code(), Code::Unavailable | Code::Cancelled | Code::Unknown | Code::Internal);
+            if !is_lost || attempts == FETCH_ATTEMPTS_MAX {
+                return Err(Error::from_status(&status));
+            }
+            unconstrained(sleep(backoff(attempts, 1.0))).await;
+            attempts += 1;
+        }
     }
 
     /// [`Client::refresh_table`], shared with concurrent callers. Without a deadline the client's timeout applies.

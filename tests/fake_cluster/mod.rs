@@ -55,6 +55,8 @@ pub struct Cluster {
     pub topology: watch::Sender<Topology>,
     /// Counts calls of `Describe`.
     pub describes: AtomicU64,
+    /// So many further calls of `Describe` fail as on a closed connection.
+    pub describes_lost: AtomicU64,
     /// Counts calls of `Pipe`.
     pub pipes: AtomicU64,
 }
@@ -80,6 +82,7 @@ impl Cluster {
                 ..Topology::default()
             }),
             describes: AtomicU64::new(0),
+            describes_lost: AtomicU64::new(0),
             pipes: AtomicU64::new(0),
         });
         for (id, zone) in (1..).zip(zones) {
@@ -207,6 +210,10 @@ impl v1::schema_server::Schema for Node {
     /// Never returns for a table named `hung`.
     async fn describe(&self, request: Request<v1::DescribeRequest>) -> Result<Response<v1::DescribeResponse>, Status> {
         self.cluster.describes.fetch_add(1, Ordering::Relaxed);
+        let lost = &self.cluster.describes_lost;
+        if lost.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)).is_ok() {
+            return Err(Status::cancelled("operation was canceled"));
+        }
         let wanted = request.into_inner();
         if wanted.table == "hung" {
             std::future::pending::<()>().await;

@@ -62,6 +62,16 @@ async fn concurrent_requests_share_schema_fetches() {
 }
 
 #[tokio::test]
+async fn a_schema_fetch_that_loses_its_connection_is_retried_a_few_times() {
+    let cluster = start(|_, _, _| written()).await;
+    let client = patient(&cluster).connect().await.unwrap();
+    cluster.describes_lost.store(7, Ordering::Relaxed);
+    assert_eq!(insert(&client, 1).send().await.unwrap_err().code(), Code::Cancelled);
+    insert(&client, 1).send().await.unwrap();
+    assert_eq!(cluster.describes.load(Ordering::Relaxed), 8);
+}
+
+#[tokio::test]
 async fn the_deadline_of_a_write_covers_its_schema_fetch() {
     let cluster = start(|_, _, _| written()).await;
     let client = patient(&cluster).connect().await.unwrap();
