@@ -13,7 +13,7 @@ use crate::loss::copy;
 use crate::process::get;
 use crate::wait::until;
 
-const RELEASES: [&str; 1] = ["0ae2ea8"];
+const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/releases");
 const TABLES: [&str; 3] = ["events", "users", "hits"];
 
 /// The first port of the fixtures' clusters; a node keeps its addresses.
@@ -22,9 +22,17 @@ pub const PORT: u16 = 11_440;
 /// Held by the test that runs the cluster of a fixture.
 pub static PORTS_IN_USE: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
+/// The names of all fixtures.
+fn releases() -> Vec<String> {
+    let name = |path: PathBuf| Some(path.file_name()?.to_str()?.strip_suffix(".tar.gz")?.to_owned());
+    let names: Vec<String> = entries(Path::new(FIXTURES)).into_iter().filter_map(name).collect();
+    assert!(names.iter().any(|name| name == "0ae2ea8"), "{names:?}");
+    names
+}
+
 pub fn unpack(release: &str) -> TempDir {
     let directory = tempfile::tempdir().unwrap();
-    let archive = format!("{}/../tests/releases/{release}.tar.gz", env!("CARGO_MANIFEST_DIR"));
+    let archive = format!("{FIXTURES}/{release}.tar.gz");
     assert!(Command::new("tar").args(["-xzf", &archive, "-C"]).arg(directory.path()).status().unwrap().success());
     directory
 }
@@ -52,9 +60,22 @@ async fn scan(endpoint: &str, table: &str) -> String {
     until("all replicas answer", async || trefoil(endpoint, &arguments).await).await
 }
 
+fn is_level_2(fixture: &TempDir) -> bool {
+    fixture.path().join("expected/level-2").exists()
+}
+
+/// Checks the table that a fixture has from level 2 on.
+async fn check_level_2_table(fixture: &TempDir, endpoint: &str) {
+    assert_eq!(scan(endpoint, "app.history").await, expected(fixture, "level-2", "history"));
+    let schema = trefoil(endpoint, &["schema", "show"]).await.unwrap();
+    for part in ["timestamps = 'any'", "bloom_filter_fp_chance = 0.125", "history_by_v"] {
+        assert!(schema.contains(part), "{part}: {schema}");
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn the_files_and_snapshots_of_each_release_are_read_offline() {
-    for release in RELEASES {
+    for release in &releases() {
         let fixture = unpack(release);
         for node in 1..=3 {
             let data = fixture.path().join(format!("cluster/node-{node}/data"));
@@ -77,7 +98,7 @@ async fn the_files_and_snapshots_of_each_release_are_read_offline() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_killed_cluster_of_each_release_starts_with_all_its_rows() {
     let _ports = PORTS_IN_USE.lock().await;
-    for release in RELEASES {
+    for release in &releases() {
         let fixture = unpack(release);
         std::fs::rename(fixture.path().join("cluster"), fixture.path().join("dev")).unwrap();
         let (dev, endpoint) = (Dev::start(fixture.path(), PORT, &[]), format!("127.0.0.1:{PORT}"));
@@ -96,6 +117,11 @@ async fn the_killed_cluster_of_each_release_starts_with_all_its_rows() {
         for table in TABLES {
             assert_eq!(scan(&endpoint, &format!("app.{table}")).await, expected(&fixture, "live", table), "{release}");
         }
+        if is_level_2(&fixture) {
+            check_level_2_table(&fixture, &endpoint).await;
+            let roles = std::fs::read_to_string(fixture.path().join("expected/level-2/roles.json")).unwrap();
+            assert_eq!(trefoil(&endpoint, &["role", "list", "--json"]).await.unwrap(), roles);
+        }
         assert!(trefoil(&endpoint, &["snapshot", "list"]).await.unwrap().contains("released"));
         let increment = ["increment", "app.hits", r#"{"page":"home"}"#, "count=90", "--consistency", "ALL"];
         trefoil(&endpoint, &increment).await.unwrap();
@@ -104,12 +130,17 @@ async fn the_killed_cluster_of_each_release_starts_with_all_its_rows() {
         std::fs::write(&statement, "CREATE KEYSPACE IF NOT EXISTS upgraded;").unwrap();
         let apply = ["schema", "apply", statement.to_str().unwrap()];
         until("the schema changes", async || trefoil(&endpoint, &apply).await).await;
+        drop(dev);
+        until("the ports are free for the next fixture", async || {
+            (PORT..PORT + 23).try_for_each(|port| std::net::TcpListener::bind(("127.0.0.1", port)).map(drop))
+        })
+        .await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_backup_of_each_release_is_restored_at_its_cut_and_from_its_logs() {
-    for release in RELEASES {
+    for release in &releases() {
         let (fixture, bucket) = (unpack(release), Bucket::serve().await);
         copy(&fixture.path().join("cluster/s3"), bucket.root());
         let source = entries(&bucket.root().join("backups")).remove(0);
@@ -119,6 +150,9 @@ async fn the_backup_of_each_release_is_restored_at_its_cut_and_from_its_logs() {
         let endpoint = cluster.endpoints().join(",");
         let restore = ["restore", "run", "--yes", "--cluster", source];
         trefoil(&endpoint, &[&restore[..], &["--all", "--latest"]].concat()).await.unwrap();
+        if is_level_2(&fixture) {
+            check_level_2_table(&fixture, &endpoint).await;
+        }
         for table in TABLES {
             let (name, at_cut) = (format!("app.{table}"), format!("{table}_at_cut"));
             assert_eq!(scan(&endpoint, &name).await, expected(&fixture, "latest", table), "{release}");

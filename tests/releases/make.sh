@@ -4,7 +4,9 @@
 # NAME.tar.gz holds the directory of a `trefoild dev` cluster that was killed (SSTables, unflushed commit logs, hints for
 # node 3, a snapshot, and a bucket with a backup and archived logs), and the rows that the release itself returned:
 # `expected/backup` at the backup's cut, `expected/latest` at the end of the archive, `expected/live` before the kill.
-# tests/cluster/releases.rs opens it. A committed fixture is never written again.
+# A release with cluster level 2 also gets a role and a table with an index and stored options; see `expected/level-2`.
+# tests/cluster/releases.rs opens every fixture in this directory.
+# A committed fixture is never written again.
 set -euo pipefail
 PATH=$(realpath "$1"):$PATH
 fixture=$(realpath "$(dirname "$0")")/$2.tar.gz
@@ -59,6 +61,19 @@ CREATE TABLE app.hits (page text PRIMARY KEY, count counter);
 ALTER TABLE app.events DROP dropped;
 CQL
 trefoil schema apply schema.cql
+if trefoil upgrade status >/dev/null 2>&1; then
+    cat >level-2.cql <<'CQL'
+CREATE TABLE app.history (k int PRIMARY KEY, v text) WITH timestamps = 'any' AND bloom_filter_fp_chance = 0.125;
+CREATE INDEX history_by_v ON app.history (v);
+CQL
+    trefoil schema apply level-2.cql
+    trefoil put app.history '{"k":1,"v":"indexed"}' --consistency ALL
+    echo 'a password of the fixture' | trefoil role create reader --with-password
+    trefoil role grant reader read --on app.history
+    mkdir -p expected/level-2
+    trefoil scan app.history --consistency ALL >expected/level-2/history.jsonl
+    trefoil role list --json >expected/level-2/roles.json
+fi
 round 1 ALL
 trefoil flush
 round 2 ALL
