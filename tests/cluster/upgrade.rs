@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use serde_json::{Value, json};
+use tonic::Code;
 use trefoil_client::Client;
 
 use crate::bucket::Bucket;
@@ -73,6 +74,41 @@ pub async fn apply_when_possible(cluster: &Cluster, by: u32, statement: &str) {
     until(statement, async || door.apply(statement).await.map_err(text)).await;
 }
 
+/// One statement for each kind of schema that needs level 2. All are idempotent.
+const LEVEL_2_STATEMENTS: [&str; 3] = [
+    "CREATE TABLE IF NOT EXISTS app.history (k int PRIMARY KEY, v int) WITH timestamps = 'any'",
+    "CREATE TABLE IF NOT EXISTS app.tuned (k int PRIMARY KEY, v int) WITH bloom_filter_fp_chance = 0.1",
+    "CREATE TABLE IF NOT EXISTS app.indexed (k int PRIMARY KEY, v int); CREATE INDEX IF NOT EXISTS ON app.indexed (v)",
+];
+
+/// Uses each feature of level 2, and returns the exit code and output of each command.
+async fn use_level_2_features(cluster: &Cluster) -> Vec<(i32, String)> {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let mut results = Vec::new();
+    for statement in LEVEL_2_STATEMENTS {
+        std::fs::write(&file, statement).unwrap();
+        results.push(trefoil(cluster, &format!("schema apply {}", file.path().display())).await);
+    }
+    results
+}
+
+pub async fn level_2_features_are_refused(cluster: &Cluster) {
+    let refused = cluster.door(1).apply(LEVEL_2_STATEMENTS[0]).await.unwrap_err();
+    assert_eq!(refused.status_code(), Code::FailedPrecondition, "{refused:?}");
+    assert!(refused.message.contains("`trefoil upgrade finish`"), "{refused:?}");
+    let is_mixed = json_of(cluster, "upgrade status").await["nodes"].to_string().contains("\"level_max\":1");
+    for (code, printed) in use_level_2_features(cluster).await {
+        // The command may have reached a node of the release, which knows nothing of levels.
+        assert!(code != 0 && (is_mixed || printed.contains("`trefoil upgrade finish`")), "exit {code}: {printed}");
+    }
+}
+
+pub async fn level_2_features_work(cluster: &Cluster) {
+    for (code, printed) in use_level_2_features(cluster).await {
+        assert_eq!(code, 0, "{printed}");
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_released_cluster_stays_at_level_1_until_the_upgrade_is_finished() {
     let (_ports, bucket) = (PORTS_IN_USE.lock().await, Bucket::serve().await);
@@ -80,6 +116,7 @@ async fn a_released_cluster_stays_at_level_1_until_the_upgrade_is_finished() {
     apply_when_possible(&cluster, 1, "CREATE KEYSPACE IF NOT EXISTS upgraded").await;
     expect(&cluster, "status", 0, &["an upgrade from cluster level 1 is unfinished"]).await;
     expect(&cluster, "upgrade status", 0, &["cluster level 1", "run `trefoil upgrade finish`"]).await;
+    level_2_features_are_refused(&cluster).await;
     expect(&cluster, "backup create --wait", 0, &[]).await;
 
     cluster.kill(3);
@@ -107,6 +144,7 @@ async fn a_released_cluster_stays_at_level_1_until_the_upgrade_is_finished() {
     assert_eq!(finished, json!({ "level": 2, "raised": true, "left_out": [3] }));
     assert!(!has_only_level_1_files(&cluster, &bucket));
     expect(&cluster, "upgrade finish", 0, &["already at level 2"]).await;
+    level_2_features_work(&cluster).await;
     until("the restore finishes on a quorum", async || {
         let report = client.restore_report(None).await.map_err(text)?;
         if report.restores.is_empty() && report.catching_up.len() == 1 { Ok(()) } else { Err(text(report)) }

@@ -18,7 +18,7 @@ use crate::process::Settings;
 use crate::restore::{Model, text};
 use crate::restore_refusals::expect;
 use crate::soak;
-use crate::upgrade::{apply_when_possible, json_of};
+use crate::upgrade::{apply_when_possible, json_of, level_2_features_are_refused, level_2_features_work};
 use crate::verify::become_equal;
 use crate::wait::{SOAK_PATIENCE, until};
 use load::Load;
@@ -42,9 +42,17 @@ async fn run(program: &Path, endpoints: &[String], words: &str) -> String {
     let mut command = tokio::process::Command::new(program);
     command.args(words.split(' ')).env("TREFOIL_ENDPOINT", endpoints.join(",")).kill_on_drop(true);
     command.env("AWS_ACCESS_KEY_ID", crate::bucket::ACCESS_KEY).env("AWS_SECRET_ACCESS_KEY", crate::bucket::SECRET_KEY);
-    let output = tokio::time::timeout(SOAK_PATIENCE, command.output()).await.expect(words).unwrap();
-    assert!(output.status.success(), "{words}: {}", String::from_utf8_lossy(&output.stderr));
-    String::from_utf8(output.stdout).unwrap()
+    for _ in 0..3 {
+        let output = tokio::time::timeout(SOAK_PATIENCE, command.output()).await.expect(words).unwrap();
+        if output.status.success() {
+            return String::from_utf8(output.stdout).unwrap();
+        }
+        // The first release does not retry a schema fetch from a node that is stopping.
+        let error = String::from_utf8_lossy(&output.stderr);
+        assert!(error.contains("(1 attempts)") && ["put ", "get "].contains(&&words[..4]), "{words}: {error}");
+        println!("repeating {words}: {}", error.trim());
+    }
+    panic!("{words} keeps failing");
 }
 
 /// A cluster under load that began on the release.
@@ -137,6 +145,7 @@ async fn upgrade_roll_back_upgrade_and_finish_under_load() {
     rolling.replace(1, new).await;
     assert_eq!(rolling.levels().await, json!([1, [2, 1, 1, 1]]));
     expect(&rolling.cluster, "upgrade finish --down 2", 1, &["node 2 supports only level 1", "node 4 supports"]).await;
+    level_2_features_are_refused(&rolling.cluster).await;
     rolling.back_up_and_restore("mixed").await;
     for id in [2, 3, 4] {
         rolling.replace(id, new).await;
@@ -153,7 +162,10 @@ async fn upgrade_roll_back_upgrade_and_finish_under_load() {
         rolling.replace(id, new).await;
     }
     assert_eq!(rolling.levels().await, json!([1, [2, 2, 2, 2]]));
+    level_2_features_are_refused(&rolling.cluster).await;
     expect(&rolling.cluster, "upgrade finish", 0, &["now at level 2"]).await;
+    level_2_features_work(&rolling.cluster).await;
+    assert!(rolling.released_cli("schema show").await.contains("app.history"));
     rolling.back_up_and_restore("finished").await;
 
     assert!(rolling.cluster.terminate(2).await.success());
