@@ -45,7 +45,14 @@ impl Node {
         }
         self.tasks.push(tokio::spawn(health.clone().follow(self.shared.clone())));
         let acceptor = Acceptor::new(&connections::CLIENT, listener, self.shared.peers.transport());
-        self.tasks.push(tokio::spawn(listen::distribute(acceptor, sockets)));
+        let mut stop = stop.subscribe();
+        self.tasks.push(tokio::spawn(async move {
+            // Closes the listener at once: a connection that is accepted but never served would fail its first call.
+            tokio::select! {
+                () = listen::distribute(acceptor, sockets) => {}
+                _ = stop.wait_for(|stop| *stop) => {}
+            }
+        }));
         Ok(())
     }
 }
