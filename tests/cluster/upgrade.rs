@@ -89,6 +89,7 @@ async fn use_level_2_features(cluster: &Cluster) -> Vec<(i32, String)> {
         std::fs::write(&file, statement).unwrap();
         results.push(trefoil(cluster, &format!("schema apply {}", file.path().display())).await);
     }
+    results.push(trefoil(cluster, "role create reader").await);
     results
 }
 

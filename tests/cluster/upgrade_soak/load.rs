@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::time::Duration;
 
 use tokio::task::JoinHandle;
 use trefoil_client::{Client, Consistency};
@@ -12,6 +13,7 @@ use trefoil_proto::v1::Outcome;
 
 use super::run;
 use crate::restore::Model;
+use crate::soak;
 use crate::wait::{SOAK_PATIENCE, until_within};
 
 /// Tasks that write through the client library. The command line has the keys after theirs.
@@ -81,6 +83,13 @@ impl Load {
     }
 }
 
+/// Limits the load on a busy machine: waits for `factor` times the parameter `pause_ms`.
+async fn pace(factor: u64) {
+    if let Some(pause_ms) = soak::parameter::<u64>("pause_ms") {
+        tokio::time::sleep(Duration::from_millis(factor * pause_ms)).await;
+    }
+}
+
 /// Each step checks a key against its last acknowledged change, and changes it again.
 async fn write(client: Client, first_key: i64, progress: Arc<Progress>) -> Model {
     let mut model = Model::new();
@@ -97,6 +106,7 @@ async fn write(client: Client, first_key: i64, progress: Arc<Progress>) -> Model
             model.insert(key, step);
         }
         progress.requests.fetch_add(2, Relaxed);
+        pace(1).await;
     }
     model
 }
@@ -110,6 +120,7 @@ async fn write_by_command(program: PathBuf, endpoints: Vec<String>, progress: Ar
         assert_eq!(found.trim(), row);
         model.insert(key, key);
         progress.commands.fetch_add(2, Relaxed);
+        pace(10).await;
     }
     model
 }
@@ -126,6 +137,7 @@ async fn count(client: Client, progress: Arc<Progress>) -> (i64, i64) {
             }
             Err(error) => panic!("an increment failed: {error}"),
         }
+        pace(1).await;
     }
     (acknowledged, unknown)
 }
