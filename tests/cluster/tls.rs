@@ -7,12 +7,14 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tonic::Status;
 use tonic::transport::Channel;
-use trefoil_client::certs::{Authority, Issued, Validity, now_s};
+use trefoil::metadata::Level;
+use trefoil_client::certs::{Authority, Directory, Issued, Validity, now_s};
 use trefoil_proto::v1::Consistency::All;
 use trefoil_proto::v1::peer_client::PeerClient;
 use trefoil_proto::v1::peer_transfer_client::PeerTransferClient;
 use trefoil_proto::v1::{CallKind, CallRequest, Hello, MessagePart, PeerMessage};
 
+use crate::bad_starts::refused;
 use crate::cluster::Cluster;
 use crate::door::Door;
 use crate::process::{Process, Settings, get};
@@ -37,7 +39,7 @@ pub async fn shows_metric(node: &Process, start: &str) {
 }
 
 fn report_request(node_id: u32) -> CallRequest {
-    CallRequest { kind: CallKind::Report.into(), node_id, ..CallRequest::default() }
+    CallRequest { kind: CallKind::Report.into(), node_id, level_max: Level::NEWEST.0, ..CallRequest::default() }
 }
 
 /// Asks a peer port for its report, claiming to be `node_id`.
@@ -54,7 +56,7 @@ fn same_ca_for(cluster: &Cluster, name: &str) -> Issued {
         fs::copy(cluster.certs().join(file), copy.path().join(file)).unwrap();
     }
     fs::write(copy.path().join("ca/cluster"), name).unwrap();
-    trefoil_client::certs::Directory::open(copy.path()).unwrap().authority().node(2, &[], Validity::days(1)).unwrap()
+    Directory::open(copy.path()).unwrap().authority().node(2, &[], Validity::days(1)).unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -105,13 +107,13 @@ async fn cannot_claim_another_id(channel: Channel) {
     let hello = PeerMessage { hello: Some(Hello { node_id: 3, ..Hello::default() }), ..PeerMessage::default() };
     let data = prost::Message::encode_to_vec(&report_request(3)).into();
     let whole = MessagePart { data, last: true };
-    for refused in [
+    for status in [
         call(channel.clone(), 3).await.unwrap_err(),
         call(channel.clone(), 0).await.unwrap_err(),
         PeerClient::new(channel.clone()).link(tokio_stream::iter([hello])).await.unwrap_err(),
         PeerTransferClient::new(channel).call(tokio_stream::iter([whole])).await.unwrap_err(),
     ] {
-        assert!(refused.message().contains("its certificate is that of node 2"), "{refused:?}");
+        assert!(status.message().contains("its certificate is that of node 2"), "{status:?}");
     }
 }
 
@@ -182,4 +184,21 @@ async fn a_running_cluster_is_switched_to_tls_node_by_node() {
             assert_eq!(Door::new(cluster.node(id).place.client).ring().await.is_ok(), alarm);
         }
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn beyond_loopback_a_node_needs_tls_or_the_opt_out() {
+    let mut cluster = Cluster::prepare_in(&["a"], Settings::default());
+    let node = cluster.node_mut(1);
+    // It only advertises the address, which nobody dials.
+    node.set_variable("TREFOIL_NODE_CLIENT_ADDRESS", "db.invalid:9440");
+    node.set_variable("TREFOIL_NODE_CLIENT_LISTEN", &node.place.client.to_string());
+    let said = refused(node).await;
+    assert!(said.contains("beyond loopback but no [tls]") && said.contains("node.allow_insecure"), "{said}");
+    assert!(!node.data_directory().exists());
+
+    node.set_variable("TREFOIL_NODE_ALLOW_INSECURE", "true");
+    cluster.begin().await;
+    logs(cluster.node(1), &["WARN", "node.allow_insecure is set and TLS is off"]).await;
+    assert!(cluster.node(1).get("/healthz").await.unwrap().contains("alarm insecure"));
 }

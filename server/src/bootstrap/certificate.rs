@@ -44,3 +44,23 @@ fn check_own(handler: &BootstrapHandler, id: NodeId, source: &str) -> Result<()>
 fn founder_id(members: &[InitialMember], address: &str) -> Option<NodeId> {
     members.iter().position(|member| member.address == address).map(|at| NodeId(at as u32 + 1))
 }
+
+#[cfg(test)]
+mod tests {
+    use trefoil::ring::Zone;
+
+    use super::*;
+
+    #[test]
+    fn a_founder_can_ask_only_for_the_id_of_its_certificate() {
+        let zone = Zone { region: "local".to_owned(), name: "a".to_owned() };
+        let members = ["one:1", "two:1"].map(|address| InitialMember { address: address.into(), zone: zone.clone() });
+        let asks = |claimed, address: &str| {
+            let (cluster, client_address, members) = (String::new(), String::new(), members.to_vec());
+            let hello = Hello { cluster, vnode_bits: 4, peer_address: address.into(), client_address, members };
+            check_request(NodeId(claimed), &hello.encode()).is_ok()
+        };
+        assert!(asks(2, "two:1") && asks(0, "two:1"));
+        assert!(!asks(1, "two:1") && !asks(3, "three:1"));
+    }
+}
