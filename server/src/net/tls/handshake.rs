@@ -1,4 +1,4 @@
-//! The server's side of a handshake: verifies and identifies the other side, or tells it why it is refused.
+//! The server's side of a handshake: verifies and identifies the other side, or refuses it.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -21,7 +21,9 @@ const HANDSHAKE_RECORD: u8 = 22;
 const LINGER: Duration = Duration::from_secs(1);
 const LINGER_BYTES_MAX: u64 = 64 << 10;
 
-const PLAINTEXT: &str = "this port requires TLS, but the connection is plaintext";
+/// The answers to plaintext: on the HTTP port, and on the gRPC ports (a TLS record with the alert `protocol_version`).
+const BAD_REQUEST: &[u8] = b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\n\r\nthis port requires TLS; use https\n";
+const FATAL_ALERT: &[u8] = &[21, 3, 3, 0, 2, 2, 70];
 
 impl Tls {
     /// Returns the connection once it has sent its first byte of application data; `None` if it was refused or closed.
@@ -40,8 +42,9 @@ impl Tls {
             if self.allows_plaintext() {
                 return Some((Stream::Plain(socket), Remote { address: Some(address), ..Remote::default() }));
             }
-            refuse(Reason::Plaintext, PLAINTEXT);
-            close(socket, &farewell(port.service, PLAINTEXT)).await;
+            refuse(Reason::Plaintext, "this port requires TLS, but the connection is plaintext");
+            // Not an HTTP/2 GOAWAY: gRPC clients take that for a graceful close, and reconnect without a pause.
+            close(socket, if port.service == Service::Http { BAD_REQUEST } else { FATAL_ALERT }).await;
             return None;
         }
         let mut stream = match self.acceptor(port.service).accept(buffered(socket)).into_fallible().await {
@@ -64,7 +67,7 @@ impl Tls {
             }
             Err((reason, detail)) => {
                 refuse(reason, &detail);
-                close(stream, &farewell(port.service, &detail)).await;
+                close(stream, &[]).await;
                 None
             }
         }
@@ -98,18 +101,6 @@ impl Tls {
             _ => Ok(None),
         }
     }
-}
-
-/// The reason for a refusal in the protocol of the port, so that clients can show it.
-fn farewell(service: Service, reason: &str) -> Vec<u8> {
-    const EMPTY_SETTINGS: [u8; 9] = [0, 0, 0, 4, 0, 0, 0, 0, 0];
-    /// After the length: the type GOAWAY, no flags, stream 0; the last stream 0, and the code INADEQUATE_SECURITY.
-    const GOAWAY: [u8; 14] = [7, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 12];
-    if service == Service::Http {
-        return format!("HTTP/1.1 400 Bad Request\r\nConnection: close\r\n\r\n{reason}\n").into_bytes();
-    }
-    let length = (8 + reason.len() as u32).to_be_bytes();
-    [&EMPTY_SETTINGS, &length[1..], &GOAWAY, reason.as_bytes()].concat()
 }
 
 async fn close(mut stream: impl Io, farewell: &[u8]) {
