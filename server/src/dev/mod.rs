@@ -81,7 +81,7 @@ pub struct ExtraOptions {
     /// local]
     #[arg(long, value_name = "NAME", value_parser = region_name)]
     pub region: Option<String>,
-    /// Use TLS on all ports, with certificates that are created in DIR/certs. Fixed at the first start.
+    /// Require TLS and authentication, with certificates that are created in DIR/certs. Fixed at the first start.
     #[arg(long)]
     pub tls: bool,
 }

@@ -24,7 +24,9 @@ pub(super) fn text(options: &DevOptions, server: &Path, tls_dir: Option<&Path>) 
     let mut preface = String::new();
     if let Some(directory) = tls_dir.map(quoted) {
         cli += &format!(" --tls-dir {directory}");
-        preface = format!("TLS is on. Pass --tls-dir as below, or set it once: export TREFOIL_TLS_DIR={directory}\n");
+        preface = format!(
+            "TLS and authentication are on. Pass --tls-dir as below, or set it once: export TREFOIL_TLS_DIR={directory}\n"
+        );
     }
     let mut commands = vec![format!("{cli} status")];
     if options.demo {

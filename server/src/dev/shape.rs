@@ -197,7 +197,9 @@ impl Place {
         };
         let mut config = Config::of_member(cluster, node);
         config.storage.log_kept_mib = LOG_KEPT_MIB;
-        config.tls = shape.tls.then(|| super::tls::settings(self.number));
+        if shape.tls {
+            super::tls::configure(&mut config, self.number);
+        }
         #[cfg(feature = "dev-s3")]
         {
             config.backup = Some(super::bucket::settings(shape.port));

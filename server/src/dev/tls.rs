@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use trefoil_client::certs::{ADMIN, Directory, Host, Validity};
 
 use super::DevError;
-use crate::config::{TlsConfig, TransportSettings};
+use crate::config::{Config, TlsConfig, TransportSettings};
 use crate::net::transport::Transport;
 
 const DIRECTORY: &str = "certs";
@@ -36,7 +36,10 @@ pub(super) fn prepare(directory: &Path, cluster: &str, nodes: u32) -> Result<Acc
     Ok(Access { admin: certs.join(ADMIN), transport })
 }
 
-/// The `[tls]` settings of a node, relative to its settings file.
-pub(super) fn settings(node: u32) -> TlsConfig {
-    TlsConfig::in_directory(format!("../{DIRECTORY}/node-{node}"))
+/// Makes a node require TLS and authentication, and gives the client `admin` all rights.
+pub(super) fn configure(config: &mut Config, node: u32) {
+    // Relative to the node's settings file.
+    config.tls = Some(TlsConfig::in_directory(format!("../{DIRECTORY}/node-{node}")));
+    config.auth.required = Some(true);
+    config.auth.superusers = vec![ADMIN.to_owned()];
 }
