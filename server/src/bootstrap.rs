@@ -1,7 +1,7 @@
 //! Bootstrap: forms a new cluster from its initial members, and establishes this node's identity at each start.
 //!
 //! ```text
-//!  directory holds a state ──────────────────────────────► that is who it is, if the configuration agrees
+//!  directory holds a state ──────────────────────────────► that is who it is, at whatever address (moves.rs)
 //!  empty: ask every initial member, again and again
 //!     one has a state that lists this address ───────────► take number and state from it
 //!     all are empty, all list the same members, and
@@ -19,6 +19,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use tokio::sync::SetOnce;
 use trefoil::codec::varint::{Reader, put_bytes, put_varint};
 use trefoil::metadata::{Birth, ClusterState, Entry, Epoch, Level, Member, Refusal};
 use trefoil::model::{NodeId, VnodeBits};
@@ -30,12 +31,16 @@ use uuid::Uuid;
 
 use crate::metadata_log::{Files, MetadataLog, ProposeError, RaftLog, Timing};
 use crate::net::rpc::{CallError, PeerRpc};
+use crate::peers::Addresses;
 
 pub(crate) mod certificate;
+mod moves;
 #[cfg(test)]
 mod tests;
 
 const FORMAT_VERSION: u8 = 1;
+/// The first initial member.
+const FOUNDER: NodeId = NodeId(1);
 /// How long a member may take to say who it is.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long one attempt to say that this node has started may take.
@@ -122,7 +127,10 @@ pub struct BootstrapHandler {
     empty: OnceLock<()>,
     /// The first member that asked with another list, and how it differs.
     different: OnceLock<(String, String)>,
-    log: OnceLock<Arc<RaftLog>>,
+    /// The cluster and the node that the directory belongs to.
+    identity: OnceLock<(Uuid, NodeId)>,
+    log: SetOnce<Arc<RaftLog>>,
+    addresses: Arc<Addresses>,
 }
 
 impl BootstrapHandler {
@@ -133,8 +141,8 @@ impl BootstrapHandler {
 
     /// As [`BootstrapHandler::new`], for a node whose TLS certificate identifies it as `certified`.
     pub(crate) fn with_certificate(config: BootstrapConfig, certified: Option<NodeId>) -> Arc<BootstrapHandler> {
-        let (empty, different, log) = Default::default();
-        Arc::new(BootstrapHandler { config, certified, empty, different, log })
+        let (empty, different, identity, log, addresses) = Default::default();
+        Arc::new(BootstrapHandler { config, certified, empty, different, identity, log, addresses })
     }
 
     pub(crate) fn certified(&self) -> Option<NodeId> {
@@ -144,6 +152,21 @@ impl BootstrapHandler {
     /// The log, from the moment on that this node knows who it is: before its peers know that it has started.
     pub fn log(&self) -> Option<&Arc<RaftLog>> {
         self.log.get()
+    }
+
+    /// Waits for [`BootstrapHandler::log`].
+    pub(crate) async fn opened_log(&self) -> Arc<RaftLog> {
+        self.log.wait().await.clone()
+    }
+
+    /// The IDs of the cluster and of this node, once the directory has them.
+    pub(crate) fn identity(&self) -> Option<(Uuid, NodeId)> {
+        self.identity.get().copied()
+    }
+
+    /// The announced addresses of the nodes.
+    pub(crate) fn addresses(&self) -> &Arc<Addresses> {
+        &self.addresses
     }
 
     /// Answers a question of another node.
@@ -179,17 +202,10 @@ impl BootstrapHandler {
         if hello.cluster != state.name() {
             return refuse(format!("it belongs to cluster {}, not to {}", state.name(), hello.cluster));
         }
-        let Some(node) = state.ring().nodes().find(|node| node.peer_address == hello.peer_address) else {
-            return refuse(format!(
-                "{} is not an initial member of cluster {}, and adding nodes is not supported yet",
-                hello.peer_address,
-                state.name()
-            ));
-        };
-        if let Some(difference) = first_difference(&members_of(state), &hello.members) {
-            return refuse(format!("cluster.initial_members: {difference}"));
-        }
-        if state.has_started(node.id) {
+        let claimed = founder_id(&hello.members, &hello.peer_address).and_then(|id| state.ring().node(id));
+        let is_there = |node: &&Node| self.addresses.current(state, node).peer_address == hello.peer_address;
+        let mut candidates = claimed.into_iter().chain(state.ring().nodes().filter(is_there));
+        if let Some(node) = candidates.find(|node| state.has_started(node.id)) {
             return refuse(format!(
                 "{} at {} has been part of cluster {} before, but its data directory is empty; check data_dir or \
                  restore the directory (see docs/recovery.md); replacing a lost node is not supported yet",
@@ -197,6 +213,16 @@ impl BootstrapHandler {
                 hello.peer_address,
                 state.name()
             ));
+        }
+        if !claimed.as_ref().is_some_and(is_there) {
+            return refuse(format!(
+                "{} is not an initial member of cluster {}, and adding nodes is not supported yet",
+                hello.peer_address,
+                state.name()
+            ));
+        }
+        if let Some(difference) = first_difference(&members_of(state, &hello.members), &hello.members) {
+            return refuse(format!("cluster.initial_members: {difference}"));
         }
         Ok(Introduction::Born(Box::new(state.clone())))
     }
@@ -240,11 +266,14 @@ pub(crate) async fn enter_unchecked(
     };
     check_identity(&handler.config, saved.node, &saved.state)?;
     certificate::check_directory(handler, saved.node)?;
-    let is_newborn = saved.state.epoch() == Epoch::default();
+    handler.identity.get_or_init(|| (saved.state.cluster(), saved.node));
+    handler.check_move(&*rpc, saved.node, &saved.state).await?;
+    let is_founding = saved.state.epoch() == Epoch::default() && saved.node == FOUNDER;
     let log = RaftLog::open(files, saved, rpc, timing).await?;
-    let log = Arc::clone(handler.log.get_or_init(|| log));
+    drop(handler.log.set(log));
+    let log = handler.opened_log().await;
     let campaign = async {
-        if is_newborn && is_first(&handler.config) {
+        if is_founding {
             log.campaign(timing.birth_retry, timing.election_max).await;
         }
     };
@@ -267,16 +296,14 @@ fn check_listed(config: &BootstrapConfig) -> Result<(), BootstrapError> {
     Err(BootstrapError::NotListed { address, zone, cluster, found })
 }
 
-/// A directory belongs to one node at one place: what the configuration says must be what the log says.
+/// A directory belongs to one node in one zone: the configuration must agree with the log. Addresses may change.
 fn check_identity(config: &BootstrapConfig, id: NodeId, state: &ClusterState) -> Result<(), Error> {
-    let Some(Node { zone, peer_address, client_address, .. }) = state.ring().node(id) else {
+    let Some(Node { zone, .. }) = state.ring().node(id) else {
         return Err(Error::invalid(format!("node {id}"), "it is not a member of the cluster"));
     };
     let known = [
         ("cluster", state.name().to_string(), config.cluster.clone()),
         ("zone", zone.to_string(), config.zone.to_string()),
-        ("peer address", peer_address.clone(), config.peer_address.clone()),
-        ("client address", client_address.clone(), config.client_address.clone()),
         ("number of vnodes", state.ring().vnode_bits().count().to_string(), config.vnode_bits.count().to_string()),
     ];
     for (what, logged, configured) in known {
@@ -288,19 +315,23 @@ fn check_identity(config: &BootstrapConfig, id: NodeId, state: &ClusterState) ->
             return Err(Error::invalid(format!("node {id} of cluster {}", state.name()), reason));
         }
     }
-    match first_difference(&config.initial_members, &members_of(state)) {
-        Some(difference) => {
-            let reason = format!("{difference} (\"there\" is the cluster's list from its bootstrap)");
-            Err(Error::invalid("cluster.initial_members", reason))
-        }
-        None => Ok(()),
-    }
+    Ok(())
 }
 
-/// The list that a cluster began with: as long as no node can join, that of its nodes.
-fn members_of(state: &ClusterState) -> Vec<InitialMember> {
-    let member = |node: &Node| InitialMember { address: node.peer_address.clone(), zone: node.zone.clone() };
-    state.ring().nodes().map(member).collect()
+/// The list that a cluster began with: as long as no node can join, that of its nodes. A node that has started may have
+/// moved, so its address is taken from `listed`.
+fn members_of(state: &ClusterState, listed: &[InitialMember]) -> Vec<InitialMember> {
+    let member = |(at, node): (usize, &Node)| {
+        let listed = listed.get(at).filter(|_| state.has_started(node.id));
+        let address = listed.map_or(&node.peer_address, |member| &member.address).clone();
+        InitialMember { address, zone: node.zone.clone() }
+    };
+    state.ring().nodes().enumerate().map(member).collect()
+}
+
+/// An initial member's ID is its position in the list.
+fn founder_id(members: &[InitialMember], address: &str) -> Option<NodeId> {
+    members.iter().position(|member| member.address == address).map(|at| NodeId(at as u32 + 1))
 }
 
 /// Where two lists of initial members part.
@@ -366,7 +397,7 @@ async fn ask_all(handler: &BootstrapHandler, rpc: &dyn PeerRpc) -> Result<Round,
         async move { (address, call.await) }
     });
     let mut hellos = vec![own.clone()];
-    let mut missing = Vec::new();
+    let (mut missing, mut born) = (Vec::new(), None);
     for (address, answer) in futures_util::future::join_all(asked).await {
         let introduction = match answer.map(Introduction::decode) {
             Ok(Ok(introduction)) => introduction,
@@ -380,19 +411,26 @@ async fn ask_all(handler: &BootstrapHandler, rpc: &dyn PeerRpc) -> Result<Round,
             }
         };
         match introduction {
-            Introduction::Born(state) => return Ok(Round::Born(state)),
+            // A member with a newer state may still refuse this node.
+            Introduction::Born(state) => born = born.or(Some(state)),
             Introduction::Refused(reason) => return Err(BootstrapError::Turned { address: address.into(), reason }),
             Introduction::Empty(hello) => match own.difference(&hello) {
                 Some(difference) => return Err(BootstrapError::Different { address: address.into(), difference }),
+                None if hello.peer_address != address => {
+                    missing.push(format!("{address} leads to {}", hello.peer_address))
+                }
                 None => hellos.push(hello),
             },
         }
+    }
+    if let Some(state) = born {
+        return Ok(Round::Born(state));
     }
     Ok(if missing.is_empty() { Round::AllEmpty(hellos) } else { Round::Waiting(missing) })
 }
 
 fn number_of(config: &BootstrapConfig, state: &ClusterState) -> Result<NodeId, Error> {
-    let own = state.ring().nodes().find(|node| node.peer_address == config.peer_address);
+    let own = founder_id(&config.initial_members, &config.peer_address).and_then(|id| state.ring().node(id));
     own.map(|node| node.id).ok_or_else(|| Error::invalid(&config.peer_address, "it is not a node of the cluster"))
 }
 

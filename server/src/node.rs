@@ -15,6 +15,7 @@ mod backups;
 mod catch_up;
 mod client_port;
 mod clock_check;
+mod discovery;
 mod incarnation;
 mod peer_port;
 mod tasks;
@@ -30,7 +31,7 @@ use arc_swap::ArcSwap;
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
-use tokio::task::JoinHandle;
+use tokio::task::{JoinHandle, JoinSet};
 use trefoil::commitlog::Position;
 use trefoil::metadata::{ClusterState, encode_table};
 use trefoil::model::{Identity, Instant, NodeId, Stamp};
@@ -83,6 +84,8 @@ pub struct NodeSettings {
     pub client_address: String,
     /// Who this node is to be.
     pub birth: BootstrapConfig,
+    /// Further peer addresses at which to ask for the addresses of nodes that have moved.
+    pub seeds: Vec<String>,
     /// Files and memory.
     pub store: StoreOptions,
     /// How its files are compacted.
@@ -126,6 +129,7 @@ impl NodeSettings {
                 zone: config.node.zone.clone(),
                 initial_members: members.collect(),
             },
+            seeds: config.network.seeds.clone(),
             store: config.store(),
             compaction: config.compaction.of_threads(),
             scrub: config.scrub.of_thread(),
@@ -139,6 +143,16 @@ impl NodeSettings {
             lanes: config.node.runtimes,
             transport: config.transport(),
         }
+    }
+
+    /// The setting that names where the node listens for peers.
+    fn peer_setting(&self) -> &'static str {
+        if self.peer_address == self.birth.peer_address { "node.peer_address" } else { "node.peer_listen" }
+    }
+
+    /// The setting that names where the node listens for clients.
+    fn client_setting(&self) -> &'static str {
+        if self.client_address == self.birth.client_address { "node.client_address" } else { "node.client_listen" }
     }
 }
 
@@ -187,6 +201,7 @@ pub struct Node {
     clients: ClientPort,
     stop_peers: watch::Sender<bool>,
     tasks: Vec<JoinHandle<()>>,
+    discovery: JoinSet<()>,
 }
 
 impl Node {
@@ -199,20 +214,20 @@ impl Node {
 
     /// As [`Node::start`], for a caller that has opened the transport for a port of its own.
     pub(crate) async fn launch(net: Transport, settings: NodeSettings, vfs: Arc<dyn Vfs>) -> Result<Node, StartError> {
-        let peer_port = Acceptor::new(&connections::PEER, listen("node.peer_address", &settings.peer_address)?, &net);
-        let client_port = claim("node.client_address", &settings.client_address)?;
+        let peers = Acceptor::new(&connections::PEER, listen(settings.peer_setting(), &settings.peer_address)?, &net);
+        let client_port = claim(settings.client_setting(), &settings.client_address)?;
         let replicating = ThreadRuntime::start_behind("replication", Behind::Short).map_err(StartError::Thread)?;
         let handler = BootstrapHandler::with_certificate(settings.birth.clone(), net.tls().map(|tls| tls.node()));
         let port = Arc::new(PeerPort::new(handler.clone(), replicating.handle().clone()));
         let runtimes = start_runtimes(settings.lanes)?;
         let (stop_peers, clients) = (watch::channel(false).0, ClientPort::new(settings.auth.clone()));
-        let mut tasks = vec![serve_peers(peer_port, &runtimes, &port, &stop_peers)];
+        let mut tasks = vec![serve_peers(peers, &runtimes, &port, &stop_peers)];
         let rpc = Arc::new(AddressBook::new(handler.clone(), net.clone()));
+        let discovery = discovery::start(&settings, &port, &rpc);
         let heard = Arc::new(HeardClocks::open(vfs.clone(), &settings.data_directory)?);
         let _ = port.heard.set(heard.clone()); // Set once, and early: voters need a handshake before they vote.
-        let log =
-            bootstrap::enter_unchecked(&handler, vfs.clone(), &settings.data_directory, rpc.clone(), Timing::default());
-        let log = log.await?;
+        let (directory, timing) = (&settings.data_directory, Timing::default());
+        let log = bootstrap::enter_unchecked(&handler, vfs.clone(), directory, rpc.clone(), timing).await?;
         let ceiling = Arc::new(CeilingFile::new(vfs.clone(), &settings.data_directory));
         handshake::learn_metadata(&*rpc, &*log, &heard, ceiling.read()?, settings.replication.without_others).await?;
         let state = log.state();
@@ -230,7 +245,7 @@ impl Node {
         let shared = Arc::new(Shared {
             identity,
             cluster: ArcSwap::new(state),
-            peers: Arc::new(Peers::with_transport(identity.node, net)),
+            peers: Arc::new(Peers::with_transport(identity.node, net).with_addresses(handler.addresses().clone())),
             replica: start_replica(store, completions, &settings, &replication, &timekeeper)?,
             replication,
             naming,
@@ -256,14 +271,15 @@ impl Node {
         let admin = Arc::new(Admin::with(cluster.clone(), restore_tasks.clone(), backups.clone()));
         let _ = port.lanes.set(lanes.clone()); // Both are set once, here.
         let _ = port.admin.set(admin.clone());
-        let mut node = Node { shared, restore_tasks, log, lanes, runtimes, replicating, clients, stop_peers, tasks };
+        let mut node =
+            Node { shared, restore_tasks, log, lanes, runtimes, replicating, clients, stop_peers, tasks, discovery };
         node.keep_up(ceiling, timekeeper, cluster);
         node.tasks.push(tokio::spawn(jobs::restore::run(admin.restores.clone())));
         let closed_behind = settings.replication.closed_behind;
         node.tasks.push(tokio::spawn(jobs::verify::compare_lost(admin.verifier.clone(), closed_behind)));
         node.catch_up().await;
         backups.iter().for_each(jobs::backup::run);
-        node.serve_clients(open(client_port, "node.client_address", &settings.client_address)?, &admin)?;
+        node.serve_clients(open(client_port, settings.client_setting(), &settings.client_address)?, &admin)?;
         Ok(node)
     }
 
@@ -294,6 +310,7 @@ impl Node {
         // Only now, since until now the others' answers were needed; their requests end with their replies.
         self.stop_peers.send_replace(true);
         until(patience, || self.lanes.iter().all(|lane| lane.serves_nobody())).await;
+        drop(self.discovery);
         for task in &self.tasks {
             task.abort();
         }

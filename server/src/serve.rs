@@ -60,7 +60,7 @@ pub enum ServeError {
         source: std::io::Error,
     },
     /// The HTTP port could not be opened.
-    #[error("cannot listen on node.http_address = {address}: {source}")]
+    #[error("cannot listen on {address} (node.http_address or node.http_listen): {source}")]
     Http {
         /// The setting.
         address: std::net::SocketAddr,

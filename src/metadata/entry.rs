@@ -7,9 +7,9 @@
 //!       7 create type   8 alter type   9 drop type   10 restore begun   11 restored   12 restore given up
 //!       13 create keyspace with options   14 alter keyspace   15 alter table with options
 //!       50 create index   51 drop index   52 restore begun with options
-//!       16 node started   32 withdrawn   33 compared   34 purge suspended   35 replicas merged
+//!       16 node started   17 node addressed   32 withdrawn   33 compared   34 purge suspended   35 replicas merged
 //!       48 level raised   64-68 roles
-//!  reserved: 17-31 nodes and their states, 36-47 moves of vnodes, 49-63 settings, 69-79 roles,
+//!  reserved: 18-31 nodes and their states, 36-47 moves of vnodes, 49-63 settings, 69-79 roles,
 //!            80 generation
 //! ```
 //!
@@ -21,6 +21,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use uuid::Uuid;
 
+use super::addresses::{self, NodeAddresses};
 use super::restore::{self, RestoreBegun};
 use super::roles::{self, RoleChange};
 use super::suspension::{self, ReplicasMerged};
@@ -112,6 +113,8 @@ pub enum Entry {
     Role(RoleChange),
     /// A node has taken up its identity: from now on an empty directory that claims its address has lost data.
     NodeStarted(NodeId),
+    /// A node has new addresses.
+    NodeAddressed(NodeAddresses),
     /// A node has lost something of what it told of these vnodes. Their placements get the next number, so that
     /// whatever it told, acknowledged or promised before counts no more, wherever it still is on its way.
     Withdrawn {
@@ -217,6 +220,7 @@ impl Entry {
                 out.push(16);
                 put_varint(&mut out, u64::from(node.0));
             }
+            Entry::NodeAddressed(moved) => addresses::put_entry(&mut out, moved),
             Entry::Withdrawn { node, vnodes } => {
                 out.push(32);
                 put_varint(&mut out, u64::from(node.0));
@@ -276,6 +280,7 @@ impl Entry {
             51 => Entry::DropIndex(indexes::drop(&mut reader)?),
             52 => inert::restore(&mut reader)?,
             16 => Entry::NodeStarted(NodeId(reader.varint_u32()?)),
+            17 => Entry::NodeAddressed(addresses::read_entry(&mut reader)?),
             32 => Entry::Withdrawn { node: NodeId(reader.varint_u32()?), vnodes: placements(&mut reader)? },
             33 => Entry::Compared { keyspace: KeyspaceId(reader.varint_u32()?), vnodes: placements(&mut reader)? },
             34 => suspension::suspended(&mut reader)?,

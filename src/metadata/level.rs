@@ -67,6 +67,7 @@ impl Entry {
             | Entry::Compared { .. } => Level::ONE,
             Entry::Role(_) => Level::TWO,
             Entry::PurgeSuspended { .. } | Entry::ReplicasMerged(_) => Level::TWO,
+            Entry::NodeAddressed(_) => Level::TWO,
             // Its proposer has checked that every node supports the new level.
             Entry::LevelRaised(_) => Level::ONE,
         }

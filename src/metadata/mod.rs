@@ -30,6 +30,7 @@ use crate::model::{
 use crate::ring::Ring;
 use crate::{Error, Result};
 
+mod addresses;
 mod alter;
 mod apply;
 mod catch_up;
@@ -50,6 +51,7 @@ mod tests;
 mod types;
 mod validate;
 
+pub use addresses::NodeAddresses;
 pub use apply::{Applied, Verdict, apply, birth, birth_at};
 pub use catch_up::CatchUp;
 pub use entry::{Birth, Entry, Member};
@@ -97,6 +99,8 @@ pub struct ClusterState {
     /// Restores that only some nodes have loaded. The tables of those that are not in `restores` are open.
     catch_ups: BTreeMap<Uuid, CatchUp>,
     started: BTreeSet<NodeId>,
+    /// The version of the addresses of each node that has moved.
+    address_versions: BTreeMap<NodeId, u64>,
     /// Of vnodes whose placements were renumbered: the keyspaces of which all replicas have been found to hold the same since.
     compared: BTreeSet<(KeyspaceId, Vnode)>,
     suspensions: BTreeMap<TableId, suspension::Suspension>,

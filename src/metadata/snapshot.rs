@@ -129,6 +129,7 @@ impl ClusterState {
             tables: parts::ascending(&mut reader, table)?,
             dropped: set(&mut reader, |reader| Ok(TableId(parts::uuid(reader)?)))?,
             started: set(&mut reader, |reader| Ok(NodeId(reader.varint_u32()?)))?,
+            address_versions: BTreeMap::new(),
             types: UserTypes::new(),
             roles: Arc::default(),
             restores: BTreeMap::new(),

@@ -26,7 +26,7 @@ const PLACE_NAME_MAX_CHARS: usize = 64;
 /// Longest name of a role, in characters: the limit of a common name in a certificate.
 const ROLE_NAME_MAX_CHARS: usize = 64;
 /// Longest `host:port`, in bytes.
-const ADDRESS_MAX_BYTES: usize = 300;
+pub(super) const ADDRESS_MAX_BYTES: usize = 300;
 /// Most nodes of a new cluster.
 const MEMBERS_MAX: usize = 1_000;
 /// Longest comment of a table, in bytes.

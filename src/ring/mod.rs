@@ -170,6 +170,15 @@ impl Ring {
         next
     }
 
+    /// The same ring with other addresses for `node`.
+    pub(crate) fn readdressed(&self, node: NodeId, peer_address: &str, client_address: &str) -> Ring {
+        let mut next = self.clone();
+        if let Some(node) = next.nodes.get_mut(&node) {
+            (node.peer_address, node.client_address) = (peer_address.to_owned(), client_address.to_owned());
+        }
+        next
+    }
+
     /// A number for the placements of all vnodes that `range` touches. Placement numbers only rise, so two states of one
     /// metadata log that answer the same have the same placements there.
     pub fn placement_in(&self, range: TokenRange) -> u64 {

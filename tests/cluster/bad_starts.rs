@@ -153,16 +153,12 @@ async fn a_directory_in_use_is_refused() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_differing_list_of_members_is_refused() {
-    // Born: the node itself knows better.
+    // After bootstrap only the name counts; the list holds seeds.
     let mut cluster = Cluster::start(1).await;
     cluster.kill(3);
     let places = cluster.places();
-    let stranger = Place::new("b");
-    let (own, others) = (places[2].clone(), [places[0].clone(), stranger.clone(), places[2].clone()]);
-    let right = settings_text(&own, &places, cluster.settings());
-    cluster.node(3).configure(&settings_text(&own, &others, cluster.settings()));
-    let said = refused(cluster.node_mut(3)).await;
-    assert!(said.contains("initial_members") && said.contains(&stranger.peer.to_string()), "{said}");
+    let (own, others) = (places[2].clone(), [places[0].clone(), Place::new("b")]);
+    let right = settings_text(&own, &others, cluster.settings());
     let renamed = Settings { cluster_name: "another".to_owned(), ..cluster.settings().clone() };
     cluster.node(3).configure(&settings_text(&own, &places, &renamed));
     let said = refused(cluster.node_mut(3)).await;

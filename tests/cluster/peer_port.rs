@@ -47,6 +47,8 @@ async fn greeting(cluster: &Cluster) -> Hello {
         incarnation: 1,
         epoch: topology.epoch,
         clock_us: 0,
+        target_id: 1,
+        address: None,
         level_max: Level::NEWEST.0,
         level: Level::NEWEST.0,
     }
@@ -63,6 +65,7 @@ async fn a_link_of_a_stranger_is_refused() {
         (Some(Hello { cluster_id: Bytes::new(), ..good.clone() }), Code::FailedPrecondition, "cluster"),
         (Some(Hello { protocol_min: 7, protocol_max: 9, ..good.clone() }), Code::FailedPrecondition, "versions 7 to 9"),
         (Some(Hello { node_id: 1, ..good.clone() }), Code::FailedPrecondition, "node 1"),
+        (Some(Hello { target_id: 3, ..good.clone() }), Code::FailedPrecondition, "meant for node 3"),
         (Some(Hello { node_id: 77, ..good.clone() }), Code::FailedPrecondition, "node 77"),
         (Some(Hello { level_max: 0, level: 0, ..good.clone() }), Code::FailedPrecondition, "level 1 at most"),
         (Some(Hello { level_max: 9, level: 9, ..good.clone() }), Code::FailedPrecondition, "is at level 9"),
@@ -129,13 +132,21 @@ async fn garbage_in_single_questions_is_refused() {
         for body in [&b"\xff"[..], &[0xff; 300], &[7; 40]] {
             let (body, cluster_id) = (Bytes::copy_from_slice(body), cluster_id.clone());
             let level_max = Level::NEWEST.0;
-            let mut request = tonic::Request::new(CallRequest { kind, body, cluster_id, node_id: 2, level_max });
+            let mut request = tonic::Request::new(CallRequest {
+                kind,
+                body,
+                cluster_id,
+                node_id: 2,
+                level_max,
+                ..Default::default()
+            });
             request.set_timeout(Duration::from_secs(10));
             let refused = stub.call(request).await.expect_err("garbage");
             assert_ne!(refused.code(), Code::DeadlineExceeded, "kind {kind}: {refused:?}");
             assert!(!refused.message().is_empty(), "kind {kind}: {refused:?}");
         }
     }
+    refuses_calls_for_others_and_addresses_from_strangers(&cluster, cluster_id.clone()).await;
     let foreign =
         CallRequest { kind: CallKind::Metadata.into(), cluster_id: Bytes::from_static(&[9; 16]), ..Default::default() };
     let refused = stub.call(foreign).await.unwrap_err();
@@ -160,6 +171,33 @@ async fn garbage_on_the_peer_port_hurts_nobody_else() {
         tokio::time::timeout(PATIENCE, stream.read_to_end(&mut rest)).await.expect("the node hangs up").ok();
     }
     lives_on(&cluster).await;
+}
+
+async fn refuses_calls_for_others_and_addresses_from_strangers(cluster: &Cluster, cluster_id: Bytes) {
+    let level_max = Level::NEWEST.0;
+    let good = CallRequest {
+        kind: CallKind::Addresses.into(),
+        cluster_id,
+        node_id: 2,
+        level_max,
+        target_id: 1,
+        ..Default::default()
+    };
+    let mut stub = stub(cluster).await;
+    assert_eq!(stub.call(good.clone()).await.unwrap().into_inner().node_id, 1);
+    let (peer_address, client_address) = ("127.0.0.1:1".to_owned(), "127.0.0.1:2".to_owned());
+    let address = Some(trefoil_proto::v1::NodeAddress { node_id: 2, version: u64::MAX, peer_address, client_address });
+    let good = CallRequest { address, ..good };
+    for (request, expected) in [
+        (CallRequest { kind: CallKind::RaftVote.into(), target_id: 3, ..good.clone() }, "meant for node 3"),
+        (CallRequest { cluster_id: Bytes::new(), ..good.clone() }, "only members"),
+        (CallRequest { node_id: 77, ..good }, "only members"),
+    ] {
+        let refused = stub.call(request).await.unwrap_err();
+        assert!(refused.message().contains(expected), "{refused:?}");
+    }
+    let shown = cluster.door(1).ring().await.unwrap().nodes.remove(1).peer_address;
+    assert_eq!(shown, cluster.node(2).place.peer.to_string());
 }
 
 async fn lives_on(cluster: &Cluster) {

@@ -39,7 +39,7 @@ impl Admin {
             asked.into_iter().zip(reports).filter_map(|(node, report)| Some((node, report?))).collect();
         let vnodes = vnodes_owned(&state);
         let status = |member: &Node| v1::NodeStatus {
-            node: Some(node(member, &alive)),
+            node: Some(node(&self.shared().peers.addresses().current(&state, member), &alive)),
             report: reports.remove(&member.id),
             vnodes: vnodes.get(&member.id).copied().unwrap_or(0),
         };

@@ -26,7 +26,10 @@ impl Admin {
     pub(crate) fn topology(&self) -> v1::Topology {
         // Uses the metadata log's state, because only the log notifies watchers. Requests get that state a moment
         // later.
-        topology(&self.log().state(), &self.shared().peers.alive(), self.cluster.node())
+        let (state, peers) = (self.log().state(), &self.shared().peers);
+        let alive = peers.alive();
+        let nodes = members(&state).map(|member| node(&peers.addresses().current(&state, member), &alive)).collect();
+        v1::Topology { nodes, ..topology(&state, &alive, self.cluster.node()) }
     }
 
     /// Streams the topology and its changes. The stream ends once the clock's catch-up no longer ends at

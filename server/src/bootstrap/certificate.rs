@@ -4,7 +4,7 @@ use bytes::Bytes;
 use trefoil::model::NodeId;
 use trefoil::{Error, Result};
 
-use super::{BootstrapHandler, Hello, InitialMember};
+use super::{BootstrapHandler, Hello, founder_id};
 use crate::net::rpc::CallError;
 
 /// Checks the own certificate of a node with an empty directory.
@@ -40,16 +40,12 @@ fn check_own(handler: &BootstrapHandler, id: NodeId, source: &str) -> Result<()>
     Err(Error::invalid("tls.cert_file", reason))
 }
 
-/// An initial member's ID is its position in the list.
-fn founder_id(members: &[InitialMember], address: &str) -> Option<NodeId> {
-    members.iter().position(|member| member.address == address).map(|at| NodeId(at as u32 + 1))
-}
-
 #[cfg(test)]
 mod tests {
     use trefoil::ring::Zone;
 
     use super::*;
+    use crate::bootstrap::InitialMember;
 
     #[test]
     fn a_founder_can_ask_only_for_the_id_of_its_certificate() {

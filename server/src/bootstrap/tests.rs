@@ -113,16 +113,14 @@ async fn an_emptied_directory_does_not_come_back_as_the_same_node() {
 }
 
 #[tokio::test]
-async fn a_directory_belongs_to_one_node_at_one_place() {
+async fn a_directory_belongs_to_one_node_in_one_zone() {
     let mut nodes = Nodes::new(&["a", "b", "c"]);
     nodes.start().await;
     nodes.stop().await;
     let config = nodes.sites[1].config.clone();
     type Change = fn(&mut BootstrapConfig);
-    let changes: [(&str, Change); 4] = [
+    let changes: [(&str, Change); 2] = [
         ("its zone was eu/b at bootstrap, but the settings say eu/c", |config| config.zone.name = "c".into()),
-        ("its peer address was n2", |config| config.peer_address = "n3".into()),
-        ("its client address was client-n2", |config| config.client_address = "elsewhere".into()),
         ("its cluster was demo", |config| config.cluster = "other".into()),
     ];
     for (expected, change) in changes {
@@ -130,5 +128,22 @@ async fn a_directory_belongs_to_one_node_at_one_place() {
         let text = refusal(&nodes.sites[1]).await;
         assert!(text.contains(expected), "{text}");
         nodes.sites[1].config = config.clone();
+    }
+}
+
+#[tokio::test]
+async fn an_address_cannot_change_at_level_1() {
+    let mut nodes = Nodes::new(&["a"]);
+    let site = &mut nodes.sites[0];
+    let members =
+        vec![Member { zone: site.config.zone.clone(), peer_address: "old:1".into(), client_address: "old:2".into() }];
+    let birth = Birth { cluster: Uuid::new_v4(), name: "demo".into(), vnode_bits: site.config.vnode_bits, members };
+    let files = Files::open(Arc::new(site.vfs.clone()), std::path::Path::new("data")).unwrap();
+    files.begin(NodeId(1), &trefoil::metadata::birth(&birth).unwrap()).unwrap();
+    drop(files);
+    for expected in ["its peer address was old:1", "its client address was old:2"] {
+        let text = refusal(site).await;
+        assert!(text.contains(expected) && text.contains("trefoil upgrade finish"), "{text}");
+        site.config.peer_address = "old:1".into();
     }
 }

@@ -78,6 +78,8 @@ impl Shared {
             incarnation: self.incarnation,
             epoch: Some(peers::epoch_to_proto(self.cluster.load().epoch())),
             clock_us: clock::wall_us(),
+            target_id: 0,
+            address: None,
             level_max: Level::NEWEST.0,
             level: self.cluster.load().level().0,
         }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use trefoil::metadata::Level;
 use trefoil::model::NodeId;
 use trefoil_proto::v1;
 
@@ -12,9 +13,9 @@ use crate::bootstrap::BootstrapHandler;
 use crate::metadata_log::MetadataLog;
 use crate::net::rpc::{CallError, PeerRpc};
 use crate::net::transport::Transport;
-use crate::peers::{Caller, PeerClient};
+use crate::peers::{Caller, Envelope, PeerClient};
 
-/// Single questions by node number, with the addresses of the present members.
+/// Single questions by node number, at the newest known address of each member.
 pub struct AddressBook {
     client: PeerClient,
     handler: Arc<BootstrapHandler>,
@@ -26,14 +27,20 @@ impl AddressBook {
     }
 
     fn caller(&self) -> Caller {
-        let Some(log) = self.handler.log() else {
+        let Some((cluster, node)) = self.handler.identity() else {
             return Caller { node: self.handler.certified().map_or(0, |node| node.0), ..Caller::default() };
         };
-        Caller { cluster: Bytes::copy_from_slice(log.state().cluster().as_bytes()), node: log.me().0 }
+        Caller { cluster: Bytes::copy_from_slice(cluster.as_bytes()), node: node.0 }
+    }
+
+    fn envelope(&self, target: Option<NodeId>) -> Envelope {
+        let level = self.handler.log().map_or(Level::ONE, |log| log.state().level());
+        Envelope { target, level, announcement: self.handler.addresses().own_message() }
     }
 
     fn address(&self, node: NodeId) -> Option<String> {
-        self.handler.log()?.state().ring().node(node).map(|node| node.peer_address.clone())
+        let state = self.handler.log()?.state();
+        Some(self.handler.addresses().current(&state, state.ring().node(node)?).peer_address)
     }
 }
 
@@ -49,7 +56,8 @@ impl PeerRpc for AddressBook {
             let Some(address) = self.address(target) else {
                 return Err(CallError::NotSent(format!("{target} has no address")));
             };
-            Ok(self.client.call_node(&self.caller(), Some(target), &address, kind, body, timeout).await?)
+            let envelope = self.envelope(Some(target));
+            Ok(self.client.call_node(&self.caller(), envelope, &address, kind, body, timeout).await?)
         })
     }
 
@@ -60,6 +68,8 @@ impl PeerRpc for AddressBook {
         body: Bytes,
         timeout: Duration,
     ) -> BoxFuture<'a, Result<Bytes, CallError>> {
-        Box::pin(async move { Ok(self.client.call(&self.caller(), address, kind, body, timeout).await?) })
+        Box::pin(async move {
+            Ok(self.client.call_node(&self.caller(), self.envelope(None), address, kind, body, timeout).await?)
+        })
     }
 }

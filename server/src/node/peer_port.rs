@@ -47,6 +47,13 @@ impl PeerPort {
             (None, None) => Err(Status::unavailable("this node is starting")),
         }
     }
+
+    fn exchange_addresses(&self, body: Bytes) -> Result<Bytes, Status> {
+        let log = self.bootstrap.log().ok_or_else(|| Status::unavailable("this node is starting"))?;
+        let theirs = v1::AddressList::decode(body).map_err(|error| Status::invalid_argument(error.to_string()))?;
+        self.bootstrap.addresses().learn_list(&log.state(), theirs);
+        Ok(self.bootstrap.addresses().list().encode_to_vec().into())
+    }
 }
 
 /// The peer port of one lane.
@@ -100,6 +107,9 @@ impl PeerEvents for LanePort {
     }
 
     async fn call(&self, kind: v1::CallKind, from: NodeId, body: Bytes) -> Result<Bytes, Status> {
+        if kind == K::Addresses {
+            return self.port.exchange_addresses(body);
+        }
         if kind == K::Greet {
             return self.port.answer_greeting(from, body);
         }
@@ -132,6 +142,18 @@ impl PeerEvents for LanePort {
 
     fn level(&self) -> Level {
         self.port.bootstrap.log().map_or(Level::ONE, |log| log.state().level())
+    }
+
+    fn node(&self) -> Option<NodeId> {
+        self.port.bootstrap.log().map(|log| log.me())
+    }
+
+    fn announced(&self, peer: NodeId, address: v1::NodeAddress) {
+        self.port.bootstrap.addresses().learn_from(peer, Some(address));
+    }
+
+    fn announcement(&self) -> Option<v1::NodeAddress> {
+        self.port.bootstrap.addresses().own_message()
     }
 
     fn is_member(&self, node: NodeId) -> bool {

@@ -75,6 +75,7 @@ async fn cluster_with(
         backup: backup(at),
         transport: Default::default(),
         auth: Arc::new(Auth::new(Default::default())),
+        seeds: Vec::new(),
         limits: Limits {
             timeout_default: Duration::from_secs(10),
             timeout_max: Duration::from_secs(60),
@@ -193,7 +194,14 @@ async fn a_node_that_starts_hears_no_other_cluster() {
         // Whether there is news after epoch 0.0.
         let body = Bytes::from_static(&[0, 0]);
         let (kind, level_max) = (K::Metadata.into(), trefoil::metadata::Level::NEWEST.0);
-        port.call(tonic::Request::new(v1::CallRequest { kind, body, cluster_id, node_id: 2, level_max }))
+        port.call(tonic::Request::new(v1::CallRequest {
+            kind,
+            body,
+            cluster_id,
+            node_id: 2,
+            level_max,
+            ..Default::default()
+        }))
     };
     ask(log.state().cluster()).await.unwrap();
     let refused = ask(uuid::Uuid::from_u128(1)).await.unwrap_err();

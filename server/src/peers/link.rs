@@ -38,6 +38,7 @@ const LOOK: Duration = Duration::from_millis(100);
 pub struct Link {
     /// The peer.
     pub node: NodeId,
+    /// Dialled unless the peer has announced another.
     address: String,
     open: Mutex<Option<Open>>,
     /// Operations that were sent on the present connection and not replied to.
@@ -142,11 +143,12 @@ pub async fn run_link(link: Arc<Link>, peers: Arc<Peers>, events: Arc<dyn LinkEv
 }
 
 async fn connect(link: &Link, peers: &Peers, events: &dyn LinkEvents) -> Result<Receiving, String> {
-    let (endpoint, connector) = (dial::endpoint(&link.address)?, dial::connector(peers.transport(), Some(link.node)));
+    let address = peers.addresses().of(link.node).map_or_else(|| link.address.clone(), |newest| newest.peer_address);
+    let (endpoint, connector) = (dial::endpoint(&address)?, dial::connector(peers.transport(), Some(link.node)));
     let channel: Channel = endpoint.connect_with_connector(connector).await.map_err(|error| chain(&error))?;
     let outbox = Arc::new(Outbox::default());
-    let hello =
-        v1::PeerMessage { hello: Some(events.hello()), accepts_reply_parts: true, ..v1::PeerMessage::default() };
+    let hello = v1::Hello { target_id: link.node.0, address: peers.addresses().own_message(), ..events.hello() };
+    let hello = v1::PeerMessage { hello: Some(hello), accepts_reply_parts: true, ..v1::PeerMessage::default() };
     let outgoing = Outgoing::new(hello, outbox.clone());
     let greeted = timeout(HANDSHAKE_TIMEOUT, async {
         let mut stub = rpc::stub(Stub::new(channel));
@@ -162,8 +164,9 @@ async fn connect(link: &Link, peers: &Peers, events: &dyn LinkEvents) -> Result<
     let hello = first.and_then(|message| message.hello).ok_or("the peer's first message is not a handshake")?;
     serve::check_hello(&hello, &events.hello())?;
     if hello.node_id != link.node.0 {
-        return Err(format!("{} is node {}, not {}", link.address, hello.node_id, link.node.0));
+        return Err(format!("{address} is node {}, not {}", hello.node_id, link.node.0));
     }
+    peers.addresses().learn_from(link.node, hello.address);
     let heartbeats = Arc::new(Heartbeats::new());
     *link.open.lock() = Some(Open { outbox, heartbeats: heartbeats.clone() });
     let id = peers.connected(link.node);

@@ -8,6 +8,7 @@
 //! Whenever a link can write, it sends everything queued as one message; it never waits for more. Its queue is bounded
 //! in bytes, so requests to a slow peer fail as "overloaded" and do not delay those to other peers.
 
+mod addresses;
 mod agreement;
 mod clocks;
 mod heartbeat;
@@ -17,6 +18,7 @@ mod parts;
 mod queue;
 mod rpc;
 mod serve;
+mod target;
 mod transfer;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -36,8 +38,10 @@ use crate::clock;
 use crate::net::transport::Transport;
 use agreement::Agreement;
 
+pub(crate) use addresses::Addresses;
 pub use link::{Link, LinkEvents, run_link};
 pub use queue::{ITEM_BYTES_MAX, OutgoingReplies, ReplyQueue};
+pub(crate) use rpc::Envelope;
 pub use rpc::{Caller, PeerClient};
 pub use serve::{PeerEvents, PeerService};
 
@@ -56,6 +60,7 @@ pub struct Peers {
     epochs: Mutex<BTreeMap<NodeId, Epoch>>,
     agreement: Agreement,
     transport: Transport,
+    addresses: Arc<Addresses>,
     /// Rises whenever a peer comes, goes or tells a new epoch.
     changes: watch::Sender<u64>,
 }
@@ -77,6 +82,7 @@ impl Peers {
             steps: clocks::Steps::default(),
             epochs: Mutex::default(),
             agreement: Agreement::default(),
+            addresses: Arc::default(),
             changes: watch::channel(0).0,
         }
     }
@@ -84,6 +90,16 @@ impl Peers {
     /// How this node's connections are protected.
     pub(crate) fn transport(&self) -> &Transport {
         &self.transport
+    }
+
+    /// Makes links dial the newest of these addresses.
+    pub(crate) fn with_addresses(self, addresses: Arc<Addresses>) -> Peers {
+        Peers { addresses, ..self }
+    }
+
+    /// The announced addresses of the nodes.
+    pub(crate) fn addresses(&self) -> &Addresses {
+        &self.addresses
     }
 
     /// The nodes that requests may be sent to, this one included.

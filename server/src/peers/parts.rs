@@ -31,7 +31,7 @@ impl Iterator for Parts {
         let data = rest.split_to(rest.len().min(PART_BYTES));
         let last = rest.is_empty();
         self.0 = (!last).then_some(rest);
-        Some(MessagePart { data, last })
+        Some(MessagePart { data, last, node_id: 0 })
     }
 }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use tokio::time::Instant;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 use trefoil::metadata::Level;
@@ -12,9 +13,19 @@ use trefoil::model::NodeId;
 use trefoil_proto::v1::peer_client::PeerClient as Stub;
 use trefoil_proto::{MESSAGE_BYTES_MAX, v1};
 
+use super::target::{check_answer, is_misdirected};
 use super::transfer;
 use crate::net::dial::{connector, endpoint};
 use crate::net::transport::Transport;
+
+#[cfg(test)]
+mod tests;
+
+/// How long a channel to whichever node is at an address is reused. A DNS name may lead to another node next time.
+const UNTARGETED_LIFETIME: Duration = Duration::from_secs(3);
+
+/// The node that a channel is meant for, and its address.
+type Destination = (Option<NodeId>, String);
 
 pub(super) fn stub(stub: Stub<Channel>) -> Stub<Channel> {
     stub.max_decoding_message_size(MESSAGE_BYTES_MAX).max_encoding_message_size(MESSAGE_BYTES_MAX)
@@ -24,7 +35,8 @@ pub(super) fn stub(stub: Stub<Channel>) -> Stub<Channel> {
 #[derive(Default)]
 pub struct PeerClient {
     transport: Transport,
-    channels: Mutex<HashMap<(Option<NodeId>, String), Channel>>,
+    /// With the time at which each was opened.
+    channels: Mutex<HashMap<Destination, (Channel, Instant)>>,
 }
 
 /// Who asks.
@@ -34,6 +46,16 @@ pub struct Caller {
     pub cluster: Bytes,
     /// Its number; 0 before birth.
     pub node: u32,
+}
+
+/// What a call says besides its caller and body.
+pub(crate) struct Envelope {
+    /// The only node that may answer; `None` for whichever is at the address.
+    pub(crate) target: Option<NodeId>,
+    /// The cluster level. Above the first, an answer must name its sender.
+    pub(crate) level: Level,
+    /// The caller's addresses.
+    pub(crate) announcement: Option<v1::NodeAddress>,
 }
 
 impl PeerClient {
@@ -50,14 +72,15 @@ impl PeerClient {
         body: Bytes,
         timeout: Duration,
     ) -> Result<Bytes, Status> {
-        self.call_node(caller, None, address, kind, body, timeout).await
+        let envelope = Envelope { target: None, level: Level::ONE, announcement: None };
+        self.call_node(caller, envelope, address, kind, body, timeout).await
     }
 
-    /// As [`PeerClient::call`]. With TLS, only `target` can answer, if it is given.
+    /// As [`PeerClient::call`], with an envelope.
     pub(crate) async fn call_node(
         &self,
         caller: &Caller,
-        target: Option<NodeId>,
+        Envelope { target, level, announcement }: Envelope,
         address: &str,
         kind: v1::CallKind,
         body: Bytes,
@@ -69,28 +92,27 @@ impl PeerClient {
             cluster_id: caller.cluster.clone(),
             node_id: caller.node,
             level_max: Level::NEWEST.0,
+            target_id: target.map_or(0, |node| node.0),
+            address: announcement,
         };
-        if transfer::is_needed(&request) {
-            match transfer::call(self.channel(target, address)?, address, &request, timeout).await {
-                // A node of an earlier release; nothing was done.
-                Err(status) if status.code() == Code::Unimplemented => {}
-                answer => return answer,
-            }
+        let answer = send(self.channel(target, address)?, address, request, timeout).await.and_then(|response| {
+            target.map_or(Ok(()), |node| check_answer(node, response.node_id, level))?;
+            Ok(response.body)
+        });
+        if answer.as_ref().is_err_and(is_misdirected) {
+            self.channels.lock().remove(&(target, address.to_owned()));
         }
-        let mut request = tonic::Request::new(request);
-        request.set_timeout(timeout);
-        let mut stub = stub(Stub::new(self.channel(target, address)?));
-        let answer = tokio::time::timeout(timeout, stub.call(request)).await;
-        match answer {
-            Ok(response) => Ok(response?.into_inner().body),
-            Err(_) => Err(Status::deadline_exceeded(format!("{address} did not answer within {timeout:?}"))),
-        }
+        answer
     }
 
     fn channel(&self, target: Option<NodeId>, address: &str) -> Result<Channel, Status> {
-        let key = (target, address.to_owned());
+        let (key, now) = ((target, address.to_owned()), Instant::now());
         let mut channels = self.channels.lock();
-        if let Some(channel) = channels.get(&key) {
+        channels.retain(|(node, at), (_, opened)| match node {
+            Some(_) => *node != target || at == address,
+            None => now.duration_since(*opened) < UNTARGETED_LIFETIME,
+        });
+        if let Some((channel, _)) = channels.get(&key) {
             return Ok(channel.clone());
         }
         // Links have heartbeats of their own.
@@ -100,7 +122,28 @@ impl PeerClient {
             .keep_alive_timeout(Duration::from_secs(4))
             .keep_alive_while_idle(true);
         let channel = endpoint.connect_with_connector_lazy(connector(&self.transport, target));
-        channels.insert(key, channel.clone());
+        channels.insert(key, (channel.clone(), now));
         Ok(channel)
+    }
+}
+
+async fn send(
+    channel: Channel,
+    address: &str,
+    request: v1::CallRequest,
+    timeout: Duration,
+) -> Result<v1::CallResponse, Status> {
+    if transfer::is_needed(&request) {
+        match transfer::call(channel.clone(), address, &request, timeout).await {
+            // A node of an earlier release; nothing was done.
+            Err(status) if status.code() == Code::Unimplemented => {}
+            answer => return answer,
+        }
+    }
+    let mut request = tonic::Request::new(request);
+    request.set_timeout(timeout);
+    match tokio::time::timeout(timeout, stub(Stub::new(channel)).call(request)).await {
+        Ok(response) => Ok(response?.into_inner()),
+        Err(_) => Err(Status::deadline_exceeded(format!("{address} did not answer within {timeout:?}"))),
     }
 }

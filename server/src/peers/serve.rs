@@ -15,7 +15,7 @@ use uuid::Uuid;
 
 use super::heartbeat::{Heartbeats, in_step};
 use super::queue::{Outbox, ReplyQueue};
-use super::{PROTOCOL_MAX, PROTOCOL_MIN, epoch_from_proto, level, link};
+use super::{PROTOCOL_MAX, PROTOCOL_MIN, epoch_from_proto, level, link, target};
 use crate::net::remote::Remote;
 
 /// What the node does with what peers ask.
@@ -50,6 +50,19 @@ pub trait PeerEvents: Send + Sync + 'static {
         Level::ONE
     }
 
+    /// This node's ID, from the moment that it knows it.
+    fn node(&self) -> Option<NodeId> {
+        self.hello().ok().map(|hello| NodeId(hello.node_id))
+    }
+
+    /// The member `peer` has sent these addresses as its own.
+    fn announced(&self, _peer: NodeId, _address: v1::NodeAddress) {}
+
+    /// This node's addresses, for the handshake of a link.
+    fn announcement(&self) -> Option<v1::NodeAddress> {
+        None
+    }
+
     /// Whether `node` is one of the cluster's, as far as this node knows.
     fn is_member(&self, node: NodeId) -> bool;
 }
@@ -77,15 +90,19 @@ impl<E: PeerEvents> Peer for PeerService<E> {
         let remote = Remote::of(&request);
         let mut messages = request.into_inner();
         let first = messages.message().await?.unwrap_or_default();
-        let theirs =
+        let mut theirs =
             first.hello.ok_or_else(|| Status::invalid_argument("the first message of a link must be a handshake"))?;
         remote.check_claim(theirs.node_id)?;
-        let ours = self.events.hello()?;
+        let ours = v1::Hello { address: self.events.announcement(), ..self.events.hello()? };
+        target::check_target(theirs.target_id, Some(NodeId(ours.node_id)))?;
         check_hello(&theirs, &ours).map_err(Status::failed_precondition)?;
         if !self.events.is_member(NodeId(theirs.node_id)) {
             let text =
                 format!("node {} is not a member of the cluster according to node {}", theirs.node_id, ours.node_id);
             return Err(Status::failed_precondition(text));
+        }
+        if let Some(address) = theirs.address.take() {
+            self.events.announced(NodeId(theirs.node_id), address);
         }
         let hello = v1::PeerMessage { hello: Some(ours), ..v1::PeerMessage::default() };
         let (replies, outgoing) = ReplyQueue::open(hello);
@@ -106,11 +123,21 @@ impl<E: PeerEvents> Peer for PeerService<E> {
         // Who has not been born yet is of none.
         let is_foreign = |ours: Uuid| !request.cluster_id.is_empty() && request.cluster_id != ours.as_bytes()[..];
         if self.events.cluster().is_some_and(is_foreign) {
-            return Err(Status::failed_precondition("the request comes from a node of another cluster"));
+            let refusal = Status::failed_precondition("the request comes from a node of another cluster");
+            return Err(target::misdirected(refusal));
         }
+        let own = self.events.node();
+        target::check_target(request.target_id, own)?;
         level::check(request.node_id, request.level_max, self.events.level().0).map_err(Status::failed_precondition)?;
-        let body = self.events.call(kind, NodeId(request.node_id), request.body).await?;
-        Ok(Response::new(v1::CallResponse { body }))
+        let caller = NodeId(request.node_id);
+        let is_of_this_cluster = self.events.cluster().is_some_and(|ours| request.cluster_id == ours.as_bytes()[..]);
+        if is_of_this_cluster && self.events.is_member(caller) {
+            request.address.into_iter().for_each(|address| self.events.announced(caller, address));
+        } else if kind == v1::CallKind::Addresses {
+            return Err(Status::failed_precondition("only members of the same cluster exchange addresses"));
+        }
+        let body = self.events.call(kind, caller, request.body).await?;
+        Ok(Response::new(v1::CallResponse { body, node_id: own.map_or(0, |own| own.0) }))
     }
 }
 

@@ -3,7 +3,6 @@
 use std::pin::Pin;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::{Stream, stream};
 use prost::Message;
 use tokio::time::timeout;
@@ -36,7 +35,7 @@ pub(super) async fn call(
     address: &str,
     request: &v1::CallRequest,
     patience: Duration,
-) -> Result<Bytes, Status> {
+) -> Result<v1::CallResponse, Status> {
     let parts = stream::iter(Parts::of(request.encode_to_vec().into()));
     let mut stub = PeerTransferClient::new(channel);
     let late = |_| Status::deadline_exceeded(format!("{address} did not answer within {patience:?}"));
@@ -49,7 +48,7 @@ async fn receive(
     mut parts: Streaming<v1::MessagePart>,
     mut reassembly: Reassembly,
     patience: Duration,
-) -> Result<Bytes, Status> {
+) -> Result<v1::CallResponse, Status> {
     let late = |_| Status::deadline_exceeded(format!("a transfer between nodes stalled for {patience:?}"));
     let mut payload = None;
     // To the end of the stream: dropping it earlier would reset it, and HTTP/2 limits resets per connection.
@@ -57,7 +56,8 @@ async fn receive(
         if payload.is_some() {
             return Err(Status::internal("a transfer between nodes continued after its last part"));
         }
-        payload = reassembly.add(part).map_err(Status::out_of_range)?;
+        let node_id = part.node_id;
+        payload = reassembly.add(part).map_err(Status::out_of_range)?.map(|body| v1::CallResponse { body, node_id });
     }
     payload.ok_or_else(|| Status::aborted("a transfer between nodes ended before its last part"))
 }
@@ -69,8 +69,11 @@ impl<E: PeerEvents> PeerTransfer for PeerService<E> {
     async fn call(&self, request: Request<Streaming<v1::MessagePart>>) -> Result<Response<Self::CallStream>, Status> {
         let (metadata, extensions, parts) = request.into_parts();
         let request = receive(parts, Reassembly::up_to(REQUEST_BYTES_MAX), PART_TIMEOUT).await?;
-        let request = v1::CallRequest::decode(request).map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let request =
+            v1::CallRequest::decode(request.body).map_err(|error| Status::invalid_argument(error.to_string()))?;
         let response = Peer::call(self, Request::from_parts(metadata, extensions, request)).await?.into_inner();
-        Ok(Response::new(Box::pin(stream::iter(Parts::of(response.body).map(Ok)))))
+        let node_id = response.node_id;
+        let parts = Parts::of(response.body).map(move |part| v1::MessagePart { node_id, ..part });
+        Ok(Response::new(Box::pin(stream::iter(parts.map(Ok)))))
     }
 }
