@@ -41,4 +41,4 @@ INSERT INTO moved.spans (id, span) VALUES (1, 1y2mo3d4h5m6s7ms8us9ns);
 INSERT INTO moved.spans (id, span) VALUES (2, -12d);
 
 UPDATE moved.hits SET views = views + 3, bytes = bytes - 9007199254740993 WHERE page = '/';
-UPDATE moved.hits SET views = views + 0 WHERE page = '/new';
+UPDATE moved.hits SET views = views + 0, bytes = bytes + 1 WHERE page = '/new';

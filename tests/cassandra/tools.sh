@@ -98,7 +98,9 @@ cqlsh-load)
     in_scratch
     # COPY FROM cannot bind a duration.
     prepared=$([ "$3" = spans ] && echo false || echo true)
-    cqlsh -e "COPY $2.$3 FROM '$4' WITH NULL = 'NULL' AND HEADER = true AND PREPAREDSTATEMENTS = $prepared"
+    # It also expects one row per line. After writing rows with line breaks it waits for more, and times out.
+    cqlsh -e "COPY $2.$3 FROM '$4' WITH NULL = 'NULL' AND HEADER = true AND PREPAREDSTATEMENTS = $prepared
+        AND CHILDTIMEOUT = 20" 2>errors || grep 'No records inserted in' errors || { cat errors >&2 && exit 1; }
     ;;
 dsbulk-unload)
     in_scratch

@@ -4,7 +4,7 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use trefoil::model::{Type, Value};
 
-use crate::cli::text;
+use crate::cli::{json, text};
 
 /// Reads a blob as DSBulk does: as hexadecimal if it has that form, otherwise as Base64.
 pub fn blob(text: &str) -> Result<Value, String> {
@@ -18,6 +18,15 @@ pub fn blob(text: &str) -> Result<Value, String> {
 pub fn print(value: &Value, ty: &Type, out: &mut String) {
     match value {
         Value::Boolean(value) => out.push(if *value { '1' } else { '0' }),
+        // DSBulk splits a vector at a comma with a space.
+        Value::List(elements) if matches!(ty, Type::Vector { .. }) => {
+            out.push('[');
+            for (at, (element, ty)) in elements.iter().zip(ty.part(0).into_iter().cycle()).enumerate() {
+                out.push_str(if at > 0 { ", " } else { "" });
+                json::print_value(&with_base64(element), ty, out);
+            }
+            out.push(']');
+        }
         _ if ty.any(&mut |part| *part == Type::Blob) => text::print(&with_base64(value), ty, out),
         _ => text::print(value, ty, out),
     }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use clap::Args;
 use encoding_rs::Encoding;
-use trefoil::model::{Table, Type};
+use trefoil::model::{Table, Type, Value};
 
 use super::encoding;
 use super::input::Input;
@@ -61,6 +61,8 @@ pub struct CsvFile {
     notices: Vec<String>,
     /// Whether to warn about the first escapes of cqlsh.
     watches_backslashes: bool,
+    /// Whether the file seems to quote every field, so that its first empty text deserves a notice.
+    watches_empty_text: bool,
 }
 
 /// Converts records to rows.
@@ -106,7 +108,18 @@ impl CsvFile {
             notices.push("note: spaces around fields are removed, as in the header; --delimiter keeps them".to_owned());
         }
         let header = [options.reject_start().as_slice(), &record.raw].concat();
-        Ok(CsvFile { reader, record, converter, header, notices, watches_backslashes: options.style.dialect.is_none() })
+        let watches_backslashes = options.style.dialect.is_none();
+        let watches_empty_text = has_header && record.raw.starts_with(b"\"") && options.style.null.is_empty();
+        Ok(CsvFile { reader, record, converter, header, notices, watches_backslashes, watches_empty_text })
+    }
+
+    fn watch_empty_text(&mut self, row: &RowInput) {
+        if row.cells.iter().any(|(_, value)| matches!(value, Some(Value::Text(text)) if text.is_empty())) {
+            self.watches_empty_text = false;
+            let line = self.record.line;
+            self.notices
+                .push(format!("note: line {line}: \"\" is stored as empty text; only an unquoted field is null"));
+        }
     }
 
     fn watch_backslashes(&mut self) {
@@ -143,6 +156,9 @@ impl Records for CsvFile {
             };
             if self.watches_backslashes && row.is_ok() && self.record.raw.contains(&b'\\') {
                 self.watch_backslashes();
+            }
+            if let (true, Ok(row)) = (self.watches_empty_text, &row) {
+                self.watch_empty_text(row);
             }
             return Ok(Some((self.record.line, row)));
         }

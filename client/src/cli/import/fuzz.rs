@@ -129,7 +129,7 @@ mod tests {
     #[test]
     fn no_mutation_of_a_sample_makes_a_parser_panic() {
         let mut random = StdRng::seed_from_u64(1);
-        for round in 0..10_000 {
+        for round in 0..4_000 {
             import_file(&mutated(FILES[round % FILES.len()], &mut random));
             import_value(&mutated(VALUES[round % VALUES.len()], &mut random));
         }

@@ -88,7 +88,9 @@ proptest! {
 fn each_dialect_writes_the_forms_of_its_tool() {
     let text = |text: &str| (Value::Text(text.to_owned()), Type::Text);
     let words = (Value::List(vec![text("it's").0, text("b").0]), list(&Type::Text));
+    let vector = (Value::List(vec![Value::Float(1.5); 2]), Type::Vector { element: Type::Float.into(), dimension: 2 });
     let cases = [
+        (vector, [r#""[1.5,1.5]""#, r#""[1.5, 1.5]""#, r#""[1.5, 1.5]""#, r#""[1.5,1.5]""#]),
         (text("a \"b\""), [r#""a ""b""""#, r#""a \"b\"""#, r#""a \"b\"""#, r#""a ""b""""#]),
         (text(r"C:\t"), [r"C:\t", r#"""C:\\t"#, r"C:\t", r"C:\t"]),
         (text("=1+1"), ["=1+1", "=1+1", "=1+1", "'=1+1"]),

@@ -98,6 +98,8 @@ fn standard_files_keep_their_text_exactly() {
     let (notes, notices) = read(b"id,my_note\n1, a \n2,\"\"\n3,\n4,a\rb\n5,C:\\new\n6,'=1\n7,5\" disk;\n", "").unwrap();
     assert_eq!(notes, [" a ", "", "(1, None)", "a\rb", "C:\\new", "'=1", "5\" disk;"]);
     assert_eq!(notices, "");
+    let (notes, notices) = read(b"\"id\",\"my_note\",\"Ab\"\n\"1\",\"\",\"\"\n", "").unwrap();
+    assert!(notes == [""] && notices.contains("line 2: \"\" is stored as empty text"), "{notices}");
 }
 
 #[test]
