@@ -74,6 +74,8 @@ pub struct ElementMetadata {
 pub struct Row {
     heading: Arc<Heading>,
     wire: v1::Row,
+    /// The entry of [`v1::ReadPage::row_markers`], if the page has them.
+    marker: Option<Box<v1::Cell>>,
 }
 
 /// A type that can be built from a row; see [`Row::into_typed`].
@@ -100,7 +102,12 @@ impl Row {
                 format!("a row has {found:?} (partition key, clustering, other) values, expected {expected:?}");
             return Err(Error::Column { column: String::new(), reason });
         }
-        Ok(Row { heading: heading.clone(), wire })
+        Ok(Row { heading: heading.clone(), wire, marker: None })
+    }
+
+    /// Attaches the row's entry of [`v1::ReadPage::row_markers`].
+    pub fn with_marker(self, marker: Option<v1::Cell>) -> Row {
+        Row { marker: marker.map(Box::new), ..self }
     }
 
     /// The names and types of the row's columns.
@@ -134,10 +141,16 @@ impl Row {
     pub fn metadata(&self, name: &str) -> Result<Option<CellMetadata>> {
         let keys = self.heading.partition + self.heading.clustering;
         let cell = self.position(name)?.checked_sub(keys).and_then(|at| self.wire.cells.get(at));
-        Ok(cell.and_then(|cell| {
-            let timestamp_us = cell.timestamp_us?;
-            Some(CellMetadata { timestamp_us, ttl_s: cell.ttl_s, expires_at_s: cell.expires_at_s })
-        }))
+        Ok(cell.and_then(metadata_of))
+    }
+
+    /// Returns the write timestamp and TTL of the row marker, which an insert leaves so that the row exists without any
+    /// value. `None` if the row has no marker. Fails unless the read requested elements from a node that reports
+    /// markers.
+    pub fn marker(&self) -> Result<Option<CellMetadata>> {
+        let reason = "the response has no row markers; they need a read with elements and upgraded nodes";
+        let missing = || Error::Column { column: "*".to_owned(), reason: reason.to_owned() };
+        self.marker.as_deref().map(metadata_of).ok_or_else(missing)
     }
 
     /// Returns the metadata of each element of a non-frozen column, in the order of its value, omitting null fields of
@@ -199,6 +212,10 @@ impl Row {
             _ => None,
         }
     }
+}
+
+fn metadata_of(cell: &v1::Cell) -> Option<CellMetadata> {
+    Some(CellMetadata { timestamp_us: cell.timestamp_us?, ttl_s: cell.ttl_s, expires_at_s: cell.expires_at_s })
 }
 
 /// The type of [`ElementMetadata::path`] in a column of type `ty`.

@@ -98,7 +98,8 @@ impl Select {
         self
     }
 
-    /// Also returns the path, timestamp and TTL of each element of non-frozen columns; see [`Row::elements`].
+    /// Also returns the path, timestamp and TTL of each element of non-frozen columns, and each row's marker; see
+    /// [`Row::elements`] and [`Row::marker`].
     pub fn with_elements(mut self) -> Select {
         self.elements = true;
         self
@@ -197,7 +198,7 @@ impl Select {
         let mut found = select.first_page().await?;
         loop {
             if let Some(row) = found.page.rows.pop() {
-                return Row::new(&found.heading, row).map(Some);
+                return Ok(Some(Row::new(&found.heading, row)?.with_marker(found.page.row_markers.pop())));
             }
             if found.page.paging_state.is_empty() {
                 return Ok(None);
@@ -360,7 +361,9 @@ impl Paging {
             }
         };
         let Found { view, heading, page } = found;
-        let rows = page.rows.into_iter().map(|row| Row::new(&heading, row)).collect::<Result<Vec<_>>>()?;
+        let mut markers = page.row_markers.into_iter();
+        let row = |row| Ok(Row::new(&heading, row)?.with_marker(markers.next()));
+        let rows = page.rows.into_iter().map(row).collect::<Result<Vec<_>>>()?;
         let (warnings, cost) = (page.warnings, page.cost);
         let next = match page.paging_state {
             state if state.is_empty() => Paging::End,

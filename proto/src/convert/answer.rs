@@ -5,7 +5,7 @@ use trefoil::model::collection::put_together;
 use trefoil::model::list::compare_list_paths;
 use trefoil::model::value::compare;
 use trefoil::model::{
-    Cell as ModelCell, CellKind, ClusteringKey, ColumnKind, Complex, PartitionKey, Row as ModelRow, Table, Type,
+    Cell as ModelCell, CellKind, ClusteringKey, ColumnKind, Complex, LivenessKind, PartitionKey, Row as ModelRow, Table, Type,
 };
 
 use super::key::Clustering;
@@ -71,6 +71,16 @@ impl<'a> Projector<'a> {
     pub fn static_row(&self, partition: &[Value], static_row: &ModelRow) -> trefoil::Result<Row> {
         let cells = self.cells(None, Some(static_row))?;
         Ok(Row { partition: partition.to_vec(), clustering: Vec::new(), cells, static_only: true })
+    }
+
+    /// The timestamp and lifetime of a row's marker, as a cell without a value; empty if the row has no live marker.
+    pub fn marker(&self, row: &ModelRow) -> Cell {
+        let Some(marker) = row.marker.filter(|marker| marker.is_live_at(self.now_s)) else { return Cell::default() };
+        let mut answer = Cell { timestamp_us: Some(marker.timestamp.0), ..Cell::default() };
+        if let LivenessKind::Expiring { ttl_s, expiry_s } = marker.kind {
+            (answer.ttl_s, answer.expires_at_s) = (Some(ttl_s), Some(expiry_s));
+        }
+        answer
     }
 
     fn cells(&self, row: Option<&ModelRow>, static_row: Option<&ModelRow>) -> trefoil::Result<Vec<Cell>> {

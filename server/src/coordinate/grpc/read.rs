@@ -6,7 +6,7 @@ use trefoil::coordinator::{PagingState, ResultRow};
 use trefoil::model::{PartitionKey, ReadCommand, ReadCost, Stamp, Token};
 use trefoil::requests::{Cause, Failure, ReadRequest, ReadTarget, ResultPage, TableView};
 use trefoil_proto::convert::answer::Projector;
-use trefoil_proto::convert::read::{ProjectionParts, read_with_warnings};
+use trefoil_proto::convert::read::{Metadata, ProjectionParts, read_with_warnings};
 use trefoil_proto::convert::{level, peer, value};
 use trefoil_proto::v1;
 use trefoil_proto::v1::error_detail::Kind as Detail;
@@ -128,9 +128,11 @@ impl Presentation {
             let text = format!("stored keys do not match the schema of {}: {error}", table.name());
             v1::Error::new(tonic::Code::DataLoss, text, v1::Outcome::NotApplied)
         })?;
+        let has_markers = self.projection.metadata == Metadata::WithElements;
         let encoded = Box::new(v1::ReadPage {
             columns: projector.columns(),
             rows,
+            row_markers: if has_markers { markers(&projector, &page.rows) } else { Vec::new() },
             paging_state: page.next.as_ref().map_or_else(Bytes::new, |next| next.encode(fingerprint(read))),
             stamp: page.stamp.0,
             table_version: table.table.version,
@@ -159,6 +161,12 @@ fn project(projector: &Projector<'_>, results: &[ResultRow]) -> trefoil::Result<
         });
     }
     Ok(rows)
+}
+
+/// One marker for each row of [`project`].
+fn markers(projector: &Projector<'_>, results: &[ResultRow]) -> Vec<v1::Cell> {
+    let shown = results.iter().filter(|result| result.clustering.is_some() || result.static_row.is_some());
+    shown.map(|result| projector.marker(&result.row)).collect()
 }
 
 /// A hash of what must stay the same from page to page: the targets, their order and the limits. Paging states that
