@@ -62,6 +62,7 @@ mod large_rows;
 mod levels;
 mod liveness;
 mod loss;
+mod migration;
 mod observed;
 mod overload;
 mod own;

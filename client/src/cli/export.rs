@@ -8,8 +8,10 @@ use futures_util::TryStreamExt;
 
 use super::destination::Destination;
 use super::error::Result;
+use super::part::PartOf;
 use super::progress::{Progress, Summary};
-use super::rows::{Format, Printer};
+use super::rows::Format;
+use super::sink::{Encoding, Selection, Sink};
 use super::table_name::TableName;
 use super::{Global, csv, output, scan};
 
@@ -22,7 +24,8 @@ import` reads the output.
 
 Examples:
   trefoil export demo.flights flights.csv.gz --null NA
-  trefoil export demo.flights flights.jsonl")]
+  trefoil export demo.flights flights.jsonl
+  trefoil export demo.flights flights-1.parquet --part 1/4 --write-times")]
 pub struct Export {
     /// The table
     #[arg(value_name = "KS.TABLE")]
@@ -38,6 +41,12 @@ pub struct Export {
     columns: Option<Vec<String>>,
     #[command(flatten)]
     csv: csv::Style,
+    /// Export only part I of N of the token ring, to run N exports in parallel
+    #[arg(long, value_name = "I/N", default_value = "1/1", hide_default_value = true)]
+    part: PartOf,
+    /// Add the write time and expiry of every value, which `import` then keeps
+    #[arg(long)]
+    write_times: bool,
 }
 
 impl Export {
@@ -59,20 +68,21 @@ impl Export {
         let client = global.connect().await?;
         let name = self.table.to_string();
         let view = client.table(&name).await?;
-        let form = scan::form(Format::for_output(self.format, self.file.as_deref(), Format::Csv), &self.csv)?;
-        let columns = self.columns.as_deref();
-        let mut rows = scan::rows(&client, &name, &view.table, columns)?;
-        let mut printer = Printer::new(&view.table, columns, form, out)?;
+        let file = self.file.as_deref();
+        let encoding = Encoding::new(Format::for_output(self.format, file, Format::Csv), &self.csv, file)?;
+        let selection = Selection::new(&view.table, self.columns.as_deref(), self.write_times)?;
+        let select = scan::select(&client, &name, &view.table, self.columns.as_deref())?;
+        let mut rows = self.part.rows(if selection.has_write_times() { select.with_elements() } else { select });
+        let mut sink = Sink::new(&selection, encoding, out)?;
         let progress = Progress::rows();
         let mut count = 0;
         while let Some(row) = rows.try_next().await? {
-            printer.print(&row)?;
+            sink.write(&row)?;
             count += 1;
             progress.rows_done(1);
         }
         progress.clear();
-        let bytes = printer.bytes;
-        printer.finish()?.finish()?;
+        let bytes = sink.finish()?;
         Ok(Summary { rows: count, bytes, elapsed: started.elapsed() })
     }
 }

@@ -17,6 +17,8 @@ mod input;
 mod json_file;
 mod layout;
 mod load;
+#[cfg(feature = "parquet")]
+mod parquet_file;
 mod rejects;
 mod source;
 
@@ -120,6 +122,9 @@ impl Import {
         self.csv.check(format == Format::Csv)?;
         if let Some(reject) = &self.reject {
             rejects::check_is_not_input(reject, &self.file)?;
+            if format == Format::Parquet && Format::of_file(reject).is_some_and(|format| format != Format::Jsonl) {
+                return Err(Error::Usage("bad Parquet rows are written as JSON Lines; name the --reject file *.jsonl"));
+            }
         }
         let client = global.connect_with(load::TIMEOUT, self.in_flight as usize).await?;
         let name = self.table.to_string();
@@ -160,6 +165,9 @@ fn print_summary(global: &Global, summary: &Summary, loaded: &Loaded, rejected: 
         if rejected > 0 {
             text += &format!(", {} skipped", output::count(rejected, "bad line"));
         }
+        if loaded.expired > 0 {
+            text += &format!(", {} left out", output::count(loaded.expired, "expired row"));
+        }
         if loaded.retries > 0 {
             text += &format!(", {} retried", output::count(loaded.retries, "request"));
         }
@@ -168,6 +176,7 @@ fn print_summary(global: &Global, summary: &Summary, loaded: &Loaded, rejected: 
     let mut summary = summary.json();
     if let Some(fields) = summary.as_object_mut() {
         fields.insert("rejected".to_owned(), json!(rejected));
+        fields.insert("expired".to_owned(), json!(loaded.expired));
         fields.insert("requests".to_owned(), json!(loaded.requests));
         fields.insert("retries".to_owned(), json!(loaded.retries));
     }

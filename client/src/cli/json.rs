@@ -11,6 +11,7 @@ use trefoil::model::{Field, Table, Type, Value};
 use super::output::count;
 use super::row::{Fault, Given, KeyInput, RowInput, checked, place_of};
 use super::text;
+use super::write_times::{TimeColumn, Times};
 
 /// The most elements in one JSON text or CQL literal: as many as fit in the largest value.
 const ELEMENTS_MAX: usize = trefoil_proto::VALUE_BYTES_MAX / 4;
@@ -116,26 +117,36 @@ pub fn object(text: &str) -> Result<String, String> {
 
 /// The row of a JSON object.
 pub fn read_row(text: &str, table: &Table) -> Result<RowInput, Fault> {
-    RowInput::new(table, read_members(text, table, &read_value)?)
+    RowInput::new(table, read_members(text, table, &read_value, None)?)
 }
 
 /// The row of a line of a file. An export prints a value of zero bytes as `""`; most types read that as null.
-pub fn read_imported_row(text: &str, table: &Table, scalars: Scalars<'_>) -> Result<RowInput, Fault> {
+pub fn read_imported_row(
+    text: &str,
+    table: &Table,
+    scalars: Scalars<'_>,
+    times: &mut Times,
+) -> Result<RowInput, Fault> {
     let read = |json: &serde_json::Value, ty: &Type| match json.as_str() {
         Some("") if ty.is_scalar() && !ty.has_empty_value() => Ok(None),
         _ => read_value_with(json, ty, scalars),
     };
-    RowInput::new(table, read_members(text, table, &read)?)
+    RowInput::new(table, read_members(text, table, &read, Some(times))?)
 }
 
 /// The key of a JSON object, or the beginning of one.
 pub fn read_key(text: &str, table: &Table) -> Result<KeyInput, Fault> {
-    KeyInput::new(table, read_members(text, table, &read_value)?)
+    KeyInput::new(table, read_members(text, table, &read_value, None)?)
 }
 
 type ReadMember<'a> = &'a dyn Fn(&serde_json::Value, &Type) -> Result<Option<Value>, String>;
 
-fn read_members(text: &str, table: &Table, read: ReadMember<'_>) -> Result<Vec<Given>, Fault> {
+fn read_members(
+    text: &str,
+    table: &Table,
+    read: ReadMember<'_>,
+    mut times: Option<&mut Times>,
+) -> Result<Vec<Given>, Fault> {
     check_size(text).map_err(Fault::new)?;
     let Members(members) = serde_json::from_str(text).map_err(|error| Fault::new(syntax(&error)))?;
     if table.columns.iter().any(|column| column.ty.any(&mut has_members)) {
@@ -143,6 +154,11 @@ fn read_members(text: &str, table: &Table, read: ReadMember<'_>) -> Result<Vec<G
     }
     let mut given = vec![Given::Unset; table.columns.len()];
     for (name, value) in members {
+        if let Some((times, column)) = times.as_mut().zip(TimeColumn::named(table, &name)) {
+            let text = (!value.is_null()).then(|| value.as_str().map_or_else(|| value.to_string(), str::to_owned));
+            times.set(column, text.as_deref())?;
+            continue;
+        }
         let place = place_of(table, &name)?;
         let column = &table.columns[place];
         if given[place] != Given::Unset {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use trefoil::codec::EncodedRow;
-use trefoil::model::{Fragment, PartitionHeader, Stream, Table};
+use trefoil::model::{Fragment, PartitionHeader, Stream};
 use trefoil_client::{Heading, Row};
 use trefoil_proto::convert::answer::Projector;
 use trefoil_proto::convert::read::projection;
@@ -11,22 +11,27 @@ use trefoil_proto::v1;
 
 use super::destination::Destination;
 use super::error::Result;
-use super::rows::{Form, Printer};
+use super::sink::{Encoding, Selection, Sink};
 
-/// Prints the rows of a merged stream that are visible at `now_s`, and completes `out`; how many they were.
+/// Writes the rows of a merged stream that are visible at `now_s`, completes `out`, and returns their number.
 pub fn print(
-    table: &Table,
+    selection: &Selection<'_>,
     mut merged: impl Stream<EncodedRow>,
-    form: Form<'_>,
+    encoding: Encoding<'_>,
     now_s: i64,
     out: Destination,
 ) -> Result<u64> {
-    let raw = v1::Projection { value_form: v1::ValueForm::Raw.into(), ..v1::Projection::default() };
+    let (table, with_elements) = (selection.table(), selection.has_write_times());
+    let raw = v1::Projection { value_form: v1::ValueForm::Raw.into(), with_elements, ..v1::Projection::default() };
     let parts = projection(raw, table).map_err(|detail| trefoil::Error::invalid("table", detail.reason))?;
     let projector = Projector::new(table, &parts, now_s);
     let heading = Arc::new(Heading::of(table));
-    let mut printer = Printer::new(table, None, form, out)?;
+    let mut sink = Sink::new(selection, encoding, out)?;
     let mut count = 0;
+    let mut write = |(row, marker): Projected| {
+        count += 1;
+        sink.write(&Row::new(&heading, row)?.with_marker(with_elements.then_some(marker)))
+    };
     let mut partition: Option<Partition> = None;
     while let Some(fragment) = merged.next()? {
         let row = match fragment {
@@ -39,22 +44,22 @@ pub fn print(
                 open.shown += 1;
                 let values = projector.partition(&open.header.key)?;
                 let static_row = open.header.static_row.as_ref().map(EncodedRow::decode).transpose()?;
-                Some(projector.row(&values, &key, &row.decode()?, static_row.as_ref())?)
+                let row = row.decode()?;
+                Some((projector.row(&values, &key, &row, static_row.as_ref())?, projector.marker(&row)))
             }
             Fragment::Row(..) | Fragment::Change(..) => None,
         };
-        if let Some(row) = row {
-            printer.print(&Row::new(&heading, row)?)?;
-            count += 1;
-        }
+        row.map_or(Ok(()), &mut write)?;
     }
     if let Some(row) = partition.and_then(|last| last.alone(&projector, now_s).transpose()).transpose()? {
-        printer.print(&Row::new(&heading, row)?)?;
-        count += 1;
+        write(row)?;
     }
-    printer.finish()?.finish()?;
+    sink.finish()?;
     Ok(count)
 }
+
+/// A row and its marker.
+type Projected = (v1::Row, v1::Cell);
 
 /// The partition whose rows are being printed.
 struct Partition {
@@ -64,12 +69,12 @@ struct Partition {
 
 impl Partition {
     /// The row that stands for static values alone.
-    fn alone(&self, projector: &Projector<'_>, now_s: i64) -> trefoil::Result<Option<v1::Row>> {
+    fn alone(&self, projector: &Projector<'_>, now_s: i64) -> trefoil::Result<Option<Projected>> {
         let Some(row) = self.header.static_row.as_ref().filter(|_| self.shown == 0) else { return Ok(None) };
         let row = row.decode()?;
         if !row.is_visible_at(now_s) {
             return Ok(None);
         }
-        projector.static_row(&projector.partition(&self.header.key)?, &row).map(Some)
+        Ok(Some((projector.static_row(&projector.partition(&self.header.key)?, &row)?, v1::Cell::default())))
     }
 }

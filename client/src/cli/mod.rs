@@ -37,6 +37,9 @@ mod lines;
 mod merged;
 mod offline;
 mod output;
+#[cfg(feature = "parquet")]
+mod parquet;
+mod part;
 mod point_in_time;
 mod progress;
 mod put;
@@ -50,6 +53,7 @@ mod row;
 mod rows;
 mod scan;
 mod schema;
+mod sink;
 mod snapshot;
 mod spelling;
 mod sstable;
@@ -58,6 +62,7 @@ mod table_name;
 mod text;
 mod upgrade;
 mod verify;
+mod write_times;
 
 use std::process::ExitCode;
 
@@ -140,9 +145,9 @@ enum Command {
     Increment(increment::Increment),
     /// Print or count the rows of a table
     Scan(scan::Scan),
-    /// Load a CSV or JSON Lines file into a table
+    /// Load a CSV, JSON Lines or Parquet file into a table
     Import(import::Import),
-    /// Write a table to a CSV or JSON Lines file
+    /// Write a table to a CSV, JSON Lines or Parquet file
     Export(export::Export),
     /// Show the state of each node, and any problems
     Status(status::Status),

@@ -18,6 +18,8 @@ pub enum Format {
     Jsonl,
     /// CSV with a header
     Csv,
+    /// Apache Parquet (only for imports and exports)
+    Parquet,
 }
 
 impl Format {
@@ -27,6 +29,7 @@ impl Format {
         match name.extension()?.to_str()?.to_ascii_lowercase().as_str() {
             "csv" => Some(Format::Csv),
             "jsonl" | "ndjson" | "json" => Some(Format::Jsonl),
+            "parquet" => Some(Format::Parquet),
             _ => None,
         }
     }

@@ -3,9 +3,9 @@
 use clap::Args;
 use futures_util::TryStreamExt;
 use trefoil::model::{ColumnKind, Table};
-use trefoil_client::{Client, Rows, Select};
+use trefoil_client::{Client, Select};
 
-use super::error::Result;
+use super::error::{Error, Result};
 use super::progress::Progress;
 use super::report::Report;
 use super::rows::{Form, Format, Printer, columns_of};
@@ -72,15 +72,12 @@ pub fn form(format: Format, style: &csv::Style) -> Result<Form<'_>> {
     Ok(match format {
         Format::Jsonl => Form::JsonLines,
         Format::Csv => Form::Csv(style),
+        Format::Parquet => return Err(Error::Usage("this command prints only text; use `trefoil export` for Parquet")),
     })
 }
 
-/// All rows of a table with these columns, beside those of the key.
-pub fn rows(client: &Client, name: &str, table: &Table, columns: Option<&[String]>) -> Result<Rows> {
-    Ok(select(client, name, table, columns)?.stream())
-}
-
-fn select(client: &Client, name: &str, table: &Table, columns: Option<&[String]>) -> Result<Select> {
+/// Reads all rows of a table with these columns, beside those of the key.
+pub fn select(client: &Client, name: &str, table: &Table, columns: Option<&[String]>) -> Result<Select> {
     let select = client.select(name);
     let Some(names) = columns else { return Ok(select) };
     let columns = columns_of(table, Some(names))?.into_iter();

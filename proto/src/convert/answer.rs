@@ -5,7 +5,8 @@ use trefoil::model::collection::put_together;
 use trefoil::model::list::compare_list_paths;
 use trefoil::model::value::compare;
 use trefoil::model::{
-    Cell as ModelCell, CellKind, ClusteringKey, ColumnKind, Complex, LivenessKind, PartitionKey, Row as ModelRow, Table, Type,
+    Cell as ModelCell, CellKind, ClusteringKey, ColumnKind, Complex, LivenessKind, PartitionKey, Row as ModelRow,
+    Table, Type,
 };
 
 use super::key::Clustering;

@@ -1,50 +1,58 @@
 //! `trefoil backup export` and `get`: read rows as of a point in time, directly from the bucket.
 
 use std::path::PathBuf;
-use std::str::FromStr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use clap::Args;
+use clap::{ArgGroup, Args};
+use serde_json::json;
 use tokio::runtime::Handle;
+use trefoil::backup::Scope;
 use trefoil::codec::EncodedRow;
 use trefoil::model::{
     Bound, Direction, Fragment, Merge, Order, PartitionKey, Stamp, Stream, Table, Token, TokenRange, Type, Value,
-    Vnode, VnodeBits,
 };
 use trefoil::sstable::FragmentStream;
-use trefoil_s3::repository::{TableAt, Wanted, When};
+use trefoil_s3::repository::{Moment, Repository, TableAt, Wanted, When};
 use uuid::Uuid;
 
 use super::super::destination::Destination;
 use super::super::error::{Error, Result};
+use super::super::part::PartOf;
 use super::super::rows::{Form, Format};
+use super::super::sink::{Encoding, Selection};
 use super::super::table_name::TableName;
-use super::super::{Global, csv, json, merged, output, point_in_time, scan};
+use super::super::{Global, csv, json, merged, output, point_in_time};
 use super::bucket::Bucket;
 
 /// Arguments of `trefoil backup export`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Merges all replicas of the newest suitable backup with the archived commit logs. A time that the
-logs do not cover is refused. TTLs are evaluated as of that time. The logs are read once per 256 MiB
-of their records.
+logs do not cover is refused. TTLs are evaluated as of that time. The logs are read once per table
+and per 256 MiB of their records.
+
+All tables are exported as of the same time. So are all parts, given the same --at or --backup.
 
 Examples (CUT_TIME is a `cut` from the list):
   export AWS_ACCESS_KEY_ID=trefoil AWS_SECRET_ACCESS_KEY=trefoil-dev
   trefoil backup create --wait
   trefoil backup list
   trefoil backup export demo.flights --at CUT_TIME --output flights.jsonl.gz
-  trefoil backup export demo.flights --at CUT_TIME --part 2/8 > flights-2.jsonl")]
+  trefoil backup export demo.flights --at CUT_TIME --part 2/8 > flights-2.jsonl
+  trefoil backup export demo.flights --latest --format parquet --directory lake")]
 pub struct ExportBackup {
-    /// The table's name at that time
-    #[arg(value_name = "KS.TABLE")]
-    table: TableName,
+    /// The tables, by their names at that time; several need --directory
+    #[arg(value_name = "KS.TABLE", required = true)]
+    tables: Vec<TableName>,
     #[command(flatten)]
     moment: At,
     /// Output file, replaced only when complete and compressed if its name ends in .gz [default: stdout]
     #[arg(long, short, value_name = "FILE[.gz]")]
     output: Option<PathBuf>,
+    /// Write each table to DIR/KS.TABLE/part-I-of-N.FORMAT
+    #[arg(long, value_name = "DIR", conflicts_with = "output")]
+    directory: Option<PathBuf>,
     /// Output format [default: from the file extension, else jsonl]
     #[arg(long)]
     format: Option<Format>,
@@ -53,6 +61,9 @@ pub struct ExportBackup {
     /// Export only part I of N of the token ring, to run N exports in parallel
     #[arg(long, value_name = "I/N", default_value = "1/1", hide_default_value = true)]
     part: PartOf,
+    /// Add the write time and expiry of every value, which `import` then keeps
+    #[arg(long)]
+    write_times: bool,
 }
 
 /// Arguments of `trefoil backup get`.
@@ -70,64 +81,89 @@ pub struct GetBackup {
 
 /// Which time, of which backups.
 #[derive(Debug, Args)]
+#[command(group = ArgGroup::new("when").args(["at", "latest", "backup"]).required(true).multiple(true))]
 struct At {
     /// The point in time, inclusive: RFC 3339 (2026-03-01T12:00:00.250Z) or microseconds since 1970
     #[arg(long, value_name = "TIME", value_parser = point_in_time::parse)]
-    at: Stamp,
-    /// The base backup [default: the newest suitable one]
+    at: Option<Stamp>,
+    /// The latest time that the archived commit logs cover
+    #[arg(long, conflicts_with = "at")]
+    latest: bool,
+    /// The base backup [default: the newest suitable one]; without --at or --latest, the time is its cut
     #[arg(long, value_name = "ID")]
     backup: Option<Uuid>,
     #[command(flatten)]
     bucket: Bucket,
 }
 
-/// `i/n`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct PartOf {
-    number: u32,
-    of: u32,
-}
-
-impl FromStr for PartOf {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<PartOf, String> {
-        let parts = text.split_once('/').and_then(|(number, of)| Some((number.parse().ok()?, of.parse().ok()?)));
-        match parts {
-            Some((number, of)) if (1..=of).contains(&number) => Ok(PartOf { number, of }),
-            _ => Err("expected I/N with I from 1 to N, like 2/8".to_owned()),
-        }
-    }
-}
-
-impl PartOf {
-    /// The part's tokens: as many vnodes as the other parts have, give or take one. None if there are fewer vnodes than parts.
-    fn tokens(self, bits: VnodeBits) -> Option<TokenRange> {
-        let bound = |number: u32| (u64::from(bits.count()) * u64::from(number) / u64::from(self.of)) as u32;
-        let (first, end) = (bound(self.number - 1), bound(self.number));
-        let last = end.checked_sub(1).filter(|last| *last >= first)?;
-        Some(TokenRange { after: bits.range(Vnode(first)).after, up_to: bits.range(Vnode(last)).up_to })
-    }
+/// A table as of the point in time.
+struct Source {
+    name: TableName,
+    table: Arc<Table>,
+    data: Arc<TableAt>,
 }
 
 impl ExportBackup {
     /// Runs the command.
     pub async fn run(self, global: &Global) -> Result<()> {
-        let ExportBackup { table, moment, output: file, format, csv, part } = self;
-        let format = Format::for_output(format, file.as_deref(), Format::Jsonl);
-        let at = moment.at;
-        let (source, table) = moment.open(&table, global).await?;
-        let count = blocking(move || {
-            let rows: FragmentStream = match part.tokens(source.moment().vnode_bits()) {
-                Some(range) => source.rows(range),
-                // A part without vnodes still gets its file.
-                None => Box::new(Merge::new(Vec::<FragmentStream>::new(), Direction::Forward)),
-            };
-            merged::print(&table, rows, scan::form(format, &csv)?, at.seconds(), Destination::open(file.as_deref())?)
-        })
-        .await?;
+        if self.tables.len() > 1 && self.directory.is_none() {
+            return Err(Error::Usage("several tables need a file each; add --directory"));
+        }
+        self.encoding()?;
+        let (at, sources) = self.moment.open(&self.tables, global).await?;
+        if self.moment.latest && self.part.of > 1 {
+            return Err(Error::Arguments(format!(
+                "with --latest each part would choose its own time; pass --at {} to all of them",
+                point_in_time::exact(at)
+            )));
+        }
+        let is_json = global.json;
+        blocking(move || sources.into_iter().try_for_each(|source| self.export(&source, at, is_json))).await
+    }
+
+    fn format(&self) -> Format {
+        Format::for_output(self.format, self.output.as_deref(), Format::Jsonl)
+    }
+
+    fn encoding(&self) -> Result<Encoding<'_>> {
+        let file = self.directory.as_ref().map(|directory| directory.join(self.part_name()));
+        Encoding::new(self.format(), &self.csv, file.as_deref().or(self.output.as_deref()))
+    }
+
+    fn part_name(&self) -> String {
+        let extension = match self.format() {
+            Format::Jsonl => "jsonl",
+            Format::Csv => "csv",
+            Format::Parquet => "parquet",
+        };
+        format!("part-{:05}-of-{:05}.{extension}", self.part.number, self.part.of)
+    }
+
+    fn export(&self, source: &Source, at: Stamp, is_json: bool) -> Result<()> {
+        let Source { name, table, data } = source;
+        let mut file = self.output.clone();
+        if let Some(directory) = &self.directory {
+            let directory = directory.join(name.to_string());
+            std::fs::create_dir_all(&directory).map_err(|source| Error::file("create", &directory, source))?;
+            file = Some(directory.join(self.part_name()));
+        }
+        let rows: FragmentStream = match self.part.tokens(data.moment().vnode_bits()) {
+            Some(range) => data.rows(range),
+            // A part without vnodes still gets its file.
+            None => Box::new(Merge::new(Vec::<FragmentStream>::new(), Direction::Forward)),
+        };
+        let (selection, out) = (Selection::new(table, None, self.write_times)?, Destination::open(file.as_deref())?);
+        let count = merged::print(&selection, rows, self.encoding()?, at.seconds(), out)?;
+        let (sstable_bytes, _) = data.fetched();
         let text = format!("{} as of {at}", output::count(count, "row"));
-        output::note(&if global.json { serde_json::json!({ "rows": count, "at_us": at.0 }).to_string() } else { text });
+        output::note(&match (is_json, &self.directory) {
+            (true, _) => {
+                json!({ "rows": count, "at_us": at.0, "table": name.to_string(), "sstable_bytes": sstable_bytes })
+                    .to_string()
+            }
+            (false, Some(_)) => format!("{name}: {text}"),
+            (false, None) => text,
+        });
         Ok(())
     }
 }
@@ -135,8 +171,8 @@ impl ExportBackup {
 impl GetBackup {
     /// Runs the command.
     pub async fn run(self, global: &Global) -> Result<()> {
-        let at = self.moment.at;
-        let (source, table) = self.moment.open(&self.table, global).await?;
+        let (at, mut sources) = self.moment.open(std::slice::from_ref(&self.table), global).await?;
+        let Source { table, data, .. } = sources.remove(0);
         let key = json::read_key(&self.key, &table)?;
         let types: Vec<Type> = table.partition_key().map(|column| column.ty.clone()).collect();
         let partition = PartitionKey::encode(&encoded(&key.partition, &types)?, &types)?;
@@ -148,9 +184,10 @@ impl GetBackup {
         let token = partition.token();
         let range = TokenRange { after: token.0.checked_sub(1).map(Token), up_to: Some(token) };
         let count = blocking(move || {
-            let stream = source.rows(range);
+            let stream = data.rows(range);
             let only = Only { stream, partition, rows, is_inside: false };
-            merged::print(&table, only, Form::JsonLines, at.seconds(), Destination::open(None)?)
+            let selection = Selection::new(&table, None, false)?;
+            merged::print(&selection, only, Encoding::Text(Form::JsonLines), at.seconds(), Destination::open(None)?)
         })
         .await?;
         // As for `trefoil get` that is no failure; but here somebody looks for what was lost.
@@ -162,16 +199,51 @@ impl GetBackup {
 }
 
 impl At {
-    /// The table at the time.
-    async fn open(self, name: &TableName, global: &Global) -> Result<(Arc<TableAt>, Arc<Table>)> {
+    /// The point in time, and each of the tables as of then. Fails before any data is read if one is unavailable.
+    async fn open(&self, names: &[TableName], global: &Global) -> Result<(Stamp, Vec<Source>)> {
         let repository = self.bucket.open(global).await?;
-        let wanted = Wanted::Table(name.keyspace.clone(), name.table.clone());
-        let moment = Arc::new(repository.moment_of(&wanted, When::At(self.at), self.backup).await?);
+        let when = self.at.map_or(if self.latest { When::Latest } else { When::Cut }, When::At);
+        let mut moments: Vec<Arc<Moment>> = Vec::new();
+        let mut at = Stamp(i64::MAX);
+        let mut sources = Vec::new();
+        // Tables may have different base backups, whose logs reach different times. The first pass finds the earliest.
+        for is_final in [false, true] {
+            moments.retain(|moment| moment.at == at);
+            let when = if is_final { When::At(at) } else { when };
+            for name in names {
+                let moment = match moments.iter().find(|moment| contains(moment, name)) {
+                    Some(moment) => moment.clone(),
+                    None => {
+                        let wanted = Wanted::Table(name.keyspace.clone(), name.table.clone());
+                        let moment = Arc::new(repository.moment_of(&wanted, when, self.backup).await?);
+                        moments.push(moment.clone());
+                        moment
+                    }
+                };
+                at = at.min(moment.at);
+                if is_final {
+                    sources.push(Source::new(&repository, &moment, name)?);
+                }
+            }
+        }
+        Ok((at, sources))
+    }
+}
+
+/// Whether the base backup of a point in time has all data of the table.
+fn contains(moment: &Moment, name: &TableName) -> bool {
+    moment.state.table_named(&name.keyspace, &name.table).is_some_and(|table| {
+        moment.manifest.scope.covers(Scope::Table(table.id), &moment.state) && moment.check_whole(table.id).is_ok()
+    })
+}
+
+impl Source {
+    fn new(repository: &Repository, moment: &Arc<Moment>, name: &TableName) -> Result<Source> {
         let table = moment.state.table_named(&name.keyspace, &name.table).cloned();
         let table = table.ok_or(Error::Missing { what: "table", name: name.to_string() })?;
         moment.check_whole(table.id)?;
-        let source = TableAt::new(&repository, &moment, (table.keyspace, table.id), Handle::current());
-        Ok((Arc::new(source), table))
+        let data = Arc::new(TableAt::new(repository, moment, (table.keyspace, table.id), Handle::current()));
+        Ok(Source { name: name.clone(), table, data })
     }
 }
 
@@ -221,30 +293,6 @@ mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
 
     use super::*;
-
-    #[test]
-    fn parts_are_the_whole_ring_and_do_not_overlap() {
-        for (bits, of) in [(3, 1), (3, 3), (3, 8), (3, 11), (10, 7), (0, 2)] {
-            let bits = VnodeBits::new(bits).unwrap();
-            let parts = (1..=of).filter_map(|number| PartOf { number, of }.tokens(bits));
-            let mut vnodes = Vec::new();
-            for range in parts {
-                vnodes.extend((0..bits.count()).map(Vnode).filter(|vnode| {
-                    let last = bits.range(*vnode).up_to.unwrap_or(Token(i64::MAX));
-                    range.contains(last)
-                }));
-            }
-            assert_eq!(
-                vnodes,
-                (0..bits.count()).map(Vnode).collect::<Vec<_>>(),
-                "{of} parts of {} vnodes",
-                bits.count()
-            );
-        }
-        for wrong in ["0/2", "3/2", "1", "a/b", "1/0"] {
-            assert!(wrong.parse::<PartOf>().is_err(), "{wrong}");
-        }
-    }
 
     /// A mark to the second or the millisecond takes in all of that millisecond, a finer one only what lies before it.
     #[test]

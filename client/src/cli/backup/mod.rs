@@ -64,7 +64,7 @@ pub enum BackupCommand {
     /// Copy all backups and archived logs to a second bucket
     #[cfg(feature = "backup")]
     Mirror(maintenance::MirrorBackups),
-    /// Export a table as of a point in time, directly from the bucket
+    /// Export tables as of one point in time, directly from the bucket
     #[cfg(feature = "backup")]
     Export(export::ExportBackup),
     /// Read a row, or all rows with a key prefix, as of a point in time

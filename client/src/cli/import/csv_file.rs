@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use clap::Args;
 use encoding_rs::Encoding;
-use trefoil::model::{Table, Type, Value};
+use trefoil::model::{Stamp, Table, Type, Value};
 
 use super::encoding;
 use super::input::Input;
@@ -18,7 +18,8 @@ use crate::cli::error::{Error, Result};
 use crate::cli::lines::{self, Lines, RECORD_BYTES_MAX};
 use crate::cli::row::{Fault, Given, RowInput, checked};
 use crate::cli::spelling::{Conventions, Spelling};
-use crate::cli::{output, text};
+use crate::cli::write_times::{Place, Times};
+use crate::cli::{output, point_in_time, text};
 
 /// How to read a text file.
 #[derive(Debug, Clone, Default, Args)]
@@ -32,6 +33,9 @@ pub struct CsvOptions {
     /// The encoding of a file without a byte order mark, such as windows-1252 [default: UTF-8 or UTF-16]
     #[arg(long, value_name = "NAME", value_parser = encoding::named)]
     pub encoding: Option<&'static Encoding>,
+    /// The time from which `ttl(COLUMN)` columns count [default: the file's modification time]
+    #[arg(long, value_name = "TIME", value_parser = point_in_time::parse)]
+    pub exported_at: Option<Stamp>,
     /// The options for values.
     #[command(flatten)]
     pub conventions: Conventions,
@@ -57,6 +61,7 @@ pub struct CsvFile {
     reader: Reader<Input>,
     record: Record,
     converter: Converter,
+    times: Times,
     header: Vec<u8>,
     notices: Vec<String>,
     /// Whether to warn about the first escapes of cqlsh.
@@ -99,10 +104,11 @@ impl CsvFile {
         }
         let null = options.style.null.clone();
         let spelling = Spelling::new(&options.conventions, syntax.dialect, &null, syntax.delimiter);
+        let mut times = Times::new(table.clone(), path, options.exported_at);
         let converter = Converter { table, syntax, places, ignores_unnamed: options.columns.is_some(), null, spelling };
         let mut notices = Vec::new();
         for (line, raw) in title.iter().filter(|(line, _)| *line > skip_lines) {
-            notices.extend(converter.title_notice(*line, raw, title_end)?);
+            notices.extend(converter.title_notice(*line, raw, title_end, &mut times)?);
         }
         if syntax.is_padded {
             notices.push("note: spaces around fields are removed, as in the header; --delimiter keeps them".to_owned());
@@ -110,7 +116,7 @@ impl CsvFile {
         let header = [options.reject_start().as_slice(), &record.raw].concat();
         let watches_backslashes = options.style.dialect.is_none();
         let watches_empty_text = has_header && record.raw.starts_with(b"\"") && options.style.null.is_empty();
-        Ok(CsvFile { reader, record, converter, header, notices, watches_backslashes, watches_empty_text })
+        Ok(CsvFile { reader, record, converter, times, header, notices, watches_backslashes, watches_empty_text })
     }
 
     fn watch_empty_text(&mut self, row: &RowInput) {
@@ -124,8 +130,10 @@ impl CsvFile {
 
     fn watch_backslashes(&mut self) {
         let Converter { table, places, .. } = &self.converter;
-        let is_escaped = |(at, place): (usize, &Option<usize>)| {
-            let (Ok(Field { text, quoting }), Some(place)) = (self.record.field(at), place) else { return false };
+        let is_escaped = |(at, place): (usize, &Option<Place>)| {
+            let (Ok(Field { text, quoting }), Some(Place::Column(place))) = (self.record.field(at), place) else {
+                return false;
+            };
             // JSON has backslashes of its own.
             let is_json = !matches!(table.columns[*place].ty, Type::Ascii | Type::Text) && !text.contains('\'');
             !is_json && (text.contains("\\\\") || (quoting == Quoting::None && text.contains("\\\"")))
@@ -149,7 +157,7 @@ impl Records for CsvFile {
                 _ if self.record.line <= skip_lines => continue,
                 Next::Bad(reason) => Err(Fault::new(reason)),
                 Next::Unterminated => Err(Fault::new("unterminated quoted field")),
-                Next::Record => match self.converter.row(&self.record) {
+                Next::Record => match self.converter.row(&self.record, &mut self.times) {
                     Err(_) if self.record.is_blank() => continue,
                     row => row,
                 },
@@ -172,22 +180,35 @@ impl Records for CsvFile {
         &self.header
     }
 
+    fn times(&mut self) -> Option<&mut Times> {
+        Some(&mut self.times)
+    }
+
     fn notice(&mut self) -> Option<String> {
         if self.notices.is_empty() { self.converter.spelling.notice() } else { Some(self.notices.remove(0)) }
     }
 }
 
 impl Converter {
-    fn row(&self, record: &Record) -> Result<RowInput, Fault> {
+    fn row(&self, record: &Record, times: &mut Times) -> Result<RowInput, Fault> {
+        times.clear();
         if record.len() != self.places.len() {
             let expected = output::count(self.places.len(), "field");
             return Err(Fault::new(format!("expected {expected}, found {}", record.len())));
         }
         let mut given = vec![Given::Unset; self.table.columns.len()];
         for (at, place) in self.places.iter().enumerate() {
-            let Some(place) = *place else {
-                self.check_unnamed(record, at)?;
-                continue;
+            let place = match *place {
+                Some(Place::Column(place)) => place,
+                Some(Place::Time(column)) => {
+                    let text = record.field(at).and_then(|field| self.text(field)).map_err(Fault::new)?;
+                    times.set(column, text.as_deref().filter(|text| *text != self.null))?;
+                    continue;
+                }
+                None => {
+                    self.check_unnamed(record, at)?;
+                    continue;
+                }
             };
             let column = &self.table.columns[place];
             let fault = |reason| Fault::of(&column.name, reason);
@@ -228,7 +249,7 @@ impl Converter {
     }
 
     /// The notice for a line above the header. A line that could be a row is not skipped unasked.
-    fn title_notice(&self, line: u64, raw: &[u8], title_end: u64) -> Result<Option<String>, Fault> {
+    fn title_notice(&self, line: u64, raw: &[u8], title_end: u64, times: &mut Times) -> Result<Option<String>, Fault> {
         let mut record = Record::default();
         let is_record = Reader::new(Lines::new(raw), self.syntax).read(&mut record).is_ok_and(|it| it == Next::Record);
         if is_record && record.is_blank() {
@@ -236,7 +257,7 @@ impl Converter {
         }
         let shown = text::shown(&String::from_utf8_lossy(lines::content(raw)));
         let filled = (0..record.len()).filter(|at| record.field(*at).is_ok_and(|field| !field.text.is_empty()));
-        if is_record && filled.count() > 1 && self.row(&record).is_ok() {
+        if is_record && filled.count() > 1 && self.row(&record, times).is_ok() {
             return Err(Fault::new(format!(
                 "line {line}, {shown}, is above the header but could be a row; move it, or pass --skip-lines {title_end}"
             )));

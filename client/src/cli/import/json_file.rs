@@ -16,12 +16,14 @@ use crate::cli::json;
 use crate::cli::lines::{self, Lines, RECORD_BYTES_MAX};
 use crate::cli::row::{Fault, RowInput};
 use crate::cli::spelling::Spelling;
+use crate::cli::write_times::Times;
 
 /// A JSON Lines file.
 pub struct JsonFile {
     lines: Lines<Input>,
     table: Arc<Table>,
     spelling: Spelling,
+    times: Times,
     header: Vec<u8>,
     raw: Vec<u8>,
 }
@@ -31,10 +33,19 @@ impl JsonFile {
     pub fn open(input: Input, path: &Path, table: Arc<Table>, options: &CsvOptions) -> Result<JsonFile> {
         let input = encoding::decoded(input, options.encoding).map_err(|source| Error::file("read", path, source))?;
         let spelling = Spelling::new(&options.conventions, Dialect::Standard, "", b',');
-        Ok(JsonFile { lines: Lines::new(input), table, spelling, header: options.reject_start(), raw: Vec::new() })
+        let times = Times::new(table.clone(), path, options.exported_at);
+        Ok(JsonFile {
+            lines: Lines::new(input),
+            table,
+            spelling,
+            times,
+            header: options.reject_start(),
+            raw: Vec::new(),
+        })
     }
 
-    fn row(&self) -> Result<RowInput, Fault> {
+    fn row(&mut self) -> Result<RowInput, Fault> {
+        self.times.clear();
         let text = std::str::from_utf8(&self.raw).map_err(|error| {
             Fault::new(format!("invalid UTF-8 at byte {} of the line; {ENCODING_HINT}", error.valid_up_to()))
         })?;
@@ -44,7 +55,12 @@ impl JsonFile {
                  and indented objects with `jq -c`",
             ));
         }
-        json::read_imported_row(text.trim_end(), &self.table, &|text, ty| self.spelling.value(text, ty))
+        json::read_imported_row(
+            text.trim_end(),
+            &self.table,
+            &|text, ty| self.spelling.value(text, ty),
+            &mut self.times,
+        )
     }
 }
 
@@ -70,6 +86,10 @@ impl Records for JsonFile {
 
     fn header(&self) -> &[u8] {
         &self.header
+    }
+
+    fn times(&mut self) -> Option<&mut Times> {
+        Some(&mut self.times)
     }
 
     fn notice(&mut self) -> Option<String> {

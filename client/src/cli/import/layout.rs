@@ -13,6 +13,7 @@ use crate::cli::error::{Error, Result};
 use crate::cli::lines::{self, Lines};
 use crate::cli::row::{Fault, place_of};
 use crate::cli::text;
+use crate::cli::write_times::{Place, TimeColumn};
 
 /// The header is within so many non-empty lines and bytes of the start.
 const HEAD_LINES_MAX: usize = 32;
@@ -20,8 +21,8 @@ const HEAD_BYTES_MAX: usize = 1 << 20;
 /// The separators that are detected, in order of preference.
 const DELIMITERS: &[u8] = b",;\t|";
 
-/// For each field, the place of its column in the table; `None` for a field without a name.
-pub type Places = Vec<Option<usize>>;
+/// For each field, where it goes; `None` for a field without a name.
+pub type Places = Vec<Option<Place>>;
 
 /// How a file is laid out.
 #[derive(Debug)]
@@ -51,7 +52,7 @@ impl Candidate {
 
     /// Whether it has the wanted column in each field that is not ignored.
     fn agrees_with(&self, wanted: &Places) -> bool {
-        let agrees = |(named, wanted): (&Option<usize>, &Option<usize>)| wanted.is_none() || named == wanted;
+        let agrees = |(named, wanted): (&Option<Place>, &Option<Place>)| wanted.is_none() || named == wanted;
         self.named.len() == wanted.len() && self.named.iter().zip(wanted).all(agrees)
     }
 }
@@ -87,7 +88,7 @@ impl<'a, R: BufRead> Head<'a, R> {
         }
         let mut columns: Vec<&Column> = self.table.columns.iter().collect();
         self.options.style.order(&mut columns);
-        let places = columns.iter().map(|column| place_of(self.table, &column.name).ok()).collect();
+        let places = columns.iter().map(|column| place_of(self.table, &column.name).ok().map(Place::Column)).collect();
         self.with_optional_header(places, skip_lines)
     }
 
@@ -119,8 +120,8 @@ impl<'a, R: BufRead> Head<'a, R> {
 
     fn header_fault(&self, header: Candidate) -> Option<Fault> {
         let mut fault = header.places.err()?;
-        let name = |place: &Option<usize>| place.map_or("", |place| &self.table.columns[place].name);
-        let names: Vec<&str> = header.named.iter().map(name).collect();
+        let name = |place: &Option<Place>| place.map_or_else(String::new, |place| place.name(self.table));
+        let names: Vec<String> = header.named.iter().map(name).collect();
         if places_of(&names, self.table, "").is_ok() {
             fault.reason += &format!("\nto ignore unknown columns, pass --columns '{}'", names.join(","));
         }
@@ -226,17 +227,18 @@ impl<'a, R: BufRead> Head<'a, R> {
             let is_padding = |name: &&str| name.starts_with(' ') && self.table.column(name).is_none();
             syntax.is_padded =
                 self.options.style.delimiter.is_none() && names.len() > 1 && names[1..].iter().all(is_padding);
-            let named = names.iter().map(|name| column_named(name, self.table).ok()).collect();
+            let named = names.iter().map(|name| place_named(name, self.table).ok()).collect();
             Some(Candidate { syntax, named, places: places_of(&names, self.table, "the header") })
         };
         self.delimiters().iter().map(candidate).collect()
     }
 }
 
-fn places_of(names: &[impl AsRef<str>], table: &Table, origin: &str) -> Result<Places, Fault> {
+/// The places of the columns that `origin` names. Those of the partition key must be among them.
+pub fn places_of(names: &[impl AsRef<str>], table: &Table, origin: &str) -> Result<Places, Fault> {
     let mut places = Vec::with_capacity(names.len());
     for name in names.iter().map(AsRef::as_ref) {
-        let place = match column_named(name, table) {
+        let place = match place_named(name, table) {
             Ok(place) if places.contains(&Some(place)) => {
                 return Err(Fault::of(name, format!("appears twice in {origin}")));
             }
@@ -246,10 +248,16 @@ fn places_of(names: &[impl AsRef<str>], table: &Table, origin: &str) -> Result<P
         };
         places.push(place);
     }
-    match table.partition_key().find(|column| !places.contains(&place_of(table, &column.name).ok())) {
+    match table.partition_key().find(|column| !places.contains(&place_of(table, &column.name).ok().map(Place::Column)))
+    {
         Some(column) => Err(Fault::of(&column.name, format!("key column is missing from {origin}"))),
         None => Ok(places),
     }
+}
+
+fn place_named(name: &str, table: &Table) -> Result<Place, Fault> {
+    TimeColumn::named(table, name)
+        .map_or_else(|| column_named(name, table).map(Place::Column), |time| Ok(Place::Time(time)))
 }
 
 /// The column with exactly this name, or else the only one that differs in case, spaces or hyphens.

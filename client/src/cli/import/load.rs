@@ -10,7 +10,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::sync::mpsc;
 use tonic::Code;
 use trefoil::model::Value;
-use trefoil_client::{Client, Error as ClientError, TableView};
+use trefoil_client::{Batch, Client, Error as ClientError, TableView};
 
 use super::Stopped;
 use super::source::{Chunk, NumberedRow, Position};
@@ -26,6 +26,8 @@ pub const RETRY_TIME_MAX: Duration = Duration::from_secs(60);
 pub const PAUSE: Duration = Duration::from_millis(200);
 /// Rows in one request, at most.
 const GROUP_ROWS_MAX: usize = 64;
+/// Writes in one request of rows with write times, at most.
+const BATCH_WRITES_MAX: usize = 512;
 /// Bytes of lines in flight, at most (one request is always let through).
 const IN_FLIGHT_BYTES_MAX: usize = 32 << 20;
 
@@ -34,6 +36,8 @@ const IN_FLIGHT_BYTES_MAX: usize = 32 << 20;
 pub struct Loaded {
     /// Rows that are in the table.
     pub rows: u64,
+    /// Rows that were left out because all of their data has expired.
+    pub expired: u64,
     /// Requests made.
     pub requests: u64,
     /// Requests sent again, by the client or by the load.
@@ -173,8 +177,15 @@ impl<'a> Load<'a> {
         self.last_line = rows.last().map_or(self.last_line, |row| row.line);
         let mut groups: Vec<Group> = Vec::new();
         for row in rows {
-            let same =
-                |group: &&mut Group| group.len() < GROUP_ROWS_MAX && partition(group) == Some(&row.row.partition);
+            if row.plan.as_ref().is_some_and(|plan| plan.has_expired(now_s())) {
+                self.loaded.expired += 1;
+                continue;
+            }
+            let same = |group: &&mut Group| {
+                group.len() < GROUP_ROWS_MAX
+                    && partition(group) == Some(&row.row.partition)
+                    && group[0].plan.is_some() == row.plan.is_some()
+            };
             match groups.iter_mut().rev().find(same) {
                 Some(group) => group.push(row),
                 None => groups.push(vec![row]),
@@ -250,6 +261,9 @@ async fn write(target: Target<'_>, load: u64, group: Group, bytes: usize) -> Wri
 /// Sends rows once, `together` or each by itself; those that failed, in the order of their lines. They are the same writes each time,
 /// of lists too, as the same rows go together with the same id.
 async fn send(target: &Target<'_>, load: u64, group: Group, together: &mut bool) -> Vec<(NumberedRow, ClientError)> {
+    if group[0].plan.is_some() {
+        return send_plans(target, group, together).await;
+    }
     let id = |row: &NumberedRow| u128::from(load) << 64 | u128::from(row.line);
     let write = |row: &NumberedRow| {
         insert(target.client, &target.name, &target.view.table, &row.row).timestamp_us(row.timestamp_us)
@@ -273,6 +287,39 @@ async fn send(target: &Target<'_>, load: u64, group: Group, together: &mut bool)
         }
     }
     failed
+}
+
+/// The same for rows with write times. Each may need several writes, which are idempotent under any request ID.
+async fn send_plans(target: &Target<'_>, group: Group, together: &mut bool) -> Vec<(NumberedRow, ClientError)> {
+    if *together {
+        match send_batches(target, &group).await {
+            Ok(()) => return Vec::new(),
+            Err(error) if is_retryable(&error) => return group.into_iter().map(|row| (row, error.clone())).collect(),
+            Err(_) => *together = false,
+        }
+    }
+    let mut failed = Vec::new();
+    for row in group {
+        if let Err(error) = send_batches(target, std::slice::from_ref(&row)).await {
+            failed.push((row, error));
+        }
+    }
+    failed
+}
+
+async fn send_batches(target: &Target<'_>, rows: &[NumberedRow]) -> Result<(), ClientError> {
+    let Target { client, name, view } = target;
+    let plans = rows.iter().filter_map(|row| Some((row.plan.as_ref()?, &row.row)));
+    let mut writes = plans.flat_map(|(plan, row)| plan.writes(client, name, &view.table, row, now_s)).peekable();
+    while writes.peek().is_some() {
+        let batch = writes.by_ref().take(BATCH_WRITES_MAX).fold(client.batch(), Batch::with);
+        batch.send().await?.into_iter().try_for_each(|result| result.map(drop))?;
+    }
+    Ok(())
+}
+
+fn now_s() -> i64 {
+    jiff::Timestamp::now().as_second()
 }
 
 /// Whether the same request may succeed later.

@@ -19,6 +19,7 @@ use crate::cli::error::Result;
 use crate::cli::progress::Progress;
 use crate::cli::row::{Fault, RowInput};
 use crate::cli::rows::Format;
+use crate::cli::write_times::{Plan, Times};
 
 /// Lines handed on together, at most: among them rows of one partition find each other.
 const CHUNK_LINES_MAX: usize = 256;
@@ -38,6 +39,8 @@ pub struct NumberedRow {
     pub bytes: usize,
     /// The row.
     pub row: RowInput,
+    /// Its writes, if the file has write times or TTLs; they take the place of the cells of `row`.
+    pub plan: Option<Box<Plan>>,
 }
 
 /// What the thread hands on.
@@ -95,6 +98,11 @@ pub trait Records: Send {
         &[]
     }
 
+    /// The write times and TTLs of the last record.
+    fn times(&mut self) -> Option<&mut Times> {
+        None
+    }
+
     /// A message for the user about how the file is being read, if there is a new one.
     fn notice(&mut self) -> Option<String> {
         None
@@ -122,6 +130,12 @@ impl Source {
         let position = Position::default();
         let (input, file_bytes) = input::open(path, &position)?;
         let records: Box<dyn Records> = match format {
+            #[cfg(feature = "parquet")]
+            Format::Parquet => {
+                Box::new(super::parquet_file::ParquetFile::open(path, table.clone(), options, &position)?)
+            }
+            #[cfg(not(feature = "parquet"))]
+            Format::Parquet => return Err(crate::cli::sink::NO_PARQUET),
             Format::Jsonl => Box::new(JsonFile::open(input, path, table.clone(), options)?),
             Format::Csv => Box::new(CsvFile::open(input, path, table.clone(), options, skip_lines)?),
         };
@@ -181,11 +195,8 @@ impl Source {
             let length = self.records.bytes();
             bytes += length;
             self.position.add_unpacked(length as u64);
-            match row {
-                Ok(row) => {
-                    self.last_timestamp_us = now_us().max(self.last_timestamp_us + 1);
-                    rows.push(NumberedRow { line, timestamp_us: self.last_timestamp_us, bytes: length, row });
-                }
+            match row.and_then(|row| self.numbered(line, length, row, progress)) {
+                Ok(row) => rows.push(row),
                 Err(fault) => match rejects.take(line, self.records.as_ref()) {
                     Ok(true) => progress.note(&format!("skipped line {line}: {fault}")),
                     Ok(false) => return End::Bad(Some(line), fault.to_string()),
@@ -194,6 +205,24 @@ impl Source {
             }
         }
         End::More
+    }
+
+    fn numbered(
+        &mut self,
+        line: u64,
+        bytes: usize,
+        mut row: RowInput,
+        progress: &Progress,
+    ) -> Result<NumberedRow, Fault> {
+        self.last_timestamp_us = now_us().max(self.last_timestamp_us + 1);
+        let mut plan = None;
+        if let Some(times) = self.records.times().filter(|times| !times.is_empty()) {
+            if let Some(notice) = times.take_notice() {
+                progress.note(&notice);
+            }
+            plan = Some(Box::new(Plan::new(&mut row, times, self.last_timestamp_us)?));
+        }
+        Ok(NumberedRow { line, timestamp_us: self.last_timestamp_us, bytes, row, plan })
     }
 }
 

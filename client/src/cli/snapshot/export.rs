@@ -14,8 +14,9 @@ use trefoil::vfs::disk::ReadOnlyDiskVfs;
 use super::super::destination::Destination;
 use super::super::error::{Error, Result};
 use super::super::rows::Format;
+use super::super::sink::{Encoding, Selection};
 use super::super::table_name::TableName;
-use super::super::{Global, csv, merged, offline, output, scan};
+use super::super::{Global, csv, merged, offline, output};
 
 /// Arguments of `trefoil snapshot export`.
 #[derive(Debug, Args)]
@@ -45,6 +46,9 @@ pub struct Export {
     format: Option<Format>,
     #[command(flatten)]
     csv: csv::Style,
+    /// Add the write time and expiry of every value, which `import` then keeps
+    #[arg(long, conflicts_with = "schema")]
+    write_times: bool,
 }
 
 impl Export {
@@ -68,9 +72,10 @@ impl Export {
         }
         let now_s = jiff::Timestamp::now().as_second();
         let file = self.output.as_deref();
-        let form = scan::form(Format::for_output(self.format, file, Format::Csv), &self.csv)?;
-        let rows =
-            merged::print(&table, Merge::new(sources, Direction::Forward), form, now_s, Destination::open(file)?)?;
+        let encoding = Encoding::new(Format::for_output(self.format, file, Format::Csv), &self.csv, file)?;
+        let (selection, merged) =
+            (Selection::new(&table, None, self.write_times)?, Merge::new(sources, Direction::Forward));
+        let rows = merged::print(&selection, merged, encoding, now_s, Destination::open(file)?)?;
         let text = format!("{} from {}", output::count(rows, "row"), output::count(snapshots.len(), "snapshot"));
         output::note(&if global.json { serde_json::json!({ "rows": rows }).to_string() } else { text });
         Ok(())

@@ -1,0 +1,121 @@
+//! Writes the rows of any export in the chosen format, with or without their write times.
+
+use std::path::Path;
+
+use trefoil::model::{Table, Type};
+use trefoil_client::Row;
+
+use super::destination::Destination;
+use super::error::{Error, Result};
+use super::rows::{Form, Format, Printer, is_gzip};
+use super::write_times::Extended;
+use super::{csv, scan};
+
+/// The error of a build without the `parquet` feature.
+pub const NO_PARQUET: Error =
+    Error::Usage("this build of trefoil has no Parquet support; build it with `--features parquet`");
+
+/// How rows are encoded.
+#[derive(Debug, Clone, Copy)]
+pub enum Encoding<'a> {
+    /// As lines of text.
+    Text(Form<'a>),
+    /// As a Parquet file.
+    Parquet,
+}
+
+impl<'a> Encoding<'a> {
+    /// Checks the options of an export to `file`; `None` is the standard output.
+    pub fn new(format: Format, style: &'a csv::Style, file: Option<&Path>) -> Result<Encoding<'a>> {
+        match format {
+            Format::Parquet if !cfg!(feature = "parquet") => Err(NO_PARQUET),
+            Format::Parquet if file.is_some_and(is_gzip) => {
+                Err(Error::Usage("Parquet files are compressed internally; remove .gz from the file name"))
+            }
+            Format::Parquet if file.is_none_or(|file| file == "-") && is_terminal() => {
+                Err(Error::Usage("Parquet is a binary format; name an output file, or redirect the output"))
+            }
+            Format::Parquet => style.check(false).map(|()| Encoding::Parquet),
+            _ => scan::form(format, style).map(Encoding::Text),
+        }
+    }
+}
+
+fn is_terminal() -> bool {
+    std::io::IsTerminal::is_terminal(&std::io::stdout())
+}
+
+/// The columns of an export.
+pub struct Selection<'a> {
+    table: &'a Table,
+    names: Option<&'a [String]>,
+    extended: Option<Extended>,
+}
+
+impl<'a> Selection<'a> {
+    /// The columns in `names`, or all. Counters have no write times, so their tables get no extra columns.
+    pub fn new(table: &'a Table, names: Option<&'a [String]>, write_times: bool) -> Result<Selection<'a>> {
+        let has_times = write_times && table.columns.iter().all(|column| column.ty != Type::Counter);
+        Ok(Selection { table, names, extended: has_times.then(|| Extended::new(table, names)).transpose()? })
+    }
+
+    /// The table that is exported.
+    pub fn table(&self) -> &Table {
+        self.table
+    }
+
+    /// Whether rows must be read with the metadata of their elements and markers.
+    pub fn has_write_times(&self) -> bool {
+        self.extended.is_some()
+    }
+}
+
+/// An export in progress.
+pub struct Sink<'a> {
+    extended: Option<&'a Extended>,
+    output: Output<'a>,
+}
+
+enum Output<'a> {
+    Text(Box<Printer<'a, Destination>>),
+    #[cfg(feature = "parquet")]
+    Parquet(Box<super::parquet::Printer<Destination>>),
+}
+
+impl<'a> Sink<'a> {
+    /// Starts the output.
+    pub fn new(selection: &'a Selection<'a>, encoding: Encoding<'a>, out: Destination) -> Result<Sink<'a>> {
+        let extended = selection.extended.as_ref();
+        let (table, names) =
+            extended.map_or((selection.table, selection.names), |extended| (&extended.table, Some(&extended.names)));
+        let output = match encoding {
+            Encoding::Text(form) => Output::Text(Box::new(Printer::new(table, names, form, out)?)),
+            #[cfg(feature = "parquet")]
+            Encoding::Parquet => Output::Parquet(Box::new(super::parquet::Printer::new(table, names, out)?)),
+            #[cfg(not(feature = "parquet"))]
+            Encoding::Parquet => return Err(NO_PARQUET),
+        };
+        Ok(Sink { extended, output })
+    }
+
+    /// Adds a row.
+    pub fn write(&mut self, row: &Row) -> Result<()> {
+        let extended = self.extended.map(|extended| extended.row(row)).transpose()?;
+        let row = extended.as_ref().unwrap_or(row);
+        match &mut self.output {
+            Output::Text(printer) => printer.print(row),
+            #[cfg(feature = "parquet")]
+            Output::Parquet(printer) => printer.print(row),
+        }
+    }
+
+    /// Completes the output, and returns its size in bytes before any gzip compression.
+    pub fn finish(self) -> Result<u64> {
+        let (bytes, out) = match self.output {
+            Output::Text(printer) => (printer.bytes, printer.finish()?),
+            #[cfg(feature = "parquet")]
+            Output::Parquet(printer) => printer.finish()?,
+        };
+        out.finish().map(|()| bytes)
+    }
+}

@@ -1,0 +1,192 @@
+"""DuckDB and Trefoil read each other's Parquet files.
+
+Loads flights into `trefoild dev`, exports a backup in parallel parts, and has DuckDB compare them with the CSV file.
+Then imports files that DuckDB wrote, with every codec and every type.
+
+usage: parquet_duckdb.py [FLIGHTS.csv]    (default: the sample in tests/data)
+"""
+
+import contextlib
+import json
+import os
+import pathlib
+import random
+import socket
+import subprocess
+import sys
+import tempfile
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+
+import duckdb
+
+ROOT = pathlib.Path(__file__).resolve().parents[2]
+BINARIES = pathlib.Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")) / "debug"
+TIMEOUT_S = 1800
+PARTS = 4
+TIMESTAMP = "TIMESTAMP WITH TIME ZONE"
+
+# For each column: its CQL type, the type that DuckDB must see in an export, and a value in SQL.
+EVERY_TYPE = {
+    "k": ("int", "INTEGER", "1::UBIGINT"),
+    "tiny": ("tinyint", "TINYINT", "-128"),
+    "small": ("smallint", "SMALLINT", "255::UTINYINT"),
+    "big": ("bigint", "BIGINT", "-9223372036854775807"),
+    "flag": ("boolean", "BOOLEAN", "true"),
+    "single": ("float", "FLOAT", "1.5"),
+    "wide": ("double", "DOUBLE", "0.1::DOUBLE"),
+    "words": ("text", "VARCHAR", "'Zürich, \"CH\"'"),
+    "bytes": ("blob", "BLOB", r"'\x00\xFF'::BLOB"),
+    "huge": ("varint", "VARCHAR", "12345678901234567890123456789::DECIMAL(38, 0)"),
+    "price": ("decimal", "VARCHAR", "-12.50"),
+    "address": ("inet", "VARCHAR", "'2001:db8::1'"),
+    "id": ("uuid", "UUID", "'123e4567-e89b-12d3-a456-426614174000'::UUID"),
+    "born": ("date", "DATE", "DATE '1969-07-20'"),
+    "alarm": ("time", "TIME_NS", "TIME '23:59:59.123456'"),
+    "instant": ("timestamp", TIMESTAMP, "TIMESTAMPTZ '1969-07-20 20:17:40.123+00'"),
+    "numbers": ("list<int>", "INTEGER[]", "[3, 1, 3]"),
+    "tags": ("set<text>", "VARCHAR[]", "['a', 'b']"),
+    "embedding": ("vector<float, 2>", "FLOAT[]", "[0.5, 2]::FLOAT[2]"),
+    "scores": ("map<text, frozen<list<int>>>", "MAP(VARCHAR, INTEGER[])", "MAP {'a': [1, 2], 'b': []}"),
+    "pair": ("tuple<int, text>", "STRUCT(_1 INTEGER, _2 VARCHAR)", "{_1: NULL::INTEGER, _2: 'x'}"),
+    "home": ("place", "STRUCT(street VARCHAR, zip INTEGER)", "{zip: 8001, street: 'Bahnhofstrasse'}"),
+}
+
+
+class Cluster:
+    """Runs `trefoil` against a development cluster."""
+
+    def __init__(self, port: int) -> None:
+        self.environment = {
+            "TREFOIL_ENDPOINT": f"http://127.0.0.1:{port}",
+            "TREFOIL_CONNECT_WAIT": "120",
+            "AWS_ACCESS_KEY_ID": "trefoil",
+            "AWS_SECRET_ACCESS_KEY": "trefoil-dev",
+            "AWS_EC2_METADATA_DISABLED": "true",
+        }
+
+    def run(self, line: str, stdin: str = "", code: int = 0) -> str:
+        """Returns the standard output followed by the standard error."""
+        command = [BINARIES / "trefoil", *line.split()]
+        done = subprocess.run(
+            command, input=stdin, env=self.environment, capture_output=True, text=True, timeout=TIMEOUT_S
+        )
+        assert done.returncode == code, f"trefoil {line}: exit code {done.returncode}: {done.stderr}"
+        return done.stdout + done.stderr
+
+
+def free_ports(count: int) -> int:
+    """The first of `count` free consecutive ports, below the ephemeral range."""
+    for first in random.sample(range(20_000, 30_000, count), 100):
+        with contextlib.suppress(OSError), contextlib.ExitStack() as stack:
+            for port in range(first, first + count):
+                stack.enter_context(socket.socket()).bind(("127.0.0.1", port))
+            return first
+    raise SystemExit("no free ports")
+
+
+@contextlib.contextmanager
+def development_cluster() -> Iterator[Cluster]:
+    port = free_ports(10)
+    cluster = Cluster(port)
+    command = [BINARIES / "trefoild", "dev", "--zones", "1", "--port", str(port)]
+    with subprocess.Popen(command, env=cluster.environment, stdout=subprocess.DEVNULL) as server:
+        try:
+            yield cluster
+        finally:
+            server.terminate()
+
+
+def types_of(db: duckdb.DuckDBPyConnection, files: str) -> dict[str, str]:
+    return {name: kind.replace('"', "") for name, kind, *_ in db.sql(f"DESCRIBE FROM '{files}'").fetchall()}
+
+
+def assert_same_rows(db: duckdb.DuckDBPyConnection, table: str, files: str) -> None:
+    columns = ", ".join(f'"{name}"' for name in db.table(table).columns)
+    ours, theirs = f"SELECT {columns} FROM '{files}'", f"SELECT {columns} FROM {table}"
+    for one, other in [(ours, theirs), (theirs, ours)]:
+        rows = db.sql(f"SELECT extra::VARCHAR FROM ({one} EXCEPT ALL {other}) extra LIMIT 3").fetchall()
+        assert not rows, f"{files} differs from {table}: only `{one}` has {rows}"
+
+
+def check_backup(cluster: Cluster, db: duckdb.DuckDBPyConnection, flights: pathlib.Path) -> dict[str, object]:
+    cluster.run("schema apply -", (ROOT / "tests/data/flights.cql").read_text())
+    os.symlink(flights, "flights.csv")
+    cluster.run("import demo.flights flights.csv --null NA")
+    cluster.run("backup create --wait")
+    backup = json.loads(cluster.run("backup list --json"))["id"]
+    export = f"backup export demo.flights --backup {backup} --format parquet --directory lake --json --part"
+    with ThreadPoolExecutor(PARTS) as pool:
+        parts = list(pool.map(lambda part: json.loads(cluster.run(f"{export} {part + 1}/{PARTS}")), range(PARTS)))
+
+    with flights.open() as lines:
+        types = dict.fromkeys(next(lines).strip().split(","), "INTEGER")
+        count = sum(1 for _ in lines)
+    types |= dict.fromkeys(["carrier", "tailnum", "origin", "dest"], "VARCHAR") | {"time_hour": TIMESTAMP}
+    db.sql(f"CREATE TABLE flights AS FROM read_csv('flights.csv', header = true, nullstr = 'NA', columns = {types})")
+    files = "lake/demo.flights/*.parquet"
+    assert types_of(db, files) == types, types_of(db, files)
+    assert db.sql(f"SELECT count(*) FROM '{files}'").fetchall() == [(count,)]
+    assert all(part["rows"] > 0 for part in parts), parts
+    assert_same_rows(db, "flights", files)
+    return {"rows": count, "parts": [(part["rows"], part["sstable_bytes"]) for part in parts]}
+
+
+def check_flights_from_duckdb(cluster: Cluster, db: duckdb.DuckDBPyConnection) -> None:
+    """Each twelfth of the flights, a month, is written with other options."""
+    cluster.run("schema apply -", (ROOT / "tests/data/flights.cql").read_text().replace("demo.flights", "demo.copy"))
+    codecs = ["snappy", "gzip", "zstd", "lz4", "uncompressed"]
+    for month in range(1, 13):
+        options = f"COMPRESSION {codecs[month % 5]}, PARQUET_VERSION V{1 + month % 2}, ROW_GROUP_SIZE 10000"
+        db.sql(f"COPY (FROM flights WHERE month = {month}) TO 'month.parquet' ({options})")
+        cluster.run("import demo.copy month.parquet")
+    cluster.run("export demo.copy copy.parquet")
+    assert_same_rows(db, "flights", "copy.parquet")
+
+
+def check_every_type(cluster: Cluster, db: duckdb.DuckDBPyConnection) -> None:
+    columns = ", ".join(f"{name} {cql}" for name, (cql, _, _) in EVERY_TYPE.items())
+    table = f"CREATE TABLE demo.every ({columns}, span duration, PRIMARY KEY (k));"
+    cluster.run("schema apply -", f"CREATE TYPE demo.place (street text, zip int); {table}")
+    values = ", ".join(f"{value} AS {name}" for name, (_, _, value) in EVERY_TYPE.items())
+    db.sql(f"CREATE TABLE given AS SELECT {values}, INTERVAL '14 months 3 days 5 milliseconds' AS span")
+    db.sql("INSERT INTO given (k) VALUES (2)")
+    db.sql("COPY given TO 'every.parquet'")
+    cluster.run("import demo.every every.parquet")
+    cluster.run("export demo.every back.parquet")
+
+    types = {name: seen for name, (_, seen, _) in EVERY_TYPE.items()}
+    found = types_of(db, "back.parquet")
+    assert found.pop("span") == "STRUCT(months INTEGER, days INTEGER, nanoseconds BIGINT)"
+    assert found == types, found
+    casts = ", ".join(f"{name}::{seen} AS {name}" for name, seen in types.items())
+    span = "if(k = 1, {months: 14, days: 3, nanoseconds: 5000000}, NULL) AS span"
+    db.sql(f"CREATE TABLE expected AS SELECT {casts}, {span} FROM given")
+    assert_same_rows(db, "expected", "back.parquet")
+
+
+def check_rejects(cluster: Cluster, db: duckdb.DuckDBPyConnection) -> None:
+    db.sql("COPY (SELECT i AS k, i::DOUBLE / 2 AS small FROM range(10, 14) numbers(i)) TO 'halves.parquet'")
+    error = cluster.run("import demo.every halves.parquet", code=1)
+    assert "column small: the double 5.5 cannot be stored as smallint" in error and "--skip-lines 1" in error, error
+    cluster.run("import demo.every halves.parquet --skip-lines 1 --max-errors 2 --reject bad.jsonl")
+    rejected = pathlib.Path("bad.jsonl").read_text()
+    assert rejected == '{"k":11,"small":5.5}\n{"k":13,"small":6.5}\n', rejected
+    cluster.run("import demo.every - --format jsonl", rejected.replace(".5", ""))
+    assert cluster.run("scan demo.every --count") == "6\n"
+
+
+def main() -> None:
+    flights = pathlib.Path(sys.argv[1] if len(sys.argv) > 1 else ROOT / "tests/data/flights-sample.csv").resolve()
+    offline = {"autoinstall_known_extensions": False, "autoload_known_extensions": False}
+    with tempfile.TemporaryDirectory() as directory, contextlib.chdir(directory):
+        with development_cluster() as cluster, duckdb.connect(config=offline) as db:
+            figures = check_backup(cluster, db, flights)
+            check_flights_from_duckdb(cluster, db)
+            check_every_type(cluster, db)
+            check_rejects(cluster, db)
+    print(json.dumps({"duckdb": duckdb.__version__, **figures, "checks": "passed"}))
+
+
+if __name__ == "__main__":
+    main()
