@@ -25,7 +25,7 @@ const FOLDERS: [&str; 3] = ["", "metadata", "restore"];
 const UNTOLD: &str = "untold";
 
 /// Folders in it that are not looked through here, or not as files.
-const NO_FILES: [&str; 5] = ["store", "hints", "metadata", "restore", UNTOLD];
+const NO_FILES: [&str; 6] = ["store", "hints", "metadata", "restore", "audit", UNTOLD];
 
 /// The result of checking the files outside the store.
 pub struct NodeFiles {
