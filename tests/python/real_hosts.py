@@ -60,7 +60,7 @@ def form_cluster(workstation, hosts):
 def check_closed(workstation):
     workstation.run("mkdir anonymous && cp certs/admin/{ca.crt,server-name} anonymous/")
     for directory, command, expected in [
-        ("anonymous", "status", "authenticat"),
+        ("anonymous", "status", "requires a client certificate"),
         ("certs/reporting", 'delete demo.flights \'{"origin": "JFK", "year": 2013, "month": 1}\'', "write"),
     ]:
         code, _, errors = trefoil(workstation, f"--tls-dir {directory} {command}")
@@ -195,7 +195,7 @@ def main():
             run_stateful_set(workstation, hosts)
         except BaseException:
             for host in hosts:
-                print(f"---- log of node {host.number}\n{host.attempt('tail -n 40 /run/trefoil.log')[1]}")
+                print(f"---- log of node {host.number}\n{host.attempt('tail -n 20 /run/trefoil.log')[1]}")
             raise
     print(json.dumps({"seconds to serve at permuted addresses": round(seconds, 1), "checks": "passed"}))
 

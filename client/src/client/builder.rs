@@ -6,8 +6,6 @@ use tokio::sync::Semaphore;
 use trefoil_proto::v1::Consistency;
 
 use super::Client;
-#[cfg(doc)]
-use crate::error::Error;
 use crate::error::Result;
 use crate::routing::Home;
 use crate::tls::Tls;
@@ -102,7 +100,7 @@ impl ClientBuilder {
     }
 
     /// Limits the requests that are in flight or queued, over all nodes. Further requests fail at once with
-    /// [`Error::Overloaded`]. The default is 250,000.
+    /// [`Error::Overloaded`](crate::Error::Overloaded). The default is 250,000.
     pub fn requests_max(mut self, requests: usize) -> ClientBuilder {
         self.requests_max = requests.clamp(1, Semaphore::MAX_PERMITS);
         self
@@ -115,6 +113,10 @@ impl ClientBuilder {
     /// [`Error::Unreachable`] if no node is reached within [`ClientBuilder::timeout`]. Until then it keeps trying,
     /// unless every endpoint rejects the client's certificate or presents an untrusted one. [`Error::Refused`] if every
     /// endpoint rejects the client's credentials. [`Error::Tls`] if the TLS settings are invalid.
+    ///
+    /// [`Error::Unreachable`]: crate::Error::Unreachable
+    /// [`Error::Refused`]: crate::Error::Refused
+    /// [`Error::Tls`]: crate::Error::Tls
     pub async fn connect(mut self) -> Result<Client> {
         if self.endpoints.iter().any(|endpoint| endpoint.to_ascii_lowercase().starts_with("https://")) {
             self.transport.tls.get_or_insert_with(Tls::system_roots);
