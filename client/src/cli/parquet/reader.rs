@@ -168,24 +168,22 @@ impl Reader {
 fn assemble(shape: &Shape, leaves: &mut [Leaf]) -> io::Result<Datum> {
     let first = shape.leaves.start;
     let definition = leaves[first].entries.front().ok_or_else(short_column)?.definition;
-    let take = |leaf: &mut Leaf| leaf.entries.pop_front().ok_or_else(short_column);
-    let skip = |leaves: &mut [Leaf]| leaves[shape.leaves.clone()].iter_mut().try_for_each(|leaf| take(leaf).map(drop));
     match &shape.kind {
-        Kind::Primitive => Ok(take(&mut leaves[first])?.datum),
-        _ if definition < shape.definition => skip(leaves).map(|()| Datum::Null),
+        Kind::Primitive => Ok(leaves[first].entries.pop_front().ok_or_else(short_column)?.datum),
+        _ if definition < shape.definition => skip(shape, leaves).map(|()| Datum::Null),
         Kind::Struct(fields) => {
             let fields = fields.iter().map(|(name, shape)| Ok((name.clone(), assemble(shape, leaves)?)));
             fields.collect::<io::Result<_>>().map(Datum::Struct)
         }
-        Kind::Repeated { element, repetition, is_map } => {
+        Kind::Repeated { element, is_map } => {
             let mut elements = Vec::new();
             let mut has_next = definition > shape.definition;
             if !has_next {
-                skip(leaves)?;
+                skip(shape, leaves)?;
             }
             while has_next {
                 elements.push(assemble(element, leaves)?);
-                has_next = leaves[first].entries.front().is_some_and(|entry| entry.repetition == *repetition);
+                has_next = leaves[first].entries.front().is_some_and(|entry| entry.repetition == element.repetition);
             }
             if !is_map {
                 return Ok(Datum::List(elements));
@@ -194,6 +192,19 @@ fn assemble(shape: &Shape, leaves: &mut [Leaf]) -> io::Result<Datum> {
             pairs.map(Datum::Map).ok_or_else(|| damaged("a map has a null entry"))
         }
     }
+}
+
+/// Takes the entries of a null or empty field: one per column, except that DuckDB writes one for each element of a null
+/// array of fixed size.
+fn skip(shape: &Shape, leaves: &mut [Leaf]) -> io::Result<()> {
+    let is_padding = |entry: &Entry| entry.repetition > shape.repetition && entry.datum == Datum::Null;
+    for leaf in &mut leaves[shape.leaves.clone()] {
+        leaf.entries.pop_front().ok_or_else(short_column)?;
+        while leaf.entries.front().is_some_and(is_padding) {
+            leaf.entries.pop_front();
+        }
+    }
+    Ok(())
 }
 
 fn pair(entry: Datum) -> Option<(Datum, Datum)> {

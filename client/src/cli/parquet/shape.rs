@@ -16,6 +16,8 @@ const DEPTH_MAX: usize = 32;
 pub struct Shape {
     /// The definition level from which the field is not null.
     pub definition: i16,
+    /// The number of lists and maps around the field.
+    pub repetition: i16,
     /// The primitive columns that store it; at least one.
     pub leaves: Range<usize>,
     /// What it consists of.
@@ -32,8 +34,6 @@ pub enum Kind {
     Repeated {
         /// For a map, a struct of key and value.
         element: Box<Shape>,
-        /// The repetition level of every element but the first.
-        repetition: i16,
         /// Whether the field is a map.
         is_map: bool,
     },
@@ -79,7 +79,12 @@ fn repetition(field: &Field) -> Repetition {
 /// The shape of a field whose own repetition is already counted in `at`.
 fn content(field: &Field, at: Position) -> io::Result<Shape> {
     if field.is_primitive() {
-        return Ok(Shape { definition: at.definition, leaves: at.leaf..at.leaf + 1, kind: Kind::Primitive });
+        return Ok(Shape {
+            definition: at.definition,
+            repetition: at.repetition,
+            leaves: at.leaf..at.leaf + 1,
+            kind: Kind::Primitive,
+        });
     }
     if at.depth == DEPTH_MAX {
         return Err(invalid(format!("the Parquet schema is nested more than {DEPTH_MAX} levels deep")));
@@ -102,7 +107,12 @@ fn content(field: &Field, at: Position) -> io::Result<Shape> {
         (_, members) => {
             let members = fields(members, at)?;
             let end = members.last().map_or(at.leaf, |(_, shape)| shape.leaves.end);
-            Ok(Shape { definition: at.definition, leaves: at.leaf..end, kind: Kind::Struct(members) })
+            Ok(Shape {
+                definition: at.definition,
+                repetition: at.repetition,
+                leaves: at.leaf..end,
+                kind: Kind::Struct(members),
+            })
         }
     }
 }
@@ -112,8 +122,7 @@ fn children(field: &Field) -> &[TypePtr] {
 }
 
 fn repeated(at: Position, is_map: bool, element: impl FnOnce(Position) -> io::Result<Shape>) -> io::Result<Shape> {
-    let repetition = at.repetition + 1;
-    let element = Box::new(element(Position { definition: at.definition + 1, repetition, ..at })?);
+    let element = Box::new(element(Position { definition: at.definition + 1, repetition: at.repetition + 1, ..at })?);
     let leaves = element.leaves.clone();
-    Ok(Shape { definition: at.definition, leaves, kind: Kind::Repeated { element, repetition, is_map } })
+    Ok(Shape { definition: at.definition, repetition: at.repetition, leaves, kind: Kind::Repeated { element, is_map } })
 }

@@ -108,7 +108,8 @@ proptest! {
     fn every_type_round_trips((types, rows) in any_table(), group_bytes in prop_oneof![1..2_000usize, Just(1 << 20)]) {
         let encoded = |value: Option<&Value>, ty: &Type| value.map(|value| value.encode(ty).ok());
         // Keys that differ in their bytes may still be equal, such as two spellings of a decimal.
-        prop_assume!(rows.iter().flat_map(|row| row.iter().zip(&types)).all(|(v, ty)| encoded(v.as_ref(), ty) != Some(None)));
+        let mut cells = rows.iter().flat_map(|row| row.iter().zip(&types));
+        prop_assume!(cells.all(|(value, ty)| encoded(value.as_ref(), ty) != Some(None)));
         let data = read(&write(&types, &rows, group_bytes)).unwrap();
         prop_assert_eq!(data.len(), rows.len());
         for (data, row) in data.iter().zip(&rows) {
