@@ -157,7 +157,10 @@ async fn upgrade_roll_back_upgrade_and_finish_under_load() {
         rolling.replace(id, &old).await;
     }
     rolling.restore("rolled_back").await;
-    rolling.released_cli("backup verify").await;
+    for backup in rolling.released_cli("backup list --json").await.lines() {
+        let backup: serde_json::Value = serde_json::from_str(backup).unwrap();
+        rolling.released_cli(&format!("backup verify {}", backup["id"].as_str().unwrap())).await;
+    }
     for id in [4, 3, 2, 1] {
         rolling.replace(id, new).await;
     }
