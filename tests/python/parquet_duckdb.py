@@ -113,8 +113,10 @@ def check_backup(cluster: Cluster, db: duckdb.DuckDBPyConnection, flights: pathl
     cluster.run("schema apply -", (ROOT / "tests/data/flights.cql").read_text())
     os.symlink(flights, "flights.csv")
     cluster.run("import demo.flights flights.csv --null NA")
-    cluster.run("backup create --wait")
-    backup = json.loads(cluster.run("backup list --json"))["id"]
+    cluster.run("backup create --name loaded --wait")
+    # The cluster also takes backups on its own schedule.
+    backups = map(json.loads, cluster.run("backup list --json").splitlines())
+    backup = next(backup["id"] for backup in backups if backup["name"] == "loaded")
     export = f"backup export demo.flights --backup {backup} --format parquet --directory lake --json --part"
     with ThreadPoolExecutor(PARTS) as pool:
         parts = list(pool.map(lambda part: json.loads(cluster.run(f"{export} {part + 1}/{PARTS}")), range(PARTS)))
