@@ -162,6 +162,30 @@ async fn unfinished_handshakes_starve_nobody() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn idle_anonymous_connections_starve_nobody() {
+    let mut cluster = Cluster::prepare_in(&["a"], Settings::default());
+    cluster.use_tls();
+    cluster.node_mut(1).set_ulimit("-n 256");
+    cluster.begin().await;
+    let (node, anonymous) = (cluster.node(1), cluster.admin().presenting(None));
+    for address in [node.place.client, node.place.http] {
+        let mut idle = Vec::new();
+        for _ in 0..64 {
+            let mut stream = anonymous.connect(address).await.expect("a full port makes room");
+            // The first letter of the HTTP/2 preface, and of an HTTP/1 method.
+            stream.write_all(b"P").await.unwrap();
+            stream.flush().await.unwrap();
+            idle.push(stream);
+        }
+        cluster.door(1).write(1, 1, All).await.unwrap();
+        assert!(node.get("/healthz").await.unwrap().starts_with("HTTP/1.1 200"));
+        let closed = tokio::time::timeout(PATIENCE, idle[0].read_to_end(&mut Vec::new())).await.is_ok();
+        assert!(closed, "the oldest connection stays open");
+    }
+    logs(node, &["it had not authenticated"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_running_cluster_is_switched_to_tls_node_by_node() {
     let mut cluster = Cluster::start(1).await;
     cluster.use_tls();

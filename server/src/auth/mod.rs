@@ -142,6 +142,9 @@ impl Auth {
         let identity = identified.inspect_err(|denial| {
             self.record_denial(Event { role: claimed, method, source, operation, object: None }, denial);
         })?;
+        if let Some(probation) = remote.probation.upgrade() {
+            probation.pass();
+        }
         Ok(Call::new(self.clone(), operation, source, identity))
     }
 

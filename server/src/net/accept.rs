@@ -2,11 +2,11 @@
 //!
 //! Each handshake is a task on the accepting runtime, so it delays neither the accept loop nor a request thread. An
 //! unfinished handshake cannot keep others out: when the port is full, the oldest one from the address that has the most
-//! is closed to make room.
+//! is closed to make room. So is a connection that has not authenticated, if there are more of those.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use tokio::net::{TcpListener, TcpStream};
@@ -15,6 +15,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use super::connections::{Connection, Port, Stream};
 use super::listen;
+use super::probation::Probation;
 use super::remote::Remote;
 use super::tls::Tls;
 use super::tls::refusal::Reason;
@@ -29,6 +30,9 @@ const HANDSHAKES_MAX: usize = 1_024;
 /// A younger handshake is not evicted, so a burst of clients waits in the backlog instead of evicting each other.
 const EVICTION_AGE: Duration = Duration::from_millis(250);
 
+/// The list of anonymous connections is pruned each time that it has grown by this many.
+const PRUNE_EVERY: usize = 256;
+
 /// A listening port. Dropping it ends its handshakes.
 pub(crate) struct Acceptor {
     port: &'static Port,
@@ -37,6 +41,8 @@ pub(crate) struct Acceptor {
     tasks: JoinSet<Option<Connection>>,
     /// One for each of `tasks`, oldest first.
     handshakes: Vec<Handshake>,
+    /// Connections that were anonymous after their handshake, oldest first. Some have since logged in or closed.
+    anonymous: Vec<Weak<Probation>>,
     /// An accepted socket for which there is no room yet.
     waiting: Option<(TcpStream, SocketAddr)>,
 }
@@ -51,7 +57,15 @@ struct Handshake {
 impl Acceptor {
     pub(crate) fn new(port: &'static Port, listener: TcpListener, transport: &Transport) -> Acceptor {
         let tls = transport.tls().cloned();
-        Acceptor { port, listener, tls, tasks: JoinSet::new(), handshakes: Vec::new(), waiting: None }
+        Acceptor {
+            port,
+            listener,
+            tls,
+            tasks: JoinSet::new(),
+            handshakes: Vec::new(),
+            anonymous: Vec::new(),
+            waiting: None,
+        }
     }
 
     pub(crate) fn listener(&self) -> &TcpListener {
@@ -61,6 +75,9 @@ impl Acceptor {
     /// The next connection that is ready to be served. Cancelling this loses none.
     pub(crate) async fn next(&mut self) -> Connection {
         loop {
+            if self.waiting.is_some() && self.port.open() >= self.port.max() {
+                self.evict_anonymous();
+            }
             if self.has_room()
                 && let Some((socket, address)) = self.waiting.take()
                 && let Some(connection) = self.start(socket, address)
@@ -74,7 +91,8 @@ impl Acceptor {
                 Some(ended) = self.tasks.join_next_with_id() => {
                     let (id, connection) = ended.unwrap_or_else(|error| (error.id(), None));
                     self.handshakes.retain(|handshake| handshake.task.id() != id);
-                    if let Some(connection) = connection {
+                    if let Some(mut connection) = connection {
+                        self.track(&mut connection);
                         return connection;
                     }
                 }
@@ -107,6 +125,35 @@ impl Acceptor {
         });
         self.handshakes.push(Handshake { task, address, started: Instant::now(), is_evicted: false });
         None
+    }
+
+    fn track(&mut self, connection: &mut Connection) {
+        let Some(probation) = connection.start_probation() else { return };
+        self.anonymous.push(probation);
+        if self.anonymous.len().is_multiple_of(PRUNE_EVERY) {
+            self.still_anonymous();
+        }
+    }
+
+    /// Prunes the list of anonymous connections, and returns the rest.
+    fn still_anonymous(&mut self) -> Vec<Arc<Probation>> {
+        let all = self.anonymous.iter().filter_map(Weak::upgrade);
+        let rest: Vec<_> = all.filter(|probation| probation.can_be_evicted()).collect();
+        self.anonymous = rest.iter().map(Arc::downgrade).collect();
+        rest
+    }
+
+    /// Closes one anonymous connection, unless unfinished handshakes take more of the port.
+    fn evict_anonymous(&mut self) {
+        let anonymous = self.still_anonymous();
+        if anonymous.len() > self.handshakes.len()
+            && let Some(at) = oldest_of_busiest(anonymous.iter().map(|probation| probation.address.ip()))
+            && let Some(tls) = &self.tls
+        {
+            anonymous[at].evict();
+            let detail = "it had not authenticated, and a new connection needed the room";
+            tls.refusals.record(self.port.name, anonymous[at].address, Reason::Evicted, detail);
+        }
     }
 
     /// The index of the handshake to evict; `None` while an evicted one has not released its socket.

@@ -7,6 +7,7 @@ use std::io::{self, IoSlice};
 use std::os::fd::AsFd;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -15,6 +16,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
 use tonic::transport::server::Connected;
 
+use super::probation::Probation;
 use super::remote::Remote;
 use super::tls::Socket;
 use crate::clock;
@@ -68,7 +70,9 @@ pub(super) enum Stream {
 pub(crate) struct Connection {
     stream: Stream,
     remote: Remote,
-    _slot: Slot,
+    /// Moves into `probation`, if there is one.
+    slot: Option<Slot>,
+    probation: Option<Arc<Probation>>,
 }
 
 impl Port {
@@ -144,7 +148,15 @@ impl Drop for Slot {
 
 impl Connection {
     pub(super) fn new(stream: Stream, remote: Remote, slot: Slot) -> Connection {
-        Connection { stream, remote, _slot: slot }
+        Connection { stream, remote, slot: Some(slot), probation: None }
+    }
+
+    /// Makes a TLS connection without a certificate evictable, and returns the handle for that.
+    pub(super) fn start_probation(&mut self) -> Option<Weak<Probation>> {
+        let address = self.remote.address.filter(|_| self.remote.is_encrypted && self.remote.certificate.is_none())?;
+        let probation = self.probation.insert(Arc::new(Probation::new(address, self.slot.take())));
+        self.remote.probation = Arc::downgrade(probation);
+        Some(self.remote.probation.clone())
     }
 
     /// Registers the socket with the current runtime, so that its events wake no other thread.
@@ -165,11 +177,14 @@ impl Connection {
         &self.remote
     }
 
-    fn io(&mut self) -> Pin<&mut dyn Io> {
-        match &mut self.stream {
+    fn io(&mut self, context: &Context<'_>) -> io::Result<Pin<&mut dyn Io>> {
+        if let Some(probation) = &self.probation {
+            probation.check(context)?;
+        }
+        Ok(match &mut self.stream {
             Stream::Plain(socket) => Pin::new(socket),
             Stream::Tls(stream) => Pin::new(&mut **stream),
-        }
+        })
     }
 }
 
@@ -183,13 +198,13 @@ impl Connected for Connection {
 
 impl AsyncRead for Connection {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        self.io().poll_read(cx, buffer)
+        self.io(cx)?.poll_read(cx, buffer)
     }
 }
 
 impl AsyncWrite for Connection {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        self.io().poll_write(cx, bytes)
+        self.io(cx)?.poll_write(cx, bytes)
     }
 
     fn poll_write_vectored(
@@ -197,7 +212,7 @@ impl AsyncWrite for Connection {
         cx: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.io().poll_write_vectored(cx, slices)
+        self.io(cx)?.poll_write_vectored(cx, slices)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -205,10 +220,10 @@ impl AsyncWrite for Connection {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.io().poll_flush(cx)
+        self.io(cx)?.poll_flush(cx)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.io().poll_shutdown(cx)
+        self.io(cx)?.poll_shutdown(cx)
     }
 }

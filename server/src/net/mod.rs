@@ -5,6 +5,7 @@
 //!   accept        accepts the connections of a port and runs their TLS handshakes
 //!   address       parses advertised addresses
 //!   connections   limits the connections of each port
+//!   probation     lets a full port close connections that have not authenticated
 //!   dial          opens channels to other nodes
 //!   transport     whether a node uses TLS
 //!   tls           its certificates, their reloading, and the checks of the other side
@@ -17,6 +18,7 @@ pub(crate) mod address;
 pub(crate) mod connections;
 pub(crate) mod dial;
 pub(crate) mod listen;
+pub(crate) mod probation;
 pub(crate) mod remote;
 pub(crate) mod rpc;
 pub(crate) mod tls;

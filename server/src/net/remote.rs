@@ -1,14 +1,16 @@
 //! The other side of an incoming connection, as request handlers see it.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use tonic::{Request, Status};
 use trefoil::model::NodeId;
 
+use super::probation::Probation;
+
 /// The other side of a connection. Every request carries a clone in its extensions: as it is on the gRPC ports, and
 /// as `axum::extract::ConnectInfo<Remote>` on the HTTP port.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Remote {
     /// Its IP address and port.
     pub(crate) address: Option<SocketAddr>,
@@ -16,6 +18,8 @@ pub(crate) struct Remote {
     pub(crate) is_encrypted: bool,
     /// The certificate that it presented, which has been verified against the CA.
     pub(crate) certificate: Option<Subject>,
+    /// Set for a TLS connection without a certificate.
+    pub(crate) probation: Weak<Probation>,
 }
 
 /// The holder of a verified certificate.

@@ -62,7 +62,7 @@ impl Tls {
                 stream.fill_buf().await.ok()?;
                 Some((
                     Stream::Tls(Box::new(stream)),
-                    Remote { address: Some(address), is_encrypted: true, certificate },
+                    Remote { address: Some(address), is_encrypted: true, certificate, ..Remote::default() },
                 ))
             }
             Err((reason, detail)) => {
