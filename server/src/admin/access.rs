@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use tonic::{Code, Status};
 use trefoil::metadata::{BucketPath, ClusterState, Object, Right};
-use trefoil::model::Type;
+use trefoil::model::{TableId, Type};
 use trefoil_proto::v1;
 use trefoil_proto::v1::restore_request::What;
 
@@ -78,6 +78,12 @@ pub(crate) fn hide_keyspaces(call: &Call, mut topology: v1::Topology) -> v1::Top
         topology.keyspaces.retain(|keyspace| call.sees(Object::Keyspace(&keyspace.name)));
     }
     topology
+}
+
+/// Denies cancelling a restore unless the caller may drop all of its `tables`.
+pub(super) fn check_cancel(call: &Call, state: &ClusterState, tables: &BTreeSet<TableId>) -> Result<(), Denial> {
+    let mut keyspaces = tables.iter().filter_map(|id| state.keyspace(state.table(*id)?.keyspace));
+    keyspaces.try_for_each(|keyspace| call.require(Right::Schema, Object::Keyspace(&keyspace.name)))
 }
 
 /// Denies a restore from `source` unless the caller may read there and may create and fill the tables. `own` is the

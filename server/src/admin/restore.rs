@@ -188,6 +188,7 @@ impl Admin {
 
     pub(crate) async fn cancel_restore(
         &self,
+        caller: &Call,
         request: v1::CancelRestoreRequest,
     ) -> Result<v1::CancelRestoreResponse, Status> {
         let restore = id("restore", &request.restore).map_err(v1::Error::into_status)?;
@@ -203,6 +204,7 @@ impl Admin {
             ));
             return Err(if state.catch_up(restore).is_some() { too_late() } else { unknown.into_status() });
         };
+        access::check_cancel(caller, &state, &known.tables)?;
         let proposed = self.log().propose(Entry::RestoreGivenUp(restore), PROPOSE_TIMEOUT).await;
         let proposed = proposed.map_err(|error| schema::refused(error, &self.log().state()).into_status())?;
         self.applied_everywhere(proposed.epoch, APPLY_TIMEOUT).await;

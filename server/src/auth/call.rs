@@ -35,6 +35,8 @@ pub(crate) struct Call {
     object: OnceLock<String>,
     /// Whether the audit log has a denial of this call.
     is_denied: AtomicBool,
+    /// Whether the call was allowed to change something.
+    is_privileged: AtomicBool,
 }
 
 /// An audit record. It is written when it is dropped, so that a caller cannot avoid it by hanging up.
@@ -56,7 +58,8 @@ impl Drop for Record<'_> {
         let Record { call, step, result } = self;
         if let Some(audit) = call.auth.audit.as_ref().filter(|_| !call.is_denied.load(Ordering::Relaxed)) {
             let event = call.event(None);
-            audit.record(Log::Admin, Event { object: step.take().or(event.object), ..event }, result, None);
+            let log = if call.is_privileged.load(Ordering::Relaxed) { Log::Admin } else { Log::Queries };
+            audit.record(log, Event { object: step.take().or(event.object), ..event }, result, None);
         }
     }
 }
@@ -68,7 +71,8 @@ impl Call {
         source: Option<SocketAddr>,
         identity: Identity,
     ) -> Call {
-        Call { auth, operation, source, identity, object: OnceLock::new(), is_denied: AtomicBool::new(false) }
+        let (is_denied, is_privileged) = (AtomicBool::new(false), AtomicBool::new(false));
+        Call { auth, operation, source, identity, object: OnceLock::new(), is_denied, is_privileged }
     }
 
     /// The name of the caller's role or certificate; `None` if authentication is off.
@@ -97,18 +101,19 @@ impl Call {
     }
 
     /// Whether the caller may see the definition of `object`: it has a right on its data or, for a keyspace, on the
-    /// data of one of its tables.
+    /// data of one of its tables. The `repair` right shows all definitions, which `trefoil verify` needs for keys.
     pub(crate) fn sees(&self, object: Object<'_>) -> bool {
         let is_within =
             |grant: &Grant| matches!(&grant.scope, Scope::Table(keyspace, _) if object == Object::Keyspace(keyspace));
         let sees =
             |role: &Role| DATA_RIGHTS.iter().any(|right| role.may(*right, object)) || role.grants().any(is_within);
-        self.test(|role, _| sees(role)).unwrap_or(false)
+        self.test(|role, _| sees(role) || role.may(Right::Repair, Object::Cluster)).unwrap_or(false)
     }
 
     /// Whether the caller may see the definitions of everything in a keyspace.
     pub(crate) fn sees_all_of(&self, keyspace: &str) -> bool {
         DATA_RIGHTS.iter().any(|right| self.may(*right, Object::Keyspace(keyspace)))
+            || self.may(Right::Repair, Object::Cluster)
     }
 
     /// Denies the call unless the identity is still valid.
@@ -118,7 +123,11 @@ impl Call {
 
     /// Denies the call unless the caller has `right` on `object`. The denial does not reveal whether the object exists.
     pub(crate) fn require(&self, right: Right, object: Object<'_>) -> Result<(), Denial> {
-        self.conclude(self.test(|role, _| role.may(right, object)), right.name(), &object)
+        self.conclude(self.test(|role, _| role.may(right, object)), right.name(), &object)?;
+        if !matches!(right, Right::Monitor | Right::Read | Right::Write) {
+            self.is_privileged.store(true, Ordering::Relaxed);
+        }
+        Ok(())
     }
 
     /// Denies the call unless the caller has `right` on any object at all.
@@ -149,6 +158,7 @@ impl Call {
         let is_attempt = !self.may(Right::Admin, Object::Cluster);
         let hashed = self.auth.passwords.hash(self.source, password, is_attempt).await;
         let hash = hashed.map_err(|denial| self.deny(denial, None))?;
+        self.is_privileged.store(true, Ordering::Relaxed);
         // The caller's own password may have been reset while the hash was queued.
         self.require_identity().map(|()| hash)
     }

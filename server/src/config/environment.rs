@@ -12,7 +12,7 @@ const OF_THE_COMMAND: [&str; 5] =
     ["BACKUP_BUCKET", "BACKUP_ENDPOINT", "BACKUP_PATH_STYLE", "BACKUP_PREFIX", "BACKUP_REGION"];
 
 /// Variables of the `trefoil` command that begin like settings but name none.
-const NO_SETTINGS: [&str; 2] = ["BACKUP_CLUSTER", "TLS_DIR"];
+const NO_SETTINGS: [&str; 3] = ["BACKUP_CLUSTER", "TLS_DIR", "TLS_SERVER_NAME"];
 
 /// One variable.
 #[derive(Clone)]

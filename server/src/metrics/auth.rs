@@ -35,8 +35,8 @@ pub(crate) fn password_hashed() {
     counter!(PASSWORD_HASHES).increment(1);
 }
 
-pub(crate) fn audit_record_omitted(is_denial: bool) {
-    counter!(AUDIT_OMITTED, "log" => if is_denial { "denied" } else { "admin" }).increment(1);
+pub(crate) fn audit_record_omitted(log: &'static str) {
+    counter!(AUDIT_OMITTED, "log" => log).increment(1);
 }
 
 pub(super) fn describe() {
@@ -50,7 +50,7 @@ pub(super) fn register() {
         counter!(DENIALS, "outcome" => kind.name()).increment(0);
     }
     counter!(PASSWORD_HASHES).increment(0);
-    for log in ["admin", "denied"] {
+    for log in ["admin", "denied", "queries"] {
         counter!(AUDIT_OMITTED, "log" => log).increment(0);
     }
 }

@@ -56,6 +56,10 @@ async fn b095_audit_records_say_who_did_what_from_where() {
             json!({ "role": role, "method": method, "operation": "trefoil.v1.Data/Read", "result": "UNAUTHENTICATED" });
         secured.audited("denied", wanted).await;
     }
+    // A call that changes nothing must not be able to displace the others.
+    secured.root.status().await.unwrap();
+    secured.audited("queries", json!({ "role": "root", "operation": "trefoil.v1.Cluster/Status" })).await;
+    assert!(secured.audit("admin").iter().all(|record| record["operation"] != "trefoil.v1.Cluster/Status"));
     secured.root.drop_role("app", false).await.unwrap();
     assert!(secured.cluster.terminate(1).await.success());
     assert_eq!(secured.audit("admin").last().unwrap()["object"], "role app");

@@ -37,6 +37,6 @@ impl Restore for RestoreService {
     ) -> Result<Response<v1::CancelRestoreResponse>, Status> {
         let (call, request) = guard::open(request)?;
         call.about(format_args!("restore {}", Uuid::from_slice(&request.restore).unwrap_or_default()));
-        self.0.cancel_restore(request).await.map(Response::new)
+        self.0.cancel_restore(&call, request).await.map(Response::new)
     }
 }

@@ -67,11 +67,12 @@ const RULES: &[Rule] = &[
     admin("trefoil.v1.Backup/PauseBackup", Backup),
     admin("trefoil.v1.Backup/ResumeBackup", Backup),
     admin("trefoil.v1.Backup/CancelBackup", Backup),
-    admin("trefoil.v1.Backup/GetBackupLocation", Backup),
+    admin("trefoil.v1.Backup/GetBackupLocation", Monitor),
     admin("trefoil.v1.Restore/RestoreStatus", Monitor),
     // Also `schema` and `write` on the target, and `restore` on a source other than the node's own.
     admin("trefoil.v1.Restore/PlanRestore", Restore),
     admin("trefoil.v1.Restore/RunRestore", Restore),
+    // Also `schema` on the target.
     admin("trefoil.v1.Restore/CancelRestore", Restore),
     admin("trefoil.v1.Roles/CreateRole", Admin),
     admin("trefoil.v1.Roles/DropRole", Admin),

@@ -1,7 +1,8 @@
 //! The audit log: one JSON object per line, written by a thread of its own.
 //!
-//! Administrative calls and denials go to separate files, so that no flood of denials can rotate the calls away. Records
-//! that exceed the rate of denials or the queue, or that cannot be written, are counted, and the count is recorded.
+//! Administrative calls, queries and denials go to separate files, so that a caller without rights cannot rotate the
+//! first away. Records that exceed their rate or the queue, or that cannot be written, are counted, and the count is
+//! recorded.
 
 mod file;
 
@@ -24,8 +25,8 @@ use file::RotatingFile;
 /// Most records that wait for the thread.
 const QUEUED_MAX: usize = 8_192;
 
-/// Denials that are recorded one by one: 1,000 at once, then 100 per second.
-const DENIALS: Rate = Rate { burst: 1_000, interval_us: 10_000 };
+/// Denials, and separately queries, that are recorded one by one: 1,000 at once, then 100 per second.
+const UNPRIVILEGED: Rate = Rate { burst: 1_000, interval_us: 10_000 };
 
 /// How often the files are synced and omitted records are reported.
 const SYNC_INTERVAL: Duration = Duration::from_secs(1);
@@ -36,11 +37,16 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 /// Most characters of the object and of the reason in a record.
 const TEXT_CHARS_MAX: usize = 1_024;
 
-/// One of the two files.
+/// The names of the files, in the order of [`Log`].
+const NAMES: [&str; 3] = ["admin", "denied", "queries"];
+
+/// One of the files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Log {
     Admin,
     Denied,
+    /// Calls that used no right beyond `monitor`.
+    Queries,
 }
 
 /// Who asked for which operation.
@@ -60,12 +66,13 @@ enum Message {
 
 /// The number of records of each log that were omitted and not yet reported.
 #[derive(Default)]
-struct Omitted([AtomicU64; 2]);
+struct Omitted([AtomicU64; 3]);
 
 /// The queue of a node's audit log.
 pub(super) struct Audit {
     queue: SyncSender<Message>,
-    denials: Mutex<Usage>,
+    /// The use of the rate limit, for each log.
+    usage: Mutex<[Usage; 3]>,
     omitted: Arc<Omitted>,
     /// Present until the thread starts.
     writer: Mutex<Option<Writer>>,
@@ -73,7 +80,7 @@ pub(super) struct Audit {
 
 struct Writer {
     queue: Receiver<Message>,
-    files: [RotatingFile; 2],
+    files: [RotatingFile; 3],
     omitted: Arc<Omitted>,
 }
 
@@ -81,10 +88,10 @@ impl Audit {
     /// A log in `directory` whose files take at most `bytes_max` together. Records are queued until it starts.
     pub(super) fn new(directory: PathBuf, bytes_max: u64) -> Audit {
         let (sender, queue) = mpsc::sync_channel(QUEUED_MAX);
-        let files = ["admin", "denied"].map(|name| RotatingFile::new(directory.clone(), name, bytes_max / 2));
+        let files = NAMES.map(|name| RotatingFile::new(directory.clone(), name, bytes_max / 3));
         let omitted = Arc::<Omitted>::default();
         let writer = Mutex::new(Some(Writer { queue, files, omitted: omitted.clone() }));
-        Audit { queue: sender, denials: Mutex::default(), omitted, writer }
+        Audit { queue: sender, usage: Mutex::default(), omitted, writer }
     }
 
     /// Opens the files and starts the thread.
@@ -96,12 +103,12 @@ impl Audit {
 
     /// Queues a record. Never blocks.
     pub(super) fn record(&self, log: Log, mut event: Event, result: &'static str, reason: Option<String>) {
-        if log == Log::Denied {
-            let (mut denials, now) = (self.denials.lock(), clock::now());
-            if !denials.has_room(DENIALS, now) {
+        if log != Log::Admin {
+            let (mut usage, now) = (self.usage.lock(), clock::now());
+            if !usage[log as usize].has_room(UNPRIVILEGED, now) {
                 return self.omitted.add(log);
             }
-            denials.add(DENIALS, now);
+            usage[log as usize].add(UNPRIVILEGED, now);
         }
         event.object = event.object.map(shortened);
         let (time, reason) = (Stamp(clock::wall_us()), reason.map(shortened));
@@ -122,7 +129,7 @@ impl Audit {
 impl Omitted {
     fn add(&self, log: Log) {
         self.0[log as usize].fetch_add(1, Ordering::Relaxed);
-        metrics::auth::audit_record_omitted(log == Log::Denied);
+        metrics::auth::audit_record_omitted(NAMES[log as usize]);
     }
 }
 
@@ -189,12 +196,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_flood_of_denials_is_counted_and_displaces_no_call() {
+    fn a_flood_of_denials_or_queries_is_counted_and_displaces_no_call() {
         let directory = tempfile::tempdir().unwrap();
         let audit = Audit::new(directory.path().to_owned(), 64 << 20);
         let event =
             |object: String| Event { role: None, method: "none", source: None, operation: "op", object: Some(object) };
         (0..20_000).for_each(|_| audit.record(Log::Denied, event(String::new()), "UNAUTHENTICATED", None));
+        (0..20_000).for_each(|_| audit.record(Log::Queries, event(String::new()), "OK", None));
         audit.record(Log::Admin, event("\n\u{1b}é".repeat(1_000)), "OK", None);
         let writer = audit.writer.lock().take().unwrap();
         drop(audit);
