@@ -54,8 +54,8 @@ pub enum Reason {
 }
 
 impl Reason {
-    /// Every reason, by ascending number.
-    pub const ALL: [Reason; 21] = [
+    /// The reasons of level 1, by ascending number. The array's length is part of the released API.
+    pub const ALL: [Reason; 18] = [
         Reason::UnknownNode,
         Reason::Exists,
         Reason::UnknownKeyspace,
@@ -74,10 +74,10 @@ impl Reason {
         Reason::BadType,
         Reason::UnknownType,
         Reason::InUse,
-        Reason::Level,
-        Reason::UnknownRole,
-        Reason::UnknownIndex,
     ];
+
+    /// The reasons that level 2 adds.
+    const OF_LEVEL_2: [Reason; 3] = [Reason::Level, Reason::UnknownRole, Reason::UnknownIndex];
 
     /// The number that travels.
     pub fn code(self) -> u8 {
@@ -86,7 +86,7 @@ impl Reason {
 
     /// The reason of a number, if there is one.
     pub fn from_code(code: u8) -> Option<Reason> {
-        Reason::ALL.get(usize::from(code).checked_sub(1)?).copied()
+        Reason::ALL.into_iter().chain(Reason::OF_LEVEL_2).find(|reason| reason.code() == code)
     }
 }
 
