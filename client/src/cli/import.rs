@@ -22,6 +22,7 @@ mod parquet_file;
 mod rejects;
 mod source;
 
+use std::cell::Cell;
 use std::fmt;
 use std::path::PathBuf;
 use std::time::Instant;
@@ -129,6 +130,11 @@ impl Import {
         let client = global.connect_with(load::TIMEOUT, self.in_flight as usize).await?;
         let name = self.table.to_string();
         let view = client.table(&name).await?;
+        if self.reject.is_some() && counters::has_static_counters(&view.table) {
+            return Err(Error::Usage(
+                "importing a --reject file would add this table's static counters twice; fix bad lines in place",
+            ));
+        }
         let source = Source::open(&self.file, format, view.table.clone().into(), &self.csv, self.skip_lines)?;
         // After the input, so that an import that cannot start leaves the file alone.
         let reject_file = self.reject.as_deref().map(|path| RejectFile::open(path, self.skip_lines > 0)).transpose()?;
@@ -136,7 +142,7 @@ impl Import {
         let progress = Progress::of_file(source.file_bytes());
         let position = source.position();
         let (chunks, thread) = source.start(rejects, progress.clone());
-        let target = Target { client: &client, name, view };
+        let target = Target { client: &client, name, view, has_warned: Cell::new(false) };
         let (in_flight, skip_lines) = (self.in_flight as usize, self.skip_lines);
         let loaded = if counters::has_counters(&target.view.table) {
             let (progress, position) = (progress.clone(), position.clone());

@@ -58,6 +58,9 @@ impl Spelling {
     /// The value of a CSV field. A type that has no value for a blank field, or for the quoted null text, reads it as
     /// null: some writers quote every field.
     pub fn field(&self, text: &str, ty: &Type) -> Result<Option<Value>, String> {
+        if *ty == Type::Date {
+            self.calendar.check_day_count(text);
+        }
         let reason = match self.numbers.parse(text, ty).unwrap_or_else(|| self.value(text, ty)) {
             Ok(value) => return Ok(Some(value)),
             Err(reason) => reason,

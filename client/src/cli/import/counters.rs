@@ -34,11 +34,19 @@ pub struct StaticOnce {
     seen: HashSet<(Vec<Bytes>, usize)>,
 }
 
+/// Whether every row of a partition repeats a counter.
+pub fn has_static_counters(table: &Table) -> bool {
+    table.columns.iter().any(|column| column.kind == ColumnKind::Static && column.ty == Type::Counter)
+}
+
 impl StaticOnce {
     /// Returns `records` unchanged for a table without static counters.
     pub fn wrap(records: Box<dyn Records>, table: Arc<Table>) -> Box<dyn Records> {
-        let is_needed = table.columns.iter().any(|it| it.kind == ColumnKind::Static && it.ty == Type::Counter);
-        if is_needed { Box::new(StaticOnce { records, table, seen: HashSet::new() }) } else { records }
+        if has_static_counters(&table) {
+            Box::new(StaticOnce { records, table, seen: HashSet::new() })
+        } else {
+            records
+        }
     }
 }
 

@@ -1,5 +1,6 @@
 //! Writes the rows of an import with many concurrent requests. Nearby rows of one partition share a request.
 
+use std::cell::Cell;
 use std::collections::VecDeque;
 use std::future::Future;
 use std::pin::Pin;
@@ -15,6 +16,7 @@ use trefoil_client::{Batch, Client, Error as ClientError, TableView};
 use super::Stopped;
 use super::source::{Chunk, NumberedRow, Position};
 use crate::cli::error::Result;
+use crate::cli::output;
 use crate::cli::progress::Progress;
 use crate::cli::put::insert;
 
@@ -56,6 +58,8 @@ pub struct Target<'a> {
     pub name: String,
     /// The table.
     pub view: Arc<TableView>,
+    /// Whether a warning about a row with write times has been printed. Only the first is.
+    pub has_warned: Cell<bool>,
 }
 
 /// The outcome of writing a group.
@@ -308,12 +312,16 @@ async fn send_plans(target: &Target<'_>, group: Group, together: &mut bool) -> V
 }
 
 async fn send_batches(target: &Target<'_>, rows: &[NumberedRow]) -> Result<(), ClientError> {
-    let Target { client, name, view } = target;
+    let Target { client, name, view, has_warned } = target;
     let plans = rows.iter().filter_map(|row| Some((row.plan.as_ref()?, &row.row)));
     let mut writes = plans.flat_map(|(plan, row)| plan.writes(client, name, &view.table, row, now_s)).peekable();
     while writes.peek().is_some() {
         let batch = writes.by_ref().take(BATCH_WRITES_MAX).fold(client.batch(), Batch::with);
-        batch.send().await?.into_iter().try_for_each(|result| result.map(drop))?;
+        for result in batch.send().await? {
+            if let Some(warning) = result?.warnings.first().filter(|_| !has_warned.replace(true)) {
+                output::note(&format!("warning: {warning}"));
+            }
+        }
     }
     Ok(())
 }

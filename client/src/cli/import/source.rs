@@ -216,7 +216,7 @@ impl Source {
     ) -> Result<NumberedRow, Fault> {
         self.last_timestamp_us = now_us().max(self.last_timestamp_us + 1);
         let mut plan = None;
-        if let Some(times) = self.records.times().filter(|times| !times.is_empty()) {
+        if let Some(times) = self.records.times().filter(|times| !times.is_empty() && !times.is_of_counters()) {
             if let Some(notice) = times.take_notice() {
                 progress.note(&notice);
             }

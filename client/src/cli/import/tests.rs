@@ -63,6 +63,18 @@ fn rows_come_with_their_lines_and_rising_timestamps() {
 }
 
 #[test]
+fn write_times_do_not_hide_counters() {
+    let mut table = table();
+    table.columns.iter_mut().find(|column| column.name == "s").unwrap().ty = trefoil::model::Type::Counter;
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(file.path(), "q,p,s,writetime(*)\n1,1,3,1000\n").unwrap();
+    let source = Source::open(file.path(), Format::Csv, table.into(), &CsvOptions::default(), 0).unwrap();
+    let (mut chunks, _) = source.start(none(), Progress::of_file(0));
+    let Some(Chunk::Rows(rows)) = chunks.blocking_recv() else { panic!("the row was refused") };
+    assert!(rows[0].plan.is_none() && rows[0].row.cells[0].1 == Some(Value::Integer(3)));
+}
+
+#[test]
 fn packed_files_are_unpacked() {
     let mut packer = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
     packer.write_all(b"{\"p\":\"x\",\"q\":1,\"s\":1.5}\n\n{\"p\":\"x\",\"q\":2,\"s\":2}").unwrap();

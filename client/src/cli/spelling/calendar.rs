@@ -39,6 +39,8 @@ pub struct Calendar {
     order: Option<DateOrder>,
     has_assumed_utc: Cell<bool>,
     has_warned: Cell<bool>,
+    has_doubtful_day_count: Cell<bool>,
+    has_warned_of_day_count: Cell<bool>,
 }
 
 /// Parses the argument of `--time-zone`.
@@ -56,13 +58,32 @@ pub fn time_of_day(text: &str) -> Option<Value> {
 impl Calendar {
     /// Without a `zone`, timestamps that name none are in UTC.
     pub fn new(zone: Option<TimeZone>, order: Option<DateOrder>) -> Calendar {
-        Calendar { zone, order, has_assumed_utc: Cell::new(false), has_warned: Cell::new(false) }
+        Calendar {
+            zone,
+            order,
+            has_assumed_utc: Cell::new(false),
+            has_warned: Cell::new(false),
+            has_doubtful_day_count: Cell::new(false),
+            has_warned_of_day_count: Cell::new(false),
+        }
     }
 
     /// Reports once that UTC was assumed.
     pub fn notice(&self) -> Option<String> {
+        if self.has_doubtful_day_count.get() && !self.has_warned_of_day_count.replace(true) {
+            let text =
+                "warning: a date like 20210617 is read as days since 1970; for a calendar date, write 2021-06-17";
+            return Some(text.to_owned());
+        }
         let is_due = self.has_assumed_utc.get() && !self.has_warned.replace(true);
         is_due.then(|| "note: timestamps without a time zone are read as UTC; --time-zone changes that".to_owned())
+    }
+
+    /// Notes a date field that is a number of days, the standard form of distant dates, but looks like YYYYMMDD.
+    pub fn check_day_count(&self, text: &str) {
+        if text.len() == 8 && text.bytes().all(|byte| byte.is_ascii_digit()) && text.parse::<Date>().is_ok() {
+            self.has_doubtful_day_count.set(true);
+        }
     }
 
     /// A date, possibly followed by the midnight that spreadsheets add.

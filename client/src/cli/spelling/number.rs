@@ -42,6 +42,9 @@ impl Numbers {
             Type::Float | Type::Double | Type::Decimal => false,
             _ => return None,
         };
+        if !is_integer && self.mark.is_none() && !self.has_doubtful_point.get() {
+            self.has_doubtful_point.set(is_doubtful(text, '.'));
+        }
         let needs_care = !is_integer
             && match self.mark {
                 None => (self.may_be_local || self.has_decimal_comma.get()) && is_doubtful(text, '.'),
@@ -88,7 +91,8 @@ impl Numbers {
             self.has_decimal_comma.set(self.has_decimal_comma.get() || mark == DecimalMark::Comma);
             self.has_doubtful_point.set(self.has_doubtful_point.get() || is_doubtful(digits, '.'));
             if self.has_decimal_comma.get() && self.has_doubtful_point.get() {
-                return Err(ambiguous(": the file has both decimal commas and numbers like 1.234"));
+                let reason = ambiguous(": the file has both decimal commas and numbers like 1.234");
+                return Err(format!("{reason}, and start again at line 1: earlier numbers may have been misread"));
             }
         }
         let whole = if whole.is_empty() { "0" } else { &whole };

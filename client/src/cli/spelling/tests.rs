@@ -112,8 +112,20 @@ fn other_spellings_are_refused_with_the_option_that_decides() {
 #[test]
 fn a_file_with_decimal_commas_does_not_read_thousands_as_fractions() {
     for fields in [["2,5", "1.234"], ["1.234", "2,5"]] {
-        let spelling = spelling("");
-        let [first, second] = fields.map(|field| read(&spelling, field, &Type::Double));
-        assert!(first.is_ok() && second.unwrap_err().contains("--decimal-mark"), "{fields:?}");
+        for delimiter in *b";," {
+            let spelling = Spelling::new(&Conventions::default(), Dialect::Standard, "", delimiter);
+            let [first, second] = fields.map(|field| read(&spelling, field, &Type::Double));
+            assert!(first.is_ok() && second.unwrap_err().contains("comma, and start again at line 1"), "{fields:?}");
+        }
     }
+}
+
+#[test]
+fn a_day_count_that_looks_like_a_date_gets_one_notice() {
+    let spelling = spelling("");
+    let notices = ["18795", "20211317", "20210617", "20210618"].map(|field| {
+        read(&spelling, field, &Type::Date).unwrap();
+        spelling.notice().is_some_and(|notice| notice.contains("days since 1970"))
+    });
+    assert_eq!(notices, [false, false, true, false]);
 }

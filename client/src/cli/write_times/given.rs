@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use trefoil::model::{ColumnKind, Stamp, Table};
+use trefoil::model::{ColumnKind, Stamp, Table, Type};
 
 use crate::cli::row::Fault;
 use crate::cli::text;
@@ -129,6 +129,11 @@ impl Times {
         Times { table, written: Vec::new(), expiring: Vec::new(), exported_s, has_ttl: false, is_noticed: false }
     }
 
+    /// Whether the table has counters, which have neither write times nor TTLs.
+    pub fn is_of_counters(&self) -> bool {
+        self.table.columns.iter().any(|column| column.ty == Type::Counter)
+    }
+
     /// Forgets the values of the previous row.
     pub fn clear(&mut self) {
         self.written.clear();
@@ -140,7 +145,8 @@ impl Times {
         (self.has_ttl && !std::mem::replace(&mut self.is_noticed, true)).then(|| {
             let time = Stamp(self.exported_s.saturating_mul(1_000_000));
             format!(
-                "note: the TTLs in the file count from {time}; if it was exported at another time, pass --exported-at"
+                "note: the TTLs in the file count from {time}; if it was exported at another time, pass --exported-at. \
+                 After editing the file, or for its rejected lines, pass --exported-at {time}"
             )
         })
     }
