@@ -49,13 +49,21 @@ fn region_pair(text: &str) -> Result<(String, String), &'static str> {
     pair.map(|(datacenter, region)| (datacenter.into(), region.into())).ok_or("expected two names, as in dc1=local")
 }
 
+/// cqlsh writes a warning about the server's version to its standard output, ahead of a dump. Line numbers stay.
+fn without_cqlsh_warning(mut text: String) -> String {
+    if text.starts_with("WARNING: cqlsh was built against") {
+        text.insert_str(0, "-- ");
+    }
+    text
+}
+
 impl Apply {
     pub(super) async fn run(self, global: &Global) -> Result<()> {
         let regions: BTreeMap<String, String> = self.map_region.iter().cloned().collect();
         if regions.len() < self.map_region.len() {
             return Err(Error::Usage("--map-region names a datacenter twice"));
         }
-        let text = self.read()?;
+        let text = without_cqlsh_warning(self.read()?);
         let mut settings = Settings::default();
         settings.keyspace.clone_from(&self.keyspace);
         settings.any_timestamps = self.any_timestamps;
@@ -212,5 +220,17 @@ fn problems(response: ApplySchemaResponse) -> Vec<Problem> {
 fn warn_of(global: &Global, nodes_behind: &[u32]) {
     if !global.json && !nodes_behind.is_empty() {
         output::note(&format!("warning: not yet applied on {}", output::nodes(nodes_behind)));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_dump_may_begin_with_the_version_warning_of_cqlsh() {
+        let dump = "WARNING: cqlsh was built against 5.0.0, but this server is 5.0.9.\n\nCREATE KEYSPACE k;";
+        let script = Script::parse(&without_cqlsh_warning(dump.to_owned()), &Settings::default());
+        assert_eq!((script.items.len(), script.problems.len()), (1, 0));
     }
 }
