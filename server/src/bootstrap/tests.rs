@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 
 use futures_util::future::join_all;
+use futures_util::{StreamExt, stream};
 use tokio::time::timeout;
 use trefoil::vfs::memory::MemoryVfs;
 
@@ -53,7 +54,8 @@ async fn a_crash_in_the_middle_of_birth_is_healed_by_restarting() {
         assert_eq!(clusters.len(), 1, "stopped at {stop}");
         nodes.stop().await;
     });
-    join_all(cases).await;
+    // All at once, the clusters would miss their election timeouts on a busy machine.
+    stream::iter(cases).buffer_unordered(10).count().await;
 }
 
 #[tokio::test]
