@@ -344,6 +344,10 @@ mod tests {
         let stored = passwords.hash(None, secret("the right one"), false).await.unwrap();
         let login = |connection| passwords.verify(connection, "app", secret("the right one"), Some(&stored));
         assert_eq!(login(from(1, 1)).await, Ok(true));
+        // The verdict is sent just before its hash leaves the queue, and a queued hash is shared.
+        while !passwords.state.lock().queued.is_empty() {
+            tokio::task::yield_now().await;
+        }
         let mut exhausted = Usage::default();
         (0..10_000).for_each(|_| exhausted.add(ATTEMPTS, clock::now()));
         passwords.state.lock().attempts.insert(source(from(1, 1)), exhausted);

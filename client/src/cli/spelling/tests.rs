@@ -123,7 +123,7 @@ fn a_file_with_decimal_commas_does_not_read_thousands_as_fractions() {
 #[test]
 fn a_day_count_that_looks_like_a_date_gets_one_notice() {
     let spelling = spelling("");
-    let notices = ["18795", "20211317", "20210617", "20210618"].map(|field| {
+    let notices = ["2021-06-17", "20211317", "20210617", "20210618"].map(|field| {
         read(&spelling, field, &Type::Date).unwrap();
         spelling.notice().is_some_and(|notice| notice.contains("days since 1970"))
     });
