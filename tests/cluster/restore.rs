@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use tonic::Code;
 use trefoil_client::Client;
@@ -24,7 +24,7 @@ use crate::damaged::file_of;
 use crate::door::{Door, options, table, timed, value};
 use crate::partial::{Partial, cells};
 use crate::process::Settings;
-use crate::wait::until;
+use crate::wait::{PATIENCE, until};
 
 /// What a table should hold.
 pub type Model = BTreeMap<i64, i64>;
@@ -430,7 +430,7 @@ async fn what_was_lost_once_comes_from_one_copy_again_after_all_were_compared() 
     let client = Client::connect(past.cluster.endpoints().remove(0)).await.unwrap();
     let asked = past.request(What::Table(app_kv()), When::Cut(true));
     let asked = RestoreRequest { table_as: "again".to_owned(), ..asked };
-    let mut by_one_copy = Vec::new();
+    let (mut by_one_copy, started) = (Vec::new(), Instant::now());
     loop {
         past.back_up().await;
         let plan = client.plan_restore(asked.clone()).await.unwrap();
@@ -439,7 +439,7 @@ async fn what_was_lost_once_comes_from_one_copy_again_after_all_were_compared() 
         if plan.vnodes_by_one_copy == plan.vnodes {
             break;
         }
-        assert!(by_one_copy.len() < 10, "all copies are still read");
+        assert!(started.elapsed() < PATIENCE * 3, "all copies are still read");
     }
     restore(&past.cluster, asked).await;
     let restored = client.select("app.again").all().await.unwrap();
