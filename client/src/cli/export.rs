@@ -40,13 +40,20 @@ pub struct Export {
     #[arg(long, value_name = "A,B", value_delimiter = ',')]
     columns: Option<Vec<String>>,
     #[command(flatten)]
-    csv: csv::Style,
+    options: ExportOptions,
+}
+
+/// The options that `export` and `backup export` share.
+#[derive(Debug, Args)]
+pub struct ExportOptions {
+    #[command(flatten)]
+    pub(super) csv: csv::Style,
     /// Export only part I of N of the token ring, to run N exports in parallel
     #[arg(long, value_name = "I/N", default_value = "1/1", hide_default_value = true)]
-    part: PartOf,
+    pub(super) part: PartOf,
     /// Add the write time and expiry of every value, which `import` then keeps
     #[arg(long)]
-    write_times: bool,
+    pub(super) write_times: bool,
 }
 
 impl Export {
@@ -69,10 +76,11 @@ impl Export {
         let name = self.table.to_string();
         let view = client.table(&name).await?;
         let file = self.file.as_deref();
-        let encoding = Encoding::new(Format::for_output(self.format, file, Format::Csv), &self.csv, file)?;
-        let selection = Selection::new(&view.table, self.columns.as_deref(), self.write_times)?;
+        let encoding = Encoding::new(Format::for_output(self.format, file, Format::Csv), &self.options.csv, file)?;
+        let selection = Selection::new(&view.table, self.columns.as_deref(), self.options.write_times)?;
         let select = scan::select(&client, &name, &view.table, self.columns.as_deref())?;
-        let mut rows = self.part.rows(if selection.has_write_times() { select.with_elements() } else { select });
+        let mut rows =
+            self.options.part.rows(if selection.has_write_times() { select.with_elements() } else { select });
         let mut sink = Sink::new(&selection, encoding, out)?;
         let progress = Progress::rows();
         let mut count = 0;

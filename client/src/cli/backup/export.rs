@@ -18,11 +18,11 @@ use uuid::Uuid;
 
 use super::super::destination::Destination;
 use super::super::error::{Error, Result};
-use super::super::part::PartOf;
+use super::super::export::ExportOptions;
 use super::super::rows::{Form, Format};
 use super::super::sink::{Encoding, Selection};
 use super::super::table_name::TableName;
-use super::super::{Global, csv, json, merged, output, point_in_time};
+use super::super::{Global, json, merged, output, point_in_time};
 use super::bucket::Bucket;
 
 /// Arguments of `trefoil backup export`.
@@ -57,13 +57,7 @@ pub struct ExportBackup {
     #[arg(long)]
     format: Option<Format>,
     #[command(flatten)]
-    csv: csv::Style,
-    /// Export only part I of N of the token ring, to run N exports in parallel
-    #[arg(long, value_name = "I/N", default_value = "1/1", hide_default_value = true)]
-    part: PartOf,
-    /// Add the write time and expiry of every value, which `import` then keeps
-    #[arg(long)]
-    write_times: bool,
+    options: ExportOptions,
 }
 
 /// Arguments of `trefoil backup get`.
@@ -111,7 +105,7 @@ impl ExportBackup {
         }
         self.encoding()?;
         let (at, sources) = self.moment.open(&self.tables, global).await?;
-        if self.moment.latest && self.part.of > 1 {
+        if self.moment.latest && self.options.part.of > 1 {
             return Err(Error::Arguments(format!(
                 "with --latest each part would choose its own time; pass --at {} to all of them",
                 point_in_time::exact(at)
@@ -127,7 +121,7 @@ impl ExportBackup {
 
     fn encoding(&self) -> Result<Encoding<'_>> {
         let file = self.directory.as_ref().map(|directory| directory.join(self.part_name()));
-        Encoding::new(self.format(), &self.csv, file.as_deref().or(self.output.as_deref()))
+        Encoding::new(self.format(), &self.options.csv, file.as_deref().or(self.output.as_deref()))
     }
 
     fn part_name(&self) -> String {
@@ -136,7 +130,7 @@ impl ExportBackup {
             Format::Csv => "csv",
             Format::Parquet => "parquet",
         };
-        format!("part-{:05}-of-{:05}.{extension}", self.part.number, self.part.of)
+        format!("part-{:05}-of-{:05}.{extension}", self.options.part.number, self.options.part.of)
     }
 
     fn export(&self, source: &Source, at: Stamp, is_json: bool) -> Result<()> {
@@ -147,12 +141,13 @@ impl ExportBackup {
             std::fs::create_dir_all(&directory).map_err(|source| Error::file("create", &directory, source))?;
             file = Some(directory.join(self.part_name()));
         }
-        let rows: FragmentStream = match self.part.tokens(data.moment().vnode_bits()) {
+        let rows: FragmentStream = match self.options.part.tokens(data.moment().vnode_bits()) {
             Some(range) => data.rows(range),
             // A part without vnodes still gets its file.
             None => Box::new(Merge::new(Vec::<FragmentStream>::new(), Direction::Forward)),
         };
-        let (selection, out) = (Selection::new(table, None, self.write_times)?, Destination::open(file.as_deref())?);
+        let (selection, out) =
+            (Selection::new(table, None, self.options.write_times)?, Destination::open(file.as_deref())?);
         let count = merged::print(&selection, rows, self.encoding()?, at.seconds(), out)?;
         let (sstable_bytes, _) = data.fetched();
         let text = format!("{} as of {at}", output::count(count, "row"));
