@@ -47,8 +47,8 @@ const ARROWS: &[(&str, &[&str], &str)] = &[
     ("liveness", &["model", "codec", "ring", "received"], "heartbeats carry changes of the received sets"),
     (
         "repair",
-        &["model", "received", "ring", "metadata", "coordinator"],
-        "reconciles replicas with the merge rule of read repair",
+        &["model", "codec", "received", "ring", "metadata", "coordinator", "store"],
+        "reconciles replicas with the merge rule of read repair; an audit scans the store",
     ),
     (
         "requests",

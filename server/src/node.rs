@@ -94,6 +94,8 @@ pub struct NodeSettings {
     pub scrub: ScrubSettings,
     /// How replicas keep each other informed.
     pub replication: ReplicationSettings,
+    /// The limits of repair jobs.
+    pub repair: crate::config::RepairConfig,
     /// What one request may ask.
     pub limits: Limits,
     /// What requests are held against.
@@ -134,6 +136,7 @@ impl NodeSettings {
             compaction: config.compaction.of_threads(),
             scrub: config.scrub.of_thread(),
             replication: config.replication.of_nodes(),
+            repair: config.repair.clone(),
             limits: config.limits.of_requests(),
             guardrails: config.guardrails.of_requests(),
             hints: config.hints.bounds(),

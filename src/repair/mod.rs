@@ -33,6 +33,7 @@ pub use sources::{Found, Sources, to_renumber};
 
 mod losses;
 mod merges;
+pub mod outcome;
 mod sources;
 #[cfg(test)]
 mod tests;

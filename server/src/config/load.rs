@@ -80,6 +80,7 @@ impl Config {
             compaction: compaction(root.section("compaction")?)?,
             scrub: scrub(root.section("scrub")?)?,
             replication: replication(root.section("replication")?)?,
+            repair: super::repair::load(root.section("repair")?)?,
             snapshots: snapshots(root.section("snapshots")?)?,
             hints: hints(root.section("hints")?)?,
             backup: root.has("backup").then(|| backup::load(root.section("backup")?)).transpose()?,

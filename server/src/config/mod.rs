@@ -14,6 +14,7 @@ mod backup;
 mod environment;
 mod load;
 mod network;
+mod repair;
 mod section;
 mod settings;
 #[cfg(test)]
@@ -27,6 +28,7 @@ pub use auth::AuthConfig;
 pub use backup::BackupConfig;
 pub(crate) use environment::{Environment, variables_of};
 pub use network::NetworkConfig;
+pub use repair::RepairConfig;
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -62,6 +64,8 @@ pub struct Config {
     pub scrub: ScrubConfig,
     /// `[replication]`.
     pub replication: ReplicationConfig,
+    /// `[repair]`.
+    pub repair: RepairConfig,
     /// Snapshots that it makes by itself.
     pub snapshots: SnapshotsConfig,
     /// What is kept for nodes that miss writes.

@@ -185,6 +185,7 @@ impl Config {
             compaction: CompactionConfig::default(),
             scrub: ScrubConfig::default(),
             replication: ReplicationConfig::default(),
+            repair: super::RepairConfig::default(),
             snapshots: SnapshotsConfig::default(),
             hints: HintsConfig::default(),
             tls: None,

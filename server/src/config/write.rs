@@ -29,6 +29,7 @@ impl Config {
             compaction_text(&self.compaction),
             scrub_text(&self.scrub),
             replication_text(&self.replication),
+            super::repair::text(&self.repair),
             snapshots_text(&self.snapshots),
             hints_text(&self.hints),
             self.backup.as_ref().map_or_else(backup::absent_text, backup::text),

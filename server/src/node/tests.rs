@@ -70,6 +70,7 @@ async fn cluster_with(
         },
         compaction: crate::config::CompactionConfig::default().of_threads(),
         hints: crate::config::HintsConfig::default().bounds(),
+        repair: crate::config::RepairConfig::default(),
         scrub: crate::config::ScrubConfig::default().of_thread(),
         replication: replication.clone(),
         backup: backup(at),
