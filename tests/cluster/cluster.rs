@@ -16,7 +16,7 @@ use crate::identity::Identity;
 use crate::process::{Place, Process, Settings, settings_text};
 use crate::wait::until;
 
-/// The zones of every cluster here; all are in the region `local`.
+/// The zones of each region.
 pub const ZONES: [&str; 3] = ["a", "b", "c"];
 
 /// The table that most tests use: `Door::write` and `Door::read` know its columns.

@@ -8,6 +8,7 @@
 //!   partial.rs     a table of which parts of rows are written
 //!   system_clock.rs  a system clock that can be stepped
 //!   identity.rs    TLS connections with any certificate
+//!   regions/       clusters in several regions, and their tests
 //!   own.rs         what a stopped node has in its own files
 //! ```
 //!
@@ -70,6 +71,7 @@ mod partial;
 mod peer_port;
 mod process;
 mod proxy;
+mod regions;
 mod releases;
 mod repair;
 mod replication;

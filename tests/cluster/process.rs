@@ -26,6 +26,8 @@ const PORTS: std::ops::Range<u16> = 12_000..32_000;
 /// Where a node is to be found, and who it is.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Place {
+    /// `None` for the region of the [`Settings`].
+    pub region: Option<String>,
     pub zone: String,
     pub client: SocketAddr,
     pub peer: SocketAddr,
@@ -51,7 +53,7 @@ pub struct Settings {
     pub replication: String,
     /// The section `backup`, with its heading.
     pub backup: String,
-    /// The region of all nodes.
+    /// The region of the nodes whose place names none.
     pub region: String,
 }
 
@@ -94,7 +96,17 @@ impl Place {
     /// A place in `zone` with three ports of its own.
     pub fn new(zone: impl Into<String>) -> Place {
         let zone = zone.into();
-        Place { zone, client: free_address(), peer: free_address(), http: free_address() }
+        Place { region: None, zone, client: free_address(), peer: free_address(), http: free_address() }
+    }
+
+    /// The same in a region of its own.
+    pub fn in_region(region: &str, zone: &str) -> Place {
+        Place { region: Some(region.to_owned()), ..Place::new(zone) }
+    }
+
+    /// The name of its region.
+    pub fn region<'a>(&'a self, settings: &'a Settings) -> &'a str {
+        self.region.as_ref().unwrap_or(&settings.region)
     }
 }
 
@@ -121,13 +133,15 @@ pub fn free_run(count: u16) -> u16 {
 
 /// A file of settings for the node in `place` of a cluster that begins with `members`.
 pub fn settings_text(place: &Place, members: &[Place], settings: &Settings) -> String {
-    let Settings { cluster_name, vnodes, limits, storage, guardrails, hints, scrub, replication, backup, region } =
+    let Settings { cluster_name, vnodes, limits, storage, guardrails, hints, scrub, replication, backup, .. } =
         settings;
     let member = |place: &Place| {
+        let region = place.region(settings);
         format!("  {{ address = \"{}\", region = \"{region}\", zone = \"{}\" }},\n", place.peer, place.zone)
     };
     let members: String = members.iter().map(member).collect();
-    let Place { zone, client, peer, http } = place;
+    let Place { zone, client, peer, http, .. } = place;
+    let region = place.region(settings);
     format!(
         "[cluster]\nname = \"{cluster_name}\"\nvnodes = {vnodes}\ninitial_members = [\n{members}]\n\
          [node]\ndata_dir = \"data\"\nregion = \"{region}\"\nzone = \"{zone}\"\nruntimes = 1\n\

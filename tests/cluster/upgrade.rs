@@ -25,7 +25,7 @@ async fn start_released(bucket: &Bucket) -> Cluster {
     copy(&fixture.path().join("cluster/s3"), bucket.root());
     let place = |(zone, port): (&&str, u16)| {
         let address = |offset| ([127, 0, 0, 1], port + offset).into();
-        Place { zone: (*zone).to_owned(), client: address(0), peer: address(1), http: address(2) }
+        Place { region: None, zone: (*zone).to_owned(), client: address(0), peer: address(1), http: address(2) }
     };
     let places = ZONES.iter().zip([PORT, PORT + 10, PORT + 20]).map(place).collect();
     let settings = Settings { cluster_name: "dev".to_owned(), vnodes: 1_024, ..bucket.settings() };

@@ -22,6 +22,7 @@ mod shape;
 #[cfg(test)]
 mod tests;
 mod tls;
+mod wan;
 
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -34,6 +35,7 @@ use tokio::time::Instant;
 use child::{Child, Ended};
 use shape::{Place, Shape};
 use tls::Access;
+pub use wan::Wan;
 
 use crate::api::http;
 use crate::config::TransportError;

@@ -27,9 +27,8 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 type DialError = Box<dyn Error + Send + Sync>;
 
-/// Where nodes are to be dialled, if not where they say: `address=other,...`. For tests, which put something in between
-/// that loses what they want lost.
-const ROUTES: &str = "TREFOIL_PEER_ROUTES";
+/// Proxies through which peers are dialled: `address=proxy,...`. For the simulated WAN of `trefoild dev` and the tests.
+pub(crate) const ROUTES: &str = "TREFOIL_PEER_ROUTES";
 
 fn routed(address: &str) -> &str {
     static GIVEN: LazyLock<HashMap<String, String>> = LazyLock::new(|| {

@@ -1,0 +1,220 @@
+//! Simulated WAN links for `trefoild dev` and the cluster tests: they delay, count bytes, and can be cut.
+//!
+//! ```text
+//!   node a ──dials──► proxy (a, b) ──dials──► node b
+//!   node b ──dials──► proxy (b, a) ──dials──► node a
+//! ```
+//!
+//! Each ordered pair of nodes in different regions has a TCP proxy on loopback, which the dialling node finds through
+//! `TREFOIL_PEER_ROUTES`. Bytes from a to b, requests on one proxy and responses on the other, share one direction.
+//!
+//! A cut behaves like packet loss under TCP: connections stay open, and their bytes arrive once the link is mended.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::runtime::Runtime;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
+use tokio::time::Instant;
+
+use crate::net::dial::ROUTES;
+
+/// Bytes in transit in one direction of one connection. At a round trip of 100 ms this allows over 600 MiB/s.
+const IN_TRANSIT_BYTES_MAX: usize = 32 << 20;
+
+/// Bytes taken from a socket at once.
+const READ_BYTES: usize = 64 << 10;
+
+/// Pause after a failed `accept`, which usually means that no file descriptor is free.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+/// The links between the regions of a cluster. Nodes are numbered from 1. Dropping it closes all connections.
+pub struct Wan {
+    links: BTreeMap<(u32, u32), Link>,
+    /// The proxies have their own thread, so that a busy caller adds no delay. `None` only while dropping.
+    runtime: Option<Runtime>,
+}
+
+/// From one node to another.
+struct Link {
+    from_region: String,
+    to_region: String,
+    target: SocketAddr,
+    proxy: SocketAddr,
+    direction: Arc<Direction>,
+}
+
+/// All traffic from one node to another, whichever of them dialled.
+struct Direction {
+    delay: Duration,
+    is_cut: watch::Sender<bool>,
+    delivered_bytes: AtomicU64,
+}
+
+/// Bytes in transit.
+struct Chunk {
+    bytes: Vec<u8>,
+    due: Instant,
+    _room: OwnedSemaphorePermit,
+}
+
+impl Wan {
+    /// Starts the proxies for nodes that are given by region and peer address.
+    pub fn start(nodes: &[(String, SocketAddr)], round_trip: Duration) -> io::Result<Wan> {
+        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
+        let handle = runtime.handle().clone();
+        let _entered = handle.enter();
+        let mut wan = Wan { links: BTreeMap::new(), runtime: Some(runtime) };
+        let mut listeners = Vec::new();
+        for (from, (from_region, _)) in (1..).zip(nodes) {
+            for (to, (to_region, target)) in (1..).zip(nodes).filter(|(_, (region, _))| region != from_region) {
+                let listener = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
+                listener.set_nonblocking(true)?;
+                let (delay, is_cut) = (round_trip / 2, watch::Sender::new(false));
+                let link = Link {
+                    from_region: from_region.clone(),
+                    to_region: to_region.clone(),
+                    target: *target,
+                    proxy: listener.local_addr()?,
+                    direction: Arc::new(Direction { delay, is_cut, delivered_bytes: AtomicU64::new(0) }),
+                };
+                wan.links.insert((from, to), link);
+                listeners.push((from, to, TcpListener::from_std(listener)?));
+            }
+        }
+        for (from, to, listener) in listeners {
+            let (forward, back) = (&wan.links[&(from, to)], &wan.links[&(to, from)]);
+            handle.spawn(accept(listener, forward.target, forward.direction.clone(), back.direction.clone()));
+        }
+        Ok(wan)
+    }
+
+    /// The environment variable, name and value, that makes `node` use its proxies.
+    pub fn routes(&self, node: u32) -> (String, String) {
+        let own = self.links.range((node, 0)..=(node, u32::MAX));
+        let routes: Vec<String> = own.map(|(_, link)| format!("{}={}", link.target, link.proxy)).collect();
+        (ROUTES.to_owned(), routes.join(","))
+    }
+
+    /// The bytes delivered from one region to another since the start, without TCP/IP headers.
+    pub fn bytes(&self, from: &str, to: &str) -> u64 {
+        self.between(from, to).map(|direction| direction.delivered_bytes.load(Ordering::Relaxed)).sum()
+    }
+
+    /// Whether any traffic from one region to another is held back.
+    pub fn is_cut(&self, from: &str, to: &str) -> bool {
+        self.between(from, to).any(|direction| *direction.is_cut.borrow())
+    }
+
+    /// Cuts a region off from all others, in both directions.
+    pub fn cut(&self, region: &str) {
+        for link in self.links.values().filter(|link| link.from_region == region || link.to_region == region) {
+            link.direction.is_cut.send_replace(true);
+        }
+    }
+
+    /// Holds back the traffic from one node to another. Panics unless they are in different regions.
+    pub fn cut_one_way(&self, from: u32, to: u32) {
+        self.links[&(from, to)].direction.is_cut.send_replace(true);
+    }
+
+    /// Ends all cuts.
+    pub fn mend(&self) {
+        for link in self.links.values() {
+            link.direction.is_cut.send_replace(false);
+        }
+    }
+
+    fn between(&self, from: &str, to: &str) -> impl Iterator<Item = &Direction> {
+        let links = self.links.values().filter(move |link| link.from_region == from && link.to_region == to);
+        links.map(|link| &*link.direction)
+    }
+}
+
+impl Drop for Wan {
+    fn drop(&mut self) {
+        // A plain drop would block, which panics in an asynchronous caller.
+        if let Some(runtime) = self.runtime.take() {
+            runtime.shutdown_background();
+        }
+    }
+}
+
+impl Direction {
+    async fn until_open(&self) {
+        // Fails only without a sender, and `self` holds it.
+        let _ = self.is_cut.subscribe().wait_for(|is_cut| !is_cut).await;
+    }
+}
+
+async fn accept(listener: TcpListener, target: SocketAddr, forward: Arc<Direction>, back: Arc<Direction>) {
+    loop {
+        let Ok((dialler, _)) = listener.accept().await else {
+            tokio::time::sleep(ACCEPT_PAUSE).await;
+            continue;
+        };
+        let (forward, back) = (forward.clone(), back.clone());
+        // On an error the connection is closed, which is all that the dialler needs to know.
+        tokio::spawn(async move { relay(dialler, target, &forward, &back).await });
+    }
+}
+
+async fn relay(dialler: TcpStream, target: SocketAddr, forward: &Direction, back: &Direction) -> io::Result<()> {
+    dialler.set_nodelay(true)?;
+    let (from_dialler, to_dialler) = dialler.into_split();
+    let (requests, queued_requests) = mpsc::unbounded_channel();
+    let mut receive_requests = pin!(receive(from_dialler, requests, forward.delay));
+    // The target never sees an attempt that was given up during a cut, so retries cannot pile up.
+    tokio::select! {
+        biased;
+        () = forward.until_open() => {}
+        () = &mut receive_requests => return Ok(()),
+    }
+    let target = TcpStream::connect(target).await?;
+    target.set_nodelay(true)?;
+    let (from_target, to_target) = target.into_split();
+    let (responses, queued_responses) = mpsc::unbounded_channel();
+    tokio::join!(
+        receive_requests,
+        deliver(queued_requests, to_target, forward),
+        receive(from_target, responses, back.delay),
+        deliver(queued_responses, to_dialler, back),
+    );
+    Ok(())
+}
+
+/// Queues the bytes of a socket, each with its time of arrival, until either end is closed.
+async fn receive(mut socket: OwnedReadHalf, queue: mpsc::UnboundedSender<Chunk>, delay: Duration) {
+    let room = Arc::new(Semaphore::new(IN_TRANSIT_BYTES_MAX));
+    let mut buffer = vec![0; READ_BYTES];
+    while let Ok(length @ 1..) = socket.read(&mut buffer).await {
+        let Ok(permit) = room.clone().acquire_many_owned(length as u32).await else { return };
+        if queue.send(Chunk { bytes: buffer[..length].to_vec(), due: Instant::now() + delay, _room: permit }).is_err() {
+            return;
+        }
+    }
+}
+
+/// Writes queued bytes when they are due. Dropping the socket passes the end of the stream on.
+async fn deliver(mut queue: mpsc::UnboundedReceiver<Chunk>, mut socket: OwnedWriteHalf, direction: &Direction) {
+    while let Some(chunk) = queue.recv().await {
+        // The timer rounds up to a millisecond, even for a time in the past.
+        if chunk.due > Instant::now() {
+            tokio::time::sleep_until(chunk.due).await;
+        }
+        direction.until_open().await;
+        direction.delivered_bytes.fetch_add(chunk.bytes.len() as u64, Ordering::Relaxed);
+        if socket.write_all(&chunk.bytes).await.is_err() {
+            return;
+        }
+    }
+    direction.until_open().await;
+}
