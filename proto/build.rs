@@ -21,12 +21,14 @@ const FILES: &[&str] = &[
 ];
 
 /// What is large and passes through queues: an acknowledgement is not to take the room of a page.
-const BOXED: [&str; 7] = [
+const BOXED: [&str; 9] = [
     ".trefoil.v1.PipeOperation.op",
     ".trefoil.v1.PipeAnswer.result.page",
     ".trefoil.v1.PipeAnswer.result.error",
     ".trefoil.v1.PeerOperation.op.read",
     ".trefoil.v1.PeerOperation.op.forward",
+    ".trefoil.v1.PeerOperation.op.relay",
+    ".trefoil.v1.PeerReply.result.relayed",
     ".trefoil.v1.PeerReply.result.page",
     ".trefoil.v1.PeerReply.result.answer",
 ];

@@ -29,7 +29,8 @@ impl<H: Host> Coordinator<'_, H> {
             let next = match op {
                 // These wait for the node's own replica, whatever a faulty peer sends.
                 Op::Served(_) | Op::Counter(_) if from != self.node.host.id() => Some(op),
-                Op::Write(write) => self.on_write_reply(write, from, reply),
+                Op::Write(write) => self.on_write_reply(id, write, from, reply),
+                Op::Relay(relay) => self.on_relay_reply(relay, from, reply),
                 Op::Read(session) => self.on_read_reply(id, session, (from, reply), &mut steps),
                 Op::Served(served) => {
                     self.finish_served(served, reply);
@@ -71,10 +72,8 @@ impl<H: Host> Coordinator<'_, H> {
             let next = match op {
                 Op::Read(session) => self.on_read_due(id, session, &mut steps),
                 Op::Counter(counter) => Some(self.on_counter_due(counter)),
-                Op::Write(write) => {
-                    self.retry_or_end(write);
-                    None
-                }
+                Op::Write(write) => self.on_write_due(id, write),
+                Op::Relay(relay) => self.send_answers(relay),
                 Op::Unstamped(unstamped) => {
                     self.retry_unstamped(*unstamped);
                     None

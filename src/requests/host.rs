@@ -30,8 +30,8 @@ pub trait Callers: Sized {
     type Writer;
     /// Receives the result of a read.
     type Reader;
-    /// Receives the reply to a peer's request.
-    type Peer;
+    /// Receives the reply to a peer's request. A relayed write may have several.
+    type Peer: Clone;
     /// A forwarded write as it arrived.
     type Forwarded;
     /// A request thread.
@@ -67,6 +67,17 @@ pub enum ReadMetric {
     Speculated,
     /// A speculative read answered before the replica that it replaced.
     SpeculationWon,
+}
+
+/// Why a coordinator sends a write to another region once more.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Takeover {
+    /// The delegate or its link failed.
+    Failed,
+    /// Answers are overdue.
+    Slow,
+    /// The delegate has no link to a replica.
+    Unreachable,
 }
 
 /// A node's clocks, links, storage and callers. No method may block or call back into the coordinator.
@@ -181,6 +192,8 @@ pub trait Host {
 
     /// Counts an event.
     fn count(&mut self, metric: ReadMetric);
+    /// Counts a write that is sent to another region once more.
+    fn on_takeover(&mut self, _reason: Takeover) {}
     /// Observes a record that has received a new mutation ID. If this is the first ID that the node gives to a write, the
     /// write's caller and default timestamp are included.
     fn on_stamped(&mut self, _record: &CheckedRecord, _write: Option<(&Writer<Self>, Timestamp)>) {}

@@ -7,6 +7,7 @@ use super::forward::Forward;
 use super::hints::HintInFlight;
 use super::host::Callers;
 use super::read::{LatencyTracker, ReadSession};
+use super::relay::Relay;
 use super::schema_wait::SchemaWait;
 use super::serve::Served;
 use super::write::{Unstamped, Write};
@@ -36,6 +37,8 @@ pub(super) enum Op<C: Callers> {
     Counter(Box<CounterWrite<C>>),
     /// A peer's request that waits for the node's own replica.
     Served(Served<C>),
+    /// A write from another region that this node relays.
+    Relay(Box<Relay<C>>),
     /// A hint that was sent.
     Hint(Box<HintInFlight>),
     /// The id is reserved for an operation that is being worked on in the current call.
@@ -51,6 +54,7 @@ impl<C: Callers> Op<C> {
             Op::Read(read) => read.due(),
             Op::Forward(forward) => forward.deadline(),
             Op::Counter(counter) => counter.due().unwrap_or(NEVER),
+            Op::Relay(relay) => relay.due,
             Op::Hint(hint) => hint.deadline,
             // The node's own replica always replies.
             Op::Served(_) | Op::Active => NEVER,
@@ -62,6 +66,7 @@ impl<C: Callers> Op<C> {
             Op::Write(write) => write.waits_for(node),
             Op::Read(read) => read.waits_for(node),
             Op::Forward(forward) => forward.node == node,
+            Op::Relay(relay) => relay.waits_for(node),
             Op::Hint(hint) => hint.node == node,
             Op::Unstamped(_) | Op::Counter(_) | Op::Served(_) | Op::Active => false,
         }
@@ -81,9 +86,9 @@ impl<C: Callers> InFlight<C> {
         self.ops.slots.is_empty() && self.schema_wait.is_empty()
     }
 
-    /// Whether a peer waits for the node's own replica.
+    /// Whether a peer waits for the node's own replica or for relayed answers.
     pub fn is_serving_peers(&self) -> bool {
-        self.ops.slots.iter().any(|(_, slot)| matches!(slot.op, Op::Served(_)))
+        self.ops.slots.iter().any(|(_, slot)| matches!(slot.op, Op::Served(_) | Op::Relay(_)))
     }
 
     /// Whether this thread coordinates a write with a timestamp at or before `through`.

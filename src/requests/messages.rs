@@ -9,13 +9,22 @@ use super::host::Callers;
 use super::operation::{WriteRequest, WriteResult};
 use crate::codec::CheckedRecord;
 use crate::coordinator::{Digest, FailureReason, Unseen};
-use crate::model::{ColumnId, Instant, Page, ReadCommand, ReadCost, Stamp};
+use crate::model::{ColumnId, Instant, NodeId, Page, ReadCommand, ReadCost, Stamp};
 
 /// A request to send to a peer.
 #[derive(Debug, Clone, Copy)]
 pub enum ToPeer<'a> {
     /// Log this record.
     Write(&'a Bytes),
+    /// Log this record, send it to other replicas, and return all answers. Needs cluster level 2.
+    Relay {
+        /// The record.
+        record: &'a Bytes,
+        /// The other replicas, which are in the peer's region.
+        others: &'a [NodeId],
+        /// Whether a caller may be waiting for the answers.
+        is_awaited: bool,
+    },
     /// Log this record, which the peer missed earlier.
     Hint(&'a Bytes),
     /// Read; if the second field is set, a digest is enough.
@@ -44,6 +53,8 @@ pub enum PeerWork<C: Callers> {
     Write(CheckedRecord, Option<ColumnId>),
     /// The same for a hint. It never waits, because the sender retries.
     Hint(CheckedRecord, Option<ColumnId>),
+    /// A record to log and to relay.
+    Relay(Box<RelayRequest>),
     /// A read; if the second field is set, a digest is enough.
     Read(Arc<ReadCommand>, Option<Unseen>),
     /// Make everything readable durable.
@@ -52,11 +63,34 @@ pub enum PeerWork<C: Callers> {
     Forward(C::Forwarded, usize),
 }
 
+/// [`ToPeer::Relay`] on the receiving side.
+pub struct RelayRequest {
+    /// The record.
+    pub record: CheckedRecord,
+    /// The highest column id in it.
+    pub last_column: Option<ColumnId>,
+    /// The other replicas.
+    pub others: Vec<NodeId>,
+    /// Whether a caller may be waiting for the answers.
+    pub is_awaited: bool,
+}
+
+/// One reply to [`ToPeer::Relay`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Relayed {
+    /// The answers since the previous reply. [`FailureReason::Disconnected`] refers to the delegate's link.
+    pub answers: Vec<(NodeId, Result<(), FailureReason>)>,
+    /// Whether no further reply follows.
+    pub is_last: bool,
+}
+
 /// The reply of a peer or of the node's own replica.
 #[derive(Debug, Clone)]
 pub enum Reply {
     /// The record is visible, and as durable as its table requires.
     Acknowledged,
+    /// The answers of replicas to a relayed write.
+    Relayed(Relayed),
     /// The data that was read. Only peers send watermarks.
     Page(Page, ReadCost, Option<Watermarks>),
     /// The digest of that data.

@@ -5,6 +5,7 @@
 
 use super::host::Callers;
 use super::messages::{PeerRequest, PeerWork};
+use super::relay::OwnCopy;
 use crate::metadata::Epoch;
 use crate::model::Instant;
 
@@ -14,9 +15,16 @@ const WAITING_MAX: usize = 4_096;
 /// Bytes of mutations that may wait.
 const WAITING_BYTES_MAX: usize = 16 << 20;
 
+/// A request that waits.
+pub(super) enum Waiter<C: Callers> {
+    Request(PeerRequest<C>),
+    /// A write that was already relayed to the other replicas.
+    OwnCopy(OwnCopy),
+}
+
 /// The waiting requests of one request thread.
 pub(super) struct SchemaWait<C: Callers> {
-    waiting: Vec<PeerRequest<C>>,
+    waiting: Vec<Waiter<C>>,
     bytes: usize,
     /// The epoch under which they were last checked.
     epoch: Epoch,
@@ -37,28 +45,41 @@ impl<C: Callers> SchemaWait<C> {
         self.waiting.len() < WAITING_MAX && self.bytes < WAITING_BYTES_MAX
     }
 
-    pub(super) fn push(&mut self, request: PeerRequest<C>) {
-        self.bytes += bytes(&request);
-        self.waiting.push(request);
+    pub(super) fn push(&mut self, waiter: Waiter<C>) {
+        self.bytes += waiter.bytes();
+        self.waiting.push(waiter);
     }
 
     /// Removes the requests to retry now that the metadata is at `epoch`, and those that have expired.
-    pub(super) fn take(&mut self, epoch: Epoch, now: Instant) -> (Vec<PeerRequest<C>>, Vec<PeerRequest<C>>) {
+    pub(super) fn take(&mut self, epoch: Epoch, now: Instant) -> (Vec<Waiter<C>>, Vec<Waiter<C>>) {
         if self.waiting.is_empty() {
             return (Vec::new(), Vec::new());
         }
-        let expired = self.waiting.extract_if(.., |request| request.deadline <= now).collect();
+        let expired = self.waiting.extract_if(.., |waiter| waiter.deadline() <= now).collect();
         let has_changed = std::mem::replace(&mut self.epoch, epoch) != epoch;
         let retry = if has_changed { std::mem::take(&mut self.waiting) } else { Vec::new() };
-        self.bytes = self.waiting.iter().map(bytes).sum();
+        self.bytes = self.waiting.iter().map(Waiter::bytes).sum();
         (retry, expired)
     }
 }
 
-fn bytes<C: Callers>(request: &PeerRequest<C>) -> usize {
-    match &request.work {
-        PeerWork::Write(record, _) | PeerWork::Hint(record, _) => record.bytes().len(),
-        PeerWork::Forward(_, bytes) => *bytes,
-        PeerWork::Read(..) | PeerWork::Sync => 0,
+impl<C: Callers> Waiter<C> {
+    fn deadline(&self) -> Instant {
+        match self {
+            Waiter::Request(request) => request.deadline,
+            Waiter::OwnCopy(copy) => copy.deadline,
+        }
+    }
+
+    fn bytes(&self) -> usize {
+        match self {
+            Waiter::Request(request) => match &request.work {
+                PeerWork::Write(record, _) | PeerWork::Hint(record, _) => record.bytes().len(),
+                PeerWork::Relay(relay) => relay.record.bytes().len(),
+                PeerWork::Forward(_, bytes) => *bytes,
+                PeerWork::Read(..) | PeerWork::Sync => 0,
+            },
+            Waiter::OwnCopy(copy) => copy.record.bytes().len(),
+        }
     }
 }

@@ -5,6 +5,7 @@ use super::admission::{AdmittedRead, DroppedTable, Obstacle};
 use super::host::{Callers, Host, Peer};
 use super::in_flight::Op;
 use super::messages::{PeerRequest, PeerWork, Reply, Watermarks};
+use super::schema_wait::Waiter;
 use crate::coordinator::{FailureReason, Unseen, digest};
 use crate::model::{Durability, Instant, ReadCommand};
 
@@ -65,7 +66,7 @@ impl<H: Host> Coordinator<'_, H> {
             Err(Obstacle::SchemaBehind) => {
                 let may_wait = !matches!(request.work, PeerWork::Hint(..)) && self.in_flight.schema_wait.has_room();
                 match may_wait {
-                    true => self.in_flight.schema_wait.push(request),
+                    true => self.in_flight.schema_wait.push(Waiter::Request(request)),
                     false => self.node.host.reply(request.peer, Reply::Stale(0)),
                 }
             }
@@ -75,8 +76,18 @@ impl<H: Host> Coordinator<'_, H> {
     /// Retries the requests that wait for the schema if it has changed, and refuses those past their deadline.
     pub(super) fn serve_schema_waiters(&mut self) {
         let (retry, expired) = self.in_flight.schema_wait.take(self.node.state.epoch(), self.node.host.now());
-        retry.into_iter().for_each(|request| self.serve_one(request));
-        expired.into_iter().for_each(|request| self.node.host.reply(request.peer, Reply::Stale(0)));
+        for waiter in retry {
+            match waiter {
+                Waiter::Request(request) => self.serve_one(request),
+                Waiter::OwnCopy(copy) => self.log_own_copy(copy),
+            }
+        }
+        for waiter in expired {
+            match waiter {
+                Waiter::Request(request) => self.node.host.reply(request.peer, Reply::Stale(0)),
+                Waiter::OwnCopy(copy) => self.on_replies(self.node.host.id(), [(copy.id, Reply::Stale(0))]),
+            }
+        }
     }
 
     fn admit(&mut self, request: &PeerRequest<H::Callers>) -> Result<Admitted, Obstacle> {
@@ -94,16 +105,17 @@ impl<H: Host> Coordinator<'_, H> {
             PeerWork::Forward(forwarded, _) if node.host.lacks_schema(forwarded, &request.peer) => {
                 return Err(Obstacle::SchemaBehind);
             }
-            PeerWork::Forward(..) | PeerWork::Sync => {}
+            PeerWork::Forward(..) | PeerWork::Relay(_) | PeerWork::Sync => {}
         }
         Ok(admitted)
     }
 
     fn execute(&mut self, request: PeerRequest<H::Callers>, Admitted { durability, read }: Admitted) {
-        let PeerRequest { peer, deadline, work, .. } = request;
+        let PeerRequest { peer, placement, deadline, work } = request;
         let (host, ops) = (&mut self.node.host, &mut self.in_flight.ops);
         let (id, digest, done) = match work {
             PeerWork::Forward(forwarded, _) => return self.coordinate_forwarded(forwarded, peer, deadline),
+            PeerWork::Relay(request) => return self.relay(peer, placement, deadline, *request),
             PeerWork::Write(record, _) | PeerWork::Hint(record, _) => {
                 let id = ops.reserve();
                 (id, None, host.log(id, record, durability, deadline).err().map(Err))

@@ -1,10 +1,11 @@
-//! Writes that this node coordinates: stamp, encode once, send to every live replica, count acknowledgements.
+//! Writes that this node coordinates: stamp, encode once, send to the live replicas, count acknowledgements.
 
 use bytes::Bytes;
 
 use super::backdated::not_suspended;
 use super::changes::{self, Change, TIMESTAMP_AHEAD_MAX_US, WriteContext};
 use super::counters::CounterWrite;
+use super::delegation::Delegations;
 use super::failure::{Failure, Invalid};
 use super::host::{Callers, Host, Writer};
 use super::in_flight::Op;
@@ -14,7 +15,7 @@ use super::retry::{Attempts, Retry};
 use super::stamps::{NoStamp, StampGuard};
 use super::{Context, Coordinator};
 use crate::codec::{CheckedRecord, RecordKind};
-use crate::coordinator::{Consistency, FailureReason, WriteError, WriteOp, indices};
+use crate::coordinator::{Consistency, FailureReason, WriteError, WriteOp, bit, indices};
 use crate::model::{Durability, Instant, NodeId, Stamp, Timestamps};
 use crate::received::catch_up::CatchUp;
 use crate::ring::Replicas;
@@ -34,6 +35,7 @@ pub(super) struct Write<C: Callers> {
     pub(super) attempts: Attempts,
     /// Set while the write has failed and waits for another attempt.
     pub(super) retry: Option<Retry>,
+    pub(super) delegations: Delegations,
 }
 
 /// A request that waits for the clock bound to be persisted, or for purging to be suspended.
@@ -57,7 +59,8 @@ impl<C: Callers> Write<C> {
     /// A first attempt that has no caller yet.
     pub(super) fn new(op: WriteOp, replicas: Replicas, record: CheckedRecord, request: &WriteRequest) -> Box<Write<C>> {
         let (level, deadline, attempts) = (request.level, request.deadline, Attempts::default());
-        Box::new(Write { op, replicas, record, caller: None, level, deadline, attempts, retry: None })
+        let delegations = Delegations::default();
+        Box::new(Write { op, replicas, record, caller: None, level, deadline, attempts, retry: None, delegations })
     }
 
     pub(super) fn stamp(&self) -> Stamp {
@@ -65,14 +68,18 @@ impl<C: Callers> Write<C> {
     }
 
     pub(super) fn due(&self) -> Instant {
-        self.retry.as_ref().map_or(self.deadline, |retry| retry.at)
+        match &self.retry {
+            Some(retry) => retry.at,
+            None => self.takeover_at().map_or(self.deadline, |at| at.min(self.deadline)),
+        }
     }
 
     pub(super) fn waits_for(&self, node: NodeId) -> bool {
         self.index_of(node).is_some_and(|replica| self.op.outstanding() >> replica & 1 == 1)
+            || self.delegations.is_delegate(node)
     }
 
-    fn index_of(&self, node: NodeId) -> Option<usize> {
+    pub(super) fn index_of(&self, node: NodeId) -> Option<usize> {
         self.replicas.nodes.iter().position(|replica| replica.node == node)
     }
 }
@@ -121,9 +128,10 @@ impl<H: Host> Coordinator<'_, H> {
     /// Sends the record to every live replica. `durability` is `None` if the node's own replica has logged it already.
     pub(super) fn replicate(&mut self, mut write: Box<Write<H::Callers>>, durability: Option<Durability>) {
         let (id, own) = (self.in_flight.ops.reserve(), self.node.host.id());
-        self.node.store_hints(&mut write);
         let version = self.node.state.request_version(write.record.table(), write.replicas.placement);
-        for replica in indices(write.op.targets()) {
+        self.node.plan_delegations(&mut write, version);
+        self.node.store_hints(&mut write);
+        for replica in indices(write.op.targets() & !write.delegations.remote) {
             let (host, node) = (&mut self.node.host, write.replicas.nodes[replica].node);
             let sent = match (node == own, durability) {
                 (true, None) => continue,
@@ -134,6 +142,7 @@ impl<H: Host> Coordinator<'_, H> {
                 self.node.count_reply(&mut write, node, Err(reason));
             }
         }
+        self.node.start_delegations(id, &mut write);
         if durability.is_none() {
             self.node.count_reply(&mut write, own, Ok(()));
         }
@@ -142,12 +151,28 @@ impl<H: Host> Coordinator<'_, H> {
 
     pub(super) fn on_write_reply(
         &mut self,
+        id: u64,
         mut write: Box<Write<H::Callers>>,
         from: NodeId,
         reply: Reply,
     ) -> Option<Op<H::Callers>> {
+        if let Some(replica) = write.index_of(from).filter(|replica| write.delegations.remote & bit(*replica) != 0) {
+            self.node.on_remote_reply(id, &mut write, replica, reply);
+            return unless_finished(write);
+        }
         let outcome = if matches!(reply, Reply::Acknowledged) { Ok(()) } else { Err(reply.into_reason()) };
         self.node.count_reply(&mut write, from, outcome);
+        unless_finished(write)
+    }
+
+    /// Handles a write whose takeover, retry or deadline is due.
+    pub(super) fn on_write_due(&mut self, id: u64, mut write: Box<Write<H::Callers>>) -> Option<Op<H::Callers>> {
+        let now = self.node.host.now();
+        if write.retry.is_some() || now >= write.deadline {
+            self.retry_or_end(write);
+            return None;
+        }
+        self.node.replace_slow_delegates(id, &mut write, now);
         unless_finished(write)
     }
 
@@ -238,7 +263,12 @@ impl<H: Host> Context<'_, H> {
     }
 
     /// Counts one replica's reply. Answers the caller, or schedules a retry, as soon as the outcome is decided.
-    fn count_reply(&mut self, write: &mut Write<H::Callers>, from: NodeId, reply: Result<(), FailureReason>) {
+    pub(super) fn count_reply(
+        &mut self,
+        write: &mut Write<H::Callers>,
+        from: NodeId,
+        reply: Result<(), FailureReason>,
+    ) {
         let Some(replica) = write.index_of(from) else { return };
         let outcome = match reply {
             Ok(()) => write.op.acknowledge(replica),
@@ -262,9 +292,9 @@ impl<H: Host> Context<'_, H> {
         self.host.finish_write(writer, outcome.map(|()| result));
     }
 
-    /// Stores a hint for each replica that is now known to miss the write.
+    /// Stores a hint for each replica that is now known to miss the write, except those reached through delegates.
     fn store_hints(&mut self, write: &mut Write<H::Callers>) {
-        for replica in indices(write.op.take_missed()) {
+        for replica in indices(write.op.take_missed() & !write.delegations.remote) {
             let record: &Bytes = write.record.bytes();
             let slice = (write.record.keyspace(), write.replicas.vnode);
             self.host.store_hint(write.replicas.nodes[replica].node, slice, record);

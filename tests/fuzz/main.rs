@@ -15,6 +15,7 @@ use trefoil_server::birth::introduction_again;
 use trefoil_server::restore::share::Order;
 
 mod answers;
+mod batches;
 mod changes;
 mod targets;
 mod voters;
@@ -119,6 +120,7 @@ fn samples(target: &str) -> Vec<Vec<u8>> {
         "cql_text" => [cql_texts(), vec![include_bytes!("../data/cassandra.cql").to_vec()]].concat(),
         "paging_state" => paging_states(),
         "pipe_message" => vec![pipe_message()],
+        "peer_batch" => batches::samples(),
         "peer_answer" => answers::samples(),
         "read_request" | "write_request" | "increment_request" | "schema_request" | "peer_read" => requests(target),
         other => panic!("{other} has no samples"),

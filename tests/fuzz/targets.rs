@@ -114,11 +114,22 @@ pub const TARGETS: &[Decoder] = &[
     ("schema_request", &["proto/src/convert/schema.rs"], schema_request),
     ("peer_read", &["proto/src/convert/peer.rs"], peer_read),
     ("peer_answer", &["proto/src/convert/replication.rs"], peer_answer),
+    ("peer_batch", &["proto/src/convert/batch.rs"], peer_batch),
     ("increment_request", &["proto/src/convert/counter.rs"], increment_request),
 ];
 
 /// Far more than any of these decodes to.
 const BLOCK_BYTES_MAX: usize = 1 << 20;
+
+pub fn peer_batch(data: &[u8]) {
+    let as_block = v1::PeerMessage { compressed: bytes(data), ..Default::default() };
+    for message in v1::PeerMessage::decode(data).into_iter().chain([as_block]) {
+        if let Ok(content) = convert::batch::decompress(message) {
+            let again = convert::batch::decompress(convert::batch::compress(content.clone())).unwrap();
+            assert_eq!(again.encode_to_vec(), content.encode_to_vec());
+        }
+    }
+}
 
 /// The bytes of a kept sample.
 pub fn sample(hex: &str) -> Vec<u8> {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use trefoil::coordinator::{Consistency, FailureReason, Unseen};
-use trefoil::model::{Direction, Page, ReadCommand, Stamp};
+use trefoil::model::{Direction, NodeId, Page, ReadCommand, Stamp};
 use trefoil::received::{ReceivedSet, Slice};
 use trefoil::repair::Found;
 use trefoil::requests::{Reply, WriteRequest};
@@ -195,6 +195,7 @@ pub struct Return {
 #[derive(Debug, Clone)]
 pub enum Work {
     Write(Bytes),
+    Relay { record: Bytes, others: Vec<NodeId>, is_awaited: bool },
     Hint(Bytes),
     Read(Arc<ReadCommand>, Option<Unseen>),
     Sync,

@@ -20,11 +20,12 @@ use trefoil::received::namer::AHEAD_MAX_US;
 use trefoil::requests::admission::{self, Judgement, NOT_WHOLE};
 use trefoil::requests::{
     Callers, ClockFault, Context, Coordinator, Deferred, Effect, Failure, Host, Invalid, Limits, ReadMetric,
-    ReadRequest, Refusal, Reply, ResultPage, TableView, ToPeer, WriteRequest, WriteResult,
+    ReadRequest, Refusal, Reply, ResultPage, TableView, Takeover, ToPeer, WriteRequest, WriteResult,
 };
 use trefoil::ring::Replicas;
 use trefoil::store::Access;
 
+use super::delegation::Crossings;
 use super::event::{Answer, Message, Return, Timer, Work};
 use super::log::{Job, Ticket};
 use super::node::{Node, Process};
@@ -87,6 +88,7 @@ pub enum Pending {
 pub struct Lane {
     pub in_flight: trefoil::requests::InFlight<SimCallers>,
     pub counters: Rc<trefoil::requests::CounterLocks<SimCallers>>,
+    pub crossings: Crossings,
     pending: VecDeque<Pending>,
     is_sweeping: bool,
 }
@@ -235,6 +237,9 @@ impl Host for SimHost<'_> {
     ) -> Result<(), FailureReason> {
         let work = match request {
             ToPeer::Write(record) => Work::Write(record.clone()),
+            ToPeer::Relay { record, others, is_awaited } => {
+                Work::Relay { record: record.clone(), others: others.to_vec(), is_awaited }
+            }
             ToPeer::Hint(record) => Work::Hint(record.clone()),
             ToPeer::Read(command, unseen) => Work::Read(command.clone(), unseen),
             ToPeer::Sync => Work::Sync,
@@ -244,7 +249,9 @@ impl Host for SimHost<'_> {
             }
         };
         let (to, timeout_us) = (Return { run: self.node.run, id }, deadline.since_us(self.now()));
-        self.node.send(self.sim, place_of(node), Message::Request { to, placement, timeout_us, work })
+        self.node.send(self.sim, place_of(node), Message::Request { to, placement, timeout_us, work: work.clone() })?;
+        self.node.on_sent(self.sim, place_of(node), id, &work);
+        Ok(())
     }
 
     fn log(
@@ -378,6 +385,9 @@ impl Host for SimHost<'_> {
         if matches!(reply, Reply::Stale(_)) {
             self.sim.count("requests refused as stale");
         }
+        if let Reply::Relayed(relayed) = &reply {
+            self.node.on_relayed(self.sim, (peer, to), relayed);
+        }
         // Without a connection the peer's operation times out.
         let _ = self.node.send(self.sim, peer, Message::Reply { to, reply });
     }
@@ -395,6 +405,14 @@ impl Host for SimHost<'_> {
             ReadMetric::Repair => "read repairs",
             ReadMetric::Speculated => "speculative reads",
             ReadMetric::SpeculationWon => "speculative reads that won",
+        });
+    }
+
+    fn on_takeover(&mut self, reason: Takeover) {
+        self.sim.count(match reason {
+            Takeover::Failed => "failed delegates replaced",
+            Takeover::Slow => "slow delegates replaced",
+            Takeover::Unreachable => "delegates bypassed",
         });
     }
 

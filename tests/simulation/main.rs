@@ -23,6 +23,7 @@
 //! - The exception is a backdated write, which may outlive a deletion that could have been purged before it. Once a read
 //!   has seen it hidden, it stays hidden, and replicas agree on it before purging resumes.
 //! - No read returns data that was never sent, was reported as not applied, or has expired.
+//! - At level 2 a write first crosses to the other region as one copy, and a delegate relays only true acknowledgements.
 //! - No HLC timestamp or mutation ID is issued twice.
 //! - A reported received set shrinks only if its replica lost data, and is backed by the log after a power loss.
 //! - A mutation below a reconciled watermark is on all replicas or on none, and never arrives later.
@@ -34,6 +35,7 @@
 //! .ci/run soak simulation seed=17                       one seed, with its trace if it fails
 //! .ci/run soak simulation seeds=100000 seconds=36000    until either limit is reached
 //! .ci/run soak simulation backdated=true                only the seeds with backdated writes
+//! .ci/run soak simulation regions=true                  only the seeds with two regions
 //! ```
 #![allow(clippy::unwrap_used, reason = "tests")]
 #![allow(clippy::print_stdout, reason = "a soak tells how far it is")]
@@ -51,6 +53,7 @@ mod audit;
 mod backdated;
 mod cluster;
 mod copying;
+mod delegation;
 mod event;
 mod faults;
 mod hints;
@@ -79,13 +82,20 @@ mod workload;
 const SEEDS: u64 = 300;
 
 /// What so many seeds must have met, or they show little.
-const REACHED: [&str; 32] = [
+const REACHED: &[&str] = &[
     "writes acknowledged",
     "writes unknown",
     "reads",
     "read repairs",
     "speculative reads",
     "writes forwarded",
+    "writes delegated",
+    "writes sent to another region at level 1",
+    "failed delegates replaced",
+    "slow delegates replaced",
+    "delegates bypassed",
+    "failures relayed",
+    "delegates stopped while relaying",
     "requests refused as stale",
     "records given a new ID",
     "increments acknowledged",
@@ -137,6 +147,9 @@ fn seeds() {
                         return;
                     }
                     if soak::is_set("backdated") && !backdated::is_backdating(seed) {
+                        continue;
+                    }
+                    if soak::is_set("regions") && !shape::has_two_regions(seed) {
                         continue;
                     }
                     let report = attempt(seed, false);

@@ -168,6 +168,7 @@ impl Node {
     /// The process ends, whatever it is at.
     pub fn stop(&mut self, sim: &mut Sim) {
         sim.note(|| format!("n{} stops", self.at));
+        self.count_interrupted_relays(sim);
         self.starting = None;
         self.process = None;
     }

@@ -41,6 +41,11 @@ pub struct Oracle {
 }
 
 impl Oracle {
+    /// Whether a node has ever logged or reported a mutation.
+    pub fn has_had(&self, node: NodeId, slice: Slice, name: MutationName) -> bool {
+        self.applied.get(&(slice, name)).is_some_and(|nodes| nodes.contains(&node)) || self.held(node, slice, name)
+    }
+
     fn held(&self, node: NodeId, slice: Slice, name: MutationName) -> bool {
         self.held.get(&(node, slice)).is_some_and(|(held, _)| held.contains(name))
     }

@@ -6,7 +6,8 @@ use trefoil::coordinator::{Consistency, PagingState, ReadGuards};
 use trefoil::model::{Instant, Slice, Stamp, Target, Timestamp, TokenRange};
 use trefoil::requests::changes::Increment;
 use trefoil::requests::{
-    PeerRequest, PeerWork, Pinned, ReadRequest, ReadTarget as CoreTarget, TableView, WriteBody, WriteRequest,
+    PeerRequest, PeerWork, Pinned, ReadRequest, ReadTarget as CoreTarget, RelayRequest, TableView, WriteBody,
+    WriteRequest,
 };
 
 use super::event::{Read, ReadTarget, Return, Work};
@@ -78,8 +79,14 @@ impl Node {
 
     /// Executes a peer's request.
     pub fn serve(&mut self, sim: &mut Sim, peer: (usize, Return), placement: u64, timeout_us: u64, work: Work) {
+        if let Work::Relay { record, .. } = &work {
+            self.on_relay_request(peer, record);
+        }
         let work = match work {
             Work::Write(record) => CheckedRecord::check(record).map(|(record, last)| PeerWork::Write(record, last)),
+            Work::Relay { record, others, is_awaited } => CheckedRecord::check(record).map(|(record, last_column)| {
+                PeerWork::Relay(Box::new(RelayRequest { record, last_column, others, is_awaited }))
+            }),
             Work::Hint(record) => CheckedRecord::check(record).map(|(record, last)| PeerWork::Hint(record, last)),
             Work::Read(command, unseen) => Ok(PeerWork::Read(command, unseen)),
             Work::Sync => Ok(PeerWork::Sync),

@@ -76,7 +76,7 @@ pub struct Shape {
 
 impl Shape {
     pub fn draw(random: &mut Random, is_backdating: bool) -> Shape {
-        let regions = if random.one_in(8) { 2 } else { 1 };
+        let regions = draw_regions(random);
         let nodes_in_zone = if regions == 1 && random.one_in(3) { 2 } else { 1 };
         let mut places = Vec::new();
         for region in 0..regions {
@@ -84,8 +84,8 @@ impl Shape {
                 places.extend(std::iter::repeat_n((region, region * 3 + zone), nodes_in_zone));
             }
         }
-        let (level, timestamps) =
-            if is_backdating { (Level::TWO, Timestamps::Any) } else { (Level::ONE, Timestamps::Bounded) };
+        let level = if is_backdating || (regions == 2 && !random.one_in(4)) { Level::TWO } else { Level::ONE };
+        let timestamps = if is_backdating { Timestamps::Any } else { Timestamps::Bounded };
         let mut state = bootstrap(&places, level);
         let schema = Schema::create(&mut state, REGIONS[0], timestamps);
         // Otherwise few suspensions would end within a run.
@@ -122,6 +122,15 @@ impl Shape {
         let first = trefoil::model::Vnode(0);
         self.schema.tables.iter().map(|table| self.ring.replicas_of(&table.keyspace, first).len()).collect()
     }
+}
+
+/// The first draw of a seed.
+fn draw_regions(random: &mut Random) -> u16 {
+    if random.one_in(8) { 2 } else { 1 }
+}
+
+pub fn has_two_regions(seed: u64) -> bool {
+    draw_regions(&mut Random::new(seed)) == 2
 }
 
 /// The number of a node by its place.

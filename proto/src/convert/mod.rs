@@ -19,6 +19,7 @@ use crate::v1::cell_write::Op;
 use crate::v1::{CellWrite, InvalidDetail, Value};
 
 pub mod answer;
+pub mod batch;
 pub mod counter;
 pub mod forward;
 pub mod key;

@@ -14,7 +14,7 @@ use trefoil::received::catch_up::CatchUp;
 use trefoil::received::exchange::Whereabouts;
 use trefoil::requests::{
     Callers, ClockFault, CounterLocks, Deferred, Failure, Host, Invalid, Limits, ReadMetric, ReadRequest, Refusal,
-    Reply, ResultPage, ToPeer, WriteRequest, WriteResult,
+    Reply, ResultPage, Takeover, ToPeer, WriteRequest, WriteResult,
 };
 use trefoil::ring::Replicas;
 use uuid::Uuid;
@@ -229,6 +229,10 @@ impl Host for LaneHost<'_> {
             clock::tick();
             lane.coordinate(|coordinator| coordinator.resume(work));
         });
+    }
+
+    fn on_takeover(&mut self, reason: Takeover) {
+        metrics::wan::takeovers(reason).increment(1);
     }
 
     fn count(&mut self, metric: ReadMetric) {

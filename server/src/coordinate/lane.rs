@@ -8,6 +8,7 @@ use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
 use tokio::time::MissedTickBehavior;
+use trefoil::metadata::ClusterState;
 use trefoil::model::{NodeId, Stamp};
 use trefoil::requests::{Context, Coordinator, InFlight, Reply};
 use trefoil_proto::v1;
@@ -177,5 +178,9 @@ impl LinkEvents for LaneHandle {
 
     fn hello(&self) -> v1::Hello {
         self.0.shared.hello()
+    }
+
+    fn metadata(&self) -> Option<Arc<ClusterState>> {
+        Some(self.0.shared.cluster.load_full())
     }
 }

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use prost::Message;
 use trefoil::codec::CheckedRecord;
-use trefoil::coordinator::FailureReason;
+use trefoil::coordinator::{FailureReason, REPLICAS_MAX};
 use trefoil::model::{Instant, NodeId, Stamp};
-use trefoil::requests::{PeerRequest, PeerWork, Reply, ToPeer, Watermarks};
+use trefoil::requests::{PeerRequest, PeerWork, RelayRequest, Relayed, Reply, ToPeer, Watermarks};
 use trefoil_proto::convert::{forward, peer as convert};
 use trefoil_proto::v1;
 use trefoil_proto::v1::peer_operation::Op;
@@ -20,6 +20,7 @@ use crate::clock;
 use crate::peers::{ReplyQueue, epoch_from_proto, epoch_to_proto};
 
 /// Where the reply to a peer's request is sent.
+#[derive(Clone)]
 pub(super) struct PeerCaller {
     pub(super) node: NodeId,
     pub(super) replies: ReplyQueue,
@@ -41,6 +42,10 @@ pub(super) fn encode_request(
 ) -> Result<v1::PeerOperation, FailureReason> {
     let op = match request {
         ToPeer::Write(record) => Op::Write(record.clone()),
+        ToPeer::Relay { record, others, is_awaited } => {
+            let others = others.iter().map(|node| node.0).collect();
+            Op::Relay(Box::new(v1::RelayedWrite { record: record.clone(), others, awaited: is_awaited }))
+        }
         ToPeer::Hint(record) => Op::Hint(record.clone()),
         ToPeer::Read(command, None) => Op::Read(Box::new(convert::read_operation(command))),
         ToPeer::Read(command, Some(unseen)) => Op::Read(Box::new(convert::digest_operation(command, unseen))),
@@ -80,6 +85,15 @@ fn decode_work(op: Option<Op>) -> Result<PeerWork<NodeCallers>, String> {
     match op {
         Some(Op::Write(record)) => check(record).map(|(record, last_column)| PeerWork::Write(record, last_column)),
         Some(Op::Hint(record)) => check(record).map(|(record, last_column)| PeerWork::Hint(record, last_column)),
+        Some(Op::Relay(relay)) if relay.others.len() >= REPLICAS_MAX => Err(format!(
+            "a write is to be relayed to {} nodes, but a vnode has at most {REPLICAS_MAX}",
+            relay.others.len()
+        )),
+        Some(Op::Relay(relay)) => {
+            let v1::RelayedWrite { record, others, awaited: is_awaited } = *relay;
+            let ((record, last_column), others) = (check(record)?, others.into_iter().map(NodeId).collect());
+            Ok(PeerWork::Relay(Box::new(RelayRequest { record, last_column, others, is_awaited })))
+        }
         Some(Op::Read(read)) => {
             let digest = convert::wanted_digest(&read);
             let command = convert::read_command(*read).map_err(|error| error.to_string())?;
@@ -104,6 +118,7 @@ pub(super) fn encode_reply(reply: Reply, shared: &Shared) -> WireReply {
             WireReply::Page(Box::new(v1::ReplicaPage { known_through, seen, ..convert::replica_page(page, &cost) }))
         }
         Reply::Digest(digest, cost) => WireReply::Page(Box::new(convert::replica_digest(digest, &cost))),
+        Reply::Relayed(relayed) => WireReply::Relayed(Box::new(encode_relayed(relayed))),
         Reply::Synced => WireReply::Synced(v1::Synced {}),
         Reply::Forwarded(result) => grpc::peer_answer(grpc::encode_write(result)),
         Reply::Stale(placement) => {
@@ -120,6 +135,7 @@ pub(super) fn decode_reply(peer: NodeId, reply: Option<WireReply>, shared: &Shar
         Some(WireReply::Page(page)) => {
             decode_page(*page).unwrap_or_else(|error| Reply::Failed(FailureReason::Malformed, error.to_string()))
         }
+        Some(WireReply::Relayed(answers)) => Reply::Relayed(decode_relayed(&answers)),
         Some(WireReply::Synced(_)) => Reply::Synced,
         Some(WireReply::Answer(answer)) => Reply::Forwarded(grpc::decode_write(peer, answer.result)),
         Some(WireReply::Failure(failure)) => {
@@ -134,6 +150,28 @@ pub(super) fn decode_reply(peer: NodeId, reply: Option<WireReply>, shared: &Shar
         }
         None => Reply::Failed(FailureReason::Malformed, String::new()),
     }
+}
+
+fn encode_relayed(relayed: Relayed) -> v1::RelayedAnswers {
+    let mut wire = v1::RelayedAnswers { more: !relayed.is_last, ..v1::RelayedAnswers::default() };
+    for (NodeId(node_id), answer) in relayed.answers {
+        match answer {
+            Ok(()) => wire.acknowledged.push(node_id),
+            Err(FailureReason::Stale) => wire.stale.push(node_id),
+            Err(FailureReason::Disconnected) => wire.unreachable.push(node_id),
+            Err(reason) => wire.failures.push(v1::RelayedFailure { node_id, kind: kind_of(reason).into() }),
+        }
+    }
+    wire
+}
+
+fn decode_relayed(wire: &v1::RelayedAnswers) -> Relayed {
+    let acknowledged = wire.acknowledged.iter().map(|node| (*node, Ok(())));
+    let failed = wire.failures.iter().map(|failure| (failure.node_id, Err(reason_of(failure.kind()))));
+    let stale = wire.stale.iter().map(|node| (*node, Err(FailureReason::Stale)));
+    let unreachable = wire.unreachable.iter().map(|node| (*node, Err(FailureReason::Disconnected)));
+    let answers = acknowledged.chain(failed).chain(stale).chain(unreachable).take(REPLICAS_MAX);
+    Relayed { answers: answers.map(|(node, answer)| (NodeId(node), answer)).collect(), is_last: !wire.more }
 }
 
 fn decode_page(page: v1::ReplicaPage) -> trefoil::Result<Reply> {
@@ -160,7 +198,11 @@ fn reason_of(kind: v1::PeerFailureKind) -> FailureReason {
 }
 
 fn failure(reason: FailureReason, message: String) -> WireReply {
-    let kind = match reason {
+    WireReply::Failure(v1::PeerFailure { kind: kind_of(reason).into(), message })
+}
+
+fn kind_of(reason: FailureReason) -> v1::PeerFailureKind {
+    match reason {
         FailureReason::Overloaded => v1::PeerFailureKind::Overloaded,
         FailureReason::Storage | FailureReason::Disconnected | FailureReason::Stale => v1::PeerFailureKind::Unavailable,
         FailureReason::DiskFull => v1::PeerFailureKind::DiskFull,
@@ -169,6 +211,5 @@ fn failure(reason: FailureReason, message: String) -> WireReply {
         FailureReason::Expired => v1::PeerFailureKind::Expired,
         FailureReason::TooLarge => v1::PeerFailureKind::TooLarge,
         FailureReason::TooLate => v1::PeerFailureKind::TooLate,
-    };
-    WireReply::Failure(v1::PeerFailure { kind: kind.into(), message })
+    }
 }

@@ -5,6 +5,7 @@
 pub(crate) mod auth;
 mod buckets;
 pub(crate) mod labels;
+pub(crate) mod wan;
 
 use std::sync::LazyLock;
 
@@ -144,6 +145,7 @@ pub(crate) fn tls_refusal(port: &'static str, reason: &'static str) {
 /// Gives the recorder the help of the counters.
 pub(crate) fn describe() {
     auth::describe();
+    wan::describe();
     describe_counter!(REQUESTS, "Client requests answered, by `kind` and `outcome` (the gRPC code)");
     describe_counter!(READ_REPAIRS, "Mutations written back by read repair");
     describe_counter!(READ_DIFFERS, "Reads with a digest mismatch between replicas");
@@ -157,6 +159,7 @@ pub(crate) fn describe() {
 /// Registers the counters with the installed recorder, so that they are shown while they are still 0.
 pub(crate) fn register() {
     auth::register();
+    wan::register();
     LazyLock::force(&REQUEST_METRICS);
     LazyLock::force(&READ_REPAIR_METRIC);
     LazyLock::force(&READ_ROUND_METRICS);

@@ -56,6 +56,9 @@ impl PeerRpc for AddressBook {
             let Some(address) = self.address(target) else {
                 return Err(CallError::NotSent(format!("{target} has no address")));
             };
+            if let Some(log) = self.handler.log() {
+                crate::peers::count_call(&log.state(), log.me(), target, &body);
+            }
             let envelope = self.envelope(Some(target));
             Ok(self.client.call_node(&self.caller(), envelope, &address, kind, body, timeout).await?)
         })

@@ -9,7 +9,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tonic::Status;
 use tonic::service::Routes;
-use trefoil::metadata::{Epoch, Level};
+use trefoil::metadata::{ClusterState, Epoch, Level};
 use trefoil::model::NodeId;
 use trefoil_proto::v1;
 use trefoil_proto::v1::CallKind as K;
@@ -142,6 +142,10 @@ impl PeerEvents for LanePort {
 
     fn level(&self) -> Level {
         self.port.bootstrap.log().map_or(Level::ONE, |log| log.state().level())
+    }
+
+    fn metadata(&self) -> Option<Arc<ClusterState>> {
+        self.port.bootstrap.log().map(|log| log.state())
     }
 
     fn node(&self) -> Option<NodeId> {

@@ -12,13 +12,16 @@ use tonic::Streaming;
 use tonic::transport::Channel;
 use trefoil::coordinator::FailureReason;
 use trefoil::liveness::LinkId;
+use trefoil::metadata::ClusterState;
 use trefoil::model::NodeId;
+use trefoil_proto::convert::batch;
 use trefoil_proto::v1;
 use trefoil_proto::v1::peer_client::PeerClient as Stub;
 
 use super::heartbeat::{Heartbeats, in_step};
 use super::parts::Reassembly;
-use super::queue::{Outbox, Outgoing, Refused};
+use super::queue::{Outbox, Outgoing, Refused, is_last};
+use super::wan::WanSender;
 use super::{Peers, epoch_from_proto, level, rpc, serve};
 use crate::net::dial;
 
@@ -70,6 +73,11 @@ pub trait LinkEvents: Send + Sync + 'static {
 
     /// This node as it greets others now.
     fn hello(&self) -> v1::Hello;
+
+    /// The metadata in force. Without it, the peer is treated as part of this node's region.
+    fn metadata(&self) -> Option<Arc<ClusterState>> {
+        None
+    }
 }
 
 impl Link {
@@ -102,6 +110,14 @@ impl Link {
             open.outbox.close();
         }
         self.in_flight.store(0, Ordering::Relaxed);
+    }
+
+    /// Follows the metadata in how messages are sent to another region.
+    fn update_wan(&self, own: NodeId, events: &dyn LinkEvents) {
+        let wan = events.metadata().and_then(|state| WanSender::between(&state, own, self.node));
+        if let Some(open) = &*self.open.lock() {
+            open.outbox.set_wan(wan);
+        }
     }
 
     /// Sends a report with the next message, in the place of one that still waits; whether there is a connection.
@@ -185,6 +201,7 @@ async fn receive(
 ) -> String {
     let (mut looks, mut pings) = (in_step(LOOK), in_step(PING_INTERVAL));
     let mut large_reply = Reassembly::default();
+    link.update_wan(peers.own, events);
     link.ping(events.hello().epoch);
     loop {
         let message = tokio::select! {
@@ -196,6 +213,7 @@ async fn receive(
                 if let Err(fault) = level::check(link.node.0, level_max, ours.level) {
                     return fault;
                 }
+                link.update_wan(peers.own, events);
                 link.ping(ours.epoch);
                 continue;
             }
@@ -204,36 +222,37 @@ async fn receive(
                 None => continue,
             },
         };
-        match message {
-            Ok(Some(mut message)) => {
-                peers.heard(link.node, id);
-                if let Some(part) = message.reply_part {
-                    match add_reply_part(&mut large_reply, part) {
-                        Ok(reply) => message.replies.extend(reply),
-                        Err(fault) => return fault,
-                    }
-                }
-                if let Some(ping) = message.ping {
-                    peers.heard_clock(link.node, &ping);
-                    peers.heartbeat(link.node, id, heartbeats.heard(&ping));
-                    if let Some(epoch) = ping.epoch {
-                        peers.told(link.node, epoch_from_proto(&epoch));
-                    }
-                    if let Some(theirs) = ping.state_hash {
-                        peers.agreement().compare(link.node, theirs);
-                    }
-                    // The peer's other links may be well: this one is judged by itself.
-                    if let Some(fault) = peers.fault(link.node, id) {
-                        return fault;
-                    }
-                }
-                if !message.replies.is_empty() {
-                    link.in_flight.fetch_sub(message.replies.len() as i64, Ordering::Relaxed);
-                    events.replies(link.node, message.replies);
-                }
-            }
+        let mut message = match message.map(|message| message.map(batch::decompress)) {
+            Ok(Some(Ok(message))) => message,
+            Ok(Some(Err(fault))) => return fault,
             Ok(None) => return "the peer closed the stream".to_owned(),
             Err(status) => return status.message().to_owned(),
+        };
+        peers.heard(link.node, id);
+        if let Some(part) = message.reply_part {
+            match add_reply_part(&mut large_reply, part) {
+                Ok(reply) => message.replies.extend(reply),
+                Err(fault) => return fault,
+            }
+        }
+        if let Some(ping) = message.ping {
+            peers.heard_clock(link.node, &ping);
+            peers.heartbeat(link.node, id, heartbeats.heard(&ping));
+            if let Some(epoch) = ping.epoch {
+                peers.told(link.node, epoch_from_proto(&epoch));
+            }
+            if let Some(theirs) = ping.state_hash {
+                peers.agreement().compare(link.node, theirs);
+            }
+            // Each link is judged by itself: the peer's other links may be healthy.
+            if let Some(fault) = peers.fault(link.node, id) {
+                return fault;
+            }
+        }
+        if !message.replies.is_empty() {
+            let ended = message.replies.iter().filter(|reply| is_last(reply)).count();
+            link.in_flight.fetch_sub(ended as i64, Ordering::Relaxed);
+            events.replies(link.node, message.replies);
         }
     }
 }

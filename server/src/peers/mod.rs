@@ -20,6 +20,7 @@ mod rpc;
 mod serve;
 mod target;
 mod transfer;
+mod wan;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -44,6 +45,7 @@ pub use queue::{ITEM_BYTES_MAX, OutgoingReplies, ReplyQueue};
 pub(crate) use rpc::Envelope;
 pub use rpc::{Caller, PeerClient};
 pub use serve::{PeerEvents, PeerService};
+pub(crate) use wan::count_call;
 
 /// The oldest protocol between nodes that this build speaks.
 pub const PROTOCOL_MIN: u32 = 1;

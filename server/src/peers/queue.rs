@@ -14,6 +14,7 @@ use trefoil_proto::MESSAGE_BYTES_MAX;
 use trefoil_proto::v1::{PeerFailure, PeerFailureKind, PeerMessage, PeerOperation, PeerReply, Ping, peer_reply};
 
 use super::parts::{PAYLOAD_BYTES_MAX, Parts};
+use super::wan::WanSender;
 
 /// Most operations or replies in one message.
 const BATCH_ITEMS: usize = 128;
@@ -48,6 +49,8 @@ struct State {
     large_replies: VecDeque<Parts>,
     /// Whether the peer accepts replies in parts.
     allows_parts: bool,
+    /// Set if the peer is in another region.
+    wan: Option<WanSender>,
     /// Whether the last message was a part.
     sent_part: bool,
     ping: Option<Ping>,
@@ -107,10 +110,15 @@ impl Outbox {
         self.state.lock().allows_parts = true;
     }
 
+    /// Sets how messages are sent to another region. It changes when the cluster level rises.
+    pub(super) fn set_wan(&self, wan: Option<WanSender>) {
+        self.state.lock().wan = wan;
+    }
+
     /// Queues a reply. Replies are not refused: they answer what was taken in.
     fn reply(&self, reply: PeerReply) {
         let mut state = self.state.lock();
-        state.open = state.open.saturating_sub(1);
+        state.open = state.open.saturating_sub(usize::from(is_last(&reply)));
         if !state.closed {
             state.push_reply(reply);
             state.wake();
@@ -160,6 +168,11 @@ impl Outbox {
         drop(state);
         self.drained.notify_one();
     }
+}
+
+/// Whether a reply ends its operation. Only a relayed write has several.
+pub(super) fn is_last(reply: &PeerReply) -> bool {
+    !matches!(&reply.result, Some(peer_reply::Result::Relayed(answers)) if answers.more)
 }
 
 impl State {
@@ -271,7 +284,9 @@ impl Outgoing {
         let mut state = self.outbox.state.lock();
         if let Some(message) = state.next_message() {
             self.outbox.drained.notify_one();
-            return Poll::Ready(Some(message));
+            let Some(wan) = state.wan.clone() else { return Poll::Ready(Some(message)) };
+            drop(state);
+            return Poll::Ready(Some(wan.prepare(message)));
         }
         if state.closed || (state.ended && state.open == 0) {
             return Poll::Ready(None);

@@ -7,14 +7,16 @@ use bytes::Bytes;
 use futures_util::Stream;
 use tokio::sync::watch;
 use tonic::{Request, Response, Status, Streaming};
-use trefoil::metadata::{Epoch, Level};
+use trefoil::metadata::{ClusterState, Epoch, Level};
 use trefoil::model::NodeId;
+use trefoil_proto::convert::batch;
 use trefoil_proto::v1;
 use trefoil_proto::v1::peer_server::Peer;
 use uuid::Uuid;
 
 use super::heartbeat::{Heartbeats, in_step};
 use super::queue::{Outbox, ReplyQueue};
+use super::wan::{WanSender, count_call};
 use super::{PROTOCOL_MAX, PROTOCOL_MIN, epoch_from_proto, level, link, target};
 use crate::net::remote::Remote;
 
@@ -48,6 +50,11 @@ pub trait PeerEvents: Send + Sync + 'static {
     /// The cluster level, as far as this node knows.
     fn level(&self) -> Level {
         Level::ONE
+    }
+
+    /// The metadata, once this node has any. Without it, peers are treated as part of this node's region.
+    fn metadata(&self) -> Option<Arc<ClusterState>> {
+        None
     }
 
     /// This node's ID, from the moment that it knows it.
@@ -137,6 +144,9 @@ impl<E: PeerEvents> Peer for PeerService<E> {
             return Err(Status::failed_precondition("only members of the same cluster exchange addresses"));
         }
         let body = self.events.call(kind, caller, request.body).await?;
+        if let Some((state, own)) = self.events.metadata().zip(own) {
+            count_call(&state, own, caller, &body);
+        }
         Ok(Response::new(v1::CallResponse { body, node_id: own.map_or(0, |own| own.0) }))
     }
 }
@@ -151,6 +161,8 @@ async fn serve<E: PeerEvents>(
 ) {
     let (peer, outbox, heartbeats) = (NodeId(theirs.node_id), &replies.0, Heartbeats::new());
     let heartbeat = |hello: v1::Hello| v1::Ping { state_hash: events.state_hash(), ..heartbeats.beat(hello.epoch) };
+    let wan = || WanSender::between(&*events.metadata()?, events.node()?, peer);
+    outbox.set_wan(wan());
     let mut pings = in_step(link::PING_INTERVAL);
     let mut stopped = pin!(stop.wait_for(|stop| *stop));
     loop {
@@ -177,13 +189,17 @@ async fn serve<E: PeerEvents>(
                     events.operations(peer, message.operations, &replies);
                 }
                 Ok(None) => return outbox.end(),
-                Err(_) => return outbox.close(),
+                Err(status) => {
+                    tracing::debug!(peer = peer.0, reason = status.message(), "closing a peer's link");
+                    return outbox.close();
+                }
             },
             _ = pings.tick() => {
                 // The level may have risen since the handshake.
                 if level::check(peer.0, theirs.level_max, events.level().0).is_err() {
                     return outbox.end();
                 }
+                outbox.set_wan(wan());
                 if let Ok(hello) = events.hello() {
                     outbox.ping(heartbeat(hello));
                 }
@@ -200,7 +216,7 @@ async fn next_message(
     outbox: &Outbox,
 ) -> Result<Option<v1::PeerMessage>, Status> {
     outbox.room().await;
-    messages.message().await
+    messages.message().await?.map(batch::decompress).transpose().map_err(Status::invalid_argument)
 }
 
 /// Whether two nodes can talk: one cluster, a common protocol and level, two different nodes.

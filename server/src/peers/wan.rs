@@ -1,0 +1,45 @@
+//! Links to other regions: their messages are counted and, from cluster level 2 on, compressed.
+
+use metrics::Counter;
+use prost::Message;
+use trefoil::metadata::{ClusterState, Level};
+use trefoil::model::NodeId;
+use trefoil_proto::convert::batch;
+use trefoil_proto::v1::PeerMessage;
+
+use crate::metrics::wan::{Traffic, sent_bytes};
+
+/// The sending side of a stream to another region.
+#[derive(Clone)]
+pub(super) struct WanSender {
+    sent_bytes: Counter,
+    compresses: bool,
+}
+
+impl WanSender {
+    /// `None` if both nodes are in one region.
+    pub(super) fn between(state: &ClusterState, own: NodeId, peer: NodeId) -> Option<WanSender> {
+        let sent_bytes = sent_bytes(other_region(state, own, peer)?, Traffic::Link);
+        Some(WanSender { sent_bytes, compresses: state.level() >= Level::TWO })
+    }
+
+    /// The message as it is sent.
+    pub(super) fn prepare(&self, message: PeerMessage) -> PeerMessage {
+        let message = if self.compresses { batch::compress(message) } else { message };
+        self.sent_bytes.increment(message.encoded_len() as u64);
+        message
+    }
+}
+
+/// Counts the request or the response of a call, if `peer` is in another region.
+pub(crate) fn count_call(state: &ClusterState, own: NodeId, peer: NodeId, body: &[u8]) {
+    if let Some(region) = other_region(state, own, peer) {
+        sent_bytes(region, Traffic::Call).increment(body.len() as u64);
+    }
+}
+
+/// The region of `peer`, unless `own` is in it too.
+fn other_region(state: &ClusterState, own: NodeId, peer: NodeId) -> Option<&str> {
+    let region_of = |node| state.ring().node(node).map(|node| node.zone.region.as_str());
+    region_of(peer).filter(|region| Some(*region) != region_of(own))
+}

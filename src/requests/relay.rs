@@ -1,0 +1,132 @@
+//! The delegate's side of a write from another region: relays the record within this region, and the answers back.
+//!
+//! Answers are collected, so that few messages cross the WAN. They are sent when all replicas have answered, when a
+//! majority has acknowledged and a caller waits for that, or when the oldest has been held for too long.
+//!
+//! **Invariants:** the record is relayed before this node looks at it, so its own outcome affects no other replica ·
+//! each replica's answer is relayed at most once, under its own ID · exactly one reply is the last, by the deadline.
+
+use super::Coordinator;
+use super::admission::{DroppedTable, Obstacle};
+use super::host::{Callers, Host, Peer};
+use super::in_flight::Op;
+use super::messages::{RelayRequest, Relayed, Reply, ToPeer};
+use super::routing::PerReplica;
+use super::schema_wait::Waiter;
+use crate::codec::CheckedRecord;
+use crate::coordinator::FailureReason;
+use crate::model::{ColumnId, Instant, NodeId};
+
+/// How long an answer is held for further ones while a caller may wait for it, in microseconds.
+const AWAITED_HOLD_US: u64 = 10_000;
+
+/// The same if no caller waits.
+const HOLD_US: u64 = 250_000;
+
+/// A write that this node relays.
+pub(super) struct Relay<C: Callers> {
+    coordinator: C::Peer,
+    deadline: Instant,
+    /// The replicas that have not answered, including this one.
+    pending: PerReplica<NodeId>,
+    /// Answers that are not sent yet.
+    held: Vec<(NodeId, Result<(), FailureReason>)>,
+    /// When the held answers must be sent, or else the deadline.
+    pub(super) due: Instant,
+    hold_us: u64,
+    /// The acknowledgements that are missing for a majority; 0 if no caller waits for one.
+    majority_lacks: usize,
+}
+
+/// The delegate's own copy of a relayed write.
+pub(super) struct OwnCopy {
+    /// The id of the [`Relay`].
+    pub(super) id: u64,
+    pub(super) record: CheckedRecord,
+    last_column: Option<ColumnId>,
+    placement: u64,
+    pub(super) deadline: Instant,
+}
+
+impl<C: Callers> Relay<C> {
+    pub(super) fn waits_for(&self, node: NodeId) -> bool {
+        self.pending.contains(&node)
+    }
+
+    /// Holds the first answer of a replica. Returns whether the held answers are to be sent now.
+    fn hold(&mut self, node: NodeId, answer: Result<(), FailureReason>, now: Instant) -> bool {
+        let Some(at) = self.pending.iter().position(|pending| *pending == node) else { return false };
+        self.pending.swap_remove(at);
+        self.held.push((node, answer));
+        self.due = self.due.min(now.plus_us(self.hold_us));
+        let completes_majority = answer.is_ok() && self.majority_lacks == 1;
+        self.majority_lacks = self.majority_lacks.saturating_sub(usize::from(answer.is_ok()));
+        completes_majority || self.pending.is_empty()
+    }
+}
+
+impl<H: Host> Coordinator<'_, H> {
+    /// Sends the record to the other replicas of this region, and logs it here.
+    pub(super) fn relay(&mut self, coordinator: Peer<H>, placement: u64, deadline: Instant, request: RelayRequest) {
+        let RelayRequest { record, last_column, others, is_awaited } = request;
+        let (id, now) = (self.in_flight.ops.reserve(), self.node.host.recently());
+        let (hold_us, majority_lacks) =
+            if is_awaited { (AWAITED_HOLD_US, others.len().div_ceil(2) + 1) } else { (HOLD_US, 0) };
+        let (pending, held) = (PerReplica::from_slice(&[self.node.host.id()]), Vec::with_capacity(others.len() + 1));
+        let mut relay =
+            Box::new(Relay { coordinator, deadline, pending, held, due: deadline, hold_us, majority_lacks });
+        for node in others {
+            if relay.waits_for(node) {
+                continue;
+            }
+            relay.pending.push(node);
+            if let Err(reason) = self.node.host.send(node, id, placement, deadline, ToPeer::Write(record.bytes())) {
+                relay.hold(node, Err(reason), now);
+            }
+        }
+        self.in_flight.ops.settle(id, Some(Op::Relay(relay)));
+        self.log_own_copy(OwnCopy { id, record, last_column, placement, deadline });
+    }
+
+    /// Admits and logs the delegate's own copy like any write of a peer, or lets it wait for the schema.
+    pub(super) fn log_own_copy(&mut self, copy: OwnCopy) {
+        let id = copy.id;
+        let reply = match self.node.admit_record(&copy.record, copy.last_column, copy.placement, DroppedTable::Refuse) {
+            Ok(durability) => match self.node.host.log(id, copy.record, durability, copy.deadline) {
+                Ok(()) => return,
+                Err((reason, text)) => Reply::Failed(reason, text),
+            },
+            Err(Obstacle::Answered(reply)) => *reply,
+            Err(Obstacle::SchemaBehind) if self.in_flight.schema_wait.has_room() => {
+                return self.in_flight.schema_wait.push(Waiter::OwnCopy(copy));
+            }
+            Err(Obstacle::SchemaBehind) => Reply::Stale(0),
+        };
+        self.on_replies(self.node.host.id(), [(id, reply)]);
+    }
+
+    pub(super) fn on_relay_reply(
+        &mut self,
+        mut relay: Box<Relay<H::Callers>>,
+        from: NodeId,
+        reply: Reply,
+    ) -> Option<Op<H::Callers>> {
+        let answer = match reply {
+            Reply::Acknowledged => Ok(()),
+            failure => Err(failure.into_reason()),
+        };
+        match relay.hold(from, answer, self.node.host.recently()) {
+            true => self.send_answers(relay),
+            false => Some(Op::Relay(relay)),
+        }
+    }
+
+    /// Sends the held answers. The relay ends if no more are expected.
+    pub(super) fn send_answers(&mut self, mut relay: Box<Relay<H::Callers>>) -> Option<Op<H::Callers>> {
+        let is_last = relay.pending.is_empty() || self.node.host.recently() >= relay.deadline;
+        let relayed = Relayed { answers: std::mem::take(&mut relay.held), is_last };
+        self.node.host.reply(relay.coordinator.clone(), Reply::Relayed(relayed));
+        relay.due = relay.deadline;
+        (!is_last).then_some(Op::Relay(relay))
+    }
+}
