@@ -252,6 +252,42 @@ PLANTS = [
         "src/repair/mod.rs",
         "self.purpose != Purpose::Fill || *node",
         "(self.purpose != Purpose::Fill && !(crate::planted(45) && self.purpose == Purpose::Merge)) || *node")]),
+    (60, "a delegate acknowledges for a replica as soon as it has sent it the record", [(
+        "src/requests/relay.rs",
+        "                relay.hold(node, Err(reason), now);\n            }",
+        "                relay.hold(node, Err(reason), now);\n"
+        "            } else if crate::planted(60) {\n                relay.hold(node, Ok(()), now);\n            }")]),
+    (61, "a relayed failure counts as an acknowledgement", [(
+        "src/requests/delegation.rs",
+        "self.count_reply(write, node, answer);",
+        "self.count_reply(write, node, if crate::planted(61) { Ok(()) } else { answer });")]),
+    (62, "a delegate's acknowledgement of a plain write counts for its whole region", [(
+        "src/requests/delegation.rs",
+        "            (Reply::Acknowledged, _) =>",
+        "            (Reply::Acknowledged, _) if crate::planted(62) => for replica in indices(members) {\n"
+        "                let node = write.replicas.nodes[replica].node;\n"
+        "                self.count_reply(write, node, Ok(()));\n            },\n"
+        "            (Reply::Acknowledged, _) =>")]),
+    (63, "writes are delegated at level 1", [(
+        "src/requests/delegation.rs",
+        "self.state.level() < Level::TWO",
+        "(self.state.level() < Level::TWO && !crate::planted(63))")]),
+    (64, "a delegate is replaced at once", [(
+        "src/requests/delegation.rs",
+        "                write.delegations.regions[region].delegate = Some(delegate);\n                return;",
+        "                write.delegations.regions[region].delegate = Some(delegate);\n"
+        "                if !crate::planted(64) {\n                    return;\n                }")]),
+    (65, "a relay does not end at its deadline", [(
+        "src/requests/relay.rs",
+        "self.node.host.recently() >= relay.deadline;",
+        "(self.node.host.recently() >= relay.deadline && !crate::planted(65));")]),
+    (66, "a delegate logs a write of another placement or suspension", [(
+        "src/requests/relay.rs",
+        "        let id = copy.id;\n",
+        "        let (id, state, mut copy) = (copy.id, self.node.state, copy);\n"
+        "        if crate::planted(66) {\n"
+        "            let own = state.ring().placement(state.ring().vnode_bits().vnode(copy.record.token()));\n"
+        "            copy.placement = state.request_version(copy.record.table(), own);\n        }\n")]),
 ]
 
 

@@ -16,7 +16,7 @@ const TABLES: [(&str, &[&str]); 7] = [
     ("replication", &["replication_", "keyspace_replication_"]),
     ("hints", &["hint"]),
     ("backup", &["backup_"]),
-    ("node", &["alarms", "build_", "clock_", "connections", "metadata_", "nodes", "peer_", "tls_", "uptime_"]),
+    ("node", &["alarms", "build_", "clock_", "connections", "metadata_", "nodes", "peer_", "tls_", "uptime_", "wan_"]),
 ];
 
 /// The type and help of each described metric, by name.
