@@ -80,7 +80,7 @@ impl Budget {
 }
 
 /// Raises the soft limit to the hard one, and returns the limit then in force.
-fn raise_limit() -> u64 {
+pub(crate) fn raise_limit() -> u64 {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     let current = current.unwrap_or(RAISED_MAX);
     let wanted = maximum.unwrap_or(RAISED_MAX).min(RAISED_MAX);

@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use clap::{CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
 use trefoil_server::allocator;
-use trefoil_server::dev::{self, DevOptions, ExtraOptions};
+use trefoil_server::dev::{self, DevOptions, ExtraOptions, WanCommand};
 use trefoil_server::serve::{self, StopWhen};
 
 #[global_allocator]
@@ -40,13 +40,17 @@ enum Command {
     ///
     /// Each node is a child process. Ctrl-C stops the cluster; the next start reuses its data.
     #[command(
-        after_help = "EXAMPLES:\n  trefoild dev --demo\n  trefoild dev --dir /tmp/six --nodes-per-zone 2 --port 9500"
+        after_help = "EXAMPLES:\n  trefoild dev --demo\n  trefoild dev --dir /tmp/six --nodes-per-zone 2 --port 9500\n  \
+                      trefoild dev --dir /tmp/wan --regions us,eu --wan-rtt 100ms\n  \
+                      trefoild dev --dir /tmp/wan wan cut eu"
     )]
     Dev {
         #[command(flatten)]
         options: DevOptions,
         #[command(flatten)]
         extra: ExtraOptions,
+        #[command(subcommand)]
+        command: Option<DevCommand>,
     },
     /// Print a shell completion script.
     #[command(after_help = "EXAMPLES:\n  source <(trefoild completions bash)")]
@@ -56,6 +60,12 @@ enum Command {
     },
 }
 
+#[derive(Subcommand)]
+enum DevCommand {
+    /// Show, cut or mend the links of the running cluster in --dir, which was started with --regions.
+    Wan(WanCommand),
+}
+
 fn main() -> ExitCode {
     allocator::keep_freed_memory();
     let done = match Arguments::parse().command {
@@ -63,7 +73,12 @@ fn main() -> ExitCode {
             let stop_when = if until_input_ends { StopWhen::InputEnds } else { StopWhen::Signalled };
             serve::serve_with(config.as_deref(), stop_when).map_err(|error| error.to_string())
         }
-        Command::Dev { options, extra } => dev::run_with(&options, &extra).map_err(|error| error.to_string()),
+        Command::Dev { options, command: Some(DevCommand::Wan(wan)), .. } => {
+            wan.run(&options.dir).map_err(|error| error.to_string())
+        }
+        Command::Dev { options, extra, command: None } => {
+            dev::run_with(&options, &extra).map_err(|error| error.to_string())
+        }
         Command::Completions { shell } => print_completions(shell),
     };
     match done {

@@ -8,7 +8,7 @@ use std::process::Stdio;
 use tokio::process::{ChildStdin, Command};
 
 use super::shape::Place;
-use super::{DevError, io_error};
+use super::{DevError, Wan, io_error};
 
 /// What a node finds in its environment beside that of the parent.
 #[cfg(feature = "dev-s3")]
@@ -46,8 +46,14 @@ pub(super) struct Ended {
     pub clean: bool,
 }
 
-/// Starts a node; the future is done when it has ended.
-pub(super) fn start(program: &Path, place: Place) -> Result<(Child, impl Future<Output = Ended> + use<>), DevError> {
+/// Starts a node, behind its WAN links if there are any; the future is done when it has ended.
+pub(super) fn start(
+    program: &Path,
+    place: Place,
+    wan: Option<&Wan>,
+) -> Result<(Child, impl Future<Output = Ended> + use<>), DevError> {
+    let own = VARIABLES.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
+    let variables: Vec<(String, String)> = own.chain(wan.map(|wan| wan.routes(place.number))).collect();
     let log_file = place.log();
     let open = || OpenOptions::new().create(true).append(true).open(&log_file);
     let (log, log_too) = open().and_then(|log| Ok((open()?, log))).map_err(io_error("open", &log_file))?;
@@ -62,14 +68,14 @@ pub(super) fn start(program: &Path, place: Place) -> Result<(Child, impl Future<
         .arg("--config")
         .arg(&settings)
         .arg("--until-input-ends")
-        .envs(VARIABLES.iter().copied())
+        .envs(variables.iter().cloned())
         .stdin(Stdio::piped())
         .stdout(log)
         .stderr(log_too)
         .process_group(0)
         .spawn()
         .map_err(io_error("start", program))?;
-    let variables: String = VARIABLES.iter().map(|(name, value)| format!("{name}={value} ")).collect();
+    let variables: String = variables.iter().map(|(name, value)| format!("{name}={value} ")).collect();
     let again = format!("{variables}{} serve --config {}", quoted(program), quoted(&settings));
     let number = place.number;
     let started = Child { place, pid: child.id().unwrap_or(0), again, _input: child.stdin.take() };

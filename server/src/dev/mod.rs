@@ -2,6 +2,8 @@
 //!
 //! ```text
 //!   DIR/dev.toml            zones, nodes and port; fixed once the cluster has bootstrapped
+//!   DIR/regions.toml        with `--regions`: their names, also fixed
+//!   DIR/wan-control.json    while such a cluster runs: how `trefoild dev wan` reaches it
 //!   DIR/node-1/node.toml    settings; written once, so edits are kept
 //!             /node.log     the node's log, appended to by every run
 //!             /data         its data directory
@@ -18,14 +20,18 @@ mod bucket;
 mod child;
 mod demo;
 mod next_steps;
+mod regions;
 mod shape;
 #[cfg(test)]
 mod tests;
 mod tls;
 mod wan;
+mod wan_control;
 
+use std::collections::BTreeSet;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
@@ -33,9 +39,12 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use child::{Child, Ended};
+use regions::Regions;
 use shape::{Place, Shape};
 use tls::Access;
 pub use wan::Wan;
+use wan_control::Control;
+pub use wan_control::WanCommand;
 
 use crate::api::http;
 use crate::config::TransportError;
@@ -58,9 +67,9 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 #[derive(Debug, Clone, Args)]
 pub struct DevOptions {
     /// Directory for the settings, logs and data of all nodes.
-    #[arg(long, value_name = "DIR", default_value = "trefoil-dev")]
+    #[arg(long, global = true, value_name = "DIR", default_value = "trefoil-dev")]
     pub dir: PathBuf,
-    /// Number of zones; each holds one replica of all data.
+    /// Number of zones in each region; each holds one replica of all data.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=26))]
     pub zones: u16,
     /// Number of nodes in each zone.
@@ -83,6 +92,12 @@ pub struct ExtraOptions {
     /// local]
     #[arg(long, value_name = "NAME", value_parser = region_name)]
     pub region: Option<String>,
+    /// Two or more regions, separated by commas, with simulated WAN links between them. Fixed at the first start.
+    #[arg(long, value_name = "NAMES", value_parser = region_name, value_delimiter = ',', conflicts_with = "region")]
+    pub regions: Vec<String>,
+    /// Round trip between regions, from 0ms to 500ms [default: that of the first start, else 100ms]
+    #[arg(long, value_name = "TIME", value_parser = regions::parse_round_trip)]
+    pub wan_rtt: Option<Duration>,
     /// Require TLS and authentication, with certificates that are created in DIR/certs. Fixed at the first start.
     #[arg(long)]
     pub tls: bool,
@@ -243,9 +258,8 @@ pub fn run_with(options: &DevOptions, extra: &ExtraOptions) -> Result<(), DevErr
         let directory = std::path::absolute(&options.dir);
         let directory =
             directory.map_err(|source| DevError::Io { what: "resolve", path: options.dir.clone(), source })?;
-        shape.settle(&directory)?;
-        let mut places = shape.places(&directory);
-        shape::settle_region(&directory, &mut places, extra.region.as_deref())?;
+        let regions = Regions::resolve(&directory, extra, shape.nodes())?;
+        let places = settle(&directory, shape, regions.as_ref(), extra.region.as_deref())?;
         // Before the settings are written: what cannot be served is not settled.
         #[cfg(feature = "dev-s3")]
         let _bucket = bucket::serve(&directory, options.port).await?;
@@ -260,8 +274,42 @@ pub fn run_with(options: &DevOptions, extra: &ExtraOptions) -> Result<(), DevErr
             path: program(),
             source,
         })?;
-        Cluster::start(places, access)?.run(options, signals).await
+        let wan = match regions {
+            Some(regions) => Some(start_wan(&directory, regions, &places).await?),
+            None => None,
+        };
+        Cluster::start(places, access, wan.as_ref().map(|(wan, _control)| &**wan))?.run(options, signals).await
     })
+}
+
+/// Records the layout in a new directory, or checks it against that of an earlier start. Returns the nodes.
+fn settle(
+    directory: &Path,
+    shape: Shape,
+    regions: Option<&Regions>,
+    region: Option<&str>,
+) -> Result<Vec<Place>, DevError> {
+    let Some(regions) = regions else {
+        shape.settle(directory)?;
+        let mut places = shape.places(directory);
+        shape::settle_region(directory, &mut places, region)?;
+        return Ok(places);
+    };
+    shape.check_ports(regions.names.len() as u32)?;
+    // First, because a shape without regions means a cluster in one region.
+    regions.save(directory)?;
+    shape.settle(directory)?;
+    Ok(shape.places_in(directory, &regions.names))
+}
+
+async fn start_wan(directory: &Path, regions: Regions, places: &[Place]) -> Result<(Arc<Wan>, Control), DevError> {
+    // Each connection between regions takes two file descriptors here.
+    crate::descriptors::raise_limit();
+    let nodes: Vec<_> = places.iter().map(|place| (place.region.clone(), place.peer_address())).collect();
+    let wan = Wan::start(&nodes, Duration::from_millis(regions.wan_rtt_ms));
+    let wan = Arc::new(wan.map_err(io_error("start the WAN links of", directory))?);
+    say(&format!("regions {}: {} ms round trip between them", regions.names.join(", "), regions.wan_rtt_ms));
+    Ok((wan.clone(), Control::serve(directory, regions, wan).await?))
 }
 
 fn program() -> PathBuf {
@@ -273,21 +321,24 @@ struct Cluster {
     children: Vec<Child>,
     /// One task for each child, which ends with it.
     ends: JoinSet<Ended>,
+    /// The nodes whose end has not been seen.
+    running: BTreeSet<u32>,
     /// `None` without TLS.
     access: Option<Access>,
 }
 
 impl Cluster {
-    fn start(places: Vec<Place>, access: Option<Access>) -> Result<Cluster, DevError> {
+    fn start(places: Vec<Place>, access: Option<Access>, wan: Option<&Wan>) -> Result<Cluster, DevError> {
         let scheme = if access.is_some() { "https" } else { "http" };
-        let mut cluster = Cluster { children: Vec::new(), ends: JoinSet::new(), access };
+        let running = places.iter().map(|place| place.number).collect();
+        let mut cluster = Cluster { children: Vec::new(), ends: JoinSet::new(), running, access };
         for place in places {
-            let (child, end) = child::start(&program(), place)?;
+            let zone = if wan.is_some() { format!("{}/{}", place.region, place.zone) } else { place.zone.clone() };
+            let (child, end) = child::start(&program(), place, wan)?;
             say(&format!(
-                "node {}: pid {}, zone {}, endpoint {}, metrics {scheme}://{}/metrics, again: {}",
+                "node {}: pid {}, zone {zone}, endpoint {}, metrics {scheme}://{}/metrics, again: {}",
                 child.place.number,
                 child.pid,
-                child.place.zone,
                 child.place.client_address(),
                 child.place.http_address(),
                 child.again
@@ -326,7 +377,9 @@ impl Cluster {
                 }
             }
         }
-        say(&next_steps::text(options, &program(), tls_dir.as_deref()));
+        let mut regions = self.children.iter().map(|child| child.place.region.as_str());
+        let remote = regions.next().and_then(|first| regions.find(|region| *region != first));
+        say(&next_steps::text(options, &program(), tls_dir.as_deref(), remote));
         loop {
             tokio::select! {
                 _ = signals.next_signal() => return self.stop().await,
@@ -352,6 +405,7 @@ impl Cluster {
                     return Err(DevError::Slow { node, seconds: START_TIMEOUT.as_secs(), reason, log, tail });
                 }
                 if let Some(Ok(Ended { number: node, status, .. })) = self.ends.try_join_next() {
+                    self.running.remove(&node);
                     let log = self.children[node as usize - 1].place.log();
                     let tail = child::tail(&log);
                     return Err(DevError::Ended { node, status, log, tail });
@@ -362,40 +416,38 @@ impl Cluster {
         Ok(())
     }
 
-    fn report(&self, ended: &Ended) {
+    fn report(&mut self, ended: &Ended) {
+        self.running.remove(&ended.number);
         let Some(child) = self.children.iter().find(|child| child.place.number == ended.number) else { return };
         let (number, pid, status, again) = (ended.number, child.pid, &ended.status, &child.again);
         say(&format!("node {number}: pid {pid} has ended ({status}); start it again with: {again}"));
     }
 
-    /// Stops the children that are left; the error is that of the first that did not stop well.
+    /// Stops the children that are left.
     async fn stop(mut self) -> Result<(), DevError> {
-        let logs: Vec<PathBuf> = self.children.iter().map(|child| child.place.log()).collect();
         // Dropping a child closes its standard input.
-        self.children.clear();
-        let unclean = |node: u32, status: String| {
-            let log = logs[node as usize - 1].clone();
-            Err(DevError::Unclean { node, status, log })
-        };
-        let mut result = Ok(());
-        let all = async {
-            while let Some(ended) = self.ends.join_next().await {
-                if let Ok(ended) = ended
-                    && !ended.clean
-                    && result.is_ok()
-                {
-                    result = unclean(ended.number, ended.status);
-                }
-            }
-        };
-        if tokio::time::timeout(STOP_TIMEOUT, all).await.is_err() {
-            return unclean(1, format!("a node is still running after {} s", STOP_TIMEOUT.as_secs()));
+        let logs: Vec<PathBuf> = self.children.drain(..).map(|child| child.place.log()).collect();
+        if let Some((node, status)) = first_unclean(self.ends, self.running).await {
+            return Err(DevError::Unclean { node, status, log: logs[node as usize - 1].clone() });
         }
-        if result.is_ok() {
-            say("stopped");
-        }
-        result
+        say("stopped");
+        Ok(())
     }
+}
+
+/// Waits for the `running` nodes to end. Returns one that did not stop in time, or else the first that failed, with its
+/// status.
+async fn first_unclean(mut ends: JoinSet<Ended>, mut running: BTreeSet<u32>) -> Option<(u32, String)> {
+    let deadline = Instant::now() + STOP_TIMEOUT;
+    let mut failed = None;
+    while let Ok(Some(ended)) = tokio::time::timeout_at(deadline, ends.join_next()).await {
+        let Ok(Ended { number, status, clean }) = ended else { continue };
+        running.remove(&number);
+        failed = failed.or((!clean).then_some((number, status)));
+    }
+    let Some(late) = running.pop_first() else { return failed };
+    let others: String = running.iter().map(|node| format!(", as is node {node}")).collect();
+    Some((late, format!("it is still running after {} s{others}", STOP_TIMEOUT.as_secs())))
 }
 
 /// Prints to standard output in one write. A closed output is no reason to stop the cluster.

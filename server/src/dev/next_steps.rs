@@ -11,8 +11,9 @@ const CLI: &str = "trefoil";
 const SCHEMA: &str =
     "CREATE KEYSPACE IF NOT EXISTS app; CREATE TABLE IF NOT EXISTS app.users (id int PRIMARY KEY, name text);";
 
-/// A heading, then one indented command per line. `server` is the path of this program.
-pub(super) fn text(options: &DevOptions, server: &Path, tls_dir: Option<&Path>) -> String {
+/// A heading, then one indented command per line. `server` is the path of this program, and `remote` a region that can
+/// be cut off.
+pub(super) fn text(options: &DevOptions, server: &Path, tls_dir: Option<&Path>, remote: Option<&str>) -> String {
     let (mut cli, note) = match find_cli(server) {
         Some(cli) => (cli, ""),
         None => (CLI.to_owned(), " (first build `trefoil` with `cargo build --release` and put it on the PATH)"),
@@ -38,6 +39,11 @@ pub(super) fn text(options: &DevOptions, server: &Path, tls_dir: Option<&Path>) 
     }
     if cfg!(feature = "dev-s3") {
         commands.push(format!("{cli} backup create --wait"));
+    }
+    if let Some(region) = remote {
+        let directory = std::path::absolute(&options.dir).unwrap_or_else(|_| options.dir.clone());
+        let wan = |action: &str| format!("{} dev wan {action} --dir {}", quoted(server), quoted(&directory));
+        commands.extend([wan("status"), wan(&format!("cut {region}")), wan("mend")]);
     }
     format!("{preface}Ctrl-C stops the cluster. Try these in another terminal{note}:\n  {}", commands.join("\n  "))
 }

@@ -17,6 +17,9 @@ use crate::config::{ClusterConfig, Config, MemberConfig, NodeConfig};
 /// The name of every development cluster.
 pub(super) const CLUSTER: &str = "dev";
 
+/// The file of the [`Shape`].
+pub(super) const FILE: &str = "dev.toml";
+
 /// The region of all nodes, unless `--region` names another.
 const REGION: &str = "local";
 
@@ -47,7 +50,7 @@ pub(super) struct Place {
     pub number: u32,
     /// The name of its zone.
     pub zone: String,
-    region: String,
+    pub region: String,
     directory: PathBuf,
     port: u16,
 }
@@ -65,24 +68,28 @@ impl Shape {
     pub(super) fn new(options: &DevOptions) -> Result<Shape, DevError> {
         let DevOptions { zones, nodes_per_zone, port, .. } = *options;
         let shape = Shape { zones, nodes_per_zone, port, tls: false };
-        let last = u32::from(port) + ((shape.nodes() - 1) * PORT_STEP + 2).max(u32::from(BUCKET_OFFSET));
-        match u16::try_from(last) {
-            Ok(_) => Ok(shape),
-            Err(_) => Err(DevError::Ports { nodes: shape.nodes(), port, last }),
-        }
+        shape.check_ports(1).map(|()| shape)
+    }
+
+    /// Fails if the ports of this many regions would exceed 65535.
+    pub(super) fn check_ports(self, regions: u32) -> Result<(), DevError> {
+        let (nodes, port) = (self.nodes() * regions, self.port);
+        let last = u32::from(port) + ((nodes - 1) * PORT_STEP + 2).max(u32::from(BUCKET_OFFSET));
+        u16::try_from(last).map(drop).map_err(|_| DevError::Ports { nodes, port, last })
     }
 
     pub(super) fn with_tls(self, tls: bool) -> Shape {
         Shape { tls, ..self }
     }
 
-    fn nodes(self) -> u32 {
+    /// The number of nodes in one region.
+    pub(super) fn nodes(self) -> u32 {
         u32::from(self.zones) * u32::from(self.nodes_per_zone)
     }
 
     /// Writes the shape into an empty directory; another shape in it is an error.
     pub(super) fn settle(self, directory: &Path) -> Result<(), DevError> {
-        let file = directory.join("dev.toml");
+        let file = directory.join(FILE);
         let invalid = |error: String| io_error("read", &file)(std::io::Error::new(ErrorKind::InvalidData, error));
         match fs::read_to_string(&file) {
             Ok(text) => {
@@ -101,18 +108,23 @@ impl Shape {
         }
     }
 
-    /// The nodes: those of zone a, then those of zone b, ...
+    /// The nodes of a cluster in one region.
     pub(super) fn places(self, directory: &Path) -> Vec<Place> {
+        self.places_in(directory, &[REGION.to_owned()])
+    }
+
+    /// The nodes, by region and then by zone.
+    pub(super) fn places_in(self, directory: &Path, regions: &[String]) -> Vec<Place> {
         let place = |index: u32| Place {
             number: index + 1,
             // There are at most 26 zones.
-            zone: char::from(b'a' + (index / u32::from(self.nodes_per_zone)) as u8).to_string(),
-            region: REGION.to_owned(),
+            zone: char::from(b'a' + (index % self.nodes() / u32::from(self.nodes_per_zone)) as u8).to_string(),
+            region: regions[(index / self.nodes()) as usize].clone(),
             directory: directory.join(format!("node-{}", index + 1)),
-            // The last port was found to be one.
+            // `check_ports` has ruled out an overflow.
             port: self.port + (index * PORT_STEP) as u16,
         };
-        (0..self.nodes()).map(place).collect()
+        (0..self.nodes() * regions.len() as u32).map(place).collect()
     }
 }
 
@@ -135,6 +147,11 @@ impl Place {
     /// Where clients connect.
     pub(super) fn client_address(&self) -> String {
         self.address(0).to_string()
+    }
+
+    /// Where other nodes connect.
+    pub(super) fn peer_address(&self) -> SocketAddr {
+        self.address(1)
     }
 
     /// Where metrics and health are.
@@ -177,11 +194,11 @@ impl Place {
     }
 
     fn config(&self, shape: &Shape, places: &[Place]) -> Config {
-        let zone = |name: &str| Zone { region: self.region.clone(), name: name.to_owned() };
-        let member = |place: &Place| MemberConfig { address: place.address(1), zone: zone(&place.zone) };
+        let zone = |place: &Place| Zone { region: place.region.clone(), name: place.zone.clone() };
+        let member = |place: &Place| MemberConfig { address: place.peer_address(), zone: zone(place) };
         // All nodes share this machine's cores.
         let cores = available_parallelism().map_or(1, usize::from);
-        let runtimes = (cores / 2 / shape.nodes() as usize).max(1);
+        let runtimes = (cores / 2 / places.len()).max(1);
         let cluster = ClusterConfig {
             name: CLUSTER.to_owned(),
             vnodes: VnodeBits::DEFAULT,
@@ -189,9 +206,9 @@ impl Place {
         };
         let node = NodeConfig {
             data_dir: PathBuf::from("data"),
-            zone: zone(&self.zone),
+            zone: zone(self),
             client_address: self.address(0),
-            peer_address: self.address(1),
+            peer_address: self.peer_address(),
             http_address: self.address(2),
             runtimes,
         };

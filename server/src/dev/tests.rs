@@ -97,3 +97,22 @@ fn the_region_is_fixed_at_the_first_start() {
     let error = start(Some("dc2")).unwrap_err().to_string();
     assert!(error.contains("holds a cluster in region dc1, not dc2; omit --region"), "{error}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_node_that_exceeds_the_stop_timeout_is_named() {
+    let stop = async |failing: u32, hanging: &[u32]| {
+        let mut ends = JoinSet::new();
+        for number in 1..=3 {
+            let takes = if hanging.contains(&number) { 2 * STOP_TIMEOUT } else { Duration::ZERO };
+            ends.spawn(async move {
+                tokio::time::sleep(takes).await;
+                Ended { number, status: "failed".to_owned(), clean: number != failing }
+            });
+        }
+        first_unclean(ends, [1, 2, 3].into()).await
+    };
+    assert_eq!(stop(0, &[]).await, None);
+    assert_eq!(stop(2, &[]).await, Some((2, "failed".to_owned())));
+    assert_eq!(stop(1, &[3]).await, Some((3, "it is still running after 60 s".to_owned())));
+    assert_eq!(stop(0, &[2, 3]).await, Some((2, "it is still running after 60 s, as is node 3".to_owned())));
+}

@@ -34,7 +34,7 @@ const IN_TRANSIT_BYTES_MAX: usize = 32 << 20;
 const READ_BYTES: usize = 64 << 10;
 
 /// Pause after a failed `accept`, which usually means that no file descriptor is free.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+pub(super) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// The links between the regions of a cluster. Nodes are numbered from 1. Dropping it closes all connections.
 pub struct Wan {
