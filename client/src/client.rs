@@ -1,11 +1,12 @@
 //! The client: its connections to a cluster, and the retry loop that every request goes through.
 
 mod builder;
+mod local_region;
 mod topology_watch;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
@@ -49,6 +50,8 @@ impl Drop for Watcher {
 #[derive(Debug)]
 pub(crate) struct Shared {
     settings: ClientBuilder,
+    /// Set once the local region is known. Until then no request at a local level is sent.
+    home: OnceLock<Home>,
     view: ArcSwapOption<View>,
     /// Notified when the view or a connection changes.
     changed: watch::Sender<()>,
@@ -75,7 +78,6 @@ pub(crate) struct Shared {
 /// The topology, and the nodes in it with their connections.
 #[derive(Debug)]
 struct View {
-    home: Home,
     topology: Topology,
     nodes: BTreeMap<NodeId, Arc<Node>>,
 }
@@ -121,6 +123,7 @@ impl Client {
         let shared = Arc::new(Shared {
             admission: Semaphore::new(settings.requests_max),
             settings,
+            home: OnceLock::new(),
             view: ArcSwapOption::empty(),
             changed: watch::Sender::new(()),
             trouble: ArcSwap::from_pointee("no node has responded yet".to_owned()),
@@ -137,7 +140,14 @@ impl Client {
         });
         let watcher = Arc::new(Watcher(tokio::spawn(topology_watch::follow(shared.clone()))));
         shared.plan(None, Reach::Anywhere, deadline).await?;
+        shared.wait_for_nearest().await;
         Ok(Client { shared, _watcher: watcher })
+    }
+
+    /// The region that serves this client's requests at LOCAL_ONE and LOCAL_QUORUM; see [`ClientBuilder::region`].
+    /// `None` while it is unknown.
+    pub fn local_region(&self) -> Option<&str> {
+        self.shared.home.get()?.region.as_deref()
     }
 
     /// The highest hybrid logical clock (HLC) timestamp seen in a response, in microseconds. Later writes of this
@@ -320,7 +330,9 @@ impl Shared {
                 return Err(Error::clone(&rejection));
             }
             if timeout_at(deadline, changed.changed()).await.is_err() {
-                return Err(self.unreachable());
+                let view = self.view.load_full().filter(|_| reach == Reach::Region);
+                let local = view.and_then(|view| self.local_region_unreachable(&view));
+                return Err(local.unwrap_or_else(|| self.unreachable()));
             }
         }
     }
@@ -329,7 +341,8 @@ impl Shared {
         let view = self.view.load_full()?;
         let usable = |id| view.nodes.get(&id).is_some_and(|node| node.is_up());
         let turn = self.turn.fetch_add(1, Ordering::Relaxed);
-        let order = view.topology.plan(&view.home, reach, target, usable, turn);
+        let home = self.home.get().or((reach == Reach::Anywhere).then_some(&self.settings.home))?;
+        let order = view.topology.plan(home, reach, target, usable, turn);
         (!order.is_empty()).then_some(Plan { view, order })
     }
 
@@ -401,14 +414,7 @@ impl Shared {
             (id, kept.cloned().unwrap_or_else(|| Arc::new(start())))
         };
         let nodes = topology.addresses().map(node).collect();
-        let home = match &before {
-            Some(view) => view.home.clone(),
-            None => Home {
-                region: self.settings.home.region.clone().or_else(|| topology.reported_in.clone()),
-                zone: self.settings.home.zone.clone(),
-            },
-        };
-        self.view.store(Some(Arc::new(View { home, topology, nodes })));
+        self.view.store(Some(Arc::new(View { topology, nodes })));
         self.changed.send_replace(());
     }
 }

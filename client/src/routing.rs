@@ -1,6 +1,6 @@
 //! Token-aware routing: the latest known topology, and the order in which nodes are tried.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use smallvec::SmallVec;
@@ -97,6 +97,26 @@ impl Topology {
     /// All nodes with the addresses where clients reach them.
     pub(crate) fn addresses(&self) -> impl Iterator<Item = (NodeId, &str)> {
         self.ring.nodes().map(|node| (node.id, node.client_address.as_str()))
+    }
+
+    /// The regions that hold data, sorted.
+    pub(crate) fn regions(&self) -> Vec<&str> {
+        self.ring.region_names().collect()
+    }
+
+    /// The regions of the nodes that have one of these client addresses.
+    pub(crate) fn regions_at(&self, addresses: &[String]) -> Vec<&str> {
+        let nodes = self.ring.nodes().filter(|node| addresses.contains(&node.client_address));
+        nodes.map(|node| node.zone.region.as_str()).collect::<BTreeSet<_>>().into_iter().collect()
+    }
+
+    pub(crate) fn nodes_in(&self, region: &str) -> impl Iterator<Item = NodeId> {
+        self.ring.nodes().filter(move |node| node.zone.region == region).map(|node| node.id)
+    }
+
+    /// The distance of the nearest `usable` node.
+    pub(crate) fn nearest(&self, home: &Home, usable: impl Fn(NodeId) -> bool) -> u8 {
+        self.ring.nodes().filter(|node| usable(node.id)).map(|node| home.distance(&node.zone)).min().unwrap_or(u8::MAX)
     }
 
     /// The nodes to try, best first: replicas of `token` by distance, then others. `usable` says which are connected;

@@ -59,7 +59,10 @@ impl ClientBuilder {
     }
 
     /// Sets the client's region. Its nodes are preferred, and requests at LOCAL_ONE and LOCAL_QUORUM go to no others.
-    /// The default is the region of the first node reached.
+    ///
+    /// The default is the region of the first endpoint, even while it is down. If that cannot be determined in a cluster
+    /// with several regions, because the endpoint is down and is not a node's advertised address, such requests fail
+    /// with [`Error::Unreachable`](crate::Error::Unreachable) until it responds.
     pub fn region(mut self, region: impl Into<String>) -> ClientBuilder {
         self.home.region = Some(region.into());
         self

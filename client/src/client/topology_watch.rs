@@ -18,13 +18,30 @@ const WATCH_SILENCE_MAX: Duration = Duration::from_secs(75);
 /// The pause before the topology is requested from the next node.
 const WATCH_PAUSE: Duration = Duration::from_millis(200);
 
-/// Watches one node, and the next one when that watch ends.
+/// Runs for as long as the client exists.
 pub(super) async fn follow(shared: Arc<Shared>) {
+    tokio::join!(watch_in_turn(&shared), ask_first_endpoint(&shared));
+}
+
+/// Retries the first endpoint while other nodes have sent a topology that does not show its region.
+async fn ask_first_endpoint(shared: &Shared) {
+    let Some(first) = shared.settings.endpoints.first() else { return };
+    while shared.home.get().is_none() {
+        if shared.view.load().is_some() {
+            // A watch never ends by itself, and the other one reports failures.
+            let _ = timeout(2 * CONNECT_TIMEOUT, watch(shared, first)).await;
+        }
+        sleep(WATCH_PAUSE).await;
+    }
+}
+
+/// Watches one node, and the next one when that watch ends.
+async fn watch_in_turn(shared: &Shared) {
     loop {
         let addresses = shared.addresses();
         let mut rejections = 0;
         for address in &addresses {
-            let Err(broken) = watch(&shared, address).await;
+            let Err(broken) = watch(shared, address).await;
             tracing::debug!(address, reason = broken.reason(), "topology watch ended");
             // One node may lag behind on a new role or certificate, so requests fail early only if all reject.
             let rejection = broken.rejection(address);
@@ -66,6 +83,7 @@ async fn watch(shared: &Shared, address: &str) -> Result<Infallible, Broken> {
         if shared.is_of_another_cluster(&topology) {
             return Err(ended("the address now belongs to a different cluster"));
         }
+        shared.learn_local_region(address, &topology).await;
         shared.set_topology(topology);
     }
 }
