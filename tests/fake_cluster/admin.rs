@@ -68,6 +68,8 @@ impl v1::cluster_server::Cluster for Node {
             epoch: Some(v1::Epoch { generation: 0, index: 1 }),
             metadata_leader: 1,
             level: 2,
+            voters: vec![1],
+            region_lag: Vec::new(),
             nodes: vec![
                 v1::NodeStatus { node: Some(node.clone()), report: Some(report), vnodes: 4 },
                 v1::NodeStatus { node: Some(v1::Node { id: 2, ..node }), report: None, vnodes: 0 },

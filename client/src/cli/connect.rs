@@ -51,8 +51,10 @@ impl Global {
 
     async fn client(&self, timeout: Duration, in_flight_max: usize) -> Result<Client> {
         let builder = Client::builder(self.endpoints()).consistency(self.consistency).timeout(timeout);
-        let builder = self.credentials.apply(builder.in_flight_max(in_flight_max))?;
-        builder.connect().await.map_err(|error| self.credentials.explain(error))
+        let builder = self.credentials.apply(self.locality.apply(builder).in_flight_max(in_flight_max))?;
+        let client = builder.connect().await.map_err(|error| self.credentials.explain(error))?;
+        self.locality.check(&client).await?;
+        Ok(client)
     }
 
     /// Fails if all endpoints refuse connections for the whole wait.

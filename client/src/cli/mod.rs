@@ -44,6 +44,7 @@ mod point_in_time;
 mod progress;
 mod put;
 mod rebuild;
+mod regions;
 mod replication;
 mod report;
 mod restore;
@@ -123,6 +124,8 @@ struct Global {
         value_name = "LEVEL"
     )]
     consistency: Consistency,
+    #[command(flatten)]
+    locality: regions::Locality,
     #[command(flatten)]
     credentials: credentials::Credentials,
 }

@@ -8,13 +8,16 @@ use trefoil_proto::v1::{
 
 use super::error::Result;
 use super::output::{Align, bytes, count};
-use super::{Global, output, replication};
+use super::{Global, output, regions, replication};
 
 /// Arguments of `trefoil status`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Shows the cluster as one node sees it. A node is `up`, `down` (its heartbeats are missing), or `no
 answer` (up, but it sent no report). Problems are listed below the table.
+
+The replication lag from one region to another is the age of the oldest write coordinated in the
+first that a quorum in the second has not reported. Under load, up to about 2 s is normal.
 
 With --replication or --vnodes, `missing` counts the mutations that the node lacks, `lagging` the
 vnodes that lack any, and `unreadable` the vnodes that serve no reads until they catch up.
@@ -38,15 +41,15 @@ pub struct Status {
 impl Status {
     /// Shows the nodes and what they are doing, or how their replicas stand.
     pub async fn run(self, global: &Global) -> Result<()> {
-        let status =
-            global.connect_for_status().await?.status_with_vnodes(self.vnodes.as_deref().unwrap_or_default()).await?;
+        let client = global.connect_for_status().await?;
+        let status = client.status_with_vnodes(self.vnodes.as_deref().unwrap_or_default()).await?;
         if global.json {
-            return output::line(&as_json(&status).to_string());
+            return output::line(&as_json(&status, client.local_region()).to_string());
         }
         match self.vnodes {
             Some(keyspace) => replication::show_vnodes(&status.nodes, &keyspace)?,
             None if self.replication => replication::show(&status.nodes)?,
-            None => show(&status)?,
+            None => show(&status, client.local_region())?,
         }
         let lines = status.nodes.iter().flat_map(troubles).chain(overdue(&status.nodes));
         let lines = lines.chain(suspended_tables(&status).iter().map(suspended_line));
@@ -62,7 +65,7 @@ fn unfinished(status: &StatusResponse) -> Option<String> {
     is_unfinished.then(|| format!("an upgrade from cluster level {level} is unfinished; see `trefoil upgrade status`"))
 }
 
-fn show(status: &StatusResponse) -> Result<()> {
+fn show(status: &StatusResponse, local_region: Option<&str>) -> Result<()> {
     output::line(&format!(
         "cluster {} ({}), epoch {}, metadata leader: {}, reported by node {}\n",
         status.cluster_name,
@@ -88,7 +91,8 @@ fn show(status: &StatusResponse) -> Result<()> {
         ("hints", Align::Right),
         ("in flight", Align::Right),
     ];
-    output::line(&output::table(&columns, status.nodes.iter().map(cells).collect()))
+    output::line(&output::table(&columns, status.nodes.iter().map(cells).collect()))?;
+    regions::status_lines(status, local_region).iter().try_for_each(|line| output::line(line))
 }
 
 fn cells(status: &NodeStatus) -> Vec<String> {
@@ -255,13 +259,16 @@ fn quarantined_json(file: &QuarantinedFile) -> Json {
     })
 }
 
-fn as_json(status: &StatusResponse) -> Json {
+fn as_json(status: &StatusResponse, local_region: Option<&str>) -> Json {
     json!({
         "cluster_id": cluster_id(&status.cluster_id),
         "cluster_name": status.cluster_name,
         "answered_by": status.answered_by,
         "epoch": epoch_json(status.epoch.as_ref()),
         "metadata_leader": (status.metadata_leader != 0).then_some(status.metadata_leader),
+        "voters": status.voters,
+        "local_region": local_region,
+        "region_lag": status.region_lag.iter().map(regions::lag_json).collect::<Vec<_>>(),
         "level": Level::announced(status.level).0,
         "purge_suspended": suspended_tables(status).iter().map(suspended_json).collect::<Vec<_>>(),
         "nodes": status.nodes.iter().map(node_json).collect::<Vec<_>>(),

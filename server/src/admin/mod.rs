@@ -15,6 +15,7 @@ mod hints;
 pub(crate) mod metrics;
 mod names;
 mod rebuild;
+mod region_lag;
 mod replication;
 mod restore;
 mod roles;

@@ -18,7 +18,7 @@ use trefoil_proto::v1;
 use super::fan_out::REPORT_TIMEOUT;
 use super::names::members;
 use super::topology::node;
-use super::{Admin, alarms};
+use super::{Admin, alarms, region_lag};
 use crate::clock;
 use crate::jobs::timekeeping::stalled_below;
 use crate::metadata_log::voters;
@@ -38,6 +38,7 @@ impl Admin {
         let mut reports: BTreeMap<NodeId, v1::NodeReport> =
             asked.into_iter().zip(reports).filter_map(|(node, report)| Some((node, report?))).collect();
         let vnodes = vnodes_owned(&state);
+        let region_lag = region_lag::between_all(&state, &reports);
         let status = |member: &Node| v1::NodeStatus {
             node: Some(node(&self.shared().peers.addresses().current(&state, member), &alive)),
             report: reports.remove(&member.id),
@@ -51,6 +52,8 @@ impl Admin {
             epoch: Some(epoch_to_proto(state.epoch())),
             metadata_leader: self.log().leader().map_or(0, |leader| leader.0),
             level: state.level().0,
+            voters: voters(state.ring()).iter().map(|voter| voter.0).collect(),
+            region_lag,
         })
     }
 
@@ -63,6 +66,7 @@ impl Admin {
             epoch: Some(epoch_to_proto(state.epoch())),
             uptime_s: clock::now().0 / 1_000_000,
             voter: voters(state.ring()).contains(&self.shared().identity.node),
+            region_lag_ms: region_lag::own(&self.shared().replication, &state),
             log_bytes: store.log_bytes,
             memtable_bytes: store.memtable_bytes,
             memtables_frozen: store.memtables_frozen,

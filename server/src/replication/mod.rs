@@ -18,6 +18,7 @@ mod heard;
 mod intake;
 mod losses;
 mod pacer;
+mod region_lag;
 mod save;
 mod status;
 mod suspensions;
@@ -38,7 +39,7 @@ use trefoil::codec::{CheckedRecord, RecordKind};
 use trefoil::metadata::ClusterState;
 use trefoil::model::{Identity, Instant, NodeId, ReadCommand, Stamp, Vnode};
 use trefoil::received::Slice;
-use trefoil::received::exchange::{Exchange, SliceStatus, Taken, Whereabouts};
+use trefoil::received::exchange::{Exchange, RegionLag, SliceStatus, Taken, Whereabouts};
 use trefoil::received::lagged::LaggedWatermarks;
 use trefoil::received::report::Report;
 use trefoil::repair::Losses;
@@ -124,6 +125,8 @@ pub struct Replication {
     /// As [`Exchange::published`], for those who only compare.
     published: AtomicI64,
     known: Mutex<LaggedWatermarks>,
+    /// Locked before `exchange`.
+    region_lag: Mutex<RegionLag>,
     /// When each peer's last report came.
     heard: Mutex<BTreeMap<NodeId, Instant>>,
     /// Of each peer the newest report that waits to be taken in.
@@ -174,6 +177,7 @@ impl Replication {
             exchange,
             published,
             known,
+            region_lag: Mutex::default(),
             heard: Mutex::default(),
             reports: Mutex::default(),
             heard_clocks,

@@ -30,11 +30,13 @@ use super::{ReceivedSet, Slice};
 use crate::codec::RecordKind;
 use crate::model::{Instant, KeyspaceId, MutationName, NodeId, Stamp, Vnode};
 pub use handshake::Greeted;
+pub use region_lag::{NodeRegions, RegionLag};
 use slice::SliceState;
 pub use slice::Standing;
 pub use whereabouts::Whereabouts;
 
 mod handshake;
+mod region_lag;
 mod slice;
 #[cfg(test)]
 mod tests;

@@ -22,6 +22,7 @@ const WITHHELD: &str = "trefoil_replication_vnodes_not_read";
 const HOLES: &str = "trefoil_replication_holes";
 const VNODES_BEHIND: &str = "trefoil_replication_vnodes_behind";
 const LAG_SECONDS: &str = "trefoil_replication_lag_seconds";
+const REGION_LAG_SECONDS: &str = "trefoil_replication_region_lag_seconds";
 const PURGE_LAG_SECONDS: &str = "trefoil_replication_purge_lag_seconds";
 const PURGE_SUSPENDED: &str = "trefoil_replication_purge_suspended_tables";
 const KEYSPACE_HOLES: &str = "trefoil_keyspace_replication_holes";
@@ -53,6 +54,9 @@ pub(super) fn look_at(replication: &Replication, state: &ClusterState) {
     gauge!(LAG_SECONDS).set(most(|summary| summary.lag_s));
     gauge!(PURGE_LAG_SECONDS).set(most(|summary| summary.purge_lag_s));
     gauge!(PURGE_SUSPENDED).set(state.suspended_tables().count() as f64);
+    for (region, lag_us) in replication.region_lag_us(state) {
+        gauge!(REGION_LAG_SECONDS, "region" => region).set(lag_us as f64 / 1e6);
+    }
     let named = summaries.iter().filter_map(|(id, summary)| Some((state.keyspace(*id)?.name.as_str(), summary)));
     look_at_keyspaces(named);
 }
@@ -90,6 +94,11 @@ pub(super) fn describe() {
     describe_gauge!(HOLES, "Mutations that another replica has and this one is missing");
     describe_gauge!(VNODES_BEHIND, "Vnodes with missing mutations");
     describe_gauge!(LAG_SECONDS, Unit::Seconds, "Age of the reconciled watermark in the worst vnode");
+    describe_gauge!(
+        REGION_LAG_SECONDS,
+        Unit::Seconds,
+        "Age of the oldest local write that a quorum in another `region` has not reported"
+    );
     describe_gauge!(PURGE_LAG_SECONDS, Unit::Seconds, "Age that a tombstone needs to be purged, in the worst vnode");
     describe_gauge!(PURGE_SUSPENDED, "Tables that purge no tombstones because of backdated writes");
     describe_gauge!(KEYSPACE_HOLES, "Missing mutations, by `keyspace`");

@@ -110,6 +110,7 @@ impl Rounds {
         for peer in self.cluster.lane.linked() {
             self.replication().pacer.run(|| self.report_to(peer)).await;
         }
+        self.replication().record_region_lag(&shared.cluster.load());
     }
 
     fn report_to(&self, peer: NodeId) {
