@@ -36,7 +36,7 @@ impl Dev {
         Dev { child, output, port }
     }
 
-    fn said(&self) -> String {
+    pub fn said(&self) -> String {
         std::fs::read_to_string(&self.output).unwrap()
     }
 
@@ -62,6 +62,12 @@ impl Dev {
 
     async fn ended(&mut self) -> ExitStatus {
         until("it ends", async || self.child.try_wait().unwrap().ok_or("it runs")).await
+    }
+
+    /// Presses Ctrl-C, and expects a clean stop.
+    pub async fn stop(&mut self) {
+        signal(self.child.id(), "INT").unwrap();
+        assert_eq!(self.ended().await.code(), Some(0), "{}", self.said());
     }
 
     /// Rows of the demo, read through the node at this place in the order of ports.
@@ -117,8 +123,7 @@ async fn dev_starts_stops_and_resumes_a_cluster() {
     dev.says(&format!("node 2: pid {} has ended", nodes[&2])).await;
     assert_eq!(dev.flights(2).await, 3_007);
     assert!(dev.child.try_wait().unwrap().is_none(), "it stays up: {}", dev.said());
-    signal(dev.child.id(), "INT").unwrap();
-    assert_eq!(dev.ended().await.code(), Some(0), "{}", dev.said());
+    dev.stop().await;
     are_gone(&nodes).await;
 
     let mut other = Dev::start(directory.path(), port, &["--zones", "2"]);

@@ -1,6 +1,9 @@
 //! Clusters in several regions, behind links that delay, count bytes and can be cut. The submodules are tests.
 
+mod dev;
+mod levels;
 mod links;
+mod local_region;
 
 use std::time::Duration;
 
