@@ -186,7 +186,7 @@ impl Cluster {
     /// Reads a page for another replica and makes its content durable here. Fails if the table has ever taken backdated
     /// writes, as does [`Cluster::take_given`].
     pub async fn page(&self, read: v1::ReadOperation) -> trefoil::Result<v1::ReplicaPage> {
-        catch_up::serve_page(self, read, 0).await
+        catch_up::serve_page(self, read, 0, &[]).await
     }
 
     /// Logs records that another replica sent because this one lacks them. Returns once they are durable and visible.

@@ -206,7 +206,8 @@ fn trouble(shared: &Shared) -> Trouble {
     });
     let fatal = shared.write_failure();
     let alarms = alarms::active(shared).into_iter().map(|alarm| format!("alarm {}: {}", alarm.name, alarm.message));
-    Trouble { fatal, warnings: alarms.chain(shared.storage_failure()).chain(quarantined).collect() }
+    let warnings = shared.replication.catch_up_warning().into_iter().chain(alarms);
+    Trouble { fatal, warnings: warnings.chain(shared.storage_failure()).chain(quarantined).collect() }
 }
 
 /// Done when standard input ends, if that is to stop the node.

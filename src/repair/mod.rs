@@ -20,6 +20,7 @@
 //! - The result counts only if the vnode's replicas and tables are unchanged at the end.
 
 use crate::coordinator::read_repair::{self, Merged};
+use crate::metadata::Level;
 use crate::model::{
     Direction, Fragment, Mutation, NodeId, Page, PageEnd, PagePosition, ReadCommand, RowPosition, Stamp, TableId,
     Target, TokenRange,
@@ -27,13 +28,20 @@ use crate::model::{
 use crate::received::told::Told;
 use crate::ring::Replicas;
 
+pub use fetcher::{COPIES_MAX, FetchOutcome, FetchTask, FetchTiming, Fetcher};
+pub use lacking::Lacking;
 pub use losses::{Demand, Failure, Losses, Waiting};
 pub use merges::{MergeTask, Merges};
+pub use pages::{PageAnswer, PageRound};
 pub use sources::{Found, Sources, to_renumber};
 
+mod fetcher;
+mod importers;
+mod lacking;
 mod losses;
 mod merges;
 pub mod outcome;
+mod pages;
 mod sources;
 #[cfg(test)]
 mod tests;
@@ -163,6 +171,11 @@ impl Copying {
         let Some(table) = self.tables.last() else { return Step::Copied };
         let own = (self.purpose != Purpose::Rebuild).then_some(self.own);
         Step::Read(own.into_iter().chain(self.sources.nodes.iter().copied()).collect(), self.command(*table))
+    }
+
+    /// Starts collecting the pages of a [`Step::Read`] from its `nodes`. `level` is the cluster level.
+    pub fn page_round(&self, nodes: &[NodeId], level: Level) -> PageRound {
+        PageRound::new(self.own, &self.ground.replicas, nodes, level >= Level::TWO)
     }
 
     /// Everything that is stored of a table in the slice; nothing counts as expired.

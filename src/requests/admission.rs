@@ -160,6 +160,8 @@ pub(super) struct AdmittedRead {
     pub(super) reconciled: Stamp,
     /// The table and its suspension count, if it can have suspensions.
     pub(super) suspensions: Option<(TableId, u32)>,
+    /// Whether the replica was catching up.
+    pub(super) is_catching_up: bool,
 }
 
 /// Why a request is not executed.
@@ -263,6 +265,7 @@ impl<H: Host> Context<'_, H> {
         Ok(AdmittedRead {
             reconciled: self.reconciled(table.keyspace, &command.target),
             suspensions: may_be_suspended.then(|| (table.id, self.state.suspension_count(table.id))),
+            is_catching_up: self.is_catching_up(command),
         })
     }
 

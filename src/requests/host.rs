@@ -135,6 +135,15 @@ pub trait Host {
         command: &Arc<ReadCommand>,
         deadline: Instant,
     ) -> Option<Result<(Page, ReadCost), Refusal>>;
+    /// Whether [`Host::read`] refuses the command because the replica lacks writes that its peers had when it started.
+    fn is_catching_up(&self, command: &ReadCommand) -> bool;
+    /// As [`Host::read`], although the replica is catching up.
+    fn read_catching_up(
+        &mut self,
+        id: u64,
+        command: &Arc<ReadCommand>,
+        deadline: Instant,
+    ) -> Option<Result<(Page, ReadCost), Refusal>>;
     /// Announces reads that are about to start, so that their cache misses can overlap.
     fn prefetch<'c>(&self, _commands: impl Iterator<Item = &'c ReadCommand>) {}
     /// Makes everything readable durable. A reply with `id` follows.

@@ -112,6 +112,8 @@ pub struct Watermarks {
     pub reconciled: Stamp,
     /// The latest HLC timestamp that the peer has seen.
     pub seen: Stamp,
+    /// Whether the peer is catching up. Its page then counts only in a read of all replicas.
+    pub is_catching_up: bool,
 }
 
 impl Reply {

@@ -120,6 +120,11 @@ impl<H: Host> Coordinator<'_, H> {
                 let id = ops.reserve();
                 (id, None, host.log(id, record, durability, deadline).err().map(Err))
             }
+            // A digest could not carry the mark.
+            PeerWork::Read(command, _) if read.is_catching_up => {
+                let id = ops.reserve();
+                (id, None, host.read_catching_up(id, &command, deadline))
+            }
             PeerWork::Read(command, digest) => {
                 let id = ops.reserve();
                 (id, digest, host.read(id, &command, deadline))
@@ -161,8 +166,8 @@ impl<H: Host> Coordinator<'_, H> {
                 let unseen = served.digest.filter(|_| page.entries.len() > PAGE_FOR_DIGEST_BYTES_MAX);
                 match unseen.map(|unseen| digest(&page, unseen)) {
                     None => {
-                        let watermarks =
-                            Watermarks { reconciled: served.read.reconciled, seen: self.node.stamper.seen() };
+                        let AdmittedRead { reconciled, is_catching_up, .. } = served.read;
+                        let watermarks = Watermarks { reconciled, seen: self.node.stamper.seen(), is_catching_up };
                         Reply::Page(page, cost, Some(watermarks))
                     }
                     Some(Ok(digest)) => Reply::Digest(digest, cost),

@@ -8,10 +8,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use trefoil::codec::{CheckedRecord, RecordKind};
 use trefoil::compaction::Unpaced;
+use trefoil::coordinator::Digest;
 use trefoil::metadata::Entry;
-use trefoil::model::{Durability, Instant, NodeId, Page, ReadCommand, Stamp, Vnode};
+use trefoil::model::{Durability, Instant, NodeId, ReadCommand, Stamp, Vnode};
 use trefoil::received::Slice;
-use trefoil::repair::{Copying, Demand, Found, Ground, MergeTask, Merges, Sources, Step, to_renumber};
+use trefoil::repair::{
+    Copying, Demand, Found, Ground, MergeTask, Merges, PageAnswer, PageRound, Sources, Step, to_renumber,
+};
 use trefoil::store::{Access, Cleared};
 use trefoil::vfs::Vfs;
 use uuid::Uuid;
@@ -45,6 +48,12 @@ pub struct Copier {
     merging: Option<MergeTask>,
 }
 
+impl Copier {
+    pub fn is_idle(&self) -> bool {
+        self.under_way.is_none()
+    }
+}
+
 struct UnderWay {
     slice: Slice,
     until_us: u64,
@@ -56,7 +65,7 @@ struct UnderWay {
 enum Phase {
     /// Others say what they have: of a slice that is to be rebuilt, or that was copied; or one of them, of a slice with a hole.
     Asking(Purpose, BTreeMap<NodeId, Result<Found, String>>),
-    Reading(Copying, Vec<NodeId>, BTreeMap<NodeId, Page>),
+    Reading(Copying, PageRound, Arc<ReadCommand>),
     Writing(Copying),
 }
 
@@ -111,7 +120,7 @@ impl Node {
 
     /// A hole that nobody's log can fill: the slice is compared with a replica that has the names.
     pub fn fill_by_comparing(&mut self, sim: &mut Sim, slice: Slice, node: NodeId) {
-        if self.running().copier.under_way.is_none() {
+        if self.running().exchange.is_whole(slice) {
             self.running().exchange.pin(slice);
             self.ask_what_they_have(sim, slice, vec![node], Purpose::Fill);
         }
@@ -183,7 +192,7 @@ impl Node {
     }
 
     /// A number for the next question.
-    fn question(&mut self) -> u64 {
+    pub fn question(&mut self) -> u64 {
         let run = self.run;
         let copier = &mut self.running().copier;
         copier.last += 1;
@@ -281,75 +290,34 @@ impl Node {
 
     fn go_on_copying(&mut self, sim: &mut Sim, slice: Slice, mut copying: Copying) {
         copying.observe_reconciled(self.running().exchange.reconciled(slice));
-        let mut step = copying.next();
-        let (phase, waiting) = loop {
-            step = match step {
-                Step::Copied => return self.on_copied(sim, slice, copying),
-                Step::Read(nodes, command) => match self.ask_pages(sim, &nodes, command) {
-                    Some((waiting, pages)) => break (Phase::Reading(copying, nodes, pages), waiting),
-                    None => return self.running().exchange.unpin(slice),
-                },
-                Step::Write(lacking) if lacking.is_empty() => copying.next(),
-                Step::Write(lacking) => match self.write_copied(sim, slice, &copying, lacking) {
-                    Some(waiting) => break (Phase::Writing(copying), waiting),
-                    None => return self.running().exchange.unpin(slice),
-                },
-            };
-        };
-        let until_us = sim.now_us + PATIENCE_US;
-        self.running().copier.under_way = Some(UnderWay { slice, until_us, waiting, phase });
+        let Step::Read(nodes, command) = copying.next() else { return self.on_copied(sim, slice, copying) };
+        let round = copying.page_round(&nodes, self.state.level());
+        self.go_on_reading(sim, slice, copying, round, Arc::new(command));
     }
 
-    fn ask_pages(
+    /// Asks the next replicas for their pages, or writes what the pages show to be missing.
+    fn go_on_reading(
         &mut self,
         sim: &mut Sim,
-        nodes: &[NodeId],
-        command: ReadCommand,
-    ) -> Option<(BTreeSet<u64>, BTreeMap<NodeId, Page>)> {
-        let (mut waiting, mut pages, command) = (BTreeSet::new(), BTreeMap::new(), Arc::new(command));
-        for node in nodes {
-            if *node == self.id() {
-                pages.insert(*node, self.running().store.read(&command, Access::Disk).ok()?);
-                if self.running().copier.merging.is_some() {
-                    self.running().store.sync().ok()?;
-                    sim.synced(self.at);
-                }
-            } else {
-                let (id, suspensions) = (self.question(), self.state.suspension_count(command.table));
-                self.send(sim, place_of(*node), Message::AskPage { id, command: command.clone(), suspensions }).ok()?;
-                waiting.insert(id);
+        slice: Slice,
+        mut copying: Copying,
+        mut round: PageRound,
+        command: Arc<ReadCommand>,
+    ) {
+        let until_us = sim.now_us + PATIENCE_US;
+        while let Some((nodes, known)) = round.next_requests() {
+            let Some(waiting) = self.ask_pages(sim, &mut round, &nodes, &command, &known) else {
+                return self.running().exchange.unpin(slice);
+            };
+            if !waiting.is_empty() {
+                let phase = Phase::Reading(copying, round, command);
+                self.running().copier.under_way = Some(UnderWay { slice, until_us, waiting, phase });
+                return;
             }
         }
-        Some((waiting, pages))
-    }
-
-    /// What it shows is durable: it may be all that is left of it.
-    pub fn on_ask_page(&mut self, sim: &mut Sim, from: usize, id: u64, command: &ReadCommand, suspensions: u32) {
-        if self.state.suspension_count(command.table) != suspensions {
-            return;
-        }
-        let store = &self.running().store;
-        let page = store.read(command, Access::Disk).and_then(|page| store.sync().map(|_| page));
-        if let Ok(page) = page {
-            sim.synced(self.at);
-            let _ = self.send(sim, from, Message::CopyPage { id, page });
-        }
-    }
-
-    pub fn on_copy_page(&mut self, sim: &mut Sim, from: NodeId, id: u64, page: Page) {
-        let Some(copy) = &mut self.running().copier.under_way else { return };
-        let Phase::Reading(_, _, pages) = &mut copy.phase else { return };
-        if !copy.waiting.remove(&id) {
-            return;
-        }
-        pages.insert(from, page);
-        let Some(copy) = self.running().copier.under_way.take_if(|copy| copy.waiting.is_empty()) else { return };
-        let UnderWay { slice, phase: Phase::Reading(mut copying, nodes, mut pages), .. } = copy else { return };
-        let pages = nodes.iter().filter_map(|node| pages.remove(node)).collect();
-        match copying.read(pages) {
+        match copying.read(round.into_pages()) {
             Ok(Step::Write(lacking)) if !lacking.is_empty() => match self.write_copied(sim, slice, &copying, lacking) {
                 Some(waiting) => {
-                    let until_us = sim.now_us + PATIENCE_US;
                     let phase = Phase::Writing(copying);
                     self.running().copier.under_way = Some(UnderWay { slice, until_us, waiting, phase });
                 }
@@ -357,6 +325,72 @@ impl Node {
             },
             Ok(_) => self.go_on_copying(sim, slice, copying),
             Err(obstacle) => sim.fail(format!("n{} cannot copy {slice:?}: {obstacle}", self.at)),
+        }
+    }
+
+    /// Returns the numbers of the requests that were sent.
+    fn ask_pages(
+        &mut self,
+        sim: &mut Sim,
+        round: &mut PageRound,
+        nodes: &[NodeId],
+        command: &Arc<ReadCommand>,
+        known: &[Digest],
+    ) -> Option<BTreeSet<u64>> {
+        let mut waiting = BTreeSet::new();
+        for node in nodes {
+            if *node == self.id() {
+                round.take(*node, PageAnswer::Page(self.running().store.read(command, Access::Disk).ok()?)).ok()?;
+                if self.running().copier.merging.is_some() {
+                    self.running().store.sync().ok()?;
+                    sim.synced(self.at);
+                }
+            } else {
+                let (id, suspensions) = (self.question(), self.state.suspension_count(command.table));
+                let ask = Message::AskPage { id, command: command.clone(), suspensions, known: known.to_vec() };
+                self.send(sim, place_of(*node), ask).ok()?;
+                waiting.insert(id);
+            }
+        }
+        Some(waiting)
+    }
+
+    /// The page's content is made durable first, because this may be the last copy.
+    pub fn on_ask_page(
+        &mut self,
+        sim: &mut Sim,
+        (from, id): (usize, u64),
+        command: &ReadCommand,
+        suspensions: u32,
+        known: &[Digest],
+    ) {
+        if self.state.suspension_count(command.table) != suspensions {
+            return;
+        }
+        let store = &self.running().store;
+        let page = store.read(command, Access::Disk).and_then(|page| store.sync().map(|_| page));
+        if let Ok(page) = page {
+            sim.synced(self.at);
+            let _ = self.send(sim, from, Message::CopyPage { id, answer: PageAnswer::of(page, known) });
+        }
+    }
+
+    pub fn on_copy_page(&mut self, sim: &mut Sim, from: NodeId, id: u64, answer: PageAnswer) {
+        let Some(copy) = &mut self.running().copier.under_way else { return };
+        let Phase::Reading(_, round, _) = &mut copy.phase else { return };
+        if !copy.waiting.remove(&id) {
+            return;
+        }
+        if matches!(answer, PageAnswer::Known(_)) {
+            sim.count("pages known by digest");
+        }
+        if let Err(obstacle) = round.take(from, answer) {
+            return sim.fail(format!("a page of {from} is refused: {obstacle}"));
+        }
+        self.count_import(sim, place_of(from));
+        let Some(copy) = self.running().copier.under_way.take_if(|copy| copy.waiting.is_empty()) else { return };
+        if let Phase::Reading(copying, round, command) = copy.phase {
+            self.go_on_reading(sim, copy.slice, copying, round, command);
         }
     }
 
@@ -434,7 +468,11 @@ impl Node {
             sim.count("slices compared");
             // Names are taken over behind a sync of the log.
             sim.synced(self.at);
-            return sim.note(|| format!("n{} has filled {slice:?}: {adopted:?}", self.at));
+            sim.note(|| format!("n{} has filled {slice:?}: {adopted:?}", self.at));
+            if adopted.is_ok() {
+                self.on_filled(sim);
+            }
+            return;
         }
         // All of them as they were, and whoever was none of them may be none now.
         let others = ground.replicas.nodes.iter().map(|replica| replica.node).filter(|node| *node != self.id());

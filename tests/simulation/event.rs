@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use trefoil::coordinator::{Consistency, FailureReason, Unseen};
-use trefoil::model::{Direction, NodeId, Page, ReadCommand, Stamp};
-use trefoil::received::{ReceivedSet, Slice};
-use trefoil::repair::Found;
+use trefoil::coordinator::{Consistency, Digest, FailureReason, Unseen};
+use trefoil::model::{Direction, NodeId, ReadCommand, Stamp};
+use trefoil::received::{ReceivedSet, ReceivedSets, Slice};
+use trefoil::repair::{Found, PageAnswer};
 use trefoil::requests::{Reply, WriteRequest};
 
 use super::audit::Audit;
@@ -145,12 +145,20 @@ pub enum Message {
         report: Bytes,
     },
     Fetch {
-        slice: Slice,
-        names: ReceivedSet,
+        id: u64,
+        wanted: ReceivedSets,
     },
     Records {
-        slice: Slice,
+        id: u64,
         records: Vec<Bytes>,
+    },
+    /// Are you fetching from the other region?
+    AskImports {
+        id: u64,
+    },
+    Imports {
+        id: u64,
+        imports: u64,
     },
     /// What do you have of a slice?
     AskFound {
@@ -166,10 +174,11 @@ pub enum Message {
         id: u64,
         command: Arc<ReadCommand>,
         suspensions: u32,
+        known: Vec<Digest>,
     },
     CopyPage {
         id: u64,
-        page: Page,
+        answer: PageAnswer,
     },
     /// Here is what you lack.
     Give {
@@ -262,12 +271,17 @@ impl Message {
             }
             Message::Ping { .. } => 6,
             Message::Report { report } => 7 | u64::from(crc32fast::hash(report)) << 8,
-            Message::Fetch { names, .. } => 8 | names.count() << 8,
+            Message::Fetch { wanted, .. } => 8 | wanted.values().map(ReceivedSet::count).sum::<u64>() << 8,
+            Message::AskImports { id } => id << 8 | 10,
+            Message::Imports { imports, .. } => imports << 8 | 11,
             Message::Records { records, .. } => 9 | (records.len() as u64) << 8,
             Message::AskFound { id, .. } => id << 8 | 13,
             Message::Found { id, found } => id << 8 | 14 | found.placement << 40,
             Message::AskPage { id, .. } => id << 8 | 15,
-            Message::CopyPage { id, page } => id << 8 | 16 | u64::from(crc32fast::hash(&page.entries)) << 32,
+            Message::CopyPage { id, answer: PageAnswer::Page(page) } => {
+                id << 8 | 16 | u64::from(crc32fast::hash(&page.entries)) << 32
+            }
+            Message::CopyPage { id, .. } => id << 8 | 12,
             Message::Give { id, record, .. } => id << 8 | 17 | (record.len() as u64) << 40,
             Message::Given { id, outcome } => id << 8 | 18 | u64::from(outcome.is_ok()) << 40,
         }

@@ -284,6 +284,24 @@ impl Host for SimHost<'_> {
         Some(self.node.read_store(self.sim, command))
     }
 
+    fn is_catching_up(&self, command: &ReadCommand) -> bool {
+        let Process { store, exchange, .. } = self.process();
+        let (keyspace, first, last) = store.asked(command).unwrap();
+        let slices = || (first.0..=last.0).map(|vnode| (keyspace, trefoil::model::Vnode(vnode)));
+        slices().all(|slice| exchange.is_whole(slice)) && !slices().all(|slice| exchange.may_answer(slice))
+    }
+
+    fn read_catching_up(
+        &mut self,
+        id: u64,
+        command: &Arc<ReadCommand>,
+        _: Instant,
+    ) -> Option<Result<(Page, ReadCost), Refusal>> {
+        self.sim.count("reads of replicas that catch up");
+        self.later(Pending::Read(id, command.clone()));
+        None
+    }
+
     fn sync(&mut self, id: u64) {
         self.later(Pending::Sync(id));
     }

@@ -56,6 +56,7 @@ mod copying;
 mod delegation;
 mod event;
 mod faults;
+mod fetching;
 mod hints;
 mod history;
 mod host;
@@ -103,6 +104,10 @@ const REACHED: &[&str] = &[
     "columns added",
     "hints delivered",
     "records fetched",
+    "slices compared",
+    "importers awaited",
+    "pages known by digest",
+    "reads of replicas that catch up",
     "records too late",
     "bounds of purging raised",
     "processes killed",

@@ -17,6 +17,7 @@ use trefoil::metadata::ClusterState;
 use trefoil::model::{Identity, Instant, NodeId, Stamp, VnodeBits};
 use trefoil::received::exchange::Exchange;
 use trefoil::received::lagged::LaggedWatermarks;
+use trefoil::repair::FetchOutcome;
 use trefoil::requests::Stamper;
 use trefoil::store::Store;
 use trefoil::vfs::Vfs;
@@ -28,6 +29,7 @@ use uuid::Uuid;
 use super::copying::Copier;
 use super::event::{Event, Message, Timer, Work};
 use super::faults::Image;
+use super::fetching::Fetching;
 use super::hints::HintsFor;
 use super::host::Lane;
 use super::log::Log;
@@ -85,6 +87,7 @@ pub struct Process {
     /// The connection to each peer.
     pub links: Vec<Option<LinkId>>,
     pub copier: Copier,
+    pub fetching: Fetching,
 }
 
 impl Node {
@@ -325,12 +328,16 @@ impl Node {
             Message::Reply { .. } => {}
             Message::Ping { .. } => {}
             Message::Report { report } => self.on_report(sim, from, report),
-            Message::Fetch { slice, names } => self.on_fetch(sim, from, slice, names),
-            Message::Records { slice, records } => self.on_records(sim, from, slice, records),
+            Message::Fetch { id, wanted } => self.on_fetch(sim, from, id, &wanted),
+            Message::Records { id, records } => self.on_records(sim, from, id, records),
+            Message::AskImports { id } => self.on_ask_imports(sim, from, id),
+            Message::Imports { id, imports } => self.on_fetch_answer(sim, id, FetchOutcome::Progress(imports)),
             Message::AskFound { id, slice } => self.on_ask_found(sim, from, id, slice),
             Message::Found { id, found } => self.on_found(sim, node_id(from), id, *found),
-            Message::AskPage { id, command, suspensions } => self.on_ask_page(sim, from, id, &command, suspensions),
-            Message::CopyPage { id, page } => self.on_copy_page(sim, node_id(from), id, page),
+            Message::AskPage { id, command, suspensions, known } => {
+                self.on_ask_page(sim, (from, id), &command, suspensions, &known)
+            }
+            Message::CopyPage { id, answer } => self.on_copy_page(sim, node_id(from), id, answer),
             Message::Give { id, version, record } => self.on_given(sim, from, id, version, record),
             Message::Given { id, outcome } => {
                 self.on_written(sim, id, outcome.map_err(|reason| format!("n{from}: {reason:?}")));

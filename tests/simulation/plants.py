@@ -288,6 +288,34 @@ PLANTS = [
         "        if crate::planted(66) {\n"
         "            let own = state.ring().placement(state.ring().vnode_bits().vnode(copy.record.token()));\n"
         "            copy.placement = state.request_version(copy.record.table(), own);\n        }\n")]),
+    (50, "a mutation that the own region has is fetched from another", [(
+        "src/repair/fetcher.rs",
+        "            if holder.is_remote {\n",
+        "            if holder.is_remote && !crate::planted(50) {\n"), (
+        "src/repair/fetcher.rs",
+        "holder.node), !holder.is_remote);",
+        "holder.node), holder.is_remote == crate::planted(50));")]),
+    (51, "the replicas of a region wait for each other to import", [(
+        "src/repair/importers.rs",
+        "        before.iter().all(has_given_up) &&",
+        "        before.iter().all(has_given_up) && !crate::planted(51) &&")]),
+    (52, "a vnode whose mutations are in no log is not filled", [(
+        "src/repair/fetcher.rs",
+        "} else if is_exhausted {",
+        "} else if is_exhausted && crate::planted(52) {\n            } else if is_exhausted {")]),
+    (53, "a vnode is not fetched again after a failure", [(
+        "src/repair/fetcher.rs",
+        "self.set_in_task(&task, false);",
+        "self.set_in_task(&task, crate::planted(53) && outcome == FetchOutcome::Failed);")]),
+    (54, "a remote page counts as equal to the first one that is here", [(
+        "src/repair/pages.rs",
+        "        own.filter(|own| known.contains(own))",
+        "        let own = if crate::planted(54) { known.first().copied() } else { own };\n"
+        "        own.filter(|own| known.contains(own))")]),
+    (55, "a replica that is catching up counts for any read", [(
+        "src/requests/read/mod.rs",
+        "if session.asks_all.is_some() { Consistency::All }",
+        "if session.asks_all.is_some() && !crate::planted(55) { Consistency::All }")]),
 ]
 
 

@@ -4,9 +4,9 @@ use bytes::Bytes;
 use trefoil::codec::{CheckedRecord, RecordKind};
 use trefoil::commitlog::Everywhere;
 use trefoil::model::{Instant, NodeId, Stamp};
+use trefoil::received::Slice;
 use trefoil::received::exchange::Exchange;
 use trefoil::received::report::Report;
-use trefoil::received::{ReceivedSet, ReceivedSets, Slice};
 use trefoil::requests::admission::{Closed, Judgement};
 use trefoil::store::Store;
 
@@ -14,14 +14,10 @@ use super::cluster::TURMOIL_US;
 use super::event::{Message, Timer};
 use super::node::{Node, Process};
 use super::scheduler::Sim;
-use super::shape::{Shape, node_id, place_of};
+use super::shape::{Shape, node_id};
 
 /// How often a node reports, unless its thread is held up.
 const REPORT_US: u64 = 1_000_000;
-/// Names that others have told so long ago are not on their way any more.
-const BEHIND_US: u64 = 2_000_000;
-/// Bytes of records that are asked for at once.
-const FETCH_BYTES: usize = 64 << 10;
 
 /// What a node knows when it starts: what it has saved, and nothing of the others.
 pub fn start(node: &Node, incarnation: u64, closed: Stamp, store: &Store, sim: &Sim) -> Exchange {
@@ -72,42 +68,6 @@ impl Node {
         match Report::decode(report) {
             Ok(report) => drop(self.running().exchange.on_report(node_id(from), report, Instant(sim.now_us))),
             Err(error) => sim.fail(format!("n{} cannot read a report: {error}", self.at)),
-        }
-    }
-
-    /// Asks for names that others have had for a while.
-    fn fetch(&mut self, sim: &mut Sim) {
-        let now = Instant(sim.now_us);
-        let exchange = &self.running().exchange;
-        let behind: Vec<(Slice, Vec<(NodeId, ReceivedSet)>)> =
-            exchange.behind(BEHIND_US, now).into_iter().map(|slice| (slice, exchange.holes(slice))).collect();
-        for (slice, holders) in behind {
-            if holders.is_empty() {
-                continue;
-            }
-            let (holder, names) = sim.random.pick(&holders).clone();
-            sim.note(|| format!("n{} lacks {names:?} of {slice:?} and asks {holder}", self.at));
-            let _ = self.send(sim, place_of(holder), Message::Fetch { slice, names });
-        }
-    }
-
-    /// A peer asks for records by their names.
-    pub fn on_fetch(&mut self, sim: &mut Sim, from: usize, slice: Slice, names: ReceivedSet) {
-        let wanted = ReceivedSets::from([(slice, names)]);
-        match self.running().store.records_named(&wanted, FETCH_BYTES) {
-            Ok(records) => drop(self.send(sim, from, Message::Records { slice, records })),
-            Err(error) => sim.note(|| format!("n{} cannot read its log: {error}", self.at)),
-        }
-    }
-
-    pub fn on_records(&mut self, sim: &mut Sim, from: usize, slice: Slice, records: Vec<Bytes>) {
-        if records.is_empty() {
-            sim.note(|| format!("n{from} has no such records of {slice:?}"));
-            return self.fill_by_comparing(sim, slice, node_id(from));
-        }
-        for record in records {
-            sim.count("records fetched");
-            self.coordinate(sim, |coordinator| coordinator.node.accept_fetched(record));
         }
     }
 

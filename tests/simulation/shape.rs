@@ -61,6 +61,8 @@ pub struct Shape {
     pub report_bytes_max: usize,
     /// A replica ends its page after this many bytes.
     pub page_bytes_max: u32,
+    /// Flushed commit log that is kept for other replicas.
+    pub log_kept_bytes: u64,
     pub clients: usize,
     /// How long a client rests between two requests, on average.
     pub rest_us: u64,
@@ -104,6 +106,7 @@ impl Shape {
             strays: *random.pick(&[0, 10, 50]),
             report_bytes_max: *random.pick(&[usize::MAX, usize::MAX, usize::MAX, 400]),
             page_bytes_max: *random.pick(&[200, 100_000, 100_000]),
+            log_kept_bytes: *random.pick(&[0, 1 << 20, 1 << 20]),
             clients: 4,
             rest_us: *random.pick(&[150_000, 400_000, 800_000]),
             calm_us: (!random.one_in(20)).then(|| *random.pick(&[4_000_000, 10_000_000, 30_000_000])),

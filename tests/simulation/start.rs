@@ -23,6 +23,7 @@ use trefoil::{Class, Error, Result};
 use super::cluster::Cluster;
 use super::copying::Copier;
 use super::event::{Event, Timer};
+use super::fetching::Fetching;
 use super::hints;
 use super::host::Lane;
 use super::log::Log;
@@ -108,7 +109,7 @@ impl Node {
             segment_bytes: 16 << 10,
             memtable_budget_bytes: 1 << 20,
             cache_bytes: 64 << 10,
-            log_kept_bytes_max: 1 << 20,
+            log_kept_bytes_max: sim.shape.log_kept_bytes,
             snapshots: Default::default(),
         };
         let store = Store::open(vfs, options, self.identity(sim), &specs(&self.state))?;
@@ -207,6 +208,7 @@ impl Node {
             links: vec![None; sim.shape.nodes()],
             heard_us: vec![sim.now_us; sim.shape.nodes()],
             copier: Copier::default(),
+            fetching: Fetching::new(self.id()),
         })
     }
 

@@ -126,10 +126,19 @@ pub fn troubles(node: u32, report: &NodeReport) -> impl Iterator<Item = String> 
             keyspace.keyspace
         )
     });
-    lost.chain(less).chain(late)
+    let catching_up = report.catching_up.map(|progress| {
+        format!("node {node}: catching up, {} of {} vnodes done", progress.vnodes_done, progress.vnodes)
+    });
+    catching_up.into_iter().chain(lost).chain(less).chain(late)
 }
 
-/// The same for programs.
+/// A node's catch-up progress for programs; null unless it is catching up.
+pub fn catching_up_json(report: &NodeReport) -> Json {
+    let progress = report.catching_up;
+    progress.map_or(Json::Null, |progress| json!({ "vnodes_done": progress.vnodes_done, "vnodes": progress.vnodes }))
+}
+
+/// The replication state for programs.
 pub fn as_json(report: &NodeReport) -> Json {
     let keyspace = |keyspace: &KeyspaceReplicas| {
         let others = keyspace.others.iter().map(|other| {

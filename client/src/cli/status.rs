@@ -304,6 +304,7 @@ fn node_json(status: &NodeStatus) -> Json {
             "clock_off_us": report.clock_off_us,
             "certificate_expires_s": report.certificate_expires_s,
             "replication": replication::as_json(report),
+            "catching_up": replication::catching_up_json(report),
             "archive": report.archive.as_ref().map(archive_json),
             "log_failure": (!report.log_failure.is_empty()).then_some(&report.log_failure),
             "storage_failure": (!report.storage_failure.is_empty()).then_some(&report.storage_failure),

@@ -1,5 +1,7 @@
 //! The replication part of a node's report, and the answers to other replicas' catch-up calls.
 
+use std::sync::atomic::Ordering;
+
 use bytes::Bytes;
 use prost::Message;
 use tonic::Status;
@@ -20,6 +22,7 @@ impl Admin {
     pub(super) fn report_replication(&self, report: &mut v1::NodeReport, vnodes_of: &str) {
         let state = self.state();
         report.purge_suspended = state.suspended_tables().filter_map(|table| suspended_table(&state, table)).collect();
+        report.catching_up = self.shared().replication.catching_up();
         let whole = state.keyspace_named(vnodes_of).map(|keyspace| keyspace.id);
         for (keyspace, summary) in self.shared().replication.summaries(whole) {
             if let Some(keyspace) = state.keyspace(keyspace) {
@@ -51,7 +54,7 @@ impl Admin {
                 Ok(found.encode_to_vec().into())
             }
             Some(Call::Page(read)) => {
-                let page = catch_up::serve_page(&self.cluster, read, call.suspension_count).await;
+                let page = catch_up::serve_page(&self.cluster, read, call.suspension_count, &call.known_pages).await;
                 let page = page.map_err(|error| Status::unavailable(error.to_string()))?;
                 Ok(page.encode_to_vec().into())
             }
@@ -59,6 +62,10 @@ impl Admin {
                 let accepted = catch_up::accept_records(&self.cluster, given, call.suspension_count).await;
                 accepted.map_err(Status::unavailable)?;
                 Ok(v1::GivenRecords {}.encode_to_vec().into())
+            }
+            Some(Call::Progress(_)) => {
+                let answers = self.shared().replication.imports.load(Ordering::Relaxed);
+                Ok(v1::Imports { answers }.encode_to_vec().into())
             }
             None => Err(Status::unimplemented("the call is empty or comes from a newer release")),
         }

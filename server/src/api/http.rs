@@ -14,8 +14,8 @@ use arc_swap::ArcSwap;
 use axum::Router;
 use axum::extract::State;
 use axum::extract::connect_info::Connected;
-use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
+use axum::http::{StatusCode, Uri};
 use axum::response::IntoResponse;
 use axum::routing::get;
 use axum::serve::{IncomingStream, Listener};
@@ -28,6 +28,7 @@ use crate::net::connections::{self, Connection};
 use crate::net::dial;
 use crate::net::remote::Remote;
 use crate::net::transport::Transport;
+use crate::replication::CATCHING_UP;
 
 /// How long a node may take to say how it is.
 const ASK_TIMEOUT: Duration = Duration::from_secs(2);
@@ -152,11 +153,16 @@ fn router(health: Arc<Health>, look: Look, render: Render) -> Router {
     })
 }
 
-async fn healthz(State(page): State<Page>) -> (StatusCode, String) {
+/// A node that is catching up coordinates requests, so it is healthy, except for `/healthz?caught-up`.
+async fn healthz(State(page): State<Page>, uri: Uri) -> (StatusCode, String) {
+    let is_strict = uri.query() == Some("caught-up");
     match page.health.condition() {
         Condition::Serving => match (page.look)() {
             Trouble { fatal: Some(reason), .. } => (StatusCode::SERVICE_UNAVAILABLE, format!("failed: {reason}\n")),
             Trouble { warnings, .. } => {
+                if let Some(line) = warnings.iter().find(|line| is_strict && line.starts_with(CATCHING_UP)) {
+                    return (StatusCode::SERVICE_UNAVAILABLE, format!("{line}\n"));
+                }
                 let lines: String = warnings.iter().map(|line| format!("warning: {line}\n")).collect();
                 (StatusCode::OK, format!("serving\n{lines}"))
             }

@@ -22,7 +22,7 @@ use uuid::Uuid;
 use super::grpc::{self, Forwarded, Reader, Request};
 use super::lane::Lane;
 use super::peer_wire::{self, PeerCaller};
-use crate::replica::{Judgement, Ticket, WriteJob, judge};
+use crate::replica::{Arrivals, Judgement, Ticket, WriteJob, judge};
 use crate::{clock, metrics};
 
 /// A node's locks on counter partitions.
@@ -141,6 +141,19 @@ impl Host for LaneHost<'_> {
         deadline: Instant,
     ) -> Option<Result<(Page, ReadCost), Refusal>> {
         self.0.shared.replica.read(command, deadline, self.ticket(id))
+    }
+
+    fn is_catching_up(&self, command: &ReadCommand) -> bool {
+        self.0.shared.replication.withholds(command)
+    }
+
+    fn read_catching_up(
+        &mut self,
+        id: u64,
+        command: &Arc<ReadCommand>,
+        deadline: Instant,
+    ) -> Option<Result<(Page, ReadCost), Refusal>> {
+        self.0.shared.replica.read_catching_up(command, deadline, self.ticket(id))
     }
 
     fn prefetch<'c>(&self, commands: impl Iterator<Item = &'c ReadCommand>) {

@@ -115,7 +115,9 @@ pub(super) fn encode_reply(reply: Reply, shared: &Shared) -> WireReply {
         Reply::Acknowledged => WireReply::Acknowledged(v1::Acknowledged {}),
         Reply::Page(page, cost, watermarks) => {
             let (known_through, seen) = watermarks.map_or((0, 0), |marks| (marks.reconciled.0, marks.seen.0));
-            WireReply::Page(Box::new(v1::ReplicaPage { known_through, seen, ..convert::replica_page(page, &cost) }))
+            let catching_up = watermarks.is_some_and(|marks| marks.is_catching_up);
+            let page = convert::replica_page(page, &cost);
+            WireReply::Page(Box::new(v1::ReplicaPage { known_through, seen, catching_up, ..page }))
         }
         Reply::Digest(digest, cost) => WireReply::Page(Box::new(convert::replica_digest(digest, &cost))),
         Reply::Relayed(relayed) => WireReply::Relayed(Box::new(encode_relayed(relayed))),
@@ -178,7 +180,8 @@ fn decode_page(page: v1::ReplicaPage) -> trefoil::Result<Reply> {
     if let Some(digest) = convert::digest(&page)? {
         return Ok(Reply::Digest(digest, convert::cost(page.cost)));
     }
-    let watermarks = Watermarks { reconciled: Stamp(page.known_through), seen: Stamp(page.seen) };
+    let watermarks =
+        Watermarks { reconciled: Stamp(page.known_through), seen: Stamp(page.seen), is_catching_up: page.catching_up };
     convert::page(page).map(|(page, cost)| Reply::Page(page, cost, Some(watermarks)))
 }
 

@@ -201,6 +201,16 @@ impl Replica {
             // Whoever needs just this replica asks again until it is whole.
             return Some(Err((FailureReason::Stale, NOT_WHOLE.to_owned())));
         }
+        self.read_catching_up(command, deadline, ticket)
+    }
+
+    /// As [`Replica::read`], even if the replica lacks writes that its peers had when it started.
+    pub(crate) fn read_catching_up(
+        &self,
+        command: &Arc<ReadCommand>,
+        deadline: Instant,
+        ticket: Ticket,
+    ) -> Option<Result<(Page, ReadCost), Refusal>> {
         if self.store.is_loading(command.table) {
             return Some(Err((FailureReason::Stale, NOT_LOADED.to_owned())));
         }

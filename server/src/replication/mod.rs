@@ -24,6 +24,7 @@ mod status;
 mod suspensions;
 #[cfg(test)]
 mod tests;
+mod throttle;
 mod transfer;
 pub mod wanted;
 
@@ -53,7 +54,9 @@ pub use crate::compat::replication::{Peering, greeting, run};
 pub use heard::HeardClocks;
 pub use intake::Intake;
 use pacer::Pacer;
+pub(crate) use status::CATCHING_UP;
 pub use status::{Other, Summary, age_s};
+use throttle::Throttle;
 pub(crate) use transfer::{ANSWER_BYTES_MAX, wait_for_epoch};
 
 /// What a report says of vnodes must fit in a message, with some bytes about the report itself.
@@ -137,6 +140,9 @@ pub struct Replication {
     pub(crate) losses: Mutex<Losses>,
     pub(crate) counts: Counts,
     pub(crate) pacer: Pacer,
+    pub(crate) throttle: Throttle,
+    /// Answers with records or pages from other regions. Neighbours wait for this node while the count rises.
+    pub(crate) imports: AtomicU64,
     wanted_suspensions: suspensions::WantedSuspensions,
 }
 
@@ -173,6 +179,8 @@ impl Replication {
         Replication {
             identity,
             store,
+            throttle: Throttle::new(settings.fetch_bytes_per_s),
+            imports: AtomicU64::new(0),
             settings,
             exchange,
             published,
@@ -296,7 +304,9 @@ impl Replication {
 
     /// Whoever reads goes by what is withheld now.
     fn look_what_is_withheld(&self) {
-        let withheld: BTreeSet<Slice> = self.exchange.lock().withheld().into_iter().collect();
+        // Locked until the end, so that concurrent callers cannot store an older set over a newer one.
+        let exchange = self.exchange.lock();
+        let withheld: BTreeSet<Slice> = exchange.withheld().into_iter().collect();
         if **self.withheld.load() != withheld {
             self.withheld.store(Arc::new(withheld));
         }

@@ -4,9 +4,14 @@ use std::collections::BTreeMap;
 
 use trefoil::model::{Instant, KeyspaceId, NodeId, Stamp, Vnode};
 use trefoil::received::exchange::{SliceStatus, Standing};
+use trefoil::repair::FetchTiming;
+use trefoil_proto::v1::CatchUpProgress;
 
 use super::Replication;
 use crate::clock;
+
+/// The start of the health warning of a node that is catching up.
+pub(crate) const CATCHING_UP: &str = "catching up";
 
 /// So many of the vnodes that are worst are named.
 const WORST_MAX: usize = 5;
@@ -54,6 +59,20 @@ pub struct Other {
 }
 
 impl Replication {
+    /// The progress of this node while it lacks mutations that are no longer on their way as writes.
+    pub(crate) fn catching_up(&self) -> Option<CatchUpProgress> {
+        let exchange = self.exchange.lock();
+        let behind = exchange.behind(FetchTiming::default().patience_us, clock::now()).len() as u64;
+        let vnodes = (behind > 0).then(|| exchange.placed() as u64)?;
+        Some(CatchUpProgress { vnodes_done: vnodes.saturating_sub(behind), vnodes })
+    }
+
+    /// The same as a line of `/healthz`.
+    pub(crate) fn catch_up_warning(&self) -> Option<String> {
+        let CatchUpProgress { vnodes_done, vnodes } = self.catching_up()?;
+        Some(format!("{CATCHING_UP}, {vnodes_done} of {vnodes} vnodes done"))
+    }
+
     /// How each keyspace stands. `whole`: one of which all vnodes are wanted, not only the worst.
     pub fn summaries(&self, whole: Option<KeyspaceId>) -> BTreeMap<KeyspaceId, Summary> {
         let now_us = clock::stamp_us();

@@ -5,18 +5,15 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
-use trefoil::codec::CheckedRecord;
 use trefoil::metadata::{ClusterState, Epoch};
-use trefoil::model::MutationName;
 use trefoil::received::Slice;
-use trefoil::received::exchange::Arrival;
 use trefoil::repair::Found;
 use trefoil_proto::v1;
 
 use super::{Replication, off_runtime, wanted};
 use crate::peers::epoch_to_proto;
 
-/// Bytes of records in one answer; a record that is larger comes alone. There is one question a second.
+/// Bytes of records in one answer; a record that is larger comes alone.
 pub(crate) const ANSWER_BYTES_MAX: u64 = 8 << 20;
 
 /// How long metadata may take to come that a source has already.
@@ -63,16 +60,6 @@ impl Replication {
             // Only now: every table to which one of the names belongs is known by it.
             epoch: Some(epoch_to_proto(epoch())),
         })
-    }
-
-    /// The name of a record that was found elsewhere. None if it is too old to be taken by itself: what it holds may
-    /// have been deleted, and the deletion be gone, so it comes only with its vnode. One for which there is just no
-    /// room is asked for again.
-    pub(crate) fn name_if_takeable(&self, record: Bytes) -> Option<(Slice, MutationName)> {
-        let record = CheckedRecord::trusted(record).ok()?;
-        let (slice, name) = record.name(self.identity.vnode_bits)?;
-        let arrival = self.exchange.lock().arrival(slice, name, record.stamp());
-        (!matches!(arrival, Arrival::Purged | Arrival::Closed)).then_some((slice, name))
     }
 
     /// Answers another node that lacks names.

@@ -440,6 +440,11 @@ impl Exchange {
         self.slices.keys().copied()
     }
 
+    /// The number of keyspace vnodes that this node replicates.
+    pub fn placed(&self) -> usize {
+        self.slices.values().filter(|state| state.placement > 0).count()
+    }
+
     /// How every placed slice stands.
     pub fn status(&self) -> impl Iterator<Item = SliceStatus> {
         self.slices.iter().filter(|(_, state)| state.placement > 0).map(|(slice, state)| {

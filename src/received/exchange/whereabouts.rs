@@ -1,8 +1,11 @@
 //! Uses the replicas' reports to find who has a mutation that a node missed, and thus whether a hint for it is still
 //! useful.
 
-use super::Exchange;
-use crate::model::{MutationName, NodeId};
+use bytes::Bytes;
+
+use super::{Arrival, Exchange};
+use crate::codec::CheckedRecord;
+use crate::model::{MutationName, NodeId, VnodeBits};
 use crate::received::Slice;
 
 /// Who has a mutation that a node has missed.
@@ -27,5 +30,19 @@ impl Exchange {
         }
         let is_elsewhere = state.own.lists(name) || state.is_told(name);
         if is_elsewhere { Whereabouts::Elsewhere } else { Whereabouts::Nowhere }
+    }
+
+    /// Whether `node` has reported the vnode as intact, under the current placement version.
+    pub(crate) fn has_reported(&self, slice: Slice, node: NodeId) -> bool {
+        self.slices.get(&slice).is_some_and(|state| state.counted(node).is_some())
+    }
+
+    /// The ID of a record from another replica's log. `None` if the record is too old to be logged: a tombstone that
+    /// covers it may have been purged, so it can come only with its whole vnode.
+    pub fn id_if_acceptable(&self, record: Bytes, bits: VnodeBits) -> Option<(Slice, MutationName)> {
+        let record = CheckedRecord::trusted(record).ok()?;
+        let (slice, id) = record.name(bits)?;
+        let arrival = self.arrival(slice, id, record.stamp());
+        (!matches!(arrival, Arrival::Purged | Arrival::Closed)).then_some((slice, id))
     }
 }

@@ -8,6 +8,7 @@
 //!
 //! Each command has its own id in the slab, so a late reply to one never reaches the next. `round.rs` runs one command.
 
+mod catching_up;
 mod round;
 mod session;
 mod speculation;
@@ -20,7 +21,7 @@ use super::failure::{Cause, Failure};
 use super::host::{Host, Reader};
 use super::in_flight::Op;
 use super::operation::{ReadRequest, ReadTarget, TableView};
-use crate::coordinator::{Extent, FailureReason, Next, ReadAnswer, ReadError, ReadOp, Start};
+use crate::coordinator::{Consistency, Extent, FailureReason, Next, ReadAnswer, ReadError, ReadOp, Start};
 use crate::model::{ReadCommand, Slice, Target, Timestamp};
 
 pub(super) use round::Step;
@@ -114,7 +115,8 @@ impl<H: Host> Coordinator<'_, H> {
         });
         let (distances, alive) = (node.distances(&table.state, &replicas), node.host.alive(&replicas));
         let order = self.in_flight.latency.order(&replicas, &distances, alive, spread, |id| node.host.backlog(id));
-        let (requirement, mut actions) = (node.requirement(*level, &table.state, &replicas), Vec::new());
+        let asked = if session.asks_all.is_some() { Consistency::All } else { *level };
+        let (requirement, mut actions) = (node.requirement(asked, &table.state, &replicas), Vec::new());
         match ReadOp::start(command, requirement, &order, purged_below, table.table.options.durability, &mut actions) {
             Ok(op) => {
                 session.round = Some(Round::new(op, replicas, node.host.recently()));
@@ -122,6 +124,7 @@ impl<H: Host> Coordinator<'_, H> {
             }
             Err(unavailable) => {
                 let failure = node.too_few_alive(*level, table, &replicas, unavailable);
+                let failure = session.asks_all.take().unwrap_or(failure);
                 self.fail_read(session, failure);
                 None
             }
@@ -141,18 +144,22 @@ impl<H: Host> Coordinator<'_, H> {
     fn end_command(&mut self, mut session: Session<H>, result: Result<ReadAnswer, ReadError>) -> Option<Session<H>> {
         let round = session.round.take()?;
         self.record_latencies(&round);
-        let answer = match result {
-            Ok(answer) => answer,
-            Err(error) => {
+        let answer = match (result, session.asks_all.take()) {
+            (Ok(answer), _) => answer,
+            (Err(_), Some(failure)) => {
+                self.retry_or_fail(session, failure);
+                return None;
+            }
+            (Err(ReadError::Failed { .. }), None) if round.catching_up != 0 => {
+                return self.on_catching_up(session, &round);
+            }
+            (Err(error), None) => {
                 let is_stale = is_stale(&error);
                 let failure = Failure::of_read(session.request.level, error, &round.replicas.nodes);
-                let at = self.node.host.now().plus_us(STALE_RETRY_US);
-                if is_stale && at < session.request.deadline {
+                match is_stale {
                     // The node that lags is already fetching the metadata.
-                    session.stale = Some(StaleRetry { at, failure });
-                    self.in_flight.ops.insert(Op::Read(session));
-                } else {
-                    self.fail_read(session, failure);
+                    true => self.retry_or_fail(session, failure),
+                    false => self.fail_read(session, failure),
                 }
                 return None;
             }
@@ -178,6 +185,17 @@ impl<H: Host> Coordinator<'_, H> {
             }
         }
         None
+    }
+
+    /// Repeats the command after a pause, or answers with `failure` if no time is left.
+    fn retry_or_fail(&mut self, mut session: Session<H>, failure: Failure) {
+        let at = self.node.host.now().plus_us(STALE_RETRY_US);
+        if at < session.request.deadline {
+            session.stale = Some(StaleRetry { at, failure });
+            self.in_flight.ops.insert(Op::Read(session));
+        } else {
+            self.fail_read(session, failure);
+        }
     }
 
     /// Handles a read whose speculation, retry or deadline is due.

@@ -40,6 +40,8 @@ pub(super) struct Round {
     pub(super) wake_at: Option<Instant>,
     /// The lowest reconciled watermark that came with the pages.
     reconciled: Option<Stamp>,
+    /// Replicas that did not count because they are catching up.
+    pub(super) catching_up: ReplicaMask,
 }
 
 /// The read repair of one replica.
@@ -56,6 +58,7 @@ pub(super) enum Event {
     Page(usize, Page, ReadCost),
     Digest(usize, Digest, ReadCost),
     Failed(usize, FailureReason),
+    CatchingUp(usize),
     Synced(usize),
     /// A replica acknowledged one repair record.
     Repaired(usize),
@@ -82,7 +85,18 @@ enum Acted {
 impl Round {
     pub(super) fn new(op: ReadOp, replicas: Replicas, began: Instant) -> Round {
         let (timed, waiting, repairs) = (op.outstanding(), Waiting::Nothing, Vec::new());
-        Round { op, replicas, repairs, began, timed, speculative: None, waiting, wake_at: None, reconciled: None }
+        Round {
+            op,
+            replicas,
+            repairs,
+            began,
+            timed,
+            speculative: None,
+            waiting,
+            wake_at: None,
+            reconciled: None,
+            catching_up: 0,
+        }
     }
 
     pub(super) fn command(&self) -> &ReadCommand {
@@ -151,12 +165,19 @@ impl<H: Host> Coordinator<'_, H> {
 
     /// Asks a replica for data or a digest, or, without `want`, to make what it returned durable.
     fn ask(&mut self, session: &ReadSession<H::Callers>, id: u64, replica: usize, want: Option<Want>) -> Option<Event> {
-        let (round, host, deadline) = (session.round.as_ref()?, &mut self.node.host, session.request.deadline);
+        let (round, deadline) = (session.round.as_ref()?, session.request.deadline);
         let (node, command) = (round.node(replica), round.op.command());
+        let is_catching_up = node == self.node.host.id() && self.node.is_catching_up(command);
+        let host = &mut self.node.host;
         let request = match (node == host.id(), want) {
+            (true, Some(_)) if is_catching_up && session.asks_all.is_none() => return Some(Event::CatchingUp(replica)),
             // A local page serves as its own digest.
             (true, Some(_)) => {
-                return Some(match host.read(id, command, deadline)? {
+                let read = match is_catching_up {
+                    true => host.read_catching_up(id, command, deadline),
+                    false => host.read(id, command, deadline),
+                };
+                return Some(match read? {
                     Ok((page, cost)) => Event::Page(replica, page, cost),
                     Err((reason, text)) => {
                         tracing::debug!(reason = text, "the local replica refused a read");
@@ -224,6 +245,9 @@ impl<H: Host> Coordinator<'_, H> {
             return Some(Op::Read(session));
         };
         let event = match reply {
+            Reply::Page(_, _, Some(marks)) if marks.is_catching_up && session.asks_all.is_none() => {
+                Event::CatchingUp(replica)
+            }
             Reply::Page(page, cost, watermarks) => {
                 if let Some(watermarks) = watermarks {
                     let reconciled = watermarks.reconciled;
@@ -284,6 +308,10 @@ impl<H: Host> Coordinator<'_, H> {
                 }
                 round.timed &= !bit(replica);
                 round.op.fail(replica, reason, actions);
+            }
+            Event::CatchingUp(replica) => {
+                round.catching_up |= bit(replica);
+                self.apply(session, Event::Failed(replica, FailureReason::Stale), actions);
             }
             Event::Synced(replica) => round.op.secured(replica, actions),
             Event::Repaired(replica) => {

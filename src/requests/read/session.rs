@@ -31,6 +31,8 @@ pub(in crate::requests) struct ReadSession<C: Callers> {
     pub(super) round: Option<Round>,
     /// Set instead of `round` while a command waits for its retry.
     pub(super) stale: Option<StaleRetry>,
+    /// Set while a command is repeated on all replicas, because some are catching up. It is the answer if that fails.
+    pub(super) asks_all: Option<Failure>,
 }
 
 /// The retry of a command that failed because nodes have different metadata.
@@ -78,6 +80,7 @@ impl<C: Callers> ReadSession<C> {
             commands: 0,
             round: None,
             stale: None,
+            asks_all: None,
         })
     }
 

@@ -21,6 +21,8 @@ const WITHDRAWN: &str = "trefoil_replication_vnodes_withdrawn";
 const WITHHELD: &str = "trefoil_replication_vnodes_not_read";
 const HOLES: &str = "trefoil_replication_holes";
 const VNODES_BEHIND: &str = "trefoil_replication_vnodes_behind";
+const CATCHING_UP: &str = "trefoil_replication_vnodes_catching_up";
+const VNODES: &str = "trefoil_replication_vnodes";
 const LAG_SECONDS: &str = "trefoil_replication_lag_seconds";
 const REGION_LAG_SECONDS: &str = "trefoil_replication_region_lag_seconds";
 const PURGE_LAG_SECONDS: &str = "trefoil_replication_purge_lag_seconds";
@@ -49,6 +51,9 @@ pub(super) fn look_at(replication: &Replication, state: &ClusterState) {
     let most = |of: fn(&Summary) -> f64| summaries.values().map(of).fold(0.0, f64::max);
     gauge!(HOLES).set(sum(|summary| summary.holes));
     gauge!(VNODES_BEHIND).set(sum(|summary| summary.vnodes_behind));
+    gauge!(VNODES).set(sum(|summary| summary.vnodes));
+    gauge!(CATCHING_UP)
+        .set(replication.catching_up().map_or(0, |progress| progress.vnodes - progress.vnodes_done) as f64);
     gauge!(WITHDRAWN).set(sum(|summary| summary.vnodes_withdrawn));
     gauge!(WITHHELD).set(sum(|summary| summary.vnodes_not_read));
     gauge!(LAG_SECONDS).set(most(|summary| summary.lag_s));
@@ -93,6 +98,8 @@ pub(super) fn describe() {
     describe_gauge!(WITHHELD, "Vnodes that serve no reads here until they are rebuilt or caught up");
     describe_gauge!(HOLES, "Mutations that another replica has and this one is missing");
     describe_gauge!(VNODES_BEHIND, "Vnodes with missing mutations");
+    describe_gauge!(CATCHING_UP, "Vnodes whose mutations have been missing for seconds and are being fetched");
+    describe_gauge!(VNODES, "Vnodes that this node replicates, counted once per keyspace");
     describe_gauge!(LAG_SECONDS, Unit::Seconds, "Age of the reconciled watermark in the worst vnode");
     describe_gauge!(
         REGION_LAG_SECONDS,

@@ -1,4 +1,5 @@
-//! The service `grpc.health.v1.Health`: NOT_SERVING whenever `/healthz` answers 503.
+//! The service `grpc.health.v1.Health`: NOT_SERVING whenever `/healthz` answers 503. The service name
+//! `caught-up` follows `/healthz?caught-up`.
 //!
 //! The service of `tonic-health` never ends a `Watch`, so a stopping node could not know that its watchers were told.
 
@@ -16,6 +17,9 @@ use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 use super::SERVICES;
 use crate::coordinate::Shared;
 
+/// The service name that is also NOT_SERVING while the node is catching up.
+const CAUGHT_UP: &str = "caught-up";
+
 /// How often the node's state is polled.
 const POLL: Duration = Duration::from_millis(200);
 
@@ -24,14 +28,16 @@ const WATCHER_PATIENCE: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 enum State {
-    #[default]
     Serving,
+    /// Also until the first poll.
+    #[default]
+    CatchingUp,
     Failed,
     /// Final.
     Stopping,
 }
 
-/// The service; all clones report the same status, for every service name.
+/// The service; all clones report the same status.
 #[derive(Clone, Default)]
 pub(crate) struct HealthService {
     state: watch::Sender<State>,
@@ -43,8 +49,13 @@ impl HealthService {
         loop {
             let shared = shared.clone();
             // It takes the lock of the commit log, which a slow disk can hold for long.
-            if let Ok(failure) = tokio::task::spawn_blocking(move || shared.write_failure()).await {
-                self.set(if failure.is_some() { State::Failed } else { State::Serving });
+            let poll = move || match shared.write_failure() {
+                Some(_) => State::Failed,
+                None if shared.replication.catching_up().is_some() => State::CatchingUp,
+                None => State::Serving,
+            };
+            if let Ok(state) = tokio::task::spawn_blocking(poll).await {
+                self.set(state);
             }
             tokio::time::sleep(POLL).await;
         }
@@ -63,16 +74,20 @@ impl HealthService {
 }
 
 impl State {
-    fn response(self) -> HealthCheckResponse {
-        let status = if self == State::Serving { ServingStatus::Serving } else { ServingStatus::NotServing };
+    fn response(self, is_strict: bool) -> HealthCheckResponse {
+        let is_serving = self == State::Serving || (self == State::CatchingUp && !is_strict);
+        let status = if is_serving { ServingStatus::Serving } else { ServingStatus::NotServing };
         HealthCheckResponse { status: status.into() }
     }
 }
 
-/// The empty name stands for the whole server.
-fn check_name(request: &HealthCheckRequest) -> Result<(), Status> {
-    let name = request.service.as_str();
-    if name.is_empty() || SERVICES.contains(&name) { Ok(()) } else { Err(Status::not_found("service not registered")) }
+/// Whether the request names [`CAUGHT_UP`]. The empty name stands for the whole server.
+fn is_strict(request: &HealthCheckRequest) -> Result<bool, Status> {
+    match request.service.as_str() {
+        CAUGHT_UP => Ok(true),
+        name if name.is_empty() || SERVICES.contains(&name) => Ok(false),
+        _ => Err(Status::not_found("service not registered")),
+    }
 }
 
 #[tonic::async_trait]
@@ -80,21 +95,27 @@ impl Health for HealthService {
     type WatchStream = BoxStream<'static, Result<HealthCheckResponse, Status>>;
 
     async fn check(&self, request: Request<HealthCheckRequest>) -> Result<Response<HealthCheckResponse>, Status> {
-        check_name(request.get_ref())?;
-        Ok(Response::new(self.state.borrow().response()))
+        let is_strict = is_strict(request.get_ref())?;
+        Ok(Response::new(self.state.borrow().response(is_strict)))
     }
 
     async fn watch(&self, request: Request<HealthCheckRequest>) -> Result<Response<Self::WatchStream>, Status> {
-        check_name(request.get_ref())?;
+        let is_strict = is_strict(request.get_ref())?;
         let mut receiver = self.state.subscribe();
         receiver.mark_changed();
-        let statuses = stream::unfold((receiver, false), |(mut receiver, has_ended)| async move {
+        let statuses = stream::unfold((receiver, None, false), move |(mut receiver, sent, has_ended)| async move {
             if has_ended {
                 return None;
             }
-            receiver.changed().await.ok()?;
-            let state = *receiver.borrow_and_update();
-            Some((Ok(state.response()), (receiver, state == State::Stopping)))
+            loop {
+                receiver.changed().await.ok()?;
+                let state = *receiver.borrow_and_update();
+                let response = state.response(is_strict);
+                if sent != Some(response.status) || state == State::Stopping {
+                    let sent = Some(response.status);
+                    return Some((Ok(response), (receiver, sent, state == State::Stopping)));
+                }
+            }
         });
         Ok(Response::new(statuses.boxed()))
     }

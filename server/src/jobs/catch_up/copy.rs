@@ -11,10 +11,11 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use prost::Message;
 use trefoil::codec::{CheckedRecord, RecordKind};
+use trefoil::coordinator::{Digest, REPLICAS_MAX};
 use trefoil::metadata::ClusterState;
-use trefoil::model::{KeyspaceId, NodeId, Page, ReadCommand, Stamp, TableId, Vnode};
+use trefoil::model::{KeyspaceId, Mutation, NodeId, Page, ReadCommand, Stamp, TableId, Vnode};
 use trefoil::received::Slice;
-use trefoil::repair::{Copying, Ground, Step};
+use trefoil::repair::{Copying, Ground, PageAnswer, PageRound, Step};
 use trefoil::store::Access;
 use trefoil_proto::convert::peer as convert;
 use trefoil_proto::v1;
@@ -22,7 +23,6 @@ use trefoil_proto::v1::replication_call::Call;
 
 use crate::clock;
 use crate::cluster::Cluster;
-use crate::replication::{Replication, off_runtime};
 
 /// How long one page may take.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -37,46 +37,67 @@ pub(super) fn ground(state: &ClusterState, slice: Slice) -> Option<Ground> {
     Some(Ground { replicas, tables })
 }
 
-/// Does what is to be done until all data is here.
+/// Copies page after page until all data is here.
 pub(super) async fn copy(cluster: &Cluster, slice: Slice, copying: &mut Copying) -> Result<(), String> {
     let replication = &cluster.shared.replication;
-    let mut step = copying.next();
-    loop {
-        step = match step {
-            Step::Copied => return Ok(()),
-            Step::Read(nodes, command) => {
-                copying.observe_reconciled(replication.exchange.lock().reconciled(slice));
-                let pages = join_all(nodes.iter().map(|node| page_of(cluster, *node, &command))).await;
-                let named = |(page, node): (Result<Page, String>, &NodeId)| {
-                    let table = table_name(cluster, command.table);
-                    page.map_err(|reason| format!("cannot read table {table} from {node}: {reason}"))
-                };
-                let pages = pages.into_iter().zip(&nodes).map(named).collect::<Result<Vec<Page>, String>>()?;
-                let bytes = pages.iter().map(|page| page.entries.len() as u64).sum::<u64>();
-                replication.counts.compared_bytes.fetch_add(bytes, Ordering::Relaxed);
-                rest(replication, bytes).await;
-                copying.read(pages).map_err(|obstacle| obstacle.to_string())?
-            }
-            Step::Write(lacking) => {
-                let kind = RecordKind::Nameless {
-                    composer: cluster.shared.identity.node,
-                    known_through: copying.known_through(),
-                };
-                for (node, mutations) in lacking {
-                    let made_at = Stamp(cluster.shared.peers.stamp_us());
-                    let encode = |mutation| CheckedRecord::encode(kind, slice.0, made_at, mutation);
-                    for records in batches(mutations.iter().map(encode)) {
-                        let written = match node == cluster.shared.identity.node {
-                            true => log_all(cluster, records).await,
-                            false => give(cluster, node, slice, copying.placement(), records).await,
-                        };
-                        written.map_err(|reason| format!("cannot write the copied rows on {node}: {reason}"))?;
-                    }
-                }
-                copying.next()
-            }
+    while let Step::Read(nodes, command) = copying.next() {
+        let _room = replication.throttle.reserve().await;
+        copying.observe_reconciled(replication.exchange.lock().reconciled(slice));
+        let pages = read_pages(cluster, copying.page_round(&nodes, cluster.state().level()), &command).await?;
+        if let Step::Write(lacking) = copying.read(pages).map_err(|obstacle| obstacle.to_string())? {
+            write(cluster, slice, copying, lacking).await?;
         }
     }
+    Ok(())
+}
+
+/// Reads one page of each replica, within the throughput limit.
+async fn read_pages(cluster: &Cluster, mut round: PageRound, command: &ReadCommand) -> Result<Vec<Page>, String> {
+    let (replication, mut bytes) = (&cluster.shared.replication, 0);
+    while let Some((nodes, known)) = round.next_requests() {
+        let answers = join_all(nodes.iter().map(|node| page_of(cluster, *node, command, &known))).await;
+        for (node, answer) in nodes.into_iter().zip(answers) {
+            let table = || table_name(cluster, command.table);
+            let answer = answer.map_err(|reason| format!("cannot read table {} from {node}: {reason}", table()))?;
+            if let PageAnswer::Page(page) = &answer {
+                bytes += page.entries.len() as u64;
+            }
+            round.take(node, answer).map_err(|obstacle| obstacle.to_string())?;
+        }
+    }
+    replication.counts.compared_bytes.fetch_add(bytes, Ordering::Relaxed);
+    replication.throttle.observe(bytes);
+    replication.throttle.pay(bytes).await;
+    Ok(round.into_pages())
+}
+
+/// Logs at each replica the rows that it lacks, and waits until they are durable.
+async fn write(
+    cluster: &Cluster,
+    slice: Slice,
+    copying: &Copying,
+    lacking: Vec<(NodeId, Vec<Mutation>)>,
+) -> Result<(), String> {
+    let kind = RecordKind::Nameless { composer: cluster.node(), known_through: copying.known_through() };
+    for (node, mutations) in lacking {
+        let made_at = Stamp(cluster.shared.peers.stamp_us());
+        let encode = |mutation| CheckedRecord::encode(kind, slice.0, made_at, mutation);
+        for records in batches(mutations.iter().map(encode)) {
+            let written = match node == cluster.node() {
+                true => log_all(cluster, records).await,
+                false => give(cluster, node, slice, copying.placement(), records).await,
+            };
+            written.map_err(|reason| format!("cannot write the copied rows on {node}: {reason}"))?;
+        }
+    }
+    Ok(())
+}
+
+/// Counts an answer with records or a page, if `node` is in another region.
+pub(super) fn count_import(cluster: &Cluster, node: NodeId) {
+    let state = cluster.state();
+    let is_remote = state.ring().region_of(node) != state.ring().region_of(cluster.node());
+    cluster.shared.replication.imports.fetch_add(u64::from(is_remote), Ordering::Relaxed);
 }
 
 pub(super) fn table_name(cluster: &Cluster, table: TableId) -> String {
@@ -100,17 +121,30 @@ fn batches(records: impl Iterator<Item = CheckedRecord>) -> Vec<Vec<CheckedRecor
     batches
 }
 
-/// A page of what a node has, durable there.
-async fn page_of(cluster: &Cluster, node: NodeId, command: &ReadCommand) -> Result<Page, String> {
-    if node == cluster.shared.identity.node {
-        let (store, command) = (cluster.shared.replication.store.clone(), command.clone());
+/// A page of a replica, durable there. `known` are the digests of pages that need not be sent.
+async fn page_of(
+    cluster: &Cluster,
+    node: NodeId,
+    command: &ReadCommand,
+    known: &[Digest],
+) -> Result<PageAnswer, String> {
+    let replication = &cluster.shared.replication;
+    if node == cluster.node() {
+        let (store, command) = (replication.store.clone(), command.clone());
         let read = move || store.read(&command, Access::Disk).and_then(|page| store.sync().map(|_| page));
-        let page = off_runtime(read).await.ok_or("the task was aborted")?;
-        return page.map_err(|error| error.to_string());
+        let page = replication.throttle.read(read).await.ok_or("the task was aborted")?;
+        return page.map(PageAnswer::Page).map_err(|error| error.to_string());
     }
-    let answer = ask(cluster, node, Call::Page(convert::read_operation(command)), Some(command.table)).await?;
-    let page = v1::ReplicaPage::decode(answer).map_err(|error| error.to_string())?;
-    convert::page(page).map(|(page, _)| page).map_err(|error| error.to_string())
+    let call = v1::ReplicationCall {
+        known_pages: known.iter().map(|digest| Bytes::copy_from_slice(&digest.0)).collect(),
+        ..call_about(cluster, Call::Page(convert::read_operation(command)), Some(command.table))
+    };
+    let page = v1::ReplicaPage::decode(send(cluster, node, call).await?).map_err(|error| error.to_string())?;
+    count_import(cluster, node);
+    match convert::digest(&page).map_err(|error| error.to_string())? {
+        Some(digest) => Ok(PageAnswer::Known(digest)),
+        None => convert::page(page).map(|(page, _)| PageAnswer::Page(page)).map_err(|error| error.to_string()),
+    }
 }
 
 /// Gives a source what it lacks, and waits until it has it for good.
@@ -130,8 +164,16 @@ async fn give(
 /// Asks another node about what it has, and waits for as long as a page may take. `table` is the one whose data
 /// the call transfers.
 pub(super) async fn ask(cluster: &Cluster, node: NodeId, call: Call, table: Option<TableId>) -> Result<Bytes, String> {
+    send(cluster, node, call_about(cluster, call, table)).await
+}
+
+fn call_about(cluster: &Cluster, call: Call, table: Option<TableId>) -> v1::ReplicationCall {
     let suspension_count = table.map_or(0, |table| cluster.state().suspension_count(table));
-    let body = Bytes::from(v1::ReplicationCall { call: Some(call), suspension_count }.encode_to_vec());
+    v1::ReplicationCall { call: Some(call), suspension_count, ..v1::ReplicationCall::default() }
+}
+
+async fn send(cluster: &Cluster, node: NodeId, call: v1::ReplicationCall) -> Result<Bytes, String> {
+    let body = Bytes::from(call.encode_to_vec());
     let answer = cluster.rpc.call(node, v1::CallKind::Replication, body, PAGE_TIMEOUT).await;
     answer.map_err(|error| error.to_string())
 }
@@ -141,33 +183,34 @@ async fn log_all(cluster: &Cluster, records: Vec<CheckedRecord>) -> Result<(), S
     cluster.intake.log_all(records, |job| cluster.shared.replica.submit(job)).await
 }
 
-/// After so many bytes of others: not more than so many in a second.
-async fn rest(replication: &Replication, bytes: u64) {
-    let rest_us = bytes.saturating_mul(1_000_000) / replication.settings.fetch_bytes_per_s.max(1);
-    tokio::time::sleep(Duration::from_micros(rest_us)).await;
-}
-
-/// A page for another replica. What it shows is durable: it may be all that is left of it. The busier this node is
-/// with requests, the later it answers: whoever copies asks for one page after the other.
+/// A page for another replica, or its digest if that is among `known`. Its content is made durable first, because this
+/// may be the last copy. The busier this node is with requests, the later it answers.
 pub(crate) async fn serve_page(
     cluster: &Cluster,
     read: v1::ReadOperation,
     suspension_count: u32,
+    known: &[Bytes],
 ) -> trefoil::Result<v1::ReplicaPage> {
     let command = convert::read_command(read)?;
     let table = command.table;
+    let known: Vec<Digest> =
+        known.iter().take(REPLICAS_MAX).filter_map(|bytes| bytes[..].try_into().ok().map(Digest)).collect();
     let (store, foreground) = (cluster.shared.replica.store().clone(), cluster.foreground.clone());
-    let page = off_runtime(move || {
+    let answer = cluster.shared.replication.throttle.read(move || {
         let mut since = clock::now();
-        let page = store.read_with_cost(&command, Access::Disk)?;
+        let (page, cost) = store.read_with_cost(&command, Access::Disk)?;
         store.sync()?;
+        let answer = PageAnswer::of(page, &known);
         foreground.give_way(&mut since);
-        Ok(page)
+        Ok((answer, cost))
     });
-    let (page, cost) = page.await.unwrap_or(Err(trefoil::Error::Stopped))?;
+    let (answer, cost) = answer.await.unwrap_or(Err(trefoil::Error::Stopped))?;
     // After the read, because a suspension may have begun during it.
     check_suspension_count(cluster, table, suspension_count)?;
-    Ok(convert::replica_page(page, &cost))
+    Ok(match answer {
+        PageAnswer::Page(page) => convert::replica_page(page, &cost),
+        PageAnswer::Known(digest) => convert::replica_digest(digest, &cost),
+    })
 }
 
 /// Backdated data must reach only nodes that have stopped purging its table.

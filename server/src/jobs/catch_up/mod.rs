@@ -30,7 +30,7 @@ use crate::clock;
 use crate::cluster::Cluster;
 use crate::peers::ITEM_BYTES_MAX;
 use crate::replication::{Replication, off_runtime};
-use fetch::Fetcher;
+use fetch::Fetching;
 use rebuild::Rebuilding;
 
 pub(crate) use compare::compare;
@@ -47,10 +47,10 @@ pub async fn run(cluster: Arc<Cluster>) {
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut changes = cluster.shared.peers.changes();
     let mut rounds = Rounds {
+        fetching: Fetching::new(cluster.node()),
         cluster,
         placed: None,
         raising: Vec::new(),
-        fetcher: Fetcher::default(),
         rebuilding: Rebuilding::default(),
     };
     // More often where what is purged is looked at sooner.
@@ -62,7 +62,8 @@ pub async fn run(cluster: Arc<Cluster>) {
             _ = ticks.tick() => {}
             changed = changes.changed() => if changed.is_err() {
                 return;
-            }
+            },
+            () = rounds.fetching.work(&rounds.cluster) => {}
         }
         rounds.place();
         rounds.tell().await;
@@ -79,7 +80,7 @@ struct Rounds {
     placed: Option<Epoch>,
     /// What may be purged from the next look on.
     raising: Vec<(Slice, Stamp)>,
-    fetcher: Fetcher,
+    fetching: Fetching,
     rebuilding: Rebuilding,
 }
 
@@ -136,7 +137,8 @@ impl Rounds {
 
     /// Begins to fetch what has been missing for long, and to rebuild what was lost.
     fn fill(&mut self) {
-        self.fetcher.fill(&self.cluster);
+        self.fetching.plan(&self.cluster);
+        self.fetching.start(&self.cluster);
         self.rebuilding.step(&self.cluster);
     }
 

@@ -5,7 +5,7 @@
 //!     ─► withdrawn: nothing of it is read, told or taken here                                     Store::withdraw
 //!     ─► the metadata log gives the vnodes the next placement number                              Entry::Withdrawn
 //!     ─► what is left in files goes, behind a snapshot                                            Store::clear_withdrawn
-//!     ─► vnode by vnode: what the sources told ─► their pages, merged ─► what each lacks is given to it, and logged here
+//!     ─► many vnodes at once: what the sources told ─► their pages, merged ─► what each lacks is given to it, and logged here
 //!     ─► one edit: told again, read again                                                         Store::rebuilt
 //! ```
 //!
@@ -21,12 +21,13 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use futures_util::{StreamExt, stream};
 use tokio::task::JoinHandle;
 use trefoil::compaction::Unpaced;
 use trefoil::metadata::Entry;
 use trefoil::model::{Instant, KeyspaceId, NodeId, Table, Vnode};
 use trefoil::received::Slice;
-use trefoil::repair::{Copying, Demand, Ground, Obstacle, Sources, to_renumber};
+use trefoil::repair::{COPIES_MAX, Copying, Demand, Ground, Obstacle, Sources, to_renumber};
 use trefoil::store::Cleared;
 use uuid::Uuid;
 
@@ -173,9 +174,13 @@ async fn rebuild_keyspace(
     // As long as nobody can give it, what is left stays where it is.
     let mut ready: BTreeSet<Vnode> = BTreeSet::new();
     let mut obstacle = None;
-    for vnode in vnodes {
-        let Some(ground) = ground(&state, (keyspace, vnode)) else { continue };
-        match sources(cluster, (keyspace, vnode), &ground).await {
+    let grounds: Vec<(Vnode, Ground)> =
+        vnodes.into_iter().filter_map(|vnode| Some((vnode, ground(&state, (keyspace, vnode))?))).collect();
+    let ask =
+        |(vnode, ground): (Vnode, Ground)| async move { (vnode, sources(cluster, (keyspace, vnode), &ground).await) };
+    let mut asked = stream::iter(grounds).map(ask).buffer_unordered(COPIES_MAX);
+    while let Some((vnode, sources)) = asked.next().await {
+        match sources {
             Ok(_) => drop(ready.insert(vnode)),
             Err(reason) => {
                 replication.losses.lock().hindered((keyspace, vnode), &reason);
@@ -186,10 +191,11 @@ async fn rebuild_keyspace(
     if !ready.is_empty() {
         clear(cluster, keyspace, &ready, quarantined).await.map_err(|reason| failed(&ready, reason))?;
     }
-    for vnode in ready {
-        match rebuild(cluster, (keyspace, vnode)).await {
-            Ok(()) => {}
-            Err(reason) => obstacle = Some(failed(&BTreeSet::from([vnode]), reason)),
+    let copy = |vnode: Vnode| async move { (vnode, rebuild(cluster, (keyspace, vnode)).await) };
+    let mut copies = stream::iter(ready).map(copy).buffer_unordered(COPIES_MAX);
+    while let Some((vnode, rebuilt)) = copies.next().await {
+        if let Err(reason) = rebuilt {
+            obstacle = Some(failed(&BTreeSet::from([vnode]), reason));
         }
     }
     obstacle.map_or(Ok(()), Err)

@@ -1,0 +1,108 @@
+//! The limits that all concurrent fetches, fills and rebuilds of a node share: throughput, memory and disk reads.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::{Semaphore, SemaphorePermit};
+use trefoil::model::Instant;
+
+use super::off_runtime;
+use crate::clock;
+
+/// Pages are requested while their expected sizes add up to at most this many bytes.
+const WINDOW_BYTES: u32 = 16 << 20;
+
+/// The least that a request is expected to return, in bytes: one full page.
+const EXPECTED_BYTES_MIN: u32 = 256 << 10;
+
+/// Concurrent page reads for copies, this node's and its peers' together.
+const READS_MAX: usize = 2;
+
+pub(crate) struct Throttle {
+    bytes_per_s: u64,
+    /// When the bytes received so far are paid for.
+    paid_at: Mutex<Instant>,
+    window: Semaphore,
+    line: tokio::sync::Mutex<()>,
+    /// A page is at least as large as its largest row. This follows a large page at once and halves with each small one.
+    expected_bytes: AtomicU32,
+    reads: Arc<Semaphore>,
+}
+
+impl Throttle {
+    pub(super) fn new(bytes_per_s: u64) -> Throttle {
+        Throttle {
+            bytes_per_s: bytes_per_s.max(1),
+            paid_at: Mutex::default(),
+            window: Semaphore::new(WINDOW_BYTES as usize),
+            line: tokio::sync::Mutex::default(),
+            expected_bytes: AtomicU32::new(WINDOW_BYTES),
+            reads: Arc::new(Semaphore::new(READS_MAX)),
+        }
+    }
+
+    /// Waits until `bytes`, after all bytes received before them, are within the throughput limit.
+    pub(crate) async fn pay(&self, bytes: u64) {
+        let wait_us = self.debt_us(bytes, clock::now());
+        if wait_us > 0 {
+            tokio::time::sleep(Duration::from_micros(wait_us)).await;
+        }
+    }
+
+    fn debt_us(&self, bytes: u64, now: Instant) -> u64 {
+        let mut paid_at = self.paid_at.lock();
+        *paid_at = now.max(*paid_at).plus_us(bytes.saturating_mul(1_000_000) / self.bytes_per_s);
+        paid_at.since_us(now)
+    }
+
+    /// Waits for room for one more page from each source of a copy. The caller keeps it until their rows are written.
+    pub(crate) async fn reserve(&self) -> Option<SemaphorePermit<'_>> {
+        // Only the first in line reads the estimate, because it may fall during the wait.
+        let _first = self.line.lock().await;
+        self.window.acquire_many(self.expected_bytes.load(Ordering::Relaxed)).await.ok()
+    }
+
+    /// Records the size of the pages for which room was reserved.
+    pub(crate) fn observe(&self, bytes: u64) {
+        let halved = self.expected_bytes.load(Ordering::Relaxed) / 2;
+        let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
+        self.expected_bytes.store(bytes.max(halved).clamp(EXPECTED_BYTES_MIN, WINDOW_BYTES), Ordering::Relaxed);
+    }
+
+    /// Runs a blocking page read when its turn has come. `None` if it panicked.
+    pub(crate) async fn read<T: Send + 'static>(&self, read: impl FnOnce() -> T + Send + 'static) -> Option<T> {
+        let turn = self.reads.clone().acquire_owned().await.ok()?;
+        off_runtime(move || {
+            let _turn = turn;
+            read()
+        })
+        .await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    #[test]
+    fn concurrent_transfers_share_the_throughput() {
+        let throttle = Throttle::new(1_000);
+        let waits = [0, 0, 250_000, 9_000_000].map(|now_us| throttle.debt_us(500, Instant(now_us)));
+        assert_eq!(waits, [500_000, 1_000_000, 1_250_000, 500_000]);
+    }
+
+    #[test]
+    fn large_pages_are_requested_one_at_a_time() {
+        let throttle = Throttle::new(1);
+        let at_once = || std::iter::from_fn(|| throttle.reserve().now_or_never()).collect::<Vec<_>>().len();
+        assert_eq!(at_once(), 1);
+        (0..6).for_each(|_| throttle.observe(100));
+        assert_eq!(at_once(), 64);
+        throttle.observe(20 << 20);
+        assert_eq!(at_once(), 1);
+    }
+}
