@@ -1,11 +1,12 @@
 //! Parses ALTER TABLE (ADD, DROP, RENAME or WITH) and ALTER TYPE (ADD or RENAME).
 
 use super::lexer::Kind;
+use super::mask::mask;
 use super::options::{TableChanges, each_option};
 use super::parser::Parser;
-use super::problem::{Parsed, Problem};
+use super::problem::Parsed;
 use super::statement::Statement;
-use super::table::{MASKS, column};
+use super::table::column;
 use super::types::field;
 use crate::model::{AlterTable, AlterType};
 
@@ -34,7 +35,7 @@ pub(super) fn alter_table(parser: &mut Parser) -> Parsed<Statement> {
             }
             _ => changes.option(parser, name, place),
         })?,
-        Some(_) => return Err(altered_column(parser)?),
+        Some(_) => alter_column(parser)?,
         None => return Err(parser.unexpected("ADD, DROP, RENAME or WITH")),
     }
     alter.set = changes.set;
@@ -61,16 +62,19 @@ pub(super) fn alter_type(parser: &mut Parser) -> Parsed<Statement> {
     Ok(Statement::AlterType { alter, if_exists, conditional })
 }
 
-/// The refusal of what follows `ALTER TABLE t ALTER`.
-fn altered_column(parser: &mut Parser) -> Parsed<Problem> {
+/// What follows `ALTER TABLE t ALTER`. No form of it changes the table.
+fn alter_column(parser: &mut Parser) -> Parsed<()> {
     parser.if_exists()?;
-    parser.name("a column name")?;
+    let name = parser.name("a column name")?;
+    if parser.is_word("masked") {
+        return mask(parser, &name);
+    }
     let place = parser.place();
-    Ok(match parser.accept_one_of(&["type", "masked", "drop"]) {
-        Some("type") => place.error("changing the type of a column is not supported; add another column"),
-        Some(_) => place.error(MASKS),
-        None => parser.unexpected("TYPE, MASKED or DROP MASKED"),
-    })
+    match parser.accept_one_of(&["type", "drop"]) {
+        Some("type") => Err(place.error("changing the type of a column is not supported; add another column")),
+        Some(_) => parser.expect_word("masked"),
+        None => Err(parser.unexpected("TYPE, MASKED or DROP MASKED")),
+    }
 }
 
 /// `a, b [USING TIMESTAMP n]`

@@ -8,10 +8,20 @@ use super::problem::Parsed;
 use super::statement::Statement;
 use crate::model::{CreateIndex, IndexKind, IndexTarget};
 
-const VECTOR_SEARCH: &str = "vector search (ANN) indexes are not supported";
-
-/// The options of a storage-attached index, each true or false.
-const SAI_OPTIONS: [&str; 3] = ["ascii", "case_sensitive", "normalize"];
+/// The options of a storage-attached index on text, each true or false.
+const TEXT_OPTIONS: [&str; 3] = ["ascii", "case_sensitive", "normalize"];
+/// The options of an index on a vector, in Cassandra or ScyllaDB.
+const VECTOR_OPTIONS: [&str; 9] = [
+    "construction_beam_width",
+    "maximum_node_connections",
+    "optimize_for",
+    "oversampling",
+    "quantization",
+    "rescoring",
+    "search_beam_width",
+    "similarity_function",
+    "source_model",
+];
 
 /// What follows `CREATE [CUSTOM] INDEX`.
 pub(super) fn create_index(parser: &mut Parser, is_custom: bool) -> Parsed<Statement> {
@@ -72,9 +82,12 @@ fn kind(parser: &mut Parser, is_custom: bool, is_local: bool) -> Parsed<IndexKin
     let class = parser.text("an index class in single quotes")?;
     match class_name(&class).as_str() {
         "sasiindex" => Err(place.error("SASI indexes are not supported; remove the index, or declare it USING 'sai'")),
-        "vector_index" => Err(place.error(VECTOR_SEARCH)),
         _ if is_local => Err(place.error("a local index cannot have a class")),
         "sai" | "storageattachedindex" => Ok(IndexKind::StorageAttached),
+        "vector_index" => {
+            parser.findings.may_lack_semicolon = true;
+            Ok(IndexKind::StorageAttached)
+        }
         "legacy_local_table" => Ok(IndexKind::Plain),
         _ => Err(place.error(format!("the custom index class {class} is not supported; use 'sai' or none"))),
     }
@@ -88,8 +101,13 @@ fn options(parser: &mut Parser, kind: IndexKind) -> Parsed<BTreeMap<String, Stri
     }
     each_option(parser, |parser, name, place| {
         if name != "options" {
-            // In ScyllaDB an index is a table, and takes its options.
-            TableChanges::default().option(parser, name, place)?;
+            // In ScyllaDB an index is a view, and takes its options.
+            if name == "synchronous_updates" {
+                parser.expect_symbol('=')?;
+                parser.scalar()?;
+            } else {
+                TableChanges::default().option(parser, name, place)?;
+            }
             parser.findings.inert.clear();
             parser.findings.notices = vec!["table options of an index are ignored".to_owned()];
             return Ok(());
@@ -99,10 +117,11 @@ fn options(parser: &mut Parser, kind: IndexKind) -> Parsed<BTreeMap<String, Stri
         for (key, value) in &mut options {
             value.make_ascii_lowercase();
             let reason = match key.as_str() {
-                "similarity_function" => VECTOR_SEARCH.to_owned(),
                 _ if kind != IndexKind::StorageAttached => "only an index USING 'sai' takes options".to_owned(),
-                _ if !SAI_OPTIONS.contains(&key.as_str()) => {
-                    format!("found the unknown index option '{key}', expected {}", SAI_OPTIONS.join(", "))
+                key if VECTOR_OPTIONS.contains(&key) => continue,
+                key if !TEXT_OPTIONS.contains(&key) => {
+                    let known = [&TEXT_OPTIONS[..], &VECTOR_OPTIONS[..]].concat().join(", ");
+                    format!("found the unknown index option '{key}', expected {known}")
                 }
                 _ if value != "true" && value != "false" => format!("the index option '{key}' must be true or false"),
                 _ => continue,

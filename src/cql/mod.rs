@@ -15,6 +15,7 @@ mod describe;
 mod index;
 mod keyspace;
 mod lexer;
+mod mask;
 mod options;
 mod parser;
 mod problem;

@@ -26,6 +26,8 @@ pub(super) struct Findings {
     pub(super) inert: Vec<String>,
     /// See [`super::Item::notices`].
     pub(super) notices: Vec<String>,
+    /// ScyllaDB describes vector indexes without a semicolon.
+    pub(super) may_lack_semicolon: bool,
 }
 
 pub(super) struct Parser<'a> {

@@ -18,6 +18,7 @@ const STATEMENTS_MAX: usize = 10_000;
 pub(crate) const PROBLEMS_MAX: usize = 100;
 
 const ROLES: &str = "roles, users and permissions are not managed in CQL; use `trefoil role`";
+const SERVICE_LEVELS: &str = "service levels are not supported";
 
 /// The first words of statements that read or write rows.
 const DATA_STATEMENTS: [&str; 4] = ["insert", "update", "delete", "select"];
@@ -42,8 +43,8 @@ const UNSUPPORTED_OBJECTS: [(&str, &str); 9] = [
     ("function", "user-defined functions are not supported"),
     ("aggregate", "user-defined aggregates are not supported"),
     ("trigger", "triggers are not supported"),
-    ("service", "service levels are not supported"),
-    ("service_level", "service levels are not supported"),
+    ("service", SERVICE_LEVELS),
+    ("service_level", SERVICE_LEVELS),
     ("role", ROLES),
     ("user", ROLES),
     ("identity", ROLES),
@@ -57,6 +58,8 @@ pub struct Settings {
     pub keyspace: Option<String>,
     /// Whether every table is created with `timestamps = 'any'`.
     pub any_timestamps: bool,
+    /// Whether column masks are dropped with a notice instead of refused.
+    pub drop_masks: bool,
 }
 
 /// A statement of a script.
@@ -160,7 +163,9 @@ fn end(parser: &mut Parser) -> Parsed<()> {
     if !(is_statement && parser.token().starts_line) {
         return Err(problem);
     }
-    parser.report(problem);
+    if !parser.findings.may_lack_semicolon {
+        parser.report(problem);
+    }
     Ok(())
 }
 
@@ -221,6 +226,9 @@ fn unsupported_statement(parser: &mut Parser) -> Problem {
     }
     if parser.accept_one_of(&["grant", "revoke", "list"]).is_some() {
         return place.error(ROLES);
+    }
+    if parser.accept_one_of(&["attach", "detach"]).is_some() {
+        return place.error(SERVICE_LEVELS);
     }
     match parser.accept_one_of(&SHELL_COMMANDS) {
         Some(word) => place.error(format!("the cqlsh command {} is not supported", word.to_ascii_uppercase())),

@@ -3,13 +3,12 @@
 use std::collections::BTreeSet;
 
 use super::lexer::starts_with_uuid;
+use super::mask::mask;
 use super::options::{COMPACT_STORAGE, TableChanges, each_option, either};
 use super::parser::Parser;
 use super::problem::{Parsed, Place};
 use super::types::column_type;
 use crate::model::{ColumnDefinition, ColumnKind, CreateTable, InertValue, Order, TableOptions, Timestamps};
-
-pub(super) const MASKS: &str = "column masks (MASKED WITH) are not supported";
 
 const GC_GRACE: &str = "gc_grace_seconds";
 
@@ -34,14 +33,12 @@ pub(super) fn create_table(parser: &mut Parser) -> Parsed<CreateTable> {
     Ok(CreateTable { keyspace, name, columns, options, if_not_exists })
 }
 
-/// `name type [STATIC]`
+/// `name type [STATIC] [MASKED WITH ...]`
 pub(super) fn column(parser: &mut Parser, keyspace: &str, expected: &str) -> Parsed<ColumnDefinition> {
     let name = parser.name(expected)?;
     let ty = column_type(parser, keyspace)?;
     let kind = if parser.accept_word("static") { ColumnKind::Static } else { ColumnKind::Regular };
-    if parser.is_word("masked") {
-        return Err(parser.place().error(MASKS));
-    }
+    mask(parser, &name)?;
     if parser.is_word("check") || parser.is_word("not") {
         return Err(parser.place().error("column constraints (CHECK, NOT NULL) are not supported"));
     }

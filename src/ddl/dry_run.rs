@@ -83,9 +83,10 @@ impl Run<'_> {
             applied = verdict?;
             self.found.state = next;
         }
-        // An ALTER KEYSPACE may do nothing because its factor was lowered, which the user must learn.
-        if applied == Applied::Changed || matches!(item.statement, Statement::AlterKeyspace { .. }) {
-            self.inert.extend(item.inert.iter().cloned());
+        // The user must learn why an ALTER does nothing: a factor was lowered, a mask dropped or a CDC log skipped.
+        let is_alter = matches!(item.statement, Statement::AlterKeyspace { .. } | Statement::AlterTable { .. });
+        if applied == Applied::Changed || is_alter {
+            self.inert.extend(item.inert.iter().filter(|_| plan.entry.is_some()).cloned());
             for notice in plan.notice.iter().chain(&item.notices) {
                 if !self.found.notices.contains(notice) {
                     self.found.notices.push(notice.clone());

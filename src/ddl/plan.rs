@@ -130,6 +130,10 @@ fn alter_keyspace(
 }
 
 fn alter_table(state: &ClusterState, mut alter: AlterTable, inert: &InertOptions, conditional: bool) -> Plan {
+    if sets_options_of_cdc_log(state, &alter) {
+        let notice = format!("the CDC log {}.{} is skipped: changes are not captured", alter.keyspace, alter.name);
+        return Plan { entry: None, notice: Some(notice) };
+    }
     if conditional && let Some(table) = state.table_named(&alter.keyspace, &alter.name) {
         alter.add.retain(|column| table.column(&column.name).is_none());
         alter.drop.retain(|name| table.column(name).is_some());
@@ -139,6 +143,13 @@ fn alter_table(state: &ClusterState, mut alter: AlterTable, inert: &InertOptions
         true => Entry::AlterTable(alter).into(),
         false => Entry::AlterTableWith { alter, inert: inert.clone() }.into(),
     }
+}
+
+/// ScyllaDB creates a table's CDC log implicitly, and describes it as an ALTER TABLE.
+fn sets_options_of_cdc_log(state: &ClusterState, alter: &AlterTable) -> bool {
+    let exists = |name: &str| state.table_named(&alter.keyspace, name).is_some();
+    let is_log = alter.name.strip_suffix("_scylla_cdc_log").is_some_and(exists) && !exists(&alter.name);
+    is_log && alter.add.is_empty() && alter.drop.is_empty() && alter.rename.is_empty()
 }
 
 fn alter_type(state: &ClusterState, mut alter: AlterType, if_exists: bool, conditional: bool) -> Plan {

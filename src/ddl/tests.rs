@@ -219,7 +219,7 @@ fn any_timestamps_take_their_lateness_from_gc_grace_seconds() {
         (true, "gc_grace_seconds = 7200 AND lateness = 60", 60, true),
         (false, "gc_grace_seconds = 7200", 3_600, true),
     ] {
-        let settings = Settings { keyspace: Some("k".into()), any_timestamps };
+        let settings = Settings { keyspace: Some("k".into()), any_timestamps, ..Settings::default() };
         let run = run_with(&state, &format!("CREATE TABLE t (a int PRIMARY KEY) WITH {options}"), &settings);
         assert_eq!(table(&run.state, "k.t").options.lateness_s, lateness_s, "{options}");
         assert_eq!(shown(&run.state).contains("'any'"), any_timestamps || options.contains("'any'"), "{options}");
@@ -271,13 +271,17 @@ const REFUSED: &[(&str, &str)] = &[
     ("SOURCE 'other.cql'", "the cqlsh command SOURCE"),
     ("CREATE CUSTOM INDEX ON k.t (v) USING 'org.apache.cassandra.index.sasi.SASIIndex'", "SASI indexes are not"),
     ("CREATE CUSTOM INDEX ON k.t () USING 'com.example.Lucene'", "class com.example.Lucene is not supported"),
-    ("CREATE INDEX ON k.t (e) USING 'sai'", "vector search"),
+    ("ATTACH SERVICE_LEVEL fast TO ada", "service levels"),
+    ("ALTER TABLE k.x_scylla_cdc_log WITH comment = ''", "no such table"),
+    ("ALTER TABLE k.t_scylla_cdc_log ADD w int", "no such table"),
+    ("CREATE INDEX ON k.t (KEYS(e)) USING 'sai'", "only for collections"),
+    ("ALTER TABLE k.t ALTER v MASKED WITH hide((1, 2)", "expected ')'"),
     ("CREATE INDEX ON k.t (c) USING 'sai' WITH OPTIONS = {'speed': 1}", "unknown index option 'speed'"),
     ("CREATE INDEX ON k.t (c, v)", "exactly one column"),
     ("CREATE INDEX ON k.t ((c), v)", "must begin with the partition key, (p)"),
     ("CREATE INDEX ON k.t (v)", "an equal index, k.by_v: already exists"),
     ("CREATE INDEX by_v ON k.hits (c)", "index k.by_v: already exists"),
-    ("CREATE INDEX \"a b\" ON k.t (c)", "index name must consist of"),
+    ("CREATE INDEX \"a\tb\" ON k.t (c)", "index name must consist of"),
     ("CREATE INDEX ON k.t (x)", "column x does not exist"),
     ("CREATE INDEX ON k.t (p)", "the whole partition key"),
     ("CREATE INDEX ON k.t (f)", "FULL(column)"),
@@ -314,6 +318,37 @@ fn what_is_not_supported_is_refused_by_name() {
     for (text, words) in REFUSED {
         assert_refused(&state, text, words);
     }
+}
+
+#[test]
+fn masks_are_dropped_only_on_request_and_each_is_named() {
+    let state = applied(&cluster(), SETUP).state;
+    let text =
+        "CREATE TABLE k.m (a int MASKED WITH DEFAULT PRIMARY KEY, b text MASKED WITH system.mask_inner(1, null));
+        ALTER TABLE k.t ALTER v MASKED WITH mask_replace((text) ';)'); ALTER TABLE k.t ALTER c DROP MASKED";
+    let dropped = run_with(&state, text, &Settings { drop_masks: true, ..Settings::default() });
+    assert_eq!((dropped.problems.len(), table(&dropped.state, "k.m").columns.len()), (0, 2));
+    assert!(!shown(&dropped.state).contains("MASKED"));
+    for messages in [problems(&state, text), dropped.notices] {
+        assert_eq!(messages.len(), 3, "{messages:?}");
+        for (message, (table, column)) in messages.iter().zip([("m", "a"), ("m", "b"), ("t", "v")]) {
+            assert!(message.contains(&format!("read k.{table} sees the values of {column}")), "{message}");
+        }
+    }
+}
+
+#[test]
+fn vector_indexes_and_the_extras_of_a_scylla_dump_apply() {
+    let text = "CREATE INDEX \"by c\" ON k.t ((p), c) WITH scylla_tags = {'a': 'b'} AND synchronous_updates = true;
+        CREATE INDEX near ON k.t (e) USING 'sai' WITH OPTIONS = {'similarity_function': 'DOT_PRODUCT'};
+        CREATE CUSTOM INDEX nearer ON k.t (e) USING 'vector_index'
+        ALTER TABLE k.t_scylla_cdc_log WITH gc_grace_seconds = 0";
+    let run = applied(&applied(&cluster(), SETUP).state, text);
+    assert_eq!(run.changes, [true, true, true, false]);
+    assert_eq!(run.notices.last().unwrap(), "the CDC log k.t_scylla_cdc_log is skipped: changes are not captured");
+    let text = shown(&run.state);
+    assert!(text.contains("(e) USING 'sai' WITH OPTIONS = {'similarity_function': 'dot_product'};"), "{text}");
+    assert_eq!(shown(&applied(&cluster(), &text).state), text);
 }
 
 #[test]

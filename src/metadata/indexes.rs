@@ -233,7 +233,6 @@ fn target_of(table: &Table, column: &Column, asked: IndexTarget) -> Result<Index
     }
     let is_collection = matches!(ty, Type::List { .. } | Type::Set { .. } | Type::Map { .. });
     match (asked, ty) {
-        (_, Type::Vector { .. }) => Err("vector search (ANN) indexes are not supported"),
         (_, Type::User { frozen: false, .. }) => Err("a user-defined type must be frozen to be indexed"),
         (IndexTarget::Column, _) if !is_collection => Ok(asked),
         _ if !is_collection => Err("KEYS, VALUES, ENTRIES and FULL are only for collections"),

@@ -95,7 +95,7 @@ pub(super) fn table_name(text: &str) -> Result<(), Refusal> {
 }
 
 pub(super) fn index_name(text: &str) -> Result<(), Refusal> {
-    name("secondary index", text, NAME_MAX_CHARS, &IDENTIFIER)
+    name("secondary index", text, NAME_MAX_CHARS, &ANYTHING)
 }
 
 pub(super) fn table(table: &CreateTable) -> Result<(), Refusal> {

@@ -61,6 +61,7 @@ const TABLE_OPTIONS: &[(&str, Shape)] = &[
     ("read_repair", Shape::Text),
     ("read_repair_chance", Shape::Fraction),
     ("replicate_on_write", Shape::Boolean),
+    ("scylla_tags", Shape::Map(&[])),
     ("speculative_retry", Shape::Text),
     ("tablets", Shape::Map(&[])),
     ("tombstone_gc", Shape::Map(&["mode", "propagation_delay_in_seconds"])),

@@ -42,6 +42,9 @@ pub struct Apply {
     /// Create every table with timestamps = 'any', so that imported rows can keep their write times
     #[arg(long)]
     any_timestamps: bool,
+    /// Create masked columns without their masks: everyone who may read the table sees their values
+    #[arg(long)]
+    drop_masks: bool,
 }
 
 fn region_pair(text: &str) -> Result<(String, String), &'static str> {
@@ -67,6 +70,7 @@ impl Apply {
         let mut settings = Settings::default();
         settings.keyspace.clone_from(&self.keyspace);
         settings.any_timestamps = self.any_timestamps;
+        settings.drop_masks = self.drop_masks;
         let script = Script::parse(&text, &settings);
         let is_valid = script.problems.is_empty();
         if script.items.is_empty() && is_valid {
@@ -78,6 +82,7 @@ impl Apply {
             keyspace: self.keyspace.clone().unwrap_or_default(),
             regions,
             any_timestamps: self.any_timestamps,
+            drop_masks: self.drop_masks,
             dry_run: self.dry_run || !is_valid,
         };
         if !is_valid {
@@ -175,8 +180,8 @@ impl Apply {
     /// A node of the first release takes only plain statements, one at a time and without a dry run.
     async fn apply_to_old_node(&self, global: &Global, client: &Client, script: &Script) -> Result<()> {
         const UPGRADE: &str = "needs a newer release on the nodes; upgrade them first";
-        if self.dry_run || !self.map_region.is_empty() {
-            return Err(Error::Arguments(format!("--dry-run or --map-region {UPGRADE}")));
+        if self.dry_run || self.drop_masks || !self.map_region.is_empty() {
+            return Err(Error::Arguments(format!("--dry-run, --drop-masks or --map-region {UPGRADE}")));
         }
         // The node would ignore the options that it does not know.
         let is_known = |plain: &DdlStatement| match plain {

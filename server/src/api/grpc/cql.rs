@@ -22,10 +22,11 @@ impl Cql for CqlService {
     ) -> Result<Response<v1::ApplySchemaResponse>, Status> {
         let (call, request) = guard::open(request)?;
         call.require_somewhere(Right::Schema)?;
-        let v1::ApplySchemaRequest { text, keyspace, regions, any_timestamps, dry_run } = request;
+        let v1::ApplySchemaRequest { text, keyspace, regions, any_timestamps, dry_run, drop_masks } = request;
         let mut settings = Settings::default();
         settings.keyspace = Some(keyspace).filter(|name| !name.is_empty());
         settings.any_timestamps = any_timestamps;
+        settings.drop_masks = drop_masks;
         let script = spawn_blocking(move || Script::parse(&text, &settings)).await;
         let script = script.map_err(|error| Status::internal(error.to_string()))?;
         self.0.apply_script(&call, script, regions, dry_run).await.map(Response::new).map_err(v1::Error::into_status)
