@@ -1,5 +1,5 @@
 //! Fuzz targets for the parsers of an import. `tests/fuzz` runs them under `cargo fuzz`; the test below runs them on
-//! seeded mutations. The first byte of an input selects the options.
+//! seeded mutations. The first byte of a text input selects the options.
 
 use std::io::Cursor;
 use std::path::Path;
@@ -51,6 +51,25 @@ pub fn import_value(data: &[u8]) {
             let _ = value.encode(&column.ty);
         }
     }
+}
+
+/// Reads a Parquet file, and converts each value to every type. Returns the number of rows unless the file is refused.
+/// Its seeded test is in `parquet/tests.rs`.
+#[cfg(feature = "parquet")]
+pub fn import_parquet(data: &[u8]) -> Option<usize> {
+    use crate::cli::parquet::{Reader, to_value};
+
+    // A few bytes can hold billions of valid rows.
+    const ROWS_MAX: usize = 1_000;
+    let (mut reader, table) = (Reader::open(bytes::Bytes::copy_from_slice(data)).ok()?, every_type());
+    for rows in 0..ROWS_MAX {
+        let Some(row) = reader.next_row().ok()? else { return Some(rows) };
+        for datum in row {
+            table.columns.iter().for_each(|column| drop(to_value(&datum, &column.ty, &jiff::tz::TimeZone::UTC)));
+            datum.print_json(&mut String::new());
+        }
+    }
+    Some(ROWS_MAX)
 }
 
 /// A table with the key `id`, and a column named after each type.

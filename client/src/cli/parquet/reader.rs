@@ -4,27 +4,30 @@ use std::collections::VecDeque;
 use std::fs::File;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
-use std::sync::atomic::Ordering::Relaxed;
 
 use parquet::basic::Type as Physical;
 use parquet::column::reader::{ColumnReader, ColumnReaderImpl, get_column_reader};
 use parquet::data_type::DataType;
 use parquet::file::metadata::ParquetMetaData;
+use parquet::file::reader::ChunkReader;
 use parquet::schema::types::ColumnDescPtr;
 
 use super::datum::{Datum, Meaning};
-use super::file::{Pages, damaged, guarded, invalid, read_footer};
+use super::file::{damaged, guarded, invalid};
+use super::footer::read_footer;
+use super::pages::Pages;
 use super::shape::{self, Kind, Shape};
 
 /// The memory of one decoded row, in bytes. A node accepts a quarter of this in one write.
 const ROW_BYTES_MAX: usize = 64 << 20;
+/// The most lists, maps and structs of one row. One value can stand for a container at every level of nesting.
+const ROW_CONTAINERS_MAX: usize = 1 << 20;
 /// Rows that are decoded at once from a column of fixed-width values. Other columns are decoded row by row.
 const BATCH_ROWS: usize = 256;
 
 /// An open file.
-pub struct Reader {
-    file: Arc<File>,
+pub struct Reader<F = File> {
+    file: Arc<F>,
     metadata: ParquetMetaData,
     columns: Vec<(Arc<str>, Shape)>,
     meanings: Vec<Meaning>,
@@ -42,8 +45,6 @@ struct Leaf {
     reader: ColumnReader,
     column: ColumnDescPtr,
     meaning: Meaning,
-    /// Shared with the reader's [`Pages`].
-    page_values: Arc<AtomicUsize>,
     entries: VecDeque<Entry>,
 }
 
@@ -54,11 +55,11 @@ struct Entry {
     datum: Datum,
 }
 
-impl Reader {
+impl<F: ChunkReader + 'static> Reader<F> {
     /// Reads the footer of a file.
-    pub fn open(file: File) -> io::Result<Reader> {
-        let (columns, metadata) =
-            read_footer(&file, |metadata| Ok((shape::columns(metadata.file_metadata().schema())?, metadata)))?;
+    pub fn open(file: F) -> io::Result<Reader<F>> {
+        let metadata = read_footer(&file)?;
+        let columns = shape::columns(metadata.file_metadata().schema())?;
         let leaves = metadata.file_metadata().schema_descr().columns();
         let meanings: Vec<Meaning> = leaves.iter().map(|leaf| Meaning::of(leaf)).collect::<io::Result<_>>()?;
         let mut rows = 0;
@@ -138,7 +139,9 @@ impl Reader {
             memory += leaf.fill(ROW_BYTES_MAX - memory)?.ok_or_else(short_column)?;
         }
         self.row_bytes = memory + self.leaves.len() * size_of::<i64>();
-        let row = self.columns.iter().map(|(_, shape)| assemble(shape, &mut self.leaves)).collect::<io::Result<_>>()?;
+        let mut containers_left = ROW_CONTAINERS_MAX;
+        let row = self.columns.iter().map(|(_, shape)| assemble(shape, &mut self.leaves, &mut containers_left));
+        let row = row.collect::<io::Result<_>>()?;
         if self.leaves.iter().any(|leaf| leaf.entries.front().is_some_and(|entry| entry.repetition > 0)) {
             return Err(damaged("the columns of a nested field disagree"));
         }
@@ -155,24 +158,27 @@ impl Reader {
         let held = Arc::default();
         // The chunks of an empty row group may have no valid offsets.
         for (chunk, meaning) in group.columns().iter().zip(&self.meanings).filter(|_| group.num_rows() > 0) {
-            let (column, page_values) = (chunk.column_descr_ptr(), Arc::<AtomicUsize>::default());
-            let pages = Box::new(Pages::open(&self.file, chunk, &held, page_values.clone())?);
+            let (column, pages) = (chunk.column_descr_ptr(), Box::new(Pages::open(&self.file, chunk, &held)?));
             let reader = guarded(|| Ok(get_column_reader(column.clone(), pages)))?;
-            self.leaves.push(Leaf { reader, column, meaning: *meaning, page_values, entries: VecDeque::new() });
+            self.leaves.push(Leaf { reader, column, meaning: *meaning, entries: VecDeque::new() });
         }
         Ok(true)
     }
 }
 
 /// Takes one value of a field from the entries of its primitive columns.
-fn assemble(shape: &Shape, leaves: &mut [Leaf]) -> io::Result<Datum> {
+fn assemble(shape: &Shape, leaves: &mut [Leaf], containers_left: &mut usize) -> io::Result<Datum> {
     let first = shape.leaves.start;
     let definition = leaves[first].entries.front().ok_or_else(short_column)?.definition;
+    if !matches!(shape.kind, Kind::Primitive) {
+        *containers_left = containers_left.checked_sub(1).ok_or_else(large_row)?;
+    }
     match &shape.kind {
         Kind::Primitive => Ok(leaves[first].entries.pop_front().ok_or_else(short_column)?.datum),
         _ if definition < shape.definition => skip(shape, leaves).map(|()| Datum::Null),
         Kind::Struct(fields) => {
-            let fields = fields.iter().map(|(name, shape)| Ok((name.clone(), assemble(shape, leaves)?)));
+            let fields =
+                fields.iter().map(|(name, shape)| Ok((name.clone(), assemble(shape, leaves, containers_left)?)));
             fields.collect::<io::Result<_>>().map(Datum::Struct)
         }
         Kind::Repeated { element, is_map } => {
@@ -182,7 +188,7 @@ fn assemble(shape: &Shape, leaves: &mut [Leaf]) -> io::Result<Datum> {
                 skip(shape, leaves)?;
             }
             while has_next {
-                elements.push(assemble(element, leaves)?);
+                elements.push(assemble(element, leaves, containers_left)?);
                 has_next = leaves[first].entries.front().is_some_and(|entry| entry.repetition == element.repetition);
             }
             if !is_map {
@@ -213,6 +219,13 @@ fn pair(entry: Datum) -> Option<(Datum, Datum)> {
     Some((key, value))
 }
 
+fn large_row() -> io::Error {
+    invalid(format!(
+        "the next row takes more than {ROW_BYTES_MAX} bytes of memory, or has more than {ROW_CONTAINERS_MAX} lists, \
+         maps and structs"
+    ))
+}
+
 fn short_column() -> io::Error {
     damaged("a column ends early")
 }
@@ -224,7 +237,6 @@ impl Leaf {
         if !self.entries.is_empty() {
             return Ok(Some(0));
         }
-        self.page_values.store(0, Relaxed);
         let meaning = self.meaning;
         let batch = Batch { column: &self.column, entries: &mut self.entries, bytes_max };
         let bytes = match &mut self.reader {
@@ -273,7 +285,7 @@ impl Batch<'_> {
         let elements = if is_repeated { count } else { 0 };
         let bytes = values.iter().map(length).sum::<usize>() + elements * size_of::<Datum>();
         if bytes > self.bytes_max {
-            return Err(invalid(format!("the next row takes more than {ROW_BYTES_MAX} bytes of memory")));
+            return Err(large_row());
         }
         let (mut values, present) = (values.iter(), self.column.max_def_level());
         for at in 0..count {

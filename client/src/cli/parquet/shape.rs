@@ -10,7 +10,7 @@ use parquet::schema::types::{Type as Field, TypePtr};
 use super::file::{damaged, invalid};
 
 /// The deepest nesting of lists, maps and structs. A map counts twice; no column type comes near this.
-const DEPTH_MAX: usize = 32;
+pub const DEPTH_MAX: usize = 32;
 
 /// A field of the file.
 pub struct Shape {
@@ -46,6 +46,11 @@ struct Position {
     repetition: i16,
     depth: usize,
     leaf: usize,
+}
+
+/// The error for a schema that exceeds [`DEPTH_MAX`].
+pub fn too_deep() -> io::Error {
+    invalid(format!("the Parquet schema is nested more than {DEPTH_MAX} levels deep"))
 }
 
 /// The top-level fields of a schema.
@@ -87,7 +92,7 @@ fn content(field: &Field, at: Position) -> io::Result<Shape> {
         });
     }
     if at.depth == DEPTH_MAX {
-        return Err(invalid(format!("the Parquet schema is nested more than {DEPTH_MAX} levels deep")));
+        return Err(too_deep());
     }
     let at = Position { depth: at.depth + 1, ..at };
     match (field.get_basic_info().converted_type(), field.get_fields()) {

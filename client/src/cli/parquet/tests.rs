@@ -20,7 +20,10 @@ use trefoil::model::{Field, Type, UserType, Value};
 
 use super::writer::Writer;
 use super::{Datum, Reader, to_value};
+use crate::cli::import::fuzz::import_parquet;
 use crate::cli::text::{self, tests::value_of};
+
+mod crafted;
 
 type Row = Vec<Option<Value>>;
 
@@ -189,6 +192,29 @@ fn older_spellings_are_read_with_every_codec() {
 }
 
 #[test]
+fn lists_of_strings_are_read_across_pages_in_every_encoding() {
+    let rows: Vec<Vec<String>> =
+        (0..300).map(|row| (0..row % 23).map(|at| format!("é{}", row * at)).collect()).collect();
+    let values: Vec<ByteArray> = rows.iter().flatten().map(|text| text.as_str().into()).collect();
+    let levels = rows.iter().flat_map(|row| (0..row.len().max(1)).map(|at| (!row.is_empty(), at > 0)));
+    let (definitions, repetitions): (Vec<i16>, Vec<i16>) = levels.map(|(a, b)| (i16::from(a), i16::from(b))).unzip();
+    let expected = rows.iter().map(|row| row.iter().map(|text| Datum::Text(text.clone().into())).collect());
+    let expected: Vec<Vec<Datum>> = expected.map(|row| vec![Datum::List(row)]).collect();
+    for version in [WriterVersion::PARQUET_1_0, WriterVersion::PARQUET_2_0] {
+        for encoding in [Encoding::PLAIN, Encoding::DELTA_LENGTH_BYTE_ARRAY, Encoding::DELTA_BYTE_ARRAY] {
+            let properties = WriterProperties::builder().set_writer_version(version).set_encoding(encoding);
+            let properties = properties.set_dictionary_enabled(false).set_compression(Compression::SNAPPY);
+            let properties = properties.set_data_page_row_count_limit(50).set_write_batch_size(100).build();
+            let file = foreign("message m { repeated binary a (UTF8); }", properties, |column| {
+                let ColumnWriter::ByteArrayColumnWriter(out) = column else { unreachable!() };
+                out.write_batch(&values, Some(&definitions), Some(&repetitions)).unwrap();
+            });
+            assert!(read(&file).unwrap() == expected, "{version:?}, {encoding}");
+        }
+    }
+}
+
+#[test]
 fn conversions_are_exact_or_refused() {
     let local = |ms: i128| Datum::Timestamp { ns: ms * 1_000_000, is_utc: false };
     let decimal = |unscaled: i64, scale| Datum::Decimal(unscaled.into(), scale);
@@ -241,15 +267,16 @@ fn conversions_are_exact_or_refused() {
     assert!(to_value(&repeated, &Type::Timestamp, &new_york).unwrap_err().contains("clock change"));
 }
 
-fn samples() -> [Vec<u8>; 3] {
+fn samples() -> [Vec<u8>; 4] {
     let types = [Type::Text, Type::Uuid, Type::Duration, Type::Boolean, map(Type::Text, list(Type::Int))];
     let texts = ["text", "123e4567-e89b-12d3-a456-426614174000", "1mo2d", "true", r#"{"a": [1, 2], "b": []}"#];
     let row: Row = texts.iter().zip(&types).map(|(value, ty)| Some(text::parse(value, ty).unwrap())).collect();
-    let delta = WriterProperties::builder()
-        .set_writer_version(WriterVersion::PARQUET_2_0)
-        .set_dictionary_enabled(false)
-        .set_column_encoding("name".into(), Encoding::DELTA_LENGTH_BYTE_ARRAY);
-    [write(&types, &[row.clone(), vec![None; 5], row], 1 << 20), legacy(WriterProperties::new()), legacy(delta.build())]
+    let delta = |encoding| {
+        let properties = WriterProperties::builder().set_writer_version(WriterVersion::PARQUET_2_0);
+        legacy(properties.set_dictionary_enabled(false).set_column_encoding("name".into(), encoding).build())
+    };
+    let own = write(&types, &[row.clone(), vec![None; 5], row], 1 << 20);
+    [own, legacy(WriterProperties::new()), delta(Encoding::DELTA_LENGTH_BYTE_ARRAY), delta(Encoding::DELTA_BYTE_ARRAY)]
 }
 
 #[test]
@@ -260,7 +287,7 @@ fn a_truncated_file_is_refused() {
     }
 }
 
-/// Parquet has no mandatory checksums, so a damaged value may still be read; a row may never be lost unnoticed.
+/// Runs the fuzz target. Parquet has no mandatory checksums, so a damaged value may still be read; a row may never be lost unnoticed.
 #[test]
 fn damage_causes_no_panic_and_loses_no_row() {
     let mut random = StdRng::seed_from_u64(28);
@@ -276,11 +303,9 @@ fn damage_causes_no_panic_and_loses_no_row() {
                     _ => bytes[at] ^= 1 << random.random_range(0..8),
                 }
             }
-            let Ok(data) = read(&bytes).inspect_err(|_| refused += 1) else { continue };
-            assert_eq!(data.len(), rows);
-            for datum in data.iter().flatten() {
-                Type::SCALARS.iter().for_each(|ty| drop(to_value(datum, ty, &TimeZone::UTC)));
-                datum.print_json(&mut String::new());
+            match import_parquet(&bytes) {
+                Some(found) => assert_eq!(found, rows),
+                None => refused += 1,
             }
         }
         assert!(refused > 300, "only {refused} files were refused");
@@ -288,23 +313,12 @@ fn damage_causes_no_panic_and_loses_no_row() {
 }
 
 #[test]
-fn declared_sizes_are_refused_before_they_are_allocated() {
-    let refusal = |bytes: &[u8]| read(bytes).unwrap_err().to_string();
-    let mut page = legacy(WriterProperties::new());
-    page[4..14].copy_from_slice(&[0x15, 0, 0x15, 0xfe, 0xff, 0xff, 0xff, 0x0f, 0x15, 2]);
-    assert!(refusal(&page).contains("2147483647 bytes in one page, and the limit is 268435456"), "{}", refusal(&page));
-
-    // A schema of groups that each have one child, and a column at the bottom.
-    let nested = |depth: usize| {
-        let fields = [depth as u8 | 0x80, (depth >> 7) as u8 | 0x80, (depth >> 14) as u8];
-        let (group, column) = (b"\x35\x00\x18\x01g\x15\x02\x00", b"\x15\x02\x25\x00\x18\x01c\x00");
-        let footer =
-            [&b"\x15\x02\x19\xfc"[..], &fields, &group.repeat(depth - 1), column, b"\x16\x00\x19\x0c\x00"].concat();
-        [b"PAR1", &footer[..], &(footer.len() as u32).to_le_bytes(), b"PAR1"].concat()
+fn a_row_is_limited_by_its_decoded_size() {
+    let refusal = |ty: Type, element: Value, count| {
+        read(&write(&[list(ty)], &[vec![Some(Value::List(vec![element; count]))]], 1)).unwrap_err().to_string()
     };
-    assert!(refusal(&nested(10_000)).contains("nested more than 32 levels"), "{}", refusal(&nested(10_000)));
-    assert!(refusal(&nested(1_000_000)).contains("1000000 fields"));
-
-    let wide = write(&[list(Type::Int)], &[vec![Some(Value::List(vec![Value::Integer(0); 2_200_000]))]], 1);
-    assert!(refusal(&wide).contains("the next row takes more than"));
+    assert!(refusal(Type::Blob, Value::Blob(vec![0; 1 << 20].into()), 65).contains("the next row takes more than"));
+    let (ty, value) =
+        (0..15).fold((Type::Int, Value::Integer(0)), |(ty, value), _| (list(ty), Value::List(vec![value])));
+    assert!(refusal(ty, value, 70_000).contains("more than 1048576 lists"));
 }
