@@ -11,6 +11,7 @@ use std::fmt;
 use super::manifest::Scope;
 use super::part::Part;
 use super::piece::PieceHead;
+use super::reach::RequiredRegions;
 use crate::metadata::ClusterState;
 use crate::model::{Keyspace, NodeId, Stamp, Vnode};
 use crate::received::namer::AHEAD_MAX_US;
@@ -125,6 +126,16 @@ pub fn check<'a>(
     keyspaces: impl Iterator<Item = &'a Keyspace>,
     present: &BTreeMap<NodeId, Chain>,
 ) -> Result<(), Incomplete> {
+    check_regions(state, keyspaces, present, &RequiredRegions::default())
+}
+
+/// The same as [`check`], but only in the `required` regions.
+pub fn check_regions<'a>(
+    state: &ClusterState,
+    keyspaces: impl Iterator<Item = &'a Keyspace>,
+    present: &BTreeMap<NodeId, Chain>,
+    required: &RequiredRegions,
+) -> Result<(), Incomplete> {
     let ring = state.ring();
     for keyspace in keyspaces {
         for vnode in (0..ring.vnode_bits().count()).map(Vnode) {
@@ -137,8 +148,8 @@ pub fn check<'a>(
             }
             for (region, (copies, found)) in regions {
                 let needed = copies / 2 + 1;
-                if found < needed {
-                    let region = ring.region_names().nth(usize::from(region.0)).unwrap_or_default();
+                let region = ring.region_names().nth(usize::from(region.0)).unwrap_or_default();
+                if found < needed && required.includes(region) {
                     return Err(Incomplete::NoQuorum {
                         keyspace: keyspace.name.clone(),
                         vnode,

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   retained backups  by age, by count per scope, or by tag; always the newest full backup and the newest of each
-//!                     scope backed up since
+//!                     scope backed up since; a partial backup displaces only older partial ones
 //!     their objects   manifest, parts, SSTables, log chunks up to the cut
 //!     their logs      every later chunk, for point-in-time restore (not for backups retained only by a tag); "later"
 //!                     by both the cut and the upload time, because the nodes' clocks may have been wrong
@@ -99,13 +99,20 @@ impl Retention {
         let mut kept = BTreeMap::new();
         // So many newer ones there are of the same. Frequent backups of one table do not push out those of everything.
         let mut newer: BTreeMap<Scope, usize> = BTreeMap::new();
+        let mut newer_partial: Vec<&Manifest> = Vec::new();
         for manifest in newest_first {
-            let is_held_by_newer = newer.contains_key(&Scope::All) || newer.contains_key(&manifest.scope);
-            let rank = newer.entry(manifest.scope).or_default();
+            let mut is_held_by_newer = newer.contains_key(&Scope::All) || newer.contains_key(&manifest.scope);
+            let mut rank = newer.get(&manifest.scope).copied().unwrap_or(0);
+            if manifest.is_partial() {
+                is_held_by_newer |= newer_partial.iter().any(|newer| has_all_nodes_of(newer, manifest));
+                rank += newer_partial.len();
+                newer_partial.push(manifest);
+            } else {
+                newer.insert(manifest.scope, rank + 1);
+            }
             let young = |days: u32| now.0.saturating_sub(time(manifest).0) <= i64::from(days).saturating_mul(DAY_US);
             let by_age = self.days.is_some_and(young);
-            let by_count = self.count.is_some_and(|count| *rank < count as usize);
-            *rank += 1;
+            let by_count = self.count.is_some_and(|count| rank < count as usize);
             let all = self.days.is_none() && self.count.is_none();
             if !is_held_by_newer || by_age || by_count || all {
                 kept.insert(manifest.backup, Kept::Whole);
@@ -115,6 +122,11 @@ impl Retention {
         }
         kept
     }
+}
+
+/// Whether every node with a part in `older` has one in `newer`.
+fn has_all_nodes_of(newer: &Manifest, older: &Manifest) -> bool {
+    older.parts.iter().all(|part| newer.parts.iter().any(|other| other.node == part.node))
 }
 
 impl Facts {

@@ -22,26 +22,36 @@
 
 mod complete;
 mod condemned;
+mod followed;
 mod index;
 mod intent;
 pub mod layout;
+mod left_out;
 mod manifest;
 pub mod mark;
 mod object;
+#[cfg(test)]
+mod outage_simulation;
 mod part;
+mod partial;
 mod piece;
+mod reach;
 #[cfg(test)]
 mod simulation;
 mod source;
 #[cfg(test)]
 mod tests;
 
-pub use complete::{Chain, Incomplete, check, lacks_restored_data};
+pub use complete::{Chain, Incomplete, check, check_regions, lacks_restored_data};
 pub use condemned::{Condemned, Hold, Lease};
+pub use followed::{FollowedBackup, LogCursor, restorable};
 pub use index::{Index, IndexEntry};
 pub use intent::{Intent, LASTS_MAX_US, Phase};
+pub use left_out::{ArchivedWrites, LeftOut};
 pub use manifest::{Absent, Listed, ListedPart, ListedPiece, Manifest, Scope};
 pub use object::{Head, HeadRead, Kind};
 pub use part::{Part, StoredFile};
+pub use partial::{PARTIAL_TAG, SCHEDULED_TAG, completes_partially, satisfying_schedule};
 pub use piece::{Piece, PieceHead, StateAt};
+pub use reach::{KeyspaceReach, RequiredRegions};
 pub use source::{Covered, covering};

@@ -44,6 +44,7 @@ mod point_in_time;
 mod progress;
 mod put;
 mod rebuild;
+mod recovery_point;
 mod regions;
 mod replication;
 mod report;

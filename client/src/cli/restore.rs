@@ -75,9 +75,12 @@ pub struct RestoreOptions {
     /// Restore to this time, inclusive: RFC 3339 (2026-03-01T12:00:00.250Z) or microseconds since 1970
     #[arg(long, group = "when", value_name = "TIME", value_parser = parse_time)]
     at: Option<i64>,
-    /// Restore to the latest time that the archived commit logs cover
+    /// Restore to the latest time that the archived commit logs cover; refused if an outage stranded later writes
     #[arg(long, group = "when")]
     latest: bool,
+    /// Require only these regions of the backup to reach that time; writes acknowledged elsewhere may be missing
+    #[arg(long, value_name = "REGION,...", value_delimiter = ',')]
+    from_regions: Vec<String>,
     /// The base backup [default: the newest suitable one]; without --at or --latest, restore to its cut
     #[arg(long, value_name = "ID")]
     backup: Option<Uuid>,
@@ -189,6 +192,7 @@ impl RestoreOptions {
             what: Some(what),
             table_as: self.table_as.clone().unwrap_or_default(),
             regions: self.region.clone(),
+            from_regions: self.from_regions.clone(),
             bytes_per_s: u64::from(self.rate.unwrap_or(0)) << 20,
         }
     }
@@ -236,8 +240,11 @@ impl Run {
             output::note(&format!("{} will load the tables later; see `trefoil restore status`", nodes(&pending)));
         }
         output::line(&if global.json {
-            json!({ "restore": restore.to_string(), "state": "done", "tables": tables, "catching_up": pending })
-                .to_string()
+            json!({
+                "restore": restore.to_string(), "state": "done", "tables": tables, "catching_up": pending,
+                "at_us": plan.at_us, "warnings": plan.warnings,
+            })
+            .to_string()
         } else {
             format!("restore {restore} is complete: {} restored", count(tables, "table"))
         })

@@ -8,7 +8,7 @@ use trefoil_proto::v1::{
 
 use super::error::Result;
 use super::output::{Align, bytes, count};
-use super::{Global, output, regions, replication};
+use super::{Global, output, recovery_point, regions, replication};
 
 /// Arguments of `trefoil status`.
 #[derive(Debug, clap::Args)]
@@ -52,6 +52,7 @@ impl Status {
             None => show(&status, client.local_region())?,
         }
         let lines = status.nodes.iter().flat_map(troubles).chain(overdue(&status.nodes));
+        let lines = lines.chain(recovery_point::missed(&status.nodes));
         let lines = lines.chain(suspended_tables(&status).iter().map(suspended_line));
         lines.chain(unfinished(&status)).try_for_each(|line| output::line(&line))
     }
@@ -202,7 +203,7 @@ pub(super) fn overdue(nodes: &[NodeStatus]) -> Option<String> {
 /// Problems with a node's commit log archive.
 fn archive_troubles(id: u32, archive: &ArchiveStanding) -> Vec<String> {
     let mut lines = Vec::new();
-    let (rpo, most) = (archive.rpo_ms, archive.rpo_max_ms);
+    let (rpo, most) = (archive.log_lag_ms.or(archive.rpo_ms), archive.rpo_max_ms);
     if let Some(rpo) = rpo.filter(|rpo| *rpo > most) {
         let (rpo, most) = (duration(rpo), duration(most));
         lines.push(format!("node {id}: commit log archiving is {rpo} behind; the limit is {most}"));
@@ -221,6 +222,8 @@ fn archive_json(archive: &ArchiveStanding) -> Json {
     json!({
         "rpo_ms": archive.rpo_ms,
         "rpo_max_ms": archive.rpo_max_ms,
+        "log_lag_ms": archive.log_lag_ms,
+        "keyspaces": recovery_point::json(archive),
         "newest_backup_age_ms": archive.newest_age_ms,
         "newest_backup_age_max_ms": archive.newest_age_max_ms,
         "files_waiting": archive.files_waiting,

@@ -157,6 +157,9 @@ impl Admin {
             let known = v1::BackupStatusResponse { jobs: self.own_jobs(backups), bucket_error: String::new() };
             return Ok(known.encode_to_vec().into());
         }
+        if call.list_logs {
+            return Ok(backups.followed_logs().encode_to_vec().into());
+        }
         Ok(backups.answer(call).await?.encode_to_vec().into())
     }
 
@@ -170,8 +173,18 @@ impl Admin {
     pub(super) fn report_backup(&self, report: &mut v1::NodeReport) {
         let Some(archive) = self.backups.as_ref().map(|backups| backups.archive()) else { return };
         let standing = archive.standing();
+        let points = archive.recovery_points();
+        let rpo = points.iter().map(|point| point.age).max().unwrap_or(standing.rpo);
+        let keyspaces = points.into_iter().map(|point| v1::KeyspaceRecoveryPoint {
+            keyspace: point.keyspace,
+            age_ms: point.age.as_millis() as u64,
+            has_backup: point.has_backup,
+            regions_behind: point.regions_behind,
+        });
         report.archive = Some(v1::ArchiveStanding {
-            rpo_ms: Some(standing.rpo.as_millis() as u64),
+            rpo_ms: Some(rpo.as_millis() as u64),
+            log_lag_ms: Some(standing.rpo.as_millis() as u64),
+            keyspaces: keyspaces.collect(),
             rpo_max_ms: standing.rpo_max.as_millis() as u64,
             newest_age_ms: standing.newest_age.map(|age| age.as_millis() as u64),
             files_waiting: standing.files_waiting,

@@ -53,7 +53,7 @@ impl Admin {
         // Planning can take minutes, in which the schema may have changed.
         let state = self.state();
         let refused = |refusal: Refusal| schema::refused(refusal.into(), &state);
-        planned.told.warnings = state.check_restored_types(&planned.begun.types).map_err(refused)?;
+        planned.told.warnings.extend(state.check_restored_types(&planned.begun.types).map_err(refused)?);
         // What the metadata log would refuse is no plan.
         let entry = planned.entry();
         check_size(entry.encode().len(), planned.begun.tables.len())?;

@@ -249,7 +249,7 @@ impl Archive {
     }
 
     pub(crate) fn saw(&self, index: &Index) {
-        let whole = index.entries.iter().rev().find(|entry| entry.scope == Scope::All);
+        let whole = index.entries.iter().rev().find(|entry| entry.is_full());
         *self.newest.lock() = whole.map(|entry| entry.cut);
     }
 

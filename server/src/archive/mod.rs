@@ -31,7 +31,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
-use trefoil::backup::{Intent, Phase};
+use trefoil::backup::{Intent, KeyspaceReach, Phase};
 use trefoil::metadata::ClusterState;
 use trefoil::model::{Identity, Stamp};
 use trefoil_s3::repository::Repository;
@@ -73,7 +73,7 @@ pub struct Archive {
     pub(crate) settings: BackupSettings,
     traffic: Option<Arc<Traffic>>,
     /// Everything under the cluster's ID.
-    repository: Repository,
+    pub(crate) repository: Repository,
     /// The objects of the repository.
     pub(crate) bucket: Arc<dyn ObjectStore>,
     pub(crate) identity: Identity,
@@ -94,6 +94,8 @@ pub struct Archive {
     states: Arc<States>,
     /// The cut of the newest complete backup of everything.
     newest: Mutex<Option<Stamp>>,
+    /// The restorable time of each keyspace, as last computed.
+    restorable: Mutex<Vec<KeyspaceReach>>,
     opened: Instant,
     pub(crate) parts: Mutex<BTreeMap<Uuid, PartProgress>>,
     /// Intents as they were last read or written. Those that are over do not change any more.
@@ -140,6 +142,7 @@ impl Archive {
             wanted: AtomicI64::default(),
             states: Arc::new(states),
             newest: Mutex::default(),
+            restorable: Mutex::default(),
             opened: Instant::now(),
             parts: Mutex::default(),
             known: Mutex::default(),

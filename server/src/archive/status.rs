@@ -4,7 +4,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::time::Instant;
+use trefoil::backup::KeyspaceReach;
 use trefoil::metadata::ClusterState;
+use trefoil::model::Stamp;
 
 use super::Archive;
 use crate::clock;
@@ -18,8 +20,8 @@ const AGE_MAX: u32 = 2;
 /// How the archive of a node stands.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Standing {
-    /// How old the newest mutation may be that a loss of the cluster now would cost; while the bucket has not told, it
-    /// counts from the start.
+    /// How far this node's own archived log lags; measured from the start until the bucket has been read. The time that
+    /// can be restored also depends on the other nodes.
     pub rpo: Duration,
     /// More than this is too much.
     pub rpo_max: Duration,
@@ -42,6 +44,17 @@ impl Standing {
     pub fn is_behind(&self) -> bool {
         self.rpo > self.rpo_max
     }
+}
+
+/// The latest time to which a keyspace can be restored from all of its regions.
+#[derive(Debug, Clone)]
+pub(crate) struct RecoveryPoint {
+    pub(crate) keyspace: String,
+    /// The age of that time. Without a backup: for how long this node has known of keyspaces.
+    pub(crate) age: Duration,
+    pub(crate) has_backup: bool,
+    /// The regions whose archives miss the recovery point objective.
+    pub(crate) regions_behind: Vec<String>,
 }
 
 /// When the cluster last had no keyspaces, as far as this run has seen. No backup is due meanwhile.
@@ -75,15 +88,12 @@ impl Emptiness {
 impl Archive {
     /// How it stands.
     pub fn standing(&self) -> Standing {
-        let now_us = clock::wall_us();
-        let catch_up = clock::catch_up();
-        let since = |stamp| Duration::from_micros(now_us.saturating_sub(catch_up.wall_us(stamp)).max(0) as u64);
         let told = self.end().map(|end| end.told).filter(|told| told.0 > 0);
         let up = self.opened.elapsed();
-        let newest_age = self.newest.lock().map(since);
+        let newest_age = self.newest.lock().map(age_of);
         let excused = self.emptiness.lock().excuses(newest_age.unwrap_or(up));
         Standing {
-            rpo: told.map_or(up, since),
+            rpo: told.map_or(up, age_of),
             rpo_max: self.rpo_max(),
             newest_age,
             newest_age_max: self.settings.every.map(|every| every * AGE_MAX + excused),
@@ -94,8 +104,32 @@ impl Archive {
         }
     }
 
+    pub(crate) fn set_restorable(&self, keyspaces: Vec<KeyspaceReach>) {
+        *self.restorable.lock() = keyspaces;
+    }
+
+    /// The recovery point of each keyspace.
+    pub(crate) fn recovery_points(&self) -> Vec<RecoveryPoint> {
+        let up = self.opened.elapsed();
+        let unprotected = up.saturating_sub(self.emptiness.lock().excuses(up));
+        let point = |reach: &KeyspaceReach| {
+            let behind = reach.regions.iter().filter(|(_, time)| time.is_none_or(|time| age_of(time) > self.rpo_max()));
+            RecoveryPoint {
+                keyspace: reach.name.clone(),
+                age: reach.through().map_or(unprotected, age_of),
+                has_backup: reach.through().is_some(),
+                regions_behind: behind.map(|(region, _)| region.clone()).collect(),
+            }
+        };
+        self.restorable.lock().iter().map(point).collect()
+    }
+
     /// So old may be what a loss would cost: what is not closed yet, and some pieces of the log.
     pub fn rpo_max(&self) -> Duration {
         self.settings.closed_behind + self.settings.log_every * PIECES_BEHIND_MAX
     }
+}
+
+fn age_of(stamp: Stamp) -> Duration {
+    Duration::from_micros(clock::wall_us().saturating_sub(clock::catch_up().wall_us(stamp)).max(0) as u64)
 }

@@ -274,3 +274,27 @@ proptest! {
         }
     }
 }
+
+/// Node 1 is in a region that was down from day 11. Its copy is only in the backup of day 10, which needs all later logs.
+#[test]
+fn partial_backups_displace_each_other_but_never_the_last_full_one() {
+    let full = [part(10, 1, 5, &[1]), part(10, 2, 5, &[2])];
+    let mut facts = Facts { manifests: vec![manifest(10, "", &[&full[0], &full[1]], &[])], ..Facts::default() };
+    facts.parts.extend(full);
+    for (day, node) in [(20, 1), (30, 2), (40, 2), (50, 2)] {
+        let own = part(day as u128, node, day as u64, &[day as u8]);
+        let absent = vec![crate::backup::Absent { node: NodeId(3 - node), reason: String::new() }];
+        facts.manifests.push(Manifest { absent, ..manifest(day, crate::backup::PARTIAL_TAG, &[&own], &[]) });
+        facts.parts.push(own);
+    }
+    let retention = Retention { count: Some(2), ..days(1) };
+    let kept = |facts: &Facts| Vec::from_iter(retention.kept(&facts.manifests, NOW).keys().map(Uuid::as_u128));
+    assert_eq!(kept(&facts), [10, 20, 40, 50], "day 20 is the newest backup of node 1");
+    facts.objects = old((4..60).map(|number| layout::piece(NodeId(2), number)).chain([file(1).key(), file(50).key()]));
+    let uploaded = |manifest: &Manifest| Seen { key: manifest.key(), bytes: 10, modified_at: manifest.cut };
+    facts.objects.extend(facts.manifests.iter().map(uploaded));
+    assert_eq!(unneeded(&facts, &retention), [layout::piece(NodeId(2), 4), facts.manifests[2].key()]);
+
+    facts.manifests.extend([60, 70].map(|day| manifest(day, "", &[&part(day as u128, 1, 1, &[])], &[])));
+    assert_eq!(kept(&facts), [60, 70], "partial backups do not outlive the outage");
+}

@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use serde_json::{Value as Json, json};
+use trefoil::backup::KeyspaceReach;
 use trefoil::model::Stamp;
-use trefoil_s3::repository::{FoundCluster, Overview};
+use trefoil_s3::repository::{FoundCluster, Overview, Repository, Restorable};
 use trefoil_s3::{Location, ObjectStore};
 
 use super::super::error::{Error, Result};
@@ -25,7 +26,7 @@ const LATEST_TIMEOUT: Duration = Duration::from_secs(60);
 struct Summary {
     found: FoundCluster,
     overview: Option<Overview>,
-    latest: Option<Stamp>,
+    restorable: Restorable,
     /// Why the overview or the latest time is missing.
     error: Option<String>,
 }
@@ -41,8 +42,11 @@ pub async fn list(location: &Location, global: &Global) -> Result<()> {
         let names = ["cluster", "id", "prefix", "backups", "newest backup", "latest restorable time"];
         let columns = names.map(|name| (name, if name == "backups" { Align::Right } else { Align::Left }));
         output::line(&output::table(&columns, summaries.iter().map(Summary::cells).collect()))?;
-        for Summary { found, error, .. } in &summaries {
-            error.iter().for_each(|error| output::note(&format!("cluster {}: {error}", found.cluster)));
+        for Summary { found, error, restorable, .. } in &summaries {
+            let uneven = restorable.keyspaces.iter().filter(|keyspace| is_uneven(keyspace, restorable.latest));
+            for line in error.iter().cloned().chain(uneven.map(keyspace_line)) {
+                output::note(&format!("cluster {}: {line}", found.cluster));
+            }
         }
         if !discovery.is_complete {
             output::note("warning: the bucket is too large to search in full; use --prefix to find other clusters");
@@ -61,26 +65,56 @@ fn as_option(latest: Stamp) -> String {
     jiff::Timestamp::from_microsecond(us).map_or_else(|_| latest.0.to_string(), |time| format!("{time:.6}"))
 }
 
+/// The latest restorable times, or why they are unknown.
+pub(super) async fn restorable(
+    repository: &Repository,
+    overview: &Overview,
+) -> std::result::Result<Restorable, String> {
+    let found = tokio::time::timeout(LATEST_TIMEOUT, repository.latest_restorable(overview)).await.map_err(|_| {
+        format!("reading its logs timed out after {} s; use `trefoil restore plan --latest`", LATEST_TIMEOUT.as_secs())
+    });
+    found?.map_err(|error| error.to_string())
+}
+
+/// Whether the keyspace, or one of its regions, reaches another time than the cluster.
+fn is_uneven(keyspace: &KeyspaceReach, latest: Option<Stamp>) -> bool {
+    keyspace.regions.values().any(|reach| *reach != latest)
+}
+
+/// The latest restorable time of a keyspace and, if it has several, of each region.
+pub(super) fn keyspace_line(keyspace: &KeyspaceReach) -> String {
+    let time = |reach: Option<Stamp>| reach.map_or_else(|| "none".to_owned(), as_option);
+    let regions = keyspace.regions.iter().filter(|_| keyspace.regions.len() > 1);
+    let regions: String = regions.map(|(region, reach)| format!("; from region {region}: {}", time(*reach))).collect();
+    format!("keyspace {}: latest restorable time: {}{regions}", keyspace.name, time(keyspace.through()))
+}
+
+fn keyspace_json(keyspace: &KeyspaceReach) -> Json {
+    let regions = keyspace.regions.iter().map(|(region, reach)| (region.clone(), json!(reach.map(|reach| reach.0))));
+    json!({
+        "keyspace": keyspace.name,
+        "latest_restorable_us": keyspace.through().map(|latest| latest.0),
+        "regions_us": Json::Object(regions.collect()),
+    })
+}
+
 impl Summary {
     async fn read(bucket: &Arc<dyn ObjectStore>, found: FoundCluster) -> Summary {
         let repository = found.repository(bucket);
         let overview = match repository.overview().await {
             Ok(overview) => overview,
-            Err(error) => return Summary { found, overview: None, latest: None, error: Some(error.to_string()) },
-        };
-        let (latest, error) = match tokio::time::timeout(LATEST_TIMEOUT, repository.latest_restorable(&overview)).await
-        {
-            Ok(Ok(latest)) => (latest, None),
-            Ok(Err(error)) => (None, Some(error.to_string())),
-            Err(_) => {
-                let seconds = LATEST_TIMEOUT.as_secs();
-                (
-                    None,
-                    Some(format!("reading its logs timed out after {seconds} s; use `trefoil restore plan --latest`")),
-                )
+            Err(error) => {
+                return Summary {
+                    found,
+                    overview: None,
+                    restorable: Restorable::default(),
+                    error: Some(error.to_string()),
+                };
             }
         };
-        Summary { found, overview: Some(overview), latest, error }
+        let read = restorable(&repository, &overview).await;
+        let error = read.as_ref().err().cloned();
+        Summary { found, overview: Some(overview), restorable: read.unwrap_or_default(), error }
     }
 
     fn cells(&self) -> Vec<String> {
@@ -93,7 +127,7 @@ impl Summary {
             self.found.prefix.clone(),
             cell(overview.map(|overview| overview.backups.len().to_string())),
             cell(overview.and_then(|overview| overview.backups.last()).map(|newest| newest.cut.to_string())),
-            cell(self.latest.map(as_option)),
+            cell(self.restorable.latest.map(as_option)),
         ]
     }
 
@@ -105,8 +139,9 @@ impl Summary {
             "prefix": self.found.prefix,
             "backups": overview.map(|overview| overview.backups.len()),
             "newest_backup": overview.and_then(|overview| overview.backups.last()).map(entry_json),
-            "latest_restorable": self.latest.map(as_option),
-            "latest_restorable_us": self.latest.map(|latest| latest.0),
+            "latest_restorable": self.restorable.latest.map(as_option),
+            "latest_restorable_us": self.restorable.latest.map(|latest| latest.0),
+            "keyspaces": self.restorable.keyspaces.iter().map(keyspace_json).collect::<Json>(),
             "error": self.error,
             "search_complete": is_search_complete,
         })

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use clap::{ArgGroup, Args};
 use serde_json::json;
 use tokio::runtime::Handle;
-use trefoil::backup::Scope;
+use trefoil::backup::{RequiredRegions, Scope};
 use trefoil::codec::EncodedRow;
 use trefoil::model::{
     Bound, Direction, Fragment, Merge, Order, PartitionKey, Stamp, Stream, Table, Token, TokenRange, Type, Value,
@@ -83,6 +83,9 @@ struct At {
     /// The latest time that the archived commit logs cover
     #[arg(long, conflicts_with = "at")]
     latest: bool,
+    /// Require only these regions of the backup to reach that time; writes acknowledged elsewhere may be missing
+    #[arg(long, value_name = "REGION,...", value_delimiter = ',')]
+    from_regions: Vec<String>,
     /// The base backup [default: the newest suitable one]; without --at or --latest, the time is its cut
     #[arg(long, value_name = "ID")]
     backup: Option<Uuid>,
@@ -95,6 +98,8 @@ struct Source {
     name: TableName,
     table: Arc<Table>,
     data: Arc<TableAt>,
+    /// The writes that may be missing or are left out.
+    warnings: Vec<String>,
 }
 
 impl ExportBackup {
@@ -134,7 +139,10 @@ impl ExportBackup {
     }
 
     fn export(&self, source: &Source, at: Stamp, is_json: bool) -> Result<()> {
-        let Source { name, table, data } = source;
+        let Source { name, table, data, warnings } = source;
+        if !is_json {
+            warn(warnings);
+        }
         let mut file = self.output.clone();
         if let Some(directory) = &self.directory {
             let directory = directory.join(name.to_string());
@@ -152,10 +160,11 @@ impl ExportBackup {
         let (sstable_bytes, _) = data.fetched();
         let text = format!("{} as of {at}", output::count(count, "row"));
         output::note(&match (is_json, &self.directory) {
-            (true, _) => {
-                json!({ "rows": count, "at_us": at.0, "table": name.to_string(), "sstable_bytes": sstable_bytes })
-                    .to_string()
-            }
+            (true, _) => json!({
+                "rows": count, "at_us": at.0, "table": name.to_string(), "sstable_bytes": sstable_bytes,
+                "warnings": warnings,
+            })
+            .to_string(),
             (false, Some(_)) => format!("{name}: {text}"),
             (false, None) => text,
         });
@@ -167,7 +176,8 @@ impl GetBackup {
     /// Runs the command.
     pub async fn run(self, global: &Global) -> Result<()> {
         let (at, mut sources) = self.moment.open(std::slice::from_ref(&self.table), global).await?;
-        let Source { table, data, .. } = sources.remove(0);
+        let Source { table, data, warnings, .. } = sources.remove(0);
+        warn(&warnings);
         let key = json::read_key(&self.key, &table)?;
         let types: Vec<Type> = table.partition_key().map(|column| column.ty.clone()).collect();
         let partition = PartitionKey::encode(&encoded(&key.partition, &types)?, &types)?;
@@ -196,13 +206,15 @@ impl GetBackup {
 impl At {
     /// The point in time, and each of the tables as of then. Fails before any data is read if one is unavailable.
     async fn open(&self, names: &[TableName], global: &Global) -> Result<(Stamp, Vec<Source>)> {
-        let repository = self.bucket.open(global).await?;
+        let required = RequiredRegions::only(self.from_regions.iter().cloned());
+        let repository = self.bucket.open(global).await?.with_required_regions(required);
         let when = self.at.map_or(if self.latest { When::Latest } else { When::Cut }, When::At);
         let mut moments: Vec<Arc<Moment>> = Vec::new();
         let mut at = Stamp(i64::MAX);
         let mut sources = Vec::new();
         // Tables may have different base backups, whose logs reach different times. The first pass finds the earliest.
         for is_final in [false, true] {
+            let first_pass = moments.clone();
             moments.retain(|moment| moment.at == at);
             let when = if is_final { When::At(at) } else { when };
             for name in names {
@@ -217,7 +229,11 @@ impl At {
                 };
                 at = at.min(moment.at);
                 if is_final {
-                    sources.push(Source::new(&repository, &moment, name)?);
+                    let mut source = Source::new(&repository, &moment, name)?;
+                    if let Some(first) = first_pass.iter().find(|first| contains(first, name)) {
+                        source.warnings.extend(first.left_out(at)?);
+                    }
+                    sources.push(source);
                 }
             }
         }
@@ -228,7 +244,8 @@ impl At {
 /// Whether the base backup of a point in time has all data of the table.
 fn contains(moment: &Moment, name: &TableName) -> bool {
     moment.state.table_named(&name.keyspace, &name.table).is_some_and(|table| {
-        moment.manifest.scope.covers(Scope::Table(table.id), &moment.state) && moment.check_whole(table.id).is_ok()
+        let is_covered = moment.manifest.scope.covers(Scope::Table(table.id), &moment.state);
+        is_covered && moment.is_about(table.keyspace) && moment.check_whole(table.id).is_ok()
     })
 }
 
@@ -238,8 +255,12 @@ impl Source {
         let table = table.ok_or(Error::Missing { what: "table", name: name.to_string() })?;
         moment.check_whole(table.id)?;
         let data = Arc::new(TableAt::new(repository, moment, (table.keyspace, table.id), Handle::current()));
-        Ok(Source { name: name.clone(), table, data })
+        Ok(Source { name: name.clone(), table, data, warnings: moment.missing() })
     }
+}
+
+fn warn(warnings: &[String]) {
+    warnings.iter().for_each(|warning| output::note(&format!("warning: {warning}")));
 }
 
 /// Runs what reads the bucket and waits for it, beside the runtime.

@@ -59,7 +59,7 @@ pub(super) async fn status(client: &Client, backup: Option<Uuid>, global: &Globa
         return output::line(&json!({ "bucket_error": error, "nodes": archives.collect::<Vec<_>>() }).to_string());
     }
     for (node, archive) in archives {
-        let (behind_s, files) = (archive.rpo_ms.unwrap_or(0) / 1_000, archive.files_waiting);
+        let (behind_s, files) = (archive.log_lag_ms.or(archive.rpo_ms).unwrap_or(0) / 1_000, archive.files_waiting);
         output::line(&format!("node {node}: commit log archived up to {behind_s} s ago; files to upload: {files}"))?;
         archive.troubles.iter().try_for_each(|trouble| output::line(&format!("node {node}: {trouble}")))?;
     }

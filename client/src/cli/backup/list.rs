@@ -41,7 +41,8 @@ impl List {
         if let Some(location) = self.bucket.without_cluster() {
             return clusters::list(&location, global).await;
         }
-        let index = self.bucket.open(global).await?.index().await?;
+        let repository = self.bucket.open(global).await?;
+        let index = repository.index().await?;
         if global.json {
             return index.entries.iter().try_for_each(|entry| output::line(&entry_json(entry).to_string()));
         }
@@ -70,6 +71,14 @@ impl List {
         output::line(&output::table(&columns, rows.collect()))?;
         if index.entries.is_empty() {
             output::note(&format!("cluster {} has no complete backup in this bucket yet", index.cluster));
+        }
+        let restorable = match repository.overview().await {
+            Ok(overview) => clusters::restorable(&repository, &overview).await,
+            Err(error) => Err(error.to_string()),
+        };
+        match restorable {
+            Ok(found) => found.keyspaces.iter().for_each(|keyspace| output::note(&clusters::keyspace_line(keyspace))),
+            Err(reason) => output::note(&format!("warning: the latest restorable time is unknown: {reason}")),
         }
         Ok(())
     }

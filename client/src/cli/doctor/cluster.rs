@@ -10,7 +10,7 @@ use trefoil_proto::v1::{NodeReport, NodeStatus, StatusResponse};
 use super::finding::{self, Finding, Severity, Verdict};
 use crate::cli::error::Result;
 use crate::cli::output::count;
-use crate::cli::{Global, status};
+use crate::cli::{Global, recovery_point, status};
 
 const SUBJECT: &str = "cluster";
 /// A larger difference between two clocks is a warning.
@@ -113,7 +113,7 @@ async fn bucket(client: &Client, nodes: &[NodeStatus]) -> Verdict {
         return verdict;
     }
     match client.backups_complete().await {
-        Ok(backups) => match status::overdue(nodes) {
+        Ok(backups) => match status::overdue(nodes).or_else(|| recovery_point::missed(nodes).pop()) {
             Some(overdue) => (Severity::Warning, overdue),
             None => (Severity::Ok, format!("reachable, with {}", count(backups.len(), "complete backup"))),
         },

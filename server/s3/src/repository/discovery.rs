@@ -4,14 +4,14 @@
 //! lists one page of each directory and skips to the next, breadth first, so that neither a cluster's own objects nor a
 //! large directory of unrelated ones use up its requests.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 use std::sync::Arc;
 
 use futures_util::future::join_all;
-use trefoil::backup::{IndexEntry, Scope};
+use trefoil::backup::{IndexEntry, KeyspaceReach, Scope};
 use trefoil::metadata::ClusterState;
-use trefoil::model::Stamp;
+use trefoil::model::{KeyspaceId, Stamp};
 use uuid::Uuid;
 
 use super::layout::{self, Key};
@@ -55,6 +55,16 @@ pub struct Overview {
     pub name: Option<String>,
     /// Complete backups, the oldest cut first.
     pub backups: Vec<IndexEntry>,
+}
+
+/// The latest points in time to which a cluster can be restored.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Restorable {
+    /// For the whole cluster or, without a full backup, for the scope of the newest backup.
+    pub latest: Option<Stamp>,
+    /// For each keyspace by itself.
+    pub keyspaces: Vec<KeyspaceReach>,
 }
 
 /// Finds the clusters at or below `prefix` (empty: the whole bucket) with a bounded number of LIST requests. `bucket`
@@ -184,13 +194,29 @@ impl Repository {
         Ok(Overview { name: Some(state.name().to_owned()), backups })
     }
 
-    /// The latest point in time that the archived logs reach from the newest backup of everything, or from the newest
-    /// partial backup if there are only those. Reads the head of every log chunk since that backup.
-    pub async fn latest_restorable(&self, overview: &Overview) -> Result<Option<Stamp>> {
+    /// The latest points in time that the archived logs reach. Reads the header of every log chunk since the newest
+    /// full backup, and again for the newest later backup of each keyspace or of some regions.
+    pub async fn latest_restorable(&self, overview: &Overview) -> Result<Restorable> {
         let backups = &overview.backups;
-        let Some(base) = backups.iter().rfind(|entry| entry.scope == Scope::All).or(backups.last()) else {
-            return Ok(None);
-        };
-        Ok(Some(self.reach(base.backup, Some(Stamp(i64::MAX))).await?.latest()))
+        let full = backups.iter().rposition(IndexEntry::is_full);
+        let later = backups[full.map_or(0, |full| full + 1)..].iter();
+        let newest: BTreeMap<Scope, &IndexEntry> = later.map(|entry| (entry.scope, entry)).collect();
+        let (mut latest, mut keyspaces) = (None, BTreeMap::<KeyspaceId, KeyspaceReach>::new());
+        for entry in full.map(|full| &backups[full]).into_iter().chain(newest.into_values()) {
+            let is_table = matches!(entry.scope, Scope::Table(_));
+            let gives_latest =
+                entry.is_full() || (full.is_none() && !entry.is_partial() && Some(entry) == backups.last());
+            if is_table && !gives_latest {
+                continue;
+            }
+            let reached = self.reach(entry.backup, Some(Stamp(i64::MAX))).await?;
+            latest = if gives_latest { Some(reached.latest()) } else { latest };
+            for reach in reached.keyspaces(entry.scope).into_iter().filter(|_| !is_table) {
+                if keyspaces.get(&reach.id).is_none_or(|known| known.through() < reach.through()) {
+                    keyspaces.insert(reach.id, reach);
+                }
+            }
+        }
+        Ok(Restorable { latest, keyspaces: keyspaces.into_values().collect() })
     }
 }

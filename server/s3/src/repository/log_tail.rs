@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 
 use futures_util::future::join_all;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use trefoil::backup::{Chain, Incomplete, Manifest, Part, PieceHead, StateAt};
+use trefoil::backup::{ArchivedWrites, Chain, Incomplete, Manifest, Part, PieceHead, StateAt};
 use trefoil::commitlog::Logged;
 use trefoil::metadata::ClusterState;
 use trefoil::model::{Stamp, TableId};
@@ -54,12 +54,20 @@ pub(super) struct LogTail {
     pub(super) states: States,
     /// Whether the pieces close the time.
     pub(super) chain: Result<Chain, Incomplete>,
+    /// The writes in all chunks that were read.
+    pub(super) writes: ArchivedWrites,
 }
 
 impl LogTail {
     fn new(part: Part) -> LogTail {
         let (names, chain) = (part.received.clone(), Err(Incomplete::NotClosed { node: part.node, told: None }));
-        LogTail { part, pieces: Vec::new(), names, states: States::default(), chain }
+        LogTail { part, pieces: Vec::new(), names, states: States::default(), chain, writes: ArchivedWrites::default() }
+    }
+
+    /// The latest time that the chunks are complete for, if they continue the part.
+    pub(super) fn closed(&self) -> Option<Stamp> {
+        let told = self.pieces.iter().map(|head| head.told).max()?;
+        Chain::of(&self.part, &self.pieces, told).is_ok().then_some(told)
     }
 
     /// Whether later pieces may close the time.
@@ -77,6 +85,7 @@ impl LogTail {
         let known = self.pieces.len();
         let mut told = Vec::with_capacity(heads.len());
         for mut head in heads {
+            self.writes.add_chunk(&head);
             told.push((std::mem::take(&mut head.names), std::mem::take(&mut head.states)));
             self.pieces.push(head);
         }
@@ -167,6 +176,21 @@ impl Repository {
             self.take_heads(&mut tail, numbers.into_iter(), span).await?;
         }
         Ok(tail)
+    }
+
+    /// The writes in all of these logs, which were read to their ends or to a gap.
+    pub(super) async fn archived_writes(&self, logs: &[LogTail]) -> Result<ArchivedWrites> {
+        let mut writes = ArchivedWrites::default();
+        for log in logs {
+            writes.merge(&log.writes);
+            writes.add_pace(&log.pieces);
+            if !log.is_open()
+                && let Some(last) = self.pieces(log.part.node, log.next()).await?.pop()
+            {
+                writes.add_after_gap(&self.head(log.part.node, last).await?);
+            }
+        }
+        Ok(writes)
     }
 
     /// The same pieces again as when `last` was the last of them, whatever has come since.

@@ -5,6 +5,7 @@
 //!     selection       chooses the base backup
 //!     point_in_time   the backup, logs and replica copies that make up a point in time
 //!     log_tail        one node's commit log after its part of the backup
+//!     follow          the ends of all logs, incrementally, for the recovery point
 //!     read, runs      a table at that time: merged SSTables, log records, or both
 //!     extract         the SSTables that need no merging
 //!     verify          checks that a backup is intact
@@ -19,6 +20,7 @@
 
 mod discovery;
 mod extract;
+mod follow;
 mod lease;
 mod log_tail;
 mod mirror;
@@ -36,11 +38,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use trefoil::backup::{Index, Manifest, Part, Piece, PieceHead, layout};
+use trefoil::backup::{Index, Manifest, Part, Piece, PieceHead, RequiredRegions, layout};
 use trefoil::model::NodeId;
 use uuid::Uuid;
 
-pub use self::discovery::{Discovery, FoundCluster, Overview, describe_clusters, discover};
+pub use self::discovery::{Discovery, FoundCluster, Overview, Restorable, describe_clusters, discover};
 pub use self::extract::Extract;
 pub use self::mirror::{Mirror, Mirrored};
 pub use self::point_in_time::{CHOICE_VERSION, Moment, Source};
@@ -62,13 +64,14 @@ pub struct Repository {
     store: Arc<dyn ObjectStore>,
     cluster: Uuid,
     checks_clock: bool,
+    required: RequiredRegions,
 }
 
 impl Repository {
     /// The objects of `cluster` in `bucket`.
     pub fn new(bucket: Arc<dyn ObjectStore>, cluster: Uuid) -> Repository {
         let store = Arc::new(Below::new(bucket, &layout::cluster_prefix(cluster)));
-        Repository { store, cluster, checks_clock: false }
+        Repository { store, cluster, checks_clock: false, required: RequiredRegions::default() }
     }
 
     /// Makes [`Repository::prune`], and [`Repository::mirror`] into this repository, refuse a clock that disagrees with the
@@ -76,6 +79,13 @@ impl Repository {
     #[must_use]
     pub fn with_clock_check(self) -> Repository {
         Repository { checks_clock: true, ..self }
+    }
+
+    /// Makes [`Repository::moment_of`] accept a time that only the archives of these regions reach.
+    /// [`Moment::missing`] then describes the data that may be missing.
+    #[must_use]
+    pub fn with_required_regions(self, required: RequiredRegions) -> Repository {
+        Repository { required, ..self }
     }
 
     /// The cluster.

@@ -2,15 +2,18 @@
 //! that time, and the cluster state at that time.
 //!
 //! A time that the logs do not reach, or that lies after a gap in them, is rejected here, before any table data is
-//! read.
+//! read. Only the keyspaces that are asked for are judged, and only in the required regions.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::try_join_all;
-use trefoil::backup::{Chain, Covered, Incomplete, Manifest, Part, PieceHead, check, covering};
+use trefoil::backup::{
+    ArchivedWrites, Chain, Covered, Incomplete, KeyspaceReach, Manifest, Part, PieceHead, RequiredRegions, Scope,
+    check_regions, covering,
+};
 use trefoil::commitlog::Logged;
 use trefoil::metadata::ClusterState;
-use trefoil::model::{NodeId, Stamp, TableId, VnodeBits};
+use trefoil::model::{KeyspaceId, NodeId, Stamp, TableId, VnodeBits};
 use trefoil::received::{ReceivedSet, ReceivedSets, Slice};
 use uuid::Uuid;
 
@@ -33,6 +36,21 @@ pub struct Moment {
     pub sources: BTreeMap<NodeId, Source>,
     /// Tables that a restore was loading at some moment between the backup and the time.
     loading: BTreeSet<TableId>,
+    /// The reach of the keyspaces that were asked for.
+    wanted: Vec<KeyspaceReach>,
+    /// Keyspaces of the backup that have no copy in it, or that a required region has not archived up to the time.
+    unreached: BTreeSet<KeyspaceId>,
+    has_all_quorums: bool,
+    /// If the latest time was asked for: how far the archive goes.
+    pub(super) ends: Option<ArchiveEnds>,
+}
+
+/// The ends of the archived logs.
+pub(super) struct ArchiveEnds {
+    pub(super) keyspaces: Vec<KeyspaceReach>,
+    pub(super) writes: ArchivedWrites,
+    /// Whether the operator has chosen regions, and so accepted a loss.
+    pub(super) is_chosen: bool,
 }
 
 /// What there is of a node.
@@ -75,26 +93,46 @@ pub(super) struct Reached {
     pub(super) manifest: Manifest,
     /// The cluster at the time, as far as the logs tell.
     pub(super) state: ClusterState,
+    /// The data that is asked for; at first, all that the backup has.
+    pub(super) scope: Scope,
+    required: RequiredRegions,
     loading: BTreeSet<TableId>,
-    logs: Vec<LogTail>,
+    pub(super) logs: Vec<LogTail>,
 }
 
 impl Reached {
-    /// The last time that enough of the logs are closed through.
+    /// How far the logs that were read reach for each keyspace of `scope`.
+    pub(super) fn keyspaces(&self, scope: Scope) -> Vec<KeyspaceReach> {
+        let closed = self.logs.iter().filter_map(|log| Some((log.part.node, log.closed()?))).collect();
+        scope.keyspaces(&self.state).map(|keyspace| KeyspaceReach::of(&self.state, keyspace, &closed)).collect()
+    }
+
+    /// Whether the backup has a quorum in every required region, however far its logs reach.
+    pub(super) fn has_required_quorums(&self) -> bool {
+        let keyspaces = self.keyspaces(self.scope);
+        keyspaces.iter().flat_map(|keyspace| keyspace.required(&self.required)).all(|reach| reach.is_some())
+    }
+
+    /// Fails unless the backup reaches its cut. A partial backup must do so with every log that it has.
+    pub(super) fn check_cut(&self) -> Result<()> {
+        if !self.manifest.is_partial() {
+            return self.check_complete();
+        }
+        let broken = self.logs.iter().find_map(|log| log.chain.as_ref().err());
+        broken.map_or(Ok(()), |incomplete| Err(refused(self.manifest.backup, incomplete.to_string())))
+    }
+
+    /// The latest time that every required quorum reaches; at least the cut.
     pub(super) fn latest(&self) -> Stamp {
-        let told: BTreeSet<Stamp> =
-            self.logs.iter().filter_map(|log| log.pieces.last()).map(|head| head.told).collect();
-        let reach = |at: &Stamp| {
-            let chains = self.logs.iter().map(|log| (log.part.node, Chain::of(&log.part, &log.pieces, *at)));
-            let present = chains.filter_map(|(node, chain)| Some((node, chain.ok()?))).collect();
-            self.check_quorum(&present).is_ok()
-        };
-        let cut = self.manifest.cut;
-        told.into_iter().rev().filter(|told| *told > cut).find(reach).unwrap_or(cut)
+        let keyspaces = self.keyspaces(self.scope);
+        let lowest = keyspaces.iter().flat_map(|keyspace| keyspace.required(&self.required)).min();
+        let latest = lowest.unwrap_or_else(|| self.logs.iter().filter_map(LogTail::closed).max());
+        latest.unwrap_or_default().max(self.manifest.cut)
     }
 
     /// Fails unless the logs of a quorum of every vnode reach the point in time. The error says how far they do reach.
-    fn check_complete(&self) -> Result<()> {
+    pub(super) fn check_complete(&self) -> Result<()> {
+        self.check_required_regions()?;
         let complete = self.logs.iter().filter_map(|log| Some((log.part.node, *log.chain.as_ref().ok()?)));
         let mut present: BTreeMap<NodeId, Chain> = complete.collect();
         let Err(no_quorum) = self.check_quorum(&present) else { return Ok(()) };
@@ -117,7 +155,24 @@ impl Reached {
     }
 
     fn check_quorum(&self, present: &BTreeMap<NodeId, Chain>) -> Result<(), Incomplete> {
-        check(&self.state, self.manifest.scope.keyspaces(&self.state), present)
+        check_regions(&self.state, self.scope.keyspaces(&self.state), present, &self.required)
+    }
+
+    /// Fails if a region that was named does not exist, or if none of them has any of the data.
+    fn check_required_regions(&self) -> Result<()> {
+        let (named, ring) = (self.required.named(), self.state.ring());
+        let refuse = |reason| Err(refused(self.manifest.backup, reason));
+        if let Some(unknown) = named.iter().find(|name| ring.region(name).is_none()) {
+            let known: Vec<&str> = ring.region_names().collect();
+            return refuse(format!("the cluster had no region {unknown:?}; its regions were {}", known.join(", ")));
+        }
+        let used: BTreeSet<&str> =
+            self.scope.keyspaces(&self.state).flat_map(|it| it.replication.keys()).map(String::as_str).collect();
+        if !used.is_empty() && !used.iter().any(|region| self.required.includes(region)) {
+            let used = Vec::from_iter(used).join(", ");
+            return refuse(format!("the requested data has no replicas in the chosen regions, only in {used}"));
+        }
+        Ok(())
     }
 }
 
@@ -130,7 +185,13 @@ impl Repository {
     /// The same moment again, by its [logs](Moment::logs). Pieces that came since may close the log of another node,
     /// whose copies would be chosen then: whoever goes on with something, or does a part of it, must not see them.
     pub async fn moment_again(&self, at: Stamp, backup: Uuid, logs: &BTreeMap<NodeId, u64>) -> Result<Moment> {
-        self.complete_moment(self.reach_by(backup, Some(at), Some(logs)).await?).await
+        let reached = self.reach_by(backup, Some(at), Some(logs)).await?;
+        // The plan has judged these very chunks, for its own keyspaces and regions.
+        let is_as_planned = |log: &LogTail| logs.get(&log.part.node) == Some(&last_number(&log.pieces));
+        if !reached.logs.iter().all(is_as_planned) {
+            reached.check_complete()?;
+        }
+        self.load_moment(reached).await
     }
 
     /// The logs behind a backup up to a time, or else up to its cut.
@@ -167,30 +228,72 @@ impl Repository {
                 state = newest;
             }
         }
-        Ok(Reached { at, manifest, state, loading, logs })
+        Ok(Reached { at, scope: manifest.scope, required: self.required.clone(), manifest, state, loading, logs })
     }
 
     /// The moment that was reached, if there is enough of it.
     pub(super) async fn complete_moment(&self, reached: Reached) -> Result<Moment> {
         reached.check_complete()?;
-        let Reached { at, manifest, state, loading, mut logs } = reached;
+        self.load_moment(reached).await
+    }
+
+    async fn load_moment(&self, reached: Reached) -> Result<Moment> {
+        let (wanted, all) = (reached.keyspaces(reached.scope), reached.keyspaces(reached.manifest.scope));
+        let Reached { at, manifest, state, loading, required, mut logs, .. } = reached;
+        let has_all_quorums = all.iter().all(|keyspace| keyspace.through() >= Some(at));
+        let is_reached = |it: &KeyspaceReach| it.has_copy() && it.required(&required).all(|reach| reach >= Some(at));
+        let unreached = all.iter().filter(|keyspace| !is_reached(keyspace)).map(|keyspace| keyspace.id).collect();
         try_join_all(logs.iter_mut().map(|log| self.all_names(log, at))).await?;
         let source = |LogTail { part, pieces, names, .. }| (part.node, Source { part, pieces, names });
-        Ok(Moment { at, manifest, state, sources: logs.into_iter().map(source).collect(), loading })
+        let sources = logs.into_iter().map(source).collect();
+        Ok(Moment { at, manifest, state, sources, loading, wanted, unreached, has_all_quorums, ends: None })
     }
 }
 
 impl Moment {
-    /// Refuses a table that a restore was loading since the backup was made: what is loaded is in no log, so the backup and the
-    /// logs behind it do not hold all of it.
+    /// Refuses a table that cannot be read at this time: its keyspace lacks a quorum, or a restore was loading it after
+    /// the backup began. Restored data is in no log.
     pub fn check_whole(&self, table: TableId) -> Result<()> {
-        if !self.loading.contains(&table) {
+        let known = self.state.table(table);
+        let text = if known.is_some_and(|table| !self.reaches(table.keyspace)) {
+            "lacks a quorum of replicas in this backup and its logs; use another backup or an earlier time"
+        } else if self.loading.contains(&table) {
+            "was restored after this backup was taken, so the backup lacks the restored data; use a later backup"
+        } else {
             return Ok(());
-        }
-        let name = self.state.table(table).map_or_else(|| table.to_string(), |table| table.name.clone());
-        let text =
-            "was restored after this backup was taken, so the backup lacks the restored data; use a later backup";
+        };
+        let name = known.map_or_else(|| table.to_string(), |table| table.name.clone());
         Err(refused(self.manifest.backup, format!("table {name} {text}")))
+    }
+
+    /// Whether the backup has a copy of the keyspace, and its required regions have archived up to the time.
+    pub fn reaches(&self, keyspace: KeyspaceId) -> bool {
+        !self.unreached.contains(&keyspace)
+    }
+
+    /// Whether the keyspace was asked for. The warnings cover no others.
+    pub fn is_about(&self, keyspace: KeyspaceId) -> bool {
+        self.wanted.iter().any(|wanted| wanted.id == keyspace)
+    }
+
+    /// Whether every keyspace of the backup reaches the time in every region. The first release loads nothing less.
+    pub fn has_all_quorums(&self) -> bool {
+        self.has_all_quorums
+    }
+
+    /// A warning for each keyspace and region whose archive ends before the time.
+    pub fn missing(&self) -> Vec<String> {
+        self.wanted.iter().flat_map(|keyspace| keyspace.missing(self.at)).collect()
+    }
+
+    /// If the latest time was asked for: a warning about archived writes that are later than `at`. Fails if they are
+    /// stranded by an outage and no regions were chosen.
+    pub fn left_out(&self, at: Stamp) -> Result<Option<String>> {
+        let Some(ends) = &self.ends else { return Ok(None) };
+        match ends.writes.left_out(&ends.keyspaces, at) {
+            Some(left) if left.is_stranded && !ends.is_chosen => Err(refused(self.manifest.backup, left.refusal())),
+            left => Ok(left.map(|left| left.warning())),
+        }
     }
 
     /// The number of the cluster's vnodes.
@@ -201,8 +304,7 @@ impl Moment {
     /// The last piece of each log that is read, or 0: by these the same moment is found
     /// [again](Repository::moment_again).
     pub fn logs(&self) -> BTreeMap<NodeId, u64> {
-        let last = |source: &Source| source.pieces.last().map_or(0, |head| head.number);
-        self.sources.iter().map(|(node, source)| (*node, last(source))).collect()
+        self.sources.iter().map(|(node, source)| (*node, last_number(&source.pieces))).collect()
     }
 
     /// Whose copies of a slice amount to all of them: one node's if that is known to have every name, else those of all
@@ -233,6 +335,10 @@ impl Moment {
             Covered::ByOne(_) | Covered::ByAll => sets.into_iter().map(|(node, _)| node).collect(),
         }
     }
+}
+
+fn last_number(pieces: &[PieceHead]) -> u64 {
+    pieces.last().map_or(0, |head| head.number)
 }
 
 pub(super) fn refused(backup: Uuid, reason: String) -> Error {

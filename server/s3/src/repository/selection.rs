@@ -3,14 +3,17 @@
 //! A backup's scope (everything, a keyspace or a table) is given by ID, but users ask by name. Only the logs after some
 //! backup show which ID a name had at a given time. The newest backup is therefore examined first, and an older one if
 //! its scope does not match.
+//!
+//! A partial backup that lacks a region of the data is only a fallback. An older full backup also has that region's
+//! copy and logs, so it is preferred whenever its logs reach as far.
 
 use trefoil::backup::{IndexEntry, Scope};
 use trefoil::metadata::ClusterState;
 use trefoil::model::Stamp;
 use uuid::Uuid;
 
-use super::point_in_time::{Reached, refused};
-use super::{Moment, Repository, layout};
+use super::point_in_time::{ArchiveEnds, Reached, refused};
+use super::{Moment, Repository, decoded, layout};
 use crate::{Class, Error, Result};
 
 /// What is asked for, as it was called at the time.
@@ -56,18 +59,22 @@ impl Wanted {
 }
 
 impl Repository {
-    /// What `wanted` is brought back from as of then: `backup` if one is named, else the newest that holds it. If there was no such
-    /// thing then, the moment says so by its state.
+    /// Resolves `wanted` and `when`, starting from `backup` or else from the newest suitable one. If the data did not
+    /// exist at that time, the state of the result lacks it. [`When::Latest`] fails as [`Moment::left_out`] does.
     pub async fn moment_of(&self, wanted: &Wanted, when: When, backup: Option<Uuid>) -> Result<Moment> {
         let base = self.base(wanted, when, backup).await?;
         if when != When::Latest {
             return self.complete_moment(base).await;
         }
+        let (keyspaces, writes) = (base.keyspaces(base.scope), self.archived_writes(&base.logs).await?);
         // Names may have meant something else then.
-        self.complete_moment(self.base(wanted, When::At(base.latest()), backup).await?).await
+        let mut moment = self.complete_moment(self.base(wanted, When::At(base.latest()), backup).await?).await?;
+        moment.ends = Some(ArchiveEnds { keyspaces, writes, is_chosen: !self.required.named().is_empty() });
+        moment.left_out(moment.at)?;
+        Ok(moment)
     }
 
-    /// The backup to begin with, and the logs behind it.
+    /// The backup to start from, and the logs after it.
     async fn base(&self, wanted: &Wanted, when: When, backup: Option<Uuid>) -> Result<Reached> {
         let at = match when {
             When::At(at) => Some(at),
@@ -75,29 +82,81 @@ impl Repository {
             When::Latest => Some(Stamp(i64::MAX)),
         };
         if let Some(backup) = backup {
-            let reached = self.reach(backup, at).await?;
-            return match wanted.scope(&reached.state) {
-                Some(scope) if !reached.manifest.scope.covers(scope, &reached.state) => Err(refused(
-                    backup,
-                    "this backup does not contain the requested data; see `trefoil backup list`".to_owned(),
-                )),
-                _ => Ok(reached),
-            };
+            let reason = "this backup does not contain the requested data; see `trefoil backup list`";
+            return self.reach_for(wanted, backup, at).await?.map_err(|_| refused(backup, reason.to_owned()));
         }
         let index = self.index().await?;
-        let mut older = index.entries.iter().rev().filter(|entry| at.is_none_or(|at| entry.cut <= at));
-        let mut next = older.find(|entry| wanted.may_be_in(entry.scope));
-        while let Some(entry) = next {
-            let reached = self.reach(entry.backup, at).await?;
-            match wanted.scope(&reached.state) {
-                Some(scope) if !entry.scope.covers(scope, &reached.state) => {
-                    next = older.find(|entry| entry.scope.covers(scope, &reached.state));
+        let older = index.entries.iter().rev().filter(|entry| at.is_none_or(|at| entry.cut <= at));
+        let (mut resolved, mut fallback): (Option<(Scope, ClusterState)>, Option<Reached>) = (None, None);
+        for entry in older.filter(|entry| wanted.may_be_in(entry.scope)) {
+            if resolved.as_ref().is_some_and(|(scope, state)| !entry.scope.covers(*scope, state)) {
+                continue;
+            }
+            match self.fit(wanted, entry).await? {
+                Fit::AllRegions => match self.reach_for(wanted, entry.backup, at).await? {
+                    Ok(whole) => return Ok(better(whole, fallback, when)),
+                    Err(other) => resolved = Some(*other),
+                },
+                Fit::RequiredRegions if fallback.is_none() => {
+                    let reached = self.reach_for(wanted, entry.backup, at).await?.ok();
+                    fallback = reached.filter(Reached::has_required_quorums);
                 }
-                _ => return Ok(reached),
+                Fit::RequiredRegions | Fit::None => {}
             }
         }
-        Err(none_holds(wanted, at, &index.entries))
+        fallback.ok_or_else(|| none_holds(wanted, at, &index.entries))
     }
+
+    /// A backup and its logs, narrowed to `wanted`. If its scope does not cover that: what the name stood for.
+    async fn reach_for(&self, wanted: &Wanted, backup: Uuid, at: Option<Stamp>) -> Result<Result<Reached, Resolved>> {
+        let mut reached = self.reach(backup, at).await?;
+        match wanted.scope(&reached.state) {
+            Some(scope) if !reached.manifest.scope.covers(scope, &reached.state) => {
+                return Ok(Err(Box::new((scope, reached.state))));
+            }
+            scope => reached.scope = scope.unwrap_or(reached.scope),
+        }
+        Ok(Ok(reached))
+    }
+
+    /// The quorums that a backup has of `wanted`, judged by its manifest.
+    async fn fit(&self, wanted: &Wanted, entry: &IndexEntry) -> Result<Fit> {
+        if !entry.is_partial() {
+            return Ok(Fit::AllRegions);
+        }
+        let manifest = self.manifest(entry.backup).await?;
+        let state = decoded(&manifest.key(), ClusterState::decode(manifest.state.clone()))?;
+        // Only the logs show the regions of data that was created later.
+        let Some(scope) = wanted.scope(&state) else { return Ok(Fit::RequiredRegions) };
+        let keyspaces: Vec<_> = scope.keyspaces(&state).map(|keyspace| manifest.reach(&state, keyspace)).collect();
+        Ok(if keyspaces.iter().all(|keyspace| keyspace.through().is_some()) {
+            Fit::AllRegions
+        } else if keyspaces.iter().flat_map(|keyspace| keyspace.required(&self.required)).all(|it| it.is_some()) {
+            Fit::RequiredRegions
+        } else {
+            Fit::None
+        })
+    }
+}
+
+/// The ID that a name stood for, and the state in which it did.
+type Resolved = Box<(Scope, ClusterState)>;
+
+/// The regions in which a backup has a quorum of the requested data.
+enum Fit {
+    AllRegions,
+    RequiredRegions,
+    None,
+}
+
+/// Chooses between a backup with all regions and a newer one with only the required regions.
+fn better(whole: Reached, partial: Option<Reached>, when: When) -> Reached {
+    let is_better = |partial: &Reached| match when {
+        When::Cut => true,
+        When::At(_) => whole.check_complete().is_err(),
+        When::Latest => partial.latest() > whole.latest(),
+    };
+    partial.filter(is_better).unwrap_or(whole)
 }
 
 fn none_holds(wanted: &Wanted, at: Option<Stamp>, entries: &[IndexEntry]) -> Error {
@@ -105,6 +164,9 @@ fn none_holds(wanted: &Wanted, at: Option<Stamp>, entries: &[IndexEntry]) -> Err
     let reason = match (oldest, at) {
         (Some(cut), Some(at)) if cut > at => {
             format!("no backup was taken at or before {at}; the oldest is from {cut}")
+        }
+        _ if entries.iter().any(IndexEntry::is_partial) => {
+            "no backup has the requested data with all of its regions; choose regions with --from-regions".to_owned()
         }
         _ => "no complete backup contains the requested data; see `trefoil backup list`".to_owned(),
     };

@@ -82,8 +82,8 @@ impl Repository {
             progress(found.objects, all);
         }
         // The logs and the quorums, by the same code that a restore goes by.
-        match self.moment(manifest.cut, backup).await {
-            Ok(_) => {}
+        match self.reach(backup, None).await.and_then(|reached| reached.check_cut()) {
+            Ok(()) => {}
             Err(error) if error.class == Class::Retry || error.class == Class::Denied => return Err(error),
             Err(error) if found.faults.is_empty() => found.fault(error.place, error.reason),
             Err(_) => {}

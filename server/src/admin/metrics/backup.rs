@@ -1,12 +1,16 @@
 //! Metrics of backups and commit log archiving.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use metrics::{Unit, counter, describe_counter, describe_gauge, gauge};
+use parking_lot::Mutex;
 
 use crate::archive::Archive;
 
 const RPO_SECONDS: &str = "trefoil_backup_rpo_seconds";
+const KEYSPACE_RPO_SECONDS: &str = "trefoil_backup_keyspace_rpo_seconds";
+const LOG_LAG_SECONDS: &str = "trefoil_backup_log_lag_seconds";
 const RPO_MAX_SECONDS: &str = "trefoil_backup_rpo_max_seconds";
 const NEWEST_SECONDS: &str = "trefoil_backup_newest_age_seconds";
 const NEWEST_MAX_SECONDS: &str = "trefoil_backup_newest_age_max_seconds";
@@ -23,11 +27,21 @@ const REQUEST_RETRIES: &str = "trefoil_backup_request_retries_total";
 const REQUEST_BYTES: &str = "trefoil_backup_request_bytes_total";
 const JOBS: &str = "trefoil_backup_jobs_total";
 
+/// The keyspaces of the last scrape. A gauge keeps its value, so those of dropped keyspaces are set to 0.
+static KEYSPACES_SHOWN: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+
 /// Shows what is so now; of a node without backups, nothing.
 pub(super) fn look_at(archive: Option<&Archive>) {
     let Some(archive) = archive else { return };
     let standing = archive.standing();
-    gauge!(RPO_SECONDS).set(standing.rpo.as_secs_f64());
+    let points = archive.recovery_points();
+    gauge!(RPO_SECONDS).set(points.iter().map(|point| point.age).max().unwrap_or(standing.rpo).as_secs_f64());
+    gauge!(LOG_LAG_SECONDS).set(standing.rpo.as_secs_f64());
+    let set = |keyspace: &String, age_s: f64| gauge!(KEYSPACE_RPO_SECONDS, "keyspace" => keyspace.clone()).set(age_s);
+    points.iter().for_each(|point| set(&point.keyspace, point.age.as_secs_f64()));
+    let present: BTreeSet<String> = points.into_iter().map(|point| point.keyspace).collect();
+    let before = std::mem::replace(&mut *KEYSPACES_SHOWN.lock(), present.clone());
+    before.difference(&present).for_each(|dropped| set(dropped, 0.0));
     gauge!(NEWEST_SECONDS).set(standing.newest_age.unwrap_or(standing.up).as_secs_f64());
     if let Some(most) = standing.newest_age_max {
         gauge!(NEWEST_MAX_SECONDS).set(most.as_secs_f64());
@@ -58,8 +72,10 @@ pub(super) fn describe() {
     describe_gauge!(
         RPO_SECONDS,
         Unit::Seconds,
-        "Recovery point: age of the oldest write that losing the whole cluster now could lose"
+        "Recovery point: age of the latest time to which every keyspace can be restored"
     );
+    describe_gauge!(KEYSPACE_RPO_SECONDS, Unit::Seconds, "Age of the latest restorable time, by `keyspace`");
+    describe_gauge!(LOG_LAG_SECONDS, Unit::Seconds, "Age of the closed timestamp in this node's archived commit log");
     describe_gauge!(RPO_MAX_SECONDS, Unit::Seconds, "Alert threshold for the recovery point");
     describe_gauge!(NEWEST_SECONDS, Unit::Seconds, "Age of the newest complete backup of the whole cluster");
     describe_gauge!(NEWEST_MAX_SECONDS, Unit::Seconds, "Alert threshold for that backup's age: twice backup.every_h");

@@ -149,7 +149,7 @@ impl BackupContext {
 
 /// A question about a node's part of a backup.
 pub(super) fn about(backup: Uuid, call: Call) -> v1::BackupCall {
-    v1::BackupCall { backup: Bytes::copy_from_slice(backup.as_bytes()), call: Some(call), list_jobs: false }
+    v1::BackupCall { backup: Bytes::copy_from_slice(backup.as_bytes()), call: Some(call), ..v1::BackupCall::default() }
 }
 
 /// A phase as it is sent.

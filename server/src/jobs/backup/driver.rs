@@ -18,8 +18,8 @@ use futures_util::future::join_all;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use tokio::time::Instant;
 use trefoil::backup::{
-    Absent, Chain, Incomplete, IndexEntry, Intent, Listed, ListedPart, ListedPiece, Manifest, Part, Phase, PieceHead,
-    Scope, check, lacks_restored_data, layout,
+    Absent, Chain, Incomplete, IndexEntry, Intent, Listed, ListedPart, ListedPiece, Manifest, PARTIAL_TAG, Part, Phase,
+    PieceHead, Scope, check, completes_partially, lacks_restored_data, layout,
 };
 use trefoil::metadata::ClusterState;
 use trefoil::model::{NodeId, Stamp};
@@ -54,8 +54,8 @@ enum Step {
     Waits(String),
     /// It cannot become complete.
     Fails(String),
-    /// The manifest is there and the index lists it.
-    Complete,
+    /// The manifest is there and the index lists it. The text is empty unless the backup is partial.
+    Complete(String),
 }
 
 /// A node as the job has seen it.
@@ -162,10 +162,10 @@ impl Job {
                 archive.counts.failed.fetch_add(1, Ordering::Relaxed);
                 Ok(Some(()))
             }
-            Step::Complete => {
-                self.context.conclude(self.backup, Phase::Complete, String::new()).await;
+            Step::Complete(remark) => {
+                self.context.conclude(self.backup, Phase::Complete, remark.clone()).await;
                 archive.counts.complete.fetch_add(1, Ordering::Relaxed);
-                tracing::info!(backup = %self.backup, "backup complete");
+                tracing::info!(backup = %self.backup, remark, "backup complete");
                 Ok(Some(()))
             }
         }
@@ -218,10 +218,17 @@ impl Job {
                 gaps.insert(*node, "it had not loaded a restored table yet".to_owned());
             }
         }
-        if let Err(incomplete) = check(&state, intent.scope.keyspaces(&state), &chains) {
+        let Err(incomplete) = check(&state, intent.scope.keyspaces(&state), &chains) else {
+            return self.finish(intent, cut, &state, &chains, &gaps).await;
+        };
+        if !completes_partially(&state, (intent.scope, &intent.tag), &Vec::from_iter(chains.keys().copied())) {
             return Ok(self.short_of(incomplete.to_string()));
         }
-        self.finish(intent, cut, &state, &chains, &gaps).await
+        let partial = Intent { tag: PARTIAL_TAG.to_owned(), ..intent.clone() };
+        Ok(match self.finish(&partial, cut, &state, &chains, &gaps).await? {
+            Step::Complete(_) => Step::Complete(format!("partial: {incomplete}")),
+            step => step,
+        })
     }
 
     /// Whether every node has finished all writes that it stamped at or before the cut.
@@ -387,7 +394,7 @@ impl Job {
         }
         match archive.change_index(|index| index.add(IndexEntry::of(&manifest))).await {
             Err(refused @ StepError::Refused(_)) => Ok(Step::Fails(refused.to_string())),
-            listed => listed.map(|()| Step::Complete),
+            listed => listed.map(|()| Step::Complete(String::new())),
         }
     }
 

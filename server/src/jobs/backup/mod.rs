@@ -2,10 +2,11 @@
 //! lists a consistent cut of them.
 //!
 //! ```text
-//!   upload      every node    new SSTables and log chunks ─► bucket
-//!   scheduler   every node    starts backups that are due, takes over those whose driver is gone
-//!   driver      one node      intent ─► parts ─► cut ─► logs archived through the cut ─► manifest ─► index
-//!   part        every node    snapshot ─► its files uploaded ─► the list of them
+//!   upload          every node   new SSTables and log chunks ─► bucket
+//!   scheduler       every node   starts backups that are due, takes over those whose driver is gone
+//!   driver          one node     intent ─► parts ─► cut ─► logs archived through the cut ─► manifest ─► index
+//!   part            every node   snapshot ─► its files uploaded ─► the list of them
+//!   recovery_point  every node   the restorable time of each keyspace; one node reads the bucket for all
 //! ```
 //!
 //! All of it runs on the control runtime and its blocking threads, off the request path. The state and the bucket
@@ -18,6 +19,7 @@ mod calls;
 mod driver;
 mod early_close;
 pub(crate) mod part;
+mod recovery_point;
 mod scheduler;
 #[cfg(test)]
 mod tests;
@@ -51,15 +53,17 @@ pub struct BackupContext {
     early_close: Option<EarlyClose>,
     /// Since when a backup has been due without any node starting it.
     due_since: Mutex<Option<Instant>>,
+    followed: Mutex<recovery_point::Followed>,
 }
 
-/// Starts the uploads and the scheduler, which run until [`Archive::stop`].
+/// Starts the uploads, the scheduler and the tracking of the recovery point, which run until [`Archive::stop`].
 pub fn run(context: &Arc<BackupContext>) {
     let archive = &context.archive;
     let store = context.shared.replica.store();
     archive.start(upload::files(archive.clone(), store.clone()));
     archive.start(upload::commit_log(archive.clone(), store.clone()));
     archive.start(scheduler::run(context.clone()));
+    archive.start(recovery_point::run(context.clone()));
 }
 
 impl BackupContext {
@@ -72,6 +76,7 @@ impl BackupContext {
             driving: Mutex::default(),
             early_close: None,
             due_since: Mutex::default(),
+            followed: Mutex::default(),
         }
     }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
-use trefoil::backup::{Intent, Scope};
+use trefoil::backup::{Intent, SCHEDULED_TAG, Scope, satisfying_schedule};
 use trefoil::model::{NodeId, Stamp};
 use trefoil::snapshot::Cause;
 use uuid::Uuid;
@@ -91,7 +91,8 @@ impl BackupContext {
             }
         }
         self.remove_stale_snapshots().await?;
-        let complete = index.entries.iter().filter(|entry| entry.scope == Scope::All).map(|entry| entry.began_at);
+        let alive: Vec<NodeId> = self.shared.peers.alive().iter().copied().collect();
+        let complete = satisfying_schedule(&index.entries, &self.shared.cluster.load(), &alive).into_iter();
         if check == Check::Running || !self.is_due(complete, &intents) {
             *self.due_since.lock() = None;
             return Ok(());
@@ -100,7 +101,7 @@ impl BackupContext {
         // A node that sees it due and does not begin it has no way to the bucket, perhaps.
         if since.elapsed() >= self.archive.settings.absent_after * self.turn(None) {
             tracing::info!("starting a scheduled backup");
-            let job = NewJob { name: String::new(), tag: "scheduled".to_owned(), scope: Scope::All };
+            let job = NewJob { name: String::new(), tag: SCHEDULED_TAG.to_owned(), scope: Scope::All };
             self.begin(job).await?;
         }
         Ok(())

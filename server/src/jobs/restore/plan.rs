@@ -8,8 +8,8 @@ use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use prost::Message;
 use tonic::Code;
-use trefoil::backup::StoredFile;
-use trefoil::metadata::{ClusterState, Entry, RestoreBegun, RestoredTable};
+use trefoil::backup::{RequiredRegions, StoredFile};
+use trefoil::metadata::{ClusterState, Entry, Level, RestoreBegun, RestoredTable};
 use trefoil::model::{InertOptions, Keyspace, KeyspaceId, Stamp, Table, TableId, Type, UserType, Vnode};
 use trefoil_proto::convert::schema as convert;
 use trefoil_proto::v1;
@@ -82,7 +82,8 @@ pub async fn plan(
         return Err(v1::Error::new(Code::FailedPrecondition, text, v1::Outcome::NotApplied).into());
     }
     let cluster = if request.cluster.is_empty() { state.cluster() } else { id("cluster", &request.cluster)? };
-    let repository = Repository::new(bucket, cluster);
+    let required = RequiredRegions::only(request.from_regions.iter().cloned());
+    let repository = Repository::new(bucket, cluster).with_required_regions(required);
     let source = format!("cluster {cluster}{}", if cluster == state.cluster() { " (this one)" } else { "" });
     if request.backup.is_empty() && repository.index().await.map_err(failed)?.entries.is_empty() {
         return Err(PlanError::Nothing(format!("{source} has no complete backup in its index")));
@@ -91,10 +92,7 @@ pub async fn plan(
     if moment.state.keyspaces().next().is_none() {
         return Err(PlanError::Nothing(format!("{source} had no keyspaces at {}", moment.at)));
     }
-    // Every node reads the backup, and a node of an older build could not.
-    let readable = state.require_level(moment.state.level(), "restoring this backup");
-    readable
-        .map_err(|refusal| v1::Error::new(Code::FailedPrecondition, refusal.to_string(), v1::Outcome::NotApplied))?;
+    check_level(&state, &moment)?;
     let wanted = Wanted::of(&moment, &what, &request)?;
     let types = wanted.types(&moment.state, &state);
     if wanted.tables.is_empty() && !wanted.left_out.is_empty() {
@@ -111,12 +109,24 @@ pub async fn plan(
     let logs = moment.logs().into_iter().map(|(node, last_piece)| v1::RestoreLog { node: node.0, last_piece });
     let record = v1::RestoreRecord { order: Some(order), began_us: clock::wall_us(), logs: logs.collect() };
     let keyspaces = wanted.keyspaces(&request.regions);
-    let told = told(&moment, &wanted, &state, &request, &keyspaces);
+    let mut told = told(&moment, &wanted, &state, &request, &keyspaces);
+    told.warnings = moment.missing();
+    told.warnings.extend(moment.left_out(moment.at).map_err(failed)?);
     let created = wanted.keyspaces.iter().filter(|keyspace| !exists(keyspace));
     let options = created.filter_map(|it| Some((it.name.clone(), moment.state.keyspace_options(it.id)?.clone())));
     let keyspace_options = options.collect();
     let begun = RestoreBegun { restore, plan: record.encode_to_vec().into(), keyspaces, types, tables: wanted.tables };
     Ok(Plan { begun, told, keyspace_options })
+}
+
+/// Every node reads the backup, so none may be too old for it.
+fn check_level(state: &ClusterState, moment: &Moment) -> Result<(), v1::Error> {
+    let mut allowed = state.require_level(moment.state.level(), "restoring this backup");
+    if !moment.has_all_quorums() {
+        let feature = "restoring to a time that some keyspace or region has not archived";
+        allowed = allowed.and_then(|()| state.require_level(Level::TWO, feature));
+    }
+    allowed.map_err(|refusal| v1::Error::new(Code::FailedPrecondition, refusal.to_string(), v1::Outcome::NotApplied))
 }
 
 /// The moment that is asked for.
@@ -184,7 +194,11 @@ impl Wanted {
         let is_part = |(_, table): &mut (Arc<Keyspace>, Arc<Table>)| moment.check_whole(table.id).is_err();
         let left_out = found.extract_if(.., is_part);
         let left_out = left_out.map(|(keyspace, table)| {
-            format!("table {}.{} is left out: a restore loaded it after the backup was made", keyspace.name, table.name)
+            let reason = match moment.reaches(keyspace.id) {
+                true => "a restore loaded it after the backup was made",
+                false => "the backup has no copy of it",
+            };
+            format!("table {}.{} is left out: {reason}", keyspace.name, table.name)
         });
         let left_out: Vec<String> = left_out.collect();
         if !request.table_as.is_empty() && !matches!(what, What::Table(_)) {

@@ -62,7 +62,7 @@ fn a_found_cluster_has_a_name_backups_and_a_latest_restorable_time() {
         );
         let latest = repository.moment_of(&Wanted::All, When::Latest, None).await.unwrap().at;
         assert!(latest > world.manifest.cut);
-        assert_eq!(repository.latest_restorable(&overview).await.unwrap(), Some(latest));
+        assert_eq!(repository.latest_restorable(&overview).await.unwrap().latest, Some(latest));
         assert!(repository.exists().await.unwrap());
         assert!(!Repository::new(bucket.clone(), Uuid::from_u128(9)).exists().await.unwrap());
         let expected = format!("clusters found: demo (--cluster {CLUSTER}, no prefix; backups: 1)");

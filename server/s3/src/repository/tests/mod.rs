@@ -3,6 +3,7 @@
 
 mod clocks;
 mod discovering;
+mod following;
 mod mirroring;
 mod moments;
 mod pruning;

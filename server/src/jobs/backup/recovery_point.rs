@@ -1,0 +1,153 @@
+//! Keeps this node's view of the restorable time of each keyspace up to date.
+//!
+//! The lowest live node follows all archived logs in the bucket, and the others copy its cursors. The cost in bucket
+//! requests therefore grows with the number of nodes, not its square, and a node that takes over reads nothing twice.
+//! A node whose copy becomes stale reads the bucket itself.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::Instant;
+use trefoil::backup::{FollowedBackup, LogCursor, Scope, restorable};
+use trefoil::commitlog::Position;
+use trefoil::metadata::Level;
+use trefoil::model::{KeyspaceId, NodeId, Stamp};
+use trefoil_proto::v1;
+use uuid::Uuid;
+
+use super::BackupContext;
+
+/// Rounds per `backup.log_every_s`.
+const ROUNDS_PER_CHUNK: u32 = 3;
+
+/// The shortest pause between two rounds.
+const ROUND_MIN: Duration = Duration::from_millis(500);
+
+/// Peers that are asked in one round, at most.
+const PEERS_ASKED_MAX: usize = 3;
+
+const WHAT: &str = "reading the archived logs for the recovery point";
+
+/// The cursors, and when they were last at the ends of the logs.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Followed {
+    backups: Vec<FollowedBackup>,
+    read_at: Option<Instant>,
+}
+
+pub(super) async fn run(context: Arc<BackupContext>) {
+    let round = ROUND_MIN.max(context.archive.settings.log_every / ROUNDS_PER_CHUNK);
+    let mut was_behind = false;
+    loop {
+        let has_more = context.update_recovery_point(round).await;
+        if has_more {
+            continue;
+        }
+        let points = context.archive.recovery_points();
+        let is_behind = points.iter().any(|point| point.has_backup && point.age > context.archive.rpo_max());
+        match (std::mem::replace(&mut was_behind, is_behind), is_behind) {
+            (false, true) => {
+                tracing::error!("the restorable time has missed the recovery point objective; see `trefoil status`");
+            }
+            (true, false) => tracing::info!("the restorable time has caught up"),
+            _ => {}
+        }
+        tokio::time::sleep(round).await;
+    }
+}
+
+impl BackupContext {
+    /// One round. Returns whether more chunks wait to be read.
+    async fn update_recovery_point(&self, round: Duration) -> bool {
+        let state = self.shared.cluster.load_full();
+        let mut followed = self.followed.lock().clone();
+        // Nodes of the first release do not answer the call.
+        let alive = self.shared.peers.alive();
+        let peers = alive.iter().copied().filter(|node| *node != self.own() && state.level() >= Level::TWO);
+        let peers: Vec<NodeId> = peers.take(PEERS_ASKED_MAX).collect();
+        // Each node waits a round longer than the one before it, so that one reader is enough.
+        let rank = peers.iter().filter(|node| **node < self.own()).count() as u32;
+        let patience = if rank == 0 { Duration::ZERO } else { round * (rank + 1) };
+        let fresh = round * 2;
+        if rank > 0 || followed.read_at.is_none_or(|at| at.elapsed() >= fresh) {
+            followed = self.copy_from_peers(followed, &peers, fresh).await;
+        }
+        let mut outcome = Ok(true);
+        if state.keyspaces().next().is_some() && followed.read_at.is_none_or(|at| at.elapsed() >= patience) {
+            outcome = self.archive.repository.follow(&mut followed.backups, &state).await;
+            if matches!(outcome, Ok(true)) {
+                followed.read_at = Some(Instant::now());
+            }
+        }
+        match &outcome {
+            Ok(_) => self.archive.succeeded(WHAT),
+            Err(error) => self.archive.failed(WHAT, error.to_string()),
+        }
+        self.archive.set_restorable(restorable(&followed.backups, &state));
+        *self.followed.lock() = followed;
+        matches!(outcome, Ok(false))
+    }
+
+    /// The most recent cursors of this node and its peers. Stops at the first peer whose cursors are `fresh`.
+    async fn copy_from_peers(&self, mut best: Followed, peers: &[NodeId], fresh: Duration) -> Followed {
+        let call = v1::BackupCall { list_logs: true, ..v1::BackupCall::default() };
+        for peer in peers {
+            let asked_at = Instant::now();
+            let answer = self.call(*peer, &call).await.ok();
+            let Some(found) = answer.and_then(|answer| Followed::from_proto(answer, asked_at)) else { continue };
+            let is_fresh = found.read_at.is_some_and(|at| at.elapsed() < fresh);
+            if found.read_at > best.read_at {
+                best = found;
+            }
+            if is_fresh {
+                break;
+            }
+        }
+        best
+    }
+
+    /// This node's cursors, for a peer.
+    pub(crate) fn followed_logs(&self) -> v1::FollowedLogs {
+        let Followed { backups, read_at } = self.followed.lock().clone();
+        let log = |(node, cursor): (NodeId, LogCursor)| v1::FollowedLog {
+            node: node.0,
+            next_chunk: cursor.next,
+            segment: cursor.from.map(|from| from.segment),
+            offset: cursor.from.map_or(0, |from| from.offset),
+            closed_us: cursor.closed.0,
+        };
+        let backup = |FollowedBackup { backup, scope, logs }| v1::FollowedBackup {
+            backup: Bytes::copy_from_slice(backup.as_bytes()),
+            keyspace: if let Scope::Keyspace(id) = scope { Some(id.0) } else { None },
+            logs: logs.into_iter().map(log).collect(),
+        };
+        v1::FollowedLogs {
+            age_ms: read_at.map(|at| at.elapsed().as_millis() as u64 + 1),
+            backups: backups.into_iter().map(backup).collect(),
+        }
+    }
+}
+
+impl Followed {
+    /// `None` if the peer has not read the logs yet, or the message is invalid. A copy never appears newer than its
+    /// original.
+    fn from_proto(message: v1::FollowedLogs, asked_at: Instant) -> Option<Followed> {
+        let log = |log: v1::FollowedLog| {
+            let from = log.segment.map(|segment| Position { segment, offset: log.offset });
+            (NodeId(log.node), LogCursor { next: log.next_chunk, from, closed: Stamp(log.closed_us) })
+        };
+        let backup = |backup: v1::FollowedBackup| {
+            Some(FollowedBackup {
+                backup: Uuid::from_slice(&backup.backup).ok()?,
+                scope: backup.keyspace.map_or(Scope::All, |id| Scope::Keyspace(KeyspaceId(id))),
+                logs: backup.logs.into_iter().map(log).collect(),
+            })
+        };
+        let read_at = asked_at.checked_sub(Duration::from_millis(message.age_ms?))?;
+        Some(Followed {
+            backups: message.backups.into_iter().map(backup).collect::<Option<_>>()?,
+            read_at: Some(read_at),
+        })
+    }
+}

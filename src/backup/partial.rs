@@ -1,0 +1,62 @@
+//! Partial backups: scheduled backups that completed although some keyspace lacked a quorum in some region.
+//!
+//! A partial backup is an ordinary manifest of everything, marked by its tag. It is a complete backup of the keyspaces
+//! that have all their quorums in it, and serves restores from the regions that have. It never replaces a full backup:
+//! not in pruning, not in the schedule once the nodes are back, and not in the age of the newest backup.
+
+use std::collections::BTreeMap;
+
+use super::index::IndexEntry;
+use super::manifest::{Manifest, Scope};
+use super::reach::KeyspaceReach;
+use crate::metadata::{ClusterState, Level};
+use crate::model::{Keyspace, NodeId, Stamp};
+
+/// The tag of a backup that the scheduler starts.
+pub const SCHEDULED_TAG: &str = "scheduled";
+
+/// The tag of a partial backup.
+pub const PARTIAL_TAG: &str = "scheduled-partial";
+
+impl IndexEntry {
+    /// Whether some keyspace lacks a quorum in it.
+    pub fn is_partial(&self) -> bool {
+        self.tag == PARTIAL_TAG && self.absent > 0
+    }
+
+    /// Whether it is a backup of everything, with every quorum.
+    pub fn is_full(&self) -> bool {
+        self.scope == Scope::All && !self.is_partial()
+    }
+}
+
+impl Manifest {
+    /// Whether some keyspace lacks a quorum in it.
+    pub fn is_partial(&self) -> bool {
+        self.tag == PARTIAL_TAG && !self.absent.is_empty()
+    }
+
+    /// How far the backup reaches without later logs: to its cut, in the regions where it has a quorum.
+    pub fn reach(&self, state: &ClusterState, keyspace: &Keyspace) -> KeyspaceReach {
+        KeyspaceReach::of(state, keyspace, &self.parts.iter().map(|part| (part.node, self.cut)).collect())
+    }
+}
+
+/// Whether a backup that lacks some quorum completes as a partial one, with the nodes that are `present`. An operator's
+/// backup does not: it is expected to hold everything. Nor does any at level 1, where the first release would take it
+/// for a full one.
+pub fn completes_partially(state: &ClusterState, (scope, tag): (Scope, &str), present: &[NodeId]) -> bool {
+    let closed: BTreeMap<NodeId, Stamp> = present.iter().map(|node| (*node, Stamp::default())).collect();
+    let has_copy = || state.keyspaces().any(|keyspace| KeyspaceReach::of(state, keyspace, &closed).has_copy());
+    state.level() >= Level::TWO && scope == Scope::All && tag == SCHEDULED_TAG && has_copy()
+}
+
+/// The start times of the backups that postpone the next scheduled one. A partial backup does so only while the nodes
+/// that are `alive` cannot make a full one.
+pub fn satisfying_schedule(entries: &[IndexEntry], state: &ClusterState, alive: &[NodeId]) -> Vec<Stamp> {
+    let closed: BTreeMap<NodeId, Stamp> = alive.iter().map(|node| (*node, Stamp::default())).collect();
+    let lacks_quorum = entries.iter().any(IndexEntry::is_partial)
+        && state.keyspaces().any(|keyspace| KeyspaceReach::of(state, keyspace, &closed).through().is_none());
+    let counted = entries.iter().filter(|entry| entry.is_full() || (entry.is_partial() && lacks_quorum));
+    counted.map(|entry| entry.began_at).collect()
+}

@@ -1,0 +1,104 @@
+//! Decides up to which time a keyspace can be restored. Restores, `backup list` and the recovery point all use it.
+//!
+//! Quorums are judged per keyspace and region. A region's archive *reaches* T if, for every vnode, a quorum of its
+//! replicas has a part and a gapless log closed through T. It then holds every write up to T that a quorum in that
+//! region acknowledged. A keyspace is consistent up to the lowest reach of its regions.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::metadata::ClusterState;
+use crate::model::{Keyspace, KeyspaceId, NodeId, Stamp, Vnode};
+
+/// The regions whose archives must reach the point in time of a restore. By default, all of them.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct RequiredRegions(BTreeSet<String>);
+
+impl RequiredRegions {
+    /// Only these regions; all if there are none.
+    pub fn only(names: impl IntoIterator<Item = String>) -> RequiredRegions {
+        RequiredRegions(names.into_iter().collect())
+    }
+
+    /// The regions that were named; empty by default.
+    pub fn named(&self) -> &BTreeSet<String> {
+        &self.0
+    }
+
+    /// Whether the region is required.
+    pub fn includes(&self, region: &str) -> bool {
+        self.0.is_empty() || self.0.contains(region)
+    }
+}
+
+/// How far the archive of one keyspace reaches.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct KeyspaceReach {
+    /// The keyspace.
+    pub id: KeyspaceId,
+    /// Its name.
+    pub name: String,
+    /// The reach of each region that has replicas; `None` if the backup lacks a quorum there.
+    pub regions: BTreeMap<String, Option<Stamp>>,
+}
+
+impl KeyspaceReach {
+    /// `closed` has the nodes with a part, each with the closed timestamp at the end of its gapless log.
+    pub fn of(state: &ClusterState, keyspace: &Keyspace, closed: &BTreeMap<NodeId, Stamp>) -> KeyspaceReach {
+        let ring = state.ring();
+        let mut regions: BTreeMap<String, Option<Stamp>> = BTreeMap::new();
+        for name in keyspace.replication.keys() {
+            let of_vnode = |vnode| {
+                let replicas = ring.replicas_of(keyspace, Vnode(vnode)).nodes;
+                let local = replicas.iter().filter(|replica| Some(replica.region) == ring.region(name));
+                let mut times: Vec<Option<Stamp>> = local.map(|replica| closed.get(&replica.node).copied()).collect();
+                times.sort_unstable_by(|one, other| other.cmp(one));
+                times.get(times.len() / 2).copied()
+            };
+            if let Some(reach) = (0..ring.vnode_bits().count()).filter_map(of_vnode).min() {
+                regions.insert(name.clone(), reach);
+            }
+        }
+        KeyspaceReach { id: keyspace.id, name: keyspace.name.clone(), regions }
+    }
+
+    /// The latest time to which the keyspace can be restored from all of its regions.
+    pub fn through(&self) -> Option<Stamp> {
+        self.regions.values().copied().min().flatten()
+    }
+
+    /// The reach of each required region that has replicas.
+    pub fn required(&self, required: &RequiredRegions) -> impl Iterator<Item = Option<Stamp>> {
+        self.regions.iter().filter(|(region, _)| required.includes(region)).map(|(_, reach)| *reach)
+    }
+
+    /// Whether the backup has a quorum in any region, and so a copy of the keyspace.
+    pub fn has_copy(&self) -> bool {
+        self.regions.values().any(Option::is_some)
+    }
+
+    /// The regions whose archives end before `at`.
+    pub fn regions_before(&self, at: Stamp) -> impl Iterator<Item = (&str, Option<Stamp>)> {
+        let short = self.regions.iter().filter(move |(_, reach)| **reach < Some(at));
+        short.map(|(region, reach)| (region.as_str(), *reach))
+    }
+
+    /// Describes the data that a restore to `at` may lack, one line per region.
+    pub fn missing(&self, at: Stamp) -> Vec<String> {
+        let name = &self.name;
+        if !self.has_copy() {
+            return vec![format!("keyspace {name}: its tables are left out, because this backup has no copy of them")];
+        }
+        let describe = |(region, reach): (&str, Option<Stamp>)| {
+            let when = match reach {
+                Some(reach) => format!("after {reach}"),
+                None => "at any time (this backup was taken without it)".to_owned(),
+            };
+            format!(
+                "keyspace {name}: writes acknowledged only in region {region} {when} may be missing, and data that \
+                 was deleted only there may reappear"
+            )
+        };
+        self.regions_before(at).map(describe).collect()
+    }
+}
