@@ -5,13 +5,16 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use tonic::Code;
 use trefoil_client::{BucketPath, Grant, Right, Scope, SnapshotOf};
+use trefoil_proto::v1::data_client::DataClient;
 use trefoil_proto::v1::restore_request::What;
-use trefoil_proto::v1::{BackupPlace, RestoreRequest};
+use trefoil_proto::v1::{BackupPlace, Consistency, RestoreRequest};
+use trefoil_s3::local::HttpFault;
+use uuid::Uuid;
 
 use super::{Secured, code, on_everything, on_keyspace, on_table, read};
 use crate::bucket::Bucket;
 use crate::cluster::Cluster;
-use crate::door::table;
+use crate::door::{table, timed, write_request};
 use crate::wait::until;
 
 fn request(place: Option<BackupPlace>) -> RestoreRequest {
@@ -80,4 +83,31 @@ async fn b094_a_restore_reads_only_where_the_role_may() {
     until("the table opens", async || read(&secured.caller("root")).await).await;
     assert_eq!(code(read(&secured.caller("app")).await), Code::PermissionDenied, "the grant went with the table");
     assert_eq!(code(read(&secured.caller("former")).await), Code::Unauthenticated, "a restore revives no role");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cancelling_a_restore_needs_the_schema_right_on_its_keyspace() {
+    let bucket = Bucket::serve().await;
+    let secured = Secured::start(Cluster::prepare_in(&["a"], bucket.settings())).await;
+    secured.apply("CREATE KEYSPACE other").await;
+    secured.create("operator", &[on_everything(Right::Restore), on_keyspace(Right::Schema, "other")]).await;
+    let written = DataClient::new(secured.caller("root")).mutate(timed(write_request(1, 1, Consistency::One))).await;
+    written.unwrap();
+    secured.root.create_backup("", "", SnapshotOf::All).await.unwrap();
+    until("it is complete", async || secured.root.backups_complete().await.unwrap().pop().ok_or("no backup")).await;
+    // The restore is planned, but cannot load its SSTable.
+    bucket.fail(|request| {
+        let is_download = request.method == "GET" && request.path.contains("/obj/");
+        is_download.then_some(HttpFault::Answers(403, "AccessDenied"))
+    });
+    let began = secured.root.run_restore(RestoreRequest { table_as: "copy".to_owned(), ..request(None) }).await;
+    let restore = Uuid::from_slice(&began.unwrap().restore).unwrap();
+
+    let operator = secured.client("operator").await;
+    let error = operator.cancel_restore(restore).await.unwrap_err().to_string();
+    assert!(error.contains("lacks the schema right on keyspace app"), "{error}");
+    assert_eq!(secured.root.restores(Some(restore)).await.unwrap().len(), 1);
+    secured.root.grant("operator", &[on_keyspace(Right::Schema, "app")]).await.unwrap();
+    operator.cancel_restore(restore).await.unwrap();
+    assert!(secured.root.restores(Some(restore)).await.unwrap().is_empty());
 }
