@@ -2,6 +2,7 @@
 
 mod dev;
 mod levels;
+mod backups;
 mod links;
 mod local_region;
 
