@@ -161,7 +161,9 @@ impl Admin {
         crew: Option<Arc<BackupContext>>,
         peering: Arc<Cluster>,
     ) -> Admin {
-        Admin::with(peering, shares, crew)
+        let limits = crate::config::RepairConfig::default();
+        let auditor = crate::jobs::audit::Auditor::new(peering.clone(), limits.disk_mib_per_s, limits.wan_mib_per_s);
+        Admin::with(peering, shares, crew, auditor)
     }
 
     /// Starts, queries or ends the restore task of a node, which may be this one.

@@ -50,6 +50,7 @@ use crate::coordinate::{Admission, CounterTurns, Guardrails, Lane, LanePostman, 
 use crate::foreground::Foreground;
 use crate::hints::{Ground, HintSettings, Hints};
 use crate::jobs;
+use crate::jobs::audit::Auditor;
 use crate::jobs::restore::task::{RestoreTasks, S3Buckets, TaskContext};
 use crate::jobs::timekeeping::{CeilingFile, Timekeeper, keep_raised};
 use crate::metadata_log::{MetadataLog, RaftLog, Timing};
@@ -271,7 +272,8 @@ impl Node {
         let postman = Arc::new(LanePostman::new(lanes.clone()));
         let directory = settings.data_directory.join("hints");
         shared.hints.start(Ground { vfs, directory, owner: identity, postman }).map_err(StartError::Thread)?;
-        let admin = Arc::new(Admin::with(cluster.clone(), restore_tasks.clone(), backups.clone()));
+        let auditor = Auditor::new(cluster.clone(), settings.repair.disk_mib_per_s, settings.repair.wan_mib_per_s);
+        let admin = Arc::new(Admin::with(cluster.clone(), restore_tasks.clone(), backups.clone(), auditor));
         let _ = port.lanes.set(lanes.clone()); // Both are set once, here.
         let _ = port.admin.set(admin.clone());
         let mut node =
@@ -280,6 +282,7 @@ impl Node {
         node.tasks.push(tokio::spawn(jobs::restore::run(admin.restores.clone())));
         let closed_behind = settings.replication.closed_behind;
         node.tasks.push(tokio::spawn(jobs::verify::compare_lost(admin.verifier.clone(), closed_behind)));
+        node.tasks.push(tokio::spawn(admin.auditor.clone().expire_sessions()));
         node.catch_up().await;
         backups.iter().for_each(jobs::backup::run);
         node.serve_clients(open(client_port, settings.client_setting(), &settings.client_address)?, &admin)?;

@@ -113,7 +113,7 @@ impl Unseen {
         self.below.is_some_and(|below| timestamp < below)
     }
 
-    fn deletion(&self, deletion: Option<Deletion>) -> Option<Deletion> {
+    pub(crate) fn deletion(&self, deletion: Option<Deletion>) -> Option<Deletion> {
         deletion.filter(|deletion| !self.hides(deletion.timestamp))
     }
 
@@ -147,7 +147,7 @@ impl Unseen {
     }
 
     /// What shows of a row; `None` if nothing does.
-    fn row(&self, row: EncodedRow) -> Result<Option<EncodedRow>> {
+    pub(crate) fn row(&self, row: EncodedRow) -> Result<Option<EncodedRow>> {
         if self.is_normal_row(row.bytes())? {
             return Ok(Some(row));
         }

@@ -246,10 +246,15 @@ fn lacking(table: TableId, whole: &[Partition<'_>], answer: &[Partition<'_>]) ->
         let own = answer.next_if(|other| other.header.key == partition.header.key);
         let mutation = lacking_in_partition(table, partition, own)?;
         if !mutation.is_empty() {
-            mutations.extend(split(mutation, PIECE_BYTES_MAX));
+            mutations.extend(pieces(mutation));
         }
     }
     Ok(mutations)
+}
+
+/// A mutation as pieces that each fit one log record.
+pub(crate) fn pieces(mutation: Mutation) -> Vec<Mutation> {
+    split(mutation, PIECE_BYTES_MAX)
 }
 
 fn lacking_in_partition(table: TableId, whole: &Partition<'_>, own: Option<&Partition<'_>>) -> Result<Mutation> {

@@ -35,6 +35,7 @@ pub use merges::{MergeTask, Merges};
 pub use pages::{PageAnswer, PageRound};
 pub use sources::{Found, Sources, to_renumber};
 
+pub mod audit;
 mod fetcher;
 mod importers;
 mod lacking;

@@ -62,7 +62,7 @@ pub struct Finding {
     pub differing: u64,
     /// The partitions that contain them.
     pub differing_partitions: u64,
-    /// Differing rows that are now durable on all replicas.
+    /// Differing rows that are now durable on all replicas that took part.
     pub healed: u64,
     /// Why the result does not count, if so.
     pub unproven: Option<Unproven>,

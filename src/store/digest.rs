@@ -12,12 +12,14 @@
 use std::collections::BTreeMap;
 
 use super::Store;
+use super::view::View;
+use crate::codec::EncodedRow;
 use crate::codec::entry::put_entry;
 use crate::codec::sha256::Sha256;
 use crate::compaction::Purge;
 use crate::model::{
-    Direction, Fragment, Merge, PartitionKey, ReadCommand, ScanRange, Slice, Stream, TableId, Target, Timestamp,
-    TokenRange,
+    Direction, Fragment, Merge, PartitionKey, ReadCommand, ReadCost, ScanRange, Slice, Stream, TableId, Target,
+    Timestamp, TokenRange,
 };
 use crate::sstable::{Access, FragmentStream};
 use crate::{Error, Result};
@@ -38,6 +40,18 @@ pub struct DigestRange {
     pub now_s: i64,
     /// Deletions with earlier timestamps do not count, nor what has expired with such a one; `None`: all count.
     pub purged_before: Option<Timestamp>,
+}
+
+/// The data that [`Store::walk`] visits.
+pub(crate) struct Walk<'a> {
+    pub(crate) table: TableId,
+    pub(crate) tokens: TokenRange,
+    /// A partition within `tokens` to begin with, and the rows to visit in it; without slices, only its header.
+    pub(crate) first: Option<(&'a PartitionKey, &'a [Slice])>,
+    /// Whether the partitions after `first` are visited too.
+    pub(crate) continues: bool,
+    /// Values that have expired by then are left out.
+    pub(crate) now_s: i64,
 }
 
 /// One partition.
@@ -131,37 +145,85 @@ impl Store {
         let tables = self.memory.tables.load();
         let table = tables.get(&range.table).ok_or(Error::UnknownTable { table: range.table })?;
         let (view, spec) = (table.view(), table.spec());
-        self.admit(spec.keyspace, &view, &whole_rows(range))?;
-        let after = range.after.as_ref().map(|key| (key.token(), key.bytes().clone()));
-        let (scan, all) = (ScanRange { after, tokens: range.tokens }, [Slice::all()]);
+        self.admit(spec.keyspace, &view, &whole_rows(range.table, range.tokens))?;
         let digests = || {
-            let mut sources: Vec<FragmentStream> = Vec::new();
-            sources.extend(view.memtables().map(|memtable| memtable.scan(scan.clone(), &all, Direction::Forward)));
-            for file in view.files.iter().filter(|file| file.sstable.may_matter_to_scan(&scan, &all)) {
-                sources.push(file.sstable.scan(scan.clone(), &all, Direction::Forward, Access::Disk)?);
-            }
-            let merged = Merge::new(sources, Direction::Forward);
+            let merged = Merge::new(scan(&view, range.tokens, range.after.as_ref())?, Direction::Forward);
             take(Purge::new(merged, range.now_s, spec.live.clone(), |_| Ok(range.purged_before)), limit)
         };
         digests().map_err(|error| self.on_failed_read(table, error, Access::Disk))
     }
+
+    /// Passes merged fragments to `visit` while it returns true, with all tombstones but without dropped columns. Reads
+    /// files.
+    pub(crate) fn walk(
+        &self,
+        walk: &Walk<'_>,
+        mut visit: impl FnMut(Fragment<EncodedRow>) -> Result<bool>,
+    ) -> Result<()> {
+        let tables = self.memory.tables.load();
+        let table = tables.get(&walk.table).ok_or(Error::UnknownTable { table: walk.table })?;
+        let (view, spec) = (table.view(), table.spec());
+        self.admit(spec.keyspace, &view, &whole_rows(walk.table, walk.tokens))?;
+        let mut drain = |sources: Vec<FragmentStream>| -> Result<bool> {
+            let merged = Merge::new(sources, Direction::Forward);
+            let mut fragments = Purge::new(merged, walk.now_s, spec.live.clone(), |_| Ok(None));
+            while let Some(fragment) = fragments.next()? {
+                if !visit(fragment)? {
+                    return Ok(false);
+                }
+            }
+            Ok(true)
+        };
+        let mut run = || -> Result<()> {
+            let wants_more = walk.first.map_or(Ok(true), |(key, slices)| drain(partition(&view, key, slices)?))?;
+            if wants_more && walk.continues {
+                drain(scan(&view, walk.tokens, walk.first.map(|(key, _)| key))?)?;
+            }
+            Ok(())
+        };
+        run().map_err(|error| self.on_failed_read(table, error, Access::Disk))
+    }
 }
 
-/// The range as a read, which a quarantined file may forbid.
-fn whole_rows(range: &DigestRange) -> ReadCommand {
+/// The sources of the partitions within `tokens` that follow `after`.
+fn scan(view: &View, tokens: TokenRange, after: Option<&PartitionKey>) -> Result<Vec<FragmentStream>> {
+    let range = ScanRange { after: after.map(|key| (key.token(), key.bytes().clone())), tokens };
+    let (all, mut sources) = ([Slice::all()], Vec::new());
+    sources.extend(view.memtables().map(|memtable| memtable.scan(range.clone(), &all, Direction::Forward)));
+    for file in view.files.iter().filter(|file| file.sstable.may_matter_to_scan(&range, &all)) {
+        sources.push(file.sstable.scan(range.clone(), &all, Direction::Forward, Access::Disk)?);
+    }
+    Ok(sources)
+}
+
+/// The sources of some slices of one partition.
+fn partition(view: &View, key: &PartitionKey, slices: &[Slice]) -> Result<Vec<FragmentStream>> {
+    let (mut sources, mut cost) = (Vec::new(), ReadCost::default());
+    for memtable in view.memtables() {
+        sources.extend(memtable.partition(key, slices, Direction::Forward)?);
+    }
+    for file in &view.files {
+        let found = file.sstable.partition(key, slices, &[], Direction::Forward, Access::Disk, &mut cost)?;
+        sources.extend(found.map(|found| found.fragments));
+    }
+    Ok(sources)
+}
+
+/// The tokens as a read, which a quarantined file may forbid.
+fn whole_rows(table: TableId, tokens: TokenRange) -> ReadCommand {
     ReadCommand {
-        table: range.table,
-        target: Target::Scan(range.tokens),
+        table,
+        target: Target::Scan(tokens),
         slices: Vec::new(),
         direction: Direction::Forward,
         after: None,
-        now_s: range.now_s,
+        now_s: 0,
         limit_rows: u32::MAX,
         limit_bytes: u32::MAX,
     }
 }
 
-fn take(mut fragments: impl Stream<crate::codec::EncodedRow>, limit: usize) -> Result<DigestPage> {
+fn take(mut fragments: impl Stream<EncodedRow>, limit: usize) -> Result<DigestPage> {
     let mut partitions: Vec<PartitionDigest> = Vec::new();
     let mut open: Option<(PartitionKey, u64, Sha256)> = None;
     let mut bytes = Vec::new();

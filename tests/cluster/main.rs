@@ -69,6 +69,7 @@ mod overload;
 mod own;
 mod partial;
 mod peer_port;
+mod plant;
 mod process;
 mod proxy;
 mod regions;

@@ -16,7 +16,10 @@ const SERVER: Layers = &[
     (&["api::grpc", "api::http"], "front ends: decode, call one function, encode"),
     (&["admin"], "operations that the front ends share"),
     (&["auth"], "identities, rights and the audit log"),
-    (&["jobs::restore", "jobs::backup", "jobs::verify", "jobs::catch_up", "jobs::timekeeping"], "background work"),
+    (
+        &["jobs::restore", "jobs::backup", "jobs::verify", "jobs::audit", "jobs::catch_up", "jobs::timekeeping"],
+        "background work",
+    ),
     (&["cluster"], "handles that jobs share"),
     (&["coordinate"], "requests in flight"),
     (&["replication", "archive"], "state, without tasks of its own"),

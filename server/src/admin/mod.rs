@@ -38,6 +38,7 @@ use trefoil_proto::v1::CallKind;
 
 use crate::cluster::Cluster;
 use crate::coordinate::Shared;
+use crate::jobs::audit::Auditor;
 use crate::jobs::backup::BackupContext;
 use crate::jobs::restore::RestoreContext;
 use crate::jobs::restore::task::RestoreTasks;
@@ -52,12 +53,25 @@ pub struct Admin {
     backups: Option<Arc<BackupContext>>,
     pub(crate) restores: Arc<RestoreContext>,
     pub(crate) verifier: Arc<Verifier>,
+    pub(crate) auditor: Arc<Auditor>,
 }
 
 impl Admin {
-    pub(crate) fn with(cluster: Arc<Cluster>, tasks: Arc<RestoreTasks>, backups: Option<Arc<BackupContext>>) -> Admin {
+    pub(crate) fn with(
+        cluster: Arc<Cluster>,
+        tasks: Arc<RestoreTasks>,
+        backups: Option<Arc<BackupContext>>,
+        auditor: Auditor,
+    ) -> Admin {
         let restores = Arc::new(RestoreContext { cluster: cluster.clone(), tasks, backups: backups.clone() });
-        Admin { verifier: Arc::new(Verifier::new(cluster.clone())), cluster, backups, restores }
+        let auditor = Arc::new(auditor);
+        Admin {
+            verifier: Arc::new(Verifier::new(cluster.clone(), auditor.clone())),
+            auditor,
+            cluster,
+            backups,
+            restores,
+        }
     }
 
     /// Answers an administrative call from another node. `body` is the encoded request of that kind of call.
@@ -68,6 +82,7 @@ impl Admin {
             CallKind::Snapshot => self.answer_snapshots(body).await,
             CallKind::Compaction => self.answer_compaction(body).await,
             CallKind::Digests => self.verifier.answer_digests(body).await,
+            CallKind::Audit => self.auditor.answer(body).await,
             CallKind::Hints => self.answer_hints(body).await,
             CallKind::Rebuild => self.answer_rebuild(body),
             CallKind::Replication => self.answer_replication(body).await,

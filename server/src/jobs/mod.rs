@@ -1,6 +1,7 @@
 //! Long-running background work, one folder per job. Jobs reach the node through [`crate::cluster::Cluster`];
 //! [`crate::node`] starts them and [`crate::admin`] controls them. A new job, such as a scheduled repair, belongs here.
 
+pub(crate) mod audit;
 pub(crate) mod backup;
 pub(crate) mod catch_up;
 pub(crate) mod restore;

@@ -1,8 +1,8 @@
 //! Clusters in several regions, behind links that delay, count bytes and can be cut. The submodules are tests.
 
+mod backups;
 mod dev;
 mod levels;
-mod backups;
 mod links;
 mod local_region;
 

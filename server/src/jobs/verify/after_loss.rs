@@ -1,7 +1,7 @@
 //! Compares all replicas of vnodes that once lost data, until they are identical.
 //!
 //! ```text
-//!   a placement was renumbered ─ a pause: what was on its way has come ─► every table: digests of all replicas
+//!   a placement was renumbered ─ a pause: what was on its way has come ─► a dry run of the audit, every table
 //!                                    ▲                                        │ all the same ─► Entry::Compared
 //!                                    └─ a longer one: they differ, or one is away ─┘
 //! ```
@@ -12,7 +12,7 @@
 //!
 //! The lowest node that is seen alive does it. What was found stands in the metadata; nothing else is kept.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -66,20 +66,25 @@ impl Comparer {
         let state = self.verifier.cluster.state();
         self.due.retain(|slice, _| state.keyspace(slice.0).is_some() && !state.names_tell(*slice));
         for keyspace in state.keyspaces() {
-            let mut same = BTreeMap::new();
-            for vnode in (0..state.ring().vnode_bits().count()).map(Vnode) {
-                if !state.names_tell((keyspace.id, vnode)) && self.compare(&state, keyspace, vnode).await {
-                    same.insert(vnode, state.ring().placement(vnode));
-                }
+            let vnodes = (0..state.ring().vnode_bits().count()).map(Vnode);
+            let lost = vnodes.filter(|vnode| !state.names_tell((keyspace.id, *vnode)));
+            let due: BTreeSet<Vnode> = lost.filter(|vnode| self.is_due(&state, keyspace, *vnode)).collect();
+            let equal = self.verifier.equal_vnodes(&state, keyspace, &due).await;
+            for vnode in due.difference(&equal) {
+                self.due.entry((keyspace.id, *vnode)).and_modify(|due| {
+                    due.at = clock::after(due.pause);
+                    due.pause = (due.pause * 2).min(PAUSE_MAX);
+                });
             }
-            if !same.is_empty() {
-                self.tell(keyspace, same).await;
+            if !equal.is_empty() {
+                self.tell(keyspace, equal.into_iter().map(|vnode| (vnode, state.ring().placement(vnode))).collect())
+                    .await;
             }
         }
     }
 
-    /// Whether all replicas of a slice hold the same; not if it is not due, or one of them is away.
-    async fn compare(&mut self, state: &Arc<ClusterState>, keyspace: &Arc<Keyspace>, vnode: Vnode) -> bool {
+    /// Whether the pause of a keyspace vnode is over and all its replicas are alive.
+    fn is_due(&mut self, state: &ClusterState, keyspace: &Keyspace, vnode: Vnode) -> bool {
         let placement = state.ring().placement(vnode);
         let first = Due { placement, at: clock::after(self.behind), pause: self.behind };
         let due = self.due.entry((keyspace.id, vnode)).or_insert(first);
@@ -89,15 +94,7 @@ impl Comparer {
         let replicas = state.ring().replicas_of(keyspace, vnode);
         let (alive, own) = (self.verifier.cluster.shared.peers.alive(), self.verifier.cluster.node());
         let are_there = replicas.nodes.iter().all(|replica| replica.node == own || alive.contains(&replica.node));
-        if clock::now() < due.at || !are_there {
-            return false;
-        }
-        let are_same = self.verifier.hold_the_same(state, keyspace, vnode).await;
-        if !are_same {
-            due.at = clock::after(due.pause);
-            due.pause = (due.pause * 2).min(PAUSE_MAX);
-        }
-        are_same
+        clock::now() >= due.at && are_there
     }
 
     async fn tell(&self, keyspace: &Keyspace, vnodes: BTreeMap<Vnode, u64>) {

@@ -1,4 +1,4 @@
-//! Computes this node's digests of a vnode (`trefoil::store::digest`), and requests those of other nodes.
+//! The digest calls of cluster level 1: computes this node's digests of a vnode, and requests those of other nodes.
 
 use std::time::Duration;
 

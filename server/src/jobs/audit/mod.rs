@@ -1,0 +1,166 @@
+//! Runs audits, and answers the audit calls of other nodes. The protocol is [`trefoil::repair::audit`]; this module
+//! gives it peer calls, threads, the commit log and the throttles.
+//!
+//! Every step runs on a blocking thread, never on a lane. Work happens only while a call is being answered, so dropping
+//! an audit stops it on all replicas.
+
+mod throttle;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, join_all};
+use tonic::Status;
+use trefoil::model::{Instant, Stamp};
+use trefoil::received::Slice;
+use trefoil::repair::audit::{Action, Audit, Call, Input, Local, Replies, Serving, Sessions, Standing};
+use trefoil::repair::outcome::{AuditOutcome, AuditTask};
+use trefoil_proto::v1;
+
+use crate::clock;
+use crate::cluster::Cluster;
+use crate::replication::{Replication, off_runtime};
+use throttle::Throttle;
+
+/// How often abandoned sessions are looked for.
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
+
+/// This node's part in audits.
+pub(crate) struct Auditor {
+    cluster: Arc<Cluster>,
+    sessions: Arc<Sessions>,
+    disk: Throttle,
+    wan: Throttle,
+}
+
+/// Keeps the purge watermarks of some vnodes from rising.
+struct Pins<'a>(&'a Replication, Vec<Slice>);
+
+impl Pins<'_> {
+    fn add(&mut self, slices: Vec<Slice>) {
+        let mut exchange = self.0.exchange.lock();
+        slices.iter().for_each(|slice| exchange.pin(*slice));
+        self.1.extend(slices);
+    }
+}
+
+impl Drop for Pins<'_> {
+    fn drop(&mut self) {
+        self.1.iter().for_each(|slice| self.0.exchange.lock().unpin(*slice));
+    }
+}
+
+impl Auditor {
+    /// The limits hold for all audits of this node together.
+    pub(crate) fn new(cluster: Arc<Cluster>, disk_mib_per_s: u64, wan_mib_per_s: u64) -> Auditor {
+        let (disk, wan) = (Throttle::new(disk_mib_per_s), Throttle::new(wan_mib_per_s));
+        Auditor { cluster, sessions: Arc::default(), disk, wan }
+    }
+
+    /// Runs one audit. Every failure is part of the outcome, and the future may be dropped at any point.
+    pub(crate) async fn audit(&self, task: AuditTask) -> AuditOutcome {
+        self.audit_naming(task, 0).await
+    }
+
+    /// The same, and describes the first `names` differing partitions.
+    pub(crate) async fn audit_naming(&self, task: AuditTask, names: usize) -> AuditOutcome {
+        let plan = || {
+            let wall = Stamp(self.cluster.shared.peers.wall_us());
+            Audit::new(self.cluster.node(), &self.cluster.state(), &task, rand::random(), wall).naming(names)
+        };
+        let (mut audit, mut replies) = (plan(), Replies::new());
+        loop {
+            let stepped = off_runtime(move || (audit.step(replies), audit)).await;
+            let calls;
+            // After a panic, an audit that has not begun reports everything as not proven.
+            (calls, audit) = stepped.unwrap_or_else(|| (Vec::new(), plan()));
+            if calls.is_empty() {
+                return audit.finish(&self.cluster.state());
+            }
+            replies = self.call_all(calls).await;
+        }
+    }
+
+    /// Answers a call of another node.
+    pub(crate) async fn answer(&self, body: Bytes) -> Result<Bytes, Status> {
+        self.serve(body).await.map_err(Status::failed_precondition)
+    }
+
+    /// Frees the memory of audits whose driver has stopped. Runs until it is dropped.
+    pub(crate) async fn expire_sessions(self: Arc<Self>) {
+        loop {
+            tokio::time::sleep(EXPIRY_INTERVAL).await;
+            self.sessions.expire(clock::now());
+        }
+    }
+
+    /// Boxed, because answering a call can make further calls to this node.
+    fn call_all(&self, calls: Vec<Call>) -> BoxFuture<'_, Replies> {
+        join_all(calls.into_iter().map(|call| self.call(call))).boxed()
+    }
+
+    async fn call(&self, Call { to, body, timeout_us }: Call) -> Result<Bytes, String> {
+        let (cluster, timeout) = (&self.cluster, Duration::from_micros(timeout_us));
+        if to == cluster.node() {
+            let answer = tokio::time::timeout(timeout, self.serve(body)).await;
+            return answer.map_err(|_| format!("it did not answer within {timeout:?}"))?;
+        }
+        if !cluster.shared.peers.alive().contains(&to) {
+            return Err("it is down or unreachable".to_owned());
+        }
+        let ring = cluster.state().ring().clone();
+        let is_remote = ring.region_of(to) != ring.region_of(cluster.node());
+        self.wan.pass(if is_remote { body.len() as u64 } else { 0 }).await;
+        let answer =
+            cluster.rpc.call(to, v1::CallKind::Audit, body, timeout).await.map_err(|error| error.to_string())?;
+        self.wan.pass(if is_remote { answer.len() as u64 } else { 0 }).await;
+        Ok(answer)
+    }
+
+    async fn serve(&self, body: Bytes) -> Result<Bytes, String> {
+        const ABORTED: &str = "the task was aborted";
+        let mut serving = off_runtime(move || Serving::new(body)).await.ok_or(ABORTED)??;
+        let mut pins = Pins(&self.cluster.shared.replication, Vec::new());
+        let (mut input, mut unrested_us) = (Input::Continue, 0);
+        loop {
+            let (cluster, sessions) = (self.cluster.clone(), self.sessions.clone());
+            let stepped = off_runtime(move || {
+                // Short steps add up until they are worth a rest.
+                let mut since = Instant(clock::now().0.saturating_sub(unrested_us));
+                let action = step(&cluster, &sessions, &mut serving, input);
+                cluster.foreground.give_way(&mut since);
+                (serving, action, clock::now().since_us(since))
+            });
+            let action;
+            (serving, action, unrested_us) = stepped.await.ok_or(ABORTED)?;
+            input = Input::Continue;
+            match action? {
+                Action::Throttle(bytes) => self.disk.pass(bytes).await,
+                Action::Wait(micros) => tokio::time::sleep(Duration::from_micros(micros)).await,
+                Action::Pin(slices) => pins.add(slices),
+                Action::Call(calls) => input = Input::Replies(self.call_all(calls).await),
+                Action::Log(records) => {
+                    let replica = &self.cluster.shared.replica;
+                    input = Input::Logged(self.cluster.intake.log_all(records, |job| replica.submit(job)).await);
+                }
+                Action::Reply(answer) => return Ok(answer),
+            }
+        }
+    }
+}
+
+fn step(cluster: &Cluster, sessions: &Sessions, serving: &mut Serving, input: Input) -> Result<Action, String> {
+    let (state, replication) = (cluster.state(), &cluster.shared.replication);
+    let local = Local {
+        node: cluster.node(),
+        state: &state,
+        store: &replication.store,
+        sessions,
+        standing: &|slice| Standing::of(&replication.exchange.lock(), slice),
+        now: clock::now(),
+        wall: Stamp(cluster.shared.peers.wall_us()),
+    };
+    serving.step(&local, input)
+}

@@ -1,0 +1,194 @@
+//! Compares one vnode with the calls that nodes of cluster level 1 answer: a digest of the vnode, then of each partition.
+//!
+//! A partition that is written constantly differs in every round, each time in another way. Only a difference that is
+//! unchanged since the previous round counts; the rest is reported as not compared.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use trefoil::model::{NodeId, Vnode};
+use trefoil::repair::outcome::NamedPartition;
+use trefoil::store::digest::{Difference, compare};
+use trefoil_proto::convert::schema as convert;
+use trefoil_proto::v1;
+
+use super::digests::{Digests, KEYS_MAX};
+use super::{Found, NAMED_MAX, Verified};
+
+/// How often a difference is checked again, and the pause before each check.
+const LOOKS_AGAIN: u32 = 3;
+const SETTLE: Duration = Duration::from_millis(1_000);
+
+/// One comparison of a vnode.
+#[derive(Default)]
+struct Look {
+    partitions: u64,
+    /// Who is meant by `held` of a difference.
+    nodes: Vec<NodeId>,
+    differing: Vec<Difference>,
+    /// Those beyond the ones that were kept.
+    uncounted: u64,
+    /// Replicas that did not take part, or not with all partitions, and why.
+    missing: Vec<(NodeId, String)>,
+}
+
+impl Look {
+    /// Takes out the partitions that changed since the look `before`, and says so of the replicas on which they did.
+    fn leave_out_written(&mut self, before: &[Difference]) {
+        let mut written = vec![false; self.nodes.len()];
+        self.differing.retain(|one| {
+            let Some(other) = earlier(before, one).filter(|other| other.held != one.held) else { return true };
+            let held = one.held.iter().zip(&other.held);
+            written.iter_mut().zip(held).for_each(|(is_written, (now, then))| *is_written |= now != then);
+            false
+        });
+        let written = self.nodes.iter().zip(written).filter(|(_, is_written)| *is_written);
+        let reason = "partitions were being written while they were compared";
+        self.missing.extend(written.map(|(node, _)| (*node, reason.to_owned())));
+    }
+}
+
+/// What an earlier look found of the same partition. `before` is in the order of the ring.
+fn earlier<'a>(before: &'a [Difference], one: &Difference) -> Option<&'a Difference> {
+    let at = before.binary_search_by(|other| other.key.cmp(&one.key)).ok()?;
+    Some(&before[at])
+}
+
+impl Verified {
+    /// Compares one vnode.
+    pub(super) async fn compare_digests(&self, vnode: Vnode) -> Found {
+        let Look { partitions, nodes, differing, uncounted, missing } = self.vnode(vnode).await;
+        let named = |Difference { key, held }| NamedPartition {
+            table: self.table.id,
+            key,
+            held: nodes.iter().copied().zip(held).collect(),
+        };
+        let count = differing.len() as u64 + uncounted;
+        Found { partitions, differing: count, named: differing.into_iter().map(named).collect(), missing }
+    }
+
+    async fn vnode(&self, vnode: Vnode) -> Look {
+        let replicas = self.state.ring().replicas_of(&self.keyspace, vnode);
+        let nodes: Vec<NodeId> = replicas.nodes.iter().map(|replica| replica.node).collect();
+        let mut call = v1::DigestCall {
+            table: convert::table_id(self.table.id),
+            vnode: vnode.0,
+            now_s: self.verifier.cluster.shared.peers.wall_us().div_euclid(1_000_000),
+            ..v1::DigestCall::default()
+        };
+        let (mut nodes, mut summaries, mut missing) = self.ask(nodes, &call).await;
+        call.purged_before_us = self.purged_before(&summaries);
+        if !are_equal(&summaries) && call.purged_before_us.is_some() {
+            // Below it a deletion may be gone from one replica and not yet from another.
+            let (answered, again, silent) = self.ask(nodes, &call).await;
+            (nodes, summaries) = (answered, again);
+            missing.extend(silent);
+        }
+        if are_equal(&summaries) {
+            let partitions = summaries.first().map_or(0, |summary| summary.partitions);
+            return Look { partitions, missing, nodes, ..Look::default() };
+        }
+        let mut found = self.partitions(nodes, &call).await;
+        let mut before = Vec::new();
+        for _ in 0..LOOKS_AGAIN {
+            if found.differing.is_empty() {
+                break;
+            }
+            tokio::time::sleep(SETTLE).await;
+            call.now_s = self.verifier.cluster.shared.peers.wall_us().div_euclid(1_000_000);
+            before = std::mem::take(&mut found.differing);
+            let missing = std::mem::take(&mut found.missing);
+            found = self.partitions(found.nodes, &call).await;
+            found.missing.extend(missing);
+            found.differing.retain(|one| earlier(&before, one).is_some());
+        }
+        found.leave_out_written(&before);
+        found.missing.extend(missing);
+        found
+    }
+
+    /// The timestamps whose deletions any replica may have purged: what one of them knows to be everywhere is so.
+    fn purged_before(&self, told: &[Digests]) -> Option<i64> {
+        let known = told.iter().map(|told| told.known_through.0).max().filter(|known| *known > 0)?;
+        known.checked_sub(i64::from(self.table.options.lateness_s) * 1_000_000)
+    }
+
+    /// Compares partition by partition.
+    async fn partitions(&self, nodes: Vec<NodeId>, call: &v1::DigestCall) -> Look {
+        let mut call = v1::DigestCall { limit: KEYS_MAX as u32, ..call.clone() };
+        let mut found = Look { nodes, ..Look::default() };
+        loop {
+            let (nodes, told, missing) = self.ask(found.nodes.clone(), &call).await;
+            if !missing.is_empty() {
+                // Whoever fell silent cannot be compared: the vnode is not, and what was found before is told.
+                found.missing.extend(missing);
+                return found;
+            }
+            found.nodes = nodes;
+            let pages: Vec<_> = told.into_iter().map(|told| told.page).collect();
+            let compared = compare(&pages);
+            found.partitions += compared.partitions;
+            let room = NAMED_MAX.saturating_sub(found.differing.len());
+            found.uncounted += compared.differing.len().saturating_sub(room) as u64;
+            found.differing.extend(compared.differing.into_iter().take(room));
+            match compared.next {
+                Some(next) => call.after = next.bytes().clone(),
+                None => return found,
+            }
+        }
+    }
+
+    /// Asks all of them at once; those that answered with what they told, and the others.
+    async fn ask(
+        &self,
+        nodes: Vec<NodeId>,
+        call: &v1::DigestCall,
+    ) -> (Vec<NodeId>, Vec<Digests>, Vec<(NodeId, String)>) {
+        let told = join_all(nodes.iter().map(|node| self.verifier.digests(*node, call.clone()))).await;
+        let (mut answered, mut all, mut missing) = (Vec::new(), Vec::new(), Vec::new());
+        for (node, told) in nodes.into_iter().zip(told) {
+            match told {
+                Ok(told) => {
+                    answered.push(node);
+                    all.push(told);
+                }
+                Err(reason) => missing.push((node, reason)),
+            }
+        }
+        (answered, all, missing)
+    }
+}
+
+fn are_equal(summaries: &[Digests]) -> bool {
+    summaries.windows(2).all(|pair| pair[0].digest == pair[1].digest)
+}
+
+#[cfg(test)]
+mod tests {
+    use trefoil::model::PartitionKey;
+    use trefoil::store::digest::{DIGEST_BYTES, PartitionDigest};
+
+    use super::*;
+
+    /// A partition of which the replicas hold these.
+    fn difference(key: u8, held: [u8; 3]) -> Difference {
+        let key = PartitionKey::from_bytes(vec![0, key].into());
+        let digest = |digest| Some(PartitionDigest { key: key.clone(), rows: 1, digest: [digest; DIGEST_BYTES] });
+        Difference { held: held.map(digest).to_vec(), key }
+    }
+
+    /// A partition that was written all the time differed in every look, and was told as a difference.
+    #[test]
+    fn what_changes_from_look_to_look_is_no_difference() {
+        let in_order = |mut all: Vec<Difference>| {
+            all.sort_by_cached_key(|one| one.key.clone());
+            all
+        };
+        let before = in_order(vec![difference(1, [1, 1, 2]), difference(2, [1, 1, 2])]);
+        let differing = in_order(vec![difference(1, [3, 1, 4]), difference(2, [1, 1, 2])]);
+        let mut found = Look { nodes: vec![NodeId(1), NodeId(2), NodeId(3)], differing, ..Look::default() };
+        found.leave_out_written(&before);
+        assert_eq!(found.differing, [difference(2, [1, 1, 2])]);
+        assert_eq!(found.missing.iter().map(|(node, _)| *node).collect::<Vec<_>>(), [NodeId(1), NodeId(3)]);
+    }
+}

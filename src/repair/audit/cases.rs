@@ -1,0 +1,118 @@
+//! Decides which replica offers its version of a differing item to which others.
+//!
+//! The newest version is offered first. Usually it contains the others, and then they are never sent. Each region gets
+//! a version from a holder of its own if it has one, and otherwise across the WAN, once.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, VecDeque};
+
+use super::content::Version;
+use super::items::Item;
+use super::message::Verdict;
+use super::wire::Hash;
+use crate::model::NodeId;
+
+/// One item whose hashes differed.
+#[derive(Debug)]
+pub(super) struct Case {
+    pub(super) item: Item,
+    /// The versions that have not been offered yet; `None` until the item is inspected.
+    pub(super) versions: Option<VecDeque<Held>>,
+    /// Whether some replica lacked a part.
+    pub(super) differs: bool,
+    /// Whether some replica refused a part that may have been deleted.
+    pub(super) is_withheld: bool,
+    /// Whether some replica failed to read or write it.
+    pub(super) has_failed: bool,
+}
+
+/// A version and the replicas that have it.
+#[derive(Debug)]
+pub(super) struct Held {
+    version: Version,
+    /// The nearest first.
+    holders: Vec<NodeId>,
+    is_attested: bool,
+    is_retry: bool,
+}
+
+/// The answers to the offers of one version.
+#[derive(Debug, Default)]
+pub(super) struct Offers {
+    /// The version that each source found and offered.
+    pub(super) versions: Vec<Option<Hash>>,
+    pub(super) verdicts: Vec<(NodeId, Verdict)>,
+}
+
+impl Case {
+    pub(super) fn new(item: Item) -> Case {
+        Case { item, versions: None, differs: false, is_withheld: false, has_failed: false }
+    }
+
+    /// Takes each replica's version. `requested` is the number of replicas that the audit began with.
+    pub(super) fn on_inspected(&mut self, found: &[(NodeId, Option<Version>)], requested: usize) {
+        let mut versions: Vec<Held> = Vec::new();
+        for (node, version) in found.iter().filter_map(|(node, version)| Some((*node, (*version)?))) {
+            if let Some(held) = versions.iter_mut().find(|held| held.version == version) {
+                held.holders.push(node);
+                continue;
+            }
+            // A tombstone is purged only once all replicas have it, so the holders of deleted data have each lost it.
+            // That may happen to one replica, but hardly to half of them.
+            let witnesses = found.iter().filter(|(_, other)| other.is_some_and(|it| it.live == version.live)).count();
+            let is_attested = witnesses >= 2 && 2 * witnesses >= requested;
+            versions.push(Held { version, holders: vec![node], is_attested, is_retry: false });
+        }
+        versions.sort_by_key(|held| Reverse(held.version.newest));
+        self.versions = Some(versions.into());
+    }
+
+    /// The next version to offer: the targets of each source. Skips versions that nobody can give or needs.
+    pub(super) fn next_offers(
+        &mut self,
+        present: &[NodeId],
+        region: impl Fn(NodeId) -> u32,
+    ) -> Option<(bool, BTreeMap<NodeId, Vec<NodeId>>)> {
+        let versions = self.versions.as_mut()?;
+        loop {
+            let held = versions.front()?;
+            let sources = || held.holders.iter().filter(|holder| present.contains(holder));
+            let mut offers: BTreeMap<NodeId, Vec<NodeId>> = BTreeMap::new();
+            for target in present.iter().filter(|node| !held.holders.contains(node)) {
+                let near = sources().find(|source| region(**source) == region(*target));
+                if let Some(source) = near.or(sources().next()) {
+                    offers.entry(*source).or_default().push(*target);
+                }
+            }
+            if !offers.is_empty() {
+                return Some((held.is_attested, offers));
+            }
+            versions.pop_front();
+        }
+    }
+
+    /// Takes the answers to all offers of [`Case::next_offers`].
+    pub(super) fn on_offered(&mut self, offers: &Offers) {
+        let Some(versions) = &mut self.versions else { return };
+        let Some(held) = versions.pop_front() else { return };
+        // If the source's row has changed since, the other holders may lack a part of the offer.
+        if offers.versions.iter().all(|offered| *offered == Some(held.version.hash)) {
+            let is_contained = |node: &NodeId| offers.verdicts.iter().any(|(by, it)| by == node && !it.has_more);
+            versions.retain(|other| other.is_retry || !other.holders.iter().any(is_contained));
+        }
+        if !offers.verdicts.iter().any(|(_, verdict)| verdict.withheld) {
+            return;
+        }
+        if held.is_retry || versions.is_empty() {
+            self.is_withheld = true;
+        } else {
+            // A later version may bring the tombstone.
+            versions.push_back(Held { is_retry: true, ..held });
+        }
+    }
+
+    /// Gives the item up.
+    pub(super) fn fail(&mut self) {
+        (self.versions, self.has_failed) = (Some(VecDeque::new()), true);
+    }
+}

@@ -1,0 +1,411 @@
+//! Drives one audit from its plan to its outcome.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use super::cases::{Case, Offers};
+use super::content::Version;
+use super::descent::{Descent, Next, fits};
+use super::items::{Item, Span, Sum};
+use super::message::{Answers, Problems, Pushed, Request};
+use super::plan::{Plan, Unit, plan};
+use super::round::{Job, Round};
+use super::tree::Branches;
+use super::wire::{Hash, Runs, Wire};
+use super::{Call, Replies};
+use crate::metadata::ClusterState;
+use crate::model::{NodeId, PartitionKey, Stamp};
+use crate::repair::outcome::{AuditOutcome, AuditTask, NamedPartition, Unproven};
+use crate::store::digest::PartitionDigest;
+
+/// Partitions that are described in one request.
+const DESCRIBED_AT_ONCE: usize = 256;
+
+/// One audit. Call [`Audit::step`] until it returns no calls, then [`Audit::finish`]. It may be dropped at any point.
+#[derive(Debug)]
+pub struct Audit {
+    plan: Plan,
+    /// The replicas that still take part, the nearest first.
+    present: Vec<NodeId>,
+    /// The findings begin with the plan's units.
+    outcome: AuditOutcome,
+    /// The metadata with which the audit was planned.
+    state: ClusterState,
+    round: Round,
+    stage: Stage,
+    /// The question that `round` is asking.
+    asked: Option<Asked>,
+    descent: Descent,
+    cases: Vec<Case>,
+    last_differing: Option<(Unit, PartitionKey)>,
+    /// Differing partitions to describe, and how many more may be added.
+    to_name: VecDeque<(Unit, PartitionKey)>,
+    names_left: usize,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    Watermarks,
+    Begin,
+    Scan,
+    Counts,
+    Compare,
+    Done,
+}
+
+#[derive(Debug)]
+enum Asked {
+    Watermarks,
+    Scan,
+    Counts,
+    Sums(usize),
+    Split(Vec<(Span, u8)>),
+    /// Indices of cases.
+    Inspect(Vec<usize>),
+    /// For each job: its targets and its cases.
+    Push(Vec<(Vec<NodeId>, Vec<usize>)>),
+    Describe(usize),
+    End,
+}
+
+/// Each replica's answer to one question.
+type ByReplica<T> = Vec<(NodeId, Result<T, String>)>;
+
+impl Audit {
+    /// Plans an audit on node `own`, which need not be a replica. `session` must be unique in the cluster.
+    pub fn new(own: NodeId, state: &ClusterState, task: &AuditTask, session: u64, wall: Stamp) -> Audit {
+        let (plan, mut present, findings) = plan(state, task, wall);
+        let round = Round::new(own, state.ring().clone(), Hash(session));
+        present.sort_by_key(|node| (round.region(*node) != round.region(own), *node != own));
+        Audit {
+            stage: if plan.units() == 0 { Stage::Done } else { Stage::Watermarks },
+            plan,
+            present,
+            outcome: AuditOutcome { findings, ..AuditOutcome::default() },
+            state: state.clone(),
+            round,
+            asked: None,
+            descent: Descent::default(),
+            cases: Vec::new(),
+            last_differing: None,
+            to_name: VecDeque::new(),
+            names_left: 0,
+        }
+    }
+
+    /// Asks for the first `limit` differing partitions in [`AuditOutcome::named`].
+    pub fn naming(self, limit: usize) -> Audit {
+        Audit { names_left: limit, ..self }
+    }
+
+    /// Takes the replies to the previous calls, none at first, and returns the calls to make next, all at once.
+    pub fn step(&mut self, mut replies: Replies) -> Vec<Call> {
+        loop {
+            let calls = self.round.step(std::mem::take(&mut replies));
+            if !calls.is_empty() {
+                return calls;
+            }
+            let answers = self.round.take_answers();
+            if let Some(asked) = self.asked.take() {
+                self.on_answers(asked, answers);
+            }
+            if self.stage == Stage::Done || self.present.is_empty() {
+                return Vec::new();
+            }
+            self.asked = Some(self.ask());
+        }
+    }
+
+    /// The outcome, judged by the latest metadata.
+    pub fn finish(mut self, state: &ClusterState) -> AuditOutcome {
+        self.close_cases();
+        let absent = self.outcome.absent.first_key_value();
+        let absent = absent.map(|(node, reason)| Unproven::Replica { node: *node, reason: reason.clone() });
+        let unfinished = (self.stage != Stage::Done).then(|| Unproven::Invalid("the audit was stopped".to_owned()));
+        for (unit, finding) in (0..self.plan.units() as Unit).zip(&mut self.outcome.findings) {
+            let changed = self.plan.scope(state, unit).err();
+            finding.unproven = changed.or(absent.clone()).or(finding.unproven.take()).or(unfinished.clone());
+        }
+        let name = |region: u32| self.state.ring().region_names().nth(region as usize).map(str::to_owned);
+        let links = self.round.traffic.links.iter();
+        self.outcome.links =
+            links.filter_map(|((from, to), bytes)| Some(((name(*from)?, name(*to)?), *bytes))).collect();
+        AuditOutcome { streamed_bytes: self.round.traffic.streamed, ..self.outcome }
+    }
+
+    fn ask(&mut self) -> Asked {
+        let (request, asked) = match self.stage {
+            Stage::Watermarks => {
+                (Request::Watermarks((self.plan.keyspace, self.plan.vnodes.clone())), Asked::Watermarks)
+            }
+            Stage::Begin => (Request::Begin(self.plan.clone()), Asked::Scan),
+            Stage::Scan => (Request::Scan, Asked::Scan),
+            Stage::Counts => (Request::Counts, Asked::Counts),
+            Stage::Compare | Stage::Done => match self.push() {
+                Some(asked) => return asked,
+                None => self.next_question(),
+            },
+        };
+        let asks_all = !matches!(asked, Asked::Watermarks | Asked::Counts);
+        let targets = if asks_all { self.present.clone() } else { self.present[..1].to_vec() };
+        self.round.add(Job::new(&request, targets));
+        asked
+    }
+
+    fn next_question(&mut self) -> (Request, Asked) {
+        // Covering tombstones are settled first. The rows below them are then equal and need not be sent.
+        for is_covering in [true, false] {
+            let is_due = |case: &Case| case.versions.is_none() && case.item.position.place.is_covering() == is_covering;
+            let due: Vec<usize> = (0..self.cases.len()).filter(|at| is_due(&self.cases[*at])).collect();
+            if !due.is_empty() {
+                let items = due.iter().map(|at| self.cases[*at].item.clone()).collect();
+                return (Request::Inspect(items), Asked::Inspect(due));
+            }
+        }
+        self.close_cases();
+        match self.descent.next() {
+            Some(Next::Sums(ranges)) => {
+                let asked = Asked::Sums(ranges.len());
+                (Request::Sums(ranges), asked)
+            }
+            Some(Next::Split(spans)) => (Request::Split(spans.clone()), Asked::Split(spans)),
+            Some(Next::Examine(items)) => {
+                self.cases = items.into_iter().map(Case::new).collect();
+                self.next_question()
+            }
+            None if self.to_name.is_empty() => (Request::End, Asked::End),
+            None => {
+                let keys: Vec<_> = self.to_name.iter().take(DESCRIBED_AT_ONCE).cloned().collect();
+                let asked = Asked::Describe(keys.len());
+                (Request::Describe(keys), asked)
+            }
+        }
+    }
+
+    /// Has the next version of every case offered, if any is left.
+    fn push(&mut self) -> Option<Asked> {
+        let mut jobs: BTreeMap<(NodeId, Vec<NodeId>), Vec<(usize, bool)>> = BTreeMap::new();
+        for (at, case) in self.cases.iter_mut().enumerate() {
+            if let Some((is_attested, offers)) = case.next_offers(&self.present, |node| self.round.region(node)) {
+                offers.into_iter().for_each(|route| jobs.entry(route).or_default().push((at, is_attested)));
+            }
+        }
+        let mut asked = Vec::new();
+        for ((source, targets), cases) in jobs {
+            let items = cases.iter().map(|(at, is_attested)| (self.cases[*at].item.clone(), *is_attested)).collect();
+            self.round.add(Job::new(&Request::Push((targets.clone(), items)), vec![source]));
+            asked.push((targets, cases.into_iter().map(|(at, _)| at).collect()));
+        }
+        (!asked.is_empty()).then_some(Asked::Push(asked))
+    }
+
+    fn on_answers(&mut self, asked: Asked, mut all: Vec<Answers>) {
+        if let Asked::Push(jobs) = asked {
+            return self.on_pushed(jobs, all);
+        }
+        let answers = all.pop().unwrap_or_default();
+        match asked {
+            Asked::Watermarks => {
+                let vnodes = self.plan.vnodes.0.len();
+                if let Some((_, reconciled)) = self.single(answers, |runs: &Runs<Stamp>| runs.0.len() == vnodes).pop() {
+                    (self.plan.reconciled, self.stage) = (reconciled, Stage::Begin);
+                }
+            }
+            Asked::Scan => self.on_scanned(answers),
+            Asked::Counts => {
+                let units = self.plan.units();
+                if let Some((_, counts)) = self.single(answers, |counts: &Vec<(u64, u64)>| counts.len() == units).pop()
+                {
+                    let findings = self.outcome.findings.iter_mut().zip(counts);
+                    findings.for_each(|(finding, counts)| (finding.partitions, finding.compared) = counts);
+                    self.stage = Stage::Compare;
+                }
+            }
+            Asked::Sums(count) => {
+                let sums = self.decode(answers, count, |_, part: Result<&Sum, _>| part.is_ok());
+                self.descent.on_sums(
+                    sums.into_iter().map(|sums| sums.into_iter().flat_map(|(_, sum)| sum).collect()).collect(),
+                );
+            }
+            Asked::Split(spans) => self.on_branches(&spans, answers),
+            Asked::Inspect(cases) => self.on_inspected(&cases, answers),
+            Asked::Describe(count) => self.on_described(count, answers),
+            Asked::End | Asked::Push(_) => {
+                for (node, problems) in self.single(answers, |_: &Problems| true) {
+                    self.on_problems(node, problems);
+                }
+                self.stage = Stage::Done;
+            }
+        }
+    }
+
+    fn on_scanned(&mut self, answers: Answers) {
+        let scans = self.single(answers, |_: &Option<(Sum, Problems)>| true);
+        let Some(scans) = scans.into_iter().map(|(node, scan)| Some((node, scan?))).collect::<Option<Vec<_>>>() else {
+            self.stage = Stage::Scan;
+            return;
+        };
+        let roots: Vec<Sum> = scans.iter().map(|(_, (root, _))| *root).collect();
+        scans.into_iter().for_each(|(node, (_, problems))| self.on_problems(node, problems));
+        self.descent.compare_sums((0, self.plan.units() as Unit), &roots);
+        self.stage = Stage::Counts;
+    }
+
+    fn on_problems(&mut self, node: NodeId, problems: Problems) {
+        for ((start, end), reason) in problems {
+            for unit in start..end.min(self.plan.units() as Unit) {
+                self.spoil(unit, Unproven::Replica { node, reason: reason.clone() });
+                self.descent.skip(unit);
+            }
+        }
+    }
+
+    fn on_branches(&mut self, spans: &[(Span, u8)], answers: Answers) {
+        let is_valid = |at: usize, part: Result<&Branches, &String>| part.map_or(true, |it| fits(&spans[at].0, it));
+        let mut lists = Vec::new();
+        for ((span, _), answers) in spans.iter().zip(self.decode(answers, spans.len(), is_valid)) {
+            let usable = self.usable(span.unit, answers).unwrap_or_default();
+            lists.push(usable.into_iter().map(|(_, branches)| branches).collect());
+        }
+        self.descent.on_branches(lists);
+    }
+
+    fn on_inspected(&mut self, cases: &[usize], answers: Answers) {
+        for (at, answers) in cases.iter().zip(self.decode::<Option<Version>>(answers, cases.len(), |_, _| true)) {
+            match self.usable(self.cases[*at].item.unit, answers) {
+                Some(found) => self.cases[*at].on_inspected(&found, self.present.len() + self.outcome.absent.len()),
+                None => self.cases[*at].fail(),
+            }
+        }
+    }
+
+    fn on_pushed(&mut self, jobs: Vec<(Vec<NodeId>, Vec<usize>)>, answers: Vec<Answers>) {
+        // `None` if one of the case's sources has not got to it; the offers are then repeated.
+        let mut offers: BTreeMap<usize, Option<Offers>> = BTreeMap::new();
+        for ((targets, cases), answers) in jobs.into_iter().zip(answers) {
+            let expected = |pushed: &Pushed| pushed.version.map_or(0, |_| targets.len());
+            let is_valid =
+                |_, part: Result<&Pushed, &String>| part.map_or(true, |it| it.verdicts.len() == expected(it));
+            let mut parts = self.decode(answers, cases.len(), is_valid).into_iter();
+            for at in cases {
+                let (unit, entry) = (self.cases[at].item.unit, offers.entry(at).or_insert(Some(Offers::default())));
+                let Some(part) = parts.next() else {
+                    *entry = None;
+                    continue;
+                };
+                let pushed = self.usable(unit, part).and_then(|mut pushed| pushed.pop());
+                let verdicts = pushed.and_then(|(_, Pushed { version, verdicts })| {
+                    Some((version, self.usable(unit, targets.iter().copied().zip(verdicts).collect())?))
+                });
+                let Some((version, verdicts)) = verdicts else {
+                    self.cases[at].fail();
+                    continue;
+                };
+                self.cases[at].differs |= verdicts.iter().any(|(_, verdict)| verdict.lacked);
+                if let Some(offers) = entry {
+                    offers.versions.push(version);
+                    offers.verdicts.extend(verdicts);
+                }
+            }
+        }
+        for (at, offers) in offers {
+            offers.iter().for_each(|offers| self.cases[at].on_offered(offers));
+        }
+    }
+
+    /// Counts the cases in their findings.
+    fn close_cases(&mut self) {
+        for case in std::mem::take(&mut self.cases).into_iter().filter(|case| case.differs) {
+            let Item { unit, position } = case.item;
+            let is_gated = self.plan.scope(&self.state, unit).is_ok_and(|scope| scope.is_gated);
+            if is_gated {
+                self.spoil(unit, Unproven::Suspended);
+                continue;
+            }
+            if case.is_withheld {
+                self.spoil(unit, Unproven::MaybeDeleted);
+            }
+            let is_settled = case.versions.is_some_and(|left| left.is_empty()) && !case.has_failed && !case.is_withheld;
+            let finding = &mut self.outcome.findings[unit as usize];
+            finding.differing += 1;
+            finding.healed += u64::from(self.plan.heal && is_settled);
+            let partition = (unit, position.partition);
+            if self.last_differing.replace(partition.clone()).as_ref() != Some(&partition) {
+                finding.differing_partitions += 1;
+                self.to_name.extend((self.names_left > 0).then_some(partition));
+                self.names_left = self.names_left.saturating_sub(1);
+            }
+        }
+    }
+
+    fn on_described(&mut self, count: usize, answers: Answers) {
+        for answers in self.decode::<Option<(u64, [u8; 16])>>(answers, count, |_, _| true) {
+            let Some((unit, key)) = self.to_name.pop_front() else { return };
+            let Some(mut held) = self.usable(unit, answers) else { continue };
+            let finding = &mut self.outcome.findings[unit as usize];
+            // The replica that counted the partitions comes first.
+            finding.partitions += u64::from(held.first().is_some_and(|(_, copy)| copy.is_none()));
+            held.sort_by_key(|(node, _)| *node);
+            let digest = |(rows, digest)| PartitionDigest { key: key.clone(), rows, digest };
+            let held = held.into_iter().map(|(node, copy)| (node, copy.map(digest))).collect();
+            self.outcome.named.push(NamedPartition { table: finding.table, key, held });
+        }
+    }
+
+    /// The answers by question, as far as every replica has answered, with the nearest replica first. A replica that
+    /// failed or sent an invalid answer leaves the audit.
+    fn decode<T: Wire>(
+        &mut self,
+        mut answers: Answers,
+        questions: usize,
+        is_valid: impl Fn(usize, Result<&T, &String>) -> bool,
+    ) -> Vec<ByReplica<T>> {
+        let mut columns = Vec::new();
+        for node in self.present.clone() {
+            let Some(parts) = answers.remove(&node) else { continue };
+            let decoded = parts.and_then(|parts| {
+                let decode = |(at, part): (usize, Result<_, String>)| {
+                    let part = match part {
+                        Ok(bytes) => Ok(T::decode(bytes).map_err(|error| error.to_string())?),
+                        Err(reason) => Err(reason),
+                    };
+                    if is_valid(at, part.as_ref()) { Ok(part) } else { Err("it sent an invalid answer".to_owned()) }
+                };
+                parts.into_iter().take(questions).enumerate().map(decode).collect::<Result<Vec<_>, String>>()
+            });
+            match decoded {
+                Ok(parts) => columns.push((node, parts.into_iter())),
+                Err(reason) => {
+                    self.present.retain(|other| *other != node);
+                    self.outcome.absent.insert(node, reason);
+                }
+            }
+        }
+        let reached = columns.iter().map(|(_, parts)| parts.len()).min().unwrap_or(0);
+        let mut row = || columns.iter_mut().filter_map(|(node, parts)| Some((*node, parts.next()?))).collect();
+        (0..reached).map(|_| row()).collect()
+    }
+
+    /// The answers to a request with one question.
+    fn single<T: Wire>(&mut self, answers: Answers, is_valid: impl Fn(&T) -> bool) -> Vec<(NodeId, T)> {
+        let answers = self.decode::<T>(answers, 1, |_, part| part.is_ok_and(&is_valid)).pop().unwrap_or_default();
+        answers.into_iter().filter_map(|(node, answer)| Some((node, answer.ok()?))).collect()
+    }
+
+    /// The answers about a unit, unless a replica has a problem with it.
+    fn usable<T>(&mut self, unit: Unit, answers: ByReplica<T>) -> Option<Vec<(NodeId, T)>> {
+        let named = |(node, answer): (NodeId, Result<T, String>)| match answer {
+            Ok(answer) => Ok((node, answer)),
+            Err(reason) => Err(Unproven::Replica { node, reason }),
+        };
+        let answers: Result<Vec<_>, Unproven> = answers.into_iter().map(named).collect();
+        answers.map_err(|unproven| self.spoil(unit, unproven)).ok()
+    }
+
+    fn spoil(&mut self, unit: Unit, unproven: Unproven) {
+        // The first reason stays, unless it only says that the comparison has found something.
+        let known = &mut self.outcome.findings[unit as usize].unproven;
+        if matches!(known, None | Some(Unproven::MaybeDeleted)) {
+            *known = Some(unproven);
+        }
+    }
+}

@@ -1,0 +1,290 @@
+//! Answers one call of an audit, in steps of bounded work.
+
+use bytes::Bytes;
+
+use super::content::Content;
+use super::exchange::{Pushing, Receiving};
+use super::items::{SEEK_BYTES, Span, Sum};
+use super::message::{Answers, Envelope, Part, Problems, Reply, Request, Traffic};
+use super::plan::{Plan, Unit};
+use super::round::{Job, Round};
+use super::session::{Local, Session, note_problem};
+use super::tree::read_branches;
+use super::wire::{Hash, Runs, Wire};
+use super::{Call, Replies};
+use crate::codec::CheckedRecord;
+use crate::coordinator::REPLICAS_MAX;
+use crate::model::{Instant, KeyspaceId, PartitionKey, Stamp, Token, TokenRange, Vnode};
+use crate::received::Slice;
+use crate::store::digest::DigestRange;
+
+/// A replica answers after this many microseconds, with the parts that it has.
+pub(super) const WORK_MAX_US: u64 = 20_000_000;
+
+/// How long a replica waits for the driver's metadata, and how often it checks, in microseconds.
+const METADATA_WAIT_US: u64 = 10_000_000;
+const METADATA_POLL_US: u64 = 50_000;
+
+/// Different partition keys with one token are told apart up to this many.
+const KEYS_PER_TOKEN_MAX: usize = 64;
+
+/// What the caller of [`Serving::step`] does next.
+#[derive(Debug)]
+pub enum Action {
+    /// This many bytes were read. Apply the throttles, then pass [`Input::Continue`].
+    Throttle(u64),
+    /// Wait this many microseconds, then pass [`Input::Continue`].
+    Wait(u64),
+    /// Keep the purge watermarks of these vnodes from rising until the call ends. Pass [`Input::Continue`].
+    Pin(Vec<Slice>),
+    /// Make these calls at once, and pass [`Input::Replies`].
+    Call(Vec<Call>),
+    /// Log these records, and pass [`Input::Logged`] when they are durable and readable.
+    Log(Vec<CheckedRecord>),
+    /// Answer the call with this.
+    Reply(Bytes),
+}
+
+/// The result of an [`Action`].
+#[derive(Debug)]
+pub enum Input {
+    /// Also the input of the first step.
+    Continue,
+    /// The result of [`Action::Call`].
+    Replies(Replies),
+    /// The result of [`Action::Log`].
+    Logged(Result<(), String>),
+}
+
+/// One call that is being answered. It may be dropped after any step.
+#[derive(Debug)]
+pub struct Serving {
+    session: Hash,
+    started: Option<Instant>,
+    work: Work,
+}
+
+#[derive(Debug)]
+enum Work {
+    Relaying(Envelope, Option<Round>),
+    /// The parts so far, and their size.
+    Reading(Request, Vec<Part>, usize),
+    Pushing(Box<Pushing>),
+    Receiving(Receiving),
+}
+
+/// The result of one step on a request.
+pub(super) enum Progress {
+    Act(Action),
+    Done(Vec<Part>, Traffic),
+}
+
+impl Serving {
+    /// Decodes the body of a [`Call`].
+    pub fn new(body: Bytes) -> Result<Serving, String> {
+        let envelope = Envelope::decode(body).map_err(|error| error.to_string())?;
+        let session = envelope.session;
+        let work = match Request::decode(envelope.request.clone()).map_err(|error| error.to_string())? {
+            Request::Push((targets, _)) if targets.len() > REPLICAS_MAX => return Err(too_many_replicas()),
+            _ if envelope.relay.len() > REPLICAS_MAX => return Err(too_many_replicas()),
+            _ if !envelope.relay.is_empty() => Work::Relaying(envelope, None),
+            Request::Push((targets, items)) => Work::Pushing(Box::new(Pushing::new(session, targets, items))),
+            Request::Offer((now_s, offered)) => Work::Receiving(Receiving::new(now_s, offered)),
+            request => Work::Reading(request, Vec::new(), 0),
+        };
+        Ok(Serving { session, started: None, work })
+    }
+
+    /// Does the next step. An error is the answer to the call.
+    pub fn step(&mut self, local: &Local<'_>, input: Input) -> Result<Action, String> {
+        let (id, elapsed_us) = (self.session, local.now.since_us(*self.started.get_or_insert(local.now)));
+        let session = || local.sessions.get(id, local.now);
+        let progress = match &mut self.work {
+            Work::Relaying(envelope, round) => return Ok(relay(local, envelope, round, input)),
+            Work::Pushing(pushing) => pushing.step(local, &*session()?, input, elapsed_us)?,
+            Work::Receiving(receiving) => receiving.step(local, &*session()?, input)?,
+            Work::Reading(Request::Watermarks((keyspace, vnodes)), ..) => one(&watermarks(local, *keyspace, &vnodes.0)),
+            Work::Reading(Request::Begin(plan), ..) => match begin(local, id, plan, elapsed_us)? {
+                Some(wait) => Progress::Act(wait),
+                None => {
+                    self.work = Work::Reading(Request::Scan, Vec::new(), 0);
+                    return self.step(local, input);
+                }
+            },
+            Work::Reading(Request::Scan, ..) => scan(local, &*session()?, elapsed_us),
+            Work::Reading(Request::End, ..) => {
+                let session = session()?;
+                local.sessions.close(id);
+                one(&end(local, &session)?)
+            }
+            Work::Reading(request, parts, size) => read(local, &*session()?, request, (parts, size), elapsed_us),
+        };
+        Ok(match progress {
+            Progress::Act(action) => action,
+            Progress::Done(parts, traffic) => {
+                Action::Reply(Reply::new(Answers::from([(local.node, Ok(parts))]), traffic).encode())
+            }
+        })
+    }
+}
+
+fn too_many_replicas() -> String {
+    format!("an audit request names more than {REPLICAS_MAX} replicas")
+}
+
+fn one(part: &impl Wire) -> Progress {
+    Progress::Done(vec![Ok(part.encode())], Traffic::default())
+}
+
+fn relay(local: &Local<'_>, envelope: &Envelope, round: &mut Option<Round>, input: Input) -> Action {
+    let round = round.get_or_insert_with(|| {
+        let mut round = Round::new(local.node, local.state.ring().clone(), envelope.session);
+        round.add(Job::relayed(envelope.request.clone(), envelope.relay.clone()));
+        round
+    });
+    let calls = round.step(if let Input::Replies(replies) = input { replies } else { Vec::new() });
+    if !calls.is_empty() {
+        return Action::Call(calls);
+    }
+    let answers = round.take_answers().pop().unwrap_or_default();
+    Action::Reply(Reply::new(answers, std::mem::take(&mut round.traffic)).encode())
+}
+
+/// A reconciled watermark for each vnode. All but the stalled ones get the same, so that the plan stays small; it is
+/// not below any purge watermark of this replica, so purging causes no differences.
+fn watermarks(local: &Local<'_>, keyspace: KeyspaceId, vnodes: &[Vnode]) -> Runs<Stamp> {
+    let standings: Vec<_> = vnodes.iter().map(|vnode| (local.standing)((keyspace, *vnode))).collect();
+    let purged = standings.iter().map(|standing| standing.purged).max().unwrap_or_default();
+    let reconciled = || standings.iter().map(|standing| standing.reconciled);
+    let common = reconciled().filter(|stamp| *stamp >= purged).min().unwrap_or_default();
+    Runs(reconciled().map(|stamp| stamp.min(common)).collect())
+}
+
+/// Opens the session, or returns a wait for the driver's metadata.
+fn begin(local: &Local<'_>, id: Hash, plan: &Plan, elapsed_us: u64) -> Result<Option<Action>, String> {
+    if !plan.is_valid(local.state) {
+        return Err("the audit's plan does not fit this cluster".to_owned());
+    }
+    if local.state.epoch() >= plan.epoch {
+        local.sessions.open(id, plan.clone(), local.now);
+        return Ok(None);
+    }
+    match elapsed_us < METADATA_WAIT_US {
+        true => Ok(Some(Action::Wait(METADATA_POLL_US))),
+        false => Err(format!("it has not applied the metadata up to {} yet", plan.epoch)),
+    }
+}
+
+fn scan(local: &Local<'_>, session: &Session, elapsed_us: u64) -> Progress {
+    let (mut tree, mut read_bytes) = (session.tree.lock(), 0);
+    if tree.next_unit() == session.plan.units() {
+        let mut root = Sum::default();
+        tree.units.iter().for_each(|unit| root += unit.sum);
+        return one(&Some((root, session.problems.lock().clone())));
+    }
+    if elapsed_us >= WORK_MAX_US {
+        return one(&None::<(Sum, Problems)>);
+    }
+    let limits = local.sessions.limits;
+    while read_bytes < limits.step_bytes && tree.next_unit() < session.plan.units() {
+        let unit = tree.next_unit() as Unit;
+        let grown = match session.scope(local, unit) {
+            Ok(scope) => {
+                tree.grow(local.store, &scope, (&mut read_bytes, limits.step_bytes)).map_err(|error| error.to_string())
+            }
+            Err(reason) => {
+                tree.skip();
+                Err(reason)
+            }
+        };
+        if let Err(reason) = grown {
+            note_problem(&mut session.problems.lock(), unit, reason);
+        }
+    }
+    Progress::Act(Action::Throttle(read_bytes))
+}
+
+/// Makes the compared data durable, and checks that every unit is as it was planned.
+fn end(local: &Local<'_>, session: &Session) -> Result<Problems, String> {
+    local.store.sync().map_err(|error| error.to_string())?;
+    let mut problems = Problems::new();
+    for unit in 0..session.plan.units() as Unit {
+        if let Err(reason) = session.scope(local, unit) {
+            note_problem(&mut problems, unit, reason);
+        }
+    }
+    Ok(problems)
+}
+
+/// Answers further questions of a request that only reads.
+fn read(
+    local: &Local<'_>,
+    session: &Session,
+    request: &Request,
+    (parts, size): (&mut Vec<Part>, &mut usize),
+    elapsed_us: u64,
+) -> Progress {
+    let mut read_bytes = 0;
+    let limits = local.sessions.limits;
+    while read_bytes < limits.step_bytes
+        && *size < limits.message_bytes
+        && (parts.is_empty() || elapsed_us < WORK_MAX_US)
+    {
+        let Some(part) = answer(local, session, request, parts.len(), &mut read_bytes) else { break };
+        *size += part.as_ref().map_or_else(String::len, Bytes::len);
+        parts.push(part);
+    }
+    match read_bytes {
+        0 => Progress::Done(std::mem::take(parts), Traffic::default()),
+        _ => Progress::Act(Action::Throttle(read_bytes)),
+    }
+}
+
+/// The answer to question `at`; `None` if there is no such question.
+fn answer(local: &Local<'_>, session: &Session, request: &Request, at: usize, read_bytes: &mut u64) -> Option<Part> {
+    Some(match request {
+        Request::Counts if at == 0 => {
+            let tree = session.tree.lock();
+            Ok(Vec::from_iter(tree.units.iter().map(|unit| (unit.partitions, unit.sum.items))).encode())
+        }
+        Request::Sums(ranges) => {
+            let ((start, end), tree, mut sum) = (*ranges.get(at)?, session.tree.lock(), Sum::default());
+            let units = tree.units.get(start as usize..end as usize).unwrap_or_default();
+            units.iter().for_each(|unit| sum += unit.sum);
+            Ok(sum.encode())
+        }
+        Request::Split(spans) => spans.get(at).map(|(span, rank)| split(local, session, span, *rank, read_bytes))?,
+        Request::Inspect(items) => {
+            let item = items.get(at)?;
+            session.scope_at(local, item.unit, Some(&item.position)).and_then(|scope| {
+                let content = Content::read(local.store, &scope, &item.position, read_bytes);
+                let version = content.and_then(|content| content.version(scope.unseen.now_s));
+                version.map(|version| version.encode()).map_err(|error| error.to_string())
+            })
+        }
+        Request::Describe(keys) => keys.get(at).map(|(unit, key)| describe(local, session, *unit, key, read_bytes))?,
+        _ => return None,
+    })
+}
+
+fn split(local: &Local<'_>, session: &Session, span: &Span, rank: u8, read_bytes: &mut u64) -> Part {
+    let scope = session.scope_at(local, span.unit, span.after.as_ref())?;
+    let kept = session.tree.lock().branches(span, rank);
+    let limit = *read_bytes + local.sessions.limits.span_bytes;
+    let branches = kept.map_or_else(|| read_branches(local.store, &scope, span, rank, (read_bytes, limit)), Ok);
+    branches.map(|branches| branches.encode()).map_err(|error| error.to_string())
+}
+
+fn describe(local: &Local<'_>, session: &Session, unit: Unit, key: &PartitionKey, read_bytes: &mut u64) -> Part {
+    let scope = session.scope(local, unit)?;
+    let range = DigestRange {
+        table: scope.table,
+        tokens: TokenRange { after: key.token().0.checked_sub(1).map(Token), up_to: Some(key.token()) },
+        after: None,
+        now_s: scope.unseen.now_s,
+        purged_before: scope.unseen.below,
+    };
+    *read_bytes += SEEK_BYTES;
+    let page = local.store.partition_digests(&range, KEYS_PER_TOKEN_MAX).map_err(|error| error.to_string())?;
+    Ok(page.partitions.iter().find(|held| held.key == *key).map(|held| (held.rows, held.digest)).encode())
+}
