@@ -151,9 +151,12 @@ impl Topology {
         usable: &impl Fn(NodeId) -> bool,
         turn: u64,
     ) -> Order {
+        // A node beyond a cut link takes the client's whole region for dead.
+        let is_remote_view =
+            home.region.as_ref().zip(self.reported_in.as_ref()).is_some_and(|(own, other)| own != other);
         let rank = |id: NodeId| {
             let distance = self.ring.node(id).map_or(u8::MAX, |node| home.distance(&node.zone));
-            (self.dead.contains(&id), distance)
+            (self.dead.contains(&id) && !(is_remote_view && distance < 2), distance)
         };
         let mut nodes: SmallVec<[_; PLAN_USUAL]> = nodes.filter(|id| usable(*id)).map(|id| (rank(id), id)).collect();
         if !nodes.is_empty() {
@@ -290,6 +293,14 @@ mod tests {
         let plan =
             topology.plan(&home(Some("eu"), Some("a")), Reach::Anywhere, Some(("everywhere", TOKEN)), |_| true, 0);
         assert_eq!(plan[3], NodeId(1));
+    }
+
+    #[test]
+    fn a_node_beyond_a_cut_does_not_steer_requests_away_from_the_own_region() {
+        let mut message = v1::Topology { answered_by: 1, ..message() };
+        message.nodes[6].alive = false;
+        let plan = Topology::new(message).unwrap().plan(&home(Some("us"), None), Reach::Anywhere, None, |_| true, 0);
+        assert_eq!(plan[0], NodeId(7));
     }
 
     #[test]
