@@ -21,7 +21,7 @@ pub const PARTIAL_TAG: &str = "scheduled-partial";
 impl IndexEntry {
     /// Whether some keyspace lacks a quorum in it.
     pub fn is_partial(&self) -> bool {
-        self.tag == PARTIAL_TAG && self.absent > 0
+        self.scope == Scope::All && self.tag == PARTIAL_TAG
     }
 
     /// Whether it is a backup of everything, with every quorum.
@@ -33,7 +33,7 @@ impl IndexEntry {
 impl Manifest {
     /// Whether some keyspace lacks a quorum in it.
     pub fn is_partial(&self) -> bool {
-        self.tag == PARTIAL_TAG && !self.absent.is_empty()
+        self.scope == Scope::All && self.tag == PARTIAL_TAG
     }
 
     /// How far the backup reaches without later logs: to its cut, in the regions where it has a quorum.

@@ -40,7 +40,8 @@ pub struct Moment {
     wanted: Vec<KeyspaceReach>,
     /// Keyspaces of the backup that have no copy in it, or that a required region has not archived up to the time.
     unreached: BTreeSet<KeyspaceId>,
-    has_all_quorums: bool,
+    /// The latest time up to `at` that every keyspace of the backup reaches in every region.
+    common: Option<Stamp>,
     /// If the latest time was asked for: how far the archive goes.
     pub(super) ends: Option<ArchiveEnds>,
 }
@@ -240,13 +241,13 @@ impl Repository {
     async fn load_moment(&self, reached: Reached) -> Result<Moment> {
         let (wanted, all) = (reached.keyspaces(reached.scope), reached.keyspaces(reached.manifest.scope));
         let Reached { at, manifest, state, loading, required, mut logs, .. } = reached;
-        let has_all_quorums = all.iter().all(|keyspace| keyspace.through() >= Some(at));
+        let common = all.iter().map(KeyspaceReach::through).fold(Some(at), Ord::min);
         let is_reached = |it: &KeyspaceReach| it.has_copy() && it.required(&required).all(|reach| reach >= Some(at));
         let unreached = all.iter().filter(|keyspace| !is_reached(keyspace)).map(|keyspace| keyspace.id).collect();
         try_join_all(logs.iter_mut().map(|log| self.all_names(log, at))).await?;
         let source = |LogTail { part, pieces, names, .. }| (part.node, Source { part, pieces, names });
         let sources = logs.into_iter().map(source).collect();
-        Ok(Moment { at, manifest, state, sources, loading, wanted, unreached, has_all_quorums, ends: None })
+        Ok(Moment { at, manifest, state, sources, loading, wanted, unreached, common, ends: None })
     }
 }
 
@@ -276,9 +277,10 @@ impl Moment {
         self.wanted.iter().any(|wanted| wanted.id == keyspace)
     }
 
-    /// Whether every keyspace of the backup reaches the time in every region. The first release loads nothing less.
-    pub fn has_all_quorums(&self) -> bool {
-        self.has_all_quorums
+    /// The latest time up to this one that every keyspace of the backup reaches in every region, whether it was asked
+    /// for or not. Nodes of the first release load no later time.
+    pub fn common_time(&self) -> Option<Stamp> {
+        self.common
     }
 
     /// A warning for each keyspace and region whose archive ends before the time.

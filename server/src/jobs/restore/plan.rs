@@ -88,7 +88,7 @@ pub async fn plan(
     if request.backup.is_empty() && repository.index().await.map_err(failed)?.entries.is_empty() {
         return Err(PlanError::Nothing(format!("{source} has no complete backup in its index")));
     }
-    let moment = moment(&repository, &request, &what).await?;
+    let (moment, left_out) = moment(&repository, &request, &what, state.level()).await?;
     if moment.state.keyspaces().next().is_none() {
         return Err(PlanError::Nothing(format!("{source} had no keyspaces at {}", moment.at)));
     }
@@ -110,8 +110,7 @@ pub async fn plan(
     let record = v1::RestoreRecord { order: Some(order), began_us: clock::wall_us(), logs: logs.collect() };
     let keyspaces = wanted.keyspaces(&request.regions);
     let mut told = told(&moment, &wanted, &state, &request, &keyspaces);
-    told.warnings = moment.missing();
-    told.warnings.extend(moment.left_out(moment.at).map_err(failed)?);
+    told.warnings = moment.missing().into_iter().chain(left_out).collect();
     let created = wanted.keyspaces.iter().filter(|keyspace| !exists(keyspace));
     let options = created.filter_map(|it| Some((it.name.clone(), moment.state.keyspace_options(it.id)?.clone())));
     let keyspace_options = options.collect();
@@ -122,15 +121,21 @@ pub async fn plan(
 /// Every node reads the backup, so none may be too old for it.
 fn check_level(state: &ClusterState, moment: &Moment) -> Result<(), v1::Error> {
     let mut allowed = state.require_level(moment.state.level(), "restoring this backup");
-    if !moment.has_all_quorums() {
-        let feature = "restoring to a time that some keyspace or region has not archived";
-        allowed = allowed.and_then(|()| state.require_level(Level::TWO, feature));
+    if moment.common_time() != Some(moment.at) {
+        let limit = moment.common_time().map(|common| format!(" (later than --at {})", common.0)).unwrap_or_default();
+        let feature = format!("restoring to a time that some keyspace or region has not archived{limit}");
+        allowed = allowed.and_then(|()| state.require_level(Level::TWO, &feature));
     }
     allowed.map_err(|refusal| v1::Error::new(Code::FailedPrecondition, refusal.to_string(), v1::Outcome::NotApplied))
 }
 
-/// The moment that is asked for.
-async fn moment(repository: &Repository, request: &v1::RestoreRequest, what: &What) -> Result<Moment, v1::Error> {
+/// The requested point in time, and a warning if it leaves archived writes out.
+async fn moment(
+    repository: &Repository,
+    request: &v1::RestoreRequest,
+    what: &What,
+    level: Level,
+) -> Result<(Moment, Option<String>), v1::Error> {
     let backup = if request.backup.is_empty() { None } else { Some(id("backup", &request.backup)?) };
     let asked = match what {
         What::All(_) => Asked::All,
@@ -142,7 +147,18 @@ async fn moment(repository: &Repository, request: &v1::RestoreRequest, what: &Wh
         Some(When::Latest(_)) => AsOf::Latest,
         Some(When::Cut(_)) | None => AsOf::Cut,
     };
-    repository.moment_of(&asked, when, backup).await.map_err(failed)
+    let moment = repository.moment_of(&asked, when, backup).await.map_err(failed)?;
+    // At level 1 the latest time is the one that all keyspaces reach, unless that strands writes.
+    if level < Level::TWO
+        && when == AsOf::Latest
+        && request.from_regions.is_empty()
+        && let Some(common) = moment.common_time().filter(|common| *common < moment.at)
+        && let Ok(left_out) = moment.left_out(common)
+    {
+        return Ok((repository.moment_of(&asked, AsOf::At(common), backup).await.map_err(failed)?, left_out));
+    }
+    let left_out = moment.left_out(moment.at).map_err(failed)?;
+    Ok((moment, left_out))
 }
 
 /// What comes back.

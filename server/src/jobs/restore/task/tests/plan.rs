@@ -3,10 +3,12 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use trefoil::backup::layout;
 use trefoil::metadata::{ClusterState, Entry};
-use trefoil::model::{CreateType, DropKeyspace, Field, Type, UserType};
+use trefoil::model::{CreateKeyspace, CreateType, DropKeyspace, Field, NodeId, Stamp, Type, UserType};
 use trefoil_proto::v1;
-use trefoil_proto::v1::restore_request::What;
+use trefoil_proto::v1::restore_request::{What, When};
+use trefoil_s3::repository::Repository;
 use uuid::Uuid;
 
 use super::THREE;
@@ -54,4 +56,46 @@ async fn a_keyspace_comes_back_into_one_of_its_name_which_keeps_its_types() {
     let restored = begun(&source, What::Keyspace("ks".into()), &here).await;
     assert!(restored.table_named("ks", "t").is_some());
     assert_eq!(restored.types().map(|known| UserType::clone(known)).collect::<Vec<_>>(), [definition]);
+}
+
+/// Nodes of the first release judge all keyspaces of a backup together, and would refuse to load a later time.
+#[tokio::test(flavor = "multi_thread")]
+async fn at_level_1_the_latest_time_is_the_one_that_all_keyspaces_reach() {
+    let source = Source::new(THREE, 23).await;
+    let repository = Repository::new(source.bucket.clone(), source.state.cluster());
+    let replace = async |key: String, bytes| {
+        repository.store().delete(&key).await.unwrap();
+        repository.store().create(&key, bytes).await.unwrap()
+    };
+    // Another keyspace has one replica, and the last chunk of node 3 is missing. Node 1 has a long closing lag.
+    let replication = [("eu".to_owned(), 1)].into();
+    let single = Entry::CreateKeyspace(CreateKeyspace { name: "single".into(), replication, if_not_exists: false });
+    let mut manifest = repository.manifest(BACKUP).await.unwrap();
+    manifest.state = changed(&source.state, &single).encode().into();
+    replace(manifest.key(), manifest.encode()).await;
+    repository.store().delete(&layout::piece(NodeId(3), source.logs[&NodeId(3)])).await.unwrap();
+    for number in 1..=source.logs[&NodeId(1)] {
+        let mut piece = repository.piece(NodeId(1), number).await.unwrap();
+        piece.head.made_at.0 += 60_000_000;
+        replace(piece.head.key(), piece.encode()).await;
+    }
+    let planned = async |when| {
+        let request = v1::RestoreRequest {
+            cluster: source.state.cluster().as_bytes().to_vec().into(),
+            backup: BACKUP.as_bytes().to_vec().into(),
+            what: Some(What::Keyspace("ks".into())),
+            when: Some(when),
+            ..v1::RestoreRequest::default()
+        };
+        let here = Arc::new(THREE.born(Uuid::from_u128(0xdd)));
+        plan(source.bucket.clone(), v1::BackupPlace::default(), request, here).await.map(|plan| plan.told)
+    };
+    let (latest, end) = (planned(When::Latest(true)).await.unwrap(), source.times()[2]);
+    assert!(latest.at_us < end.0 && latest.warnings[0].contains("are left out"), "{latest:?}");
+    repository.moment(Stamp(latest.at_us), BACKUP).await.unwrap();
+    let refusal = format!("{:?}", planned(When::AtUs(end.0)).await.unwrap_err());
+    assert!(
+        refusal.contains("needs cluster level 2") && refusal.contains(&format!("--at {}", latest.at_us)),
+        "{refusal}"
+    );
 }
