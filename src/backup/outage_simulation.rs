@@ -38,8 +38,9 @@ fn state(level: Level) -> ClusterState {
     let members = ["us", "eu"].iter().flat_map(|region| ["a", "b", "c"].map(|zone| member((region, zone)))).collect();
     let born = Birth { cluster: Uuid::nil(), name: "s".to_owned(), vnode_bits: VnodeBits::new(2).unwrap(), members };
     let mut state = birth_at(&born, level).unwrap();
-    for (index, name, regions) in [(1, "both", &["us", "eu"][..]), (2, "local", &["eu"])] {
-        let replication = regions.iter().map(|region| (region.to_string(), 3)).collect();
+    // The default replication is three replicas in every region.
+    for (index, name, region) in [(1, "both", None), (2, "local", Some("eu"))] {
+        let replication = region.into_iter().map(|region| (region.to_owned(), 3)).collect();
         let keyspace = CreateKeyspace { name: name.to_owned(), replication, if_not_exists: false };
         state = apply(&state, Epoch { generation: 0, index }, &Entry::CreateKeyspace(keyspace)).0;
     }

@@ -47,16 +47,17 @@ impl KeyspaceReach {
     pub fn of(state: &ClusterState, keyspace: &Keyspace, closed: &BTreeMap<NodeId, Stamp>) -> KeyspaceReach {
         let ring = state.ring();
         let mut regions: BTreeMap<String, Option<Stamp>> = BTreeMap::new();
-        for name in keyspace.replication.keys() {
+        for name in ring.region_names() {
+            let number = ring.region(name);
             let of_vnode = |vnode| {
                 let replicas = ring.replicas_of(keyspace, Vnode(vnode)).nodes;
-                let local = replicas.iter().filter(|replica| Some(replica.region) == ring.region(name));
+                let local = replicas.iter().filter(|replica| Some(replica.region) == number);
                 let mut times: Vec<Option<Stamp>> = local.map(|replica| closed.get(&replica.node).copied()).collect();
                 times.sort_unstable_by(|one, other| other.cmp(one));
                 times.get(times.len() / 2).copied()
             };
             if let Some(reach) = (0..ring.vnode_bits().count()).filter_map(of_vnode).min() {
-                regions.insert(name.clone(), reach);
+                regions.insert(name.to_owned(), reach);
             }
         }
         KeyspaceReach { id: keyspace.id, name: keyspace.name.clone(), regions }

@@ -167,8 +167,8 @@ impl Reached {
             let known: Vec<&str> = ring.region_names().collect();
             return refuse(format!("the cluster had no region {unknown:?}; its regions were {}", known.join(", ")));
         }
-        let used: BTreeSet<&str> =
-            self.scope.keyspaces(&self.state).flat_map(|it| it.replication.keys()).map(String::as_str).collect();
+        let used: BTreeSet<String> =
+            self.keyspaces(self.scope).into_iter().flat_map(|it| it.regions.into_keys()).collect();
         if !used.is_empty() && !used.iter().any(|region| self.required.includes(region)) {
             let used = Vec::from_iter(used).join(", ");
             return refuse(format!("the requested data has no replicas in the chosen regions, only in {used}"));
