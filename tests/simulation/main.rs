@@ -54,6 +54,7 @@ mod backdated;
 mod cluster;
 mod copying;
 mod delegation;
+mod divergence;
 mod event;
 mod faults;
 mod fetching;

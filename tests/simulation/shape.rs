@@ -146,7 +146,7 @@ pub fn place_of(node: NodeId) -> usize {
     node.0 as usize - 1
 }
 
-fn bootstrap(places: &[(u16, u16)], level: Level) -> ClusterState {
+pub fn bootstrap(places: &[(u16, u16)], level: Level) -> ClusterState {
     let member = |(at, (region, zone)): (usize, &(u16, u16))| Member {
         zone: Zone { region: REGIONS[usize::from(*region)].to_owned(), name: zone.to_string() },
         peer_address: format!("n{at}:1"),
