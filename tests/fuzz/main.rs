@@ -120,11 +120,19 @@ fn samples(target: &str) -> Vec<Vec<u8>> {
         "cql_text" => [cql_texts(), vec![include_bytes!("../data/cassandra.cql").to_vec()]].concat(),
         "paging_state" => paging_states(),
         "pipe_message" => vec![pipe_message()],
+        "audit_message" => audit_messages(),
         "peer_batch" => batches::samples(),
         "peer_answer" => answers::samples(),
         "read_request" | "write_request" | "increment_request" | "schema_request" | "peer_read" => requests(target),
         other => panic!("{other} has no samples"),
     }
+}
+
+/// Each sample is a series of messages behind their lengths.
+fn audit_messages() -> Vec<Vec<u8>> {
+    let all = kept(&["audit-"]).concat();
+    let mut cursor = trefoil::codec::varint::Cursor::new("samples", &all);
+    std::iter::from_fn(|| cursor.bytes().ok().map(<[u8]>::to_vec)).collect()
 }
 
 fn sections() -> Vec<Vec<u8>> {

@@ -115,11 +115,20 @@ pub const TARGETS: &[Decoder] = &[
     ("peer_read", &["proto/src/convert/peer.rs"], peer_read),
     ("peer_answer", &["proto/src/convert/replication.rs"], peer_answer),
     ("peer_batch", &["proto/src/convert/batch.rs"], peer_batch),
+    ("audit_message", &["src/repair/audit/wire.rs", "src/repair/audit/message.rs"], audit_message),
     ("increment_request", &["proto/src/convert/counter.rs"], increment_request),
 ];
 
 /// Far more than any of these decodes to.
 const BLOCK_BYTES_MAX: usize = 1 << 20;
+
+pub fn audit_message(data: &[u8]) {
+    for is_reply in [false, true] {
+        if let Ok(again) = trefoil::repair::audit::reencode(bytes(data), is_reply) {
+            assert_eq!(again, data);
+        }
+    }
+}
 
 pub fn peer_batch(data: &[u8]) {
     let as_block = v1::PeerMessage { compressed: bytes(data), ..Default::default() };

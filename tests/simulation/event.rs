@@ -122,6 +122,10 @@ pub enum Timer {
     Hints,
     /// It is looked whether something was lost.
     Copy,
+    StartAudit,
+    /// An audit, or the answer to one of its calls, continues.
+    AuditStep(u64),
+    AuditTimeout(u64),
 }
 
 /// What nodes send each other.
@@ -186,6 +190,14 @@ pub enum Message {
         /// The placement version, and the table's suspension count.
         version: (u64, u32),
         record: Bytes,
+    },
+    AuditCall {
+        id: u64,
+        body: Bytes,
+    },
+    AuditAnswer {
+        id: u64,
+        answer: Result<Bytes, String>,
     },
     Given {
         id: u64,
@@ -283,6 +295,8 @@ impl Message {
             }
             Message::CopyPage { id, .. } => id << 8 | 12,
             Message::Give { id, record, .. } => id << 8 | 17 | (record.len() as u64) << 40,
+            Message::AuditCall { id, body } => id << 8 | 31 | (body.len() as u64) << 48,
+            Message::AuditAnswer { id, answer } => id << 8 | 32 | u64::from(answer.is_ok()) << 48,
             Message::Given { id, outcome } => id << 8 | 18 | u64::from(outcome.is_ok()) << 40,
         }
     }

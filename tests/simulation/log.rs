@@ -33,6 +33,8 @@ pub enum Ticket {
     Request(u64),
     /// Data that this node copies.
     Copied(u64),
+    /// Data that an audit heals.
+    Healed(u64),
     /// Data that a peer gives this node.
     Given { peer: usize, id: u64 },
 }
@@ -185,6 +187,13 @@ impl Node {
                 self.on_own_reply(sim, id, result);
             }
             Ticket::Copied(id) => self.on_written(sim, id, outcome.map_err(|reason| format!("{reason:?}"))),
+            Ticket::Healed(id) => {
+                self.on_audit_result(
+                    sim,
+                    id,
+                    outcome.map(|()| Default::default()).map_err(|reason| format!("{reason:?}")),
+                );
+            }
             // Without a connection the peer starts over.
             Ticket::Given { peer, id } => drop(self.send(sim, peer, Message::Given { id, outcome }).is_ok()),
         }

@@ -70,6 +70,7 @@ mod oracle;
 #[allow(dead_code, reason = "shared with the model, which draws more kinds")]
 #[path = "../model/random.rs"]
 mod random;
+mod repair_audits;
 mod replication;
 mod requests;
 mod scheduler;
@@ -123,6 +124,9 @@ const REACHED: &[&str] = &[
     "damaged files",
     "directories that were older",
     "slices rebuilt",
+    "units proven by audits",
+    "units not proven by audits",
+    "rows healed by audits",
     "suspensions",
     "suspensions extended",
     "suspensions ended",

@@ -34,6 +34,7 @@ use super::hints::HintsFor;
 use super::host::Lane;
 use super::log::Log;
 use super::network::STRAY;
+use super::repair_audits::Auditor;
 use super::scheduler::{EPOCH_US, Sim};
 use super::shape::node_id;
 use super::start::Starting;
@@ -88,6 +89,7 @@ pub struct Process {
     pub links: Vec<Option<LinkId>>,
     pub copier: Copier,
     pub fetching: Fetching,
+    pub auditor: Auditor,
 }
 
 impl Node {
@@ -191,6 +193,9 @@ impl Node {
             Timer::Hints => self.deliver_hints(sim),
             Timer::Save => self.save_reconciled(sim),
             Timer::Copy => self.look_after_losses(sim),
+            Timer::StartAudit => self.start_audit(sim),
+            Timer::AuditStep(task) => self.step_audit(sim, task),
+            Timer::AuditTimeout(id) => self.on_audit_result(sim, id, Err("it did not answer".to_owned())),
             Timer::Ceiling => {
                 let wall_us = self.wall_us(sim);
                 if let Some(ceiling) = self.running().stamper.wanted_bound(|| wall_us)
@@ -339,6 +344,8 @@ impl Node {
             }
             Message::CopyPage { id, answer } => self.on_copy_page(sim, node_id(from), id, answer),
             Message::Give { id, version, record } => self.on_given(sim, from, id, version, record),
+            Message::AuditCall { id, body } => self.on_audit_call(sim, from, id, body),
+            Message::AuditAnswer { id, answer } => self.on_audit_result(sim, id, answer),
             Message::Given { id, outcome } => {
                 self.on_written(sim, id, outcome.map_err(|reason| format!("n{from}: {reason:?}")));
             }

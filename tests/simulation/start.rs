@@ -209,6 +209,7 @@ impl Node {
             heard_us: vec![sim.now_us; sim.shape.nodes()],
             copier: Copier::default(),
             fetching: Fetching::new(self.id()),
+            auditor: Default::default(),
         })
     }
 
@@ -240,5 +241,6 @@ impl Node {
             self.timer(sim, delay, timer);
         }
         self.timer(sim, 5_000_000, Timer::SyncPeriodic);
+        self.schedule_audit(sim);
     }
 }

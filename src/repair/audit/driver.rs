@@ -221,7 +221,7 @@ impl Audit {
                 }
             }
             Asked::Sums(count) => {
-                let sums = self.decode(answers, count, |_, part: Result<&Sum, _>| part.is_ok());
+                let sums = self.by_question(answers, count, |_, part: Result<&Sum, _>| part.is_ok());
                 self.descent.on_sums(
                     sums.into_iter().map(|sums| sums.into_iter().flat_map(|(_, sum)| sum).collect()).collect(),
                 );
@@ -262,7 +262,7 @@ impl Audit {
     fn on_branches(&mut self, spans: &[(Span, u8)], answers: Answers) {
         let is_valid = |at: usize, part: Result<&Branches, &String>| part.map_or(true, |it| fits(&spans[at].0, it));
         let mut lists = Vec::new();
-        for ((span, _), answers) in spans.iter().zip(self.decode(answers, spans.len(), is_valid)) {
+        for ((span, _), answers) in spans.iter().zip(self.by_question(answers, spans.len(), is_valid)) {
             let usable = self.usable(span.unit, answers).unwrap_or_default();
             lists.push(usable.into_iter().map(|(_, branches)| branches).collect());
         }
@@ -270,7 +270,7 @@ impl Audit {
     }
 
     fn on_inspected(&mut self, cases: &[usize], answers: Answers) {
-        for (at, answers) in cases.iter().zip(self.decode::<Option<Version>>(answers, cases.len(), |_, _| true)) {
+        for (at, answers) in cases.iter().zip(self.by_question::<Option<Version>>(answers, cases.len(), |_, _| true)) {
             match self.usable(self.cases[*at].item.unit, answers) {
                 Some(found) => self.cases[*at].on_inspected(&found, self.present.len() + self.outcome.absent.len()),
                 None => self.cases[*at].fail(),
@@ -285,7 +285,7 @@ impl Audit {
             let expected = |pushed: &Pushed| pushed.version.map_or(0, |_| targets.len());
             let is_valid =
                 |_, part: Result<&Pushed, &String>| part.map_or(true, |it| it.verdicts.len() == expected(it));
-            let mut parts = self.decode(answers, cases.len(), is_valid).into_iter();
+            let mut parts = self.by_question(answers, cases.len(), is_valid).into_iter();
             for at in cases {
                 let (unit, entry) = (self.cases[at].item.unit, offers.entry(at).or_insert(Some(Offers::default())));
                 let Some(part) = parts.next() else {
@@ -338,7 +338,7 @@ impl Audit {
     }
 
     fn on_described(&mut self, count: usize, answers: Answers) {
-        for answers in self.decode::<Option<(u64, [u8; 16])>>(answers, count, |_, _| true) {
+        for answers in self.by_question::<Option<(u64, [u8; 16])>>(answers, count, |_, _| true) {
             let Some((unit, key)) = self.to_name.pop_front() else { return };
             let Some(mut held) = self.usable(unit, answers) else { continue };
             let finding = &mut self.outcome.findings[unit as usize];
@@ -353,7 +353,7 @@ impl Audit {
 
     /// The answers by question, as far as every replica has answered, with the nearest replica first. A replica that
     /// failed or sent an invalid answer leaves the audit.
-    fn decode<T: Wire>(
+    fn by_question<T: Wire>(
         &mut self,
         mut answers: Answers,
         questions: usize,
@@ -387,7 +387,7 @@ impl Audit {
 
     /// The answers to a request with one question.
     fn single<T: Wire>(&mut self, answers: Answers, is_valid: impl Fn(&T) -> bool) -> Vec<(NodeId, T)> {
-        let answers = self.decode::<T>(answers, 1, |_, part| part.is_ok_and(&is_valid)).pop().unwrap_or_default();
+        let answers = self.by_question::<T>(answers, 1, |_, part| part.is_ok_and(&is_valid)).pop().unwrap_or_default();
         answers.into_iter().filter_map(|(node, answer)| Some((node, answer.ok()?))).collect()
     }
 

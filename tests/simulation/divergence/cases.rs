@@ -82,6 +82,23 @@ fn every_kind_of_difference_is_healed_and_crosses_the_wan_at_most_once() {
     }
 }
 
+/// Nodes of different releases must agree on the messages and on the hashes in them.
+#[test]
+fn golden_messages_of_an_audit() {
+    let mut world = World::with_regions(2);
+    (0..20).for_each(|row| world.plant(0..6, Kind::Put, 1, row));
+    world.plant(0..1, Kind::DeleteRange, 1, 3);
+    world.plant(0..1, Kind::DeletePartition, 2, 0);
+    world.plant(3..4, Kind::Static, 1, 0);
+    world.plant(3..4, Kind::Element, 1, 0);
+    world.replicas[0].lost = Some(Vnode(0));
+    world.transcript = Some(Default::default());
+    assert_eq!(summary(&world.audit(3, &World::task(true)).unwrap()).1, 4);
+    let [calls, replies] = world.transcript.unwrap();
+    super::kept::golden("v2/audit-calls", &calls);
+    super::kept::golden("v2/audit-replies", &replies);
+}
+
 #[test]
 fn a_row_that_its_own_region_has_does_not_cross_the_wan() {
     let mut world = World::with_regions(2);
@@ -212,7 +229,8 @@ fn a_change_during_the_audit_spoils_only_its_own_units() {
         (Entry::Withdrawn { node: NodeId(2), vnodes: [(Vnode(0), 1)].into() }, vec![Unproven::PlacementChanged; 2]),
     ] {
         let mut world = World::with_regions(1);
-        (0..8).for_each(|key| [Kind::Put, Kind::Increment].into_iter().for_each(|kind| world.plant(0..2, kind, key, 1)));
+        (0..8)
+            .for_each(|key| [Kind::Put, Kind::Increment].into_iter().for_each(|kind| world.plant(0..2, kind, key, 1)));
         world.at_step = Some((8, Box::new(move |world: &mut World| world.commit(&entry))));
         let outcome = world.heal();
         assert_eq!(summary(&outcome).2, expected);

@@ -101,7 +101,8 @@ impl Kind {
         let (deletion, value) = (Deletion { timestamp, ldt_s: stamp.seconds() }, Bytes::from(vec![variant as u8; 100]));
         let cell = |column, kind| Row { cells: vec![(column, Cell { timestamp, kind })], ..Row::default() };
         let set = |deletion| {
-            let element = (Bytes::from(vec![variant as u8 % 3]), Cell { timestamp, kind: CellKind::Live(Bytes::new()) });
+            let element =
+                (Bytes::from(vec![variant as u8 % 3]), Cell { timestamp, kind: CellKind::Live(Bytes::new()) });
             Row { complex: vec![(SET, Complex { deletion, cells: vec![element] })], ..Row::default() }
         };
         let mutation = Mutation::new(if self == Kind::Increment { COUNTERS } else { ROWS }, partition(key));

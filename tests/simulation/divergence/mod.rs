@@ -29,6 +29,9 @@ use world::{Hook, Replica, VNODES, World};
 
 mod cases;
 mod data;
+#[allow(dead_code, reason = "shared with the golden suite")]
+#[path = "../../golden/kept.rs"]
+mod kept;
 mod world;
 
 /// Seeds in the ordinary suite.
@@ -80,7 +83,7 @@ struct Load {
 type Shared = Rc<RefCell<Load>>;
 
 #[test]
-fn seeds() {
+fn random_damage() {
     let mut reached = Tally::new();
     let seeds = soak::parameter("seed").map_or_else(|| soak::seeds(SEEDS), |seed: u64| seed..seed + 1);
     for seed in seeds.clone() {
@@ -126,7 +129,8 @@ fn write_on(world: &mut World, shared: &Shared, pause_us: u64) {
     world.reconciled = Stamp(oldest.min(world.wall().0 - 500_000));
     if world.random.one_in(25) {
         let (node, compacts) = (world.random.below(world.replicas.len() as u64) as usize, world.random.one_in(2));
-        let through = if load.damage == Damage::Anywhere { 0 } else { world.reconciled.0 - world.random.between(0, 2_000_000) };
+        let through =
+            if load.damage == Damage::Anywhere { 0 } else { world.reconciled.0 - world.random.between(0, 2_000_000) };
         world.purge(node, Stamp(through), compacts);
     }
     if load.budget == 0 {
@@ -274,7 +278,8 @@ impl Snapshot {
         let truth = facts(&load.issued.store, now_s);
         for (at, replica) in world.replicas.iter().enumerate() {
             let held = facts(&replica.store, now_s);
-            let lacking = truth.keys().filter(is_proven).find(|it| self.anywhere.contains(it) && !held.contains_key(it));
+            let lacking =
+                truth.keys().filter(is_proven).find(|it| self.anywhere.contains(it) && !held.contains_key(it));
             assert_eq!(lacking, None, "proven, but n{at} lacks a value");
             let is_dead = |fact: &&Fact| fact.write < self.settled_below && !self.settled.contains_key(fact);
             assert_eq!(held.keys().filter(is_proven).find(is_dead), None, "proven, but n{at} has a deleted value");
@@ -299,7 +304,8 @@ fn converge(world: &mut World, load: &Load) {
         for fact in wrong.chain(truth.keys().filter(|fact| !held.contains_key(fact))) {
             let key = u16::from_be_bytes(fact.partition.bytes()[..].try_into().unwrap());
             let (is_victim, is_extra) = (at == victim(world, key), held.contains_key(fact));
-            let is_excused = load.damage == Damage::OneReplica && if has_extra_writes(key) { !is_victim } else { is_victim && is_extra };
+            let is_excused = load.damage == Damage::OneReplica
+                && if has_extra_writes(key) { !is_victim } else { is_victim && is_extra };
             assert!(is_excused, "n{at} {} {fact:?}", if is_extra { "shows deleted" } else { "has lost" });
             unequal.push(fact.clone());
         }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use trefoil::codec::varint::put_bytes;
 use trefoil::codec::{CheckedRecord, RecordKind};
 use trefoil::compaction::Unpaced;
 use trefoil::metadata::{ClusterState, Entry, Level};
@@ -83,6 +84,8 @@ pub struct World {
     pub at_step: Option<(u64, Hook)>,
     pub cost: Cost,
     pub tally: Tally,
+    /// If set, collects the calls to the first node and its answers, each behind its length.
+    pub transcript: Option<[Vec<u8>; 2]>,
     limits: Limits,
     tasks: BTreeMap<u64, Task>,
     queue: BTreeMap<(u64, u64), Event>,
@@ -104,6 +107,7 @@ impl World {
             at_step: None,
             cost: Cost::default(),
             tally: Tally::new(),
+            transcript: None,
             limits,
             tasks: BTreeMap::new(),
             queue: BTreeMap::new(),
@@ -224,6 +228,7 @@ impl World {
                 self.schedule(0, Event::Answer(caller, Err("it is down".to_owned())));
             }
             Event::Arrive(call, caller) => {
+                self.record(place_of(call.to), 0, &call.body);
                 self.spawn(place_of(call.to), Work::Serving(Box::new(Serving::new(call.body).unwrap()), caller));
             }
             Event::Answer((id, at), answer) => {
@@ -259,12 +264,19 @@ impl World {
         match task.work {
             Work::Driving(audit) => return Some(audit.finish(&self.state)),
             Work::Serving(_, caller) => {
+                answer.iter().for_each(|answer| self.record(task.node, 1, answer));
                 let size = answer.as_ref().map_or(0, Bytes::len);
                 let delay = self.travel(task.node, self.tasks.get(&caller.0)?.node, size);
                 self.schedule(delay, Event::Answer(caller, answer));
             }
         }
         None
+    }
+
+    fn record(&mut self, node: usize, direction: usize, message: &[u8]) {
+        if let (Some(transcript), 0) = (&mut self.transcript, node) {
+            put_bytes(&mut transcript[direction], message);
+        }
     }
 
     fn serve(&self, node: usize, serving: &mut Serving, input: Input) -> Result<Action, String> {
@@ -321,9 +333,7 @@ impl World {
         if replica.is_disk_full {
             return Err("the disk is full".to_owned());
         }
-        let is_late = |record: &CheckedRecord| {
-            matches!(record.kind(), RecordKind::Nameless { known_through, .. } if known_through < replica.purged)
-        };
+        let is_late = |record: &CheckedRecord| matches!(record.kind(), RecordKind::Nameless { known_through, .. } if known_through < replica.purged);
         if records.iter().any(is_late) {
             return Err("too late".to_owned());
         }
@@ -343,7 +353,8 @@ impl Replica {
             log_kept_bytes_max: 0,
             snapshots: Default::default(),
         };
-        let identity = Identity { cluster: Uuid::from_u128(1), node: node_id(at), vnode_bits: state.ring().vnode_bits() };
+        let identity =
+            Identity { cluster: Uuid::from_u128(1), node: node_id(at), vnode_bits: state.ring().vnode_bits() };
         let store = Store::open(Arc::new(disk.clone()), options, identity, &specs(state)).unwrap();
         store.set_purge_gates(|table| state.purge_gate(table));
         let sessions = Sessions::with_limits(limits);
