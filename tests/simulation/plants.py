@@ -316,7 +316,60 @@ PLANTS = [
         "src/requests/read/mod.rs",
         "if session.asks_all.is_some() { Consistency::All }",
         "if session.asks_all.is_some() && !crate::planted(55) { Consistency::All }")]),
+    (80, "an audit copies old data from a minority", [(
+        "src/repair/audit/cases.rs",
+        "let is_attested = witnesses",
+        "let is_attested = crate::planted(80) || witnesses")]),
+    (81, "an offer claims the receiver's purge watermark", [(
+        "src/repair/audit/exchange.rs",
+        "Stamp(scope.reconciled.0.saturating_add(*ahead_us));",
+        "Stamp(scope.reconciled.0.saturating_add(*ahead_us));\n"
+        "let known_through = if crate::planted(81) { standing.purged } else { known_through };")]),
+    (82, "an audit takes a write in flight for damage", [(
+        "src/repair/audit/exchange.rs",
+        "if self.pauses < pauses",
+        "if !crate::planted(82) && self.pauses < pauses")]),
+    (83, "a dry run heals", [(
+        "src/repair/audit/exchange.rs",
+        "if session.plan.heal &&",
+        "if (session.plan.heal || crate::planted(83)) &&")]),
+    (84, "an audit offers only the newest version of a row", [(
+        "src/repair/audit/cases.rs",
+        "!it.has_more",
+        "(!it.has_more || crate::planted(84))")]),
+    (85, "an audit ignores a change of placement", [(
+        "src/repair/audit/plan.rs",
+        "if state.ring().placement(vnode) !=",
+        "if !crate::planted(85) && state.ring().placement(vnode) !=")]),
+    (86, "an audit counts without all replicas", [(
+        "src/repair/audit/driver.rs",
+        "self.outcome.absent.first_key_value()",
+        "self.outcome.absent.first_key_value().filter(|_| !crate::planted(86))")]),
+    (87, "an audit's hashes omit the content", [(
+        "src/repair/audit/items.rs",
+        "let (kind, key) = position.place.sort_key();",
+        "let (kind, key) = position.place.sort_key();\n"
+        "let content = if crate::planted(87) { &[] } else { content };")]),
+    (88, "an audit drops the rest of a long list of branches", [(
+        "src/repair/audit/descent.rs",
+        "let Some(cut) = cut else",
+        "let Some(cut) = cut.filter(|_| !crate::planted(88)) else")]),
+    (89, "a purgeable covering tombstone is not healed", [(
+        "src/repair/audit/content.rs",
+        "unseen.deletion(self.cover).is_none()",
+        "!crate::planted(89) && unseen.deletion(self.cover).is_none()")]),
+    (90, "an audit ignores a failed write", [(
+        "src/repair/audit/exchange.rs",
+        "= input {\n            let reason",
+        "= input && !crate::planted(90) {\n            let reason")]),
+    (91, "an audit ignores the purge gate", [(
+        "src/repair/audit/plan.rs",
+        "is_gated: gate.0 > 0",
+        "is_gated: !crate::planted(91) && gate.0 > 0")]),
 ]
+
+# The faults that need the damaged replicas of tests/simulation/divergence.
+AUDIT_PLANTS = range(80, 100)
 
 
 def copy_tree():
@@ -356,8 +409,9 @@ def run(binary, number, what):
     begun = time.monotonic()
     soak = "\n".join(["seeds=300", *(pair for pair in sys.argv[1:] if "=" in pair)])
     env = {**os.environ, "TREFOIL_SOAK": soak, "PLANT": str(number), "RUST_BACKTRACE": "0"}
-    told = subprocess.run([binary, "seeds", "--nocapture"], env=env, cwd=COPY, capture_output=True, text=True, errors="replace")
-    seed = re.search(r"soak simulation seed=(\d+)", told.stderr + told.stdout)
+    tests = "divergence::" if number in AUDIT_PLANTS else "seeds"
+    told = subprocess.run([binary, tests, "--nocapture"], env=env, cwd=COPY, capture_output=True, text=True, errors="replace")
+    seed = re.search(r"soak \w+ seed=(\d+)", told.stderr + told.stdout)
     why = re.search(r"panicked at .*\n(.*)", told.stderr)
     found = f"seed {seed[1]}" if seed else "not found" if told.returncode == 0 else "ended otherwise"
     print(f"{number:>3}  {found:>12}  {time.monotonic() - begun:5.0f} s  {what}: {why[1][:160] if why else ''}", flush=True)

@@ -212,13 +212,13 @@ impl Receiving {
             self.later.push_back(at);
             return Ok(verdict);
         }
+        let known_through = Stamp(scope.reconciled.0.saturating_add(*ahead_us));
+        if known_through < standing.purged {
+            return Err("it has purged tombstones that are newer than the rows offered to it".to_owned());
+        }
         verdict.lacked = true;
         verdict.withheld = !is_attested && purge_limit.is_some_and(|limit| has_live_data_below(&missing, limit, now_s));
         if session.plan.heal && !scope.is_gated && !verdict.withheld {
-            let known_through = Stamp(scope.reconciled.0.saturating_add(*ahead_us));
-            if known_through < standing.purged {
-                return Err("it has purged tombstones that are newer than the rows offered to it".to_owned());
-            }
             let kind = RecordKind::Nameless { composer: local.node, known_through };
             let record = |piece| (at, CheckedRecord::encode(kind, scope.slice.0, local.wall, &piece));
             self.records.extend(pieces(missing).into_iter().map(record));

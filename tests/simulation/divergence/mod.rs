@@ -4,7 +4,7 @@
 //! with a hot row, while replicas purge in random order, messages stall, and one fault strikes at a random step.
 //!
 //! - A proven unit has on every replica each value that any replica had at the start, and none that was deleted by then.
-//! - Without damage, no audit reports a difference; without a fault either, every audit is a proof.
+//! - Without damage, no audit reports a difference; without a fault or stall either, every audit is a proof.
 //! - A dry run writes nothing.
 //! - Once calm, one audit heals everything and the next streams nothing. The exception is old data on a minority, which
 //!   is reported and never spreads.
@@ -234,7 +234,10 @@ fn audit_under_load(world: &mut World, shared: &Shared) {
         let (proven, differing) = (total(|finding| u64::from(finding.is_proven())), total(|finding| finding.differing));
         let is_complete = proven == outcome.findings.len() as u64;
         if load.damage == Damage::None {
-            assert!(differing == 0 && (is_complete || is_faulty), "equal replicas are reported: {outcome:?}");
+            assert!(
+                differing == 0 && (is_complete || is_faulty || world.stalls > 0),
+                "equal replicas are reported: {outcome:?}"
+            );
         }
         world.count("units proven under load", proven);
         world.count("units not proven beside proven ones", u64::from(is_faulty && proven > 0 && !is_complete));
