@@ -48,6 +48,7 @@ mod increment;
 mod node;
 mod pipe;
 mod place;
+mod repair;
 mod restores;
 mod retry;
 mod roles;

@@ -270,8 +270,8 @@ impl Node {
         let restore_tasks = restore_tasks(&vfs, &settings, &shared, foreground);
         let backups = backups::context(&vfs, &settings, &shared, &rpc, (&lanes, &runtimes))?;
         let postman = Arc::new(LanePostman::new(lanes.clone()));
-        let directory = settings.data_directory.join("hints");
-        shared.hints.start(Ground { vfs, directory, owner: identity, postman }).map_err(StartError::Thread)?;
+        let (directory, owner) = (settings.data_directory.join("hints"), identity);
+        shared.hints.start(Ground { vfs: vfs.clone(), directory, owner, postman }).map_err(StartError::Thread)?;
         let auditor = Auditor::new(cluster.clone(), settings.repair.disk_mib_per_s, settings.repair.wan_mib_per_s);
         let admin = Arc::new(Admin::with(cluster.clone(), restore_tasks.clone(), backups.clone(), auditor));
         let _ = port.lanes.set(lanes.clone()); // Both are set once, here.
@@ -279,10 +279,7 @@ impl Node {
         let mut node =
             Node { shared, restore_tasks, log, lanes, runtimes, replicating, clients, stop_peers, tasks, discovery };
         node.keep_up(ceiling, timekeeper, cluster);
-        node.tasks.push(tokio::spawn(jobs::restore::run(admin.restores.clone())));
-        let closed_behind = settings.replication.closed_behind;
-        node.tasks.push(tokio::spawn(jobs::verify::compare_lost(admin.verifier.clone(), closed_behind)));
-        node.tasks.push(tokio::spawn(admin.auditor.clone().expire_sessions()));
+        node.start_jobs(&admin, &settings, vfs);
         node.catch_up().await;
         backups.iter().for_each(jobs::backup::run);
         node.serve_clients(open(client_port, settings.client_setting(), &settings.client_address)?, &admin)?;
@@ -305,6 +302,16 @@ impl Node {
         self.tasks.push(tokio::spawn(jobs::catch_up::suspend_purging(cluster.clone())));
         self.tasks.push(self.replicating.handle().spawn(jobs::catch_up::resume_purging(cluster.clone())));
         self.tasks.push(self.replicating.handle().spawn(jobs::catch_up::run(cluster)));
+    }
+
+    /// The jobs that administrative operations control.
+    fn start_jobs(&mut self, admin: &Admin, settings: &NodeSettings, vfs: Arc<dyn Vfs>) {
+        self.tasks.push(tokio::spawn(jobs::restore::run(admin.restores.clone())));
+        let closed_behind = settings.replication.closed_behind;
+        self.tasks.push(tokio::spawn(jobs::verify::compare_lost(admin.verifier.clone(), closed_behind)));
+        self.tasks.push(tokio::spawn(admin.auditor.clone().expire_sessions()));
+        let (directory, background) = (settings.data_directory.clone(), self.replicating.handle().clone());
+        self.tasks.push(tokio::spawn(jobs::repair::run(admin.repairs.clone(), vfs, directory, background)));
     }
 
     /// Stops taking requests, finishes what is under way, writes memtables to files and ends all threads.

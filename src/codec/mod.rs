@@ -33,6 +33,7 @@ pub mod sink;
 pub mod skim;
 pub mod types;
 pub mod varint;
+pub(crate) mod wire;
 
 pub use checked::CheckedRecord;
 pub use record::{Record, RecordKind};

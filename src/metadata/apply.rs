@@ -63,6 +63,7 @@ pub fn birth_at(birth: &Birth, level: Level) -> Result<ClusterState, Refusal> {
         address_versions: BTreeMap::new(),
         compared: BTreeSet::new(),
         suspensions: BTreeMap::new(),
+        repairs: Arc::default(),
         next_keyspace: 1,
         roles: Arc::default(),
         next_node,
@@ -96,6 +97,7 @@ pub fn apply(state: &ClusterState, epoch: Epoch, entry: &Entry) -> (ClusterState
         Entry::Restored(restore) => next.end_restore(*restore),
         Entry::RestoreGivenUp(restore) => next.give_up_restore(*restore),
         Entry::Role(change) => next.change_role(change),
+        Entry::Repair(change) => next.change_repairs(change),
         Entry::NodeStarted(node) => next.node_started(*node),
         Entry::NodeAddressed(addresses) => next.node_addressed(addresses),
         Entry::Withdrawn { node, vnodes } => next.withdrawn(*node, vnodes),
@@ -109,6 +111,7 @@ pub fn apply(state: &ClusterState, epoch: Epoch, entry: &Entry) -> (ClusterState
         next.forget_finished_catch_ups();
         next.forget_orphaned_grants();
         next.forget_dropped_suspensions();
+        next.forget_dropped_verifications();
         let ClusterState { compared, keyspaces, keyspace_options, .. } = &mut next;
         keyspace_options.retain(|keyspace, _| keyspaces.contains_key(keyspace));
         compared.retain(|(keyspace, _)| keyspaces.contains_key(keyspace));

@@ -8,7 +8,7 @@
 //!       13 create keyspace with options   14 alter keyspace   15 alter table with options
 //!       50 create index   51 drop index   52 restore begun with options
 //!       16 node started   17 node addressed   32 withdrawn   33 compared   34 purge suspended   35 replicas merged
-//!       48 level raised   64-68 roles
+//!       48 level raised   64-68 roles   81-85 repair jobs
 //!  reserved: 18-31 nodes and their states, 36-47 moves of vnodes, 49-63 settings, 69-79 roles,
 //!            80 generation
 //! ```
@@ -22,12 +22,14 @@ use bytes::Bytes;
 use uuid::Uuid;
 
 use super::addresses::{self, NodeAddresses};
+use super::repairs::{self, RepairChange};
 use super::restore::{self, RestoreBegun};
 use super::roles::{self, RoleChange};
 use super::suspension::{self, ReplicasMerged};
 use super::{Level, alter, indexes, inert, parts, sections, types};
 use crate::Result;
 use crate::codec::varint::{Reader, put_varint};
+use crate::codec::wire::Wire;
 use crate::model::{
     AlterTable, AlterType, ColumnDefinition, CreateIndex, CreateKeyspace, CreateTable, CreateType, DropIndex,
     DropKeyspace, DropTable, DropType, InertOptions, KeyspaceId, NodeId, Stamp, TableId, TruncateTable, Vnode,
@@ -111,6 +113,8 @@ pub enum Entry {
     RestoreGivenUp(Uuid),
     /// A role is created, changed or dropped.
     Role(RoleChange),
+    /// A repair job starts, pauses, resumes or ends, or the schedule changes.
+    Repair(RepairChange),
     /// A node has taken up its identity: from now on an empty directory that claims its address has lost data.
     NodeStarted(NodeId),
     /// A node has new addresses.
@@ -216,6 +220,7 @@ impl Entry {
             Entry::Restored(restore) => restore::put_end(&mut out, 11, *restore),
             Entry::RestoreGivenUp(restore) => restore::put_end(&mut out, 12, *restore),
             Entry::Role(change) => roles::put_change(&mut out, change),
+            Entry::Repair(change) => change.put(&mut out),
             Entry::NodeStarted(node) => {
                 out.push(16);
                 put_varint(&mut out, u64::from(node.0));
@@ -286,6 +291,7 @@ impl Entry {
             34 => suspension::suspended(&mut reader)?,
             35 => Entry::ReplicasMerged(suspension::merged(&mut reader)?),
             48 => Entry::LevelRaised(sections::level(&mut reader)?),
+            kind if repairs::KINDS.contains(&kind) => Entry::Repair(repairs::read_change(kind, &mut reader)?),
             kind if roles::KINDS.contains(&kind) => Entry::Role(roles::read_change(kind, &mut reader)?),
             other => return Err(reader.corrupt(format!("unknown entry kind {other}")).into()),
         };

@@ -40,6 +40,7 @@ mod inert;
 mod level;
 mod parts;
 mod refusal;
+mod repairs;
 mod restore;
 mod restored_types;
 mod roles;
@@ -57,6 +58,10 @@ pub use catch_up::CatchUp;
 pub use entry::{Birth, Entry, Member};
 pub use level::Level;
 pub use refusal::{Reason, Refusal};
+pub use repairs::{
+    OPEN_REPAIRS_MAX, REPAIR_HISTORY_MAX, RepairChange, RepairCounts, RepairFinding, RepairJob, RepairMode,
+    RepairSchedule, RepairScope, RepairSpec, RepairState, RepairSummary, Verification,
+};
 pub use restore::{Restore, RestoreBegun, RestoredTable};
 pub use roles::{BucketPath, Grant, Object, PasswordHash, Right, Role, RoleAction, RoleChange, Scope};
 pub use snapshot::{decode_table, encode_table};
@@ -106,6 +111,7 @@ pub struct ClusterState {
     suspensions: BTreeMap<TableId, suspension::Suspension>,
     next_keyspace: u32,
     roles: roles::Roles,
+    repairs: Arc<repairs::Repairs>,
     next_node: u32,
     /// Derived from `keyspaces` and `tables`.
     names: BTreeMap<String, KeyspaceNames>,

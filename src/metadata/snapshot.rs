@@ -136,6 +136,7 @@ impl ClusterState {
             catch_ups: BTreeMap::new(),
             compared: BTreeSet::new(),
             suspensions: BTreeMap::new(),
+            repairs: Arc::default(),
             names: BTreeMap::new(),
         };
         if version >= FORMAT_VERSION_WITH_TYPES {

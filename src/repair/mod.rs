@@ -38,6 +38,7 @@ pub use sources::{Found, Sources, to_renumber};
 pub mod audit;
 mod fetcher;
 mod importers;
+pub mod job;
 mod lacking;
 mod losses;
 mod merges;

@@ -70,6 +70,7 @@ impl v1::cluster_server::Cluster for Node {
             level: 2,
             voters: vec![1],
             region_lag: Vec::new(),
+            verifications: Vec::new(),
             nodes: vec![
                 v1::NodeStatus { node: Some(node.clone()), report: Some(report), vnodes: 4 },
                 v1::NodeStatus { node: Some(v1::Node { id: 2, ..node }), report: None, vnodes: 0 },

@@ -16,6 +16,7 @@ const SERVER: Layers = &[
     (&["api::grpc", "api::http"], "front ends: decode, call one function, encode"),
     (&["admin"], "operations that the front ends share"),
     (&["auth"], "identities, rights and the audit log"),
+    (&["jobs::repair"], "runs the audit in batches"),
     (
         &["jobs::restore", "jobs::backup", "jobs::verify", "jobs::audit", "jobs::catch_up", "jobs::timekeeping"],
         "background work",
@@ -31,7 +32,7 @@ const SERVER: Layers = &[
 const CLIENT: Layers = &[
     (&["bin", "cli"], "the command line, which is built on the library's public API"),
     (&["certs"], "issuing and reading certificates"),
-    (&["backup", "restores", "roles", "clock", "upgrade", "admin"], "administrative calls"),
+    (&["backup", "restores", "repair", "roles", "clock", "upgrade", "admin"], "administrative calls"),
     (&["select", "increment", "write", "place"], "request builders"),
     (&["schema_fetch"], "fetches table definitions"),
     (&["client"], "routing and retries of one request"),

@@ -172,6 +172,15 @@ pub enum Error {
         asked: usize,
     },
 
+    /// A repair job has not proven everything equal.
+    #[error("repair job {job}: {reason}")]
+    Repair {
+        /// Its ID.
+        job: u64,
+        /// Its state.
+        reason: String,
+    },
+
     /// Replicas differ.
     #[error("replicas differ in {}", count(partitions, "partition"))]
     Differing {

@@ -46,6 +46,7 @@ mod put;
 mod rebuild;
 mod recovery_point;
 mod regions;
+mod repair;
 mod replication;
 mod report;
 mod restore;
@@ -184,6 +185,9 @@ enum Command {
     /// Create, list and drop roles, and grant and revoke their rights
     #[command(subcommand)]
     Role(role::RoleCommand),
+    /// Prove that all replicas are equal and heal differences, now or every night
+    #[command(subcommand)]
+    Repair(repair::RepairCommand),
     /// Compare all replicas of a table
     Verify(verify::Verify),
     /// Create a private CA and TLS certificates for nodes and clients
@@ -263,6 +267,7 @@ impl Command {
             Command::Backup(command) => command.run(global).await,
             Command::Restore(command) => command.run(global).await,
             Command::Role(command) => command.run(global).await,
+            Command::Repair(command) => command.run(global).await,
             Command::Verify(command) => command.run(global).await,
             Command::Bench(command) => command.run(global).await,
             Command::Certs(command) => command.run(global),

@@ -8,6 +8,7 @@ use trefoil_proto::v1::{
 
 use super::error::Result;
 use super::output::{Align, bytes, count};
+use super::repair::verifications;
 use super::{Global, output, recovery_point, regions, replication};
 
 /// Arguments of `trefoil status`.
@@ -49,7 +50,7 @@ impl Status {
         match self.vnodes {
             Some(keyspace) => replication::show_vnodes(&status.nodes, &keyspace)?,
             None if self.replication => replication::show(&status.nodes)?,
-            None => show(&status, client.local_region())?,
+            None => show(&status, client.local_region()).and_then(|()| verifications::show(&status.verifications))?,
         }
         let lines = status.nodes.iter().flat_map(troubles).chain(overdue(&status.nodes));
         let lines = lines.chain(recovery_point::missed(&status.nodes));
@@ -274,6 +275,7 @@ fn as_json(status: &StatusResponse, local_region: Option<&str>) -> Json {
         "region_lag": status.region_lag.iter().map(regions::lag_json).collect::<Vec<_>>(),
         "level": Level::announced(status.level).0,
         "purge_suspended": suspended_tables(status).iter().map(suspended_json).collect::<Vec<_>>(),
+        "tables": verifications::as_json(&status.verifications),
         "nodes": status.nodes.iter().map(node_json).collect::<Vec<_>>(),
     })
 }

@@ -35,7 +35,7 @@ impl From<Denial> for Status {
 }
 
 /// The object with these names, of which the last or both may be empty.
-pub(super) fn object<'a>(keyspace: &'a str, table: &'a str) -> Object<'a> {
+pub(crate) fn object<'a>(keyspace: &'a str, table: &'a str) -> Object<'a> {
     match (keyspace, table) {
         ("", "") => Object::Cluster,
         (_, "") => Object::Keyspace(keyspace),

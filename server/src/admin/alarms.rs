@@ -6,7 +6,7 @@
 use trefoil_proto::v1::Alarm;
 
 use crate::coordinate::Shared;
-use crate::jobs::{restore, timekeeping};
+use crate::jobs::{repair, restore, timekeeping};
 use crate::net::connections;
 
 /// Returns the message of an alarm while its condition holds: the cause, and what to do.
@@ -22,6 +22,7 @@ const ALARMS: &[(&str, Check)] = &[
     ("clock_stepped", timekeeping::stepped_alarm),
     ("metadata_mismatch", |shared| shared.peers.agreement().mismatch()),
     ("metadata_recovery", |shared| shared.peers.agreement().recovery()),
+    ("repair_overdue", repair::overdue_alarm),
     ("restore_catch_up", restore::catch_up_alarm),
     ("rebuild_stuck", |shared| shared.replication.stuck_rebuild(&shared.cluster.load())),
 ];

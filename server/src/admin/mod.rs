@@ -16,6 +16,8 @@ pub(crate) mod metrics;
 mod names;
 mod rebuild;
 mod region_lag;
+mod repair;
+mod repair_report;
 mod replication;
 mod restore;
 mod roles;
@@ -40,6 +42,7 @@ use crate::cluster::Cluster;
 use crate::coordinate::Shared;
 use crate::jobs::audit::Auditor;
 use crate::jobs::backup::BackupContext;
+use crate::jobs::repair::Repairs;
 use crate::jobs::restore::RestoreContext;
 use crate::jobs::restore::task::RestoreTasks;
 use crate::jobs::verify::Verifier;
@@ -51,6 +54,7 @@ pub struct Admin {
     cluster: Arc<Cluster>,
     /// `None` if the node makes no backups.
     backups: Option<Arc<BackupContext>>,
+    pub(crate) repairs: Arc<Repairs>,
     pub(crate) restores: Arc<RestoreContext>,
     pub(crate) verifier: Arc<Verifier>,
     pub(crate) auditor: Arc<Auditor>,
@@ -66,6 +70,7 @@ impl Admin {
         let restores = Arc::new(RestoreContext { cluster: cluster.clone(), tasks, backups: backups.clone() });
         let auditor = Arc::new(auditor);
         Admin {
+            repairs: Arc::new(Repairs::new(cluster.clone(), auditor.clone())),
             verifier: Arc::new(Verifier::new(cluster.clone(), auditor.clone())),
             auditor,
             cluster,
@@ -86,6 +91,7 @@ impl Admin {
             CallKind::Hints => self.answer_hints(body).await,
             CallKind::Rebuild => self.answer_rebuild(body),
             CallKind::Replication => self.answer_replication(body).await,
+            CallKind::RepairJob => self.repairs.answer(body).await,
             CallKind::Restore => self.restores.answer(body).await,
             CallKind::Backup => self.answer_backup(body).await,
             other => Err(Status::unimplemented(format!("{} is not an admin call", other.as_str_name()))),

@@ -17,9 +17,11 @@ use trefoil_proto::v1;
 
 use super::fan_out::REPORT_TIMEOUT;
 use super::names::members;
+use super::repair_report::verifications;
 use super::topology::node;
 use super::{Admin, alarms, region_lag};
 use crate::clock;
+use crate::jobs::repair;
 use crate::jobs::timekeeping::stalled_below;
 use crate::metadata_log::voters;
 use crate::peers::epoch_to_proto;
@@ -54,6 +56,7 @@ impl Admin {
             level: state.level().0,
             voters: voters(state.ring()).iter().map(|voter| voter.0).collect(),
             region_lag,
+            verifications: verifications(&state, repair::time(self.shared())),
         })
     }
 

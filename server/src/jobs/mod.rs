@@ -1,9 +1,10 @@
 //! Long-running background work, one folder per job. Jobs reach the node through [`crate::cluster::Cluster`];
-//! [`crate::node`] starts them and [`crate::admin`] controls them. A new job, such as a scheduled repair, belongs here.
+//! [`crate::node`] starts them and [`crate::admin`] controls them.
 
 pub(crate) mod audit;
 pub(crate) mod backup;
 pub(crate) mod catch_up;
+pub(crate) mod repair;
 pub(crate) mod restore;
 pub(crate) mod timekeeping;
 pub(crate) mod verify;

@@ -24,7 +24,7 @@ pub enum Right {
     Backup = 5,
     /// Restore from backups. Includes [`Right::Monitor`].
     Restore = 6,
-    /// Verify replicas, flush, compact and control hints. Includes [`Right::Monitor`].
+    /// Verify and repair replicas, flush, compact and control hints. Includes [`Right::Monitor`].
     Repair = 7,
     /// Manage roles and the cluster. Includes all other rights on all objects.
     Admin = 8,

@@ -35,6 +35,7 @@ use slice::SliceState;
 pub use slice::Standing;
 pub use whereabouts::Whereabouts;
 
+mod confirm;
 mod handshake;
 mod region_lag;
 mod slice;

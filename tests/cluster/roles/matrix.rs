@@ -66,6 +66,8 @@ fn cells() -> Vec<(&'static str, Vec<u8>, &'static str)> {
         ("Backup/BackupStatus Backup/ListBackups Restore/RestoreStatus Upgrade/Status", MONITORS),
         ("Backup/GetBackupLocation", MONITORS),
         ("Cluster/Flush Cluster/Compact Cluster/Verify", "repair"),
+        ("Repair/List Repair/Status Repair/Watch Repair/GetSchedule", MONITORS),
+        ("Repair/Start Repair/Pause Repair/Resume Repair/Cancel Repair/SetSchedule", "repair"),
         ("Cluster/CreateSnapshot Cluster/RemoveSnapshot", "backup"),
         ("Backup/CreateBackup Backup/PauseBackup Backup/ResumeBackup Backup/CancelBackup", "backup"),
         ("Restore/PlanRestore Restore/RunRestore Restore/CancelRestore", "restore"),

@@ -154,6 +154,7 @@ impl Layout {
             ("", "clock-catch-up") => Layout::new("end of the catch-up", &["TRFLCLK1"], Some(1)),
             ("", "closed") => Layout::new("closed timestamp of a backup", &["TRFLCLK1"], Some(1)),
             ("", "heard") => Layout::new("clocks of other nodes", &["TRFLHRD1"], Some(2)),
+            ("", "repair-progress") => Layout::new("repair progress", &["TRFLRPR1"], Some(3)),
             ("metadata", "state") => Layout::new("metadata state", &[""], Some(u64::from_le_bytes(*b"metastat"))),
             ("metadata", "vote") => Layout::new("metadata vote", &[""], Some(u64::from_le_bytes(*b"metavote"))),
             ("metadata", "origin") => Layout::new("metadata origin", &[""], Some(u64::from_le_bytes(*b"metaorig"))),

@@ -23,6 +23,7 @@ use crate::hints::{Hints, TargetStatus};
 
 mod backup;
 mod process;
+mod repair;
 mod replication;
 #[cfg(test)]
 mod tests;
@@ -114,6 +115,7 @@ pub fn render(handle: &PrometheusHandle, node: &OnceLock<Arc<Shared>>) -> String
 
 fn look_at(shared: &Shared) {
     replication::look_at(&shared.replication, &shared.cluster.load());
+    repair::look_at(shared);
     backup::look_at(shared.archive.as_deref());
     gauge!(REQUESTS_IN_FLIGHT).set(shared.admission.requests() as f64);
     gauge!(REQUEST_BYTES_IN_FLIGHT).set(shared.admission.bytes() as f64);
@@ -273,6 +275,7 @@ fn describe_compaction() {
 
 fn describe() {
     replication::describe();
+    repair::describe();
     backup::describe();
     crate::metrics::describe();
     describe_compaction();

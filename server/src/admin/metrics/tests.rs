@@ -13,7 +13,7 @@ const TABLES: [(&str, &[&str]); 7] = [
     ("requests", &["request", "read", "guardrail_", "auth_"]),
     ("compaction", &["compaction", "scrub_", "table_"]),
     ("storage", &["cache_", "flushes", "large_", "log_", "memtable", "snapshot", "sstable", "storage_", "tables_"]),
-    ("replication", &["replication_", "keyspace_replication_"]),
+    ("replication", &["repair_", "replication_", "keyspace_replication_"]),
     ("hints", &["hint"]),
     ("backup", &["backup_"]),
     ("node", &["alarms", "build_", "clock_", "connections", "metadata_", "nodes", "peer_", "tls_", "uptime_", "wan_"]),

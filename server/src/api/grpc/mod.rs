@@ -16,6 +16,7 @@ mod data;
 mod deadline;
 mod guard;
 mod health;
+mod repair;
 mod restore;
 mod roles;
 mod rules;
@@ -32,6 +33,7 @@ use trefoil_proto::v1::clock_server::ClockServer;
 use trefoil_proto::v1::cluster_server::ClusterServer;
 use trefoil_proto::v1::cql_server::CqlServer;
 use trefoil_proto::v1::data_server::DataServer;
+use trefoil_proto::v1::repair_server::RepairServer;
 use trefoil_proto::v1::restore_server::RestoreServer;
 use trefoil_proto::v1::roles_server::RolesServer;
 use trefoil_proto::v1::schema_server::SchemaServer;
@@ -51,6 +53,7 @@ const SERVICES: &[&str] = &[
     "trefoil.v1.Cql",
     "trefoil.v1.Cluster",
     "trefoil.v1.Roles",
+    "trefoil.v1.Repair",
     "trefoil.v1.Restore",
     "trefoil.v1.Backup",
     "trefoil.v1.Clock",
@@ -77,6 +80,7 @@ pub(crate) fn routes(lane: Arc<Lane>, admin: Arc<Admin>, auth: Arc<Auth>, health
         .add_service(limited!(ClusterServer::new(cluster::ClusterService(admin.clone()))))
         .add_service(limited!(ClockServer::new(clock::ClockService(admin.clone()))))
         .add_service(limited!(UpgradeServer::new(upgrade::UpgradeService(admin.clone()))))
+        .add_service(limited!(RepairServer::new(repair::RepairService(admin.clone()))))
         .add_service(limited!(BackupServer::new(backup::BackupService(admin.clone()))))
         .add_service(limited!(RestoreServer::new(restore::RestoreService(admin))))
         .add_service(HealthServer::new(health));

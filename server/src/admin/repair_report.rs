@@ -1,0 +1,105 @@
+//! Converts repair jobs and the verification times of tables to their messages.
+
+use trefoil::metadata::{ClusterState, RepairCounts, RepairFinding, RepairJob, RepairMode, RepairScope, RepairState};
+use trefoil::model::Stamp;
+use trefoil::repair::job::Progress;
+use trefoil_proto::v1;
+
+const UNRECORDED: &str = "this result is provisional: the metadata log cannot record it, probably for lack of a quorum";
+
+/// A job. `progress` is used only while it is open.
+pub(super) fn job_message(state: &ClusterState, job: &RepairJob, progress: &Progress, now: Stamp) -> v1::RepairJob {
+    let summary = job.end.as_ref().map_or(&progress.summary, |(_, summary)| summary);
+    let (ended_at, job_state) = match progress.unrecorded_end {
+        Some((at, verdict)) => (Some(at), verdict),
+        None => (job.end.as_ref().map(|(at, _)| *at), job.state),
+    };
+    let job_state = match job_state {
+        RepairState::Active if state.is_repair_running(job) => v1::RepairState::Running,
+        RepairState::Active => v1::RepairState::Queued,
+        RepairState::Paused => v1::RepairState::Paused,
+        RepairState::Cancelled => v1::RepairState::Cancelled,
+        RepairState::Proven => v1::RepairState::Proven,
+        RepairState::Differing => v1::RepairState::Differing,
+        RepairState::NotProven => v1::RepairState::NotProven,
+    };
+    let link = |((from, to), bytes): (&(String, String), &u64)| v1::RepairLink {
+        from: from.clone(),
+        to: to.clone(),
+        bytes: *bytes,
+    };
+    let difference =
+        |(table, counts): &(String, RepairCounts)| v1::RepairDifference { table: table.clone(), rows: rows(*counts) };
+    let finding = |RepairFinding { object, vnodes, first, reason }| v1::RepairFinding {
+        object,
+        vnodes,
+        first_vnode: first.0,
+        reason,
+    };
+    v1::RepairJob {
+        id: job.id,
+        parameters: Some(parameters(job)),
+        scheduled: job.scheduled,
+        state: job_state.into(),
+        started_at_us: job.started_at.0,
+        ended_at_us: ended_at.map(|at| at.0),
+        elapsed_ms: u64::try_from(ended_at.unwrap_or(now).0.saturating_sub(job.started_at.0) / 1_000).unwrap_or(0),
+        tables: summary.tables,
+        vnodes: summary.vnodes,
+        vnodes_checked: summary.vnodes_checked,
+        rows: rows(summary.counts),
+        streamed_bytes: summary.streamed_bytes,
+        links: summary.links.iter().map(link).collect(),
+        differences: summary.differences.iter().map(difference).collect(),
+        not_proven: summary.findings.iter().cloned().map(finding).collect(),
+        driver: 0,
+        workers: progress.workers.iter().map(|node| node.0).collect(),
+        note: progress.unrecorded_end.map_or("", |_| UNRECORDED).to_owned(),
+    }
+}
+
+fn parameters(job: &RepairJob) -> v1::StartRepairRequest {
+    let (keyspace, table) = match job.spec.scope.clone() {
+        RepairScope::All => (String::new(), String::new()),
+        RepairScope::Keyspace { keyspace } => (keyspace, String::new()),
+        RepairScope::Table { keyspace, table } => (keyspace, table),
+    };
+    v1::StartRepairRequest {
+        key: job.key.clone(),
+        keyspace,
+        table,
+        regions: job.spec.regions.iter().cloned().collect(),
+        mode: mode_message(job.spec.mode).into(),
+        dry_run: job.spec.dry_run,
+        give_up_after_s: job.spec.give_up_after_s,
+    }
+}
+
+fn rows(RepairCounts { compared, differing, healed }: RepairCounts) -> Option<v1::RepairRows> {
+    Some(v1::RepairRows { compared, differing, healed })
+}
+
+pub(super) fn mode_message(mode: RepairMode) -> v1::RepairMode {
+    match mode {
+        RepairMode::Reconcile => v1::RepairMode::Reconcile,
+        RepairMode::Audit => v1::RepairMode::Audit,
+    }
+}
+
+/// When each table was last proven equal.
+pub(super) fn verifications(state: &ClusterState, now: Stamp) -> Vec<v1::TableVerification> {
+    let mut all = Vec::new();
+    for keyspace in state.keyspaces() {
+        all.extend(state.tables_in(keyspace).map(|table| {
+            let record = state.verification(table.id);
+            v1::TableVerification {
+                keyspace: keyspace.name.clone(),
+                table: table.name.clone(),
+                verified_at_us: record.and_then(|record| record.verified_at).map(|at| at.0),
+                reconciled_at_us: record.and_then(|record| record.reconciled_at).map(|at| at.0),
+                overdue: state.is_verification_overdue(table.id, now),
+            }
+        }));
+    }
+    all
+}

@@ -1,0 +1,120 @@
+//! Repair jobs: runs [`trefoil::repair::job`] on real links and disks.
+//!
+//! `driver` carries out the actions of this node's [`Driver`], and `worker` answers the driver's calls.
+
+mod driver;
+mod ledger_file;
+mod worker;
+
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tonic::Status;
+use trefoil::model::{NodeId, Stamp};
+use trefoil::repair::job::{Answer, Call, Driver, Progress, Request, View, driver_of};
+use trefoil_proto::v1::CallKind;
+
+use crate::clock;
+use crate::cluster::Cluster;
+use crate::coordinate::Shared;
+use crate::jobs::audit::Auditor;
+use crate::replication::wait_for_epoch;
+use worker::Worker;
+
+pub(crate) use driver::run;
+
+/// How long the driver may take to report a job's progress.
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// One node's part in repair jobs.
+pub(crate) struct Repairs {
+    cluster: Arc<Cluster>,
+    auditor: Arc<Auditor>,
+    driver: Mutex<Driver>,
+    /// Set by [`run`].
+    worker: OnceLock<Arc<Worker>>,
+}
+
+/// The time for schedules and job records. It ignores unconfirmed steps of the system clock.
+pub(crate) fn time(shared: &Shared) -> Stamp {
+    Stamp(shared.replica.trusted_clock().now_us())
+}
+
+/// The alarm for tables that have gone without an audit for too long.
+pub(crate) fn overdue_alarm(shared: &Shared) -> Option<String> {
+    let (state, now) = (shared.cluster.load(), time(shared));
+    let mut overdue = state.tables().filter(|table| state.is_verification_overdue(table.id, now));
+    let first = overdue.next()?;
+    let name = format!("{}.{}", state.keyspace(first.keyspace)?.name, first.name);
+    let subject = match overdue.count() {
+        0 => format!("table {name} has"),
+        more => format!("table {name} and {more} more have"),
+    };
+    let limit = match state.repair_schedule().alarm_after_s {
+        seconds if seconds % 3_600 == 0 => format!("{} h", seconds / 3_600),
+        seconds => format!("{seconds} s"),
+    };
+    Some(format!(
+        "{subject} not been verified for over {limit}; see `trefoil repair list`, or run `trefoil repair start`"
+    ))
+}
+
+impl Repairs {
+    pub(crate) fn new(cluster: Arc<Cluster>, auditor: Arc<Auditor>) -> Repairs {
+        Repairs { cluster, auditor, driver: Mutex::new(Driver::new(clock::now())), worker: OnceLock::new() }
+    }
+
+    /// The node that drives all jobs, as this one sees it.
+    pub(crate) fn driver_node(&self) -> NodeId {
+        driver_of(&self.cluster.state(), &self.cluster.shared.peers.alive()).unwrap_or(self.cluster.node())
+    }
+
+    /// Asks the driver for the progress of an open job.
+    pub(crate) async fn progress(&self, job: u64) -> Result<Progress, String> {
+        let call = Call { epoch: self.cluster.state().epoch(), job, request: Request::Progress };
+        match self.call(self.driver_node(), call, PROGRESS_TIMEOUT).await? {
+            Answer::Progress { progress } => Ok(progress),
+            _ => Err("the driver sent an unexpected answer".to_owned()),
+        }
+    }
+
+    /// Answers a call of another node.
+    pub(crate) async fn answer(&self, body: Bytes) -> Result<Bytes, Status> {
+        let call = Call::decode(body).map_err(|error| Status::invalid_argument(error.to_string()))?;
+        self.handle(call).await.map(|answer| answer.encode()).map_err(Status::failed_precondition)
+    }
+
+    async fn call(&self, node: NodeId, call: Call, timeout: Duration) -> Result<Answer, String> {
+        if node == self.cluster.node() {
+            return self.handle(call).await.map_err(|reason| format!("node {}: {reason}", node.0));
+        }
+        let answer = self.cluster.rpc.call(node, CallKind::RepairJob, call.encode(), timeout).await;
+        let answer = answer.map_err(|error| format!("node {} is {error}", node.0))?;
+        Answer::decode(answer).map_err(|error| format!("node {}: {error}", node.0))
+    }
+
+    async fn handle(&self, Call { epoch, job, request }: Call) -> Result<Answer, String> {
+        wait_for_epoch(&self.cluster.shared.cluster, epoch).await?;
+        let worker = self.worker.get().ok_or("the node is starting")?;
+        let state = self.cluster.state();
+        let job = state.open_repairs().find(|open| open.id == job).ok_or("the job has ended")?.clone();
+        match request {
+            Request::Collect => worker.collect(job).await,
+            Request::Audit { driver, batch } => worker.audit(job, driver, batch).await,
+            Request::Reconcile => worker.reconcile(job).await,
+            Request::Progress => {
+                let progress = self.with_driver(|driver, view| driver.progress(view, job.id));
+                Ok(Answer::Progress { progress: progress.ok_or("it has not taken up the job yet")? })
+            }
+        }
+    }
+
+    fn with_driver<T>(&self, work: impl FnOnce(&mut Driver, &View) -> T) -> T {
+        let mut driver = self.driver.lock();
+        let (state, alive) = (self.cluster.state(), self.cluster.shared.peers.alive());
+        let (own, time) = (self.cluster.node(), time(&self.cluster.shared));
+        work(&mut driver, &View { own, state: &state, alive: &alive, now: clock::now(), time })
+    }
+}

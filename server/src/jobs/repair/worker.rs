@@ -1,0 +1,124 @@
+//! A replica's part in repair jobs: runs one batch of an audit at a time, and confirms its writes for a reconcile job.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::runtime::Handle;
+use tokio::task::JoinSet;
+use trefoil::metadata::RepairJob;
+use trefoil::model::NodeId;
+use trefoil::repair::job::{Answer, Batch, Confirmation, driver_of};
+use trefoil::repair::outcome::AuditTask;
+
+use super::Repairs;
+use super::ledger_file::LedgerFile;
+use crate::clock;
+use crate::cluster::Cluster;
+use crate::jobs::audit::Auditor;
+use crate::replication::off_runtime;
+
+/// The time between two checks of a condition that a call waits for.
+const POLL: Duration = Duration::from_millis(200);
+
+/// How long a reconcile call waits for the reports of other replicas before it answers with the gaps.
+const CONFIRM_WAIT: Duration = Duration::from_secs(5);
+
+const ABORTED: &str = "the task was aborted";
+
+/// Answers the driver's calls.
+pub(super) struct Worker {
+    cluster: Arc<Cluster>,
+    auditor: Arc<Auditor>,
+    /// A runtime of low priority, away from the lanes.
+    background: Handle,
+    /// Held while a batch runs.
+    slot: tokio::sync::Mutex<()>,
+    file: Mutex<LedgerFile>,
+    confirmation: Mutex<Option<Confirmation>>,
+}
+
+impl Worker {
+    pub(super) fn new(repairs: &Repairs, file: LedgerFile, background: Handle) -> Worker {
+        Worker {
+            cluster: repairs.cluster.clone(),
+            auditor: repairs.auditor.clone(),
+            background,
+            slot: tokio::sync::Mutex::default(),
+            file: Mutex::new(file),
+            confirmation: Mutex::default(),
+        }
+    }
+
+    pub(super) async fn collect(self: &Arc<Self>, job: RepairJob) -> Result<Answer, String> {
+        let worker = self.clone();
+        let ledger = off_runtime(move || worker.file.lock().ledgers.of(&job)).await.ok_or(ABORTED)?;
+        Ok(Answer::Audited { ledger, gaps: Vec::new() })
+    }
+
+    /// Runs a batch until it ends, the call is dropped, the job stops running, or another node becomes the driver.
+    pub(super) async fn audit(
+        self: &Arc<Self>,
+        job: RepairJob,
+        driver: NodeId,
+        batch: Batch,
+    ) -> Result<Answer, String> {
+        let mut task = JoinSet::new();
+        task.spawn_on(self.clone().run_batch(job.clone(), batch), &self.background);
+        loop {
+            let state = self.cluster.state();
+            if !state.is_repair_running(&job) {
+                return Err("the job is no longer running".to_owned());
+            }
+            if driver_of(&state, &self.cluster.shared.peers.alive()) != Some(driver) {
+                return Err(format!("it does not regard node {} as the driver", driver.0));
+            }
+            if let Ok(ended) = tokio::time::timeout(POLL, task.join_next()).await {
+                return ended.and_then(Result::ok).flatten().ok_or_else(|| ABORTED.to_owned());
+            }
+        }
+    }
+
+    async fn run_batch(self: Arc<Self>, job: RepairJob, Batch { keyspace, vnodes, tables }: Batch) -> Option<Answer> {
+        let _slot = self.slot.lock().await;
+        let (vnodes, regions) = (vnodes.iter().collect(), job.spec.regions.iter().cloned().collect());
+        let outcome =
+            self.auditor.audit(AuditTask { keyspace, vnodes, tables, regions, heal: !job.spec.dry_run }).await;
+        let worker = self.clone();
+        off_runtime(move || {
+            let mut file = worker.file.lock();
+            let gaps = file.ledgers.record(&worker.cluster.state(), &job, keyspace, &outcome);
+            file.save();
+            Answer::Audited { ledger: file.ledgers.of(&job), gaps }
+        })
+        .await
+    }
+
+    pub(super) async fn reconcile(self: &Arc<Self>, job: RepairJob) -> Result<Answer, String> {
+        let (job, deadline) = (Arc::new(job), clock::after(CONFIRM_WAIT));
+        loop {
+            let (worker, job) = (self.clone(), job.clone());
+            let (is_confirmed, answer) = off_runtime(move || worker.confirm(&job)).await.ok_or(ABORTED)??;
+            if is_confirmed || clock::now() >= deadline {
+                return Ok(answer);
+            }
+            tokio::time::sleep(POLL).await;
+        }
+    }
+
+    /// Blocks.
+    fn confirm(&self, job: &RepairJob) -> Result<(bool, Answer), String> {
+        let (state, replication) = (self.cluster.state(), &self.cluster.shared.replication);
+        let mut kept = self.confirmation.lock();
+        let confirmation = match kept.take().filter(|confirmation| confirmation.is_for(&state, job)) {
+            Some(confirmation) => confirmation,
+            None => {
+                // A table with periodic durability acknowledges writes before their IDs enter the received set.
+                replication.store.sync().map_err(|error| format!("cannot sync the commit log: {error}"))?;
+                Confirmation::new(&state, job, self.cluster.node(), |slice| replication.store.received_of(slice))
+            }
+        };
+        let confirmation = kept.insert(confirmation);
+        Ok((confirmation.check(|| replication.exchange.lock()), confirmation.answer()))
+    }
+}

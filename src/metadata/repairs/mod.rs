@@ -1,0 +1,307 @@
+//! Repair jobs in the cluster state: which jobs exist, how they ended, the schedule, and when each table was last
+//! proven equal. The progress of a running job is not here; see [`crate::repair::job`].
+//!
+//! ```text
+//!   Start ─► active ◄─ Pause ─► paused          End, from either: cancelled, proven, differing or not proven
+//! ```
+//!
+//! **Invariants:**
+//!
+//! - Every change can be repeated without effect, so a proposer may retry after an unknown outcome.
+//! - A result counts only under the placement versions that it was reached under.
+//! - A table's `verified_at` is the start of an audit that covered all its vnodes in all its regions.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use super::apply::no_keyspace;
+use super::{Applied, ClusterState, Reason, Refusal, Verdict};
+use crate::Result;
+use crate::codec::varint::Reader;
+use crate::codec::wire::{Wire, wire_enum, wire_struct};
+use crate::model::{Keyspace, Stamp, TableId};
+
+pub use job::{
+    RepairCounts, RepairFinding, RepairJob, RepairMode, RepairScope, RepairSpec, RepairState, RepairSummary,
+};
+pub use schedule::{RepairSchedule, Verification};
+
+mod job;
+mod schedule;
+
+/// The entry kinds of [`RepairChange`].
+pub(super) const KINDS: RangeInclusive<u8> = 81..=85;
+
+/// The most jobs that are active or paused at once.
+pub const OPEN_REPAIRS_MAX: usize = 16;
+
+/// How many ended jobs are kept.
+pub const REPAIR_HISTORY_MAX: usize = 64;
+
+/// The longest idempotency key, in bytes.
+const KEY_BYTES_MAX: usize = 128;
+
+/// The body of an entry about repair jobs.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum RepairChange {
+    /// Starts a job, unless one with this key is known.
+    Start {
+        /// The idempotency key.
+        key: String,
+        /// The parameters.
+        spec: RepairSpec,
+        /// Whether the schedule asks for it. Then it starts only if it is due.
+        scheduled: bool,
+        /// The proposer's time.
+        at: Stamp,
+    },
+    /// Pauses or resumes an open job.
+    Pause {
+        /// The job.
+        job: u64,
+        /// False to resume.
+        paused: bool,
+    },
+    /// Ends an open job.
+    End {
+        /// The job.
+        job: u64,
+        /// Its final state.
+        state: RepairState,
+        /// The proposer's time.
+        at: Stamp,
+        /// [`ClusterState::placement_sum`] when the result was reached. Only a cancellation ignores it.
+        placement_sum: u64,
+        /// The job's tables that were not proven equal.
+        unproven: BTreeSet<TableId>,
+        /// The results.
+        summary: RepairSummary,
+    },
+    /// Replaces the schedule.
+    Schedule {
+        /// The new one.
+        schedule: RepairSchedule,
+        /// The proposer's time.
+        at: Stamp,
+    },
+    /// Records that all present tables exist, which starts their alarm clocks, and arms the schedule.
+    Observe {
+        /// The proposer's time.
+        at: Stamp,
+    },
+}
+
+/// The part of the cluster state about repair.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub(super) struct Repairs {
+    schedule: RepairSchedule,
+    /// No scheduled time at or before this one starts a job. `None` until the schedule is armed.
+    served_through: Option<Stamp>,
+    last_id: u64,
+    /// By ascending ID.
+    jobs: Vec<RepairJob>,
+    tables: BTreeMap<TableId, Verification>,
+}
+
+wire_enum!(RepairChange {
+    81 => Start { key, spec, scheduled, at },
+    82 => Pause { job, paused },
+    83 => End { job, state, at, placement_sum, unproven, summary },
+    84 => Schedule { schedule, at },
+    85 => Observe { at },
+});
+wire_struct!(Repairs { schedule, served_through, last_id, jobs, tables });
+
+impl RepairSpec {
+    /// Whether the replicas in a region take part.
+    pub fn includes(&self, region: &str) -> bool {
+        self.regions.is_empty() || self.regions.contains(region)
+    }
+}
+
+/// The regions in which a keyspace has replicas.
+fn regions(keyspace: &Keyspace) -> impl Iterator<Item = &String> {
+    keyspace.replication.iter().filter(|(_, copies)| **copies > 0).map(|(region, _)| region)
+}
+
+impl ClusterState {
+    /// The open jobs and the history, oldest first.
+    pub fn repair_jobs(&self) -> &[RepairJob] {
+        &self.repairs.jobs
+    }
+
+    /// One job.
+    pub fn repair_job(&self, id: u64) -> Option<&RepairJob> {
+        self.repairs.jobs.iter().find(|job| job.id == id)
+    }
+
+    /// The jobs that are active or paused, oldest first.
+    pub fn open_repairs(&self) -> impl Iterator<Item = &RepairJob> {
+        self.repairs.jobs.iter().filter(|job| job.state.is_open())
+    }
+
+    /// Whether it is a job's turn. Of each mode only the oldest active job runs, so that jobs never add up their load.
+    pub fn is_repair_running(&self, job: &RepairJob) -> bool {
+        let mut active = self.open_repairs().filter(|other| other.state == RepairState::Active);
+        active.find(|other| other.spec.mode == job.spec.mode).is_some_and(|first| first.id == job.id)
+    }
+
+    /// The sum of all placement versions. They only rise, so it changes whenever any of them does.
+    pub fn placement_sum(&self) -> u64 {
+        self.ring.placements().iter().fold(0, |sum, placement| sum.wrapping_add(*placement))
+    }
+
+    pub(super) fn change_repairs(&mut self, change: &RepairChange) -> Verdict {
+        match change {
+            RepairChange::Start { key, spec, scheduled, at } => self.start_repair(key, spec, *scheduled, *at),
+            RepairChange::Pause { job, paused } => {
+                let state = if *paused { RepairState::Paused } else { RepairState::Active };
+                match self.open_position(*job).filter(|at| self.repairs.jobs[*at].state != state) {
+                    Some(at) => Arc::make_mut(&mut self.repairs).jobs[at].state = state,
+                    None => return Ok(Applied::AlreadySo),
+                }
+                Ok(Applied::Changed)
+            }
+            RepairChange::End { job, state, at, placement_sum, unproven, summary } => {
+                let is_cancelled = *state == RepairState::Cancelled;
+                let counts = !state.is_open() && (is_cancelled || *placement_sum == self.placement_sum());
+                let Some(position) = self.open_position(*job).filter(|_| counts) else { return Ok(Applied::AlreadySo) };
+                if !is_cancelled {
+                    self.record_proofs(position, unproven, *at);
+                }
+                Arc::make_mut(&mut self.repairs).end(position, *state, *at, summary.clone());
+                Ok(Applied::Changed)
+            }
+            RepairChange::Schedule { schedule, at } => self.set_repair_schedule(*schedule, *at),
+            RepairChange::Observe { at } => self.observe_tables(*at),
+        }
+    }
+
+    fn open_position(&self, id: u64) -> Option<usize> {
+        self.repairs.jobs.iter().position(|job| job.id == id && job.state.is_open())
+    }
+
+    fn start_repair(&mut self, key: &str, spec: &RepairSpec, scheduled: bool, at: Stamp) -> Verdict {
+        let refuse = |reason, explanation: String| Err(Refusal::new(reason, "cannot start the repair", explanation));
+        if key.is_empty() || key.len() > KEY_BYTES_MAX {
+            return refuse(Reason::BadOption, format!("the key must have 1 to {KEY_BYTES_MAX} bytes"));
+        }
+        if scheduled && !self.is_repair_due(at) {
+            return Ok(Applied::AlreadySo);
+        }
+        match self.repairs.jobs.iter().find(|job| job.key == key && !scheduled) {
+            Some(job) if job.spec == *spec => return Ok(Applied::AlreadySo),
+            Some(job) => {
+                let explanation = format!("job {} has the key {key:?} and other parameters; use another key", job.id);
+                return refuse(Reason::Exists, explanation);
+            }
+            None => {}
+        }
+        let tables = self.tables_to_repair(spec)?;
+        if self.open_repairs().count() >= OPEN_REPAIRS_MAX {
+            let explanation = format!("{OPEN_REPAIRS_MAX} jobs are open, which is the limit; wait, or cancel one");
+            return refuse(Reason::TooMany, explanation);
+        }
+        let repairs = Arc::make_mut(&mut self.repairs);
+        for table in &tables {
+            repairs.tables.entry(*table).or_insert(Verification::new(at));
+        }
+        if scheduled {
+            repairs.served_through = Some(at);
+        }
+        repairs.last_id = repairs.last_id.saturating_add(1);
+        let (id, key, spec, state) = (repairs.last_id, key.to_owned(), spec.clone(), RepairState::Active);
+        repairs.jobs.push(RepairJob { id, key, spec, scheduled, started_at: at, state, tables, end: None });
+        Ok(Applied::Changed)
+    }
+
+    /// The tables in the scope that have replicas in the chosen regions; at least one.
+    fn tables_to_repair(&self, spec: &RepairSpec) -> Result<BTreeSet<TableId>, Refusal> {
+        if let Some(region) = spec.regions.iter().find(|region| self.ring.region(region).is_none()) {
+            let known = self.ring.region_names().collect::<Vec<_>>().join(", ");
+            let explanation = format!("no such region; the cluster has {known}");
+            return Err(Refusal::new(Reason::UnknownRegion, format!("region {region:?}"), explanation));
+        }
+        let mut tables: BTreeSet<TableId> = match &spec.scope {
+            RepairScope::All => self.tables.keys().copied().collect(),
+            RepairScope::Keyspace { keyspace } => {
+                self.names.get(keyspace).ok_or_else(|| no_keyspace(keyspace))?.tables.values().copied().collect()
+            }
+            RepairScope::Table { keyspace, table } => [self.find_table(keyspace, table)?].into(),
+        };
+        let place = if tables.is_empty() { "" } else { " with replicas in these regions" };
+        tables.retain(|table| self.keyspace_of(*table).is_some_and(|it| regions(it).any(|name| spec.includes(name))));
+        if tables.is_empty() {
+            let explanation = format!("there is no table{place} to repair");
+            return Err(Refusal::new(Reason::UnknownTable, "cannot start the repair", explanation));
+        }
+        Ok(tables)
+    }
+
+    fn keyspace_of(&self, table: TableId) -> Option<&Keyspace> {
+        self.keyspace(self.table(table)?.keyspace).map(Arc::as_ref)
+    }
+
+    /// Advances the records of the tables that a job has proven in all their regions.
+    fn record_proofs(&mut self, position: usize, unproven: &BTreeSet<TableId>, ended_at: Stamp) {
+        let job = &self.repairs.jobs[position];
+        let is_covered =
+            |table: &&TableId| self.keyspace_of(**table).is_some_and(|it| regions(it).all(|at| job.spec.includes(at)));
+        let proven: Vec<TableId> = job.tables.difference(unproven).filter(is_covered).copied().collect();
+        let (mode, started_at) = (job.spec.mode, job.started_at);
+        let repairs = Arc::make_mut(&mut self.repairs);
+        for table in proven {
+            let record = repairs.tables.entry(table).or_insert(Verification::new(started_at));
+            let time = match mode {
+                RepairMode::Audit => &mut record.verified_at,
+                RepairMode::Reconcile => &mut record.reconciled_at,
+            };
+            // A later job may have ended first. A time in the future was recorded by a wrong clock.
+            *time = time.filter(|time| *time <= ended_at).max(Some(started_at));
+        }
+    }
+
+    pub(super) fn forget_dropped_verifications(&mut self) {
+        let ClusterState { repairs, tables, .. } = self;
+        if repairs.tables.keys().any(|table| !tables.contains_key(table)) {
+            Arc::make_mut(repairs).tables.retain(|table, _| tables.contains_key(table));
+        }
+    }
+}
+
+impl Repairs {
+    /// Ends a job, and removes the oldest other one if the history is full.
+    fn end(&mut self, position: usize, state: RepairState, at: Stamp, mut summary: RepairSummary) {
+        summary.differences.truncate(RepairSummary::LISTED_MAX);
+        summary.findings.truncate(RepairSummary::LISTED_MAX);
+        let ended: Vec<usize> = (0..self.jobs.len()).filter(|at| !self.jobs[*at].state.is_open()).collect();
+        let job = &mut self.jobs[position];
+        (job.state, job.tables, job.end) = (state, BTreeSet::new(), Some((at, summary)));
+        if ended.len() >= REPAIR_HISTORY_MAX {
+            self.jobs.remove(ended[0]);
+        }
+    }
+}
+
+/// Reads the body of an entry whose kind has been read already.
+pub(super) fn read_change(kind: u8, reader: &mut Reader) -> Result<RepairChange> {
+    RepairChange::from_wire("metadata entry", [&[kind][..], &reader.rest()[..]].concat().into())
+}
+
+pub(super) fn put_section(out: &mut Vec<u8>, state: &ClusterState) {
+    if *state.repairs != Repairs::default() {
+        Repairs::put(&state.repairs, out);
+    }
+}
+
+pub(super) fn read_section(reader: &mut Reader, state: &mut ClusterState) -> Result<()> {
+    let repairs = Repairs::read(reader)?;
+    let is_valid = |job: &RepairJob| job.id <= repairs.last_id && job.state.is_open() == job.end.is_none();
+    let are_jobs_valid = repairs.jobs.iter().all(is_valid) && repairs.jobs.is_sorted_by(|a, b| a.id < b.id);
+    if !are_jobs_valid || repairs.tables.keys().any(|table| state.table(*table).is_none()) {
+        return Err(reader.corrupt("the repair jobs are inconsistent").into());
+    }
+    state.repairs = Arc::new(repairs);
+    Ok(())
+}

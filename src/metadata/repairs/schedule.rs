@@ -1,0 +1,160 @@
+//! The nightly schedule of repair jobs, and the age of each table's last proof.
+//!
+//! The state records the time up to which the schedule has been served. A job is due if a scheduled time lies between
+//! that and now, so any number of missed nights is made up by one job, and of several proposals only the first counts.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use super::{RepairChange, RepairMode, RepairScope, RepairSpec};
+use crate::codec::wire::wire_struct;
+use crate::metadata::{Applied, ClusterState, Entry, Level, Reason, Refusal, Verdict};
+use crate::model::{Stamp, TableId};
+
+const DAY_S: u32 = 86_400;
+const DAY_US: i64 = DAY_S as i64 * 1_000_000;
+
+/// The first scheduled job of a cluster starts at least this long after its first table was observed.
+const FIRST_JOB_DELAY_US: i64 = DAY_US / 2;
+
+/// How long a scheduled job waits for a replica, in seconds: long enough for a reboot.
+const SCHEDULED_GIVE_UP_AFTER_S: u32 = 900;
+
+/// When jobs start by themselves, and when their absence raises an alarm.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RepairSchedule {
+    /// Whether a job over all tables starts every day.
+    pub enabled: bool,
+    /// Its mode.
+    pub mode: RepairMode,
+    /// Its start, in seconds after midnight UTC.
+    pub time_of_day_s: u32,
+    /// The age of a table's last verification that raises the alarm, in seconds; 0 for no alarm.
+    pub alarm_after_s: u32,
+}
+
+impl Default for RepairSchedule {
+    /// Stored states omit this value, so changing it changes their meaning.
+    fn default() -> RepairSchedule {
+        RepairSchedule { enabled: true, mode: RepairMode::Audit, time_of_day_s: 2 * 3_600, alarm_after_s: 3 * DAY_S }
+    }
+}
+
+impl RepairSchedule {
+    /// The latest scheduled time at or before `now`.
+    fn latest(&self, now: Stamp) -> Stamp {
+        let offset = i64::from(self.time_of_day_s) * 1_000_000;
+        Stamp(now.0.saturating_sub(now.0.saturating_sub(offset).rem_euclid(DAY_US)))
+    }
+}
+
+/// When a table was last proven equal on all its replicas.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Verification {
+    /// A time at which the table already existed.
+    pub observed_at: Stamp,
+    /// The start of the last audit that proved it.
+    pub verified_at: Option<Stamp>,
+    /// The start of the last reconcile job that proved it.
+    pub reconciled_at: Option<Stamp>,
+}
+
+impl Verification {
+    pub(super) fn new(observed_at: Stamp) -> Verification {
+        Verification { observed_at, verified_at: None, reconciled_at: None }
+    }
+}
+
+wire_struct!(RepairSchedule { enabled, mode, time_of_day_s, alarm_after_s });
+wire_struct!(Verification { observed_at, verified_at, reconciled_at });
+
+impl ClusterState {
+    /// The schedule.
+    pub fn repair_schedule(&self) -> RepairSchedule {
+        self.repairs.schedule
+    }
+
+    /// The record of a table, once a job or the scheduler has observed it.
+    pub fn verification(&self, table: TableId) -> Option<Verification> {
+        self.repairs.tables.get(&table).copied()
+    }
+
+    /// Whether a table has gone without an audit for longer than the schedule allows.
+    pub fn is_verification_overdue(&self, table: TableId, now: Stamp) -> bool {
+        let limit_us = i64::from(self.repairs.schedule.alarm_after_s) * 1_000_000;
+        let since = self.verification(table).map(|record| record.verified_at.unwrap_or(record.observed_at));
+        limit_us > 0 && since.is_some_and(|since| now.0.saturating_sub(since.0) > limit_us)
+    }
+
+    /// When the next scheduled job is due; in the past if one is overdue. `None` while the schedule is off or has not
+    /// observed any table yet.
+    pub fn next_scheduled_repair(&self) -> Option<Stamp> {
+        let schedule = self.repairs.schedule;
+        let served = self.repairs.served_through.filter(|_| schedule.enabled)?;
+        Some(Stamp(schedule.latest(served).0.saturating_add(DAY_US)))
+    }
+
+    /// The entry that starts the scheduled job, if one is due and the previous one has ended.
+    pub fn scheduled_repair(&self, now: Stamp) -> Option<Entry> {
+        if !self.is_repair_due(now) || self.tables.is_empty() {
+            return None;
+        }
+        let spec = RepairSpec {
+            scope: RepairScope::All,
+            regions: BTreeSet::new(),
+            mode: self.repairs.schedule.mode,
+            dry_run: false,
+            give_up_after_s: SCHEDULED_GIVE_UP_AFTER_S,
+        };
+        let key = format!("scheduled {}", self.repairs.schedule.latest(now));
+        Some(Entry::Repair(RepairChange::Start { key, spec, scheduled: true, at: now }))
+    }
+
+    /// The entry that records the existence of new tables and arms the schedule, if either is needed.
+    pub fn repair_observation(&self, now: Stamp) -> Option<Entry> {
+        let is_needed = self.repairs.tables.len() < self.tables.len() || !self.is_schedule_armed(now);
+        let is_allowed = self.level >= Level::TWO && !self.tables.is_empty();
+        (is_needed && is_allowed).then_some(Entry::Repair(RepairChange::Observe { at: now }))
+    }
+
+    pub(super) fn is_repair_due(&self, now: Stamp) -> bool {
+        let is_busy = self.open_repairs().any(|job| job.scheduled);
+        !is_busy && self.next_scheduled_repair().is_some_and(|next| next <= now)
+    }
+
+    /// A time far in the future was recorded by a wrong clock, and must not suspend the schedule until then.
+    fn is_schedule_armed(&self, now: Stamp) -> bool {
+        self.repairs.served_through.is_some_and(|served| served.0 <= now.0.saturating_add(DAY_US))
+    }
+
+    pub(super) fn observe_tables(&mut self, at: Stamp) -> Verdict {
+        let (is_armed, before) = (self.is_schedule_armed(at), self.repairs.tables.len());
+        let repairs = Arc::make_mut(&mut self.repairs);
+        for table in self.tables.keys() {
+            repairs.tables.entry(*table).or_insert(Verification::new(at));
+        }
+        if !is_armed {
+            repairs.served_through = Some(Stamp(at.0.saturating_add(FIRST_JOB_DELAY_US)));
+        }
+        Ok(if is_armed && repairs.tables.len() == before { Applied::AlreadySo } else { Applied::Changed })
+    }
+
+    /// A new start time applies from `at` on: the times before it do not count as missed.
+    pub(super) fn set_repair_schedule(&mut self, schedule: RepairSchedule, at: Stamp) -> Verdict {
+        if schedule.time_of_day_s >= DAY_S {
+            let explanation = format!("the time of day must be below {DAY_S} seconds");
+            return Err(Refusal::new(Reason::BadOption, "repair schedule", explanation));
+        }
+        let old = self.repairs.schedule;
+        if old == schedule {
+            return Ok(Applied::AlreadySo);
+        }
+        self.observe_tables(at)?;
+        let repairs = Arc::make_mut(&mut self.repairs);
+        if (old.enabled, old.time_of_day_s) != (schedule.enabled, schedule.time_of_day_s) {
+            repairs.served_through = Some(at);
+        }
+        repairs.schedule = schedule;
+        Ok(Applied::Changed)
+    }
+}

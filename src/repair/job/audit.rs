@@ -1,0 +1,257 @@
+//! The driver's side of an audit: assigns batches to workers and collects their ledgers.
+//!
+//! A batch reads data on all its replicas, so it starts only if each of them is alive and in no other batch. It also
+//! needs their current ledgers, so that finished work is not repeated.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::queue::Queue;
+use super::tally::Tally;
+use super::{Answer, CALL_US_MAX, DOWN, Ledger, Request, SECOND_US, View, VnodeSet, patience_us, plan};
+use crate::metadata::{RepairCounts, RepairJob};
+use crate::model::{Instant, KeyspaceId, NodeId, TableId};
+
+/// The longest that a batch may run. Workers have deadlines on progress; this one only covers a worker that hangs.
+const BATCH_US_MAX: u64 = 6 * 3_600 * SECOND_US;
+
+/// A call that has not been answered.
+#[derive(Debug)]
+struct Pending {
+    since: Instant,
+    /// The index of the queue and the vnodes of the batch; `None` if the call only collects the ledger.
+    batch: Option<(usize, VnodeSet)>,
+}
+
+/// The driver's view of one replica.
+#[derive(Debug, Default)]
+struct Worker {
+    ledger: Ledger,
+    /// Whether `ledger` holds all of the node's results.
+    is_collected: bool,
+    pending: Option<Pending>,
+    not_before: Instant,
+    /// Since when the node has been unable to take part, and why.
+    trouble: Option<(Instant, String)>,
+}
+
+impl Worker {
+    fn fail(&mut self, reason: String, now: Instant) {
+        self.is_collected = false;
+        self.trouble = Some((self.trouble.as_ref().map_or(now, |(since, _)| *since), reason));
+    }
+}
+
+/// One audit.
+#[derive(Debug, Default)]
+pub(super) struct Audit {
+    /// The placements for which `queues` was planned.
+    planned_for: Option<u64>,
+    queues: Vec<Queue>,
+    workers: BTreeMap<NodeId, Worker>,
+    /// Rotates the workers.
+    batches: usize,
+}
+
+impl Audit {
+    /// The calls to make now.
+    pub(super) fn step(&mut self, view: &View, job: &RepairJob) -> Vec<(NodeId, Request)> {
+        if self.planned_for != Some(view.state.placement_sum()) {
+            self.plan(view, job);
+        }
+        let is_running = view.state.is_repair_running(job);
+        let mut calls = Vec::new();
+        for node in self.workers.keys().copied().collect::<Vec<_>>() {
+            self.check_call(view, job, node, is_running);
+            let worker = self.workers.entry(node).or_default();
+            if !view.alive.contains(&node) {
+                worker.fail(format!("node {} {DOWN}", node.0), view.now);
+            } else if !worker.is_collected && worker.pending.is_none() && worker.not_before <= view.now {
+                worker.pending = Some(Pending { since: view.now, batch: None });
+                calls.push((node, Request::Collect));
+            }
+            if let Some((since, _)) = worker.trouble.as_mut().filter(|_| !is_running) {
+                *since = view.now;
+            }
+        }
+        if is_running {
+            self.start_batches(view, job, &mut calls);
+        }
+        calls
+    }
+
+    /// Plans from the current placements. Running batches are abandoned, and vnodes that have moved are audited again.
+    fn plan(&mut self, view: &View, job: &RepairJob) {
+        self.planned_for = Some(view.state.placement_sum());
+        self.queues.clear();
+        for (keyspace, _) in plan::keyspaces(view.state, job) {
+            let sets = plan::replica_sets(view.state, job, keyspace).into_iter();
+            self.queues.extend(sets.map(|(replicas, vnodes)| Queue::new(keyspace.id, replicas, vnodes)));
+        }
+        for node in self.queues.iter().flat_map(|queue| &queue.replicas) {
+            self.workers.entry(*node).or_default();
+        }
+        for worker in self.workers.values_mut() {
+            worker.ledger.follow(view.state.ring());
+            worker.is_collected &= worker.pending.take().is_none();
+        }
+    }
+
+    /// Abandons the call to a node if it is overdue, if it needs a node that is down, or if its job must wait.
+    fn check_call(&mut self, view: &View, job: &RepairJob, node: NodeId, is_running: bool) {
+        let Some(worker) = self.workers.get_mut(&node) else { return };
+        if !is_running && let Some(pending) = worker.pending.take_if(|pending| pending.batch.is_some()) {
+            worker.is_collected = false;
+            pending.batch.into_iter().for_each(|(queue, vnodes)| self.queues[queue].put_back(vnodes));
+        }
+        let Some(Pending { since, batch }) = &worker.pending else { return };
+        let (needed, limit_us) = match batch {
+            Some((queue, _)) => (self.queues[*queue].replicas.clone(), BATCH_US_MAX),
+            None => (vec![node], CALL_US_MAX),
+        };
+        let reason = match needed.iter().find(|node| !view.alive.contains(node)) {
+            Some(down) => format!("node {} {DOWN}", down.0),
+            None if view.now.since_us(*since) < limit_us => return,
+            None => format!("node {} did not answer within {} s", node.0, limit_us / SECOND_US),
+        };
+        self.on_answer(view, job, node, Err(reason));
+    }
+
+    fn start_batches(&mut self, view: &View, job: &RepairJob, calls: &mut Vec<(NodeId, Request)>) {
+        let running = self.workers.values().filter_map(|worker| worker.pending.as_ref()?.batch.as_ref());
+        let mut busy: BTreeSet<NodeId> = running.flat_map(|(at, _)| self.queues[*at].replicas.clone()).collect();
+        for at in 0..self.queues.len() {
+            let queue = &self.queues[at];
+            let is_free = |node: &NodeId| !busy.contains(node) && self.workers[node].is_collected;
+            let is_ready = !queue.is_finished(patience_us(job), view.now) && !queue.is_waiting(view.now);
+            if !is_ready || !queue.replicas.iter().all(is_free) {
+                continue;
+            }
+            let unchecked = self.unchecked(view, job, queue.keyspace);
+            let Some(batch) = self.queues[at].take(&unchecked) else { continue };
+            let Some(node) = self.choose_worker(view, &self.queues[at].replicas) else { continue };
+            busy.extend(&self.queues[at].replicas);
+            self.batches += 1;
+            let pending = Pending { since: view.now, batch: Some((at, batch.vnodes.clone())) };
+            self.workers.entry(node).or_default().pending = Some(pending);
+            calls.push((node, Request::Audit { driver: view.own, batch }));
+        }
+    }
+
+    /// Takes turns among the replicas in the driver's region, so that the job's own calls stay off the WAN.
+    fn choose_worker(&self, view: &View, replicas: &[NodeId]) -> Option<NodeId> {
+        let region = |node: NodeId| view.state.ring().region_of(node);
+        let near: Vec<NodeId> = replicas.iter().copied().filter(|node| region(*node) == region(view.own)).collect();
+        let candidates = if near.is_empty() { replicas } else { &near[..] };
+        candidates.get(self.batches % candidates.len().max(1)).copied()
+    }
+
+    /// The vnodes of each table of a keyspace that are in no ledger.
+    fn unchecked(&self, view: &View, job: &RepairJob, keyspace: KeyspaceId) -> Vec<(TableId, VnodeSet)> {
+        let all = plan::all_vnodes(view.state);
+        let unchecked = |table: TableId| {
+            let mut vnodes = all.clone();
+            let results = self.workers.values().filter_map(|worker| worker.ledger.tables.get(&table));
+            results.for_each(|(checked, _)| vnodes.remove(checked));
+            (table, vnodes)
+        };
+        let tables = view.state.keyspace(keyspace).map(|keyspace| plan::tables(view.state, job, keyspace));
+        tables.into_iter().flatten().map(unchecked).collect()
+    }
+
+    pub(super) fn is_awaited(&self, node: NodeId) -> bool {
+        self.workers.get(&node).is_some_and(|worker| worker.pending.is_some())
+    }
+
+    pub(super) fn on_answer(&mut self, view: &View, job: &RepairJob, node: NodeId, answer: Result<Answer, String>) {
+        let Some(worker) = self.workers.get_mut(&node) else { return };
+        let Some(pending) = worker.pending.take() else { return };
+        let (gaps, default_reason) = match answer {
+            Ok(Answer::Audited { mut ledger, gaps }) => {
+                ledger.follow(view.state.ring());
+                if !ledger.covers(&worker.ledger) {
+                    // The worker has lost results that the queues no longer list.
+                    self.planned_for = None;
+                }
+                (worker.ledger, worker.is_collected, worker.trouble) = (ledger, true, None);
+                (gaps, "the replicas changed during the comparison".to_owned())
+            }
+            other => {
+                let reason = other.err().unwrap_or_else(|| format!("node {} sent an unexpected answer", node.0));
+                worker.is_collected = false;
+                if pending.batch.is_none() {
+                    worker.fail(reason.clone(), view.now);
+                    worker.not_before = view.now.plus_us(SECOND_US);
+                }
+                (Vec::new(), reason)
+            }
+        };
+        let Some((at, batch)) = pending.batch else { return };
+        let mut failed = VnodeSet::default();
+        for (_, vnodes) in self.unchecked(view, job, self.queues[at].keyspace) {
+            failed.add(&vnodes.intersection(&batch));
+        }
+        let queue = &mut self.queues[at];
+        let mut to_retry = VnodeSet::default();
+        for vnode in failed.iter() {
+            let gap = gaps.iter().filter(|gap| gap.vnodes.contains(vnode)).min_by_key(|gap| gap.is_final);
+            queue.reasons.insert(vnode, gap.map_or(&default_reason, |gap| &gap.reason).clone());
+            if gap.is_none_or(|gap| !gap.is_final) {
+                to_retry.insert(vnode);
+            }
+        }
+        queue.on_batch(&batch, to_retry, (pending.since, view.now), patience_us(job));
+    }
+
+    /// The trouble that has kept a queue from running for the longest time.
+    fn trouble(&self, queue: &Queue) -> Option<&(Instant, String)> {
+        queue.replicas.iter().filter_map(|node| self.workers[node].trouble.as_ref()).min_by_key(|(since, _)| *since)
+    }
+
+    /// Whether all work is done or given up.
+    pub(super) fn is_finished(&self, view: &View, job: &RepairJob) -> bool {
+        let is_blocked = |(since, _): &(Instant, String)| view.now.since_us(*since) >= patience_us(job);
+        let is_finished = |queue: &Queue| {
+            queue.is_finished(patience_us(job), view.now) || self.trouble(queue).is_some_and(is_blocked)
+        };
+        self.planned_for.is_some() && self.workers().is_empty() && self.queues.iter().all(is_finished)
+    }
+
+    /// The nodes that are running a batch.
+    pub(super) fn workers(&self) -> Vec<NodeId> {
+        let is_busy = |worker: &Worker| worker.pending.as_ref().is_some_and(|pending| pending.batch.is_some());
+        self.workers.iter().filter(|(_, worker)| is_busy(worker)).map(|(node, _)| *node).collect()
+    }
+
+    pub(super) fn tally(&self, view: &View, job: &RepairJob) -> Tally {
+        let mut tally = Tally::default();
+        let ledgers = || self.workers.values().map(|worker| &worker.ledger);
+        for (keyspace, _) in plan::keyspaces(view.state, job) {
+            let with_counts = |(table, unchecked)| {
+                let mut sum = RepairCounts::default();
+                ledgers().filter_map(|ledger| ledger.tables.get(&table)).for_each(|(_, counts)| sum.add(*counts));
+                (table, unchecked, sum)
+            };
+            let tables: Vec<_> = self.unchecked(view, job, keyspace.id).into_iter().map(with_counts).collect();
+            let mut reasons: BTreeMap<String, VnodeSet> = BTreeMap::new();
+            for queue in self.queues.iter().filter(|queue| queue.keyspace == keyspace.id) {
+                match self.trouble(queue) {
+                    Some((_, reason)) => reasons.entry(reason.clone()).or_default().add(&queue.vnodes),
+                    None => queue
+                        .reasons
+                        .iter()
+                        .for_each(|(vnode, why)| reasons.entry(why.clone()).or_default().insert(*vnode)),
+                }
+            }
+            tally.add_keyspace(view.state, keyspace, &tables, reasons);
+        }
+        let summary = &mut tally.summary;
+        for ledger in ledgers() {
+            summary.streamed_bytes = summary.streamed_bytes.saturating_add(ledger.streamed_bytes);
+            for (link, bytes) in &ledger.links {
+                let sum = summary.links.entry(link.clone()).or_default();
+                *sum = sum.saturating_add(*bytes);
+            }
+        }
+        tally
+    }
+}

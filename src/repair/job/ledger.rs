@@ -1,0 +1,142 @@
+//! A worker's record of the batches that it has run. It is the only durable progress of an audit; losing it repeats
+//! work and nothing else.
+//!
+//! ```text
+//! repair-progress    TRFLRPR1 | frame (codec/frame.rs, salt 3) around the ledgers of the open jobs
+//! ```
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use super::{Gap, VnodeSet};
+use crate::codec::frame::{Framed, put_frame, read_frame};
+use crate::codec::wire::{Wire, wire_struct};
+use crate::metadata::{ClusterState, RepairCounts, RepairJob};
+use crate::model::{KeyspaceId, Stamp, TableId, Vnode};
+use crate::repair::outcome::{AuditOutcome, Finding, Unproven};
+use crate::ring::Ring;
+use crate::{Corrupt, Result};
+
+const MAGIC: &[u8; 8] = b"TRFLRPR1";
+const SALT: u64 = 3;
+
+/// One worker's results of one audit.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Ledger {
+    /// The placement versions under which `tables` holds, where they are not 1.
+    placements: BTreeMap<Vnode, u64>,
+    /// The checked vnodes of each table, and its rows.
+    pub(super) tables: BTreeMap<TableId, (VnodeSet, RepairCounts)>,
+    pub(super) streamed_bytes: u64,
+    pub(super) links: BTreeMap<(String, String), u64>,
+}
+
+/// A worker's ledgers, by the ID and the start time of their job.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Ledgers(BTreeMap<(u64, Stamp), Ledger>);
+
+wire_struct!(Ledger { placements, tables, streamed_bytes, links });
+wire_struct!(Ledgers { 0 });
+
+impl Ledger {
+    fn placement(&self, vnode: Vnode) -> u64 {
+        self.placements.get(&vnode).copied().unwrap_or(1)
+    }
+
+    /// Forgets the vnodes whose placement version has risen.
+    pub(super) fn follow(&mut self, ring: &Ring) {
+        let mut moved = VnodeSet::default();
+        for (vnode, placement) in (0..).map(Vnode).zip(ring.placements()) {
+            if *placement > self.placement(vnode) {
+                self.placements.insert(vnode, *placement);
+                moved.insert(vnode);
+            }
+        }
+        self.tables.values_mut().for_each(|(checked, _)| checked.remove(&moved));
+    }
+
+    /// Whether every vnode that is checked in `other` is checked here.
+    pub(super) fn covers(&self, other: &Ledger) -> bool {
+        let empty = VnodeSet::default();
+        let own = |table: &TableId| self.tables.get(table).map_or(&empty, |(checked, _)| checked);
+        other.tables.iter().all(|(table, (checked, _))| checked.without(own(table)).is_empty())
+    }
+
+    /// Adds the result for one table and vnode, and returns why it does not count, if so.
+    fn add(&mut self, finding: &Finding) -> Option<Unproven> {
+        let Finding { table, vnode, placement, compared, differing, healed, .. } = *finding;
+        let has_moved = placement != self.placement(vnode);
+        let unproven = finding.unproven.clone().or(has_moved.then_some(Unproven::PlacementChanged));
+        let (checked, counts) = self.tables.entry(table).or_default();
+        if unproven.is_none() {
+            checked.insert(vnode);
+        }
+        counts.add(match unproven.as_ref().is_none_or(is_final) {
+            true => RepairCounts { compared, differing, healed },
+            // The retry counts the rows that still differ.
+            false => RepairCounts { compared: 0, differing: healed, healed },
+        });
+        unproven
+    }
+}
+
+/// Whether a retry within the same job would be in vain.
+fn is_final(unproven: &Unproven) -> bool {
+    matches!(unproven, Unproven::MaybeDeleted | Unproven::Suspended | Unproven::Invalid(_))
+}
+
+impl Ledgers {
+    /// The ledger of a job.
+    pub fn of(&self, job: &RepairJob) -> Ledger {
+        self.0.get(&(job.id, job.started_at)).cloned().unwrap_or_default()
+    }
+
+    /// Adds the outcome of a batch and returns its failures. Removes the ledgers of jobs that have ended.
+    pub fn record(
+        &mut self,
+        state: &ClusterState,
+        job: &RepairJob,
+        keyspace: KeyspaceId,
+        outcome: &AuditOutcome,
+    ) -> Vec<Gap> {
+        self.0.retain(|key, _| state.open_repairs().any(|open| (open.id, open.started_at) == *key));
+        let ledger = self.0.entry((job.id, job.started_at)).or_default();
+        ledger.follow(state.ring());
+        let mut failed: BTreeMap<Unproven, VnodeSet> = BTreeMap::new();
+        for finding in &outcome.findings {
+            if let Some(unproven) = ledger.add(finding) {
+                failed.entry(unproven).or_default().insert(finding.vnode);
+            }
+        }
+        ledger.streamed_bytes = ledger.streamed_bytes.saturating_add(outcome.streamed_bytes);
+        for (link, bytes) in &outcome.links {
+            let sum = ledger.links.entry(link.clone()).or_default();
+            *sum = sum.saturating_add(bytes.hashes).saturating_add(bytes.rows);
+        }
+        let gap = |(why, vnodes): (Unproven, VnodeSet)| Gap {
+            keyspace,
+            vnodes,
+            reason: why.to_string(),
+            is_final: is_final(&why),
+        };
+        failed.into_iter().map(gap).collect()
+    }
+
+    /// The bytes of the file.
+    pub fn encode(&self) -> Vec<u8> {
+        let mut out = MAGIC.to_vec();
+        put_frame(&mut out, SALT, &self.to_wire());
+        out
+    }
+
+    /// Reads the output of [`Ledgers::encode`].
+    pub fn decode(bytes: Bytes) -> Result<Ledgers> {
+        const WHAT: &str = "repair progress";
+        let frame = if bytes.starts_with(MAGIC) { bytes.slice(MAGIC.len()..) } else { Bytes::new() };
+        match read_frame(&frame, SALT) {
+            Framed::Whole(payload, taken) if taken == frame.len() => Ledgers::from_wire(WHAT, payload),
+            _ => Err(Corrupt::new(WHAT, "wrong magic number, length or checksum").into()),
+        }
+    }
+}

@@ -1,0 +1,44 @@
+//! Derives the work of a job from the current metadata: its tables, and the replicas of their vnodes.
+
+use std::collections::BTreeMap;
+
+use super::VnodeSet;
+use crate::metadata::{ClusterState, RepairJob};
+use crate::model::{Keyspace, NodeId, TableId, Vnode};
+
+/// The job's tables in a keyspace that still exist.
+pub(super) fn tables(state: &ClusterState, job: &RepairJob, keyspace: &Keyspace) -> Vec<TableId> {
+    state.tables_in(keyspace).map(|table| table.id).filter(|table| job.tables.contains(table)).collect()
+}
+
+/// The keyspaces in which the job has tables, with those tables.
+pub(super) fn keyspaces<'a>(
+    state: &'a ClusterState,
+    job: &'a RepairJob,
+) -> impl Iterator<Item = (&'a Keyspace, Vec<TableId>)> {
+    let all = state.keyspaces().map(move |keyspace| (&**keyspace, tables(state, job, keyspace)));
+    all.filter(|(_, tables)| !tables.is_empty())
+}
+
+/// All vnodes of the ring.
+pub(super) fn all_vnodes(state: &ClusterState) -> VnodeSet {
+    (0..state.ring().vnode_bits().count()).map(Vnode).collect()
+}
+
+/// The vnodes of a keyspace, grouped by their replicas in the job's regions.
+pub(super) fn replica_sets(
+    state: &ClusterState,
+    job: &RepairJob,
+    keyspace: &Keyspace,
+) -> BTreeMap<Vec<NodeId>, VnodeSet> {
+    let ring = state.ring();
+    let takes_part = |node: &NodeId| ring.node(*node).is_some_and(|node| job.spec.includes(&node.zone.region));
+    let mut sets: BTreeMap<Vec<NodeId>, VnodeSet> = BTreeMap::new();
+    for vnode in (0..ring.vnode_bits().count()).map(Vnode) {
+        let replicas = ring.replicas_of(keyspace, vnode).nodes.into_iter().map(|replica| replica.node);
+        let mut replicas: Vec<NodeId> = replicas.filter(takes_part).collect();
+        replicas.sort_unstable();
+        sets.entry(replicas).or_default().insert(vnode);
+    }
+    sets
+}

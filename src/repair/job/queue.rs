@@ -1,0 +1,121 @@
+//! The remaining work of an audit for the vnodes of one keyspace that have the same replicas.
+//!
+//! New vnodes are taken from the front, in batches whose size adapts to their duration. The vnodes that a batch failed
+//! to prove return to the back in two halves, which isolates a bad vnode from its neighbours.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use super::{Batch, SECOND_US, VnodeSet};
+use crate::model::{Instant, KeyspaceId, NodeId, TableId, Vnode};
+use crate::repair::outcome::AUDIT_UNITS_MAX;
+
+/// The first batch is this fraction of the vnodes.
+const FIRST_BATCH_DIVISOR: u32 = 32;
+
+/// After a batch that is faster than this, the size quadruples. Few batches keep the traffic of small tables low.
+const FAST_BATCH_US: u64 = 10 * SECOND_US;
+
+/// After a batch that is slower than this, the size halves. A crash or a pause loses the running batch.
+const SLOW_BATCH_US: u64 = 60 * SECOND_US;
+
+/// How many batches in a row must prove nothing before the queue is given up.
+const FAILURES_MIN: u32 = 8;
+
+/// Vnodes that wait for a batch.
+#[derive(Debug)]
+struct Work {
+    vnodes: VnodeSet,
+    is_retry: bool,
+}
+
+/// The queue of one replica set.
+#[derive(Debug)]
+pub(super) struct Queue {
+    pub(super) keyspace: KeyspaceId,
+    pub(super) replicas: Vec<NodeId>,
+    /// All its vnodes, checked or not.
+    pub(super) vnodes: VnodeSet,
+    /// The latest failure of each vnode that has had one.
+    pub(super) reasons: BTreeMap<Vnode, String>,
+    work: VecDeque<Work>,
+    batch_vnodes: u32,
+    /// Since when batches have proven nothing, and how many.
+    failing: Option<(Instant, u32)>,
+    not_before: Instant,
+}
+
+impl Queue {
+    pub(super) fn new(keyspace: KeyspaceId, replicas: Vec<NodeId>, vnodes: VnodeSet) -> Queue {
+        let batch_vnodes = vnodes.len().div_ceil(FIRST_BATCH_DIVISOR);
+        let work = VecDeque::from([Work { vnodes: vnodes.clone(), is_retry: false }]);
+        let (reasons, not_before) = (BTreeMap::new(), Instant(0));
+        Queue { keyspace, replicas, vnodes, reasons, work, batch_vnodes, failing: None, not_before }
+    }
+
+    /// Whether no batch will follow: the queue is empty, or every vnode was tried and retries keep failing.
+    pub(super) fn is_finished(&self, patience_us: u64, now: Instant) -> bool {
+        let is_hopeless = |(since, count)| count >= FAILURES_MIN && now.since_us(since) >= patience_us;
+        self.work.front().is_none_or(|work| work.is_retry && self.failing.is_some_and(is_hopeless))
+    }
+
+    pub(super) fn is_waiting(&self, now: Instant) -> bool {
+        now < self.not_before
+    }
+
+    /// Takes the next batch, given the unchecked vnodes of each table. No table is audited twice in a vnode.
+    pub(super) fn take(&mut self, unchecked: &[(TableId, VnodeSet)]) -> Option<Batch> {
+        let mut any = VnodeSet::default();
+        unchecked.iter().for_each(|(_, vnodes)| any.add(vnodes));
+        while let Some(Work { vnodes, is_retry }) = self.work.pop_front() {
+            let wanted = vnodes.intersection(&any);
+            let Some(first) = wanted.iter().next() else { continue };
+            let (mut alike, mut tables) = (wanted.clone(), Vec::new());
+            for (table, vnodes) in unchecked {
+                tables.extend(vnodes.contains(first).then_some(*table));
+                alike = if vnodes.contains(first) { alike.intersection(vnodes) } else { alike.without(vnodes) };
+            }
+            let vnodes = alike.lowest(self.batch_vnodes.min((AUDIT_UNITS_MAX / tables.len()) as u32));
+            let rest = wanted.without(&vnodes);
+            if !rest.is_empty() {
+                self.work.push_front(Work { vnodes: rest, is_retry });
+            }
+            return Some(Batch { keyspace: self.keyspace, vnodes, tables });
+        }
+        None
+    }
+
+    /// Returns a batch that was interrupted by a pause, and forgets past failures.
+    pub(super) fn put_back(&mut self, vnodes: VnodeSet) {
+        self.work.push_front(Work { vnodes, is_retry: false });
+        self.failing = None;
+    }
+
+    /// Records the end of a batch that ran from `began` to `now`, of which `failed` is to be retried.
+    pub(super) fn on_batch(
+        &mut self,
+        batch: &VnodeSet,
+        failed: VnodeSet,
+        (began, now): (Instant, Instant),
+        patience_us: u64,
+    ) {
+        let took_us = now.since_us(began);
+        if took_us > SLOW_BATCH_US {
+            self.batch_vnodes = self.batch_vnodes.div_ceil(2);
+        } else if took_us < FAST_BATCH_US && failed.is_empty() && batch.len() == self.batch_vnodes {
+            self.batch_vnodes *= 4;
+        }
+        let half = failed.lowest(failed.len() / 2);
+        let halves = [failed.without(&half), half].into_iter().filter(|vnodes| !vnodes.is_empty());
+        self.work.extend(halves.map(|vnodes| Work { vnodes, is_retry: true }));
+        if failed != *batch {
+            self.failing = None;
+            return;
+        }
+        let (since, count) = self.failing.unwrap_or((now, 0));
+        self.failing = Some((since, count + 1));
+        // Retries back off. New vnodes only pause briefly, in case a replica has just died.
+        let is_retry_next = self.work.front().is_some_and(|work| work.is_retry);
+        let pause_us = if is_retry_next { SECOND_US << count.min(10) } else { SECOND_US };
+        self.not_before = now.plus_us(pause_us.min(patience_us / u64::from(FAILURES_MIN)));
+    }
+}

@@ -1,0 +1,80 @@
+//! Adds up a job's results into its bounded summary, and decides its verdict.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::VnodeSet;
+use crate::metadata::{ClusterState, RepairCounts, RepairFinding, RepairState, RepairSummary};
+use crate::model::{Keyspace, TableId};
+
+/// The longest reason in a summary, in characters.
+const REASON_CHARS_MAX: usize = 400;
+
+/// The results of a job.
+#[derive(Debug, Default)]
+pub(super) struct Tally {
+    pub(super) summary: RepairSummary,
+    /// The tables with an unchecked vnode or a remaining difference.
+    pub(super) unproven: BTreeSet<TableId>,
+}
+
+impl Tally {
+    /// Adds the tables of a keyspace, each with its unchecked vnodes and its counts. `reasons` explains unchecked
+    /// vnodes.
+    pub(super) fn add_keyspace(
+        &mut self,
+        state: &ClusterState,
+        keyspace: &Keyspace,
+        tables: &[(TableId, VnodeSet, RepairCounts)],
+        reasons: BTreeMap<String, VnodeSet>,
+    ) {
+        let name = |table| format!("{}.{}", keyspace.name, state.table(table).map_or("", |table| &table.name));
+        let vnodes = state.ring().vnode_bits().count();
+        let summary = &mut self.summary;
+        for (table, unchecked, counts) in tables {
+            summary.tables += 1;
+            summary.vnodes += u64::from(vnodes);
+            summary.vnodes_checked += u64::from(vnodes.saturating_sub(unchecked.len()));
+            summary.counts.add(*counts);
+            if counts.differing > 0 {
+                summary.differences.push((name(*table), *counts));
+            }
+            if !unchecked.is_empty() || counts.differing > counts.healed {
+                self.unproven.insert(*table);
+            }
+        }
+        for (reason, explained) in reasons {
+            let (mut vnodes, mut affected) = (VnodeSet::default(), Vec::new());
+            for (table, unchecked, _) in tables {
+                let part = unchecked.intersection(&explained);
+                affected.extend((!part.is_empty()).then_some(*table));
+                vnodes.add(&part);
+            }
+            let Some(first) = vnodes.iter().next() else { continue };
+            let object = if let [table] = affected[..] { name(table) } else { keyspace.name.clone() };
+            let reason = reason.chars().take(REASON_CHARS_MAX).collect();
+            summary.findings.push(RepairFinding { object, vnodes: vnodes.len(), first, reason });
+        }
+    }
+
+    /// Keeps the largest differences and findings.
+    pub(super) fn bounded(mut self) -> Tally {
+        let RepairSummary { differences, findings, .. } = &mut self.summary;
+        differences.sort_by_key(|(_, counts)| Reverse(counts.differing));
+        differences.truncate(RepairSummary::LISTED_MAX);
+        findings.sort_by_key(|finding| Reverse(finding.vnodes));
+        findings.truncate(RepairSummary::LISTED_MAX);
+        self
+    }
+
+    /// The state in which the job ends with these results.
+    pub(super) fn verdict(&self) -> RepairState {
+        if self.summary.vnodes_checked < self.summary.vnodes {
+            RepairState::NotProven
+        } else if self.unproven.is_empty() {
+            RepairState::Proven
+        } else {
+            RepairState::Differing
+        }
+    }
+}
