@@ -1,6 +1,7 @@
 //! Clusters in several regions, behind links that delay, count bytes and can be cut. The submodules are tests.
 
 mod backups;
+mod catch_up;
 mod dev;
 mod levels;
 mod links;
