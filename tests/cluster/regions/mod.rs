@@ -2,10 +2,13 @@
 
 mod backups;
 mod catch_up;
+mod delegates;
 mod dev;
+mod latency;
 mod levels;
 mod links;
 mod local_region;
+mod traffic;
 
 use std::time::Duration;
 
