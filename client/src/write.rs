@@ -406,18 +406,23 @@ impl Batch {
         deadline: Instant,
     ) -> Result<Vec<Result<WriteResult>>> {
         let shared = &self.client.shared;
-        let mut mutations = Vec::with_capacity(places.len());
-        let mut target = None;
+        let mut views = Vec::with_capacity(places.len());
         for &place in places {
-            let write = &self.writes[place];
-            let view = self.client.table_until(&write.table, Some(deadline)).await?;
-            let (token, mutation) = write.build(&view).map_err(|error| at_index(error, place))?;
-            target.get_or_insert_with(|| (view.keyspace.clone(), token));
-            mutations.push(mutation);
+            views.push(self.client.table_until(&self.writes[place].table, Some(deadline)).await?);
         }
-        let op = Op::Batch(Box::new(BatchRequest { options: Some(options.clone()), mutations }));
-        let target = target.as_ref().map(|(keyspace, token)| (keyspace.as_str(), *token));
-        match shared.execute_until(op.clone(), || Ok(op.clone()), target, &self.options, deadline).await? {
+        // A retry builds the request again, so that no copy of it is kept while it is in flight.
+        let operation = || -> Result<_> {
+            let (mut target, mut mutations) = (None, Vec::with_capacity(places.len()));
+            for (&place, view) in places.iter().zip(&views) {
+                let (token, mutation) = self.writes[place].build(view).map_err(|error| at_index(error, place))?;
+                target.get_or_insert((view.keyspace.as_str(), token));
+                mutations.push(mutation);
+            }
+            Ok((target, Op::Batch(Box::new(BatchRequest { options: Some(options.clone()), mutations }))))
+        };
+        let (target, op) = operation()?;
+        let again = || operation().map(|(_, op)| op);
+        match shared.execute_until(op, again, target, &self.options, deadline).await? {
             Answer::Batch(batch) if batch.items.len() == places.len() => {
                 Ok(batch.items.into_iter().map(|item| item_result(item.result)).collect())
             }

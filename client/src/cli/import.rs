@@ -13,6 +13,7 @@ mod csv_file;
 mod encoding;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzz;
+mod huge_pages;
 mod input;
 mod json_file;
 mod layout;
@@ -118,6 +119,7 @@ impl std::error::Error for Stopped {}
 impl Import {
     /// Runs the command.
     pub async fn run(self, global: &Global) -> Result<()> {
+        huge_pages::disable();
         let started = Instant::now();
         let format = self.format()?;
         self.csv.check(format == Format::Csv)?;

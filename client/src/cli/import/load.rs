@@ -28,6 +28,8 @@ pub const RETRY_TIME_MAX: Duration = Duration::from_secs(60);
 pub const PAUSE: Duration = Duration::from_millis(200);
 /// Rows in one request, at most.
 const GROUP_ROWS_MAX: usize = 64;
+/// Rows in flight for each request that may be, at most. A small row takes 2 kB of memory until it is acknowledged.
+const ROWS_PER_REQUEST: usize = 32;
 /// Writes in one request of rows with write times, at most.
 const BATCH_WRITES_MAX: usize = 512;
 /// Bytes of lines in flight, at most (one request is always let through).
@@ -65,7 +67,8 @@ pub struct Target<'a> {
 /// The outcome of writing a group.
 struct Written {
     rows: usize,
-    bytes: usize,
+    /// The group's rows and their bytes, written or not.
+    size: (usize, usize),
     again: u64,
     refusal: Option<Refusal>,
 }
@@ -88,6 +91,7 @@ pub struct Load<'a> {
     /// Groups that wait for room.
     ready: VecDeque<Group>,
     pending: FuturesUnordered<Pin<Box<dyn Future<Output = Written> + 'a>>>,
+    pending_rows: usize,
     pending_bytes: usize,
     /// Tells the requests of this load from those of others.
     id: u64,
@@ -113,6 +117,7 @@ impl<'a> Load<'a> {
             position,
             ready: VecDeque::new(),
             pending: FuturesUnordered::new(),
+            pending_rows: 0,
             pending_bytes: 0,
             id: rand::random(),
             last_line,
@@ -203,10 +208,13 @@ impl<'a> Load<'a> {
         while self.pending.len() < self.in_flight {
             let Some(group) = self.ready.front() else { return };
             let bytes: usize = group.iter().map(|row| row.bytes).sum();
-            if !self.pending.is_empty() && self.pending_bytes + bytes > IN_FLIGHT_BYTES_MAX {
+            let is_full = self.pending_bytes + bytes > IN_FLIGHT_BYTES_MAX
+                || self.pending_rows >= self.in_flight * ROWS_PER_REQUEST;
+            if !self.pending.is_empty() && is_full {
                 return;
             }
             let Some(group) = self.ready.pop_front() else { return };
+            self.pending_rows += group.len();
             self.pending_bytes += bytes;
             self.loaded.requests += 1;
             self.pending.push(Box::pin(write(self.target.clone(), self.id, group, bytes)));
@@ -214,7 +222,9 @@ impl<'a> Load<'a> {
     }
 
     fn record(&mut self, written: Written) {
-        self.pending_bytes -= written.bytes;
+        let (rows, bytes) = written.size;
+        self.pending_rows -= rows;
+        self.pending_bytes -= bytes;
         self.loaded.retries += written.again;
         self.loaded.rows += written.rows as u64;
         self.progress.at(self.position.packed(), self.loaded.rows);
@@ -244,17 +254,18 @@ fn partition(group: &Group) -> Option<&Vec<Value>> {
 async fn write(target: Target<'_>, load: u64, group: Group, bytes: usize) -> Written {
     let until = Instant::now() + RETRY_TIME_MAX;
     let rows = group.len();
+    let size = (rows, bytes);
     let mut left = group;
     let mut together = rows > 1;
     let mut again = 0;
     loop {
         let failed = send(&target, load, left, &mut together).await;
-        let Some((first, _)) = failed.first() else { return Written { rows, bytes, again, refusal: None } };
+        let Some((first, _)) = failed.first() else { return Written { rows, size, again, refusal: None } };
         let undone = first.line;
         let has_time = Instant::now() < until;
         if let Some((row, error)) = failed.iter().find(|(_, error)| !has_time || !is_retryable(error)) {
             let refusal = Refusal { undone, line: row.line, error: error.clone() };
-            return Written { rows: rows - failed.len(), bytes, again, refusal: Some(refusal) };
+            return Written { rows: rows - failed.len(), size, again, refusal: Some(refusal) };
         }
         left = failed.into_iter().map(|(row, _)| row).collect();
         again += 1;
