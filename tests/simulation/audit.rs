@@ -8,6 +8,7 @@ use trefoil::coordinator::{ReadAnswer, read_repair};
 use trefoil::metadata::{ClusterState, ReplicasMerged};
 use trefoil::model::{Direction, MutationName, PageEnd, ReadCommand, Slice, Target, Vnode};
 use trefoil::received;
+use trefoil::repair::MergeTask;
 use trefoil::store::Access;
 
 use super::cluster::Cluster;
@@ -31,6 +32,8 @@ pub type Suspensions = BTreeMap<(received::Slice, MutationName), u32>;
 #[derive(Debug)]
 pub enum Audit {
     Agreement,
+    /// The copying of this merge has ended.
+    Copied(Box<MergeTask>),
     /// This entry has taken effect.
     Merged(ReplicasMerged),
     /// A read during a suspension has seen these timestamps, by partition and row, and claims them for `replicas`.
@@ -90,6 +93,7 @@ impl Cluster {
     pub fn audit(&mut self, audit: Audit) {
         match audit {
             Audit::Agreement => self.audit_agreement(),
+            Audit::Copied(task) => self.note_clock_bounds(&task),
             Audit::Merged(merged) => merged.vnodes.iter().for_each(|vnode| self.audit_merged(&merged, *vnode)),
             Audit::Answered { table, vnode, seen, replicas } => {
                 let (held, copies) = (self.held(table, vnode), self.sim.shape.copies()[table]);

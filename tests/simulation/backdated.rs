@@ -1,4 +1,5 @@
-//! Backdated writes, in a quarter of the seeds: the workload that provokes their races. `audit.rs` has the checks.
+//! Backdated writes, in a quarter of the seeds: the workload that provokes their races. `audit.rs` and
+//! `merge_audit.rs` have the checks.
 //!
 //! ```text
 //!   one replica purges ─► a burst of backdated writes and deletions ─► replicas purge again, at any moment
@@ -11,17 +12,23 @@
 use trefoil::compaction::Unpaced;
 use trefoil::metadata::Entry;
 use trefoil::model::{Stamp, TableId};
+use trefoil::received::exchange::Exchange;
 
 use super::audit::Audit;
 use super::cluster::{Cluster, TURMOIL_US};
 use super::event::{Event, Read, ReadTarget};
+use super::faults::Fault;
 use super::history::{Change, Kind};
+use super::merge_audit::MergeAudit;
 use super::node::Node;
 use super::scheduler::{EPOCH_US, Sim};
 use super::schema::{COUNTERS, PARTITIONS, ROWS};
 
 /// How long a suspension lasts, in microseconds.
 const LEASE_US: i64 = 4_000_000;
+
+/// The longest time from the rows of a merge to the rollback that loses them, in microseconds.
+const ROLLBACK_US_MAX: u64 = 500_000;
 
 /// The partitions below this number are cold.
 const COLD: u8 = 4;
@@ -40,6 +47,7 @@ pub struct Backdating {
     until_us: u64,
     /// No client reads this table. It may be one that no client reads anyway.
     unread: usize,
+    pub audit: MergeAudit,
 }
 
 impl Sim {
@@ -82,13 +90,24 @@ impl Sim {
         self.propose(&entry);
     }
 
+    /// A merge gives rows to `node`. Its disk may be rolled back to before them, so soon that the handshake misses it.
+    pub fn aim_rollback(&mut self, node: usize) {
+        if self.shape.is_losing && self.now_us + ROLLBACK_US_MAX < TURMOIL_US && self.random.one_in(2) {
+            let after_us = self.delay(20_000, ROLLBACK_US_MAX);
+            self.count("rollbacks aimed at merges");
+            self.after(0, Event::Fault(Fault::SetBack(node, after_us)));
+        }
+    }
+
     /// Commits the result of merges.
-    pub fn record_merges(&mut self, entry: &Entry) {
+    pub fn record_merges(&mut self, entry: &Entry, exchange: &Exchange) {
         let (Entry::ReplicasMerged(merged), epoch) = (entry, self.metadata.latest().epoch()) else { return };
+        self.audit_merges_confirmed(merged, exchange);
         self.propose(entry);
         if self.metadata.latest().epoch() == epoch {
             return;
         }
+        self.audit_merges_recorded(merged);
         self.after(0, Event::Audit(Audit::Merged(merged.clone())));
         if self.metadata.latest().suspended(merged.table).is_none() {
             self.count("suspensions ended");

@@ -19,8 +19,10 @@ use trefoil::store::{Access, Cleared};
 use trefoil::vfs::Vfs;
 use uuid::Uuid;
 
-use super::event::{Message, Timer};
+use super::audit::Audit;
+use super::event::{Event, Message, Timer};
 use super::log::{Job, Ticket};
+use super::merge_audit::lowest_purge_watermark;
 use super::node::{Node, Process};
 use super::scheduler::Sim;
 use super::shape::place_of;
@@ -73,7 +75,8 @@ enum Purpose {
     Rebuild,
     Finish(Box<Copying>),
     Fill,
-    Merge(Box<MergeTask>),
+    /// With the end of its suspension.
+    Merge(Box<MergeTask>, Stamp),
 }
 
 impl Node {
@@ -110,11 +113,12 @@ impl Node {
     fn merge_next(&mut self, sim: &mut Sim) {
         let (own, state) = (self.id(), self.state.clone());
         let Process { copier, exchange, .. } = self.running();
-        copier.merges.confirmed(&state, exchange).iter().for_each(|entry| sim.record_merges(entry));
+        copier.merges.confirmed(&state, exchange).iter().for_each(|entry| sim.record_merges(entry, exchange));
         let due = copier.merges.due(own, &state, exchange);
         if !due.is_empty() {
             let task = sim.random.pick(&due).clone();
-            self.ask_what_they_have(sim, task.slice(), task.others(), Purpose::Merge(Box::new(task)));
+            let until = state.suspended(task.table()).unwrap().until;
+            self.ask_what_they_have(sim, task.slice(), task.others(), Purpose::Merge(Box::new(task), until));
         }
     }
 
@@ -252,8 +256,12 @@ impl Node {
                 let begin = |sources| is_clear.then(|| Copying::rebuild(own, ground, range, sources));
                 Some(sources.map(begin))
             }
-            Purpose::Merge(task) => {
+            Purpose::Merge(task, until) => {
+                let lowest_watermark = lowest_purge_watermark(purged, &found);
                 let copying = task.start(found.into_iter().collect());
+                if matches!(copying, Ok(Some(_))) {
+                    sim.audit_merge_start(&task, until, lowest_watermark);
+                }
                 self.running().copier.merging = Some(*task);
                 Some(copying)
             }
@@ -405,6 +413,9 @@ impl Node {
         let kind = RecordKind::Nameless { composer: self.id(), known_through: copying.known_through() };
         let made_at = Stamp(self.wall_us(sim));
         let mut waiting = BTreeSet::new();
+        if let Some((node, _)) = lacking.last().filter(|_| self.running().copier.merging.is_some()) {
+            sim.aim_rollback(place_of(*node));
+        }
         for (node, mutation) in lacking.iter().flat_map(|(node, all)| all.iter().map(move |one| (*node, one))) {
             let id = self.question();
             let record = CheckedRecord::encode(kind, slice.0, made_at, mutation);
@@ -458,6 +469,7 @@ impl Node {
         let Process { copier, exchange, .. } = self.running();
         if let Some(task) = copier.merging.take() {
             sim.note(|| format!("has merged {task:?}"));
+            sim.after(0, Event::Audit(Audit::Copied(Box::new(task.clone()))));
             return copier.merges.finish(task, exchange, now);
         }
         if self.running().exchange.is_whole(slice) {

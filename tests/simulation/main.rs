@@ -63,6 +63,7 @@ mod history;
 mod host;
 mod increments;
 mod log;
+mod merge_audit;
 mod metadata;
 mod network;
 mod node;
@@ -131,6 +132,7 @@ const REACHED: &[&str] = &[
     "suspensions extended",
     "suspensions ended",
     "rows copied by merges",
+    "rollbacks aimed at merges",
     "backdated writes seen hidden",
 ];
 

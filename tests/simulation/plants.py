@@ -252,6 +252,27 @@ PLANTS = [
         "src/repair/mod.rs",
         "self.purpose != Purpose::Fill || *node",
         "(self.purpose != Purpose::Fill && !(crate::planted(45) && self.purpose == Purpose::Merge)) || *node")]),
+    (46, "a merge does not wait for the purge watermarks of the other replicas", [(
+        "src/repair/merges.rs",
+        "found.purged < self.until",
+        "found.purged < self.until && !crate::planted(46)")]),
+    (47, "a merge counts before a rollback would be detected", [(
+        "src/repair/merges.rs",
+        "at.0.saturating_add(ROLLBACK_MARGIN_US)",
+        "at.0.saturating_add(if crate::planted(47) { 0 } else { ROLLBACK_MARGIN_US })")]),
+    (48, "a merge counts although a replica has restarted", [(
+        "src/repair/merges.rs",
+        "exchange.incarnation_of(replica.node)",
+        "if crate::planted(48) { 0 } else { exchange.incarnation_of(replica.node) }")]),
+    (49, "a merge leaves out a replica that does not answer", [(
+        "src/repair/merges.rs",
+        "at_least(self.others().len(),",
+        "at_least(self.others().len() - usize::from(crate::planted(49)),")]),
+    (59, "merges from before an extension of the suspension still count", [(
+        "src/metadata/suspension.rs",
+        "if suspension.merged.replace(BTreeSet::new()).is_none() {",
+        "let kept = suspension.merged.clone().filter(|_| crate::planted(59)).unwrap_or_default();\n"
+        "        if suspension.merged.replace(kept).is_none() {")]),
     (60, "a delegate acknowledges for a replica as soon as it has sent it the record", [(
         "src/requests/relay.rs",
         "                relay.hold(node, Err(reason), now);\n            }",
