@@ -12,6 +12,7 @@ mod counters;
 mod csv_file;
 mod encoding;
 #[cfg(any(test, feature = "fuzzing"))]
+#[cfg_attr(not(test), allow(dead_code, reason = "only the library exports it"))]
 pub mod fuzz;
 mod huge_pages;
 mod input;

@@ -74,6 +74,7 @@ use trefoil_client::Consistency;
 
 use error::{Error, Result};
 #[cfg(feature = "fuzzing")]
+#[allow(unused_imports, reason = "only the library exports it")]
 pub use import::fuzz;
 
 const AFTER_HELP: &str = "\
