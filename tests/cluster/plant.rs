@@ -70,7 +70,7 @@ impl Planter {
             size += records.iter().map(|record| record.len() as u64).sum::<u64>();
             let give =
                 v1::GiveRecords { keyspace: self.table.keyspace.0, vnode: vnode(batch[0]), placement: 1, records };
-            let call = v1::ReplicationCall { call: Some(v1::replication_call::Call::Give(give)), suspension_count: 0 };
+            let call = v1::ReplicationCall { call: Some(v1::replication_call::Call::Give(give)), ..Default::default() };
             let request = v1::CallRequest {
                 kind: v1::CallKind::Replication.into(),
                 body: call.encode_to_vec().into(),
