@@ -20,8 +20,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::SetOnce;
-use trefoil::codec::varint::{Reader, put_bytes, put_varint};
-use trefoil::metadata::{Birth, ClusterState, Entry, Epoch, Level, Member, Refusal};
+use trefoil::metadata::{Birth, ClusterState, Entry, Epoch, Level, Member, Refusal, birth_at, birth_with_witness};
 use trefoil::model::{NodeId, VnodeBits};
 use trefoil::ring::{Node, Zone};
 use trefoil::vfs::Vfs;
@@ -32,13 +31,14 @@ use uuid::Uuid;
 use crate::metadata_log::{Files, MetadataLog, ProposeError, RaftLog, Timing};
 use crate::net::rpc::{CallError, PeerRpc};
 use crate::peers::Addresses;
+use messages::{Hello, Introduction, first_difference, witness_difference, witness_name};
 
 pub(crate) mod certificate;
+mod messages;
 mod moves;
 #[cfg(test)]
 mod tests;
 
-const FORMAT_VERSION: u8 = 1;
 /// The first initial member.
 const FOUNDER: NodeId = NodeId(1);
 /// How long a member may take to say who it is.
@@ -123,6 +123,8 @@ pub struct BootstrapHandler {
     config: BootstrapConfig,
     /// The node that the TLS certificate identifies; `None` without TLS.
     certified: Option<NodeId>,
+    /// The initial member that the settings mark as the witness.
+    witness: Option<NodeId>,
     /// Set once the directory has been found empty: until then this node says nothing about itself.
     empty: OnceLock<()>,
     /// The first member that asked with another list, and how it differs.
@@ -136,13 +138,17 @@ pub struct BootstrapHandler {
 impl BootstrapHandler {
     /// A desk that does not know yet whether the directory is empty.
     pub fn new(config: BootstrapConfig) -> Arc<BootstrapHandler> {
-        BootstrapHandler::with_certificate(config, None)
+        BootstrapHandler::with(config, None, None)
     }
 
-    /// As [`BootstrapHandler::new`], for a node whose TLS certificate identifies it as `certified`.
-    pub(crate) fn with_certificate(config: BootstrapConfig, certified: Option<NodeId>) -> Arc<BootstrapHandler> {
+    /// As [`BootstrapHandler::new`], with the node that the TLS certificate identifies and the cluster's witness.
+    pub(crate) fn with(
+        config: BootstrapConfig,
+        certified: Option<NodeId>,
+        witness: Option<NodeId>,
+    ) -> Arc<BootstrapHandler> {
         let (empty, different, identity, log, addresses) = Default::default();
-        Arc::new(BootstrapHandler { config, certified, empty, different, identity, log, addresses })
+        Arc::new(BootstrapHandler { config, certified, witness, empty, different, identity, log, addresses })
     }
 
     pub(crate) fn certified(&self) -> Option<NodeId> {
@@ -192,6 +198,7 @@ impl BootstrapHandler {
             peer_address: self.config.peer_address.clone(),
             client_address: self.config.client_address.clone(),
             members: self.config.initial_members.clone(),
+            witness: self.witness,
         }
     }
 
@@ -221,7 +228,9 @@ impl BootstrapHandler {
                 state.name()
             ));
         }
-        if let Some(difference) = first_difference(&members_of(state, &hello.members), &hello.members) {
+        let difference = first_difference(&members_of(state, &hello.members), &hello.members);
+        // The asking node shows this text, so "here" means its settings.
+        if let Some(difference) = difference.or_else(|| witness_difference(hello.witness, state.ring().witness())) {
             return refuse(format!("cluster.initial_members: {difference}"));
         }
         Ok(Introduction::Born(Box::new(state.clone())))
@@ -264,7 +273,7 @@ pub(crate) async fn enter_unchecked(
                 .ok_or_else(|| Error::invalid("metadata/state", "the file is missing although it was just written"))?
         }
     };
-    check_identity(&handler.config, saved.node, &saved.state)?;
+    check_identity(handler, saved.node, &saved.state)?;
     certificate::check_directory(handler, saved.node)?;
     handler.identity.get_or_init(|| (saved.state.cluster(), saved.node));
     handler.check_move(&*rpc, saved.node, &saved.state).await?;
@@ -297,7 +306,8 @@ fn check_listed(config: &BootstrapConfig) -> Result<(), BootstrapError> {
 }
 
 /// A directory belongs to one node in one zone: the configuration must agree with the log. Addresses may change.
-fn check_identity(config: &BootstrapConfig, id: NodeId, state: &ClusterState) -> Result<(), Error> {
+fn check_identity(handler: &BootstrapHandler, id: NodeId, state: &ClusterState) -> Result<(), Error> {
+    let config = &handler.config;
     let Some(Node { zone, .. }) = state.ring().node(id) else {
         return Err(Error::invalid(format!("node {id}"), "it is not a member of the cluster"));
     };
@@ -305,6 +315,7 @@ fn check_identity(config: &BootstrapConfig, id: NodeId, state: &ClusterState) ->
         ("cluster", state.name().to_string(), config.cluster.clone()),
         ("zone", zone.to_string(), config.zone.to_string()),
         ("number of vnodes", state.ring().vnode_bits().count().to_string(), config.vnode_bits.count().to_string()),
+        ("witness", witness_name(state.ring().witness()), witness_name(handler.witness)),
     ];
     for (what, logged, configured) in known {
         if logged != configured {
@@ -334,18 +345,6 @@ fn founder_id(members: &[InitialMember], address: &str) -> Option<NodeId> {
     members.iter().position(|member| member.address == address).map(|at| NodeId(at as u32 + 1))
 }
 
-/// Where two lists of initial members part.
-fn first_difference(here: &[InitialMember], there: &[InitialMember]) -> Option<String> {
-    let shown = |member: Option<&InitialMember>| {
-        member.map_or("missing".into(), |member| format!("{} in {}", member.address, member.zone))
-    };
-    (0..here.len().max(there.len())).find_map(|at| {
-        let (here, there) = (here.get(at), there.get(at));
-        let place = at + 1;
-        (here != there).then(|| format!("initial member {place} is {} there, {} here", shown(there), shown(here)))
-    })
-}
-
 /// Waits until this node has a number: decided by itself if it is the first member, else taken from another.
 async fn be_born(
     handler: &BootstrapHandler,
@@ -361,7 +360,7 @@ async fn be_born(
         match asked {
             Round::Born(state) => return Ok((number_of(&handler.config, &state)?, *state)),
             Round::AllEmpty(hellos) if is_first(&handler.config) => {
-                let state = decide(&handler.config, &hellos)?;
+                let state = decide(&handler.config, handler.witness, &hellos)?;
                 tracing::info!(cluster = %state.cluster(), name = state.name(), "bootstrapped a new cluster");
                 return Ok((number_of(&handler.config, &state)?, state));
             }
@@ -435,7 +434,7 @@ fn number_of(config: &BootstrapConfig, state: &ClusterState) -> Result<NodeId, E
 }
 
 /// The first state of a new cluster.
-fn decide(config: &BootstrapConfig, hellos: &[Hello]) -> Result<ClusterState, Refusal> {
+fn decide(config: &BootstrapConfig, witness: Option<NodeId>, hellos: &[Hello]) -> Result<ClusterState, Refusal> {
     let client_address = |address: &str| {
         let hello = hellos.iter().find(|hello| hello.peer_address == address);
         hello.map(|hello| hello.client_address.clone()).unwrap_or_default()
@@ -451,7 +450,10 @@ fn decide(config: &BootstrapConfig, hellos: &[Hello]) -> Result<ClusterState, Re
         vnode_bits: config.vnode_bits,
         members: members.collect(),
     };
-    trefoil::metadata::birth_at(&birth, Level::NEWEST)
+    match witness {
+        Some(witness) => birth_with_witness(&birth, witness),
+        None => birth_at(&birth, Level::NEWEST),
+    }
 }
 
 /// Has it written in the log that this node has started, before it does anything that it could be missed for.
@@ -466,98 +468,6 @@ async fn say_started(log: &RaftLog) -> Result<(), BootstrapError> {
         drop(tokio::time::timeout(STARTED_TIMEOUT, seen.wait_for(|_| log.state().has_started(log.me()))).await);
     }
     Ok(())
-}
-
-/// What a node without a state says of itself.
-///
-/// `version u8 | cluster | vnode bits u8 | peer address | client address | count varint | (address, region, zone) ...`
-#[derive(Debug, Clone, PartialEq, Eq)]
-struct Hello {
-    cluster: String,
-    vnode_bits: u8,
-    peer_address: String,
-    client_address: String,
-    members: Vec<InitialMember>,
-}
-
-impl Hello {
-    fn encode(&self) -> Bytes {
-        let mut out = vec![FORMAT_VERSION];
-        put_bytes(&mut out, self.cluster.as_bytes());
-        out.push(self.vnode_bits);
-        put_bytes(&mut out, self.peer_address.as_bytes());
-        put_bytes(&mut out, self.client_address.as_bytes());
-        put_varint(&mut out, self.members.len() as u64);
-        for InitialMember { address, zone } in &self.members {
-            put_bytes(&mut out, address.as_bytes());
-            put_bytes(&mut out, zone.region.as_bytes());
-            put_bytes(&mut out, zone.name.as_bytes());
-        }
-        out.into()
-    }
-
-    fn decode(bytes: Bytes) -> Result<Hello> {
-        let mut reader = Reader::new("bootstrap request", bytes);
-        let version = reader.u8()?;
-        if version != FORMAT_VERSION {
-            return Err(reader
-                .corrupt(format!("unsupported version {version}; this build reads {FORMAT_VERSION}"))
-                .into());
-        }
-        let (cluster, vnode_bits) = (reader.text()?, reader.u8()?);
-        let (peer_address, client_address) = (reader.text()?, reader.text()?);
-        let count = reader.varint()?;
-        if count > reader.remaining() as u64 {
-            return Err(reader.corrupt(format!("{count} members in {} bytes", reader.remaining())).into());
-        }
-        let member = |reader: &mut Reader| {
-            let address = reader.text()?;
-            Ok(InitialMember { address, zone: Zone { region: reader.text()?, name: reader.text()? } })
-        };
-        let members: Result<_> = (0..count).map(|_| member(&mut reader)).collect();
-        let hello = Hello { cluster, vnode_bits, peer_address, client_address, members: members? };
-        reader.end()?;
-        Ok(hello)
-    }
-
-    /// The first thing that `other` was told differently.
-    fn difference(&self, other: &Hello) -> Option<String> {
-        if self.cluster != other.cluster {
-            return Some(format!("cluster.name is {} there, {} here", other.cluster, self.cluster));
-        }
-        if self.vnode_bits != other.vnode_bits {
-            return Some(format!("cluster.vnodes is 2^{} there, 2^{} here", other.vnode_bits, self.vnode_bits));
-        }
-        first_difference(&self.members, &other.members)
-    }
-}
-
-/// The answer to a [`Hello`]: `1`, hello | `2`, state | `3`, text
-enum Introduction {
-    Empty(Hello),
-    Born(Box<ClusterState>),
-    Refused(String),
-}
-
-impl Introduction {
-    fn encode(&self) -> Bytes {
-        let (kind, body) = match self {
-            Introduction::Empty(hello) => (1, hello.encode()),
-            Introduction::Born(state) => (2, state.encode().into()),
-            Introduction::Refused(reason) => (3, Bytes::copy_from_slice(reason.as_bytes())),
-        };
-        [&[kind][..], &body].concat().into()
-    }
-
-    fn decode(bytes: Bytes) -> Result<Introduction> {
-        let mut reader = Reader::new("bootstrap response", bytes);
-        Ok(match reader.u8()? {
-            1 => Introduction::Empty(Hello::decode(reader.rest())?),
-            2 => Introduction::Born(Box::new(ClusterState::decode(reader.rest())?)),
-            3 => Introduction::Refused(String::from_utf8_lossy(&reader.rest()).into_owned()),
-            other => return Err(reader.corrupt(format!("unknown response kind {other}")).into()),
-        })
-    }
 }
 
 /// Reads what a member answers to a greeting and writes it again: for `tests/fuzz`, which is another crate.

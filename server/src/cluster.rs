@@ -43,8 +43,9 @@ impl Cluster {
         self.state().keyspace(id).map_or_else(|| format!("#{}", id.0), |keyspace| keyspace.name.clone())
     }
 
-    /// Whether this node has the lowest ID of the live nodes. That node runs the jobs that one node does for all.
+    /// Whether this node has the lowest ID of the live data nodes. That node runs the jobs that one node does for all.
     pub(crate) fn is_lowest_alive(&self) -> bool {
-        self.shared.peers.alive().iter().all(|node| *node >= self.node())
+        let witness = self.state().ring().witness();
+        self.shared.peers.alive().iter().copied().find(|node| Some(*node) != witness) == Some(self.node())
     }
 }

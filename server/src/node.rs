@@ -87,6 +87,8 @@ pub struct NodeSettings {
     pub birth: BootstrapConfig,
     /// Further peer addresses at which to ask for the addresses of nodes that have moved.
     pub seeds: Vec<String>,
+    /// The initial member that is the witness.
+    pub witness: Option<NodeId>,
     /// Files and memory.
     pub store: StoreOptions,
     /// How its files are compacted.
@@ -133,6 +135,7 @@ impl NodeSettings {
                 initial_members: members.collect(),
             },
             seeds: config.network.seeds.clone(),
+            witness: config.network.witness.map(|index| NodeId(index as u32 + 1)),
             store: config.store(),
             compaction: config.compaction.of_threads(),
             scrub: config.scrub.of_thread(),
@@ -221,7 +224,7 @@ impl Node {
         let peers = Acceptor::new(&connections::PEER, listen(settings.peer_setting(), &settings.peer_address)?, &net);
         let client_port = claim(settings.client_setting(), &settings.client_address)?;
         let replicating = ThreadRuntime::start_behind("replication", Behind::Short).map_err(StartError::Thread)?;
-        let handler = BootstrapHandler::with_certificate(settings.birth.clone(), net.tls().map(|tls| tls.node()));
+        let handler = BootstrapHandler::with(settings.birth.clone(), net.tls().map(|tls| tls.node()), settings.witness);
         let port = Arc::new(PeerPort::new(handler.clone(), replicating.handle().clone()));
         let runtimes = start_runtimes(settings.lanes)?;
         let (stop_peers, clients) = (watch::channel(false).0, ClientPort::new(settings.auth.clone()));

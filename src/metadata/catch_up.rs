@@ -109,7 +109,7 @@ impl ClusterState {
 
     /// Records that the task with this id is done, and opens the tables if that completes a quorum.
     pub(super) fn end_task(&mut self, task: Uuid) -> Verdict {
-        let nodes: BTreeSet<NodeId> = self.ring.nodes().map(|node| node.id).collect();
+        let nodes: BTreeSet<NodeId> = self.ring.data_nodes().map(|node| node.id).collect();
         let restores = self.restores.keys().chain(self.catch_ups.keys());
         let mut tasks = restores.flat_map(|restore| nodes.iter().map(move |node| (*restore, *node)));
         let Some((restore, node)) = tasks.find(|(restore, node)| task_id(*restore, *node) == task) else {

@@ -51,6 +51,7 @@ mod suspension;
 mod tests;
 mod types;
 mod validate;
+mod witness;
 
 pub use addresses::NodeAddresses;
 pub use apply::{Applied, Verdict, apply, birth, birth_at};
@@ -67,6 +68,7 @@ pub use roles::{BucketPath, Grant, Object, PasswordHash, Right, Role, RoleAction
 pub use snapshot::{decode_table, encode_table};
 pub use suspension::{ReplicasMerged, SuspendedTable};
 pub use validate::{COLUMNS_MAX, KEYSPACES_MAX, NAME_MAX_CHARS, TABLES_MAX};
+pub use witness::birth_with_witness;
 
 /// Which state of the cluster: that after the metadata entry `index` of a `generation` of the log.
 ///

@@ -92,6 +92,7 @@ pub struct Ring {
     owners: Owners,
     placements: Vec<u64>,
     regions: Vec<Region>,
+    witness: Option<NodeId>,
 }
 
 /// A region's zones, with the owners of each by vnode number.
@@ -112,7 +113,20 @@ impl Ring {
     ) -> Result<Ring> {
         check(vnode_bits, &nodes, &owners, &placements)?;
         let regions = regions_of(&owners);
-        Ok(Ring { vnode_bits, nodes, owners, placements, regions })
+        Ok(Ring { vnode_bits, nodes, owners, placements, regions, witness: None })
+    }
+
+    /// The same ring with `id` as its witness, which must be a node of a region without data.
+    pub(crate) fn with_witness(self, id: NodeId) -> Result<Ring> {
+        let reason = match self.node(id) {
+            None => "it is not a member".to_owned(),
+            Some(_) if self.regions.is_empty() => "no other node holds data".to_owned(),
+            Some(Node { zone, .. }) if self.region(&zone.region).is_some() => {
+                format!("its region {} holds data; put the witness in a region of its own", zone.region)
+            }
+            Some(_) => return Ok(Ring { witness: Some(id), ..self }),
+        };
+        Err(Error::invalid(format!("witness {id}"), reason))
     }
 
     /// The ring of a new cluster: vnodes shared out over these nodes, every placement numbered 1.
@@ -130,6 +144,16 @@ impl Ring {
     /// All nodes ever in the cluster, by ascending id.
     pub fn nodes(&self) -> impl Iterator<Item = &Node> {
         self.nodes.values()
+    }
+
+    /// The member that votes in the metadata log and holds no data, if there is one.
+    pub fn witness(&self) -> Option<NodeId> {
+        self.witness
+    }
+
+    /// All nodes except the witness, by ascending id.
+    pub fn data_nodes(&self) -> impl Iterator<Item = &Node> {
+        self.nodes().filter(|node| Some(node.id) != self.witness)
     }
 
     /// One node.

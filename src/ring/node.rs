@@ -21,7 +21,7 @@ impl fmt::Display for Zone {
 
 /// What a node is allowed and expected to do. The numbers stand in files and are never reused.
 ///
-/// Only [`NodeState::Serving`] comes about so far; the others are for moving vnodes.
+/// A witness is [`NodeState::Joining`] and all other nodes are [`NodeState::Serving`]. The rest are for moving vnodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[repr(u8)]
 pub enum NodeState {

@@ -13,7 +13,7 @@ use trefoil_proto::v1::HintsAction;
 use crate::bucket::Bucket;
 use crate::door::Door;
 use crate::identity::Identity;
-use crate::process::{Place, Process, Settings, settings_text};
+use crate::process::{Place, Process, Settings, WITNESS_REGION, settings_text};
 use crate::wait::until;
 
 /// The zones of each region.
@@ -194,10 +194,13 @@ impl Cluster {
     /// Waits until node `id` sees exactly these alive.
     pub async fn sees_alive(&self, id: u32, alive: &BTreeSet<u32>) {
         let door = self.door(id);
+        // The topology omits the witness.
+        let has_data = |id: &u32| self.node(*id).place.region(&self.settings) != WITNESS_REGION;
+        let alive: BTreeSet<u32> = alive.iter().copied().filter(has_data).collect();
         until(&format!("node {id} sees {alive:?} alive"), async || {
             let topology = door.ring().await.map_err(|error| error.message)?;
             let seen: BTreeSet<u32> = topology.nodes.iter().filter(|node| node.alive).map(|node| node.id).collect();
-            if seen == *alive { Ok(()) } else { Err(format!("it sees {seen:?}")) }
+            if seen == alive { Ok(()) } else { Err(format!("it sees {seen:?}")) }
         })
         .await;
     }

@@ -23,6 +23,9 @@ const LOG_LINES_SHOWN: usize = 60;
 /// one while its node is down.
 const PORTS: std::ops::Range<u16> = 12_000..32_000;
 
+/// A node in this region is the witness.
+pub const WITNESS_REGION: &str = "third";
+
 /// Where a node is to be found, and who it is.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Place {
@@ -137,7 +140,8 @@ pub fn settings_text(place: &Place, members: &[Place], settings: &Settings) -> S
         settings;
     let member = |place: &Place| {
         let region = place.region(settings);
-        format!("  {{ address = \"{}\", region = \"{region}\", zone = \"{}\" }},\n", place.peer, place.zone)
+        let witness = if region == WITNESS_REGION { ", witness = true" } else { "" };
+        format!("  {{ address = \"{}\", region = \"{region}\", zone = \"{}\"{witness} }},\n", place.peer, place.zone)
     };
     let members: String = members.iter().map(member).collect();
     let Place { zone, client, peer, http, .. } = place;

@@ -31,7 +31,7 @@ fn put_back(cluster: &Cluster, node: u32, image: &TempDir) {
 }
 
 /// Applies a statement that may be repeated, since an election may be under way.
-async fn apply(cluster: &Cluster, node: u32, statement: &str) {
+pub async fn apply(cluster: &Cluster, node: u32, statement: &str) {
     // Not under `until`, which gives up on an attempt sooner than an election may take.
     for _ in 0..5 {
         match cluster.door(node).apply(statement).await {

@@ -75,6 +75,7 @@ impl v1::cluster_server::Cluster for Node {
                 v1::NodeStatus { node: Some(node.clone()), report: Some(report), vnodes: 4 },
                 v1::NodeStatus { node: Some(v1::Node { id: 2, ..node }), report: None, vnodes: 0 },
             ],
+            ..Default::default()
         }))
     }
 

@@ -18,3 +18,4 @@ mod sstable;
 mod states;
 mod store;
 mod suspensions;
+mod witness;

@@ -62,7 +62,8 @@ pub(super) fn status_lines(status: &StatusResponse, local_region: Option<&str>) 
     let voters = nodes.filter(|node| status.voters.contains(&node.id)).map(|node| {
         let leader = if node.id == status.metadata_leader { ", leader" } else { "" };
         let down = if node.alive { "" } else { ", down" };
-        format!("{} ({}/{}{leader}{down})", node.id, node.region, node.zone)
+        let witness = if node.id == status.witness { ", witness" } else { "" };
+        format!("{} ({}/{}{witness}{leader}{down})", node.id, node.region, node.zone)
     });
     let voters = voters.collect::<Vec<_>>().join(", ");
     // Nodes of the first release name no voters.

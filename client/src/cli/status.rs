@@ -276,11 +276,11 @@ fn as_json(status: &StatusResponse, local_region: Option<&str>) -> Json {
         "level": Level::announced(status.level).0,
         "purge_suspended": suspended_tables(status).iter().map(suspended_json).collect::<Vec<_>>(),
         "tables": verifications::as_json(&status.verifications),
-        "nodes": status.nodes.iter().map(node_json).collect::<Vec<_>>(),
+        "nodes": status.nodes.iter().map(|node| node_json(node, status.witness)).collect::<Vec<_>>(),
     })
 }
 
-fn node_json(status: &NodeStatus) -> Json {
+fn node_json(status: &NodeStatus, witness: u32) -> Json {
     let node = status.node.clone().unwrap_or_default();
     let report = status.report.as_ref().map(|report| {
         json!({
@@ -321,7 +321,7 @@ fn node_json(status: &NodeStatus) -> Json {
         "zone": node.zone,
         "client_address": node.client_address,
         "peer_address": node.peer_address,
-        "state": state_name(node.state()),
+        "state": if node.id == witness { "witness" } else { state_name(node.state()) },
         "alive": node.alive,
         "vnodes": status.vnodes,
         "report": report,

@@ -67,7 +67,7 @@ impl Admin {
     fn down_nodes(&self, state: &ClusterState, restore: Uuid) -> Vec<String> {
         let alive = self.shared().peers.alive();
         let down: BTreeSet<NodeId> =
-            state.ring().nodes().map(|node| node.id).filter(|id| !alive.contains(id)).collect();
+            state.ring().data_nodes().map(|node| node.id).filter(|id| !alive.contains(id)).collect();
         let needed = state.restores().get(&restore).map(|known| state.needed_for_restore(&known.tables, &down));
         let warn = |node: &NodeId| {
             let effect = match needed.as_ref().is_some_and(|needed| needed.contains(node)) {
@@ -170,7 +170,7 @@ impl Admin {
         let asked = if asked.is_empty() { None } else { Some(id("restore", &asked).map_err(v1::Error::into_status)?) };
         let is_asked = |restore: Uuid| asked.is_none_or(|asked| asked == restore);
         let state = self.state();
-        let nodes: BTreeSet<NodeId> = state.ring().nodes().map(|node| node.id).collect();
+        let nodes: BTreeSet<NodeId> = state.ring().data_nodes().map(|node| node.id).collect();
         let mut response = v1::RestoreStatusResponse::default();
         for (restore, known) in state.restores() {
             if is_asked(*restore) {

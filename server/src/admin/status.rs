@@ -50,6 +50,7 @@ impl Admin {
             nodes: members(&state).map(status).collect(),
             cluster_id: Bytes::copy_from_slice(state.cluster().as_bytes()),
             cluster_name: state.name().to_owned(),
+            witness: state.ring().witness().map_or(0, |witness| witness.0),
             answered_by: self.shared().identity.node.0,
             epoch: Some(epoch_to_proto(state.epoch())),
             metadata_leader: self.log().leader().map_or(0, |leader| leader.0),

@@ -53,7 +53,8 @@ mod tests {
         let members = ["one:1", "two:1"].map(|address| InitialMember { address: address.into(), zone: zone.clone() });
         let asks = |claimed, address: &str| {
             let (cluster, client_address, members) = (String::new(), String::new(), members.to_vec());
-            let hello = Hello { cluster, vnode_bits: 4, peer_address: address.into(), client_address, members };
+            let hello =
+                Hello { cluster, vnode_bits: 4, peer_address: address.into(), client_address, members, witness: None };
             check_request(NodeId(claimed), &hello.encode()).is_ok()
         };
         assert!(asks(2, "two:1") && asks(0, "two:1"));

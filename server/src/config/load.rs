@@ -111,7 +111,18 @@ fn cluster(mut section: Section, network: &mut NetworkConfig) -> Result<ClusterC
     for mut item in section.tables("initial_members", MEMBERS)? {
         let address = network::member(&mut item, &cluster, network)?;
         cluster.initial_members.push(MemberConfig { address, zone: zone(&mut item)? });
+        if item.flag("witness", false)? && network.witness.replace(cluster.initial_members.len() - 1).is_some() {
+            return Err(item.wrong("witness", &Value::Boolean(true), "only one member can be the witness".to_owned()));
+        }
         item.end()?;
+    }
+    if let Some(Zone { region, .. }) = network.witness.map(|index| &cluster.initial_members[index].zone) {
+        let (inside, outside): (Vec<_>, Vec<_>) =
+            cluster.initial_members.iter().partition(|member| member.zone.region == *region);
+        if inside.len() > 1 || outside.is_empty() {
+            let reason = "the witness must be alone in its region, and the nodes with data in other regions".to_owned();
+            return Err(section.wrong("initial_members", &Value::String(region.clone()), reason));
+        }
     }
     if cluster.initial_members.is_empty() {
         return Err(section.wrong("initial_members", &Value::Array(Vec::new()), format!("must be {MEMBERS}")));

@@ -341,7 +341,11 @@ impl Config {
 impl Config {
     /// How a node backs up, if it does.
     pub fn backup_of_nodes(&self) -> Option<BackupSettings> {
-        self.backup.as_ref().map(|backup| backup.of_nodes(self.replication.of_nodes().closed_behind))
+        // A witness has nothing to back up, but may share the settings of the other nodes.
+        self.backup
+            .as_ref()
+            .filter(|_| !self.is_witness())
+            .map(|backup| backup.of_nodes(self.replication.of_nodes().closed_behind))
     }
 }
 

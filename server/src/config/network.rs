@@ -26,6 +26,8 @@ pub struct NetworkConfig {
     /// The `name:port` of the initial members that are listed by DNS name, by index. It applies as long as the member's
     /// own `address` is the wildcard.
     pub member_names: BTreeMap<usize, String>,
+    /// The index of the initial member that is the witness.
+    pub witness: Option<usize>,
     /// Further peer addresses at which to ask for the addresses of nodes that have moved.
     pub seeds: Vec<String>,
     /// Whether the node may run beyond loopback without TLS or authentication.
@@ -58,6 +60,12 @@ impl Config {
     /// See [`NetworkConfig::is_loopback_only`].
     pub fn is_loopback_only(&self) -> bool {
         self.network.is_loopback_only(&self.cluster, &self.node)
+    }
+
+    /// Whether this node is the witness, which is alone in its region.
+    pub(crate) fn is_witness(&self) -> bool {
+        let witness = self.network.witness.and_then(|index| self.cluster.initial_members.get(index));
+        witness.is_some_and(|witness| witness.zone == self.node.zone)
     }
 
     /// The `host:port` at which clients reach this node.

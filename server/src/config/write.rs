@@ -49,17 +49,20 @@ impl Config {
              # Token ranges in the ring, fixed at bootstrap (a power of two from 1 to 65536, default 1024).\n\
              vnodes = {}\n\
              # Required. The same list, in the same order, on every node; `address` is the node's peer_address.\n\
-             # After bootstrap these addresses serve only as seeds.\n\
+             # After bootstrap these addresses serve only as seeds. One member, alone in its region, may have\n\
+             # `witness = true`: it votes on metadata and holds no data.\n\
              initial_members = [\n",
             quoted(&self.cluster.name),
             self.cluster.vnodes.count()
         );
-        for (member, address) in self.cluster.initial_members.iter().zip(self.network.member_addresses(&self.cluster)) {
+        let members = self.cluster.initial_members.iter().zip(self.network.member_addresses(&self.cluster));
+        for (index, (member, address)) in members.enumerate() {
             text += &format!(
-                "  {{ address = \"{}\", region = {}, zone = {} }},\n",
+                "  {{ address = \"{}\", region = {}, zone = {}{} }},\n",
                 address,
                 quoted(&member.zone.region),
-                quoted(&member.zone.name)
+                quoted(&member.zone.name),
+                if self.network.witness == Some(index) { ", witness = true" } else { "" }
             );
         }
         format!(

@@ -77,6 +77,7 @@ async fn cluster_with(
         transport: Default::default(),
         auth: Arc::new(Auth::new(Default::default())),
         seeds: Vec::new(),
+        witness: None,
         limits: Limits {
             timeout_default: Duration::from_secs(10),
             timeout_max: Duration::from_secs(60),

@@ -9,6 +9,7 @@ mod levels;
 mod links;
 mod local_region;
 mod traffic;
+mod witness;
 
 use std::time::Duration;
 

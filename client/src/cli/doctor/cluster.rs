@@ -27,7 +27,9 @@ async fn ask(global: &Global) -> Result<Vec<Finding>> {
     let asked_us = now_us();
     let status = client.status().await?;
     let mut findings = judge(&status, asked_us, now_us());
-    findings.push(Finding::new("bucket", SUBJECT, bucket(&client, &status.nodes).await));
+    let mut with_data = status.nodes;
+    with_data.retain(|node| node.node.as_ref().is_none_or(|node| node.id != status.witness));
+    findings.push(Finding::new("bucket", SUBJECT, bucket(&client, &with_data).await));
     Ok(findings)
 }
 

@@ -63,3 +63,30 @@ fn a_wrong_address_is_named() {
     let found = message(&LEAST.replace("[node]", "seeds = [\"0.0.0.0:1\"]\n[node]"));
     assert!(found.starts_with("cluster.seeds = [\"0.0.0.0:1\"]: must be a list of peer addresses"), "{found}");
 }
+
+#[test]
+fn one_member_alone_in_its_region_can_be_the_witness() {
+    let with = |members: &[(&str, bool)]| {
+        let member = |(at, (region, witness)): (usize, &(&str, bool))| {
+            format!(
+                "{{ address = \"127.0.0.1:{}\", region = \"{region}\", zone = \"a\", witness = {witness} }},",
+                at + 1
+            )
+        };
+        let members: String = members.iter().enumerate().map(member).collect();
+        format!(
+            "[cluster]\nname = \"c\"\ninitial_members = [{members}]\n[node]\ndata_dir = \"d\"\nregion = \"third\"\nzone = \"a\"\n"
+        )
+    };
+    let config = parse(&with(&[("us", false), ("third", true), ("eu", false)])).unwrap();
+    assert_eq!((NodeSettings::new(&config).witness.map(|id| id.0), config.is_witness()), (Some(2), true));
+    assert_eq!(parse(&config.to_toml()).unwrap(), config);
+    for (members, expected) in [
+        (&[("us", false), ("third", true), ("fourth", true)][..], "only one member can be the witness"),
+        (&[("us", false), ("us", true)], "must be alone in its region"),
+        (&[("third", true)], "must be alone in its region"),
+    ] {
+        let found = message(&with(members));
+        assert!(found.contains(expected), "{found}");
+    }
+}

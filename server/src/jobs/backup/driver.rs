@@ -268,7 +268,7 @@ impl Job {
     async fn ask_nodes(&mut self, intent: &Intent) {
         let state = self.context.shared.cluster.load_full();
         let nodes: Vec<NodeId> =
-            state.ring().nodes().filter(|node| node.state != NodeState::Gone).map(|node| node.id).collect();
+            state.ring().data_nodes().filter(|node| node.state != NodeState::Gone).map(|node| node.id).collect();
         let (keyspace, table) = match intent.scope {
             Scope::All => (None, Bytes::new()),
             Scope::Keyspace(id) => (Some(id.0), Bytes::new()),

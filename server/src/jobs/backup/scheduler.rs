@@ -110,8 +110,8 @@ impl BackupContext {
     /// How many nodes are to see to what nobody does before this one: those that are seen alive and have a lower
     /// number, but for the one that has failed to.
     fn turn(&self, failed: Option<NodeId>) -> u32 {
-        let alive = self.shared.peers.alive();
-        alive.iter().filter(|node| **node < self.own() && Some(**node) != failed).count() as u32
+        let (alive, witness) = (self.shared.peers.alive(), self.shared.cluster.load().ring().witness());
+        alive.iter().filter(|node| **node < self.own() && ![failed, witness].contains(&Some(**node))).count() as u32
     }
 
     /// A driver that says nothing is gone, or has lost its way to the bucket, whoever sees it alive.

@@ -95,7 +95,7 @@ struct Driver {
 impl Driver {
     async fn step(&mut self) {
         let state = self.context.cluster.state();
-        let nodes: Vec<NodeId> = state.ring().nodes().map(|node| node.id).collect();
+        let nodes: Vec<NodeId> = state.ring().data_nodes().map(|node| node.id).collect();
         self.follow(&state);
         self.end(&state).await;
         if !self.context.cluster.is_lowest_alive() {

@@ -328,7 +328,7 @@ fn told(
         cut_us: moment.manifest.cut.0,
         at_us: moment.at.0,
         cluster: Bytes::copy_from_slice(moment.manifest.cluster.as_bytes()),
-        nodes: state.ring().nodes().count() as u32,
+        nodes: state.ring().data_nodes().count() as u32,
         ..v1::RestorePlan::default()
     };
     let is_new = |name: &&String| state.keyspace_named(name).is_none();
@@ -369,7 +369,7 @@ fn estimate(plan: &mut v1::RestorePlan, moment: &Moment, wanted: &Wanted, state:
         }
     }
     let stored = wanted.files(moment).map(|(_, file)| file.meta.bytes).sum::<u64>();
-    let zones: BTreeSet<_> = state.ring().nodes().map(|node| node.zone.clone()).collect();
+    let zones: BTreeSet<_> = state.ring().data_nodes().map(|node| node.zone.clone()).collect();
     let once = (stored as f64 * copies_read as f64 / copies.max(1) as f64) as u64;
     plan.fetched_bytes = once * zones.len() as u64;
     plan.requests = plan.fetched_bytes / BYTES_PER_REQUEST + plan.objects * u64::from(plan.nodes.max(1));
