@@ -38,6 +38,10 @@ use trefoil_proto::convert;
 use trefoil_proto::v1;
 use uuid::Uuid;
 
+#[path = "repair_job.rs"]
+mod repair_job;
+pub use repair_job::repair_job;
+
 // It lies beside this file, whoever has this file for a module.
 #[path = "server.rs"]
 mod server;
@@ -86,6 +90,7 @@ pub const TARGETS: &[Decoder] = &[
     ("report", &["src/received/report.rs", "src/received/told.rs"], report),
     ("metadata_entry", &["src/metadata/entry.rs", "src/metadata/parts.rs", "src/codec/types.rs"], metadata_entry),
     ("cluster_state", &["src/metadata/snapshot.rs", "src/metadata/sections.rs"], cluster_state),
+    ("repair_job", &["src/repair/job/messages.rs", "src/repair/job/ledger.rs"], repair_job),
     ("refusal", &["src/metadata/refusal.rs"], refusal),
     ("clock_ceiling", &["server/src/jobs/timekeeping/bound.rs"], clock_ceiling),
     ("heard_clocks", &["server/src/replication/heard.rs"], heard_clocks),

@@ -10,6 +10,7 @@ mod log;
 mod merge;
 mod metadata;
 mod received;
+mod repairs;
 mod roles;
 mod schema_options;
 #[path = "../soak/mod.rs"]

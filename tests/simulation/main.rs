@@ -72,6 +72,7 @@ mod oracle;
 #[path = "../model/random.rs"]
 mod random;
 mod repair_audits;
+mod repair_job;
 mod replication;
 mod requests;
 mod scheduler;

@@ -10,6 +10,7 @@ mod links;
 mod local_region;
 mod traffic;
 mod witness;
+mod repair;
 
 use std::time::Duration;
 
