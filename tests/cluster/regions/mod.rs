@@ -8,9 +8,9 @@ mod latency;
 mod levels;
 mod links;
 mod local_region;
+mod repair;
 mod traffic;
 mod witness;
-mod repair;
 
 use std::time::Duration;
 
