@@ -103,8 +103,8 @@ pub enum Unproven {
     Suspended,
     /// Old data is on too few replicas to rule out that the others have deleted it and purged the tombstone.
     #[error(
-        "a minority of replicas has old rows that the others may have deleted; list the partitions with `trefoil \
-         verify`, then delete the rows, or read them at consistency ALL to keep them"
+        "old rows are not on a majority of all replicas, so the others may have deleted them; audit all regions, or \
+         list the partitions with `trefoil verify` and delete the rows, or read them at consistency ALL to keep them"
     )]
     MaybeDeleted,
     /// The task cannot be run.

@@ -339,8 +339,8 @@ PLANTS = [
         "if session.asks_all.is_some() && !crate::planted(55) { Consistency::All }")]),
     (80, "an audit copies old data from a minority", [(
         "src/repair/audit/cases.rs",
-        "let is_attested = witnesses",
-        "let is_attested = crate::planted(80) || witnesses")]),
+        "let is_attested = 2",
+        "let is_attested = crate::planted(80) || 2")]),
     (81, "an offer claims the receiver's purge watermark", [(
         "src/repair/audit/exchange.rs",
         "Stamp(scope.reconciled.0.saturating_add(*ahead_us));",

@@ -49,8 +49,8 @@ impl Case {
         Case { item, versions: None, differs: false, is_withheld: false, has_failed: false }
     }
 
-    /// Takes each replica's version. `requested` is the number of replicas that the audit began with.
-    pub(super) fn on_inspected(&mut self, found: &[(NodeId, Option<Version>)], requested: usize) {
+    /// Takes each replica's version. `copies` counts all replicas of the vnode, also those that take no part.
+    pub(super) fn on_inspected(&mut self, found: &[(NodeId, Option<Version>)], copies: usize) {
         let mut versions: Vec<Held> = Vec::new();
         for (node, version) in found.iter().filter_map(|(node, version)| Some((*node, (*version)?))) {
             if let Some(held) = versions.iter_mut().find(|held| held.version == version) {
@@ -58,9 +58,9 @@ impl Case {
                 continue;
             }
             // A tombstone is purged only once all replicas have it, so the holders of deleted data have each lost it.
-            // That may happen to one replica, but hardly to half of them.
+            // That may happen to one replica or one region, but hardly to a majority.
             let witnesses = found.iter().filter(|(_, other)| other.is_some_and(|it| it.live == version.live)).count();
-            let is_attested = witnesses >= 2 && 2 * witnesses >= requested;
+            let is_attested = 2 * witnesses > copies;
             versions.push(Held { version, holders: vec![node], is_attested, is_retry: false });
         }
         versions.sort_by_key(|held| Reverse(held.version.newest));

@@ -26,6 +26,8 @@ pub struct Audit {
     plan: Plan,
     /// The replicas that still take part, the nearest first.
     present: Vec<NodeId>,
+    /// The number of replicas in all regions.
+    copies: usize,
     /// The findings begin with the plan's units.
     outcome: AuditOutcome,
     /// The metadata with which the audit was planned.
@@ -76,7 +78,9 @@ impl Audit {
         let (plan, mut present, findings) = plan(state, task, wall);
         let round = Round::new(own, state.ring().clone(), Hash(session));
         present.sort_by_key(|node| (round.region(*node) != round.region(own), *node != own));
+        let first = state.keyspace(task.keyspace).zip(plan.vnodes.0.first()).filter(|_| plan.units() > 0);
         Audit {
+            copies: first.map_or(0, |(keyspace, vnode)| state.ring().replicas_of(keyspace, *vnode).len()),
             stage: if plan.units() == 0 { Stage::Done } else { Stage::Watermarks },
             plan,
             present,
@@ -272,7 +276,7 @@ impl Audit {
     fn on_inspected(&mut self, cases: &[usize], answers: Answers) {
         for (at, answers) in cases.iter().zip(self.by_question::<Option<Version>>(answers, cases.len(), |_, _| true)) {
             match self.usable(self.cases[*at].item.unit, answers) {
-                Some(found) => self.cases[*at].on_inspected(&found, self.present.len() + self.outcome.absent.len()),
+                Some(found) => self.cases[*at].on_inspected(&found, self.copies),
                 None => self.cases[*at].fail(),
             }
         }

@@ -17,8 +17,9 @@
 //!
 //! - A unit is proven only if every requested replica has all data that any of them had when the audit began, apart
 //!   from tombstones that may be purged and cover nothing.
-//! - Live data that is older than a replica's purge limit is written there only if half of the replicas have it.
-//! - Offered data carries the watermark that held before it was read, so a replica that has purged beyond it refuses it.
+//! - Live data below a replica's purge limit is written there only if a majority of all replicas has it.
+//! - Offered data carries the watermark that held before it was read, and a replica that has purged further
+//!   refuses it.
 
 use bytes::Bytes;
 

@@ -74,7 +74,7 @@ impl Round {
         self.ring.region_of(node).map_or(u32::MAX, |region| u32::from(region.0))
     }
 
-    /// Takes the replies to the previous calls and returns the next calls; none once every replica has answered or failed.
+    /// Takes the replies to the previous calls and returns the next; none once all have answered or failed.
     pub(super) fn step(&mut self, replies: Replies) -> Vec<Call> {
         for ((job, nodes, size), reply) in std::mem::take(&mut self.sent).into_iter().zip(replies) {
             self.on_reply(job, &nodes, size, reply);

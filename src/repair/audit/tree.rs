@@ -1,8 +1,8 @@
 //! One replica's hash tree over all units of an audit.
 //!
 //! The branches of level r end at the items of rank r or higher. Ranks depend only on keys, so replicas divide their
-//! data alike without agreeing on boundaries, and a wide partition is divided like any other run of items. The scan keeps
-//! the lowest level that fits in its memory; higher levels are sums of it, and lower ones are read again.
+//! data alike without agreeing on boundaries, and a wide partition is divided like any other run of items. The scan
+//! keeps the lowest level that fits in its memory; higher levels are sums of it, and lower ones are read again.
 
 use super::items::{Hashed, Position, Span, Sum, scan};
 use super::plan::{Scope, Unit};

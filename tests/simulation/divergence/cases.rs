@@ -173,6 +173,18 @@ fn an_old_row_spreads_from_a_majority_but_not_from_a_replica_that_may_have_lost_
     assert_eq!((summary(&world.heal()), world.values()), ((2, 1, vec![Unproven::MaybeDeleted]), vec![2, 1, 1]));
 }
 
+#[test]
+fn neither_a_tie_nor_a_majority_of_one_region_spreads_an_old_row() {
+    for (holders, regions) in [(3, vec![]), (2, vec!["ada".to_owned()])] {
+        let mut world = World::with_regions(2);
+        world.plant(0..6, Kind::Update, 1, 1);
+        world.plant(holders..6, Kind::DeleteRow, 1, 1);
+        world.age(0..6);
+        let outcome = world.audit(0, &AuditTask { regions, ..World::task(true) }).unwrap();
+        assert_eq!((summary(&outcome), world.cost.records_logged), ((1, 0, vec![Unproven::MaybeDeleted]), 0));
+    }
+}
+
 /// The row is deleted and its tombstone purged at every possible step, also while the row is on its way.
 #[test]
 fn a_row_that_is_deleted_and_purged_during_the_audit_stays_deleted() {

@@ -3,7 +3,7 @@
 //! A seed chooses one or two regions, narrow and wide partitions, and one kind of damage. Audits then run under load
 //! with a hot row, while replicas purge in random order, messages stall, and one fault strikes at a random step.
 //!
-//! - A proven unit has on every replica each value that any replica had at the start, and none that was deleted by then.
+//! - In a proven unit, every replica has each value that any had at the start, and none that was deleted by then.
 //! - Without damage, no audit reports a difference; without a fault or stall either, every audit is a proof.
 //! - A dry run writes nothing.
 //! - Once calm, one audit heals everything and the next streams nothing. The exception is old data on a minority, which

@@ -333,8 +333,8 @@ impl World {
         if replica.is_disk_full {
             return Err("the disk is full".to_owned());
         }
-        let is_late = |record: &CheckedRecord| matches!(record.kind(), RecordKind::Nameless { known_through, .. } if known_through < replica.purged);
-        if records.iter().any(is_late) {
+        let is_late = |kind| matches!(kind, RecordKind::Nameless { known_through: at, .. } if at < replica.purged);
+        if records.iter().any(|record| is_late(record.kind())) {
             return Err("too late".to_owned());
         }
         records.iter().for_each(|record| replica.log(&CheckedRecord::check(record.bytes().clone()).unwrap().0));

@@ -1,4 +1,4 @@
-//! Compares one vnode with the calls that nodes of cluster level 1 answer: a digest of the vnode, then of each partition.
+//! Compares one vnode with the calls of cluster level 1: a digest of the vnode, then of each partition.
 //!
 //! A partition that is written constantly differs in every round, each time in another way. Only a difference that is
 //! unchanged since the previous round counts; the rest is reported as not compared.
