@@ -37,6 +37,9 @@ async fn a_stuck_rebuild_shows_with_its_cause_until_that_is_removed() {
     assert!(failing.keyspace == "app" && failing.reason.contains("store/snapshots"), "{stuck:?}");
     assert!(failing.attempts >= 3 && stuck.withdrawn == 1 && stuck.waiting.is_empty(), "{stuck:?}");
 
+    let health = get(cluster.node(2).place.http, "/healthz?caught-up").await.unwrap();
+    assert!(health.starts_with("HTTP/1.1 503") && health.contains("catching up, 63 of 64 vnodes done"), "{health}");
+
     std::fs::remove_file(&snapshots).unwrap();
     until("the vnode is rebuilt", async || match rebuild().await {
         node if node.withdrawn == 0 && node.failing.is_empty() => Ok(()),

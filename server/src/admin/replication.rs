@@ -15,7 +15,7 @@ use trefoil_proto::v1::replication_call::Call;
 use super::Admin;
 use crate::clock;
 use crate::jobs::catch_up;
-use crate::replication::{Other, Summary, age_s};
+use crate::replication::{Other, Summary, age_s, off_runtime};
 
 impl Admin {
     /// What a report says of replicas; of the keyspace called `vnodes_of` each vnode by itself.
@@ -64,6 +64,11 @@ impl Admin {
                 Ok(v1::GivenRecords {}.encode_to_vec().into())
             }
             Some(Call::Progress(_)) => {
+                // A node that cannot store its imports repeats them, and its neighbours must not wait for that.
+                let shared = self.cluster.shared.clone();
+                if let Some(failure) = off_runtime(move || shared.write_failure()).await.flatten() {
+                    return Err(Status::unavailable(failure));
+                }
                 let answers = self.shared().replication.imports.load(Ordering::Relaxed);
                 Ok(v1::Imports { answers }.encode_to_vec().into())
             }

@@ -59,10 +59,11 @@ pub struct Other {
 }
 
 impl Replication {
-    /// The progress of this node while it lacks mutations that are no longer on their way as writes.
+    /// The progress of this node while it rebuilds vnodes, or lacks mutations that are no longer on their way as writes.
     pub(crate) fn catching_up(&self) -> Option<CatchUpProgress> {
         let exchange = self.exchange.lock();
-        let behind = exchange.behind(FetchTiming::default().patience_us, clock::now()).len() as u64;
+        let behind = exchange.behind(FetchTiming::default().patience_us, clock::now()).len();
+        let behind = (behind + exchange.awaiting_rebuild()) as u64;
         let vnodes = (behind > 0).then(|| exchange.placed() as u64)?;
         Some(CatchUpProgress { vnodes_done: vnodes.saturating_sub(behind), vnodes })
     }

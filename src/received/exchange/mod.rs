@@ -446,6 +446,11 @@ impl Exchange {
         self.slices.values().filter(|state| state.placement > 0).count()
     }
 
+    /// How many of them await a rebuild.
+    pub fn awaiting_rebuild(&self) -> usize {
+        self.slices.values().filter(|state| state.placement > 0 && state.standing != Standing::Whole).count()
+    }
+
     /// How every placed slice stands.
     pub fn status(&self) -> impl Iterator<Item = SliceStatus> {
         self.slices.iter().filter(|(_, state)| state.placement > 0).map(|(slice, state)| {

@@ -32,7 +32,7 @@ struct World {
     down: BTreeSet<u32>,
     /// These nodes are alive and fetch nothing.
     idle: BTreeSet<u32>,
-    /// These nodes fail every fetch and fill that they are asked for.
+    /// These nodes fail every request.
     failing: BTreeSet<u32>,
     /// Mutations that each node has received over the WAN.
     imported: BTreeMap<u32, u64>,
@@ -76,6 +76,7 @@ impl World {
 
     fn execute(&mut self, own: u32, task: &FetchTask) -> FetchOutcome {
         match task {
+            FetchTask::AskProgress(node) if self.failing.contains(&node.0) => FetchOutcome::Failed,
             FetchTask::AskProgress(node) => {
                 FetchOutcome::Progress(self.imported.get(&node.0).unwrap_or(&0) + self.other_imports)
             }
@@ -153,10 +154,12 @@ fn no_vnode_is_filled_while_one_log_has_its_mutations() {
 }
 
 #[test]
-fn the_next_replica_replaces_an_importer_that_is_down_or_idle() {
+fn the_next_replica_replaces_an_importer_that_is_down_idle_or_failing() {
     let mut world = World { down: [4].into(), ..World::new(1) };
     assert_eq!(world.catch_up_within(13), [0, 2 * ALL / 3, ALL / 3]);
     let mut world = World { idle: [4].into(), ..World::new(1) };
+    assert_eq!(world.catch_up_within(20), [0, 2 * ALL / 3, ALL / 3]);
+    let mut world = World { idle: [4].into(), failing: [4].into(), ..World::new(1) };
     assert_eq!(world.catch_up_within(20), [0, 2 * ALL / 3, ALL / 3]);
 }
 

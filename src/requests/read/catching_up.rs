@@ -4,7 +4,8 @@
 //! The other replicas may be too few: a QUORUM of two equal regions needs both. If all replicas are alive, the command
 //! is then repeated as if at ALL, including the ones that are catching up. That finds every write that they could fetch.
 //!
-//! LOCAL_ONE and LOCAL_QUORUM never leave their region, so they fail at once if the keyspace has others.
+//! LOCAL_ONE and LOCAL_QUORUM never leave their region, so in a keyspace with other regions they fail at once if too
+//! many local replicas are catching up.
 
 use super::Session;
 use super::round::Round;
@@ -15,6 +16,9 @@ use crate::requests::failure::{Cause, Failure};
 use crate::requests::host::Host;
 use crate::requests::operation::ReadRequest;
 use crate::requests::{Context, Coordinator};
+
+/// The backoff of a command that waits for replicas to catch up, in microseconds. Each attempt may transfer their pages.
+pub(super) const RETRY_US: u64 = 100_000;
 
 impl<H: Host> Context<'_, H> {
     /// Whether this replica's page must be marked. At level 1 peers may not know the mark, and the read is refused.
@@ -33,7 +37,8 @@ impl<H: Host> Coordinator<'_, H> {
             indices(round.catching_up).map(|at| round.replicas.nodes[at].node.0.to_string()).collect();
         let nodes = format!("{} {}", if nodes.len() == 1 { "node" } else { "nodes" }, nodes.join(", "));
         let unavailable = |text: String| Failure::not_applied(Cause::Unavailable(text));
-        if requirement.scope() != requirement.replicas() {
+        let is_local = requirement.scope() != requirement.replicas();
+        if is_local && !requirement.met_by(requirement.scope() & !round.catching_up) {
             let region = table.state.ring().node(self.node.host.id()).map_or("", |own| own.zone.region.as_str());
             let failure = unavailable(format!(
                 "{level} cannot be met: region {region} is catching up ({nodes}); retry later, or read at ONE or QUORUM"
@@ -44,8 +49,8 @@ impl<H: Host> Coordinator<'_, H> {
         let failure = unavailable(format!(
             "{level} cannot be met: replicas are catching up ({nodes}) and not all others answer; see `trefoil status`"
         ));
-        if self.node.host.alive(&round.replicas) != requirement.replicas() {
-            self.retry_or_fail(session, failure);
+        if is_local || self.node.host.alive(&round.replicas) != requirement.replicas() {
+            self.retry_or_fail(session, failure, RETRY_US);
             return None;
         }
         session.asks_all = Some(failure);

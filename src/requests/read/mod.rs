@@ -147,7 +147,7 @@ impl<H: Host> Coordinator<'_, H> {
         let answer = match (result, session.asks_all.take()) {
             (Ok(answer), _) => answer,
             (Err(_), Some(failure)) => {
-                self.retry_or_fail(session, failure);
+                self.retry_or_fail(session, failure, catching_up::RETRY_US);
                 return None;
             }
             (Err(ReadError::Failed { .. }), None) if round.catching_up != 0 => {
@@ -158,7 +158,7 @@ impl<H: Host> Coordinator<'_, H> {
                 let failure = Failure::of_read(session.request.level, error, &round.replicas.nodes);
                 match is_stale {
                     // The node that lags is already fetching the metadata.
-                    true => self.retry_or_fail(session, failure),
+                    true => self.retry_or_fail(session, failure, STALE_RETRY_US),
                     false => self.fail_read(session, failure),
                 }
                 return None;
@@ -188,8 +188,8 @@ impl<H: Host> Coordinator<'_, H> {
     }
 
     /// Repeats the command after a pause, or answers with `failure` if no time is left.
-    fn retry_or_fail(&mut self, mut session: Session<H>, failure: Failure) {
-        let at = self.node.host.now().plus_us(STALE_RETRY_US);
+    fn retry_or_fail(&mut self, mut session: Session<H>, failure: Failure, pause_us: u64) {
+        let at = self.node.host.now().plus_us(pause_us);
         if at < session.request.deadline {
             session.stale = Some(StaleRetry { at, failure });
             self.in_flight.ops.insert(Op::Read(session));

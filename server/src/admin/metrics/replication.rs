@@ -98,7 +98,7 @@ pub(super) fn describe() {
     describe_gauge!(WITHHELD, "Vnodes that serve no reads here until they are rebuilt or caught up");
     describe_gauge!(HOLES, "Mutations that another replica has and this one is missing");
     describe_gauge!(VNODES_BEHIND, "Vnodes with missing mutations");
-    describe_gauge!(CATCHING_UP, "Vnodes whose mutations have been missing for seconds and are being fetched");
+    describe_gauge!(CATCHING_UP, "Vnodes that await a rebuild or have lacked mutations for seconds");
     describe_gauge!(VNODES, "Vnodes that this node replicates, counted once per keyspace");
     describe_gauge!(LAG_SECONDS, Unit::Seconds, "Age of the reconciled watermark in the worst vnode");
     describe_gauge!(
