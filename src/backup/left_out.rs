@@ -49,7 +49,7 @@ impl ArchivedWrites {
         }
     }
 
-    /// Records the last chunk of a log that continues after a gap.
+    /// Records the last chunk of a log that continues after a gap, or whose node has no part in the backup.
     pub fn add_after_gap(&mut self, last: &PieceHead) {
         self.after_gap = self.after_gap.max(Some(last.made_at));
     }
@@ -61,6 +61,11 @@ impl ArchivedWrites {
         let intervals = recent.windows(2).map(|pair| pair[1].made_at.0.saturating_sub(pair[0].made_at.0));
         let lags = recent.iter().filter(|head| head.told.0 > 0).map(|head| head.made_at.0.saturating_sub(head.told.0));
         self.slack_us = self.slack_us.max(median(intervals).saturating_add(median(lags)));
+    }
+
+    /// The latest time that a log may reach if all nodes stopped at once and another log reaches `at`.
+    pub fn ragged_end(&self, at: Stamp) -> Stamp {
+        Stamp(at.0.saturating_add(self.slack_us))
     }
 
     /// Adds the records of other logs.
@@ -78,7 +83,7 @@ impl ArchivedWrites {
         let newest_of = |keyspace: &KeyspaceReach| self.newest.get(&keyspace.id).copied().max(self.after_gap);
         let affected: Vec<&KeyspaceReach> = keyspaces.iter().filter(|it| newest_of(it) > Some(at)).collect();
         let newest = affected.iter().filter_map(|keyspace| newest_of(keyspace)).max()?;
-        let ragged_end = Stamp(at.0.saturating_add(self.slack_us));
+        let ragged_end = self.ragged_end(at);
         let is_ahead = |reach: &Stamp| *reach > ragged_end;
         let regions: BTreeSet<&String> = affected.iter().flat_map(|keyspace| keyspace.regions.keys()).collect();
         let by_region = regions.into_iter().filter_map(|region| {
@@ -93,7 +98,7 @@ impl ArchivedWrites {
             at,
             newest,
             // The newest write of a ragged end is itself up to one slack after `at`.
-            is_stranded: has_quorum_ahead || newest.0 > ragged_end.0.saturating_add(self.slack_us),
+            is_stranded: has_quorum_ahead || newest > self.ragged_end(ragged_end),
             keyspaces: affected.iter().map(|keyspace| keyspace.name.clone()).collect(),
             options: by_region.chain(by_keyspace).collect(),
         })

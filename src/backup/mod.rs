@@ -51,7 +51,7 @@ pub use left_out::{ArchivedWrites, LeftOut};
 pub use manifest::{Absent, Listed, ListedPart, ListedPiece, Manifest, Scope};
 pub use object::{Head, HeadRead, Kind};
 pub use part::{Part, StoredFile};
-pub use partial::{PARTIAL_TAG, SCHEDULED_TAG, completes_partially, satisfying_schedule};
+pub use partial::{PARTIAL_TAG, RESTORED_TAG, SCHEDULED_TAG, completes_partially, is_outage, satisfying_schedule};
 pub use piece::{Piece, PieceHead, StateAt};
 pub use reach::{KeyspaceReach, RequiredRegions};
 pub use source::{Covered, covering};

@@ -13,7 +13,8 @@ use uuid::Uuid;
 use super::simulation::Random;
 use super::{
     ArchivedWrites, Chain, FollowedBackup, IndexEntry, KeyspaceReach, LeftOut, LogCursor, PARTIAL_TAG, Part, PieceHead,
-    RequiredRegions, SCHEDULED_TAG, Scope, check_regions, completes_partially, restorable, satisfying_schedule,
+    RequiredRegions, SCHEDULED_TAG, Scope, check_regions, completes_partially, is_outage, restorable,
+    satisfying_schedule,
 };
 use crate::commitlog::Position;
 use crate::metadata::{Birth, ClusterState, Entry, Epoch, Level, Member, apply, birth_at};
@@ -242,7 +243,7 @@ fn writes_that_outlast_a_region_or_a_quorum_are_stranded() {
 }
 
 #[test]
-fn only_a_scheduled_backup_at_level_2_completes_partially_and_counts_only_during_the_outage() {
+fn only_an_automatic_backup_at_level_2_completes_partially_and_counts_only_during_the_outage() {
     let (state, old) = (state(Level::TWO), state(Level::ONE));
     let all = [1, 2, 3, 4, 5, 6].map(NodeId);
     let (eu, scheduled) = (&all[3..], (Scope::All, SCHEDULED_TAG));
@@ -263,6 +264,6 @@ fn only_a_scheduled_backup_at_level_2_completes_partially_and_counts_only_during
         absent,
     };
     let entries = [entry(1, SCHEDULED_TAG, 1), entry(2, PARTIAL_TAG, 3)];
-    assert_eq!(satisfying_schedule(&entries, &state, eu), [at_s(1), at_s(2)]);
-    assert_eq!(satisfying_schedule(&entries, &state, &all[1..]), [at_s(1)]);
+    assert_eq!(satisfying_schedule(&entries, is_outage(&state, eu)), [at_s(1), at_s(2)]);
+    assert_eq!(satisfying_schedule(&entries, is_outage(&state, &all[1..])), [at_s(1)]);
 }

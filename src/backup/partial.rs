@@ -1,4 +1,4 @@
-//! Partial backups: scheduled backups that completed although some keyspace lacked a quorum in some region.
+//! Partial backups: automatic backups that completed although some keyspace lacked a quorum in some region.
 //!
 //! A partial backup is an ordinary manifest of everything, marked by its tag. It is a complete backup of the keyspaces
 //! that have all their quorums in it, and serves restores from the regions that have. It never replaces a full backup:
@@ -15,7 +15,10 @@ use crate::model::{Keyspace, NodeId, Stamp};
 /// The tag of a backup that the scheduler starts.
 pub const SCHEDULED_TAG: &str = "scheduled";
 
-/// The tag of a partial backup.
+/// The tag of the backup that follows a restore.
+pub const RESTORED_TAG: &str = "restored";
+
+/// The tag of a partial backup. Operators cannot give it.
 pub const PARTIAL_TAG: &str = "scheduled-partial";
 
 impl IndexEntry {
@@ -48,15 +51,18 @@ impl Manifest {
 pub fn completes_partially(state: &ClusterState, (scope, tag): (Scope, &str), present: &[NodeId]) -> bool {
     let closed: BTreeMap<NodeId, Stamp> = present.iter().map(|node| (*node, Stamp::default())).collect();
     let has_copy = || state.keyspaces().any(|keyspace| KeyspaceReach::of(state, keyspace, &closed).has_copy());
-    state.level() >= Level::TWO && scope == Scope::All && tag == SCHEDULED_TAG && has_copy()
+    state.level() >= Level::TWO && scope == Scope::All && [SCHEDULED_TAG, RESTORED_TAG].contains(&tag) && has_copy()
 }
 
-/// The start times of the backups that postpone the next scheduled one. A partial backup does so only while the nodes
-/// that are `alive` cannot make a full one.
-pub fn satisfying_schedule(entries: &[IndexEntry], state: &ClusterState, alive: &[NodeId]) -> Vec<Stamp> {
+/// Whether the nodes that are `alive` can make only a partial backup.
+pub fn is_outage(state: &ClusterState, alive: &[NodeId]) -> bool {
     let closed: BTreeMap<NodeId, Stamp> = alive.iter().map(|node| (*node, Stamp::default())).collect();
-    let lacks_quorum = entries.iter().any(IndexEntry::is_partial)
-        && state.keyspaces().any(|keyspace| KeyspaceReach::of(state, keyspace, &closed).through().is_none());
-    let counted = entries.iter().filter(|entry| entry.is_full() || (entry.is_partial() && lacks_quorum));
+    let lacks_quorum = |keyspace: &Keyspace| KeyspaceReach::of(state, keyspace, &closed).through().is_none();
+    state.level() >= Level::TWO && state.keyspaces().any(|keyspace| lacks_quorum(keyspace))
+}
+
+/// The start times of the backups that postpone the next scheduled one. A partial backup does so only during an outage.
+pub fn satisfying_schedule(entries: &[IndexEntry], is_outage: bool) -> Vec<Stamp> {
+    let counted = entries.iter().filter(|entry| entry.is_full() || (entry.is_partial() && is_outage));
     counted.map(|entry| entry.began_at).collect()
 }

@@ -149,7 +149,7 @@ impl RestoreCommand {
     pub async fn run(self, global: &Global) -> Result<()> {
         match self {
             RestoreCommand::Plan(options) => {
-                let plan = global.connect().await?.plan_restore(options.request()).await?;
+                let plan = options.plan(&global.connect().await?).await?;
                 if global.json { output::line(&plan_json(&plan).to_string()) } else { show_plan(&plan) }
             }
             RestoreCommand::Run(run) => run.run(global).await,
@@ -169,6 +169,15 @@ impl RestoreCommand {
 }
 
 impl RestoreOptions {
+    /// Fails if the node ignored `--from-regions`: it would restore an earlier time without a warning.
+    async fn plan(&self, client: &Client) -> Result<RestorePlan> {
+        let plan = client.plan_restore(self.request()).await?;
+        if plan.from_regions != self.from_regions {
+            return Err(Error::Usage("the node is too old for --from-regions; upgrade the cluster first"));
+        }
+        Ok(plan)
+    }
+
     fn request(&self) -> RestoreRequest {
         let what = match (&self.keyspace, &self.table) {
             (Some(keyspace), _) => What::Keyspace(keyspace.clone()),
@@ -214,9 +223,10 @@ impl Run {
     async fn run(self, global: &Global) -> Result<()> {
         let client = global.connect().await?;
         if !self.yes {
-            let plan = client.plan_restore(self.options.request()).await?;
-            show_plan(&plan)?;
+            show_plan(&self.options.plan(&client).await?)?;
             output::confirm("Restore?", "trefoil restore plan")?;
+        } else if !self.options.from_regions.is_empty() {
+            self.options.plan(&client).await?;
         }
         let began = client.run_restore(self.options.request()).await?;
         let restore = Uuid::from_slice(&began.restore).unwrap_or_default();

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use prost::Message;
 use tonic::Status;
-use trefoil::backup::{IndexEntry, Intent, Phase, Scope};
+use trefoil::backup::{IndexEntry, Intent, PARTIAL_TAG, Phase, Scope};
 use trefoil::metadata::ClusterState;
 use trefoil_proto::v1;
 use uuid::Uuid;
@@ -52,6 +52,10 @@ impl Admin {
                     format!("the backup's {what} must have at most {NAME_BYTES_MAX} bytes and no control characters");
                 return Err(v1::Error::invalid(v1::InvalidDetail::new(reason)).into_status());
             }
+        }
+        if tag == PARTIAL_TAG {
+            let reason = format!("the tag {PARTIAL_TAG} is reserved for backups that lack a region; choose another");
+            return Err(v1::Error::invalid(v1::InvalidDetail::new(reason)).into_status());
         }
         let state = self.state();
         let scope = scope_named(&state, &keyspace, table.as_ref())?;

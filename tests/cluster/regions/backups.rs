@@ -172,6 +172,8 @@ async fn rows_that_the_surviving_region_archived_are_restored_and_never_dropped_
     US.into_iter().for_each(|id| regions.cluster.kill(id));
     let (outage, before_outage) = (Instant::now(), expected.app.clone());
     expected.write(&eu, 1).await;
+    let (code, refusal) = trefoil(&regions.cluster, "backup create --tag scheduled-partial").await;
+    assert!(code != 0 && refusal.contains("is reserved"), "{refusal}");
     expect(&regions.cluster, "backup create --tag scheduled --wait", 0, &["partial: ", "region us"]).await;
     expected.write(&eu, 2).await;
     recovery_points_diverge(&regions.cluster, outage).await;

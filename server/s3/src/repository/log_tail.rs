@@ -76,7 +76,7 @@ impl LogTail {
     }
 
     /// The number of the piece behind the last one.
-    fn next(&self) -> u64 {
+    pub(super) fn next(&self) -> u64 {
         self.part.first_piece.saturating_add(self.pieces.len() as u64)
     }
 
@@ -176,21 +176,6 @@ impl Repository {
             self.take_heads(&mut tail, numbers.into_iter(), span).await?;
         }
         Ok(tail)
-    }
-
-    /// The writes in all of these logs, which were read to their ends or to a gap.
-    pub(super) async fn archived_writes(&self, logs: &[LogTail]) -> Result<ArchivedWrites> {
-        let mut writes = ArchivedWrites::default();
-        for log in logs {
-            writes.merge(&log.writes);
-            writes.add_pace(&log.pieces);
-            if !log.is_open()
-                && let Some(last) = self.pieces(log.part.node, log.next()).await?.pop()
-            {
-                writes.add_after_gap(&self.head(log.part.node, last).await?);
-            }
-        }
-        Ok(writes)
     }
 
     /// The same pieces again as when `last` was the last of them, whatever has come since.

@@ -7,9 +7,9 @@
 //! A partial backup that lacks a region of the data is only a fallback. An older full backup also has that region's
 //! copy and logs, so it is preferred whenever its logs reach as far.
 
-use trefoil::backup::{IndexEntry, Scope};
+use trefoil::backup::{ArchivedWrites, IndexEntry, KeyspaceReach, Scope};
 use trefoil::metadata::ClusterState;
-use trefoil::model::Stamp;
+use trefoil::model::{NodeId, Stamp};
 use uuid::Uuid;
 
 use super::point_in_time::{ArchiveEnds, Reached, refused};
@@ -66,12 +66,37 @@ impl Repository {
         if when != When::Latest {
             return self.complete_moment(base).await;
         }
-        let (keyspaces, writes) = (base.keyspaces(base.scope), self.archived_writes(&base.logs).await?);
+        let keyspaces = base.keyspaces(base.scope);
+        let writes = self.archived_writes(&base, &keyspaces).await?;
         // Names may have meant something else then.
         let mut moment = self.complete_moment(self.base(wanted, When::At(base.latest()), backup).await?).await?;
         moment.ends = Some(ArchiveEnds { keyspaces, writes, is_chosen: !self.required.named().is_empty() });
         moment.left_out(moment.at)?;
         Ok(moment)
+    }
+
+    /// The writes in the logs after a backup, which were read to their ends or to a gap. Of a log that a restore cannot
+    /// follow, only the last chunk is looked at.
+    async fn archived_writes(&self, base: &Reached, keyspaces: &[KeyspaceReach]) -> Result<ArchivedWrites> {
+        let mut writes = ArchivedWrites::default();
+        let mut unread: Vec<(NodeId, u64)> = base.manifest.absent.iter().map(|absent| (absent.node, 0)).collect();
+        for log in &base.logs {
+            writes.merge(&log.writes);
+            writes.add_pace(&log.pieces);
+            if !log.is_open() {
+                unread.push((log.part.node, log.next()));
+            }
+        }
+        unread.retain(|(node, _)| {
+            let region = base.state.ring().node(*node).map(|node| &node.zone.region);
+            region.is_some_and(|region| keyspaces.iter().any(|keyspace| keyspace.regions.contains_key(region)))
+        });
+        for (node, first) in unread {
+            if let Some(last) = self.pieces(node, first).await?.pop() {
+                writes.add_after_gap(&self.head(node, last).await?);
+            }
+        }
+        Ok(writes)
     }
 
     /// The backup to start from, and the logs after it.
@@ -154,7 +179,12 @@ fn better(whole: Reached, partial: Option<Reached>, when: When) -> Reached {
     let is_better = |partial: &Reached| match when {
         When::Cut => true,
         When::At(_) => whole.check_complete().is_err(),
-        When::Latest => partial.latest() > whole.latest(),
+        // A few more seconds are not worth the copy of a whole region.
+        When::Latest => {
+            let mut pace = ArchivedWrites::default();
+            whole.logs.iter().for_each(|log| pace.add_pace(&log.pieces));
+            partial.latest() > pace.ragged_end(whole.latest())
+        }
     };
     partial.filter(is_better).unwrap_or(whole)
 }

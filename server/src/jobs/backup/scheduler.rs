@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
-use trefoil::backup::{Intent, SCHEDULED_TAG, Scope, satisfying_schedule};
+use trefoil::backup::{Intent, RESTORED_TAG, SCHEDULED_TAG, Scope, is_outage, satisfying_schedule};
 use trefoil::model::{NodeId, Stamp};
 use trefoil::snapshot::Cause;
 use uuid::Uuid;
@@ -77,14 +77,14 @@ impl BackupContext {
         let since = Stamp(ended.0 + AFTER_RESTORE.as_micros() as i64 / 2);
         let intents = self.archive.intents().await?;
         if !intents.iter().any(|intent| intent.scope == Scope::All && intent.began_at >= since) {
-            self.begin(NewJob { name: String::new(), tag: "restored".to_owned(), scope: Scope::All }).await?;
+            self.begin(NewJob { name: String::new(), tag: RESTORED_TAG.to_owned(), scope: Scope::All }).await?;
         }
         Ok(())
     }
 
     async fn check_backups(self: &Arc<Self>, check: Check) -> Result<(), JobError> {
         let index = self.archive.index().await?;
-        let intents = self.archive.intents().await?;
+        let mut intents = self.archive.intents().await?;
         for intent in intents.iter().filter(|intent| !intent.phase.is_over()) {
             if self.is_to_be_driven_here(intent) && self.take_over(intent).await? {
                 self.drive(intent.backup);
@@ -92,7 +92,10 @@ impl BackupContext {
         }
         self.remove_stale_snapshots().await?;
         let alive: Vec<NodeId> = self.shared.peers.alive().iter().copied().collect();
-        let complete = satisfying_schedule(&index.entries, &self.shared.cluster.load(), &alive).into_iter();
+        let is_outage = is_outage(&self.shared.cluster.load(), &alive);
+        let complete = satisfying_schedule(&index.entries, is_outage).into_iter();
+        // An operator's backup waits out an outage, and must not hold up the schedule meanwhile.
+        intents.retain(|intent| !is_outage || intent.tag == SCHEDULED_TAG || intent.tag == RESTORED_TAG);
         if check == Check::Running || !self.is_due(complete, &intents) {
             *self.due_since.lock() = None;
             return Ok(());

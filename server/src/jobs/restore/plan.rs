@@ -329,6 +329,7 @@ fn told(
         at_us: moment.at.0,
         cluster: Bytes::copy_from_slice(moment.manifest.cluster.as_bytes()),
         nodes: state.ring().data_nodes().count() as u32,
+        from_regions: request.from_regions.clone(),
         ..v1::RestorePlan::default()
     };
     let is_new = |name: &&String| state.keyspace_named(name).is_none();

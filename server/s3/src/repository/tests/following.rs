@@ -1,6 +1,6 @@
 //! The recovery point agrees with restores, at a bounded cost in requests.
 
-use trefoil::backup::{FollowedBackup, RequiredRegions, restorable};
+use trefoil::backup::{Absent, FollowedBackup, RequiredRegions, restorable};
 
 use super::{
     Arc, CLUSTER, Call, Faulty, NodeId, Piece, Position, Repository, Stamp, Wanted, When, World, layout, state, world,
@@ -54,4 +54,23 @@ fn gaps_in_a_quorum_freeze_the_recovery_point_and_make_latest_ask_for_a_choice()
     assert!(chosen.at == frozen && chosen.left_out(frozen).unwrap().is_some());
     let unknown = moment(&["asia"], When::Latest).map(drop).unwrap_err().reason;
     assert_eq!(unknown, "the cluster had no region \"asia\"; its regions were eu");
+}
+
+#[test]
+fn latest_notices_the_log_of_a_node_that_was_absent_from_the_backup() {
+    let world = world(3, 400);
+    let mut manifest = world.manifest.clone();
+    manifest.parts.pop();
+    manifest.pieces.retain(|piece| piece.node != NodeId(3));
+    manifest.absent.push(Absent { node: NodeId(3), reason: String::new() });
+    world.spoil(&manifest.key(), |_| Some(manifest.encode().to_vec()));
+    // The other two archived nothing after the backup.
+    let listed: Vec<String> = manifest.pieces.iter().map(|piece| layout::piece(piece.node, piece.number)).collect();
+    for key in world.keys().iter().filter(|key| !listed.contains(key)) {
+        if layout::parse_piece(key).is_some_and(|(node, _)| node != NodeId(3)) {
+            world.spoil(key, |_| None);
+        }
+    }
+    let refused = world.runtime.block_on(world.repository.moment_of(&Wanted::All, When::Latest, None)).map(drop);
+    assert!(refused.unwrap_err().reason.starts_with("--latest would lose data"));
 }
