@@ -45,7 +45,6 @@ impl Cluster {
 
     /// Whether this node has the lowest ID of the live data nodes. That node runs the jobs that one node does for all.
     pub(crate) fn is_lowest_alive(&self) -> bool {
-        let witness = self.state().ring().witness();
-        self.shared.peers.alive().iter().copied().find(|node| Some(*node) != witness) == Some(self.node())
+        self.shared.live_data_nodes().first() == Some(&self.node())
     }
 }

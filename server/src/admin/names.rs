@@ -11,11 +11,11 @@ use trefoil_proto::v1;
 use super::Admin;
 
 impl Admin {
-    /// These nodes, or all where none is named.
+    /// These nodes, or all with data if none is named.
     pub(super) fn nodes(&self, nodes: Vec<u32>) -> Result<Vec<NodeId>, Status> {
         let state = self.state();
         match nodes.is_empty() {
-            true => Ok(members(&state).map(|node| node.id).collect()),
+            true => Ok(data_members(&state).map(|node| node.id).collect()),
             false => nodes.into_iter().map(|id| known_node(&state, id)).collect(),
         }
     }
@@ -24,6 +24,11 @@ impl Admin {
 /// The nodes that are or may be there.
 pub(super) fn members(state: &ClusterState) -> impl Iterator<Item = &Node> {
     state.ring().nodes().filter(|node| node.state != NodeState::Gone)
+}
+
+/// The members except the witness.
+pub(super) fn data_members(state: &ClusterState) -> impl Iterator<Item = &Node> {
+    state.ring().data_nodes().filter(|node| node.state != NodeState::Gone)
 }
 
 pub(super) fn keyspace_named(state: &ClusterState, name: &str) -> Result<u32, Status> {

@@ -14,7 +14,7 @@ use trefoil::ring::Node;
 use trefoil_proto::v1;
 
 use super::Admin;
-use super::names::members;
+use super::names::data_members;
 use crate::clock;
 use crate::peers::epoch_to_proto;
 
@@ -28,7 +28,8 @@ impl Admin {
         // later.
         let (state, peers) = (self.log().state(), &self.shared().peers);
         let alive = peers.alive();
-        let nodes = routed(&state).map(|member| node(&peers.addresses().current(&state, member), &alive)).collect();
+        let nodes =
+            data_members(&state).map(|member| node(&peers.addresses().current(&state, member), &alive)).collect();
         v1::Topology { nodes, ..topology(&state, &alive, self.cluster.node()) }
     }
 
@@ -79,11 +80,6 @@ impl Watcher {
     }
 }
 
-/// The members that clients may send requests to.
-fn routed(state: &ClusterState) -> impl Iterator<Item = &Node> {
-    members(state).filter(|node| Some(node.id) != state.ring().witness())
-}
-
 pub(super) fn node(node: &Node, alive: &BTreeSet<NodeId>) -> v1::Node {
     v1::Node {
         id: node.id.0,
@@ -117,7 +113,7 @@ pub(super) fn topology(state: &ClusterState, alive: &BTreeSet<NodeId>, teller: N
         epoch: Some(epoch_to_proto(state.epoch())),
         cluster_id: Bytes::copy_from_slice(state.cluster().as_bytes()),
         vnode_bits: u32::from(ring.vnode_bits().bits()),
-        nodes: routed(state).map(|member| node(member, alive)).collect(),
+        nodes: data_members(state).map(|member| node(member, alive)).collect(),
         zones: zones.collect(),
         keyspaces,
         answered_by: teller.0,

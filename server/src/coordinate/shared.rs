@@ -6,7 +6,7 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use trefoil::metadata::{ClusterState, Level};
-use trefoil::model::Identity;
+use trefoil::model::{Identity, NodeId};
 use trefoil_proto::v1;
 
 use super::admission::Admission;
@@ -68,6 +68,12 @@ pub struct Shared {
 }
 
 impl Shared {
+    /// The nodes that this one sees alive, except the witness, by ascending ID.
+    pub(crate) fn live_data_nodes(&self) -> Vec<NodeId> {
+        let witness = self.cluster.load().ring().witness();
+        self.peers.alive().iter().copied().filter(|node| Some(*node) != witness).collect()
+    }
+
     /// This node's handshake message.
     pub fn hello(&self) -> v1::Hello {
         v1::Hello {

@@ -92,7 +92,7 @@ pub async fn learn_metadata(
     Ok(())
 }
 
-/// Greets every other node that can be reached, and at least one, unless the node is to start without. A node that has
+/// Greets every other node that can be reached, and at least one with data, unless the node is to start without. A node that has
 /// no others greets nobody.
 pub async fn greet(
     rpc: &dyn PeerRpc,
@@ -116,7 +116,12 @@ async fn greet_from(
     loop {
         let answers = join_all(others.iter().map(|node| ask(rpc, *node, begin))).await;
         let greeted: Vec<(NodeId, Greeted)> = answers.into_iter().flatten().collect();
-        if !greeted.is_empty() || others.is_empty() || without_others == WithoutOthers::Start {
+        // A witness has no received sets to compare with.
+        let has_data = |node: &NodeId| Some(*node) != ring.witness();
+        if greeted.iter().any(|(node, _)| has_data(node))
+            || !others.iter().any(has_data)
+            || without_others == WithoutOthers::Start
+        {
             return greeted;
         }
         if !std::mem::replace(&mut is_waiting, true) {

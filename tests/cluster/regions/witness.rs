@@ -31,6 +31,7 @@ async fn the_schema_survives_the_loss_of_either_region() {
     }
     let cluster = &mut regions.cluster;
     cluster.kill(WITNESS);
+    run_trefoil(cluster, &["snapshot", "create", "without_witness"]).await;
     cluster.start_one(WITNESS).await;
     for node in cluster.ids() {
         until(&format!("node {node} has both keyspaces"), async || {

@@ -1,6 +1,5 @@
 //! The calls between nodes about a backup: both the requests and this node's answers.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -80,7 +79,7 @@ impl BackupContext {
     /// The jobs as each other live node last saw them.
     pub(crate) async fn jobs_of_peers(&self) -> Vec<v1::BackupJob> {
         let call = v1::BackupCall { list_jobs: true, ..v1::BackupCall::default() };
-        let peers: Vec<NodeId> = self.shared.peers.alive().iter().copied().filter(|node| *node != self.own()).collect();
+        let peers: Vec<NodeId> = self.shared.live_data_nodes().into_iter().filter(|node| *node != self.own()).collect();
         let answers = peers.iter().map(|node| self.call::<v1::BackupStatusResponse>(*node, &call));
         join_all(answers).await.into_iter().flatten().flat_map(|answer| answer.jobs).collect()
     }
@@ -116,7 +115,7 @@ impl BackupContext {
     /// What every node that is seen alive tells of its part of a backup.
     pub async fn tell_parts(&self, backup: Uuid) -> Vec<v1::BackupPart> {
         let call = about(backup, Call::Tell(v1::TellPart {}));
-        let alive: Vec<NodeId> = self.shared.peers.alive().iter().copied().collect();
+        let alive = self.shared.live_data_nodes();
         let told = join_all(alive.iter().map(|node| self.ask(*node, &call))).await;
         told.into_iter().flatten().collect()
     }
@@ -126,7 +125,7 @@ impl BackupContext {
     pub(super) async fn drop_parts(&self, backup: Uuid) {
         let unrecorded = |(phase, reason)| v1::DropPart { unrecorded_phase: phase_to_proto(phase).into(), reason };
         let call = about(backup, Call::Drop(self.archive.unrecorded_end(backup).map(unrecorded).unwrap_or_default()));
-        let nodes: BTreeSet<NodeId> = BTreeSet::clone(&self.shared.peers.alive());
+        let nodes = self.shared.live_data_nodes();
         join_all(nodes.iter().map(|node| self.ask(*node, &call))).await;
     }
 

@@ -63,7 +63,7 @@ impl BackupContext {
         let state = self.shared.cluster.load_full();
         let mut followed = self.followed.lock().clone();
         // Nodes of the first release do not answer the call.
-        let alive = self.shared.peers.alive();
+        let alive = self.shared.live_data_nodes();
         let peers = alive.iter().copied().filter(|node| *node != self.own() && state.level() >= Level::TWO);
         let peers: Vec<NodeId> = peers.take(PEERS_ASKED_MAX).collect();
         // Each node waits a round longer than the one before it, so that one reader is enough.

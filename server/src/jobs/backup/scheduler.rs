@@ -61,7 +61,7 @@ impl BackupContext {
     pub(crate) fn begin_after_restore(self: &Arc<Self>) {
         let context = self.clone();
         let ended = Stamp(clock::wall_us());
-        let before = self.shared.peers.alive().iter().take_while(|node| **node != self.own()).count() as u32;
+        let before = self.shared.live_data_nodes().iter().take_while(|node| **node != self.own()).count() as u32;
         self.archive.start(async move {
             tokio::time::sleep(AFTER_RESTORE + NEXT_NODE * before).await;
             let mut backoff = Backoff::default();
@@ -91,7 +91,7 @@ impl BackupContext {
             }
         }
         self.remove_stale_snapshots().await?;
-        let alive: Vec<NodeId> = self.shared.peers.alive().iter().copied().collect();
+        let alive = self.shared.live_data_nodes();
         let is_outage = is_outage(&self.shared.cluster.load(), &alive);
         let complete = satisfying_schedule(&index.entries, is_outage).into_iter();
         // An operator's backup waits out an outage, and must not hold up the schedule meanwhile.
@@ -113,8 +113,7 @@ impl BackupContext {
     /// How many nodes are to see to what nobody does before this one: those that are seen alive and have a lower
     /// number, but for the one that has failed to.
     fn turn(&self, failed: Option<NodeId>) -> u32 {
-        let (alive, witness) = (self.shared.peers.alive(), self.shared.cluster.load().ring().witness());
-        alive.iter().filter(|node| **node < self.own() && ![failed, witness].contains(&Some(**node))).count() as u32
+        self.shared.live_data_nodes().iter().filter(|node| **node < self.own() && Some(**node) != failed).count() as u32
     }
 
     /// A driver that says nothing is gone, or has lost its way to the bucket, whoever sees it alive.
