@@ -23,8 +23,7 @@ use trefoil::hints::HintLog;
 use trefoil::metadata::{self, ClusterState, Entry, Refusal};
 use trefoil::model::{
     Bound, ClusteringKey, Column, ColumnId, ColumnKind, Direction, Identity, NodeId, Order, Page, PageEnd,
-    PartitionKey, ReadCommand, ScanRange, Slice, Stamp, Stream, Table, TableId, Target, TokenRange, Type, Value,
-    VnodeBits,
+    PartitionKey, ReadCommand, ScanRange, Slice, Stream, Table, TableId, Target, TokenRange, Type, Value, VnodeBits,
 };
 use trefoil::received::ReceivedSet;
 use trefoil::received::report::Report;

@@ -20,7 +20,7 @@ use super::{Applied, ClusterState, Reason, Refusal, Verdict};
 use crate::Result;
 use crate::codec::varint::Reader;
 use crate::codec::wire::{Wire, wire_enum, wire_struct};
-use crate::model::{Keyspace, Stamp, TableId};
+use crate::model::{Stamp, TableId};
 
 pub use job::{
     RepairCounts, RepairFinding, RepairJob, RepairMode, RepairScope, RepairSpec, RepairState, RepairSummary,
@@ -118,11 +118,6 @@ impl RepairSpec {
     pub fn includes(&self, region: &str) -> bool {
         self.regions.is_empty() || self.regions.contains(region)
     }
-}
-
-/// The regions in which a keyspace has replicas.
-fn regions(keyspace: &Keyspace) -> impl Iterator<Item = &String> {
-    keyspace.replication.iter().filter(|(_, copies)| **copies > 0).map(|(region, _)| region)
 }
 
 impl ClusterState {
@@ -231,7 +226,7 @@ impl ClusterState {
             RepairScope::Table { keyspace, table } => [self.find_table(keyspace, table)?].into(),
         };
         let place = if tables.is_empty() { "" } else { " with replicas in these regions" };
-        tables.retain(|table| self.keyspace_of(*table).is_some_and(|it| regions(it).any(|name| spec.includes(name))));
+        tables.retain(|table| self.regions_of_table(*table).any(|region| spec.includes(region)));
         if tables.is_empty() {
             let explanation = format!("there is no table{place} to repair");
             return Err(Refusal::new(Reason::UnknownTable, "cannot start the repair", explanation));
@@ -239,15 +234,23 @@ impl ClusterState {
         Ok(tables)
     }
 
-    fn keyspace_of(&self, table: TableId) -> Option<&Keyspace> {
-        self.keyspace(self.table(table)?.keyspace).map(Arc::as_ref)
+    /// The regions in which a table has replicas; none if it has been dropped.
+    fn regions_of_table(&self, table: TableId) -> impl Iterator<Item = &str> {
+        let keyspace = self.table(table).and_then(|table| self.keyspace(table.keyspace));
+        let replication = keyspace.map(|keyspace| &keyspace.replication);
+        // A keyspace that names no region is in all of them.
+        let has_replicas = move |region: &&str| {
+            replication.is_some_and(|copies| copies.is_empty() || copies.get(*region).is_some_and(|count| *count > 0))
+        };
+        self.ring.region_names().filter(has_replicas)
     }
 
     /// Advances the records of the tables that a job has proven in all their regions.
     fn record_proofs(&mut self, position: usize, unproven: &BTreeSet<TableId>, ended_at: Stamp) {
         let job = &self.repairs.jobs[position];
-        let is_covered =
-            |table: &&TableId| self.keyspace_of(**table).is_some_and(|it| regions(it).all(|at| job.spec.includes(at)));
+        let is_covered = |table: &&TableId| {
+            self.table(**table).is_some() && self.regions_of_table(**table).all(|region| job.spec.includes(region))
+        };
         let proven: Vec<TableId> = job.tables.difference(unproven).filter(is_covered).copied().collect();
         let (mode, started_at) = (job.spec.mode, job.started_at);
         let repairs = Arc::make_mut(&mut self.repairs);

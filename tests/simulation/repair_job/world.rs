@@ -115,8 +115,8 @@ impl World {
             writes: Vec::new(),
             started: 0,
         };
-        for (name, copies) in [("whole", &[("us", 3), ("eu", 3)][..]), ("part", &[("eu", 2)][..])] {
-            let replication = copies.iter().map(|(region, copies)| (region.to_string(), *copies)).collect();
+        for (name, copies) in [("whole", None), ("part", Some(("eu".to_owned(), 2)))] {
+            let replication = copies.into_iter().collect();
             let keyspace = CreateKeyspace { name: name.into(), replication, if_not_exists: false };
             world.commit(Entry::CreateKeyspace(keyspace)).unwrap();
         }
@@ -217,7 +217,12 @@ impl World {
             if time(before) != time(&self.state) {
                 assert_eq!(time(&self.state), Some(job.started_at));
                 let keyspace = before.keyspace(table.keyspace).unwrap();
-                assert!(keyspace.replication.keys().all(|region| job.spec.includes(region)), "a region was left out");
+                let all = before.ring().replicas_of(keyspace, Vnode(0)).len();
+                assert_eq!(
+                    World::replicas(before, &job.spec, (keyspace.id, Vnode(0))).len(),
+                    all,
+                    "a region is left out"
+                );
             } else if verdict != RepairState::Proven {
                 continue;
             }
