@@ -24,6 +24,9 @@ const POLL: Duration = Duration::from_millis(200);
 /// How long a reconcile call waits for the reports of other replicas before it answers with the gaps.
 const CONFIRM_WAIT: Duration = Duration::from_secs(5);
 
+/// How much later than a worker the driver may learn of a metadata change.
+const DRIVER_LAG: Duration = Duration::from_secs(5);
+
 const ABORTED: &str = "the task was aborted";
 
 /// Answers the driver's calls.
@@ -68,6 +71,9 @@ impl Worker {
         loop {
             let state = self.cluster.state();
             if !state.is_repair_running(&job) {
+                // The driver drops this call once it learns of a pause. An earlier error would count as a failure.
+                drop(task);
+                tokio::time::sleep(DRIVER_LAG).await;
                 return Err("the job is no longer running".to_owned());
             }
             if driver_of(&state, &self.cluster.shared.peers.alive()) != Some(driver) {
