@@ -16,7 +16,7 @@
 //! **Invariants:**
 //!
 //! - A unit is proven only if every requested replica has all data that any of them had when the audit began, apart
-//!   from tombstones that may be purged and cover nothing.
+//!   from data that was deleted meanwhile, and from purgeable tombstones that cover nothing.
 //! - Live data below a replica's purge limit is written there only if a majority of all replicas has it.
 //! - Offered data carries the watermark that held before it was read, and a replica that has purged further
 //!   refuses it.

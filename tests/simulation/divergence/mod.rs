@@ -15,7 +15,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::rc::Rc;
 
 use trefoil::metadata::Entry;
-use trefoil::model::{Stamp, Vnode};
+use trefoil::model::{Mutation, Stamp, Vnode};
 use trefoil::repair::audit::Limits;
 use trefoil::repair::outcome::{AuditOutcome, Finding, Unproven};
 use trefoil::vfs::memory::MemoryVfs;
@@ -75,6 +75,8 @@ struct Load {
     settled: Replica,
     /// The number of deliveries that each write still waits for.
     in_flight: BTreeMap<i64, usize>,
+    /// All writes, by timestamp.
+    writes: BTreeMap<i64, Rc<Mutation>>,
     last: Stamp,
     /// Writes to make while audits run.
     budget: u64,
@@ -110,6 +112,7 @@ fn run(seed: u64) -> Tally {
         issued: reference(),
         settled: reference(),
         in_flight: BTreeMap::new(),
+        writes: BTreeMap::new(),
         last: Stamp(0),
         budget: 300,
     }));
@@ -147,6 +150,7 @@ fn write_on(world: &mut World, shared: &Shared, pause_us: u64) {
     let (mutation, write) = (Rc::new(kind.at(key, row, load.last)), load.last.0);
     let receivers = receivers(world, load.damage, key, kind);
     load.issued.write(&mutation);
+    load.writes.insert(write, mutation.clone());
     load.in_flight.insert(write, receivers.len());
     for node in receivers {
         let (mutation, shared, most_us) = (mutation.clone(), shared.clone(), *world.random.pick(&[2_000, 900_000]));
@@ -285,7 +289,12 @@ impl Snapshot {
                 truth.keys().filter(is_proven).find(|it| self.anywhere.contains(it) && !held.contains_key(it));
             assert_eq!(lacking, None, "proven, but n{at} lacks a value");
             let is_dead = |fact: &&Fact| fact.write < self.settled_below && !self.settled.contains_key(fact);
-            assert_eq!(held.keys().filter(is_proven).find(is_dead), None, "proven, but n{at} has a deleted value");
+            if held.keys().filter(is_proven).any(|fact| is_dead(&fact)) {
+                // A concurrent deletion may have hidden the difference, and is not the audit's to deliver.
+                load.writes.range(self.settled_below..).for_each(|(_, mutation)| replica.write(mutation));
+                let held = facts(&replica.store, now_s);
+                assert_eq!(held.keys().filter(is_proven).find(is_dead), None, "proven, but n{at} has a deleted value");
+            }
         }
     }
 }
