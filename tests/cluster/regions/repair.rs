@@ -77,9 +77,16 @@ async fn loaded(repair: &str, partitions: i64, value_bytes: usize) -> Regions {
     regions
 }
 
-/// Runs `trefoil` against one node: its exit code, stdout and stderr.
+/// Runs `trefoil` against one node: its exit code, stdout and stderr. Repeats it if a metadata election interferes.
 async fn trefoil(cluster: &Cluster, node: u32, words: &str) -> (i32, String, String) {
-    run_at(cluster.node(node).place.client.to_string(), words.to_owned()).await
+    let began = Instant::now();
+    loop {
+        let output = run_at(cluster.node(node).place.client.to_string(), words.to_owned()).await;
+        let is_election = ["has no quorum", "did not confirm it"].iter().any(|text| output.2.contains(text));
+        if !is_election || began.elapsed() > PATIENCE {
+            return output;
+        }
+    }
 }
 
 async fn run_at(endpoint: String, words: String) -> (i32, String, String) {
@@ -314,18 +321,12 @@ async fn cut_off_a_region(regions: &Regions) {
     let (region, node, lost) = if us_has_quorum { ("us", US[0], EU[0]) } else { ("eu", EU[0], US[0]) };
     regions.cut_off("eu").await;
     for mode in ["audit", "reconcile"] {
-        // The first attempts may precede the election of a new metadata leader.
-        let words = format!("repair start --mode {mode} --give-up-after 2s --job-key cut-{mode}");
-        until_within(3 * PATIENCE, "the job starts", async || match trefoil(cluster, node, &words).await {
-            (0, ..) => Ok(()),
-            (_, _, stderr) => Err(stderr),
-        })
-        .await;
-        let job = json(cluster, node, &format!("{words} --wait"), 1).await;
+        let words = format!("repair start --mode {mode} --give-up-after 2s --job-key cut-{mode} --wait");
+        let job = json(cluster, node, &words, 1).await;
         assert!(job["state"] == "not_proven" && job["vnodes_checked"] == 0, "{job}");
         assert_eq!(job["not_proven"][0]["reason"], format!("node {lost} is down or unreachable"));
     }
-    let local = json(cluster, node, &format!("repair start --regions {region} --wait"), 0).await;
+    let local = json(cluster, node, &format!("repair start --regions {region} --job-key local --wait"), 0).await;
     assert_eq!((&local["compared"], verified_at(cluster, node).await), (&Json::from(6_000), before));
     regions.mend().await;
 }
