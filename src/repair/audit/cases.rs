@@ -12,6 +12,9 @@ use super::message::Verdict;
 use super::wire::Hash;
 use crate::model::NodeId;
 
+/// How often an item with withheld data is inspected again.
+const RETRIES_MAX: u8 = 2;
+
 /// One item whose hashes differed.
 #[derive(Debug)]
 pub(super) struct Case {
@@ -24,6 +27,9 @@ pub(super) struct Case {
     pub(super) is_withheld: bool,
     /// Whether some replica failed to read or write it.
     pub(super) has_failed: bool,
+    /// Whether some replica accepted a part since the last inspection.
+    has_spread: bool,
+    retries: u8,
 }
 
 /// A version and the replicas that have it.
@@ -33,7 +39,6 @@ pub(super) struct Held {
     /// The nearest first.
     holders: Vec<NodeId>,
     is_attested: bool,
-    is_retry: bool,
 }
 
 /// The answers to the offers of one version.
@@ -46,7 +51,15 @@ pub(super) struct Offers {
 
 impl Case {
     pub(super) fn new(item: Item) -> Case {
-        Case { item, versions: None, differs: false, is_withheld: false, has_failed: false }
+        Case {
+            item,
+            versions: None,
+            differs: false,
+            is_withheld: false,
+            has_failed: false,
+            has_spread: false,
+            retries: 0,
+        }
     }
 
     /// Takes each replica's version. `copies` counts all replicas of the vnode, also those that take no part.
@@ -61,7 +74,7 @@ impl Case {
             // That may happen to one replica or one region, but hardly to a majority.
             let witnesses = found.iter().filter(|(_, other)| other.is_some_and(|it| it.live == version.live)).count();
             let is_attested = 2 * witnesses > copies;
-            versions.push(Held { version, holders: vec![node], is_attested, is_retry: false });
+            versions.push(Held { version, holders: vec![node], is_attested });
         }
         versions.sort_by_key(|held| Reverse(held.version.newest));
         self.versions = Some(versions.into());
@@ -95,19 +108,19 @@ impl Case {
     pub(super) fn on_offered(&mut self, offers: &Offers) {
         let Some(versions) = &mut self.versions else { return };
         let Some(held) = versions.pop_front() else { return };
+        let verdicts = || offers.verdicts.iter().map(|(_, verdict)| verdict);
+        let is_withheld = verdicts().any(|verdict| verdict.withheld);
         // If the source's row has changed since, the other holders may lack a part of the offer.
-        if offers.versions.iter().all(|offered| *offered == Some(held.version.hash)) {
+        if !is_withheld && offers.versions.iter().all(|offered| *offered == Some(held.version.hash)) {
             let is_contained = |node: &NodeId| offers.verdicts.iter().any(|(by, it)| by == node && !it.has_more);
-            versions.retain(|other| other.is_retry || !other.holders.iter().any(is_contained));
+            versions.retain(|other| !other.holders.iter().any(is_contained));
         }
-        if !offers.verdicts.iter().any(|(_, verdict)| verdict.withheld) {
-            return;
-        }
-        if held.is_retry || versions.is_empty() {
-            self.is_withheld = true;
-        } else {
-            // A later version may bring the tombstone.
-            versions.push_back(Held { is_retry: true, ..held });
+        self.is_withheld |= is_withheld;
+        self.has_spread |= verdicts().any(|verdict| verdict.lacked && !verdict.withheld);
+        // Healing may have deleted the withheld data, or brought it to a majority.
+        if versions.is_empty() && self.is_withheld && self.has_spread && self.retries < RETRIES_MAX {
+            (self.versions, self.is_withheld, self.has_spread) = (None, false, false);
+            self.retries += 1;
         }
     }
 
