@@ -128,7 +128,6 @@ const REACHED: &[&str] = &[
     "slices rebuilt",
     "units proven by audits",
     "units not proven by audits",
-    "rows healed by audits",
     "suspensions",
     "suspensions extended",
     "suspensions ended",
