@@ -345,6 +345,10 @@ fn vector_indexes_and_the_extras_of_a_scylla_dump_apply() {
         ALTER TABLE k.t_scylla_cdc_log WITH gc_grace_seconds = 0";
     let run = applied(&applied(&cluster(), SETUP).state, text);
     assert_eq!(run.changes, [true, true, true, false]);
+    for model in ["m".repeat(501), "\u{1b}".to_owned()] {
+        let text = format!("CREATE INDEX ON k.t (e) USING 'sai' WITH OPTIONS = {{'source_model': '{model}'}}");
+        assert_refused(&run.state, &text, "index options must have at most 512 bytes");
+    }
     assert_eq!(run.notices.last().unwrap(), "the CDC log k.t_scylla_cdc_log is skipped: changes are not captured");
     let text = shown(&run.state);
     assert!(text.contains("(e) USING 'sai' WITH OPTIONS = {'similarity_function': 'dot_product'};"), "{text}");

@@ -26,6 +26,9 @@ use crate::{Error, Result};
 /// Most indexes of a table.
 const INDEXES_MAX: usize = 100;
 
+/// The names and values of an index's options together, in bytes.
+const OPTIONS_BYTES_MAX: usize = 512;
+
 /// Characters that a generated name leaves free for a number.
 const SUFFIX_CHARS: usize = 8;
 
@@ -132,6 +135,11 @@ impl ClusterState {
         let target = target_of(table, column, ask.target).map_err(|why| {
             Refusal::new(Reason::BadType, subject.as_str(), format!("cannot index column {}: {why}", column.name))
         })?;
+        let option_bytes: usize = ask.options.iter().map(|(key, value)| key.len() + value.len()).sum();
+        if option_bytes > OPTIONS_BYTES_MAX || ask.options.values().any(|value| value.contains(char::is_control)) {
+            let why = format!("index options must have at most {OPTIONS_BYTES_MAX} bytes, and no control characters");
+            return Err(Refusal::new(Reason::BadOption, subject, why));
+        }
         let default_name = || {
             let name = format!("{}_{}_idx", table.name, column.name);
             free_name(&name.replace(|c: char| !c.is_ascii_alphanumeric() && c != '_', ""), &taken)

@@ -8,12 +8,18 @@ use parquet::basic::Compression;
 
 use super::file::{damaged, invalid};
 
+/// Old versions of the `parquet` crate wrote such frames, which the format does not allow.
+const LZ4_FRAME_MAGIC: [u8; 4] = [0x04, 0x22, 0x4d, 0x18];
+
 /// Fills all of `out`.
 pub fn decompress(codec: Compression, input: &[u8], out: &mut [u8]) -> io::Result<()> {
     let written = match codec {
         Compression::SNAPPY => snap::raw::Decoder::new().decompress(input, out).ok(),
         Compression::GZIP(_) => gzip(input, out),
         Compression::ZSTD(_) => zstd::bulk::decompress_to_buffer(input, out).ok(),
+        Compression::LZ4 if input.starts_with(&LZ4_FRAME_MAGIC) => {
+            return Err(invalid("LZ4 frames are not supported; rewrite the file with zstd, snappy, gzip or LZ4_RAW"));
+        }
         // Some writers have used this codec for bare blocks.
         Compression::LZ4 => hadoop_lz4(input, out).or_else(|| decompress_into(input, out).ok()),
         Compression::LZ4_RAW => decompress_into(input, out).ok(),

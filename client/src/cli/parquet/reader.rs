@@ -145,9 +145,17 @@ impl<F: ChunkReader + 'static> Reader<F> {
         if self.leaves.iter().any(|leaf| leaf.entries.front().is_some_and(|entry| entry.repetition > 0)) {
             return Err(damaged("the columns of a nested field disagree"));
         }
+        // Otherwise each column would keep the memory of its longest row.
+        self.leaves.iter_mut().for_each(|leaf| leaf.entries.shrink_to(BATCH_ROWS));
         self.rows_left -= 1;
         self.rows_read += 1;
         Ok(Some(row))
+    }
+
+    /// The number of entries that all columns have memory for.
+    #[cfg(test)]
+    pub fn entry_capacity(&self) -> usize {
+        self.leaves.iter().map(|leaf| leaf.entries.capacity()).sum()
     }
 
     fn open_next_group(&mut self) -> io::Result<bool> {

@@ -313,6 +313,17 @@ fn damage_causes_no_panic_and_loses_no_row() {
 }
 
 #[test]
+fn a_column_does_not_keep_the_memory_of_a_long_row() {
+    let long = Some(Value::List(vec![Value::Integer(0); 10_000]));
+    let rows = [vec![long.clone(), None], vec![None, long]];
+    let mut reader = open(&write(&[list(Type::Int), list(Type::Int)], &rows, 1 << 20)).unwrap();
+    for _ in rows {
+        assert!(reader.next_row().unwrap().is_some());
+        assert!(reader.entry_capacity() < 1_000, "{}", reader.entry_capacity());
+    }
+}
+
+#[test]
 fn a_row_is_limited_by_its_decoded_size() {
     let refusal = |ty: Type, element: Value, count| {
         read(&write(&[list(ty)], &[vec![Some(Value::List(vec![element; count]))]], 1)).unwrap_err().to_string()

@@ -102,6 +102,12 @@ fn no_codec_inflates_beyond_the_declared_size() {
 }
 
 #[test]
+fn lz4_frames_are_refused_by_name() {
+    let frame = page(Encoding::PLAIN, 1, &[0x04, 0x22, 0x4d, 0x18]);
+    assert_refused(&file("required int32 a", Compression::LZ4, &frame), "LZ4 frames are not supported");
+}
+
+#[test]
 fn a_header_cannot_replace_its_size() {
     let again = [integers(&[DATA, 4, 4]), varints(&[0x05, 4, (1 << 31) - 2, 0, 0, 0, 0, 0])].concat();
     assert_refused(&file("required int32 a", Compression::SNAPPY, &again), "1073741823 bytes in one page");
