@@ -5,7 +5,7 @@ mod local_region;
 mod topology_watch;
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -50,8 +50,10 @@ impl Drop for Watcher {
 #[derive(Debug)]
 pub(crate) struct Shared {
     settings: ClientBuilder,
-    /// Set once the local region is known. Until then no request at a local level is sent.
+    /// Set once the first endpoint's region is decided. Without a region, no request at a local level is sent.
     home: OnceLock<Home>,
+    /// See [`Client::is_local_region_assumed`].
+    is_region_assumed: AtomicBool,
     view: ArcSwapOption<View>,
     /// Notified when the view or a connection changes.
     changed: watch::Sender<()>,
@@ -124,6 +126,7 @@ impl Client {
             admission: Semaphore::new(settings.requests_max),
             settings,
             home: OnceLock::new(),
+            is_region_assumed: AtomicBool::new(false),
             view: ArcSwapOption::empty(),
             changed: watch::Sender::new(()),
             trouble: ArcSwap::from_pointee("no node has responded yet".to_owned()),
@@ -148,6 +151,12 @@ impl Client {
     /// `None` while it is unknown.
     pub fn local_region(&self) -> Option<&str> {
         self.shared.home.get()?.region.as_deref()
+    }
+
+    /// Whether the local region is only that of the node that answered at the first endpoint, which is no node's own
+    /// address. Behind a load balancer for several regions, the next client may get another one.
+    pub fn is_local_region_assumed(&self) -> bool {
+        self.shared.is_region_assumed.load(Ordering::Relaxed)
     }
 
     /// The highest hybrid logical clock (HLC) timestamp seen in a response, in microseconds. Later writes of this
@@ -326,6 +335,9 @@ impl Shared {
             if let Some(plan) = self.plan_now(target, reach) {
                 return Ok(plan);
             }
+            if reach == Reach::Region {
+                self.check_local_region()?;
+            }
             if let Some(rejection) = self.rejection.load_full() {
                 return Err(Error::clone(&rejection));
             }
@@ -341,7 +353,8 @@ impl Shared {
         let view = self.view.load_full()?;
         let usable = |id| view.nodes.get(&id).is_some_and(|node| node.is_up());
         let turn = self.turn.fetch_add(1, Ordering::Relaxed);
-        let home = self.home.get().or((reach == Reach::Anywhere).then_some(&self.settings.home))?;
+        let home = self.home.get().filter(|home| home.region.is_some());
+        let home = home.or((reach == Reach::Anywhere).then_some(&self.settings.home))?;
         let order = view.topology.plan(home, reach, target, usable, turn);
         (!order.is_empty()).then_some(Plan { view, order })
     }

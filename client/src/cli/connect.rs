@@ -54,6 +54,10 @@ impl Global {
         let builder = self.credentials.apply(self.locality.apply(builder).in_flight_max(in_flight_max))?;
         let client = builder.connect().await.map_err(|error| self.credentials.explain(error))?;
         self.locality.check(&client).await?;
+        // With --json, scripts parse stderr.
+        if let Some(region) = client.local_region().filter(|_| client.is_local_region_assumed() && !self.json) {
+            output::note(&format!("using region {region}, whose node answered; pass --local-region to choose one"));
+        }
         Ok(client)
     }
 

@@ -62,7 +62,8 @@ impl ClientBuilder {
     ///
     /// The default is the region of the first endpoint, even while it is down. If that cannot be determined in a cluster
     /// with several regions, because the endpoint is down and is not a node's advertised address, such requests fail
-    /// with [`Error::Unreachable`](crate::Error::Unreachable) until it responds.
+    /// with [`Error::Unreachable`](crate::Error::Unreachable) until it responds. They always fail if its name resolves
+    /// to nodes in several regions.
     pub fn region(mut self, region: impl Into<String>) -> ClientBuilder {
         self.home.region = Some(region.into());
         self

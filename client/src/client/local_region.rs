@@ -1,6 +1,7 @@
 //! The client's local region: the configured one, or else that of the first endpoint. It never changes once it is known,
 //! and never depends on which node answers first.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::net::lookup_host;
@@ -26,16 +27,27 @@ impl Shared {
             (Some(region), _) => Some(region.clone()),
             (None, [only]) => Some((*only).to_owned()),
             (None, _) => match (topology.regions_at(&spellings(first).await).as_slice(), &topology.reported_in) {
-                // One name for nodes in several regions.
+                // One name for nodes in several regions: the client has no local region.
                 ([_, _, ..], _) => None,
-                (_, Some(region)) if source == first => Some(region.clone()),
-                (found, _) => found.first().map(|region| (*region).to_owned()),
+                (found, Some(region)) if source == first => {
+                    self.is_region_assumed.store(found.is_empty(), Ordering::Relaxed);
+                    Some(region.clone())
+                }
+                ([region], _) => Some((*region).to_owned()),
+                ([], _) => return,
             },
         };
-        if region.is_some() {
-            self.home.get_or_init(|| Home { region, zone: self.settings.home.zone.clone() });
-            self.changed.send_replace(());
+        self.home.get_or_init(|| Home { region, zone: self.settings.home.zone.clone() });
+        self.changed.send_replace(());
+    }
+
+    /// Fails if the client will never have a local region.
+    pub(super) fn check_local_region(&self) -> Result<(), Error> {
+        if self.home.get().is_none_or(|home| home.region.is_some()) {
+            return Ok(());
         }
+        let reason = format!("the first endpoint names nodes in several regions; choose the local one {HOW_TO_SET}");
+        Err(Error::Unreachable { tried: self.settings.endpoints.join(", "), reason })
     }
 
     /// Waits briefly for a connection to the nearest node that can be reached, so that the first requests go there.
@@ -58,8 +70,8 @@ impl Shared {
         let regions = view.topology.regions().join(", ");
         let Some(region) = self.home.get().and_then(|home| home.region.as_deref()) else {
             let reason = format!(
-                "the local region is that of the first endpoint, which does not respond or spans regions; choose one of \
-                 {regions} {HOW_TO_SET}"
+                "the local region is that of the first endpoint, which does not respond; choose one of {regions} \
+                 {HOW_TO_SET}"
             );
             return Some(Error::Unreachable { tried: self.settings.endpoints.first()?.clone(), reason });
         };

@@ -79,4 +79,6 @@ async fn local_levels_stay_in_the_region_that_the_user_named() {
     });
     assert_eq!(client.select("app.kv").key("k", 1_i64).all().await.unwrap().len(), 1);
     assert_eq!(client.local_region(), Some("us"));
+    expect(cluster, &format!("ring --endpoint {balancer}"), 0, &["using region us, whose node answered"]).await;
+    assert!(!trefoil(cluster, "ring").await.1.contains("using region"));
 }
