@@ -210,6 +210,11 @@ impl Liveness {
         self.peers.iter().map(move |(node, peer)| peer.view(*node, now))
     }
 
+    /// The latest heartbeat round trip to `node`, in microseconds.
+    pub fn round_trip_us(&self, node: NodeId) -> Option<u64> {
+        self.peers.get(&node)?.round_trip_us
+    }
+
     fn link(&mut self, node: NodeId, link: LinkId) -> Option<&mut Link> {
         self.peers.get_mut(&node)?.links.get_mut(&link)
     }

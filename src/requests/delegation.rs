@@ -4,7 +4,7 @@
 //! |---|---|
 //! | the delegate's link fails, or it refuses to relay | to the next delegate, for the replicas that have not answered |
 //! | answers are overdue | likewise; late answers of the earlier delegate still count |
-//! | the delegate has no link to a replica | directly to that replica |
+//! | the delegate cannot send to a replica | directly to that replica |
 //!
 //! Replicas in other regions get no hints. They fetch missed mutations from commit logs, which crosses the WAN once.
 //!
@@ -26,6 +26,9 @@ const AWAITED_PATIENCE_US: u64 = 500_000;
 /// How long a delegate may be silent if no caller waits for it, in microseconds. It is long, because more copies would
 /// only make a congested link worse.
 const SILENT_PATIENCE_US: u64 = 1_500_000;
+
+/// A delegate has at least this many round trips to its fastest successor. They grow when the WAN is congested.
+const ROUND_TRIPS_MIN: u64 = 2;
 
 /// Backlogs are compared in steps of this many requests, so that consecutive writes share a delegate and a batch.
 const BACKLOG_STEP: u64 = 64;
@@ -51,6 +54,8 @@ struct Region {
 struct Delegate {
     node: NodeId,
     sent_at: Instant,
+    /// It is not replaced for slowness before this time, because the other replicas would be no faster.
+    kept_until: Instant,
     has_answered: bool,
 }
 
@@ -73,7 +78,7 @@ impl<C: Callers> Write<C> {
             false if delegate.has_answered => return None,
             false => SILENT_PATIENCE_US,
         };
-        Some(delegate.sent_at.plus_us(patience_us))
+        Some(delegate.sent_at.plus_us(patience_us).max(delegate.kept_until))
     }
 
     /// Those of `replicas` that have neither answered nor been contacted by the coordinator.
@@ -119,7 +124,15 @@ impl<H: Host> Context<'_, H> {
     /// Replaces the delegates whose answers are overdue.
     pub(super) fn replace_slow_delegates(&mut self, id: u64, write: &mut Write<H::Callers>, now: Instant) {
         for region in 0..write.delegations.regions.len() {
-            if write.overdue_at(&write.delegations.regions[region]).is_some_and(|at| at <= now) {
+            if write.overdue_at(&write.delegations.regions[region]).is_none_or(|at| at > now) {
+                continue;
+            }
+            let candidates = indices(write.candidates(write.delegations.regions[region].members));
+            let round_trips_us = candidates.map(|replica| self.host.round_trip_us(write.replicas.nodes[replica].node));
+            let least_us = round_trips_us.min().unwrap_or(0).saturating_mul(ROUND_TRIPS_MIN);
+            let Some(delegate) = &mut write.delegations.regions[region].delegate else { continue };
+            delegate.kept_until = delegate.sent_at.plus_us(least_us);
+            if delegate.kept_until <= now {
                 self.host.on_takeover(Takeover::Slow);
                 self.delegate(id, write, region);
             }
@@ -174,7 +187,8 @@ impl<H: Host> Context<'_, H> {
             let others: PerReplica<NodeId> = indices(write.candidates(members & !bit(chosen))).map(node_of).collect();
             let node = node_of(chosen);
             if self.contact(id, write, chosen, &others) {
-                let delegate = Delegate { node, sent_at: self.host.recently(), has_answered: false };
+                let sent_at = self.host.recently();
+                let delegate = Delegate { node, sent_at, kept_until: sent_at, has_answered: false };
                 write.delegations.regions[region].delegate = Some(delegate);
                 return;
             }

@@ -76,7 +76,7 @@ pub enum Takeover {
     Failed,
     /// Answers are overdue.
     Slow,
-    /// The delegate has no link to a replica.
+    /// The delegate cannot send to a replica.
     Unreachable,
 }
 
@@ -113,6 +113,8 @@ pub trait Host {
     fn alive(&self, replicas: &Replicas) -> ReplicaMask;
     /// Requests sent to `node` and not answered yet.
     fn backlog(&self, node: NodeId) -> u64;
+    /// The latest heartbeat round trip to `node` in microseconds, or 0 if there is none. Not for the common path.
+    fn round_trip_us(&self, node: NodeId) -> u64;
     /// Sends a request. [`FailureReason::Malformed`] means that it is too large for a message.
     fn send(
         &mut self,

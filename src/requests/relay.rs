@@ -80,8 +80,9 @@ impl<H: Host> Coordinator<'_, H> {
                 continue;
             }
             relay.pending.push(node);
-            if let Err(reason) = self.node.host.send(node, id, placement, deadline, ToPeer::Write(record.bytes())) {
-                relay.hold(node, Err(reason), now);
+            // The coordinator's own link to that replica may work.
+            if self.node.host.send(node, id, placement, deadline, ToPeer::Write(record.bytes())).is_err() {
+                relay.hold(node, Err(FailureReason::Disconnected), now);
             }
         }
         self.in_flight.ops.settle(id, Some(Op::Relay(relay)));

@@ -227,6 +227,10 @@ impl Host for SimHost<'_> {
         0
     }
 
+    fn round_trip_us(&self, node: NodeId) -> u64 {
+        2 * self.sim.network.least_delay_us(self.node.at, place_of(node))
+    }
+
     fn send(
         &mut self,
         node: NodeId,

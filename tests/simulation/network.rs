@@ -76,9 +76,7 @@ impl Network {
             return None;
         }
         let generation = connection.generation;
-        let far = if self.regions[from] == self.regions[to] { 1 } else { 20 };
-        let slow = self.slowness[from].max(self.slowness[to]);
-        let usual = (self.latency_us + random.below(self.latency_us + 1)) * far * slow;
+        let usual = self.least_delay_us(from, to) + random.below(self.latency_us + 1) * self.slowdown(from, to);
         let is_odd = |random: &mut Random, unruly: u64| unruly > 0 && random.below(1_000) < unruly;
         let wire = self.wires.get_mut(&(from, to)).unwrap();
         if wire.is_cut || is_odd(random, self.unruly) {
@@ -93,6 +91,15 @@ impl Network {
         }
         wire.last_us = (now_us + usual).max(wire.last_us + 1);
         Some((generation, [Some(wire.last_us), None]))
+    }
+
+    pub fn least_delay_us(&self, from: usize, to: usize) -> u64 {
+        self.latency_us * self.slowdown(from, to)
+    }
+
+    fn slowdown(&self, from: usize, to: usize) -> u64 {
+        let far = if self.regions[from] == self.regions[to] { 1 } else { 20 };
+        far * self.slowness[from].max(self.slowness[to])
     }
 
     /// When a copy of a message comes that nobody expects any more.

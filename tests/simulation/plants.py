@@ -275,8 +275,8 @@ PLANTS = [
         "        if suspension.merged.replace(kept).is_none() {")]),
     (60, "a delegate acknowledges for a replica as soon as it has sent it the record", [(
         "src/requests/relay.rs",
-        "                relay.hold(node, Err(reason), now);\n            }",
-        "                relay.hold(node, Err(reason), now);\n"
+        "                relay.hold(node, Err(FailureReason::Disconnected), now);\n            }",
+        "                relay.hold(node, Err(FailureReason::Disconnected), now);\n"
         "            } else if crate::planted(60) {\n                relay.hold(node, Ok(()), now);\n            }")]),
     (61, "a relayed failure counts as an acknowledgement", [(
         "src/requests/delegation.rs",

@@ -108,6 +108,10 @@ impl Host for LaneHost<'_> {
         if node == self.id() { 0 } else { self.0.links.read().get(&node).map_or(0, |link| link.in_flight()) }
     }
 
+    fn round_trip_us(&self, node: NodeId) -> u64 {
+        self.0.shared.peers.round_trip_us(node).unwrap_or(0)
+    }
+
     fn send(
         &mut self,
         node: NodeId,

@@ -168,6 +168,11 @@ impl Peers {
         self.liveness.lock().fault(node, link, clock::now())
     }
 
+    /// The latest heartbeat round trip to `node`, in microseconds.
+    pub(crate) fn round_trip_us(&self, node: NodeId) -> Option<u64> {
+        self.liveness.lock().round_trip_us(node)
+    }
+
     /// The others, as this node sees them.
     pub fn views(&self) -> Vec<View> {
         self.liveness.lock().views(clock::now()).collect()
