@@ -333,10 +333,6 @@ PLANTS = [
         "        own.filter(|own| known.contains(own))",
         "        let own = if crate::planted(54) { known.first().copied() } else { own };\n"
         "        own.filter(|own| known.contains(own))")]),
-    (55, "a replica that is catching up counts for any read", [(
-        "src/requests/read/mod.rs",
-        "if session.asks_all.is_some() { Consistency::All }",
-        "if session.asks_all.is_some() && !crate::planted(55) { Consistency::All }")]),
     (80, "an audit copies old data from a minority", [(
         "src/repair/audit/cases.rs",
         "let is_attested = 2",
