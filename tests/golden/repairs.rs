@@ -77,14 +77,14 @@ fn repair_jobs_are_kept() {
         differing: 1,
         differing_partitions: 1,
         healed: 1,
-        unproven: (vnode == 2).then_some(Unproven::Restoring),
+        unproven: (vnode == 2).then_some(Unproven::Altered),
     };
     let links = BTreeMap::from([(("eu".to_owned(), "us".to_owned()), LinkBytes { hashes: 200, rows: 100 })]);
     let outcome =
         AuditOutcome { findings: (0..4).map(finding).collect(), streamed_bytes: 90, links, ..Default::default() };
     let mut ledgers = Ledgers::default();
     let mut gaps = ledgers.record(&state, job, table.keyspace, &outcome);
-    gaps[0].reason = "restoring".to_owned();
+    gaps[0].reason = "altered".to_owned();
     let file = golden("v2/repair-job-ledgers", &ledgers.encode());
     assert_eq!(Ledgers::decode(file.clone()).expect("ledgers"), ledgers);
     for at in 0..file.len() {

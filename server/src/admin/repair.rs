@@ -113,7 +113,9 @@ impl Admin {
     }
 
     pub(crate) async fn cancel_repair(&self, id: u64) -> Result<v1::RepairJob, Status> {
-        let summary = self.repairs.progress(id).await.unwrap_or_default().summary;
+        let is_open = self.log().state().open_repairs().any(|job| job.id == id);
+        let progress = if is_open { self.repairs.progress(id).await.ok() } else { None };
+        let summary = progress.unwrap_or_default().summary;
         let (state, at, unproven) = (RepairState::Cancelled, time(self.shared()), BTreeSet::new());
         let cancel = RepairChange::End { job: id, state, at, placement_sum: 0, unproven, summary };
         let (_, state) = self.change_repairs(cancel).await?;

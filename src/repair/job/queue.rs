@@ -99,7 +99,8 @@ impl Queue {
         patience_us: u64,
     ) {
         let took_us = now.since_us(began);
-        if took_us > SLOW_BATCH_US {
+        // A batch that proved nothing was slow because of a timeout, which smaller batches would only multiply.
+        if took_us > SLOW_BATCH_US && failed != *batch {
             self.batch_vnodes = self.batch_vnodes.div_ceil(2);
         } else if took_us < FAST_BATCH_US && failed.is_empty() && batch.len() == self.batch_vnodes {
             self.batch_vnodes *= 4;

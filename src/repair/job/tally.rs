@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::VnodeSet;
 use crate::metadata::{ClusterState, RepairCounts, RepairFinding, RepairState, RepairSummary};
-use crate::model::{Keyspace, TableId};
+use crate::model::{Keyspace, TableId, Vnode};
 
 /// The longest reason in a summary, in characters.
 const REASON_CHARS_MAX: usize = 400;
@@ -57,9 +57,13 @@ impl Tally {
         }
     }
 
-    /// Keeps the largest differences and findings.
+    /// Keeps the largest differences and findings, and explains a job that has no table left.
     pub(super) fn bounded(mut self) -> Tally {
-        let RepairSummary { differences, findings, .. } = &mut self.summary;
+        let RepairSummary { tables, differences, findings, .. } = &mut self.summary;
+        if *tables == 0 {
+            let (object, reason) = ("all tables".to_owned(), "dropped or truncated during the job".to_owned());
+            findings.push(RepairFinding { object, vnodes: 0, first: Vnode(0), reason });
+        }
         differences.sort_by_key(|(_, counts)| Reverse(counts.differing));
         differences.truncate(RepairSummary::LISTED_MAX);
         findings.sort_by_key(|finding| Reverse(finding.vnodes));
@@ -69,7 +73,7 @@ impl Tally {
 
     /// The state in which the job ends with these results.
     pub(super) fn verdict(&self) -> RepairState {
-        if self.summary.vnodes_checked < self.summary.vnodes {
+        if self.summary.tables == 0 || self.summary.vnodes_checked < self.summary.vnodes {
             RepairState::NotProven
         } else if self.unproven.is_empty() {
             RepairState::Proven

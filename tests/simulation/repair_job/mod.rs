@@ -215,6 +215,14 @@ fn a_verdict_that_could_not_be_recorded_is_dropped_when_nodes_return() {
 }
 
 #[test]
+fn a_job_whose_only_table_is_dropped_proves_nothing() {
+    let mut world = damaged(1);
+    let job = world.start_job(RepairSpec { scope: RepairScope::Keyspace { keyspace: "part".into() }, ..spec(Audit) });
+    world.commit(Entry::DropTable(DropTable { keyspace: "part".into(), name: "c".into(), if_exists: false })).unwrap();
+    assert_eq!(world.finish(job).state, RepairState::NotProven);
+}
+
+#[test]
 fn only_complete_proofs_move_verified_at() {
     let mut world = damaged(1);
     let run = |world: &mut World, spec| {

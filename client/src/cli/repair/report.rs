@@ -37,6 +37,13 @@ pub(super) fn verdict(job: &RepairJob) -> String {
     let (rows, parameters) = (job.rows.unwrap_or_default(), job.parameters.clone().unwrap_or_default());
     match job.state() {
         RepairState::Queued => "queued behind an earlier job".to_owned(),
+        RepairState::Proven if !parameters.regions.is_empty() => {
+            format!(
+                "proven: the replicas in {} agree with each other; no others were checked",
+                parameters.regions.join(", ")
+            )
+        }
+        RepairState::NotProven if job.tables == 0 => "not proven: no table is left".to_owned(),
         RepairState::Proven if parameters.mode() == RepairMode::Reconcile => {
             "proven: every replica has every write".to_owned()
         }

@@ -27,7 +27,10 @@ const CONFIRM_WAIT: Duration = Duration::from_secs(5);
 /// How much later than a worker the driver may learn of a metadata change.
 const DRIVER_LAG: Duration = Duration::from_secs(5);
 
-const ABORTED: &str = "the task was aborted";
+/// How long a batch waits for its results to be saved, in case the disk hangs.
+const SAVE_TIMEOUT: Duration = Duration::from_secs(30);
+
+const ABORTED: &str = "the task was aborted, or the disk does not respond";
 
 /// Answers the driver's calls.
 pub(super) struct Worker {
@@ -91,13 +94,13 @@ impl Worker {
         let outcome =
             self.auditor.audit(AuditTask { keyspace, vnodes, tables, regions, heal: !job.spec.dry_run }).await;
         let worker = self.clone();
-        off_runtime(move || {
+        let saved = off_runtime(move || {
             let mut file = worker.file.lock();
             let gaps = file.ledgers.record(&worker.cluster.state(), &job, keyspace, &outcome);
             file.save();
             Answer::Audited { ledger: file.ledgers.of(&job), gaps }
-        })
-        .await
+        });
+        tokio::time::timeout(SAVE_TIMEOUT, saved).await.ok().flatten()
     }
 
     pub(super) async fn reconcile(self: &Arc<Self>, job: RepairJob) -> Result<Answer, String> {
