@@ -14,7 +14,6 @@ mod encoding;
 #[cfg(any(test, feature = "fuzzing"))]
 #[cfg_attr(not(test), allow(dead_code, reason = "only the library exports it"))]
 pub mod fuzz;
-mod huge_pages;
 mod input;
 mod json_file;
 mod layout;
@@ -120,7 +119,9 @@ impl std::error::Error for Stopped {}
 impl Import {
     /// Runs the command.
     pub async fn run(self, global: &Global) -> Result<()> {
-        huge_pages::disable();
+        // mimalloc asks for huge pages, which add a third to the small heap of an import. A failure only costs memory.
+        #[cfg(target_os = "linux")]
+        let _ = rustix::thread::disable_transparent_huge_pages(true);
         let started = Instant::now();
         let format = self.format()?;
         self.csv.check(format == Format::Csv)?;
