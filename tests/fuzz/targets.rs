@@ -111,7 +111,7 @@ pub const TARGETS: &[Decoder] = &[
         ],
         metadata_log,
     ),
-    ("birth", &["server/src/bootstrap.rs"], birth),
+    ("birth", &["server/src/bootstrap/messages.rs"], birth),
     ("key", &["src/model/key.rs", "src/model/ordered.rs"], key),
     ("value", &["src/model/value.rs", "src/model/duration.rs"], value),
     ("cql_text", &["src/cql/lexer.rs", "src/cql/parser.rs", "src/cql/table.rs"], cql_text),
