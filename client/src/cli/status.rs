@@ -18,7 +18,7 @@ Shows the cluster as one node sees it. A node is `up`, `down` (its heartbeats ar
 answer` (up, but it sent no report). Problems are listed below the table.
 
 The replication lag from one region to another is the age of the oldest write coordinated in the
-first that a quorum in the second has not reported. Under load, up to about 2 s is normal.
+first that a quorum in the second has not reported. Under load, up to about 6 s is normal.
 
 With --replication or --vnodes, `missing` counts the mutations that the node lacks, `lagging` the
 vnodes that lack any, and `unreadable` the vnodes that serve no reads until they catch up.

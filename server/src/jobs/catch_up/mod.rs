@@ -16,6 +16,7 @@ mod copy;
 mod fetch;
 mod purging;
 mod rebuild;
+mod report_pace;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -32,6 +33,7 @@ use crate::peers::ITEM_BYTES_MAX;
 use crate::replication::{Replication, off_runtime};
 use fetch::Fetching;
 use rebuild::Rebuilding;
+use report_pace::ReportPace;
 
 pub(crate) use compare::compare;
 pub(crate) use copy::{accept_records, serve_page};
@@ -52,6 +54,7 @@ pub async fn run(cluster: Arc<Cluster>) {
         placed: None,
         raising: Vec::new(),
         rebuilding: Rebuilding::default(),
+        report_pace: ReportPace::default(),
     };
     // More often where what is purged is looked at sooner.
     let per_purge = (settings.purge_after.as_millis() / settings.report.as_millis().max(1) / 4) as u64;
@@ -82,6 +85,7 @@ struct Rounds {
     raising: Vec<(Slice, Stamp)>,
     fetching: Fetching,
     rebuilding: Rebuilding,
+    report_pace: ReportPace,
 }
 
 impl Rounds {
@@ -98,8 +102,8 @@ impl Rounds {
         }
     }
 
-    /// Promises, and tells every peer that is linked.
-    async fn tell(&self) {
+    /// Advances the closed timestamp, and reports to every linked peer that is due.
+    async fn tell(&mut self) {
         let (replication, shared) = (self.replication().clone(), &self.cluster.shared);
         // By a clock that is off nothing is promised.
         let closable = match shared.peers.own_clock_off() {
@@ -108,13 +112,21 @@ impl Rounds {
         };
         // The store's lock of the log is not for a runtime to wait for.
         off_runtime(move || replication.close(closable)).await;
+        let (state, interval) = (self.cluster.state(), self.replication().settings.report);
         for peer in self.cluster.lane.linked() {
-            self.replication().pacer.run(|| self.report_to(peer)).await;
+            if !self.report_pace.is_due(peer, clock::now()) {
+                continue;
+            }
+            let bytes = self.replication().pacer.run(|| self.report_to(peer)).await;
+            if state.ring().region_of(peer) != state.ring().region_of(self.cluster.node()) {
+                self.report_pace.sent(peer, bytes, interval, clock::now());
+            }
         }
-        self.replication().record_region_lag(&shared.cluster.load());
+        self.replication().record_region_lag(&state);
     }
 
-    fn report_to(&self, peer: NodeId) {
+    /// Returns the size of the report in bytes.
+    fn report_to(&self, peer: NodeId) -> usize {
         let replication = self.replication();
         let report = replication.exchange.lock().report_for(peer);
         let slices = report.slices.len();
@@ -133,6 +145,7 @@ impl Rounds {
             counts.report_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
             counts.slices_told.fetch_add(slices as u64, Ordering::Relaxed);
         }
+        bytes
     }
 
     /// Begins to fetch what has been missing for long, and to rebuild what was lost.
