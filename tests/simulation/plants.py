@@ -383,10 +383,28 @@ PLANTS = [
         "src/repair/audit/plan.rs",
         "is_gated: gate.0 > 0",
         "is_gated: !crate::planted(91) && gate.0 > 0")]),
+    (100, "a job keeps the results of a vnode that has moved", [(
+        "src/repair/job/ledger.rs",
+        "self.placements.insert(vnode, *placement);",
+        "self.placements.insert(vnode, *placement);\n                if crate::planted(100) { continue; }")]),
+    (101, "a job counts a vnode that was not proven", [(
+        "src/repair/job/ledger.rs",
+        "if unproven.is_none() {",
+        "if unproven.is_none() || crate::planted(101) {")]),
+    (102, "a job is proven although vnodes are unchecked", [(
+        "src/repair/job/tally.rs",
+        "|| self.summary.vnodes_checked < self.summary.vnodes {",
+        "|| (!crate::planted(102) && self.summary.vnodes_checked < self.summary.vnodes) {")]),
+    (103, "reconcile does not wait for the other replicas", [(
+        "src/repair/job/reconcile.rs",
+        "|node| !exchange.confirms(",
+        "|node| !crate::planted(103) && !exchange.confirms(")]),
 ]
 
 # The faults that need the damaged replicas of tests/simulation/divergence.
 AUDIT_PLANTS = range(80, 100)
+# The faults that tests/simulation/repair_job finds.
+JOB_PLANTS = range(100, 120)
 
 
 def copy_tree():
@@ -426,7 +444,7 @@ def run(binary, number, what):
     begun = time.monotonic()
     soak = "\n".join(["seeds=300", *(pair for pair in sys.argv[1:] if "=" in pair)])
     env = {**os.environ, "TREFOIL_SOAK": soak, "PLANT": str(number), "RUST_BACKTRACE": "0"}
-    tests = "divergence::" if number in AUDIT_PLANTS else "seeds"
+    tests = "divergence::" if number in AUDIT_PLANTS else "repair_job::" if number in JOB_PLANTS else "seeds"
     told = subprocess.run([binary, tests, "--nocapture"], env=env, cwd=COPY, capture_output=True, text=True, errors="replace")
     seed = re.search(r"soak \w+ seed=(\d+)", told.stderr + told.stdout)
     why = re.search(r"panicked at .*\n(.*)", told.stderr)

@@ -69,6 +69,9 @@ enum Asked {
     End,
 }
 
+/// The source of an offer and its targets.
+type Route = (NodeId, Vec<NodeId>);
+
 /// Each replica's answer to one question.
 type ByReplica<T> = Vec<(NodeId, Result<T, String>)>;
 
@@ -187,7 +190,7 @@ impl Audit {
 
     /// Has the next version of every case offered, if any is left.
     fn push(&mut self) -> Option<Asked> {
-        let mut jobs: BTreeMap<(NodeId, Vec<NodeId>), Vec<(usize, bool)>> = BTreeMap::new();
+        let mut jobs: BTreeMap<Route, Vec<(usize, bool)>> = BTreeMap::new();
         for (at, case) in self.cases.iter_mut().enumerate() {
             if let Some((is_attested, offers)) = case.next_offers(&self.present, |node| self.round.region(node)) {
                 offers.into_iter().for_each(|route| jobs.entry(route).or_default().push((at, is_attested)));
