@@ -53,6 +53,8 @@ async fn a_healthy_cluster_closes_the_cut_at_once_and_with_a_node_down_the_time_
     assert_eq!(rows.iter().map(|row| row.get("k").unwrap()).collect::<BTreeSet<i64>>(), expected);
 
     cluster.kill(3);
+    // The first client may not have noticed yet, and does not retry a call whose outcome is unknown.
+    let client = self::client(&cluster, 1).await;
     let begun = client.create_backup("", "", SnapshotOf::All).await.unwrap();
     let id = Uuid::from_slice(&begun.backup).unwrap();
     until("the time left is known", async || {
