@@ -59,21 +59,21 @@ fn assert_documented(metrics: &str) {
 async fn a_slow_operation_is_logged_by_its_name() {
     let cluster = Cluster::start(1).await;
     let door = cluster.door(1);
-    // What is refused at once, as all may be right after a start, is not slow.
-    until("all replicas write", async || door.mutate(write_request(1, 1, All)).await.map_err(|error| error.message))
+    let is_named = |line: &str| line.contains("slow operation") && line.contains("order-4711");
+    // An attempt is refused at once, and so is not slow, if a node is already seen as dead when it arrives.
+    for _ in 0..10 {
+        until("all replicas write", async || {
+            door.mutate(write_request(1, 1, All)).await.map_err(|error| error.message)
+        })
         .await;
-    cluster.node(2).pause();
-    let mut request = write_request(1, 1, All);
-    request.options.as_mut().unwrap().request_id = "order-4711".into();
-    let written = tokio::spawn(async move { door.mutate(request).await });
-    cluster.sees_alive(1, &[1, 3].into()).await;
-    cluster.node(2).resume();
-    // Acknowledged or not: it took as long as it takes to see a node dead.
-    drop(written.await.unwrap());
-    until("the log names it", async || {
-        let log = cluster.node(1).log();
-        let line = log.lines().find(|line| line.contains("slow operation") && line.contains("order-4711"));
-        line.map(str::to_owned).ok_or("it does not")
-    })
-    .await;
+        let mut request = write_request(1, 1, All);
+        request.options.as_mut().unwrap().request_id = "order-4711".into();
+        cluster.node(2).pause();
+        drop(door.mutate(request).await);
+        cluster.node(2).resume();
+        if cluster.node(1).log().lines().any(is_named) {
+            return;
+        }
+    }
+    panic!("the log names no slow operation");
 }
