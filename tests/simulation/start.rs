@@ -58,7 +58,7 @@ impl Cluster {
         let mut greeted = Vec::new();
         for peer in self.sim.network.peers(node).filter(|_| !is_new) {
             if self.sim.network.is_passable(node, peer) {
-                let answer = self.nodes[peer].answer_greeting(node_id(node));
+                let answer = self.nodes[peer].answer_greeting(&mut self.sim, node_id(node));
                 greeted.extend(answer.map(|answer| (node_id(peer), answer)));
             }
         }
@@ -118,10 +118,14 @@ impl Node {
     }
 
     /// Tells another node, which starts, what is known of it.
-    fn answer_greeting(&mut self, from: NodeId) -> Option<Greeted> {
+    fn answer_greeting(&mut self, sim: &mut Sim, from: NodeId) -> Option<Greeted> {
         let heard = self.heard.get(&from).copied().unwrap_or_default();
         match (&mut self.process, &self.starting) {
             (Some(process), _) => {
+                for (slice, set) in process.store.received() {
+                    process.exchange.own_changed(slice, &set, trefoil::model::Instant(sim.now_us));
+                    sim.told(self.at, slice, &set);
+                }
                 let mut greeted = process.exchange.answer_greeting(from, heard, None);
                 while greeted.rest.is_some() {
                     assert!(greeted.join(process.exchange.answer_greeting(from, heard, greeted.rest)));

@@ -186,7 +186,12 @@ impl Replication {
     /// Answers a node that starts.
     pub fn answer_greeting(&self, from: NodeId, greeting: &v1::Greeting) -> v1::Greeted {
         let (heard, begin) = (self.heard_clocks.of(from), greeting.begin.as_ref().map(convert::slice));
-        let Greeted { clock, remembered, report, rest } = self.exchange.lock().answer_greeting(from, heard, begin);
+        // The sets of the last report lack writes that were acknowledged since, perhaps also by the starting node.
+        let (sets, now) = (begin.is_none().then(|| self.store.received()), clock::now());
+        let mut exchange = self.exchange.lock();
+        sets.into_iter().flatten().for_each(|(slice, set)| exchange.own_changed(slice, &set, now));
+        let Greeted { clock, remembered, report, rest } = exchange.answer_greeting(from, heard, begin);
+        drop(exchange);
         let encode = |report: Option<Report>| report.map(|report| report.encode()).unwrap_or_default().into();
         let rest = rest.map(|(keyspace, vnode)| v1::ToldSlice { keyspace: keyspace.0, vnode: vnode.0 });
         v1::Greeted { clock: clock.0, remembered: encode(remembered), report: encode(report), rest }

@@ -248,3 +248,17 @@ async fn whoever_copies_knows_every_table_that_its_source_knows() {
     own.store(Arc::new(later.clone()));
     assert_eq!(waiting.await, Ok(()));
 }
+
+#[test]
+fn a_starting_node_learns_of_writes_since_the_last_report() {
+    let store = store();
+    let replication = replication(&store, 0);
+    tell(&replication, 1, []);
+    let (record, mut ends) = (named(1, 50), Vec::new());
+    store.append(std::slice::from_ref(&record), &mut ends).unwrap();
+    store.sync().unwrap();
+    store.insert(&record, ends[0]).unwrap();
+    let answer = replication.answer_greeting(OTHER, &Default::default());
+    let report = Report::decode(answer.report).unwrap();
+    assert!(report.slices[0].1.told.as_ref().unwrap().lists(name(1)), "{report:?}");
+}
