@@ -12,6 +12,9 @@ use super::varint::{Reader, put_bytes, put_varint, put_zigzag};
 use crate::Result;
 use crate::model::{KeyspaceId, NodeId, Stamp, TableId, Vnode};
 
+/// The most items in a list, set or map.
+pub(crate) const LIST_ITEMS_MAX: usize = 1 << 19;
+
 /// A value with an encoding of at least one byte.
 pub(crate) trait Wire: Sized {
     /// Appends the encoding.
@@ -75,74 +78,41 @@ macro_rules! wire_enum {
     };
 }
 
-pub(crate) use {wire_enum, wire_struct};
+/// Implements `Wire` with one expression for each direction.
+macro_rules! wire_as {
+    ($name:ty, |$value:ident, $out:ident| $put:expr, |$reader:ident| $read:expr) => {
+        impl $crate::codec::wire::Wire for $name {
+            fn put(&self, $out: &mut Vec<u8>) {
+                let $value = self;
+                $put;
+            }
+
+            fn read($reader: &mut $crate::codec::varint::Reader) -> $crate::Result<Self> {
+                $read
+            }
+        }
+    };
+}
+
+pub(crate) use {wire_as, wire_enum, wire_struct};
 
 wire_struct!(KeyspaceId { 0 });
 wire_struct!(NodeId { 0 });
+wire_struct!(Stamp { 0 });
+wire_struct!(TableId { 0 });
 wire_struct!(Vnode { 0 });
-
-impl Wire for u64 {
-    fn put(&self, out: &mut Vec<u8>) {
-        put_varint(out, *self);
-    }
-
-    fn read(reader: &mut Reader) -> Result<u64> {
-        reader.varint()
-    }
-}
-
-impl Wire for u32 {
-    fn put(&self, out: &mut Vec<u8>) {
-        put_varint(out, u64::from(*self));
-    }
-
-    fn read(reader: &mut Reader) -> Result<u32> {
-        reader.varint_u32()
-    }
-}
-
-impl Wire for bool {
-    fn put(&self, out: &mut Vec<u8>) {
-        out.push(u8::from(*self));
-    }
-
-    fn read(reader: &mut Reader) -> Result<bool> {
-        match reader.u8()? {
-            flag @ (0 | 1) => Ok(flag == 1),
-            other => Err(reader.corrupt(format!("expected 0 or 1, found {other}")).into()),
-        }
-    }
-}
-
-impl Wire for String {
-    fn put(&self, out: &mut Vec<u8>) {
-        put_bytes(out, self.as_bytes());
-    }
-
-    fn read(reader: &mut Reader) -> Result<String> {
-        reader.text()
-    }
-}
-
-impl Wire for Stamp {
-    fn put(&self, out: &mut Vec<u8>) {
-        put_zigzag(out, self.0);
-    }
-
-    fn read(reader: &mut Reader) -> Result<Stamp> {
-        Ok(Stamp(reader.zigzag()?))
-    }
-}
-
-impl Wire for TableId {
-    fn put(&self, out: &mut Vec<u8>) {
-        out.extend_from_slice(self.0.as_bytes());
-    }
-
-    fn read(reader: &mut Reader) -> Result<TableId> {
-        Ok(TableId(Uuid::from_bytes(reader.array()?)))
-    }
-}
+wire_as!(u8, |byte, out| out.push(*byte), |reader| reader.u8());
+wire_as!(u32, |number, out| put_varint(out, u64::from(*number)), |reader| reader.varint_u32());
+wire_as!(u64, |number, out| put_varint(out, *number), |reader| reader.varint());
+wire_as!(i64, |number, out| put_zigzag(out, *number), |reader| reader.zigzag());
+wire_as!([u8; 16], |bytes, out| out.extend_from_slice(bytes), |reader| reader.array());
+wire_as!(Uuid, |id, out| id.as_bytes().put(out), |reader| reader.array().map(Uuid::from_bytes));
+wire_as!(Bytes, |bytes, out| put_bytes(out, bytes), |reader| reader.bytes());
+wire_as!(String, |text, out| put_bytes(out, text.as_bytes()), |reader| reader.text());
+wire_as!(bool, |flag, out| out.push(u8::from(*flag)), |reader| match reader.u8()? {
+    flag @ (0 | 1) => Ok(flag == 1),
+    other => Err(reader.corrupt(format!("expected 0 or 1, found {other}")).into()),
+});
 
 impl<T: Wire> Wire for Option<T> {
     fn put(&self, out: &mut Vec<u8>) {
@@ -152,6 +122,20 @@ impl<T: Wire> Wire for Option<T> {
 
     fn read(reader: &mut Reader) -> Result<Option<T>> {
         bool::read(reader)?.then(|| T::read(reader)).transpose()
+    }
+}
+
+impl<T: Wire> Wire for Result<T, String> {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.is_ok().put(out);
+        match self {
+            Ok(value) => value.put(out),
+            Err(reason) => reason.put(out),
+        }
+    }
+
+    fn read(reader: &mut Reader) -> Result<Self> {
+        Ok(if bool::read(reader)? { Ok(T::read(reader)?) } else { Err(String::read(reader)?) })
     }
 }
 
@@ -172,10 +156,17 @@ impl<T: Wire> Wire for Vec<T> {
         self.iter().for_each(|item| item.put(out));
     }
 
-    /// Nothing is reserved for the count: a false one fails at the end of the bytes.
     fn read(reader: &mut Reader) -> Result<Vec<T>> {
-        (0..reader.varint()?).map(|_| T::read(reader)).collect()
+        match reader.count(1)? {
+            count if count > LIST_ITEMS_MAX => Err(too_long(reader)),
+            count => (0..count).map(|_| T::read(reader)).collect(),
+        }
     }
+}
+
+/// The error for a list of more than [`LIST_ITEMS_MAX`] items.
+pub(crate) fn too_long(reader: &Reader) -> crate::Error {
+    reader.corrupt(format!("a list has more than {LIST_ITEMS_MAX} entries")).into()
 }
 
 impl<T: Wire + Ord> Wire for BTreeSet<T> {

@@ -6,7 +6,7 @@ use crate::model::{KeyspaceId, NodeId, PartitionKey, TableId, Vnode};
 use crate::store::digest::PartitionDigest;
 
 /// The most pairs of a vnode and a table in one [`AuditTask`].
-pub const AUDIT_UNITS_MAX: usize = 1 << 19;
+pub const AUDIT_UNITS_MAX: usize = crate::codec::wire::LIST_ITEMS_MAX;
 
 /// One audit: some tables of a keyspace, in a batch of vnodes.
 ///

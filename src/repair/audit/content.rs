@@ -2,8 +2,9 @@
 
 use super::items::{Place, Position, SEEK_BYTES};
 use super::plan::Scope;
-use super::wire::{Hash, Wire, wire_struct};
+use super::wire::{Body, Hash};
 use crate::codec::EncodedRow;
+use crate::codec::wire::wire_struct;
 use crate::coordinator::Unseen;
 use crate::model::reconcile::{expire_row, lacking, merge_rows};
 use crate::model::{Bound, CellKind, Deletion, Fragment, Mutation, RangeDeletion, Row, Slice, Timestamp, fingerprint};

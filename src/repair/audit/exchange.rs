@@ -12,7 +12,7 @@ use super::message::{Offered, Part, Pushed, Request, Traffic, Verdict};
 use super::round::{Job, Round};
 use super::serving::{Action, Input, Progress, WORK_MAX_US};
 use super::session::{Local, Session};
-use super::wire::{Hash, Wire};
+use super::wire::{Body, Hash};
 use crate::codec::{CheckedRecord, RecordKind};
 use crate::coordinator::Unseen;
 use crate::coordinator::read_repair::pieces;

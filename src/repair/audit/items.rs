@@ -10,9 +10,10 @@ use std::ops::AddAssign;
 use bytes::Bytes;
 
 use super::plan::{Scope, Unit};
-use super::wire::{Hash, Wire, wire_struct};
+use super::wire::{Body, Hash};
 use crate::Result;
 use crate::codec::varint::Reader;
+use crate::codec::wire::{Wire, wire_struct};
 use crate::model::{Bound, ClusteringKey, Deletion, Fragment, PartitionKey, Slice, fingerprint};
 use crate::store::Store;
 use crate::store::digest::Walk;
@@ -113,12 +114,12 @@ impl Wire for Place {
         }
     }
 
-    fn take(reader: &mut Reader) -> Result<Place> {
+    fn read(reader: &mut Reader) -> Result<Place> {
         match reader.u8()? {
             0 => Ok(Place::Deletion),
             1 => Ok(Place::Static),
-            2 => Wire::take(reader).map(Place::Row),
-            3 => Wire::take(reader).map(Place::Bound),
+            2 => Wire::read(reader).map(Place::Row),
+            3 => Wire::read(reader).map(Place::Bound),
             kind => Err(reader.corrupt(format!("unknown kind of item {kind}")).into()),
         }
     }

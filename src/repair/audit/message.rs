@@ -10,9 +10,10 @@ use bytes::Bytes;
 use super::content::Content;
 use super::items::{Item, Span};
 use super::plan::{Plan, Unit};
-use super::wire::{Hash, Vnodes, Wire, wire_struct};
+use super::wire::{Body, Hash, Vnodes};
 use crate::Result;
 use crate::codec::varint::Reader;
+use crate::codec::wire::{Wire, wire_struct};
 use crate::model::{KeyspaceId, NodeId, PartitionKey};
 use crate::repair::outcome::LinkBytes;
 
@@ -134,18 +135,18 @@ impl Wire for Request {
         }
     }
 
-    fn take(reader: &mut Reader) -> Result<Request> {
+    fn read(reader: &mut Reader) -> Result<Request> {
         match reader.u8()? {
-            1 => Wire::take(reader).map(Request::Watermarks),
-            2 => Wire::take(reader).map(Request::Begin),
+            1 => Wire::read(reader).map(Request::Watermarks),
+            2 => Wire::read(reader).map(Request::Begin),
             3 => Ok(Request::Scan),
             4 => Ok(Request::Counts),
-            5 => Wire::take(reader).map(Request::Sums),
-            6 => Wire::take(reader).map(Request::Split),
-            7 => Wire::take(reader).map(Request::Inspect),
-            8 => Wire::take(reader).map(Request::Push),
-            9 => Wire::take(reader).map(Request::Offer),
-            10 => Wire::take(reader).map(Request::Describe),
+            5 => Wire::read(reader).map(Request::Sums),
+            6 => Wire::read(reader).map(Request::Split),
+            7 => Wire::read(reader).map(Request::Inspect),
+            8 => Wire::read(reader).map(Request::Push),
+            9 => Wire::read(reader).map(Request::Offer),
+            10 => Wire::read(reader).map(Request::Describe),
             11 => Ok(Request::End),
             kind => Err(reader.corrupt(format!("unknown kind of request {kind}")).into()),
         }

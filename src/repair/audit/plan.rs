@@ -1,7 +1,8 @@
 //! The terms of one audit, which the driver chooses and every replica follows: the vnodes and tables, their versions,
 //! one time for expiry, and one purge bound per vnode.
 
-use super::wire::{Hash, Runs, Vnodes, Wire, wire_struct};
+use super::wire::{Body, Hash, Runs, Vnodes};
+use crate::codec::wire::wire_struct;
 use crate::coordinator::Unseen;
 use crate::metadata::{ClusterState, Epoch, Level};
 use crate::model::{KeyspaceId, NodeId, Stamp, Table, TableId, Timestamp, TokenRange, Vnode, fingerprint};
@@ -27,7 +28,6 @@ pub(super) struct Plan {
     pub(super) heal: bool,
 }
 
-wire_struct!(Epoch { generation, index });
 wire_struct!(Plan { epoch, keyspace, vnodes, placements, reconciled, tables, now_s, heal });
 
 /// How one unit is read and compared.

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::message::{Answers, Envelope, Reply, Request, Traffic};
-use super::wire::{Hash, Wire};
+use super::wire::{Body, Hash};
 use super::{Call, Replies};
 use crate::model::NodeId;
 use crate::repair::outcome::LinkBytes;

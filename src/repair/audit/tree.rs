@@ -6,8 +6,8 @@
 
 use super::items::{Hashed, Position, Span, Sum, scan};
 use super::plan::{Scope, Unit};
-use super::wire::wire_struct;
 use crate::Result;
+use crate::codec::wire::wire_struct;
 use crate::model::PartitionKey;
 use crate::store::Store;
 
