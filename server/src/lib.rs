@@ -22,6 +22,7 @@ mod api;
 mod archive;
 mod auth;
 mod bootstrap;
+mod byte_rate;
 pub mod clock;
 mod cluster;
 mod compat;

@@ -26,7 +26,7 @@ const SERVER: Layers = &[
     (&["replication", "archive"], "state, without tasks of its own"),
     (&["bootstrap", "metadata_log", "peers", "hints", "replica"], "one node's storage and links"),
     (&["net"], "listen, dial, connection limits"),
-    (&["foreground", "runtime", "metrics", "priority", "signal", "allocator", "clock"], "the process"),
+    (&["foreground", "byte_rate", "runtime", "metrics", "priority", "signal", "allocator", "clock"], "the process"),
 ];
 
 const CLIENT: Layers = &[

@@ -2,14 +2,11 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::time::Duration;
 
-use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
-use trefoil::model::Instant;
 
 use super::off_runtime;
-use crate::clock;
+use crate::byte_rate::ByteRate;
 
 /// Pages are requested while their expected sizes add up to at most this many bytes.
 const WINDOW_BYTES: u32 = 16 << 20;
@@ -21,9 +18,7 @@ const EXPECTED_BYTES_MIN: u32 = 256 << 10;
 const READS_MAX: usize = 2;
 
 pub(crate) struct Throttle {
-    bytes_per_s: u64,
-    /// When the bytes received so far are paid for.
-    paid_at: Mutex<Instant>,
+    rate: ByteRate,
     window: Semaphore,
     line: tokio::sync::Mutex<()>,
     /// A page is at least as large as its largest row. This follows a large page at once and halves with each small one.
@@ -34,8 +29,7 @@ pub(crate) struct Throttle {
 impl Throttle {
     pub(super) fn new(bytes_per_s: u64) -> Throttle {
         Throttle {
-            bytes_per_s: bytes_per_s.max(1),
-            paid_at: Mutex::default(),
+            rate: ByteRate::new(bytes_per_s),
             window: Semaphore::new(WINDOW_BYTES as usize),
             line: tokio::sync::Mutex::default(),
             expected_bytes: AtomicU32::new(WINDOW_BYTES),
@@ -45,16 +39,7 @@ impl Throttle {
 
     /// Waits until `bytes`, after all bytes received before them, are within the throughput limit.
     pub(crate) async fn pay(&self, bytes: u64) {
-        let wait_us = self.debt_us(bytes, clock::now());
-        if wait_us > 0 {
-            tokio::time::sleep(Duration::from_micros(wait_us)).await;
-        }
-    }
-
-    fn debt_us(&self, bytes: u64, now: Instant) -> u64 {
-        let mut paid_at = self.paid_at.lock();
-        *paid_at = now.max(*paid_at).plus_us(bytes.saturating_mul(1_000_000) / self.bytes_per_s);
-        paid_at.since_us(now)
+        self.rate.pass(bytes).await;
     }
 
     /// Waits for room for one more page from each source of a copy. The caller keeps it until their rows are written.
@@ -87,13 +72,6 @@ mod tests {
     use futures_util::FutureExt;
 
     use super::*;
-
-    #[test]
-    fn concurrent_transfers_share_the_throughput() {
-        let throttle = Throttle::new(1_000);
-        let waits = [0, 0, 250_000, 9_000_000].map(|now_us| throttle.debt_us(500, Instant(now_us)));
-        assert_eq!(waits, [500_000, 1_000_000, 1_250_000, 500_000]);
-    }
 
     #[test]
     fn large_pages_are_requested_one_at_a_time() {

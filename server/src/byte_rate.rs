@@ -8,19 +8,19 @@ use tokio::time::Instant;
 /// Unused time is kept as credit up to this, so that the work between two calls counts towards the wait.
 const CREDIT_MAX: Duration = Duration::from_millis(100);
 
-pub(super) struct Throttle {
+pub(crate) struct ByteRate {
     bytes_per_s: u64,
     /// When all bytes so far have been paid for.
     paid_at: Mutex<Instant>,
 }
 
-impl Throttle {
-    pub(super) fn new(mib_per_s: u64) -> Throttle {
-        Throttle { bytes_per_s: mib_per_s.max(1) << 20, paid_at: Mutex::new(Instant::now()) }
+impl ByteRate {
+    pub(crate) fn new(bytes_per_s: u64) -> ByteRate {
+        ByteRate { bytes_per_s: bytes_per_s.max(1), paid_at: Mutex::new(Instant::now()) }
     }
 
     /// Waits until these bytes are within the limit.
-    pub(super) async fn pass(&self, bytes: u64) {
+    pub(crate) async fn pass(&self, bytes: u64) {
         let now = Instant::now();
         let due = self.charge(bytes, now);
         if bytes > 0 && due > now {
@@ -42,9 +42,9 @@ mod tests {
 
     #[test]
     fn charges_add_up_and_idle_time_gives_little_credit() {
-        let throttle = Throttle::new(2);
+        let rate = ByteRate::new(2 << 20);
         let now = Instant::now() + Duration::from_secs(60);
-        let waits = [1 << 20, 3 << 20].map(|bytes| (throttle.charge(bytes, now) - now).as_millis());
+        let waits = [1 << 20, 3 << 20].map(|bytes| (rate.charge(bytes, now) - now).as_millis());
         assert_eq!(waits, [400, 1_900]);
     }
 }

@@ -4,8 +4,6 @@
 //! Every step runs on a blocking thread, never on a lane. Work happens only while a call is being answered, so dropping
 //! an audit stops it on all replicas.
 
-mod throttle;
-
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,10 +17,10 @@ use trefoil::repair::audit::{Action, Audit, Call, Input, Local, Replies, Serving
 use trefoil::repair::outcome::{AuditOutcome, AuditTask};
 use trefoil_proto::v1;
 
+use crate::byte_rate::ByteRate;
 use crate::clock;
 use crate::cluster::Cluster;
 use crate::replication::{Replication, off_runtime};
-use throttle::Throttle;
 
 /// How often abandoned sessions are looked for.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
@@ -31,8 +29,8 @@ const EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
 pub(crate) struct Auditor {
     cluster: Arc<Cluster>,
     sessions: Arc<Sessions>,
-    disk: Throttle,
-    wan: Throttle,
+    disk: ByteRate,
+    wan: ByteRate,
 }
 
 /// Keeps the purge watermarks of some vnodes from rising.
@@ -55,7 +53,7 @@ impl Drop for Pins<'_> {
 impl Auditor {
     /// The limits hold for all audits of this node together.
     pub(crate) fn new(cluster: Arc<Cluster>, disk_mib_per_s: u64, wan_mib_per_s: u64) -> Auditor {
-        let (disk, wan) = (Throttle::new(disk_mib_per_s), Throttle::new(wan_mib_per_s));
+        let [disk, wan] = [disk_mib_per_s, wan_mib_per_s].map(|mib| ByteRate::new(mib.max(1).saturating_mul(1 << 20)));
         Auditor { cluster, sessions: Arc::default(), disk, wan }
     }
 
