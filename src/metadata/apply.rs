@@ -10,7 +10,7 @@ use std::sync::Arc;
 use super::entry::{Birth, Entry, Member};
 use super::refusal::{Reason, Refusal};
 use super::validate::{KEYSPACES_MAX, TABLES_MAX};
-use super::{ClusterState, Epoch, KnownTable, Level, validate};
+use super::{ClusterState, Epoch, KnownTable, Level, Voters, validate};
 use crate::model::{
     Column, ColumnDefinition, ColumnId, CreateKeyspace, CreateTable, DropKeyspace, DropTable, InertOptions, Keyspace,
     KeyspaceId, NodeId, Table, TableId, TruncateTable, UserTypes, Vnode,
@@ -51,6 +51,8 @@ pub fn birth_at(birth: &Birth, level: Level) -> Result<ClusterState, Refusal> {
         cluster: birth.cluster,
         name: birth.name.clone(),
         level,
+        voters: Voters::founding(&ring),
+        recoveries: Default::default(),
         ring: Arc::new(ring),
         keyspaces: BTreeMap::new(),
         keyspace_options: BTreeMap::new(),
@@ -98,6 +100,7 @@ pub fn apply(state: &ClusterState, epoch: Epoch, entry: &Entry) -> (ClusterState
         Entry::RestoreGivenUp(restore) => next.give_up_restore(*restore),
         Entry::Role(change) => next.change_role(change),
         Entry::Repair(change) => next.change_repairs(change),
+        Entry::Voters(voters) => next.record_voters(voters),
         Entry::NodeStarted(node) => next.node_started(*node),
         Entry::NodeAddressed(addresses) => next.node_addressed(addresses),
         Entry::Withdrawn { node, vnodes } => next.withdrawn(*node, vnodes),

@@ -8,7 +8,7 @@
 //!       13 create keyspace with options   14 alter keyspace   15 alter table with options
 //!       50 create index   51 drop index   52 restore begun with options
 //!       16 node started   17 node addressed   32 withdrawn   33 compared   34 purge suspended   35 replicas merged
-//!       48 level raised   64-68 roles   81-85 repair jobs
+//!       28 voters   48 level raised   64-68 roles   81-85 repair jobs
 //!  reserved: 18-31 nodes and their states, 36-47 moves of vnodes, 49-63 settings, 69-79 roles,
 //!            80 generation
 //! ```
@@ -26,6 +26,7 @@ use super::repairs::{self, RepairChange};
 use super::restore::{self, RestoreBegun};
 use super::roles::{self, RoleChange};
 use super::suspension::{self, ReplicasMerged};
+use super::voters::{self, Voters};
 use super::{Level, alter, indexes, inert, parts, sections, types};
 use crate::Result;
 use crate::codec::varint::{Reader, put_varint};
@@ -117,6 +118,8 @@ pub enum Entry {
     Repair(RepairChange),
     /// A node has taken up its identity: from now on an empty directory that claims its address has lost data.
     NodeStarted(NodeId),
+    /// A change of the voters begins, ends or is abandoned. Only the leader of the log proposes this.
+    Voters(Voters),
     /// A node has new addresses.
     NodeAddressed(NodeAddresses),
     /// A node has lost something of what it told of these vnodes. Their placements get the next number, so that
@@ -221,6 +224,7 @@ impl Entry {
             Entry::RestoreGivenUp(restore) => restore::put_end(&mut out, 12, *restore),
             Entry::Role(change) => roles::put_change(&mut out, change),
             Entry::Repair(change) => change.put(&mut out),
+            Entry::Voters(record) => voters::put_entry(&mut out, record),
             Entry::NodeStarted(node) => {
                 out.push(16);
                 put_varint(&mut out, u64::from(node.0));
@@ -286,6 +290,7 @@ impl Entry {
             52 => inert::restore(&mut reader)?,
             16 => Entry::NodeStarted(NodeId(reader.varint_u32()?)),
             17 => Entry::NodeAddressed(addresses::read_entry(&mut reader)?),
+            voters::KIND => Entry::Voters(Wire::read(&mut reader)?),
             32 => Entry::Withdrawn { node: NodeId(reader.varint_u32()?), vnodes: placements(&mut reader)? },
             33 => Entry::Compared { keyspace: KeyspaceId(reader.varint_u32()?), vnodes: placements(&mut reader)? },
             34 => suspension::suspended(&mut reader)?,

@@ -68,6 +68,7 @@ impl Entry {
             Entry::Role(_) | Entry::Repair(_) => Level::TWO,
             Entry::PurgeSuspended { .. } | Entry::ReplicasMerged(_) => Level::TWO,
             Entry::NodeAddressed(_) => Level::TWO,
+            Entry::Voters(_) => Level::TWO,
             // Its proposer has checked that every node supports the new level.
             Entry::LevelRaised(_) => Level::ONE,
         }

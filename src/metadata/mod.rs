@@ -39,6 +39,7 @@ mod indexes;
 mod inert;
 mod level;
 mod parts;
+mod recovery;
 mod refusal;
 mod repairs;
 mod restore;
@@ -51,6 +52,7 @@ mod suspension;
 mod tests;
 mod types;
 mod validate;
+mod voters;
 mod witness;
 
 pub use addresses::NodeAddresses;
@@ -68,6 +70,7 @@ pub use roles::{BucketPath, Grant, Object, PasswordHash, Right, Role, RoleAction
 pub use snapshot::{decode_table, encode_table};
 pub use suspension::{ReplicasMerged, SuspendedTable};
 pub use validate::{COLUMNS_MAX, KEYSPACES_MAX, NAME_MAX_CHARS, TABLES_MAX};
+pub use voters::{RaftMembers, VoterStep, Voters, founding_voters};
 pub use witness::birth_with_witness;
 
 /// Which state of the cluster: that after the metadata entry `index` of a `generation` of the log.
@@ -111,6 +114,8 @@ pub struct ClusterState {
     /// Of vnodes whose placements were renumbered: the keyspaces of which all replicas have been found to hold the same since.
     compared: BTreeSet<(KeyspaceId, Vnode)>,
     suspensions: BTreeMap<TableId, suspension::Suspension>,
+    voters: Voters,
+    recoveries: recovery::History,
     next_keyspace: u32,
     roles: roles::Roles,
     repairs: Arc<repairs::Repairs>,

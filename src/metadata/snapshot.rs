@@ -17,7 +17,7 @@ use bytes::Bytes;
 
 use super::catch_up::{catch_ups, put_catch_ups};
 use super::restore::{put_restores, restores};
-use super::{ClusterState, Epoch, KnownTable, Level, parts, sections, types};
+use super::{ClusterState, Epoch, KnownTable, Level, Voters, parts, sections, types};
 use crate::codec::varint::{Reader, put_varint};
 use crate::model::types::UnknownType;
 use crate::model::usertype::resolved;
@@ -131,6 +131,8 @@ impl ClusterState {
             started: set(&mut reader, |reader| Ok(NodeId(reader.varint_u32()?)))?,
             address_versions: BTreeMap::new(),
             types: UserTypes::new(),
+            voters: Voters::default(),
+            recoveries: Default::default(),
             roles: Arc::default(),
             restores: BTreeMap::new(),
             catch_ups: BTreeMap::new(),
@@ -154,6 +156,9 @@ impl ClusterState {
         }
         if version >= FORMAT_VERSION_WITH_LEVEL {
             sections::read(&mut reader, &mut state)?;
+        }
+        if state.voters.current.is_empty() {
+            state.voters = Voters::founding(&state.ring);
         }
         if state.format_version() != version {
             return Err(reader.corrupt("the format version does not match the content").into());

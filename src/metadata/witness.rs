@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::{Birth, ClusterState, Level, Reason, Refusal, birth_at};
+use super::{Birth, ClusterState, Level, Reason, Refusal, Voters, birth_at};
 use crate::Result;
 use crate::codec::varint::{Reader, put_varint};
 use crate::model::NodeId;
@@ -19,7 +19,8 @@ pub fn birth_with_witness(birth: &Birth, witness: NodeId) -> Result<ClusterState
     let ring = Ring::at_birth(birth.vnode_bits, nodes).and_then(|ring| ring.with_witness(witness));
     let refusal =
         |error: crate::Error| Refusal::new(Reason::BadMembers, format!("cluster {}", birth.name), error.to_string());
-    Ok(ClusterState { ring: Arc::new(ring.map_err(refusal)?), ..state })
+    let ring = Arc::new(ring.map_err(refusal)?);
+    Ok(ClusterState { voters: Voters::founding(&ring), ring, ..state })
 }
 
 pub(super) fn put_section(out: &mut Vec<u8>, state: &ClusterState) {

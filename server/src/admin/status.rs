@@ -23,7 +23,6 @@ use super::{Admin, alarms, region_lag};
 use crate::clock;
 use crate::jobs::repair;
 use crate::jobs::timekeeping::stalled_below;
-use crate::metadata_log::voters;
 use crate::peers::epoch_to_proto;
 
 impl Admin {
@@ -55,7 +54,7 @@ impl Admin {
             epoch: Some(epoch_to_proto(state.epoch())),
             metadata_leader: self.log().leader().map_or(0, |leader| leader.0),
             level: state.level().0,
-            voters: voters(state.ring()).iter().map(|voter| voter.0).collect(),
+            voters: state.voters().iter().map(|voter| voter.0).collect(),
             region_lag,
             verifications: verifications(&state, repair::time(self.shared())),
         })
@@ -69,7 +68,7 @@ impl Admin {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             epoch: Some(epoch_to_proto(state.epoch())),
             uptime_s: clock::now().0 / 1_000_000,
-            voter: voters(state.ring()).contains(&self.shared().identity.node),
+            voter: state.voters().contains(&self.shared().identity.node),
             region_lag_ms: region_lag::own(&self.shared().replication, &state),
             log_bytes: store.log_bytes,
             memtable_bytes: store.memtable_bytes,

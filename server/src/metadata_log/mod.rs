@@ -61,6 +61,11 @@ pub trait MetadataLog: Send + Sync {
     /// The node that leads the log, as far as this node knows.
     fn leader(&self) -> Option<NodeId>;
 
+    /// Whether this node believes that it leads the log. For a moment, two nodes may.
+    fn is_leader(&self) -> bool {
+        self.leader() == Some(self.me())
+    }
+
     /// The latest state that is durable here.
     fn state(&self) -> Arc<ClusterState>;
 

@@ -1,38 +1,15 @@
 //! Which nodes vote.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
+use trefoil::metadata::founding_voters;
 use trefoil::model::NodeId;
-use trefoil::ring::{NodeState, Ring};
+use trefoil::ring::Ring;
 
-/// Most voters: more make every entry slower and the log hardly safer.
-const VOTERS_MAX: usize = 5;
-
-/// One node per zone, the one with the smallest number, at most five. Where there are more zones, regions take turns, in
-/// the order of their smallest numbers; node 1 always votes. A witness votes too, and then no region gets so many votes
-/// that the others would lack a majority without it.
+/// The voters of a cluster that was founded with this ring. [`trefoil::metadata::ClusterState::voters`] has the present
+/// ones.
 pub fn voters(ring: &Ring) -> BTreeSet<NodeId> {
-    let mut by_zone = BTreeMap::new();
-    for node in ring.nodes().filter(|node| node.state == NodeState::Serving) {
-        by_zone.entry(&node.zone).or_insert(node.id);
-    }
-    let mut by_region: BTreeMap<&str, Vec<NodeId>> = BTreeMap::new();
-    for (zone, id) in by_zone {
-        by_region.entry(&zone.region).or_default().push(id);
-    }
-    let mut regions: Vec<Vec<NodeId>> = by_region.into_values().collect();
-    regions.iter_mut().for_each(|ids| ids.sort_unstable());
-    regions.sort_unstable();
-    let turns = regions.iter().map(Vec::len).max().unwrap_or(0);
-    let in_turns = (0..turns).flat_map(|turn| regions.iter().filter_map(move |ids| ids.get(turn))).copied();
-    let mut voters: Vec<NodeId> = ring.witness().into_iter().chain(in_turns).take(VOTERS_MAX).collect();
-    let is_essential = |region: &[NodeId], voters: &[NodeId]| {
-        2 * voters.iter().filter(|voter| region.contains(voter)).count() >= voters.len()
-    };
-    while ring.witness().is_some() && voters.len() > 3 && regions.iter().any(|region| is_essential(region, &voters)) {
-        voters.pop();
-    }
-    voters.into_iter().collect()
+    founding_voters(ring)
 }
 
 #[cfg(test)]
