@@ -14,7 +14,7 @@
 //! [`commitlog`], [`memtable`], [`sstable`] · [`compaction`], [`snapshot`] · [`store`], [`backup`] · [`hints`].
 //!
 //! Beside them, without file access: [`ring`], [`metadata`], [`liveness`], [`coordinator`], [`repair`], [`cql`],
-//! [`ddl`]. [`requests`] is on top: it handles reads and writes with all of these.
+//! [`ddl`], [`topology`]. [`requests`] is on top: it handles reads and writes with all of these.
 
 pub mod backup;
 pub mod codec;
@@ -36,6 +36,7 @@ pub mod ring;
 pub mod snapshot;
 pub mod sstable;
 pub mod store;
+pub mod topology;
 pub mod vfs;
 
 pub use error::{Class, Corrupt, Error, Result};

@@ -44,6 +44,11 @@ const ARROWS: &[(&str, &[&str], &str)] = &[
     ("ring", &["model"], "maps tokens to owners"),
     ("metadata", &["model", "codec", "ring"], "the cluster's metadata; independent of table data"),
     ("ddl", &["model", "cql", "ring", "metadata"], "resolves parsed statements against the cluster state"),
+    (
+        "topology",
+        &["model", "codec", "received", "ring", "metadata", "store"],
+        "plans and drives moves of vnodes; a node's duties in a move are applied to its store",
+    ),
     ("liveness", &["model", "codec", "ring", "received"], "heartbeats carry changes of the received sets"),
     (
         "repair",

@@ -68,6 +68,7 @@ pub fn birth_at(birth: &Birth, level: Level) -> Result<ClusterState, Refusal> {
         repairs: Arc::default(),
         next_keyspace: 1,
         roles: Arc::default(),
+        topology: Arc::default(),
         next_node,
         names: BTreeMap::new(),
     })
@@ -101,6 +102,7 @@ pub fn apply(state: &ClusterState, epoch: Epoch, entry: &Entry) -> (ClusterState
         Entry::Role(change) => next.change_role(change),
         Entry::Repair(change) => next.change_repairs(change),
         Entry::Voters(voters) => next.record_voters(voters),
+        Entry::Topology(change) => next.change_topology(change),
         Entry::NodeStarted(node) => next.node_started(*node),
         Entry::NodeAddressed(addresses) => next.node_addressed(addresses),
         Entry::Withdrawn { node, vnodes } => next.withdrawn(*node, vnodes),
@@ -115,6 +117,7 @@ pub fn apply(state: &ClusterState, epoch: Epoch, entry: &Entry) -> (ClusterState
         next.forget_orphaned_grants();
         next.forget_dropped_suspensions();
         next.forget_dropped_verifications();
+        next.forget_dropped_moves();
         let ClusterState { compared, keyspaces, keyspace_options, .. } = &mut next;
         keyspace_options.retain(|keyspace, _| keyspaces.contains_key(keyspace));
         compared.retain(|(keyspace, _)| keyspaces.contains_key(keyspace));
@@ -240,12 +243,11 @@ impl ClusterState {
         let present = |(vnode, placement): (&Vnode, &u64)| {
             (self.ring.owns(node, *vnode) && self.ring.placement(*vnode) == *placement).then_some(*vnode)
         };
-        let raised: Vec<Vnode> = vnodes.iter().filter_map(present).collect();
+        let raised: BTreeSet<Vnode> = vnodes.iter().filter_map(present).collect();
         if raised.is_empty() {
             return Ok(Applied::AlreadySo);
         }
-        self.compared.retain(|(_, vnode)| !raised.contains(vnode));
-        self.ring = Arc::new(self.ring.renumbered(raised));
+        self.record_loss(&raised);
         Ok(Applied::Changed)
     }
 

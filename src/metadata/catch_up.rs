@@ -97,7 +97,8 @@ impl ClusterState {
             for vnode in (0..self.ring.vnode_bits().count()).map(Vnode) {
                 let replicas = self.ring.replicas_of(keyspace, vnode).nodes;
                 for region in replicas.chunk_by(|one, next| one.region == next.region) {
-                    let missing = || region.iter().map(|replica| replica.node).filter(|node| absent.contains(node));
+                    let is_missing = |node: &NodeId| absent.contains(node) || !self.ring.is_member(*node);
+                    let missing = || region.iter().map(|replica| replica.node).filter(is_missing);
                     if 2 * missing().count() >= region.len() {
                         needed.extend(missing());
                     }

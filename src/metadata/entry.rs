@@ -8,8 +8,8 @@
 //!       13 create keyspace with options   14 alter keyspace   15 alter table with options
 //!       50 create index   51 drop index   52 restore begun with options
 //!       16 node started   17 node addressed   32 withdrawn   33 compared   34 purge suspended   35 replicas merged
-//!       28 voters   48 level raised   64-68 roles   81-85 repair jobs
-//!  reserved: 18-31 nodes and their states, 36-47 moves of vnodes, 49-63 settings, 69-79 roles,
+//!       28 voters   36-44 topology   48 level raised   64-68 roles   81-85 repair jobs
+//!  reserved: 18-31 nodes and their states, 45-47 topology, 49-63 settings, 69-79 roles,
 //!            80 generation
 //! ```
 //!
@@ -26,6 +26,7 @@ use super::repairs::{self, RepairChange};
 use super::restore::{self, RestoreBegun};
 use super::roles::{self, RoleChange};
 use super::suspension::{self, ReplicasMerged};
+use super::topology::{self, TopologyChange};
 use super::voters::{self, Voters};
 use super::{Level, alter, indexes, inert, parts, sections, types};
 use crate::Result;
@@ -116,6 +117,8 @@ pub enum Entry {
     Role(RoleChange),
     /// A repair job starts, pauses, resumes or ends, or the schedule changes.
     Repair(RepairChange),
+    /// A step of a plan, or of replacing a node.
+    Topology(TopologyChange),
     /// A node has taken up its identity: from now on an empty directory that claims its address has lost data.
     NodeStarted(NodeId),
     /// A change of the voters begins, ends or is abandoned. Only the leader of the log proposes this.
@@ -225,6 +228,7 @@ impl Entry {
             Entry::Role(change) => roles::put_change(&mut out, change),
             Entry::Repair(change) => change.put(&mut out),
             Entry::Voters(record) => voters::put_entry(&mut out, record),
+            Entry::Topology(change) => change.put(&mut out),
             Entry::NodeStarted(node) => {
                 out.push(16);
                 put_varint(&mut out, u64::from(node.0));
@@ -297,6 +301,7 @@ impl Entry {
             35 => Entry::ReplicasMerged(suspension::merged(&mut reader)?),
             48 => Entry::LevelRaised(sections::level(&mut reader)?),
             kind if repairs::KINDS.contains(&kind) => Entry::Repair(repairs::read_change(kind, &mut reader)?),
+            kind if topology::KINDS.contains(&kind) => Entry::Topology(topology::read_change(kind, &mut reader)?),
             kind if roles::KINDS.contains(&kind) => Entry::Role(roles::read_change(kind, &mut reader)?),
             other => return Err(reader.corrupt(format!("unknown entry kind {other}")).into()),
         };

@@ -50,6 +50,7 @@ mod snapshot;
 mod suspension;
 #[cfg(test)]
 mod tests;
+mod topology;
 mod types;
 mod validate;
 mod voters;
@@ -69,6 +70,7 @@ pub use restore::{Restore, RestoreBegun, RestoredTable};
 pub use roles::{BucketPath, Grant, Object, PasswordHash, Right, Role, RoleAction, RoleChange, Scope};
 pub use snapshot::{decode_table, encode_table};
 pub use suspension::{ReplicasMerged, SuspendedTable};
+pub use topology::{EndedPlan, Heir, Plan, PlanOutcome, PlanStart, Target, TopologyChange};
 pub use validate::{COLUMNS_MAX, KEYSPACES_MAX, NAME_MAX_CHARS, TABLES_MAX};
 pub use voters::{RaftMembers, VoterStep, Voters, founding_voters};
 pub use witness::birth_with_witness;
@@ -119,6 +121,7 @@ pub struct ClusterState {
     next_keyspace: u32,
     roles: roles::Roles,
     repairs: Arc<repairs::Repairs>,
+    topology: Arc<topology::Topology>,
     next_node: u32,
     /// Derived from `keyspaces` and `tables`.
     names: BTreeMap<String, KeyspaceNames>,
@@ -232,7 +235,7 @@ impl ClusterState {
     /// Whether a replica that has all names of a vnode's mutations has all data of it. Not after one has lost something, until all replicas
     /// were found to hold the same: it may have handed out before, without its name, what was left nowhere else.
     pub fn names_tell(&self, slice: (KeyspaceId, Vnode)) -> bool {
-        self.ring.placement(slice.1) == 1 || self.compared.contains(&slice)
+        self.is_clean(slice.1) || self.compared.contains(&slice)
     }
 
     /// The invariants at the head of this file; names what does not hold.
@@ -272,6 +275,7 @@ impl ClusterState {
         if let Some(table) = restored.find(|id| self.table(**id).is_none()) {
             return broken(format!("table {table} is being restored but does not exist"));
         }
+        self.check_topology()?;
         self.check_types()?;
         self.check_indexes()?;
         self.check_roles().or_else(|refusal| broken(refusal.to_string()))?;

@@ -22,7 +22,7 @@ use crate::codec::varint::{Reader, put_varint};
 use crate::model::types::UnknownType;
 use crate::model::usertype::resolved;
 use crate::model::{Column, ColumnId, Keyspace, KeyspaceId, NodeId, Table, TableId, UserTypes, Vnode};
-use crate::ring::{Node, NodeState, Owners, Ring};
+use crate::ring::{Layout, Node, NodeState, Owners, Ring};
 use crate::{Error, Result};
 
 const MAGIC: &[u8; 8] = b"TRFLMET1";
@@ -139,6 +139,7 @@ impl ClusterState {
             compared: BTreeSet::new(),
             suspensions: BTreeMap::new(),
             repairs: Arc::default(),
+            topology: Arc::default(),
             names: BTreeMap::new(),
         };
         if version >= FORMAT_VERSION_WITH_TYPES {
@@ -215,6 +216,7 @@ fn put_ring(out: &mut Vec<u8>, ring: &Ring) {
     ring.placements().iter().for_each(|number| put_varint(out, *number));
 }
 
+/// The ring is checked with the whole state, because a move in a later section can add zones.
 fn ring(reader: &mut Reader) -> Result<Ring> {
     let bits = parts::vnode_bits(reader)?;
     let nodes = parts::ascending(reader, node)?;
@@ -224,7 +226,14 @@ fn ring(reader: &mut Reader) -> Result<Ring> {
         Ok((zone, by_vnode?))
     })?;
     let placements: Result<Vec<u64>> = (0..bits.count()).map(|_| reader.varint()).collect();
-    Ring::new(bits, nodes, owners, placements?).map_err(|error| broken(reader, &error))
+    Ok(Ring::unchecked(Layout {
+        vnode_bits: bits,
+        nodes,
+        owners,
+        placements: placements?,
+        witness: None,
+        moving: None,
+    }))
 }
 
 fn node(reader: &mut Reader) -> Result<(NodeId, Node)> {

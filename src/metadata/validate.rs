@@ -7,7 +7,7 @@ use super::inert;
 use super::refusal::{Reason, Refusal};
 use crate::model::usertype::FIELDS_MAX;
 use crate::model::{ColumnDefinition, ColumnKind, CreateTable, TableOptions, Type, UserType, time::TTL_MAX_S};
-use crate::ring::Ring;
+use crate::ring::{Owners, Ring};
 
 /// Most keyspaces of a cluster.
 pub const KEYSPACES_MAX: usize = 1_000;
@@ -69,13 +69,25 @@ pub(super) fn keyspace_name(text: &str) -> Result<(), Refusal> {
     name("keyspace", text, KEYSPACE_NAME_MAX_CHARS, &IDENTIFIER)
 }
 
-/// Each region that is named must exist and have a zone for every copy.
+/// The replication of a new keyspace must be possible both before and after a running plan.
 pub(super) fn replication(keyspace: &str, copies: &BTreeMap<String, u32>, ring: &Ring) -> Result<(), Refusal> {
+    let checked = ring.layout().sides().try_for_each(|owners| replication_on(keyspace, copies, owners));
+    checked.map_err(|mut refusal| {
+        if ring.moving().is_some() {
+            refusal.explanation += " (a plan is running, and the keyspace must fit the ring both before and after it)";
+        }
+        refusal
+    })
+}
+
+/// Each region that is named must exist and have a zone for every copy.
+pub(super) fn replication_on(keyspace: &str, copies: &BTreeMap<String, u32>, owners: &Owners) -> Result<(), Refusal> {
     let subject = format!("keyspace {keyspace}");
     for (region, &copies) in copies {
-        let zones = ring.zones_in(region);
+        let zones = owners.keys().filter(|zone| zone.region == *region).count() as u32;
         if zones == 0 {
-            let known: Vec<&str> = ring.region_names().collect();
+            let mut known: Vec<&str> = owners.keys().map(|zone| zone.region.as_str()).collect();
+            known.dedup();
             let explanation = format!("region \"{region}\" does not exist; this cluster has {}", known.join(", "));
             return Err(Refusal::new(Reason::UnknownRegion, subject, explanation));
         }

@@ -12,7 +12,7 @@
 //!
 //! **Invariants,** checked when a ring is created: every zone with a serving node has an owner for every vnode, and
 //! each owner is a node of that zone in a state that may own vnodes. The replicas of a token are therefore in distinct
-//! zones.
+//! zones. During a [`Move`] this holds for the old and the new owners alike.
 
 use std::collections::BTreeMap;
 
@@ -21,11 +21,15 @@ use smallvec::SmallVec;
 use crate::model::{Keyspace, NodeId, Token, TokenRange, Vnode, VnodeBits};
 use crate::{Error, Result};
 
+mod layout;
+mod moves;
 mod node;
 mod placement;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use layout::Layout;
+pub use moves::{Factors, Holders, Move, Phase};
 pub use node::{Node, NodeState, Zone};
 pub use placement::{Owners, assign, members_by_zone};
 
@@ -44,7 +48,7 @@ pub struct Replica {
     pub node: NodeId,
     /// Where it is.
     pub region: RegionNumber,
-    /// Where it is; no two replicas of a vnode share a zone.
+    /// Where it is; no two replicas of one set share a zone.
     pub zone: ZoneNumber,
 }
 
@@ -87,20 +91,24 @@ impl Replicas {
 /// Nodes, and which of them owns each (zone, vnode). Immutable.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Ring {
-    vnode_bits: VnodeBits,
-    nodes: BTreeMap<NodeId, Node>,
-    owners: Owners,
-    placements: Vec<u64>,
+    layout: Layout,
+    /// Derived from the layout, for lookups without comparing names.
     regions: Vec<Region>,
-    witness: Option<NodeId>,
 }
 
-/// A region's zones, with the owners of each by vnode number.
+/// A region's zones before and after a move, with the owners of each by vnode number.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Region {
     name: String,
-    first_zone: u16,
-    zones: Vec<Vec<NodeId>>,
+    /// Indexed by [`Side`].
+    zones: [Vec<(ZoneNumber, Vec<NodeId>)>; 2],
+}
+
+/// The layout before or after a move.
+#[derive(Debug, Clone, Copy)]
+enum Side {
+    Old,
+    New,
 }
 
 impl Ring {
@@ -111,9 +119,19 @@ impl Ring {
         owners: Owners,
         placements: Vec<u64>,
     ) -> Result<Ring> {
-        check(vnode_bits, &nodes, &owners, &placements)?;
-        let regions = regions_of(&owners);
-        Ok(Ring { vnode_bits, nodes, owners, placements, regions, witness: None })
+        let layout = Layout { vnode_bits, nodes, owners, placements, witness: None, moving: None };
+        layout.check()?;
+        Ok(Ring::unchecked(layout))
+    }
+
+    /// The ring of a layout that the caller checks.
+    pub(crate) fn unchecked(layout: Layout) -> Ring {
+        Ring { regions: regions_of(&layout), layout }
+    }
+
+    /// Everything that defines the ring.
+    pub(crate) fn layout(&self) -> &Layout {
+        &self.layout
     }
 
     /// The same ring with `id` as its witness, which must be a node of a region without data.
@@ -124,7 +142,7 @@ impl Ring {
             Some(Node { zone, .. }) if self.region(&zone.region).is_some() => {
                 format!("its region {} holds data; put the witness in a region of its own", zone.region)
             }
-            Some(_) => return Ok(Ring { witness: Some(id), ..self }),
+            Some(_) => return Ok(Ring { layout: Layout { witness: Some(id), ..self.layout }, ..self }),
         };
         Err(Error::invalid(format!("witness {id}"), reason))
     }
@@ -138,48 +156,77 @@ impl Ring {
 
     /// The number of vnodes.
     pub fn vnode_bits(&self) -> VnodeBits {
-        self.vnode_bits
+        self.layout.vnode_bits
     }
 
     /// All nodes ever in the cluster, by ascending id.
     pub fn nodes(&self) -> impl Iterator<Item = &Node> {
-        self.nodes.values()
+        self.layout.nodes.values()
     }
 
     /// The member that votes in the metadata log and holds no data, if there is one.
     pub fn witness(&self) -> Option<NodeId> {
-        self.witness
+        self.layout.witness
     }
 
-    /// All nodes except the witness, by ascending id.
+    /// The nodes that have not been declared down or retired, by ascending id. Includes spares and the witness.
+    pub fn members(&self) -> impl Iterator<Item = &Node> {
+        self.nodes().filter(|node| !matches!(node.state, NodeState::Down | NodeState::Gone))
+    }
+
+    /// Whether `id` is one of the [members](Ring::members).
+    pub fn is_member(&self, id: NodeId) -> bool {
+        self.node(id).is_some_and(|node| !matches!(node.state, NodeState::Down | NodeState::Gone))
+    }
+
+    /// The members that hold vnodes or are about to, by ascending id: no spare and no witness.
     pub fn data_nodes(&self) -> impl Iterator<Item = &Node> {
-        self.nodes().filter(|node| Some(node.id) != self.witness)
+        self.members().filter(|node| node.state != NodeState::Joining)
+    }
+
+    /// The members that could be given vnodes and have none, by ascending id.
+    pub fn spares(&self) -> impl Iterator<Item = &Node> {
+        self.nodes().filter(|node| node.state == NodeState::Joining && Some(node.id) != self.witness())
+    }
+
+    /// All vnodes, in ascending order.
+    pub fn vnodes(&self) -> impl Iterator<Item = Vnode> + use<> {
+        (0..self.vnode_bits().count()).map(Vnode)
     }
 
     /// One node.
     pub fn node(&self, id: NodeId) -> Option<&Node> {
-        self.nodes.get(&id)
+        self.layout.nodes.get(&id)
     }
 
-    /// The owner of every vnode, zone by zone.
+    /// The owner of every vnode, zone by zone. During a move, the owners before it.
     pub fn owners(&self) -> &Owners {
-        &self.owners
+        &self.layout.owners
     }
 
     /// The number of the placement of each vnode.
     pub fn placements(&self) -> &[u64] {
-        &self.placements
+        &self.layout.placements
     }
 
     /// The number of the placement of one vnode; 0, which no placement has, for a vnode that does not exist.
     pub fn placement(&self, vnode: Vnode) -> u64 {
-        self.placements.get(vnode.0 as usize).copied().unwrap_or(0)
+        self.layout.placements.get(vnode.0 as usize).copied().unwrap_or(0)
     }
 
-    /// Whether the vnode is `node`'s, in its zone.
+    /// Whether the vnode is `node`'s, in its zone. A moving vnode belongs to both its old and its new owner.
     pub fn owns(&self, node: NodeId, vnode: Vnode) -> bool {
-        let by_vnode = self.node(node).and_then(|node| self.owners.get(&node.zone));
-        by_vnode.and_then(|owners| owners.get(vnode.0 as usize)) == Some(&node)
+        let is_in = |owners: &Owners| {
+            let by_vnode = self.node(node).and_then(|node| owners.get(&node.zone));
+            by_vnode.and_then(|owners| owners.get(vnode.0 as usize)) == Some(&node)
+        };
+        let phase = self.phase(vnode);
+        (phase != Phase::Done && is_in(self.owners())) || (phase != Phase::Pending && is_in(self.target_owners()))
+    }
+
+    /// A number that rises whenever the placement version of any vnode does.
+    pub fn version(&self) -> u64 {
+        self.placements().iter().fold(0, |sum, number| sum.wrapping_add(*number))
     }
 
     /// The same ring with the next number for the placement of each of these vnodes: what was said under the one before
@@ -187,7 +234,7 @@ impl Ring {
     pub fn renumbered(&self, vnodes: impl IntoIterator<Item = Vnode>) -> Ring {
         let mut next = self.clone();
         for vnode in vnodes {
-            if let Some(placement) = next.placements.get_mut(vnode.0 as usize) {
+            if let Some(placement) = next.layout.placements.get_mut(vnode.0 as usize) {
                 *placement = placement.saturating_add(1);
             }
         }
@@ -197,7 +244,7 @@ impl Ring {
     /// The same ring with other addresses for `node`.
     pub(crate) fn readdressed(&self, node: NodeId, peer_address: &str, client_address: &str) -> Ring {
         let mut next = self.clone();
-        if let Some(node) = next.nodes.get_mut(&node) {
+        if let Some(node) = next.layout.nodes.get_mut(&node) {
             (node.peer_address, node.client_address) = (peer_address.to_owned(), client_address.to_owned());
         }
         next
@@ -206,14 +253,18 @@ impl Ring {
     /// A number for the placements of all vnodes that `range` touches. Placement numbers only rise, so two states of one
     /// metadata log that answer the same have the same placements there.
     pub fn placement_in(&self, range: TokenRange) -> u64 {
-        let first = range.after.map_or(Vnode(0), |after| self.vnode_bits.vnode(Token(after.0.saturating_add(1))));
-        let last = range.up_to.map_or(self.placements.len(), |up_to| self.vnode_bits.vnode(up_to).0 as usize + 1);
-        self.placements
+        let first =
+            range.after.map_or(Vnode(0), |after| self.layout.vnode_bits.vnode(Token(after.0.saturating_add(1))));
+        let last = range
+            .up_to
+            .map_or(self.layout.placements.len(), |up_to| self.layout.vnode_bits.vnode(up_to).0 as usize + 1);
+        self.layout
+            .placements
             .get(first.0 as usize..last)
             .map_or(0, |numbers| numbers.iter().fold(0, |sum, number| sum.wrapping_add(*number)))
     }
 
-    /// Names of the regions; a [`RegionNumber`] is a place among them.
+    /// Names of the regions, including those that a move adds or removes; a [`RegionNumber`] is a place among them.
     pub fn region_names(&self) -> impl Iterator<Item = &str> {
         self.regions.iter().map(|region| region.name.as_str())
     }
@@ -228,26 +279,33 @@ impl Ring {
         self.region(&self.node(node)?.zone.region)
     }
 
-    /// How many zones the region called `name` has; 0 if there is no such region.
+    /// How many zones of [`Ring::owners`] the region called `name` has; 0 if there is no such region.
     pub fn zones_in(&self, name: &str) -> u32 {
-        self.regions.iter().find(|region| region.name == name).map_or(0, |region| region.zones.len() as u32)
+        self.owners().keys().filter(|zone| zone.region == name).count() as u32
     }
 
     /// The holders of `token` in `keyspace`.
     pub fn replicas(&self, keyspace: &Keyspace, token: Token) -> Replicas {
-        self.replicas_of(keyspace, self.vnode_bits.vnode(token))
+        self.replicas_of(keyspace, self.layout.vnode_bits.vnode(token))
     }
 
-    /// The holders of `vnode` in `keyspace`; none if there is no such vnode.
+    /// The replicas of `vnode` in `keyspace`, one per zone; none if there is no such vnode. They assign its mutation
+    /// IDs. During a move this is the old set before Joint, and the new set from then on.
     pub fn replicas_of(&self, keyspace: &Keyspace, vnode: Vnode) -> Replicas {
+        match self.phase(vnode) {
+            Phase::Pending | Phase::Learn => self.old_replicas_of(keyspace, vnode),
+            Phase::Joint | Phase::Done => self.new_replicas_of(keyspace, vnode),
+        }
+    }
+
+    fn replicas_on(&self, side: Side, replication: &Factors, vnode: Vnode) -> Replicas {
         let mut nodes = ReplicaList::new();
         for (number, region) in self.regions.iter().enumerate() {
-            let zones = region.zones.len();
-            for turn in 0..copies(keyspace, region) {
-                let at = (vnode.0 as usize + turn) % zones;
-                if let Some(&node) = region.zones[at].get(vnode.0 as usize) {
-                    let zone = ZoneNumber(region.first_zone + at as u16);
-                    nodes.push(Replica { node, region: RegionNumber(number as u16), zone });
+            let zones = &region.zones[side as usize];
+            for turn in 0..copies(replication, &region.name, zones.len()) {
+                let (zone, by_vnode) = &zones[(vnode.0 as usize + turn) % zones.len()];
+                if let Some(&node) = by_vnode.get(vnode.0 as usize) {
+                    nodes.push(Replica { node, region: RegionNumber(number as u16), zone: *zone });
                 }
             }
         }
@@ -260,64 +318,22 @@ impl Ring {
     }
 }
 
-/// Copies that `keyspace` keeps in `region`: one per zone unless it says otherwise, and never two in a zone.
-fn copies(keyspace: &Keyspace, region: &Region) -> usize {
-    let zones = region.zones.len();
-    if keyspace.replication.is_empty() {
+/// The copies in a region with this many zones: one per zone unless `replication` says otherwise, and never more.
+fn copies(replication: &Factors, region: &str, zones: usize) -> usize {
+    if replication.is_empty() {
         return zones;
     }
-    let asked = keyspace.replication.get(&region.name).copied().unwrap_or(0);
-    zones.min(asked as usize)
+    zones.min(replication.get(region).copied().unwrap_or(0) as usize)
 }
 
-fn regions_of(owners: &Owners) -> Vec<Region> {
-    let mut regions: Vec<Region> = Vec::new();
-    for (number, (zone, by_vnode)) in owners.iter().enumerate() {
-        match regions.last_mut() {
-            Some(region) if region.name == zone.region => region.zones.push(by_vnode.clone()),
-            _ => regions.push(Region {
-                name: zone.region.clone(),
-                first_zone: number as u16,
-                zones: vec![by_vnode.clone()],
-            }),
+fn regions_of(layout: &Layout) -> Vec<Region> {
+    let mut regions: BTreeMap<&str, Region> = BTreeMap::new();
+    for (number, zone) in layout.zones().into_iter().enumerate() {
+        let empty = || Region { name: zone.region.clone(), zones: Default::default() };
+        let region = regions.entry(&zone.region).or_insert_with(empty);
+        for (zones, owners) in region.zones.iter_mut().zip(layout.sides()) {
+            zones.extend(owners.get(zone).map(|by_vnode| (ZoneNumber(number as u16), by_vnode.clone())));
         }
     }
-    regions
-}
-
-/// The invariants at the head of this file.
-fn check(bits: VnodeBits, nodes: &BTreeMap<NodeId, Node>, owners: &Owners, placements: &[u64]) -> Result<()> {
-    let vnodes = bits.count() as usize;
-    if placements.len() != vnodes {
-        return Err(Error::invalid(
-            "ring",
-            format!("found {} placement versions for {vnodes} vnodes", placements.len()),
-        ));
-    }
-    if owners.len() > usize::from(u16::MAX) {
-        return Err(Error::invalid("ring", format!("{} zones exceed the limit of {}", owners.len(), u16::MAX)));
-    }
-    for (id, node) in nodes {
-        if *id != node.id {
-            return Err(Error::invalid("ring", format!("node {} is listed as {id}", node.id)));
-        }
-        if node.state == NodeState::Serving && !owners.contains_key(&node.zone) {
-            return Err(Error::invalid("ring", format!("zone {} has nodes but no owners", node.zone)));
-        }
-    }
-    for (zone, by_vnode) in owners {
-        if by_vnode.len() != vnodes {
-            return Err(Error::invalid(
-                "ring",
-                format!("zone {zone} has owners for {} of {vnodes} vnodes", by_vnode.len()),
-            ));
-        }
-        let stranger = by_vnode
-            .iter()
-            .find(|id| !nodes.get(id).is_some_and(|node| node.zone == *zone && node.state.owns_vnodes()));
-        if let Some(id) = stranger {
-            return Err(Error::invalid("ring", format!("{id} is not eligible to own a vnode of zone {zone}")));
-        }
-    }
-    Ok(())
+    regions.into_values().collect()
 }

@@ -20,20 +20,18 @@ impl fmt::Display for Zone {
 }
 
 /// What a node is allowed and expected to do. The numbers stand in files and are never reused.
-///
-/// A witness is [`NodeState::Joining`] and all other nodes are [`NodeState::Serving`]. The rest are for moving vnodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[repr(u8)]
 pub enum NodeState {
-    /// Receives the data of its vnodes.
+    /// Owns nothing: a spare, or the witness.
     Joining = 1,
-    /// Owns vnodes.
+    /// Owns vnodes, or receives some in the running plan.
     Serving = 2,
     /// Owns vnodes but is about to stop; no leader and no coordinator by choice.
     Draining = 3,
-    /// Hands its vnodes over.
+    /// Owns nothing once the running plan ends.
     Leaving = 4,
-    /// Declared lost by an operator; its vnodes are being replaced.
+    /// Declared lost; it never comes back, and other nodes rebuild its vnodes.
     Down = 5,
     /// Owns nothing and never comes back; its id is spent.
     Gone = 6,

@@ -1,0 +1,214 @@
+//! Applies the entries that remove dead nodes and give their vnodes to heirs.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use super::Heir;
+use crate::metadata::{Applied, ClusterState, Reason, Refusal, Verdict};
+use crate::model::{KeyspaceId, NodeId, Vnode};
+use crate::ring::{Factors, Node, NodeState, Owners, Phase};
+
+impl ClusterState {
+    /// Declares a node down and returns its moving vnodes to Pending. It keeps its vnodes until heirs are named.
+    pub(in crate::metadata) fn declare_down(&mut self, node: NodeId) {
+        if !self.ring.is_member(node) {
+            return;
+        }
+        self.record_loss(&self.ring.vnodes().filter(|vnode| self.ring.owns(node, *vnode)).collect());
+        self.edit_ring(|layout| {
+            layout.nodes.entry(node).and_modify(|node| node.state = NodeState::Down);
+            layout.witness = layout.witness.filter(|witness| *witness != node);
+        });
+        if let Some(plan) = &mut self.topology_mut().plan {
+            plan.retiring.remove(&node);
+        }
+        for catch_up in self.catch_ups.values_mut() {
+            catch_up.pending.remove(&node);
+        }
+        self.forget_finished_catch_ups();
+    }
+
+    /// Whether a node that is down has no vnodes left, and all its heirs are filled.
+    pub fn is_succeeded(&self, node: NodeId) -> bool {
+        !self.is_listed_as_owner(node) && self.heirs().all(|(_, _, heir)| heir.of != node)
+    }
+
+    fn is_listed_as_owner(&self, node: NodeId) -> bool {
+        self.ring.layout().sides().flat_map(|owners| owners.values()).any(|by_vnode| by_vnode.contains(&node))
+    }
+
+    fn known_node(&self, id: NodeId) -> Result<Node, Refusal> {
+        let unknown =
+            || Refusal::new(Reason::UnknownNode, format!("node {id}"), "no such node; see `trefoil node list`");
+        self.ring.node(id).cloned().ok_or_else(unknown)
+    }
+
+    fn no_restore(&self, subject: &str) -> Result<(), Refusal> {
+        if self.restores.is_empty() {
+            return Ok(());
+        }
+        Err(Refusal::new(Reason::InUse, subject, "a restore is running; wait until its tables open, or abort it"))
+    }
+
+    pub(super) fn remove_node(&mut self, id: NodeId, spare: Option<NodeId>) -> Verdict {
+        let node = self.known_node(id)?;
+        let (subject, is_owner) = (format!("node {id}"), self.is_listed_as_owner(id));
+        if !self.ring.is_member(id) && !is_owner {
+            return Ok(Applied::AlreadySo);
+        }
+        self.no_restore(&subject)?;
+        if self.ring.is_member(id) {
+            self.require_majority_without(id)?;
+        }
+        if let Some(spare) = spare {
+            self.check_spare(&node, spare, is_owner)?;
+        }
+        // First, because returning vnodes to Pending can take them from this node.
+        self.declare_down(id);
+        let inherited: BTreeSet<Vnode> = self.ring.vnodes().filter(|vnode| self.ring.owns(id, *vnode)).collect();
+        let heirs = self.choose_heirs(&node, spare)?;
+        self.record_loss(&inherited);
+        self.edit_ring(|layout| {
+            let sides = [&mut layout.owners].into_iter().chain(layout.moving.as_mut().map(|to| &mut to.owners));
+            for by_vnode in sides.filter_map(|owners| owners.get_mut(&node.zone)) {
+                for (vnode, heir) in &heirs {
+                    let owner = &mut by_vnode[vnode.0 as usize];
+                    *owner = if *owner == id { *heir } else { *owner };
+                }
+            }
+        });
+        let (ring, next_keyspace) = (self.ring.clone(), KeyspaceId(self.next_keyspace));
+        let claims = &mut self.topology_mut().heirs;
+        claims.retain(|(_, heir), _| *heir != id);
+        for (vnode, heir) in heirs.into_iter().filter(|(vnode, _)| inherited.contains(vnode)) {
+            claims.insert((vnode, heir), Heir { of: id, since: ring.placement(vnode), next_keyspace });
+        }
+        Ok(Applied::Changed)
+    }
+
+    fn check_spare(&self, dead: &Node, id: NodeId, is_owner: bool) -> Result<(), Refusal> {
+        let spare = self.known_node(id)?;
+        let explanation = if !is_owner {
+            format!("{} owns no vnodes, so there is nothing to take over; use `trefoil node remove`", dead.id)
+        } else if !self.ring.spares().any(|spare| spare.id == id) {
+            "it is not a spare; join a node with an empty directory, and name that one".to_owned()
+        } else if spare.zone != dead.zone {
+            format!("it is in zone {}, but {} is in {}; join a node in that zone", spare.zone, dead.id, dead.zone)
+        } else {
+            return Ok(());
+        };
+        Err(Refusal::new(Reason::BadMembers, format!("node {id}"), explanation))
+    }
+
+    /// The successor of `dead` in each vnode for which either side lists it: the spare; or else the vnode's owner on
+    /// the other side, if that one stays; or else the node of the zone with the fewest vnodes, then the lowest ID.
+    fn choose_heirs(&self, dead: &Node, spare: Option<NodeId>) -> Result<BTreeMap<Vnode, NodeId>, Refusal> {
+        let column = |owners: &Owners| owners.get(&dead.zone).cloned().unwrap_or_default();
+        let (old, new) = (column(self.ring.owners()), column(self.ring.target_owners()));
+        let mut loads: BTreeMap<NodeId, usize> = BTreeMap::new();
+        for owner in (if new.is_empty() { &old } else { &new }).iter().filter(|id| self.ring.is_member(**id)) {
+            *loads.entry(*owner).or_default() += 1;
+        }
+        let mut heirs = BTreeMap::new();
+        for vnode in self.ring.vnodes() {
+            let owners = [&new, &old].map(|side| side.get(vnode.0 as usize).copied());
+            if !owners.contains(&Some(dead.id)) {
+                continue;
+            }
+            let other = owners.into_iter().flatten().find(|owner| loads.contains_key(owner));
+            let least_loaded = || loads.iter().min_by_key(|(_, load)| **load).map(|(id, _)| *id);
+            match spare.or(other).or_else(least_loaded) {
+                Some(heir) => {
+                    loads.entry(heir).and_modify(|load| *load += usize::from(owners[0] != Some(heir)));
+                    heirs.insert(vnode, heir);
+                }
+                // The plan removes the zone, and this vnode has already left it.
+                None if new.is_empty() && self.ring.phase(vnode) == Phase::Done => {}
+                None => {
+                    let explanation = format!(
+                        "no other node would hold the data of zone {}; join a node in that zone and use `trefoil node \
+                         replace`{}",
+                        dead.zone,
+                        if self.plan().is_some() { ", or abort the running plan" } else { "" }
+                    );
+                    return Err(Refusal::new(Reason::BadMembers, format!("node {}", dead.id), explanation));
+                }
+            }
+        }
+        Ok(heirs)
+    }
+
+    pub(super) fn cut_region(&mut self, region: &str) -> Verdict {
+        let subject = format!("region {}", region.escape_debug());
+        let in_region = self.ring.nodes().filter(|node| node.zone.region == region);
+        let nodes: Vec<NodeId> = in_region.map(|node| node.id).collect();
+        if self.ring.region(region).is_none() {
+            let is_cut = !nodes.is_empty() && !nodes.iter().any(|node| self.ring.is_member(*node));
+            let unknown = Refusal::new(Reason::UnknownRegion, subject, "no region of this name holds data");
+            return if is_cut { Ok(Applied::AlreadySo) } else { Err(unknown) };
+        }
+        self.no_restore(&subject)?;
+        if self.ring.layout().sides().any(|owners| owners.keys().all(|zone| zone.region == region)) {
+            return Err(Refusal::new(Reason::BadMembers, subject, "no other region holds all the data"));
+        }
+        let is_only_there = |factors: &Factors| factors.len() == 1 && factors.contains_key(region);
+        let mut keyspaces = self.keyspaces.values();
+        if let Some(lost) =
+            keyspaces.find(|it| is_only_there(&it.replication) || is_only_there(self.ring.target_replication(it)))
+        {
+            let explanation = format!("keyspace {} would have no replica left; drop it first", lost.name);
+            return Err(Refusal::new(Reason::InUse, subject, explanation));
+        }
+        for node in &nodes {
+            if self.ring.is_member(*node) {
+                self.require_majority_without(*node)?;
+            }
+            self.declare_down(*node);
+        }
+        // Also where the region's nodes were down before, or were yet to receive the vnode.
+        self.record_loss(&self.ring.vnodes().collect());
+        self.topology_mut().heirs.retain(|(_, heir), _| !nodes.contains(heir));
+        if let Some(plan) = &mut self.topology_mut().plan {
+            plan.seeded.remove(region);
+        }
+        for keyspace in self.keyspaces.values_mut().filter(|keyspace| keyspace.replication.contains_key(region)) {
+            Arc::make_mut(keyspace).replication.remove(region);
+        }
+        self.edit_ring(|layout| {
+            layout.owners.retain(|zone, _| zone.region != region);
+            if let Some(to) = &mut layout.moving {
+                to.owners.retain(|zone, _| zone.region != region);
+                to.replication.values_mut().for_each(|factors| factors.retain(|name, _| name != region));
+            }
+        });
+        Ok(Applied::Changed)
+    }
+
+    pub(super) fn heir_filled(&mut self, node: NodeId, vnodes: &BTreeMap<Vnode, u64>) -> Verdict {
+        let filled: BTreeSet<Vnode> = self.unchanged(vnodes).collect();
+        let heirs = &mut self.topology_mut().heirs;
+        let before = heirs.len();
+        heirs.retain(|(vnode, heir), _| *heir != node || !filled.contains(vnode));
+        Ok(if heirs.len() < before { Applied::Changed } else { Applied::AlreadySo })
+    }
+
+    pub(super) fn retire(&mut self, id: NodeId) -> Verdict {
+        let explanation = match self.known_node(id)?.state {
+            NodeState::Gone => return Ok(Applied::AlreadySo),
+            NodeState::Down if self.is_succeeded(id) => return self.set_gone(id).map(|()| Applied::Changed),
+            NodeState::Down => "its vnodes have not been rebuilt elsewhere yet",
+            _ => "it has not been declared down; use `trefoil node decommission` or `trefoil node remove`",
+        };
+        Err(Refusal::new(Reason::InUse, format!("node {id}"), explanation))
+    }
+
+    pub(super) fn set_gone(&mut self, id: NodeId) -> Result<(), Refusal> {
+        if self.is_or_becomes_voter(id) {
+            return Err(Refusal::new(Reason::InUse, format!("node {id}"), "it still votes in the metadata log"));
+        }
+        self.edit_ring(|layout| {
+            layout.nodes.entry(id).and_modify(|node| node.state = NodeState::Gone);
+        });
+        Ok(())
+    }
+}

@@ -1,0 +1,8 @@
+//! Decides how the ring changes. The entries and their effect are in [`crate::metadata`].
+//!
+//! Everything here is a pure function of the cluster state and of [`Observation`]s, so that the server and the
+//! simulation run the same code.
+
+mod observation;
+
+pub use observation::{Observation, Observations, VnodeProgress, observed_vnodes};
