@@ -55,6 +55,10 @@ impl MergeTask {
         if replicas.nodes.first()?.node != own || !exchange.is_whole(slice) || exchange.purged(slice) < until {
             return None;
         }
+        // The new replicas may have copied unmerged data, so they are merged once the move has ended.
+        if state.ring().phase(vnode).is_moving() {
+            return None;
+        }
         // A restore may still bring tombstones to that replica.
         if replicas.nodes.iter().any(|replica| state.is_catching_up(replica.node, table)) {
             return None;

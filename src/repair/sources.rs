@@ -27,7 +27,7 @@ pub struct Found {
 impl Found {
     /// What this node has. `names`: what is durable and inserted; `known_through`: see there.
     pub fn of(exchange: &Exchange, slice: Slice, names: ReceivedSet, placement: u64, known_through: Stamp) -> Found {
-        let told = exchange.is_whole(slice).then(|| Told::new(names, exchange.floors(slice)));
+        let told = exchange.is_intact(slice).then(|| Told::new(names, exchange.floors(slice)));
         let (reconciled, purged) = (exchange.reconciled(slice), exchange.purged(slice));
         Found { placement, told, known_through, reconciled, purged }
     }

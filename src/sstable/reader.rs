@@ -117,6 +117,11 @@ impl Sstable {
         &self.vnodes
     }
 
+    /// The stored bytes of a range that a [`super::BlockCopy`] of this file asks for.
+    pub(crate) fn read_stored(&self, range: std::ops::Range<u64>) -> Result<Bytes> {
+        read_at(&*self.file, range.start, (range.end - range.start) as usize)
+    }
+
     /// A block, from the cache or into it; counted in `cost`.
     pub(super) fn block(&self, number: u32, access: Access, cost: &mut ReadCost) -> Result<Arc<Block>> {
         let id = (self.id, number);

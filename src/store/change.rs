@@ -16,6 +16,8 @@
 //!   0b quarantined      id 16 | vnodes | reason bytes    a listed file is out of service until it is removed
 //!   0c rebuilt          keyspace varint | vnode varint | position           ends that; earlier IDs are ignored
 //!   0d keyspace gone    keyspace varint                   after its tables; drops the state of its vnodes
+//!   0e foreign          keyspace varint | vnodes         level 2; replaces the previous list and drops their state
+//!   0f acquired         keyspace varint | vnode varint | placement varint   level 2; follows 0a for a new holder
 //!   81 table known     table (snapshot/manifest.rs)       replaces the previous one; removed with the table
 //! position segment varint | offset varint
 //! ```
@@ -26,7 +28,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use uuid::Uuid;
 
+use super::ownership::Marks;
 use super::quarantine::Quarantine;
+use super::vnode_runs;
 use crate::codec::varint::{Reader, put_bytes, put_varint};
 use crate::commitlog::Position;
 use crate::model::{KeyspaceId, Stamp, TableId, Vnode};
@@ -49,6 +53,8 @@ const WITHDRAWN: u8 = 10;
 const FILE_QUARANTINED: u8 = 11;
 const REBUILT: u8 = 12;
 const KEYSPACE_GONE: u8 = 13;
+const FOREIGN: u8 = 14;
+const ACQUIRED: u8 = 15;
 const TABLE_KNOWN: u8 = 0x81;
 
 /// A kind with this bit may be passed over, and is kept, by a build that does not know it.
@@ -70,6 +76,8 @@ pub(super) enum Change {
     FileQuarantined(Uuid, Quarantine),
     Rebuilt(KeyspaceId, Vnode, Position),
     KeyspaceGone(KeyspaceId),
+    Foreign(KeyspaceId, Vec<(Vnode, Vnode)>),
+    Acquired(KeyspaceId, Vnode, u64),
     TableKnown(TableInfo),
     /// An optional change of a later version.
     Unknown(u8, Bytes),
@@ -89,19 +97,13 @@ impl Change {
                 meta.put(body);
                 FILE_ADDED
             }
-            Change::FileRemoved(id) => {
-                body.extend(id.as_bytes());
-                FILE_REMOVED
-            }
+            Change::FileRemoved(id) => put_id(body, id, FILE_REMOVED),
             Change::Flushed(table, position) => {
                 body.extend(table.0.as_bytes());
                 position.put(body);
                 FLUSHED
             }
-            Change::TableGone(table) => {
-                body.extend(table.0.as_bytes());
-                TABLE_GONE
-            }
+            Change::TableGone(table) => put_id(body, &table.0, TABLE_GONE),
             Change::Received(keyspace, vnode, set) => {
                 put_slice(body, *keyspace, *vnode);
                 set.encode(body);
@@ -133,9 +135,13 @@ impl Change {
             }
             Change::Withdrawn(keyspace, vnode, placement) => {
                 put_slice(body, *keyspace, *vnode);
-                put_varint(body, *placement);
-                WITHDRAWN
+                put_number(body, *placement, WITHDRAWN)
             }
+            Change::Acquired(keyspace, vnode, placement) => {
+                put_slice(body, *keyspace, *vnode);
+                put_number(body, *placement, ACQUIRED)
+            }
+            Change::Foreign(keyspace, runs) => put_foreign(body, *keyspace, runs),
             Change::Rebuilt(keyspace, vnode, position) => {
                 put_slice(body, *keyspace, *vnode);
                 position.put(body);
@@ -183,6 +189,11 @@ impl Change {
                 Change::Rebuilt(keyspace, vnode, Position::read(&mut reader)?)
             }
             KEYSPACE_GONE => Change::KeyspaceGone(KeyspaceId(reader.varint_u32()?)),
+            FOREIGN => Change::Foreign(KeyspaceId(reader.varint_u32()?), vnode_runs::read(&mut reader)?),
+            ACQUIRED => {
+                let (keyspace, vnode) = read_slice(&mut reader)?;
+                Change::Acquired(keyspace, vnode, reader.varint()?)
+            }
             optional if optional & OPTIONAL != 0 => Change::Unknown(optional, reader.rest()),
             required => {
                 let reason = format!("unknown change kind {required}; a newer build is required");
@@ -202,6 +213,17 @@ fn read_table(reader: &mut Reader) -> Result<TableId> {
 fn put_number(body: &mut Vec<u8>, number: u64, kind: u8) -> u8 {
     put_varint(body, number);
     kind
+}
+
+fn put_id(body: &mut Vec<u8>, id: &Uuid, kind: u8) -> u8 {
+    body.extend(id.as_bytes());
+    kind
+}
+
+fn put_foreign(body: &mut Vec<u8>, keyspace: KeyspaceId, runs: &vnode_runs::Runs) -> u8 {
+    put_varint(body, u64::from(keyspace.0));
+    vnode_runs::put(runs, body);
+    FOREIGN
 }
 
 fn put_slice(body: &mut Vec<u8>, keyspace: KeyspaceId, vnode: Vnode) {
@@ -251,6 +273,8 @@ pub(super) struct State {
     pub(super) withdrawn: BTreeMap<Slice, u64>,
     /// Slices that were rebuilt: names in the log up to this position are not among what is had.
     pub(super) named_from: BTreeMap<Slice, Position>,
+    /// Foreign and acquired vnodes.
+    pub(super) marks: Marks,
     /// Where replay begins.
     pub(super) replay_from: Position,
     /// The number of the next file.
@@ -264,7 +288,21 @@ pub(super) struct State {
 impl State {
     /// Applies one edit; an error, which leaves a part applied, if it contradicts the state.
     pub(super) fn apply(&mut self, changes: Vec<Change>) -> Result<()> {
-        changes.into_iter().try_for_each(|change| self.apply_one(change))
+        changes
+            .into_iter()
+            .try_for_each(|change| if self.is_foreign(&change) { Ok(()) } else { self.apply_one(change) })
+    }
+
+    /// Whether a change is about a foreign vnode. It was prepared before the vnode was released, and is ignored.
+    fn is_foreign(&self, change: &Change) -> bool {
+        match change {
+            Change::Received(keyspace, vnode, _)
+            | Change::Reconciled(keyspace, vnode, _)
+            | Change::PurgedThrough(keyspace, vnode, _)
+            | Change::Withdrawn(keyspace, vnode, _)
+            | Change::Rebuilt(keyspace, vnode, _) => self.marks.is_foreign((*keyspace, *vnode)),
+            _ => false,
+        }
     }
 
     fn apply_one(&mut self, change: Change) -> Result<()> {
@@ -307,6 +345,8 @@ impl State {
                 self.named_from.insert((keyspace, vnode), position);
             }
             Change::KeyspaceGone(keyspace) => self.forget(keyspace)?,
+            Change::Foreign(keyspace, runs) => self.set_foreign(keyspace, runs),
+            Change::Acquired(keyspace, vnode, since) => drop(self.marks.acquired.insert((keyspace, vnode), since)),
             Change::Reconciled(keyspace, vnode, reconciled) => {
                 let held = self.reconciled.entry((keyspace, vnode)).or_default();
                 held.through = reconciled.through.max(held.through);
@@ -333,18 +373,33 @@ impl State {
         if let Some(left) = self.tables.values().find(|table| table.keyspace == gone) {
             return Err(contradiction(format!("keyspace {} is dropped but still has table {}", gone.0, left.id)));
         }
-        self.received.retain(|(keyspace, _), _| *keyspace != gone);
-        self.reconciled.retain(|(keyspace, _), _| *keyspace != gone);
-        self.purged_through.retain(|(keyspace, _), _| *keyspace != gone);
-        self.withdrawn.retain(|(keyspace, _), _| *keyspace != gone);
-        self.named_from.retain(|(keyspace, _), _| *keyspace != gone);
+        self.marks.foreign.0.remove(&gone);
+        self.forget_slices(|(keyspace, _)| *keyspace == gone);
         Ok(())
+    }
+
+    fn set_foreign(&mut self, keyspace: KeyspaceId, runs: Vec<(Vnode, Vnode)>) {
+        self.forget_slices(|(of, vnode)| *of == keyspace && vnode_runs::covers(&runs, *vnode, *vnode));
+        match runs.is_empty() {
+            true => self.marks.foreign.0.remove(&keyspace),
+            false => self.marks.foreign.0.insert(keyspace, runs.into()),
+        };
+    }
+
+    fn forget_slices(&mut self, is_gone: impl Fn(&Slice) -> bool) {
+        self.received.retain(|slice, _| !is_gone(slice));
+        self.reconciled.retain(|slice, _| !is_gone(slice));
+        self.purged_through.retain(|slice, _| !is_gone(slice));
+        self.withdrawn.retain(|slice, _| !is_gone(slice));
+        self.named_from.retain(|slice, _| !is_gone(slice));
+        self.marks.acquired.retain(|slice, _| !is_gone(slice));
     }
 
     /// The keyspaces of which anything is known but tables.
     pub(super) fn keyspaces_told(&self) -> BTreeSet<KeyspaceId> {
         let sets = self.received.keys().chain(self.reconciled.keys()).chain(self.purged_through.keys());
-        sets.chain(self.withdrawn.keys()).chain(self.named_from.keys()).map(|(keyspace, _)| *keyspace).collect()
+        let slices = sets.chain(self.withdrawn.keys()).chain(self.named_from.keys());
+        slices.map(|(keyspace, _)| *keyspace).chain(self.marks.foreign.0.keys().copied()).collect()
     }
 
     /// The edit by which a table goes with all its files; empty if nothing is known of it.
@@ -376,11 +431,16 @@ impl State {
         let unknown = self.unknown.iter().map(|(kind, body)| Change::Unknown(*kind, body.clone()));
         let quarantined = self.quarantined.iter().map(|(id, file)| Change::FileQuarantined(*id, file.clone()));
         let known = self.tables.values().cloned().map(Change::TableKnown);
+        let foreign = self.marks.foreign.0.iter().map(|(keyspace, runs)| Change::Foreign(*keyspace, runs.to_vec()));
+        let acquired = self.marks.acquired.iter();
+        let acquired = acquired.map(|((keyspace, vnode), since)| Change::Acquired(*keyspace, *vnode, *since));
         let numbers = [Change::ReplayFrom(self.replay_from), Change::NextFile(self.next_file)];
         files
             .chain(quarantined)
             .chain(flushed)
             .chain(known)
+            .chain(foreign)
+            .chain(acquired)
             .chain(rebuilt)
             .chain(withdrawn)
             .chain(received)

@@ -313,7 +313,9 @@ impl Logged<'_> {
             count(&mut self.early, table, end);
         }
         let is_passed_over = |place| {
-            state.withdrawn.contains_key(&place) || state.named_from.get(&place).is_some_and(|from| end <= *from)
+            state.withdrawn.contains_key(&place)
+                || state.marks.is_foreign(place)
+                || state.named_from.get(&place).is_some_and(|from| end <= *from)
         };
         if let Some((place, name)) = record.name(self.owner.vnode_bits)
             && self.keyspaces.contains(&place.0)

@@ -42,7 +42,7 @@ impl Store {
                 return Ok(true);
             }
         }
-        Ok(false)
+        self.drop_foreign(now_s, pace)
     }
 
     /// Makes as few files of a table as there can be, whatever its options want; those that are being compacted, or are set

@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use smallvec::SmallVec;
 
 use super::names::Names;
+use super::ownership::Marks;
 use super::table::{Span, Table};
 use crate::codec::CheckedRecord;
 use crate::commitlog::Position;
@@ -28,6 +29,8 @@ pub(super) struct Memory {
     pub(super) names: Mutex<Names>,
     /// Slices that are not to be read here, each with the placement under which it was told. Changes with the manifest held.
     pub(super) withdrawn: ArcSwap<BTreeMap<Slice, u64>>,
+    /// The manifest's marks. Changed only while the manifest is locked.
+    pub(super) marks: ArcSwap<Marks>,
     /// The largest stamp seen.
     pub(super) last_stamp: AtomicI64,
     pub(super) vnode_bits: VnodeBits,
@@ -75,6 +78,7 @@ impl Memory {
         // All names behind all rows: each of the two is found by hash, and what the one needs is not near any more behind the other.
         let mut names = self.names.lock();
         names.prefetch(begin, records.iter().map(|record| record.as_ref().slice(self.vnode_bits)));
+        names.note_foreign(records.iter().map(|record| record.as_ref().slice(self.vnode_bits)));
         for (at, (record, end)) in records.iter().map(AsRef::as_ref).zip(ends).enumerate() {
             if failed.iter().all(|(failed, _)| *failed != at) {
                 names.on_inserted(*end, record.name(self.vnode_bits));

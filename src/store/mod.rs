@@ -12,7 +12,7 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
@@ -28,6 +28,7 @@ use compacting::Compacting;
 pub use load::{Expected, Loader};
 use manifest::Manifest;
 use memory::Memory;
+pub use ownership::Marks;
 pub use quarantine::QuarantinedFile;
 use scrub::Scrub;
 pub use scrub::ScrubStatus;
@@ -40,6 +41,7 @@ mod archive;
 mod backlog;
 mod change;
 mod check;
+mod cleanup;
 mod compact;
 mod compacting;
 pub mod digest;
@@ -51,6 +53,7 @@ mod load;
 mod manifest;
 mod memory;
 mod names;
+mod ownership;
 mod page;
 mod point;
 mod prefetch;
@@ -67,6 +70,7 @@ mod table_lifecycle;
 #[cfg(test)]
 mod tests;
 mod view;
+mod vnode_runs;
 mod withdraw;
 mod write;
 
@@ -190,6 +194,8 @@ pub struct Store {
     /// Held by the one flush at a time.
     flushing: Mutex<()>,
     compacting: Compacting,
+    /// Whether rewrites that drop foreign data must wait.
+    is_moving: AtomicBool,
     flushes: AtomicU64,
     compactions: AtomicU64,
     loads: AtomicU64,

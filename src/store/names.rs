@@ -15,6 +15,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::change::{Change, State};
+use super::ownership::Foreign;
 use crate::commitlog::Position;
 use crate::model::{KeyspaceId, MutationName, Stamp, Vnode};
 use crate::received::gathered::Gathered;
@@ -46,6 +47,10 @@ pub(super) struct Names {
     withdrawn: BTreeSet<Slice>,
     /// Of slices that were rebuilt since: what was logged before is not among the names, even if it is met only now.
     named_from: BTreeMap<Slice, Position>,
+    /// Vnodes that the store does not hold. Their IDs are ignored.
+    foreign: Foreign,
+    /// Keyspaces whose memtables may have data of foreign vnodes.
+    unflushed_foreign: BTreeSet<KeyspaceId>,
     /// Groups of records that are about to be logged, or are logged and not all told yet; in log order.
     unsettled: VecDeque<Unsettled>,
 }
@@ -67,6 +72,7 @@ impl Names {
             inserted: saved.replay_from,
             withdrawn: saved.withdrawn.keys().copied().collect(),
             named_from: saved.named_from.clone(),
+            foreign: saved.marks.foreign.clone(),
             ..Names::default()
         }
     }
@@ -168,7 +174,9 @@ impl Names {
 
     /// Whether the name of a record that ends there does not count.
     fn is_passed_over(&self, slice: Slice, end: Position) -> bool {
-        self.withdrawn.contains(&slice) || self.named_from.get(&slice).is_some_and(|from| end <= *from)
+        self.withdrawn.contains(&slice)
+            || self.foreign.contains(slice)
+            || self.named_from.get(&slice).is_some_and(|from| end <= *from)
     }
 
     /// Nothing is told of these slices any more.
@@ -182,6 +190,36 @@ impl Names {
             self.unsaved.remove(&slice);
             self.grown.remove(&slice);
         }
+    }
+
+    /// Replaces the foreign vnodes, and forgets their IDs.
+    pub(super) fn set_foreign(&mut self, foreign: Foreign) {
+        self.sets();
+        let known = self.sets.keys().chain(&self.withdrawn).chain(self.named_from.keys());
+        let mut released: BTreeSet<Slice> = known.copied().collect();
+        released
+            .extend(self.pending.slices().chain(self.syncing.iter().flat_map(|(_, names)| names.slices())).copied());
+        released.retain(|slice| foreign.contains(*slice));
+        self.withdraw(released.iter().copied());
+        self.withdrawn.retain(|slice| !released.contains(slice));
+        self.named_from.retain(|slice, _| !released.contains(slice));
+        self.add_unflushed_foreign(released.into_iter().map(|(keyspace, _)| keyspace));
+        self.foreign = foreign;
+    }
+
+    /// Notes records that were inserted although their vnodes are foreign.
+    pub(super) fn note_foreign(&mut self, inserted: impl Iterator<Item = Slice>) {
+        if !self.foreign.0.is_empty() {
+            self.unflushed_foreign.extend(inserted.filter(|slice| self.foreign.contains(*slice)).map(|slice| slice.0));
+        }
+    }
+
+    pub(super) fn add_unflushed_foreign(&mut self, keyspaces: impl Iterator<Item = KeyspaceId>) {
+        self.unflushed_foreign.extend(keyspaces);
+    }
+
+    pub(super) fn take_unflushed_foreign(&mut self) -> BTreeSet<KeyspaceId> {
+        std::mem::take(&mut self.unflushed_foreign)
     }
 
     /// The keyspaces of which there are names.

@@ -19,11 +19,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use uuid::Uuid;
 
-use super::Store;
 use super::change::Change;
 use super::table::Table;
 use super::view::View;
-use crate::codec::varint::{Reader, put_bytes, put_varint};
+use super::{Store, vnode_runs};
+use crate::codec::varint::{Reader, put_bytes};
 use crate::model::{KeyspaceId, ReadCommand, TableId, Target, Token, Vnode, VnodeBits};
 use crate::snapshot::TableLabel;
 use crate::sstable::{Access, Sstable, SstableMeta};
@@ -31,9 +31,6 @@ use crate::{Corrupt, Error, Result};
 
 /// A reason is cut off behind so many bytes.
 const REASON_BYTES_MAX: usize = 1_024;
-
-/// A run of vnodes takes at least this many bytes.
-const RUN_LEAST_BYTES: usize = 2;
 
 /// Why a file is out of use, and what it may hold.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -75,14 +72,7 @@ impl Quarantine {
 
     /// Of a file whose directory of vnodes was read and checked.
     fn of(sstable: &Sstable, reason: &str) -> Quarantine {
-        let mut runs: Vec<(Vnode, Vnode)> = Vec::new();
-        for span in &sstable.vnodes().spans {
-            match runs.last_mut() {
-                Some((_, last)) if last.0 + 1 == span.vnode.0 => *last = span.vnode,
-                _ => runs.push((span.vnode, span.vnode)),
-            }
-        }
-        Quarantine::new(runs, reason)
+        Quarantine::new(vnode_runs::collect(sstable.vnodes().spans.iter().map(|span| span.vnode)), reason)
     }
 
     fn new(vnodes: Vec<(Vnode, Vnode)>, reason: &str) -> Quarantine {
@@ -96,23 +86,12 @@ impl Quarantine {
     }
 
     pub(super) fn put(&self, out: &mut Vec<u8>) {
-        put_varint(out, self.vnodes.len() as u64);
-        for (first, last) in &self.vnodes {
-            put_varint(out, u64::from(first.0));
-            put_varint(out, u64::from(last.0));
-        }
+        vnode_runs::put(&self.vnodes, out);
         put_bytes(out, self.reason.as_bytes());
     }
 
     pub(super) fn read(reader: &mut Reader) -> Result<Quarantine> {
-        let mut vnodes: Vec<(Vnode, Vnode)> = Vec::new();
-        for _ in 0..reader.count(RUN_LEAST_BYTES)? {
-            let (first, last) = (Vnode(reader.varint_u32()?), Vnode(reader.varint_u32()?));
-            if first > last || vnodes.last().is_some_and(|(_, before)| *before >= first) {
-                return Err(reader.corrupt("vnode ranges are not in ascending order").into());
-            }
-            vnodes.push((first, last));
-        }
+        let vnodes = vnode_runs::read(reader)?;
         let reason: Bytes = reader.bytes()?;
         let reason =
             String::from_utf8(reason.into()).map_err(|_| reader.corrupt("the quarantine reason is not valid UTF-8"))?;
@@ -121,15 +100,20 @@ impl Quarantine {
 }
 
 impl Store {
-    /// Refuses a read that a quarantined file might have a part in, or something else that was lost.
+    /// Refuses a read of a vnode that is withdrawn or foreign, or that a quarantined file may contain.
     pub(super) fn admit(&self, keyspace: KeyspaceId, view: &View, command: &ReadCommand) -> Result<()> {
         let withdrawn = self.memory.withdrawn.load();
-        if view.quarantined.is_empty() && withdrawn.is_empty() {
+        let marks = self.memory.marks.load();
+        let foreign = marks.foreign.runs(keyspace);
+        if view.quarantined.is_empty() && withdrawn.is_empty() && foreign.is_empty() {
             return Ok(());
         }
         let Some((first, last)) = vnodes_of(command, self.identity.vnode_bits) else { return Ok(()) };
         if let Some(((_, vnode), _)) = withdrawn.range((keyspace, first)..=(keyspace, last)).next() {
             return Err(Error::Withdrawn { table: command.table, vnode: *vnode });
+        }
+        if let Some(vnode) = vnode_runs::first_within(foreign, first, last) {
+            return Err(Error::Withdrawn { table: command.table, vnode });
         }
         match view.quarantined.iter().find(|file| file.quarantine.touches(first, last)) {
             None => Ok(()),

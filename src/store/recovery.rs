@@ -15,7 +15,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64};
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
@@ -65,6 +65,7 @@ impl Store {
             leaving: Mutex::default(),
             names: Mutex::new(Names::new(manifest.state())),
             withdrawn: ArcSwap::from_pointee(manifest.state().withdrawn.clone()),
+            marks: ArcSwap::from_pointee(manifest.state().marks.clone()),
             last_stamp: AtomicI64::new(last_stamp(manifest.state())),
             vnode_bits: identity.vnode_bits,
         };
@@ -88,6 +89,7 @@ impl Store {
             cache,
             flushing: Mutex::new(()),
             compacting: Compacting::default(),
+            is_moving: AtomicBool::new(true),
             partitions: Arc::default(),
             flushes: AtomicU64::new(0),
             compactions: AtomicU64::new(0),

@@ -67,10 +67,10 @@ impl Store {
     pub fn adopt(&self, slice: Slice, names: &ReceivedSet) -> Result<()> {
         self.sync()?;
         let mut manifest = self.manifest.lock();
-        if self.memory.withdrawn.load().contains_key(&slice) {
+        if self.memory.withdrawn.load().contains_key(&slice) || self.marks().is_foreign(slice) {
             return Err(Error::invalid(
                 format!("cannot adopt mutation IDs for vnode {}", slice.1.0),
-                "the vnode is being rebuilt",
+                "the vnode is being rebuilt or has moved",
             ));
         }
         let mut set = self.memory.names.lock().of(slice);

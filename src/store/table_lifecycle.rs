@@ -82,6 +82,7 @@ impl Store {
         }
         manifest.commit(gone.iter().copied().map(Change::KeyspaceGone).collect())?;
         self.memory.names.lock().forget_keyspaces(&gone);
+        self.publish_marks(&manifest);
         let mut withdrawn = BTreeMap::clone(&self.memory.withdrawn.load());
         withdrawn.retain(|(keyspace, _), _| !gone.contains(keyspace));
         self.memory.withdrawn.store(Arc::new(withdrawn));

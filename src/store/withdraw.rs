@@ -20,14 +20,13 @@ use std::sync::Arc;
 use uuid::Uuid;
 
 use super::change::Change;
-use super::load::{Expected, Loader};
+use super::quarantine::QuarantinedMeta;
 use super::snapshots::BeforeDrop;
 use super::table::Table;
 use super::view::LiveFile;
 use super::{Content, Store};
-use crate::codec::EncodedRow;
-use crate::compaction::{self, Action, Pace, Proceed};
-use crate::model::{Fragment, KeyspaceId, Stamp, Stream, Vnode, VnodeBits};
+use crate::compaction::{Action, Pace};
+use crate::model::{KeyspaceId, Stamp, Vnode};
 use crate::received::Slice;
 use crate::received::told::{Reconciled, Told};
 use crate::snapshot::{Cause, TableInfo};
@@ -49,7 +48,14 @@ impl Store {
     pub fn withdraw(&self, slices: &BTreeMap<Slice, u64>) -> Result<()> {
         let mut manifest = self.manifest.lock();
         let mut withdrawn = BTreeMap::clone(&self.memory.withdrawn.load());
-        withdrawn.extend(slices);
+        // The caller's list may predate a change of ownership.
+        let marks = self.marks();
+        let is_outdated = |slice: &Slice, placement: u64| {
+            marks.is_foreign(*slice) || marks.acquired(*slice).is_some_and(|since| placement.saturating_add(1) < since)
+        };
+        let mut slices = slices.clone();
+        slices.retain(|slice, placement| !is_outdated(slice, *placement));
+        withdrawn.extend(&slices);
         self.memory.withdrawn.store(Arc::new(withdrawn));
         self.memory.names.lock().withdraw(slices.keys().copied());
         let known = &manifest.state().withdrawn;
@@ -80,6 +86,9 @@ impl Store {
         let placement_of = |vnode: &Vnode| withdrawn.get(&(keyspace, *vnode)).copied();
         let vnodes: BTreeSet<Vnode> = vnodes.iter().filter(|vnode| placement_of(vnode).is_some()).copied().collect();
         let Some(placement) = vnodes.iter().filter_map(placement_of).max() else { return Ok(Cleared::Whole) };
+        // A new holder's leftovers are from an earlier ownership or an interrupted copy, and not worth a snapshot.
+        let lost: BTreeSet<Vnode> =
+            vnodes.iter().filter(|vnode| !self.is_acquiring((keyspace, **vnode))).copied().collect();
         let tables = self.memory.tables.load_full();
         let mut cleared = Cleared::Whole;
         for table in tables.values().filter(|table| table.spec().keyspace == keyspace) {
@@ -88,8 +97,9 @@ impl Store {
                 continue;
             }
             self.flush_table(table)?;
-            self.keep_before_rebuild(table, &vnodes, placement, now_us)?;
-            if self.forget_quarantined(table, &vnodes, looked_at)? == Cleared::NotYet
+            self.keep_before_rebuild(table, &lost, placement, now_us)?;
+            let is_affected = |file: &QuarantinedMeta| touches_any(&file.quarantine.vnodes, &vnodes);
+            if self.remove_quarantined(table, is_affected, |id| looked_at.contains(&id))? == Cleared::NotYet
                 || self.leave_out(table, &vnodes, now_us, pace)? == Cleared::NotYet
             {
                 cleared = Cleared::NotYet;
@@ -103,6 +113,9 @@ impl Store {
     pub fn rebuilt(&self, slice: Slice, told: &Told, purged: Stamp) -> Result<()> {
         self.sync()?;
         let mut manifest = self.manifest.lock();
+        if self.marks().is_foreign(slice) {
+            return Err(Error::invalid(format!("cannot rebuild vnode {}", slice.1.0), "it has moved to another node"));
+        }
         // Whatever was logged until now, by this run or before, is no name that the sources know of, or is among theirs.
         let from = {
             let names = self.memory.names.lock();
@@ -150,21 +163,18 @@ impl Store {
         Ok(())
     }
 
-    fn forget_quarantined(
+    /// Removes the quarantined files that `is_chosen` selects, unless `may_go` rejects one of them.
+    pub(super) fn remove_quarantined(
         &self,
         table: &Arc<Table>,
-        vnodes: &BTreeSet<Vnode>,
-        looked_at: &BTreeSet<Uuid>,
+        is_chosen: impl Fn(&QuarantinedMeta) -> bool,
+        may_go: impl Fn(Uuid) -> bool,
     ) -> Result<Cleared> {
         let mut manifest = self.manifest.lock();
         let view = table.view();
-        let gone: Vec<SstableMeta> = view
-            .quarantined
-            .iter()
-            .filter(|file| touches_any(&file.quarantine.vnodes, vnodes))
-            .map(|file| file.meta.clone())
-            .collect();
-        if gone.iter().any(|file| !looked_at.contains(&file.id)) {
+        let gone: Vec<SstableMeta> =
+            view.quarantined.iter().filter(|file| is_chosen(file)).map(|file| file.meta.clone()).collect();
+        if !gone.iter().all(|file| may_go(file.id)) {
             return Ok(Cleared::NotYet);
         }
         if gone.is_empty() || !self.is_live(table) {
@@ -189,7 +199,7 @@ impl Store {
             });
             let Some(claim) = claim else { break };
             for file in &claim.running.inputs {
-                let outputs = self.write_without(table, file, vnodes, pace);
+                let outputs = self.copy_without(table, file, |vnode| vnodes.contains(&vnode), pace);
                 let outputs = outputs.inspect_err(|error| self.set_aside(&claim.running, error, now_s))?;
                 self.replace_files(table, std::slice::from_ref(file), outputs)?;
             }
@@ -203,35 +213,6 @@ impl Store {
         let is_left = is_running || table.view().files.iter().any(|file| holds_any(file, vnodes));
         Ok(if is_left { Cleared::NotYet } else { Cleared::Whole })
     }
-
-    fn write_without(
-        &self,
-        table: &Arc<Table>,
-        file: &Arc<LiveFile>,
-        vnodes: &BTreeSet<Vnode>,
-        pace: &dyn Pace,
-    ) -> Result<Vec<Arc<LiveFile>>> {
-        let staying = || file.sstable.vnodes().spans.iter().filter(|span| !vnodes.contains(&span.vnode));
-        if staying().next().is_none() {
-            return Ok(Vec::new());
-        }
-        let bits = self.identity.vnode_bits;
-        let facts: Vec<_> = file.facts(false).into_iter().collect();
-        let expected = Expected {
-            stamps: file.meta.stamps,
-            density_bytes: compaction::density(&facts, bits),
-            partitions: staying().map(|span| span.partitions).sum(),
-            rows: staying().map(|span| span.rows).sum(),
-        };
-        let source = file.sstable.read_through_counted(Arc::default())?;
-        let mut without = Without { source, vnodes, bits, is_left_out: false };
-        if pace.spend(file.meta.bytes) == Proceed::Stop {
-            return Err(Error::Stopped);
-        }
-        let metas = Loader::of(self, table).write(&mut without, &expected)?;
-        self.vfs.sync_dir(&self.data_directory())?;
-        metas.into_iter().map(|meta| self.open_file(meta).map(Arc::new)).collect()
-    }
 }
 
 fn holds_any(file: &LiveFile, vnodes: &BTreeSet<Vnode>) -> bool {
@@ -242,29 +223,6 @@ fn touches_any(runs: &[(Vnode, Vnode)], vnodes: &BTreeSet<Vnode>) -> bool {
     runs.iter().any(|(first, last)| vnodes.range(*first..=*last).next().is_some())
 }
 
-/// A stream without the partitions of some vnodes.
-struct Without<'a, S> {
-    source: S,
-    vnodes: &'a BTreeSet<Vnode>,
-    bits: VnodeBits,
-    /// Whether the present partition is one of those.
-    is_left_out: bool,
-}
-
-impl<S: Stream<EncodedRow>> Stream<EncodedRow> for Without<'_, S> {
-    fn next(&mut self) -> Result<Option<Fragment<EncodedRow>>> {
-        loop {
-            let Some(fragment) = self.source.next()? else { return Ok(None) };
-            if let Fragment::Partition(header) = &fragment {
-                self.is_left_out = self.vnodes.contains(&self.bits.vnode(header.key.token()));
-            }
-            if !self.is_left_out {
-                return Ok(Some(fragment));
-            }
-        }
-    }
-}
-
 #[cfg(test)]
 #[allow(clippy::unwrap_used, reason = "tests")]
 mod tests {
@@ -272,7 +230,7 @@ mod tests {
     use crate::codec::{CheckedRecord, RecordKind};
     use crate::compaction::Unpaced;
     use crate::model::naive::{CLUSTERING, TABLE, partition_key, rows, value};
-    use crate::model::{ColumnId, CompactionOptions, Durability, Identity, MutationName, NodeId, Type};
+    use crate::model::{ColumnId, CompactionOptions, Durability, Identity, MutationName, NodeId, Type, VnodeBits};
     use crate::store::{StoreOptions, TableSpec};
     use crate::vfs::memory::MemoryVfs;
 

@@ -24,7 +24,7 @@ pub struct Observation {
     pub vnodes: BTreeMap<Vnode, VnodeProgress>,
     /// How many keyspace vnodes it holds that await a rebuild, not counting those that it is learning.
     pub withdrawn: u64,
-    /// How many hints it has yet to deliver.
+    /// The bytes of hints that it has yet to deliver.
     pub hints: u64,
     /// The size on disk of each keyspace vnode that it holds. Empty unless sizes were asked for.
     pub bytes: BTreeMap<Slice, u64>,

@@ -16,6 +16,7 @@ const SERVER: Layers = &[
     (&["api::grpc", "api::http"], "front ends: decode, call one function, encode"),
     (&["admin"], "operations that the front ends share"),
     (&["auth"], "identities, rights and the audit log"),
+    (&["jobs::topology"], "moves vnodes"),
     (&["jobs::repair"], "runs the audit in batches"),
     (
         &["jobs::restore", "jobs::backup", "jobs::verify", "jobs::audit", "jobs::catch_up", "jobs::timekeeping"],

@@ -90,7 +90,8 @@ impl Admin {
         let is_asked = |id: KeyspaceId| keyspace.is_none_or(|asked| asked == id) && state.keyspace(id).is_some();
         let mut failures = replication.rebuild_failures();
         failures.retain(|failure| is_asked(failure.slice.0) && !failure.lacks_replicas);
-        let withdrawn = self.shared().replica.store().withdrawn().keys().filter(|slice| is_asked(slice.0)).count();
+        let withdrawn = self.shared().replica.store().withdrawn();
+        let withdrawn = withdrawn.keys().filter(|slice| is_asked(slice.0) && !replication.is_learning(**slice)).count();
         let failing = group_failures(failures, &state);
         Ok(v1::NodeRebuild { waiting: told, failing, withdrawn: withdrawn as u64, ..v1::NodeRebuild::default() })
     }

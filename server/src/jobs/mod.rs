@@ -7,4 +7,5 @@ pub(crate) mod catch_up;
 pub(crate) mod repair;
 pub(crate) mod restore;
 pub(crate) mod timekeeping;
+pub(crate) mod topology;
 pub(crate) mod verify;

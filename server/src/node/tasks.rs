@@ -36,7 +36,7 @@ pub(super) fn run_lane(
     [complete, runtime.handle().spawn(lane.clone().keep_deadlines())]
 }
 
-/// Follows the metadata: tables into the store, then the state to requests, then links to new members.
+/// Follows the metadata: tables and new vnodes into the store, then the state to requests, then links to new members.
 pub(super) struct Follower {
     shared: Arc<Shared>,
     log: Arc<RaftLog>,
@@ -80,10 +80,12 @@ impl Follower {
 
     async fn follow(&mut self, state: Arc<ClusterState>) -> Result<(), String> {
         let (replica, specs) = (self.shared.replica.clone(), own_table_specs(&state, self.shared.identity.node));
-        let next = state.clone();
+        let (next, replication) = (state.clone(), self.shared.replication.clone());
         let set = tokio::task::spawn_blocking(move || {
             let store = replica.store();
-            store.set_tables(&specs).map(|()| store.set_purge_gates(|table| next.purge_gate(table)))
+            store.set_tables(&specs)?;
+            store.set_purge_gates(|table| next.purge_gate(table));
+            replication.take_up(&next)
         });
         let set = set.await;
         set.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;

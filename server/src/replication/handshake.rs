@@ -12,7 +12,7 @@
 //!
 //! What the answers mean is [`trefoil::received::exchange`]'s to say; here they are asked for and given.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,6 +25,7 @@ use trefoil::received::Slice;
 use trefoil::received::exchange::Greeted;
 use trefoil::received::report::Report;
 use trefoil::ring::Ring;
+use trefoil::topology::lost_while_withdrawn;
 use trefoil_proto::convert::replication as convert;
 use trefoil_proto::v1;
 
@@ -111,13 +112,15 @@ async fn greet_from(
     without_others: WithoutOthers,
     begin: Option<Slice>,
 ) -> Vec<(NodeId, Greeted)> {
-    let others: Vec<NodeId> = ring.nodes().map(|node| node.id).filter(|id| *id != own).collect();
+    let others: Vec<NodeId> = ring.members().map(|node| node.id).filter(|id| *id != own).collect();
+    // A witness, a spare and a node that is only a learner so far may have no received sets to compare with.
+    let (owners, routed) = (ring.owners(), ring.routed_owners());
+    let owners: BTreeSet<NodeId> = owners.values().chain(routed.values()).flatten().copied().collect();
     let mut is_waiting = false;
     loop {
         let answers = join_all(others.iter().map(|node| ask(rpc, *node, begin))).await;
         let greeted: Vec<(NodeId, Greeted)> = answers.into_iter().flatten().collect();
-        // A witness has no received sets to compare with.
-        let has_data = |node: &NodeId| Some(*node) != ring.witness();
+        let has_data = |node: &NodeId| owners.contains(node);
         if greeted.iter().any(|(node, _)| has_data(node))
             || !others.iter().any(has_data)
             || without_others == WithoutOthers::Start
@@ -204,15 +207,10 @@ impl Replication {
         mut greeted: Vec<(NodeId, Greeted)>,
         ceiling: Stamp,
     ) -> trefoil::Result<()> {
-        self.place(state);
+        self.take_up(state)?;
         let own = self.identity.node;
         greeted.push((own, Greeted { clock: self.heard_clocks.of(own), ..Greeted::default() }));
-        let mut lost: BTreeMap<Slice, u64> = BTreeMap::new();
-        if greeted.iter().any(|(_, greeted)| greeted.clock > ceiling) {
-            // What was withdrawn when the image was taken was rebuilt since, and told under a later number.
-            let withdrawn = self.store.withdrawn();
-            lost.extend(withdrawn.keys().map(|slice| (*slice, state.ring().placement(slice.1))));
-        }
+        let mut lost = lost_while_withdrawn(state, &self.store.withdrawn(), &greeted, ceiling);
         for (from, greeted) in greeted {
             let clock = greeted.clock;
             let less = self.exchange.lock().take_greeting(from, greeted, ceiling, clock::now());

@@ -14,13 +14,15 @@ use crate::clock;
 impl Replication {
     /// What cannot be rebuilt for want of replicas, of one keyspace or of all.
     pub fn waiting(&self, keyspace: Option<KeyspaceId>) -> Vec<Waiting> {
-        self.losses.lock().waiting(keyspace)
+        let mut waiting = self.losses.lock().waiting(keyspace);
+        waiting.retain(|waiting| !self.is_learning(waiting.slice));
+        waiting
     }
 
     /// The withdrawn keyspace vnodes whose latest rebuild attempt failed, in ascending order.
     pub(crate) fn rebuild_failures(&self) -> Vec<Failure> {
         let (mut failures, withdrawn) = (self.losses.lock().failures(), self.store.withdrawn());
-        failures.retain(|failure| withdrawn.contains_key(&failure.slice));
+        failures.retain(|failure| withdrawn.contains_key(&failure.slice) && !self.is_learning(failure.slice));
         failures
     }
 
@@ -51,6 +53,7 @@ impl Replication {
 
     /// These slices are neither told, read nor taken here until they are rebuilt. Blocks.
     pub(crate) fn withdraw(&self, lost: &BTreeMap<Slice, u64>) -> trefoil::Result<()> {
+        let _followed = self.followed.lock();
         if !lost.is_empty() {
             let mut exchange = self.exchange.lock();
             let now = clock::now();
@@ -64,6 +67,7 @@ impl Replication {
 
     /// A slice has everything again that its sources had told. Blocks.
     pub(crate) fn rebuilt(&self, slice: Slice, told: Told, purged: Stamp) -> trefoil::Result<()> {
+        let _followed = self.followed.lock();
         self.store.rebuilt(slice, &told, purged)?;
         self.exchange.lock().rebuilt(slice, told, purged, clock::now());
         self.look_what_is_withheld();

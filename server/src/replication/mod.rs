@@ -17,6 +17,7 @@ pub(crate) mod handshake;
 mod heard;
 mod intake;
 mod losses;
+mod ownership;
 mod pacer;
 mod region_lag;
 mod save;
@@ -37,8 +38,8 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use trefoil::codec::{CheckedRecord, RecordKind};
-use trefoil::metadata::ClusterState;
-use trefoil::model::{Identity, Instant, NodeId, ReadCommand, Stamp, Vnode};
+use trefoil::metadata::{ClusterState, Epoch};
+use trefoil::model::{Identity, Instant, NodeId, ReadCommand, Stamp};
 use trefoil::received::Slice;
 use trefoil::received::exchange::{Exchange, RegionLag, SliceStatus, Taken, Whereabouts};
 use trefoil::received::lagged::LaggedWatermarks;
@@ -137,6 +138,10 @@ pub struct Replication {
     heard_clocks: Arc<HeardClocks>,
     /// Slices whose reads are not answered: others have what is missing here since the start, or something was lost.
     withheld: ArcSwap<BTreeSet<Slice>>,
+    /// The latest state whose duties were taken up. Locked while a vnode enters or leaves service, before `exchange`.
+    pub(crate) followed: Mutex<Option<Epoch>>,
+    /// The keyspace vnodes that this node holds as a learner, filled or not. They count for no consistency level.
+    learning: ArcSwap<BTreeSet<Slice>>,
     pub(crate) losses: Mutex<Losses>,
     pub(crate) counts: Counts,
     pub(crate) pacer: Pacer,
@@ -190,6 +195,8 @@ impl Replication {
             reports: Mutex::default(),
             heard_clocks,
             withheld: ArcSwap::default(),
+            followed: Mutex::default(),
+            learning: ArcSwap::default(),
             losses: Mutex::default(),
             counts: Counts::default(),
             pacer: Pacer::default(),
@@ -240,26 +247,6 @@ impl Replication {
         }
     }
 
-    /// The owners of all slices of this node, as the metadata have them.
-    pub(crate) fn place(&self, state: &ClusterState) {
-        let now = clock::now();
-        let mut exchange = self.exchange.lock();
-        let mut gone: BTreeSet<Slice> = exchange.status().map(|status| status.slice).collect();
-        for keyspace in state.keyspaces() {
-            for vnode in (0..state.ring().vnode_bits().count()).map(Vnode) {
-                let replicas = state.ring().replicas_of(keyspace, vnode);
-                let nodes: Vec<NodeId> = replicas.nodes.iter().map(|replica| replica.node).collect();
-                if nodes.contains(&self.identity.node) {
-                    exchange.place((keyspace.id, vnode), replicas.placement, &nodes, now);
-                    gone.remove(&(keyspace.id, vnode));
-                }
-            }
-        }
-        gone.into_iter().for_each(|slice| exchange.remove(slice));
-        drop(exchange);
-        self.forget_dropped(state);
-    }
-
     /// Lets go what is known of keyspaces that are gone. Others may tell of them for a while, and of ones that are yet
     /// to be heard of here: those stay.
     pub(crate) fn forget_dropped(&self, state: &ClusterState) {
@@ -273,7 +260,7 @@ impl Replication {
 
     /// Whether this replica may be counted: it lost nothing of the slice, or has it again.
     pub fn is_whole(&self, slice: Slice) -> bool {
-        self.withheld.load().is_empty() || self.exchange.lock().is_whole(slice)
+        !self.withheld.load().contains(&slice) || self.exchange.lock().is_whole(slice)
     }
 
     /// Whether these slices have by now what they waited for: what came since the last report is looked at, too. Asked

@@ -62,9 +62,10 @@ impl Replication {
     /// The progress of this node while it rebuilds vnodes, or lacks mutations that are no longer on their way as writes.
     pub(crate) fn catching_up(&self) -> Option<CatchUpProgress> {
         let exchange = self.exchange.lock();
-        let behind = exchange.behind(FetchTiming::default().patience_us, clock::now()).len();
-        let behind = (behind + exchange.awaiting_rebuild()) as u64;
-        let vnodes = (behind > 0).then(|| exchange.placed() as u64)?;
+        let behind = exchange.behind(FetchTiming::default().patience_us, clock::now());
+        let behind = behind.into_iter().chain(exchange.withdrawn()).filter(|slice| !self.is_learning(*slice));
+        let behind = behind.count() as u64;
+        let vnodes = (behind > 0).then(|| exchange.placed().saturating_sub(self.learning.load().len()) as u64)?;
         Some(CatchUpProgress { vnodes_done: vnodes.saturating_sub(behind), vnodes })
     }
 
@@ -78,8 +79,11 @@ impl Replication {
     pub fn summaries(&self, whole: Option<KeyspaceId>) -> BTreeMap<KeyspaceId, Summary> {
         let now_us = clock::stamp_us();
         let mut summaries: BTreeMap<KeyspaceId, Summary> = BTreeMap::new();
-        for status in self.status() {
-            summaries.entry(status.slice.0).or_default().add(status, now_us);
+        for status in self.status().into_iter().filter(|status| !self.is_learning(status.slice)) {
+            let summary = summaries.entry(status.slice.0).or_default();
+            let is_lost = status.standing != Standing::Whole && !self.store.is_acquiring(status.slice);
+            summary.vnodes_withdrawn += u64::from(is_lost);
+            summary.add(status, now_us);
         }
         for (keyspace, summary) in &mut summaries {
             summary.vnodes_from_less = self.losses.lock().rebuilt_from_less(*keyspace);
@@ -98,7 +102,6 @@ impl Summary {
     fn add(&mut self, status: SliceStatus, now_us: i64) {
         self.vnodes += 1;
         self.vnodes_behind += u64::from(status.holes > 0);
-        self.vnodes_withdrawn += u64::from(status.standing != Standing::Whole);
         self.vnodes_not_read += u64::from(!status.may_answer);
         self.holes += status.holes;
         self.unknown += u64::from(status.reconciled.0 <= 0);

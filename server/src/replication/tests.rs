@@ -6,7 +6,7 @@ use tokio::sync::mpsc;
 use trefoil::coordinator::FailureReason;
 use trefoil::metadata::{Birth, Entry, Epoch, Member, apply, birth};
 use trefoil::model::{
-    CreateKeyspace, DropKeyspace, KeyspaceId, Mutation, MutationName, PartitionKey, TableId, VnodeBits,
+    CreateKeyspace, DropKeyspace, KeyspaceId, Mutation, MutationName, PartitionKey, TableId, Vnode, VnodeBits,
 };
 use trefoil::received::report::{ReportNumber, SliceReport};
 use trefoil::received::told::{Floors, Reconciled, Told};
@@ -229,7 +229,7 @@ fn nothing_is_kept_of_a_keyspace_that_is_gone() {
     replication.take_in(OTHER, report.encode().into());
     assert!(replication.exchange.lock().behind(0, clock::now()).is_empty(), "neither is placed here");
     let drop = Entry::DropKeyspace(DropKeyspace { name: "ks".into(), if_exists: false });
-    replication.place(&cluster(&[create(), drop]));
+    replication.take_up(&cluster(&[create(), drop])).unwrap();
     let known: Vec<_> = replication.exchange.lock().slices().collect();
     assert_eq!(known, [(KeyspaceId(2), Vnode(0))]);
 }

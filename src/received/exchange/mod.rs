@@ -37,6 +37,7 @@ pub use whereabouts::Whereabouts;
 
 mod confirm;
 mod handshake;
+mod ownership;
 mod region_lag;
 mod slice;
 #[cfg(test)]
@@ -68,6 +69,8 @@ pub struct Exchange {
     part_bytes: usize,
     /// The latest run known of each origin.
     latest: BTreeMap<NodeId, u64>,
+    /// Nodes that have left the cluster for good.
+    retired: BTreeSet<NodeId>,
     purge_after_us: u64,
     /// What the manifest saved, and when; oldest first.
     aging: VecDeque<(Instant, Vec<(Slice, Stamp)>)>,
@@ -156,6 +159,7 @@ impl Exchange {
             partners: BTreeSet::new(),
             part_bytes: usize::MAX,
             latest: BTreeMap::from([(own, incarnation)]),
+            retired: BTreeSet::new(),
             purge_after_us,
             aging: VecDeque::new(),
             pinned: BTreeMap::new(),
@@ -180,7 +184,7 @@ impl Exchange {
     /// not higher than before changes nothing. Where this node is no owner, the slice is forgotten.
     pub fn place(&mut self, slice: Slice, placement: u64, replicas: &[NodeId], now: Instant) {
         if !replicas.contains(&self.own) {
-            self.remove(slice);
+            self.release(slice, placement);
             return;
         }
         if self.slices.get(&slice).is_some_and(|state| state.placement >= placement) {
@@ -453,21 +457,15 @@ impl Exchange {
 
     /// How every placed slice stands.
     pub fn status(&self) -> impl Iterator<Item = SliceStatus> {
-        self.slices.iter().filter(|(_, state)| state.placement > 0).map(|(slice, state)| {
-            let mut holes = ReceivedSet::default();
-            if state.standing == Standing::Whole {
-                state.holes().iter().for_each(|(_, names)| holes.union(names));
-            }
-            SliceStatus {
-                slice: *slice,
-                placement: state.placement,
-                standing: state.standing,
-                may_answer: self.may_answer(*slice),
-                reconciled: self.reconciled(*slice),
-                purged: state.purged,
-                holes: holes.count(),
-                lacking: state.lacking(),
-            }
+        self.slices.iter().filter(|(_, state)| state.placement > 0).map(|(slice, state)| SliceStatus {
+            slice: *slice,
+            placement: state.placement,
+            standing: state.standing,
+            may_answer: self.may_answer(*slice),
+            reconciled: self.reconciled(*slice),
+            purged: state.purged,
+            holes: if state.standing == Standing::Whole { state.all_holes().count() } else { 0 },
+            lacking: state.lacking(),
         })
     }
 

@@ -103,19 +103,37 @@ impl SliceState {
     /// knows the new one already may have told under it.
     pub(super) fn place(&mut self, placement: u64, others: Vec<NodeId>) {
         self.placement = placement;
-        self.heard.retain(|(node, _)| others.contains(node));
+        self.heard.retain(|(node, heard)| others.contains(node) || heard.placement > placement);
+        if !self.wanted.is_empty() && self.others.iter().any(|other| !others.contains(other)) {
+            // Mutations that only a former holder had will never come.
+            self.wanted = self.wanted.intersection(&self.all_holes());
+        }
         self.others = others;
         self.phase = Phase::Unheard;
+    }
+
+    /// The state of a vnode that this node does not hold under `placement`; `None` if nothing is left. Reports under
+    /// later versions stay, because their senders do not repeat them.
+    pub(super) fn released(mut self, placement: u64) -> Option<SliceState> {
+        self.heard.retain(|(_, heard)| heard.placement > placement);
+        (!self.heard.is_empty()).then(|| SliceState { heard: self.heard, ..SliceState::default() })
     }
 
     /// This replica tells nothing any more, or again.
     pub(super) fn stand(&mut self, standing: Standing) {
         self.standing = standing;
+        // Writes that were refused during a rebuild are not on their way, so they are as old as the rebuild.
+        self.missing = self.missing.take().map(|(_, since)| (self.all_holes(), since));
         self.phase = Phase::Unheard;
     }
 
     /// Another replica told this.
     pub(super) fn hear(&mut self, from: NodeId, report: SliceReport) {
+        // A former holder that has not learned of the move yet.
+        if self.placement > 0 && report.placement <= self.placement && !self.others.contains(&from) {
+            self.unhear(from);
+            return;
+        }
         match self.heard.iter_mut().find(|(node, _)| *node == from) {
             Some((_, heard)) => *heard = report,
             None => {
@@ -216,8 +234,7 @@ impl SliceState {
         if self.has_what_it_wanted() {
             self.wanted = ReceivedSet::default();
         }
-        let mut lacking = ReceivedSet::default();
-        self.holes().iter().for_each(|(_, names)| lacking.union(names));
+        let lacking = self.all_holes();
         let still = self.missing.take().map(|(missing, since)| (missing.intersection(&lacking), since));
         let still = still.filter(|(missing, _)| !missing.is_empty());
         self.missing = still.or_else(|| (!lacking.is_empty()).then_some((lacking, now)));
@@ -238,6 +255,13 @@ impl SliceState {
         let told = self.heard.iter().filter_map(|(node, heard)| Some((*node, heard.told.as_ref()?)));
         let lacks = told.map(|(node, told)| (node, self.own.lacks(told)));
         lacks.filter(|(_, names)| !names.is_empty()).collect()
+    }
+
+    /// The union of the [`SliceState::holes`].
+    pub(super) fn all_holes(&self) -> ReceivedSet {
+        let mut all = ReceivedSet::default();
+        self.holes().iter().for_each(|(_, names)| all.union(names));
+        all
     }
 
     /// The names that this replica has and another one did not tell, by who lacks them; none for those that do not

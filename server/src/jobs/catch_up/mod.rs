@@ -51,7 +51,7 @@ pub async fn run(cluster: Arc<Cluster>) {
     let mut rounds = Rounds {
         fetching: Fetching::new(cluster.node()),
         cluster,
-        placed: None,
+        released: None,
         raising: Vec::new(),
         rebuilding: Rebuilding::default(),
         report_pace: ReportPace::default(),
@@ -68,7 +68,7 @@ pub async fn run(cluster: Arc<Cluster>) {
             },
             () = rounds.fetching.work(&rounds.cluster) => {}
         }
-        rounds.place();
+        rounds.release().await;
         rounds.tell().await;
         rounds.fill();
         if round % per_save == 0 {
@@ -79,8 +79,8 @@ pub async fn run(cluster: Arc<Cluster>) {
 
 struct Rounds {
     cluster: Arc<Cluster>,
-    /// The metadata by which slices were placed.
-    placed: Option<Epoch>,
+    /// The latest state whose foreign vnodes are marked.
+    released: Option<Epoch>,
     /// What may be purged from the next look on.
     raising: Vec<(Slice, Stamp)>,
     fetching: Fetching,
@@ -93,12 +93,18 @@ impl Rounds {
         &self.cluster.shared.replication
     }
 
-    /// Follows the metadata.
-    fn place(&mut self) {
-        let state = self.cluster.shared.cluster.load_full();
-        if self.placed != Some(state.epoch()) {
-            self.replication().place(&state);
-            self.placed = Some(state.epoch());
+    /// Releases the vnodes that have moved away.
+    async fn release(&mut self) {
+        let (replication, state) = (self.replication().clone(), self.cluster.state());
+        let epoch = Some(state.epoch());
+        if self.released != epoch {
+            match off_runtime(move || replication.let_go(&state)).await {
+                Some(Ok(true)) => self.released = epoch,
+                Some(Err(error)) => {
+                    tracing::warn!(%error, "cannot record in the manifest that vnodes have moved; retrying")
+                }
+                Some(Ok(false)) | None => {}
+            }
         }
     }
 

@@ -1,0 +1,3 @@
+//! Moves vnodes between nodes.
+
+mod observe;

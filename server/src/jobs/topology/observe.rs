@@ -1,0 +1,33 @@
+//! This node's answer to the topology driver and the planner.
+
+use trefoil::model::{NodeId, Stamp};
+use trefoil::topology::Observation;
+
+use crate::clock;
+use crate::cluster::Cluster;
+use crate::replication::off_runtime;
+
+/// Observes this node. `with_bytes` adds the size of each keyspace vnode, which looks at every SSTable.
+pub(crate) async fn observe(cluster: &Cluster, with_bytes: bool) -> Observation {
+    let (shared, state, own) = (cluster.shared.clone(), cluster.state(), cluster.node());
+    let observed = off_runtime(move || {
+        let mut observation = Observation::of(&state, own, &shared.replication.exchange.lock(), clock::now());
+        observation.clock = shared.naming.seen().max(Stamp(clock::stamp_us()));
+        observation.hints = shared.hints.status().values().map(|target| target.pending_bytes).sum();
+        let store = shared.replica.store();
+        if with_bytes {
+            observation.bytes = store.vnode_sizes();
+        }
+        if let Ok(space) = rustix::fs::statvfs(store.directory()) {
+            observation.disk_total = space.f_blocks.saturating_mul(space.f_frsize);
+            observation.disk_free = space.f_bavail.saturating_mul(space.f_frsize);
+        }
+        let alive = shared.peers.alive();
+        let is_silent = |node: NodeId| node != own && state.ring().is_member(node) && !alive.contains(&node);
+        let silent = shared.peers.views().into_iter().filter(|view| is_silent(view.node));
+        observation.silent_ms = silent.map(|view| (view.node, view.for_us / 1_000)).collect();
+        observation
+    });
+    // The default has epoch 0, so the driver waits.
+    observed.await.unwrap_or_default()
+}

@@ -1,0 +1,57 @@
+//! Applies this node's [`Duties`] as the cluster state changes.
+
+use std::sync::Arc;
+
+use trefoil::metadata::ClusterState;
+use trefoil::model::Stamp;
+use trefoil::received::Slice;
+use trefoil::topology::Duties;
+
+use super::Replication;
+use crate::clock;
+
+impl Replication {
+    /// Prepares the store and the exchange for a state, before requests use it. Ignores an older state. Blocks.
+    pub(crate) fn take_up(&self, state: &ClusterState) -> trefoil::Result<()> {
+        let mut followed = self.followed.lock();
+        if *followed >= Some(state.epoch()) {
+            return Ok(());
+        }
+        let (own, time) = (self.identity.node, Stamp(clock::stamp_us()));
+        let duties = Duties::of(state, own, &self.store.marks());
+        self.learning.store(Arc::new(duties.learning().clone()));
+        duties.take_up(&self.store, || self.exchange.lock(), clock::now(), time)?;
+        *followed = Some(state.epoch());
+        self.forget_dropped(state);
+        self.look_what_is_withheld();
+        if duties.acquired() > 0 {
+            tracing::info!(vnodes = duties.acquired(), "copying vnodes that are moving to this node");
+        }
+        if duties.lost() > 0 {
+            tracing::error!(
+                vnodes = duties.lost(),
+                "the data directory lacks vnodes that have moved to this node: it is an older copy; rebuilding them"
+            );
+        }
+        Ok(())
+    }
+
+    /// Releases the vnodes that this node does not hold in the state that requests use. Returns false if a later state
+    /// has been taken up already. Blocks.
+    pub(crate) fn let_go(&self, state: &ClusterState) -> trefoil::Result<bool> {
+        self.take_up(state)?;
+        let followed = self.followed.lock();
+        if *followed != Some(state.epoch()) {
+            return Ok(false);
+        }
+        Duties::of(state, self.identity.node, &self.store.marks()).let_go(&self.store)?;
+        let marks = self.store.marks();
+        self.known.lock().forget(|slice| marks.is_foreign(*slice));
+        Ok(true)
+    }
+
+    /// Whether this node holds a keyspace vnode as a learner. Its state is then part of a move, and no trouble.
+    pub(crate) fn is_learning(&self, slice: Slice) -> bool {
+        self.learning.load().contains(&slice)
+    }
+}

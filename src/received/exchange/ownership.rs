@@ -1,0 +1,40 @@
+//! Adjusts the exchange when vnodes leave this node, and when nodes leave the cluster.
+
+use super::{Exchange, Standing};
+use crate::model::{NodeId, Stamp};
+use crate::received::Slice;
+
+impl Exchange {
+    /// Forgets a keyspace vnode that this node does not hold under `placement`.
+    pub(crate) fn release(&mut self, slice: Slice, placement: u64) {
+        let Some(state) = self.slices.remove(&slice) else { return };
+        self.changes.remove(&(state.changed, slice));
+        self.pinned.remove(&slice);
+        self.aging.iter_mut().for_each(|(_, batch)| batch.retain(|(aging, _)| *aging != slice));
+        self.slices.extend(state.released(placement).map(|state| (slice, Box::new(state))));
+    }
+
+    /// Treats the retirement of `node` as the start of a last, empty incarnation. Once the reconciled watermark passes
+    /// `by`, which must be later than all the node's mutations, its incarnations leave the received sets.
+    pub(crate) fn retire(&mut self, node: NodeId, by: Stamp) {
+        if node != self.own && self.retired.insert(node) {
+            super::raise(&mut self.latest, node, u64::try_from(by.0).unwrap_or(0));
+        }
+    }
+
+    /// The placement version of a keyspace vnode that this node holds.
+    pub(crate) fn placement(&self, slice: Slice) -> Option<u64> {
+        self.slices.get(&slice).map(|state| state.placement).filter(|placement| *placement > 0)
+    }
+
+    /// The keyspace vnodes that this node holds and that await a rebuild.
+    pub fn withdrawn(&self) -> impl Iterator<Item = Slice> {
+        let held = self.slices.iter().filter(|(_, state)| state.placement > 0);
+        held.filter(|(_, state)| state.standing != Standing::Whole).map(|(slice, _)| *slice)
+    }
+
+    /// Whether this node holds the keyspace vnode and is not rebuilding it. An unknown one is not intact.
+    pub fn is_intact(&self, slice: Slice) -> bool {
+        self.slices.get(&slice).is_some_and(|state| state.placement > 0 && state.standing == Standing::Whole)
+    }
+}

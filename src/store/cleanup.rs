@@ -1,0 +1,128 @@
+//! Drops the data of foreign vnodes, as the least urgent kind of compaction.
+//!
+//! An SSTable with only foreign data is deleted at once. One that also has other data is copied block by block without
+//! the foreign vnodes, but not while vnodes are still moving, so that it is rewritten once per plan. No snapshot is
+//! kept: the new holders have the data. Nothing records the progress; the files themselves show what is left.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+
+use super::compacting::{Busy, Job};
+use super::load::Loader;
+use super::table::Table;
+use super::view::LiveFile;
+use super::{Content, Store, vnode_runs};
+use crate::compaction::{Action, Pace, Proceed};
+use crate::model::{TokenRange, Vnode};
+use crate::{Error, Result};
+
+impl Store {
+    /// Sets whether vnodes are still moving. That is assumed when the store opens.
+    pub fn set_moving(&self, is_moving: bool) {
+        self.is_moving.store(is_moving, Ordering::Relaxed);
+    }
+
+    /// Drops the foreign data of one file. Returns whether there was such a file.
+    pub(super) fn drop_foreign(&self, now_s: i64, pace: &dyn Pace) -> Result<bool> {
+        if self.marks().foreign.0.is_empty() {
+            return Ok(false);
+        }
+        let is_moving = self.is_moving.load(Ordering::Relaxed);
+        self.remove_foreign_quarantined()?;
+        if !is_moving {
+            self.flush_foreign()?;
+        }
+        let Some(claim) = self.compacting.claim(now_s, |busy| self.next_foreign(busy, is_moving)) else {
+            return Ok(false);
+        };
+        // Read after the claim: a vnode that is foreign now has had no valid data since before this file was written.
+        let (marks, table) = (self.marks(), &claim.running.table);
+        let keyspace = table.spec().keyspace;
+        for file in &claim.running.inputs {
+            let outputs = self.copy_without(table, file, |vnode| marks.is_foreign((keyspace, vnode)), pace);
+            let outputs = outputs.inspect_err(|error| self.set_aside(&claim.running, error, now_s))?;
+            self.replace_files(table, std::slice::from_ref(file), outputs)?;
+        }
+        Ok(true)
+    }
+
+    /// A file that can be deleted, or else one to rewrite.
+    fn next_foreign(&self, busy: &Busy, is_moving: bool) -> Option<Job> {
+        let (marks, mut mixed) = (self.marks(), None);
+        for table in self.memory.tables.load().values() {
+            let spec = table.spec();
+            let foreign = marks.foreign.runs(spec.keyspace);
+            // A restore lists the files that it has loaded.
+            if foreign.is_empty() || spec.content == Content::Loading {
+                continue;
+            }
+            for file in table.view().files.iter().filter(|file| !busy.files.contains(&file.meta.id)) {
+                let spans = &file.sstable.vnodes().spans;
+                let count = spans.iter().filter(|span| vnode_runs::covers(foreign, span.vnode, span.vnode)).count();
+                let job = || (Action::Merge, table.clone(), vec![file.clone()]);
+                match count {
+                    0 => {}
+                    all if all == spans.len() => return Some(job()),
+                    _ => mixed = mixed.or_else(|| Some(job())),
+                }
+            }
+        }
+        mixed.filter(|_| !is_moving)
+    }
+
+    /// Flushes the keyspaces whose memtables may have foreign data, which also releases their commit log.
+    fn flush_foreign(&self) -> Result<()> {
+        let keyspaces = self.memory.names.lock().take_unflushed_foreign();
+        if keyspaces.is_empty() {
+            return Ok(());
+        }
+        let tables = self.memory.tables.load_full();
+        let mut tables = tables.values().filter(|table| keyspaces.contains(&table.spec().keyspace));
+        let flushed = tables.try_for_each(|table| self.flush_table(table)).and_then(|()| self.release_log());
+        flushed.inspect_err(|_| self.memory.names.lock().add_unflushed_foreign(keyspaces.iter().copied()))
+    }
+
+    /// A damaged file with only foreign data is no loss.
+    fn remove_foreign_quarantined(&self) -> Result<()> {
+        for table in self.memory.tables.load_full().values() {
+            let keyspace = table.spec().keyspace;
+            for file in &table.view().quarantined {
+                let (marks, runs) = (self.marks(), &file.quarantine.vnodes);
+                if runs.iter().all(|(first, last)| vnode_runs::covers(marks.foreign.runs(keyspace), *first, *last)) {
+                    self.remove_quarantined(table, |other| other.meta.id == file.meta.id, |_| true)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Copies a file without some vnodes. The result is empty if nothing else is in it.
+    pub(super) fn copy_without(
+        &self,
+        table: &Arc<Table>,
+        file: &LiveFile,
+        is_left_out: impl Fn(Vnode) -> bool,
+        pace: &dyn Pace,
+    ) -> Result<Vec<Arc<LiveFile>>> {
+        if file.sstable.vnodes().spans.iter().all(|span| is_left_out(span.vnode)) {
+            return Ok(Vec::new());
+        }
+        let bits = self.identity.vnode_bits;
+        let kept = vnode_runs::collect((0..bits.count()).map(Vnode).filter(|vnode| !is_left_out(*vnode)));
+        let tokens = |(first, last)| TokenRange { after: bits.range(first).after, up_to: bits.range(last).up_to };
+        let tokens: Vec<TokenRange> = kept.into_iter().map(tokens).collect();
+        let read = |range: std::ops::Range<u64>| -> Result<Bytes> {
+            match pace.spend(range.end - range.start) {
+                Proceed::On => file.sstable.read_stored(range),
+                Proceed::Stop => Err(Error::Stopped),
+            }
+        };
+        let copy = Loader::of(self, table).copy(&file.sstable, &tokens, |ranges| Ok(ranges.into_iter().map(read)))?;
+        let Some(meta) = copy else { return Ok(Vec::new()) };
+        let path = self.file_path(meta.id);
+        let opened = self.vfs.sync_dir(&self.data_directory()).and_then(|()| self.open_file(meta));
+        Ok(vec![Arc::new(opened.inspect_err(|_| self.remove_file(&path))?)])
+    }
+}

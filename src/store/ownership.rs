@@ -1,0 +1,148 @@
+//! The manifest's record of which vnodes this store holds, for a ring that changes (cluster level 2).
+//!
+//! ```text
+//!   foreign ──acquire──► withdrawn ──rebuilt──► in service
+//!      ▲                     │                      │
+//!      └───────release───────┴──────────────────────┘
+//! ```
+//!
+//! **Invariant:** a foreign vnode is never read, has no received set and no watermarks, and can return to service only
+//! through a rebuild, which first removes its remaining data. Late or replayed records of a foreign vnode are inserted
+//! like all others, so that the flushed positions cover them, and are dropped from the files later.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use super::change::Change;
+use super::manifest::Manifest;
+use super::{Store, vnode_runs};
+use crate::Result;
+use crate::model::{KeyspaceId, Vnode};
+use crate::received::Slice;
+use crate::sstable::VnodeSpan;
+
+/// The vnodes of each keyspace that a store does not hold, as runs.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct Foreign(pub(super) BTreeMap<KeyspaceId, Arc<vnode_runs::Runs>>);
+
+impl Foreign {
+    pub(super) fn runs(&self, keyspace: KeyspaceId) -> &vnode_runs::Runs {
+        self.0.get(&keyspace).map_or(&[][..], |runs| &runs[..])
+    }
+
+    pub(super) fn contains(&self, (keyspace, vnode): Slice) -> bool {
+        vnode_runs::covers(self.runs(keyspace), vnode, vnode)
+    }
+}
+
+/// What the manifest records about changes of ownership.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Marks {
+    pub(super) foreign: Foreign,
+    pub(super) acquired: BTreeMap<Slice, u64>,
+}
+
+impl Marks {
+    /// Whether the store does not hold this keyspace vnode.
+    pub fn is_foreign(&self, slice: Slice) -> bool {
+        self.foreign.contains(slice)
+    }
+
+    /// The placement version under which the store last began to copy this keyspace vnode as a new holder.
+    pub fn acquired(&self, slice: Slice) -> Option<u64> {
+        self.acquired.get(&slice).copied()
+    }
+}
+
+impl Store {
+    /// The current marks.
+    pub fn marks(&self) -> Arc<Marks> {
+        self.memory.marks.load_full()
+    }
+
+    /// Whether a keyspace vnode is withdrawn because it is new here, and not because data was lost.
+    pub fn is_acquiring(&self, slice: Slice) -> bool {
+        let withdrawn = self.memory.withdrawn.load().get(&slice).copied();
+        withdrawn.is_some_and(|placement| self.memory.marks.load().acquired(slice) > Some(placement))
+    }
+
+    /// Withdraws keyspace vnodes that this store begins to hold, in one edit. Those in `acquired` must be copied as of
+    /// the given placement version. Those in `lost` should be here already, and count as lost under the given version.
+    pub fn acquire(&self, acquired: &BTreeMap<Slice, u64>, lost: &BTreeMap<Slice, u64>) -> Result<()> {
+        let mut manifest = self.manifest.lock();
+        let state = manifest.state();
+        let before = acquired.iter().map(|(slice, since)| (*slice, since.saturating_sub(1)));
+        let mut withdrawn: BTreeMap<Slice, u64> = before.collect();
+        withdrawn.extend(lost);
+        let mut changes = self.set_foreign(&manifest, &withdrawn.keys().copied().collect(), false);
+        changes.extend(withdrawn.iter().map(|(slice, placement)| {
+            let placement = state.withdrawn.get(slice).map_or(*placement, |known| *known.max(placement));
+            Change::Withdrawn(slice.0, slice.1, placement)
+        }));
+        changes.extend(acquired.iter().map(|((keyspace, vnode), since)| Change::Acquired(*keyspace, *vnode, *since)));
+        if changes.is_empty() {
+            return Ok(());
+        }
+        manifest.commit(changes)?;
+        let mut all = BTreeMap::clone(&self.memory.withdrawn.load());
+        all.extend(manifest.state().withdrawn.iter().filter(|(slice, _)| withdrawn.contains_key(slice)));
+        self.memory.withdrawn.store(Arc::new(all));
+        self.memory.names.lock().withdraw(withdrawn.into_keys());
+        self.publish_marks(&manifest);
+        Ok(())
+    }
+
+    /// Marks keyspace vnodes as foreign, in one edit. [`Store::compact_next`] drops their data.
+    pub fn release(&self, released: &BTreeSet<Slice>) -> Result<()> {
+        let mut manifest = self.manifest.lock();
+        let changes = self.set_foreign(&manifest, released, true);
+        if changes.is_empty() {
+            return Ok(());
+        }
+        manifest.commit(changes)?;
+        self.publish_marks(&manifest);
+        let mut withdrawn = BTreeMap::clone(&self.memory.withdrawn.load());
+        withdrawn.retain(|slice, _| !released.contains(slice));
+        self.memory.withdrawn.store(Arc::new(withdrawn));
+        Ok(())
+    }
+
+    /// The approximate size in SSTables of each keyspace vnode that has data and is not foreign, in bytes.
+    pub fn vnode_sizes(&self) -> BTreeMap<Slice, u64> {
+        let (marks, mut sizes) = (self.marks(), BTreeMap::<Slice, u64>::new());
+        for table in self.memory.tables.load().values() {
+            let keyspace = table.spec().keyspace;
+            for file in &table.view().files {
+                // Neighbouring vnodes share blocks, so the file's size is divided by rows.
+                let spans = &file.sstable.vnodes().spans;
+                let weight = |span: &VnodeSpan| u128::from(span.partitions) + u128::from(span.rows);
+                let total = spans.iter().map(weight).sum::<u128>().max(1);
+                for span in spans.iter().filter(|span| !marks.is_foreign((keyspace, span.vnode))) {
+                    let bytes = u128::from(file.meta.bytes).saturating_mul(weight(span)) / total;
+                    *sizes.entry((keyspace, span.vnode)).or_default() += bytes as u64;
+                }
+            }
+        }
+        sizes
+    }
+
+    /// Shows the manifest's marks to reads and inserts.
+    pub(super) fn publish_marks(&self, manifest: &Manifest) {
+        let marks = &manifest.state().marks;
+        self.memory.marks.store(Arc::new(marks.clone()));
+        self.memory.names.lock().set_foreign(marks.foreign.clone());
+    }
+
+    /// The changes that make these keyspace vnodes foreign, or no longer foreign.
+    fn set_foreign(&self, manifest: &Manifest, slices: &BTreeSet<Slice>, is_foreign: bool) -> Vec<Change> {
+        let foreign = &manifest.state().marks.foreign;
+        let keyspaces: BTreeSet<KeyspaceId> = slices.iter().map(|(keyspace, _)| *keyspace).collect();
+        let change = |keyspace: KeyspaceId| {
+            let will_be = |slice: Slice| if slices.contains(&slice) { is_foreign } else { foreign.contains(slice) };
+            let vnodes = (0..self.identity.vnode_bits.count()).map(Vnode);
+            let runs = vnode_runs::collect(vnodes.filter(|vnode| will_be((keyspace, *vnode))));
+            (runs != foreign.runs(keyspace)).then_some(Change::Foreign(keyspace, runs))
+        };
+        keyspaces.into_iter().filter_map(change).collect()
+    }
+}
