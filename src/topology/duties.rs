@@ -21,6 +21,9 @@ use crate::received::exchange::{Exchange, Greeted};
 use crate::ring::NodeState;
 use crate::store::{Marks, Store};
 
+#[cfg(test)]
+mod tests;
+
 /// How far a retired node's last timestamp may lie after the time at which this node learns of the retirement.
 const RETIREMENT_MARGIN_US: i64 = 2 * crate::received::namer::AHEAD_MAX_US;
 

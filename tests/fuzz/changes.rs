@@ -96,6 +96,8 @@ pub fn manifest() -> Vec<u8> {
     store.raise_purged_through(&[(slice.0, slice.1, Stamp(1))]).unwrap();
     store.withdraw(&BTreeMap::from([(slice, 1)])).unwrap();
     store.rebuilt(slice, &Told::new(ReceivedSet::default(), floors), Stamp(2)).unwrap();
+    store.release(&[slice].into()).unwrap();
+    store.acquire(&BTreeMap::from([(slice, 3)]), &BTreeMap::new()).unwrap();
     store.set_tables(&[]).unwrap();
     store.let_go(1).unwrap();
     store.forget_keyspaces(|_| true).unwrap();

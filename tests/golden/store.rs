@@ -7,7 +7,7 @@ use bytes::Bytes;
 use trefoil::codec::{CheckedRecord, RecordKind};
 use trefoil::model::{
     Cell, CellKind, ClusteringKey, ColumnId, CompactionOptions, Durability, Identity, KeyspaceId, Mutation,
-    MutationName, NodeId, PartitionKey, Row, Stamp, TableId, Timestamp, Type, VnodeBits,
+    MutationName, NodeId, PartitionKey, Row, Stamp, TableId, Timestamp, Type, Vnode, VnodeBits,
 };
 use trefoil::snapshot::TableLabel;
 use trefoil::store::{SnapshotScope, Store, StoreOptions, TableSpec};
@@ -107,6 +107,22 @@ fn older_manifests_are_read() {
     let vfs = written();
     replace(&vfs, "node/MANIFEST", &kept("manifest-sstable-2", &[]));
     check(&vfs);
+}
+
+#[test]
+fn foreign_and_acquired_vnodes_are_recorded_as_they_always_were() {
+    let vfs = written();
+    let (store, slice) = (open(&vfs), |vnode: u32| (KeyspaceId(3), Vnode(vnode)));
+    store.release(&[slice(1), slice(2), slice(3), slice(7)].into()).expect("released");
+    store.acquire(&[(slice(3), 5)].into(), &[].into()).expect("acquired");
+    drop(store);
+    replace(&vfs, "node/MANIFEST", &golden("v2/manifest-ownership", &read(&vfs, "node/MANIFEST")));
+    // Opening rewrites the manifest, so the second round reads that form.
+    for _ in 0..2 {
+        let store = open(&vfs);
+        assert_eq!((0..9).filter(|vnode| store.marks().is_foreign(slice(*vnode))).collect::<Vec<_>>(), [1, 2, 7]);
+        assert_eq!((store.marks().acquired(slice(3)), store.withdrawn().get(&slice(3))), (Some(5), Some(&4)));
+    }
 }
 
 /// The path of the one SSTable.

@@ -33,6 +33,7 @@ mod gone;
 mod groups;
 mod law;
 mod load;
+mod ownership;
 mod paging;
 mod quarantine;
 mod replication;
