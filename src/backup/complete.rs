@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use super::coverage::{Coverage, Quorum};
 use super::manifest::Scope;
 use super::part::Part;
 use super::piece::PieceHead;
@@ -126,35 +127,28 @@ pub fn check<'a>(
     keyspaces: impl Iterator<Item = &'a Keyspace>,
     present: &BTreeMap<NodeId, Chain>,
 ) -> Result<(), Incomplete> {
-    check_regions(state, keyspaces, present, &RequiredRegions::default())
+    check_regions(state, keyspaces, (present, &Coverage::default()), &RequiredRegions::default())
 }
 
-/// The same as [`check`], but only in the `required` regions.
+/// The same as [`check`], but only in the `required` regions, and counting only the copies that `coverage` confirms.
 pub fn check_regions<'a>(
     state: &ClusterState,
     keyspaces: impl Iterator<Item = &'a Keyspace>,
-    present: &BTreeMap<NodeId, Chain>,
+    (present, coverage): (&BTreeMap<NodeId, Chain>, &Coverage),
     required: &RequiredRegions,
 ) -> Result<(), Incomplete> {
     let ring = state.ring();
+    let closed = present.keys().map(|node| (*node, Stamp::default())).collect();
     for keyspace in keyspaces {
         for vnode in (0..ring.vnode_bits().count()).map(Vnode) {
-            let replicas = ring.replicas_of(keyspace, vnode);
-            let mut regions: BTreeMap<_, (usize, usize)> = BTreeMap::new();
-            for replica in &replicas.nodes {
-                let counts = regions.entry(replica.region).or_default();
-                counts.0 += 1;
-                counts.1 += usize::from(present.contains_key(&replica.node));
-            }
-            for (region, (copies, found)) in regions {
-                let needed = copies / 2 + 1;
+            for Quorum { region, needed, present, .. } in coverage.quorums(state, (keyspace, vnode), &closed) {
                 let region = ring.region_names().nth(usize::from(region.0)).unwrap_or_default();
-                if found < needed && required.includes(region) {
+                if present < needed && required.includes(region) {
                     return Err(Incomplete::NoQuorum {
                         keyspace: keyspace.name.clone(),
                         vnode,
                         region: region.to_owned(),
-                        present: found,
+                        present,
                         needed,
                     });
                 }

@@ -23,7 +23,9 @@ use super::intent::Intent;
 use super::layout::{self, Key};
 use super::manifest::{Manifest, Scope};
 use super::part::Part;
+use crate::metadata::ClusterState;
 use crate::model::{NodeId, Stamp};
+use crate::ring::NodeState;
 
 const DAY_US: i64 = 24 * 3_600 * 1_000_000;
 
@@ -227,6 +229,9 @@ impl Needed {
                 *first = (*first).min(part.first_piece);
             }
         }
+        for (node, first) in logs_without_data(facts) {
+            logs.entry(node).or_insert(first);
+        }
         Needed { keys, under_way, logs }
     }
 
@@ -239,6 +244,24 @@ impl Needed {
         };
         by_kind || self.keys.contains(text)
     }
+}
+
+/// The nodes that held no vnodes at the newest backup, each with its first chunk that is needed without a part. A spare
+/// keeps its last one, from which it continues the numbering, and a retired node keeps none.
+fn logs_without_data(facts: &Facts) -> BTreeMap<NodeId, u64> {
+    let newest = facts.manifests.iter().max_by_key(|manifest| manifest.cut);
+    let Some(state) = newest.and_then(|manifest| ClusterState::decode(manifest.state.clone()).ok()) else {
+        return BTreeMap::new();
+    };
+    let with_data: BTreeSet<NodeId> = state.ring().data_nodes().map(|node| node.id).collect();
+    let mut logs = BTreeMap::new();
+    for (id, number) in facts.objects.iter().filter_map(|object| layout::parse_piece(&object.key)) {
+        if let Some(node) = state.ring().node(id).filter(|_| !with_data.contains(&id)) {
+            let first = if node.state == NodeState::Gone { u64::MAX } else { number };
+            logs.entry(id).and_modify(|known| *known = first.max(*known)).or_insert(first);
+        }
+    }
+    logs
 }
 
 #[cfg(test)]

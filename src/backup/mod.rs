@@ -22,6 +22,7 @@
 
 mod complete;
 mod condemned;
+mod coverage;
 mod followed;
 mod index;
 mod intent;
@@ -29,6 +30,7 @@ pub mod layout;
 mod left_out;
 mod manifest;
 pub mod mark;
+mod moves;
 mod object;
 #[cfg(test)]
 mod outage_simulation;
@@ -44,14 +46,18 @@ mod tests;
 
 pub use complete::{Chain, Incomplete, check, check_regions, lacks_restored_data};
 pub use condemned::{Condemned, Hold, Lease};
+pub use coverage::{Coverage, Holding, has_moved};
 pub use followed::{FollowedBackup, LogCursor, restorable};
 pub use index::{Index, IndexEntry};
 pub use intent::{Intent, LASTS_MAX_US, Phase};
 pub use left_out::{ArchivedWrites, LeftOut};
 pub use manifest::{Absent, Listed, ListedPart, ListedPiece, Manifest, Scope};
+pub use moves::BackedUp;
 pub use object::{Head, HeadRead, Kind};
 pub use part::{Part, StoredFile};
-pub use partial::{PARTIAL_TAG, RESTORED_TAG, SCHEDULED_TAG, completes_partially, is_outage, satisfying_schedule};
+pub use partial::{
+    PARTIAL_TAG, RESTORED_TAG, SCHEDULED_TAG, TOPOLOGY_TAG, completes_partially, is_outage, satisfying_schedule,
+};
 pub use piece::{Piece, PieceHead, StateAt};
 pub use reach::{KeyspaceReach, RequiredRegions};
 pub use source::{Covered, covering};

@@ -12,8 +12,8 @@ use uuid::Uuid;
 
 use super::simulation::Random;
 use super::{
-    ArchivedWrites, Chain, FollowedBackup, IndexEntry, KeyspaceReach, LeftOut, LogCursor, PARTIAL_TAG, Part, PieceHead,
-    RequiredRegions, SCHEDULED_TAG, Scope, check_regions, completes_partially, is_outage, restorable,
+    ArchivedWrites, Chain, Coverage, FollowedBackup, IndexEntry, KeyspaceReach, LeftOut, LogCursor, PARTIAL_TAG, Part,
+    PieceHead, RequiredRegions, SCHEDULED_TAG, Scope, check_regions, completes_partially, is_outage, restorable,
     satisfying_schedule,
 };
 use crate::commitlog::Position;
@@ -134,7 +134,13 @@ impl World {
         let chain = |log: &Vec<PieceHead>| Some((log[0].node, Chain::of(&part(log[0].node), log, at).ok()?));
         let present: BTreeMap<NodeId, Chain> = self.logs.iter().filter_map(chain).collect();
         let keyspaces = Scope::Keyspace(keyspace).keyspaces(&self.state);
-        check_regions(&self.state, keyspaces, &present, &RequiredRegions::only([region.to_owned()])).is_ok()
+        check_regions(
+            &self.state,
+            keyspaces,
+            (&present, &Coverage::default()),
+            &RequiredRegions::only([region.to_owned()]),
+        )
+        .is_ok()
     }
 
     /// Whether a restore reads the write: it is in some log, before any gap.

@@ -18,6 +18,9 @@ pub const SCHEDULED_TAG: &str = "scheduled";
 /// The tag of the backup that follows a restore.
 pub const RESTORED_TAG: &str = "restored";
 
+/// The tag of a backup that a change of the ring needs.
+pub const TOPOLOGY_TAG: &str = "topology";
+
 /// The tag of a partial backup. Operators cannot give it.
 pub const PARTIAL_TAG: &str = "scheduled-partial";
 

@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::coverage::{Coverage, Quorum};
 use crate::metadata::ClusterState;
 use crate::model::{Keyspace, KeyspaceId, NodeId, Stamp, Vnode};
 
@@ -45,21 +46,26 @@ pub struct KeyspaceReach {
 impl KeyspaceReach {
     /// `closed` has the nodes with a part, each with the closed timestamp at the end of its gapless log.
     pub fn of(state: &ClusterState, keyspace: &Keyspace, closed: &BTreeMap<NodeId, Stamp>) -> KeyspaceReach {
+        KeyspaceReach::covered(state, keyspace, closed, &Coverage::default())
+    }
+
+    /// The same, counting only the copies that `coverage` confirms.
+    pub fn covered(
+        state: &ClusterState,
+        keyspace: &Keyspace,
+        closed: &BTreeMap<NodeId, Stamp>,
+        coverage: &Coverage,
+    ) -> KeyspaceReach {
         let ring = state.ring();
-        let mut regions: BTreeMap<String, Option<Stamp>> = BTreeMap::new();
-        for name in ring.region_names() {
-            let number = ring.region(name);
-            let of_vnode = |vnode| {
-                let replicas = ring.replicas_of(keyspace, Vnode(vnode)).nodes;
-                let local = replicas.iter().filter(|replica| Some(replica.region) == number);
-                let mut times: Vec<Option<Stamp>> = local.map(|replica| closed.get(&replica.node).copied()).collect();
-                times.sort_unstable_by(|one, other| other.cmp(one));
-                times.get(times.len() / 2).copied()
-            };
-            if let Some(reach) = (0..ring.vnode_bits().count()).filter_map(of_vnode).min() {
-                regions.insert(name.to_owned(), reach);
+        let mut lowest = BTreeMap::new();
+        for vnode in (0..ring.vnode_bits().count()).map(Vnode) {
+            for Quorum { region, reach, .. } in coverage.quorums(state, (keyspace, vnode), closed) {
+                let known = lowest.entry(region).or_insert(reach);
+                *known = reach.min(*known);
             }
         }
+        let named = |name: &str| Some((name.to_owned(), *lowest.get(&ring.region(name)?)?));
+        let regions = ring.region_names().filter_map(named).collect();
         KeyspaceReach { id: keyspace.id, name: keyspace.name.clone(), regions }
     }
 

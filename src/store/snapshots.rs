@@ -27,7 +27,7 @@ use super::table::Table;
 use crate::codec::sha256::Sha256;
 use crate::commitlog::Position;
 use crate::model::{KeyspaceId, TableId, Vnode};
-use crate::received::ReceivedSets;
+use crate::received::{ReceivedSets, Slice};
 use crate::snapshot::{Cause, Damaged, Directory, Draft, Found, Snapshot, TableInfo, check_name};
 use crate::{Error, Result};
 
@@ -77,6 +77,8 @@ pub fn backup_snapshot_name(backup: Uuid) -> String {
 pub(super) struct Held {
     position: Position,
     received: ReceivedSets,
+    /// The slices that must not await a rebuild; `None`: all.
+    required: Option<BTreeSet<Slice>>,
 }
 
 /// All snapshots of a node.
@@ -169,7 +171,7 @@ impl Store {
         if self.snapshots.list().whole.values().any(|snapshot| snapshot.name == name) {
             return Err(Error::invalid(format!("snapshot {name:?}"), "a snapshot with this name already exists"));
         }
-        self.snapshot_of(name, Cause::Operator, scope, made_at_us)
+        self.snapshot_of(name, Cause::Operator, scope, made_at_us, None)
     }
 
     /// The snapshot of a backup's part, called `backup-<uuid>`; the one that is there if it was made before. Nothing but
@@ -180,19 +182,38 @@ impl Store {
     /// [`Error::Quarantined`] where a file of the tables is, and [`Error::Withdrawn`] where a vnode of theirs is being rebuilt:
     /// what is there would not be this node's part.
     pub fn create_backup_snapshot(&self, backup: Uuid, scope: SnapshotScope, made_at_us: i64) -> Result<Arc<Snapshot>> {
+        self.create_part_snapshot(backup, scope, made_at_us, None)
+    }
+
+    /// The same for a part that is a copy only of the `required` slices. Others may be withdrawn: the node is still
+    /// copying them.
+    pub fn create_part_snapshot(
+        &self,
+        backup: Uuid,
+        scope: SnapshotScope,
+        made_at_us: i64,
+        required: Option<BTreeSet<Slice>>,
+    ) -> Result<Arc<Snapshot>> {
         let name = backup_snapshot_name(backup);
         let _held = self.snapshots.changing.lock();
         let is_it = |snapshot: &&Arc<Snapshot>| snapshot.cause == Cause::Backup && snapshot.name == name;
         if let Some(made) = self.snapshots.list().whole.values().find(is_it) {
             return Ok(made.clone());
         }
-        self.snapshot_of(&name, Cause::Backup, scope, made_at_us)
+        self.snapshot_of(&name, Cause::Backup, scope, made_at_us, required)
     }
 
     /// The caller holds `snapshots.changing`.
-    fn snapshot_of(&self, name: &str, cause: Cause, scope: SnapshotScope, made_at_us: i64) -> Result<Arc<Snapshot>> {
+    fn snapshot_of(
+        &self,
+        name: &str,
+        cause: Cause,
+        scope: SnapshotScope,
+        made_at_us: i64,
+        required: Option<BTreeSet<Slice>>,
+    ) -> Result<Arc<Snapshot>> {
         // Before it is looked which tables there are: what is written to one that comes later lies behind it in the log.
-        let held = self.held_now()?;
+        let held = Held { required, ..self.held_now()? };
         let tables = self.memory.tables.load_full();
         let tables: Vec<Arc<Table>> = match scope {
             SnapshotScope::All => tables.values().cloned().collect(),
@@ -202,13 +223,13 @@ impl Store {
             SnapshotScope::Table(table) => vec![tables.get(&table).cloned().ok_or(Error::UnknownTable { table })?],
         };
         // Before anything is flushed for it.
-        self.lacks_nothing(&tables)?;
+        self.lacks_nothing(&tables, held.required.as_ref())?;
         self.take_snapshot(name, cause, made_at_us, held, &tables)
     }
 
     /// Refuses tables of which something is lost here: their snapshot could not hold all that it says. What this
     /// answers holds for as long as the caller holds the manifest.
-    fn lacks_nothing(&self, tables: &[Arc<Table>]) -> Result<()> {
+    fn lacks_nothing(&self, tables: &[Arc<Table>], required: Option<&BTreeSet<Slice>>) -> Result<()> {
         if let Some(file) = tables.iter().find_map(|table| table.view().quarantined.first().cloned()) {
             return Err(self.quarantined_error(&file));
         }
@@ -216,7 +237,8 @@ impl Store {
         for table in tables {
             let spec = table.spec();
             let of_it = (spec.keyspace, Vnode(0))..=(spec.keyspace, Vnode(u32::MAX));
-            if let Some(((_, vnode), _)) = withdrawn.range(of_it).next() {
+            let mut lost = withdrawn.range(of_it).map(|(slice, _)| slice);
+            if let Some((_, vnode)) = lost.find(|slice| required.is_none_or(|required| required.contains(*slice))) {
                 return Err(Error::Withdrawn { table: spec.id, vnode: *vnode });
             }
         }
@@ -257,7 +279,7 @@ impl Store {
         self.sync()?;
         let mut names = self.memory.names.lock();
         let received = names.sets().clone();
-        Ok(Held { position: names.inserted(), received })
+        Ok(Held { position: names.inserted(), received, required: None })
     }
 
     /// The caller holds `snapshots.changing`, so that none of the tables goes meanwhile.
@@ -266,7 +288,7 @@ impl Store {
         name: &str,
         cause: Cause,
         made_at_us: i64,
-        Held { position, mut received }: Held,
+        Held { position, mut received, required }: Held,
         tables: &[Arc<Table>],
     ) -> Result<Arc<Snapshot>> {
         let mut infos: Vec<TableInfo> = tables.iter().map(|table| table.spec().info()).collect();
@@ -279,7 +301,7 @@ impl Store {
             let manifest = self.manifest.lock();
             if !cause.is_own() {
                 // A flush takes seconds, and damage may have been found meanwhile.
-                self.lacks_nothing(tables)?;
+                self.lacks_nothing(tables, required.as_ref())?;
             }
             let is_one = |table| infos.binary_search_by_key(&table, |info| info.id).is_ok();
             let mut files: Vec<_> =

@@ -31,7 +31,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
-use trefoil::backup::{Intent, KeyspaceReach, Phase};
+use trefoil::backup::{BackedUp, Intent, KeyspaceReach, Phase};
 use trefoil::metadata::ClusterState;
 use trefoil::model::{Identity, Stamp};
 use trefoil_s3::repository::Repository;
@@ -96,6 +96,8 @@ pub struct Archive {
     newest: Mutex<Option<Stamp>>,
     /// The restorable time of each keyspace, as last computed.
     restorable: Mutex<Vec<KeyspaceReach>>,
+    /// This node's place in the newest full backup, once the bucket has been read for it.
+    pub(crate) backed_up: Mutex<Option<BackedUp>>,
     opened: Instant,
     pub(crate) parts: Mutex<BTreeMap<Uuid, PartProgress>>,
     /// Intents as they were last read or written. Those that are over do not change any more.
@@ -143,6 +145,7 @@ impl Archive {
             states: Arc::new(states),
             newest: Mutex::default(),
             restorable: Mutex::default(),
+            backed_up: Mutex::default(),
             opened: Instant::now(),
             parts: Mutex::default(),
             known: Mutex::default(),

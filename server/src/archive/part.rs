@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use arc_swap::ArcSwap;
 use tokio::time::Instant;
 use trefoil::backup::{Part, StoredFile};
 use trefoil::commitlog::Position;
@@ -90,19 +89,17 @@ impl Archive {
         Ok(number)
     }
 
-    /// What the bucket is told of a snapshot whose files it has.
+    /// The part for a snapshot whose files are uploaded. `state` was in force before the snapshot, and so before the
+    /// cut. Log chunks record later versions with their times.
     pub(crate) async fn part_of(
         &self,
         backup: Uuid,
         snapshot: &Snapshot,
         condemned: &CondemnedKeys,
-        cluster: &ArcSwap<ClusterState>,
-        now: impl FnOnce() -> Stamp,
+        state: &ClusterState,
+        now: Stamp,
     ) -> Result<Part, StepError> {
-        // First the state, then the time: the cut is later, so that the state was in force before it. What comes after
-        // it is told by pieces of the log, with times, and counts only where it was before the cut.
-        let state = cluster.load_full();
-        let made_at = now().max(Stamp(snapshot.made_at_us));
+        let made_at = now.max(Stamp(snapshot.made_at_us));
         let end = self.end().ok_or(StepError::LogUnknown)?;
         let stored = |meta: &SstableMeta| StoredFile { meta: meta.clone(), suffix: condemned.suffix(&meta.hash) };
         Ok(Part {

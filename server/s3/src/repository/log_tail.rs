@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 
 use futures_util::future::join_all;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use trefoil::backup::{ArchivedWrites, Chain, Incomplete, Manifest, Part, PieceHead, StateAt};
+use trefoil::backup::{ArchivedWrites, Chain, Holding, Incomplete, Manifest, Part, PieceHead, StateAt};
 use trefoil::commitlog::Logged;
 use trefoil::metadata::ClusterState;
 use trefoil::model::{Stamp, TableId};
@@ -52,6 +52,8 @@ pub(super) struct LogTail {
     /// The names in the part, and in those pieces that hold nothing later than the time.
     pub(super) names: ReceivedSets,
     pub(super) states: States,
+    /// The vnodes of which the part and these chunks are a copy.
+    pub(super) holding: Holding,
     /// Whether the pieces close the time.
     pub(super) chain: Result<Chain, Incomplete>,
     /// The writes in all chunks that were read.
@@ -59,9 +61,11 @@ pub(super) struct LogTail {
 }
 
 impl LogTail {
-    fn new(part: Part) -> LogTail {
+    fn new(part: Part) -> Result<LogTail> {
+        let holding = Holding::of(part.node, &decoded(&part.key(), ClusterState::decode(part.state.clone()))?);
         let (names, chain) = (part.received.clone(), Err(Incomplete::NotClosed { node: part.node, told: None }));
-        LogTail { part, pieces: Vec::new(), names, states: States::default(), chain, writes: ArchivedWrites::default() }
+        let (states, writes) = (States::default(), ArchivedWrites::default());
+        Ok(LogTail { part, pieces: Vec::new(), names, states, holding, chain, writes })
     }
 
     /// The latest time that the chunks are complete for, if they continue the part.
@@ -100,7 +104,7 @@ impl LogTail {
             if !has_later(head, span.at) {
                 names.iter().for_each(|(slice, set)| self.names.entry(*slice).or_default().union(set));
             }
-            states.into_iter().try_for_each(|state| self.states.take(&head.key(), state, span))?;
+            states.into_iter().try_for_each(|state| self.states.take(&head.key(), state, span, &mut self.holding))?;
         }
         Ok(())
     }
@@ -136,7 +140,7 @@ pub(super) struct States {
 impl States {
     /// The first piece behind a part tells of states before it, too: what had come to its end when the backup was begun
     /// is in its files.
-    fn take(&mut self, key: &str, known: StateAt, span: Span) -> Result<()> {
+    fn take(&mut self, key: &str, known: StateAt, span: Span, holding: &mut Holding) -> Result<()> {
         if known.applied_at > span.at {
             return Ok(());
         }
@@ -144,6 +148,7 @@ impl States {
             self.loading.append(&mut self.last);
         }
         let state = decoded(key, ClusterState::decode(known.state))?;
+        holding.observe(&state);
         self.last = under_restore(&state);
         if self.newest.as_ref().is_none_or(|newest| state.epoch() > newest.epoch()) {
             self.newest = Some(state);
@@ -165,7 +170,7 @@ pub(super) fn under_restore(state: &ClusterState) -> BTreeSet<TableId> {
 impl Repository {
     /// The pieces behind a part, without a gap, up to the one that closes the time, if one does.
     pub(super) async fn log_tail(&self, part: Part, span: Span) -> Result<LogTail> {
-        let mut tail = LogTail::new(part);
+        let mut tail = LogTail::new(part)?;
         let (node, first) = (tail.part.node, tail.part.first_piece);
         let next = first..first.saturating_add(NEXT_PIECES);
         let next = join_all(next.map(|number| self.head(node, number))).await;
@@ -181,7 +186,7 @@ impl Repository {
     /// The same pieces again as when `last` was the last of them, whatever has come since.
     pub(super) async fn log_tail_up_to(&self, part: Part, last: u64, span: Span) -> Result<LogTail> {
         let numbers = part.first_piece..=last;
-        let mut tail = LogTail::new(part);
+        let mut tail = LogTail::new(part)?;
         self.take_heads(&mut tail, numbers, span).await?;
         Ok(tail)
     }

@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::try_join_all;
 use trefoil::backup::{
-    ArchivedWrites, Chain, Covered, Incomplete, KeyspaceReach, Manifest, Part, PieceHead, RequiredRegions, Scope,
-    check_regions, covering,
+    ArchivedWrites, Chain, Coverage, Covered, Incomplete, KeyspaceReach, Manifest, Part, PieceHead, RequiredRegions,
+    Scope, check_regions, covering, has_moved,
 };
 use trefoil::commitlog::Logged;
 use trefoil::metadata::ClusterState;
@@ -34,6 +34,8 @@ pub struct Moment {
     pub state: ClusterState,
     /// What there is of each node.
     pub sources: BTreeMap<NodeId, Source>,
+    /// The vnodes of which each source is a copy.
+    coverage: Coverage,
     /// Tables that a restore was loading at some moment between the backup and the time.
     loading: BTreeSet<TableId>,
     /// The reach of the keyspaces that were asked for.
@@ -97,6 +99,7 @@ pub(super) struct Reached {
     /// The data that is asked for; at first, all that the backup has.
     pub(super) scope: Scope,
     required: RequiredRegions,
+    coverage: Coverage,
     loading: BTreeSet<TableId>,
     pub(super) logs: Vec<LogTail>,
 }
@@ -105,7 +108,13 @@ impl Reached {
     /// How far the logs that were read reach for each keyspace of `scope`.
     pub(super) fn keyspaces(&self, scope: Scope) -> Vec<KeyspaceReach> {
         let closed = self.logs.iter().filter_map(|log| Some((log.part.node, log.closed()?))).collect();
-        scope.keyspaces(&self.state).map(|keyspace| KeyspaceReach::of(&self.state, keyspace, &closed)).collect()
+        let reach = |keyspace| KeyspaceReach::covered(&self.state, keyspace, &closed, &self.coverage);
+        scope.keyspaces(&self.state).map(reach).collect()
+    }
+
+    /// Whether the backup lacks a quorum, and vnodes may have moved to nodes that it has no copy from.
+    pub(super) fn is_outdated(&self) -> bool {
+        has_moved(&self.state) && !self.has_required_quorums()
     }
 
     /// Whether the backup has a quorum in every required region, however far its logs reach.
@@ -149,14 +158,17 @@ impl Reached {
             format!("the archive {reach} {at} (waiting for {}); {advice}", nodes.join(", "))
         } else {
             let gaps = others.iter().filter_map(|log| log.chain.as_ref().err());
-            let causes: Vec<String> = [&no_quorum].into_iter().chain(gaps).map(Incomplete::to_string).collect();
+            let mut causes: Vec<String> = [&no_quorum].into_iter().chain(gaps).map(Incomplete::to_string).collect();
+            if self.is_outdated() {
+                causes.push("replicas that received a vnode after the backup was taken do not count".to_owned());
+            }
             format!("the archive {reach} {at}: {}; choose an earlier time or another backup", causes.join("; "))
         };
         Err(refused(self.manifest.backup, reason))
     }
 
     fn check_quorum(&self, present: &BTreeMap<NodeId, Chain>) -> Result<(), Incomplete> {
-        check_regions(&self.state, self.scope.keyspaces(&self.state), present, &self.required)
+        check_regions(&self.state, self.scope.keyspaces(&self.state), (present, &self.coverage), &self.required)
     }
 
     /// Fails if a region that was named does not exist, or if none of them has any of the data.
@@ -229,7 +241,8 @@ impl Repository {
                 state = newest;
             }
         }
-        Ok(Reached { at, scope: manifest.scope, required: self.required.clone(), manifest, state, loading, logs })
+        let (required, coverage) = (self.required.clone(), logs.iter().map(|log| log.holding.clone()).collect());
+        Ok(Reached { at, scope: manifest.scope, required, coverage, manifest, state, loading, logs })
     }
 
     /// The moment that was reached, if there is enough of it.
@@ -240,14 +253,14 @@ impl Repository {
 
     async fn load_moment(&self, reached: Reached) -> Result<Moment> {
         let (wanted, all) = (reached.keyspaces(reached.scope), reached.keyspaces(reached.manifest.scope));
-        let Reached { at, manifest, state, loading, required, mut logs, .. } = reached;
+        let Reached { at, manifest, state, loading, required, coverage, mut logs, .. } = reached;
         let common = all.iter().map(KeyspaceReach::through).fold(Some(at), Ord::min);
         let is_reached = |it: &KeyspaceReach| it.has_copy() && it.required(&required).all(|reach| reach >= Some(at));
         let unreached = all.iter().filter(|keyspace| !is_reached(keyspace)).map(|keyspace| keyspace.id).collect();
         try_join_all(logs.iter_mut().map(|log| self.all_names(log, at))).await?;
         let source = |LogTail { part, pieces, names, .. }| (part.node, Source { part, pieces, names });
         let sources = logs.into_iter().map(source).collect();
-        Ok(Moment { at, manifest, state, sources, loading, wanted, unreached, common, ends: None })
+        Ok(Moment { at, manifest, state, sources, coverage, loading, wanted, unreached, common, ends: None })
     }
 }
 
@@ -310,26 +323,21 @@ impl Moment {
     }
 
     /// Whose copies of a slice amount to all of them: one node's if that is known to have every name, else those of all
-    /// nodes that may have something of it.
+    /// replicas. A former holder's leftovers, and a part from before its node got the slice, are never read.
     ///
     /// All are read too where names do not tell: where a replica has lost something and they were not compared since
     /// ([`ClusterState::names_tell`]), and where it is not known of each replica what it had. One that was gone by then
     /// may have handed out before, without its name, what had reached nobody else. And all are read where purging is
     /// suspended: a tombstone that hides a backdated write may be left on one replica only.
     pub fn copies(&self, slice: Slice) -> Vec<NodeId> {
-        let replicas = self.state.keyspace(slice.0).map(|keyspace| self.state.ring().replicas_of(keyspace, slice.1));
-        let set = |source: &Source| source.names.get(&slice).cloned().unwrap_or_default();
-        let holds = |node: &NodeId| replicas.as_ref().is_some_and(|replicas| replicas.contains(*node));
-        let mut sets: Vec<(NodeId, ReceivedSet)> = self
-            .sources
-            .iter()
-            .filter(|(node, source)| holds(node) || source.names.contains_key(&slice))
-            .map(|(node, source)| (*node, set(source)))
-            .collect();
+        let Some(keyspace) = self.state.keyspace(slice.0) else { return Vec::new() };
+        let replicas = self.coverage.replicas(&self.state, keyspace, slice.1);
+        let copy = |(node, is_copy): &(NodeId, bool)| self.sources.get(node).filter(|_| *is_copy);
+        let set = |source: &Source| (source.part.node, source.names.get(&slice).cloned().unwrap_or_default());
+        let mut sets: Vec<(NodeId, ReceivedSet)> = replicas.iter().filter_map(copy).map(set).collect();
         // All of a zone's nodes together have one whole copy.
         sets.sort_by_key(|(node, _)| (self.state.ring().node(*node).map(|node| &node.zone), *node));
-        let is_known = |node: &NodeId| self.sources.get(node).is_some_and(|source| source.is_known_at(self.at));
-        let are_known = replicas.iter().flat_map(|replicas| &replicas.nodes).all(|replica| is_known(&replica.node));
+        let are_known = replicas.iter().all(|replica| copy(replica).is_some_and(|source| source.is_known_at(self.at)));
         let mut suspended = self.state.suspended_tables().filter_map(|suspended| self.state.table(suspended.table));
         let is_suspended = suspended.any(|table| table.keyspace == slice.0);
         match covering(&sets) {

@@ -16,6 +16,10 @@ use super::point_in_time::{ArchiveEnds, Reached, refused};
 use super::{Moment, Repository, decoded, layout};
 use crate::{Class, Error, Result};
 
+/// How many backups are examined that predate a move. Backups overlap, so the one that covers the move need not have
+/// the latest cut.
+const OUTDATED_MAX: usize = 4;
+
 /// What is asked for, as it was called at the time.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Wanted {
@@ -79,11 +83,14 @@ impl Repository {
     /// follow, only the last chunk is looked at.
     async fn archived_writes(&self, base: &Reached, keyspaces: &[KeyspaceReach]) -> Result<ArchivedWrites> {
         let mut writes = ArchivedWrites::default();
-        let mut unread: Vec<(NodeId, u64)> = base.manifest.absent.iter().map(|absent| (absent.node, 0)).collect();
+        let with_data: Vec<NodeId> = base.state.ring().data_nodes().map(|node| node.id).collect();
+        let has_part = |node: NodeId| base.logs.iter().any(|log| log.part.node == node);
+        let mut unread: Vec<(NodeId, u64)> =
+            with_data.iter().filter(|node| !has_part(**node)).map(|node| (*node, 0)).collect();
         for log in &base.logs {
             writes.merge(&log.writes);
             writes.add_pace(&log.pieces);
-            if !log.is_open() {
+            if !log.is_open() && with_data.contains(&log.part.node) {
                 unread.push((log.part.node, log.next()));
             }
         }
@@ -113,12 +120,17 @@ impl Repository {
         let index = self.index().await?;
         let older = index.entries.iter().rev().filter(|entry| at.is_none_or(|at| entry.cut <= at));
         let (mut resolved, mut fallback): (Option<(Scope, ClusterState)>, Option<Reached>) = (None, None);
+        let mut outdated: Vec<Reached> = Vec::new();
         for entry in older.filter(|entry| wanted.may_be_in(entry.scope)) {
+            if outdated.len() == OUTDATED_MAX {
+                break;
+            }
             if resolved.as_ref().is_some_and(|(scope, state)| !entry.scope.covers(*scope, state)) {
                 continue;
             }
             match self.fit(wanted, entry).await? {
                 Fit::AllRegions => match self.reach_for(wanted, entry.backup, at).await? {
+                    Ok(whole) if whole.is_outdated() => outdated.push(whole),
                     Ok(whole) => return Ok(better(whole, fallback, when)),
                     Err(other) => resolved = Some(*other),
                 },
@@ -129,7 +141,10 @@ impl Repository {
                 Fit::RequiredRegions | Fit::None => {}
             }
         }
-        fallback.ok_or_else(|| none_holds(wanted, at, &index.entries))
+        match outdated.into_iter().next() {
+            Some(newest) => Ok(better(newest, fallback, when)),
+            None => fallback.ok_or_else(|| none_holds(wanted, at, &index.entries)),
+        }
     }
 
     /// A backup and its logs, narrowed to `wanted`. If its scope does not cover that: what the name stood for.

@@ -18,12 +18,12 @@ use futures_util::future::join_all;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use tokio::time::Instant;
 use trefoil::backup::{
-    Absent, Chain, Incomplete, IndexEntry, Intent, Listed, ListedPart, ListedPiece, Manifest, PARTIAL_TAG, Part, Phase,
-    PieceHead, Scope, check, completes_partially, lacks_restored_data, layout,
+    Absent, Chain, Coverage, Holding, Incomplete, IndexEntry, Intent, Listed, ListedPart, ListedPiece, Manifest,
+    PARTIAL_TAG, Part, Phase, PieceHead, RequiredRegions, Scope, check_regions, completes_partially,
+    lacks_restored_data, layout,
 };
 use trefoil::metadata::ClusterState;
 use trefoil::model::{NodeId, Stamp};
-use trefoil::ring::NodeState;
 use trefoil_proto::convert::schema as convert;
 use trefoil_proto::v1;
 use trefoil_proto::v1::backup_call::Call;
@@ -199,7 +199,7 @@ impl Job {
             match self.chain(node, cut).await? {
                 Ok(chain) => drop(chains.insert(node, chain)),
                 Err(gap @ Incomplete::Gap { .. }) => drop(gaps.insert(node, gap.to_string())),
-                Err(late) if self.nodes.get(&node).is_some_and(|seen| seen.is_absent(patience)) => {
+                Err(late) if self.nodes.get(&node).is_none_or(|seen| seen.is_absent(patience)) => {
                     gaps.insert(node, late.to_string());
                 }
                 Err(_) => {
@@ -218,7 +218,9 @@ impl Job {
                 gaps.insert(*node, "it had not loaded a restored table yet".to_owned());
             }
         }
-        let Err(incomplete) = check(&state, intent.scope.keyspaces(&state), &chains) else {
+        let (keyspaces, coverage) = (intent.scope.keyspaces(&state), self.coverage(cut, &chains)?);
+        let Err(incomplete) = check_regions(&state, keyspaces, (&chains, &coverage), &RequiredRegions::default())
+        else {
             return self.finish(intent, cut, &state, &chains, &gaps).await;
         };
         if !completes_partially(&state, (intent.scope, &intent.tag), &Vec::from_iter(chains.keys().copied())) {
@@ -267,8 +269,10 @@ impl Job {
     /// Asks every node to make its part, or to tell how far it is.
     async fn ask_nodes(&mut self, intent: &Intent) {
         let state = self.context.shared.cluster.load_full();
-        let nodes: Vec<NodeId> =
-            state.ring().data_nodes().filter(|node| node.state != NodeState::Gone).map(|node| node.id).collect();
+        // A node that gives up its last vnode meanwhile may still have been a replica at the cut.
+        let with_data: Vec<NodeId> = state.ring().data_nodes().map(|node| node.id).collect();
+        let members = state.ring().members().map(|node| node.id);
+        let nodes: Vec<NodeId> = members.filter(|id| with_data.contains(id) || self.nodes.contains_key(id)).collect();
         let (keyspace, table) = match intent.scope {
             Scope::All => (None, Bytes::new()),
             Scope::Keyspace(id) => (Some(id.0), Bytes::new()),
@@ -311,7 +315,7 @@ impl Job {
         };
         let heads = self.heads.entry(node).or_default();
         let told = self.nodes.get(&node).and_then(|seen| seen.answer.as_ref()).map_or(0, |answer| answer.log_told_us);
-        let is_silent = self.nodes.get(&node).is_some_and(|seen| seen.silent_since.is_some());
+        let is_silent = self.nodes.get(&node).is_none_or(|seen| seen.silent_since.is_some());
         // While the node says that it is not so far, the bucket need not be asked.
         if told >= cut.0 || is_silent {
             loop {
@@ -325,6 +329,19 @@ impl Job {
             }
         }
         Ok(Chain::of(part, heads, cut))
+    }
+
+    /// The vnodes of which each of these nodes has a copy at the cut.
+    fn coverage(&self, cut: Stamp, chains: &BTreeMap<NodeId, Chain>) -> trefoil::Result<Coverage> {
+        let holding = |(node, read): (&NodeId, &Read)| {
+            let mut holding = Holding::of(*node, &ClusterState::decode(read.part.state.clone())?);
+            let states = self.heads.get(node).into_iter().flatten().flat_map(|head| &head.states);
+            for known in states.filter(|known| known.applied_at <= cut) {
+                holding.observe(&ClusterState::decode(known.state.clone())?);
+            }
+            Ok(holding)
+        };
+        self.parts.iter().filter(|(node, _)| chains.contains_key(node)).map(holding).collect()
     }
 
     /// The newest state of the cluster that some node came to know before the cut.

@@ -6,6 +6,7 @@
 //!   scheduler       every node   starts backups that are due, takes over those whose driver is gone
 //!   driver          one node     intent ─► parts ─► cut ─► logs archived through the cut ─► manifest ─► index
 //!   part            every node   snapshot ─► its files uploaded ─► the list of them
+//!   moves           every node   starts the backups that a change of the ring needs
 //!   recovery_point  every node   the restorable time of each keyspace; one node reads the bucket for all
 //! ```
 //!
@@ -18,6 +19,7 @@ mod backoff;
 mod calls;
 mod driver;
 mod early_close;
+mod moves;
 pub(crate) mod part;
 mod recovery_point;
 mod scheduler;
@@ -63,6 +65,7 @@ pub fn run(context: &Arc<BackupContext>) {
     archive.start(upload::files(archive.clone(), store.clone()));
     archive.start(upload::commit_log(archive.clone(), store.clone()));
     archive.start(scheduler::run(context.clone()));
+    archive.start(moves::run(context.clone()));
     archive.start(recovery_point::run(context.clone()));
 }
 

@@ -4,10 +4,11 @@ use std::sync::Arc;
 
 use futures_util::{TryStreamExt, stream};
 use tokio::time::Instant;
-use trefoil::backup::{Part, Scope, layout};
+use trefoil::backup::{Holding, Part, Scope, has_moved, layout};
+use trefoil::metadata::ClusterState;
 use trefoil::model::Stamp;
 use trefoil::snapshot::Snapshot;
-use trefoil::store::{SnapshotScope, backup_snapshot_name};
+use trefoil::store::{SnapshotScope, Store, backup_snapshot_name};
 use uuid::Uuid;
 
 use super::backoff::Backoff;
@@ -32,11 +33,7 @@ pub(crate) fn start(archive: &Arc<Archive>, shared: &Arc<Shared>, backup: Uuid, 
 pub(crate) async fn remove(archive: &Archive, shared: &Arc<Shared>, backup: Uuid) -> Result<(), trefoil::Error> {
     archive.parts.lock().remove(&backup);
     let replica = shared.replica.clone();
-    let removed = off_runtime(move || {
-        let name = backup_snapshot_name(backup);
-        let is_there = replica.store().snapshots().whole.values().any(|snapshot| snapshot.name == name);
-        if is_there { replica.store().remove_snapshot(&name).map(drop) } else { Ok(()) }
-    });
+    let removed = off_runtime(move || remove_snapshot(replica.store(), backup));
     match removed.await {
         Err(StepError::Store(error)) => Err(error),
         Err(other) => {
@@ -47,17 +44,45 @@ pub(crate) async fn remove(archive: &Archive, shared: &Arc<Shared>, backup: Uuid
     }
 }
 
-async fn make_once(archive: &Archive, shared: &Arc<Shared>, backup: Uuid, scope: Scope) -> Result<(), StepError> {
+fn remove_snapshot(store: &Store, backup: Uuid) -> trefoil::Result<()> {
+    let name = backup_snapshot_name(backup);
+    let is_there = store.snapshots().whole.values().any(|snapshot| snapshot.name == name);
+    if is_there { store.remove_snapshot(&name).map(drop) } else { Ok(()) }
+}
+
+/// A snapshot, and the metadata from before it, which says of which vnodes it is a copy.
+type Taken = (Arc<Snapshot>, Arc<ClusterState>);
+
+fn take_snapshot(shared: &Shared, backup: Uuid, scope: Scope) -> trefoil::Result<Taken> {
+    let (store, now_us, state) = (shared.replica.store(), clock::wall_us(), shared.cluster.load_full());
+    if has_moved(&state) {
+        // A snapshot from before a restart may lack vnodes that the node has by now.
+        remove_snapshot(store, backup)?;
+    }
+    let required = Holding::of(shared.identity.node, &state).slices().collect();
+    Ok((store.create_part_snapshot(backup, snapshot_scope(scope), now_us, Some(required))?, state))
+}
+
+/// One attempt. `taken` keeps the snapshot for the next.
+async fn make_once(
+    archive: &Archive,
+    shared: &Arc<Shared>,
+    (backup, scope): (Uuid, Scope),
+    taken: &mut Option<Taken>,
+) -> Result<(), StepError> {
     let key = layout::part(backup, archive.identity.node);
     if let Some(found) = archive.bucket.find(&key).await? {
         // Made before a restart: nothing that it lists has gone.
         Part::decode(&key, &found.bytes)?;
         return Ok(());
     }
-    let replica = shared.replica.clone();
-    let scope = snapshot_scope(scope);
-    let made = off_runtime(move || replica.store().create_backup_snapshot(backup, scope, clock::wall_us()));
-    let snapshot = made.await?;
+    let (snapshot, state) = match taken {
+        Some(taken) => taken.clone(),
+        None => {
+            let shared = shared.clone();
+            taken.insert(off_runtime(move || take_snapshot(&shared, backup, scope)).await?).clone()
+        }
+    };
     archive.note(backup, |progress| {
         (progress.files, progress.bytes) = (snapshot.files.len() as u64, snapshot.bytes());
         (progress.files_done, progress.bytes_done) = (0, 0);
@@ -65,8 +90,8 @@ async fn make_once(archive: &Archive, shared: &Arc<Shared>, backup: Uuid, scope:
     let condemned = archive.condemned().await?;
     upload(archive, shared, backup, &snapshot, &condemned).await?;
     // A stamp like those of mutations: no earlier than the one since which the state is in force.
-    let now = || shared.naming.turn(Stamp::default()).map(|turn| turn.stamp).unwrap_or(Stamp(clock::stamp_us()));
-    let part = archive.part_of(backup, &snapshot, &condemned, &shared.cluster, now).await?;
+    let now = shared.naming.turn(Stamp::default()).map(|turn| turn.stamp).unwrap_or(Stamp(clock::stamp_us()));
+    let part = archive.part_of(backup, &snapshot, &condemned, &state, now).await?;
     archive.bucket.create(&key, part.encode()).await?;
     Ok(())
 }
@@ -92,9 +117,9 @@ async fn upload(
 
 async fn make(archive: Arc<Archive>, shared: Arc<Shared>, backup: Uuid, scope: Scope) {
     const WHAT: &str = "uploading this node's snapshot for a backup";
-    let mut backoff = Backoff::default();
+    let (mut backoff, mut taken) = (Backoff::default(), None);
     loop {
-        let made = make_once(&archive, &shared, backup, scope).await;
+        let made = make_once(&archive, &shared, (backup, scope), &mut taken).await;
         match made {
             Ok(()) => {
                 archive.succeeded(WHAT);

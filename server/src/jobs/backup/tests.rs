@@ -7,7 +7,6 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use arc_swap::ArcSwap;
 use bytes::Bytes;
 use tokio::time::Instant;
 use trefoil::backup::{Piece, layout};
@@ -20,7 +19,7 @@ use trefoil::model::{
     VnodeBits,
 };
 use trefoil::ring::Zone;
-use trefoil::store::{SnapshotScope, Store, StoreOptions};
+use trefoil::store::{Store, StoreOptions};
 use trefoil::vfs::Vfs;
 use trefoil::vfs::memory::MemoryVfs;
 use trefoil_s3::{Call, Fault, Faulty, Memory};
@@ -398,28 +397,6 @@ async fn a_restore_that_was_under_way_when_a_part_was_made_is_told_behind_it() {
         }
         assert_eq!(told, [vec![2], vec![2], vec![2, 3], vec![], vec![]]);
     }
-}
-
-/// A part had its time first and the state of the cluster last, after it had read pieces of the log: a table that was
-/// dropped in between was missing in the backup, whose cut lay before that.
-#[tokio::test(start_paused = true)]
-async fn a_part_knows_no_state_that_came_after_its_time() {
-    let mut alone = Alone::start(64 << 20, HOUR).await;
-    alone.archive.resume(&alone.store).await.unwrap();
-    alone.write();
-    let backup = Uuid::from_u128(0xb1);
-    let snapshot = alone.store.create_backup_snapshot(backup, SnapshotScope::All, 1).unwrap();
-    let condemned = alone.archive.condemned().await.unwrap();
-    let before = cluster();
-    let drop = DropTable { keyspace: "ks".into(), name: "t".into(), if_exists: false };
-    let after = applied(&before, &Entry::DropTable(drop));
-    let known = ArcSwap::from_pointee(before.clone());
-    let now = || {
-        known.store(Arc::new(after));
-        Stamp(7)
-    };
-    let part = alone.archive.part_of(backup, &snapshot, &condemned, &known, now).await.unwrap();
-    assert_eq!((part.made_at, ClusterState::decode(part.state).unwrap()), (Stamp(7), before));
 }
 
 /// Whatever came to be of the cluster while the bucket was out of reach went there in one piece, however much it was.

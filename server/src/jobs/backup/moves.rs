@@ -1,0 +1,109 @@
+//! Starts the backups that a change of the ring needs, and tracks this node's part in the newest one. The decisions are
+//! those of [`BackedUp`].
+//!
+//! The bucket is read only after the ring has changed, and while a backup is needed.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
+use trefoil::backup::{BackedUp, Holding, Intent, Part, Scope, TOPOLOGY_TAG, has_moved, layout};
+use trefoil::metadata::{ClusterState, Epoch, Level};
+use trefoil::model::Stamp;
+use uuid::Uuid;
+
+use super::BackupContext;
+use crate::archive::{NewJob, StepError};
+use crate::clock;
+
+/// The interval between two checks.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How much longer each node waits than the one before it, so that one of them starts the backup for all.
+const NEXT_NODE: Duration = Duration::from_millis(500);
+
+/// The pause before a node starts another backup for the same ring. It doubles up to [`RETRY_MAX`].
+const RETRY_FIRST: Duration = Duration::from_secs(5);
+const RETRY_MAX: Duration = Duration::from_secs(3_600);
+
+const WHAT: &str = "starting a backup for a change of the ring";
+
+struct Watcher {
+    context: Arc<BackupContext>,
+    /// The last metadata that needed no backup.
+    satisfied: Option<Epoch>,
+    /// The newest full backup, and this node's place in it.
+    newest: Option<(Uuid, BackedUp)>,
+    /// The ring for which this node last started a backup (its placement sum), when, and the pause after that.
+    started: Option<(u64, Instant, Duration)>,
+}
+
+pub(super) async fn run(context: Arc<BackupContext>) {
+    let mut watcher = Watcher { context: context.clone(), satisfied: None, newest: None, started: None };
+    loop {
+        match watcher.check().await {
+            Ok(()) => context.archive.succeeded(WHAT),
+            Err(error) => context.archive.failed(WHAT, error.to_string()),
+        }
+        tokio::time::sleep(CHECK_INTERVAL).await;
+    }
+}
+
+impl Watcher {
+    async fn check(&mut self) -> Result<(), StepError> {
+        let state = self.context.shared.cluster.load_full();
+        if state.level() < Level::TWO || !has_moved(&state) || self.satisfied == Some(state.epoch()) {
+            return Ok(());
+        }
+        if !self.is_needed(&state).await? {
+            return Ok(());
+        }
+        tokio::time::sleep(NEXT_NODE * self.context.turn(None)).await;
+        if !self.is_needed(&state).await? {
+            return Ok(());
+        }
+        let ring = state.placement_sum();
+        let pause = match self.started.filter(|(before, ..)| *before == ring) {
+            Some((_, at, pause)) if at.elapsed() < pause => return Ok(()),
+            Some((.., pause)) => RETRY_MAX.min(pause * 2),
+            None => RETRY_FIRST,
+        };
+        tracing::info!("starting a backup for a change of the ring");
+        self.context.begin(NewJob { name: String::new(), tag: TOPOLOGY_TAG.to_owned(), scope: Scope::All }).await?;
+        self.started = Some((ring, Instant::now(), pause));
+        Ok(())
+    }
+
+    /// Whether this node needs a backup and none is running.
+    async fn is_needed(&mut self, state: &ClusterState) -> Result<bool, StepError> {
+        // Intents first: a backup that completes in between is then in the index.
+        let is_running = |intent: &Intent| intent.scope == Scope::All && intent.may_complete(Stamp(clock::wall_us()));
+        let is_running = self.context.archive.intents().await?.iter().any(is_running);
+        let backed_up = self.read(is_running).await?;
+        let is_outdated = backed_up.is_outdated(self.context.own(), state);
+        self.satisfied = (!is_outdated && !is_running).then_some(state.epoch());
+        *self.context.archive.backed_up.lock() = Some(backed_up);
+        Ok(is_outdated && !is_running)
+    }
+
+    async fn read(&mut self, is_running: bool) -> Result<BackedUp, StepError> {
+        let (archive, own) = (&self.context.archive, self.context.own());
+        let index = archive.index().await?;
+        let Some(backup) = index.entries.iter().rev().find(|entry| entry.is_full()).map(|entry| entry.backup) else {
+            return Ok(if index.entries.is_empty() && !is_running { BackedUp::Never } else { BackedUp::Without(None) });
+        };
+        if let Some((_, known)) = self.newest.as_ref().filter(|(known, _)| *known == backup) {
+            return Ok(known.clone());
+        }
+        let manifest = archive.repository.manifest(backup).await?;
+        let backed_up = if manifest.parts.iter().any(|part| part.node == own) {
+            let key = layout::part(backup, own);
+            let part = Part::decode(&key, &archive.bucket.get(&key, None).await?.bytes)?;
+            BackedUp::With(Holding::of(own, &ClusterState::decode(part.state)?))
+        } else {
+            BackedUp::Without(Some(Holding::of(own, &ClusterState::decode(manifest.state)?)))
+        };
+        self.newest = Some((backup, backed_up.clone()));
+        Ok(backed_up)
+    }
+}
