@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::metadata::{ClusterState, Epoch};
 use crate::model::{Keyspace, KeyspaceId, NodeId, Stamp, Vnode};
 use crate::received::Slice;
-use crate::ring::{Holders, Phase, RegionNumber, Replica};
+use crate::ring::{Phase, RegionNumber, Replica};
 
 /// Whether the replicas of any vnode have ever changed or lost data.
 pub fn has_moved(state: &ClusterState) -> bool {
@@ -27,7 +27,8 @@ pub fn has_moved(state: &ClusterState) -> bool {
 
 /// Whether `node` holds a keyspace vnode and has its data, according to `state`.
 fn is_filled_holder(state: &ClusterState, node: NodeId, keyspace: &Keyspace, vnode: Vnode) -> bool {
-    state.ring().holders_of(keyspace, vnode).replicas.contains(node)
+    state.ring().owns(node, vnode)
+        && state.ring().is_holder(keyspace, vnode, node)
         && state.unfilled_since(node, (keyspace.id, vnode)).is_none()
 }
 
@@ -61,9 +62,8 @@ impl Holding {
     }
 
     fn narrow(&mut self, state: &ClusterState) {
-        let all = || (0..state.ring().vnode_bits().count()).map(Vnode).collect();
         for keyspace in state.keyspaces() {
-            let vnodes = self.vnodes.entry(keyspace.id).or_insert_with(all);
+            let vnodes = self.vnodes.entry(keyspace.id).or_insert_with(|| state.ring().vnodes().collect());
             vnodes.retain(|vnode| is_filled_holder(state, self.node, keyspace, *vnode));
         }
     }
@@ -110,7 +110,7 @@ impl Coverage {
         let holders = state.ring().holders_of(keyspace, vnode);
         let counted = if holders.phase == Phase::Joint { holders.old | holders.new } else { holders.old };
         let judge = |replica: &Replica| (replica.node, self.is_copy(state, replica.node, (keyspace.id, vnode)));
-        masked(&holders, counted).map(judge).collect()
+        holders.among(counted).map(judge).collect()
     }
 
     /// For a node that holds the slice in `state`.
@@ -128,7 +128,7 @@ impl Coverage {
     ) -> Vec<Quorum> {
         let holders = state.ring().holders_of(keyspace, vnode);
         let quorum = |mask: u64, region: RegionNumber, time: &dyn Fn(NodeId) -> Option<Stamp>| {
-            let local: Vec<&Replica> = masked(&holders, mask).filter(|replica| replica.region == region).collect();
+            let local: Vec<&Replica> = holders.among(mask).filter(|replica| replica.region == region).collect();
             let copies = local.iter().filter(|replica| self.is_copy(state, replica.node, (keyspace.id, vnode)));
             let mut times: Vec<Stamp> = copies.filter_map(|replica| time(replica.node)).collect();
             times.sort_unstable_by(|one, other| other.cmp(one));
@@ -137,7 +137,7 @@ impl Coverage {
         };
         let log_end = |node: NodeId| closed.get(&node).copied();
         let is_joint_part = |node: NodeId| self.0.get(&node)?.is_current(state, vnode).then_some(Stamp::default());
-        let regions: BTreeSet<RegionNumber> = masked(&holders, holders.old).map(|replica| replica.region).collect();
+        let regions: BTreeSet<RegionNumber> = holders.among(holders.old).map(|replica| replica.region).collect();
         let of_region = |region: RegionNumber| {
             let old = quorum(holders.old, region, &log_end)?;
             if holders.phase != Phase::Joint || quorum(holders.old, region, &is_joint_part)?.reach.is_none() {
@@ -149,8 +149,4 @@ impl Coverage {
         };
         regions.into_iter().filter_map(of_region).collect()
     }
-}
-
-fn masked(holders: &Holders, mask: u64) -> impl Iterator<Item = &Replica> {
-    holders.replicas.nodes.iter().enumerate().filter(move |(at, _)| mask >> at & 1 == 1).map(|(_, replica)| replica)
 }

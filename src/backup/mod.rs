@@ -30,6 +30,8 @@ pub mod layout;
 mod left_out;
 mod manifest;
 pub mod mark;
+#[cfg(test)]
+mod move_simulation;
 mod moves;
 mod object;
 #[cfg(test)]
