@@ -105,6 +105,11 @@ impl FromIterator<Holding> for Coverage {
 }
 
 impl Coverage {
+    /// The holding of a node with a part.
+    pub fn holding(&self, node: NodeId) -> Option<&Holding> {
+        self.0.get(&node)
+    }
+
     /// The replicas whose acknowledgements count in `state`, each with whether its part, if it has one, is a copy.
     pub fn replicas(&self, state: &ClusterState, keyspace: &Keyspace, vnode: Vnode) -> Vec<(NodeId, bool)> {
         let holders = state.ring().holders_of(keyspace, vnode);

@@ -8,6 +8,7 @@
 //!     follow          the ends of all logs, incrementally, for the recovery point
 //!     read, runs      a table at that time: merged SSTables, log records, or both
 //!     extract         the SSTables that need no merging
+//!     seed            one replica's copy, for loading a new region
 //!     verify          checks that a backup is intact
 //!     prune           deletes objects that no retained backup needs
 //!     mirror          copies all backups to another bucket
@@ -28,6 +29,7 @@ mod point_in_time;
 mod prune;
 mod read;
 mod runs;
+mod seed;
 mod selection;
 #[cfg(test)]
 mod tests;

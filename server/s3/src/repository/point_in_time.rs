@@ -35,7 +35,7 @@ pub struct Moment {
     /// What there is of each node.
     pub sources: BTreeMap<NodeId, Source>,
     /// The vnodes of which each source is a copy.
-    coverage: Coverage,
+    pub(super) coverage: Coverage,
     /// Tables that a restore was loading at some moment between the backup and the time.
     loading: BTreeSet<TableId>,
     /// The reach of the keyspaces that were asked for.
@@ -225,6 +225,11 @@ impl Repository {
                 ),
             ));
         }
+        self.follow_logs(manifest, at, last).await
+    }
+
+    /// Reads the parts of a manifest, and the log after each.
+    pub(super) async fn follow_logs(&self, manifest: Manifest, at: Stamp, last: Option<&BTreeMap<NodeId, u64>>) -> Result<Reached> {
         let (parts, span) = (self.parts(&manifest).await?, Span::new(&manifest, at));
         let logs = parts.into_iter().map(|part| async move {
             let Some(last) = last else { return self.log_tail(part, span).await };
@@ -251,7 +256,7 @@ impl Repository {
         self.load_moment(reached).await
     }
 
-    async fn load_moment(&self, reached: Reached) -> Result<Moment> {
+    pub(super) async fn load_moment(&self, reached: Reached) -> Result<Moment> {
         let (wanted, all) = (reached.keyspaces(reached.scope), reached.keyspaces(reached.manifest.scope));
         let Reached { at, manifest, state, loading, required, coverage, mut logs, .. } = reached;
         let common = all.iter().map(KeyspaceReach::through).fold(Some(at), Ord::min);
