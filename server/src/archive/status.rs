@@ -1,12 +1,13 @@
 //! The status of a node's archive: its recovery point, the age of the newest backup, and current errors.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::time::Instant;
-use trefoil::backup::KeyspaceReach;
+use trefoil::backup::{BackedUp, KeyspaceReach};
 use trefoil::metadata::ClusterState;
-use trefoil::model::Stamp;
+use trefoil::model::{Stamp, Vnode};
 
 use super::Archive;
 use crate::clock;
@@ -106,6 +107,11 @@ impl Archive {
 
     pub(crate) fn set_restorable(&self, keyspaces: Vec<KeyspaceReach>) {
         *self.restorable.lock() = keyspaces;
+    }
+
+    /// The vnodes whose move must not end before this node is in another backup. All, until the bucket has been read.
+    pub(crate) fn awaited_by_moves(&self, state: &ClusterState) -> BTreeSet<Vnode> {
+        self.backed_up.lock().clone().unwrap_or(BackedUp::Without(None)).awaited(self.identity.node, state)
     }
 
     /// The recovery point of each keyspace.

@@ -229,7 +229,12 @@ impl Repository {
     }
 
     /// Reads the parts of a manifest, and the log after each.
-    pub(super) async fn follow_logs(&self, manifest: Manifest, at: Stamp, last: Option<&BTreeMap<NodeId, u64>>) -> Result<Reached> {
+    pub(super) async fn follow_logs(
+        &self,
+        manifest: Manifest,
+        at: Stamp,
+        last: Option<&BTreeMap<NodeId, u64>>,
+    ) -> Result<Reached> {
         let (parts, span) = (self.parts(&manifest).await?, Span::new(&manifest, at));
         let logs = parts.into_iter().map(|part| async move {
             let Some(last) = last else { return self.log_tail(part, span).await };

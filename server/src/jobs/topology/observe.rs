@@ -14,6 +14,9 @@ pub(crate) async fn observe(cluster: &Cluster, with_bytes: bool) -> Observation 
         let mut observation = Observation::of(&state, own, &shared.replication.exchange.lock(), clock::now());
         observation.clock = shared.naming.seen().max(Stamp(clock::stamp_us()));
         observation.hints = shared.hints.status().values().map(|target| target.pending_bytes).sum();
+        for vnode in shared.archive.iter().flat_map(|archive| archive.awaited_by_moves(&state)) {
+            observation.vnodes.entry(vnode).and_modify(|progress| progress.awaits_backup = true);
+        }
         let store = shared.replica.store();
         if with_bytes {
             observation.bytes = store.vnode_sizes();
