@@ -73,7 +73,7 @@ impl fmt::Display for Consistency {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Requirement {
     first: Group,
-    /// Only where each region has a say of its own.
+    /// Only for EACH_QUORUM, and while a vnode is in Joint.
     more: Vec<Group>,
     replicas: ReplicaMask,
 }
@@ -89,9 +89,31 @@ impl Requirement {
     /// The demand of `level` where `regions[i]` is the region of replica i, in regions numbered by the caller, and
     /// `local` that of the coordinator. At most [`REPLICAS_MAX`] replicas. Without replicas no level can be met.
     pub fn new(level: Consistency, regions: &[u16], local: u16) -> Requirement {
+        Requirement::among(level, regions, local, mask_where(regions, |_| true))
+    }
+
+    /// The demand of `level` on both the `old` and the `new` replicas of a vnode that is moving. Other replicas do not
+    /// count. A local level therefore works in a new region only after Joint: until then an abort may remove the region.
+    pub(crate) fn joint(
+        level: Consistency,
+        regions: &[u16],
+        local: u16,
+        old: ReplicaMask,
+        new: ReplicaMask,
+    ) -> Requirement {
+        let mut requirement = Requirement::among(level, regions, local, new);
+        if old != new {
+            let before = Requirement::among(level, regions, local, old);
+            requirement.more.extend(before.groups());
+            requirement.replicas |= old;
+        }
+        requirement
+    }
+
+    /// The demand of `level` on the replicas in `all`.
+    fn among(level: Consistency, regions: &[u16], local: u16, all: ReplicaMask) -> Requirement {
         debug_assert!(regions.len() <= REPLICAS_MAX, "the metadata log refuses such a topology");
-        let all = mask_where(regions, |_| true);
-        let own = mask_where(regions, |region| region == local);
+        let own = all & mask_where(regions, |region| region == local);
         let (members, needed) = match level {
             Consistency::One => (all, 1),
             Consistency::Two => (all, 2),
@@ -100,27 +122,27 @@ impl Requirement {
             Consistency::All => (all, all.count_ones().max(1)),
             Consistency::LocalOne => (own, 1),
             Consistency::LocalQuorum => (own, quorum(own)),
-            Consistency::EachQuorum => return Requirement::of_each(regions),
+            Consistency::EachQuorum => return Requirement::of_each(regions, all),
         };
         Requirement { first: Group { members, needed }, more: Vec::new(), replicas: all }
     }
 
     /// A quorum of each region.
-    fn of_each(regions: &[u16]) -> Requirement {
+    fn of_each(regions: &[u16], all: ReplicaMask) -> Requirement {
         let mut groups = regions.iter().enumerate().filter_map(|(at, region)| {
-            let members = mask_where(regions, |other| other == *region);
+            let members = all & mask_where(regions, |other| other == *region);
             let is_first = members.trailing_zeros() as usize == at;
             is_first.then(|| Group { members, needed: quorum(members) })
         });
         let first = groups.next().unwrap_or(Group { members: 0, needed: 1 });
-        Requirement { first, more: groups.collect(), replicas: mask_where(regions, |_| true) }
+        Requirement { first, more: groups.collect(), replicas: all }
     }
 
     fn groups(&self) -> impl Iterator<Item = &Group> {
         std::iter::once(&self.first).chain(&self.more)
     }
 
-    /// All replicas, whether they can count or not.
+    /// All replicas, including those outside a local level's region. Learners are not among them.
     pub fn replicas(&self) -> ReplicaMask {
         self.replicas
     }
@@ -130,7 +152,7 @@ impl Requirement {
         self.groups().all(|group| (replicas & group.members).count_ones() >= group.needed)
     }
 
-    /// How many replicas must acknowledge in all.
+    /// How many acknowledgements are needed in all. A replica that is in both sets of a moving vnode gives two.
     pub fn required(&self) -> u32 {
         self.groups().map(|group| group.needed).sum()
     }

@@ -120,15 +120,15 @@ impl WriteOp {
     }
 
     /// Replicas that miss the mutation, each told of once: those that it was not sent to, that failed, or that had not
-    /// acknowledged by the deadline, however soon the level was met. Each is to get a hint. One that can never take it gets
-    /// none.
+    /// acknowledged by the deadline, however soon the level was met. Each is to get a hint. A learner, and a replica that
+    /// can never take it, get none.
     pub fn take_missed(&mut self) -> ReplicaMask {
         let never = |reason: &FailureReason| matches!(reason, FailureReason::Malformed | FailureReason::TooLate);
         let failed = self.failures.iter().filter(|(_, reason)| !never(reason));
         let failed = failed.fold(0, |mask, (replica, _)| mask | bit(*replica));
         let silent = if self.expired { self.outstanding() } else { 0 };
-        let not_sent = self.requirement.replicas() & !self.targets;
-        let missed = (not_sent | failed | silent) & !self.acknowledged & !self.hinted;
+        let not_sent = !self.targets;
+        let missed = (not_sent | failed | silent) & self.requirement.replicas() & !self.acknowledged & !self.hinted;
         self.hinted |= missed;
         missed
     }
@@ -148,13 +148,13 @@ impl WriteOp {
             return None;
         }
         self.failures.push((replica, reason));
-        let possible = self.acknowledged | self.outstanding();
+        let (possible, counted) = (self.acknowledged | self.outstanding(), self.requirement.replicas());
         (!self.answered && !self.requirement.met_by(possible)).then(|| {
             self.answered = true;
             Err(WriteError::Failed {
                 required: self.requirement.required(),
                 received: self.requirement.counted(self.acknowledged),
-                reasons: self.failures.clone(),
+                reasons: self.failures.iter().copied().filter(|(replica, _)| counted & bit(*replica) != 0).collect(),
             })
         })
     }

@@ -108,6 +108,11 @@ impl ClusterState {
         u64::from(self.suspension_count(table)) << PLACEMENT_BITS | placement
     }
 
+    /// The placement version within a request's version.
+    pub(crate) fn placement_of_version(version: u64) -> u64 {
+        version & ((1 << PLACEMENT_BITS) - 1)
+    }
+
     /// Whether the sender of a request with this version knows of a suspension that this state lacks.
     pub(crate) fn lacks_suspension(&self, table: TableId, version: u64) -> bool {
         !self.is_dropped(table) && version >> PLACEMENT_BITS > u64::from(self.suspension_count(table))

@@ -4,15 +4,20 @@
 //! closed timestamp, in that order. The last check runs twice: on arrival, so that the sender learns the result early,
 //! and just before the append ([`screen_group`]), where it is binding. It is one comparison for nearly every record,
 //! because the closed timestamp lags a minute behind the clock.
+//!
+//! The placement version is checked twice too: on arrival, and after the insert, before the acknowledgement. A replica
+//! copies a vnode to others only after it has applied their placement version, so every record that it acknowledges under
+//! an older version is in the copy.
 
 use bytes::Bytes;
 
 use super::Context;
 use super::host::{Host, Refusal};
 use super::messages::Reply;
+use super::schema_wait::placement_deadline;
 use crate::codec::{CheckedRecord, RecordKind};
 use crate::coordinator::FailureReason;
-use crate::model::{ColumnId, Durability, ReadCommand, Stamp, TableId, Target, Timestamps};
+use crate::model::{ColumnId, Durability, Instant, ReadCommand, Stamp, TableId, Timestamps, Vnode};
 use crate::received::Slice;
 use crate::received::exchange::Arrival;
 use crate::store::Store;
@@ -170,6 +175,8 @@ pub(super) enum Obstacle {
     Answered(Box<Reply>),
     /// This node does not know the table, one of its columns or its latest suspension yet.
     SchemaBehind,
+    /// This node does not know the sender's placement version yet.
+    PlacementBehind,
 }
 
 impl Obstacle {
@@ -181,12 +188,17 @@ impl Obstacle {
         Obstacle::Answered(Box::new(Reply::Failed(reason, text)))
     }
 
+    /// Until when a request waits for the metadata that this node lacks.
+    pub(super) fn wait_until(&self, now: Instant, deadline: Instant) -> Instant {
+        if matches!(self, Obstacle::PlacementBehind) { placement_deadline(now, deadline) } else { deadline }
+    }
+
     /// The failure of a hint that this node holds for itself. One that it has already counts as stale and is retried;
     /// routing then finds the mutation.
     pub(super) fn into_reason(self) -> FailureReason {
         match self {
             Obstacle::Answered(reply) if matches!(*reply, Reply::Failed(..)) => reply.into_reason(),
-            Obstacle::Answered(_) | Obstacle::SchemaBehind => FailureReason::Stale,
+            Obstacle::Answered(_) | Obstacle::SchemaBehind | Obstacle::PlacementBehind => FailureReason::Stale,
         }
     }
 }
@@ -250,11 +262,7 @@ impl<H: Host> Context<'_, H> {
 
     /// Checks a read.
     pub(super) fn admit_read(&self, command: &ReadCommand, version: u64) -> Result<AdmittedRead, Obstacle> {
-        let ring = self.state.ring();
-        let own = match &command.target {
-            Target::Partition(key) => ring.placement(ring.vnode_bits().vnode(key.token())),
-            Target::Scan(range) => ring.placement_in(*range),
-        };
+        let own = self.placement_of(&command.target);
         let table = match self.state.table(command.table) {
             Some(table) => table,
             None if self.state.is_dropped(command.table) => return Err(Obstacle::stale(own)),
@@ -271,9 +279,25 @@ impl<H: Host> Context<'_, H> {
 
     /// Requires the sender to have this node's placement version, `own`, and its suspension count.
     fn check_version(&self, table: TableId, version: u64, own: u64) -> Result<(), Obstacle> {
-        if version == self.state.request_version(table, own) {
+        let current = self.state.request_version(table, own);
+        if version == current {
             return Ok(());
         }
-        Err(if self.state.lacks_suspension(table, version) { Obstacle::SchemaBehind } else { Obstacle::stale(own) })
+        Err(match self.state.lacks_suspension(table, version) {
+            true => Obstacle::SchemaBehind,
+            false if version > current && !self.state.is_dropped(table) => Obstacle::PlacementBehind,
+            false => Obstacle::stale(own),
+        })
+    }
+
+    /// The vnode of a record that is being admitted, and its placement version.
+    pub(super) fn placed(&self, record: &CheckedRecord) -> (Vnode, u64) {
+        let vnode = self.state.ring().vnode_bits().vnode(record.token());
+        (vnode, self.state.ring().placement(vnode))
+    }
+
+    /// Whether a vnode has a later placement version than the one under which a record was admitted.
+    pub(super) fn has_moved(&self, vnode: Vnode, placement: u64) -> bool {
+        self.state.ring().placement(vnode) > placement
     }
 }

@@ -4,7 +4,8 @@
 //!   lock the partition ─► read this node's shard ─► log its next state ─► unlock ─► send it to the other replicas
 //! ```
 //!
-//! Each incarnation of a replica adds to a shard of its own, so replicas never contend for one.
+//! Each incarnation of a replica adds to a shard of its own, so replicas never contend for one. A replica
+//! that has given up a vnode and copied it again starts another shard: the copy may lack the last state of its old one.
 //!
 //! **Invariants:** between reading the shard and inserting its next state no other increment of the partition runs on
 //! this node, so no shard clock is used twice · no other replica sees a state that this one has not logged · an
@@ -25,6 +26,7 @@ use super::host::{Callers, Host, Writer};
 use super::in_flight::Op;
 use super::messages::Reply;
 use super::operation::{WriteBody, WriteRequest, WriteResult};
+use super::route::Route;
 use super::stamps::NoStamp;
 use super::write::{Waiting, Write};
 use crate::Result;
@@ -33,7 +35,6 @@ use crate::codec::varint::Reader;
 use crate::codec::{CheckedRecord, RecordKind};
 use crate::coordinator::FailureReason;
 use crate::model::{Direction, Fragment, Instant, Page, PartitionKey, ReadCommand, Row, Shard, Stamp, TableId, Target};
-use crate::ring::Replicas;
 
 /// Increments that may wait for one partition; more are refused.
 const WAITING_MAX: usize = 1_024;
@@ -101,9 +102,9 @@ impl<C: Callers> CounterWrite<C> {
 
 impl<H: Host> Coordinator<'_, H> {
     /// Starts an increment that this node may coordinate.
-    pub(super) fn increment(&mut self, request: WriteRequest, writer: Writer<H>, replicas: &Replicas) {
+    pub(super) fn increment(&mut self, request: WriteRequest, writer: Writer<H>, route: &Route) {
         // Refuse a level that cannot be met before anything waits for it (B110).
-        if let Err(failure) = self.node.write_op(request.level, &request.table, replicas) {
+        if let Err(failure) = self.node.write_op(request.level, &request.table, route) {
             return self.node.host.finish_write(writer, Err(failure));
         }
         let mut counter = Box::new(CounterWrite { request, writer: Some(writer), logging: None });
@@ -122,7 +123,10 @@ impl<H: Host> Coordinator<'_, H> {
     }
 
     /// Reads what this incarnation has added so far. The increment holds the lock.
-    pub(super) fn read_shard(&mut self, counter: Box<CounterWrite<H::Callers>>) {
+    pub(super) fn read_shard(&mut self, mut counter: Box<CounterWrite<H::Callers>>) {
+        if self.current_route(&mut counter).is_none() {
+            return self.forward_increment(counter);
+        }
         let command = Arc::new(ReadCommand {
             table: counter.request.table.table.id,
             target: Target::Partition(counter.request.key.clone()),
@@ -143,6 +147,24 @@ impl<H: Host> Coordinator<'_, H> {
         self.on_counter_reply(counter, reply);
     }
 
+    /// The route by the current metadata, if this node may still coordinate the increment.
+    fn current_route(&self, counter: &mut CounterWrite<H::Callers>) -> Option<Route> {
+        let WriteRequest { table, key, .. } = &mut counter.request;
+        table.refresh(self.node.state);
+        Some(table.route(key.token())).filter(|route| self.node.may_coordinate(table.keyspace.id, route))
+    }
+
+    /// Forwards an increment that holds the lock and has logged nothing.
+    #[expect(clippy::boxed_local, reason = "every caller has it boxed")]
+    fn forward_increment(&mut self, counter: Box<CounterWrite<H::Callers>>) {
+        self.unlock(&counter.partition());
+        let CounterWrite { request, writer, .. } = *counter;
+        if let Some(writer) = writer {
+            let route = request.table.route(request.key.token());
+            self.forward(request, writer, &route);
+        }
+    }
+
     /// The node's own replica has read or logged the shard.
     pub(super) fn on_counter_reply(&mut self, mut counter: Box<CounterWrite<H::Callers>>, reply: Reply) {
         match (counter.logging.take(), reply) {
@@ -154,6 +176,7 @@ impl<H: Host> Coordinator<'_, H> {
                 write.caller = counter.writer.map(|writer| (writer, result));
                 self.replicate(write, None);
             }
+            (None, Reply::Failed(..)) if self.current_route(&mut counter).is_none() => self.forward_increment(counter),
             (logging, Reply::Failed(reason, text)) => {
                 self.abort_increment(counter, replica_failed(logging.is_some(), reason, &text));
             }
@@ -163,12 +186,12 @@ impl<H: Host> Coordinator<'_, H> {
 
     /// Logs the next state of this node's shard.
     fn log_shard(&mut self, mut counter: Box<CounterWrite<H::Callers>>, page: Page) {
+        let Some(route) = self.current_route(&mut counter) else { return self.forward_increment(counter) };
         let request = &counter.request;
         let (table, deadline) = (&request.table.table, request.deadline);
-        let replicas = request.table.replicas(request.key.token());
         let rows = rows_of(page)
             .map_err(|error| Failure::not_applied(Cause::Corrupt(format!("cannot read the counters: {error}"))));
-        let checked = rows.and_then(|rows| Ok((rows, self.node.write_op(request.level, &request.table, &replicas)?)));
+        let checked = rows.and_then(|rows| Ok((rows, self.node.write_op(request.level, &request.table, &route)?)));
         let ((static_row, row), op) = match checked {
             Ok(checked) => checked,
             Err(failure) => return self.abort_increment(counter, failure),
@@ -178,10 +201,12 @@ impl<H: Host> Coordinator<'_, H> {
             Err(NoStamp::Soon) => return self.wait_for_stamp(Waiting::Counter(counter), deadline),
             Err(no_stamp) => return self.abort_increment(counter, no_stamp.into()),
         };
-        let host = &mut self.node.host;
-        let shard = Shard { node: host.id(), incarnation: host.incarnation(), clock: 0, value: 0 };
+        let (host, vnode) = (&mut self.node.host, route.replicas.vnode);
+        // Incarnations are microseconds and lie a clock bound apart, so the sum is unique.
+        let incarnation = host.incarnation() + host.withdrawals((table.keyspace, vnode));
+        let shard = Shard { node: host.id(), incarnation, clock: 0, value: 0 };
         let mutation = counter.increment().mutation(shard, guard.stamp.timestamp(), &static_row, &row);
-        let name = guard.name(table.keyspace, replicas.vnode);
+        let name = guard.name(table.keyspace, vnode);
         let record = CheckedRecord::encode(RecordKind::Named(name), table.keyspace, guard.stamp, &mutation);
         host.on_stamped(&record, counter.writer.as_ref().map(|writer| (writer, guard.stamp.timestamp())));
         let id = self.in_flight.ops.reserve();
@@ -189,7 +214,7 @@ impl<H: Host> Coordinator<'_, H> {
         drop(guard);
         match queued {
             Ok(()) => {
-                counter.logging = Some(Write::new(op, replicas, record, request));
+                counter.logging = Some(Write::new(op, route, record, request));
                 self.in_flight.ops.settle(id, Some(Op::Counter(counter)));
             }
             Err((reason, text)) => {

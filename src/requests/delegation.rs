@@ -94,14 +94,14 @@ impl<C: Callers> Write<C> {
 impl<H: Host> Context<'_, H> {
     /// Groups the replicas of other regions for a new attempt.
     pub(super) fn plan_delegations(&self, write: &mut Write<H::Callers>, version: u64) {
-        let (nodes, own) = (&write.replicas.nodes, self.host.id());
+        let nodes = &write.replicas.nodes;
         write.delegations = Delegations::default();
-        // Replicas are listed region by region, and the coordinator is one of them.
+        // Replicas are listed region by region.
         let is_one_region = nodes.first().map(|first| first.region) == nodes.last().map(|last| last.region);
         if is_one_region || self.state.level() < Level::TWO {
             return;
         }
-        let own_region = nodes.iter().find(|replica| replica.node == own).map(|replica| replica.region);
+        let own_region = self.own_region(self.state, &write.replicas);
         let mut first = 0;
         for replicas in nodes.chunk_by(|one, next| one.region == next.region) {
             let members = (first..first + replicas.len()).fold(0, |mask, replica| mask | bit(replica));

@@ -10,11 +10,13 @@ use super::host::{Callers, ClockFault, Host, Writer};
 use super::in_flight::Op;
 use super::messages::{Reply, ToPeer};
 use super::operation::{WriteBody, WriteRequest};
+use super::route::Route;
 use super::routing::is_local;
+use super::write::Waiting;
 use crate::coordinator::{Distance, FailureReason, Unavailable, nearest_first};
+use crate::metadata::Level;
 use crate::model::{Instant, NodeId, Stamp, Timestamp};
 use crate::received::namer::AHEAD_MAX_US;
-use crate::ring::Replicas;
 
 /// How often a write is forwarded at most.
 const HOPS_MAX: u32 = 3;
@@ -25,6 +27,8 @@ pub(super) struct Forward<C: Callers> {
     pub(super) node: NodeId,
     /// The remaining candidates, nearest last.
     others: Vec<NodeId>,
+    /// The placement version by which the candidates were chosen; 0 at cluster level 1.
+    placement: u64,
     request: WriteRequest,
     writer: C::Writer,
     /// The effect of the attempts so far.
@@ -39,10 +43,10 @@ impl<C: Callers> Forward<C> {
 
 impl<H: Host> Coordinator<'_, H> {
     /// Forwards a write to the nearest live replica.
-    pub(super) fn forward(&mut self, mut request: WriteRequest, writer: Writer<H>, replicas: &Replicas) {
-        let others = if request.hops < HOPS_MAX { self.candidates(&request, replicas) } else { Vec::new() };
+    pub(super) fn forward(&mut self, mut request: WriteRequest, writer: Writer<H>, route: &Route) {
+        let others = if request.hops < HOPS_MAX { self.candidates(&request, route) } else { Vec::new() };
         if others.is_empty() {
-            let failure = self.cannot_forward(&request, replicas);
+            let failure = self.cannot_forward(&request, route);
             return self.node.host.finish_write(writer, Err(failure));
         }
         request.hops += 1;
@@ -58,13 +62,25 @@ impl<H: Host> Coordinator<'_, H> {
             }
         }
         let node = self.node.host.id();
-        self.send_to_next(Box::new(Forward { node, others, request, writer, effect: Effect::NotApplied }));
+        let placement = if self.node.state.level() >= Level::TWO { route.replicas.placement } else { 0 };
+        self.send_to_next(Box::new(Forward { node, others, placement, request, writer, effect: Effect::NotApplied }));
+    }
+
+    /// Starts a write that was forwarded under `placement`. If this node lacks that version, the write waits for it, at
+    /// most until `until`: by its older metadata the node might forward the write back.
+    pub(super) fn write_under(&mut self, request: WriteRequest, writer: Writer<H>, placement: u64, until: Instant) {
+        let ring = self.node.state.ring();
+        if placement > ring.placement(ring.vnode_bits().vnode(request.key.token())) && self.node.host.now() < until {
+            return self.wait_for_stamp(Waiting::Placement(Box::new(request), writer, placement, until), until);
+        }
+        self.write(request, writer);
     }
 
     /// The live replicas that may coordinate the write, nearest last.
-    fn candidates(&self, request: &WriteRequest, replicas: &Replicas) -> Vec<NodeId> {
+    fn candidates(&self, request: &WriteRequest, route: &Route) -> Vec<NodeId> {
+        let replicas = &route.replicas;
         let distances = self.node.distances(&request.table.state, replicas);
-        let order = nearest_first(&distances, self.node.host.alive(replicas), 0);
+        let order = nearest_first(&distances, self.node.host.alive(replicas) & route.new, 0);
         // A replica in another region would apply a local level to its own region.
         let is_suitable = |at: &usize| match distances[*at] {
             Distance::Own => false,
@@ -74,14 +90,14 @@ impl<H: Host> Coordinator<'_, H> {
         order.into_iter().rev().filter(is_suitable).map(|at| replicas.nodes[at].node).collect()
     }
 
-    fn cannot_forward(&self, request: &WriteRequest, replicas: &Replicas) -> Failure {
+    fn cannot_forward(&self, request: &WriteRequest, route: &Route) -> Failure {
         let (node, is_out_of_hops) = (&self.node, request.hops >= HOPS_MAX);
         let message = match node.host.clock_fault() {
-            Some(fault) if is_out_of_hops || replicas.contains(node.host.id()) => describe(fault),
+            Some(fault) if is_out_of_hops || route.has(route.new, node.host.id()) => describe(fault),
             _ if is_out_of_hops => "the request was forwarded too often; the nodes disagree about the ring".to_owned(),
             _ => {
-                let required = node.requirement(request.level, &request.table.state, replicas).required();
-                return node.too_few_alive(request.level, &request.table, replicas, Unavailable { required, alive: 0 });
+                let required = node.requirement(request.level, &request.table.state, route).required();
+                return node.too_few_alive(request.level, &request.table, route, Unavailable { required, alive: 0 });
             }
         };
         Failure::not_applied(Cause::Unavailable(message))
@@ -96,7 +112,13 @@ impl<H: Host> Coordinator<'_, H> {
                 break Failure::not_applied(Cause::Unavailable(message));
             };
             forward.node = node;
-            match self.node.host.send(node, id, 0, forward.deadline(), ToPeer::Forward(&forward.request)) {
+            match self.node.host.send(
+                node,
+                id,
+                forward.placement,
+                forward.deadline(),
+                ToPeer::Forward(&forward.request),
+            ) {
                 Ok(()) => return self.in_flight.ops.settle(id, Some(Op::Forward(forward))),
                 Err(FailureReason::Malformed) => {
                     let reason = "the mutation is too large to forward to a replica; split it into several writes";

@@ -11,6 +11,7 @@ use super::admission::DroppedTable;
 use super::host::Host;
 use super::in_flight::Op;
 use super::messages::{Reply, ToPeer};
+use super::route::Route;
 use super::{Context, Coordinator};
 use crate::codec::CheckedRecord;
 use crate::coordinator::FailureReason;
@@ -111,6 +112,12 @@ impl<H: Host> Coordinator<'_, H> {
     fn rescue_late_hint(&mut self, hint: HintInFlight) -> Result<(), Outcome> {
         let (host, state) = (&self.node.host, self.node.state);
         let table = state.table(hint.record.table()).ok_or(Outcome::TooLate)?;
+        let keyspace = state.keyspace(table.keyspace).ok_or(Outcome::TooLate)?;
+        let route = Route::of(state.ring(), keyspace, hint.vnode);
+        // A vnode leaves a node only when the new replicas have all that it had.
+        if !route.has(route.counted(), host.id()) {
+            return Err(Outcome::TooLate);
+        }
         let whereabouts = host.whereabouts(&hint.record, hint.node);
         let remedy_at = |wall_us: i64| {
             let stamp = Stamp(host.catch_up().stamp_us(wall_us));
@@ -118,7 +125,7 @@ impl<H: Host> Coordinator<'_, H> {
         };
         match remedy_at(host.wall_us())? {
             Remedy::Leave => Err(Outcome::TooLate),
-            Remedy::NameAnew => self.log_under_new_id(hint, table),
+            Remedy::NameAnew => self.log_under_new_id(hint, table, &route),
             // The hint may be the last copy of a write, so only the trusted time can give it up.
             Remedy::GiveUp if remedy_at(host.trusted_wall_us())? != Remedy::GiveUp => Err(Outcome::NotNow),
             Remedy::GiveUp => {
@@ -129,11 +136,12 @@ impl<H: Host> Coordinator<'_, H> {
         }
     }
 
-    fn log_under_new_id(&mut self, hint: HintInFlight, table: &Table) -> Result<(), Outcome> {
-        let (own, state) = (self.node.host.id(), self.node.state);
-        let replicas = state.keyspace(table.keyspace).map(|keyspace| state.ring().replicas_of(keyspace, hint.vnode));
-        let replicas = replicas.filter(|replicas| replicas.contains(own)).ok_or(Outcome::TooLate)?;
-        if !self.node.may_coordinate(table.keyspace, &replicas) {
+    fn log_under_new_id(&mut self, hint: HintInFlight, table: &Table, route: &Route) -> Result<(), Outcome> {
+        let own = self.node.host.id();
+        if !route.has(route.new, own) {
+            return Err(Outcome::TooLate);
+        }
+        if !self.node.may_coordinate(table.keyspace, route) {
             return Err(Outcome::NotNow);
         }
         let mut guard = self.node.next_stamp(Stamp::default()).map_err(|_| Outcome::NotNow)?;

@@ -153,6 +153,8 @@ pub trait Host {
 
     /// Whether the node holds the vnode and is not awaiting a rebuild of it.
     fn is_intact(&self, slice: Slice) -> bool;
+    /// How often this process has given up its copy of the vnode: see [`crate::store::Store::withdrawals`].
+    fn withdrawals(&self, slice: Slice) -> u64;
     /// The reconciled watermark as it stood before any read in flight started.
     fn reconciled(&self, slice: Slice) -> Stamp;
     /// Applies [`super::admission::judge`] to a record.

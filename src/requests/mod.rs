@@ -31,6 +31,7 @@ mod operation;
 mod read;
 mod relay;
 mod retry;
+mod route;
 mod routing;
 mod schema_wait;
 mod serve;

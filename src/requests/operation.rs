@@ -6,12 +6,12 @@ use bytes::Bytes;
 
 use super::changes::{Change, Increment};
 use super::failure::{Cause, Failure, Invalid};
+use super::route::Route;
 use crate::coordinator::{Consistency, LargeRow, PagingState, ReadGuards, ResultRow};
 use crate::metadata::ClusterState;
 use crate::model::{
     Direction, Instant, Keyspace, PartitionKey, Slice, Stamp, Table, TableId, Target, Timestamp, Token,
 };
-use crate::ring::Replicas;
 
 /// A table, with the metadata in which it was looked up.
 #[derive(Debug, Clone)]
@@ -37,8 +37,18 @@ impl TableView {
         format!("{}.{}", self.keyspace.name, self.table.name)
     }
 
-    pub(super) fn replicas(&self, token: Token) -> Replicas {
-        self.state.ring().replicas(&self.keyspace, token)
+    pub(super) fn route(&self, token: Token) -> Route {
+        let ring = self.state.ring();
+        Route::of(ring, &self.keyspace, ring.vnode_bits().vnode(token))
+    }
+
+    /// Routes by `state` from now on if that is newer and still has the table. The resolved columns stay as they are.
+    pub(super) fn refresh(&mut self, state: &Arc<ClusterState>) {
+        if state.epoch() > self.state.epoch()
+            && let Some(newer) = TableView::of(state, self.table.id)
+        {
+            (self.state, self.keyspace) = (newer.state, newer.keyspace);
+        }
     }
 
     /// The failure of a request that is invalid for this table.

@@ -15,7 +15,8 @@ use super::routing::PerReplica;
 use super::schema_wait::Waiter;
 use crate::codec::CheckedRecord;
 use crate::coordinator::FailureReason;
-use crate::model::{ColumnId, Instant, NodeId};
+use crate::metadata::ClusterState;
+use crate::model::{ColumnId, Instant, NodeId, Vnode};
 
 /// How long an answer is held for further ones while a caller may wait for it, in microseconds.
 const AWAITED_HOLD_US: u64 = 10_000;
@@ -36,6 +37,8 @@ pub(super) struct Relay<C: Callers> {
     hold_us: u64,
     /// The acknowledgements that are missing for a majority; 0 if no caller waits for one.
     majority_lacks: usize,
+    /// The vnode, and the placement version under which this node's own copy was admitted.
+    placed: (Vnode, u64),
 }
 
 /// The delegate's own copy of a relayed write.
@@ -45,7 +48,7 @@ pub(super) struct OwnCopy {
     pub(super) record: CheckedRecord,
     last_column: Option<ColumnId>,
     placement: u64,
-    pub(super) deadline: Instant,
+    deadline: Instant,
 }
 
 impl<C: Callers> Relay<C> {
@@ -73,8 +76,9 @@ impl<H: Host> Coordinator<'_, H> {
         let (hold_us, majority_lacks) =
             if is_awaited { (AWAITED_HOLD_US, others.len().div_ceil(2) + 1) } else { (HOLD_US, 0) };
         let (pending, held) = (PerReplica::from_slice(&[self.node.host.id()]), Vec::with_capacity(others.len() + 1));
+        let placed = (self.node.placed(&record).0, ClusterState::placement_of_version(placement));
         let mut relay =
-            Box::new(Relay { coordinator, deadline, pending, held, due: deadline, hold_us, majority_lacks });
+            Box::new(Relay { coordinator, deadline, pending, held, due: deadline, hold_us, majority_lacks, placed });
         for node in others {
             if relay.waits_for(node) {
                 continue;
@@ -89,7 +93,7 @@ impl<H: Host> Coordinator<'_, H> {
         self.log_own_copy(OwnCopy { id, record, last_column, placement, deadline });
     }
 
-    /// Admits and logs the delegate's own copy like any write of a peer, or lets it wait for the schema.
+    /// Admits and logs the delegate's own copy like any write of a peer, or lets it wait for the metadata.
     pub(super) fn log_own_copy(&mut self, copy: OwnCopy) {
         let id = copy.id;
         let reply = match self.node.admit_record(&copy.record, copy.last_column, copy.placement, DroppedTable::Refuse) {
@@ -98,10 +102,11 @@ impl<H: Host> Coordinator<'_, H> {
                 Err((reason, text)) => Reply::Failed(reason, text),
             },
             Err(Obstacle::Answered(reply)) => *reply,
-            Err(Obstacle::SchemaBehind) if self.in_flight.schema_wait.has_room() => {
-                return self.in_flight.schema_wait.push(Waiter::OwnCopy(copy));
+            Err(behind) if self.in_flight.schema_wait.has_room() => {
+                let until = behind.wait_until(self.node.host.recently(), copy.deadline);
+                return self.in_flight.schema_wait.push(Waiter::OwnCopy(copy), until);
             }
-            Err(Obstacle::SchemaBehind) => Reply::Stale(0),
+            Err(_) => Reply::Stale(0),
         };
         self.on_replies(self.node.host.id(), [(id, reply)]);
     }
@@ -112,7 +117,11 @@ impl<H: Host> Coordinator<'_, H> {
         from: NodeId,
         reply: Reply,
     ) -> Option<Op<H::Callers>> {
+        let (vnode, placement) = relay.placed;
         let answer = match reply {
+            Reply::Acknowledged if from == self.node.host.id() && self.node.has_moved(vnode, placement) => {
+                Err(FailureReason::Stale)
+            }
             Reply::Acknowledged => Ok(()),
             failure => Err(failure.into_reason()),
         };

@@ -3,11 +3,13 @@
 //! | a replica answered | retry |
 //! |---|---|
 //! | stale: other placement version, or unknown table | the same record, routed by the metadata of that moment |
+//! | a storage failure in Joint: the holder may just have given up the vnode | likewise |
 //! | too late: below its closed timestamp | the same mutation under a new ID, once, if its timestamps allow it |
 //! | anything else, or no time is left | none; the outcome is unknown |
 //!
 //! **Invariants:** each attempt is a new operation and counts acknowledgements from zero, because those given under
-//! another placement no longer count · cells keep their timestamps, so applying the mutation twice changes nothing.
+//! another placement no longer count · cells keep their timestamps, so applying the mutation twice changes nothing ·
+//! resending a record assigns no ID, so a node may do that after the vnode has left it.
 
 use super::Coordinator;
 use super::host::Host;
@@ -42,10 +44,17 @@ pub(super) struct Retry {
 
 impl Retry {
     /// Decides whether and when a failed write is retried.
-    pub(super) fn after(error: &WriteError, attempts: Attempts, now: Instant, deadline: Instant) -> Option<Retry> {
+    pub(super) fn after(
+        error: &WriteError,
+        attempts: Attempts,
+        is_joint: bool,
+        now: Instant,
+        deadline: Instant,
+    ) -> Option<Retry> {
         let WriteError::Failed { reasons, .. } = error else { return None };
         let has = |wanted: FailureReason| reasons.iter().any(|(_, reason)| *reason == wanted);
-        let needs_new_id = match (has(FailureReason::TooLate), has(FailureReason::Stale)) {
+        let is_stale = has(FailureReason::Stale) || (is_joint && has(FailureReason::Storage));
+        let needs_new_id = match (has(FailureReason::TooLate), is_stale) {
             (true, _) if attempts.late == 0 => true,
             (false, true) => false,
             _ => return None,
@@ -74,18 +83,18 @@ impl<'a, H: Host> Coordinator<'a, H> {
             return None;
         }
         let table = TableView::of(self.node.state, write.record.table())?;
-        let (replicas, options) = (table.replicas(write.record.token()), &table.table.options);
-        if !self.node.may_coordinate(table.keyspace.id, &replicas) {
+        let (route, options) = (table.route(write.record.token()), &table.table.options);
+        if needs_new_id && !self.node.may_coordinate(table.keyspace.id, &route) {
             return None;
         }
-        let op = self.node.write_op(write.level, &table, &replicas).ok()?;
+        let op = self.node.write_op(write.level, &table, &route).ok()?;
         let (_, result) = write.caller.as_mut()?;
         let guard = if needs_new_id {
             let mut guard = self.node.next_stamp(Stamp::default()).ok()?;
             if !write.record.may_be_named_at(guard.stamp, options.lateness_s).ok()? {
                 return None;
             }
-            write.record = write.record.named_anew(guard.name(table.keyspace.id, replicas.vnode), guard.stamp);
+            write.record = write.record.named_anew(guard.name(table.keyspace.id, route.replicas.vnode), guard.stamp);
             self.node.host.on_stamped(&write.record, None);
             result.stamp = guard.stamp;
             write.attempts.late += 1;
@@ -94,7 +103,7 @@ impl<'a, H: Host> Coordinator<'a, H> {
             write.attempts.stale += 1;
             None
         };
-        (write.op, write.replicas, write.retry) = (op, replicas, None);
+        (write.op, write.is_joint, write.replicas, write.retry) = (op, route.is_joint(), route.replicas, None);
         Some((options.durability, guard))
     }
 }

@@ -6,8 +6,9 @@ use super::Context;
 use super::failure::{Cause, Failure};
 use super::host::Host;
 use super::operation::TableView;
+use super::route::Route;
 use super::stamps::{NoStamp, StampGuard};
-use crate::coordinator::{Consistency, Distance, REPLICAS_MAX, Requirement, Unavailable, WriteOp};
+use crate::coordinator::{Consistency, Distance, REPLICAS_MAX, Requirement, Unavailable, WriteOp, indices};
 use crate::metadata::ClusterState;
 use crate::model::{KeyspaceId, NodeId, Stamp, Target, Token, Vnode};
 use crate::received::namer::{AHEAD_MAX_US, ClockAhead};
@@ -46,10 +47,19 @@ impl<'a, H: Host> Context<'a, H> {
     }
 
     /// Whether this node may assign mutation IDs in a vnode: it must be an intact replica with a correct clock.
-    pub(super) fn may_coordinate(&self, keyspace: KeyspaceId, replicas: &Replicas) -> bool {
-        replicas.contains(self.host.id())
+    pub(super) fn may_coordinate(&self, keyspace: KeyspaceId, route: &Route) -> bool {
+        route.has(route.new, self.host.id())
             && self.host.clock_fault().is_none()
-            && self.host.is_intact((keyspace, replicas.vnode))
+            && self.host.is_intact((keyspace, route.replicas.vnode))
+    }
+
+    /// The placement version of a target by this node's metadata.
+    pub(super) fn placement_of(&self, target: &Target) -> u64 {
+        let ring = self.state.ring();
+        match target {
+            Target::Partition(key) => ring.placement(ring.vnode_bits().vnode(key.token())),
+            Target::Scan(range) => ring.placement_in(*range),
+        }
     }
 
     /// The lowest reconciled watermark of the vnodes of a target.
@@ -65,25 +75,20 @@ impl<'a, H: Host> Context<'a, H> {
     }
 
     /// Starts counting acknowledgements, unless too few replicas are alive (B110).
-    pub(super) fn write_op(
-        &self,
-        level: Consistency,
-        table: &TableView,
-        replicas: &Replicas,
-    ) -> Result<WriteOp, Failure> {
-        WriteOp::start(self.requirement(level, &table.state, replicas), self.host.alive(replicas))
-            .map_err(|unavailable| self.too_few_alive(level, table, replicas, unavailable))
+    pub(super) fn write_op(&self, level: Consistency, table: &TableView, route: &Route) -> Result<WriteOp, Failure> {
+        WriteOp::start(self.requirement(level, &table.state, route), self.host.alive(&route.replicas))
+            .map_err(|unavailable| self.too_few_alive(level, table, route, unavailable))
     }
 
     /// What a level requires of these replicas.
-    pub(super) fn requirement(&self, level: Consistency, state: &ClusterState, replicas: &Replicas) -> Requirement {
-        let mut regions = [0; REPLICAS_MAX];
+    pub(super) fn requirement(&self, level: Consistency, state: &ClusterState, route: &Route) -> Requirement {
+        let (replicas, mut regions) = (&route.replicas, [0; REPLICAS_MAX]);
         for (region, replica) in regions.iter_mut().zip(&replicas.nodes) {
             *region = replica.region.0;
         }
         // A node that is not in the ring is local to no replica.
         let own = self.own_region(state, replicas).map_or(u16::MAX, |region| region.0);
-        Requirement::new(level, &regions[..replicas.len().min(REPLICAS_MAX)], own)
+        Requirement::joint(level, &regions[..replicas.len().min(REPLICAS_MAX)], own, route.old, route.new)
     }
 
     /// The failure of a request whose level cannot be met. It says so if no running node could change that.
@@ -92,20 +97,22 @@ impl<'a, H: Host> Context<'a, H> {
         &self,
         level: Consistency,
         table: &TableView,
-        replicas: &Replicas,
+        route: &Route,
         Unavailable { required, alive }: Unavailable,
     ) -> Failure {
         let (keyspace, state) = (&table.keyspace.name, &table.state);
-        let in_region = self.own_region(state, replicas).map_or(0, |region| replicas.count_in(region));
+        let (own_region, copies) = (self.own_region(state, &route.replicas), route.new.count_ones());
+        let is_in_region = [route.old, route.new]
+            .map(|set| indices(set).any(|at| Some(route.replicas.nodes[at].region) == own_region));
         let misconfiguration = match state.ring().node(self.host.id()) {
-            Some(own) if is_local(level) && in_region == 0 => Some(format!(
+            Some(own) if is_local(level) && is_in_region != [true; 2] => Some(format!(
                 "{level} needs a replica in region {}, but keyspace {keyspace} has none there; connect to a node in a \
                  region that has one, or use a level such as QUORUM",
                 own.zone.region
             )),
-            _ if replicas.len() < required as usize => Some(format!(
-                "{level} needs {required} replicas, but keyspace {keyspace} has only {}; use a lower consistency level",
-                replicas.len()
+            _ if !route.is_joint() && copies < required => Some(format!(
+                "{level} needs {required} replicas, but keyspace {keyspace} has only {copies}; use a lower consistency \
+                 level"
             )),
             _ => None,
         };
@@ -115,9 +122,9 @@ impl<'a, H: Host> Context<'a, H> {
     /// How far each replica is from this node.
     pub(super) fn distances(&self, state: &ClusterState, replicas: &Replicas) -> PerReplica<Distance> {
         if let Some(own) = self.own_replica(replicas) {
-            // No two replicas share a zone.
             let distance = |other: &Replica| match other {
                 _ if other.node == own.node => Distance::Own,
+                _ if other.zone == own.zone => Distance::Zone,
                 _ if other.region == own.region => Distance::Region,
                 _ => Distance::Remote,
             };
@@ -132,7 +139,7 @@ impl<'a, H: Host> Context<'a, H> {
         replicas.nodes.iter().map(|replica| distance(replica.node)).collect()
     }
 
-    fn own_region(&self, state: &ClusterState, replicas: &Replicas) -> Option<RegionNumber> {
+    pub(super) fn own_region(&self, state: &ClusterState, replicas: &Replicas) -> Option<RegionNumber> {
         self.own_replica(replicas).map(|own| own.region).or_else(|| state.ring().region_of(self.host.id()))
     }
 

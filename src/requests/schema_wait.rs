@@ -1,4 +1,5 @@
-//! Peer requests for tables or columns that this node does not know yet. They wait for the metadata or their deadline.
+//! Peer requests for tables or columns, or under placement versions, that this node does not know yet. They wait for
+//! the metadata.
 //!
 //! A table is created on all nodes at about the same time, and the first node to learn of it may use it at once. The
 //! lagging node is already fetching the metadata, because a node announces its epoch before it sends the first request.
@@ -15,6 +16,15 @@ const WAITING_MAX: usize = 4_096;
 /// Bytes of mutations that may wait.
 const WAITING_BYTES_MAX: usize = 16 << 20;
 
+/// How long a request waits for a placement version, in microseconds. It is then refused as stale, so that its
+/// coordinator can turn to other replicas.
+const PLACEMENT_WAIT_US: u64 = 500_000;
+
+/// Until when a request that arrives `now` waits for a placement version: at most half of its remaining time.
+pub(super) fn placement_deadline(now: Instant, deadline: Instant) -> Instant {
+    now.plus_us(PLACEMENT_WAIT_US.min(deadline.since_us(now) / 2))
+}
+
 /// A request that waits.
 pub(super) enum Waiter<C: Callers> {
     Request(PeerRequest<C>),
@@ -24,7 +34,8 @@ pub(super) enum Waiter<C: Callers> {
 
 /// The waiting requests of one request thread.
 pub(super) struct SchemaWait<C: Callers> {
-    waiting: Vec<Waiter<C>>,
+    /// Each with the time at which it is refused.
+    waiting: Vec<(Waiter<C>, Instant)>,
     bytes: usize,
     /// The epoch under which they were last checked.
     epoch: Epoch,
@@ -45,9 +56,9 @@ impl<C: Callers> SchemaWait<C> {
         self.waiting.len() < WAITING_MAX && self.bytes < WAITING_BYTES_MAX
     }
 
-    pub(super) fn push(&mut self, waiter: Waiter<C>) {
+    pub(super) fn push(&mut self, waiter: Waiter<C>, until: Instant) {
         self.bytes += waiter.bytes();
-        self.waiting.push(waiter);
+        self.waiting.push((waiter, until));
     }
 
     /// Removes the requests to retry now that the metadata is at `epoch`, and those that have expired.
@@ -55,22 +66,15 @@ impl<C: Callers> SchemaWait<C> {
         if self.waiting.is_empty() {
             return (Vec::new(), Vec::new());
         }
-        let expired = self.waiting.extract_if(.., |waiter| waiter.deadline() <= now).collect();
+        let expired = self.waiting.extract_if(.., |(_, until)| *until <= now).map(|(waiter, _)| waiter).collect();
         let has_changed = std::mem::replace(&mut self.epoch, epoch) != epoch;
-        let retry = if has_changed { std::mem::take(&mut self.waiting) } else { Vec::new() };
-        self.bytes = self.waiting.iter().map(Waiter::bytes).sum();
+        let retry = if has_changed { self.waiting.drain(..).map(|(waiter, _)| waiter).collect() } else { Vec::new() };
+        self.bytes = self.waiting.iter().map(|(waiter, _)| waiter.bytes()).sum();
         (retry, expired)
     }
 }
 
 impl<C: Callers> Waiter<C> {
-    fn deadline(&self) -> Instant {
-        match self {
-            Waiter::Request(request) => request.deadline,
-            Waiter::OwnCopy(copy) => copy.deadline,
-        }
-    }
-
     fn bytes(&self) -> usize {
         match self {
             Waiter::Request(request) => match &request.work {

@@ -5,9 +5,9 @@ use super::admission::{AdmittedRead, DroppedTable, Obstacle};
 use super::host::{Callers, Host, Peer};
 use super::in_flight::Op;
 use super::messages::{PeerRequest, PeerWork, Reply, Watermarks};
-use super::schema_wait::Waiter;
+use super::schema_wait::{Waiter, placement_deadline};
 use crate::coordinator::{FailureReason, Unseen, digest};
-use crate::model::{Durability, Instant, ReadCommand};
+use crate::model::{Durability, Instant, ReadCommand, Vnode};
 
 /// A page up to this size is sent in place of its digest: comparing its bytes is cheaper than hashing on both sides.
 const PAGE_FOR_DIGEST_BYTES_MAX: usize = 512;
@@ -21,6 +21,8 @@ pub(super) struct Served<C: Callers> {
     /// For a read: set if a digest is enough.
     digest: Option<Unseen>,
     read: AdmittedRead,
+    /// For a record: its vnode, and the placement version under which it was admitted.
+    placed: Option<(Vnode, u64)>,
 }
 
 /// What admission found out about a request.
@@ -55,7 +57,7 @@ impl<H: Host> Coordinator<'_, H> {
         reads.drain(..).for_each(|request| self.serve_one(request));
     }
 
-    /// Starts a request, answers it, or lets it wait for the schema.
+    /// Starts a request, answers it, or lets it wait for the metadata.
     fn serve_one(&mut self, request: PeerRequest<H::Callers>) {
         match self.admit(&request) {
             Ok(admitted) => self.execute(request, admitted),
@@ -63,17 +65,18 @@ impl<H: Host> Coordinator<'_, H> {
                 tracing::debug!(?reply, "answered a peer's request without executing it");
                 self.node.host.reply(request.peer, *reply);
             }
-            Err(Obstacle::SchemaBehind) => {
+            Err(behind) => {
+                let until = behind.wait_until(self.node.host.recently(), request.deadline);
                 let may_wait = !matches!(request.work, PeerWork::Hint(..)) && self.in_flight.schema_wait.has_room();
                 match may_wait {
-                    true => self.in_flight.schema_wait.push(Waiter::Request(request)),
+                    true => self.in_flight.schema_wait.push(Waiter::Request(request), until),
                     false => self.node.host.reply(request.peer, Reply::Stale(0)),
                 }
             }
         }
     }
 
-    /// Retries the requests that wait for the schema if it has changed, and refuses those past their deadline.
+    /// Retries the requests that wait for the metadata if it has changed, and refuses those that have waited enough.
     pub(super) fn serve_schema_waiters(&mut self) {
         let (retry, expired) = self.in_flight.schema_wait.take(self.node.state.epoch(), self.node.host.now());
         for waiter in retry {
@@ -112,9 +115,13 @@ impl<H: Host> Coordinator<'_, H> {
 
     fn execute(&mut self, request: PeerRequest<H::Callers>, Admitted { durability, read }: Admitted) {
         let PeerRequest { peer, placement, deadline, work } = request;
+        let placed = match &work {
+            PeerWork::Write(record, _) | PeerWork::Hint(record, _) => Some(self.node.placed(record)),
+            _ => None,
+        };
         let (host, ops) = (&mut self.node.host, &mut self.in_flight.ops);
         let (id, digest, done) = match work {
-            PeerWork::Forward(forwarded, _) => return self.coordinate_forwarded(forwarded, peer, deadline),
+            PeerWork::Forward(forwarded, _) => return self.coordinate_forwarded(forwarded, peer, placement, deadline),
             PeerWork::Relay(request) => return self.relay(peer, placement, deadline, *request),
             PeerWork::Write(record, _) | PeerWork::Hint(record, _) => {
                 let id = ops.reserve();
@@ -135,7 +142,7 @@ impl<H: Host> Coordinator<'_, H> {
                 (id, None, None)
             }
         };
-        let served = Served { peer, digest, read };
+        let served = Served { peer, digest, read, placed };
         let reply = match done {
             None => return ops.settle(id, Some(Op::Served(served))),
             Some(Ok((page, cost))) => Reply::Page(page, cost, None),
@@ -149,10 +156,11 @@ impl<H: Host> Coordinator<'_, H> {
         &mut self,
         forwarded: <H::Callers as Callers>::Forwarded,
         peer: Peer<H>,
+        placement: u64,
         deadline: Instant,
     ) {
         if let Some((request, writer)) = self.node.host.resolve(forwarded, peer, deadline) {
-            self.write(request, writer);
+            self.write_under(request, writer, placement, placement_deadline(self.node.host.recently(), deadline));
         }
     }
 
@@ -162,6 +170,9 @@ impl<H: Host> Coordinator<'_, H> {
             served.read.suspensions.is_some_and(|(table, count)| self.node.is_suspended_since(table, count));
         let reply = match reply {
             Reply::Page(..) if is_outdated => Reply::Stale(0),
+            Reply::Acknowledged if served.placed.is_some_and(|(vnode, at)| self.node.has_moved(vnode, at)) => {
+                Reply::Stale(0)
+            }
             Reply::Page(page, cost, _) => {
                 let unseen = served.digest.filter(|_| page.entries.len() > PAGE_FOR_DIGEST_BYTES_MAX);
                 match unseen.map(|unseen| digest(&page, unseen)) {

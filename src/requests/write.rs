@@ -1,4 +1,4 @@
-//! Writes that this node coordinates: stamp, encode once, send to the live replicas, count acknowledgements.
+//! Writes that this node coordinates: stamp, encode once, send to the live holders, count acknowledgements.
 
 use bytes::Bytes;
 
@@ -12,6 +12,7 @@ use super::in_flight::Op;
 use super::messages::{Reply, ToPeer};
 use super::operation::{WriteBody, WriteRequest, WriteResult};
 use super::retry::{Attempts, Retry};
+use super::route::Route;
 use super::stamps::{NoStamp, StampGuard};
 use super::{Context, Coordinator};
 use crate::codec::{CheckedRecord, RecordKind};
@@ -26,7 +27,9 @@ const STAMP_POLL_US: u64 = 10_000;
 /// A write that has its mutation ID.
 pub(super) struct Write<C: Callers> {
     pub(super) op: WriteOp,
+    /// All holders, including learners.
     pub(super) replicas: Replicas,
+    pub(super) is_joint: bool,
     pub(super) record: CheckedRecord,
     /// The caller and its result, until it is answered.
     pub(super) caller: Option<(C::Writer, WriteResult)>,
@@ -38,7 +41,7 @@ pub(super) struct Write<C: Callers> {
     pub(super) delegations: Delegations,
 }
 
-/// A request that waits for the clock bound to be persisted, or for purging to be suspended.
+/// A request that waits for the clock bound to be persisted, for purging to be suspended, or for metadata.
 ///
 /// A disk sometimes takes a second for that. Requests wait as they do for a slow log, because clients would use up
 /// their retries within a moment.
@@ -53,14 +56,27 @@ pub(super) enum Waiting<C: Callers> {
     Backdated(Box<WriteRequest>, C::Writer),
     /// It holds the lock on its partition.
     Counter(Box<CounterWrite<C>>),
+    /// It was forwarded under this placement version, which it waits for until the given time.
+    Placement(Box<WriteRequest>, C::Writer, u64, Instant),
 }
 
 impl<C: Callers> Write<C> {
     /// A first attempt that has no caller yet.
-    pub(super) fn new(op: WriteOp, replicas: Replicas, record: CheckedRecord, request: &WriteRequest) -> Box<Write<C>> {
+    pub(super) fn new(op: WriteOp, route: Route, record: CheckedRecord, request: &WriteRequest) -> Box<Write<C>> {
         let (level, deadline, attempts) = (request.level, request.deadline, Attempts::default());
-        let delegations = Delegations::default();
-        Box::new(Write { op, replicas, record, caller: None, level, deadline, attempts, retry: None, delegations })
+        let (delegations, is_joint, replicas) = (Delegations::default(), route.is_joint(), route.replicas);
+        Box::new(Write {
+            op,
+            replicas,
+            is_joint,
+            record,
+            caller: None,
+            level,
+            deadline,
+            attempts,
+            retry: None,
+            delegations,
+        })
     }
 
     pub(super) fn stamp(&self) -> Stamp {
@@ -87,15 +103,16 @@ impl<C: Callers> Write<C> {
 impl<H: Host> Coordinator<'_, H> {
     /// Starts a write, or forwards it to a replica if this node may not coordinate it.
     pub fn write(&mut self, mut request: WriteRequest, writer: Writer<H>) {
+        request.table.refresh(self.node.state);
         let table = &request.table;
-        let replicas = table.replicas(request.key.token());
+        let route = table.route(request.key.token());
         let is_increment = matches!(request.body, WriteBody::Increment(_));
         // An increment reads the node's own replica first.
         let cannot_read = is_increment && table.state.is_catching_up(self.node.host.id(), table.table.id);
-        if cannot_read || !self.node.may_coordinate(table.keyspace.id, &replicas) {
-            return self.forward(request, writer, &replicas);
+        if cannot_read || !self.node.may_coordinate(table.keyspace.id, &route) {
+            return self.forward(request, writer, &route);
         }
-        let WriteBody::Changes(changes) = &mut request.body else { return self.increment(request, writer, &replicas) };
+        let WriteBody::Changes(changes) = &mut request.body else { return self.increment(request, writer, &route) };
         let mut guard = match self.node.next_stamp(request.observed) {
             Ok(guard) => guard,
             Err(NoStamp::Soon) => {
@@ -109,14 +126,14 @@ impl<H: Host> Coordinator<'_, H> {
             return self.wait_for_stamp(Waiting::Backdated(Box::new(request), writer), deadline);
         }
         let changes = std::mem::take(changes);
-        let prepared = self.node.write_op(request.level, &request.table, &replicas).and_then(|op| {
-            let encoded = self.node.encode(&request, changes, &replicas, &mut guard);
+        let prepared = self.node.write_op(request.level, &request.table, &route).and_then(|op| {
+            let encoded = self.node.encode(&request, changes, &route.replicas, &mut guard);
             Ok((op, encoded.map_err(|invalid| request.table.refuse(invalid))?))
         });
         match prepared {
             Ok((op, (record, result))) => {
                 self.node.host.on_stamped(&record, Some((&writer, result.timestamp)));
-                let mut write = Write::new(op, replicas, record, &request);
+                let mut write = Write::new(op, route, record, &request);
                 write.caller = Some((writer, result));
                 self.replicate(write, Some(request.table.table.options.durability));
             }
@@ -210,6 +227,9 @@ impl<H: Host> Coordinator<'_, H> {
                 self.node.host.finish_write(writer, Err(not_suspended(&request.table)));
             }
             Waiting::Write(_, writer) => self.node.host.finish_write(writer, Err(NoStamp::Soon.into())),
+            Waiting::Placement(request, writer, placement, until) => {
+                self.write_under(*request, writer, placement, until);
+            }
             Waiting::Counter(counter) if now < counter.deadline() => self.read_shard(counter),
             Waiting::Counter(counter) => self.abort_increment(counter, NoStamp::Soon.into()),
         }
@@ -271,11 +291,14 @@ impl<H: Host> Context<'_, H> {
     ) {
         let Some(replica) = write.index_of(from) else { return };
         let outcome = match reply {
+            Ok(()) if from == self.host.id() && self.has_moved(write.replicas.vnode, write.replicas.placement) => {
+                write.op.fail(replica, FailureReason::Stale)
+            }
             Ok(()) => write.op.acknowledge(replica),
             Err(reason) => write.op.fail(replica, reason),
         };
         if let (Some(Err(error)), true) = (&outcome, write.caller.is_some()) {
-            write.retry = Retry::after(error, write.attempts, self.host.now(), write.deadline);
+            write.retry = Retry::after(error, write.attempts, write.is_joint, self.host.now(), write.deadline);
         }
         // Only replicas that miss the last attempt get hints.
         if write.retry.is_none() {

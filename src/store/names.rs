@@ -51,6 +51,8 @@ pub(super) struct Names {
     foreign: Foreign,
     /// Keyspaces whose memtables may have data of foreign vnodes.
     unflushed_foreign: BTreeSet<KeyspaceId>,
+    /// How often each slice was withdrawn in this run.
+    pub(super) withdrawals: BTreeMap<Slice, u64>,
     /// Groups of records that are about to be logged, or are logged and not all told yet; in log order.
     unsettled: VecDeque<Unsettled>,
 }
@@ -182,7 +184,9 @@ impl Names {
     /// Nothing is told of these slices any more.
     pub(super) fn withdraw(&mut self, slices: impl Iterator<Item = Slice>) {
         for slice in slices {
-            self.withdrawn.insert(slice);
+            if self.withdrawn.insert(slice) {
+                *self.withdrawals.entry(slice).or_default() += 1;
+            }
             self.sets.remove(&slice);
             self.fresh.remove(slice);
             self.pending.remove(slice);

@@ -70,6 +70,11 @@ impl Store {
         self.memory.withdrawn.load_full()
     }
 
+    /// How often a slice was taken out of service since the store was opened.
+    pub fn withdrawals(&self, slice: Slice) -> u64 {
+        self.memory.names.lock().withdrawals.get(&slice).copied().unwrap_or(0)
+    }
+
     /// Takes vnodes that are withdrawn out of all files of a keyspace, those that are quarantined included, after a snapshot of
     /// each table that has any, which goes by itself after a while. Blocks, as a compaction does. `looked_at`: the quarantined files
     /// whose vnodes were all withdrawn where others have them; one that was not among them may hold more than these vnodes, and

@@ -314,6 +314,10 @@ impl Host for SimHost<'_> {
         self.process().exchange.is_whole(slice)
     }
 
+    fn withdrawals(&self, slice: Slice) -> u64 {
+        self.process().store.withdrawals(slice)
+    }
+
     fn reconciled(&self, slice: Slice) -> Stamp {
         self.process().watermarks.through(slice)
     }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use trefoil::hints::delivery::Outcome;
-use trefoil::hints::{Hint, Place};
+use trefoil::hints::{Hint, Place, route};
 use trefoil::model::NodeId;
 
 use super::lane::Lane;
@@ -28,11 +28,7 @@ impl LanePostman {
 impl Postman for LanePostman {
     fn can_reach(&self, target: NodeId) -> bool {
         let shared = self.lane(target).shared();
-        if shared.peers.alive().contains(&target) {
-            return true;
-        }
-        // The hints of a node that owns no vnodes any more are sent to its successors.
-        !shared.cluster.load().ring().node(target).is_some_and(|node| node.state.owns_vnodes())
+        shared.peers.alive().contains(&target) || route::is_replaced(shared.cluster.load().ring(), target)
     }
 
     fn send(&self, target: NodeId, place: Place, hint: &Hint) -> Result<(), Outcome> {

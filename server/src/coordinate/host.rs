@@ -172,6 +172,10 @@ impl Host for LaneHost<'_> {
         self.0.shared.replication.is_whole(slice)
     }
 
+    fn withdrawals(&self, slice: Slice) -> u64 {
+        self.0.shared.replica.store().withdrawals(slice)
+    }
+
     fn reconciled(&self, slice: Slice) -> Stamp {
         self.0.shared.replication.known_through(slice)
     }

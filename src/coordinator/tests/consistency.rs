@@ -103,3 +103,28 @@ fn words_stand_for_levels() {
     }
     assert_eq!(Consistency::from_name("MOST"), None);
 }
+
+/// All six holders of a vnode that moves as a whole, and sets that overlap, grow or shrink.
+#[test]
+fn a_joint_level_is_met_only_in_both_sets() {
+    for (old, new) in [(0b000111, 0b111000), (0b010101, 0b010110), (0b000001, 0b010101), (0b111111, 0b000101)] {
+        for level in Consistency::EVERY {
+            let is_met_in = |set: ReplicaMask, mask: ReplicaMask| {
+                let regions: Vec<u16> = indices(set).map(|at| TWO_REGIONS[at]).collect();
+                let among = indices(set).enumerate().filter(|(_, at)| mask & bit(*at) != 0);
+                is_met(level, &regions, among.fold(0, |mask, (at, _)| mask | bit(at)))
+            };
+            let [learn, joint] = [old, new].map(|new| Requirement::joint(level, &TWO_REGIONS, 4, old, new));
+            for mask in 0..1 << TWO_REGIONS.len() {
+                assert_eq!(learn.met_by(mask), is_met_in(old, mask), "{level} {old:b} {mask:b}");
+                assert_eq!(
+                    joint.met_by(mask),
+                    is_met_in(old, mask) && is_met_in(new, mask),
+                    "{level} {new:b} {mask:b}"
+                );
+                assert_eq!(joint.counted(mask) == joint.required(), joint.met_by(mask));
+            }
+            assert!(joint.met_by(joint.choose(&[5, 4, 3, 2, 1, 0], 0)) || !joint.met_by(old | new));
+        }
+    }
+}

@@ -173,3 +173,15 @@ proptest! {
         prop_assert_eq!((acknowledged | hinted) & 0b111111, 0b111111);
     }
 }
+
+#[test]
+fn a_learner_gets_the_write_but_does_not_count_and_gets_no_hint() {
+    let learning = || Requirement::joint(Consistency::Quorum, &[0; 5], 0, 0b00111, 0b00111);
+    assert_eq!(WriteOp::start(learning(), 0b11001).unwrap_err(), Unavailable { required: 2, alive: 1 });
+    let mut op = WriteOp::start(learning(), 0b01011).unwrap();
+    assert_eq!((op.targets(), op.take_missed()), (0b01011, 0b00100));
+    assert_eq!((op.fail(3, FailureReason::Storage), op.acknowledge(0)), (None, None));
+    let failed = WriteError::Failed { required: 2, received: 1, reasons: vec![(1, FailureReason::Overloaded)] };
+    assert_eq!(op.fail(1, FailureReason::Overloaded), Some(Err(failed)));
+    assert_eq!(op.take_missed(), 0b00010);
+}

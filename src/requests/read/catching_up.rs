@@ -32,9 +32,9 @@ impl<H: Host> Coordinator<'_, H> {
     /// be repeated at once.
     pub(super) fn on_catching_up(&mut self, mut session: Session<H>, round: &Round) -> Option<Session<H>> {
         let ReadRequest { level, table, .. } = &session.request;
-        let requirement = self.node.requirement(*level, &table.state, &round.replicas);
+        let requirement = self.node.requirement(*level, &table.state, &round.route);
         let nodes: Vec<String> =
-            indices(round.catching_up).map(|at| round.replicas.nodes[at].node.0.to_string()).collect();
+            indices(round.catching_up).map(|at| round.route.replicas.nodes[at].node.0.to_string()).collect();
         let nodes = format!("{} {}", if nodes.len() == 1 { "node" } else { "nodes" }, nodes.join(", "));
         let unavailable = |text: String| Failure::not_applied(Cause::Unavailable(text));
         let is_local = requirement.scope() != requirement.replicas();
@@ -49,7 +49,7 @@ impl<H: Host> Coordinator<'_, H> {
         let failure = unavailable(format!(
             "{level} cannot be met: replicas are catching up ({nodes}) and not all others answer; see `trefoil status`"
         ));
-        if is_local || self.node.host.alive(&round.replicas) != requirement.replicas() {
+        if is_local || requirement.replicas() & !self.node.host.alive(&round.route.replicas) != 0 {
             self.retry_or_fail(session, failure, RETRY_US);
             return None;
         }

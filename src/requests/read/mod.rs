@@ -81,6 +81,7 @@ impl<H: Host> Coordinator<'_, H> {
 
     /// Starts the session's next command; `None` if the session was answered instead.
     fn next_command(&mut self, mut session: Session<H>) -> Option<Step<H::Callers>> {
+        session.request.table.refresh(self.node.state);
         let Some(ReadTarget { target, slices }) = session.request.targets.get(session.target) else {
             self.answer_page(session, None);
             return None;
@@ -93,7 +94,7 @@ impl<H: Host> Coordinator<'_, H> {
         let is_whole = *slices == [Slice::all()];
         // An empty list selects whole partitions too, and is shorter on the wire.
         let slices = if is_whole { Vec::new() } else { slices.clone() };
-        let (target, replicas) = session.route(target);
+        let (target, route) = session.route(target);
         session.commands += 1;
         session.assembler.begin_target(if is_whole { Extent::WholePartitions } else { Extent::Slices });
         // Equally near replicas share the partitions. Each always gets the same ones, which its cache then holds.
@@ -113,17 +114,18 @@ impl<H: Host> Coordinator<'_, H> {
             limit_rows: session.assembler.wanted(),
             limit_bytes: node.host.limits().page_bytes_max,
         });
-        let (distances, alive) = (node.distances(&table.state, &replicas), node.host.alive(&replicas));
-        let order = self.in_flight.latency.order(&replicas, &distances, alive, spread, |id| node.host.backlog(id));
+        let replicas = &route.replicas;
+        let (distances, alive) = (node.distances(&table.state, replicas), node.host.alive(replicas) & route.counted());
+        let order = self.in_flight.latency.order(replicas, &distances, alive, spread, |id| node.host.backlog(id));
         let asked = if session.asks_all.is_some() { Consistency::All } else { *level };
-        let (requirement, mut actions) = (node.requirement(asked, &table.state, &replicas), Vec::new());
+        let (requirement, mut actions) = (node.requirement(asked, &table.state, &route), Vec::new());
         match ReadOp::start(command, requirement, &order, purged_below, table.table.options.durability, &mut actions) {
             Ok(op) => {
-                session.round = Some(Round::new(op, replicas, node.host.recently()));
+                session.round = Some(Round::new(op, route, node.host.recently()));
                 Some(Step { session, id: self.in_flight.ops.reserve(), actions })
             }
             Err(unavailable) => {
-                let failure = node.too_few_alive(*level, table, &replicas, unavailable);
+                let failure = node.too_few_alive(*level, table, &route, unavailable);
                 let failure = session.asks_all.take().unwrap_or(failure);
                 self.fail_read(session, failure);
                 None
@@ -154,8 +156,8 @@ impl<H: Host> Coordinator<'_, H> {
                 return self.on_catching_up(session, &round);
             }
             (Err(error), None) => {
-                let is_stale = is_stale(&error);
-                let failure = Failure::of_read(session.request.level, error, &round.replicas.nodes);
+                let is_stale = is_stale(&error, &round);
+                let failure = Failure::of_read(session.request.level, error, &round.route.replicas.nodes);
                 match is_stale {
                     // The node that lags is already fetching the metadata.
                     true => self.retry_or_fail(session, failure, STALE_RETRY_US),
@@ -209,14 +211,11 @@ impl<H: Host> Coordinator<'_, H> {
         let Some(StaleRetry { failure, .. }) = session.stale.take() else {
             return self.on_read_event(id, session, if has_time { Event::Late } else { Event::Expired }, steps);
         };
-        match TableView::of(self.node.state, session.request.table.table.id).filter(|_| has_time) {
-            Some(TableView { state, keyspace, .. }) => {
-                // Route by the new metadata, but keep the columns that the caller has resolved.
-                (session.request.table.state, session.request.table.keyspace) = (state, keyspace);
-                session.commands -= 1;
-                self.run_reads(vec![session]);
-            }
-            None => self.fail_read(session, failure),
+        if has_time && self.node.state.table(session.request.table.table.id).is_some() {
+            session.commands -= 1;
+            self.run_reads(vec![session]);
+        } else {
+            self.fail_read(session, failure);
         }
         None
     }
@@ -236,10 +235,13 @@ impl<H: Host> Coordinator<'_, H> {
     }
 }
 
-/// Whether a replica failed because its metadata differs from this node's.
-fn is_stale(error: &ReadError) -> bool {
+/// Whether a replica failed because its metadata differs from this node's. A read that was admitted in
+/// Joint may also find that the store has given up the vnode since.
+fn is_stale(error: &ReadError, round: &Round) -> bool {
+    let is_stale =
+        |reason| reason == FailureReason::Stale || (reason == FailureReason::Storage && round.route.is_joint());
     match error {
-        ReadError::Failed { reasons, .. } => reasons.iter().any(|(_, reason)| *reason == FailureReason::Stale),
+        ReadError::Failed { reasons, .. } => reasons.iter().any(|(_, reason)| is_stale(*reason)),
         ReadError::Timeout { .. } => false,
     }
 }

@@ -15,7 +15,7 @@ use crate::requests::host::{Callers, Host, ReadMetric};
 use crate::requests::in_flight::Op;
 use crate::requests::messages::{Reply, ToPeer};
 use crate::requests::operation::TableView;
-use crate::ring::Replicas;
+use crate::requests::route::Route;
 
 /// After a digest mismatch, how long to wait for replicas that the level does not need, in microseconds. At most a
 /// quarter of the remaining time is used.
@@ -28,7 +28,7 @@ const REPAIR_WINDOW_BYTES: usize = 8 << 20;
 /// One command and its replicas.
 pub(super) struct Round {
     op: ReadOp,
-    pub(super) replicas: Replicas,
+    pub(super) route: Route,
     repairs: Vec<Repair>,
     began: Instant,
     /// Replicas that were asked at the start and whose latency is not recorded yet.
@@ -83,11 +83,11 @@ enum Acted {
 }
 
 impl Round {
-    pub(super) fn new(op: ReadOp, replicas: Replicas, began: Instant) -> Round {
+    pub(super) fn new(op: ReadOp, route: Route, began: Instant) -> Round {
         let (timed, waiting, repairs) = (op.outstanding(), Waiting::Nothing, Vec::new());
         Round {
             op,
-            replicas,
+            route,
             repairs,
             began,
             timed,
@@ -104,7 +104,7 @@ impl Round {
     }
 
     fn node(&self, replica: usize) -> NodeId {
-        self.replicas.nodes[replica].node
+        self.route.replicas.nodes[replica].node
     }
 }
 
@@ -193,7 +193,7 @@ impl<H: Host> Coordinator<'_, H> {
             (false, Some(Want::Digest)) => ToPeer::Read(command, Some(round.op.unseen())),
             (false, None) => ToPeer::Sync,
         };
-        let version = session.request.table.state.request_version(command.table, round.replicas.placement);
+        let version = session.request.table.state.request_version(command.table, round.route.replicas.placement);
         let sent = host.send(node, id, version, deadline, request);
         sent.err().map(|reason| Event::Failed(replica, reason))
     }
@@ -241,7 +241,7 @@ impl<H: Host> Coordinator<'_, H> {
         steps: &mut Vec<Step<H::Callers>>,
     ) -> Option<Op<H::Callers>> {
         let Some(round) = &mut session.round else { return Some(Op::Read(session)) };
-        let Some(replica) = round.replicas.nodes.iter().position(|replica| replica.node == from) else {
+        let Some(replica) = round.route.replicas.nodes.iter().position(|replica| replica.node == from) else {
             return Some(Op::Read(session));
         };
         let event = match reply {
@@ -259,6 +259,13 @@ impl<H: Host> Coordinator<'_, H> {
             }
             Reply::Digest(digest, cost) => Event::Digest(replica, digest, cost),
             Reply::Synced => Event::Synced(replica),
+            // A peer checks the placement version itself before it acknowledges.
+            Reply::Acknowledged
+                if from == self.node.host.id()
+                    && self.node.placement_of(&round.command().target) > round.route.replicas.placement =>
+            {
+                Event::Failed(replica, FailureReason::Stale)
+            }
             Reply::Acknowledged => Event::Repaired(replica),
             reply => Event::Failed(replica, reply.into_reason()),
         };

@@ -6,7 +6,7 @@ use crate::model::{Instant, LiveColumns, NodeId, PagePosition, ReadCost, Stamp, 
 use crate::requests::failure::Failure;
 use crate::requests::host::Callers;
 use crate::requests::operation::{ReadRequest, ReadTarget, ResultPage, TableView};
-use crate::ring::Replicas;
+use crate::requests::route::Route;
 
 /// A page is returned unfilled after this many commands, so that a scan of an empty table ends.
 const COMMANDS_MAX: u32 = 4_096;
@@ -94,7 +94,7 @@ impl<C: Callers> ReadSession<C> {
 
     /// True for every replica of the current command: failing one that is not awaited changes nothing.
     pub(in crate::requests) fn waits_for(&self, node: NodeId) -> bool {
-        self.round.as_ref().is_some_and(|round| round.replicas.contains(node))
+        self.round.as_ref().is_some_and(|round| round.route.replicas.contains(node))
     }
 
     /// Whether the page is returned although it is not full.
@@ -115,23 +115,19 @@ impl<C: Callers> ReadSession<C> {
     }
 
     /// The target of the next command and its replicas. For a scan, the longest run of vnodes with the same replicas.
-    pub(super) fn route(&self, target: &Target) -> (Target, Replicas) {
+    pub(super) fn route(&self, target: &Target) -> (Target, Route) {
         let TableView { state, keyspace, .. } = &self.request.table;
         if let Target::Partition(key) = target {
-            return (target.clone(), self.request.table.replicas(key.token()));
+            return (target.clone(), self.request.table.route(key.token()));
         }
         let (ring, bits) = (state.ring(), state.ring().vnode_bits());
         // The ring orders the replicas differently for each vnode; only the set matters here.
-        let sorted = |vnode: Vnode| {
-            let mut replicas = ring.replicas_of(keyspace, vnode);
-            replicas.nodes.sort_unstable_by_key(|replica| replica.node);
-            replicas
-        };
+        let sorted = |vnode: Vnode| Route::of(ring, keyspace, vnode).sorted();
         let first = self.remaining.after.map_or(Token(i64::MIN), |after| Token(after.0.saturating_add(1)));
         let last = self.remaining.up_to.map_or(Vnode(bits.count() - 1), |up_to| bits.vnode(up_to));
         let mut vnode = bits.vnode(first);
-        let mut replicas = sorted(vnode);
-        while vnode < last && sorted(Vnode(vnode.0 + 1)).nodes == replicas.nodes {
+        let mut route = sorted(vnode);
+        while vnode < last && sorted(Vnode(vnode.0 + 1)).has_same_nodes(&route) {
             vnode.0 += 1;
         }
         let up_to = match (bits.range(vnode).up_to, self.remaining.up_to) {
@@ -139,8 +135,8 @@ impl<C: Callers> ReadSession<C> {
             (end, up_to) => end.or(up_to),
         };
         let run = TokenRange { after: self.remaining.after, up_to };
-        replicas.placement = ring.placement_in(run);
-        (Target::Scan(run), replicas)
+        route.replicas.placement = ring.placement_in(run);
+        (Target::Scan(run), route)
     }
 
     /// Moves past a command that returned all of `covered`: to the next run of a scan, or to the next target.
