@@ -8,4 +8,15 @@ mod observation;
 mod observe;
 
 pub use duties::{Duties, lost_while_withdrawn};
+mod driver;
+mod limits;
+mod observation;
+mod planner;
+mod progress;
+mod spares;
+
+pub use driver::{Driver, Step};
+pub use limits::Limits;
 pub use observation::{Observation, Observations, VnodeProgress, observed_vnodes};
+pub use planner::{Goal, NodeChange, Proposal, plan};
+pub use progress::{Progress, Wait, Waiting};

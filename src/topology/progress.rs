@@ -1,0 +1,106 @@
+//! What the driver is waiting for, as status output shows it (level 2).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use bytes::Bytes;
+
+use crate::Result;
+use crate::codec::wire::{Wire, wire_enum, wire_struct};
+use crate::model::NodeId;
+
+/// The driver's latest view. The phases of the vnodes are in the cluster state.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Progress {
+    /// The nodes that it waits for, with those that need an operator first.
+    pub waiting: BTreeSet<Waiting>,
+    /// The bytes that each reachable node has received as a learner or an heir since it started.
+    pub streamed: BTreeMap<NodeId, u64>,
+}
+
+/// A node that the driver waits for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Waiting {
+    /// Why.
+    pub reason: Wait,
+    /// The node.
+    pub node: NodeId,
+}
+
+/// Why the driver waits for a node. [`Waiting`] displays each as a sentence.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum Wait {
+    /// It does not answer.
+    Unreachable,
+    /// It is down and still owns vnodes.
+    Heir,
+    /// It is due for replacement, but its zone has no live spare.
+    Spare,
+    /// It is due for replacement, but has the only copy of some data in its region.
+    SoleCopy,
+    /// It is due for replacement, but another node is unreachable or being rebuilt, or a restore is running.
+    Safety,
+    /// It is rebuilding inherited or lost vnodes.
+    Rebuild,
+    /// Its vnodes once lost data, and their replicas have not been found equal since.
+    Comparison,
+    /// It is copying vnodes, or fetching the writes that it has missed.
+    Copy,
+    /// It has not applied the latest entry.
+    Metadata,
+    /// Its reconciled watermark has not passed the barrier.
+    Barrier,
+    /// The newest backup lacks its new vnodes.
+    Backup,
+    /// It is leaving, and has undelivered hints.
+    Hints,
+    /// It is leaving or down, and still a voter.
+    Vote,
+}
+
+impl fmt::Display for Waiting {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let text = match self.reason {
+            Wait::Unreachable => "is unreachable; start it, or use `trefoil node replace`",
+            Wait::Heir => "is down and still owns vnodes; use `trefoil node replace`",
+            Wait::Spare => "is silent, and its zone has no live spare; start it, or join a node in that zone",
+            Wait::SoleCopy => {
+                "is silent, and has its region's only copy of some data; start it, or use `trefoil node replace`"
+            }
+            Wait::Safety => {
+                "is silent, and will be replaced once its partners are intact and no restore or other replacement runs"
+            }
+            Wait::Rebuild => "is rebuilding vnodes; `trefoil rebuild` shows any that are blocked",
+            Wait::Comparison => {
+                "has vnodes whose replicas are compared after a loss; if this lasts, run `trefoil repair start`"
+            }
+            Wait::Copy => "is copying data",
+            Wait::Metadata => "has not applied the latest metadata",
+            Wait::Barrier => "is confirming that earlier writes have reached all holders",
+            Wait::Backup => "is not yet in a backup with its new vnodes",
+            Wait::Hints => "is delivering its hints; see `trefoil hints`",
+            Wait::Vote => "is handing over its vote in the metadata log",
+        };
+        write!(f, "node {} {text}", self.node.0)
+    }
+}
+
+wire_enum!(Wait {
+    1 => Unreachable {}, 2 => Heir {}, 3 => Spare {}, 4 => SoleCopy {}, 5 => Safety {}, 6 => Rebuild {},
+    7 => Comparison {}, 8 => Copy {}, 9 => Metadata {}, 10 => Barrier {}, 11 => Backup {}, 12 => Hints {}, 13 => Vote {},
+});
+wire_struct!(Waiting { reason, node });
+wire_struct!(Progress { waiting, streamed });
+
+impl Progress {
+    /// The bytes in which the leader sends it.
+    pub fn encode(&self) -> Vec<u8> {
+        self.to_wire()
+    }
+
+    /// Reads the output of [`Progress::encode`].
+    pub fn decode(bytes: Bytes) -> Result<Progress> {
+        Progress::from_wire("topology progress", bytes)
+    }
+}

@@ -1,0 +1,77 @@
+//! Decides when a spare replaces a silent node. This is the only case in which liveness moves data.
+//!
+//! A node is *due* if it does not answer the driver, and most voters have not heard it for
+//! [`Limits::replace_after_ms`]. It is replaced only if that loses no data that a rebuild could otherwise keep:
+//!
+//! - each of its vnodes has another replica in its region, and all other replicas answer and are intact;
+//! - no other replacement and no restore is unfinished;
+//! - a spare in its zone answers.
+
+use std::collections::BTreeSet;
+
+use super::{Limits, Observations, Wait, Waiting};
+use crate::metadata::{ClusterState, Entry, TopologyChange, apply};
+use crate::model::{Keyspace, NodeId};
+use crate::ring::{Node, NodeState, Phase};
+
+/// The replacement to propose, if a node is due; or why none of those that are due can be replaced. `keyspaces` has one
+/// keyspace for each distinct replication.
+pub(super) fn replacement(
+    state: &ClusterState,
+    keyspaces: &[&Keyspace],
+    observations: &Observations,
+    limits: &Limits,
+) -> Result<Option<TopologyChange>, Vec<Waiting>> {
+    let (ring, voters) = (state.ring(), state.voters());
+    let is_due = |node: &&Node| {
+        let silences = voters.iter().filter_map(|voter| observations.get(voter)?.silent_ms.get(&node.id));
+        let is_silent = 2 * silences.filter(|ms| **ms >= limits.replace_after_ms).count() > voters.len();
+        let is_needed = || node.state != NodeState::Leaving || ring.vnodes().any(|vnode| ring.owns(node.id, vnode));
+        limits.replace_after_ms > 0 && is_silent && !observations.contains_key(&node.id) && is_needed()
+    };
+    let mut waiting = Vec::new();
+    for node in ring.data_nodes().filter(is_due) {
+        match replace(state, keyspaces, observations, node) {
+            Ok(change) => return Ok(Some(change)),
+            Err(reason) => waiting.push(Waiting { node: node.id, reason }),
+        }
+    }
+    if waiting.is_empty() { Ok(None) } else { Err(waiting) }
+}
+
+fn replace(
+    state: &ClusterState,
+    keyspaces: &[&Keyspace],
+    observations: &Observations,
+    dead: &Node,
+) -> Result<TopologyChange, Wait> {
+    let ring = state.ring();
+    let partners = partners(state, keyspaces, dead.id)?;
+    let mut spares = ring.spares().filter(|spare| spare.zone == dead.zone && observations.contains_key(&spare.id));
+    let spare = spares.next().ok_or(Wait::Spare)?.id;
+    // An older observation could predate a loss or an inheritance.
+    let is_intact =
+        |node: &NodeId| observations.get(node).is_some_and(|it| it.withdrawn == 0 && it.epoch >= state.epoch());
+    // A spare that dies while it rebuilds is replaced in turn.
+    let is_alone = state.heirs().all(|(_, heir, _)| heir == dead.id);
+    let change = TopologyChange::Remove { node: dead.id, spare: Some(spare) };
+    let is_accepted = || apply(state, state.epoch(), &Entry::Topology(change.clone())).1.is_ok();
+    if is_alone && partners.iter().all(is_intact) && is_accepted() { Ok(change) } else { Err(Wait::Safety) }
+}
+
+/// The replicas from which an heir of `dead` would rebuild. Its moving vnodes would first return to Pending.
+fn partners(state: &ClusterState, keyspaces: &[&Keyspace], dead: NodeId) -> Result<BTreeSet<NodeId>, Wait> {
+    let (ring, mut partners) = (state.ring(), BTreeSet::new());
+    for (keyspace, vnode) in keyspaces.iter().flat_map(|keyspace| ring.vnodes().map(move |vnode| (keyspace, vnode))) {
+        let replicas = match ring.phase(vnode) {
+            Phase::Done => ring.new_replicas_of(keyspace, vnode),
+            _ => ring.old_replicas_of(keyspace, vnode),
+        };
+        let Some(own) = replicas.nodes.iter().find(|replica| replica.node == dead) else { continue };
+        if replicas.count_in(own.region) == 1 {
+            return Err(Wait::SoleCopy);
+        }
+        partners.extend(replicas.nodes.iter().map(|replica| replica.node).filter(|node| *node != dead));
+    }
+    Ok(partners)
+}
