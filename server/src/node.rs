@@ -99,6 +99,8 @@ pub struct NodeSettings {
     pub replication: ReplicationSettings,
     /// The limits of repair jobs.
     pub repair: crate::config::RepairConfig,
+    /// How plans and replacements are decided.
+    pub topology: trefoil::topology::Limits,
     /// What one request may ask.
     pub limits: Limits,
     /// What requests are held against.
@@ -141,6 +143,7 @@ impl NodeSettings {
             scrub: config.scrub.of_thread(),
             replication: config.replication.of_nodes(),
             repair: config.repair.clone(),
+            topology: config.topology_limits(),
             limits: config.limits.of_requests(),
             guardrails: config.guardrails.of_requests(),
             hints: config.hints.bounds(),
@@ -313,6 +316,7 @@ impl Node {
         let closed_behind = settings.replication.closed_behind;
         self.tasks.push(tokio::spawn(jobs::verify::compare_lost(admin.verifier.clone(), closed_behind)));
         self.tasks.push(tokio::spawn(admin.auditor.clone().expire_sessions()));
+        self.tasks.push(tokio::spawn(admin.driver.clone().run(settings.topology)));
         let (directory, background) = (settings.data_directory.clone(), self.replicating.handle().clone());
         self.tasks.push(tokio::spawn(jobs::repair::run(admin.repairs.clone(), vfs, directory, background)));
     }

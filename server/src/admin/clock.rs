@@ -6,7 +6,6 @@ use tonic::Status;
 use trefoil::metadata::Level;
 use trefoil::model::{NodeId, Stamp};
 use trefoil::received::catch_up::CatchUp;
-use trefoil::ring::NodeState;
 use trefoil_proto::v1;
 
 use super::Admin;
@@ -27,8 +26,7 @@ struct Survey {
 impl Admin {
     async fn survey(&self) -> Survey {
         let state = self.state();
-        let members = state.ring().nodes().filter(|node| node.state != NodeState::Gone);
-        let members: Vec<NodeId> = members.map(|node| node.id).collect();
+        let members: Vec<NodeId> = state.ring().members().map(|node| node.id).collect();
         let reports = self.reports(&members, &v1::StatusRequest::default()).await;
         let mut survey = Survey { reports: Vec::new(), unreachable: Vec::new() };
         for (node, report) in members.into_iter().zip(reports) {

@@ -45,6 +45,7 @@ use crate::jobs::backup::BackupContext;
 use crate::jobs::repair::Repairs;
 use crate::jobs::restore::RestoreContext;
 use crate::jobs::restore::task::RestoreTasks;
+use crate::jobs::topology::Driver;
 use crate::jobs::verify::Verifier;
 use crate::metadata_log::MetadataLog;
 use crate::net::rpc::PeerRpc;
@@ -54,6 +55,8 @@ pub struct Admin {
     cluster: Arc<Cluster>,
     /// `None` if the node makes no backups.
     backups: Option<Arc<BackupContext>>,
+    /// Drives plans and replacements.
+    pub(crate) driver: Arc<Driver>,
     pub(crate) repairs: Arc<Repairs>,
     pub(crate) restores: Arc<RestoreContext>,
     pub(crate) verifier: Arc<Verifier>,
@@ -70,6 +73,7 @@ impl Admin {
         let restores = Arc::new(RestoreContext { cluster: cluster.clone(), tasks, backups: backups.clone() });
         let auditor = Arc::new(auditor);
         Admin {
+            driver: Arc::new(Driver::new(cluster.clone())),
             repairs: Arc::new(Repairs::new(cluster.clone(), auditor.clone())),
             verifier: Arc::new(Verifier::new(cluster.clone(), auditor.clone())),
             auditor,
@@ -92,6 +96,7 @@ impl Admin {
             CallKind::Rebuild => self.answer_rebuild(body),
             CallKind::Replication => self.answer_replication(body).await,
             CallKind::RepairJob => self.repairs.answer(body).await,
+            CallKind::Observe | CallKind::TopologyProgress => self.driver.answer(kind, body).await,
             CallKind::Restore => self.restores.answer(body).await,
             CallKind::Backup => self.answer_backup(body).await,
             other => Err(Status::unimplemented(format!("{} is not an admin call", other.as_str_name()))),

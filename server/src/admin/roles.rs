@@ -6,7 +6,6 @@ use trefoil::metadata::{Applied, Entry, Grant, Level, Object, PasswordHash, Righ
 use trefoil_proto::convert::role as convert;
 use trefoil_proto::v1;
 
-use super::names::members;
 use super::{Admin, schema};
 use crate::auth::{Call, Secret};
 
@@ -87,7 +86,7 @@ impl Admin {
         let (state, own) = (self.log().state(), self.cluster.node());
         // A node that seems down may be cut off and still serve clients, so it is reported too.
         let epoch_of = |node| if node == own { Some(state.epoch()) } else { self.shared().peers.epoch_of(node) };
-        let behind = members(&state).filter(|node| epoch_of(node.id).is_none_or(|epoch| epoch < proposed.epoch));
+        let behind = state.ring().members().filter(|node| epoch_of(node.id).is_none_or(|epoch| epoch < proposed.epoch));
         Ok(v1::RoleChanged {
             applied: proposed.applied == Applied::Changed,
             role: state.role(&role).map(|found| convert::role(&role, found)),

@@ -157,7 +157,7 @@ fn quarantined(file: &QuarantinedFile) -> v1::QuarantinedFile {
 
 fn vnodes_owned(state: &ClusterState) -> BTreeMap<NodeId, u32> {
     let mut counts = BTreeMap::new();
-    for owner in state.ring().owners().values().flatten() {
+    for owner in state.ring().routed_owners().values().flatten() {
         *counts.entry(*owner).or_insert(0) += 1;
     }
     counts

@@ -19,7 +19,7 @@ use trefoil::model::NodeId;
 use trefoil_proto::v1;
 
 use super::Admin;
-use super::names::{known_node, members};
+use super::names::known_node;
 
 /// How long the metadata log may take for each of the two entries.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -77,7 +77,7 @@ impl Admin {
 
     /// Asks every member, also those that seem down: one that has just started is not to be left out.
     async fn member_reports(&self) -> Reports {
-        let nodes: Vec<NodeId> = members(&self.state()).map(|node| node.id).collect();
+        let nodes: Vec<NodeId> = self.state().ring().members().map(|node| node.id).collect();
         let reports = self.reports(&nodes, &v1::StatusRequest::default()).await;
         nodes.into_iter().zip(reports).collect()
     }

@@ -81,6 +81,7 @@ impl Config {
             scrub: scrub(root.section("scrub")?)?,
             replication: replication(root.section("replication")?)?,
             repair: super::repair::load(root.section("repair")?)?,
+            topology: super::topology::load(root.section("topology")?)?,
             snapshots: snapshots(root.section("snapshots")?)?,
             hints: hints(root.section("hints")?)?,
             backup: root.has("backup").then(|| backup::load(root.section("backup")?)).transpose()?,

@@ -20,6 +20,7 @@ mod settings;
 #[cfg(test)]
 mod tests;
 mod tls;
+mod topology;
 mod write;
 
 pub use crate::net::tls::{TlsConfig, TlsError};
@@ -29,6 +30,7 @@ pub use backup::BackupConfig;
 pub(crate) use environment::{Environment, variables_of};
 pub use network::NetworkConfig;
 pub use repair::RepairConfig;
+pub use topology::TopologyConfig;
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -66,6 +68,8 @@ pub struct Config {
     pub replication: ReplicationConfig,
     /// `[repair]`.
     pub repair: RepairConfig,
+    /// `[topology]`.
+    pub topology: TopologyConfig,
     /// Snapshots that it makes by itself.
     pub snapshots: SnapshotsConfig,
     /// What is kept for nodes that miss writes.

@@ -186,6 +186,7 @@ impl Config {
             scrub: ScrubConfig::default(),
             replication: ReplicationConfig::default(),
             repair: super::RepairConfig::default(),
+            topology: super::TopologyConfig::default(),
             snapshots: SnapshotsConfig::default(),
             hints: HintsConfig::default(),
             tls: None,

@@ -30,6 +30,7 @@ impl Config {
             scrub_text(&self.scrub),
             replication_text(&self.replication),
             super::repair::text(&self.repair),
+            super::topology::text(&self.topology),
             snapshots_text(&self.snapshots),
             hints_text(&self.hints),
             self.backup.as_ref().map_or_else(backup::absent_text, backup::text),

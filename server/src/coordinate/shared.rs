@@ -68,10 +68,10 @@ pub struct Shared {
 }
 
 impl Shared {
-    /// The nodes that this one sees alive, except the witness, by ascending ID.
+    /// The live nodes that hold data or are about to, by ascending ID.
     pub(crate) fn live_data_nodes(&self) -> Vec<NodeId> {
-        let witness = self.cluster.load().ring().witness();
-        self.peers.alive().iter().copied().filter(|node| Some(*node) != witness).collect()
+        let (state, alive) = (self.cluster.load(), self.peers.alive());
+        state.ring().data_nodes().map(|node| node.id).filter(|id| alive.contains(id)).collect()
     }
 
     /// This node's handshake message.

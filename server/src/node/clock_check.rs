@@ -41,7 +41,7 @@ pub(super) async fn start_clock(
 /// Waits while this node's clock is far ahead of those of the nodes that answer. `ceiling` is its persisted clock bound.
 async fn wait(rpc: &dyn PeerRpc, ring: &Ring, own: NodeId, ceiling: Stamp) {
     loop {
-        let others: Vec<NodeId> = ring.nodes().map(|node| node.id).filter(|id| *id != own).collect();
+        let others: Vec<NodeId> = ring.members().map(|node| node.id).filter(|id| *id != own).collect();
         let answers = join_all(others.into_iter().map(|node| ahead_us(rpc, node))).await;
         let offsets: Vec<i64> = answers.into_iter().flatten().collect();
         let Some(off_us) = too_far_ahead(&offsets, clock::wall_us().saturating_sub(ceiling.0)) else { return };

@@ -144,7 +144,7 @@ impl ClusterState {
 
     /// The sum of all placement versions. They only rise, so it changes whenever any of them does.
     pub fn placement_sum(&self) -> u64 {
-        self.ring.placements().iter().fold(0, |sum, placement| sum.wrapping_add(*placement))
+        self.ring.version()
     }
 
     pub(super) fn change_repairs(&mut self, change: &RepairChange) -> Verdict {

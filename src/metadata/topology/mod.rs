@@ -18,8 +18,8 @@ use std::sync::Arc;
 use uuid::Uuid;
 
 use super::{Applied, ClusterState, Reason, Refusal, Verdict};
-use crate::model::{KeyspaceId, NodeId, Stamp, Vnode};
-use crate::ring::{Factors, Layout, Node, NodeState, Owners, Phase, Ring, Zone};
+use crate::model::{Keyspace, KeyspaceId, NodeId, Stamp, Vnode};
+use crate::ring::{Factors, Layout, Node, NodeState, Owners, Phase, Replicas, Ring, Zone};
 use crate::{Error, Result};
 
 mod encoding;
@@ -205,6 +205,15 @@ impl ClusterState {
     pub fn may_move(&self, vnode: Vnode) -> bool {
         let mut heirs = self.topology.heirs.range((vnode, NodeId(0))..=(vnode, NodeId(u32::MAX)));
         heirs.next().is_none() && self.keyspaces.keys().all(|keyspace| self.names_tell((*keyspace, vnode)))
+    }
+
+    /// The nodes that audits and repair jobs compare: all holders that count for requests. Learners take part only in
+    /// a plan that loads them from a backup, because it repairs them before Joint.
+    pub fn compared_replicas(&self, keyspace: &Keyspace, vnode: Vnode) -> Replicas {
+        if self.ring.phase(vnode) == Phase::Learn && self.plan().is_some_and(|plan| plan.seeded.is_empty()) {
+            return self.ring.replicas_of(keyspace, vnode);
+        }
+        self.ring.holders_of(keyspace, vnode).replicas
     }
 
     /// Adds a spare with the next ID. The caller has validated the zone and the addresses.

@@ -84,7 +84,7 @@ impl Audit {
         present.sort_by_key(|node| (round.region(*node) != round.region(own), *node != own));
         let first = state.keyspace(task.keyspace).zip(plan.vnodes.0.first()).filter(|_| plan.units() > 0);
         Audit {
-            copies: first.map_or(0, |(keyspace, vnode)| state.ring().replicas_of(keyspace, *vnode).len()),
+            copies: first.map_or(0, |(keyspace, vnode)| state.compared_replicas(keyspace, *vnode).len()),
             stage: if plan.units() == 0 { Stage::Done } else { Stage::Watermarks },
             plan,
             present,

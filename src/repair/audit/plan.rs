@@ -119,7 +119,8 @@ pub(super) fn plan(state: &ClusterState, task: &AuditTask, wall: Stamp) -> (Plan
     let is_requested =
         |region| task.regions.is_empty() || task.regions.iter().any(|it| ring.region(it) == Some(region));
     let replicas_of = |vnode: Vnode| {
-        let replicas = state.keyspace(task.keyspace).filter(|_| exists(vnode)).map(|it| ring.replicas_of(it, vnode));
+        let replicas =
+            state.keyspace(task.keyspace).filter(|_| exists(vnode)).map(|it| state.compared_replicas(it, vnode));
         let replicas = replicas.iter().flat_map(|replicas| &replicas.nodes).filter(|it| is_requested(it.region));
         let mut nodes: Vec<NodeId> = replicas.map(|replica| replica.node).collect();
         nodes.sort_unstable();

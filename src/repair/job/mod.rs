@@ -61,7 +61,7 @@ fn patience_us(job: &RepairJob) -> u64 {
 
 /// The node that drives all jobs, in the view of a node that sees `alive`: the lowest that holds data.
 pub fn driver_of(state: &ClusterState, alive: &BTreeSet<NodeId>) -> Option<NodeId> {
-    alive.iter().copied().find(|id| state.ring().node(*id).is_some_and(|node| node.state.owns_vnodes()))
+    state.ring().data_nodes().map(|node| node.id).find(|id| alive.contains(id))
 }
 
 /// A node's knowledge at one moment.

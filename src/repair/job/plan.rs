@@ -35,7 +35,7 @@ pub(super) fn replica_sets(
     let takes_part = |node: &NodeId| ring.node(*node).is_some_and(|node| job.spec.includes(&node.zone.region));
     let mut sets: BTreeMap<Vec<NodeId>, VnodeSet> = BTreeMap::new();
     for vnode in (0..ring.vnode_bits().count()).map(Vnode) {
-        let replicas = ring.replicas_of(keyspace, vnode).nodes.into_iter().map(|replica| replica.node);
+        let replicas = state.compared_replicas(keyspace, vnode).nodes.into_iter().map(|replica| replica.node);
         let mut replicas: Vec<NodeId> = replicas.filter(takes_part).collect();
         replicas.sort_unstable();
         sets.entry(replicas).or_default().insert(vnode);

@@ -12,7 +12,6 @@ use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
 use parking_lot::Mutex;
 use trefoil::liveness::State;
 use trefoil::metadata::ClusterState;
-use trefoil::ring::NodeState;
 use trefoil::store::{CompactionStatus, ScrubStatus};
 
 use super::alarms;
@@ -151,8 +150,7 @@ fn look_at(shared: &Shared) {
     let state = shared.cluster.load();
     look_at_compaction(&state, &shared.replica.store().compaction_status(shared.replica.trusted_clock().now_s()));
     look_at_scrub(&shared.replica.scrub_status());
-    let nodes = state.ring().nodes().filter(|node| node.state != NodeState::Gone);
-    gauge!(NODES).set(nodes.count() as f64);
+    gauge!(NODES).set(state.ring().members().count() as f64);
     gauge!(NODES_ALIVE).set(shared.peers.alive().len() as f64);
     gauge!(CLOCK_OFF_SECONDS).set(shared.peers.system_clock_off().unwrap_or(0) as f64 / 1e6);
     look_at_peers(shared);

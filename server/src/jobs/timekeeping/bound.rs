@@ -68,7 +68,7 @@ pub async fn keep_raised(file: Arc<CeilingFile>, shared: Arc<Shared>) {
 
 /// Whether there are enough others to say that a clock is off.
 fn has_judges(shared: &Shared) -> bool {
-    shared.cluster.load().ring().nodes().count() >= JUDGED_FROM
+    shared.cluster.load().ring().members().count() >= JUDGED_FROM
 }
 
 /// Notices when the wall clock is set ahead: it gains on the monotonic one.

@@ -14,7 +14,6 @@ use trefoil::liveness::{PROBATION_US, STEP_HELD_US, StepGuard, StepVerdict, Trus
 use trefoil::model::Stamp;
 use trefoil::received::catch_up::CatchUp;
 use trefoil::received::namer::{AHEAD_MAX_US, CEILING_STEP_US};
-use trefoil::ring::NodeState;
 
 use crate::clock::{self, TrustedClock};
 use crate::coordinate::Shared;
@@ -109,7 +108,7 @@ impl Timekeeper {
 
 impl Judge {
     fn tick(&mut self, shared: &Shared) {
-        let members = shared.cluster.load().ring().nodes().filter(|node| node.state != NodeState::Gone).count();
+        let members = shared.cluster.load().ring().members().count();
         let system_offset_us = clock::system_offset_us();
         let step_us = system_offset_us.saturating_sub(clock::offset_us());
         let verdict = match self.steps.judge(step_us, &shared.peers.clocks(), members, clock::now()) {

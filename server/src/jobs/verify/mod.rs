@@ -135,7 +135,7 @@ fn batches(
 ) -> Vec<Vec<Vnode>> {
     let mut groups: BTreeMap<BTreeSet<NodeId>, Vec<Vnode>> = BTreeMap::new();
     for vnode in vnodes {
-        let replicas = state.ring().replicas_of(keyspace, vnode);
+        let replicas = state.compared_replicas(keyspace, vnode);
         groups.entry(replicas.nodes.iter().map(|replica| replica.node).collect()).or_default().push(vnode);
     }
     let size = if state.level() >= Level::TWO { size.max(1) } else { 1 };

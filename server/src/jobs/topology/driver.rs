@@ -1,0 +1,144 @@
+//! Runs [`trefoil::topology::Driver`] on the leader of the metadata log: observes the members, and proposes its entries.
+//!
+//! ```text
+//!  CALL_KIND_OBSERVE             one byte, 1 to ask for sizes  ─►  Observation
+//!  CALL_KIND_TOPOLOGY_PROGRESS   empty                         ─►  Progress
+//! ```
+
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use tonic::Status;
+use trefoil::metadata::{Applied, ClusterState, Entry, Level, TopologyChange};
+use trefoil::model::NodeId;
+use trefoil::topology::{self, Limits, Observation, Observations, Progress};
+use trefoil_proto::v1::CallKind;
+
+use super::observe::observe;
+use crate::clock;
+use crate::cluster::Cluster;
+
+/// The pause between two steps.
+const TICK: Duration = Duration::from_millis(500);
+/// A member that takes longer to answer is absent from one step.
+const OBSERVE_TIMEOUT: Duration = Duration::from_secs(3);
+/// The same if sizes are asked for, which reads the indexes of its SSTables.
+const SIZES_TIMEOUT: Duration = Duration::from_secs(15);
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(5);
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// One node's part in driving plans and replacements.
+pub(crate) struct Driver {
+    cluster: Arc<Cluster>,
+    /// Set by [`Driver::run`].
+    limits: OnceLock<Limits>,
+    /// The result of the latest step on this node; empty unless it leads.
+    progress: Mutex<Progress>,
+}
+
+impl Driver {
+    pub(crate) fn new(cluster: Arc<Cluster>) -> Driver {
+        Driver { cluster, limits: OnceLock::new(), progress: Mutex::default() }
+    }
+
+    /// This node's settings for planning and driving.
+    pub(crate) fn limits(&self) -> Limits {
+        self.limits.get().copied().unwrap_or_default()
+    }
+
+    /// Runs until it is dropped.
+    pub(crate) async fn run(self: Arc<Self>, limits: Limits) {
+        self.limits.get_or_init(|| limits);
+        let (mut driver, started) = (topology::Driver::default(), clock::now());
+        loop {
+            tokio::time::sleep(TICK).await;
+            let state = self.cluster.state();
+            if !self.cluster.log.is_leader() || !self.has_work(&state) {
+                (driver, *self.progress.lock()) = Default::default();
+                continue;
+            }
+            let observations = self.observe(false).await;
+            let step = driver.step(&state, &observations, &limits, clock::now().since_us(started) / 1_000);
+            let streamed = observations.iter().map(|(node, seen)| (*node, seen.streamed)).collect();
+            *self.progress.lock() = Progress { waiting: step.waiting, streamed };
+            for entry in step.entries {
+                self.propose(entry).await;
+            }
+        }
+    }
+
+    /// Whether a step could do anything. An idle cluster makes no calls.
+    fn has_work(&self, state: &ClusterState) -> bool {
+        let (ring, alive) = (state.ring(), self.cluster.shared.peers.alive());
+        let may_replace = self.limits().replace_after_ms > 0 && ring.spares().next().is_some();
+        topology::Driver::has_work(state) || (may_replace && ring.data_nodes().any(|node| !alive.contains(&node.id)))
+    }
+
+    async fn propose(&self, entry: Entry) {
+        let applied = self.cluster.log.propose(entry.clone(), PROPOSE_TIMEOUT).await.map(|proposed| proposed.applied);
+        match (applied, entry) {
+            (Err(error), _) => tracing::warn!(%error, "cannot record a topology change; retrying"),
+            (Ok(Applied::Changed), Entry::Topology(change)) => log(&change),
+            (Ok(_), _) => {}
+        }
+    }
+
+    /// The observations of all members that answer. There are none below cluster level 2.
+    pub(crate) async fn observe(&self, with_bytes: bool) -> Observations {
+        let state = self.cluster.state();
+        let members = state.ring().members().filter(|_| state.level() >= Level::TWO);
+        let calls: Vec<_> = members.map(|node| self.observe_one(node.id, with_bytes)).collect();
+        join_all(calls).await.into_iter().flatten().collect()
+    }
+
+    async fn observe_one(&self, node: NodeId, with_bytes: bool) -> Option<(NodeId, Observation)> {
+        if node == self.cluster.node() {
+            return Some((node, observe(&self.cluster, with_bytes).await));
+        }
+        let timeout = if with_bytes { SIZES_TIMEOUT } else { OBSERVE_TIMEOUT };
+        let body = Bytes::from(vec![u8::from(with_bytes)]);
+        let answer = self.cluster.rpc.call(node, CallKind::Observe, body, timeout).await.ok()?;
+        let invalid = |error: &trefoil::Error| tracing::warn!(node = node.0, %error, "ignoring an invalid observation");
+        Some((node, Observation::decode(answer).inspect_err(invalid).ok()?))
+    }
+
+    /// The leader's latest progress, or why it is unknown.
+    pub(crate) async fn progress(&self) -> Result<Progress, String> {
+        if self.cluster.state().level() < Level::TWO {
+            return Ok(Progress::default());
+        }
+        let leader = self.cluster.log.leader().ok_or("the metadata log has no leader; start the voters that are down")?;
+        if leader == self.cluster.node() {
+            return Ok(self.progress.lock().clone());
+        }
+        let answer = self.cluster.rpc.call(leader, CallKind::TopologyProgress, Bytes::new(), PROGRESS_TIMEOUT).await;
+        let answer = answer.map_err(|error| format!("node {}, which drives plans, is {error}", leader.0))?;
+        Progress::decode(answer).map_err(|error| format!("node {}: {error}", leader.0))
+    }
+
+    /// Answers the two calls of another node's driver.
+    pub(crate) async fn answer(&self, kind: CallKind, body: Bytes) -> Result<Bytes, Status> {
+        match (kind, &body[..]) {
+            (CallKind::Observe, [sizes @ (0 | 1)]) => Ok(observe(&self.cluster, *sizes == 1).await.encode().into()),
+            (CallKind::TopologyProgress, []) => Ok(self.progress.lock().encode().into()),
+            _ => Err(Status::invalid_argument(format!("{} has an invalid body", kind.as_str_name()))),
+        }
+    }
+}
+
+fn log(change: &TopologyChange) {
+    match change {
+        TopologyChange::Advance { phase, vnodes } => {
+            tracing::info!(phase = phase.name(), vnodes = vnodes.len(), "vnodes have entered a phase of their move");
+        }
+        TopologyChange::Finish { plan } => tracing::info!(%plan, "the plan has ended"),
+        TopologyChange::Remove { node, spare: Some(spare) } => {
+            tracing::warn!(node = node.0, spare = spare.0, "a spare replaces a node that has been silent for too long");
+        }
+        TopologyChange::Retire { node } => tracing::info!(node = node.0, "a node that was declared down has retired"),
+        _ => {}
+    }
+}
