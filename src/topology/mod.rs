@@ -3,19 +3,19 @@
 //! Everything here is a pure function of the cluster state and of [`Observation`]s, so that the server and the
 //! simulation run the same code.
 
-mod duties;
-mod observation;
-mod observe;
-
-pub use duties::{Duties, lost_while_withdrawn};
 mod driver;
+mod duties;
 mod limits;
 mod observation;
+mod observe;
 mod planner;
 mod progress;
 mod spares;
+#[cfg(test)]
+mod tests;
 
 pub use driver::{Driver, Step};
+pub use duties::{Duties, lost_while_withdrawn};
 pub use limits::Limits;
 pub use observation::{Observation, Observations, VnodeProgress, observed_vnodes};
 pub use planner::{Goal, NodeChange, Proposal, plan};

@@ -97,6 +97,7 @@ fn samples(target: &str) -> Vec<Vec<u8>> {
             vec![whole[20..].to_vec(), whole]
         }
         "repair_job" => [kept(&["repair-job-"]), payloads("repair-job-ledgers", 8)].concat(),
+        "topology" => kept(&["topology-"]),
         "restore_order" => vec![restore_order()],
         "wanted" => wanted_names(),
         "metadata_log" => voters::samples(),

@@ -41,6 +41,10 @@ use uuid::Uuid;
 mod repair_job;
 pub use repair_job::repair_job;
 
+#[path = "topology.rs"]
+mod topology;
+pub use topology::topology;
+
 #[path = "requests.rs"]
 mod requests;
 pub use requests::{increment_request, peer_read, pipe_message, read_request, schema_request, write_request};
@@ -94,6 +98,7 @@ pub const TARGETS: &[Decoder] = &[
     ("metadata_entry", &["src/metadata/entry.rs", "src/metadata/parts.rs", "src/codec/types.rs"], metadata_entry),
     ("cluster_state", &["src/metadata/snapshot.rs", "src/metadata/sections.rs"], cluster_state),
     ("repair_job", &["src/repair/job/messages.rs", "src/repair/job/ledger.rs"], repair_job),
+    ("topology", &["src/topology/observation.rs", "src/topology/progress.rs"], topology),
     ("refusal", &["src/metadata/refusal.rs"], refusal),
     ("clock_ceiling", &["server/src/jobs/timekeeping/bound.rs"], clock_ceiling),
     ("heard_clocks", &["server/src/replication/heard.rs"], heard_clocks),

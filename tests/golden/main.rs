@@ -19,4 +19,5 @@ mod sstable;
 mod states;
 mod store;
 mod suspensions;
+mod topology;
 mod witness;

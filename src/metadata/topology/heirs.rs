@@ -14,7 +14,7 @@ impl ClusterState {
         if !self.ring.is_member(node) {
             return;
         }
-        self.record_loss(&self.ring.vnodes().filter(|vnode| self.ring.owns(node, *vnode)).collect());
+        self.record_loss(&self.vnodes_of(node));
         self.edit_ring(|layout| {
             layout.nodes.entry(node).and_modify(|node| node.state = NodeState::Down);
             layout.witness = layout.witness.filter(|witness| *witness != node);
@@ -31,6 +31,10 @@ impl ClusterState {
     /// Whether a node that is down has no vnodes left, and all its heirs are filled.
     pub fn is_succeeded(&self, node: NodeId) -> bool {
         !self.is_listed_as_owner(node) && self.heirs().all(|(_, _, heir)| heir.of != node)
+    }
+
+    fn vnodes_of(&self, node: NodeId) -> BTreeSet<Vnode> {
+        self.ring.vnodes().filter(|vnode| self.ring.owns(node, *vnode)).collect()
     }
 
     fn is_listed_as_owner(&self, node: NodeId) -> bool {
@@ -63,11 +67,13 @@ impl ClusterState {
         if let Some(spare) = spare {
             self.check_spare(&node, spare, is_owner)?;
         }
+        if !self.ring.is_member(id) {
+            self.record_loss(&self.vnodes_of(id));
+        }
         // First, because returning vnodes to Pending can take them from this node.
         self.declare_down(id);
-        let inherited: BTreeSet<Vnode> = self.ring.vnodes().filter(|vnode| self.ring.owns(id, *vnode)).collect();
+        let inherited = self.vnodes_of(id);
         let heirs = self.choose_heirs(&node, spare)?;
-        self.record_loss(&inherited);
         self.edit_ring(|layout| {
             let sides = [&mut layout.owners].into_iter().chain(layout.moving.as_mut().map(|to| &mut to.owners));
             for by_vnode in sides.filter_map(|owners| owners.get_mut(&node.zone)) {
