@@ -175,6 +175,16 @@ impl Namer {
         self.last.get(&(keyspace, vnode)).copied().unwrap_or(0)
     }
 
+    /// Starts a new incarnation at `now` if this one has assigned IDs in a keyspace vnode that `has_left`. `now` must be
+    /// a newly issued timestamp. Returns the new incarnation.
+    pub(crate) fn renew(&mut self, now: Stamp, has_left: impl Fn((KeyspaceId, Vnode)) -> bool) -> Option<u64> {
+        if !self.last.keys().any(|slice| has_left(*slice)) {
+            return None;
+        }
+        *self = Namer::new(self.origin, now).ok()?;
+        Some(self.incarnation)
+    }
+
     /// The start stamp of this run.
     pub fn incarnation(&self) -> u64 {
         self.incarnation

@@ -131,4 +131,11 @@ impl StampGuard<'_> {
     pub fn name(&mut self, keyspace: KeyspaceId, vnode: Vnode) -> MutationName {
         self.state.namer.name(keyspace, vnode)
     }
+
+    /// Ends the incarnation, as a restart would, if it has assigned IDs in a keyspace vnode that `has_left` this node.
+    /// The new holders can then drop it from their received sets. Pass the result to
+    /// [`crate::received::exchange::Exchange::renew`].
+    pub fn renew(mut self, has_left: impl Fn((KeyspaceId, Vnode)) -> bool) -> Option<u64> {
+        self.state.namer.renew(self.stamp, has_left)
+    }
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use trefoil::metadata::ClusterState;
 use trefoil::model::Stamp;
 use trefoil::received::Slice;
+use trefoil::requests::StampGuard;
 use trefoil::topology::Duties;
 
 use super::Replication;
@@ -36,9 +37,13 @@ impl Replication {
         Ok(())
     }
 
-    /// Releases the vnodes that this node does not hold in the state that requests use. Returns false if a later state
-    /// has been taken up already. Blocks.
-    pub(crate) fn let_go(&self, state: &ClusterState) -> trefoil::Result<bool> {
+    /// Releases the vnodes that this node does not hold in the state that requests use. `stamp` issues a timestamp.
+    /// Returns false if it must be called again. Blocks.
+    pub(crate) fn let_go<'a>(
+        &self,
+        state: &ClusterState,
+        stamp: impl FnOnce() -> Option<StampGuard<'a>>,
+    ) -> trefoil::Result<bool> {
         self.take_up(state)?;
         let followed = self.followed.lock();
         if *followed != Some(state.epoch()) {
@@ -47,6 +52,13 @@ impl Replication {
         Duties::of(state, self.identity.node, &self.store.marks()).let_go(&self.store)?;
         let marks = self.store.marks();
         self.known.lock().forget(|slice| marks.is_foreign(*slice));
+        // Once per plan, and never on a ring that has not changed.
+        if state.plan().is_none() && state.ended_plan().is_some() {
+            let Some(stamp) = stamp() else { return Ok(false) };
+            if let Some(incarnation) = stamp.renew(|slice| marks.is_foreign(slice)) {
+                self.exchange.lock().renew(incarnation);
+            }
+        }
         Ok(true)
     }
 

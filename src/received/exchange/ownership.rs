@@ -22,6 +22,16 @@ impl Exchange {
         }
     }
 
+    /// Announces a new incarnation of this node. Peers take it for a restart, so the next reports list every set.
+    pub fn renew(&mut self, incarnation: u64) {
+        self.incarnation = incarnation.max(self.incarnation);
+        super::raise(&mut self.latest, self.own, incarnation);
+        for peer in self.peers.values_mut() {
+            peer.acked = 0;
+            peer.parts.clear();
+        }
+    }
+
     /// The placement version of a keyspace vnode that this node holds.
     pub(crate) fn placement(&self, slice: Slice) -> Option<u64> {
         self.slices.get(&slice).map(|state| state.placement).filter(|placement| *placement > 0)

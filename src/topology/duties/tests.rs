@@ -9,6 +9,7 @@ use super::*;
 use crate::metadata::{Birth, Entry, Epoch, Member, Plan, PlanStart, Target, TopologyChange, apply, birth_at};
 use crate::model::{CreateKeyspace, Identity, KeyspaceId, MutationName, Vnode, VnodeBits};
 use crate::received::ReceivedSet;
+use crate::received::namer::Namer;
 use crate::received::told::Told;
 use crate::ring::{Phase, Zone};
 use crate::store::StoreOptions;
@@ -199,4 +200,28 @@ fn the_ids_of_a_retired_node_leave_the_set_once_its_retirement_is_reconciled() {
         own.exchange.close(Stamp(closed));
         assert_eq!(own.exchange.raised()[0].1.floors.of(NodeId(9)), floor);
     }
+}
+
+#[test]
+fn a_former_holder_ends_its_incarnation_and_the_new_holder_drops_it() {
+    let [learn, _, finished] = moved(&founded(Level::TWO), 2);
+    let (mut old, mut new) = (Node::new(1), Node::new(2));
+    let (mut namer, mut set) = (Namer::new(old.id, Stamp(1)).unwrap(), ReceivedSet::default());
+    set.add(namer.name(SLICE.0, SLICE.1));
+    old.follow(&learn);
+    new.follow(&learn);
+    new.fill();
+    new.exchange.own_changed(SLICE, &set, NOW);
+    let mut renew = |old: &Node, now| namer.renew(Stamp(now), |slice| old.store.marks().is_foreign(slice));
+    assert_eq!(renew(&old, 50), None);
+    old.follow(&finished);
+    new.follow(&finished);
+    assert_eq!((renew(&old, 100), renew(&old, 101)), (Some(100), None));
+    old.exchange.renew(100);
+    for (closed, floor) in [(99, 0), (100, 100)] {
+        old.report(closed, &mut new);
+        assert_eq!(new.exchange.raised()[0].1.floors.of(old.id), floor);
+    }
+    // If the vnode returns, its IDs are above that watermark.
+    assert_eq!(namer.name(SLICE.0, SLICE.1), MutationName { origin: old.id, incarnation: 100, sequence: 1 });
 }

@@ -95,14 +95,13 @@ impl Rounds {
 
     /// Releases the vnodes that have moved away.
     async fn release(&mut self) {
-        let (replication, state) = (self.replication().clone(), self.cluster.state());
+        let (shared, state) = (self.cluster.shared.clone(), self.cluster.state());
         let epoch = Some(state.epoch());
         if self.released != epoch {
-            match off_runtime(move || replication.let_go(&state)).await {
+            let let_go = move || shared.replication.let_go(&state, || shared.naming.turn(Stamp::default()).ok());
+            match off_runtime(let_go).await {
                 Some(Ok(true)) => self.released = epoch,
-                Some(Err(error)) => {
-                    tracing::warn!(%error, "cannot record in the manifest that vnodes have moved; retrying")
-                }
+                Some(Err(error)) => tracing::warn!(%error, "cannot record moved vnodes in the manifest; retrying"),
                 Some(Ok(false)) | None => {}
             }
         }
