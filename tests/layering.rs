@@ -52,8 +52,8 @@ const ARROWS: &[(&str, &[&str], &str)] = &[
     ("liveness", &["model", "codec", "ring", "received"], "heartbeats carry changes of the received sets"),
     (
         "repair",
-        &["model", "codec", "received", "ring", "metadata", "coordinator", "store"],
-        "reconciles replicas with the merge rule of read repair; an audit scans the store",
+        &["model", "codec", "received", "ring", "metadata", "coordinator", "compaction", "store"],
+        "reconciles replicas with the merge rule of read repair; audits scan the store, and rebuilds rewrite its files",
     ),
     (
         "requests",

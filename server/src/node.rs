@@ -101,6 +101,8 @@ pub struct NodeSettings {
     pub repair: crate::config::RepairConfig,
     /// How plans and replacements are decided.
     pub topology: trefoil::topology::Limits,
+    /// The limit of moves and rebuilds.
+    pub streaming: crate::config::StreamingConfig,
     /// What one request may ask.
     pub limits: Limits,
     /// What requests are held against.
@@ -144,6 +146,7 @@ impl NodeSettings {
             replication: config.replication.of_nodes(),
             repair: config.repair.clone(),
             topology: config.topology_limits(),
+            streaming: config.streaming.clone(),
             limits: config.limits.of_requests(),
             guardrails: config.guardrails.of_requests(),
             hints: config.hints.bounds(),
@@ -246,6 +249,7 @@ impl Node {
         let timekeeper = clock_check::start_clock(&*rpc, state.ring(), identity.node, &ceiling).await?;
         let before = Before { identity, store: &store, ceiling: &ceiling, heard };
         let Begun { naming, incarnation, replication } = before.begin(&*rpc, &state, &settings.replication).await?;
+        replication.limit_streaming(settings.streaming.mib_per_s << 20);
         let foreground = Arc::new(Foreground::new(runtimes.iter().map(|runtime| runtime.handle().clone()).collect()));
         let archive = open_archive(&vfs, &settings, identity, &foreground).await?;
         archive.iter().try_for_each(|archive| archive.learned(&state, Stamp(incarnation as i64)))?;

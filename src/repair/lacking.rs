@@ -43,7 +43,7 @@ impl Lacking {
     ) -> Vec<Lacking> {
         let (ring, region) = (state.ring(), state.ring().region_of(own));
         let lacking = |slice: Slice| {
-            let replicas = ring.replicas_of(state.keyspace(slice.0)?, slice.1);
+            let replicas = ring.holders_of(state.keyspace(slice.0)?, slice.1).replicas;
             let neighbours = replicas.nodes.iter().filter(|replica| Some(replica.region) == region);
             let mut order: Vec<NodeId> = neighbours.map(|replica| replica.node).collect();
             let first = turn(slice, order.len());

@@ -13,6 +13,21 @@ use crate::received::Slice;
 /// Failed attempts after which a rebuild counts as stuck.
 const STUCK_ATTEMPTS: u32 = 3;
 
+/// Why an attempt has not filled a keyspace vnode.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum Setback {
+    /// It has too few sources at present.
+    #[error(transparent)]
+    Sources(Obstacle),
+    /// It can never have a source.
+    #[error("its only replica was on a node that has been removed")]
+    NoReplica,
+    /// Any other cause.
+    #[error("{0}")]
+    Error(String),
+}
+
 /// How many of the other replicas must give what is rebuilt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Demand {
@@ -27,7 +42,7 @@ pub enum Demand {
 pub struct Waiting {
     /// Which.
     pub slice: Slice,
-    /// How many other replicas it takes, and how many can give it.
+    /// How many other replicas it takes, and how many can give it. Both are 0 if there is no other replica.
     pub needed: usize,
     /// See there.
     pub found: usize,
@@ -97,6 +112,18 @@ impl Losses {
         self.note_failure(slice, reason.to_owned(), false);
     }
 
+    /// Records why streaming has not filled a keyspace vnode.
+    pub fn set_back(&mut self, slice: Slice, setback: &Setback) {
+        match setback {
+            Setback::Sources(obstacle) => self.hindered(slice, obstacle),
+            Setback::NoReplica => {
+                self.waiting.insert(slice, (0, 0, setback.to_string()));
+                self.note_failure(slice, setback.to_string(), true);
+            }
+            Setback::Error(reason) => self.failed(slice, reason),
+        }
+    }
+
     fn note_failure(&mut self, slice: Slice, reason: String, lacks_replicas: bool) {
         let attempts = self.failures.get(&slice).map_or(0, |failure| failure.attempts).saturating_add(1);
         self.failures.insert(slice, Failure { slice, reason, attempts, lacks_replicas });
@@ -127,9 +154,11 @@ impl Losses {
         asked.map(waiting).collect()
     }
 
-    /// People accept what is lost of everything that waits and that any other replica can give. What nobody has waits on.
+    /// An operator accepts the loss for every waiting vnode that has a source, or that can never have one. Vnodes whose
+    /// other replicas are all unavailable keep waiting.
     pub fn accept(&mut self, keyspace: Option<KeyspaceId>) -> Vec<Waiting> {
-        let given = self.waiting(keyspace).into_iter().filter(|waiting| waiting.found > 0);
+        let can_proceed = |waiting: &Waiting| waiting.found > 0 || waiting.needed == 0;
+        let given = self.waiting(keyspace).into_iter().filter(can_proceed);
         self.accepted.extend(given.map(|waiting| waiting.slice));
         self.waiting(keyspace)
     }

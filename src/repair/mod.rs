@@ -6,6 +6,7 @@
 //!             Merge its pages with ours ─► log the data that is missing here
 //!   rebuild   this node lost data. Sources: at least a quorum of the others, or fewer if an operator accepts the loss.
 //!             Merge their pages ─► log all of it here, and send each source the data that it lacks
+//!             (at cluster level 1; from level 2 on, rebuilds copy SSTable blocks: see stream/mod.rs)
 //!   merge     after backdated writes (merges.rs). Sources: all other replicas.
 //!             Merge their pages with ours ─► send each replica the data that it lacks; no mutation IDs are adopted
 //!   finally   adopt the mutation IDs that the sources reported before their data was read
@@ -19,6 +20,7 @@
 //! - A source's mutation IDs are fetched before its data is read, so the data includes every mutation that they list.
 //! - The result counts only if the vnode's replicas and tables are unchanged at the end.
 
+use crate::codec::CheckedRecord;
 use crate::coordinator::read_repair::{self, Merged};
 use crate::metadata::Level;
 use crate::model::{
@@ -30,7 +32,7 @@ use crate::ring::Replicas;
 
 pub use fetcher::{COPIES_MAX, FetchOutcome, FetchTask, FetchTiming, Fetcher};
 pub use lacking::Lacking;
-pub use losses::{Demand, Failure, Losses, Waiting};
+pub use losses::{Demand, Failure, Losses, Setback, Waiting};
 pub use merges::{MergeTask, Merges};
 pub use pages::{PageAnswer, PageRound};
 pub use sources::{Found, Sources, to_renumber};
@@ -45,11 +47,15 @@ mod merges;
 pub mod outcome;
 mod pages;
 mod sources;
+pub mod stream;
 #[cfg(test)]
 mod tests;
 
 /// Size of a page, in bytes.
 const PAGE_BYTES: u32 = 256 << 10;
+
+/// Records are logged or sent in batches of at most this many bytes; a larger record is a batch by itself.
+const BATCH_BYTES_MAX: usize = 8 << 20;
 
 /// Why a slice cannot be made whole now.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -180,19 +186,10 @@ impl Copying {
         PageRound::new(self.own, &self.ground.replicas, nodes, level >= Level::TWO)
     }
 
-    /// Everything that is stored of a table in the slice; nothing counts as expired.
     fn command(&self, table: TableId) -> ReadCommand {
-        ReadCommand {
-            table,
-            target: Target::Scan(self.range),
-            slices: Vec::new(),
-            direction: Direction::Forward,
-            after: self.after.clone(),
-            now_s: 0,
-            limit_rows: u32::MAX,
-            // A repeated static row takes at most half of a page. Otherwise a large one would be sent once per row.
-            limit_bytes: PAGE_BYTES.saturating_add(self.static_bytes.saturating_mul(2)),
-        }
+        // A repeated static row takes at most half of a page. Otherwise a large one would be sent once per row.
+        let limit_bytes = PAGE_BYTES.saturating_add(self.static_bytes.saturating_mul(2));
+        page_command(table, self.range, self.after.clone(), limit_bytes)
     }
 
     /// The pages that were asked for have come, in the order of the nodes.
@@ -233,6 +230,29 @@ impl Copying {
         }
         Ok((self.sources.told, sources.purged))
     }
+}
+
+/// A read of everything that is stored of a table in `range`; nothing counts as expired.
+fn page_command(table: TableId, range: TokenRange, after: Option<PagePosition>, limit_bytes: u32) -> ReadCommand {
+    let (target, direction) = (Target::Scan(range), Direction::Forward);
+    ReadCommand { table, target, slices: Vec::new(), direction, after, now_s: 0, limit_rows: u32::MAX, limit_bytes }
+}
+
+/// Groups records so that each group fits a message and the queue of the commit log.
+pub fn record_batches(records: impl Iterator<Item = CheckedRecord>) -> Vec<Vec<CheckedRecord>> {
+    let (mut batches, mut bytes): (Vec<Vec<CheckedRecord>>, usize) = (Vec::new(), 0);
+    for record in records {
+        let size = record.bytes().len();
+        bytes += size;
+        match batches.last_mut() {
+            Some(batch) if bytes <= BATCH_BYTES_MAX => batch.push(record),
+            _ => {
+                batches.push(vec![record]);
+                bytes = size;
+            }
+        }
+    }
+    batches
 }
 
 /// Size in bytes of the static row of the partition in which a page ends; the next page begins with it again.

@@ -9,7 +9,7 @@ use crate::model::{NodeId, Page};
 use crate::ring::Replicas;
 
 /// These digests cover every tombstone and every expired value.
-const NOTHING: Unseen = Unseen { now_s: 0, below: None };
+pub(super) const NOTHING: Unseen = Unseen { now_s: 0, below: None };
 
 /// A replica's answer to a request for a page.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -83,6 +83,11 @@ impl Sources {
         }
     }
 
+    /// No replica at all. `reconciled` is this node's own watermark.
+    pub(super) fn none(reconciled: Stamp) -> Sources {
+        Sources { nodes: Vec::new(), told: Told::default(), known_through: reconciled, purged: Stamp::default() }
+    }
+
     /// The intact replicas among `found`, which must be at least `needed`, and the reasons why the others are not.
     pub(super) fn at_least(
         needed: usize,
@@ -90,8 +95,7 @@ impl Sources {
         reconciled: Stamp,
         found: Vec<(NodeId, Result<Found, String>)>,
     ) -> Result<(Sources, String), Obstacle> {
-        let mut sources =
-            Sources { nodes: Vec::new(), told: Told::default(), known_through: reconciled, purged: Stamp::default() };
+        let mut sources = Sources::none(reconciled);
         let mut why_not = Vec::new();
         for (node, found) in found {
             match found {

@@ -285,6 +285,11 @@ impl Block {
         Ok(Some((entry, PartitionHeader { key, deletion, static_row })))
     }
 
+    /// The tokens of the partitions that begin in it.
+    pub(super) fn partition_tokens(&self) -> impl Iterator<Item = Token> {
+        self.partitions.iter().map(|(token, _)| *token)
+    }
+
     /// What it holds of a partition.
     pub(super) fn span(&self, key: &PartitionKey) -> Option<Span> {
         if let Some(continued) = &self.continued

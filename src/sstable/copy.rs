@@ -188,11 +188,11 @@ fn check_contiguous(source: &Sstable, pieces: &[Piece]) -> Result<()> {
 }
 
 /// Tokens, as ranges that ascend and do not overlap.
-struct Wanted(Vec<TokenRange>);
+pub(super) struct Wanted(pub(super) Vec<TokenRange>);
 
 /// How much of a block is wanted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Share {
+pub(super) enum Share {
     Nothing,
     /// Perhaps all of it.
     Some,
@@ -205,11 +205,11 @@ impl Wanted {
         self.0.get(self.0.partition_point(|range| range.up_to.is_some_and(|up_to| up_to < token)))
     }
 
-    fn contain(&self, token: Token) -> bool {
+    pub(super) fn contain(&self, token: Token) -> bool {
         self.range_from(token).is_some_and(|range| range.contains(token))
     }
 
-    fn share(&self, source: &Sstable, block: u32) -> Result<Share> {
+    pub(super) fn share(&self, source: &Sstable, block: u32) -> Result<Share> {
         let (first, last) = source.tokens_of(block)?;
         Ok(match self.range_from(first) {
             Some(range) if range.contains(first) && range.contains(last) => Share::All,

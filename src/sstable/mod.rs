@@ -46,6 +46,7 @@ mod scan;
 mod sequential;
 mod skip;
 mod stats;
+mod transfer;
 mod verify;
 mod vnodes;
 
@@ -68,6 +69,7 @@ pub use self::reader::Sstable;
 pub use self::scan::PartitionStream;
 pub use self::sequential::Through;
 pub use self::stats::{Stats, put_columns, read_columns};
+pub(crate) use self::transfer::{Export, Import};
 pub use self::vnodes::{VnodeDirectory, VnodeSpan};
 use crate::Result;
 use crate::codec::EncodedRow;

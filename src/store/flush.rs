@@ -27,6 +27,7 @@ use crate::codec::sha256::Sha256;
 use crate::commitlog::Position;
 use crate::model::{Stamp, TableId};
 use crate::sstable::{BLOCK_BYTES, Builder, BuilderOptions, Sstable, SstableMeta, file_name};
+use crate::vfs::Vfs;
 use crate::{Error, Result};
 
 /// The log asks for a flush when it is this many times as large as the memtables may be: then old records of rarely
@@ -228,10 +229,14 @@ impl Store {
 
     /// Removes a file that is not live; what cannot be removed now goes at the next start.
     pub(super) fn remove_file(&self, path: &Path) {
-        let outcome = self.vfs.exists(path).and_then(|exists| if exists { self.vfs.remove(path) } else { Ok(()) });
-        if let Err(error) = outcome {
-            tracing::warn!(file = %path.display(), %error, "cannot remove an unused SSTable; the next start will \
-                remove it");
-        }
+        remove_unused(&*self.vfs, path);
+    }
+}
+
+/// See [`Store::remove_file`].
+pub(super) fn remove_unused(vfs: &dyn Vfs, path: &Path) {
+    let outcome = vfs.exists(path).and_then(|exists| if exists { vfs.remove(path) } else { Ok(()) });
+    if let Err(error) = outcome {
+        tracing::warn!(file = %path.display(), %error, "cannot remove an unused SSTable; the next start will remove it");
     }
 }

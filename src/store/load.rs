@@ -184,7 +184,7 @@ impl Loader<'_> {
         copied().inspect_err(|_| self.store.remove_file(&self.store.file_path(id)))
     }
 
-    fn options(&self, id: Uuid, expected: &Expected) -> BuilderOptions {
+    pub(super) fn options(&self, id: Uuid, expected: &Expected) -> BuilderOptions {
         let spec = self.table.spec();
         BuilderOptions {
             directory: self.store.data_directory(),

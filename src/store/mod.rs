@@ -30,11 +30,13 @@ use manifest::Manifest;
 use memory::Memory;
 pub use ownership::Marks;
 pub use quarantine::QuarantinedFile;
+pub use refill::{Adoption, Refill};
 use scrub::Scrub;
 pub use scrub::ScrubStatus;
 use snapshots::Snapshots;
 pub use snapshots::{BeforeDrop, SnapshotList, SnapshotOptions, SnapshotScope, backup_snapshot_name};
 pub use stopped::Stopped;
+pub(crate) use stream::{PinnedFile, StreamedFile};
 pub use withdraw::Cleared;
 
 mod archive;
@@ -60,11 +62,13 @@ mod prefetch;
 mod quarantine;
 mod read;
 mod recovery;
+mod refill;
 mod replication;
 mod row_scan;
 mod scrub;
 mod snapshots;
 mod stopped;
+mod stream;
 mod table;
 mod table_lifecycle;
 #[cfg(test)]

@@ -4,7 +4,7 @@
 //! ```text
 //!   withdraw ─► stop serving reads and reporting IDs ─► manifest edit                 as soon as the loss is found
 //!   clear ─► flush ─► snapshot, as before a drop ─► remove these vnodes from all SSTables    at each rebuild attempt
-//!   (the copied data arrives through the commit log, without mutation IDs)
+//!   (the copied data arrives as new files, see refill.rs; at cluster level 1, through the commit log)
 //!   rebuilt ─► one edit: the sources' IDs and purge watermark ─► serve reads and report again
 //! ```
 //!
@@ -20,7 +20,9 @@ use std::sync::Arc;
 use uuid::Uuid;
 
 use super::change::Change;
+use super::manifest::Manifest;
 use super::quarantine::QuarantinedMeta;
+use super::refill::Adoption;
 use super::snapshots::BeforeDrop;
 use super::table::Table;
 use super::view::LiveFile;
@@ -121,22 +123,40 @@ impl Store {
         if self.marks().is_foreign(slice) {
             return Err(Error::invalid(format!("cannot rebuild vnode {}", slice.1.0), "it has moved to another node"));
         }
-        // Whatever was logged until now, by this run or before, is no name that the sources know of, or is among theirs.
+        self.commit_rebuilt(&mut manifest, Vec::new(), &[Adoption { slice, told: told.clone(), purged }], || ())
+    }
+
+    /// Returns vnodes to service in one edit with `changes`. The caller has synced the log. `show` runs after the edit, and
+    /// before the vnodes can be read.
+    pub(super) fn commit_rebuilt(
+        &self,
+        manifest: &mut Manifest,
+        mut changes: Vec<Change>,
+        adoptions: &[Adoption],
+        show: impl FnOnce(),
+    ) -> Result<()> {
+        // An ID that was logged until now counts only if the sources have it.
         let from = {
             let names = self.memory.names.lock();
             names.appended().max(names.inserted())
         };
-        let through = manifest.state().reconciled.get(&slice).map(|held| held.through).unwrap_or_default();
-        let (keyspace, vnode) = slice;
-        manifest.commit(vec![
-            Change::Rebuilt(keyspace, vnode, from),
-            Change::Received(keyspace, vnode, told.set().clone()),
-            Change::Reconciled(keyspace, vnode, Reconciled { through, floors: told.floors().clone() }),
-            Change::PurgedThrough(keyspace, vnode, purged),
-        ])?;
-        self.memory.names.lock().rebuilt(slice, told.set(), from);
+        for Adoption { slice, told, purged } in adoptions {
+            let through = manifest.state().reconciled.get(slice).map(|held| held.through).unwrap_or_default();
+            let (keyspace, vnode) = *slice;
+            changes.extend([
+                Change::Rebuilt(keyspace, vnode, from),
+                Change::Received(keyspace, vnode, told.set().clone()),
+                Change::Reconciled(keyspace, vnode, Reconciled { through, floors: told.floors().clone() }),
+                Change::PurgedThrough(keyspace, vnode, *purged),
+            ]);
+        }
+        manifest.commit(changes)?;
+        show();
         let mut withdrawn = BTreeMap::clone(&self.memory.withdrawn.load());
-        withdrawn.remove(&slice);
+        for Adoption { slice, told, .. } in adoptions {
+            self.memory.names.lock().rebuilt(*slice, told.set(), from);
+            withdrawn.remove(slice);
+        }
         self.memory.withdrawn.store(Arc::new(withdrawn));
         Ok(())
     }

@@ -423,7 +423,7 @@ async fn what_was_lost_once_comes_from_one_copy_again_after_all_were_compared() 
     std::fs::remove_file(file).unwrap();
     past.cluster.start_one(2).await;
     until("what was lost is rebuilt", async || {
-        let is_rebuilt = past.cluster.node(2).log().contains("a vnode was rebuilt from the other replicas");
+        let is_rebuilt = past.cluster.node(2).log().contains("rebuilt from the other replicas");
         if is_rebuilt { Ok(()) } else { Err("not yet") }
     })
     .await;

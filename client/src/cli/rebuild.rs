@@ -39,7 +39,7 @@ impl Rebuild {
         let client = if self.accept_loss { global.connect().await? } else { global.connect_for_status().await? };
         let keyspace = self.keyspace.as_deref().unwrap_or_default();
         let mut nodes = client.rebuild(RebuildAction::Unspecified, &self.node, keyspace).await?;
-        let may_go_on = |waiting: &WaitingVnodes| waiting.found > 0 && !waiting.accepted;
+        let may_go_on = |waiting: &WaitingVnodes| (waiting.found > 0 || waiting.needed == 0) && !waiting.accepted;
         if self.accept_loss && nodes.iter().flat_map(|node| &node.waiting).any(may_go_on) {
             if !self.yes {
                 show(&nodes)?;
@@ -97,6 +97,7 @@ fn shown(node: u32, waiting: &WaitingVnodes) -> String {
     let WaitingVnodes { keyspace, vnodes, needed, found, why_not, accepted } = waiting;
     let what = named(node, keyspace, vnodes);
     match (accepted, found) {
+        (false, 0) if *needed == 0 => format!("{what} lost, {why_not}; --accept-loss continues without the data"),
         (true, _) => format!("{what} rebuilding from {}: {why_not}", count(found, "remaining replica")),
         (false, 0) => format!("{what} cannot be rebuilt, no other replica has the data: {why_not}; restore a backup"),
         (false, _) => format!("{what} blocked, {found} of {needed} required replicas available: {why_not}"),

@@ -42,6 +42,7 @@ use crate::cluster::Cluster;
 use crate::coordinate::Shared;
 use crate::jobs::audit::Auditor;
 use crate::jobs::backup::BackupContext;
+use crate::jobs::catch_up;
 use crate::jobs::repair::Repairs;
 use crate::jobs::restore::RestoreContext;
 use crate::jobs::restore::task::RestoreTasks;
@@ -95,6 +96,7 @@ impl Admin {
             CallKind::Hints => self.answer_hints(body).await,
             CallKind::Rebuild => self.answer_rebuild(body),
             CallKind::Replication => self.answer_replication(body).await,
+            CallKind::Stream => catch_up::serve_stream(&self.cluster, body).await.map_err(Status::unavailable),
             CallKind::RepairJob => self.repairs.answer(body).await,
             CallKind::Observe | CallKind::TopologyProgress => self.driver.answer(kind, body).await,
             CallKind::Restore => self.restores.answer(body).await,

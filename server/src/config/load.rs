@@ -82,6 +82,7 @@ impl Config {
             replication: replication(root.section("replication")?)?,
             repair: super::repair::load(root.section("repair")?)?,
             topology: super::topology::load(root.section("topology")?)?,
+            streaming: super::streaming::load(root.section("streaming")?)?,
             snapshots: snapshots(root.section("snapshots")?)?,
             hints: hints(root.section("hints")?)?,
             backup: root.has("backup").then(|| backup::load(root.section("backup")?)).transpose()?,

@@ -17,6 +17,7 @@ mod network;
 mod repair;
 mod section;
 mod settings;
+mod streaming;
 #[cfg(test)]
 mod tests;
 mod tls;
@@ -30,6 +31,7 @@ pub use backup::BackupConfig;
 pub(crate) use environment::{Environment, variables_of};
 pub use network::NetworkConfig;
 pub use repair::RepairConfig;
+pub use streaming::StreamingConfig;
 pub use topology::TopologyConfig;
 
 use std::fmt;
@@ -70,6 +72,8 @@ pub struct Config {
     pub repair: RepairConfig,
     /// `[topology]`.
     pub topology: TopologyConfig,
+    /// `[streaming]`.
+    pub streaming: StreamingConfig,
     /// Snapshots that it makes by itself.
     pub snapshots: SnapshotsConfig,
     /// What is kept for nodes that miss writes.

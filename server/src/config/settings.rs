@@ -187,6 +187,7 @@ impl Config {
             replication: ReplicationConfig::default(),
             repair: super::RepairConfig::default(),
             topology: super::TopologyConfig::default(),
+            streaming: super::StreamingConfig::default(),
             snapshots: SnapshotsConfig::default(),
             hints: HintsConfig::default(),
             tls: None,

@@ -155,7 +155,7 @@ fn a_wrong_setting_is_named() {
             "ssl",
             "key = \"k\"",
             "ssl is not a setting; the file accepts cluster, node, tls, storage, compaction, scrub, replication, \
-             repair, topology, snapshots, hints, backup, limits, guardrails, auth, log",
+             repair, topology, streaming, snapshots, hints, backup, limits, guardrails, auth, log",
         ),
     ];
     for (section, line, expected) in cases {

@@ -46,6 +46,7 @@ impl Config {
             abort_after_ms: self.topology.abort_after_s * 1_000,
             disk_percent_max: self.topology.disk_percent_max,
             barrier_s: self.replication.closed_behind_s,
+            stream_bytes_per_s: self.streaming.mib_per_s << 20,
             ..Limits::default()
         }
     }

@@ -31,6 +31,7 @@ impl Config {
             replication_text(&self.replication),
             super::repair::text(&self.repair),
             super::topology::text(&self.topology),
+            super::streaming::text(&self.streaming),
             snapshots_text(&self.snapshots),
             hints_text(&self.hints),
             self.backup.as_ref().map_or_else(backup::absent_text, backup::text),

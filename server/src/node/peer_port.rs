@@ -118,7 +118,7 @@ impl PeerEvents for LanePort {
         }
         let is_own =
             matches!(kind, K::Report | K::Flush | K::Snapshot | K::Compaction | K::Hints | K::Digests | K::Replication)
-                || matches!(kind, K::Restore | K::Backup | K::Rebuild | K::Audit | K::RepairJob);
+                || matches!(kind, K::Restore | K::Backup | K::Rebuild | K::Audit | K::RepairJob | K::Stream);
         let own = if is_own { self.port.admin.get() } else { None };
         match own {
             Some(admin) => admin.answer(kind, body).await,

@@ -24,8 +24,9 @@ mod tests;
 /// How long a channel to whichever node is at an address is reused. A DNS name may lead to another node next time.
 const UNTARGETED_LIFETIME: Duration = Duration::from_secs(3);
 
-/// The node that a channel is meant for, and its address.
-type Destination = (Option<NodeId>, String);
+/// The node that a channel is meant for, its address, and whether the channel is the one for streaming. That has a
+/// connection of its own, so that other calls never queue behind blocks.
+type Destination = (Option<NodeId>, String, bool);
 
 pub(super) fn stub(stub: Stub<Channel>) -> Stub<Channel> {
     stub.max_decoding_message_size(MESSAGE_BYTES_MAX).max_encoding_message_size(MESSAGE_BYTES_MAX)
@@ -95,24 +96,25 @@ impl PeerClient {
             target_id: target.map_or(0, |node| node.0),
             address: announcement,
         };
-        let answer = send(self.channel(target, address)?, address, request, timeout).await.and_then(|response| {
+        let destination = (target, address.to_owned(), kind == v1::CallKind::Stream);
+        let answer = send(self.channel(&destination)?, address, request, timeout).await.and_then(|response| {
             target.map_or(Ok(()), |node| check_answer(node, response.node_id, level))?;
             Ok(response.body)
         });
         if answer.as_ref().is_err_and(is_misdirected) {
-            self.channels.lock().remove(&(target, address.to_owned()));
+            self.channels.lock().remove(&destination);
         }
         answer
     }
 
-    fn channel(&self, target: Option<NodeId>, address: &str) -> Result<Channel, Status> {
-        let (key, now) = ((target, address.to_owned()), Instant::now());
+    fn channel(&self, key: &Destination) -> Result<Channel, Status> {
+        let (target, address, now) = (key.0, key.1.as_str(), Instant::now());
         let mut channels = self.channels.lock();
-        channels.retain(|(node, at), (_, opened)| match node {
+        channels.retain(|(node, at, _), (_, opened)| match node {
             Some(_) => *node != target || at == address,
             None => now.duration_since(*opened) < UNTARGETED_LIFETIME,
         });
-        if let Some((channel, _)) = channels.get(&key) {
+        if let Some((channel, _)) = channels.get(key) {
             return Ok(channel.clone());
         }
         // Links have heartbeats of their own.
@@ -122,7 +124,7 @@ impl PeerClient {
             .keep_alive_timeout(Duration::from_secs(4))
             .keep_alive_while_idle(true);
         let channel = endpoint.connect_with_connector_lazy(connector(&self.transport, target));
-        channels.insert(key, (channel.clone(), now));
+        channels.insert(key.clone(), (channel.clone(), now));
         Ok(channel)
     }
 }

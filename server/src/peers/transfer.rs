@@ -27,6 +27,7 @@ const REQUEST_BYTES_MAX: usize = 128 << 20;
 /// Whether a call is sent in parts: its request is large, or its response grows with the data or the schema.
 pub(super) fn is_needed(request: &v1::CallRequest) -> bool {
     request.body.len() > ITEM_BYTES_MAX
+        || request.kind() == v1::CallKind::Stream
         || matches!(request.kind(), v1::CallKind::Replication | v1::CallKind::Metadata | v1::CallKind::Audit)
 }
 

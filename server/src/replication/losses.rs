@@ -7,6 +7,7 @@ use trefoil::model::{KeyspaceId, Stamp};
 use trefoil::received::Slice;
 use trefoil::received::told::Told;
 use trefoil::repair::{Failure, Waiting};
+use trefoil::store::{Adoption, Store};
 
 use super::Replication;
 use crate::clock;
@@ -72,5 +73,19 @@ impl Replication {
         self.exchange.lock().rebuilt(slice, told, purged, clock::now());
         self.look_what_is_withheld();
         Ok(())
+    }
+
+    /// Returns vnodes to service: `commit` does so in the store, and returns their state. Blocks.
+    pub(crate) fn refilled(
+        &self,
+        commit: impl FnOnce(&Store) -> trefoil::Result<Vec<Adoption>>,
+    ) -> trefoil::Result<Vec<Slice>> {
+        let _followed = self.followed.lock();
+        let (adoptions, now) = (commit(&self.store)?, clock::now());
+        let (slices, mut exchange) = (adoptions.iter().map(|adoption| adoption.slice).collect(), self.exchange.lock());
+        adoptions.into_iter().for_each(|Adoption { slice, told, purged }| exchange.rebuilt(slice, told, purged, now));
+        drop(exchange);
+        self.look_what_is_withheld();
+        Ok(slices)
     }
 }

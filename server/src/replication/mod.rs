@@ -22,6 +22,7 @@ mod pacer;
 mod region_lag;
 mod save;
 mod status;
+mod streaming;
 mod suspensions;
 #[cfg(test)]
 mod tests;
@@ -30,8 +31,8 @@ mod transfer;
 pub mod wanted;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -57,6 +58,7 @@ pub use intake::Intake;
 use pacer::Pacer;
 pub(crate) use status::CATCHING_UP;
 pub use status::{Other, Summary, age_s};
+use streaming::Streaming;
 use throttle::Throttle;
 pub(crate) use transfer::{ANSWER_BYTES_MAX, wait_for_epoch};
 
@@ -146,6 +148,7 @@ pub struct Replication {
     pub(crate) counts: Counts,
     pub(crate) pacer: Pacer,
     pub(crate) throttle: Throttle,
+    streaming: OnceLock<Streaming>,
     /// Answers with records or pages from other regions. Neighbours wait for this node while the count rises.
     pub(crate) imports: AtomicU64,
     wanted_suspensions: suspensions::WantedSuspensions,
@@ -185,6 +188,7 @@ impl Replication {
             identity,
             store,
             throttle: Throttle::new(settings.fetch_bytes_per_s),
+            streaming: OnceLock::new(),
             imports: AtomicU64::new(0),
             settings,
             exchange,

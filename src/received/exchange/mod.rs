@@ -359,6 +359,11 @@ impl Exchange {
         self.slices.get(&slice).map_or_else(Stamp::default, |state| state.purged)
     }
 
+    /// This node's incarnation.
+    pub(crate) fn incarnation(&self) -> u64 {
+        self.incarnation
+    }
+
     /// The latest known incarnation of a node; 0 if none is known.
     pub(crate) fn incarnation_of(&self, node: NodeId) -> u64 {
         self.latest.get(&node).copied().unwrap_or(0)

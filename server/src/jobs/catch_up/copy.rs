@@ -15,7 +15,7 @@ use trefoil::coordinator::{Digest, REPLICAS_MAX};
 use trefoil::metadata::ClusterState;
 use trefoil::model::{KeyspaceId, Mutation, NodeId, Page, ReadCommand, Stamp, TableId, Vnode};
 use trefoil::received::Slice;
-use trefoil::repair::{Copying, Ground, PageAnswer, PageRound, Step};
+use trefoil::repair::{Copying, Ground, PageAnswer, PageRound, Step, record_batches};
 use trefoil::store::Access;
 use trefoil_proto::convert::peer as convert;
 use trefoil_proto::v1;
@@ -27,12 +27,9 @@ use crate::cluster::Cluster;
 /// How long one page may take.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Records are logged or sent in batches of at most this many bytes; a larger record is a batch by itself.
-const BATCH_BYTES_MAX: usize = 8 << 20;
-
 /// What a copy of the slice rests on, by the metadata of this moment; none if its keyspace is gone.
 pub(super) fn ground(state: &ClusterState, slice: Slice) -> Option<Ground> {
-    let replicas = state.ring().replicas_of(state.keyspace(slice.0)?, slice.1);
+    let replicas = state.ring().holders_of(state.keyspace(slice.0)?, slice.1).replicas;
     let tables = state.tables().filter(|table| table.keyspace == slice.0).map(|table| table.id).collect();
     Some(Ground { replicas, tables })
 }
@@ -82,7 +79,7 @@ async fn write(
     for (node, mutations) in lacking {
         let made_at = Stamp(cluster.shared.peers.stamp_us());
         let encode = |mutation| CheckedRecord::encode(kind, slice.0, made_at, mutation);
-        for records in batches(mutations.iter().map(encode)) {
+        for records in record_batches(mutations.iter().map(encode)) {
             let written = match node == cluster.node() {
                 true => log_all(cluster, records).await,
                 false => give(cluster, node, slice, copying.placement(), records).await,
@@ -102,23 +99,6 @@ pub(super) fn count_import(cluster: &Cluster, node: NodeId) {
 
 pub(super) fn table_name(cluster: &Cluster, table: TableId) -> String {
     cluster.shared.cluster.load().table(table).map_or_else(|| table.to_string(), |table| table.name.clone())
-}
-
-/// Groups records so that each group fits a message and the queue of the log.
-fn batches(records: impl Iterator<Item = CheckedRecord>) -> Vec<Vec<CheckedRecord>> {
-    let (mut batches, mut bytes): (Vec<Vec<CheckedRecord>>, usize) = (Vec::new(), 0);
-    for record in records {
-        let size = record.bytes().len();
-        bytes += size;
-        match batches.last_mut() {
-            Some(batch) if bytes <= BATCH_BYTES_MAX => batch.push(record),
-            _ => {
-                batches.push(vec![record]);
-                bytes = size;
-            }
-        }
-    }
-    batches
 }
 
 /// A page of a replica, durable there. `known` are the digests of pages that need not be sent.

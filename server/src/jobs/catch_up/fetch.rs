@@ -99,7 +99,10 @@ async fn fetch(cluster: &Cluster, node: NodeId, wanted: &ReceivedSets) -> Result
     let replication = &cluster.shared.replication;
     let mutations: u64 = wanted.values().map(ReceivedSet::count).sum();
     tracing::info!(peer = node.0, vnodes = wanted.len(), mutations, "fetching missing mutations");
-    let bytes_max = ANSWER_BYTES_MAX.min(replication.settings.fetch_bytes_per_s);
+    // A new holder lacks all writes since its copy began. A move or a replacement waits for them.
+    let state = cluster.state();
+    let is_new_holder = wanted.keys().any(|slice| state.unfilled_since(cluster.node(), *slice).is_some());
+    let bytes_max = ANSWER_BYTES_MAX.min(if is_new_holder { u64::MAX } else { replication.settings.fetch_bytes_per_s });
     let call = Call::Fetch(v1::FetchRecords { wanted: wanted::encode(wanted).into(), bytes_max });
     let body = Bytes::from(v1::ReplicationCall { call: Some(call), ..v1::ReplicationCall::default() }.encode_to_vec());
     let answer = cluster.rpc.call(node, v1::CallKind::Replication, body, FETCH_TIMEOUT).await;
@@ -107,7 +110,10 @@ async fn fetch(cluster: &Cluster, node: NodeId, wanted: &ReceivedSets) -> Result
     let bytes = answer.len() as u64;
     let records = v1::FoundRecords::decode(answer).map_err(|error| error.to_string())?.records;
     count_import(cluster, node);
-    replication.throttle.pay(bytes).await;
+    match is_new_holder {
+        true => replication.streaming().receiving.pass(bytes).await,
+        false => replication.throttle.pay(bytes).await,
+    }
     let (mut found, mut taken, patience) = (ReceivedSets::new(), 0, clock::after(QUEUE_PATIENCE));
     for records in records.chunks(RECORDS_AT_ONCE) {
         while cluster.shared.replica.queued_writes() > QUEUED_RECORDS_MAX && clock::now() < patience {

@@ -4,7 +4,8 @@
 //! ```text
 //!   fetch     missing mutations, by ID, from a peer's commit log
 //!   compare   a whole vnode, if no commit log has them
-//!   rebuild   a vnode that this node lost, from a quorum of the other replicas
+//!   rebuild   a vnode that this node lost, or that is new here
+//!   stream    the block transfer of rebuilds and moves, from cluster level 2 on
 //!   purging   suspended for backdated writes, and resumed once the replicas are merged
 //!   copy      the page transfer that compare, rebuild and purging share
 //! ```
@@ -17,6 +18,7 @@ mod fetch;
 mod purging;
 mod rebuild;
 mod report_pace;
+mod stream;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -38,6 +40,7 @@ use report_pace::ReportPace;
 pub(crate) use compare::compare;
 pub(crate) use copy::{accept_records, serve_page};
 pub(crate) use purging::{resume_purging, suspend_purging};
+pub(crate) use stream::serve_stream;
 
 /// Reports between two looks at what the manifest and the log should know: a minute, by default.
 const REPORTS_PER_SAVE: u64 = 60;
@@ -165,6 +168,7 @@ impl Rounds {
         let (replication, state) = (self.replication().clone(), self.cluster.shared.cluster.load_full());
         let raising = std::mem::take(&mut self.raising);
         let saved = off_runtime(move || {
+            replication.streaming().sessions.expire(clock::now());
             replication.forget_dropped(&state);
             if let Err(error) = replication.store.forget_keyspaces(|id| state.is_keyspace_dropped(id)) {
                 tracing::warn!(%error, "cannot remove dropped keyspaces from the manifest; retrying");

@@ -1,19 +1,15 @@
-//! Takes vnodes that this replica has lost out of service, and rebuilds them from the other replicas.
+//! Takes vnodes that this replica has lost out of service, and fills every vnode that awaits a rebuild: lost ones, and
+//! those that a plan or a dead node has given to this one.
 //!
 //! ```text
-//!   a file is quarantined, or a greeting tells of a loss
-//!     ─► withdrawn: nothing of it is read, told or taken here                                     Store::withdraw
-//!     ─► the metadata log gives the vnodes the next placement number                              Entry::Withdrawn
-//!     ─► what is left in files goes, behind a snapshot                                            Store::clear_withdrawn
-//!     ─► many vnodes at once: what the sources told ─► their pages, merged ─► what each lacks is given to it, and logged here
-//!     ─► one edit: told again, read again                                                         Store::rebuilt
+//!   a file is quarantined, or the handshake shows a loss
+//!     ─► the vnodes are no longer read, reported or written here                          Store::withdraw
+//!     ─► the metadata log raises their placement version                                  Entry::Withdrawn
+//!     ─► cluster level 2: blocks from one source, in batches                              stream.rs
+//!        cluster level 1: remaining data is removed; pages of all sources are merged      copy.rs
 //! ```
 //!
-//! The sources are at least a quorum of the other replicas, whole, under the new number; with fewer of them it waits,
-//! unless people accept the loss ([`trefoil::repair::Losses`]). They are made equal on the way: data that was once
-//! written back without its name may be all that is left of a write whose name went with what was lost here.
-//!
-//! From whom it can come, and what is read and written in which order, is [`trefoil::repair`]'s to say.
+//! [`trefoil::repair`] decides which sources suffice, and what is read and written in which order.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,18 +17,20 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use futures_util::{StreamExt, stream};
+use futures_util::{FutureExt, StreamExt, stream};
 use tokio::task::JoinHandle;
 use trefoil::compaction::Unpaced;
-use trefoil::metadata::Entry;
+use trefoil::metadata::{Entry, Level};
 use trefoil::model::{Instant, KeyspaceId, NodeId, Table, Vnode};
 use trefoil::received::Slice;
+use trefoil::repair::stream::{Limits, Task};
 use trefoil::repair::{COPIES_MAX, Copying, Demand, Ground, Obstacle, Sources, to_renumber};
 use trefoil::store::Cleared;
 use uuid::Uuid;
 
 use super::compare::found;
 use super::copy::{copy, ground};
+use super::stream::receive;
 use crate::clock;
 use crate::cluster::Cluster;
 use crate::replication::off_runtime;
@@ -46,7 +44,8 @@ const AGAIN: Duration = Duration::from_secs(3);
 /// The rebuilding of this node's slices, one attempt at a time.
 #[derive(Default)]
 pub(super) struct Rebuilding {
-    running: Option<JoinHandle<()>>,
+    /// Returns whether it has filled all that it began with.
+    running: Option<JoinHandle<bool>>,
     /// Not before.
     next: Instant,
 }
@@ -57,7 +56,7 @@ impl Rebuilding {
         if self.running.as_ref().is_some_and(|running| !running.is_finished()) {
             return;
         }
-        if self.running.take().is_some() {
+        if self.running.take().is_some_and(|ended| !matches!(ended.now_or_never(), Some(Ok(true)))) {
             self.next = clock::after(AGAIN);
         }
         let store = cluster.shared.replica.store();
@@ -68,8 +67,8 @@ impl Rebuilding {
     }
 }
 
-/// One attempt at everything that is lost.
-async fn attempt(cluster: Arc<Cluster>) {
+/// One attempt at every vnode that awaits a rebuild. Returns whether there were any, and none has failed.
+async fn attempt(cluster: Arc<Cluster>) -> bool {
     let quarantined = match withdraw(&cluster).await {
         Ok(quarantined) => quarantined,
         Err(reason) => {
@@ -77,18 +76,27 @@ async fn attempt(cluster: Arc<Cluster>) {
             let replication = &cluster.shared.replication;
             let reason = format!("cannot record the loss on disk or in the metadata log: {reason}");
             replication.rebuild_failed(replication.store.withdrawn().keys().copied(), &reason);
-            return;
+            return false;
         }
     };
     let slices = cluster.shared.replica.store().withdrawn();
     cluster.shared.replication.losses.lock().keep(&slices);
     let keyspaces: BTreeSet<KeyspaceId> = slices.keys().map(|(keyspace, _)| *keyspace).collect();
     for keyspace in keyspaces {
-        let vnodes = slices.keys().filter(|slice| slice.0 == keyspace).map(|slice| slice.1).collect();
-        if let Err(reason) = rebuild_keyspace(&cluster, keyspace, vnodes, &quarantined).await {
-            tracing::warn!(keyspace = cluster.keyspace_name(keyspace), reason, "cannot rebuild vnodes yet; retrying");
+        let own = || slices.keys().filter(|slice| slice.0 == keyspace);
+        let Err(reason) =
+            rebuild_keyspace(&cluster, keyspace, own().map(|slice| slice.1).collect(), &quarantined).await
+        else {
+            continue;
+        };
+        let (state, keyspace) = (cluster.state(), cluster.keyspace_name(keyspace));
+        match own().all(|slice| state.is_learner(cluster.node(), *slice)) {
+            true => tracing::info!(keyspace, reason, "cannot copy moving vnodes yet; retrying"),
+            false => tracing::warn!(keyspace, reason, "cannot rebuild vnodes yet; retrying"),
         }
     }
+    let left = cluster.shared.replica.store().withdrawn();
+    !slices.is_empty() && slices.keys().all(|slice| !left.contains_key(slice))
 }
 
 /// On the own disk first: a node that ends in between must not tell what it lost under the next number. Answers the
@@ -119,10 +127,11 @@ async fn withdraw_quarantined(cluster: &Cluster) -> Result<BTreeSet<Uuid>, Strin
         let Some(keyspace) = state.keyspace(table.keyspace) else { continue };
         files.insert(file.id);
         for vnode in file.vnodes.iter().flat_map(|(first, last)| (first.0..=last.0).map(Vnode)) {
-            let replicas = state.ring().replicas_of(keyspace, vnode);
-            let has_others = replicas.contains(own) && replicas.nodes.len() > 1;
+            // A loss ends a move, so only the old set can rebuild the vnode.
+            let holders = state.ring().holders_of(keyspace, vnode);
+            let has_others = holders.contains(own) && holders.among(holders.old).any(|other| other.node != own);
             if has_others && !withdrawn.contains_key(&(keyspace.id, vnode)) {
-                lost.insert((keyspace.id, vnode), replicas.placement);
+                lost.insert((keyspace.id, vnode), holders.replicas.placement);
             }
         }
     }
@@ -152,7 +161,7 @@ async fn announce(cluster: &Cluster) -> Result<(), String> {
 }
 
 async fn rebuild_keyspace(
-    cluster: &Cluster,
+    cluster: &Arc<Cluster>,
     keyspace: KeyspaceId,
     vnodes: BTreeSet<Vnode>,
     quarantined: &BTreeSet<Uuid>,
@@ -170,6 +179,12 @@ async fn rebuild_keyspace(
     if state.keyspace(keyspace).is_none() {
         // Nobody asks for it, and its tables go.
         return Ok(());
+    }
+    if state.level() >= Level::TWO {
+        let vnodes =
+            vnodes.iter().map(|vnode| (*vnode, replication.losses.lock().demand((keyspace, *vnode)))).collect();
+        let (quarantined, now_us) = (quarantined.clone(), cluster.shared.replica.trusted_clock().latest_us());
+        return receive(cluster, Task { keyspace, vnodes, quarantined, now_us, limits: Limits::default() }).await;
     }
     // As long as nobody can give it, what is left stays where it is.
     let mut ready: BTreeSet<Vnode> = BTreeSet::new();

@@ -17,6 +17,7 @@ pub(crate) async fn observe(cluster: &Cluster, with_bytes: bool) -> Observation 
         for vnode in shared.archive.iter().flat_map(|archive| archive.awaited_by_moves(&state)) {
             observation.vnodes.entry(vnode).and_modify(|progress| progress.awaits_backup = true);
         }
+        observation.streamed = shared.replication.streaming().received_bytes();
         let store = shared.replica.store();
         if with_bytes {
             observation.bytes = store.vnode_sizes();

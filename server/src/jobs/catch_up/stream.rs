@@ -1,0 +1,154 @@
+//! Runs both sides of streaming. The protocol is [`trefoil::repair::stream`]; this module gives it peer calls, threads,
+//! the commit log and the throttles.
+//!
+//! Every step runs on a blocking thread, and pauses while the lanes are busy.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::mpsc;
+use trefoil::model::{Instant, KeyspaceId, Stamp};
+use trefoil::repair::Demand;
+use trefoil::repair::stream::{self, Action, Call, Copied, Local, Receiver, Request, Standing, Task};
+use trefoil_proto::v1;
+
+use crate::clock;
+use crate::cluster::Cluster;
+use crate::replication::{off_runtime, wait_for_epoch};
+
+/// How long a source may take to answer. This covers a flush, and a wait for its throttle at the lowest setting.
+const CALL_TIMEOUT: Duration = Duration::from_secs(180);
+
+const ABORTED: &str = "the task was aborted";
+
+/// Runs one attempt at the vnodes of `task`. The error is the reason why the last vnode failed.
+pub(super) async fn receive(cluster: &Arc<Cluster>, task: Task) -> Result<(), String> {
+    let (keyspace, replication) = (task.keyspace, &cluster.shared.replication);
+    let vnodes: Vec<_> = task.vnodes.keys().copied().collect();
+    let (mut receiver, (sender, mut replies)) = (Receiver::new(cluster.node(), task), mpsc::unbounded_channel());
+    let (mut result, mut unrested_us) = (Ok(()), 0);
+    loop {
+        while let Ok((id, reply)) = replies.try_recv() {
+            receiver.reply(id, reply);
+        }
+        let node = cluster.clone();
+        let stepped = off_runtime(move || {
+            // Short steps add up until they are worth a pause.
+            let mut since = Instant(clock::now().0.saturating_sub(unrested_us));
+            let action = with_local(&node, |local| receiver.step(local));
+            node.foreground.give_way(&mut since);
+            (receiver, action, clock::now().since_us(since))
+        });
+        let action;
+        (receiver, action, unrested_us) = stepped.await.ok_or(ABORTED)?;
+        match action {
+            Action::Call(calls) => {
+                for call in calls {
+                    let (cluster, sender) = (cluster.clone(), sender.clone());
+                    // Nobody receives the reply if the attempt has ended.
+                    tokio::spawn(async move { drop(sender.send((call.id, send(&cluster, call).await))) });
+                }
+            }
+            Action::Await => {
+                let (id, reply) = replies.recv().await.ok_or(ABORTED)?;
+                receiver.reply(id, reply);
+            }
+            Action::Sleep(micros) => tokio::time::sleep(Duration::from_micros(micros)).await,
+            Action::Commit(copied) => {
+                if let Err(reason) = commit(cluster, keyspace, *copied).await {
+                    let withdrawn = replication.store.withdrawn();
+                    let left =
+                        vnodes.iter().map(|vnode| (keyspace, *vnode)).filter(|slice| withdrawn.contains_key(slice));
+                    replication.rebuild_failed(left, &reason);
+                    return Err(reason);
+                }
+            }
+            Action::Failed(setbacks) => {
+                let mut losses = replication.losses.lock();
+                setbacks.iter().for_each(|(slice, setback)| losses.set_back(*slice, setback));
+                result = setbacks.last().map_or(result, |(_, setback)| Err(setback.to_string()));
+            }
+            Action::Done => return result,
+        }
+    }
+}
+
+async fn send(cluster: &Cluster, Call { to, body, .. }: Call) -> Result<Bytes, String> {
+    if !cluster.shared.peers.alive().contains(&to) {
+        return Err("it is down or unreachable".to_owned());
+    }
+    let (streaming, sent_bytes) = (cluster.shared.replication.streaming(), body.len());
+    let answer = cluster.rpc.call(to, v1::CallKind::Stream, body, CALL_TIMEOUT).await;
+    let answer = answer.map_err(|error| error.to_string())?;
+    streaming.receiving.pass(answer.len() as u64).await;
+    streaming.count(answer.len(), sent_bytes);
+    Ok(answer)
+}
+
+async fn commit(cluster: &Cluster, keyspace: KeyspaceId, copied: Copied) -> Result<(), String> {
+    let (replication, name) = (&cluster.shared.replication, cluster.keyspace_name(keyspace));
+    let (source, bytes, is_learner) = (copied.source.map(|node| node.0), copied.bytes, copied.is_learner);
+    let shared = replication.clone();
+    let adopted = off_runtime(move || shared.refilled(|store| copied.commit(store))).await.ok_or(ABORTED)?;
+    let slices = adopted.map_err(|error| format!("cannot add the copied files: {error}"))?;
+    let (vnodes, mut losses) = (slices.len(), replication.losses.lock());
+    let from_less = slices.iter().filter(|slice| losses.rebuilt(**slice) == Demand::WhatIsLeft).count();
+    drop(losses);
+    if is_learner {
+        tracing::info!(keyspace = name, vnodes, source, bytes, "copied vnodes that are moving to this node");
+        return Ok(());
+    }
+    replication.counts.rebuilt.fetch_add(vnodes as u64, Ordering::Relaxed);
+    tracing::info!(keyspace = name, vnodes, source, bytes, "vnodes were rebuilt from the other replicas");
+    if from_less > 0 {
+        tracing::warn!(
+            keyspace = name,
+            vnodes = from_less,
+            "vnodes were rebuilt from the remaining replicas after their loss was accepted; writes that only the lost \
+             replicas had are gone"
+        );
+    }
+    Ok(())
+}
+
+/// Answers a call of a node that streams from this one.
+pub(crate) async fn serve_stream(cluster: &Arc<Cluster>, body: Bytes) -> Result<Bytes, String> {
+    let (replication, received_bytes) = (&cluster.shared.replication, body.len());
+    let request = Request::decode(body).map_err(|error| error.to_string())?;
+    wait_for_epoch(&cluster.shared.cluster, request.epoch()).await?;
+    let (node, is_read) = (cluster.clone(), request.is_read());
+    let answer = move || {
+        let mut since = clock::now();
+        let reply =
+            with_local(&node, |local| stream::answer(local, &node.shared.replication.streaming().sessions, request));
+        node.foreground.give_way(&mut since);
+        reply
+    };
+    let reply = if is_read { replication.throttle.read(answer).await } else { off_runtime(answer).await };
+    let reply = reply.ok_or(ABORTED)??;
+    if !reply.records.is_empty() {
+        cluster.intake.log_all(reply.records, |job| cluster.shared.replica.submit(job)).await?;
+    }
+    replication.streaming().reading.pass(reply.read_bytes).await;
+    replication.streaming().count(received_bytes, reply.body.len());
+    Ok(reply.body)
+}
+
+fn with_local<T>(cluster: &Cluster, work: impl FnOnce(&Local<'_>) -> T) -> T {
+    let replication = &cluster.shared.replication;
+    let free_bytes = || {
+        let space = rustix::fs::statvfs(replication.store.directory());
+        space.map_or(u64::MAX, |space| space.f_bavail.saturating_mul(space.f_frsize))
+    };
+    work(&Local {
+        node: cluster.node(),
+        state: &|| cluster.state(),
+        store: &replication.store,
+        standing: &|slice| Standing::of(&replication.exchange.lock(), slice),
+        free_bytes: &free_bytes,
+        now: clock::now(),
+        wall: Stamp(cluster.shared.peers.stamp_us()),
+    })
+}

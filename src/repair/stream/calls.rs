@@ -1,0 +1,77 @@
+//! A receiver's calls in flight, and the replies that it has not used yet.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use super::Call;
+use super::message::{Question, Request, WHAT};
+use crate::codec::wire::Wire;
+use crate::metadata::Epoch;
+use crate::model::{KeyspaceId, NodeId};
+
+pub(super) struct Calls {
+    own: NodeId,
+    keyspace: KeyspaceId,
+    /// The metadata that sources must have.
+    pub(super) epoch: Epoch,
+    last_id: u64,
+    unsent: Vec<Call>,
+    /// `None` until the reply has come.
+    awaited: BTreeMap<u64, Option<Result<Bytes, String>>>,
+}
+
+impl Calls {
+    pub(super) fn new(own: NodeId, keyspace: KeyspaceId) -> Calls {
+        Calls { own, keyspace, epoch: Epoch::default(), last_id: 0, unsent: Vec::new(), awaited: BTreeMap::new() }
+    }
+
+    /// Queues a call whose reply is ignored.
+    pub(super) fn notify(&mut self, to: NodeId, question: Question) {
+        self.last_id += 1;
+        let request = Request { from: self.own, epoch: self.epoch, keyspace: self.keyspace, question };
+        self.unsent.push(Call { id: self.last_id, to, body: request.to_wire().into() });
+    }
+
+    /// Queues a call, and returns the ID of its reply.
+    pub(super) fn send(&mut self, to: NodeId, question: Question) -> u64 {
+        self.notify(to, question);
+        self.awaited.insert(self.last_id, None);
+        self.last_id
+    }
+
+    /// The calls to send now; `None` if there are none.
+    pub(super) fn take_unsent(&mut self) -> Option<Vec<Call>> {
+        Some(std::mem::take(&mut self.unsent)).filter(|calls| !calls.is_empty())
+    }
+
+    pub(super) fn on_reply(&mut self, id: u64, reply: Result<Bytes, String>) {
+        if let Some(slot @ None) = self.awaited.get_mut(&id) {
+            *slot = Some(reply);
+        }
+    }
+
+    /// Whether all these calls have been answered or have failed.
+    pub(super) fn have_ended(&self, calls: &[(NodeId, u64)]) -> bool {
+        calls.iter().all(|(_, id)| self.has_ended(*id))
+    }
+
+    pub(super) fn has_ended(&self, id: u64) -> bool {
+        !matches!(self.awaited.get(&id), Some(None))
+    }
+
+    /// The reply to a call that has ended.
+    pub(super) fn take_bytes(&mut self, id: u64) -> Result<Bytes, String> {
+        self.awaited.remove(&id).flatten().unwrap_or_else(|| Err("the call was abandoned".to_owned()))
+    }
+
+    /// The same, decoded.
+    pub(super) fn take<T: Wire>(&mut self, id: u64) -> Result<T, String> {
+        T::from_wire(WHAT, self.take_bytes(id)?).map_err(|error| error.to_string())
+    }
+
+    /// Discards the replies to all calls so far.
+    pub(super) fn abandon(&mut self) {
+        self.awaited.clear();
+    }
+}

@@ -1,0 +1,294 @@
+//! Gives every source of a rebuild the rows that any of them has, so that the blocks of one contain the data of all.
+//!
+//! ```text
+//!   digests of a page, from all sources ── equal ──► the next page, twice as large
+//!            └─ different ─► large page: again, small ─► the pages ─► merged ─► each source gets the rows that it lacks
+//! ```
+//!
+//! Mutation IDs cannot replace this comparison: a read repair has no ID, and may be the last copy of a write.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+
+use super::Local;
+use super::batch::Ready;
+use super::calls::Calls;
+use super::message::{PageReply, Question, Scope};
+use crate::codec::{CheckedRecord, RecordKind};
+use crate::coordinator::{Digest, read_repair};
+use crate::metadata::ClusterState;
+use crate::model::{KeyspaceId, NodeId, Page, PageEnd, PagePosition, ReadCommand, TableId};
+use crate::repair::{
+    COPIES_MAX, Obstacle, PAGE_BYTES, PageAnswer, PageRound, page_command, record_batches, repeated_static_bytes,
+};
+
+/// Pages grow to this many bytes while their digests are equal.
+const DIGEST_PAGE_BYTES_MAX: u32 = 2 << 20;
+
+/// Differing pages are fetched while their sizes add up to at most this many bytes.
+const WINDOW_BYTES: u64 = 16 << 20;
+
+/// The comparison of one batch.
+pub(super) struct Equalizer {
+    keyspace: KeyspaceId,
+    tables: Vec<TableId>,
+    /// Positions in the batch.
+    waiting: VecDeque<usize>,
+    walks: Vec<Walk>,
+}
+
+/// The comparison of one vnode.
+struct Walk {
+    position: usize,
+    /// The tables that are left; the last one is being compared.
+    tables: Vec<TableId>,
+    after: Option<PagePosition>,
+    page_bytes: u32,
+    /// The size of the static row that the next page repeats.
+    static_bytes: u32,
+    /// This walk's share of [`WINDOW_BYTES`].
+    reserved_bytes: u64,
+    stage: Stage,
+    awaited: Vec<(NodeId, u64)>,
+}
+
+enum Stage {
+    /// The next page is due once the awaited writes have ended.
+    Next,
+    Digests,
+    /// Waits for room for pages of this total size.
+    Differs(u64),
+    Pages(PageRound),
+}
+
+struct Context<'a> {
+    local: &'a Local<'a>,
+    state: &'a ClusterState,
+    keyspace: KeyspaceId,
+    calls: &'a mut Calls,
+    ready: &'a Ready,
+    /// The window that the other walks use.
+    reserved_bytes: u64,
+}
+
+impl Equalizer {
+    /// Compares `tables` in those of `vnodes` that need it.
+    pub(super) fn new(keyspace: KeyspaceId, tables: Vec<TableId>, vnodes: &[Ready]) -> Equalizer {
+        let waiting = (0..vnodes.len()).filter(|position| !vnodes[*position].is_equalized).collect();
+        Equalizer { keyspace, tables, waiting, walks: Vec::new() }
+    }
+
+    /// Uses the replies so far, and makes the calls that follow. Returns the result of each vnode that has ended.
+    pub(super) fn advance(
+        &mut self,
+        local: &Local<'_>,
+        calls: &mut Calls,
+        vnodes: &[Ready],
+    ) -> Vec<(usize, Result<(), String>)> {
+        while self.walks.len() < COPIES_MAX
+            && let Some(position) = self.waiting.pop_front()
+        {
+            self.walks.push(Walk::new(position, self.tables.clone()));
+        }
+        let (state, keyspace, mut ended) = ((local.state)(), self.keyspace, Vec::new());
+        // Walks that hold a share of the window come first, so that none waits for a share that was just released.
+        self.walks.sort_by_key(|walk| walk.reserved_bytes == 0);
+        let mut reserved_bytes: u64 = self.walks.iter().map(|walk| walk.reserved_bytes).sum();
+        self.walks.retain_mut(|walk| {
+            reserved_bytes -= walk.reserved_bytes;
+            let ready = &vnodes[walk.position];
+            let result = walk.advance(&mut Context { local, state: &state, keyspace, calls, ready, reserved_bytes });
+            if result == Ok(false) {
+                reserved_bytes += walk.reserved_bytes;
+                return true;
+            }
+            ended.push((walk.position, result.map(drop)));
+            false
+        });
+        ended
+    }
+
+    pub(super) fn is_done(&self) -> bool {
+        self.waiting.is_empty() && self.walks.is_empty()
+    }
+}
+
+impl Walk {
+    fn new(position: usize, tables: Vec<TableId>) -> Walk {
+        let (stage, awaited) = (Stage::Next, Vec::new());
+        Walk {
+            position,
+            tables,
+            after: None,
+            page_bytes: PAGE_BYTES,
+            static_bytes: 0,
+            reserved_bytes: 0,
+            stage,
+            awaited,
+        }
+    }
+
+    /// Whether the vnode is finished.
+    fn advance(&mut self, context: &mut Context<'_>) -> Result<bool, String> {
+        while context.calls.have_ended(&self.awaited) {
+            let awaited = std::mem::take(&mut self.awaited);
+            match std::mem::replace(&mut self.stage, Stage::Next) {
+                Stage::Next => {
+                    self.reserved_bytes = 0;
+                    for (node, id) in awaited {
+                        let written = context.calls.take_bytes(id);
+                        written.map_err(|reason| format!("cannot write the copied rows on {node}: {reason}"))?;
+                    }
+                    if self.tables.is_empty() {
+                        return Ok(true);
+                    }
+                    let nodes: Vec<NodeId> = context.ready.sources.iter().map(|(node, _)| *node).collect();
+                    self.ask(context, &nodes, None);
+                    self.stage = Stage::Digests;
+                }
+                Stage::Digests => {
+                    if let Some(replies) = self.replies(context, awaited)? {
+                        self.on_digests(context, replies)?;
+                    }
+                }
+                Stage::Differs(bytes)
+                    if context.reserved_bytes > 0 && context.reserved_bytes + bytes > WINDOW_BYTES =>
+                {
+                    self.stage = Stage::Differs(bytes);
+                    break;
+                }
+                Stage::Differs(bytes) => {
+                    let Ready { replicas, sources, .. } = context.ready;
+                    let nodes: Vec<NodeId> = sources.iter().map(|(node, _)| *node).collect();
+                    self.reserved_bytes = bytes;
+                    self.stage = Stage::Pages(PageRound::new(context.local.node, replicas, &nodes, true));
+                }
+                Stage::Pages(round) => {
+                    if let Some(replies) = self.replies(context, awaited)? {
+                        self.on_pages(context, round, replies)?;
+                    }
+                }
+            }
+        }
+        Ok(false)
+    }
+
+    fn table(&self) -> TableId {
+        self.tables[self.tables.len() - 1]
+    }
+
+    fn command(&self, context: &Context<'_>) -> ReadCommand {
+        let range = context.state.ring().vnode_bits().range(context.ready.vnode);
+        // A repeated static row takes at most half of a page. Otherwise a large one would be read once per row.
+        let limit_bytes = self.page_bytes.saturating_add(self.static_bytes.saturating_mul(2));
+        page_command(self.table(), range, self.after.clone(), limit_bytes)
+    }
+
+    fn scope(&self, context: &Context<'_>, node: NodeId) -> Scope {
+        let (Ready { vnode, replicas, sources, .. }, table) = (context.ready, self.table());
+        let incarnation = sources.iter().find(|(source, _)| *source == node).map_or(0, |(_, incarnation)| *incarnation);
+        let suspensions = context.state.suspension_count(table);
+        Scope { table, vnode: *vnode, placement: replicas.placement, incarnation, suspensions }
+    }
+
+    fn ask(&mut self, context: &mut Context<'_>, nodes: &[NodeId], known: Option<Vec<Digest>>) {
+        let limit_bytes = self.command(context).limit_bytes;
+        for node in nodes {
+            let (scope, after, known) = (self.scope(context, *node), self.after.clone(), known.clone());
+            self.awaited.push((*node, context.calls.send(*node, Question::Page { scope, after, limit_bytes, known })));
+        }
+    }
+
+    /// The answers to [`Walk::ask`]. `None` if the table was dropped; it is skipped then.
+    fn replies(
+        &mut self,
+        context: &mut Context<'_>,
+        awaited: Vec<(NodeId, u64)>,
+    ) -> Result<Option<Vec<(NodeId, PageReply)>>, String> {
+        let replies: Vec<_> = awaited.into_iter().map(|(node, id)| (node, context.calls.take(id))).collect();
+        let table = context.state.table(self.table());
+        let Some(table) = table.filter(|_| replies.iter().all(|(_, reply)| *reply != Ok(PageReply::Dropped))) else {
+            self.move_to(None, 0);
+            return Ok(None);
+        };
+        let named = |(node, reply): (NodeId, Result<PageReply, String>)| match reply {
+            Ok(reply) => Ok((node, reply)),
+            Err(reason) => Err(format!("cannot read table {} from {node}: {reason}", table.name)),
+        };
+        replies.into_iter().map(named).collect::<Result<_, _>>().map(Some)
+    }
+
+    fn on_digests(&mut self, context: &Context<'_>, replies: Vec<(NodeId, PageReply)>) -> Result<(), String> {
+        let (mut digests, mut total_bytes, mut next) = (Vec::new(), 0_u64, (None, 0));
+        for (node, reply) in replies {
+            let PageReply::Digest { digest, end, bytes, static_bytes } = reply else { return Err(invalid(node)) };
+            let empty = Page { entries: Bytes::new(), end: end.clone().map_or(PageEnd::Complete, PageEnd::At) };
+            // A page that makes no progress would never let the walk end.
+            read_repair::decode(&empty, &self.command(context)).map_err(|_| invalid(node))?;
+            digests.push(digest);
+            (total_bytes, next) = (total_bytes.saturating_add(bytes).min(WINDOW_BYTES), (end, static_bytes));
+        }
+        if digests.windows(2).all(|pair| pair[0] == pair[1]) {
+            self.page_bytes = (2 * self.page_bytes).min(DIGEST_PAGE_BYTES_MAX);
+            self.move_to(next.0, next.1);
+        } else if std::mem::replace(&mut self.page_bytes, PAGE_BYTES) == PAGE_BYTES {
+            self.stage = Stage::Differs(total_bytes.max(1));
+        }
+        Ok(())
+    }
+
+    fn on_pages(
+        &mut self,
+        context: &mut Context<'_>,
+        mut round: PageRound,
+        replies: Vec<(NodeId, PageReply)>,
+    ) -> Result<(), String> {
+        for (node, reply) in replies {
+            let answer = match reply {
+                PageReply::Page { entries, end } => {
+                    PageAnswer::Page(Page { entries, end: end.map_or(PageEnd::Complete, PageEnd::At) })
+                }
+                PageReply::Digest { digest, .. } => PageAnswer::Known(digest),
+                PageReply::Dropped => return Err(invalid(node)),
+            };
+            round.take(node, answer).map_err(|obstacle| obstacle.to_string())?;
+        }
+        if let Some((nodes, known)) = round.next_requests() {
+            self.ask(context, &nodes, Some(known));
+            self.stage = Stage::Pages(round);
+            return Ok(());
+        }
+        let (ready, pages) = (context.ready, round.into_pages().into_iter().enumerate().collect::<Vec<_>>());
+        let merged = read_repair::merge(&self.command(context), &pages).map_err(|at| invalid(ready.sources[at].0))?;
+        let kind = RecordKind::Nameless { composer: context.local.node, known_through: ready.known_through };
+        let (keyspace, made_at) = (context.keyspace, context.local.wall);
+        for lacking in &merged.differences {
+            let node = ready.sources[lacking.replica].0;
+            let encode = |mutation| CheckedRecord::encode(kind, keyspace, made_at, mutation);
+            for records in record_batches(lacking.mutations.iter().map(encode)) {
+                let records = records.iter().map(|record| record.bytes().clone()).collect();
+                let give = Question::Give { scope: self.scope(context, node), records };
+                self.awaited.push((node, context.calls.send(node, give)));
+            }
+        }
+        let static_bytes = repeated_static_bytes(&merged);
+        match merged.end {
+            PageEnd::At(position) => self.move_to(Some(position), static_bytes),
+            PageEnd::Complete => self.move_to(None, 0),
+        }
+        Ok(())
+    }
+
+    /// Continues after `end`, or with the next table.
+    fn move_to(&mut self, end: Option<PagePosition>, static_bytes: u32) {
+        if end.is_none() {
+            self.tables.pop();
+        }
+        (self.after, self.static_bytes) = (end, static_bytes);
+    }
+}
+
+fn invalid(node: NodeId) -> String {
+    Obstacle::Page(node).to_string()
+}

@@ -1,0 +1,376 @@
+//! The receiving side of streaming: one attempt at the vnodes of a keyspace, as a state machine.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::batch::{Batch, Ready, Role, Statuses, Survey};
+use super::calls::Calls;
+use super::equalize::Equalizer;
+use super::message::{Offer, Question, SessionId};
+use super::pull::{Fault, Pull, Pulled};
+use super::{Action, Copied, Limits, Local, Task};
+use crate::compaction::Unpaced;
+use crate::metadata::{ClusterState, Epoch};
+use crate::model::{Instant, NodeId, TableId, Vnode};
+use crate::received::Slice;
+use crate::repair::{Obstacle, Setback};
+use crate::ring::Replicas;
+use crate::store::{Adoption, Cleared, Refill};
+
+/// How long this node's metadata may lag behind a source's, in microseconds.
+const METADATA_PATIENCE_US: u64 = 10_000_000;
+
+/// How long this node's closed timestamp may lag behind a source's. A backup can advance that by a minute.
+const CLOSED_PATIENCE_US: u64 = 600_000_000;
+
+/// How often either is checked.
+const POLL_US: u64 = 50_000;
+
+/// Fills the vnodes of a [`Task`]. A node runs one receiver at a time, and may drop it at any point.
+pub struct Receiver {
+    task: Task,
+    calls: Calls,
+    phase: Phase,
+    /// The keyspace's tables when the sources reported their IDs. Later tables have none of these IDs.
+    tables: Vec<TableId>,
+    /// The vnodes that awaited a rebuild before they were cleared.
+    withdrawn: Arc<BTreeMap<Slice, u64>>,
+    queue: BTreeMap<Vnode, Ready>,
+    setbacks: Vec<(Slice, Setback)>,
+}
+
+/// The replicas that a vnode is copied from, and this node's role in it.
+type Grounds = Vec<(Replicas, Role)>;
+
+enum Phase {
+    Start,
+    Asking(Grounds, Vec<(NodeId, u64)>),
+    /// Waits for the sources' metadata until the deadline.
+    Asked(Grounds, Statuses, Instant),
+    NextBatch,
+    Copying(Batch, Stage),
+}
+
+enum Stage {
+    Equalizing(Equalizer),
+    Opening(u64),
+    /// Waits for the source's metadata until the deadline.
+    Opened(Offer, Instant),
+    Pulling(Box<Pull>),
+    /// Waits for the closed timestamp until the deadline.
+    Pulled(Box<Pull>, Instant),
+}
+
+impl Stage {
+    fn session(&self) -> Option<SessionId> {
+        match self {
+            Stage::Opened(offer, _) => Some(offer.session),
+            Stage::Pulling(pull) => Some(pull.offer.session),
+            Stage::Equalizing(..) | Stage::Opening(_) | Stage::Pulled(..) => None,
+        }
+    }
+}
+
+/// The next phase, and the action to return before it; `None` continues at once.
+type Transition = (Phase, Option<Action>);
+
+impl Receiver {
+    /// An attempt of node `own`.
+    pub fn new(own: NodeId, task: Task) -> Receiver {
+        let calls = Calls::new(own, task.keyspace);
+        let (tables, queue, setbacks) = (Vec::new(), BTreeMap::new(), Vec::new());
+        Receiver { task, calls, phase: Phase::Start, tables, withdrawn: Arc::default(), queue, setbacks }
+    }
+
+    /// Takes the reply to a call, or the reason why there is none. Duplicates and late replies are ignored.
+    pub fn reply(&mut self, id: u64, reply: Result<Bytes, String>) {
+        self.calls.on_reply(id, reply);
+    }
+
+    /// Works until it needs its caller. Blocks on the disk.
+    pub fn step(&mut self, local: &Local<'_>) -> Action {
+        loop {
+            if let Some(calls) = self.calls.take_unsent() {
+                return Action::Call(calls);
+            }
+            if !self.setbacks.is_empty() {
+                return Action::Failed(std::mem::take(&mut self.setbacks));
+            }
+            let state = (local.state)();
+            let (phase, action) = match std::mem::replace(&mut self.phase, Phase::NextBatch) {
+                Phase::Start => self.ask(local, &state),
+                Phase::Asking(grounds, asked) if self.calls.have_ended(&asked) => {
+                    let statuses = asked.into_iter().map(|(node, id)| (node, self.calls.take(id))).collect();
+                    (Phase::Asked(grounds, statuses, local.now.plus_us(METADATA_PATIENCE_US)), None)
+                }
+                phase @ Phase::Asking(..) => (phase, Some(Action::Await)),
+                Phase::Asked(grounds, statuses, deadline) => self.survey(local, &state, grounds, statuses, deadline),
+                Phase::NextBatch => self.next_batch(local),
+                Phase::Copying(batch, stage) => self.copy(local, &state, batch, stage),
+            };
+            self.phase = phase;
+            match action {
+                // Calls that were queued in this round go first; the phase then asks to wait again.
+                Some(Action::Await) => return self.calls.take_unsent().map_or(Action::Await, Action::Call),
+                Some(action) => return action,
+                None => {}
+            }
+        }
+    }
+
+    fn fail(&mut self, vnodes: impl IntoIterator<Item = Vnode>, reason: &str) {
+        let setback = |vnode| ((self.task.keyspace, vnode), Setback::Error(reason.to_owned()));
+        self.setbacks.extend(vnodes.into_iter().map(setback));
+    }
+
+    /// Asks every possible source for its status.
+    fn ask(&mut self, local: &Local<'_>, state: &ClusterState) -> Transition {
+        let Some(keyspace) = state.keyspace(self.task.keyspace) else { return (Phase::NextBatch, None) };
+        let (withdrawn, mut grounds) = (local.store.withdrawn(), Grounds::new());
+        let mut wanted: BTreeMap<NodeId, BTreeSet<Vnode>> = BTreeMap::new();
+        for vnode in self.task.vnodes.keys().copied().collect::<Vec<_>>() {
+            // In Learn, the replicas are the old set.
+            let (slice, replicas) = ((keyspace.id, vnode), state.ring().replicas_of(keyspace, vnode));
+            let Some(reported_under) = withdrawn.get(&slice) else { continue };
+            let role = match state.unfilled_since(local.node, slice) {
+                Some(_) if state.is_learner(local.node, slice) => Role::Learner,
+                Some(_) => Role::Heir,
+                None => Role::Replica,
+            };
+            if replicas.placement <= *reported_under || (role != Role::Learner && !replicas.contains(local.node)) {
+                self.fail([vnode], "this node has not applied the vnode's next placement version yet");
+                continue;
+            }
+            for other in replicas.nodes.iter().filter(|replica| replica.node != local.node) {
+                wanted.entry(other.node).or_default().insert(vnode);
+            }
+            grounds.push((replicas, role));
+        }
+        (self.calls.epoch, self.withdrawn) = (state.epoch(), withdrawn);
+        let ask = |(node, vnodes)| (node, self.calls.send(node, Question::Status { vnodes }));
+        (Phase::Asking(grounds, wanted.into_iter().map(ask).collect()), None)
+    }
+
+    /// Queues the vnodes that have enough sources, and removes their remaining data. The others keep theirs.
+    fn survey(
+        &mut self,
+        local: &Local<'_>,
+        state: &ClusterState,
+        grounds: Grounds,
+        statuses: Statuses,
+        deadline: Instant,
+    ) -> Transition {
+        let epoch = statuses.values().flatten().map(|status| status.epoch).max().unwrap_or_default();
+        if state.epoch() < epoch {
+            if local.now < deadline {
+                return (Phase::Asked(grounds, statuses, deadline), Some(Action::Sleep(POLL_US)));
+            }
+            self.fail(grounds.iter().map(|(replicas, _)| replicas.vnode), &behind(epoch));
+            return (Phase::NextBatch, None);
+        }
+        let keyspace = self.task.keyspace;
+        self.tables = state.tables().filter(|table| table.keyspace == keyspace).map(|table| table.id).collect();
+        self.calls.epoch = state.epoch();
+        let survey = Survey::new(local.node, state.ring(), statuses);
+        for (replicas, role) in grounds {
+            let (slice, demand) = ((keyspace, replicas.vnode), self.task.vnodes[&replicas.vnode]);
+            match survey.judge(replicas, role, demand, (local.standing)(slice).reconciled) {
+                Ok(ready) => drop(self.queue.insert(slice.1, ready)),
+                Err(setback) => self.setbacks.push((slice, setback)),
+            }
+        }
+        let (ready, Task { quarantined, now_us, .. }) = (self.queue.keys().copied().collect(), &self.task);
+        match local.store.clear_withdrawn(keyspace, &ready, quarantined, *now_us, &Unpaced) {
+            Ok(Cleared::Whole) => {}
+            Ok(Cleared::NotYet) => {
+                self.give_up("SSTables of these vnodes are being compacted or were just quarantined")
+            }
+            Err(error) => self.give_up(&format!("cannot snapshot and remove the remaining local data: {error}")),
+        }
+        (Phase::NextBatch, None)
+    }
+
+    /// Fails all queued vnodes.
+    fn give_up(&mut self, reason: &str) {
+        let queue = std::mem::take(&mut self.queue);
+        self.fail(queue.into_keys(), reason);
+    }
+
+    fn next_batch(&mut self, local: &Local<'_>) -> Transition {
+        // The other half is for the commit log and for compactions.
+        let room_bytes = (local.free_bytes)() / 2;
+        let limits = Limits { batch_bytes: self.task.limits.batch_bytes.min(room_bytes), ..self.task.limits };
+        let Some(batch) = Batch::take(&mut self.queue, &limits) else { return (Phase::NextBatch, Some(Action::Done)) };
+        if batch.bytes > room_bytes {
+            let (needed, free) = (batch.bytes.saturating_mul(2), 2 * room_bytes);
+            let reason = format!("the disk is too full: the copy needs {needed} free bytes, and there are {free}");
+            self.fail(batch.numbers(), &reason);
+            return (Phase::NextBatch, None);
+        }
+        let equalizer = Equalizer::new(self.task.keyspace, self.tables.clone(), &batch.vnodes);
+        (Phase::Copying(batch, Stage::Equalizing(equalizer)), None)
+    }
+
+    /// Advances the batch, or ends it after a fault.
+    fn copy(&mut self, local: &Local<'_>, state: &ClusterState, mut batch: Batch, stage: Stage) -> Transition {
+        let session = stage.session();
+        let is_current = |ready: &Ready| state.ring().placement(ready.vnode) == ready.replicas.placement;
+        let is_valid = batch.vnodes.iter().all(is_current) && state.keyspace(self.task.keyspace).is_some();
+        let advanced = match is_valid {
+            true => self.advance(local, state, &mut batch, stage).map_err(Some),
+            false => Err(None),
+        };
+        let fault = match advanced {
+            Ok((Some(stage), action)) => return (Phase::Copying(batch, stage), action),
+            Ok((None, action)) => return (Phase::NextBatch, action),
+            Err(fault) => fault,
+        };
+        self.calls.abandon();
+        if let Some(((source, _), session)) = batch.source.zip(session) {
+            self.calls.notify(source, Question::Close { session });
+        }
+        self.queue.extend(batch.vnodes.into_iter().filter(|ready| !ready.has_failed).map(|ready| (ready.vnode, ready)));
+        match fault {
+            Some(Fault::Source(reason)) => self.avoid(batch.source, &reason),
+            Some(Fault::Local(reason)) => self.give_up(&reason),
+            None if state.keyspace(self.task.keyspace).is_none() => self.queue.clear(),
+            None => {
+                let changed: Vec<_> = self.queue.extract_if(.., |_, ready| !is_current(ready)).collect();
+                self.fail(changed.into_iter().map(|(vnode, _)| vnode), &Obstacle::Changed.to_string());
+            }
+        }
+        (Phase::NextBatch, None)
+    }
+
+    /// Copies no more blocks from `source` in this attempt. Vnodes fail if they depend on it.
+    fn avoid(&mut self, source: Option<(NodeId, u64)>, reason: &str) {
+        let depends = |_: &Vnode, ready: &mut Ready| {
+            let before = ready.sources.len();
+            ready.sources.retain(|other| Some(*other) != source);
+            ready.sources.len() < before && (ready.sources.is_empty() || !ready.is_equalized)
+        };
+        let failed: Vec<_> = self.queue.extract_if(.., depends).collect();
+        self.fail(failed.into_iter().map(|(vnode, _)| vnode), reason);
+    }
+
+    /// Returns the next stage, which is `None` at the end of the batch.
+    fn advance(
+        &mut self,
+        local: &Local<'_>,
+        state: &ClusterState,
+        batch: &mut Batch,
+        stage: Stage,
+    ) -> Result<(Option<Stage>, Option<Action>), Fault> {
+        let Some((source, _)) = batch.source else { return Ok((None, Some(self.start_empty(local, batch)))) };
+        let (stage, action) = match stage {
+            Stage::Equalizing(equalizer) => return Ok(self.equalize(local, batch, equalizer)),
+            Stage::Opening(id) if self.calls.has_ended(id) => {
+                let unusable = |reason| Fault::Source(format!("cannot copy SSTables from {source}: {reason}"));
+                let offer = self.calls.take(id).map_err(unusable)?;
+                (Stage::Opened(offer, local.now.plus_us(METADATA_PATIENCE_US)), None)
+            }
+            stage @ Stage::Opening(_) => (stage, Some(Action::Await)),
+            Stage::Opened(offer, deadline) if state.epoch() < offer.epoch => match local.now < deadline {
+                true => (Stage::Opened(offer, deadline), Some(Action::Sleep(POLL_US))),
+                false => return Err(Fault::Local(behind(offer.epoch))),
+            },
+            Stage::Opened(offer, _) => {
+                check_offer(state, batch, &offer).map_err(|reason| Fault::Source(format!("{source} {reason}")))?;
+                (Stage::Pulling(Box::new(Pull::new(source, offer, self.refill(local, batch)))), None)
+            }
+            Stage::Pulling(mut pull) => match pull.advance(local, &mut self.calls)? {
+                Pulled::Some => (Stage::Pulling(pull), None),
+                Pulled::Nothing => (Stage::Pulling(pull), Some(Action::Await)),
+                Pulled::All => {
+                    self.calls.notify(source, Question::Close { session: pull.offer.session });
+                    (Stage::Pulled(pull, local.now.plus_us(CLOSED_PATIENCE_US)), None)
+                }
+            },
+            Stage::Pulled(pull, deadline) => {
+                let closed = (local.standing)((self.task.keyspace, Vnode(0))).closed;
+                if batch.vnodes.iter().all(|ready| ready.closed <= closed) {
+                    return Ok((None, Some(self.commit(batch, *pull))));
+                }
+                if local.now >= deadline {
+                    let reason =
+                        format!("this node's closed timestamp stays below that of {source}; check both clocks");
+                    return Err(Fault::Local(reason));
+                }
+                (Stage::Pulled(pull, deadline), Some(Action::Sleep(POLL_US)))
+            }
+        };
+        Ok((Some(stage), action))
+    }
+
+    /// Advances the comparison of the sources. At its end, opens a session for the vnodes that have not failed.
+    fn equalize(
+        &mut self,
+        local: &Local<'_>,
+        batch: &mut Batch,
+        mut equalizer: Equalizer,
+    ) -> (Option<Stage>, Option<Action>) {
+        let ended = equalizer.advance(local, &mut self.calls, &batch.vnodes);
+        let action = ended.is_empty().then_some(Action::Await);
+        for (position, result) in ended {
+            batch.vnodes[position].is_equalized = result.is_ok();
+            if let Err(reason) = result {
+                batch.vnodes[position].has_failed = true;
+                self.fail([batch.vnodes[position].vnode], &reason);
+            }
+        }
+        if !equalizer.is_done() {
+            return (Some(Stage::Equalizing(equalizer)), action);
+        }
+        batch.vnodes.retain(|ready| !ready.has_failed);
+        let Some((source, incarnation)) = batch.source.filter(|_| !batch.vnodes.is_empty()) else {
+            return (None, None);
+        };
+        let placements = batch.vnodes.iter().map(|ready| (ready.vnode, ready.replicas.placement)).collect();
+        let open = Question::Open { incarnation, placements, piece_bytes: self.task.limits.piece_bytes };
+        (Some(Stage::Opening(self.calls.send(source, open))), None)
+    }
+
+    fn commit(&self, batch: &Batch, Pull { offer, refill, bytes, .. }: Pull) -> Action {
+        let adoption = |ready: &Ready| {
+            let (mut told, purged) = offer.vnodes[&ready.vnode].clone();
+            told.join(&ready.told);
+            Adoption { slice: (self.task.keyspace, ready.vnode), told, purged: purged.max(ready.purged) }
+        };
+        let (source, adoptions) = (batch.source.map(|(node, _)| node), batch.vnodes.iter().map(adoption).collect());
+        Action::Commit(Box::new(Copied { source, is_learner: batch.is_learner, bytes, refill, adoptions }))
+    }
+
+    /// Commits vnodes whose only replica has died, after an operator has accepted the loss.
+    fn start_empty(&self, local: &Local<'_>, batch: &Batch) -> Action {
+        let refill = self.refill(local, batch);
+        let adoption = |ready: &Ready| Adoption {
+            slice: (self.task.keyspace, ready.vnode),
+            told: ready.told.clone(),
+            purged: ready.purged,
+        };
+        let adoptions = batch.vnodes.iter().map(adoption).collect();
+        Action::Commit(Box::new(Copied { source: None, is_learner: false, bytes: 0, refill, adoptions }))
+    }
+
+    fn refill(&self, local: &Local<'_>, batch: &Batch) -> Refill {
+        local.store.begin_refill(self.task.keyspace, &batch.numbers(), &self.withdrawn)
+    }
+}
+
+fn check_offer(state: &ClusterState, batch: &Batch, offer: &Offer) -> Result<(), &'static str> {
+    if !batch.vnodes.iter().all(|ready| offer.vnodes.contains_key(&ready.vnode)) {
+        return Err("offered other vnodes than were requested");
+    }
+    let lags =
+        |(table, count): (&TableId, &u32)| state.table(*table).is_some() && state.suspension_count(*table) != *count;
+    match offer.suspensions.iter().any(lags) {
+        true => Err("has not learned yet that purging is suspended"),
+        false => Ok(()),
+    }
+}
+
+fn behind(epoch: Epoch) -> String {
+    format!("this node has not applied the metadata up to {epoch} yet")
+}

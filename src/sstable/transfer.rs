@@ -1,0 +1,205 @@
+//! Transfers some token ranges of an SSTable to another node, as pieces of compressed blocks.
+//!
+//! ```text
+//! piece   (length varint | block, compressed as in a file) ... | crc32 u32 over all before it
+//! ```
+//!
+//! A block with only wanted tokens is sent as it is stored. Of the other blocks the sender keeps the wanted entries and
+//! packs them into new blocks, so no foreign row crosses the network. The index and the filter are not sent: the
+//! receiver computes them for its own file.
+//!
+//! **Invariants:**
+//!
+//! - Within the token ranges, the received file reads the same as the source. It holds nothing outside them.
+//! - A block is sent only if its checksum is valid, so damage never gets a new checksum.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::block::{Block, BlockBuilder};
+use super::builder::{Builder, Fit};
+use super::copy::{Share, Wanted};
+use super::reader::{Sstable, read_at};
+use super::{BLOCK_BYTES, BLOCK_BYTES_MAX, SstableMeta};
+use crate::codec::compress::{put_block, read_block};
+use crate::codec::varint::{Reader, put_bytes};
+use crate::model::TokenRange;
+use crate::{Corrupt, Result};
+
+const WHAT: &str = "streamed piece";
+
+/// lz4 shrinks data at most this many times.
+const COMPRESSION_MAX: usize = 256;
+
+/// The sending side. It keeps the file readable, even after a compaction has replaced it.
+pub(crate) struct Export {
+    source: Arc<Sstable>,
+    wanted: Wanted,
+    /// The runs of wanted blocks in each piece.
+    pieces: Vec<Vec<Range<u32>>>,
+    bytes: u64,
+}
+
+impl Export {
+    /// Divides the blocks with `tokens`, which ascend and do not overlap, into pieces of about `piece_bytes`.
+    pub(crate) fn new(source: &Arc<Sstable>, tokens: &[TokenRange], piece_bytes: u64) -> Result<Export> {
+        let wanted = Wanted(tokens.to_vec());
+        let (mut pieces, mut bytes, mut in_piece) = (Vec::<Vec<Range<u32>>>::new(), 0, 0);
+        for number in 0..source.index.count() {
+            if wanted.share(source, number)? == Share::Nothing {
+                continue;
+            }
+            match pieces.last_mut().filter(|_| in_piece < piece_bytes) {
+                Some(runs) => match runs.last_mut().filter(|run| run.end == number) {
+                    Some(run) => run.end += 1,
+                    None => runs.push(number..number + 1),
+                },
+                None => {
+                    pieces.push(std::iter::once(number..number + 1).collect());
+                    in_piece = 0;
+                }
+            }
+            let len = u64::from(source.index.entry(number)?.len);
+            (bytes, in_piece) = (bytes + len, in_piece + len);
+        }
+        Ok(Export { source: source.clone(), wanted, pieces, bytes })
+    }
+
+    /// The number of pieces.
+    pub(crate) fn pieces(&self) -> u32 {
+        self.pieces.len() as u32
+    }
+
+    /// The stored size of the blocks that hold anything wanted.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// Reads a piece; `None` if there is no such piece. Pieces may be read in any order, and repeatedly.
+    pub(crate) fn read(&self, piece: u32) -> Result<Option<Bytes>> {
+        let Some(runs) = self.pieces.get(piece as usize) else { return Ok(None) };
+        let (source, mut packer) = (&*self.source, Packer::default());
+        for run in runs {
+            let (begin, last) = (source.index.entry(run.start)?.offset, source.index.entry(run.end - 1)?);
+            let gap = || source.corrupt("blocks are not contiguous");
+            let len = (last.offset + u64::from(last.len)).checked_sub(begin).ok_or_else(gap)?;
+            let mut rest = read_at(&*source.file, begin, len as usize)?;
+            packer.piece.reserve(rest.len() + 4 * run.len() + 4);
+            for number in run.clone() {
+                let entry = source.index.entry(number)?;
+                if entry.len as usize > rest.len() {
+                    return Err(gap());
+                }
+                let stored = rest.split_to(entry.len as usize);
+                if self.wanted.share(source, number)? == Share::All {
+                    let body = source.checked_block(&stored, entry.offset);
+                    packer.add_stored(body.map_err(|error| source.placed(error, entry.offset))?);
+                } else {
+                    let added = packer.add_wanted(&source.decode_block(stored, entry.offset)?, &self.wanted);
+                    added.map_err(|error| source.placed(error, entry.offset))?;
+                }
+            }
+        }
+        Ok(Some(packer.finish()))
+    }
+}
+
+/// Assembles one piece.
+#[derive(Default)]
+struct Packer {
+    piece: Vec<u8>,
+    /// Entries of partly wanted blocks.
+    block: BlockBuilder,
+}
+
+impl Packer {
+    fn add_stored(&mut self, body: &[u8]) {
+        self.cut_block();
+        put_bytes(&mut self.piece, body);
+    }
+
+    fn add_wanted(&mut self, block: &Block, wanted: &Wanted) -> Result<()> {
+        let continued = block.continued().filter(|continued| wanted.contain(continued.key.token()));
+        let end_from = |entry: u32| block.first_header_from(entry).unwrap_or(block.len());
+        let mut entries = continued.map_or(Vec::new(), |_| block.entries(0, end_from(0)).to_vec());
+        for nth in 0.. {
+            let Some((entry, header)) = block.partition(nth)? else { break };
+            if wanted.contain(header.key.token()) {
+                entries.extend_from_slice(block.entries(entry, end_from(entry + 1)));
+            }
+        }
+        if self.block.entries_len() + entries.len() > BLOCK_BYTES {
+            self.cut_block();
+        }
+        if self.block.entries_len() == 0 {
+            self.block.begin(continued);
+        }
+        self.block.push(&entries);
+        Ok(())
+    }
+
+    fn cut_block(&mut self) {
+        if self.block.entries_len() > 0 {
+            let mut body = Vec::new();
+            put_block(&mut body, self.block.bytes());
+            put_bytes(&mut self.piece, &body);
+        }
+        self.block.clear();
+    }
+
+    fn finish(mut self) -> Bytes {
+        self.cut_block();
+        let crc = crc32fast::hash(&self.piece);
+        self.piece.extend_from_slice(&crc.to_le_bytes());
+        self.piece.into()
+    }
+}
+
+/// The receiving side: writes the pieces of one [`Export`] to a new file.
+pub(crate) struct Import {
+    builder: Builder,
+    wanted: Wanted,
+}
+
+impl Import {
+    /// Writes to `builder`, and refuses partitions outside `tokens`.
+    pub(crate) fn new(builder: Builder, tokens: &[TokenRange]) -> Import {
+        Import { builder, wanted: Wanted(tokens.to_vec()) }
+    }
+
+    /// Adds the next piece. After an error the file is of no use.
+    pub(crate) fn add(&mut self, piece: Bytes) -> Result<()> {
+        let Some((blocks, _)) =
+            piece.split_last_chunk().filter(|(all, crc)| crc32fast::hash(all).to_le_bytes() == **crc)
+        else {
+            return Err(Corrupt::new(WHAT, "checksum mismatch").into());
+        };
+        let mut reader = Reader::new(WHAT, piece.slice(..blocks.len()));
+        while reader.remaining() > 0 {
+            self.add_block(reader.bytes()?)?;
+        }
+        Ok(())
+    }
+
+    fn add_block(&mut self, body: Bytes) -> Result<()> {
+        let bytes = read_block(body.clone(), body.len().saturating_mul(COMPRESSION_MAX).min(BLOCK_BYTES_MAX))?;
+        // Small blocks are joined, because each costs an index entry and compresses badly.
+        let is_large = bytes.len() >= BLOCK_BYTES / 2;
+        let block = Block::decode(bytes)?;
+        if !block.partition_tokens().all(|token| self.wanted.contain(token)) {
+            return Err(Corrupt::new(WHAT, "a partition belongs to a vnode that was not requested").into());
+        }
+        match self.builder.fit(&block) {
+            Fit::Not => Err(Corrupt::new(WHAT, "a block continues a partition that has no header").into()),
+            Fit::AsItStands if is_large => self.builder.adopt(&block, &body),
+            _ => (0..block.len()).try_for_each(|entry| self.builder.add(&block.fragment(entry)?)),
+        }
+    }
+
+    /// Ends the file and makes it durable, except for its name.
+    pub(crate) fn finish(self) -> Result<SstableMeta> {
+        self.builder.finish()
+    }
+}

@@ -1,0 +1,185 @@
+//! The receiving side of streaming: collects new SSTables for vnodes that await a rebuild, and commits them together
+//! with the vnodes' mutation IDs.
+//!
+//! ```text
+//!   clear_withdrawn ─► begin_refill ─► files from a peer's pieces, or from a Loader ─► finish_refill: one manifest edit
+//!                                      in no manifest yet: removed when the Refill is dropped, or at the next start
+//! ```
+//!
+//! **Invariant:** after a crash or an error, either the vnodes are in service with all files and IDs, or they still await
+//! a rebuild and none of the files is live.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use uuid::Uuid;
+
+use super::Store;
+use super::change::Change;
+use super::load::{Expected, Loader};
+use super::stream::{StreamedFile, token_ranges};
+use super::table::Table;
+use super::view::LiveFile;
+use crate::model::{KeyspaceId, Stamp, TableId, TokenRange, Vnode};
+use crate::received::Slice;
+use crate::received::told::Told;
+use crate::sstable::{Builder, Import, SstableMeta, file_name};
+use crate::vfs::Vfs;
+use crate::{Error, Result};
+
+/// A peer's counts size a filter for at most this many partitions, and as many rows.
+const FILTER_KEYS_MAX: u64 = 1 << 27;
+
+/// Nor for more than this many per stored byte.
+const FILTER_KEYS_PER_BYTE_MAX: u64 = 4;
+
+/// The replication state with which a keyspace vnode returns to service.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Adoption {
+    /// The keyspace vnode.
+    pub slice: Slice,
+    /// The mutation IDs that its sources reported before their data was read.
+    pub told: Told,
+    /// The highest purge watermark of its sources, after their data was read.
+    pub purged: Stamp,
+}
+
+/// New files for some vnodes of one keyspace that await a rebuild. Dropping it removes them.
+pub struct Refill {
+    vfs: Arc<dyn Vfs>,
+    directory: PathBuf,
+    /// The entries of [`Store::withdrawn`] for these vnodes, at the beginning.
+    marks: BTreeMap<Slice, u64>,
+    tokens: Vec<TokenRange>,
+    finished: Vec<SstableMeta>,
+    writing: Option<Import>,
+    /// The files to remove, finished or not.
+    unlisted: BTreeSet<Uuid>,
+}
+
+impl Refill {
+    /// A loader for a table that is in use. Pass the files that it makes to [`Refill::add_files`].
+    pub fn loader<'a>(&self, store: &'a Store, table: TableId) -> Result<Loader<'a>> {
+        let tables = store.memory.tables.load();
+        Ok(Loader::of(store, tables.get(&table).ok_or(Error::UnknownTable { table })?))
+    }
+
+    /// Takes over files of a [`Refill::loader`]. They must hold no other vnodes than those of this refill.
+    pub fn add_files(&mut self, files: impl IntoIterator<Item = SstableMeta>) {
+        for file in files {
+            self.unlisted.insert(file.id);
+            self.finished.push(file);
+        }
+    }
+
+    /// Writes piece `number` of a peer's file. Pieces must come in order; the first abandons an unfinished file.
+    pub(crate) fn add_piece(&mut self, store: &Store, file: &StreamedFile, number: u32, piece: Bytes) -> Result<()> {
+        if number == 0 {
+            let keys_max = file.bytes.saturating_mul(FILTER_KEYS_PER_BYTE_MAX).min(FILTER_KEYS_MAX);
+            let (partitions, rows) = (file.partitions.min(keys_max), file.rows.min(keys_max));
+            let expected = Expected { stamps: file.stamps, density_bytes: 0.0, partitions, rows };
+            let id = store.next_file_id(file.stamps);
+            self.unlisted.insert(id);
+            let builder = Builder::create(&*self.vfs, self.loader(store, file.table)?.options(id, &expected))?;
+            self.writing = Some(Import::new(builder, &self.tokens));
+        }
+        let mut import = self.writing.take().ok_or_else(|| Error::invalid("streamed file", "a piece is missing"))?;
+        import.add(piece)?;
+        match number + 1 == file.pieces {
+            true => self.finished.push(import.finish()?),
+            false => self.writing = Some(import),
+        }
+        Ok(())
+    }
+}
+
+impl Drop for Refill {
+    fn drop(&mut self) {
+        self.writing = None;
+        for path in self.unlisted.iter().map(|id| self.directory.join(file_name(*id))) {
+            super::flush::remove_unused(&*self.vfs, &path);
+        }
+    }
+}
+
+impl Store {
+    /// Begins to collect files for vnodes that [`Store::clear_withdrawn`] has emptied. `withdrawn` is the result of
+    /// [`Store::withdrawn`] from before that call: a vnode that is marked again may have new leftovers.
+    pub fn begin_refill(
+        &self,
+        keyspace: KeyspaceId,
+        vnodes: &BTreeSet<Vnode>,
+        withdrawn: &BTreeMap<Slice, u64>,
+    ) -> Refill {
+        let mark = |vnode: &Vnode| Some(((keyspace, *vnode), *withdrawn.get(&(keyspace, *vnode))?));
+        Refill {
+            vfs: self.vfs.clone(),
+            directory: self.data_directory(),
+            marks: vnodes.iter().filter_map(mark).collect(),
+            tokens: token_ranges(self.identity.vnode_bits, vnodes),
+            finished: Vec::new(),
+            writing: None,
+            unlisted: BTreeSet::new(),
+        }
+    }
+
+    /// Makes the files live and returns the vnodes of `adoptions` to service, in one manifest edit. Other vnodes of the
+    /// refill still await a rebuild afterwards. Files of tables that were dropped meanwhile are removed. Blocks.
+    ///
+    /// # Errors
+    /// [`Error::Invalid`] if a vnode was rebuilt, given up or marked again since [`Store::begin_refill`]; those of the disk.
+    pub fn finish_refill(&self, mut refill: Refill, adoptions: &[Adoption]) -> Result<()> {
+        if let Some(other) = adoptions.iter().find(|adoption| !refill.marks.contains_key(&adoption.slice)) {
+            return Err(not_awaited(other.slice.1));
+        }
+        let mut opened = self.open_refilled(&refill)?;
+        self.sync()?;
+        let mut manifest = self.manifest.lock();
+        let withdrawn = self.withdrawn();
+        if let Some((slice, _)) = refill.marks.iter().find(|(slice, mark)| withdrawn.get(slice) != Some(mark)) {
+            return Err(not_awaited(slice.1));
+        }
+        opened.retain(|(table, _)| self.is_live(table));
+        let files: Vec<SstableMeta> =
+            opened.iter().flat_map(|(_, files)| files).map(|file| file.meta.clone()).collect();
+        // From here on the manifest decides whether they are removed.
+        for file in &files {
+            refill.unlisted.remove(&file.id);
+        }
+        let changes = files.iter().cloned().map(Change::FileAdded).collect();
+        let show = || opened.into_iter().for_each(|(table, files)| table.change_view(|view| view.with_loaded(files)));
+        if let Err(error) = self.commit_rebuilt(&mut manifest, changes, adoptions, show) {
+            files.iter().for_each(|file| manifest.remove_once_settled(self.file_path(file.id)));
+            return Err(error);
+        }
+        let last = files.iter().map(|file| file.stamps.1.0).max().unwrap_or(0);
+        self.memory.last_stamp.fetch_max(last, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Opens the finished files of the tables that still exist, and makes their names durable.
+    fn open_refilled(&self, refill: &Refill) -> Result<Vec<TableFiles>> {
+        self.vfs.sync_dir(&self.data_directory())?;
+        let mut by_table: BTreeMap<TableId, TableFiles> = BTreeMap::new();
+        let tables = self.memory.tables.load_full();
+        for meta in &refill.finished {
+            let Some(table) = tables.get(&meta.table) else { continue };
+            let (file, keyspace) = (self.open_file(meta.clone())?, table.spec().keyspace);
+            let spans = &file.sstable.vnodes().spans;
+            if let Some(other) = spans.iter().find(|span| !refill.marks.contains_key(&(keyspace, span.vnode))) {
+                return Err(not_awaited(other.vnode));
+            }
+            by_table.entry(meta.table).or_insert_with(|| (table.clone(), Vec::new())).1.push(Arc::new(file));
+        }
+        Ok(by_table.into_values().collect())
+    }
+}
+
+type TableFiles = (Arc<Table>, Vec<Arc<LiveFile>>);
+
+fn not_awaited(vnode: Vnode) -> Error {
+    Error::invalid(format!("cannot add copied files for vnode {}", vnode.0), "it no longer awaits this rebuild")
+}
