@@ -49,7 +49,7 @@ const ARROWS: &[(&str, &[&str], &str)] = &[
         &["model", "codec", "received", "ring", "metadata", "store"],
         "plans and drives moves of vnodes; a node's duties in a move are applied to its store",
     ),
-    ("liveness", &["model", "codec", "ring", "received"], "heartbeats carry changes of the received sets"),
+    ("liveness", &["model", "codec", "ring", "metadata", "received"], "heartbeats carry changes of the received sets"),
     (
         "repair",
         &["model", "codec", "received", "ring", "metadata", "coordinator", "compaction", "store"],

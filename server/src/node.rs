@@ -17,6 +17,7 @@ mod client_port;
 mod clock_check;
 mod discovery;
 mod incarnation;
+mod links;
 mod peer_port;
 mod tasks;
 #[cfg(test)]

@@ -12,17 +12,19 @@
 
 mod accrual;
 mod clocks;
+mod links;
 mod steps;
 #[cfg(test)]
 mod tests;
 mod trusted;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::model::{Instant, NodeId};
 
 pub use accrual::{Accrual, HEARTBEAT_US, LOOK_MAX_US, SILENCE_MAX_US};
 pub use clocks::{OFF_US, Offsets, OwnClock, RIGHT_US};
+pub use links::{Tie, ties};
 pub use steps::{PeerClock, STEP_FOLLOWED_MAX_US, STEP_HELD_US, StepGuard, StepVerdict};
 pub use trusted::{GAIN_TRUSTED_MAX_US, PROBATION_US, TrustedTime, majority_ahead_us};
 
@@ -48,6 +50,8 @@ struct Peer {
     round_trip_us: Option<u64>,
     /// Why the last connection ended, or could not be made.
     reason: Option<String>,
+    /// Whether another node reports that it hears this one.
+    is_vouched: bool,
     was_alive: bool,
     /// Since when it has been in this state.
     since: Instant,
@@ -174,6 +178,27 @@ impl Liveness {
         self.peers.get(&node).is_some_and(|peer| peer.is_alive(now))
     }
 
+    /// Whether heartbeats pass between this node and the peer itself.
+    pub fn is_linked(&self, node: NodeId, now: Instant) -> bool {
+        self.peers.get(&node).is_some_and(|peer| peer.is_linked(now))
+    }
+
+    /// The number of open links.
+    pub fn links(&self) -> usize {
+        self.peers.values().map(|peer| peer.links.len()).sum()
+    }
+
+    /// Sets the peers that count as alive without a link, because other nodes hear them.
+    pub fn vouch(&mut self, nodes: &BTreeSet<NodeId>) {
+        self.peers.values_mut().for_each(|peer| peer.is_vouched = false);
+        nodes.iter().for_each(|node| self.peers.entry(*node).or_default().is_vouched = true);
+    }
+
+    /// Forgets the peers that are no longer members.
+    pub fn forget(&mut self, is_former: impl Fn(NodeId) -> bool) {
+        self.peers.retain(|node, _| !is_former(*node));
+    }
+
     /// Looks again who is alive and whose clock is wrong; to be called a few times a second, since silence is no event.
     pub fn refresh(&mut self, now: Instant) -> Vec<NodeId> {
         let mut alive = Vec::new();
@@ -185,7 +210,7 @@ impl Liveness {
             }
             if is_alive {
                 alive.push(*node);
-                offsets.extend(peer.offsets.now());
+                offsets.extend(peer.ahead_us(now));
             }
         }
         self.own_clock = self.own_clock.judge(&offsets);
@@ -231,8 +256,17 @@ impl Link {
 }
 
 impl Peer {
-    fn is_alive(&self, now: Instant) -> bool {
+    fn is_linked(&self, now: Instant) -> bool {
         self.links.values().any(|link| link.is_well(now))
+    }
+
+    fn is_alive(&self, now: Instant) -> bool {
+        self.is_vouched || self.is_linked(now)
+    }
+
+    /// The last measurement of a peer that is alive only by report is outdated.
+    fn ahead_us(&self, now: Instant) -> Option<i64> {
+        self.offsets.now().filter(|_| !self.is_vouched || self.is_linked(now))
     }
 
     fn view(&self, node: NodeId, now: Instant) -> View {
@@ -255,7 +289,7 @@ impl Peer {
             for_us: now.since_us(self.since),
             phi,
             round_trip_us: self.round_trip_us,
-            ahead_us: self.offsets.now(),
+            ahead_us: self.ahead_us(now),
         }
     }
 }

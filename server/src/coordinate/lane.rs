@@ -150,6 +150,16 @@ impl Lane {
         self.links.write().insert(link.node, link);
     }
 
+    /// Removes the link to a former member.
+    pub(crate) fn remove_link(&self, node: NodeId) {
+        self.links.write().remove(&node);
+    }
+
+    /// The nodes that this lane is connected to.
+    pub(crate) fn connected(&self) -> Vec<NodeId> {
+        self.links.read().values().filter(|link| link.is_open()).map(|link| link.node).collect()
+    }
+
     /// Sends a heartbeat with the metadata epoch to all peers now.
     pub fn ping_all(&self) {
         let epoch = Some(peers::epoch_to_proto(self.shared.cluster.load().epoch()));

@@ -136,6 +136,10 @@ impl PeerEvents for LanePort {
         self.port.lanes.get()?[self.lane].shared().peers.agreement().own()
     }
 
+    fn neighbours(&self) -> Option<v1::Neighbours> {
+        self.port.lanes.get()?[self.lane].shared().peers.neighbours()
+    }
+
     fn cluster(&self) -> Option<uuid::Uuid> {
         self.port.bootstrap.log().map(|log| log.state().cluster())
     }

@@ -8,11 +8,11 @@ use tokio::task::JoinHandle;
 use trefoil::metadata::ClusterState;
 use trefoil::model::Stamp;
 
+use super::links::Links;
 use super::own_table_specs;
 use crate::clock;
-use crate::coordinate::{Lane, LaneHandle, Shared};
+use crate::coordinate::{Lane, Shared};
 use crate::metadata_log::{MetadataLog, RaftLog};
-use crate::peers::{Link, run_link};
 use crate::runtime::ThreadRuntime;
 
 /// How soon tables that the store did not take are offered again.
@@ -41,8 +41,7 @@ pub(super) struct Follower {
     shared: Arc<Shared>,
     log: Arc<RaftLog>,
     lanes: Vec<Arc<Lane>>,
-    runtimes: Vec<tokio::runtime::Handle>,
-    links: Vec<JoinHandle<()>>,
+    links: Links,
 }
 
 impl Follower {
@@ -53,12 +52,12 @@ impl Follower {
         lanes: Vec<Arc<Lane>>,
         runtimes: Vec<tokio::runtime::Handle>,
     ) -> Follower {
-        Follower { shared, log, lanes, runtimes, links: Vec::new() }
+        Follower { shared, log, links: Links::new(&lanes, runtimes), lanes }
     }
 
     pub(super) async fn run(mut self) {
         let mut epochs = self.log.watch();
-        self.link_members(&self.log.state());
+        self.links.follow(&self.log.state());
         loop {
             let state = self.log.state();
             let behind = state.epoch() > self.shared.cluster.load().epoch();
@@ -90,7 +89,7 @@ impl Follower {
         let set = set.await;
         set.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
         self.shared.replica.tables_changed();
-        self.link_members(&state);
+        self.links.follow(&state);
         self.archive(&state).await?;
         self.shared.cluster.store(state);
         for lane in &self.lanes {
@@ -111,26 +110,6 @@ impl Follower {
         learned.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
     }
 
-    fn link_members(&mut self, state: &ClusterState) {
-        for (lane, runtime) in self.lanes.iter().zip(&self.runtimes) {
-            let linked = lane.linked();
-            let own = self.shared.identity.node;
-            for node in state.ring().nodes().filter(|node| node.id != own && !linked.contains(&node.id)) {
-                let link = Arc::new(Link::new(node.id, node.peer_address.clone()));
-                lane.add_link(link.clone());
-                let events = Arc::new(LaneHandle(lane.clone()));
-                self.links.push(runtime.spawn(run_link(link, self.shared.peers.clone(), events)));
-            }
-        }
-    }
-}
-
-impl Drop for Follower {
-    fn drop(&mut self) {
-        for link in &self.links {
-            link.abort();
-        }
-    }
 }
 
 /// Looks who is alive, and tells the metadata log who is ahead.

@@ -69,6 +69,7 @@ impl Heartbeats {
             sent_us: Some(now.0),
             echo_us: state.echo_us,
             state_hash: None,
+            neighbours: None,
             held_step_us: clock::held_step_us().unwrap_or(0),
             catch_up_end_us: clock::catch_up().end_us,
         }

@@ -1,12 +1,16 @@
-//! The stream from one lane of this node to one other node, kept up for as long as the other is a member.
+//! The stream from one lane of this node to one other node, for as long as the other is a member.
+//!
+//! A *standing* link is always kept connected. Any other link connects when an operation is queued, and disconnects
+//! when it is idle.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use prost::Message;
+use tokio::sync::Notify;
 use tokio::time::timeout;
 use tonic::Streaming;
 use tonic::transport::Channel;
@@ -37,6 +41,9 @@ pub(super) const PING_INTERVAL: Duration = Duration::from_micros(trefoil::livene
 /// How often it is looked whether the peer is still there.
 const LOOK: Duration = Duration::from_millis(100);
 
+/// A link that is not standing disconnects after this many heartbeats without an operation: a minute.
+const IDLE_PINGS_MAX: u32 = 120;
+
 /// One lane's way to one peer.
 pub struct Link {
     /// The peer.
@@ -46,12 +53,18 @@ pub struct Link {
     open: Mutex<Option<Open>>,
     /// Operations that were sent on the present connection and not replied to.
     in_flight: AtomicI64,
+    is_standing: AtomicBool,
+    /// Notified when a link that was not to connect has a reason to.
+    wanted: Notify,
 }
 
-/// The present connection.
+/// The present connection, or the queue for the next one.
+#[derive(Default)]
 struct Open {
     outbox: Arc<Outbox>,
-    heartbeats: Arc<Heartbeats>,
+    /// `None` until the handshake is complete.
+    heartbeats: Option<Arc<Heartbeats>>,
+    idle_pings: u32,
 }
 
 /// A connection that was made, as it is received from.
@@ -83,13 +96,42 @@ pub trait LinkEvents: Send + Sync + 'static {
 impl Link {
     /// A link that is not connected yet.
     pub fn new(node: NodeId, address: String) -> Link {
-        Link { node, address, open: Mutex::new(None), in_flight: AtomicI64::new(0) }
+        let (in_flight, is_standing) = (AtomicI64::new(0), AtomicBool::new(true));
+        Link { node, address, open: Mutex::new(None), in_flight, is_standing, wanted: Notify::new() }
+    }
+
+    /// Sets whether the link stays connected while it is idle.
+    pub(crate) fn set_standing(&self, is_standing: bool) {
+        if self.is_standing.swap(is_standing, Ordering::Relaxed) != is_standing {
+            self.wanted.notify_one();
+        }
+    }
+
+    /// Whether the link is connected.
+    pub(crate) fn is_open(&self) -> bool {
+        self.open.lock().as_ref().is_some_and(|open| open.heartbeats.is_some())
+    }
+
+    /// Counts a heartbeat, and disconnects the link if it has been idle for long enough. Returns whether it did.
+    fn close_if_idle(&self) -> bool {
+        let mut open = self.open.lock();
+        let is_needed = self.is_standing.load(Ordering::Relaxed) || self.in_flight() > 0;
+        let idle = open.take_if(|open| {
+            open.idle_pings = if is_needed { 0 } else { open.idle_pings + 1 };
+            open.idle_pings > IDLE_PINGS_MAX
+        });
+        idle.map(|open| open.outbox.close()).is_some()
     }
 
     /// Queues an operation for the peer.
     pub fn send(&self, operation: v1::PeerOperation) -> Result<(), FailureReason> {
-        let open = self.open.lock();
-        let open = open.as_ref().ok_or(FailureReason::Disconnected)?;
+        let mut open = self.open.lock();
+        if open.is_none() && !self.is_standing.load(Ordering::Relaxed) {
+            *open = Some(Open::default());
+            self.wanted.notify_one();
+        }
+        let open = open.as_mut().ok_or(FailureReason::Disconnected)?;
+        open.idle_pings = 0;
         open.outbox.operation(operation).map_err(|refused| match refused {
             Refused::Full => FailureReason::Overloaded,
             Refused::TooLarge => FailureReason::Malformed,
@@ -104,12 +146,11 @@ impl Link {
         u64::try_from(self.in_flight.load(Ordering::Relaxed)).unwrap_or(0)
     }
 
-    /// What is queued is not sent any more: nobody waits for it.
-    fn close(&self) {
-        if let Some(open) = self.open.lock().take() {
-            open.outbox.close();
-        }
+    /// Discards the queue. Returns whether there was one.
+    pub(crate) fn close(&self) -> bool {
+        let mut open = self.open.lock();
         self.in_flight.store(0, Ordering::Relaxed);
+        open.take().map(|open| open.outbox.close()).is_some()
     }
 
     /// Follows the metadata in how messages are sent to another region.
@@ -127,8 +168,8 @@ impl Link {
 
     /// Says that this node is there, and its epoch.
     pub fn ping(&self, epoch: Option<v1::Epoch>) {
-        if let Some(open) = &*self.open.lock() {
-            open.outbox.ping(open.heartbeats.beat(epoch));
+        if let Some(Open { outbox, heartbeats: Some(heartbeats), .. }) = &*self.open.lock() {
+            outbox.ping(heartbeats.beat(epoch));
         }
     }
 }
@@ -137,12 +178,18 @@ impl Link {
 pub async fn run_link(link: Arc<Link>, peers: Arc<Peers>, events: Arc<dyn LinkEvents>) {
     let mut backoff = BACKOFF.0;
     loop {
+        while !link.is_standing.load(Ordering::Relaxed) && link.open.lock().is_none() {
+            link.wanted.notified().await;
+        }
         match connect(&link, &peers, events.as_ref()).await {
             Ok(receiving) => {
                 backoff = BACKOFF.0;
                 tracing::info!(peer = link.node.0, "peer connection established");
                 let id = receiving.id;
-                let reason = receive(&link, &peers, events.as_ref(), receiving).await;
+                let Err(reason) = receive(&link, &peers, events.as_ref(), receiving).await else {
+                    peers.disconnected(link.node, id, "no node of its region hears it".to_owned());
+                    continue;
+                };
                 tracing::warn!(peer = link.node.0, reason, "peer connection lost");
                 link.close();
                 peers.disconnected(link.node, id, reason);
@@ -151,6 +198,9 @@ pub async fn run_link(link: Arc<Link>, peers: Arc<Peers>, events: Arc<dyn LinkEv
             Err(reason) => {
                 tracing::debug!(peer = link.node.0, reason, "cannot connect to a peer");
                 peers.refused(link.node, reason);
+                if link.close() {
+                    events.lost(link.node);
+                }
             }
         }
         tokio::time::sleep(backoff).await;
@@ -162,7 +212,8 @@ async fn connect(link: &Link, peers: &Peers, events: &dyn LinkEvents) -> Result<
     let address = peers.addresses().of(link.node).map_or_else(|| link.address.clone(), |newest| newest.peer_address);
     let (endpoint, connector) = (dial::endpoint(&address)?, dial::connector(peers.transport(), Some(link.node)));
     let channel: Channel = endpoint.connect_with_connector(connector).await.map_err(|error| chain(&error))?;
-    let outbox = Arc::new(Outbox::default());
+    link.update_wan(peers.own, events);
+    let outbox = link.open.lock().as_ref().map(|queued| queued.outbox.clone()).unwrap_or_default();
     let hello = v1::Hello { target_id: link.node.0, address: peers.addresses().own_message(), ..events.hello() };
     let hello = v1::PeerMessage { hello: Some(hello), accepts_reply_parts: true, ..v1::PeerMessage::default() };
     let outgoing = Outgoing::new(hello, outbox.clone());
@@ -184,7 +235,11 @@ async fn connect(link: &Link, peers: &Peers, events: &dyn LinkEvents) -> Result<
     }
     peers.addresses().learn_from(link.node, hello.address);
     let heartbeats = Arc::new(Heartbeats::new());
-    *link.open.lock() = Some(Open { outbox, heartbeats: heartbeats.clone() });
+    let open = Open { outbox: outbox.clone(), heartbeats: Some(heartbeats.clone()), idle_pings: 0 };
+    // Another queue exists only if the link ceased to be standing during the handshake.
+    if link.open.lock().replace(open).is_some_and(|queued| !Arc::ptr_eq(&queued.outbox, &outbox)) {
+        return Err("operations were queued during the handshake".to_owned());
+    }
     let id = peers.connected(link.node);
     if let Some(epoch) = hello.epoch {
         peers.told(link.node, epoch_from_proto(&epoch));
@@ -192,13 +247,13 @@ async fn connect(link: &Link, peers: &Peers, events: &dyn LinkEvents) -> Result<
     Ok(Receiving { id, level_max: hello.level_max, heartbeats, replies })
 }
 
-/// Hands on what comes until the stream ends, and says why it did.
+/// Passes on messages until the link is closed as idle, or fails.
 async fn receive(
     link: &Link,
     peers: &Peers,
     events: &dyn LinkEvents,
     Receiving { id, level_max, heartbeats, mut replies }: Receiving,
-) -> String {
+) -> Result<(), String> {
     let (mut looks, mut pings) = (in_step(LOOK), in_step(PING_INTERVAL));
     let mut large_reply = Reassembly::default();
     link.update_wan(peers.own, events);
@@ -210,33 +265,28 @@ async fn receive(
             message = replies.message() => message,
             _ = pings.tick() => {
                 let ours = events.hello();
-                if let Err(fault) = level::check(link.node.0, level_max, ours.level) {
-                    return fault;
+                level::check(link.node.0, level_max, ours.level)?;
+                if link.close_if_idle() {
+                    return Ok(());
                 }
                 link.update_wan(peers.own, events);
                 link.ping(ours.epoch);
                 continue;
             }
             _ = looks.tick() => match peers.fault(link.node, id) {
-                Some(fault) => return fault,
+                Some(fault) => return Err(fault),
                 None => continue,
             },
         };
-        let mut message = match message.map(|message| message.map(batch::decompress)) {
-            Ok(Some(Ok(message))) => message,
-            Ok(Some(Err(fault))) => return fault,
-            Ok(None) => return "the peer closed the stream".to_owned(),
-            Err(status) => return status.message().to_owned(),
-        };
+        let message = message.map_err(|status| status.message().to_owned())?;
+        let mut message = batch::decompress(message.ok_or("the peer closed the stream")?)?;
         peers.heard(link.node, id);
         if let Some(part) = message.reply_part {
-            match add_reply_part(&mut large_reply, part) {
-                Ok(reply) => message.replies.extend(reply),
-                Err(fault) => return fault,
-            }
+            message.replies.extend(add_reply_part(&mut large_reply, part)?);
         }
         if let Some(ping) = message.ping {
             peers.heard_clock(link.node, &ping);
+            peers.heard_neighbours(link.node, ping.neighbours.as_ref());
             peers.heartbeat(link.node, id, heartbeats.heard(&ping));
             if let Some(epoch) = ping.epoch {
                 peers.told(link.node, epoch_from_proto(&epoch));
@@ -246,7 +296,7 @@ async fn receive(
             }
             // Each link is judged by itself: the peer's other links may be healthy.
             if let Some(fault) = peers.fault(link.node, id) {
-                return fault;
+                return Err(fault);
             }
         }
         if !message.replies.is_empty() {

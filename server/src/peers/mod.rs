@@ -1,7 +1,7 @@
 //! The other nodes of the cluster: their liveness, their metadata epochs, and the streams to them.
 //!
 //! ```text
-//!   lane 0 ──Link──► peer 2       one stream from each lane to each peer: requests out, replies back
+//!   lane 0 ──Link──► peer 2       one stream from each lane to each partner: requests out, replies back
 //!   lane 0 ──Link──► peer 3       (peers open their own streams for their requests: serve.rs)
 //! ```
 //!
@@ -11,6 +11,7 @@
 mod addresses;
 mod agreement;
 mod clocks;
+mod hearsay;
 mod heartbeat;
 mod level;
 mod link;
@@ -56,6 +57,8 @@ pub const PROTOCOL_MAX: u32 = 1;
 pub struct Peers {
     own: NodeId,
     liveness: Mutex<Liveness>,
+    /// Locked after `liveness`.
+    hearsay: Mutex<hearsay::Hearsay>,
     alive: ArcSwap<BTreeSet<NodeId>>,
     own_clock: AtomicI64,
     steps: clocks::Steps,
@@ -79,6 +82,7 @@ impl Peers {
             transport,
             own,
             liveness: Mutex::default(),
+            hearsay: Mutex::default(),
             alive: ArcSwap::from_pointee(BTreeSet::from([own])),
             own_clock: AtomicI64::new(0),
             steps: clocks::Steps::default(),
@@ -173,6 +177,11 @@ impl Peers {
         self.liveness.lock().round_trip_us(node)
     }
 
+    /// The number of open links to other nodes.
+    pub(crate) fn links(&self) -> usize {
+        self.liveness.lock().links()
+    }
+
     /// The others, as this node sees them.
     pub fn views(&self) -> Vec<View> {
         self.liveness.lock().views(clock::now()).collect()
@@ -202,8 +211,11 @@ impl Peers {
     /// Looks again who is alive; called a few times a second, since silence is not an event.
     pub fn refresh(&self) {
         let (alive, own_clock) = {
-            let mut liveness = self.liveness.lock();
-            let alive = liveness.refresh(clock::now());
+            let (mut liveness, hearsay, now) = (self.liveness.lock(), self.hearsay.lock(), clock::now());
+            liveness.forget(|node| hearsay.is_former(node));
+            let vouched = hearsay.vouched(|node| liveness.is_linked(node, now));
+            liveness.vouch(&vouched);
+            let alive = liveness.refresh(now);
             (alive.into_iter().chain([self.own]).collect::<BTreeSet<NodeId>>(), liveness.own_clock())
         };
         self.note_clock(own_clock);

@@ -43,6 +43,11 @@ pub trait PeerEvents: Send + Sync + 'static {
         None
     }
 
+    /// This node's view of its region, for its heartbeats.
+    fn neighbours(&self) -> Option<v1::Neighbours> {
+        None
+    }
+
     /// The cluster that this node belongs to. It answers others long before it serves, and is to know from the first of
     /// them on.
     fn cluster(&self) -> Option<Uuid>;
@@ -160,7 +165,7 @@ async fn serve<E: PeerEvents>(
     mut stop: watch::Receiver<bool>,
 ) {
     let (peer, outbox, heartbeats) = (NodeId(theirs.node_id), &replies.0, Heartbeats::new());
-    let heartbeat = |hello: v1::Hello| v1::Ping { state_hash: events.state_hash(), ..heartbeats.beat(hello.epoch) };
+    let heartbeat = |hello: v1::Hello| v1::Ping { state_hash: events.state_hash(), neighbours: events.neighbours(), ..heartbeats.beat(hello.epoch) };
     let wan = || WanSender::between(&*events.metadata()?, events.node()?, peer);
     outbox.set_wan(wan());
     let mut pings = in_step(link::PING_INTERVAL);

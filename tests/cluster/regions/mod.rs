@@ -9,6 +9,7 @@ mod levels;
 mod links;
 mod local_region;
 mod repair;
+mod scale;
 mod traffic;
 mod witness;
 

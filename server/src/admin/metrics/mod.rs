@@ -78,6 +78,7 @@ const CACHE_MISSES: &str = "trefoil_cache_misses_total";
 const NODES: &str = "trefoil_nodes";
 const NODES_ALIVE: &str = "trefoil_nodes_alive";
 const PEER_ALIVE: &str = "trefoil_peer_alive";
+const PEER_LINKS: &str = "trefoil_peer_links";
 const PEER_PHI: &str = "trefoil_peer_phi";
 const PEER_ROUND_TRIP_SECONDS: &str = "trefoil_peer_round_trip_seconds";
 const PEER_CLOCK_AHEAD_SECONDS: &str = "trefoil_peer_clock_ahead_seconds";
@@ -195,6 +196,7 @@ fn describe_hints() {
 }
 
 fn look_at_peers(shared: &Shared) {
+    gauge!(PEER_LINKS).set(shared.peers.links() as f64);
     for view in shared.peers.views() {
         let labels = [("node", view.node.0.to_string())];
         gauge!(PEER_ALIVE, &labels).set(if view.state == State::Alive { 1.0 } else { 0.0 });
@@ -314,6 +316,7 @@ fn describe() {
     describe_gauge!(NODES, "Nodes in the cluster");
     describe_gauge!(NODES_ALIVE, "Nodes that this node sees as alive, including itself");
     describe_gauge!(PEER_ALIVE, "1 if this node sees the peer as alive, by `node`");
+    describe_gauge!(PEER_LINKS, "Open links to other nodes; each carries two heartbeats per second in each direction");
     describe_gauge!(PEER_PHI, "Suspicion level (phi) of the failure detector, by `node`");
     describe_gauge!(PEER_ROUND_TRIP_SECONDS, Unit::Seconds, "Latest heartbeat round trip, by `node`");
     describe_gauge!(

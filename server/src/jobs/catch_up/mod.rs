@@ -121,7 +121,7 @@ impl Rounds {
         // The store's lock of the log is not for a runtime to wait for.
         off_runtime(move || replication.close(closable)).await;
         let (state, interval) = (self.cluster.state(), self.replication().settings.report);
-        for peer in self.cluster.lane.linked() {
+        for peer in self.cluster.lane.connected() {
             if !self.report_pace.is_due(peer, clock::now()) {
                 continue;
             }
