@@ -13,6 +13,7 @@ const FILES: &[&str] = &[
     "trefoil/v1/data.proto",
     "trefoil/v1/cluster.proto",
     "trefoil/v1/clock.proto",
+    "trefoil/v1/events.proto",
     "trefoil/v1/repair.proto",
     "trefoil/v1/backup.proto",
     "trefoil/v1/roles.proto",

@@ -24,6 +24,7 @@ pub mod coordinator;
 pub mod cql;
 pub mod ddl;
 mod error;
+pub mod events;
 pub mod hints;
 pub mod liveness;
 pub mod memtable;

@@ -43,6 +43,7 @@ const ARROWS: &[(&str, &[&str], &str)] = &[
     ),
     ("ring", &["model"], "maps tokens to owners"),
     ("metadata", &["model", "codec", "ring"], "the cluster's metadata; independent of table data"),
+    ("events", &["model", "codec", "ring", "metadata"], "describes changes of the cluster state"),
     ("ddl", &["model", "cql", "ring", "metadata"], "resolves parsed statements against the cluster state"),
     (
         "topology",

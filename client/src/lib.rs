@@ -44,6 +44,7 @@ pub mod certs;
 mod client;
 mod clock;
 mod error;
+mod events;
 mod increment;
 mod node;
 mod pipe;

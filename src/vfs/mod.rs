@@ -75,6 +75,25 @@ pub trait Vfs: Send + Sync + 'static {
     }
 }
 
+/// The contents of a small file, if it exists.
+pub fn read_if_present(vfs: &dyn Vfs, path: &Path) -> Result<Option<Bytes>> {
+    let read = |file: Arc<dyn File>| file.map(0, file.len()? as usize);
+    vfs.exists(path)?.then(|| read(vfs.open(path)?)).transpose()
+}
+
+/// Replaces the file `name` atomically and durably, by way of `name.new`.
+pub fn replace(vfs: &dyn Vfs, directory: &Path, name: &str, bytes: &[u8]) -> Result<()> {
+    let temporary = directory.join(format!("{name}.new"));
+    if vfs.exists(&temporary)? {
+        vfs.remove(&temporary)?;
+    }
+    let file = vfs.create(&temporary)?;
+    file.write_at(bytes, 0)?;
+    file.sync()?;
+    vfs.rename(&temporary, &directory.join(name))?;
+    vfs.sync_dir(directory)
+}
+
 /// The directory that a name is in.
 fn parent(path: &Path) -> &Path {
     path.parent().unwrap_or(Path::new(""))

@@ -52,6 +52,7 @@ mod dev;
 mod dev_commands;
 mod disk_full;
 mod door;
+mod events;
 mod examples;
 mod flights;
 mod guardrails;

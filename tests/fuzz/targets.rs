@@ -37,6 +37,9 @@ use trefoil_proto::convert;
 use trefoil_proto::v1;
 use uuid::Uuid;
 
+#[path = "events.rs"]
+mod events;
+pub use events::events;
 #[path = "repair_job.rs"]
 mod repair_job;
 pub use repair_job::repair_job;
@@ -99,6 +102,7 @@ pub const TARGETS: &[Decoder] = &[
     ("cluster_state", &["src/metadata/snapshot.rs", "src/metadata/sections.rs"], cluster_state),
     ("repair_job", &["src/repair/job/messages.rs", "src/repair/job/ledger.rs"], repair_job),
     ("topology", &["src/topology/observation.rs", "src/topology/progress.rs"], topology),
+    ("events", &["src/events/mod.rs"], events),
     ("refusal", &["src/metadata/refusal.rs"], refusal),
     ("clock_ceiling", &["server/src/jobs/timekeeping/bound.rs"], clock_ceiling),
     ("heard_clocks", &["server/src/replication/heard.rs"], heard_clocks),

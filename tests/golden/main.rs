@@ -3,6 +3,7 @@
 mod addresses;
 mod backup;
 mod bytes;
+mod events;
 mod hints;
 mod kept;
 mod levels;

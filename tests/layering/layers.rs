@@ -22,10 +22,12 @@ const SERVER: Layers = &[
         &["jobs::restore", "jobs::backup", "jobs::verify", "jobs::audit", "jobs::catch_up", "jobs::timekeeping"],
         "background work",
     ),
+    (&["jobs::events"], "the event log"),
     (&["cluster"], "handles that jobs share"),
     (&["coordinate"], "requests in flight"),
     (&["replication", "archive"], "state, without tasks of its own"),
     (&["bootstrap", "metadata_log", "peers", "hints", "replica"], "one node's storage and links"),
+    (&["event_queue"], "events until they are saved"),
     (&["net"], "listen, dial, connection limits"),
     (&["foreground", "byte_rate", "runtime", "metrics", "priority", "signal", "allocator", "clock"], "the process"),
 ];
@@ -33,7 +35,7 @@ const SERVER: Layers = &[
 const CLIENT: Layers = &[
     (&["bin", "cli"], "the command line, which is built on the library's public API"),
     (&["certs"], "issuing and reading certificates"),
-    (&["backup", "restores", "repair", "roles", "clock", "upgrade", "admin"], "administrative calls"),
+    (&["backup", "restores", "repair", "roles", "events", "clock", "upgrade", "admin"], "administrative calls"),
     (&["select", "increment", "write", "place"], "request builders"),
     (&["schema_fetch"], "fetches table definitions"),
     (&["client"], "routing and retries of one request"),

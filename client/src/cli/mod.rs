@@ -26,6 +26,7 @@ mod doctor;
 mod duration;
 mod element;
 mod error;
+mod events;
 mod export;
 mod flush;
 mod get;
@@ -157,6 +158,8 @@ enum Command {
     Export(export::Export),
     /// Show the state of each node, and any problems
     Status(status::Status),
+    /// Show what happened to the cluster, and who or what caused it
+    Events(events::Events),
     /// Check this host and the cluster: clocks, limits, disks, certificates, versions and the bucket
     Doctor(doctor::Doctor),
     /// Show each node's share of the token ring
@@ -262,6 +265,7 @@ impl Command {
             Command::Compaction(command) => command.run(global).await,
             Command::Hints(command) => command.run(global).await,
             Command::Rebuild(command) => command.run(global).await,
+            Command::Events(command) => command.run(global).await,
             Command::Clock(command) => command.run(global).await,
             Command::Upgrade(command) => command.run(global).await,
             Command::Snapshot(command) => command.run(global).await,

@@ -9,6 +9,7 @@ pub(crate) mod alarms;
 mod backup;
 mod clock;
 mod compaction;
+mod events;
 mod fan_out;
 mod flush;
 mod hints;
@@ -43,6 +44,7 @@ use crate::coordinate::Shared;
 use crate::jobs::audit::Auditor;
 use crate::jobs::backup::BackupContext;
 use crate::jobs::catch_up;
+use crate::jobs::events::EventLog;
 use crate::jobs::repair::Repairs;
 use crate::jobs::restore::RestoreContext;
 use crate::jobs::restore::task::RestoreTasks;
@@ -55,9 +57,10 @@ use crate::net::rpc::PeerRpc;
 pub struct Admin {
     cluster: Arc<Cluster>,
     /// `None` if the node makes no backups.
-    backups: Option<Arc<BackupContext>>,
     /// Drives plans and replacements.
     pub(crate) driver: Arc<Driver>,
+    pub(crate) backups: Option<Arc<BackupContext>>,
+    pub(crate) events: Arc<EventLog>,
     pub(crate) repairs: Arc<Repairs>,
     pub(crate) restores: Arc<RestoreContext>,
     pub(crate) verifier: Arc<Verifier>,
@@ -75,6 +78,7 @@ impl Admin {
         let auditor = Arc::new(auditor);
         Admin {
             driver: Arc::new(Driver::new(cluster.clone())),
+            events: Arc::new(EventLog::new(cluster.clone())),
             repairs: Arc::new(Repairs::new(cluster.clone(), auditor.clone())),
             verifier: Arc::new(Verifier::new(cluster.clone(), auditor.clone())),
             auditor,
@@ -93,6 +97,7 @@ impl Admin {
             CallKind::Compaction => self.answer_compaction(body).await,
             CallKind::Digests => self.verifier.answer_digests(body).await,
             CallKind::Audit => self.auditor.answer(body).await,
+            CallKind::Events => self.events.answer(body),
             CallKind::Hints => self.answer_hints(body).await,
             CallKind::Rebuild => self.answer_rebuild(body),
             CallKind::Replication => self.answer_replication(body).await,

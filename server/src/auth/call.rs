@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use trefoil::events::Topic;
 use trefoil::metadata::{ClusterState, Grant, Object, PasswordHash, Right, Role, Scope};
 use trefoil::model::TableId;
 
@@ -56,6 +57,9 @@ impl Record<'_> {
 impl Drop for Record<'_> {
     fn drop(&mut self) {
         let Record { call, step, result } = self;
+        if *result == "OK" {
+            call.record_event(step.as_deref());
+        }
         if let Some(audit) = call.auth.audit.as_ref().filter(|_| !call.is_denied.load(Ordering::Relaxed)) {
             let event = call.event(None);
             let log = if call.is_privileged.load(Ordering::Relaxed) { Log::Admin } else { Log::Queries };
@@ -176,16 +180,27 @@ impl Call {
         }
     }
 
-    /// Names the object of the call for its audit record. It must contain no values and no secrets.
+    /// Names the object of the call for its audit record and the event log. It must contain no values and no secrets.
     pub(crate) fn about(&self, object: impl Display) {
-        if self.auth.audit.is_some() {
-            self.object.get_or_init(|| object.to_string());
-        }
+        self.object.get_or_init(|| object.to_string());
     }
 
     /// Begins the audit record of this call or, with `step`, of one of several changes that it makes.
     pub(crate) fn record(&self, step: Option<String>) -> Record<'_> {
         Record { call: self, step, result: "CANCELLED" }
+    }
+
+    /// Adds a privileged call to the event log. Calls about roles are left to the audit log, which fewer may read.
+    fn record_event(&self, step: Option<&str>) {
+        let operation = self.operation.trim_start_matches("trefoil.v1.");
+        if !self.is_privileged.load(Ordering::Relaxed) || operation.starts_with("Roles/") {
+            return;
+        }
+        let object = step.or(self.object.get().map(String::as_str));
+        let text = object.map_or_else(|| operation.to_owned(), |object| format!("{operation}: {object}"));
+        let who = self.role().map_or_else(|| "a client".to_owned(), |role| format!("role {role}"));
+        let from = self.source.map(|source| format!(" at {}", source.ip())).unwrap_or_default();
+        self.auth.events.record(Topic::Command, &text, &format!("{who}{from}"));
     }
 
     /// Applies `test` to the caller's role as it is now. Fails if the identity has ceased to be valid.

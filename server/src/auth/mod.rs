@@ -23,6 +23,7 @@ use std::sync::{Arc, OnceLock};
 
 use trefoil::metadata::{ClusterState, Object, Right};
 
+use crate::event_queue::EventQueue;
 use crate::metadata_log::MetadataLog;
 use crate::metrics::auth::{self as metrics, DenialKind};
 use crate::net::remote::{Remote, Subject};
@@ -67,6 +68,8 @@ pub struct Auth {
     log: OnceLock<Arc<dyn MetadataLog>>,
     passwords: Passwords,
     audit: Option<Audit>,
+    /// The administrative calls that succeeded.
+    pub(crate) events: Arc<EventQueue>,
 }
 
 impl Denial {
@@ -84,7 +87,7 @@ impl Auth {
     /// An authenticator that knows no roles yet.
     pub(crate) fn new(settings: AuthSettings) -> Auth {
         let audit = settings.audit.clone().map(|(directory, bytes_max)| Audit::new(directory, bytes_max));
-        Auth { settings, log: OnceLock::new(), passwords: Passwords::new(), audit }
+        Auth { settings, log: OnceLock::new(), passwords: Passwords::new(), audit, events: Arc::default() }
     }
 
     /// Opens the audit log, and follows the roles in `log` from now on.

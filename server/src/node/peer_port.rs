@@ -118,7 +118,10 @@ impl PeerEvents for LanePort {
         }
         let is_own =
             matches!(kind, K::Report | K::Flush | K::Snapshot | K::Compaction | K::Hints | K::Digests | K::Replication)
-                || matches!(kind, K::Restore | K::Backup | K::Rebuild | K::Audit | K::RepairJob | K::Stream);
+                || matches!(
+                    kind,
+                    K::Restore | K::Backup | K::Rebuild | K::Audit | K::RepairJob | K::Stream | K::Events
+                );
         let own = if is_own { self.port.admin.get() } else { None };
         match own {
             Some(admin) => admin.answer(kind, body).await,

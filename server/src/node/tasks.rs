@@ -109,7 +109,6 @@ impl Follower {
         });
         learned.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
     }
-
 }
 
 /// Looks who is alive, and tells the metadata log who is ahead.

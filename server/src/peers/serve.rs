@@ -165,7 +165,11 @@ async fn serve<E: PeerEvents>(
     mut stop: watch::Receiver<bool>,
 ) {
     let (peer, outbox, heartbeats) = (NodeId(theirs.node_id), &replies.0, Heartbeats::new());
-    let heartbeat = |hello: v1::Hello| v1::Ping { state_hash: events.state_hash(), neighbours: events.neighbours(), ..heartbeats.beat(hello.epoch) };
+    let heartbeat = |hello: v1::Hello| v1::Ping {
+        state_hash: events.state_hash(),
+        neighbours: events.neighbours(),
+        ..heartbeats.beat(hello.epoch)
+    };
     let wan = || WanSender::between(&*events.metadata()?, events.node()?, peer);
     outbox.set_wan(wan());
     let mut pings = in_step(link::PING_INTERVAL);

@@ -63,15 +63,7 @@ impl HeardClocks {
         if next == *clocks {
             return Ok(());
         }
-        let temporary = self.directory.join(format!("{NAME}.new"));
-        if self.vfs.exists(&temporary)? {
-            self.vfs.remove(&temporary)?;
-        }
-        let file = self.vfs.create(&temporary)?;
-        file.write_at(&encode(&next), 0)?;
-        file.sync()?;
-        self.vfs.rename(&temporary, &self.directory.join(NAME))?;
-        self.vfs.sync_dir(&self.directory)?;
+        trefoil::vfs::replace(&*self.vfs, &self.directory, NAME, &encode(&next))?;
         *clocks = next;
         Ok(())
     }

@@ -64,7 +64,7 @@ fn cells() -> Vec<(&'static str, Vec<u8>, &'static str)> {
         ("ServerReflection/ServerReflectionInfo Health/Check Health/Watch", ANY),
         ("Cluster/Status Cluster/Compaction Cluster/ListSnapshots Cluster/Hints Cluster/Rebuild Clock/Show", MONITORS),
         ("Backup/BackupStatus Backup/ListBackups Restore/RestoreStatus Upgrade/Status", MONITORS),
-        ("Backup/GetBackupLocation", MONITORS),
+        ("Backup/GetBackupLocation Events/ListEvents", MONITORS),
         ("Cluster/Flush Cluster/Compact Cluster/Verify", "repair"),
         ("Repair/List Repair/Status Repair/Watch Repair/GetSchedule", MONITORS),
         ("Repair/Start Repair/Pause Repair/Resume Repair/Cancel Repair/SetSchedule", "repair"),

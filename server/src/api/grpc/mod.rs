@@ -14,6 +14,7 @@ mod cluster;
 mod cql;
 mod data;
 mod deadline;
+mod events;
 mod guard;
 mod health;
 mod repair;
@@ -33,6 +34,7 @@ use trefoil_proto::v1::clock_server::ClockServer;
 use trefoil_proto::v1::cluster_server::ClusterServer;
 use trefoil_proto::v1::cql_server::CqlServer;
 use trefoil_proto::v1::data_server::DataServer;
+use trefoil_proto::v1::events_server::EventsServer;
 use trefoil_proto::v1::repair_server::RepairServer;
 use trefoil_proto::v1::restore_server::RestoreServer;
 use trefoil_proto::v1::roles_server::RolesServer;
@@ -57,6 +59,7 @@ const SERVICES: &[&str] = &[
     "trefoil.v1.Restore",
     "trefoil.v1.Backup",
     "trefoil.v1.Clock",
+    "trefoil.v1.Events",
     "trefoil.v1.Upgrade",
     "grpc.health.v1.Health",
 ];
@@ -78,6 +81,7 @@ pub(crate) fn routes(lane: Arc<Lane>, admin: Arc<Admin>, auth: Arc<Auth>, health
         .add_service(limited!(CqlServer::new(cql::CqlService(admin.clone()))))
         .add_service(limited!(RolesServer::new(roles::RolesService(admin.clone()))))
         .add_service(limited!(ClusterServer::new(cluster::ClusterService(admin.clone()))))
+        .add_service(limited!(EventsServer::new(events::EventsService(admin.clone()))))
         .add_service(limited!(ClockServer::new(clock::ClockService(admin.clone()))))
         .add_service(limited!(UpgradeServer::new(upgrade::UpgradeService(admin.clone()))))
         .add_service(limited!(RepairServer::new(repair::RepairService(admin.clone()))))

@@ -66,6 +66,7 @@ const RULES: &[Rule] = &[
     admin("trefoil.v1.Repair/Resume", Repair),
     admin("trefoil.v1.Repair/Cancel", Repair),
     admin("trefoil.v1.Repair/SetSchedule", Repair),
+    admin("trefoil.v1.Events/ListEvents", Monitor),
     admin("trefoil.v1.Clock/Show", Monitor),
     admin("trefoil.v1.Clock/ResumeWrites", Admin),
     admin("trefoil.v1.Upgrade/Status", Monitor),

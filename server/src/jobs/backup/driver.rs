@@ -22,6 +22,7 @@ use trefoil::backup::{
     PARTIAL_TAG, Part, Phase, PieceHead, RequiredRegions, Scope, check_regions, completes_partially,
     lacks_restored_data, layout,
 };
+use trefoil::events::Topic;
 use trefoil::metadata::ClusterState;
 use trefoil::model::{NodeId, Stamp};
 use trefoil_proto::convert::schema as convert;
@@ -491,6 +492,8 @@ impl BackupContext {
 
     /// Ends a backup that this node drives, even if the bucket does not record it.
     async fn conclude(&self, backup: Uuid, phase: Phase, reason: String) {
+        let outcome = if phase == Phase::Complete { "is complete" } else { "failed" };
+        self.events.record(Topic::Backup, &format!("backup {backup} {outcome}"), &reason);
         if let Err(error) = self.say(backup, |intent| (intent.phase, intent.reason) = (phase, reason.clone())).await {
             tracing::warn!(%error, %backup, "cannot record the end of a backup in the bucket; retrying");
             self.archive.end_unrecorded(backup, phase, reason);

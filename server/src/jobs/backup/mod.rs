@@ -32,12 +32,14 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
-use trefoil::backup::Intent;
+use trefoil::backup::{Intent, RESTORED_TAG, SCHEDULED_TAG};
+use trefoil::events::Topic;
 use trefoil::model::NodeId;
 use uuid::Uuid;
 
 use crate::archive::{Archive, JobError, NewJob};
 use crate::coordinate::Shared;
+use crate::event_queue::EventQueue;
 use crate::net::rpc::PeerRpc;
 use driver::drive;
 
@@ -56,6 +58,8 @@ pub struct BackupContext {
     /// Since when a backup has been due without any node starting it.
     due_since: Mutex<Option<Instant>>,
     followed: Mutex<recovery_point::Followed>,
+    /// The backups that this node has started or ended.
+    pub(crate) events: Arc<EventQueue>,
 }
 
 /// Starts the uploads, the scheduler and the tracking of the recovery point, which run until [`Archive::stop`].
@@ -76,6 +80,7 @@ impl BackupContext {
             shared,
             rpc,
             archive,
+            events: Arc::default(),
             driving: Mutex::default(),
             early_close: None,
             due_since: Mutex::default(),
@@ -100,6 +105,12 @@ impl BackupContext {
     /// Starts a backup, which this node drives.
     pub async fn begin(self: &Arc<Self>, job: NewJob) -> Result<Intent, JobError> {
         let intent = self.archive.announce(job).await?;
+        let cause = match intent.tag.as_str() {
+            SCHEDULED_TAG => "the backup schedule",
+            RESTORED_TAG => "a completed restore",
+            _ => "a command",
+        };
+        self.events.record(Topic::Backup, &format!("backup {} started", intent.backup), cause);
         self.drive(intent.backup);
         Ok(intent)
     }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use trefoil::Result;
 use trefoil::repair::job::Ledgers;
-use trefoil::vfs::Vfs;
+use trefoil::vfs::{self, Vfs};
 
 const NAME: &str = "repair-progress";
 
@@ -28,32 +28,16 @@ impl LedgerFile {
     }
 
     fn read(&mut self) -> Result<()> {
-        let path = self.directory.join(NAME);
-        if self.vfs.exists(&path)? {
-            let file = self.vfs.open(&path)?;
-            let mut bytes = vec![0; file.len()? as usize];
-            file.read_at(&mut bytes, 0)?;
-            self.ledgers = Ledgers::decode(bytes.into())?;
+        if let Some(bytes) = vfs::read_if_present(&*self.vfs, &self.directory.join(NAME))? {
+            self.ledgers = Ledgers::decode(bytes)?;
         }
         Ok(())
     }
 
     /// Makes the ledgers durable. Blocks.
     pub(super) fn save(&self) {
-        if let Err(error) = self.write() {
+        if let Err(error) = vfs::replace(&*self.vfs, &self.directory, NAME, &self.ledgers.encode()) {
             tracing::warn!(%error, "cannot write the file {NAME}; after a restart, the audit will repeat batches");
         }
-    }
-
-    fn write(&self) -> Result<()> {
-        let temporary = self.directory.join(format!("{NAME}.new"));
-        if self.vfs.exists(&temporary)? {
-            self.vfs.remove(&temporary)?;
-        }
-        let file = self.vfs.create(&temporary)?;
-        file.write_at(&self.ledgers.encode(), 0)?;
-        file.sync()?;
-        self.vfs.rename(&temporary, &self.directory.join(NAME))?;
-        self.vfs.sync_dir(&self.directory)
     }
 }

@@ -1,0 +1,27 @@
+//! Events that a part of the node has recorded, until `jobs::events` takes them.
+
+use parking_lot::Mutex;
+use trefoil::events::{Event, Topic};
+use trefoil::model::Stamp;
+
+use crate::clock;
+
+/// Further events are dropped while this many wait.
+const QUEUED_MAX: usize = 1_000;
+
+#[derive(Default)]
+pub(crate) struct EventQueue(Mutex<Vec<Event>>);
+
+impl EventQueue {
+    /// Records that something has just happened.
+    pub(crate) fn record(&self, topic: Topic, text: &str, cause: &str) {
+        let mut queued = self.0.lock();
+        if queued.len() < QUEUED_MAX {
+            queued.push(Event::new(Stamp(clock::wall_us()), topic, text, cause));
+        }
+    }
+
+    pub(crate) fn take(&self) -> Vec<Event> {
+        std::mem::take(&mut self.0.lock())
+    }
+}

@@ -1,0 +1,136 @@
+//! Describes the difference between two cluster states as events.
+
+use std::collections::BTreeSet;
+
+use super::{Event, Topic};
+use crate::metadata::{ClusterState, Plan, PlanOutcome, RepairJob, RepairState};
+use crate::model::{NodeId, Stamp};
+use crate::ring::NodeState;
+
+/// A topic, what happened, and its cause.
+type Change = (Topic, String, String);
+
+/// The events between two states of one cluster, as seen at the time `at`. Their texts do not depend on which states in
+/// between a node has seen, so that journals can be merged.
+pub fn changes(before: &ClusterState, after: &ClusterState, at: Stamp) -> Vec<Event> {
+    if before.epoch() >= after.epoch() {
+        return Vec::new();
+    }
+    let mut found = Vec::new();
+    for describe in [metadata_log, nodes, plans, repairs, restores] {
+        describe(before, after, &mut found);
+    }
+    let epochs = Some((before.epoch(), after.epoch()));
+    // A microsecond apart, to keep their order.
+    let event =
+        |((topic, text, cause), us): (Change, i64)| Event { epochs, ..Event::new(Stamp(us), topic, &text, &cause) };
+    found.into_iter().zip(at.0..).map(event).collect()
+}
+
+fn metadata_log(before: &ClusterState, after: &ClusterState, found: &mut Vec<Change>) {
+    let mut add = |text: String, cause: &str| found.push((Topic::Node, text, cause.to_owned()));
+    if before.level() != after.level() {
+        add(format!("the cluster level is {}", after.level()), "trefoil upgrade finish");
+    }
+    if before.voters() != after.voters() {
+        add(format!("the voters are nodes {}", list(after.voters().iter().copied())), "the membership changed");
+    }
+}
+
+fn nodes(before: &ClusterState, after: &ClusterState, found: &mut Vec<Change>) {
+    let plan = after.plan().or(after.ended_plan().map(|ended| &ended.plan));
+    let by_plan = || plan.map(name).unwrap_or_default();
+    for node in after.ring().nodes() {
+        let mut add =
+            |what: String, cause: String| found.push((Topic::Node, format!("node {} {what}", node.id.0), cause));
+        let was = before.ring().node(node.id).map(|node| node.state);
+        if was.is_none() {
+            add(format!("joined in zone {}", node.zone), "a join token".to_owned());
+        }
+        let inherits = after.heirs().find(|(_, heir, _)| *heir == node.id).map(|(_, _, heir)| heir.of);
+        match node.state {
+            state if state == was.unwrap_or(NodeState::Joining) => {}
+            NodeState::Serving | NodeState::Draining => {
+                add(
+                    "takes over vnodes".to_owned(),
+                    inherits.map_or_else(by_plan, |of| format!("it replaces node {}", of.0)),
+                );
+            }
+            NodeState::Leaving => add("hands over its vnodes".to_owned(), by_plan()),
+            NodeState::Joining => add("is a spare".to_owned(), by_plan()),
+            NodeState::Down => {
+                let heirs: BTreeSet<NodeId> =
+                    after.heirs().filter(|(_, _, heir)| heir.of == node.id).map(|(_, heir, _)| heir).collect();
+                let cause = if heirs.is_empty() { String::new() } else { format!("replaced by node {}", list(heirs)) };
+                add("was declared lost".to_owned(), cause);
+            }
+            NodeState::Gone if was == Some(NodeState::Leaving) => add("retired".to_owned(), by_plan()),
+            NodeState::Gone => add("retired".to_owned(), "nothing depends on it any more".to_owned()),
+        }
+    }
+}
+
+fn plans(before: &ClusterState, after: &ClusterState, found: &mut Vec<Change>) {
+    let ended = after.ended_plan().filter(|ended| before.ended_plan() != Some(ended));
+    let was = |plan: &Plan| before.plan().filter(|was| was.id == plan.id);
+    let started = |plan: &Plan| {
+        was(plan).is_none().then(|| (Topic::Ring, format!("{} started: {}", name(plan), plan.purpose), plan.by.clone()))
+    };
+    if let Some(ended) = ended {
+        let (what, cause) = match ended.outcome {
+            PlanOutcome::Finished => ("finished", "all its vnodes have moved"),
+            PlanOutcome::Aborted => ("was aborted", "trefoil ring abort"),
+        };
+        found.extend(started(&ended.plan));
+        found.push((Topic::Ring, format!("{} {what}", name(&ended.plan)), cause.to_owned()));
+    }
+    if let Some(plan) = after.plan() {
+        found.extend(started(plan));
+        if plan.is_reversed && was(plan).is_none_or(|was| !was.is_reversed) {
+            found.push((Topic::Ring, format!("{} moves its vnodes back", name(plan)), "trefoil ring abort".to_owned()));
+        }
+    }
+}
+
+fn repairs(before: &ClusterState, after: &ClusterState, found: &mut Vec<Change>) {
+    for RepairJob { id, scheduled, state, end, .. } in after.repair_jobs() {
+        let mut add = |what: &str, cause: String| found.push((Topic::Repair, format!("repair job {id} {what}"), cause));
+        let (was, command) = (before.repair_job(*id).map(|job| job.state), || "a command".to_owned());
+        if was.is_none() {
+            add("started", if *scheduled { "the repair schedule".to_owned() } else { command() });
+        }
+        let counts = end.as_ref().map(|(_, summary)| summary.counts).unwrap_or_default();
+        let result =
+            || format!("{} compared, {} differing, {} healed", counts.compared, counts.differing, counts.healed);
+        match state {
+            _ if *state == was.unwrap_or(RepairState::Active) => {}
+            RepairState::Active => add("resumed", command()),
+            RepairState::Paused => add("paused", command()),
+            RepairState::Cancelled => add("was cancelled", command()),
+            RepairState::Proven => add("proved all copies equal", result()),
+            RepairState::Differing => add("found differences", result()),
+            RepairState::NotProven => add("ended without a proof", result()),
+        }
+    }
+}
+
+fn restores(before: &ClusterState, after: &ClusterState, found: &mut Vec<Change>) {
+    for (id, restore) in after.restores().iter().filter(|(id, _)| !before.restores().contains_key(id)) {
+        let text = format!("restore {id} started, tables: {}", restore.tables.len());
+        found.push((Topic::Restore, text, "a command".to_owned()));
+    }
+    for (id, restore) in before.restores().iter().filter(|(id, _)| !after.restores().contains_key(id)) {
+        let is_complete = restore.tables.iter().any(|table| after.table(*table).is_some());
+        let (what, cause) =
+            if is_complete { ("is complete", "its tables are loaded") } else { ("was cancelled", "a command") };
+        found.push((Topic::Restore, format!("restore {id} {what}"), cause.to_owned()));
+    }
+}
+
+fn name(plan: &Plan) -> String {
+    format!("plan {:08x}", plan.id.as_fields().0)
+}
+
+fn list(nodes: impl IntoIterator<Item = NodeId>) -> String {
+    nodes.into_iter().map(|node| node.0.to_string()).collect::<Vec<_>>().join(", ")
+}
