@@ -44,12 +44,12 @@ const ARROWS: &[(&str, &[&str], &str)] = &[
     ("ring", &["model"], "maps tokens to owners"),
     ("metadata", &["model", "codec", "ring"], "the cluster's metadata; independent of table data"),
     ("events", &["model", "codec", "ring", "metadata"], "describes changes of the cluster state"),
-    ("ddl", &["model", "cql", "ring", "metadata"], "resolves parsed statements against the cluster state"),
     (
         "topology",
         &["model", "codec", "received", "ring", "metadata", "store"],
         "plans and drives moves of vnodes; a node's duties in a move are applied to its store",
     ),
+    ("ddl", &["model", "cql", "ring", "metadata", "topology"], "resolves parsed statements against the cluster state"),
     ("liveness", &["model", "codec", "ring", "metadata", "received"], "heartbeats carry changes of the received sets"),
     (
         "repair",

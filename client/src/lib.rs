@@ -52,6 +52,7 @@ mod place;
 mod repair;
 mod restores;
 mod retry;
+mod ring;
 mod roles;
 mod routing;
 mod row;

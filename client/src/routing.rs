@@ -99,6 +99,11 @@ impl Topology {
         self.ring.nodes().map(|node| (node.id, node.client_address.as_str()))
     }
 
+    /// Whether the node that reported it considers most nodes dead.
+    pub(crate) fn is_from_minority(&self) -> bool {
+        2 * self.dead.len() > self.ring.nodes().count()
+    }
+
     /// The regions that hold data, sorted.
     pub(crate) fn regions(&self) -> Vec<&str> {
         self.ring.region_names().collect()

@@ -16,7 +16,7 @@ const FACTOR: &str = "replication_factor";
 pub(super) fn create_keyspace(parser: &mut Parser) -> Parsed<Statement> {
     let if_not_exists = parser.if_not_exists()?;
     let name = parser.keyspace_name()?;
-    let (replication, inert) = if parser.accept_word("with") { options(parser)? } else { Default::default() };
+    let (replication, inert) = if parser.accept_word("with") { options(parser, false)? } else { Default::default() };
     let replication = replication.unwrap_or(Replication::Exact(BTreeMap::new()));
     Ok(Statement::CreateKeyspace { name, replication, inert, if_not_exists })
 }
@@ -26,16 +26,16 @@ pub(super) fn alter_keyspace(parser: &mut Parser) -> Parsed<Statement> {
     let if_exists = parser.if_exists()?;
     let name = parser.keyspace_name()?;
     parser.expect_word("with")?;
-    let (replication, inert) = options(parser)?;
+    let (replication, inert) = options(parser, true)?;
     Ok(Statement::AlterKeyspace { name, replication, inert, if_exists })
 }
 
-fn options(parser: &mut Parser) -> Parsed<(Option<Replication>, InertOptions)> {
+fn options(parser: &mut Parser, is_alter: bool) -> Parsed<(Option<Replication>, InertOptions)> {
     let (mut found, mut inert) = (None, InertOptions::new());
     each_option(parser, |parser, name, place| {
         parser.expect_symbol('=')?;
         match name {
-            "replication" => found = Some(replication(parser)?),
+            "replication" => found = Some(replication(parser, is_alter)?),
             _ => inert_option(parser, &mut inert, (name, place), check_keyspace_option)?,
         }
         Ok(())
@@ -43,8 +43,8 @@ fn options(parser: &mut Parser) -> Parsed<(Option<Replication>, InertOptions)> {
     Ok((found, inert))
 }
 
-/// `{'class': 'Strategy', 'datacenter': factor, ...}`
-fn replication(parser: &mut Parser) -> Parsed<Replication> {
+/// `{'class': 'Strategy', 'datacenter': factor, ...}`. ALTER removes a region's replicas with the factor 0.
+fn replication(parser: &mut Parser, is_alter: bool) -> Parsed<Replication> {
     let begin = parser.place();
     let (mut class, mut zero, mut factors) = (None, None, BTreeMap::new());
     each_entry(parser, |parser, key| {
@@ -54,7 +54,7 @@ fn replication(parser: &mut Parser) -> Parsed<Replication> {
             return Ok(());
         }
         let factor = factor(parser)?;
-        if factor == 0 && zero.is_none() {
+        if factor == 0 && !is_alter && zero.is_none() {
             zero = Some(place.error(format!(
                 "found replication factor 0 for '{key}', expected 1 or more; omit regions that hold no replicas"
             )));

@@ -83,6 +83,10 @@ impl Run<'_> {
             applied = verdict?;
             self.found.state = next;
         }
+        if let Some(ring_plan) = &plan.ring_plan {
+            let (next, verdict) = apply(&self.found.state, self.found.state.epoch(), &ring_plan.start);
+            (applied, self.found.state) = (verdict?, next);
+        }
         // The user must learn why an ALTER does nothing: a factor was lowered, a mask dropped or a CDC log skipped.
         let is_alter = matches!(item.statement, Statement::AlterKeyspace { .. } | Statement::AlterTable { .. });
         if applied == Applied::Changed || is_alter {

@@ -15,5 +15,5 @@ mod replication;
 mod tests;
 
 pub use dry_run::{DryRun, dry_run};
-pub use plan::{Plan, entry, plan};
+pub use plan::{Plan, RingPlan, entry, plan};
 pub use replication::RegionMap;

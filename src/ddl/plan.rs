@@ -2,10 +2,13 @@
 
 use super::replication::{RegionMap, Resolver};
 use crate::cql::{Replication, Statement};
-use crate::metadata::{ClusterState, Entry, Reason, Refusal};
+use crate::metadata::{self, ClusterState, Entry, Level, Reason, Refusal};
 use crate::model::{
-    AlterTable, AlterType, CreateIndex, CreateKeyspace, DdlStatement, Field, InertOptions, TableId, Timestamps, Type,
+    AlterTable, AlterType, CreateIndex, CreateKeyspace, DdlStatement, Field, InertOptions, Keyspace, TableId,
+    Timestamps, Type,
 };
+use crate::ring::Factors;
+use crate::topology::{self, Goal, Limits, Observations};
 
 /// What a statement does to a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -15,15 +18,27 @@ pub struct Plan {
     pub entry: Option<Entry>,
     /// How the statement was translated, if the user should know.
     pub notice: Option<String>,
+    /// The change of replication that it starts after `entry`.
+    pub ring_plan: Option<RingPlan>,
+}
+
+/// The ring plan of an ALTER KEYSPACE.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RingPlan {
+    /// Its goal, from which the caller can compute its cost and check disk space.
+    pub goal: Goal,
+    /// The entry that starts it, without its author and start time.
+    pub start: Entry,
 }
 
 impl From<Entry> for Plan {
     fn from(entry: Entry) -> Plan {
-        Plan { entry: Some(entry), notice: None }
+        Plan { entry: Some(entry), ..Plan::default() }
     }
 }
 
-/// Plans `statement`. A new or truncated table gets the ID `id`, which must be random.
+/// Plans `statement`. A new or truncated table, or a ring plan, gets the ID `id`, which must be random.
 ///
 /// # Errors
 /// The statement does not fit the cluster's regions, or needs a higher cluster level.
@@ -33,14 +48,14 @@ pub fn plan(statement: &Statement, state: &ClusterState, regions: &RegionMap, id
         Statement::Plain(DdlStatement::CreateType(create)) => {
             let mut create = create.clone();
             let notice = freeze_collections(&mut create.definition.fields);
-            Plan { entry: Some(Entry::CreateType(create)), notice }
+            Plan { notice, ..Entry::CreateType(create).into() }
         }
         Statement::Plain(plain) => entry(plain.clone(), id).into(),
         Statement::CreateKeyspace { replication, inert, if_not_exists, .. } => {
             create_keyspace(&resolver, state, replication, inert, *if_not_exists)?
         }
         Statement::AlterKeyspace { replication, inert, if_exists, .. } => {
-            alter_keyspace(&resolver, state, replication.as_ref(), inert, *if_exists)?
+            alter_keyspace(&resolver, state, replication.as_ref(), inert, *if_exists, id)?
         }
         Statement::AlterTable { alter, inert, conditional } => alter_table(state, alter.clone(), inert, *conditional),
         Statement::AlterType { alter, if_exists, conditional } => {
@@ -104,7 +119,7 @@ fn create_keyspace(
         true => Entry::CreateKeyspace(keyspace),
         false => Entry::CreateKeyspaceWith { keyspace, inert: inert.clone() },
     };
-    Ok(Plan { entry: Some(entry), notice })
+    Ok(Plan { notice, ..entry.into() })
 }
 
 fn alter_keyspace(
@@ -113,26 +128,46 @@ fn alter_keyspace(
     replication: Option<&Replication>,
     inert: &InertOptions,
     if_exists: bool,
+    id: TableId,
 ) -> Result<Plan, Refusal> {
     let name = resolver.keyspace.to_owned();
     let Some(keyspace) = state.keyspace_named(&name) else {
         let unknown = Refusal::new(Reason::UnknownKeyspace, format!("keyspace {name}"), "no such keyspace");
         return if if_exists { Ok(Plan::default()) } else { Err(unknown) };
     };
-    let mut notice = None;
+    let (mut notice, mut ring_plan) = (None, None);
     if let Some(replication) = replication {
         let factors;
         (factors, notice) = resolver.resolve(replication)?;
-        resolver.check_unchanged(&keyspace.replication, &factors)?;
+        // The statement can be repeated while its plan is running.
+        if resolver.explicit(state.ring().target_replication(keyspace)) != resolver.explicit(&factors) {
+            resolver.check_names_all(&keyspace.replication, replication)?;
+            ring_plan = Some(change_replication(state, keyspace, factors, id)?);
+        }
     }
     let entry = (!inert.is_empty()).then(|| Entry::AlterKeyspace { name, inert: inert.clone(), if_exists });
-    Ok(Plan { entry, notice })
+    Ok(Plan { entry, notice, ring_plan })
+}
+
+fn change_replication(
+    state: &ClusterState,
+    keyspace: &Keyspace,
+    factors: Factors,
+    TableId(id): TableId,
+) -> Result<RingPlan, Refusal> {
+    let subject = format!("ALTER KEYSPACE {} (changing the replication)", keyspace.name);
+    state.require_level(Level::TWO, &subject)?;
+    state.no_plan(&subject)?;
+    let goal = Goal { replication: [(keyspace.id, factors)].into(), ..Goal::default() };
+    let proposal = topology::plan(state, &goal, &Observations::new(), &Limits::default())?;
+    let purpose = format!("change the replication of keyspace {}", keyspace.name);
+    Ok(RingPlan { start: proposal.start(metadata::Plan { id, purpose, ..metadata::Plan::default() }), goal })
 }
 
 fn alter_table(state: &ClusterState, mut alter: AlterTable, inert: &InertOptions, conditional: bool) -> Plan {
     if sets_options_of_cdc_log(state, &alter) {
         let notice = format!("the CDC log {}.{} is skipped: changes are not captured", alter.keyspace, alter.name);
-        return Plan { entry: None, notice: Some(notice) };
+        return Plan { notice: Some(notice), ..Plan::default() };
     }
     if conditional && let Some(table) = state.table_named(&alter.keyspace, &alter.name) {
         alter.add.retain(|column| table.column(&column.name).is_none());
@@ -162,7 +197,7 @@ fn alter_type(state: &ClusterState, mut alter: AlterType, if_exists: bool, condi
         _ => {}
     }
     let notice = freeze_collections(&mut alter.add);
-    Plan { entry: Some(Entry::AlterType(alter)), notice }
+    Plan { notice, ..Entry::AlterType(alter).into() }
 }
 
 /// Cassandra accepts `set<text>` as a field, and stores it as one value all the same.

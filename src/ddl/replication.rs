@@ -1,16 +1,13 @@
 //! Resolves Cassandra's replication strategies to a replication factor per region.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use crate::cql::Replication;
 use crate::metadata::{Reason, Refusal};
-use crate::ring::Ring;
+use crate::ring::{Factors, Ring};
 
 /// The region that stands for each datacenter name. Names that are not listed stand for themselves.
 pub type RegionMap = BTreeMap<String, String>;
-
-/// Replication factors by region, as in [`crate::model::Keyspace::replication`].
-pub(super) type Factors = BTreeMap<String, u32>;
 
 /// Resolves the replication of one keyspace.
 pub(super) struct Resolver<'a> {
@@ -23,7 +20,8 @@ impl Resolver<'_> {
     /// The factors, and a notice if a strategy was translated.
     pub(super) fn resolve(&self, replication: &Replication) -> Result<(Factors, Option<String>), Refusal> {
         let (default, mut asked) = match replication {
-            Replication::Exact(factors) => return Ok((self.mapped(factors)?, None)),
+            Replication::Exact(factors) if factors.is_empty() => return Ok((Factors::new(), None)),
+            Replication::Exact(factors) => return Ok((self.without_zeros(self.mapped(factors)?)?, None)),
             Replication::Simple(_) if self.ring.region_names().count() > 1 => {
                 let explanation = format!(
                     "SimpleStrategy needs a cluster with one region, but this one has {}; use NetworkTopologyStrategy",
@@ -40,14 +38,19 @@ impl Resolver<'_> {
         for region in self.ring.region_names() {
             asked.entry(region.to_owned()).or_insert(default.unwrap_or(0));
         }
-        asked.retain(|_, factor| *factor > 0);
-        if asked.is_empty() {
-            return Err(self.refusal(Reason::BadCopies, "the replication factor is 0 in every region".to_owned()));
-        }
+        let asked = self.without_zeros(asked)?;
         let factors = asked.iter().map(|(region, factor)| Ok((region.clone(), self.possible(region, *factor)?)));
         let factors = factors.collect::<Result<Factors, Refusal>>()?;
         let notice = self.notice(&asked, &factors);
         Ok((factors, Some(notice)))
+    }
+
+    fn without_zeros(&self, mut factors: Factors) -> Result<Factors, Refusal> {
+        factors.retain(|_, factor| *factor > 0);
+        if factors.is_empty() {
+            return Err(self.refusal(Reason::BadCopies, "the replication factor is 0 in every region".to_owned()));
+        }
+        Ok(factors)
     }
 
     /// The factors under the names of regions. Of datacenters that share a region, the highest factor counts.
@@ -81,7 +84,7 @@ impl Resolver<'_> {
     /// zone must not silently hold a single copy.
     fn possible(&self, region: &str, factor: u32) -> Result<u32, Refusal> {
         let zones = self.ring.zones_in(region);
-        let nodes = self.ring.nodes().filter(|node| node.zone.region == region).count();
+        let nodes = self.ring.data_nodes().filter(|node| node.zone.region == region).count();
         if factor <= zones || nodes == zones as usize {
             return Ok(factor.min(zones));
         }
@@ -103,20 +106,25 @@ impl Resolver<'_> {
         format!("keyspace {} has replication factor {}{warning}", self.keyspace, regions.join(" and "))
     }
 
-    /// Refuses `new` unless it places every replica where `old` does.
-    pub(super) fn check_unchanged(&self, old: &Factors, new: &Factors) -> Result<(), Refusal> {
-        let placed = |factors: &Factors| -> BTreeSet<String> {
-            let all = self.ring.region_names().map(|region| (region.to_owned(), self.ring.zones_in(region)));
-            let factors = if factors.is_empty() { all.collect() } else { factors.clone() };
-            factors.iter().map(|(region, factor)| format!("'{region}': {factor}")).collect()
+    /// `factors` with every region spelled out.
+    pub(super) fn explicit(&self, factors: &Factors) -> Factors {
+        let all = self.ring.region_names().map(|region| (region.to_owned(), self.ring.zones_in(region)));
+        if factors.is_empty() { all.filter(|(_, zones)| *zones > 0).collect() } else { factors.clone() }
+    }
+
+    /// Refuses a change that drops a region's replicas only by omitting the region.
+    pub(super) fn check_names_all(&self, present: &Factors, asked: &Replication) -> Result<(), Refusal> {
+        let named = match asked {
+            Replication::Exact(named) | Replication::Topology { default: None, datacenters: named } => {
+                self.mapped(named)?
+            }
+            Replication::Simple(_) | Replication::Topology { .. } => return Ok(()),
         };
-        let [old, new] = [old, new].map(|factors| Vec::from_iter(placed(factors)).join(", "));
-        if old == new {
-            return Ok(());
-        }
+        let omitted = self.explicit(present).into_iter().find(|(region, _)| !named.contains_key(region));
+        let Some((region, factor)) = omitted.filter(|_| !named.is_empty()) else { return Ok(()) };
         let explanation = format!(
-            "changing the replication from {{{old}}} to {{{new}}} would move data, which is not supported; create \
-             another keyspace, and copy the tables with `trefoil export` and `trefoil import`"
+            "the new replication omits region {region}, which has replicas; add '{region}': {factor} to keep them, or \
+             '{region}': 0 to remove them"
         );
         Err(self.refusal(Reason::BadCopies, explanation))
     }

@@ -164,14 +164,12 @@ fn strategies_become_factors_per_region() {
 }
 
 #[test]
-fn alter_keyspace_never_moves_data() {
+fn alter_keyspace_that_keeps_the_replicas_moves_nothing() {
     let state = applied(&cluster(), "CREATE KEYSPACE k").state;
     let same = "ALTER KEYSPACE k WITH replication = {'class': 'SimpleStrategy', 'replication_factor': 3};
         ALTER KEYSPACE IF EXISTS other WITH durable_writes = true;
         CREATE KEYSPACE IF NOT EXISTS k WITH replication = {'mars': 1}";
     assert_eq!(applied(&state, same).changes, [false; 3]);
-    let lower = "ALTER KEYSPACE k WITH replication = {'local': 2} AND durable_writes = true";
-    assert_refused(&state, lower, "from {'local': 3} to {'local': 2} would move data");
     let text = "ALTER KEYSPACE k WITH durable_writes = true; ALTER KEYSPACE k WITH durable_writes = 'true';
         DROP KEYSPACE k; CREATE KEYSPACE k";
     let run = applied(&state, text);
@@ -383,6 +381,30 @@ ALTER TABLE bad ADD w int; ALTER TABLE never ADD w int";
     for (problem, (line, words)) in found.iter().zip(expected) {
         assert!(problem.starts_with(&format!("line {line},")) && problem.contains(words), "{problem}");
     }
+}
+
+#[test]
+fn alter_keyspace_starts_one_plan_and_drops_no_region_by_omission() {
+    let nodes = ["eu/a", "eu/b", "us/a"];
+    let state = applied(&cluster_at(Level::TWO, &nodes), "CREATE KEYSPACE k; CREATE KEYSPACE l").state;
+    let alter = |keyspace: &str, factors: &str| format!("ALTER KEYSPACE {keyspace} WITH replication = {{{factors}}}");
+    for (factors, words) in [
+        ("'eu': 1", "omits region us, which has replicas; add 'us': 1 to keep them, or 'us': 0"),
+        ("'class': 'NetworkTopologyStrategy', 'us': 1", "omits region eu"),
+        ("'eu': 0, 'us': 0", "0 in every region"),
+        ("'eu': 3, 'us': 1", "zone"),
+    ] {
+        assert_refused(&state, &alter("k", factors), words);
+    }
+    let text = alter("k", "'eu': 1, 'us': 0");
+    let run = applied(&state, &format!("{text} AND durable_writes = true; {text}"));
+    assert_eq!(run.changes, [true, false]);
+    let keyspace = run.state.keyspace_named("k").unwrap();
+    assert_eq!(*run.state.ring().target_replication(keyspace), BTreeMap::from([("eu".into(), 1)]));
+    assert!(keyspace.replication.is_empty() && run.state.keyspace_options(keyspace.id).is_some());
+    assert_refused(&run.state, &alter("l", "'eu': 1, 'us': 1"), "a plan is running");
+    let old = applied(&cluster_at(Level::ONE, &nodes), "CREATE KEYSPACE k").state;
+    assert_refused(&old, &text, "needs cluster level 2");
 }
 
 #[test]

@@ -9,6 +9,7 @@
 //!   system_clock.rs  a system clock that can be stepped
 //!   identity.rs    TLS connections with any certificate
 //!   regions/       clusters in several regions, and their tests
+//!   topology/      rings that change under a checked load, and their tests
 //!   own.rs         what a stopped node has in its own files
 //! ```
 //!
@@ -96,6 +97,7 @@ mod system_clock;
 mod tls;
 mod tls_files;
 mod tombstones;
+mod topology;
 mod types;
 mod upgrade;
 mod upgrade_soak;

@@ -167,7 +167,8 @@ impl Process {
             child: None,
             disk: None,
             slow_disk: None,
-            variables: BTreeMap::new(),
+            // Plans must not be refused because other programs have filled the disk.
+            variables: BTreeMap::from([("TREFOIL_TOPOLOGY_DISK_PERCENT_MAX".to_owned(), "100".to_owned())]),
             ulimit: None,
         };
         process.configure(settings);

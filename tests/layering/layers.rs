@@ -35,7 +35,7 @@ const SERVER: Layers = &[
 const CLIENT: Layers = &[
     (&["bin", "cli"], "the command line, which is built on the library's public API"),
     (&["certs"], "issuing and reading certificates"),
-    (&["backup", "restores", "repair", "roles", "events", "clock", "upgrade", "admin"], "administrative calls"),
+    (&["backup", "restores", "repair", "ring", "roles", "events", "clock", "upgrade", "admin"], "administrative calls"),
     (&["select", "increment", "write", "place"], "request builders"),
     (&["schema_fetch"], "fetches table definitions"),
     (&["client"], "routing and retries of one request"),

@@ -181,6 +181,15 @@ pub enum Error {
         reason: String,
     },
 
+    /// A ring plan has not reached its goal.
+    #[error("plan {plan} {reason}; see `trefoil node list`")]
+    Plan {
+        /// Its ID.
+        plan: String,
+        /// How it ended.
+        reason: &'static str,
+    },
+
     /// Replicas differ.
     #[error("replicas differ in {}", count(partitions, "partition"))]
     Differing {

@@ -36,6 +36,7 @@ mod increment;
 mod json;
 mod lines;
 mod merged;
+mod node;
 mod offline;
 mod output;
 #[cfg(feature = "parquet")]
@@ -162,8 +163,11 @@ enum Command {
     Events(events::Events),
     /// Check this host and the cluster: clocks, limits, disks, certificates, versions and the bucket
     Doctor(doctor::Doctor),
-    /// Show each node's share of the token ring
-    Ring,
+    /// Show each node's share of the token ring, or grow and shrink the cluster
+    Ring(ring::Ring),
+    /// List, replace, remove and decommission nodes
+    #[command(subcommand)]
+    Node(node::NodeCommand),
     /// Flush memtables to SSTables on every live node, and wait for completion
     Flush(flush::Flush),
     /// Show compaction progress and SSTable statistics, or start a major compaction
@@ -260,7 +264,8 @@ impl Command {
             Command::Export(command) => command.run(global).await,
             Command::Status(status) => status.run(global).await,
             Command::Doctor(command) => command.run(global).await,
-            Command::Ring => ring::run(global).await,
+            Command::Ring(command) => command.run(global).await,
+            Command::Node(command) => command.run(global).await,
             Command::Flush(command) => command.run(global).await,
             Command::Compaction(command) => command.run(global).await,
             Command::Hints(command) => command.run(global).await,

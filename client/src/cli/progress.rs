@@ -29,6 +29,16 @@ impl Progress {
         Progress::new(ProgressBar::new(0), "{wide_bar} {pos}/{len} vnodes, {eta} left")
     }
 
+    /// Counts the vnodes of a ring change, above a message.
+    pub fn changing_vnodes() -> Progress {
+        Progress::new(ProgressBar::new(0), "{wide_bar} {pos}/{len} vnodes, {elapsed}\n{msg}")
+    }
+
+    /// Shows a line of text with the bar.
+    pub fn set_message(&self, text: &str) {
+        self.bar.set_message(output::escaped(text).into_owned());
+    }
+
     /// Counts steps of work.
     pub fn steps() -> Progress {
         Progress::new(ProgressBar::new(0), "{wide_bar} {pos}/{len} steps, {eta} left")

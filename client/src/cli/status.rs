@@ -2,14 +2,16 @@
 
 use serde_json::{Value as Json, json};
 use trefoil::metadata::Level;
+use trefoil::ring::NodeState;
 use trefoil_proto::v1::{
-    Alarm, ArchiveStanding, Epoch, NodeState, NodeStatus, PeerView, QuarantinedFile, StatusResponse, SuspendedTable,
+    Alarm, ArchiveStanding, Epoch, Membership, NodeStatus, PeerView, QuarantinedFile, StatusResponse, SuspendedTable,
 };
 
 use super::error::Result;
+use super::node::membership_name;
 use super::output::{Align, bytes, count};
 use super::repair::verifications;
-use super::{Global, output, recovery_point, regions, replication};
+use super::{Global, output, recovery_point, regions, replication, ring};
 
 /// Arguments of `trefoil status`.
 #[derive(Debug, clap::Args)]
@@ -94,7 +96,10 @@ fn show(status: &StatusResponse, local_region: Option<&str>) -> Result<()> {
         ("in flight", Align::Right),
     ];
     output::line(&output::table(&columns, status.nodes.iter().map(cells).collect()))?;
-    regions::status_lines(status, local_region).iter().try_for_each(|line| output::line(line))
+    regions::status_lines(status, local_region)
+        .iter()
+        .chain(&ring_lines(status))
+        .try_for_each(|line| output::line(line))
 }
 
 fn cells(status: &NodeStatus) -> Vec<String> {
@@ -275,12 +280,13 @@ fn as_json(status: &StatusResponse, local_region: Option<&str>) -> Json {
         "region_lag": status.region_lag.iter().map(regions::lag_json).collect::<Vec<_>>(),
         "level": Level::announced(status.level).0,
         "purge_suspended": suspended_tables(status).iter().map(suspended_json).collect::<Vec<_>>(),
+        "ring": status.ring.as_ref().map(ring::report::status_json),
         "tables": verifications::as_json(&status.verifications),
-        "nodes": status.nodes.iter().map(|node| node_json(node, status.witness)).collect::<Vec<_>>(),
+        "nodes": status.nodes.iter().map(|node| node_json(node, status)).collect::<Vec<_>>(),
     })
 }
 
-fn node_json(status: &NodeStatus, witness: u32) -> Json {
+fn node_json(status: &NodeStatus, cluster: &StatusResponse) -> Json {
     let node = status.node.clone().unwrap_or_default();
     let report = status.report.as_ref().map(|report| {
         json!({
@@ -321,7 +327,7 @@ fn node_json(status: &NodeStatus, witness: u32) -> Json {
         "zone": node.zone,
         "client_address": node.client_address,
         "peer_address": node.peer_address,
-        "state": if node.id == witness { "witness" } else { state_name(node.state()) },
+        "state": membership_name(membership(cluster, node.id)),
         "alive": node.alive,
         "vnodes": status.vnodes,
         "report": report,
@@ -334,11 +340,20 @@ pub fn liveness(is_alive: bool) -> &'static str {
 }
 
 /// A node's membership state, as JSON shows it. It does not change when the node goes down.
-pub fn state_name(state: NodeState) -> &'static str {
-    match state {
-        NodeState::Serving => "serving",
-        NodeState::Unspecified => "unknown",
-    }
+pub fn state_name(state: i32) -> &'static str {
+    u8::try_from(state).ok().and_then(NodeState::from_code).map_or("unknown", NodeState::name)
+}
+
+/// A node's part in the ring. Nodes of the first release do not report it, and all of them serve.
+fn membership(status: &StatusResponse, node: u32) -> Membership {
+    status.membership.get(&node).map_or(Membership::Serving, |number| Membership::try_from(*number).unwrap_or_default())
+}
+
+/// Spares, and the ring changes in progress.
+fn ring_lines(status: &StatusResponse) -> Vec<String> {
+    let Some(ring) = &status.ring else { return Vec::new() };
+    let spares = (!ring.spares.is_empty()).then(|| format!("spare: {}", output::nodes(&ring.spares)));
+    spares.into_iter().chain(ring::report::in_progress(ring)).collect()
 }
 
 /// A cluster's id as a UUID.
@@ -364,7 +379,7 @@ mod tests {
     #[test]
     fn a_node_has_one_state() {
         let state = |alive, report| {
-            let node = Node { alive, state: NodeState::Serving.into(), ..Node::default() };
+            let node = Node { alive, ..Node::default() };
             cells(&NodeStatus { node: Some(node), report, vnodes: 4 })[3..5].join("|")
         };
         let report = NodeReport { version: "1.0".to_owned(), ..NodeReport::default() };

@@ -15,6 +15,9 @@ use crate::transport::{Broken, CONNECT_TIMEOUT};
 /// A topology watch that is silent for this long is abandoned. Nodes send a message every 30 seconds.
 const WATCH_SILENCE_MAX: Duration = Duration::from_secs(75);
 
+/// The same for a node that is cut off or behind. A node that was removed in its absence never catches up.
+const STALE_SILENCE_MAX: Duration = Duration::from_secs(5);
+
 /// The pause before the topology is requested from the next node.
 const WATCH_PAUSE: Duration = Duration::from_millis(200);
 
@@ -73,8 +76,9 @@ async fn watch(shared: &Shared, address: &str) -> Result<Infallible, Broken> {
     shared.rejection.store(None);
     shared.timestamps.learn(response.metadata());
     let mut topologies = response.into_inner();
+    let mut silence_max = WATCH_SILENCE_MAX;
     loop {
-        let message = timeout(WATCH_SILENCE_MAX, topologies.message()).await;
+        let message = timeout(silence_max, topologies.message()).await;
         let message = message.map_err(|_| ended("the node stopped sending topology updates"))?;
         let message =
             message.map_err(Broken::of_status)?.ok_or_else(|| ended("the node closed the topology stream"))?;
@@ -84,6 +88,8 @@ async fn watch(shared: &Shared, address: &str) -> Result<Infallible, Broken> {
             return Err(ended("the address now belongs to a different cluster"));
         }
         shared.learn_local_region(address, &topology).await;
+        let is_behind = shared.view.load().as_ref().is_some_and(|view| view.topology.epoch > topology.epoch);
+        silence_max = if is_behind || topology.is_from_minority() { STALE_SILENCE_MAX } else { WATCH_SILENCE_MAX };
         shared.set_topology(topology);
     }
 }

@@ -5,6 +5,7 @@
 
 use trefoil_proto::v1::Alarm;
 
+use super::ring_status;
 use crate::coordinate::Shared;
 use crate::jobs::{repair, restore, timekeeping};
 use crate::net::connections;
@@ -24,6 +25,7 @@ const ALARMS: &[(&str, Check)] = &[
     ("metadata_recovery", |shared| shared.peers.agreement().recovery()),
     ("repair_overdue", repair::overdue_alarm),
     ("restore_catch_up", restore::catch_up_alarm),
+    ("ring_stuck", ring_status::stuck_alarm),
     ("rebuild_stuck", |shared| shared.replication.stuck_rebuild(&shared.cluster.load())),
 ];
 

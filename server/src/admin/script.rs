@@ -4,13 +4,14 @@ use std::sync::Arc;
 
 use tokio::task::spawn_blocking;
 use tonic::Code;
-use trefoil::cql::{Problem, Script, Statement};
+use trefoil::cql::{Item, Problem, Script, Statement};
 use trefoil::ddl::{self, DryRun, RegionMap};
 use trefoil::metadata::{Applied, ClusterState, Entry, Right};
 use trefoil::model::{DdlStatement, TableId};
 use trefoil_proto::v1;
 use uuid::Uuid;
 
+use super::ring::sign;
 use super::schema::{APPLY_TIMEOUT, PROPOSE_TIMEOUT, failure};
 use super::{Admin, access};
 use crate::auth::{Call, Denial};
@@ -36,8 +37,14 @@ impl Admin {
             (ddl::dry_run(&script, &admin.log().state(), &regions, new_id, guard), script, regions)
         });
         let internal = |error: String| v1::Error::new(Code::Internal, error, v1::Outcome::NotApplied);
-        let (DryRun { problems, changes, notices, .. }, script, regions) =
+        let (DryRun { mut problems, changes, mut notices, .. }, script, regions) =
             checked.await.map_err(|error| internal(error.to_string()))?;
+        if problems.is_empty() {
+            match self.measure_ring_plan(&script, &regions, is_dry_run).await {
+                Ok(notice) => notices.extend(notice),
+                Err(found) => problems.push(found),
+            }
+        }
         if !problems.is_empty() {
             let problems = problems.into_iter().map(problem).collect();
             return Ok(v1::ApplySchemaResponse { problems, ..v1::ApplySchemaResponse::default() });
@@ -55,7 +62,13 @@ impl Admin {
                 }
             }
         }
-        let epoch = self.log().state().epoch();
+        let state = self.log().state();
+        if !is_dry_run && state.plan().is_some() && script.items.iter().any(sets_replication) {
+            let follow =
+                "the new replication applies once the running plan ends; follow it with `trefoil ring status --wait`";
+            response.notices.push(follow.to_owned());
+        }
+        let epoch = state.epoch();
         response.epoch = Some(epoch_to_proto(epoch));
         if !is_dry_run && !response.results.is_empty() {
             let behind = self.applied_everywhere(epoch, APPLY_TIMEOUT).await;
@@ -64,12 +77,38 @@ impl Admin {
         Ok(response)
     }
 
+    /// The notices about the ring plan that a script starts, or why the plan is unsafe. A keyspace that the script itself
+    /// creates has no data to measure.
+    async fn measure_ring_plan(
+        &self,
+        script: &Script,
+        regions: &RegionMap,
+        is_dry_run: bool,
+    ) -> Result<Vec<String>, Problem> {
+        let state = self.log().state();
+        let mut alters = script.items.iter().filter(|item| sets_replication(item));
+        let ring_plan = |statement| ddl::plan(statement, &state, regions, new_id()).ok()?.ring_plan;
+        let Some((item, plan)) = alters.find_map(|item| Some((item, ring_plan(&item.statement)?))) else {
+            return Ok(Vec::new());
+        };
+        let preview = self.preview_goal(&plan.goal).await.map_err(|message| Problem { place: item.place, message })?;
+        let v1::RingPlan { vnodes, bytes, estimated_s, warnings, .. } = preview;
+        let (verb, mib) = (if is_dry_run { "would move" } else { "moves" }, bytes.div_ceil(1 << 20));
+        let cost =
+            format!("{} {verb} {vnodes} vnodes and about {mib} MiB, in about {estimated_s} s", item.statement.title());
+        Ok([cost].into_iter().chain(warnings).collect())
+    }
+
     /// Commits one statement if the caller still has the right, and records it in the audit log.
     async fn run(&self, call: &Call, statement: &Statement, regions: &RegionMap) -> Result<bool, v1::Error> {
         authorize(call, statement)?;
         let record = call.record(Some(statement.title()));
         let (keyspace, name) = statement.subject();
-        let committed = self.commit(statement, regions).await;
+        let committed = async {
+            let is_changed = self.commit(statement, regions).await?;
+            Ok::<_, ProposeError>(self.start_ring_plan(call, statement, regions).await? || is_changed)
+        };
+        let committed = committed.await;
         let committed = committed.map_err(|error| failure(error, (keyspace.into(), name.into()), &self.log().state()));
         record.finish(outcome_name(committed.as_ref().map_or_else(v1::Error::status_code, |_| Code::Ok)));
         committed
@@ -93,6 +132,24 @@ impl Admin {
         Ok(proposed?.applied == Applied::Changed)
     }
 
+    /// Starts the ring plan of an ALTER KEYSPACE; returns whether the statement needs one.
+    async fn start_ring_plan(
+        &self,
+        call: &Call,
+        statement: &Statement,
+        regions: &RegionMap,
+    ) -> Result<bool, ProposeError> {
+        let Statement::AlterKeyspace { .. } = statement else { return Ok(false) };
+        let Some(plan) = ddl::plan(statement, &self.log().state(), regions, new_id())?.ring_plan else {
+            return Ok(false);
+        };
+        let mut entry = plan.start;
+        if let Entry::Topology(change) = &mut entry {
+            sign(change, call);
+        }
+        self.log().propose(entry, PROPOSE_TIMEOUT).await.map(|_| true)
+    }
+
     /// The limits that this node checks before it proposes an entry.
     fn guard(&self, entry: &Entry, state: &ClusterState) -> Result<(), String> {
         let bytes = entry.encode().len();
@@ -114,6 +171,10 @@ impl Admin {
 /// Requires the schema right on the statement's table or, if it names none, on its keyspace.
 fn authorize(call: &Call, statement: &Statement) -> Result<(), Denial> {
     call.require(Right::Schema, access::object(statement.subject().0, statement.table().unwrap_or_default()))
+}
+
+fn sets_replication(item: &Item) -> bool {
+    matches!(item.statement, Statement::AlterKeyspace { replication: Some(_), .. })
 }
 
 fn new_id() -> TableId {

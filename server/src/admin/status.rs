@@ -9,7 +9,7 @@ use prost::Message;
 use rustix::process::{Resource, getrlimit};
 use tonic::Status;
 use trefoil::liveness::View;
-use trefoil::metadata::{ClusterState, Level};
+use trefoil::metadata::Level;
 use trefoil::model::{NodeId, Vnode};
 use trefoil::ring::Node;
 use trefoil::store::QuarantinedFile;
@@ -17,6 +17,7 @@ use trefoil_proto::v1;
 
 use super::fan_out::REPORT_TIMEOUT;
 use super::names::members;
+use super::nodes::{membership, vnodes_served};
 use super::repair_report::verifications;
 use super::topology::node;
 use super::{Admin, alarms, region_lag};
@@ -38,7 +39,7 @@ impl Admin {
         let reports = self.reports(&asked, &asked_for).await;
         let mut reports: BTreeMap<NodeId, v1::NodeReport> =
             asked.into_iter().zip(reports).filter_map(|(node, report)| Some((node, report?))).collect();
-        let vnodes = vnodes_owned(&state);
+        let vnodes = vnodes_served(state.ring());
         let region_lag = region_lag::between_all(&state, &reports);
         let status = |member: &Node| v1::NodeStatus {
             node: Some(node(&self.shared().peers.addresses().current(&state, member), &alive)),
@@ -56,6 +57,8 @@ impl Admin {
             level: state.level().0,
             voters: state.voters().iter().map(|voter| voter.0).collect(),
             region_lag,
+            ring: Some(self.ring_status().await),
+            membership: members(&state).map(|node| (node.id.0, membership(state.ring(), node).into())).collect(),
             verifications: verifications(&state, repair::time(self.shared())),
         })
     }
@@ -83,7 +86,14 @@ impl Admin {
             quarantined: self.shared().replica.store().quarantined().iter().map(quarantined).collect(),
             log_failure: self.shared().replica.store().log_failure().unwrap_or_default(),
             storage_failure: self.shared().storage_failure().unwrap_or_default(),
-            peers: self.shared().peers.views().iter().map(peer_view).collect(),
+            peers: self
+                .shared()
+                .peers
+                .views()
+                .iter()
+                .filter(|view| state.ring().is_member(view.node))
+                .map(peer_view)
+                .collect(),
             clock_off_us: self.shared().peers.system_clock_off(),
             clock_step_us: clock::held_step_us(),
             stalled_below_us: stalled_below(self.shared()).map(|bound| bound.0),
@@ -153,12 +163,4 @@ fn quarantined(file: &QuarantinedFile) -> v1::QuarantinedFile {
         vnodes: file.vnodes.iter().map(run).collect(),
         reason: file.reason.clone(),
     }
-}
-
-fn vnodes_owned(state: &ClusterState) -> BTreeMap<NodeId, u32> {
-    let mut counts = BTreeMap::new();
-    for owner in state.ring().routed_owners().values().flatten() {
-        *counts.entry(*owner).or_insert(0) += 1;
-    }
-    counts
 }

@@ -40,7 +40,7 @@ fn state() -> ClusterState {
 
 #[test]
 fn the_topology_says_who_owns_what_and_who_is_alive() {
-    let topology = topology::topology(&state(), &BTreeSet::from([NodeId(1), NodeId(3)]), NodeId(3));
+    let topology = topology::topology(&state(), &BTreeSet::from([NodeId(1), NodeId(3)]), NodeId(3), Clone::clone);
     assert_eq!(topology.epoch, Some(v1::Epoch { generation: 0, index: 5 }));
     assert_eq!((topology.vnode_bits, topology.answered_by), (2, 3));
     let nodes: Vec<_> = topology.nodes.iter().map(|node| (node.id, node.zone.as_str(), node.alive)).collect();

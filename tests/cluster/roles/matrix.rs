@@ -73,6 +73,8 @@ fn cells() -> Vec<(&'static str, Vec<u8>, &'static str)> {
         ("Restore/PlanRestore Restore/RunRestore Restore/CancelRestore", "restore"),
         ("Roles/CreateRole Roles/DropRole Roles/SetPassword Roles/GrantRights Roles/RevokeRights", ""),
         ("Clock/ResumeWrites Upgrade/Finish", ""),
+        ("Ring/ListNodes Ring/Plan Ring/Status", MONITORS),
+        ("Ring/Apply Ring/Abort", ""),
     ] {
         cells.extend(rpcs.split(' ').map(|rpc| (rpc, Vec::new(), allowed)));
     }

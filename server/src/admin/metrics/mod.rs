@@ -24,6 +24,7 @@ mod backup;
 mod process;
 mod repair;
 mod replication;
+mod ring;
 #[cfg(test)]
 mod tests;
 
@@ -116,6 +117,7 @@ pub fn render(handle: &PrometheusHandle, node: &OnceLock<Arc<Shared>>) -> String
 fn look_at(shared: &Shared) {
     replication::look_at(&shared.replication, &shared.cluster.load());
     repair::look_at(shared);
+    ring::look_at(&shared.cluster.load());
     backup::look_at(shared.archive.as_deref());
     gauge!(REQUESTS_IN_FLIGHT).set(shared.admission.requests() as f64);
     gauge!(REQUEST_BYTES_IN_FLIGHT).set(shared.admission.bytes() as f64);
@@ -196,8 +198,19 @@ fn describe_hints() {
 }
 
 fn look_at_peers(shared: &Shared) {
+    /// The peers that have been exported. A gauge cannot be removed, so those of a former member become NaN.
+    static EXPORTED: Mutex<BTreeSet<u32>> = Mutex::new(BTreeSet::new());
     gauge!(PEER_LINKS).set(shared.peers.links() as f64);
-    for view in shared.peers.views() {
+    let (state, mut exported) = (shared.cluster.load(), EXPORTED.lock());
+    let mut views = shared.peers.views();
+    views.retain(|view| state.ring().is_member(view.node));
+    let before = std::mem::replace(&mut *exported, views.iter().map(|view| view.node.0).collect());
+    for node in before.difference(&exported) {
+        for name in [PEER_ALIVE, PEER_PHI, PEER_ROUND_TRIP_SECONDS, PEER_CLOCK_AHEAD_SECONDS] {
+            gauge!(name, "node" => node.to_string()).set(f64::NAN);
+        }
+    }
+    for view in views {
         let labels = [("node", view.node.0.to_string())];
         gauge!(PEER_ALIVE, &labels).set(if view.state == State::Alive { 1.0 } else { 0.0 });
         gauge!(PEER_PHI, &labels).set(view.phi);
@@ -276,6 +289,7 @@ fn describe_compaction() {
 fn describe() {
     replication::describe();
     repair::describe();
+    ring::describe();
     backup::describe();
     crate::metrics::describe();
     describe_compaction();

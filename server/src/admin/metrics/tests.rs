@@ -16,7 +16,22 @@ const TABLES: [(&str, &[&str]); 7] = [
     ("replication", &["repair_", "replication_", "keyspace_replication_"]),
     ("hints", &["hint"]),
     ("backup", &["backup_"]),
-    ("node", &["alarms", "build_", "clock_", "connections", "metadata_", "nodes", "peer_", "tls_", "uptime_", "wan_"]),
+    (
+        "node",
+        &[
+            "alarms",
+            "build_",
+            "clock_",
+            "connections",
+            "metadata_",
+            "nodes",
+            "peer_",
+            "ring_",
+            "tls_",
+            "uptime_",
+            "wan_",
+        ],
+    ),
 ];
 
 /// The type and help of each described metric, by name.

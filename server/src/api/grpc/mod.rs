@@ -19,6 +19,7 @@ mod guard;
 mod health;
 mod repair;
 mod restore;
+mod ring;
 mod roles;
 mod rules;
 mod schema;
@@ -37,6 +38,7 @@ use trefoil_proto::v1::data_server::DataServer;
 use trefoil_proto::v1::events_server::EventsServer;
 use trefoil_proto::v1::repair_server::RepairServer;
 use trefoil_proto::v1::restore_server::RestoreServer;
+use trefoil_proto::v1::ring_server::RingServer;
 use trefoil_proto::v1::roles_server::RolesServer;
 use trefoil_proto::v1::schema_server::SchemaServer;
 use trefoil_proto::v1::upgrade_server::UpgradeServer;
@@ -54,6 +56,7 @@ const SERVICES: &[&str] = &[
     "trefoil.v1.Schema",
     "trefoil.v1.Cql",
     "trefoil.v1.Cluster",
+    "trefoil.v1.Ring",
     "trefoil.v1.Roles",
     "trefoil.v1.Repair",
     "trefoil.v1.Restore",
@@ -82,6 +85,7 @@ pub(crate) fn routes(lane: Arc<Lane>, admin: Arc<Admin>, auth: Arc<Auth>, health
         .add_service(limited!(RolesServer::new(roles::RolesService(admin.clone()))))
         .add_service(limited!(ClusterServer::new(cluster::ClusterService(admin.clone()))))
         .add_service(limited!(EventsServer::new(events::EventsService(admin.clone()))))
+        .add_service(limited!(RingServer::new(ring::RingService(admin.clone()))))
         .add_service(limited!(ClockServer::new(clock::ClockService(admin.clone()))))
         .add_service(limited!(UpgradeServer::new(upgrade::UpgradeService(admin.clone()))))
         .add_service(limited!(RepairServer::new(repair::RepairService(admin.clone()))))

@@ -1,17 +1,17 @@
-//! `trefoil ring`: which node owns how much.
+//! `trefoil ring` without a subcommand: each node's share of the vnodes.
 
 use std::collections::BTreeMap;
 
 use serde_json::{Value as Json, json};
 use trefoil_proto::v1::Topology;
 
-use super::error::Result;
-use super::output::Align;
-use super::status::{cluster_id, epoch_json, liveness, state_name};
-use super::{Global, output};
+use crate::cli::error::Result;
+use crate::cli::output::Align;
+use crate::cli::status::{cluster_id, epoch_json, liveness, state_name};
+use crate::cli::{Global, output};
 
-/// Shows who owns what: each zone holds every vnode once.
-pub async fn run(global: &Global) -> Result<()> {
+/// Shows the owners of each zone's vnodes, and the replication of each keyspace.
+pub(super) async fn run(global: &Global) -> Result<()> {
     let topology = global.connect_for_status().await?.ring().await?;
     if global.json {
         return output::line(&as_json(&topology).to_string());
@@ -71,7 +71,7 @@ fn as_json(topology: &Topology) -> Json {
             "zone": node.zone,
             "client_address": node.client_address,
             "peer_address": node.peer_address,
-            "state": state_name(node.state()),
+            "state": state_name(node.state),
             "alive": node.alive,
         })
     });

@@ -1,0 +1,114 @@
+//! Plans, starts and aborts changes of the ring.
+//!
+//! No node remembers a plan that it has shown. A plan's ID is a hash of its entry, so any node can compute the plan again
+//! and start it only if it is the same.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::timeout;
+use tonic::Status;
+use trefoil::metadata::{ClusterState, Entry, Epoch, Level, Refusal, TopologyChange};
+use trefoil::model::Stamp;
+use trefoil::topology::Goal;
+use trefoil_proto::v1;
+
+use super::Admin;
+use super::ring_goal::Planned;
+use super::ring_preview::Planner;
+use super::schema::{PROPOSE_TIMEOUT, refused};
+use crate::auth::Call;
+use crate::clock;
+
+/// How long this node may take to reach an epoch that another node has.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
+
+impl Admin {
+    pub(crate) async fn plan_ring(&self, goal: v1::RingGoal) -> Result<v1::RingPlan, Status> {
+        Ok(self.planner(true).await?.plan(&goal).map_err(refusal)?.preview)
+    }
+
+    pub(crate) async fn apply_ring(
+        &self,
+        call: &Call,
+        request: v1::ApplyRingRequest,
+    ) -> Result<v1::RingStatus, Status> {
+        let (goal, expected) = (request.goal.unwrap_or_default(), request.plan_id);
+        let planner = self.planner(true).await?;
+        if !expected.is_empty() && planner.is_applied(&goal, &expected) {
+            let running = planner.state.plan().filter(|plan| goal.skip_backup && plan.id.to_string() == expected);
+            return match running {
+                Some(plan) => self.change(TopologyChange::SkipBackup { plan: plan.id }).await,
+                None => Ok(self.ring_status().await),
+            };
+        }
+        let Planned { mut change, preview } = planner.plan(&goal).map_err(refusal)?;
+        call.about(&preview.purpose);
+        if !expected.is_empty() && expected != preview.id {
+            return Err(Status::failed_precondition(
+                "this is not the plan that was shown, so nothing was started: the options, the ring or its live nodes \
+                 have changed; review the new plan",
+            ));
+        }
+        sign(&mut change, call);
+        if let TopologyChange::Start(start) = &mut change {
+            start.plan.skips_backup = goal.skip_backup;
+        }
+        self.change(change).await
+    }
+
+    pub(crate) async fn abort_ring(&self, call: &Call, id: &str) -> Result<v1::RingStatus, Status> {
+        let state = self.planner(false).await?.state;
+        let mut known = state.plan().into_iter().chain(state.ended_plan().map(|ended| &ended.plan));
+        let Some(plan) = known.find(|plan| plan.id.to_string() == id) else {
+            return Err(Status::not_found("no plan with this ID is running; see `trefoil ring status`"));
+        };
+        call.about(&plan.purpose);
+        self.change(TopologyChange::Abort { plan: plan.id }).await
+    }
+
+    /// The cost of the plan for an ALTER KEYSPACE, or why it is unsafe.
+    pub(super) async fn preview_goal(&self, goal: &Goal) -> Result<v1::RingPlan, String> {
+        let planner = self.planner(true).await.map_err(|status| status.message().to_owned())?;
+        Ok(planner.plan_move(goal, Default::default()).map_err(|refusal| refusal.to_string())?.preview)
+    }
+
+    /// Observes all members, and catches up with the newest of their states.
+    async fn planner(&self, with_sizes: bool) -> Result<Planner, Status> {
+        self.log().state().require_level(Level::TWO, "changing the ring").map_err(refusal)?;
+        let observations = self.driver.observe(with_sizes).await;
+        let newest = observations.values().map(|observation| observation.epoch).max().unwrap_or_default();
+        let (state, alive) = (self.state_at(newest).await?, Arc::clone(&self.shared().peers.alive()));
+        Ok(Planner { state, observations, alive, limits: self.driver.limits() })
+    }
+
+    async fn change(&self, change: TopologyChange) -> Result<v1::RingStatus, Status> {
+        let proposed = self.log().propose(Entry::Topology(change), PROPOSE_TIMEOUT).await;
+        let proposed = proposed.map_err(|error| refused(error, &self.log().state()).into_status())?;
+        self.state_at(proposed.epoch).await?;
+        Ok(self.ring_status().await)
+    }
+
+    /// A state that contains `epoch`.
+    async fn state_at(&self, epoch: Epoch) -> Result<Arc<ClusterState>, Status> {
+        let mut epochs = self.log().watch();
+        let reached = timeout(CATCH_UP_TIMEOUT, epochs.wait_for(|own| *own >= epoch)).await;
+        if reached.is_ok_and(|reached| reached.is_ok()) {
+            return Ok(self.log().state());
+        }
+        let node = self.cluster.node().0;
+        Err(Status::unavailable(format!("node {node} has not applied the latest metadata; try again")))
+    }
+}
+
+/// Records who starts a plan, and when.
+pub(super) fn sign(change: &mut TopologyChange, call: &Call) {
+    if let TopologyChange::Start(start) = change {
+        start.plan.started = Stamp(clock::wall_us());
+        start.plan.by = call.role().map_or_else(|| "an anonymous client".to_owned(), |role| format!("role {role}"));
+    }
+}
+
+fn refusal(refusal: Refusal) -> Status {
+    v1::Error::new(tonic::Code::FailedPrecondition, refusal.to_string(), v1::Outcome::NotApplied).into_status()
+}

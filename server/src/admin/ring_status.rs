@@ -1,0 +1,96 @@
+//! The progress of plans and replacements, and the alarm for those that cannot continue.
+
+use tokio::time::timeout;
+use trefoil::liveness::{State, View};
+use trefoil::metadata::{ClusterState, Level, Plan, PlanOutcome};
+use trefoil::model::NodeId;
+use trefoil::ring::{NodeState, Phase};
+use trefoil_proto::v1;
+
+use super::Admin;
+use super::fan_out::REPORT_TIMEOUT;
+use crate::coordinate::Shared;
+use crate::peers::epoch_to_proto;
+
+/// A plan is stuck once a node with data has been dead for this long, in seconds. A restart takes less.
+const STUCK_AFTER_S: u64 = 120;
+
+impl Admin {
+    pub(crate) async fn ring_status(&self) -> v1::RingStatus {
+        let state = self.log().state();
+        let status = changes(&state);
+        let is_busy = status.running.is_some() || !status.lost.is_empty();
+        let is_alive = |node: NodeId| self.shared().peers.alive().contains(&node);
+        // The driver may also be waiting to replace a dead node by itself.
+        let may_wait = is_busy || (state.level() >= Level::TWO && state.ring().data_nodes().any(|it| !is_alive(it.id)));
+        let waiting = match self.log().leader().filter(|leader| is_alive(*leader)) {
+            Some(_) if may_wait => self.first_wait().await,
+            None if is_busy => Some(v1::RingWait { node: 0, reason: "the metadata log has no leader".to_owned() }),
+            _ => None,
+        };
+        v1::RingStatus { waiting, ..status }
+    }
+
+    async fn first_wait(&self) -> Option<v1::RingWait> {
+        let progress = timeout(REPORT_TIMEOUT, self.driver.progress()).await.ok()?.ok()?;
+        progress.waiting.first().map(|waiting| v1::RingWait { node: waiting.node.0, reason: waiting.to_string() })
+    }
+}
+
+/// The status as far as it follows from the metadata.
+pub(super) fn changes(state: &ClusterState) -> v1::RingStatus {
+    let ring = state.ring();
+    let ended = state.ended_plan().map(|ended| v1::EndedPlan {
+        id: ended.plan.id.to_string(),
+        aborted: ended.outcome == PlanOutcome::Aborted,
+        purpose: ended.plan.purpose.clone(),
+    });
+    v1::RingStatus {
+        epoch: Some(epoch_to_proto(state.epoch())),
+        running: state.plan().map(|plan| running(state, plan)),
+        ended,
+        lost: ring.nodes().filter(|node| node.state == NodeState::Down).map(|node| node.id.0).collect(),
+        vnodes_to_rebuild: state.heirs().count() as u32,
+        waiting: None,
+        spares: ring.spares().map(|spare| spare.id.0).collect(),
+    }
+}
+
+fn running(state: &ClusterState, plan: &Plan) -> v1::RunningPlan {
+    let ring = state.ring();
+    let phases: Vec<Phase> = ring.vnodes().filter(|vnode| state.is_affected(*vnode)).map(|it| ring.phase(it)).collect();
+    let count = |phase| phases.iter().filter(|found| **found == phase).count() as u32;
+    v1::RunningPlan {
+        id: plan.id.to_string(),
+        purpose: plan.purpose.clone(),
+        started_at_us: plan.started.0,
+        started_by: plan.by.clone(),
+        aborting: plan.is_reversed,
+        vnodes_pending: count(Phase::Pending),
+        vnodes_copying: count(Phase::Learn),
+        vnodes_switching: count(Phase::Joint),
+        vnodes_done: count(Phase::Done),
+    }
+}
+
+/// The message of the alarm `ring_stuck`.
+pub(super) fn stuck_alarm(shared: &Shared) -> Option<String> {
+    stuck(&shared.cluster.load(), &shared.peers.views())
+}
+
+fn stuck(state: &ClusterState, views: &[View]) -> Option<String> {
+    let ring = state.ring();
+    let mut lost = ring.nodes().filter(|node| node.state == NodeState::Down);
+    if let Some(node) = lost.find(|node| ring.vnodes().any(|vnode| ring.owns(node.id, vnode))) {
+        let id = node.id.0;
+        return Some(format!("node {id} was declared lost but still owns vnodes; run `trefoil node replace {id}`"));
+    }
+    state.plan()?;
+    let is_needed = |view: &&View| ring.data_nodes().any(|node| node.id == view.node);
+    let mut needed = views.iter().filter(is_needed);
+    let dead = needed.find(|view| view.state != State::Alive && view.for_us >= STUCK_AFTER_S * 1_000_000)?;
+    let (id, seconds) = (dead.node.0, dead.for_us / 1_000_000);
+    Some(format!(
+        "a plan is running, but node {id} has been dead for {seconds} s; start or replace it, or run `trefoil ring abort`"
+    ))
+}

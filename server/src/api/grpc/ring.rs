@@ -1,0 +1,39 @@
+//! The gRPC service `Ring`.
+
+use std::sync::Arc;
+
+use tonic::{Request, Response, Status};
+use trefoil_proto::v1;
+use trefoil_proto::v1::ring_server::Ring;
+
+use super::guard;
+use crate::admin::Admin;
+
+pub(super) struct RingService(pub(super) Arc<Admin>);
+
+type Answer<T> = Result<Response<T>, Status>;
+
+#[tonic::async_trait]
+impl Ring for RingService {
+    async fn list_nodes(&self, _: Request<v1::ListNodesRequest>) -> Answer<v1::ListNodesResponse> {
+        Ok(Response::new(self.0.list_nodes().await))
+    }
+
+    async fn plan(&self, request: Request<v1::RingGoal>) -> Answer<v1::RingPlan> {
+        self.0.plan_ring(request.into_inner()).await.map(Response::new)
+    }
+
+    async fn apply(&self, request: Request<v1::ApplyRingRequest>) -> Answer<v1::RingStatus> {
+        let (call, request) = guard::open(request)?;
+        self.0.apply_ring(&call, request).await.map(Response::new)
+    }
+
+    async fn status(&self, _: Request<v1::RingStatusRequest>) -> Answer<v1::RingStatus> {
+        Ok(Response::new(self.0.ring_status().await))
+    }
+
+    async fn abort(&self, request: Request<v1::AbortRingRequest>) -> Answer<v1::RingStatus> {
+        let (call, request) = guard::open(request)?;
+        self.0.abort_ring(&call, &request.plan_id).await.map(Response::new)
+    }
+}
