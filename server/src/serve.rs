@@ -24,11 +24,11 @@ use crate::auth::Auth;
 use crate::config::{Config, ConfigError, Environment, LogConfig, LogFormat};
 use crate::coordinate::Shared;
 use crate::descriptors::Budget;
-use crate::huge_pages;
 use crate::net::connections;
 use crate::net::transport::Transport;
 use crate::node::{Node, NodeSettings, StartError};
 use crate::signal::StopSignals;
+use crate::{huge_pages, peers};
 
 /// Threads of the runtime that everything but the data path runs on.
 const CONTROL_THREADS: usize = 2;
@@ -139,6 +139,7 @@ async fn run(config: &Config, handle: &PrometheusHandle, stop_when: StopWhen) ->
             return Ok(());
         }
         () = &mut input => return Ok(()),
+        reason = peers::expelled() => return Err(StartError::from(trefoil::Error::invalid("cannot start", reason)).into()),
     };
     // Set once, here.
     let _ = parts.set(started.shared().clone());
@@ -152,6 +153,7 @@ async fn run(config: &Config, handle: &PrometheusHandle, stop_when: StopWhen) ->
     tokio::select! {
         signal = signals.next_signal() => tracing::info!(signal, "stopping"),
         () = &mut input => tracing::info!("standard input was closed; stopping"),
+        reason = peers::expelled() => tracing::error!("stopping: {reason}"),
     }
     health.set(Condition::Stopping);
     tokio::select! {

@@ -78,7 +78,7 @@ impl Planter {
                 node_id: sender,
                 level_max: trefoil::metadata::Level::NEWEST.0,
                 target_id: node,
-                address: None,
+                ..Default::default()
             };
             peer.call(request).await.unwrap();
         }

@@ -54,7 +54,7 @@ pub(crate) struct Files {
     waits_for_room: Arc<AtomicBool>,
 }
 
-/// How far Raft has come on this node. Nowhere on nodes that do not vote.
+/// How far Raft has come on this node. The default on a node that has never been a voter.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Position {
     pub(super) applied: Option<LogId>,

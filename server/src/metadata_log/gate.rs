@@ -11,13 +11,13 @@ use futures_util::future::join_all;
 use openraft::raft::{VoteRequest, VoteResponse};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
-use trefoil::metadata::Entry;
+use trefoil::metadata::{Entry, Voters};
 use trefoil::model::NodeId;
 use trefoil_proto::v1::CallKind;
 
 use super::files::Files;
 use super::raft_log::RaftLog;
-use super::recovery::{Answer, Permit, Recovery, Standing};
+use super::recovery::{Answer, Permit, Recoveries, Standing};
 use super::types::{Raft, Vote, VoterId};
 use super::wire::Wire;
 use super::{Timing, pull};
@@ -36,7 +36,6 @@ pub(super) struct DirectoryCheck {
 /// A voter's present restrictions.
 pub(super) struct Gate {
     permit: watch::Sender<Permit>,
-    check: watch::Sender<Option<DirectoryCheck>>,
     /// While the voter is suspect: the event that it waits for.
     waits_for: watch::Sender<Option<String>>,
     timing: Timing,
@@ -53,7 +52,7 @@ impl Gate {
     /// A gate that admits nothing until [`recover`] says so.
     pub(super) fn closed(is_suspect: bool, timing: Timing) -> Gate {
         let waits_for = watch::Sender::new(is_suspect.then(|| "the other voters have answered".to_owned()));
-        Gate { permit: watch::Sender::default(), check: watch::Sender::new(None), waits_for, timing }
+        Gate { permit: watch::Sender::default(), waits_for, timing }
     }
 
     pub(super) fn is_open(&self) -> bool {
@@ -67,11 +66,6 @@ impl Gate {
     /// Whether the voter has looked for evidence of lost state, and is not suspect.
     pub(super) fn is_intact(&self) -> bool {
         self.permit.borrow().follows && self.waits_for.borrow().is_none()
-    }
-
-    /// Lets [`recover`] begin.
-    pub(super) fn checked(&self, check: DirectoryCheck) {
-        self.check.send_replace(Some(check));
     }
 
     /// Passes a message that the permit allows. It waits a little for that, since Raft repeats a refused message at once.
@@ -89,27 +83,28 @@ pub(super) fn probe() -> VoteRequest<VoterId> {
 }
 
 /// Opens the gate step by step, and ends when it is open or Raft has stopped.
-pub(super) async fn recover(log: Arc<RaftLog>, raft: Raft, files: Files, gate: Arc<Gate>) -> Option<()> {
-    let check = (*gate.check.subscribe().wait_for(Option::is_some).await.ok()?)?;
+pub(super) async fn recover(log: Arc<RaftLog>, raft: Raft, gate: Arc<Gate>) -> Option<()> {
+    let check = log.directory_check().await?;
     let is_suspect = gate.waits_for().is_some() || check.is_older;
-    if log.voters().len() == 1 {
-        pull::adopt(log.held(), log.rpc(), &files, PROBE_TIMEOUT).await;
+    if log.held().state().voters().len() == 1 {
+        pull::adopt(log.held(), &**log.rpc(), PROBE_TIMEOUT).await;
     }
     let own = own_standing(&raft).await?;
-    let mut recovery = Recovery::new(log.id(), log.voters().len(), own, is_suspect, check.quorum_suffices);
+    let mut recovery = Recoveries::new(log.id(), own, is_suspect, check.quorum_suffices);
     let (mut is_marked, mut pause, mut nudged) = (false, gate.timing.birth_retry / 4, Instant::now());
     loop {
-        let round = probe_others(&log).await;
+        let voters = log.held().state().voter_sets().clone();
+        let round = probe_others(&log, &voters).await;
         let own = own_standing(&raft).await?;
-        let permit = recovery.record(own, round);
+        let permit = recovery.record(&voters, own, &round);
         if recovery.is_suspect() {
             // The alarm is raised before the mark is written, and cleared only after the mark is removed.
             if !permit.is_final {
-                report(&gate, waiting_for(&log, &recovery, &permit));
+                report(&gate, waiting_for(&recovery, &permit));
             }
             // A restart must not forget the suspicion. If the mark cannot be removed, the next start recovers once more.
             if permit.is_final || !is_marked {
-                is_marked = mark(&files, !permit.is_final).await;
+                is_marked = mark(log.files(), !permit.is_final).await;
             }
             if permit.is_final {
                 report(&gate, None);
@@ -144,21 +139,20 @@ fn answer(response: &VoteResponse<VoterId>) -> Answer {
     Answer { standing, is_intact: !response.vote_granted }
 }
 
-async fn probe_others(log: &RaftLog) -> BTreeMap<NodeId, Answer> {
+async fn probe_others(log: &RaftLog, voters: &Voters) -> BTreeMap<NodeId, Answer> {
     let ask = async |voter: NodeId| {
         let bytes = log.rpc().call(voter, CallKind::RaftVote, probe().encode(), PROBE_TIMEOUT).await.ok()?;
         Some((voter, answer(&Wire::decode(bytes).ok()?)))
     };
-    let others: Vec<NodeId> = log.voters().iter().copied().filter(|voter| *voter != log.id()).collect();
+    let others: Vec<NodeId> = voters.all().into_iter().filter(|voter| *voter != log.id()).collect();
     join_all(others.into_iter().map(ask)).await.into_iter().flatten().collect()
 }
 
-fn waiting_for(log: &RaftLog, recovery: &Recovery, permit: &Permit) -> Option<String> {
+fn waiting_for(recovery: &Recoveries, permit: &Permit) -> Option<String> {
     if permit.follows {
         return (!permit.is_final).then(|| "a leader has sent it the missing entries".to_owned());
     }
-    let silent = log.voters().iter().filter(|voter| **voter != log.id() && !recovery.has_heard(**voter));
-    let silent: Vec<String> = silent.map(|voter| format!("node {}", voter.0)).collect();
+    let silent: Vec<String> = recovery.silent().iter().map(|voter| format!("node {}", voter.0)).collect();
     Some(format!(
         "it has heard from {} (if they are lost permanently, restart this node with replication.start_alone = true)",
         silent.join(" and ")

@@ -18,15 +18,18 @@ use super::files::{Files, Position, Saved};
 /// Most entries kept for peers that are a little behind; who is further behind gets the whole state.
 const TAIL_ENTRIES_MAX: usize = 64;
 
-/// The state and its bytes on disk. Only one of Raft and the puller advances it, Raft where the node votes.
+/// The state and its bytes on disk. Both Raft and the puller advance it, with committed entries; the later state wins.
 pub(super) struct Held {
     me: NodeId,
     files: Files,
     state: ArcSwap<ClusterState>,
     epoch: watch::Sender<Epoch>,
     tail: Mutex<Tail>,
-    /// Held while the file `state` is written, since [`Held::pin`] writes it too.
-    writing: Mutex<()>,
+    /// Raft's position in the file `state`. Locked while that file is written.
+    position: Mutex<Position>,
+    /// Shared by the proposals in flight on this node. The puller yields to them: Raft has no verdict for an entry that
+    /// the puller has applied first.
+    pub(super) proposing: tokio::sync::RwLock<()>,
     /// The level of the last [`Held::pin`]. Readers do not wait for the disk.
     pinned: AtomicU32,
 }
@@ -44,7 +47,7 @@ pub(super) struct Advance {
 }
 
 impl Held {
-    pub(super) fn new(files: Files, saved: Saved) -> (Arc<Held>, Position) {
+    pub(super) fn new(files: Files, saved: Saved) -> Arc<Held> {
         let epoch = saved.state.epoch();
         let held = Held {
             me: saved.node,
@@ -52,10 +55,11 @@ impl Held {
             state: ArcSwap::from_pointee(saved.state),
             epoch: watch::Sender::new(epoch),
             tail: Mutex::new(Tail { from: epoch, entries: VecDeque::new() }),
-            writing: Mutex::new(()),
+            position: Mutex::new(saved.position),
+            proposing: tokio::sync::RwLock::new(()),
             pinned: AtomicU32::new(saved.pinned.0),
         };
-        (Arc::new(held), saved.position)
+        Arc::new(held)
     }
 
     pub(super) fn me(&self) -> NodeId {
@@ -66,47 +70,72 @@ impl Held {
         self.state.load_full()
     }
 
+    pub(super) fn position(&self) -> Position {
+        self.position.lock().clone()
+    }
+
     pub(super) fn watch(&self) -> watch::Receiver<Epoch> {
         self.epoch.subscribe()
     }
 
-    /// Reads a whole state that another node sent: one of another cluster is an error.
+    /// Reads a whole state that another node sent: one of another cluster or generation is an error.
     pub(super) fn read(&self, bytes: Bytes) -> Result<ClusterState> {
         let (state, own) = (ClusterState::decode(bytes)?, self.state().cluster());
         if state.cluster() != own {
             let reason = format!("it belongs to {}, but this node belongs to {own}", state.cluster());
             return Err(Error::invalid("state of a peer", reason));
         }
+        let (theirs, own) = (state.epoch().generation, self.state().epoch().generation);
+        if theirs != own {
+            let reason =
+                format!("it is of generation {theirs} of the metadata log, but this node has generation {own}");
+            return Err(Error::invalid("state of a peer", reason));
+        }
         Ok(state)
+    }
+
+    /// Rewrites the files `state` and `vote`, before Raft starts on them. Blocks on the disk.
+    pub(super) fn settle(&self) -> Result<()> {
+        let _writing = self.position.lock();
+        self.files.settle()
     }
 
     pub(super) fn advance(&self) -> Advance {
         Advance { state: self.state(), entries: Vec::new() }
     }
 
-    /// Makes what was advanced to durable, then visible. Blocks on the disk.
-    pub(super) fn publish(&self, advance: Advance, position: &Position) -> Result<()> {
-        self.write(position, &advance.state)?;
-        self.tail.lock().extend(advance.entries);
-        self.show(advance.state);
-        Ok(())
+    /// Makes the advanced state durable, then visible, unless a later one is held already. Only Raft passes a
+    /// `position`. Blocks on the disk.
+    pub(super) fn publish(&self, advance: Advance, position: Option<&Position>) -> Result<()> {
+        self.store(advance.state, Some(advance.entries), position)
     }
 
-    /// Makes a whole state durable, then visible, unless a later one is held already. Blocks on the disk.
-    pub(super) fn replace(&self, state: ClusterState, position: &Position) -> Result<()> {
+    /// The same for a whole state.
+    pub(super) fn replace(&self, state: ClusterState, position: Option<&Position>) -> Result<()> {
+        self.store(Arc::new(state), None, position)
+    }
+
+    fn store(
+        &self,
+        state: Arc<ClusterState>,
+        entries: Option<Vec<(u64, Bytes)>>,
+        position: Option<&Position>,
+    ) -> Result<()> {
+        let mut written = self.position.lock();
         let held = self.state();
-        let later = if state.epoch() > held.epoch() { Arc::new(state) } else { Arc::clone(&held) };
-        self.write(position, &later)?;
-        if !Arc::ptr_eq(&later, &held) {
-            *self.tail.lock() = Tail { from: later.epoch(), entries: VecDeque::new() };
-            self.show(later);
+        let is_later = state.epoch() > held.epoch();
+        // A Raft that has been stopped may still finish a write after its successor has started.
+        let position = position.filter(|position| position.applied >= written.applied).unwrap_or(&written).clone();
+        self.files.write_state(self.me, &position, if is_later { &state } else { &held }, self.pinned_level())?;
+        *written = position;
+        if is_later {
+            match entries {
+                Some(entries) => self.tail.lock().extend(entries, held.epoch().index),
+                None => *self.tail.lock() = Tail { from: state.epoch(), entries: VecDeque::new() },
+            }
+            self.show(state);
         }
         Ok(())
-    }
-
-    fn write(&self, position: &Position, state: &ClusterState) -> Result<()> {
-        let _writing = self.writing.lock();
-        self.files.write_state(self.me, position, state, self.pinned_level())
     }
 
     /// The level that a build must support to open the directory.
@@ -120,10 +149,9 @@ impl Held {
             let reason = format!("this build supports up to level {}", Level::NEWEST);
             return Err(Error::invalid(format!("cluster level {level}"), reason));
         }
-        let _writing = self.writing.lock();
+        let position = self.position.lock();
         if level > self.pinned_level() {
-            let saved = self.files.read_state()?.ok_or_else(|| Error::invalid("metadata/state", "it is missing"))?;
-            self.files.write_state(self.me, &saved.position, &saved.state, level)?;
+            self.files.write_state(self.me, &position, &self.state(), level)?;
             self.pinned.store(level.0, Ordering::Relaxed);
             tracing::info!(%level, "finishing an upgrade: builds below this level no longer open the data directory");
         }
@@ -152,8 +180,8 @@ impl Held {
 }
 
 impl Tail {
-    fn extend(&mut self, entries: Vec<(u64, Bytes)>) {
-        self.entries.extend(entries);
+    fn extend(&mut self, entries: Vec<(u64, Bytes)>, after: u64) {
+        self.entries.extend(entries.into_iter().filter(|(index, _)| *index > after));
         while self.entries.len() > TAIL_ENTRIES_MAX {
             if let Some((index, _)) = self.entries.pop_front() {
                 self.from.index = index;

@@ -78,7 +78,7 @@ impl RaftStateMachine<Types> for Machine {
             answers.push(Answer(verdict));
         }
         let (held, at) = (Arc::clone(&self.held), position.clone());
-        blocking(ErrorSubject::StateMachine, ErrorVerb::Write, move || held.publish(advance, &at)).await?;
+        blocking(ErrorSubject::StateMachine, ErrorVerb::Write, move || held.publish(advance, Some(&at))).await?;
         self.position = position;
         Ok(answers)
     }
@@ -95,7 +95,7 @@ impl RaftStateMachine<Types> for Machine {
         let position = Position { applied: meta.last_log_id, membership: meta.last_membership.clone() };
         let (held, at) = (Arc::clone(&self.held), position.clone());
         let subject = ErrorSubject::Snapshot(Some(meta.signature()));
-        blocking(subject, ErrorVerb::Write, move || held.replace(held.read(*snapshot)?, &at)).await?;
+        blocking(subject, ErrorVerb::Write, move || held.replace(held.read(*snapshot)?, Some(&at))).await?;
         self.position = position;
         Ok(())
     }

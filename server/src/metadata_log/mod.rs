@@ -7,7 +7,8 @@
 //! ```
 //!
 //! The voters, one node per zone and at most five, keep a Raft log. Every node, voter or not, persists the latest state
-//! it knows and serves from it without contacting another node.
+//! it knows and serves from it without contacting another node. The state names the voters: the leader changes them
+//! (`membership.rs`), and each node starts or stops Raft accordingly (`role.rs`).
 //!
 //! Invariants:
 //! - A state becomes visible only after it is durable on this node, and its epoch never decreases.
@@ -35,11 +36,13 @@ mod gate;
 mod held;
 mod log_store;
 mod machine;
+mod membership;
 mod network;
 mod propose;
 mod pull;
 mod raft_log;
 mod recovery;
+mod role;
 #[cfg(test)]
 mod tests;
 mod types;
@@ -151,7 +154,7 @@ pub struct Timing {
     pub election_min: Duration,
     /// For so long after a message of the leader nobody votes for another.
     pub election_max: Duration,
-    /// Between two questions of a node that does not vote whether there is news, if it hears of none.
+    /// Between two requests for newer metadata, while no peer is known to have any.
     pub pull: Duration,
     /// Between two rounds of asking the other members before birth.
     pub birth_retry: Duration,

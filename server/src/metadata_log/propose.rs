@@ -134,7 +134,11 @@ impl RaftLog {
                 let findings: Vec<String> = findings.iter().map(|(id, finding)| format!("{id} {finding}")).collect();
                 let waited_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
                 let findings = findings.join("; ");
-                return Err(ProposeError::Unavailable { voters: self.voters().len(), waited_ms, findings });
+                return Err(ProposeError::Unavailable {
+                    voters: self.held().state().voters().len(),
+                    waited_ms,
+                    findings,
+                });
             }
             sleep(ROUND_PAUSE).await;
         }
@@ -165,7 +169,8 @@ impl RaftLog {
     /// Asks all voters at once whom they follow; one that is silent delays nothing if the others agree.
     async fn find_leader(&self, findings: &mut BTreeMap<NodeId, String>) -> Option<NodeId> {
         let probe = |voter: NodeId| async move { (voter, self.ask(voter, &Bytes::new(), PROBE_TIMEOUT).await) };
-        let mut probes: FuturesUnordered<_> = self.voters().iter().map(|voter| probe(*voter)).collect();
+        let voters = self.held().state().voter_sets().all();
+        let mut probes: FuturesUnordered<_> = voters.iter().map(|voter| probe(*voter)).collect();
         let mut named: BTreeMap<NodeId, usize> = BTreeMap::new();
         while let Some((voter, answer)) = probes.next().await {
             match answer {
@@ -173,7 +178,7 @@ impl RaftLog {
                     findings.insert(voter, format!("reports {leader} as the leader"));
                     let count = named.entry(leader).or_default();
                     *count += 1;
-                    if *count > self.voters().len() / 2 {
+                    if *count > voters.len() / 2 {
                         return Some(leader);
                     }
                 }
@@ -185,7 +190,7 @@ impl RaftLog {
         named.into_iter().max_by_key(|(_, count)| *count).map(|(leader, _)| leader)
     }
 
-    async fn ask(&self, voter: NodeId, entry: &Bytes, wait: Duration) -> Result<Reply, CallError> {
+    pub(super) async fn ask(&self, voter: NodeId, entry: &Bytes, wait: Duration) -> Result<Reply, CallError> {
         if voter == self.id() {
             return Ok(self.propose_here(entry.clone(), wait).await);
         }
@@ -221,6 +226,7 @@ impl RaftLog {
         let left = until.saturating_duration_since(Instant::now());
         // An entry has no verdict, and no effect, at an index that an adopted state has used (`pull::adopt`).
         let write = async {
+            let _proposing = self.held().proposing.read().await;
             loop {
                 let written = raft.client_write(Proposal(entry.clone())).await?;
                 if let Some(verdict) = written.data.0 {

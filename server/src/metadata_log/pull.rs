@@ -1,4 +1,5 @@
-//! How nodes that do not vote follow: they fetch what they lack from any peer that has more.
+//! Fetches newer metadata from any peer that has it. This is how nodes that do not vote follow the log, and how a voter
+//! learns that it was replaced while it was away.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +13,7 @@ use trefoil::metadata::{ClusterState, Epoch};
 use trefoil::model::NodeId;
 use trefoil_proto::v1::CallKind;
 
-use super::files::{Files, Position};
+use super::Timing;
 use super::held::{Held, News};
 use crate::net::rpc::PeerRpc;
 
@@ -37,13 +38,21 @@ pub(super) fn read_question(bytes: Bytes) -> Result<Epoch> {
 pub(super) async fn follow(
     held: Arc<Held>,
     rpc: Arc<dyn PeerRpc>,
-    interval: Duration,
+    timing: Timing,
     mut heard: mpsc::Receiver<(NodeId, Epoch)>,
 ) {
     let mut turn = 0;
     loop {
-        let peer = match tokio::time::timeout(interval, heard.recv()).await {
+        let peer = match tokio::time::timeout(timing.pull, heard.recv()).await {
             Ok(Some((_, epoch))) if epoch <= held.state().epoch() => continue,
+            Ok(Some((peer, epoch))) if held.state().is_or_becomes_voter(held.me()) => {
+                // Raft is likely to deliver the entries in a moment.
+                tokio::time::sleep(timing.heartbeat * 2).await;
+                if epoch <= held.state().epoch() {
+                    continue;
+                }
+                peer
+            }
             Ok(Some((peer, _))) => peer,
             Ok(None) => return,
             Err(_) => {
@@ -54,7 +63,7 @@ pub(super) async fn follow(
                 }
             }
         };
-        if let Err(reason) = fetch(&held, &*rpc, peer, Position::default()).await {
+        if let Err(reason) = fetch(&held, &*rpc, peer).await {
             tracing::debug!(%peer, reason, "cannot fetch metadata from a peer");
         }
     }
@@ -68,8 +77,7 @@ pub(super) async fn furthest(held: &Held, rpc: &dyn PeerRpc, patience: Duration)
         let question = question.clone();
         async move { (peer, rpc.call(peer, CallKind::Metadata, question, patience).await) }
     };
-    let peers = own.ring().nodes().map(|node| node.id).filter(|id| *id != held.me());
-    let answers = join_all(peers.map(ask)).await;
+    let answers = join_all(peers(held).into_iter().map(ask)).await;
     let epoch_of = |answer: Bytes| match News::decode(answer)? {
         News::Nothing => Ok(own.epoch()),
         News::Entries(entries) => {
@@ -88,34 +96,34 @@ pub(super) async fn furthest(held: &Held, rpc: &dyn PeerRpc, patience: Duration)
 
 /// Takes over the latest state of the members that answer. For a cluster's only voter, before it leads: if its directory is
 /// an older copy, they alone have the later entries. Raft then skips as many entries as the state is ahead of its log.
-pub(super) async fn adopt(held: &Arc<Held>, rpc: &dyn PeerRpc, files: &Files, patience: Duration) {
+pub(super) async fn adopt(held: &Arc<Held>, rpc: &dyn PeerRpc, patience: Duration) {
     loop {
         let (peer, epoch) = furthest(held, rpc, patience).await;
         if epoch <= held.state().epoch() {
             return;
         }
-        let fetched = match files.read_state() {
-            Ok(saved) => fetch(held, rpc, peer, saved.map(|saved| saved.position).unwrap_or_default()).await,
-            Err(error) => Err(error.to_string()),
-        };
-        if let Err(reason) = fetched {
+        if let Err(reason) = fetch(held, rpc, peer).await {
             tracing::warn!(%peer, reason, "cannot fetch newer metadata from a peer; retrying");
             tokio::time::sleep(patience).await;
         }
     }
 }
 
-fn next_peer(held: &Held, turn: usize) -> Option<NodeId> {
+fn peers(held: &Held) -> Vec<NodeId> {
     let state = held.state();
-    let peers: Vec<NodeId> = state.ring().nodes().map(|node| node.id).filter(|id| *id != held.me()).collect();
+    state.ring().nodes().map(|node| node.id).filter(|id| *id != held.me() && !state.is_expelled(*id)).collect()
+}
+
+fn next_peer(held: &Held, turn: usize) -> Option<NodeId> {
+    let peers = peers(held);
     peers.get(turn % peers.len().max(1)).copied()
 }
 
-async fn fetch(held: &Arc<Held>, rpc: &dyn PeerRpc, peer: NodeId, position: Position) -> Result<(), String> {
+async fn fetch(held: &Arc<Held>, rpc: &dyn PeerRpc, peer: NodeId) -> Result<(), String> {
     let question = question(held.state().epoch());
     let answer = rpc.call(peer, CallKind::Metadata, question, ANSWER_TIMEOUT).await.map_err(|e| e.to_string())?;
     let held = Arc::clone(held);
-    let taken = tokio::task::spawn_blocking(move || take(&held, answer, &position)).await;
+    let taken = tokio::task::spawn_blocking(move || take(&held, answer)).await;
     match taken {
         Ok(Ok(())) => Ok(()),
         Ok(Err(error)) => {
@@ -127,7 +135,8 @@ async fn fetch(held: &Arc<Held>, rpc: &dyn PeerRpc, peer: NodeId, position: Posi
     }
 }
 
-fn take(held: &Held, answer: Bytes, position: &Position) -> Result<()> {
+fn take(held: &Held, answer: Bytes) -> Result<()> {
+    let Ok(_no_proposals) = held.proposing.try_write() else { return Ok(()) };
     match News::decode(answer)? {
         News::Nothing => Ok(()),
         News::Entries(entries) => {
@@ -135,8 +144,8 @@ fn take(held: &Held, answer: Bytes, position: &Position) -> Result<()> {
             for (index, bytes) in entries {
                 advance.apply(index, bytes)?;
             }
-            if advance.is_empty() { Ok(()) } else { held.publish(advance, position) }
+            if advance.is_empty() { Ok(()) } else { held.publish(advance, None) }
         }
-        News::State(bytes) => held.replace(held.read(bytes)?, position),
+        News::State(bytes) => held.replace(held.read(bytes)?, None),
     }
 }

@@ -1,16 +1,14 @@
 //! [`MetadataLog`] on Raft: the parts put together.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use arc_swap::ArcSwapOption;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use openraft::error::{Fatal, InitializeError, RaftError};
 use openraft::raft::{AppendEntriesRequest, VoteRequest};
-use openraft::{Config, EmptyNode, RaftMetrics, SnapshotPolicy};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Mutex, mpsc, watch};
 use tokio::task::JoinHandle;
 use trefoil::metadata::{ClusterState, Entry, Epoch, Level};
 use trefoil::model::NodeId;
@@ -18,46 +16,39 @@ use trefoil::{Error, Result};
 use trefoil_proto::v1::{CallKind, PinLevelCall};
 
 use super::files::{Files, Saved};
-use super::gate::{self, DirectoryCheck, Gate};
+use super::gate::{self, DirectoryCheck};
 use super::held::Held;
-use super::log_store::LogStore;
-use super::machine::Machine;
-use super::network::Network;
 use super::recovery::Standing;
-use super::types::{Raft, Types, Vote, VoterId};
+use super::role::{self, Voter};
+use super::types::{Raft, Types, VoterId};
 use super::wire::{SnapshotMessage, Wire};
-use super::{MetadataLog, ProposeError, Proposed, Timing, propose, pull, voters};
+use super::{MetadataLog, ProposeError, Proposed, Timing, propose, pull};
 use crate::net::rpc::{CallError, PeerRpc};
 
-/// The node that decides the birth of a cluster: the first of the initial members.
-const FOUNDER: NodeId = NodeId(1);
-/// Entries after which Raft may forget those that the state contains.
-const SNAPSHOT_EVERY_ENTRIES: u64 = 500;
-/// Entries that a voter keeps for voters that are a little behind.
-const KEPT_ENTRIES: u64 = 200;
 /// Peers that are heard of while a fetch is under way.
 const HEARD_MAX: usize = 8;
 
 /// This node's part in the metadata log.
 pub struct RaftLog {
     held: Arc<Held>,
+    files: Files,
     rpc: Arc<dyn PeerRpc>,
-    voters: BTreeSet<NodeId>,
-    part: Part,
+    timing: Timing,
+    /// Present while the state names this node as a voter, current or next.
+    voter: ArcSwapOption<Voter>,
+    /// The tasks of every role. Locked while `voter` changes, so that a shutdown never interrupts that.
+    tasks: Mutex<Vec<JoinHandle<()>>>,
+    heard: mpsc::Sender<(NodeId, Epoch)>,
+    check: watch::Sender<Option<DirectoryCheck>>,
     dropped_out: Arc<OnceLock<String>>,
-}
-
-/// What a node does for the log.
-enum Part {
-    Voter { raft: Raft, files: Files, gate: Arc<Gate>, recovery: OnceLock<JoinHandle<Option<()>>> },
-    Follower { heard: mpsc::Sender<(NodeId, Epoch)>, task: JoinHandle<()> },
 }
 
 impl RaftLog {
     /// Stands for election until there is a leader, in the first term of a cluster: everybody waits for one, and nobody
     /// has heard of another. Waits longer from time to time, from `first` to `longest`.
     pub(crate) async fn campaign(&self, first: Duration, longest: Duration) {
-        let Part::Voter { raft, gate, .. } = &self.part else { return };
+        let Some(voter) = self.voter.load_full() else { return };
+        let Voter { raft, gate, .. } = &*voter;
         let mut pause = first;
         while gate.is_open() && raft.metrics().borrow().current_leader.is_none() {
             // A refusal says that Raft has stopped: then nothing is left to be won.
@@ -76,41 +67,45 @@ impl RaftLog {
         rpc: Arc<dyn PeerRpc>,
         timing: Timing,
     ) -> Result<Arc<RaftLog>> {
-        let voters = voters(saved.state.ring());
-        let (held, position) = Held::new(files.clone(), saved);
-        let dropped_out = Arc::<OnceLock<String>>::default();
-        let part = if voters.contains(&held.me()) {
-            let gate = Arc::new(prepare_start(&files, &held, timing)?);
-            let store = LogStore::open(files.clone())?;
-            let machine = Machine::new(Arc::clone(&held), position);
-            let config = Arc::new(Config { enable_elect: gate.is_open(), ..raft_config(&held.state(), timing)? });
-            let network = Network(Arc::clone(&rpc));
-            let raft = Raft::new(held.me().into(), config, network, store, machine).await.map_err(not_started)?;
-            tokio::spawn(notice_end(raft.metrics(), Arc::clone(&dropped_out)));
-            if held.me() == FOUNDER && gate.is_open() {
-                found(&raft, &voters).await?;
-            }
-            files.wait_for_room(true);
-            Part::Voter { raft, files, gate, recovery: OnceLock::new() }
-        } else {
-            let (heard, news) = mpsc::channel(HEARD_MAX);
-            let task = tokio::spawn(pull::follow(Arc::clone(&held), Arc::clone(&rpc), timing.pull, news));
-            Part::Follower { heard, task }
-        };
-        let log = Arc::new(RaftLog { held, rpc, voters, part, dropped_out });
-        if let Part::Voter { raft, files, gate, recovery } = &log.part
-            && !gate.is_open()
-        {
-            recovery
-                .get_or_init(|| tokio::spawn(gate::recover(log.clone(), raft.clone(), files.clone(), gate.clone())));
-        }
+        // A node's first handshake comes after its first start is in the log, so there is no result to wait for.
+        let check = watch::Sender::new((!saved.state.has_started(saved.node)).then(DirectoryCheck::default));
+        let held = Held::new(files.clone(), saved);
+        let (heard, news) = mpsc::channel(HEARD_MAX);
+        let (voter, tasks, dropped_out) = Default::default();
+        let log = Arc::new(RaftLog { held, files, rpc, timing, voter, tasks, heard, check, dropped_out });
+        log.switch_role().await?;
+        let pulling = tokio::spawn(pull::follow(log.held.clone(), log.rpc.clone(), timing, news));
+        *log.tasks.lock().await = vec![pulling, tokio::spawn(role::follow_state(log.clone()))];
         Ok(log)
+    }
+
+    /// Starts or stops Raft if the state calls for it. If so, returns whether Raft runs now.
+    pub(super) async fn switch_role(self: &Arc<Self>) -> Result<Option<bool>> {
+        let _switching = self.tasks.lock().await;
+        let votes = self.held.state().is_or_becomes_voter(self.id());
+        match (votes, self.voter.load_full()) {
+            (true, None) => self.voter.store(Some(Arc::new(Voter::start(self).await?))),
+            (false, Some(_)) => self.stop_voting().await,
+            _ => return Ok(None),
+        }
+        Ok(Some(votes))
+    }
+
+    async fn stop_voting(&self) {
+        if let Some(voter) = self.voter.swap(None) {
+            voter.stop(&self.files).await;
+        }
     }
 
     /// Why this voter does not vote, while it recovers from a data directory that may be an older copy.
     pub(crate) fn recovery(&self) -> Option<String> {
-        let Part::Voter { gate, .. } = &self.part else { return None };
-        gate.waits_for().map(|event| gate::explain(&event))
+        self.voter.load_full()?.gate.waits_for().map(|event| gate::explain(&event))
+    }
+
+    /// Waits for [`MetadataLog::directory_checked`].
+    pub(super) async fn directory_check(&self) -> Option<DirectoryCheck> {
+        let mut check = self.check.subscribe();
+        *check.wait_for(Option::is_some).await.ok()?
     }
 
     /// Why this node votes no more and follows no more though it should: set if that happens, and then until a restart.
@@ -134,27 +129,26 @@ impl RaftLog {
         &self.held
     }
 
-    pub(super) fn rpc(&self) -> &dyn PeerRpc {
-        &*self.rpc
+    pub(super) fn rpc(&self) -> &Arc<dyn PeerRpc> {
+        &self.rpc
     }
 
-    pub(super) fn voters(&self) -> &BTreeSet<NodeId> {
-        &self.voters
+    pub(super) fn files(&self) -> &Files {
+        &self.files
     }
 
-    pub(super) fn raft(&self) -> Option<&Raft> {
-        match &self.part {
-            Part::Voter { raft, .. } => Some(raft),
-            Part::Follower { .. } => None,
-        }
+    pub(super) fn timing(&self) -> Timing {
+        self.timing
+    }
+
+    pub(super) fn raft(&self) -> Option<Raft> {
+        self.voter.load_full().map(|voter| voter.raft.clone())
     }
 
     pub(super) fn hear(&self, peer: NodeId, epoch: Epoch) {
-        if let Part::Follower { heard, .. } = &self.part
-            && epoch > self.held.state().epoch()
-        {
+        if epoch > self.held.state().epoch() {
             // A full queue means that a fetch is under way, or about to be, which brings this news too.
-            heard.try_send((peer, epoch)).ok();
+            self.heard.try_send((peer, epoch)).ok();
         }
     }
 
@@ -182,9 +176,10 @@ impl RaftLog {
 
     async fn answer_voter(&self, kind: CallKind, body: Bytes) -> Result<Bytes, CallError> {
         let garbled = |error: Error| CallError::Refused(error.to_string());
-        let Part::Voter { raft, gate, .. } = &self.part else {
+        let Some(voter) = self.voter.load_full() else {
             return Err(CallError::Refused(format!("{} is not a voter", self.id())));
         };
+        let Voter { raft, gate, .. } = &*voter;
         match kind {
             CallKind::RaftAppend => {
                 let request: AppendEntriesRequest<Types> = Wire::decode(body).map_err(garbled)?;
@@ -218,72 +213,8 @@ impl RaftLog {
     }
 }
 
-/// Prepares a voter's files for its start, and returns the gate that it starts with.
-fn prepare_start(files: &Files, held: &Held, timing: Timing) -> Result<Gate> {
-    if held.state().ring().nodes().count() == 1 {
-        return Ok(Gate::open(timing));
-    }
-    // Raft would resume a former leader in its old term, where it could give used log ids to new entries.
-    let me = VoterId::from(held.me());
-    if let Some(vote) = files.read_vote()?.filter(|vote| vote.committed && vote.leader_id.node_id == me) {
-        files.write_vote(&Vote { committed: false, ..vote })?;
-    }
-    // The cluster is still forming if this node's first start is not in the log. Its handshake comes after that entry.
-    let is_new = !held.state().has_started(held.me());
-    let is_suspect = files.is_suspect(is_new)?;
-    files.mark_suspect(is_suspect)?;
-    let gate = if is_new && !is_suspect { Gate::open(timing) } else { Gate::closed(is_suspect, timing) };
-    if is_new {
-        gate.checked(DirectoryCheck::default());
-    }
-    Ok(gate)
-}
-
 fn refused(error: impl std::fmt::Display) -> CallError {
     CallError::Refused(error.to_string())
-}
-
-fn not_started(error: impl std::fmt::Display) -> Error {
-    Error::invalid("metadata log", error.to_string())
-}
-
-/// Waits for the end of Raft, and says so if nobody asked for it: it stops for good at the first failure of its files,
-/// and whatever is asked of it from then on is refused.
-async fn notice_end(mut metrics: watch::Receiver<RaftMetrics<VoterId, EmptyNode>>, dropped_out: Arc<OnceLock<String>>) {
-    let ended = metrics.wait_for(|now| now.running_state.is_err()).await;
-    let cause = match ended.map(|last| last.running_state.clone()) {
-        Ok(Ok(()) | Err(Fatal::Stopped)) => return,
-        Ok(Err(fatal)) => fatal.to_string(),
-        Err(_) => "the Raft task exited".to_owned(),
-    };
-    let text = format!("the metadata log has stopped on this node: {cause}; check the disk, then restart the node");
-    tracing::error!("{text}");
-    dropped_out.get_or_init(|| text);
-}
-
-/// Gives a new log its voters. Only ever done by the founder, so that no second log can begin beside the first.
-async fn found(raft: &Raft, voters: &BTreeSet<NodeId>) -> Result<()> {
-    let members: BTreeMap<VoterId, EmptyNode> = voters.iter().map(|id| (VoterId::from(*id), EmptyNode {})).collect();
-    match raft.initialize(members).await {
-        Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
-        Err(error) => Err(not_started(error)),
-    }
-}
-
-fn raft_config(state: &ClusterState, timing: Timing) -> Result<Config> {
-    let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
-    let config = Config {
-        cluster_name: state.name().into(),
-        heartbeat_interval: millis(timing.heartbeat),
-        election_timeout_min: millis(timing.election_min),
-        election_timeout_max: millis(timing.election_max),
-        install_snapshot_timeout: 10_000,
-        snapshot_policy: SnapshotPolicy::LogsSinceLast(SNAPSHOT_EVERY_ENTRIES),
-        max_in_snapshot_log_to_keep: KEPT_ENTRIES,
-        replication_lag_threshold: SNAPSHOT_EVERY_ENTRIES * 2,
-        ..Config::default()
-    };
-    config.validate().map_err(not_started)
 }
 
 impl MetadataLog for RaftLog {
@@ -292,10 +223,7 @@ impl MetadataLog for RaftLog {
     }
 
     fn leader(&self) -> Option<NodeId> {
-        match &self.part {
-            Part::Voter { raft, .. } => raft.metrics().borrow().current_leader.map(NodeId::from),
-            Part::Follower { .. } => None,
-        }
+        self.raft()?.metrics().borrow().current_leader.map(NodeId::from)
     }
 
     fn state(&self) -> Arc<ClusterState> {
@@ -319,9 +247,7 @@ impl MetadataLog for RaftLog {
     }
 
     fn directory_checked(&self, is_older: bool, quorum_suffices: bool) {
-        if let Part::Voter { gate, .. } = &self.part {
-            gate.checked(DirectoryCheck { is_older, quorum_suffices });
-        }
+        self.check.send_replace(Some(DirectoryCheck { is_older, quorum_suffices }));
     }
 
     fn handle(&self, kind: CallKind, body: Bytes) -> BoxFuture<'_, Result<Bytes, CallError>> {
@@ -330,16 +256,11 @@ impl MetadataLog for RaftLog {
 
     fn shutdown(&self) -> BoxFuture<'_, ()> {
         async move {
-            match &self.part {
-                Part::Voter { raft, files, recovery, .. } => {
-                    recovery.get().inspect(|task| task.abort());
-                    files.wait_for_room(false);
-                    if let Err(error) = raft.shutdown().await {
-                        tracing::warn!(%error, "the metadata log did not stop cleanly");
-                    }
-                }
-                Part::Follower { task, .. } => task.abort(),
-            }
+            // Ends a write that waits for disk space.
+            self.files.wait_for_room(false);
+            let tasks = self.tasks.lock().await;
+            tasks.iter().for_each(JoinHandle::abort);
+            self.stop_voting().await;
         }
         .boxed()
     }

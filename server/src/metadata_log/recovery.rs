@@ -8,9 +8,12 @@
 //! A voter with evidence of a restored directory is *suspect*. It takes no part at all until so many voters have answered
 //! that one of them was in every quorum it can have been in. Any other voter goes by those that answer at present, so that
 //! an ordinary restart needs no more than a quorum. See `docs/decisions/0033`.
+//!
+//! While the voters change, a suspect voter must satisfy this for the current set and for the next.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use trefoil::metadata::Voters;
 use trefoil::model::NodeId;
 
 use super::types::{LogId, VoterId};
@@ -44,16 +47,25 @@ pub(super) struct Permit {
     pub(super) is_final: bool,
 }
 
-/// One voter's recovery, from its start until [`Permit::is_final`].
+/// One voter's recovery in one set of voters, from its start until [`Permit::is_final`].
 #[derive(Debug)]
 pub(super) struct Recovery {
-    me: NodeId,
     voters: usize,
     last_at_start: Option<LogId>,
     is_suspect: bool,
     /// The operator has said that the missing voters will not return.
     quorum_suffices: bool,
     answers: BTreeMap<NodeId, Answer>,
+}
+
+/// One voter's recovery in each set of voters that it belongs to. The sets may change meanwhile.
+#[derive(Debug)]
+pub(super) struct Recoveries {
+    me: NodeId,
+    at_start: Standing,
+    is_suspect: bool,
+    quorum_suffices: bool,
+    by_set: BTreeMap<BTreeSet<NodeId>, Recovery>,
 }
 
 impl Standing {
@@ -74,6 +86,20 @@ impl Permit {
         Permit { floor: Standing::default(), follows: true, votes: true, campaigns: true, is_final: true }
     }
 
+    /// The permit that allows only the actions that both allow.
+    fn intersect(self, other: Permit) -> Permit {
+        Permit {
+            floor: Standing {
+                ballot: self.floor.ballot.max(other.floor.ballot),
+                last: self.floor.last.max(other.floor.last),
+            },
+            follows: self.follows && other.follows,
+            votes: self.votes && other.votes,
+            campaigns: self.campaigns && other.campaigns,
+            is_final: self.is_final && other.is_final,
+        }
+    }
+
     /// Whether entries and snapshots of this leader are accepted.
     pub(super) fn follows(&self, leader: Ballot) -> bool {
         self.follows && leader >= self.floor.ballot
@@ -85,22 +111,49 @@ impl Permit {
     }
 }
 
-impl Recovery {
-    pub(super) fn new(me: NodeId, voters: usize, own: Standing, is_suspect: bool, quorum_suffices: bool) -> Recovery {
-        Recovery { me, voters, last_at_start: own.last, is_suspect, quorum_suffices, answers: BTreeMap::new() }
+impl Recoveries {
+    pub(super) fn new(me: NodeId, at_start: Standing, is_suspect: bool, quorum_suffices: bool) -> Recoveries {
+        Recoveries { me, at_start, is_suspect, quorum_suffices, by_set: BTreeMap::new() }
     }
 
     pub(super) fn is_suspect(&self) -> bool {
         self.is_suspect
     }
 
-    pub(super) fn has_heard(&self, voter: NodeId) -> bool {
-        self.answers.contains_key(&voter)
+    /// The other voters that have not answered.
+    pub(super) fn silent(&self) -> BTreeSet<NodeId> {
+        let sets = self.by_set.iter();
+        let silent = sets.flat_map(|(set, recovery)| set.iter().filter(|voter| !recovery.answers.contains_key(voter)));
+        silent.copied().filter(|voter| *voter != self.me).collect()
+    }
+
+    /// Takes in one round of answers from `voters`. `own` must have been read after them.
+    pub(super) fn record(&mut self, voters: &Voters, own: Standing, round: &BTreeMap<NodeId, Answer>) -> Permit {
+        self.is_suspect |= round.values().any(|answer| answer.standing.proves_loss(self.me, &own));
+        self.by_set.retain(|known, _| voters.sets().any(|set| set == known));
+        let Recoveries { me, at_start, is_suspect, quorum_suffices, .. } = *self;
+        let permits = voters.sets().filter(|set| set.contains(&me)).map(|set| {
+            let fresh = || Recovery::new(set.len(), at_start, is_suspect, quorum_suffices);
+            let recovery = self.by_set.entry(set.clone()).or_insert_with(fresh);
+            recovery.is_suspect = is_suspect;
+            recovery.record(own, set.iter().filter_map(|voter| Some((*voter, *round.get(voter)?))).collect())
+        });
+        let permit = match is_suspect {
+            true => permits.reduce(Permit::intersect),
+            // Raft may be using either set, and needs no more than a quorum of that one.
+            false => permits.max_by_key(|permit| (permit.is_final, permit.campaigns, permit.votes)),
+        };
+        permit.unwrap_or_default()
+    }
+}
+
+impl Recovery {
+    pub(super) fn new(voters: usize, own: Standing, is_suspect: bool, quorum_suffices: bool) -> Recovery {
+        Recovery { voters, last_at_start: own.last, is_suspect, quorum_suffices, answers: BTreeMap::new() }
     }
 
     /// Takes in one round of answers. `own` must have been read after them.
     pub(super) fn record(&mut self, own: Standing, round: BTreeMap<NodeId, Answer>) -> Permit {
-        self.is_suspect |= round.values().any(|answer| answer.standing.proves_loss(self.me, &own));
         let is_strict = self.is_suspect && !self.quorum_suffices;
         if !is_strict {
             self.answers.clear();

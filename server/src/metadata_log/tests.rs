@@ -8,7 +8,7 @@ use std::time::Instant;
 use openraft::testing::{StoreBuilder, Suite};
 use openraft::{CommittedLeaderId, EntryPayload};
 use trefoil::codec::frame::put_frame;
-use trefoil::metadata::{Birth, Member, Reason, birth};
+use trefoil::metadata::{Birth, Member, Reason, Voters, birth};
 use trefoil::model::{DropKeyspace, VnodeBits};
 use trefoil::ring::Zone;
 use trefoil::vfs::Vfs;
@@ -34,6 +34,10 @@ const WAIT: Duration = Duration::from_secs(10);
 
 async fn propose(log: &RaftLog, entry: Entry) -> Proposed {
     log.propose(entry, WAIT).await.unwrap()
+}
+
+fn ids(numbers: &[u32]) -> std::collections::BTreeSet<NodeId> {
+    numbers.iter().copied().map(NodeId).collect()
 }
 
 fn keyspaces(log: &RaftLog) -> Vec<String> {
@@ -231,8 +235,8 @@ impl StoreBuilder<Types, LogStore, Machine, ()> for Fresh {
         let (_, files) = directory();
         let store = LogStore::open(files.clone()).unwrap();
         files.begin(NodeId(1), &seed(&[("eu", "a")])).unwrap();
-        let (held, position) = Held::new(files.clone(), files.read_state().unwrap().unwrap());
-        Ok(((), store, Machine::new(held, position)))
+        let held = Held::new(files.clone(), files.read_state().unwrap().unwrap());
+        Ok(((), store, Machine::new(held, Position::default())))
     }
 }
 

@@ -35,7 +35,8 @@ impl AddressBook {
 
     fn envelope(&self, target: Option<NodeId>) -> Envelope {
         let level = self.handler.log().map_or(Level::ONE, |log| log.state().level());
-        Envelope { target, level, announcement: self.handler.addresses().own_message() }
+        let generation = self.handler.log().map(|log| log.state().epoch().generation);
+        Envelope { target, level, generation, announcement: self.handler.addresses().own_message() }
     }
 
     fn address(&self, node: NodeId) -> Option<String> {

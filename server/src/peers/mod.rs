@@ -11,6 +11,7 @@
 mod addresses;
 mod agreement;
 mod clocks;
+mod expulsion;
 mod hearsay;
 mod heartbeat;
 mod level;
@@ -41,6 +42,7 @@ use crate::net::transport::Transport;
 use agreement::Agreement;
 
 pub(crate) use addresses::Addresses;
+pub(crate) use expulsion::expelled;
 pub use link::{Link, LinkEvents, run_link};
 pub use queue::{ITEM_BYTES_MAX, OutgoingReplies, ReplyQueue};
 pub(crate) use rpc::Envelope;

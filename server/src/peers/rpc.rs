@@ -14,7 +14,7 @@ use trefoil_proto::v1::peer_client::PeerClient as Stub;
 use trefoil_proto::{MESSAGE_BYTES_MAX, v1};
 
 use super::target::{check_answer, is_misdirected};
-use super::transfer;
+use super::{expulsion, transfer};
 use crate::net::dial::{connector, endpoint};
 use crate::net::transport::Transport;
 
@@ -55,6 +55,8 @@ pub(crate) struct Envelope {
     pub(crate) target: Option<NodeId>,
     /// The cluster level. Above the first, an answer must name its sender.
     pub(crate) level: Level,
+    /// The generation of the caller's metadata, once it has any.
+    pub(crate) generation: Option<u32>,
     /// The caller's addresses.
     pub(crate) announcement: Option<v1::NodeAddress>,
 }
@@ -73,7 +75,7 @@ impl PeerClient {
         body: Bytes,
         timeout: Duration,
     ) -> Result<Bytes, Status> {
-        let envelope = Envelope { target: None, level: Level::ONE, announcement: None };
+        let envelope = Envelope { target: None, level: Level::ONE, generation: None, announcement: None };
         self.call_node(caller, envelope, address, kind, body, timeout).await
     }
 
@@ -81,7 +83,7 @@ impl PeerClient {
     pub(crate) async fn call_node(
         &self,
         caller: &Caller,
-        Envelope { target, level, announcement }: Envelope,
+        Envelope { target, level, generation, announcement }: Envelope,
         address: &str,
         kind: v1::CallKind,
         body: Bytes,
@@ -95,6 +97,7 @@ impl PeerClient {
             level_max: Level::NEWEST.0,
             target_id: target.map_or(0, |node| node.0),
             address: announcement,
+            generation,
         };
         let destination = (target, address.to_owned(), kind == v1::CallKind::Stream);
         let answer = send(self.channel(&destination)?, address, request, timeout).await.and_then(|response| {
@@ -104,7 +107,7 @@ impl PeerClient {
         if answer.as_ref().is_err_and(is_misdirected) {
             self.channels.lock().remove(&destination);
         }
-        answer
+        answer.inspect_err(expulsion::notice)
     }
 
     fn channel(&self, key: &Destination) -> Result<Channel, Status> {

@@ -17,7 +17,7 @@ use uuid::Uuid;
 use super::heartbeat::{Heartbeats, in_step};
 use super::queue::{Outbox, ReplyQueue};
 use super::wan::{WanSender, count_call};
-use super::{PROTOCOL_MAX, PROTOCOL_MIN, epoch_from_proto, level, link, target};
+use super::{PROTOCOL_MAX, PROTOCOL_MIN, epoch_from_proto, expulsion, level, link, target};
 use crate::net::remote::Remote;
 
 /// What the node does with what peers ask.
@@ -108,6 +108,7 @@ impl<E: PeerEvents> Peer for PeerService<E> {
         let ours = v1::Hello { address: self.events.announcement(), ..self.events.hello()? };
         target::check_target(theirs.target_id, Some(NodeId(ours.node_id)))?;
         check_hello(&theirs, &ours).map_err(Status::failed_precondition)?;
+        check_not_expelled(&*self.events, &theirs)?;
         if !self.events.is_member(NodeId(theirs.node_id)) {
             let text =
                 format!("node {} is not a member of the cluster according to node {}", theirs.node_id, ours.node_id);
@@ -143,6 +144,9 @@ impl<E: PeerEvents> Peer for PeerService<E> {
         level::check(request.node_id, request.level_max, self.events.level().0).map_err(Status::failed_precondition)?;
         let caller = NodeId(request.node_id);
         let is_of_this_cluster = self.events.cluster().is_some_and(|ours| request.cluster_id == ours.as_bytes()[..]);
+        if let Some(state) = self.events.metadata().filter(|_| is_of_this_cluster) {
+            expulsion::check(&state, caller, request.generation)?;
+        }
         if is_of_this_cluster && self.events.is_member(caller) {
             request.address.into_iter().for_each(|address| self.events.announced(caller, address));
         } else if kind == v1::CallKind::Addresses {
@@ -204,8 +208,9 @@ async fn serve<E: PeerEvents>(
                 }
             },
             _ = pings.tick() => {
-                // The level may have risen since the handshake.
-                if level::check(peer.0, theirs.level_max, events.level().0).is_err() {
+                // Since the handshake, the level may have risen or the peer been removed.
+                let is_outdated = level::check(peer.0, theirs.level_max, events.level().0).is_err();
+                if is_outdated || check_not_expelled(&*events, &theirs).is_err() {
                     return outbox.end();
                 }
                 outbox.set_wan(wan());
@@ -217,6 +222,11 @@ async fn serve<E: PeerEvents>(
             _ = &mut stopped => return outbox.end(),
         }
     }
+}
+
+fn check_not_expelled(events: &impl PeerEvents, theirs: &v1::Hello) -> Result<(), Status> {
+    let generation = theirs.epoch.map(|epoch| epoch.generation);
+    events.metadata().map_or(Ok(()), |state| expulsion::check(&state, NodeId(theirs.node_id), generation))
 }
 
 /// What a peer asks next. One that does not take its replies is not read from either.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::*;
-use crate::metadata_log::recovery::{Answer, Ballot, Permit, Recovery, Standing};
+use crate::metadata_log::recovery::{Answer, Ballot, Permit, Recoveries, Recovery, Standing};
 
 const ALL: [&str; 4] = ["a", "b", "c", "d"];
 
@@ -179,7 +179,7 @@ fn a_suspect_voter_never_helps_a_log_that_lacks_an_entry_which_survives() {
                         (NodeId(node), Answer { standing, is_intact: !has(restored, node) })
                     };
                     let answers = (2..=voters).filter(|node| has(answering, *node)).map(answer).collect();
-                    let permit = Recovery::new(NodeId(1), voters as usize, old, true, false).record(old, answers);
+                    let permit = Recovery::new(voters as usize, old, true, false).record(old, answers);
                     let case = format!("{voters} voters, {acknowledged:b} {restored:b} {answering:b}: {permit:?}");
                     assert!(!permit.considers(&Standing { ballot: new.ballot, ..old }), "{case}");
                     assert!(!permit.follows(old.ballot) && !permit.campaigns, "{case}");
@@ -196,8 +196,8 @@ fn a_suspect_voter_never_helps_a_log_that_lacks_an_entry_which_survives() {
 fn a_voter_that_finds_its_own_later_term_at_a_peer_is_suspect() {
     let (own, later) = (standing(1, 1, 5), standing(2, 1, 6));
     let after = |theirs, quorum_suffices| {
-        let mut recovery = Recovery::new(NodeId(1), 3, own, false, quorum_suffices);
-        (recovery.record(own, round(&[(2, theirs)])), recovery.is_suspect())
+        let mut recovery = Recoveries::new(NodeId(1), own, false, quorum_suffices);
+        (recovery.record(&Voters::settled(ids(&[1, 2, 3])), own, &round(&[(2, theirs)])), recovery.is_suspect())
     };
     assert_eq!(after(later, false), (Permit { floor: later, ..Permit::default() }, true));
     assert!(after(standing(1, 1, 6), false).1, "an entry of its own term that it does not have");
@@ -210,7 +210,7 @@ fn a_voter_that_finds_its_own_later_term_at_a_peer_is_suspect() {
 #[test]
 fn a_suspect_voter_goes_by_the_latest_answer_of_each_voter() {
     let (own, later) = (standing(1, 1, 5), standing(2, 3, 6));
-    let mut recovery = Recovery::new(NodeId(1), 3, own, true, false);
+    let mut recovery = Recovery::new(3, own, true, false);
     assert!(!recovery.record(own, round(&[(2, own), (3, later)])).votes, "the two others can elect a leader");
     let suspect_too = [(NodeId(2), Answer { standing: own, is_intact: false })].into();
     let permit = recovery.record(Standing { ballot: later.ballot, ..own }, suspect_too);
@@ -219,9 +219,24 @@ fn a_suspect_voter_goes_by_the_latest_answer_of_each_voter() {
 }
 
 #[test]
+fn during_a_change_a_suspect_voter_needs_both_sets_and_any_other_needs_one() {
+    let (own, later) = (standing(1, 2, 5), standing(2, 4, 6));
+    let voters = Voters { current: ids(&[1, 2, 3]), next: Some(ids(&[1, 4, 5])) };
+    let mut suspect = Recoveries::new(NodeId(1), own, true, false);
+    assert!(!suspect.record(&voters, own, &round(&[(2, own), (3, own)])).follows);
+    assert_eq!(suspect.silent(), ids(&[4, 5]));
+    let permit = suspect.record(&voters, own, &round(&[(4, later), (5, own)]));
+    assert!(permit.follows(later.ballot) && !permit.follows(own.ballot) && !permit.campaigns);
+    for answering in [2, 4] {
+        let mut intact = Recoveries::new(NodeId(1), own, false, false);
+        assert!(intact.record(&voters, own, &round(&[(answering, own)])).campaigns);
+    }
+}
+
+#[test]
 fn an_ordinary_restart_forgets_the_floor_of_a_voter_that_has_gone() {
     let own = standing(1, 2, 5);
-    let mut recovery = Recovery::new(NodeId(1), 3, own, false, false);
+    let mut recovery = Recovery::new(3, own, false, false);
     assert!(!recovery.record(own, round(&[(2, standing(1, 2, 6)), (3, own)])).campaigns);
     assert!(recovery.record(own, round(&[(3, own)])).campaigns);
     assert!(!recovery.record(own, round(&[])).votes);

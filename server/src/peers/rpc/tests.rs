@@ -66,7 +66,7 @@ async fn an_answer_of_another_node_is_rejected_and_its_connection_given_up() {
         let server = tokio::spawn(services.serve_with_incoming(TcpIncoming::from(listener)));
         let (client, caller, patience) = (PeerClient::default(), Caller::default(), Duration::from_secs(30));
         for kind in [v1::CallKind::RaftVote, v1::CallKind::Metadata] {
-            let envelope = Envelope { target: Some(NodeId(2)), level, announcement: None };
+            let envelope = Envelope { target: Some(NodeId(2)), level, generation: None, announcement: None };
             let answer = client.call_node(&caller, envelope, &address, kind, Bytes::new(), patience).await;
             assert_eq!(answer.is_ok(), is_accepted, "node {node_id} at level {level}: {answer:?}");
         }

@@ -1,0 +1,157 @@
+//! Starts and stops Raft on this node, as the cluster state makes it a voter or takes its vote away.
+//!
+//! A former voter keeps its Raft files and its position: if it votes again, it has forgotten nothing.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use openraft::error::{Fatal, InitializeError, RaftError};
+use openraft::{Config, EmptyNode, RaftMetrics, SnapshotPolicy};
+use tokio::sync::watch;
+use tokio::task::{AbortHandle, spawn_blocking};
+use trefoil::metadata::{ClusterState, Epoch};
+use trefoil::model::NodeId;
+use trefoil::{Error, Result};
+
+use super::files::Files;
+use super::gate::{self, Gate};
+use super::held::Held;
+use super::log_store::LogStore;
+use super::machine::Machine;
+use super::network::Network;
+use super::raft_log::RaftLog;
+use super::types::{Raft, Vote, VoterId};
+use super::{Timing, membership};
+
+/// The first of the initial members. It writes the first entry of the log, and has no special role after that.
+const FOUNDER: NodeId = NodeId(1);
+/// Entries after which Raft may forget those that the state contains.
+const SNAPSHOT_EVERY_ENTRIES: u64 = 500;
+/// Entries that a voter keeps for voters that are a little behind.
+const KEPT_ENTRIES: u64 = 200;
+
+/// Raft, running on this node as a voter or as a learner that is about to become one.
+pub(super) struct Voter {
+    pub(super) raft: Raft,
+    pub(super) gate: Arc<Gate>,
+    tasks: Vec<AbortHandle>,
+}
+
+impl Voter {
+    pub(super) async fn start(log: &Arc<RaftLog>) -> Result<Voter> {
+        let (held, files, timing) = (log.held().clone(), log.files().clone(), log.timing());
+        let opened =
+            spawn_blocking(move || Ok::<_, Error>((prepare_start(&files, &held, timing)?, LogStore::open(files)?)));
+        let (gate, store) = opened.await.map_err(not_started)??;
+        let (gate, held, state) = (Arc::new(gate), log.held(), log.held().state());
+        let machine = Machine::new(held.clone(), held.position());
+        let config = Arc::new(Config { enable_elect: gate.is_open(), ..raft_config(&state, timing)? });
+        let network = Network(log.rpc().clone());
+        let raft = Raft::new(held.me().into(), config, network, store, machine).await.map_err(not_started)?;
+        if held.me() == FOUNDER && state.epoch() == Epoch::default() && gate.is_open() {
+            found(&raft, &state).await?;
+        }
+        log.files().wait_for_room(true);
+        let mut tasks = vec![
+            tokio::spawn(notice_end(raft.metrics(), log.dropped_out().clone())).abort_handle(),
+            tokio::spawn(membership::keep_voters(log.clone(), raft.clone())).abort_handle(),
+        ];
+        if !gate.is_open() {
+            tasks.push(tokio::spawn(gate::recover(log.clone(), raft.clone(), gate.clone())).abort_handle());
+        }
+        Ok(Voter { raft, gate, tasks })
+    }
+
+    pub(super) async fn stop(&self, files: &Files) {
+        self.tasks.iter().for_each(AbortHandle::abort);
+        files.wait_for_room(false);
+        if let Err(error) = self.raft.shutdown().await {
+            tracing::warn!(%error, "the metadata log did not stop cleanly");
+        }
+    }
+}
+
+/// Keeps this node's role in line with the state.
+pub(super) async fn follow_state(log: Arc<RaftLog>) {
+    let mut epochs = log.held().watch();
+    loop {
+        match log.switch_role().await {
+            Ok(None) => {}
+            Ok(Some(true)) => tracing::info!("this node joins the voters of the metadata log"),
+            Ok(Some(false)) => tracing::info!("this node is no longer a voter of the metadata log"),
+            Err(error) => {
+                tracing::error!(%error, "cannot become a voter of the metadata log; retrying");
+                tokio::time::sleep(log.timing().pull).await;
+                continue;
+            }
+        }
+        if epochs.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Prepares a voter's files for its start, and returns the gate that it starts with.
+fn prepare_start(files: &Files, held: &Held, timing: Timing) -> Result<Gate> {
+    held.settle()?;
+    let state = held.state();
+    if state.ring().nodes().count() == 1 {
+        return Ok(Gate::open(timing));
+    }
+    // Raft would resume a former leader in its old term, where it could give used log ids to new entries.
+    let (me, vote) = (held.me(), files.read_vote()?);
+    if let Some(vote) = vote.filter(|vote| vote.committed && vote.leader_id.node_id == VoterId::from(me)) {
+        files.write_vote(&Vote { committed: false, ..vote })?;
+    }
+    // The cluster is still forming if this node's first start is not in the log.
+    let is_forming = !state.has_started(me);
+    // A node that is already recorded as a voter has had Raft files. Without them, it is suspect.
+    let is_first_promotion = vote.is_none() && !state.voters().contains(&me);
+    let is_suspect = files.is_suspect(is_forming || is_first_promotion)?;
+    files.mark_suspect(is_suspect)?;
+    Ok(if is_forming && !is_suspect { Gate::open(timing) } else { Gate::closed(is_suspect, timing) })
+}
+
+fn not_started(error: impl std::fmt::Display) -> Error {
+    Error::invalid("metadata log", error.to_string())
+}
+
+/// Waits for the end of Raft, and reports it if nobody asked for it. Raft stops for good at the first failure of its
+/// files, and refuses every request from then on.
+async fn notice_end(mut metrics: watch::Receiver<RaftMetrics<VoterId, EmptyNode>>, dropped_out: Arc<OnceLock<String>>) {
+    let ended = metrics.wait_for(|now| now.running_state.is_err()).await;
+    let cause = match ended.map(|last| last.running_state.clone()) {
+        Ok(Ok(()) | Err(Fatal::Stopped)) => return,
+        Ok(Err(fatal)) => fatal.to_string(),
+        Err(_) => "the Raft task exited".to_owned(),
+    };
+    let text = format!("the metadata log has stopped on this node: {cause}; check the disk, then restart the node");
+    tracing::error!("{text}");
+    dropped_out.get_or_init(|| text);
+}
+
+/// Gives a new log its voters. Only the founder does this, so that no second log can begin beside the first.
+async fn found(raft: &Raft, state: &ClusterState) -> Result<()> {
+    let members: BTreeMap<_, _> = state.voters().iter().map(|id| (VoterId::from(*id), EmptyNode {})).collect();
+    match raft.initialize(members).await {
+        Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
+        Err(error) => Err(not_started(error)),
+    }
+}
+
+fn raft_config(state: &ClusterState, timing: Timing) -> Result<Config> {
+    let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
+    let config = Config {
+        cluster_name: state.name().into(),
+        heartbeat_interval: millis(timing.heartbeat),
+        election_timeout_min: millis(timing.election_min),
+        election_timeout_max: millis(timing.election_max),
+        install_snapshot_timeout: 10_000,
+        snapshot_policy: SnapshotPolicy::LogsSinceLast(SNAPSHOT_EVERY_ENTRIES),
+        max_in_snapshot_log_to_keep: KEPT_ENTRIES,
+        replication_lag_threshold: SNAPSHOT_EVERY_ENTRIES * 2,
+        ..Config::default()
+    };
+    config.validate().map_err(not_started)
+}
