@@ -3,7 +3,7 @@
 //! A module imports only from the layers below it. `tests/layering` checks that; `docs/architecture.md` explains it.
 //!
 //! ```text
-//!   serve  dev  node  config                         composition
+//!   serve  dev  recover  node  config                composition
 //!   api::{grpc, http}                                front ends
 //!   admin                                            operations that the front ends share
 //!   auth                                             identities, rights and the audit log
@@ -45,6 +45,7 @@ mod net;
 pub mod node;
 pub mod peers;
 pub mod priority;
+pub mod recover;
 pub mod replica;
 pub mod replication;
 pub mod runtime;

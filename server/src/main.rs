@@ -8,6 +8,7 @@ use clap::{CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
 use trefoil_server::allocator;
 use trefoil_server::dev::{self, DevOptions, ExtraOptions, WanCommand};
+use trefoil_server::recover::RecoverCommand;
 use trefoil_server::serve::{self, StopWhen};
 
 #[global_allocator]
@@ -51,6 +52,11 @@ enum Command {
         #[command(subcommand)]
         command: Option<DevCommand>,
     },
+    /// Restart the metadata log after a majority of its voters was lost for good.
+    ///
+    /// Works on the data directories of stopped nodes. Follow "Most voters are lost" in docs/recovery.md.
+    #[command(subcommand)]
+    Recover(RecoverCommand),
     /// Print a shell completion script.
     #[command(after_help = "EXAMPLES:\n  source <(trefoild completions bash)")]
     Completions {
@@ -78,6 +84,7 @@ fn main() -> ExitCode {
         Command::Dev { options, extra, command: None } => {
             dev::run_with(&options, &extra).map_err(|error| error.to_string())
         }
+        Command::Recover(command) => command.run().map_err(|error| error.to_string()),
         Command::Completions { shell } => print_completions(shell),
     };
     match done {

@@ -28,7 +28,7 @@ use crate::net::connections;
 use crate::net::transport::Transport;
 use crate::node::{Node, NodeSettings, StartError};
 use crate::signal::StopSignals;
-use crate::{huge_pages, peers};
+use crate::{huge_pages, peers, recover};
 
 /// Threads of the runtime that everything but the data path runs on.
 const CONTROL_THREADS: usize = 2;
@@ -131,6 +131,7 @@ async fn run(config: &Config, handle: &PrometheusHandle, stop_when: StopWhen) ->
     let transport = Transport::open(&config.transport(), &config.cluster.name).map_err(StartError::from)?;
     let settings = NodeSettings::new(config);
     let stop_http = start_http(config, &transport, &settings.auth, handle, &health, &parts).await?;
+    let _lock = recover::lock_metadata(&config.node.data_dir).map_err(StartError::from)?;
     health.set(Condition::Starting("contacting the other members, then replaying the commit log".to_owned()));
     let started = tokio::select! {
         started = Node::launch(transport, settings, vfs) => started?,

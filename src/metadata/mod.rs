@@ -61,6 +61,7 @@ pub use apply::{Applied, Verdict, apply, birth, birth_at};
 pub use catch_up::CatchUp;
 pub use entry::{Birth, Entry, Member};
 pub use level::Level;
+pub use recovery::{ForcedRecovery, Survivor};
 pub use refusal::{Reason, Refusal};
 pub use repairs::{
     OPEN_REPAIRS_MAX, REPAIR_HISTORY_MAX, RepairChange, RepairCounts, RepairFinding, RepairJob, RepairMode,

@@ -99,6 +99,7 @@ fn samples(target: &str) -> Vec<Vec<u8>> {
         "repair_job" => [kept(&["repair-job-"]), payloads("repair-job-ledgers", 8)].concat(),
         "topology" => kept(&["topology-"]),
         "events" => [kept(&["event-log"]), payloads("event-log", 8)].concat(),
+        "recovery_file" => payloads("recover-", 8),
         "restore_order" => vec![restore_order()],
         "wanted" => wanted_names(),
         "metadata_log" => voters::samples(),

@@ -40,6 +40,10 @@ use uuid::Uuid;
 #[path = "events.rs"]
 mod events;
 pub use events::events;
+#[path = "recovery_file.rs"]
+mod recovery_file;
+pub use recovery_file::recovery_file;
+
 #[path = "repair_job.rs"]
 mod repair_job;
 pub use repair_job::repair_job;
@@ -103,6 +107,7 @@ pub const TARGETS: &[Decoder] = &[
     ("repair_job", &["src/repair/job/messages.rs", "src/repair/job/ledger.rs"], repair_job),
     ("topology", &["src/topology/observation.rs", "src/topology/progress.rs"], topology),
     ("events", &["src/events/mod.rs"], events),
+    ("recovery_file", &["src/metadata/recovery.rs"], recovery_file),
     ("refusal", &["src/metadata/refusal.rs"], refusal),
     ("clock_ceiling", &["server/src/jobs/timekeeping/bound.rs"], clock_ceiling),
     ("heard_clocks", &["server/src/replication/heard.rs"], heard_clocks),

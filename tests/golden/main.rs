@@ -21,4 +21,5 @@ mod states;
 mod store;
 mod suspensions;
 mod topology;
+mod voters;
 mod witness;

@@ -12,7 +12,7 @@ type Layers = &'static [(&'static [&'static str], &'static str)];
 
 const SERVER: Layers = &[
     (&["compat"], "released paths of items that have moved"),
-    (&["main", "dev", "serve", "node", "descriptors", "huge_pages", "config"], "composition"),
+    (&["main", "dev", "serve", "recover", "node", "descriptors", "huge_pages", "config"], "composition"),
     (&["api::grpc", "api::http"], "front ends: decode, call one function, encode"),
     (&["admin"], "operations that the front ends share"),
     (&["auth"], "identities, rights and the audit log"),

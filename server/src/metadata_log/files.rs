@@ -5,6 +5,7 @@
 //!          version 2 has a pinned level varint after the version: builds below that level refuse the directory
 //!  vote    frame: version u8 | vote                                              replaced whole
 //!  origin, recovering    whether the directory may be an older copy; see `files/origin.rs`
+//!  forcing-GENERATION    exists while a forced recovery is being applied; see `files/forced.rs`
 //!  log     "TRFLMLG1" | version u8 | frames, each salted with its offset:
 //!            1 | list of entries     appended at once, fsynced at once
 //!            2 | index varint        entries from here on were taken back
@@ -31,6 +32,7 @@ use trefoil::{Corrupt, Error, Result};
 use super::types::{Entry, LogId, StoredMembership, Vote};
 use super::wire::Wire;
 
+mod forced;
 mod origin;
 
 /// How often a full disk, or a process without a file handle left, is tried again.

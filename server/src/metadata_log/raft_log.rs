@@ -67,6 +67,7 @@ impl RaftLog {
         rpc: Arc<dyn PeerRpc>,
         timing: Timing,
     ) -> Result<Arc<RaftLog>> {
+        files.require_no_unfinished_recovery()?;
         // A node's first handshake comes after its first start is in the log, so there is no result to wait for.
         let check = watch::Sender::new((!saved.state.has_started(saved.node)).then(DirectoryCheck::default));
         let held = Held::new(files.clone(), saved);

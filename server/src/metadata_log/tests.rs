@@ -25,6 +25,7 @@ use super::wire::{SnapshotMessage, Wire};
 use super::*;
 use crate::in_process::{Nodes, PATIENCE, keyspace};
 
+mod changes;
 mod formats;
 mod levels;
 mod restored;

@@ -21,6 +21,8 @@ use crate::ring::{NodeState, Ring};
 
 mod change;
 mod choice;
+#[cfg(test)]
+mod tests;
 
 pub use change::{RaftMembers, VoterStep};
 pub use choice::founding_voters;

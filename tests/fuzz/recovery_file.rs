@@ -1,0 +1,23 @@
+//! The files that `trefoild recover` passes between hosts.
+
+use trefoil::codec::frame::put_frame;
+use trefoil::metadata::{ForcedRecovery, Survivor};
+
+use super::bytes;
+
+pub fn recovery_file(data: &[u8]) {
+    let sealed = |magic: &[u8; 8]| {
+        let mut file = magic.to_vec();
+        put_frame(&mut file, u64::from_le_bytes(*magic), data);
+        file
+    };
+    for file in [data, &sealed(b"TRFLSRV1"), &sealed(b"TRFLRCV1")] {
+        if let Ok(survivor) = Survivor::decode(bytes(file)) {
+            assert_eq!(survivor.encode(), file, "accepted, and not as it is written");
+            let _ = ForcedRecovery::plan(&[survivor]);
+        }
+        if let Ok(recovery) = ForcedRecovery::decode(bytes(file)) {
+            assert_eq!(recovery.encode(), file, "accepted, and not as it is written");
+        }
+    }
+}
