@@ -157,20 +157,21 @@ impl Packer {
     }
 }
 
-/// The receiving side: writes the pieces of one [`Export`] to a new file.
-pub(crate) struct Import {
+/// The receiving side: writes the pieces of one file to a new one. Public only for fuzzing.
+#[doc(hidden)]
+pub struct Import {
     builder: Builder,
     wanted: Wanted,
 }
 
 impl Import {
     /// Writes to `builder`, and refuses partitions outside `tokens`.
-    pub(crate) fn new(builder: Builder, tokens: &[TokenRange]) -> Import {
+    pub fn new(builder: Builder, tokens: &[TokenRange]) -> Import {
         Import { builder, wanted: Wanted(tokens.to_vec()) }
     }
 
     /// Adds the next piece. After an error the file is of no use.
-    pub(crate) fn add(&mut self, piece: Bytes) -> Result<()> {
+    pub fn add(&mut self, piece: Bytes) -> Result<()> {
         let Some((blocks, _)) =
             piece.split_last_chunk().filter(|(all, crc)| crc32fast::hash(all).to_le_bytes() == **crc)
         else {
@@ -199,7 +200,7 @@ impl Import {
     }
 
     /// Ends the file and makes it durable, except for its name.
-    pub(crate) fn finish(self) -> Result<SstableMeta> {
+    pub fn finish(self) -> Result<SstableMeta> {
         self.builder.finish()
     }
 }

@@ -11,11 +11,12 @@ use bytes::Bytes;
 
 use super::compacting::{Busy, Job};
 use super::load::Loader;
+use super::stream::token_ranges;
 use super::table::Table;
 use super::view::LiveFile;
 use super::{Content, Store, vnode_runs};
 use crate::compaction::{Action, Pace, Proceed};
-use crate::model::{TokenRange, Vnode};
+use crate::model::Vnode;
 use crate::{Error, Result};
 
 impl Store {
@@ -110,9 +111,7 @@ impl Store {
             return Ok(Vec::new());
         }
         let bits = self.identity.vnode_bits;
-        let kept = vnode_runs::collect((0..bits.count()).map(Vnode).filter(|vnode| !is_left_out(*vnode)));
-        let tokens = |(first, last)| TokenRange { after: bits.range(first).after, up_to: bits.range(last).up_to };
-        let tokens: Vec<TokenRange> = kept.into_iter().map(tokens).collect();
+        let tokens = token_ranges(bits, (0..bits.count()).map(Vnode).filter(|vnode| !is_left_out(*vnode)));
         let read = |range: std::ops::Range<u64>| -> Result<Bytes> {
             match pace.spend(range.end - range.start) {
                 Proceed::On => file.sstable.read_stored(range),

@@ -119,7 +119,7 @@ impl Store {
             vfs: self.vfs.clone(),
             directory: self.data_directory(),
             marks: vnodes.iter().filter_map(mark).collect(),
-            tokens: token_ranges(self.identity.vnode_bits, vnodes),
+            tokens: token_ranges(self.identity.vnode_bits, vnodes.iter().copied()),
             finished: Vec::new(),
             writing: None,
             unlisted: BTreeSet::new(),

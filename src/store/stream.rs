@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use super::view::LiveFile;
-use super::{Access, Content, Store};
+use super::{Access, Content, Store, vnode_runs};
 use crate::codec::wire::wire_struct;
 use crate::model::{KeyspaceId, Stamp, TableId, TokenRange, Vnode, VnodeBits};
 use crate::sstable::Export;
@@ -47,7 +47,7 @@ impl Store {
         vnodes: &BTreeSet<Vnode>,
         piece_bytes: u64,
     ) -> Result<Vec<PinnedFile>> {
-        let (tokens, mut pinned) = (token_ranges(self.identity.vnode_bits, vnodes), Vec::new());
+        let (tokens, mut pinned) = (token_ranges(self.identity.vnode_bits, vnodes.iter().copied()), Vec::new());
         for table in self.memory.tables.load_full().values().filter(|table| table.spec().keyspace == keyspace) {
             let spec = table.spec();
             if spec.content == Content::Loading {
@@ -104,14 +104,8 @@ fn pin_file(
     Ok(Some(PinnedFile { summary, export }))
 }
 
-/// The tokens of `vnodes`, with one range for each run of adjacent vnodes.
-pub(super) fn token_ranges(bits: VnodeBits, vnodes: &BTreeSet<Vnode>) -> Vec<TokenRange> {
-    let mut ranges: Vec<TokenRange> = Vec::new();
-    for range in vnodes.iter().map(|vnode| bits.range(*vnode)) {
-        match ranges.last_mut().filter(|last| last.up_to == range.after) {
-            Some(last) => last.up_to = range.up_to,
-            None => ranges.push(range),
-        }
-    }
-    ranges
+/// The tokens of `vnodes`, which ascend, with one range for each run of adjacent vnodes.
+pub(super) fn token_ranges(bits: VnodeBits, vnodes: impl IntoIterator<Item = Vnode>) -> Vec<TokenRange> {
+    let tokens = |(first, last)| TokenRange { after: bits.range(first).after, up_to: bits.range(last).up_to };
+    vnode_runs::collect(vnodes).into_iter().map(tokens).collect()
 }

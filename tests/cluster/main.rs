@@ -92,6 +92,7 @@ mod snapshots;
 mod soak;
 mod steps;
 mod stopping;
+mod streaming;
 mod stuck_rebuild;
 mod system_clock;
 mod tls;

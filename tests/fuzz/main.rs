@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use prost::Message;
 use trefoil::codec::varint::put_varint;
+use trefoil::repair::stream::reencode;
 use trefoil_proto::v1::pipe_operation::Op;
 use trefoil_proto::v1::{self, value};
 use trefoil_server::birth::introduction_again;
@@ -100,6 +101,7 @@ fn samples(target: &str) -> Vec<Vec<u8>> {
         "topology" => kept(&["topology-"]),
         "events" => [kept(&["event-log"]), payloads("event-log", 8)].concat(),
         "recovery_file" => payloads("recover-", 8),
+        "stream_message" => kept(&["stream-"]),
         "restore_order" => vec![restore_order()],
         "wanted" => wanted_names(),
         "metadata_log" => voters::samples(),
@@ -370,7 +372,8 @@ fn every_decoder_stands_damaged_samples_and_random_bytes() {
 #[test]
 fn samples_are_decoded() {
     type Decoder = fn(&[u8]) -> bool;
-    let decoders: [(&str, Decoder); 4] = [
+    let decoders: [(&str, Decoder); 5] = [
+        ("stream_message", |bytes| targets::stream::is_piece(bytes) || !reencode(&bytes.to_vec().into()).is_empty()),
         ("row", row_decodes),
         ("received_set", set_decodes),
         ("restore_order", |bytes| v1::RestoreOrder::decode(bytes).is_ok_and(|order| Order::read(order).is_ok())),

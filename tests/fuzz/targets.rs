@@ -52,6 +52,10 @@ pub use repair_job::repair_job;
 mod topology;
 pub use topology::topology;
 
+#[path = "stream.rs"]
+pub mod stream;
+pub use stream::stream_message;
+
 #[path = "requests.rs"]
 mod requests;
 pub use requests::{increment_request, peer_read, pipe_message, read_request, schema_request, write_request};
@@ -108,6 +112,7 @@ pub const TARGETS: &[Decoder] = &[
     ("topology", &["src/topology/observation.rs", "src/topology/progress.rs"], topology),
     ("events", &["src/events/mod.rs"], events),
     ("recovery_file", &["src/metadata/recovery.rs"], recovery_file),
+    ("stream_message", &["src/repair/stream/message.rs", "src/sstable/transfer.rs"], stream_message),
     ("refusal", &["src/metadata/refusal.rs"], refusal),
     ("clock_ceiling", &["server/src/jobs/timekeeping/bound.rs"], clock_ceiling),
     ("heard_clocks", &["server/src/replication/heard.rs"], heard_clocks),

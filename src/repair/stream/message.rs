@@ -144,11 +144,14 @@ impl Request {
     }
 }
 
-/// Decodes `bytes` as each kind of answer, and returns how many succeed. For fuzzing and golden tests.
+/// Decodes `bytes` as a request and as each kind of answer, and encodes again whichever succeed. For fuzzing.
 #[doc(hidden)]
-pub fn decode_answers(bytes: &Bytes) -> usize {
-    fn decodes<T: Wire>(bytes: &Bytes) -> usize {
-        usize::from(T::from_wire(WHAT, bytes.clone()).is_ok())
+pub fn reencode(bytes: &Bytes) -> Vec<Vec<u8>> {
+    fn again<T: Wire>(bytes: &Bytes) -> Option<Vec<u8>> {
+        T::from_wire(WHAT, bytes.clone()).ok().map(|message| message.to_wire())
     }
-    decodes::<Status>(bytes) + decodes::<PageReply>(bytes) + decodes::<Offer>(bytes)
+    [again::<Request>, again::<Status>, again::<PageReply>, again::<Offer>]
+        .iter()
+        .filter_map(|again| again(bytes))
+        .collect()
 }

@@ -37,7 +37,7 @@ use crate::received::exchange::Exchange;
 use crate::received::told::Floors;
 use crate::store::{Adoption, Refill, Store};
 
-pub use message::{Request, decode_answers};
+pub use message::{Request, reencode};
 pub use receiver::Receiver;
 pub use source::{Reply, SESSION_IDLE_US, Sessions, answer};
 

@@ -13,7 +13,7 @@ use crate::sstable::BlockCopy;
 use crate::sstable::index::{Index, IndexBuilder, IndexEntry};
 
 /// What the copies are called, unlike [`options`].
-fn named_anew(vnode_bits: u8) -> BuilderOptions {
+pub(super) fn named_anew(vnode_bits: u8) -> BuilderOptions {
     BuilderOptions {
         id: Uuid::from_u128(9),
         table: TableId(Uuid::from_u128(10)),
@@ -45,12 +45,12 @@ fn copied(
     Ok(Some((copy, pieces.len())))
 }
 
-fn all_of(file: &Arc<Sstable>) -> Result<Vec<Fragment<EncodedRow>>> {
+pub(super) fn all_of(file: &Arc<Sstable>) -> Result<Vec<Fragment<EncodedRow>>> {
     collect(&mut file.read_through()?)
 }
 
 /// The tokens of some vnodes, as few ranges as there can be.
-fn tokens_of(bits: VnodeBits, vnodes: impl IntoIterator<Item = u32>) -> Vec<TokenRange> {
+pub(super) fn tokens_of(bits: VnodeBits, vnodes: impl IntoIterator<Item = u32>) -> Vec<TokenRange> {
     let mut ranges: Vec<TokenRange> = Vec::new();
     for vnode in vnodes {
         let next = bits.range(Vnode(vnode));

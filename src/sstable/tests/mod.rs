@@ -7,6 +7,7 @@ mod damage;
 mod faults;
 mod law;
 mod point;
+mod transfer;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

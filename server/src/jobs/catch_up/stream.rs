@@ -28,7 +28,7 @@ pub(super) async fn receive(cluster: &Arc<Cluster>, task: Task) -> Result<(), St
     let (keyspace, replication) = (task.keyspace, &cluster.shared.replication);
     let vnodes: Vec<_> = task.vnodes.keys().copied().collect();
     let (mut receiver, (sender, mut replies)) = (Receiver::new(cluster.node(), task), mpsc::unbounded_channel());
-    let (mut result, mut unrested_us) = (Ok(()), 0);
+    let (mut result, mut unrested_us, started) = (Ok(()), 0, clock::now());
     loop {
         while let Ok((id, reply)) = replies.try_recv() {
             receiver.reply(id, reply);
@@ -57,7 +57,7 @@ pub(super) async fn receive(cluster: &Arc<Cluster>, task: Task) -> Result<(), St
             }
             Action::Sleep(micros) => tokio::time::sleep(Duration::from_micros(micros)).await,
             Action::Commit(copied) => {
-                if let Err(reason) = commit(cluster, keyspace, *copied).await {
+                if let Err(reason) = commit(cluster, keyspace, *copied, started).await {
                     let withdrawn = replication.store.withdrawn();
                     let left =
                         vnodes.iter().map(|vnode| (keyspace, *vnode)).filter(|slice| withdrawn.contains_key(slice));
@@ -87,7 +87,7 @@ async fn send(cluster: &Cluster, Call { to, body, .. }: Call) -> Result<Bytes, S
     Ok(answer)
 }
 
-async fn commit(cluster: &Cluster, keyspace: KeyspaceId, copied: Copied) -> Result<(), String> {
+async fn commit(cluster: &Cluster, keyspace: KeyspaceId, copied: Copied, started: Instant) -> Result<(), String> {
     let (replication, name) = (&cluster.shared.replication, cluster.keyspace_name(keyspace));
     let (source, bytes, is_learner) = (copied.source.map(|node| node.0), copied.bytes, copied.is_learner);
     let shared = replication.clone();
@@ -96,12 +96,20 @@ async fn commit(cluster: &Cluster, keyspace: KeyspaceId, copied: Copied) -> Resu
     let (vnodes, mut losses) = (slices.len(), replication.losses.lock());
     let from_less = slices.iter().filter(|slice| losses.rebuilt(**slice) == Demand::WhatIsLeft).count();
     drop(losses);
+    let elapsed_ms = clock::now().since_us(started) / 1_000;
     if is_learner {
-        tracing::info!(keyspace = name, vnodes, source, bytes, "copied vnodes that are moving to this node");
+        tracing::info!(
+            keyspace = name,
+            vnodes,
+            source,
+            bytes,
+            elapsed_ms,
+            "copied vnodes that are moving to this node"
+        );
         return Ok(());
     }
     replication.counts.rebuilt.fetch_add(vnodes as u64, Ordering::Relaxed);
-    tracing::info!(keyspace = name, vnodes, source, bytes, "vnodes were rebuilt from the other replicas");
+    tracing::info!(keyspace = name, vnodes, source, bytes, elapsed_ms, "vnodes were rebuilt from the other replicas");
     if from_less > 0 {
         tracing::warn!(
             keyspace = name,

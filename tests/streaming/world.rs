@@ -1,0 +1,374 @@
+//! Three founders and a spare in the first one's zone, a model that gets every write, and the loop that runs an attempt.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use trefoil::codec::{CheckedRecord, RecordKind};
+use trefoil::metadata::{
+    Applied, Birth, ClusterState, Entry, Epoch, Level, Member, Plan, PlanStart, Target, TopologyChange, apply, birth_at,
+};
+use trefoil::model::{Identity, Instant, Mutation, MutationName, NodeId, Stamp, Table, Vnode, VnodeBits};
+use trefoil::received::exchange::Exchange;
+use trefoil::repair::stream::{Action, Call, Limits, Local, Receiver, Request, Sessions, Standing, Task, answer};
+use trefoil::repair::{Demand, to_renumber};
+use trefoil::ring::{Phase, Zone};
+use trefoil::store::digest::{DigestRange, PartitionDigest};
+use trefoil::store::{Adoption, Store, StoreOptions, TableSpec};
+use trefoil::topology::Duties;
+use trefoil::vfs::Vfs;
+use trefoil::vfs::faulty::FaultyVfs;
+use trefoil::vfs::memory::MemoryVfs;
+use uuid::Uuid;
+
+use crate::data::{self, KEYSPACE, Kind};
+use crate::random::Random;
+
+pub const VNODES: u32 = 16;
+
+/// The founders are 1 to 3.
+pub const SPARE: u32 = 4;
+
+const START: Stamp = Stamp(1_700_000_000_000_000);
+
+/// The kinds of request, as they are encoded.
+pub const PAGE: u8 = 1;
+pub const GIVE: u8 = 2;
+pub const OPEN: u8 = 3;
+pub const PIECE: u8 = 4;
+
+pub fn applied(state: &ClusterState, entry: &Entry) -> (ClusterState, Applied) {
+    let (next, verdict) = apply(state, Epoch { index: state.epoch().index + 1, ..state.epoch() }, entry);
+    (next, verdict.unwrap())
+}
+
+pub struct Node {
+    id: NodeId,
+    pub disk: MemoryVfs,
+    pub faults: FaultyVfs,
+    pub store: Store,
+    pub exchange: Exchange,
+    pub sessions: Sessions,
+    pub is_down: bool,
+    pub free_bytes: u64,
+}
+
+impl Node {
+    fn open(id: u32, disk: MemoryVfs, state: &ClusterState, incarnation: u64) -> Node {
+        let options = StoreOptions {
+            directory: "/node".into(),
+            segment_bytes: 1 << 20,
+            memtable_budget_bytes: 256 << 20,
+            cache_bytes: 1 << 20,
+            log_kept_bytes_max: 0,
+            snapshots: Default::default(),
+        };
+        let (id, faults) = (NodeId(id), FaultyVfs::new(Arc::new(disk.clone())));
+        let identity = Identity { cluster: state.cluster(), node: id, vnode_bits: state.ring().vnode_bits() };
+        let store = Store::open(Arc::new(faults.clone()), options, identity, &specs(state)).unwrap();
+        let mut exchange = Exchange::new(id, incarnation, Stamp(0), 0);
+        store.withdrawn().keys().for_each(|slice| exchange.withdraw(*slice, Instant(0)));
+        Node { id, disk, faults, store, exchange, sessions: Sessions::default(), is_down: false, free_bytes: u64::MAX }
+    }
+
+    fn follow(&mut self, state: &ClusterState) {
+        self.store.set_tables(&specs(state)).unwrap();
+        let duties = Duties::of(state, self.id, &self.store.marks());
+        duties.take_up(&self.store, || &mut self.exchange, Instant(0), START).unwrap();
+        duties.let_go(&self.store).unwrap();
+    }
+
+    fn log(&self, record: &CheckedRecord) -> trefoil::Result<()> {
+        let mut ends = Vec::new();
+        self.store.append(&[record], &mut ends)?;
+        self.store.sync()?;
+        self.store.insert(record, ends[0])
+    }
+
+    fn with_local<T>(&self, state: &Arc<ClusterState>, now: Instant, work: impl FnOnce(&Local<'_>) -> T) -> T {
+        work(&Local {
+            node: self.id,
+            state: &|| state.clone(),
+            store: &self.store,
+            standing: &|slice| Standing::of(&self.exchange, slice),
+            free_bytes: &|| self.free_bytes,
+            now,
+            wall: START,
+        })
+    }
+
+    /// The names of the SSTables on its disk.
+    pub fn files(&self) -> Vec<String> {
+        self.disk.list(Path::new("/node/data")).unwrap()
+    }
+
+    pub fn withdrawn(&self) -> BTreeSet<Vnode> {
+        self.store.withdrawn().keys().map(|(_, vnode)| *vnode).collect()
+    }
+}
+
+fn specs(state: &ClusterState) -> Vec<TableSpec> {
+    let spec = |table: &Arc<Table>| TableSpec {
+        id: table.id,
+        keyspace: table.keyspace,
+        durability: table.options.durability,
+        lateness_s: table.options.lateness_s,
+        compaction: table.options.compaction.clone(),
+        clustering: table.clustering_types(),
+        columns: table.columns.iter().map(|column| (column.id, column.ty.clone())).collect(),
+        content: Default::default(),
+        live: None,
+        label: Default::default(),
+    };
+    state.tables().map(spec).collect()
+}
+
+/// One call that was answered.
+pub struct Exchanged {
+    pub to: u32,
+    pub kind: u8,
+    pub request: Bytes,
+    pub answer: Bytes,
+}
+
+pub struct World {
+    pub random: Random,
+    pub state: Arc<ClusterState>,
+    pub limits: Limits,
+    pub demand: Demand,
+    pub now: Instant,
+    /// The calls of the last attempt.
+    pub calls: Vec<Exchanged>,
+    /// The most calls that the last attempt had in flight.
+    pub in_flight_max: usize,
+    /// The answer with this position in `calls` gets a bit flipped.
+    pub damaged_answer: Option<usize>,
+    nodes: Vec<Node>,
+    /// Has every write.
+    model: Node,
+    /// The IDs that were assigned in each vnode.
+    sequences: BTreeMap<Vnode, u64>,
+    clock: Stamp,
+}
+
+impl World {
+    pub fn new(seed: u64) -> World {
+        World::with_zones(seed, 3)
+    }
+
+    /// With one founder in each zone; the spare's ID follows theirs.
+    pub fn with_zones(seed: u64, zones: u32) -> World {
+        let zone = |id: u32| Zone { region: "eu".to_owned(), name: format!("z{id}") };
+        let member =
+            |id| Member { zone: zone(id), peer_address: format!("n{id}:1"), client_address: format!("n{id}:2") };
+        let (members, vnode_bits) = ((1..=zones).map(member).collect(), VnodeBits::new(VNODES.ilog2() as u8).unwrap());
+        let birth = Birth { cluster: Uuid::from_u128(1), name: "streaming".to_owned(), vnode_bits, members };
+        let mut state = data::create_tables(birth_at(&birth, Level::TWO).unwrap());
+        state.add_node(zone(1), "spare:1".to_owned(), "spare:2".to_owned());
+        let mut nodes: Vec<Node> = (1..=zones + 1).map(|id| Node::open(id, MemoryVfs::new(), &state, 1)).collect();
+        nodes.iter_mut().for_each(|node| node.follow(&state));
+        World {
+            random: Random::new(seed),
+            model: Node::open(99, MemoryVfs::new(), &state, 1),
+            state: Arc::new(state),
+            limits: Limits { piece_bytes: 1, ..Limits::default() },
+            demand: Demand::Quorum,
+            now: Instant(0),
+            calls: Vec::new(),
+            in_flight_max: 0,
+            damaged_answer: None,
+            nodes,
+            sequences: BTreeMap::new(),
+            clock: START,
+        }
+    }
+
+    pub fn node(&self, id: u32) -> &Node {
+        &self.nodes[id as usize - 1]
+    }
+
+    pub fn node_mut(&mut self, id: u32) -> &mut Node {
+        &mut self.nodes[id as usize - 1]
+    }
+
+    pub fn commit(&mut self, entry: &Entry) {
+        self.state = Arc::new(applied(&self.state, entry).0);
+        self.nodes.iter_mut().for_each(|node| node.follow(&self.state));
+        self.model.store.set_tables(&specs(&self.state)).unwrap();
+    }
+
+    /// Takes the power away from a node, and starts it again.
+    pub fn crash(&mut self, id: u32) {
+        let disk = self.nodes.remove(id as usize - 1).disk;
+        disk.crash(self.random.next());
+        self.clock.0 += 1;
+        let mut node = Node::open(id, disk, &self.state, self.clock.0 as u64);
+        node.follow(&self.state);
+        self.nodes.insert(id as usize - 1, node);
+    }
+
+    /// Starts a plan that moves `vnodes` from node 1 to the spare, and lets them enter Learn.
+    pub fn learn(&mut self, vnodes: &BTreeSet<Vnode>) {
+        let mut owners = self.state.ring().owners().clone();
+        let zone = owners.values_mut().next().unwrap();
+        vnodes.iter().for_each(|vnode| zone[vnode.0 as usize] = NodeId(SPARE));
+        let (plan, target) =
+            (Plan { id: Uuid::from_u128(7), ..Plan::default() }, Target { owners, ..Target::default() });
+        let start = PlanStart { plan, target, ring_version: self.state.ring().version() };
+        self.commit(&Entry::Topology(TopologyChange::Start(Box::new(start))));
+        self.advance(Phase::Learn, vnodes);
+    }
+
+    pub fn advance(&mut self, phase: Phase, vnodes: &BTreeSet<Vnode>) {
+        let vnodes = vnodes.iter().map(|vnode| (*vnode, self.state.ring().placement(*vnode))).collect();
+        self.commit(&Entry::Topology(TopologyChange::Advance { phase, vnodes }));
+    }
+
+    /// A node finds that it has lost data of `vnodes`.
+    pub fn lose(&mut self, id: u32, vnodes: &BTreeSet<Vnode>) {
+        let lost: BTreeMap<_, _> =
+            vnodes.iter().map(|vnode| ((KEYSPACE, *vnode), self.state.ring().placement(*vnode))).collect();
+        let node = self.node_mut(id);
+        lost.keys().for_each(|slice| node.exchange.withdraw(*slice, Instant(0)));
+        node.store.withdraw(&lost).unwrap();
+        self.commit(&Entry::Withdrawn { node: NodeId(id), vnodes: to_renumber(self.state.ring(), &lost) });
+    }
+
+    pub fn mutation(&mut self, kind: Kind, key: u16, row: u16) -> Mutation {
+        self.clock.0 += 7;
+        kind.at(key, row, self.clock)
+    }
+
+    /// Writes to the model and to `nodes`, under a new ID or as a read repair.
+    pub fn write(&mut self, mutation: &Mutation, nodes: &[u32], has_id: bool) -> Option<MutationName> {
+        let vnode = self.state.ring().vnode_bits().vnode(mutation.key.token());
+        let sequence = self.sequences.entry(vnode).or_default();
+        *sequence += u64::from(has_id);
+        let name = has_id.then_some(MutationName { origin: NodeId(2), incarnation: 1, sequence: *sequence });
+        let repair = RecordKind::Nameless { composer: NodeId(2), known_through: Stamp(0) };
+        let record = CheckedRecord::encode(name.map_or(repair, RecordKind::Named), KEYSPACE, self.clock, mutation);
+        nodes.iter().map(|id| self.node(*id)).chain([&self.model]).for_each(|node| node.log(&record).unwrap());
+        name
+    }
+
+    /// Writes of every kind to `nodes`, which flush now and then.
+    pub fn write_randomly(&mut self, count: u64, partitions: u64, nodes: &[u32]) {
+        for _ in 0..count {
+            let kind = Kind::draw(&mut self.random);
+            let (key, row) = (self.random.below(partitions) as u16, self.random.below(400) as u16);
+            let mutation = self.mutation(kind, key, row);
+            self.write(&mutation, nodes, true);
+            if self.random.one_in(count / 4 + 1) {
+                let id = *self.random.pick(nodes);
+                self.node(id).store.flush(None).unwrap();
+            }
+        }
+    }
+
+    pub fn attempt(&mut self, id: u32) -> BTreeMap<Vnode, String> {
+        self.attempt_with(id, |_, _, _| ())
+    }
+
+    /// Runs one attempt of a node, and returns why vnodes failed. `hook` gets the target and the kind of each call before
+    /// it arrives. Calls arrive in random order.
+    pub fn attempt_with(&mut self, id: u32, mut hook: impl FnMut(&mut World, u32, u8)) -> BTreeMap<Vnode, String> {
+        let vnodes = self.node(id).withdrawn().into_iter().map(|vnode| (vnode, self.demand)).collect();
+        let task =
+            Task { keyspace: KEYSPACE, vnodes, quarantined: BTreeSet::new(), now_us: START.0, limits: self.limits };
+        let (mut receiver, mut in_flight, mut failed) = (Receiver::new(NodeId(id), task), Vec::new(), BTreeMap::new());
+        (self.calls, self.in_flight_max) = (Vec::new(), 0);
+        loop {
+            match self.node(id).with_local(&self.state, self.now, |local| receiver.step(local)) {
+                Action::Call(calls) => in_flight.extend(calls),
+                Action::Await => {
+                    assert!(!in_flight.is_empty(), "the receiver waits for nothing");
+                    self.in_flight_max = self.in_flight_max.max(in_flight.len());
+                    let call: Call = in_flight.remove(self.random.below(in_flight.len() as u64) as usize);
+                    hook(self, call.to.0, kind(&call));
+                    receiver.reply(call.id, self.deliver(&call));
+                }
+                Action::Sleep(micros) => self.now = self.now.plus_us(micros),
+                Action::Failed(all) => failed.extend(all.into_iter().map(|(slice, why)| (slice.1, why.to_string()))),
+                Action::Commit(copied) => {
+                    let node = self.node_mut(id);
+                    let Ok(adoptions) = copied.commit(&node.store) else { break };
+                    for Adoption { slice, told, purged } in adoptions {
+                        node.exchange.rebuilt(slice, told, purged, Instant(0));
+                    }
+                }
+                Action::Done => break,
+            }
+        }
+        in_flight.iter().for_each(|call| drop(self.deliver(call)));
+        failed
+    }
+
+    fn deliver(&mut self, call: &Call) -> Result<Bytes, String> {
+        let (node, request) = (self.node(call.to.0), Request::decode(call.body.clone()).unwrap());
+        if node.is_down {
+            return Err("it is down".to_owned());
+        }
+        let reply = node.with_local(&self.state, self.now, |local| answer(local, &node.sessions, request))?;
+        reply.records.iter().try_for_each(|record| node.log(record)).map_err(|error| error.to_string())?;
+        let mut body = reply.body.to_vec();
+        if self.damaged_answer == Some(self.calls.len()) && !body.is_empty() {
+            let at = self.random.below(body.len() as u64) as usize;
+            body[at] ^= 1;
+        }
+        self.calls.push(Exchanged { to: call.to.0, kind: kind(call), request: call.body.clone(), answer: reply.body });
+        Ok(body.into())
+    }
+
+    /// The size of the last attempt's answers of one kind, by node.
+    pub fn answered_bytes(&self, kind: u8) -> BTreeMap<u32, usize> {
+        let mut bytes = BTreeMap::new();
+        for call in self.calls.iter().filter(|call| call.kind == kind) {
+            *bytes.entry(call.to).or_default() += call.answer.len();
+        }
+        bytes
+    }
+
+    fn contents(&self, node: &Node, vnode: Vnode) -> Vec<Vec<PartitionDigest>> {
+        let tokens = self.state.ring().vnode_bits().range(vnode);
+        let range =
+            |table: &Arc<Table>| DigestRange { table: table.id, tokens, after: None, now_s: 0, purged_before: None };
+        self.state
+            .tables()
+            .map(|table| node.store.partition_digests(&range(table), usize::MAX).unwrap().partitions)
+            .collect()
+    }
+
+    /// Fails unless the node has exactly the model's data of these vnodes.
+    #[track_caller]
+    pub fn assert_data(&self, id: u32, vnodes: &BTreeSet<Vnode>) {
+        for vnode in vnodes {
+            assert!(self.contents(self.node(id), *vnode) == self.contents(&self.model, *vnode), "node {id}, {vnode:?}");
+        }
+    }
+
+    /// The same for the data and the mutation IDs. The node's disk must hold no unlisted file.
+    #[track_caller]
+    pub fn assert_filled(&self, id: u32, vnodes: &BTreeSet<Vnode>) {
+        self.assert_data(id, vnodes);
+        let node = self.node(id);
+        for slice in vnodes.iter().map(|vnode| (KEYSPACE, *vnode)) {
+            assert_eq!(node.store.received_of(slice), self.model.store.received_of(slice), "node {id}, {slice:?}");
+        }
+        assert_eq!(node.files().len() as u64, node.store.status().sstables, "node {id} has unlisted files");
+    }
+}
+
+/// The kind follows four one-byte numbers in these small clusters.
+fn kind(call: &Call) -> u8 {
+    call.body[4]
+}
+
+pub fn all_vnodes() -> BTreeSet<Vnode> {
+    (0..VNODES).map(Vnode).collect()
+}
+
+/// Half of the vnodes, alone and in runs.
+pub fn some_vnodes() -> BTreeSet<Vnode> {
+    [0, 2, 3, 4, 7, 10, 11, 15].map(Vnode).into()
+}
