@@ -1,8 +1,8 @@
 //! What a cluster does while one of its nodes has lost its files and gets everything anew from the others.
 //!
 //! ```text
-//!   rows in files ─► writes, reads ─► node killed, its files removed, started ─► its first vnode is back
-//!                 ─► writes ─► do vnodes still come? ─► reads ─► do they still?
+//!   rows in files ─► writes, reads ─► node killed, its files removed, started ─► its first data arrives
+//!                 ─► writes ─► does data still arrive? ─► reads ─► does it still?
 //! ```
 //!
 //! **Invariant:** what is compared was measured while the rebuild was under way. A round in which it was not is left
@@ -33,9 +33,11 @@ const WITHDRAWN: &str = "trefoil_replication_vnodes_withdrawn";
 /// How long a rebuild may take to begin, and to end, on a machine that is busy.
 const PATIENCE: Duration = Duration::from_secs(120);
 
-/// Vnodes come one by one, many in this time. Before a rebuild tries again what it could not get it rests for seconds,
-/// in which nothing is to be measured.
-const NEXT_VNODE: Duration = Duration::from_millis(500);
+/// Rises with every call of a rebuild.
+const STREAMED: &str = "trefoil_replication_stream_received_bytes_total";
+
+/// Many calls end in this time. After a failure a rebuild pauses for seconds, in which nothing is to be measured.
+const NEXT_CALL: Duration = Duration::from_millis(500);
 
 /// What a node has lost.
 struct Lost {
@@ -86,14 +88,14 @@ pub fn measure(plan: &Plan, report: &mut Report) -> Result<()> {
     Ok(())
 }
 
-/// Starts a node without its files, and waits until the first vnode has come from the others.
+/// Starts a node without its files, and waits until its rebuild has begun.
 fn lose_files(subject: &mut Subject<'_>) -> Result<Lost> {
     let rows = subject.rows_written();
     subject.cluster.kill_node(LOST)?;
     subject.cluster.remove_files(LOST)?;
     let started = Instant::now();
     subject.cluster.start_node(LOST)?;
-    await_metric(subject, REBUILT, |vnodes| vnodes > 0.0)?;
+    await_metric(subject, STREAMED, |bytes| bytes > 0.0)?;
     // Only now: the others may not have noticed that it was away.
     subject.runtime.block_on(subject.cluster.await_alive(&subject.client))?;
     Ok(Lost { rows, started })
@@ -110,10 +112,10 @@ fn seen_meanwhile(subject: &mut Subject<'_>) -> Result<Option<Seen>> {
     Ok(is_under_way(subject)?.then_some(seen))
 }
 
-/// Whether another vnode comes.
+/// Whether more data arrives.
 fn is_under_way(subject: &Subject<'_>) -> Result<bool> {
-    let come = subject.cluster.metric(REBUILT)?;
-    Ok(subject.runtime.block_on(subject.cluster.comes_to(REBUILT, NEXT_VNODE, |vnodes| vnodes > come)))
+    let before = subject.cluster.metric(STREAMED)?;
+    Ok(subject.runtime.block_on(subject.cluster.comes_to(STREAMED, NEXT_CALL, |bytes| bytes > before)))
 }
 
 /// Waits for the end of the rebuild: how long it took, and what it brought.
