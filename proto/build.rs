@@ -17,6 +17,7 @@ const FILES: &[&str] = &[
     "trefoil/v1/repair.proto",
     "trefoil/v1/backup.proto",
     "trefoil/v1/roles.proto",
+    "trefoil/v1/join.proto",
     "trefoil/v1/peer.proto",
     "trefoil/v1/restore.proto",
     "trefoil/v1/ring.proto",

@@ -63,6 +63,7 @@ mod select;
 mod tests;
 mod timestamps;
 mod tls;
+mod tokens;
 mod transport;
 mod upgrade;
 mod value;

@@ -36,8 +36,8 @@ impl Client {
         self.on_upgraded_node(call).await
     }
 
-    /// Makes the call on a node that has the service `Upgrade`; those of the first release do not.
-    async fn on_upgraded_node<T, F>(&self, call: impl Fn(Channel) -> F) -> Result<T>
+    /// Makes the call on a node that has its service; those of the first release lack the newer ones.
+    pub(crate) async fn on_upgraded_node<T, F>(&self, call: impl Fn(Channel) -> F) -> Result<T>
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {

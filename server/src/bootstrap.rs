@@ -38,6 +38,7 @@ mod messages;
 mod moves;
 #[cfg(test)]
 mod tests;
+pub(crate) mod token;
 
 /// The first initial member.
 const FOUNDER: NodeId = NodeId(1);
@@ -79,8 +80,8 @@ pub struct InitialMember {
 pub enum BootstrapError {
     /// This node is not on its own list.
     #[error(
-        "{address} in {zone} is not an initial member of cluster {cluster}, and adding nodes is not supported yet; \
-         check cluster.initial_members: {found}"
+        "{address} in {zone} is not an initial member of cluster {cluster}; add a new node with `trefoild serve \
+         --join`, or check cluster.initial_members: {found}"
     )]
     NotListed {
         /// This node's address.
@@ -210,12 +211,14 @@ impl BootstrapHandler {
             return refuse(format!("it belongs to cluster {}, not to {}", state.name(), hello.cluster));
         }
         let claimed = founder_id(&hello.members, &hello.peer_address).and_then(|id| state.ring().node(id));
+        let claimed = claimed.filter(|node| !state.has_joined(node.id));
         let is_there = |node: &&Node| self.addresses.current(state, node).peer_address == hello.peer_address;
         let mut candidates = claimed.into_iter().chain(state.ring().nodes().filter(is_there));
-        if let Some(node) = candidates.find(|node| state.has_started(node.id)) {
+        if let Some(node) = candidates.find(|node| state.has_started(node.id) || !state.ring().is_member(node.id)) {
             return refuse(format!(
                 "{} at {} has been part of cluster {} before, but its data directory is empty; check data_dir or \
-                 restore the directory (see docs/recovery.md); replacing a lost node is not supported yet",
+                 restore the directory (see docs/recovery.md); if it is lost, join as a new node with `trefoild \
+                 serve --join` (see docs/topology.md)",
                 node.id,
                 hello.peer_address,
                 state.name()
@@ -223,7 +226,7 @@ impl BootstrapHandler {
         }
         if !claimed.as_ref().is_some_and(is_there) {
             return refuse(format!(
-                "{} is not an initial member of cluster {}, and adding nodes is not supported yet",
+                "{} is not an initial member of cluster {}; add a new node with `trefoild serve --join`",
                 hello.peer_address,
                 state.name()
             ));
@@ -311,11 +314,14 @@ fn check_identity(handler: &BootstrapHandler, id: NodeId, state: &ClusterState) 
     let Some(Node { zone, .. }) = state.ring().node(id) else {
         return Err(Error::invalid(format!("node {id}"), "it is not a member of the cluster"));
     };
+    // Only the settings of initial members name the witness, and they stay as they are when it is removed.
+    let is_outdated = state.has_joined(id) || handler.witness.is_some_and(|witness| !state.ring().is_member(witness));
+    let witness = if is_outdated { state.ring().witness() } else { handler.witness };
     let known = [
         ("cluster", state.name().to_string(), config.cluster.clone()),
         ("zone", zone.to_string(), config.zone.to_string()),
         ("number of vnodes", state.ring().vnode_bits().count().to_string(), config.vnode_bits.count().to_string()),
-        ("witness", witness_name(state.ring().witness()), witness_name(handler.witness)),
+        ("witness", witness_name(state.ring().witness()), witness_name(witness)),
     ];
     for (what, logged, configured) in known {
         if logged != configured {
@@ -329,15 +335,14 @@ fn check_identity(handler: &BootstrapHandler, id: NodeId, state: &ClusterState) 
     Ok(())
 }
 
-/// The list that a cluster began with: as long as no node can join, that of its nodes. A node that has started may have
-/// moved, so its address is taken from `listed`.
+/// The list that a cluster began with. A node that has started may have moved, so its address is taken from `listed`.
 fn members_of(state: &ClusterState, listed: &[InitialMember]) -> Vec<InitialMember> {
     let member = |(at, node): (usize, &Node)| {
         let listed = listed.get(at).filter(|_| state.has_started(node.id));
         let address = listed.map_or(&node.peer_address, |member| &member.address).clone();
         InitialMember { address, zone: node.zone.clone() }
     };
-    state.ring().nodes().enumerate().map(member).collect()
+    state.ring().nodes().filter(|node| !state.has_joined(node.id)).enumerate().map(member).collect()
 }
 
 /// An initial member's ID is its position in the list.

@@ -3,7 +3,7 @@
 //! A module imports only from the layers below it. `tests/layering` checks that; `docs/architecture.md` explains it.
 //!
 //! ```text
-//!   serve  dev  recover  node  config                composition
+//!   serve  dev  join  recover  node  config          composition
 //!   api::{grpc, http}                                front ends
 //!   admin                                            operations that the front ends share
 //!   auth                                             identities, rights and the audit log
@@ -39,6 +39,7 @@ pub mod huge_pages;
 #[cfg(test)]
 mod in_process;
 mod jobs;
+mod join;
 pub mod metadata_log;
 pub mod metrics;
 mod net;

@@ -1,7 +1,6 @@
 //! The binary `trefoild`: a node, or a cluster of nodes for developers.
 
 use std::io::{ErrorKind, Write};
-use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser, Subcommand};
@@ -9,7 +8,7 @@ use clap_complete::Shell;
 use trefoil_server::allocator;
 use trefoil_server::dev::{self, DevOptions, ExtraOptions, WanCommand};
 use trefoil_server::recover::RecoverCommand;
-use trefoil_server::serve::{self, StopWhen};
+use trefoil_server::serve::{self, ServeOptions, StopWhen};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -28,11 +27,8 @@ enum Command {
     ///
     /// On SIGTERM or Ctrl-C the node finishes its requests, flushes its memtables and exits with code 0.
     Serve {
-        /// The settings file (TOML); see docs/settings.md.
-        ///
-        /// Variables such as TREFOIL_NODE_PEER_ADDRESS override it. Without a file they must give every required setting.
-        #[arg(long, value_name = "FILE")]
-        config: Option<PathBuf>,
+        #[command(flatten)]
+        options: ServeOptions,
         /// Also stop when standard input closes. For programs that start nodes as child processes.
         #[arg(long, hide = true)]
         until_input_ends: bool,
@@ -74,9 +70,9 @@ enum DevCommand {
 fn main() -> ExitCode {
     allocator::keep_freed_memory();
     let done = match Arguments::parse().command {
-        Command::Serve { config, until_input_ends } => {
+        Command::Serve { options, until_input_ends } => {
             let stop_when = if until_input_ends { StopWhen::InputEnds } else { StopWhen::Signalled };
-            serve::serve_with(config.as_deref(), stop_when).map_err(|error| error.to_string())
+            serve::serve_with(&options, stop_when).map_err(|error| error.to_string())
         }
         Command::Dev { options, command: Some(DevCommand::Wan(wan)), .. } => {
             wan.run(&options.dir).map_err(|error| error.to_string())

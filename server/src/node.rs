@@ -88,6 +88,8 @@ pub struct NodeSettings {
     pub birth: BootstrapConfig,
     /// Further peer addresses at which to ask for the addresses of nodes that have moved.
     pub seeds: Vec<String>,
+    /// The settings that a node gets when it joins through this one, in TOML.
+    pub shared_settings: String,
     /// The initial member that is the witness.
     pub witness: Option<NodeId>,
     /// Files and memory.
@@ -140,6 +142,7 @@ impl NodeSettings {
                 initial_members: members.collect(),
             },
             seeds: config.network.seeds.clone(),
+            shared_settings: config.shared_settings(),
             witness: config.network.witness.map(|index| NodeId(index as u32 + 1)),
             store: config.store(),
             compaction: config.compaction.of_threads(),
@@ -317,6 +320,8 @@ impl Node {
 
     /// The jobs that administrative operations control.
     fn start_jobs(&mut self, admin: &Admin, settings: &NodeSettings, vfs: Arc<dyn Vfs>) {
+        let certificates = admin.allow_joins(&settings.shared_settings, &settings.data_directory);
+        self.tasks.extend(certificates.map(|job| tokio::spawn(job.run())));
         self.tasks.push(tokio::spawn(jobs::restore::run(admin.restores.clone())));
         let closed_behind = settings.replication.closed_behind;
         self.tasks.push(tokio::spawn(jobs::verify::compare_lost(admin.verifier.clone(), closed_behind)));

@@ -4,6 +4,8 @@
 //!   settings ─► log, metrics ─► HTTP port (starting: ...) ─► Node::start ─► serving ─► signal ─► Node::stop ─► exit 0
 //! ```
 
+mod options;
+
 use std::io::{IsTerminal, Read};
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
@@ -21,7 +23,7 @@ use trefoil::vfs::disk::DiskVfs;
 use crate::admin::{alarms, metrics};
 use crate::api::http::{self, Condition, Health, Trouble};
 use crate::auth::Auth;
-use crate::config::{Config, ConfigError, Environment, LogConfig, LogFormat};
+use crate::config::{Config, ConfigError, LogConfig, LogFormat};
 use crate::coordinate::Shared;
 use crate::descriptors::Budget;
 use crate::net::connections;
@@ -29,6 +31,8 @@ use crate::net::transport::Transport;
 use crate::node::{Node, NodeSettings, StartError};
 use crate::signal::StopSignals;
 use crate::{huge_pages, peers, recover};
+
+pub use options::ServeOptions;
 
 /// Threads of the runtime that everything but the data path runs on.
 const CONTROL_THREADS: usize = 2;
@@ -80,15 +84,15 @@ pub enum ServeError {
 
 /// Runs a node until it is told to stop. Environment variables override the settings of `file`.
 pub fn serve(file: &Path, stop_when: StopWhen) -> Result<(), ServeError> {
-    serve_with(Some(file), stop_when)
+    serve_with(&ServeOptions { config: Some(file.to_owned()), ..ServeOptions::default() }, stop_when)
 }
 
-/// Like [`serve`], but without a file all required settings come from environment variables.
-pub fn serve_with(file: Option<&Path>, stop_when: StopWhen) -> Result<(), ServeError> {
-    let environment = Environment::of_process();
-    let (config, variables) = Config::load_with(file, &environment)?;
+/// Like [`serve`], with all options of the command line.
+pub fn serve_with(options: &ServeOptions, stop_when: StopWhen) -> Result<(), ServeError> {
+    let sources = options.prepare()?;
+    let (config, variables) = sources.load()?;
     start_log(&config.log);
-    environment.warn_of_ignored();
+    sources.environment().warn_of_ignored();
     if !variables.is_empty() {
         tracing::info!(variables = variables.join(", "), "using settings from the environment");
     }

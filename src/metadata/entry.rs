@@ -22,6 +22,7 @@ use bytes::Bytes;
 use uuid::Uuid;
 
 use super::addresses::{self, NodeAddresses};
+use super::join::{self, JoinChange};
 use super::repairs::{self, RepairChange};
 use super::restore::{self, RestoreBegun};
 use super::roles::{self, RoleChange};
@@ -123,6 +124,8 @@ pub enum Entry {
     NodeStarted(NodeId),
     /// A change of the voters begins, ends or is abandoned. Only the leader of the log proposes this.
     Voters(Voters),
+    /// A join token is created or revoked, or admits a node.
+    Join(JoinChange),
     /// A node has new addresses.
     NodeAddressed(NodeAddresses),
     /// A node has lost something of what it told of these vnodes. Their placements get the next number, so that
@@ -233,6 +236,7 @@ impl Entry {
                 out.push(16);
                 put_varint(&mut out, u64::from(node.0));
             }
+            Entry::Join(change) => change.put(&mut out),
             Entry::NodeAddressed(moved) => addresses::put_entry(&mut out, moved),
             Entry::Withdrawn { node, vnodes } => {
                 out.push(32);
@@ -293,6 +297,7 @@ impl Entry {
             51 => Entry::DropIndex(indexes::drop(&mut reader)?),
             52 => inert::restore(&mut reader)?,
             16 => Entry::NodeStarted(NodeId(reader.varint_u32()?)),
+            kind if join::KINDS.contains(&kind) => Entry::Join(join::read_change(kind, &mut reader)?),
             17 => Entry::NodeAddressed(addresses::read_entry(&mut reader)?),
             voters::KIND => Entry::Voters(Wire::read(&mut reader)?),
             32 => Entry::Withdrawn { node: NodeId(reader.varint_u32()?), vnodes: placements(&mut reader)? },

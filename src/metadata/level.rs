@@ -67,8 +67,8 @@ impl Entry {
             | Entry::Compared { .. } => Level::ONE,
             Entry::Role(_) | Entry::Repair(_) | Entry::Topology(_) => Level::TWO,
             Entry::PurgeSuspended { .. } | Entry::ReplicasMerged(_) => Level::TWO,
-            Entry::NodeAddressed(_) => Level::TWO,
             Entry::Voters(_) => Level::TWO,
+            Entry::NodeAddressed(_) | Entry::Join(_) => Level::TWO,
             // Its proposer has checked that every node supports the new level.
             Entry::LevelRaised(_) => Level::ONE,
         }

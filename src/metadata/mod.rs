@@ -37,6 +37,7 @@ mod catch_up;
 mod entry;
 mod indexes;
 mod inert;
+mod join;
 mod level;
 mod parts;
 mod recovery;
@@ -60,6 +61,7 @@ pub use addresses::NodeAddresses;
 pub use apply::{Applied, Verdict, apply, birth, birth_at};
 pub use catch_up::CatchUp;
 pub use entry::{Birth, Entry, Member};
+pub use join::{Fingerprint, JOIN_TOKENS_MAX, JoinChange, JoinToken, PinnedAuthority, TokenRecord};
 pub use level::Level;
 pub use recovery::{ForcedRecovery, Survivor};
 pub use refusal::{Reason, Refusal};
@@ -120,6 +122,7 @@ pub struct ClusterState {
     voters: Voters,
     recoveries: recovery::History,
     next_keyspace: u32,
+    joins: Arc<join::Joins>,
     roles: roles::Roles,
     repairs: Arc<repairs::Repairs>,
     topology: Arc<topology::Topology>,

@@ -6,7 +6,7 @@
 //!
 //! Tags ascend, and a section with nothing to say is left out, so that equal states have equal bytes.
 
-use super::{ClusterState, Level, addresses, inert, repairs, roles, suspension, topology, voters, witness};
+use super::{ClusterState, Level, addresses, inert, join, repairs, roles, suspension, topology, voters, witness};
 use crate::Result;
 use crate::codec::varint::{Reader, put_bytes, put_varint};
 
@@ -28,6 +28,7 @@ const SECTIONS: &[Section] = &[
     Section { tag: 7, put: repairs::put_section, read: repairs::read_section },
     Section { tag: 8, put: witness::put_section, read: witness::read_section },
     Section { tag: 10, put: topology::put_section, read: topology::read_section },
+    Section { tag: 11, put: join::put_section, read: join::read_section },
     Section { tag: 12, put: voters::put_section, read: voters::read_section },
 ];
 

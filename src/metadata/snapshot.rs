@@ -133,6 +133,7 @@ impl ClusterState {
             types: UserTypes::new(),
             voters: Voters::default(),
             recoveries: Default::default(),
+            joins: Arc::default(),
             roles: Arc::default(),
             restores: BTreeMap::new(),
             catch_ups: BTreeMap::new(),

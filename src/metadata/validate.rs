@@ -27,8 +27,8 @@ const PLACE_NAME_MAX_CHARS: usize = 64;
 const ROLE_NAME_MAX_CHARS: usize = 64;
 /// Longest `host:port`, in bytes.
 pub(super) const ADDRESS_MAX_BYTES: usize = 300;
-/// Most nodes of a new cluster.
-const MEMBERS_MAX: usize = 1_000;
+/// Most members of a cluster.
+pub(super) const MEMBERS_MAX: usize = 1_000;
 /// Longest comment of a table, in bytes.
 const COMMENT_MAX_BYTES: usize = 4_096;
 
@@ -266,16 +266,23 @@ pub(super) fn birth(birth: &Birth) -> Result<(), Refusal> {
     }
     let mut addresses = BTreeSet::new();
     for member in &birth.members {
-        name("region", &member.zone.region, PLACE_NAME_MAX_CHARS, &PLACE)?;
-        name("zone", &member.zone.name, PLACE_NAME_MAX_CHARS, &PLACE)?;
+        self::member(member)?;
         for address in [&member.peer_address, &member.client_address] {
-            if address.is_empty() || address.len() > ADDRESS_MAX_BYTES {
-                return bad(&format!("member {}", member.peer_address), "an address must be 1 to 300 bytes long");
-            }
             if !addresses.insert(address) {
                 return bad(&format!("member {}", member.peer_address), &format!("address {address} is listed twice"));
             }
         }
     }
     Ok(())
+}
+
+/// Checks the names and addresses of one node.
+pub(super) fn member(member: &super::Member) -> Result<(), Refusal> {
+    name("region", &member.zone.region, PLACE_NAME_MAX_CHARS, &PLACE)?;
+    name("zone", &member.zone.name, PLACE_NAME_MAX_CHARS, &PLACE)?;
+    if [&member.peer_address, &member.client_address].iter().all(|text| (1..=ADDRESS_MAX_BYTES).contains(&text.len())) {
+        return Ok(());
+    }
+    let explanation = format!("an address must be 1 to {ADDRESS_MAX_BYTES} bytes long");
+    Err(Refusal::new(Reason::BadMembers, format!("member {}", member.peer_address), explanation))
 }

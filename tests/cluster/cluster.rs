@@ -1,20 +1,20 @@
-//! A cluster of child processes in a temporary directory. Node `i` is the i-th initial member, counted from 1, so that
-//! numbers here are those that the cluster gives.
+//! A cluster of child processes in a temporary directory. Nodes are numbered as the cluster numbers them: the initial
+//! members from 1, then those that join.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::process::ExitStatus;
 
 use tempfile::TempDir;
-use trefoil_client::Client;
 use trefoil_client::certs::{Directory, Validity};
+use trefoil_client::{Client, Tls};
 use trefoil_proto::v1::HintsAction;
 
 use crate::bucket::Bucket;
 use crate::door::Door;
 use crate::identity::Identity;
 use crate::process::{Place, Process, Settings, WITNESS_REGION, settings_text};
-use crate::wait::until;
+use crate::wait::{PATIENCE, until};
 
 /// The zones of each region.
 pub const ZONES: [&str; 3] = ["a", "b", "c"];
@@ -98,6 +98,84 @@ impl Cluster {
         directory
     }
 
+    /// Adds a spare in `zone`. Returns its number once it serves and all running nodes see each other.
+    pub async fn join(&mut self, zone: &str) -> u32 {
+        self.join_at(Place::new(zone)).await
+    }
+
+    /// The same in a region of its own.
+    pub async fn join_in(&mut self, region: &str, zone: &str) -> u32 {
+        self.join_at(Place::in_region(region, zone)).await
+    }
+
+    /// The same at any place, such as that of a dead node.
+    pub async fn join_at(&mut self, place: Place) -> u32 {
+        let id = self.prepare_join(place).await;
+        self.start_one(id).await;
+        id
+    }
+
+    /// A node with a token of its own, which joins when it is started. Its number holds if nodes are started in the order
+    /// of these calls, each after the previous one serves. Its file of settings has only `[node]` and `[storage]`.
+    pub async fn prepare_join(&mut self, place: Place) -> u32 {
+        let (token, id) = (self.token(3_600, 1).await, self.nodes.len() as u32 + 1);
+        let (seeds, zone) = (self.seeds(), format!("{}/{}", place.region(&self.settings), place.zone));
+        let Place { client, peer, http, .. } = place;
+        let text = format!(
+            "[node]\ndata_dir = \"data\"\nruntimes = 1\nclient_address = \"{client}\"\npeer_address = \"{peer}\"\n\
+             http_address = \"{http}\"\n[storage]\n{}",
+            self.settings.storage
+        );
+        let mut node = Process::new(self.directory.path().join(format!("node-{id}")), place, &text);
+        let file = node.settings_file();
+        node.set_arguments(&["--config", file.to_str().unwrap(), "--join", &seeds, "--zone", &zone, "--token", &token]);
+        node.tls_client = self.nodes[0].tls_client.clone();
+        if !self.settings.backup.is_empty() {
+            Bucket::give_credentials(&mut node);
+        }
+        self.nodes.push(node);
+        id
+    }
+
+    /// A new join token.
+    pub async fn token(&self, valid_s: u32, uses: u32) -> String {
+        let deadline = tokio::time::Instant::now() + PATIENCE;
+        // Not `until`: one attempt may outlast its limit while the metadata log elects a leader.
+        loop {
+            match self.client().await.create_join_token(valid_s, uses).await {
+                Ok(created) => return created.token,
+                Err(error) => assert!(tokio::time::Instant::now() < deadline, "no join token: {error}"),
+            }
+        }
+    }
+
+    /// The client addresses of the running nodes, except a witness, as `--join` takes them.
+    pub fn seeds(&self) -> String {
+        let seeds = self.running().into_iter().filter(|id| !self.is_witness(*id));
+        seeds.map(|id| self.node(id).place.client.to_string()).collect::<Vec<_>>().join(",")
+    }
+
+    /// A client of the running nodes; with TLS, as `admin`.
+    pub async fn client(&self) -> Client {
+        until("a client connects", async || {
+            let builder = Client::builder(self.seeds().split(',').map(str::to_owned).collect::<Vec<_>>());
+            match &self.nodes[0].tls_client {
+                Some(directory) => builder.tls(Tls::from_directory(directory)?).connect().await,
+                None => builder.connect().await,
+            }
+        })
+        .await
+    }
+
+    fn is_witness(&self, id: u32) -> bool {
+        self.node(id).place.region(&self.settings) == WITNESS_REGION
+    }
+
+    /// Kills a node and deletes its data directory.
+    pub fn wipe(&mut self, id: u32) {
+        self.node_mut(id).wipe();
+    }
+
     /// The directory of [`Cluster::use_tls`], as `trefoil certs init` lays it out.
     pub fn certs(&self) -> PathBuf {
         self.directory.path().join("certs")
@@ -150,12 +228,12 @@ impl Cluster {
         }
     }
 
-    /// Starts all nodes that do not run; returns when all serve and see each other.
+    /// Starts all nodes that do not run, except those that ended on their removal; returns when all serve and see each other.
     pub async fn start_all(&mut self) {
-        for node in self.nodes.iter_mut().filter(|node| !node.is_running()) {
+        for node in self.nodes.iter_mut().filter(|node| !node.is_running() && !node.has_retired()) {
             node.start();
         }
-        for node in &mut self.nodes {
+        for node in self.nodes.iter_mut().filter(|node| !node.has_retired()) {
             node.ready().await;
         }
         self.settled().await;
@@ -170,9 +248,14 @@ impl Cluster {
 
     /// Waits until every node that runs sees exactly those alive that run.
     pub async fn settled(&self) {
-        let running = self.running();
-        for id in &running {
-            self.sees_alive(*id, &running).await;
+        for id in self.running() {
+            let door = self.door(id);
+            // A removed node may end meanwhile.
+            until(&format!("node {id} sees the running nodes alive"), async || match self.running() {
+                running if running.contains(&id) => self.check_alive(&door, &running).await,
+                _ => Ok(()),
+            })
+            .await;
         }
     }
 
@@ -194,15 +277,21 @@ impl Cluster {
     /// Waits until node `id` sees exactly these alive.
     pub async fn sees_alive(&self, id: u32, alive: &BTreeSet<u32>) {
         let door = self.door(id);
-        // The topology omits the witness.
-        let has_data = |id: &u32| self.node(*id).place.region(&self.settings) != WITNESS_REGION;
-        let alive: BTreeSet<u32> = alive.iter().copied().filter(has_data).collect();
-        until(&format!("node {id} sees {alive:?} alive"), async || {
-            let topology = door.ring().await.map_err(|error| error.message)?;
-            let seen: BTreeSet<u32> = topology.nodes.iter().filter(|node| node.alive).map(|node| node.id).collect();
-            if seen == alive { Ok(()) } else { Err(format!("it sees {seen:?}")) }
-        })
-        .await;
+        until(&format!("node {id} sees {alive:?} alive"), async || self.check_alive(&door, alive).await).await;
+    }
+
+    async fn check_alive(&self, door: &Door, alive: &BTreeSet<u32>) -> Result<(), String> {
+        // The topology omits the witness, spares and removed nodes.
+        let has_data = |id: &u32| *id as usize > self.nodes.len() || !self.is_witness(*id);
+        let mut nodes = door.ring().await.map_err(|error| error.message)?.nodes;
+        if !self.ids().filter(has_data).all(|id| nodes.iter().any(|node| node.id == id)) {
+            nodes = door.members().await.map_err(|error| error.message)?;
+        }
+        let seen: BTreeSet<u32> = nodes.iter().filter(|node| node.alive).map(|node| node.id).filter(has_data).collect();
+        if seen.iter().copied().eq(alive.iter().copied().filter(has_data)) {
+            return Ok(());
+        }
+        Err(format!("it sees {seen:?}, not {alive:?}"))
     }
 
     /// No hints are delivered by the nodes that run, so that reads alone mend what a node misses.

@@ -74,6 +74,14 @@ impl Door {
         answer(ClusterClient::new(self.channel()).ring(timed(RingRequest {})).await)
     }
 
+    /// Every member as this node sees it. Unlike [`Door::ring`] it lists spares, but waits for the live nodes' reports.
+    pub async fn members(&self) -> Result<Vec<trefoil_proto::v1::Node>, Error> {
+        let request = timed(trefoil_proto::v1::StatusRequest::default());
+        let answer = ClusterClient::new(self.channel.clone()).status(request).await;
+        let nodes = answer.map_err(|status| Error::from_status(&status))?.into_inner().nodes;
+        Ok(nodes.into_iter().filter_map(|status| status.node).collect())
+    }
+
     /// Writes a row of `app.kv`.
     pub async fn write(&self, key: i64, value: i64, level: Consistency) -> Result<WriteResult, Error> {
         self.mutate(write_request(key, value, level)).await

@@ -1,9 +1,10 @@
 //! One node as a child process.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsString;
 use std::fs::{self, File, OpenOptions};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::{LazyLock, Mutex};
 use std::time::Duration;
@@ -22,6 +23,8 @@ const LOG_LINES_SHOWN: usize = 60;
 /// Ports are sought here: below the range from which systems take ports for outgoing connections, so that nobody takes
 /// one while its node is down.
 const PORTS: std::ops::Range<u16> = 12_000..32_000;
+
+const SETTINGS_FILE: &str = "node.toml";
 
 /// A node in this region is the witness.
 pub const WITNESS_REGION: &str = "third";
@@ -93,6 +96,8 @@ pub struct Process {
     variables: BTreeMap<String, String>,
     /// Arguments of the shell's `ulimit`, if it is started after one.
     ulimit: Option<String>,
+    /// The arguments of `trefoild serve`.
+    arguments: Vec<OsString>,
 }
 
 impl Place {
@@ -162,6 +167,7 @@ impl Process {
         let process = Process {
             place,
             tls_client: None,
+            arguments: vec!["--config".into(), directory.join(SETTINGS_FILE).into()],
             directory,
             program: env!("CARGO_BIN_EXE_trefoild").into(),
             child: None,
@@ -194,7 +200,7 @@ impl Process {
     }
 
     pub fn settings_file(&self) -> PathBuf {
-        self.directory.join("node.toml")
+        self.directory.join(SETTINGS_FILE)
     }
 
     pub fn data_directory(&self) -> PathBuf {
@@ -203,7 +209,8 @@ impl Process {
 
     /// Starts the process; returns at once.
     pub fn start(&mut self) {
-        assert!(self.child.is_none(), "it runs already");
+        assert!(!self.is_running(), "it runs already");
+        self.kill();
         let log = OpenOptions::new().create(true).append(true).open(self.log_file()).unwrap();
         let program = self.program.to_str().unwrap();
         let mut command = self.disk.as_ref().map_or_else(|| Command::new(program), |disk| disk.command(program));
@@ -212,7 +219,26 @@ impl Process {
             command.arg("-c").arg(format!("ulimit {arguments} && exec \"$0\" \"$@\"")).arg(program);
         }
         command.envs(&self.variables);
-        self.child = Some(serve(command, &self.settings_file(), &log));
+        self.child = Some(serve(command, &self.arguments, &log));
+    }
+
+    /// From its next start on, `trefoild serve` gets these arguments and no others.
+    pub fn set_arguments(&mut self, arguments: &[&str]) {
+        self.arguments = arguments.iter().map(OsString::from).collect();
+    }
+
+    /// Kills it and deletes its data directory, as if its disk were lost.
+    pub fn wipe(&mut self) {
+        self.kill();
+        fs::remove_dir_all(self.data_directory()).unwrap();
+    }
+
+    /// Whether its process has ended because the node was removed from the cluster.
+    pub fn has_retired(&self) -> bool {
+        // `try_wait` needs `&mut`. An ended child stays a zombie until it is waited for.
+        let stat = self.child.as_ref().map(|child| fs::read_to_string(format!("/proc/{}/stat", child.id())));
+        stat.is_some_and(|stat| stat.ok().is_none_or(|stat| stat.contains(") Z ")))
+            && self.log().contains("cannot return")
     }
 
     /// From its next start on it runs this `trefoild`.
@@ -254,7 +280,7 @@ impl Process {
     }
 
     pub fn is_running(&self) -> bool {
-        self.child.is_some()
+        self.child.is_some() && !self.has_retired()
     }
 
     /// Waits until the node says that it serves.
@@ -345,11 +371,11 @@ impl Drop for Process {
     }
 }
 
-/// `trefoild serve` with a file of settings; all it says goes to `log`. It ends when this process does, however that ends.
-fn serve(mut trefoild: Command, settings: &Path, log: &File) -> Child {
+/// `trefoild serve` with these arguments; all it says goes to `log`. It ends when this process does, however that ends.
+fn serve(mut trefoild: Command, arguments: &[OsString], log: &File) -> Child {
     trefoild
-        .args(["serve", "--until-input-ends", "--config"])
-        .arg(settings)
+        .args(["serve", "--until-input-ends"])
+        .args(arguments)
         .stdin(Stdio::piped())
         .stdout(log.try_clone().unwrap())
         .stderr(log.try_clone().unwrap())

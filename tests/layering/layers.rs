@@ -12,7 +12,7 @@ type Layers = &'static [(&'static [&'static str], &'static str)];
 
 const SERVER: Layers = &[
     (&["compat"], "released paths of items that have moved"),
-    (&["main", "dev", "serve", "recover", "node", "descriptors", "huge_pages", "config"], "composition"),
+    (&["main", "dev", "serve", "join", "recover", "node", "descriptors", "huge_pages", "config"], "composition"),
     (&["api::grpc", "api::http"], "front ends: decode, call one function, encode"),
     (&["admin"], "operations that the front ends share"),
     (&["auth"], "identities, rights and the audit log"),
@@ -23,6 +23,7 @@ const SERVER: Layers = &[
         "background work",
     ),
     (&["jobs::events"], "the event log"),
+    (&["jobs::certificates"], "issues and renews the certificates of joined nodes"),
     (&["cluster"], "handles that jobs share"),
     (&["coordinate"], "requests in flight"),
     (&["replication", "archive"], "state, without tasks of its own"),
@@ -35,6 +36,7 @@ const SERVER: Layers = &[
 const CLIENT: Layers = &[
     (&["bin", "cli"], "the command line, which is built on the library's public API"),
     (&["certs"], "issuing and reading certificates"),
+    (&["tokens"], "calls about join tokens"),
     (&["backup", "restores", "repair", "ring", "roles", "events", "clock", "upgrade", "admin"], "administrative calls"),
     (&["select", "increment", "write", "place"], "request builders"),
     (&["schema_fetch"], "fetches table definitions"),

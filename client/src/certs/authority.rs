@@ -12,7 +12,7 @@ use rustls::pki_types::DnsName;
 use time::OffsetDateTime;
 
 use super::Error;
-use super::describe::{Description, Holder, format_time, now_s, read_certificates};
+use super::describe::{Description, Holder, NODE_ISSUER, format_time, now_s, read_certificates};
 use super::names::{domain, node_name, nodes_name, parse_node_name};
 
 const DAY_S: i64 = 24 * 3_600;
@@ -63,7 +63,7 @@ impl Authority {
         check_name("cluster", cluster, &['-', '_', '.'])?;
         // Verifiers look a CA up by its name, so the two CAs of a rotation must have different ones.
         let mut params = params(cluster, &format!("Trefoil CA {:08x}", rand::random::<u32>()), Vec::new(), validity)?;
-        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(1));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let key = KeyPair::generate()?;
         let certificate = params.self_signed(&key)?.pem();
@@ -93,6 +93,18 @@ impl Authority {
 
     /// Issues the certificate of node `id`, which is also valid for `hosts`: DNS names and IP addresses.
     pub fn node(&self, id: u32, hosts: &[String], validity: Validity) -> Result<Issued, Error> {
+        let key = KeyPair::generate()?;
+        Ok(Issued { certificate: self.node_with_key(id, hosts, &key, validity)?, key: key.serialize_pem() })
+    }
+
+    /// As [`Authority::node`], for an existing key. Returns the certificate in PEM.
+    pub(super) fn node_with_key(
+        &self,
+        id: u32,
+        hosts: &[String],
+        key: &impl PublicKeyData,
+        validity: Validity,
+    ) -> Result<String, Error> {
         let mut names = vec![node_name(&self.cluster, id), nodes_name(&self.cluster)];
         for host in hosts {
             let host = self.check_host(id, host)?;
@@ -100,7 +112,19 @@ impl Authority {
                 names.push(host);
             }
         }
-        self.sign(&format!("node-{id}"), names, &KeyPair::generate()?, validity)
+        self.certify(&format!("node-{id}"), names, key, validity)
+    }
+
+    /// Issues an intermediate CA that lasts as long as this one. Nodes accept no client certificate from it.
+    pub(super) fn node_issuer(&self) -> Result<Issued, Error> {
+        let validity = Validity { from_s: now_s() - BACKDATED_S, ..self.description.validity };
+        let name = format!("{NODE_ISSUER} {:08x}", rand::random::<u32>());
+        let mut params = params(&self.cluster, &name, Vec::new(), validity)?;
+        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+        params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
+        params.use_authority_key_identifier_extension = true;
+        let key = KeyPair::generate()?;
+        Ok(Issued { certificate: params.signed_by(&key, &self.issuer)?.pem(), key: key.serialize_pem() })
     }
 
     /// Issues the certificate of a client that acts as the role `name`.
@@ -122,8 +146,18 @@ impl Authority {
         }
     }
 
-    /// Only a certificate with `names` may be used by a server. None outlives the CA.
     fn sign(&self, common_name: &str, names: Vec<String>, key: &KeyPair, validity: Validity) -> Result<Issued, Error> {
+        Ok(Issued { certificate: self.certify(common_name, names, key, validity)?, key: key.serialize_pem() })
+    }
+
+    /// Only a certificate with `names` may be used by a server. None outlives the CA.
+    fn certify(
+        &self,
+        common_name: &str,
+        names: Vec<String>,
+        key: &impl PublicKeyData,
+        validity: Validity,
+    ) -> Result<String, Error> {
         let ca_until_s = self.description.validity.until_s;
         if ca_until_s < now_s() {
             let expired = format_time(ca_until_s);
@@ -138,7 +172,7 @@ impl Authority {
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = purposes;
         params.use_authority_key_identifier_extension = true;
-        Ok(Issued { certificate: params.signed_by(key, &self.issuer)?.pem(), key: key.serialize_pem() })
+        Ok(params.signed_by(key, &self.issuer)?.pem())
     }
 
     /// Returns `host` as it is written in a certificate.

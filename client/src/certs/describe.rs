@@ -10,6 +10,9 @@ use x509_parser::extensions::GeneralName;
 use super::authority::Validity;
 use super::names::parse_node_name;
 
+/// The start of the common name of the intermediate CA whose key is on the nodes.
+pub(super) const NODE_ISSUER: &str = "Trefoil node issuer";
+
 /// The contents of a certificate. Its texts come from the certificate's author, so escape them for display.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
@@ -42,7 +45,8 @@ pub enum Holder {
     },
     /// A client, by the common name of the subject.
     Client(String),
-    /// Nobody: the certificate names several nodes, or has no single common name.
+    /// Nobody: the certificate names several nodes, has no single common name, or is a client's from the issuing CA
+    /// of joining nodes.
     Nobody,
 }
 
@@ -53,10 +57,12 @@ impl Description {
         let names = certificate.subject_alternative_name().ok()?;
         let hosts: Vec<String> = names.iter().flat_map(|names| &names.value.general_names).filter_map(host).collect();
         let common_names: Vec<_> = certificate.subject().iter_common_name().map(|name| name.as_str().ok()).collect();
+        let mut issuers = certificate.issuer().iter_common_name().filter_map(|name| name.as_str().ok());
+        let is_for_nodes = issuers.any(|name| name.starts_with(NODE_ISSUER));
         let holder = match (nodes(&hosts).as_slice(), common_names.as_slice()) {
             _ if certificate.is_ca() => Holder::Authority,
             ([(id, domain)], _) => Holder::Node { id: *id, domain: (*domain).to_owned() },
-            ([], [Some(name)]) => Holder::Client((*name).to_owned()),
+            ([], [Some(name)]) if !is_for_nodes => Holder::Client((*name).to_owned()),
             _ => Holder::Nobody,
         };
         let validity = certificate.validity();

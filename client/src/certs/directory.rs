@@ -7,6 +7,7 @@ use std::str::FromStr;
 
 use super::Error;
 use super::authority::{Authority, Issued, Validity};
+use super::issuer::ISSUER_FILE;
 use super::names::{nodes_name, parse_node_label};
 
 /// The file with the trusted CAs.
@@ -131,6 +132,17 @@ impl Directory {
         let server_name = format!("{}\n", nodes_name(self.authority.cluster()));
         create_file(&target.join(SERVER_NAME_FILE), &server_name, Access::All)?;
         Ok(target)
+    }
+
+    /// Issues the intermediate CA for joining nodes, and returns its file.
+    pub fn add_issuer(&self) -> Result<PathBuf, Error> {
+        let file = self.path.join(ISSUER_FILE);
+        if file.symlink_metadata().is_ok() {
+            return Err(Error::Exists(file));
+        }
+        let Issued { certificate, key } = self.authority.node_issuer()?;
+        create_file(&file, &(certificate + &key), Access::Owner)?;
+        Ok(file)
     }
 
     /// The names of the subdirectories that hold the certificate of a node or a client, sorted.

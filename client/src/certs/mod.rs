@@ -4,6 +4,7 @@
 //!   DIR/ca/        ca.crt, ca.key, cluster                  needed only to issue and renew
 //!   DIR/node-1/    ca.crt, tls.crt, tls.key                 for the [tls] settings of node 1
 //!   DIR/admin/     ca.crt, tls.crt, tls.key, server-name    for `--tls-dir`
+//!   DIR/issuer.pem an intermediate CA and its key           lets the cluster issue certificates to joining nodes
 //! ```
 //!
 //! This module needs the feature `certs`. `docs/security.md` is the guide.
@@ -11,6 +12,7 @@
 mod authority;
 mod describe;
 mod directory;
+mod issuer;
 mod names;
 #[cfg(test)]
 mod tests;
@@ -21,6 +23,7 @@ use std::path::PathBuf;
 pub use authority::{Authority, Issued, Validity};
 pub use describe::{Description, Holder, format_time, now_s, read_certificates};
 pub use directory::{ADMIN, CA_FILE, CERTIFICATE_FILE, Directory, Host, KEY_FILE};
+pub use issuer::{ISSUER_FILE, NodeIssuer, NodeKey};
 pub use names::{domain, node_name, nodes_name};
 
 /// Why a certificate cannot be issued or read. No message contains any part of a key.

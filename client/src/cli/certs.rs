@@ -24,6 +24,7 @@ docs/security.md explains where the files belong.
 Examples:
   trefoil certs init --cluster prod --nodes 3 --host 1=db1.example.com --host 2=10.0.0.2
   trefoil certs client reporting --days 90
+  trefoil certs issuer
   trefoil certs renew
   trefoil certs show certs/node-1";
 
@@ -60,6 +61,12 @@ pub enum CertsCommand {
         host: Vec<String>,
         #[command(flatten)]
         issuing: Issuing,
+    },
+    /// Create the intermediate CA with which the cluster issues certificates to joining nodes
+    Issuer {
+        /// The directory of the CA and its certificates
+        #[arg(long, default_value = "certs")]
+        dir: PathBuf,
     },
     /// Issue certificates again, with the same names and keys
     Renew {
@@ -109,6 +116,13 @@ impl CertsCommand {
             }
             CertsCommand::Node { id, host, issuing: Issuing { dir, days } } => {
                 vec![Directory::open(&dir)?.add_node(id, &host, Validity::days(days))?]
+            }
+            CertsCommand::Issuer { dir } => {
+                let file = Directory::open(&dir)?.add_issuer()?;
+                if !global.json {
+                    output::note(&format!("Copy {} next to tls.key on one node.", file.display()));
+                }
+                vec![file]
             }
             CertsCommand::Renew { names, issuing: Issuing { dir, days } } => {
                 let directory = Directory::open(&dir)?;

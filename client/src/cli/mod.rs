@@ -65,6 +65,7 @@ mod sstable;
 mod status;
 mod table_name;
 mod text;
+mod token;
 mod upgrade;
 mod verify;
 mod write_times;
@@ -193,6 +194,9 @@ enum Command {
     /// Create, list and drop roles, and grant and revoke their rights
     #[command(subcommand)]
     Role(role::RoleCommand),
+    /// Create, list and revoke the tokens with which nodes join
+    #[command(subcommand)]
+    Token(token::TokenCommand),
     /// Prove that all replicas are equal and heal differences, now or every night
     #[command(subcommand)]
     Repair(repair::RepairCommand),
@@ -277,6 +281,7 @@ impl Command {
             Command::Backup(command) => command.run(global).await,
             Command::Restore(command) => command.run(global).await,
             Command::Role(command) => command.run(global).await,
+            Command::Token(command) => command.run(global).await,
             Command::Repair(command) => command.run(global).await,
             Command::Verify(command) => command.run(global).await,
             Command::Bench(command) => command.run(global).await,

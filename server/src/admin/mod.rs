@@ -13,6 +13,7 @@ mod events;
 mod fan_out;
 mod flush;
 mod hints;
+mod join;
 pub(crate) mod metrics;
 mod names;
 mod nodes;
@@ -37,7 +38,7 @@ mod topology;
 mod upgrade;
 mod verify;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use tonic::Status;
@@ -61,6 +62,8 @@ use crate::net::rpc::PeerRpc;
 /// The entry point of a node's administrative operations.
 pub struct Admin {
     cluster: Arc<Cluster>,
+    /// Set before the client port opens.
+    joining: OnceLock<join::JoinContext>,
     /// `None` if the node makes no backups.
     /// Drives plans and replacements.
     pub(crate) driver: Arc<Driver>,
@@ -87,6 +90,7 @@ impl Admin {
             repairs: Arc::new(Repairs::new(cluster.clone(), auditor.clone())),
             verifier: Arc::new(Verifier::new(cluster.clone(), auditor.clone())),
             auditor,
+            joining: OnceLock::new(),
             cluster,
             backups,
             restores,

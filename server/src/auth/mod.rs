@@ -34,6 +34,8 @@ use passwords::Passwords;
 pub(crate) use call::Call;
 pub(crate) use credentials::{Login, Secret};
 
+const JOIN_OPERATION: &str = "trefoil.v1.Join/Join";
+
 /// The settings of [`Auth`].
 #[derive(Debug, Clone, Default)]
 pub(crate) struct AuthSettings {
@@ -149,6 +151,17 @@ impl Auth {
             probation.pass();
         }
         Ok(Call::new(self.clone(), operation, source, identity))
+    }
+
+    /// Records that a join token has admitted a node, or why it was refused.
+    pub(crate) fn record_join(&self, remote: &Remote, outcome: Result<u32, &str>) {
+        let object = outcome.ok().map(|node| format!("node {node}"));
+        let event = Event { role: None, method: "token", source: remote.address, operation: JOIN_OPERATION, object };
+        match (outcome, &self.audit) {
+            (Err(reason), _) => self.record_denial(event, &unauthenticated(reason)),
+            (Ok(_), Some(audit)) => audit.record(Log::Admin, event, "OK", None),
+            (Ok(_), None) => {}
+        }
     }
 
     async fn log_in(&self, remote: &Remote, role: &str, password: Secret) -> Result<Identity, Denial> {

@@ -78,9 +78,7 @@ async fn a_stranger_is_turned_away() {
     let unlisted = nodes.sites[2].config.clone();
     nodes.sites[2].config.peer_address = "n9".into();
     let text = refusal(&nodes.sites[2]).await;
-    assert!(
-        text.contains("n9 in eu/c is not an initial member of cluster demo, and adding nodes is not supported yet")
-    );
+    assert!(text.contains("n9 in eu/c is not an initial member of cluster demo; add a new node with"));
     nodes.sites[2].config = unlisted;
     nodes.sites[2].config.zone.name = "b".into();
     assert!(refusal(&nodes.sites[2]).await.contains("it is listed there in eu/c"));
@@ -90,10 +88,7 @@ async fn a_stranger_is_turned_away() {
     let mut late = Nodes::new(&["a", "b", "c", "c"]);
     let late = late.sites.pop().unwrap().on(&nodes.net);
     let text = refusal(&late).await;
-    assert!(
-        text.contains("n4 is not an initial member of cluster demo, and adding nodes is not supported yet"),
-        "{text}"
-    );
+    assert!(text.contains("n4 is not an initial member of cluster demo; add a new node with"), "{text}");
     nodes.stop().await;
 }
 

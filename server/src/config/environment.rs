@@ -54,6 +54,18 @@ impl Environment {
         environment
     }
 
+    /// Lets the flag that is named like the setting `key` take the place of its variable.
+    pub(crate) fn set_flag(&mut self, section: &str, key: &str, value: OsString) {
+        let name = format!("--{}", key.replace('_', "-"));
+        self.variables.insert(prefix(section) + &key.to_ascii_uppercase(), Variable { name, value });
+    }
+
+    /// The value of the variable for a setting.
+    pub(super) fn get(&self, section: &str, key: &str) -> Option<String> {
+        let variable = self.variables.get(&(prefix(section) + &key.to_ascii_uppercase()))?;
+        variable.value.to_str().map(str::to_owned)
+    }
+
     /// Removes the variables of `section` and returns them, by the name of their setting in upper case.
     pub(super) fn take_section(&mut self, section: &str) -> BTreeMap<String, Variable> {
         let prefix = prefix(section);
@@ -70,7 +82,7 @@ impl Environment {
     /// The names of the variables that are missing from `rest`, because a section took them.
     pub(super) fn taken(&self, rest: &Environment) -> Vec<String> {
         let taken = self.variables.iter().filter(|(key, _)| !rest.variables.contains_key(*key));
-        taken.map(|(_, variable)| variable.name.clone()).collect()
+        taken.map(|(_, variable)| variable.name.clone()).filter(|name| !name.starts_with("--")).collect()
     }
 
     /// Logs the variables that seem to be settings but are not read.

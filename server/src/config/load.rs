@@ -10,6 +10,7 @@ use trefoil::ring::Zone;
 use super::auth;
 use super::backup;
 use super::environment::Environment;
+use super::joined::Sources;
 use super::network::{self, NetworkConfig};
 use super::section::Section;
 use super::settings;
@@ -32,24 +33,13 @@ const MEMBERS: &str = "a list of { address = \"127.0.0.1:9441\", region = \"loca
                        initial node of the cluster";
 
 /// Stands for the file in errors if there is none.
-const NO_FILE: &str = "the environment (no --config was given)";
+pub(super) const NO_FILE: &str = "the environment (no --config was given)";
 
 impl Config {
     /// Reads and checks a file, ignoring the environment. A relative `node.data_dir` is taken from the directory of
     /// the file.
     pub fn load(file: &Path) -> Result<Config, ConfigError> {
-        Config::load_with(Some(file), &Environment::default()).map(|(config, _)| config)
-    }
-
-    /// Reads the file, if any, with the overrides of `environment`. Also returns the names of the variables it used.
-    pub(crate) fn load_with(
-        file: Option<&Path>,
-        environment: &Environment,
-    ) -> Result<(Config, Vec<String>), ConfigError> {
-        let text = file.map_or(Ok(String::new()), std::fs::read_to_string).map_err(Problem::from);
-        let base = file.and_then(Path::parent).unwrap_or(Path::new(""));
-        let config = text.and_then(|text| Config::parse_with(&text, base, environment));
-        config.map_err(|problem| ConfigError { file: file.unwrap_or(Path::new(NO_FILE)).to_owned(), problem })
+        Sources::read(Some(file), Environment::default())?.load().map(|(config, _)| config)
     }
 
     /// Checks the text of a file; a relative `node.data_dir` is taken from `base`.
@@ -62,14 +52,19 @@ impl Config {
         base: &Path,
         environment: &Environment,
     ) -> Result<(Config, Vec<String>), Problem> {
-        let table: Table = text.parse().map_err(|error: toml::de::Error| {
-            let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or("");
-            let reason = error.message().lines().collect::<Vec<_>>().join(", ");
-            Problem::Syntax { line: before.matches('\n').count() + 1, reason }
-        })?;
+        Config::from_table(parse_table(text)?, base, environment, false)
+    }
+
+    /// Also returns the names of the variables that it used. A node that `has_joined` needs no initial members.
+    pub(super) fn from_table(
+        table: Table,
+        base: &Path,
+        environment: &Environment,
+        has_joined: bool,
+    ) -> Result<(Config, Vec<String>), Problem> {
         let mut root = Section::root(table, environment.clone());
         let mut network = NetworkConfig::default();
-        let cluster = cluster(root.section("cluster")?, &mut network)?;
+        let cluster = cluster(root.section("cluster")?, &mut network, has_joined)?;
         let node = node(root.section("node")?, base, &mut network)?;
         let config = Config {
             cluster,
@@ -98,6 +93,14 @@ impl Config {
     }
 }
 
+pub(super) fn parse_table(text: &str) -> Result<Table, Problem> {
+    text.parse().map_err(|error: toml::de::Error| {
+        let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or("");
+        let reason = error.message().lines().collect::<Vec<_>>().join(", ");
+        Problem::Syntax { line: before.matches('\n').count() + 1, reason }
+    })
+}
+
 fn is_name(text: &str) -> bool {
     let possible = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
     !text.is_empty() && text.len() <= NAME_CHARS_MAX && text.chars().all(possible)
@@ -107,10 +110,11 @@ fn zone(section: &mut Section) -> Result<Zone, Problem> {
     Ok(Zone { region: section.text("region", NAME, is_name)?, name: section.text("zone", NAME, is_name)? })
 }
 
-fn cluster(mut section: Section, network: &mut NetworkConfig) -> Result<ClusterConfig, Problem> {
+fn cluster(mut section: Section, network: &mut NetworkConfig, has_joined: bool) -> Result<ClusterConfig, Problem> {
     let name = section.text("name", NAME, is_name)?;
     let mut cluster = ClusterConfig { name, vnodes: vnodes(&mut section)?, initial_members: Vec::new() };
-    for mut item in section.tables("initial_members", MEMBERS)? {
+    let is_listed = !has_joined || section.has("initial_members");
+    for mut item in if is_listed { section.tables("initial_members", MEMBERS)? } else { Vec::new() } {
         let address = network::member(&mut item, &cluster, network)?;
         cluster.initial_members.push(MemberConfig { address, zone: zone(&mut item)? });
         if item.flag("witness", false)? && network.witness.replace(cluster.initial_members.len() - 1).is_some() {
@@ -126,7 +130,7 @@ fn cluster(mut section: Section, network: &mut NetworkConfig) -> Result<ClusterC
             return Err(section.wrong("initial_members", &Value::String(region.clone()), reason));
         }
     }
-    if cluster.initial_members.is_empty() {
+    if is_listed && cluster.initial_members.is_empty() {
         return Err(section.wrong("initial_members", &Value::Array(Vec::new()), format!("must be {MEMBERS}")));
     }
     network.seeds = network::seeds(&mut section)?;

@@ -12,6 +12,7 @@
 mod auth;
 mod backup;
 mod environment;
+mod joined;
 mod load;
 mod network;
 mod repair;
@@ -29,6 +30,7 @@ pub use crate::net::transport::{TransportError, TransportSettings};
 pub use auth::AuthConfig;
 pub use backup::BackupConfig;
 pub(crate) use environment::{Environment, variables_of};
+pub(crate) use joined::{JOINED_FILE, Joined, Sources};
 pub use network::NetworkConfig;
 pub use repair::RepairConfig;
 pub use streaming::StreamingConfig;

@@ -4,6 +4,7 @@
 pub(crate) mod audit;
 pub(crate) mod backup;
 pub(crate) mod catch_up;
+pub(crate) mod certificates;
 pub(crate) mod events;
 pub(crate) mod repair;
 pub(crate) mod restore;

@@ -26,6 +26,14 @@ impl Address {
         Some(Address::Name(name.to_ascii_lowercase(), port.parse().ok().filter(|port| *port != 0)?))
     }
 
+    /// The IP address or the name, without the port.
+    pub(crate) fn host(&self) -> String {
+        match self {
+            Address::Ip(address) => address.ip().to_string(),
+            Address::Name(name, _) => name.clone(),
+        }
+    }
+
     /// Whether this stands for all interfaces, so that nobody can dial it.
     pub(crate) fn is_wildcard(&self) -> bool {
         matches!(self, Address::Ip(address) if address.ip().to_canonical().is_unspecified())

@@ -7,6 +7,7 @@
 //!   connections   limits the connections of each port
 //!   probation     lets a full port close connections that have not authenticated
 //!   dial          opens channels to other nodes
+//!   seed          connects a joining node to a member
 //!   transport     whether a node uses TLS
 //!   tls           its certificates, their reloading, and the checks of the other side
 //!   remote        who is at the other side of an incoming connection
@@ -21,6 +22,7 @@ pub(crate) mod listen;
 pub(crate) mod probation;
 pub(crate) mod remote;
 pub(crate) mod rpc;
+pub(crate) mod seed;
 pub(crate) mod tls;
 pub(crate) mod transport;
 

@@ -42,7 +42,7 @@ pub(crate) struct Transport {
 
 impl TransportSettings {
     /// Beyond loopback, every connection needs TLS unless the operator has opted out.
-    fn check(&self) -> Result<(), TransportError> {
+    pub(crate) fn check(&self) -> Result<(), TransportError> {
         match &self.tls {
             _ if !self.is_exposed || self.allow_insecure => Ok(()),
             None => Err(TransportError::NoTls),

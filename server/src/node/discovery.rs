@@ -82,7 +82,7 @@ impl Discovery {
             self.addresses().learn_recorded(&state);
             let alive = self.port.lanes.get().map(|lanes| BTreeSet::clone(&lanes[0].shared().peers.alive()));
             let alive = alive.unwrap_or_else(|| BTreeSet::from([log.me()]));
-            let is_complete = state.ring().nodes().all(|node| alive.contains(&node.id));
+            let is_complete = state.ring().members().all(|node| alive.contains(&node.id));
             let (seeds, others) = self.contacts(&state, log.me(), &alive, is_complete);
             let count = others.len().min(if is_complete { 1 } else { CONTACTS_MAX });
             let due = others.iter().cycle().skip(turn % others.len().max(1)).take(count);
@@ -113,7 +113,7 @@ impl Discovery {
         alive: &BTreeSet<NodeId>,
         is_complete: bool,
     ) -> (Vec<Contact>, Vec<Contact>) {
-        let members = state.ring().nodes().map(|node| (node.id, self.addresses().current(state, node).peer_address));
+        let members = state.ring().members().map(|node| (node.id, self.addresses().current(state, node).peer_address));
         let (live, missing): (Vec<_>, Vec<_>) = members.partition(|(node, _)| alive.contains(node));
         let mut listed: BTreeSet<String> = live.iter().map(|(_, address)| address.clone()).collect();
         let mut unlisted =

@@ -113,6 +113,9 @@ impl PeerEvents for LanePort {
         if kind == K::Greet {
             return self.port.answer_greeting(from, body);
         }
+        if let Some(admin) = self.port.admin.get().filter(|_| kind == K::Certificate) {
+            return admin.answer_certificate(from, body).await;
+        }
         if kind == K::Birth {
             certificate::check_request(from, &body)?;
         }
@@ -168,6 +171,6 @@ impl PeerEvents for LanePort {
     }
 
     fn is_member(&self, node: NodeId) -> bool {
-        self.port.bootstrap.log().is_some_and(|log| log.state().ring().node(node).is_some())
+        self.port.bootstrap.log().is_some_and(|log| log.state().ring().is_member(node))
     }
 }

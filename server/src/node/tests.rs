@@ -78,6 +78,7 @@ async fn cluster_with(
         transport: Default::default(),
         auth: Arc::new(Auth::new(Default::default())),
         seeds: Vec::new(),
+        shared_settings: String::new(),
         witness: None,
         limits: Limits {
             timeout_default: Duration::from_secs(10),

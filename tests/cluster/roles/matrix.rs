@@ -72,6 +72,8 @@ fn cells() -> Vec<(&'static str, Vec<u8>, &'static str)> {
         ("Backup/CreateBackup Backup/PauseBackup Backup/ResumeBackup Backup/CancelBackup", "backup"),
         ("Restore/PlanRestore Restore/RunRestore Restore/CancelRestore", "restore"),
         ("Roles/CreateRole Roles/DropRole Roles/SetPassword Roles/GrantRights Roles/RevokeRights", ""),
+        ("JoinTokens/Create JoinTokens/List JoinTokens/Revoke", ""),
+        ("Join/Join", ANY),
         ("Clock/ResumeWrites Upgrade/Finish", ""),
         ("Ring/ListNodes Ring/Plan Ring/Status", MONITORS),
         ("Ring/Apply Ring/Abort", ""),
@@ -151,7 +153,7 @@ pub(super) async fn check_cells(caller: &Caller, role: Option<&str>) {
         assert!(cells.iter().any(|(name, ..)| *name == rpc), "add {rpc} to the cells");
         for (_, message, allowed) in cells.iter().filter(|(name, ..)| *name == rpc) {
             let expected = match role {
-                _ if rpc.starts_with("Health/") => None,
+                _ if rpc.starts_with("Health/") || rpc == "Join/Join" => None,
                 None => Some(Code::Unauthenticated),
                 Some(role) if role == "root" || allowed.split(' ').any(|allowed| allowed == role) => None,
                 Some(_) => Some(Code::PermissionDenied),

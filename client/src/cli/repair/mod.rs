@@ -115,7 +115,7 @@ impl Mode {
 }
 
 /// Parses a duration of at least a second.
-fn seconds(text: &str) -> Result<u32, String> {
+pub(super) fn seconds(text: &str) -> Result<u32, String> {
     let seconds = match text.strip_suffix('d').and_then(|days| days.parse::<u32>().ok()) {
         Some(days) => days.checked_mul(86_400),
         None => text.parse::<SignedDuration>().ok().and_then(|duration| u32::try_from(duration.as_secs()).ok()),

@@ -17,6 +17,7 @@ mod deadline;
 mod events;
 mod guard;
 mod health;
+mod join;
 mod repair;
 mod restore;
 mod ring;
@@ -36,6 +37,7 @@ use trefoil_proto::v1::cluster_server::ClusterServer;
 use trefoil_proto::v1::cql_server::CqlServer;
 use trefoil_proto::v1::data_server::DataServer;
 use trefoil_proto::v1::events_server::EventsServer;
+use trefoil_proto::v1::join_tokens_server::JoinTokensServer;
 use trefoil_proto::v1::repair_server::RepairServer;
 use trefoil_proto::v1::restore_server::RestoreServer;
 use trefoil_proto::v1::ring_server::RingServer;
@@ -58,6 +60,8 @@ const SERVICES: &[&str] = &[
     "trefoil.v1.Cluster",
     "trefoil.v1.Ring",
     "trefoil.v1.Roles",
+    "trefoil.v1.JoinTokens",
+    "trefoil.v1.Join",
     "trefoil.v1.Repair",
     "trefoil.v1.Restore",
     "trefoil.v1.Backup",
@@ -83,6 +87,8 @@ pub(crate) fn routes(lane: Arc<Lane>, admin: Arc<Admin>, auth: Arc<Auth>, health
         .add_service(limited!(SchemaServer::new(schema::SchemaService(admin.clone()))))
         .add_service(limited!(CqlServer::new(cql::CqlService(admin.clone()))))
         .add_service(limited!(RolesServer::new(roles::RolesService(admin.clone()))))
+        .add_service(limited!(JoinTokensServer::new(join::TokensService(admin.clone()))))
+        .add_service(join::server(admin.clone(), auth.clone()))
         .add_service(limited!(ClusterServer::new(cluster::ClusterService(admin.clone()))))
         .add_service(limited!(EventsServer::new(events::EventsService(admin.clone()))))
         .add_service(limited!(RingServer::new(ring::RingService(admin.clone()))))

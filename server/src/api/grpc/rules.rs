@@ -89,6 +89,11 @@ const RULES: &[Rule] = &[
     admin("trefoil.v1.Restore/RunRestore", Restore),
     // Also `schema` on the target.
     admin("trefoil.v1.Restore/CancelRestore", Restore),
+    admin("trefoil.v1.JoinTokens/Create", Admin),
+    admin("trefoil.v1.JoinTokens/List", Admin),
+    admin("trefoil.v1.JoinTokens/Revoke", Admin),
+    // The handler checks the token in the request, and records the call.
+    plain("trefoil.v1.Join/Join", Need::Nothing),
     admin("trefoil.v1.Roles/CreateRole", Admin),
     admin("trefoil.v1.Roles/DropRole", Admin),
     admin("trefoil.v1.Roles/GrantRights", Admin),
@@ -162,7 +167,7 @@ mod tests {
                     let path = format!("/{}.{}/{}", file.package(), service.name(), method.name());
                     let rule = Rule::of(&path).unwrap_or_else(|| panic!("add a rule for {path} to RULES"));
                     assert_eq!(rule.is_stream, method.server_streaming(), "{path}");
-                    assert_eq!(rule.need == Need::Nothing, service.name() == "Health", "{path}");
+                    assert_eq!(rule.need == Need::Nothing, matches!(service.name(), "Health" | "Join"), "{path}");
                     count += 1;
                 }
             }

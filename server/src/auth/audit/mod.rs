@@ -52,7 +52,7 @@ pub(super) enum Log {
 /// Who asked for which operation.
 pub(super) struct Event {
     pub(super) role: Option<Arc<str>>,
-    /// `certificate`, `password` or `none`.
+    /// `certificate`, `password`, `token` or `none`.
     pub(super) method: &'static str,
     pub(super) source: Option<SocketAddr>,
     pub(super) operation: &'static str,

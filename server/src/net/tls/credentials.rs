@@ -5,6 +5,8 @@ use std::io::Read;
 use std::path::Path;
 use std::sync::Arc;
 
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::client::{Resumption, WebPkiServerVerifier};
 use rustls::crypto::CryptoProvider;
@@ -15,6 +17,7 @@ use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::{TLS12, TLS13};
 use rustls::{ClientConfig, RootCertStore, ServerConfig, SupportedProtocolVersion};
+use trefoil::metadata::PinnedAuthority;
 use trefoil::model::NodeId;
 use trefoil_client::certs::{self, Description, Holder};
 
@@ -30,9 +33,9 @@ const HTTP2: &[u8] = b"h2";
 /// The contents of the three files. It holds the key, so it is not `Debug`.
 #[derive(Clone, PartialEq, Eq)]
 pub(super) struct Files {
-    ca: Vec<u8>,
-    certificate: Vec<u8>,
-    key: Vec<u8>,
+    pub(super) ca: Vec<u8>,
+    pub(super) certificate: Vec<u8>,
+    pub(super) key: Vec<u8>,
 }
 
 /// Everything that handshakes need.
@@ -40,6 +43,10 @@ pub(super) struct Credentials {
     pub(super) node: NodeId,
     /// The node's certificate, its intermediate CAs and the trusted CA that signs them.
     pub(super) path: Vec<Description>,
+    /// That CA, for join tokens.
+    pub(super) authority: Option<PinnedAuthority>,
+    /// All trusted CAs in PEM, without anything else that their file may hold.
+    pub(super) authorities: String,
     pub(super) peer_port: Arc<ServerConfig>,
     pub(super) client_port: Arc<ServerConfig>,
     pub(super) http_port: Arc<ServerConfig>,
@@ -95,21 +102,34 @@ impl Credentials {
         let key =
             certified_key(chain.clone(), &files.key, &provider).map_err(|reason| TlsError::key(config, reason))?;
 
+        let anchors = roots.roots.clone();
         let verifiers = Verifiers::new(roots, &provider).map_err(|error| TlsError::ca(config, error))?;
         let verified = verifiers.verify(&chain, certs::node_name(cluster, node.0));
         verified.map_err(|error| TlsError::certificate(config, explain(&error).1))?;
         // rustls does not look at the dates of a trusted CA, but other clients do.
-        let signers = authorities.into_iter().map(|(_, authority)| authority);
-        let signers = signers.filter(|authority| path.iter().any(|link| link.issuer == authority.subject));
-        let signer = signers.max_by_key(|authority| authority.validity.until_s);
-        path.extend(signer);
-        verifiers.configure(node, path, key, &provider).map_err(|error| TlsError::certificate(config, error))
+        let signers = authorities.iter().map(|(_, authority)| authority).zip(anchors);
+        let signers = signers.filter(|(authority, _)| path.iter().any(|link| link.issuer == authority.subject));
+        let (signer, anchor) = signers.max_by_key(|(authority, _)| authority.validity.until_s).unzip();
+        path.extend(signer.cloned());
+        let authority = anchor.map(|anchor| PinnedAuthority {
+            subject: anchor.subject.to_vec().into(),
+            public_key: anchor.subject_public_key_info.to_vec().into(),
+        });
+        let authorities = authorities.iter().map(|(der, _)| pem(der)).collect();
+        let credentials = verifiers.configure(node, path, key, &provider);
+        Ok(Credentials { authority, authorities, ..credentials.map_err(|error| TlsError::certificate(config, error))? })
     }
 
     pub(super) fn log(&self, message: &str) {
         let Description { serial, validity, .. } = &self.path[0];
         tracing::info!(node = self.node.0, serial, expires = certs::format_time(validity.until_s), "{message}");
     }
+}
+
+fn pem(certificate: &[u8]) -> String {
+    // 48 bytes make a line of 64 characters.
+    let lines: String = certificate.chunks(48).map(|line| BASE64_STANDARD.encode(line) + "\n").collect();
+    format!("-----BEGIN CERTIFICATE-----\n{lines}-----END CERTIFICATE-----\n")
 }
 
 fn node_of(certificate: &Description, cluster: &str) -> Result<NodeId, String> {
@@ -186,6 +206,8 @@ impl Verifiers {
         Ok(Credentials {
             node,
             path,
+            authority: None,
+            authorities: String::new(),
             peer_port: port(&[&TLS13], self.required, &[HTTP2])?,
             client_port: port(&[&TLS13, &TLS12], self.optional.clone(), &[HTTP2])?,
             http_port: port(&[&TLS13, &TLS12], self.optional, &[])?,

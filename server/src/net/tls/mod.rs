@@ -4,6 +4,7 @@
 //!   credentials   reads and checks the files, and builds the rustls configurations
 //!   reload        replaces them when the files change
 //!   handshake     accepts a connection and identifies the other side
+//!   issuing       writes the files of a joined node, and checks an issuing key
 //!   refusal       classifies, logs and counts refused connections
 //! ```
 //!
@@ -12,6 +13,7 @@
 
 mod credentials;
 mod handshake;
+pub(crate) mod issuing;
 pub(super) mod refusal;
 mod reload;
 #[cfg(test)]

@@ -1,0 +1,69 @@
+//! The gRPC services `JoinTokens` and `Join`.
+
+use std::sync::Arc;
+
+use tonic::{Code, Request, Response, Status};
+use trefoil_proto::v1;
+use trefoil_proto::v1::join_server::{Join, JoinServer};
+use trefoil_proto::v1::join_tokens_server::JoinTokens;
+
+use super::guard;
+use crate::admin::Admin;
+use crate::auth::Auth;
+use crate::net::remote::Remote;
+
+/// The largest request of `Join`, in bytes. It is read before its sender is known.
+const REQUEST_BYTES_MAX: usize = 16 << 10;
+
+pub(super) struct TokensService(pub(super) Arc<Admin>);
+
+pub(super) struct JoinService {
+    admin: Arc<Admin>,
+    auth: Arc<Auth>,
+}
+
+pub(super) fn server(admin: Arc<Admin>, auth: Arc<Auth>) -> JoinServer<JoinService> {
+    JoinServer::new(JoinService { admin, auth }).max_decoding_message_size(REQUEST_BYTES_MAX)
+}
+
+#[tonic::async_trait]
+impl JoinTokens for TokensService {
+    async fn create(
+        &self,
+        request: Request<v1::CreateJoinTokenRequest>,
+    ) -> Result<Response<v1::CreateJoinTokenResponse>, Status> {
+        let (call, request) = guard::open(request)?;
+        self.0.create_token(&call, request).await.map(Response::new)
+    }
+
+    async fn list(
+        &self,
+        _: Request<v1::ListJoinTokensRequest>,
+    ) -> Result<Response<v1::ListJoinTokensResponse>, Status> {
+        Ok(Response::new(self.0.list_tokens()))
+    }
+
+    async fn revoke(
+        &self,
+        request: Request<v1::RevokeJoinTokenRequest>,
+    ) -> Result<Response<v1::JoinTokenInfo>, Status> {
+        let (call, request) = guard::open(request)?;
+        self.0.revoke_token(&call, &request.id).await.map(Response::new)
+    }
+}
+
+#[tonic::async_trait]
+impl Join for JoinService {
+    async fn join(&self, request: Request<v1::JoinRequest>) -> Result<Response<v1::JoinResponse>, Status> {
+        let remote = Remote::of(&request);
+        let joined = self.admin.join(request.into_inner()).await;
+        match &joined {
+            Ok(response) if response.node != 0 => self.auth.record_join(&remote, Ok(response.node)),
+            Err(status) if status.code() == Code::PermissionDenied => {
+                self.auth.record_join(&remote, Err(status.message()));
+            }
+            _ => {}
+        }
+        joined.map(Response::new)
+    }
+}

@@ -1,0 +1,226 @@
+//! Issues and renews the certificates of joined nodes.
+//!
+//! The operator puts an intermediate CA on one node. Every node that has it hands it to the voters, so it outlives any
+//! single node without entering the metadata. Other nodes only ask for certificates.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use prost::Message;
+use tokio::task::spawn_blocking;
+use tokio::time::{sleep, timeout};
+use tonic::Status;
+use trefoil::metadata::{Fingerprint, Level};
+use trefoil::model::NodeId;
+use trefoil_client::certs::{ISSUER_FILE, NodeIssuer, NodeKey, Validity, now_s};
+use trefoil_proto::v1::certificate_call::Action;
+use trefoil_proto::v1::{CallKind, CertificateCall, IssueCertificate};
+
+use crate::cluster::Cluster;
+use crate::net::address::Address;
+use crate::net::rpc::CallError;
+use crate::net::tls::Tls;
+use crate::net::tls::issuing::{DIRECTORY, write_private};
+
+/// The lifetime of a joined node's certificate. The node renews it after half of that.
+const VALID_DAYS: u32 = 365;
+
+/// The interval at which the issuer's file and the own certificate are checked.
+const POLL: Duration = Duration::from_secs(2);
+
+/// The longest pause between two attempts to renew.
+const RENEW_PAUSE_MAX: Duration = Duration::from_secs(3_600);
+
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The refusal of a node without an issuer's file.
+const NO_KEY: &str = "it has no issuing key";
+
+/// The certificate job of a node with TLS.
+pub(crate) struct Certificates {
+    cluster: Arc<Cluster>,
+    tls: Arc<Tls>,
+    /// The TLS directory within the data directory.
+    directory: PathBuf,
+}
+
+impl Certificates {
+    /// `None` without TLS.
+    pub(crate) fn new(cluster: Arc<Cluster>, data_directory: &Path) -> Option<Arc<Certificates>> {
+        let tls = cluster.shared.peers.transport().tls()?.clone();
+        let directory = std::path::absolute(data_directory.join(DIRECTORY)).ok()?;
+        Some(Arc::new(Certificates { cluster, tls, directory }))
+    }
+
+    pub(crate) fn tls(&self) -> &Tls {
+        &self.tls
+    }
+
+    /// Never returns.
+    pub(crate) async fn run(self: Arc<Self>) {
+        tokio::join!(self.keep_voters_supplied(), self.keep_renewed());
+    }
+
+    /// Has this node, or else a live member, issue a certificate. Without a request, only checks that one could.
+    pub(crate) async fn issue(&self, request: Option<IssueCertificate>) -> Result<String, Status> {
+        self.check_callers_are_verified()?;
+        let (state, own) = (self.cluster.log.state(), self.cluster.node());
+        let alive = BTreeSet::clone(&self.cluster.shared.peers.alive());
+        let mut nodes: Vec<NodeId> = state.ring().members().map(|node| node.id).collect();
+        nodes.retain(|node| *node == own || alive.contains(node));
+        nodes.sort_by_key(|node| (*node != own, !state.voters().contains(node)));
+        let (call, mut problems, mut may_pass) = (call(request.map(Action::Issue)), String::new(), false);
+        for node in nodes {
+            let answer = match node == own {
+                true => self.answer(own, call.clone()).await.map_err(CallError::from),
+                false => self.cluster.rpc.call(node, CallKind::Certificate, call.clone(), CALL_TIMEOUT).await,
+            };
+            match answer {
+                Ok(pem) => return Ok(String::from_utf8_lossy(&pem).into_owned()),
+                Err(CallError::Refused(reason)) if reason == NO_KEY => {}
+                Err(error) => {
+                    may_pass |= !matches!(error, CallError::Refused(_));
+                    problems += &format!(" (node {} is {error})", node.0);
+                }
+            }
+        }
+        let text = format!(
+            "no live node can issue certificates{problems}; run `trefoil certs issuer`, and copy {ISSUER_FILE} next to \
+             tls.key on one node"
+        );
+        may_pass |= !state.voters().iter().all(|voter| *voter == own || alive.contains(voter));
+        Err(if may_pass { Status::unavailable(text) } else { Status::failed_precondition(text) })
+    }
+
+    /// Answers a [`CertificateCall`] of the node `from`.
+    pub(crate) async fn answer(&self, from: NodeId, body: Bytes) -> Result<Bytes, Status> {
+        self.check_callers_are_verified()?;
+        let call = CertificateCall::decode(body).map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let answer = match (call.action, self.issuer().await) {
+            (Some(Action::KeepIssuer(pem)), Err(_)) => self.keep(pem).await.map(|()| String::new()),
+            (_, Err(reason)) => Err(reason),
+            (Some(Action::Issue(request)), Ok(issuer)) => self.sign(&issuer, from, &request),
+            (Some(Action::KeepIssuer(_)) | None, Ok(_)) => Ok(String::new()),
+        };
+        answer.map(Bytes::from).map_err(Status::failed_precondition)
+    }
+
+    /// A caller without TLS can claim any ID.
+    fn check_callers_are_verified(&self) -> Result<(), Status> {
+        let text = "certificates are not issued while tls.allow_plaintext is set; finish the switch to TLS first";
+        if self.tls.config().allow_plaintext { Err(Status::failed_precondition(text)) } else { Ok(()) }
+    }
+
+    /// The operator's file, or else the one that was handed over.
+    async fn issuer(&self) -> Result<NodeIssuer, String> {
+        let files = [self.tls.config().key_file.with_file_name(ISSUER_FILE), self.directory.join(ISSUER_FILE)];
+        let tls = self.tls.clone();
+        let read = move || {
+            let mut problem = None;
+            for file in files {
+                let issuer = match fs::read_to_string(&file) {
+                    Err(error) if error.kind() == ErrorKind::NotFound => continue,
+                    pem => pem.map_err(|error| error.to_string()).and_then(|pem| tls.issuer(&pem)),
+                };
+                match issuer {
+                    Ok(issuer) => return Ok(issuer),
+                    Err(reason) => problem = problem.or(Some(format!("cannot use {}: {reason}", file.display()))),
+                }
+            }
+            Err(problem.unwrap_or_else(|| NO_KEY.to_owned()))
+        };
+        spawn_blocking(read).await.map_err(|error| error.to_string())?
+    }
+
+    async fn keep(&self, pem: String) -> Result<(), String> {
+        write(self.directory.join(ISSUER_FILE), self.tls.issuer(&pem)?.to_pem()).await?;
+        tracing::info!("received the key that issues the certificates of joining nodes");
+        Ok(())
+    }
+
+    /// A member gets its own certificate, and that of a joining node for the key with which it was admitted.
+    fn sign(&self, issuer: &NodeIssuer, from: NodeId, request: &IssueCertificate) -> Result<String, String> {
+        let (state, node) = (self.cluster.log.state(), NodeId(request.node));
+        let is_joining =
+            state.joined_with(&Fingerprint::of(&request.public_key)) == Some(node) && !state.has_started(node);
+        let member = state.ring().members().find(|member| member.id == node && (node == from || is_joining));
+        let member = member.ok_or_else(|| format!("node {} is neither the caller nor joining", node.0))?;
+        let hosts: Vec<String> = Address::parse(&member.client_address).iter().map(Address::host).collect();
+        let issued = issuer.node(node.0, &hosts, &request.public_key, Validity::days(VALID_DAYS));
+        issued.inspect(|_| tracing::info!(node = node.0, "issued a certificate")).map_err(|error| error.to_string())
+    }
+
+    async fn keep_voters_supplied(&self) {
+        let (mut epochs, mut supplied) = (self.cluster.log.watch(), BTreeSet::new());
+        loop {
+            let state = self.cluster.log.state();
+            let is_allowed = state.level() >= Level::TWO && self.check_callers_are_verified().is_ok();
+            if is_allowed && let Ok(issuer) = self.issuer().await {
+                let pem = issuer.to_pem();
+                let version = Fingerprint::of(pem.as_bytes());
+                for voter in state.voters().iter().filter(|voter| **voter != self.cluster.node()) {
+                    let is_due = !supplied.contains(&(*voter, version)) && self.is_alive(*voter);
+                    let body = call(Some(Action::KeepIssuer(pem.clone())));
+                    if is_due && self.cluster.rpc.call(*voter, CallKind::Certificate, body, CALL_TIMEOUT).await.is_ok()
+                    {
+                        supplied.insert((*voter, version));
+                    }
+                }
+            }
+            // A new voter is supplied at once, since this node may be about to leave.
+            if matches!(timeout(POLL, epochs.changed()).await, Ok(Err(_))) {
+                return;
+            }
+        }
+    }
+
+    fn is_alive(&self, node: NodeId) -> bool {
+        self.cluster.shared.peers.alive().contains(&node)
+    }
+
+    /// A certificate outside the data directory is the operator's to renew.
+    async fn keep_renewed(&self) {
+        let file = &self.tls.config().cert_file;
+        if !self.cluster.log.state().has_joined(self.cluster.node()) || !file.starts_with(&self.directory) {
+            return;
+        }
+        let mut pause = POLL;
+        loop {
+            sleep(pause).await;
+            let Validity { from_s, until_s } = self.tls.validity();
+            if now_s() < from_s.midpoint(until_s) {
+                pause = POLL;
+                continue;
+            }
+            pause = (pause * 2).min(RENEW_PAUSE_MAX);
+            match self.renew().await {
+                Ok(()) => tracing::info!("renewed this node's TLS certificate"),
+                Err(reason) => tracing::warn!(reason, "cannot renew this node's TLS certificate; retrying"),
+            }
+        }
+    }
+
+    async fn renew(&self) -> Result<(), String> {
+        let config = self.tls.config();
+        let in_key_file = |reason: String| format!("{}: {reason}", config.key_file.display());
+        let pem = tokio::fs::read_to_string(&config.key_file).await.map_err(|error| in_key_file(error.to_string()))?;
+        let key = NodeKey::from_pem(&pem).map_err(|error| in_key_file(error.to_string()))?;
+        let request = IssueCertificate { node: self.cluster.node().0, public_key: key.public_key().into() };
+        let certificate = self.issue(Some(request)).await.map_err(|status| status.message().to_owned())?;
+        write(config.cert_file.clone(), certificate).await
+    }
+}
+
+fn call(action: Option<Action>) -> Bytes {
+    CertificateCall { action }.encode_to_vec().into()
+}
+
+async fn write(file: PathBuf, text: String) -> Result<(), String> {
+    let written = spawn_blocking(move || write_private(&file, &text)).await.map_err(|error| error.to_string())?;
+    written.map_err(|error| format!("cannot write {error}"))
+}

@@ -1,0 +1,221 @@
+//! `trefoild serve --join`: turns an empty data directory into that of a new member.
+//!
+//! ```text
+//!   save a key ─► verify a seed ─► fetch the shared settings ─► check settings and ports ─► be admitted
+//!     ─► save certificate and settings ─► save the cluster state
+//! ```
+//!
+//! The last file completes the join. Before that, every step can be repeated: the cluster recognizes the key, and
+//! answers with the same ID.
+
+use std::fs::{self, File};
+use std::io::ErrorKind;
+use std::net::{IpAddr, SocketAddr, TcpListener};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep, timeout};
+use tonic::transport::Channel;
+use tonic::{Code, Status};
+use trefoil::metadata::{ClusterState, JoinToken, Level};
+use trefoil::model::NodeId;
+use trefoil::vfs::disk::DiskVfs;
+use trefoil_client::certs::{CA_FILE, CERTIFICATE_FILE, KEY_FILE, NodeKey};
+use trefoil_proto::v1::join_client::JoinClient;
+use trefoil_proto::{MESSAGE_BYTES_MAX, v1};
+
+use crate::bootstrap::token;
+use crate::config::{Config, JOINED_FILE, Joined, Sources};
+use crate::metadata_log::Files;
+use crate::net::seed::{self, Failure};
+use crate::net::tls::issuing::{DIRECTORY, write_private};
+
+/// How long the seeds may be unreachable or without a quorum.
+const PATIENCE: Duration = Duration::from_secs(120);
+
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+const CALL_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The default client port. The peer and HTTP ports follow it.
+const PORT: u16 = 9440;
+
+/// On loopback, further nodes take the first free ports in steps of this size, as those of `trefoild dev` do.
+const PORT_STEP: u16 = 10;
+const PORT_STEPS_MAX: u16 = 100;
+
+/// One attempt after another to join.
+struct Joiner<'a> {
+    sources: &'a Sources,
+    directory: &'a Path,
+    token: JoinToken,
+    public_key: Vec<u8>,
+}
+
+/// Whether a node has established its identity in `directory`.
+pub(crate) fn has_identity(directory: &Path) -> bool {
+    directory.join("metadata/state").exists()
+}
+
+/// Joins the cluster through the first of `seeds` that answers.
+pub(crate) async fn join(sources: &Sources, directory: &Path, seeds: &[String], token: &str) -> Result<(), String> {
+    let token = token::parse(token)?;
+    if sources.node_setting("zone").is_none() {
+        return Err("the node's zone is missing; pass --zone".to_owned());
+    }
+    let _lock = lock(directory)?;
+    let public_key = own_key(&directory.join(DIRECTORY).join(KEY_FILE))?.public_key();
+    let joiner = Joiner { sources, directory, token, public_key };
+    let (give_up, mut logged) = (Instant::now() + PATIENCE, vec![String::new(); seeds.len()]);
+    loop {
+        for (seed, logged) in seeds.iter().zip(&mut logged) {
+            match joiner.attempt(seed).await {
+                Ok(()) => return Ok(()),
+                Err(Failure::Final(reason)) => return Err(format!("through {seed}: {reason}")),
+                Err(Failure::Transient(reason)) if Instant::now() >= give_up => {
+                    let seconds = PATIENCE.as_secs();
+                    return Err(format!(
+                        "through {seed}: {reason}; gave up after {seconds} s, and it is safe to retry"
+                    ));
+                }
+                Err(Failure::Transient(reason)) if reason != *logged => {
+                    tracing::warn!(seed, reason, "cannot join yet; retrying");
+                    *logged = reason;
+                }
+                Err(Failure::Transient(_)) => {}
+            }
+        }
+        sleep(RETRY_PAUSE).await;
+    }
+}
+
+/// Creates the directory, and keeps a second process from joining with it.
+fn lock(directory: &Path) -> Result<File, String> {
+    let shown = directory.display();
+    let opened = fs::create_dir_all(directory).and_then(|()| File::open(directory));
+    let lock = opened.map_err(|error| format!("cannot open {shown}: {error}"))?;
+    lock.try_lock().map_err(|error| format!("cannot lock {shown}, which another process may be using: {error}"))?;
+    if directory.join("store").exists() {
+        return Err(format!(
+            "{shown} holds the data of a node, but not its metadata; restore it (see docs/recovery.md), or use an \
+             empty directory"
+        ));
+    }
+    Ok(lock)
+}
+
+fn own_key(file: &Path) -> Result<NodeKey, String> {
+    match fs::read_to_string(file) {
+        Ok(pem) => NodeKey::from_pem(&pem).map_err(|error| format!("cannot use {}: {error}", file.display())),
+        Err(error) if error.kind() == ErrorKind::NotFound => {
+            let key = NodeKey::generate().map_err(|error| error.to_string())?;
+            write_private(file, &key.to_pem()).map_err(|error| format!("cannot write {error}"))?;
+            Ok(key)
+        }
+        Err(error) => Err(format!("cannot read {}: {error}", file.display())),
+    }
+}
+
+impl Joiner<'_> {
+    async fn attempt(&self, seed: &str) -> Result<(), Failure> {
+        let (channel, host) = seed::connect(seed, &self.token).await?;
+        let offer = self.call(&channel, None).await?;
+        let (config, settings) = self.settings(&offer, host).map_err(Failure::Final)?;
+        let node = v1::JoiningNode {
+            region: config.node.zone.region.clone(),
+            zone: config.node.zone.name.clone(),
+            peer_address: config.advertised_peer_address(),
+            client_address: config.advertised_client_address(),
+        };
+        let admission = self.call(&channel, Some(node)).await?;
+        self.save(&admission, settings).map_err(Failure::Final)?;
+        tracing::info!(node = admission.node, cluster = config.cluster.name, zone = %config.node.zone, "joined as a spare");
+        Ok(())
+    }
+
+    async fn call(&self, channel: &Channel, node: Option<v1::JoiningNode>) -> Result<v1::JoinResponse, Failure> {
+        let (token, public_key) = (token::format(&self.token), self.public_key.clone().into());
+        let request = v1::JoinRequest { token, public_key, level_max: Level::NEWEST.0, node };
+        let mut client = JoinClient::new(channel.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX);
+        match timeout(CALL_TIMEOUT, client.join(request)).await {
+            Ok(response) => response.map(tonic::Response::into_inner).map_err(|status| self.classify(&status)),
+            Err(_) => Err(Failure::Transient(format!("no answer within {} s", CALL_TIMEOUT.as_secs()))),
+        }
+    }
+
+    fn classify(&self, status: &Status) -> Failure {
+        let text = status.message().replace(char::is_control, " ");
+        match status.code() {
+            Code::PermissionDenied | Code::FailedPrecondition | Code::InvalidArgument => Failure::Final(text),
+            Code::Unimplemented => Failure::Final(
+                "that port does not admit nodes; give a node's client address, not its peer address, and finish any \
+                 upgrade with `trefoil upgrade finish`"
+                    .to_owned(),
+            ),
+            Code::Unavailable if std::error::Error::source(status).is_none() => Failure::Transient(text),
+            _ if self.token.authority.is_some() => Failure::Transient(format!("{text}; is that a client address?")),
+            _ => Failure::Transient(format!("{text}; is that the client address of a cluster without TLS?")),
+        }
+    }
+
+    /// The node's settings, checked before it takes an ID, and the text to store.
+    fn settings(&self, offer: &v1::JoinResponse, host: IpAddr) -> Result<(Config, String), String> {
+        let unreadable = |problem| format!("the shared settings cannot be read: {problem}");
+        let mut joined = Joined::parse(&offer.settings).map_err(unreadable)?;
+        match offer.regions.as_slice() {
+            _ if self.sources.node_setting("region").is_some() => {}
+            [only] => joined.set("node", "region", only.as_str()),
+            regions => return Err(format!("the cluster has the regions {regions:?}; choose one with --region")),
+        }
+        let mut first = None;
+        for (offset, port) in (0..).zip(["client", "peer", "http"]) {
+            let keys = [format!("{port}_address"), format!("{port}_listen")];
+            if keys.iter().all(|key| self.sources.node_setting(key).is_none()) {
+                let port = *first.get_or_insert_with(|| default_port(host)) + offset;
+                joined.set("node", &keys[0], SocketAddr::new(host, port).to_string());
+            }
+        }
+        if self.token.authority.is_some() {
+            joined.use_tls();
+        }
+        let (config, _) = self.sources.over(&joined, self.directory).map_err(|error| error.problem.to_string())?;
+        if config.cluster.name != self.token.cluster_name {
+            return Err(format!("cluster.name is {}, which is not this cluster; leave it out", config.cluster.name));
+        }
+        config.transport().check().map_err(|error| error.to_string())?;
+        let node = &config.node;
+        for (port, address) in
+            [("client", node.client_address), ("peer", node.peer_address), ("http", node.http_address)]
+        {
+            let in_use = |error| format!("cannot listen on {address}: {error}; choose another --{port}-address");
+            TcpListener::bind(address).map_err(in_use)?;
+        }
+        let text = joined.to_text(&config).map_err(unreadable)?;
+        Ok((config, text))
+    }
+
+    fn save(&self, admission: &v1::JoinResponse, settings: String) -> Result<(), String> {
+        let (node, state) = (NodeId(admission.node), ClusterState::decode(admission.state.clone()));
+        let state = state.map_err(|error| error.to_string())?;
+        if state.cluster() != self.token.cluster || !state.has_joined(node) {
+            return Err("it has sent metadata that does not list this node".to_owned());
+        }
+        let mut files: Vec<(PathBuf, &str)> = vec![(self.directory.join(JOINED_FILE), &settings)];
+        if self.token.authority.is_some() {
+            let tls = self.directory.join(DIRECTORY);
+            files.push((tls.join(CA_FILE), &admission.authorities));
+            files.push((tls.join(CERTIFICATE_FILE), &admission.certificate));
+        }
+        for (file, text) in files {
+            write_private(&file, text).map_err(|error| format!("cannot write {error}"))?;
+        }
+        let metadata = Files::open(Arc::new(DiskVfs), self.directory);
+        metadata.and_then(|metadata| metadata.begin(node, &state)).map_err(|error| error.to_string())
+    }
+}
+
+fn default_port(host: IpAddr) -> u16 {
+    let are_free = |first: &u16| (0..3).all(|offset| TcpListener::bind((host, first + offset)).is_ok());
+    let steps = if host.is_loopback() { PORT_STEPS_MAX } else { 0 };
+    (0..steps).map(|step| PORT + step * PORT_STEP).find(are_free).unwrap_or(PORT)
+}

@@ -1,0 +1,137 @@
+//! The command line of `trefoild serve`, and the steps from it to the settings of a node, which may join first.
+
+use std::fs::File;
+use std::io::{self, IsTerminal, Read};
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+
+use super::ServeError;
+use crate::bootstrap::token::TOKEN_BYTES_MAX;
+use crate::config::{Environment, JOINED_FILE, Sources};
+use crate::join;
+use crate::net::address::Address;
+
+/// The options of `trefoild serve`. Flags override environment variables, which override the file.
+#[derive(Clone, Default, Args)]
+#[non_exhaustive]
+pub struct ServeOptions {
+    /// The settings file (TOML); see docs/settings.md.
+    ///
+    /// Variables such as TREFOIL_NODE_PEER_ADDRESS override it. A node that joins needs neither.
+    #[arg(long, value_name = "FILE")]
+    pub config: Option<PathBuf>,
+    /// The directory for the node's data. A node that has joined needs no other option to start again.
+    #[arg(long, value_name = "DIR")]
+    pub data_dir: Option<PathBuf>,
+    /// Join a running cluster as a spare, through the client address of a member; several are separated by commas.
+    /// Ignored once the node has joined.
+    #[arg(long, value_name = "ADDRESS", value_delimiter = ',', value_parser = seed, help_heading = JOINING)]
+    pub join: Vec<String>,
+    /// The output of `trefoil token create`. Other users can see arguments, so prefer the variable or --token-file.
+    #[arg(long, env = "TREFOIL_JOIN_TOKEN", hide_env_values = true, help_heading = JOINING)]
+    pub token: Option<String>,
+    /// Read the token from this file.
+    #[arg(long, value_name = "FILE", help_heading = JOINING)]
+    pub token_file: Option<PathBuf>,
+    /// The node's availability zone, as ZONE or REGION/ZONE.
+    #[arg(long, help_heading = JOINING)]
+    pub zone: Option<String>,
+    /// The node's region [default: the cluster's, if it has only one]
+    #[arg(long, help_heading = JOINING)]
+    pub region: Option<String>,
+    /// Where clients reach the node [default: port 9440 of the IP address from which it reaches the cluster; on
+    /// loopback, the first free one of 9440, 9450, ...]
+    #[arg(long, value_name = "HOST:PORT", help_heading = JOINING)]
+    pub client_address: Option<String>,
+    /// Where other nodes reach it [default: likewise, 9441]
+    #[arg(long, value_name = "HOST:PORT", help_heading = JOINING)]
+    pub peer_address: Option<String>,
+    /// Where it serves metrics and health [default: likewise, 9442]
+    #[arg(long, value_name = "HOST:PORT", help_heading = JOINING)]
+    pub http_address: Option<String>,
+}
+
+const JOINING: &str = "Joining";
+
+fn seed(text: &str) -> Result<String, &'static str> {
+    let address = ["http://", "https://"].iter().find_map(|scheme| text.strip_prefix(scheme)).unwrap_or(text);
+    let address = Address::parse(address.trim_end_matches('/')).filter(|address| !address.is_wildcard());
+    address.map(|address| address.to_string()).ok_or("expected a host and a port, such as 10.0.0.1:9440")
+}
+
+impl ServeOptions {
+    /// The sources of the node's settings. Joins the cluster first, if that is asked for and has not been done.
+    pub(super) fn prepare(&self) -> Result<Sources, ServeError> {
+        let sources = Sources::read(self.config.as_deref(), self.environment()?)?;
+        let joined = match sources.data_dir() {
+            Some(directory) if join::has_identity(&directory) => self.check_can_restart(&directory),
+            Some(directory) if !self.join.is_empty() => self.join_cluster(&sources, &directory),
+            Some(directory) if directory.join(JOINED_FILE).exists() => Err(format!(
+                "{} holds an unfinished join, or has lost its metadata; run the command with --join again",
+                directory.display()
+            )),
+            None if !self.join.is_empty() => Err("the data directory is missing; pass --data-dir".to_owned()),
+            _ => Ok(()),
+        };
+        joined.map_err(|reason| ServeError::Process { what: "join the cluster", source: io::Error::other(reason) })?;
+        Ok(sources)
+    }
+
+    /// The variables of this process, overridden by the flags.
+    fn environment(&self) -> Result<Environment, ServeError> {
+        let failed = |what, source| ServeError::Process { what, source };
+        let mut environment = Environment::of_process();
+        if let Some(directory) = &self.data_dir {
+            let directory = std::path::absolute(directory).map_err(|source| failed("resolve --data-dir", source))?;
+            environment.set_flag("node", "data_dir", directory.into());
+        }
+        let (mut region, mut zone) = (self.region.as_deref(), self.zone.as_deref());
+        if let Some((first, second)) = zone.and_then(|zone| zone.split_once('/')) {
+            if region.is_some_and(|region| region != first) {
+                return Err(failed("use --zone", io::Error::other("it names another region than --region")));
+            }
+            (region, zone) = (Some(first), Some(second));
+        }
+        for (key, value) in [
+            ("region", region),
+            ("zone", zone),
+            ("client_address", self.client_address.as_deref()),
+            ("peer_address", self.peer_address.as_deref()),
+            ("http_address", self.http_address.as_deref()),
+        ] {
+            value.into_iter().for_each(|value| environment.set_flag("node", key, value.into()));
+        }
+        Ok(environment)
+    }
+
+    fn check_can_restart(&self, directory: &Path) -> Result<(), String> {
+        if self.join.is_empty() || directory.join(JOINED_FILE).exists() {
+            return Ok(());
+        }
+        Err(format!(
+            "{} belongs to an initial member of a cluster; start it with its settings and without --join, or use an \
+             empty directory",
+            directory.display()
+        ))
+    }
+
+    fn join_cluster(&self, sources: &Sources, directory: &Path) -> Result<(), String> {
+        let token = self.read_token()?;
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        let runtime = runtime.map_err(|error| error.to_string())?;
+        // The log settings are not known yet.
+        let log = tracing_subscriber::fmt().with_writer(io::stderr).with_ansi(io::stderr().is_terminal()).finish();
+        tracing::subscriber::with_default(log, || runtime.block_on(join::join(sources, directory, &self.join, &token)))
+    }
+
+    fn read_token(&self) -> Result<String, String> {
+        let Some(file) = &self.token_file else {
+            let missing = "the token is missing; pass --token-file or --token, or set TREFOIL_JOIN_TOKEN";
+            return self.token.clone().ok_or_else(|| missing.to_owned());
+        };
+        let mut text = String::new();
+        let read = File::open(file).and_then(|file| file.take(TOKEN_BYTES_MAX as u64 + 1).read_to_string(&mut text));
+        read.map(|_| text).map_err(|error| format!("cannot read the token in {}: {error}", file.display()))
+    }
+}
