@@ -57,6 +57,15 @@ pub(crate) fn has_identity(directory: &Path) -> bool {
     directory.join("metadata/state").exists()
 }
 
+/// Whether a join with `directory` was attempted.
+pub(crate) fn has_begun(directory: &Path) -> bool {
+    key_file(directory).exists()
+}
+
+fn key_file(directory: &Path) -> PathBuf {
+    directory.join(DIRECTORY).join(KEY_FILE)
+}
+
 /// Joins the cluster through the first of `seeds` that answers.
 pub(crate) async fn join(sources: &Sources, directory: &Path, seeds: &[String], token: &str) -> Result<(), String> {
     let token = token::parse(token)?;
@@ -64,7 +73,7 @@ pub(crate) async fn join(sources: &Sources, directory: &Path, seeds: &[String], 
         return Err("the node's zone is missing; pass --zone".to_owned());
     }
     let _lock = lock(directory)?;
-    let public_key = own_key(&directory.join(DIRECTORY).join(KEY_FILE))?.public_key();
+    let public_key = own_key(&key_file(directory))?.public_key();
     let joiner = Joiner { sources, directory, token, public_key };
     let (give_up, mut logged) = (Instant::now() + PATIENCE, vec![String::new(); seeds.len()]);
     loop {

@@ -38,6 +38,7 @@ enum Command {
     /// Each node is a child process. Ctrl-C stops the cluster; the next start reuses its data.
     #[command(
         after_help = "EXAMPLES:\n  trefoild dev --demo\n  trefoild dev --dir /tmp/six --nodes-per-zone 2 --port 9500\n  \
+                      trefoild dev --dir /tmp/grow --spares 3 --port 9600\n  \
                       trefoild dev --dir /tmp/wan --regions us,eu --wan-rtt 100ms"
     )]
     Dev {

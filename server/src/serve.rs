@@ -5,6 +5,7 @@
 //! ```
 
 mod options;
+mod removal;
 
 use std::io::{IsTerminal, Read};
 use std::path::Path;
@@ -33,6 +34,7 @@ use crate::signal::StopSignals;
 use crate::{huge_pages, peers, recover};
 
 pub use options::ServeOptions;
+pub(crate) use removal::is_removed;
 
 /// Threads of the runtime that everything but the data path runs on.
 const CONTROL_THREADS: usize = 2;

@@ -77,7 +77,7 @@ impl Door {
     /// Every member as this node sees it. Unlike [`Door::ring`] it lists spares, but waits for the live nodes' reports.
     pub async fn members(&self) -> Result<Vec<trefoil_proto::v1::Node>, Error> {
         let request = timed(trefoil_proto::v1::StatusRequest::default());
-        let answer = ClusterClient::new(self.channel.clone()).status(request).await;
+        let answer = ClusterClient::new(self.channel()).status(request).await;
         let nodes = answer.map_err(|status| Error::from_status(&status))?.into_inner().nodes;
         Ok(nodes.into_iter().filter_map(|status| status.node).collect())
     }

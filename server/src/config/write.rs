@@ -43,6 +43,11 @@ impl Config {
         .join("\n")
     }
 
+    /// The sections that a node which joins does not get from its cluster, except `[tls]`.
+    pub(crate) fn to_local_toml(&self) -> String {
+        [self.node_text(), self.storage_text(), compaction_text(&self.compaction), self.log_text()].join("\n")
+    }
+
     fn cluster_text(&self) -> String {
         let mut text = format!(
             "[cluster]\n\

@@ -36,6 +36,12 @@ pub(super) struct Child {
     _input: Option<ChildStdin>,
 }
 
+/// The arguments with which a new spare joins.
+pub(super) struct Join {
+    pub seeds: Vec<String>,
+    pub token: String,
+}
+
 /// How a node ended.
 pub(super) struct Ended {
     /// Which.
@@ -51,6 +57,7 @@ pub(super) fn start(
     program: &Path,
     place: Place,
     wan: Option<&Wan>,
+    join: Option<Join>,
 ) -> Result<(Child, impl Future<Output = Ended> + use<>), DevError> {
     let own = VARIABLES.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
     let variables: Vec<(String, String)> = own.chain(wan.map(|wan| wan.routes(place.number))).collect();
@@ -63,8 +70,11 @@ pub(super) fn start(
     for name in crate::config::variables_of(&["cluster", "node", "backup", "tls", "auth"]) {
         command.env_remove(name);
     }
+    command.arg("serve");
+    if let Some(Join { seeds, token }) = join {
+        command.arg("--join").arg(seeds.join(",")).env("TREFOIL_JOIN_TOKEN", token);
+    }
     let mut child = command
-        .arg("serve")
         .arg("--config")
         .arg(&settings)
         .arg("--until-input-ends")

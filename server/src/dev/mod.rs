@@ -3,6 +3,7 @@
 //! ```text
 //!   DIR/dev.toml            zones, nodes and port; fixed once the cluster has bootstrapped
 //!   DIR/regions.toml        with `--regions`: their names, also fixed
+//!   DIR/spares.toml         with `--spares`: the zones of the nodes that join
 //!   DIR/wan-control.json    while such a cluster runs: how `trefoild dev wan` reaches it
 //!   DIR/node-1/node.toml    settings; written once, so edits are kept
 //!             /node.log     the node's log, appended to by every run
@@ -18,37 +19,33 @@
 #[cfg(feature = "dev-s3")]
 mod bucket;
 mod child;
+mod children;
 mod demo;
 mod next_steps;
 mod regions;
 mod shape;
+mod spares;
 #[cfg(test)]
 mod tests;
 mod tls;
 mod wan;
 mod wan_control;
 
-use std::collections::BTreeSet;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
-use tokio::task::JoinSet;
-use tokio::time::Instant;
 
-use child::{Child, Ended};
+use children::Cluster;
 use regions::Regions;
 use shape::{Place, Shape};
-use tls::Access;
 pub use wan::Wan;
 use wan_control::Control;
 pub use wan_control::WanCommand;
 
-use crate::api::http;
 use crate::config::TransportError;
-use crate::net::transport::Transport;
 use crate::signal::StopSignals;
 
 /// The client port of the first node, and the default endpoint of `trefoil`.
@@ -59,9 +56,6 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How often a node that does not serve yet is asked again.
 const ASK_AGAIN: Duration = Duration::from_millis(100);
-
-/// How long the nodes may take to stop.
-const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The command line of `trefoild dev`.
 #[derive(Debug, Clone, Args)]
@@ -101,6 +95,12 @@ pub struct ExtraOptions {
     /// Require TLS and authentication, with certificates that are created in DIR/certs. Fixed at the first start.
     #[arg(long)]
     pub tls: bool,
+    /// Join this many nodes that own nothing, spread over the zones. Those of earlier starts are kept, and count.
+    #[arg(long, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u16).range(..=100))]
+    pub spares: u16,
+    /// Put these spares into one region, which may be new: for `trefoil region add`.
+    #[arg(long, value_name = "NAME", value_parser = region_name, requires = "spares")]
+    pub spare_region: Option<String>,
 }
 
 fn region_name(text: &str) -> Result<String, &'static str> {
@@ -260,13 +260,17 @@ pub fn run_with(options: &DevOptions, extra: &ExtraOptions) -> Result<(), DevErr
             directory.map_err(|source| DevError::Io { what: "resolve", path: options.dir.clone(), source })?;
         let regions = Regions::resolve(&directory, extra, shape.nodes())?;
         let places = settle(&directory, shape, regions.as_ref(), extra.region.as_deref())?;
+        let spares = spares::resolve(&directory, shape, &places, extra)?;
+        let all = [&places[..], &spares].concat();
+        let regions = regions.map(|regions| regions.with_nodes(&directory, &all)).transpose()?;
         // Before the settings are written: what cannot be served is not settled.
         #[cfg(feature = "dev-s3")]
         let _bucket = bucket::serve(&directory, options.port).await?;
-        for place in &places {
+        for place in all.iter().filter(|place| !place.is_removed()) {
             place.ports_are_free()?;
             place.write_settings(&shape, &places)?;
         }
+        spares::save(&directory, &spares)?;
         let access = extra.tls.then(|| tls::prepare(&directory, shape::CLUSTER, places.len() as u32)).transpose()?;
         let signals = StopSignals::take_over();
         let signals = signals.map_err(|source| DevError::Io {
@@ -275,10 +279,11 @@ pub fn run_with(options: &DevOptions, extra: &ExtraOptions) -> Result<(), DevErr
             source,
         })?;
         let wan = match regions {
-            Some(regions) => Some(start_wan(&directory, regions, &places).await?),
+            Some(regions) => Some(start_wan(&directory, regions, &all).await?),
             None => None,
         };
-        Cluster::start(places, access, wan.as_ref().map(|(wan, _control)| &**wan))?.run(options, signals).await
+        let cluster = Cluster::new(access, wan.as_ref().map(|(wan, _control)| wan.clone()));
+        cluster.run((places, spares), options, signals).await
     })
 }
 
@@ -295,7 +300,7 @@ fn settle(
         shape::settle_region(directory, &mut places, region)?;
         return Ok(places);
     };
-    shape.check_ports(regions.names.len() as u32)?;
+    shape.check_ports(shape.nodes() * regions.names.len() as u32)?;
     // First, because a shape without regions means a cluster in one region.
     regions.save(directory)?;
     shape.settle(directory)?;
@@ -314,140 +319,6 @@ async fn start_wan(directory: &Path, regions: Regions, places: &[Place]) -> Resu
 
 fn program() -> PathBuf {
     std::env::current_exe().unwrap_or_else(|_| PathBuf::from("trefoild"))
-}
-
-/// The running children.
-struct Cluster {
-    children: Vec<Child>,
-    /// One task for each child, which ends with it.
-    ends: JoinSet<Ended>,
-    /// The nodes whose end has not been seen.
-    running: BTreeSet<u32>,
-    /// `None` without TLS.
-    access: Option<Access>,
-}
-
-impl Cluster {
-    fn start(places: Vec<Place>, access: Option<Access>, wan: Option<&Wan>) -> Result<Cluster, DevError> {
-        let scheme = if access.is_some() { "https" } else { "http" };
-        let running = places.iter().map(|place| place.number).collect();
-        let mut cluster = Cluster { children: Vec::new(), ends: JoinSet::new(), running, access };
-        for place in places {
-            let zone = if wan.is_some() { format!("{}/{}", place.region, place.zone) } else { place.zone.clone() };
-            let (child, end) = child::start(&program(), place, wan)?;
-            say(&format!(
-                "node {}: pid {}, zone {zone}, endpoint {}, metrics {scheme}://{}/metrics, again: {}",
-                child.place.number,
-                child.pid,
-                child.place.client_address(),
-                child.place.http_address(),
-                child.again
-            ));
-            cluster.ends.spawn(end);
-            cluster.children.push(child);
-        }
-        Ok(cluster)
-    }
-
-    async fn run(mut self, options: &DevOptions, mut signals: StopSignals) -> Result<(), DevError> {
-        let ready = tokio::select! {
-            ready = self.until_ready() => ready,
-            _ = signals.next_signal() => return self.stop().await,
-        };
-        if let Err(error) = ready {
-            // Why it did not start says more than how the others stopped.
-            let _ = self.stop().await;
-            return Err(error);
-        }
-        #[cfg(feature = "dev-s3")]
-        say(&bucket::about(options.port));
-        say("ready");
-        let tls_dir = self.access.as_ref().map(|access| access.admin.clone());
-        if options.demo {
-            let endpoints: Vec<String> = self.children.iter().map(|child| child.place.client_address()).collect();
-            let loaded = tokio::select! {
-                loaded = demo::run(&endpoints, tls_dir.as_deref()) => loaded,
-                _ = signals.next_signal() => return self.stop().await,
-            };
-            match loaded {
-                Ok(report) => say(&report),
-                Err(error) => {
-                    let _ = self.stop().await;
-                    return Err(error);
-                }
-            }
-        }
-        let mut regions = self.children.iter().map(|child| child.place.region.as_str());
-        let remote = regions.next().and_then(|first| regions.find(|region| *region != first));
-        say(&next_steps::text(options, &program(), tls_dir.as_deref(), remote));
-        loop {
-            tokio::select! {
-                _ = signals.next_signal() => return self.stop().await,
-                Some(Ok(ended)) = self.ends.join_next() => self.report(&ended),
-            }
-        }
-    }
-
-    /// Waits until every node serves, or one has ended.
-    async fn until_ready(&mut self) -> Result<(), DevError> {
-        let deadline = Instant::now() + START_TIMEOUT;
-        let transport = self.access.as_ref().map_or_else(Transport::default, |access| access.transport.clone());
-        for at in 0..self.children.len() {
-            loop {
-                let reason = match http::ask_health_on(&transport, self.children[at].place.http_address()).await {
-                    Ok((200, _)) => break,
-                    Ok((_, reason)) => reason,
-                    Err(error) => error.to_string(),
-                };
-                let place = &self.children[at].place;
-                if Instant::now() >= deadline {
-                    let (node, log, tail) = (place.number, place.log(), child::tail(&place.log()));
-                    return Err(DevError::Slow { node, seconds: START_TIMEOUT.as_secs(), reason, log, tail });
-                }
-                if let Some(Ok(Ended { number: node, status, .. })) = self.ends.try_join_next() {
-                    self.running.remove(&node);
-                    let log = self.children[node as usize - 1].place.log();
-                    let tail = child::tail(&log);
-                    return Err(DevError::Ended { node, status, log, tail });
-                }
-                tokio::time::sleep(ASK_AGAIN).await;
-            }
-        }
-        Ok(())
-    }
-
-    fn report(&mut self, ended: &Ended) {
-        self.running.remove(&ended.number);
-        let Some(child) = self.children.iter().find(|child| child.place.number == ended.number) else { return };
-        let (number, pid, status, again) = (ended.number, child.pid, &ended.status, &child.again);
-        say(&format!("node {number}: pid {pid} has ended ({status}); start it again with: {again}"));
-    }
-
-    /// Stops the children that are left.
-    async fn stop(mut self) -> Result<(), DevError> {
-        // Dropping a child closes its standard input.
-        let logs: Vec<PathBuf> = self.children.drain(..).map(|child| child.place.log()).collect();
-        if let Some((node, status)) = first_unclean(self.ends, self.running).await {
-            return Err(DevError::Unclean { node, status, log: logs[node as usize - 1].clone() });
-        }
-        say("stopped");
-        Ok(())
-    }
-}
-
-/// Waits for the `running` nodes to end. Returns one that did not stop in time, or else the first that failed, with its
-/// status.
-async fn first_unclean(mut ends: JoinSet<Ended>, mut running: BTreeSet<u32>) -> Option<(u32, String)> {
-    let deadline = Instant::now() + STOP_TIMEOUT;
-    let mut failed = None;
-    while let Ok(Some(ended)) = tokio::time::timeout_at(deadline, ends.join_next()).await {
-        let Ok(Ended { number, status, clean }) = ended else { continue };
-        running.remove(&number);
-        failed = failed.or((!clean).then_some((number, status)));
-    }
-    let Some(late) = running.pop_first() else { return failed };
-    let others: String = running.iter().map(|node| format!(", as is node {node}")).collect();
-    Some((late, format!("it is still running after {} s{others}", STOP_TIMEOUT.as_secs())))
 }
 
 /// Prints to standard output in one write. A closed output is no reason to stop the cluster.

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::shape::Place;
 use super::{DevError, ExtraOptions, io_error};
 
 const FILE: &str = "regions.toml";
@@ -67,6 +68,20 @@ impl Regions {
         }
         regions.check(nodes_per_region).map_err(refuse)?;
         Ok(Some(regions))
+    }
+
+    /// Adds the regions of spares, for this run.
+    pub(super) fn with_nodes(mut self, directory: &Path, nodes: &[Place]) -> Result<Regions, DevError> {
+        if nodes.len() > NODES_MAX {
+            let reason = format!("with --regions a cluster has at most {NODES_MAX} nodes; ask for fewer --spares");
+            return Err(io_error("start a cluster in", directory)(io::Error::other(reason)));
+        }
+        for node in nodes {
+            if !self.names.contains(&node.region) {
+                self.names.push(node.region.clone());
+            }
+        }
+        Ok(self)
     }
 
     fn check(&self, nodes_per_region: u32) -> Result<(), String> {

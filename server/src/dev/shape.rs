@@ -13,12 +13,16 @@ use trefoil::ring::Zone;
 
 use super::{DevError, DevOptions, io_error};
 use crate::config::{ClusterConfig, Config, MemberConfig, NodeConfig};
+use crate::{join, serve};
 
 /// The name of every development cluster.
 pub(super) const CLUSTER: &str = "dev";
 
 /// The file of the [`Shape`].
 pub(super) const FILE: &str = "dev.toml";
+
+/// A node's data directory, within its own.
+const DATA: &str = "data";
 
 /// The region of all nodes, unless `--region` names another.
 const REGION: &str = "local";
@@ -51,8 +55,11 @@ pub(super) struct Place {
     /// The name of its zone.
     pub zone: String,
     pub region: String,
+    /// Whether it joins the running cluster.
+    pub is_spare: bool,
+    /// Its client port.
+    pub port: u16,
     directory: PathBuf,
-    port: u16,
 }
 
 impl fmt::Display for Shape {
@@ -68,12 +75,12 @@ impl Shape {
     pub(super) fn new(options: &DevOptions) -> Result<Shape, DevError> {
         let DevOptions { zones, nodes_per_zone, port, .. } = *options;
         let shape = Shape { zones, nodes_per_zone, port, tls: false };
-        shape.check_ports(1).map(|()| shape)
+        shape.check_ports(shape.nodes()).map(|()| shape)
     }
 
-    /// Fails if the ports of this many regions would exceed 65535.
-    pub(super) fn check_ports(self, regions: u32) -> Result<(), DevError> {
-        let (nodes, port) = (self.nodes() * regions, self.port);
+    /// Fails if the ports of this many nodes would exceed 65535.
+    pub(super) fn check_ports(self, nodes: u32) -> Result<(), DevError> {
+        let port = self.port;
         let last = u32::from(port) + ((nodes - 1) * PORT_STEP + 2).max(u32::from(BUCKET_OFFSET));
         u16::try_from(last).map(drop).map_err(|_| DevError::Ports { nodes, port, last })
     }
@@ -115,16 +122,26 @@ impl Shape {
 
     /// The nodes, by region and then by zone.
     pub(super) fn places_in(self, directory: &Path, regions: &[String]) -> Vec<Place> {
-        let place = |index: u32| Place {
-            number: index + 1,
+        let place = |index: u32| {
             // There are at most 26 zones.
-            zone: char::from(b'a' + (index % self.nodes() / u32::from(self.nodes_per_zone)) as u8).to_string(),
-            region: regions[(index / self.nodes()) as usize].clone(),
+            let zone = char::from(b'a' + (index % self.nodes() / u32::from(self.nodes_per_zone)) as u8).to_string();
+            let region = regions[(index / self.nodes()) as usize].clone();
+            Place { is_spare: false, ..self.place(directory, index, region, zone) }
+        };
+        (0..self.nodes() * regions.len() as u32).map(place).collect()
+    }
+
+    /// A spare that follows `index` other nodes.
+    pub(super) fn place(self, directory: &Path, index: u32, region: String, zone: String) -> Place {
+        Place {
+            number: index + 1,
+            zone,
+            region,
+            is_spare: true,
             directory: directory.join(format!("node-{}", index + 1)),
             // `check_ports` has ruled out an overflow.
             port: self.port + (index * PORT_STEP) as u16,
-        };
-        (0..self.nodes() * regions.len() as u32).map(place).collect()
+        }
     }
 }
 
@@ -173,6 +190,21 @@ impl Place {
         self.directory.join("node.log")
     }
 
+    /// Whether its data directory is that of a member.
+    pub(super) fn has_identity(&self) -> bool {
+        join::has_identity(&self.directory.join(DATA))
+    }
+
+    /// Whether it is a spare that has never run, or was stopped while it joined.
+    pub(super) fn has_to_join(&self) -> bool {
+        !self.has_identity() && (!self.log().exists() || join::has_begun(&self.directory.join(DATA)))
+    }
+
+    /// Whether it has learned that it was removed from the cluster.
+    pub(super) fn is_removed(&self) -> bool {
+        serve::is_removed(&self.directory.join(DATA))
+    }
+
     /// Whether nobody else listens where this node will.
     pub(super) fn ports_are_free(&self) -> Result<(), DevError> {
         for (offset, what) in [(0, "client port"), (1, "peer port"), (2, "HTTP port")] {
@@ -190,7 +222,9 @@ impl Place {
             return Ok(());
         }
         fs::create_dir_all(&self.directory).map_err(io_error("create", &self.directory))?;
-        fs::write(&file, self.config(shape, places).to_toml()).map_err(io_error("write", &file))
+        let config = self.config(shape, places);
+        fs::write(&file, if self.is_spare { config.to_local_toml() } else { config.to_toml() })
+            .map_err(io_error("write", &file))
     }
 
     fn config(&self, shape: &Shape, places: &[Place]) -> Config {
@@ -205,7 +239,7 @@ impl Place {
             initial_members: places.iter().map(member).collect(),
         };
         let node = NodeConfig {
-            data_dir: PathBuf::from("data"),
+            data_dir: PathBuf::from(DATA),
             zone: zone(self),
             client_address: self.address(0),
             peer_address: self.peer_address(),

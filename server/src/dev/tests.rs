@@ -4,6 +4,10 @@
 use std::net::TcpListener;
 use std::path::Path;
 
+use tokio::task::JoinSet;
+
+use super::child::Ended;
+use super::children::{STOP_TIMEOUT, first_unclean};
 use super::*;
 use crate::config::Config;
 

@@ -2,9 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
-use trefoil_client::certs::{ADMIN, Directory, Host, Validity};
+use trefoil_client::certs::{ADMIN, Directory, Host, ISSUER_FILE, Validity};
 
-use super::DevError;
+use super::{DevError, io_error};
 use crate::config::{Config, TlsConfig, TransportSettings};
 use crate::net::transport::Transport;
 
@@ -29,7 +29,9 @@ pub(super) fn prepare(directory: &Path, cluster: &str, nodes: u32) -> Result<Acc
     let certs = directory.join(DIRECTORY);
     if !certs.exists() {
         let hosts = HOSTS.map(|name| Host { node: None, name: name.to_owned() });
-        Directory::init(&certs, cluster, nodes, &hosts, Validity::days(VALID_DAYS))?;
+        let created = Directory::init(&certs, cluster, nodes, &hosts, Validity::days(VALID_DAYS))?;
+        let installed = created.node_path(1).join(ISSUER_FILE);
+        std::fs::rename(created.add_issuer()?, &installed).map_err(io_error("create", &installed))?;
     }
     let tls = Some(TlsConfig::in_directory(certs.join("node-1")));
     let transport = Transport::open(&TransportSettings { tls, ..TransportSettings::default() }, cluster)?;

@@ -1,0 +1,216 @@
+//! The running nodes of a development cluster: their start, the joining of spares, and their stop.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+
+use super::child::{self, Child, Ended, Join};
+use super::shape::Place;
+use super::tls::Access;
+use super::{ASK_AGAIN, DevError, DevOptions, START_TIMEOUT, Wan, demo, io_error, next_steps, program, say, spares};
+use crate::api::http;
+use crate::net::transport::Transport;
+use crate::signal::StopSignals;
+
+/// How long the nodes may take to stop.
+pub(super) const STOP_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The running children.
+pub(super) struct Cluster {
+    children: Vec<Child>,
+    /// One task for each child, which ends with it.
+    ends: JoinSet<Ended>,
+    /// The nodes whose end has not been seen.
+    running: BTreeSet<u32>,
+    /// `None` without TLS.
+    access: Option<Access>,
+    /// `None` without `--regions`.
+    wan: Option<Arc<Wan>>,
+}
+
+impl Cluster {
+    pub(super) fn new(access: Option<Access>, wan: Option<Arc<Wan>>) -> Cluster {
+        Cluster { children: Vec::new(), ends: JoinSet::new(), running: BTreeSet::new(), access, wan }
+    }
+
+    /// Starts the members together. New spares then join one by one, so that their IDs are their numbers.
+    async fn start(&mut self, founders: Vec<Place>, spares: Vec<Place>) -> Result<(), DevError> {
+        // Without spares, a node that has lost its data says so itself.
+        let has_grown = spares.iter().any(Place::has_identity);
+        let (joining, members): (Vec<_>, Vec<_>) = spares.into_iter().partition(Place::has_to_join);
+        for place in founders.into_iter().chain(members) {
+            if place.is_removed() {
+                say(&removed(place.number));
+            } else if !place.has_identity() && (has_grown || place.is_spare) {
+                say(&format!("node {}: not started, because its data directory is empty", place.number));
+            } else {
+                self.spawn(place, None)?;
+            }
+        }
+        self.until_ready().await?;
+        for place in joining {
+            let seeds = self.endpoints();
+            let token = spares::token(&seeds, self.tls_dir()).await.map_err(std::io::Error::other);
+            let token = token.map_err(io_error("create a join token for", &place.settings()))?;
+            self.spawn(place, Some(Join { seeds, token }))?;
+            self.until_ready().await?;
+        }
+        Ok(())
+    }
+
+    fn spawn(&mut self, place: Place, join: Option<Join>) -> Result<(), DevError> {
+        let scheme = if self.access.is_some() { "https" } else { "http" };
+        let is_remote = self.children.first().is_some_and(|first| first.place.region != place.region);
+        let region = if self.wan.is_some() || is_remote { format!("{}/", place.region) } else { String::new() };
+        let (child, end) = child::start(&program(), place, self.wan.as_deref(), join)?;
+        say(&format!(
+            "node {}: pid {}, zone {region}{}, endpoint {}, metrics {scheme}://{}/metrics, again: {}",
+            child.place.number,
+            child.pid,
+            child.place.zone,
+            child.place.client_address(),
+            child.place.http_address(),
+            child.again
+        ));
+        self.running.insert(child.place.number);
+        self.ends.spawn(end);
+        self.children.push(child);
+        Ok(())
+    }
+
+    fn endpoints(&self) -> Vec<String> {
+        self.children.iter().map(|child| child.place.client_address()).collect()
+    }
+
+    fn tls_dir(&self) -> Option<&Path> {
+        self.access.as_ref().map(|access| access.admin.as_path())
+    }
+
+    /// Runs the nodes until a signal arrives.
+    pub(super) async fn run(
+        mut self,
+        (founders, spares): (Vec<Place>, Vec<Place>),
+        options: &DevOptions,
+        mut signals: StopSignals,
+    ) -> Result<(), DevError> {
+        let ready = tokio::select! {
+            ready = self.start(founders, spares) => ready,
+            _ = signals.next_signal() => return self.stop().await,
+        };
+        if let Err(error) = ready {
+            // Why it did not start says more than how the others stopped.
+            let _ = self.stop().await;
+            return Err(error);
+        }
+        #[cfg(feature = "dev-s3")]
+        say(&super::bucket::about(options.port));
+        say("ready");
+        let tls_dir = self.tls_dir().map(Path::to_owned);
+        if options.demo {
+            let endpoints = self.endpoints();
+            let loaded = tokio::select! {
+                loaded = demo::run(&endpoints, tls_dir.as_deref()) => loaded,
+                _ = signals.next_signal() => return self.stop().await,
+            };
+            match loaded {
+                Ok(report) => say(&report),
+                Err(error) => {
+                    let _ = self.stop().await;
+                    return Err(error);
+                }
+            }
+        }
+        let mut regions = self.children.iter().map(|child| child.place.region.as_str());
+        let remote = regions.next().and_then(|first| regions.find(|region| *region != first));
+        // The first node may have been removed.
+        let port = self.children.first().map_or(options.port, |first| first.place.port);
+        let remote = remote.filter(|_| self.wan.is_some());
+        say(&next_steps::text(&DevOptions { port, ..options.clone() }, &program(), tls_dir.as_deref(), remote));
+        loop {
+            tokio::select! {
+                _ = signals.next_signal() => return self.stop().await,
+                Some(Ok(ended)) = self.ends.join_next() => self.report(&ended),
+            }
+        }
+    }
+
+    /// Waits until every node serves or has learned of its removal. Fails if one ends for another reason.
+    async fn until_ready(&mut self) -> Result<(), DevError> {
+        let deadline = Instant::now() + START_TIMEOUT;
+        let transport = self.access.as_ref().map_or_else(Transport::default, |access| access.transport.clone());
+        let places: Vec<Place> = self.children.iter().map(|child| child.place.clone()).collect();
+        for place in &places {
+            while self.running.contains(&place.number) {
+                let reason = match http::ask_health_on(&transport, place.http_address()).await {
+                    Ok((200, _)) => break,
+                    Ok((_, reason)) => reason,
+                    Err(error) => error.to_string(),
+                };
+                if Instant::now() >= deadline {
+                    let (node, log, tail) = (place.number, place.log(), child::tail(&place.log()));
+                    return Err(DevError::Slow { node, seconds: START_TIMEOUT.as_secs(), reason, log, tail });
+                }
+                if let Some(Ok(ended)) = self.ends.try_join_next()
+                    && let Some(child) = self.note_end(&ended)
+                {
+                    let (log, tail) = (child.place.log(), child::tail(&child.place.log()));
+                    return Err(DevError::Ended { node: ended.number, status: ended.status, log, tail });
+                }
+                tokio::time::sleep(ASK_AGAIN).await;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the child, unless it has ended because it was removed from the cluster.
+    fn note_end(&mut self, ended: &Ended) -> Option<Child> {
+        self.running.remove(&ended.number);
+        let child = self.children.remove(self.children.iter().position(|child| child.place.number == ended.number)?);
+        if child.place.is_removed() {
+            say(&removed(ended.number));
+            return None;
+        }
+        Some(child)
+    }
+
+    fn report(&mut self, ended: &Ended) {
+        let Some(Child { pid, again, .. }) = self.note_end(ended) else { return };
+        let Ended { number, status, .. } = ended;
+        say(&format!("node {number}: pid {pid} has ended ({status}); start it again with: {again}"));
+    }
+
+    /// Stops the children that are left.
+    async fn stop(mut self) -> Result<(), DevError> {
+        // Dropping a child closes its standard input.
+        let mut logs: BTreeMap<_, _> =
+            self.children.drain(..).map(|child| (child.place.number, child.place.log())).collect();
+        if let Some((node, status)) = first_unclean(self.ends, self.running).await {
+            return Err(DevError::Unclean { node, status, log: logs.remove(&node).unwrap_or_default() });
+        }
+        say("stopped");
+        Ok(())
+    }
+}
+
+/// Waits for the `running` nodes to end. Returns one that did not stop in time, or else the first that failed, with its
+/// status.
+pub(super) async fn first_unclean(mut ends: JoinSet<Ended>, mut running: BTreeSet<u32>) -> Option<(u32, String)> {
+    let deadline = Instant::now() + STOP_TIMEOUT;
+    let mut failed = None;
+    while let Ok(Some(ended)) = tokio::time::timeout_at(deadline, ends.join_next()).await {
+        let Ok(Ended { number, status, clean }) = ended else { continue };
+        running.remove(&number);
+        failed = failed.or((!clean).then_some((number, status)));
+    }
+    let Some(late) = running.pop_first() else { return failed };
+    let others: String = running.iter().map(|node| format!(", as is node {node}")).collect();
+    Some((late, format!("it is still running after {} s{others}", STOP_TIMEOUT.as_secs())))
+}
+
+fn removed(node: u32) -> String {
+    format!("node {node}: removed from the cluster, so it no longer runs")
+}

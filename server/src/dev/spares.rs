@@ -1,0 +1,86 @@
+//! `trefoild dev --spares`: nodes that join the running cluster. `DIR/spares.toml` keeps their zones for later starts.
+
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::path::Path;
+
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+use trefoil_client::{Client, Tls};
+
+use super::shape::{Place, Shape};
+use super::{ASK_AGAIN, DevError, ExtraOptions, START_TIMEOUT, io_error};
+
+const FILE: &str = "spares.toml";
+
+/// Each spare uses its token at once.
+const TOKEN_VALID_S: u32 = 600;
+
+/// In the order of their numbers, which follow those of the initial members.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Spares {
+    spares: Vec<Spare>,
+}
+
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Spare {
+    region: String,
+    zone: String,
+}
+
+/// Returns the spares of earlier starts, and as many new ones as `--spares` asks for beyond them.
+pub(super) fn resolve(
+    directory: &Path,
+    shape: Shape,
+    founders: &[Place],
+    options: &ExtraOptions,
+) -> Result<Vec<Place>, DevError> {
+    let file = directory.join(FILE);
+    let parse = |text: String| toml::from_str(&text).map_err(|error| io::Error::other(error.message().to_owned()));
+    let Spares { mut spares } = match fs::read_to_string(&file).and_then(parse) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Spares::default(),
+        loaded => loaded.map_err(io_error("read", &file))?,
+    };
+    let mut zones: Vec<Spare> = Vec::new();
+    for founder in founders {
+        let region = options.spare_region.as_ref().unwrap_or(&founder.region).clone();
+        let zone = Spare { region, zone: founder.zone.clone() };
+        if !zones.contains(&zone) {
+            zones.push(zone);
+        }
+    }
+    let present = spares.iter().filter(|spare| zones.contains(spare)).count();
+    spares.extend(zones.into_iter().cycle().take(options.spares.into()).skip(present));
+    shape.check_ports((founders.len() + spares.len()) as u32)?;
+    let place = |(index, Spare { region, zone })| shape.place(directory, index, region, zone);
+    Ok((founders.len() as u32..).zip(spares).map(place).collect())
+}
+
+/// Records the spares for later starts.
+pub(super) fn save(directory: &Path, places: &[Place]) -> Result<(), DevError> {
+    if places.is_empty() {
+        return Ok(());
+    }
+    let spares = places.iter().map(|place| Spare { region: place.region.clone(), zone: place.zone.clone() }).collect();
+    let (file, text) = (directory.join(FILE), toml::to_string(&Spares { spares }).map_err(io::Error::other));
+    text.and_then(|text| fs::write(&file, text)).map_err(io_error("write", &file))
+}
+
+/// Creates a token for one node. The metadata log may still be electing a leader.
+pub(super) async fn token(endpoints: &[String], tls_dir: Option<&Path>) -> Result<String, trefoil_client::Error> {
+    let mut builder = Client::builder(endpoints.to_vec());
+    if let Some(directory) = tls_dir {
+        builder = builder.tls(Tls::from_directory(directory)?);
+    }
+    let (client, deadline) = (builder.connect().await?, Instant::now() + START_TIMEOUT);
+    loop {
+        match client.create_join_token(TOKEN_VALID_S, 1).await {
+            Err(error) if error.code() != tonic::Code::FailedPrecondition && Instant::now() < deadline => {
+                tokio::time::sleep(ASK_AGAIN).await;
+            }
+            created => return created.map(|created| created.token),
+        }
+    }
+}
