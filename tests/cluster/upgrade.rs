@@ -90,6 +90,7 @@ async fn use_level_2_features(cluster: &Cluster) -> Vec<(i32, String)> {
         results.push(trefoil(cluster, &format!("schema apply {}", file.path().display())).await);
     }
     results.push(trefoil(cluster, "role create reader").await);
+    results.push(trefoil(cluster, "token create").await);
     results
 }
 

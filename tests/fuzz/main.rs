@@ -97,6 +97,7 @@ fn samples(target: &str) -> Vec<Vec<u8>> {
             ));
             vec![whole[20..].to_vec(), whole]
         }
+        "join_token" => kept(&["join-token-"]).into_iter().flat_map(|token| [token[9..].to_vec(), token]).collect(),
         "repair_job" => [kept(&["repair-job-"]), payloads("repair-job-ledgers", 8)].concat(),
         "topology" => kept(&["topology-"]),
         "events" => [kept(&["event-log"]), payloads("event-log", 8)].concat(),

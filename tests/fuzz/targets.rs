@@ -44,6 +44,9 @@ pub use events::events;
 mod recovery_file;
 pub use recovery_file::recovery_file;
 
+#[path = "join_token.rs"]
+mod join_token;
+pub use join_token::join_token;
 #[path = "repair_job.rs"]
 mod repair_job;
 pub use repair_job::repair_job;
@@ -108,6 +111,7 @@ pub const TARGETS: &[Decoder] = &[
     ("report", &["src/received/report.rs", "src/received/told.rs"], report),
     ("metadata_entry", &["src/metadata/entry.rs", "src/metadata/parts.rs", "src/codec/types.rs"], metadata_entry),
     ("cluster_state", &["src/metadata/snapshot.rs", "src/metadata/sections.rs"], cluster_state),
+    ("join_token", &["src/metadata/join/token.rs"], join_token),
     ("repair_job", &["src/repair/job/messages.rs", "src/repair/job/ledger.rs"], repair_job),
     ("topology", &["src/topology/observation.rs", "src/topology/progress.rs"], topology),
     ("events", &["src/events/mod.rs"], events),

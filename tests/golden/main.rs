@@ -5,6 +5,7 @@ mod backup;
 mod bytes;
 mod events;
 mod hints;
+mod joins;
 mod kept;
 mod levels;
 mod log;
