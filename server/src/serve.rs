@@ -31,7 +31,7 @@ use crate::net::connections;
 use crate::net::transport::Transport;
 use crate::node::{Node, NodeSettings, StartError};
 use crate::signal::StopSignals;
-use crate::{huge_pages, peers, recover};
+use crate::{huge_pages, recover};
 
 pub use options::ServeOptions;
 pub(crate) use removal::is_removed;
@@ -93,6 +93,7 @@ pub fn serve(file: &Path, stop_when: StopWhen) -> Result<(), ServeError> {
 pub fn serve_with(options: &ServeOptions, stop_when: StopWhen) -> Result<(), ServeError> {
     let sources = options.prepare()?;
     let (config, variables) = sources.load()?;
+    removal::check(&config.node.data_dir)?;
     start_log(&config.log);
     sources.environment().warn_of_ignored();
     if !variables.is_empty() {
@@ -146,7 +147,7 @@ async fn run(config: &Config, handle: &PrometheusHandle, stop_when: StopWhen) ->
             return Ok(());
         }
         () = &mut input => return Ok(()),
-        reason = peers::expelled() => return Err(StartError::from(trefoil::Error::invalid("cannot start", reason)).into()),
+        reason = removal::expelled(&config.node.data_dir) => return Err(StartError::from(trefoil::Error::invalid("cannot start", reason)).into()),
     };
     // Set once, here.
     let _ = parts.set(started.shared().clone());
@@ -160,7 +161,7 @@ async fn run(config: &Config, handle: &PrometheusHandle, stop_when: StopWhen) ->
     tokio::select! {
         signal = signals.next_signal() => tracing::info!(signal, "stopping"),
         () = &mut input => tracing::info!("standard input was closed; stopping"),
-        reason = peers::expelled() => tracing::error!("stopping: {reason}"),
+        reason = removal::expelled(&config.node.data_dir) => tracing::error!("stopping: {reason}"),
     }
     health.set(Condition::Stopping);
     tokio::select! {

@@ -11,6 +11,10 @@ use trefoil::ring::NodeState;
 /// Marks a status that tells the caller to stop.
 const EXPELLED: &str = "trefoil-expelled";
 
+/// Ends the explanation of a refusal that is final.
+pub(crate) const CANNOT_RETURN: &str =
+    "it cannot return; to reuse the host, empty the data directory and run `trefoild serve --join`";
+
 /// The first such refusal that this process has received.
 static REASON: SetOnce<String> = SetOnce::const_new();
 
@@ -22,15 +26,16 @@ pub(super) fn check(state: &ClusterState, caller: NodeId, generation: Option<u32
         return Err(Status::failed_precondition("it has missed a forced recovery of the metadata log"));
     }
     let is_retired = state.ring().node(caller).is_some_and(|node| node.state == NodeState::Gone);
-    let rejoin = "it cannot return; to reuse the host, empty the data directory and join as a new node";
     let reason = match (generation < own, state.is_expelled(caller) || state.ring().node(caller).is_none()) {
-        (true, true) => format!("node {node} was declared lost in a forced recovery of the cluster, and {rejoin}"),
+        (true, true) => {
+            format!("node {node} was declared lost in a forced recovery of the cluster, and {CANNOT_RETURN}")
+        }
         (true, false) => format!(
             "node {node} has missed a forced recovery of the cluster; run `trefoild recover apply` on its data \
              directory (see docs/recovery.md)"
         ),
-        _ if is_retired => format!("node {node} has been removed from the cluster, and {rejoin}"),
-        _ if state.is_expelled(caller) => format!("node {node} has been declared down, and {rejoin}"),
+        _ if is_retired => format!("node {node} has been removed from the cluster, and {CANNOT_RETURN}"),
+        _ if state.is_expelled(caller) => format!("node {node} has been declared down, and {CANNOT_RETURN}"),
         _ => return Ok(()),
     };
     let mut status = Status::failed_precondition(reason);

@@ -42,7 +42,7 @@ use crate::net::transport::Transport;
 use agreement::Agreement;
 
 pub(crate) use addresses::Addresses;
-pub(crate) use expulsion::expelled;
+pub(crate) use expulsion::{CANNOT_RETURN, expelled};
 pub use link::{Link, LinkEvents, run_link};
 pub use queue::{ITEM_BYTES_MAX, OutgoingReplies, ReplyQueue};
 pub(crate) use rpc::Envelope;

@@ -144,7 +144,8 @@ impl<E: PeerEvents> Peer for PeerService<E> {
         level::check(request.node_id, request.level_max, self.events.level().0).map_err(Status::failed_precondition)?;
         let caller = NodeId(request.node_id);
         let is_of_this_cluster = self.events.cluster().is_some_and(|ours| request.cluster_id == ours.as_bytes()[..]);
-        if let Some(state) = self.events.metadata().filter(|_| is_of_this_cluster) {
+        // Also if it names no cluster: the certificate of a removed node must be of no use.
+        if let Some(state) = self.events.metadata() {
             expulsion::check(&state, caller, request.generation)?;
         }
         if is_of_this_cluster && self.events.is_member(caller) {

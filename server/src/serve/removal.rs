@@ -3,9 +3,35 @@
 
 use std::path::Path;
 
+use super::ServeError;
+use crate::net::tls::issuing::write_private;
+use crate::{join, peers};
+
 const FILE: &str = "removed";
 
 /// Whether `directory` is that of a removed node.
 pub(crate) fn is_removed(directory: &Path) -> bool {
     directory.join(FILE).exists()
+}
+
+/// Refuses the data directory of a removed node.
+pub(super) fn check(directory: &Path) -> Result<(), ServeError> {
+    if !is_removed(directory) {
+        return Ok(());
+    }
+    let reason = format!("its node has been removed from the cluster, and {}", peers::CANNOT_RETURN);
+    Err(ServeError::Start(trefoil::Error::invalid(directory.display().to_string(), reason).into()))
+}
+
+/// Waits until a peer expels this node, and returns its explanation.
+pub(super) async fn expelled(directory: &Path) -> &'static str {
+    let reason = peers::expelled().await;
+    // A node that has only missed a recovery can return, and an empty directory can still join.
+    if reason.ends_with(peers::CANNOT_RETURN)
+        && join::has_identity(directory)
+        && let Err(error) = write_private(&directory.join(FILE), &format!("{reason}\n"))
+    {
+        tracing::warn!(%error, "cannot mark the data directory as that of a removed node");
+    }
+    reason
 }
