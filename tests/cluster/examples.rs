@@ -78,6 +78,15 @@ fn page(path: &str) -> Script {
     Script { source: path.to_owned(), examples }
 }
 
+/// The README's commands for the first cluster, and those from the start of the cluster with spares on.
+fn readme() -> (Script, Vec<Example>) {
+    let mut readme = page("README.md");
+    let has_spares = |example: &Example| example.dev_arguments().is_some_and(|words| words.contains(&"--spares"));
+    let at = readme.examples.iter().position(has_spares).expect("the README starts a cluster with spares");
+    let doubling = readme.examples.split_off(at);
+    (readme, doubling)
+}
+
 /// The indented lines under a heading of a help text.
 fn section<'a>(help: &'a str, heading: &str) -> impl Iterator<Item = &'a str> {
     let below = help.lines().skip_while(|line| !line.to_lowercase().starts_with(heading)).skip(1);
@@ -114,8 +123,14 @@ struct DevCluster {
 impl DevCluster {
     /// Runs `trefoild` with its `--port` and `--dir` replaced, and waits until it is ready.
     async fn start(arguments: &[&str]) -> DevCluster {
+        DevCluster::start_with(arguments, &[]).await
+    }
+
+    /// The same with further environment variables.
+    async fn start_with(arguments: &[&str], variables: &[(&str, &str)]) -> DevCluster {
         let (directory, port) = (tempfile::tempdir().unwrap(), free_run(PORTS));
         let mut command = Command::new(TREFOILD);
+        command.envs(variables.iter().copied());
         let mut words = arguments.iter();
         while let Some(&word) = words.next() {
             match word {
@@ -178,7 +193,8 @@ impl Shell {
         ]);
         let started = Instant::now();
         let running = bash.current_dir(&self.directory).stdin(Stdio::null()).kill_on_drop(true).output();
-        let output = timeout(PATIENCE, running).await.unwrap_or_else(|_| panic!("{}: `{line}` hangs", self.source));
+        let patience = if line.contains("--wait") { 4 * PATIENCE } else { PATIENCE };
+        let output = timeout(patience, running).await.unwrap_or_else(|_| panic!("{}: `{line}` hangs", self.source));
         let output = output.unwrap();
         let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
         assert!(output.status.success(), "{}: `{line}` failed ({}):\n{stdout}{stderr}", self.source, output.status);
@@ -231,7 +247,7 @@ impl Shell {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_documented_commands_work_on_the_demo_cluster() {
-    let (reference, readme) = (page("docs/cli.md"), page("README.md"));
+    let (reference, (readme, _)) = (page("docs/cli.md"), readme());
     let helps: Vec<Script> = ["trefoil", "trefoild"].into_iter().flat_map(help_texts).collect();
     let found = (readme.examples.len(), reference.examples.len(), helps.len());
     assert!(found.0 >= 5 && found.1 >= 30 && found.2 >= 20, "too few examples were extracted: {found:?}");
@@ -258,4 +274,23 @@ async fn the_documented_commands_work_on_the_demo_cluster() {
     for arguments in clusters.filter(|arguments| *arguments != demo) {
         DevCluster::start(&arguments).await.stop().await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_readme_doubles_a_dev_cluster() {
+    let (_, examples) = readme();
+    // Fewer vnodes and a shorter wait at the end of each move only save time. The disk may be nearly full.
+    let variables = [
+        ("TREFOIL_CLUSTER_VNODES", "64"),
+        ("TREFOIL_REPLICATION_CLOSED_BEHIND_S", "3"),
+        ("TREFOIL_TOPOLOGY_DISK_PERCENT_MAX", "100"),
+    ];
+    let mut cluster = DevCluster::start_with(&examples[0].dev_arguments().unwrap(), &variables).await;
+    let mut shell = Shell::open("README.md", &cluster);
+    shell.run_all(&examples).await;
+    let nodes = shell.run("trefoil node list --json").await;
+    let nodes: Vec<Json> = nodes.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+    assert!(nodes.len() == 6 && nodes.iter().all(|node| node["vnodes"] == 32), "{nodes:?}");
+    assert_eq!(shell.run("trefoil scan demo.flights --count --consistency QUORUM").await.trim(), "3007");
+    cluster.stop().await;
 }

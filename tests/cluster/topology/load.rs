@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use tokio::task::JoinHandle;
-use trefoil_client::{Client, Consistency, Outcome};
+use trefoil_client::{Client, Outcome};
 
 use crate::cluster::Cluster;
 use crate::restore::Model;

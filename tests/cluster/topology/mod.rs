@@ -2,6 +2,9 @@
 
 mod founders;
 pub mod load;
+mod replace;
+mod replication;
+mod resize;
 
 use std::path::Path;
 use std::time::Duration;

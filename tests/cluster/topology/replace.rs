@@ -1,0 +1,38 @@
+//! The runbooks that replace a live node, replace a dead one and remove a dead one.
+
+use super::load::Load;
+use super::{no_alarms, operate, refused, runbook, settings, states};
+use crate::cluster::Cluster;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_runbooks_replace_and_remove_nodes_under_load() {
+    // Node 4 shares zone c with node 3.
+    let mut cluster = Cluster::prepare_in(&["a", "b", "c", "c"], settings());
+    cluster.begin().await;
+    let load = Load::start(&cluster).await;
+    load.advance(200).await;
+    refused(&cluster, "node replace 1 --dry-run", "has no live spare").await;
+
+    cluster.join("a").await;
+    let printed = runbook(&cluster, "Replace a live node", 0).await;
+    assert!(!printed.contains("declared lost"), "{printed}");
+    cluster.kill(1);
+
+    cluster.join("b").await;
+    cluster.kill(2);
+    cluster.settled().await;
+    refused(&cluster, "node decommission 2 --dry-run", "trefoil node replace 2").await;
+    refused(&cluster, "node remove 2 --dry-run", "no other node would hold the data").await;
+    assert!(runbook(&cluster, "Replace a dead node", 0).await.contains("declared lost"));
+
+    cluster.kill(3);
+    cluster.settled().await;
+    runbook(&cluster, "Replace a dead node", 1).await;
+
+    states(&cluster, "4 serving, 5 serving, 6 serving").await;
+    refused(&cluster, "node remove 3 --dry-run", "node 3 has retired").await;
+    no_alarms(&cluster).await;
+    assert!(operate(&cluster, "ring status --wait").await.contains("no change is in progress"));
+    load.advance(100).await;
+    load.stop().await.check(&cluster).await;
+}
