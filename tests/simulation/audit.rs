@@ -83,7 +83,7 @@ impl Sim {
         if answer.end == PageEnd::Complete {
             let (table, vnode) = (schema.table_of(command.table).unwrap(), schema.bits.vnode(key.token()));
             let seen = newest_by_row(schema, &answer.fragments);
-            let replicas = self.history.still_on(reader.required, table, reader.began_us);
+            let replicas = self.history.still_on(reader.demand, table, key.bytes()[0], reader.began_us);
             self.after(0, Event::Audit(Audit::Answered { table, vnode, seen, replicas }));
         }
     }
@@ -96,7 +96,10 @@ impl Cluster {
             Audit::Copied(task) => self.note_clock_bounds(&task),
             Audit::Merged(merged) => merged.vnodes.iter().for_each(|vnode| self.audit_merged(&merged, *vnode)),
             Audit::Answered { table, vnode, seen, replicas } => {
-                let (held, copies) = (self.held(table, vnode), self.sim.shape.copies()[table]);
+                let (held, copies) = (
+                    self.held(table, vnode),
+                    self.sim.holders((self.sim.shape.schema.tables[table].keyspace, vnode)).len(),
+                );
                 for (place, timestamp) in seen {
                     let lacking = held.iter().filter(|(_, held)| lacks(held, place, timestamp)).count();
                     if copies - lacking < replicas {
@@ -139,7 +142,7 @@ impl Cluster {
         let (sim, of) = (&self.sim, &self.sim.shape.schema.tables[table]);
         let held = self.held(table, vnode);
         // Anything newer may still be on its way.
-        let settled_us = sim.reconciled((of.keyspace.id, vnode)).0 - of.lateness_us;
+        let settled_us = sim.reconciled((of.keyspace, vnode)).0 - of.lateness_us;
         let shown = held.iter().flat_map(|(node, held)| held.iter().map(move |(place, (_, id))| (*node, *place, *id)));
         let mut backdated = shown.filter_map(|(node, place, id)| Some((node, place, id?)));
         let fault = backdated.find_map(|(node, place, id)| {
@@ -174,12 +177,14 @@ impl Node {
 
     /// What this node has of a vnode, if it is an intact replica.
     fn held(&self, sim: &Sim, table: usize, vnode: Vnode) -> Option<Held> {
-        let (schema, process) = (&sim.shape.schema, self.process.as_ref()?);
-        let slice = (schema.tables[table].keyspace.id, vnode);
+        let (slice, process) = ((sim.shape.schema.tables[table].keyspace, vnode), self.process.as_ref()?);
         let is_intact = sim.damaged != Some(self.at) && process.exchange.may_answer(slice);
-        if !is_intact || !sim.shape.replicas_of(slice).contains(&self.id()) {
-            return None;
-        }
+        (is_intact && sim.holders(slice).contains(&self.id())).then(|| self.stored(sim, table, vnode))?
+    }
+
+    /// What this node's store has of a vnode, if it can be read.
+    pub fn stored(&self, sim: &Sim, table: usize, vnode: Vnode) -> Option<Held> {
+        let (schema, process) = (&sim.shape.schema, self.process.as_ref()?);
         let command = ReadCommand {
             table: schema.tables[table].id,
             target: Target::Scan(schema.bits.range(vnode)),

@@ -10,16 +10,17 @@ use super::backdated::is_backdating;
 use super::event::{Answer, Event, Request};
 use super::faults::AHEAD_US;
 use super::node::{Node, Process};
+use super::operator::Operation;
 use super::random::Random;
 use super::scheduler::{EPOCH_US, Sim, Tally};
 use super::schema::{COUNTERS, PARTITIONS};
-use super::shape::Shape;
+use super::shape::{Shape, is_moving, node_id};
 use super::workload::Workload;
 
 /// How long clients ask and things go wrong.
 pub const TURMOIL_US: u64 = 9 * 60 * 1_000_000;
 /// How long afterwards replicas may take to become equal.
-const SETTLING_US: u64 = 60 * 1_000_000;
+pub const SETTLING_US: u64 = 60 * 1_000_000;
 /// So far before the end of all trouble lies, at most, what replicas then know to have in common: what a node promises lies
 /// a minute behind its clock, and its clock a little behind the others.
 const KNOWN_BEHIND_US: i64 = 10 * 1_000_000;
@@ -45,7 +46,7 @@ pub struct Report {
 /// Runs one seed to its end.
 pub fn run(seed: u64, is_traced: bool) -> Report {
     let mut random = Random::new(seed);
-    let shape = Shape::draw(&mut random, is_backdating(seed));
+    let shape = Shape::draw(&mut random, is_backdating(seed), is_moving(seed));
     let skews: Vec<i64> = (0..shape.nodes()).map(|_| random.between(-shape.skew_us, shape.skew_us)).collect();
     let sim = Sim::new(seed, shape, random, is_traced);
     let nodes =
@@ -54,6 +55,11 @@ pub fn run(seed: u64, is_traced: bool) -> Report {
     let mut cluster = Cluster { sim, nodes, workload };
     cluster.run();
     let sim = &mut cluster.sim;
+    for node in &cluster.nodes {
+        let Some(Process { exchange, store, .. }) = &node.process else { continue };
+        sim.note(|| format!("n{} ends at {}, withdrawn {:?}", node.at, node.state.epoch(), store.withdrawn()));
+        exchange.status().for_each(|status| sim.note(|| format!("  {status:?}")));
+    }
     if sim.history.seen_hidden > 0 {
         sim.tally.insert("backdated writes seen hidden", sim.history.seen_hidden);
     }
@@ -82,7 +88,13 @@ impl Cluster {
             // Merging starts only when everything else has settled.
             settling_us *= 2;
         }
-        self.sim.at(TURMOIL_US + settling_us, Event::Inspect);
+        if self.sim.shape.is_moving {
+            self.sim.after(3_000_000, Event::Operate(Operation::Any));
+            self.sim.after(0, Event::Compare);
+        }
+        // A node that dies just before the calm is declared within 20 seconds.
+        let end = if self.sim.shape.is_moving { Event::AwaitRest } else { Event::Inspect };
+        self.sim.at(TURMOIL_US + settling_us, end);
         while self.sim.failure.is_none()
             && let Some(event) = self.sim.next()
         {
@@ -103,7 +115,8 @@ impl Cluster {
         match event {
             Event::Deliver { from, to, generation, message } => {
                 sim.mix(message.digest());
-                if self.nodes[to].process.is_some() && sim.network.is_heard(from, to, generation) {
+                let is_refused = !self.nodes[to].state.ring().is_member(node_id(from));
+                if self.nodes[to].process.is_some() && !is_refused && sim.network.is_heard(from, to, generation) {
                     self.nodes[to].on_message(sim, from, message);
                 }
             }
@@ -123,6 +136,11 @@ impl Cluster {
             Event::Purge { node, table } => self.nodes[node].purge(sim, table),
             Event::Audit(audit) => self.audit(audit),
             Event::AddColumn => sim.add_column(),
+            Event::Operate(operation) => self.operate(operation),
+            Event::Propose(entry) => sim.propose(&entry),
+            Event::Compare => self.compare_after_losses(),
+            Event::Retire { node } => self.retire(node),
+            Event::AwaitRest => self.await_rest(),
             Event::Request { node, call, request } => self.request(node, call, request),
             Event::Answer { call, answer } => self.workload.on_answer(sim, call, answer),
             Event::GiveUp { call } => self.workload.give_up(sim, call),
@@ -151,6 +169,8 @@ impl Cluster {
     fn connect(&mut self, node: usize, peer: usize) {
         let sim = &mut self.sim;
         let is_old = sim.network.is_open(node, peer) || self.nodes[node].process.is_none();
+        // Nothing would end the attempts.
+        let is_old = is_old || (self.nodes[peer].is_retired && !sim.metadata.latest().ring().is_member(node_id(peer)));
         if is_old {
             return;
         }
@@ -184,7 +204,7 @@ impl Cluster {
         if self.workload.under_way() > 0 {
             self.sim.fail(format!("{} requests were never answered", self.workload.under_way()));
         }
-        for node in &mut self.nodes {
+        for node in self.nodes.iter().filter(|node| !node.is_retired) {
             match &node.process {
                 None => self.sim.fail(format!("n{} has not come back", node.at)),
                 Some(process) if !process.lane.in_flight.is_idle() || !process.lane.counters.is_empty() => {
@@ -206,6 +226,7 @@ impl Cluster {
         }
         if self.sim.failure.is_none() {
             self.compare();
+            self.inspect_former_holders();
         }
     }
 
@@ -214,8 +235,8 @@ impl Cluster {
         let known = Stamp(EPOCH_US + TURMOIL_US as i64 - KNOWN_BEHIND_US);
         for node in &self.nodes {
             let Some(process) = &node.process else { continue };
-            for slice in self.sim.shape.slices() {
-                if !self.sim.shape.replicas_of(slice).contains(&node.id()) {
+            for slice in self.sim.shape.schema.slices() {
+                if !self.sim.holders(slice).contains(&node.id()) {
                     continue;
                 }
                 let (holes, reconciled) = (process.exchange.holes(slice), process.exchange.reconciled(slice));
@@ -254,7 +275,7 @@ impl Cluster {
     }
 
     /// The rows of a vnode that all its replicas show; an error if they differ, in tombstones too.
-    fn compare_vnode(&mut self, table: usize, vnode: Vnode, now_s: i64) -> Result<Vec<(u8, u8, u64)>, String> {
+    pub fn compare_vnode(&mut self, table: usize, vnode: Vnode, now_s: i64) -> Result<Vec<(u8, u8, u64)>, String> {
         let schema = &self.sim.shape.schema;
         let command = ReadCommand {
             table: schema.tables[table].id,
@@ -266,8 +287,8 @@ impl Cluster {
             limit_rows: u32::MAX,
             limit_bytes: u32::MAX,
         };
-        let slice = (schema.tables[table].keyspace.id, vnode);
-        let replicas = self.sim.shape.replicas_of(slice);
+        let slice = (schema.tables[table].keyspace, vnode);
+        let replicas = self.sim.holders(slice);
         let processes = self.nodes.iter().filter(|node| replicas.contains(&node.id()));
         let processes: Vec<_> = processes.map(|node| (node.at, node.process.as_ref().unwrap())).collect();
         let purged = processes.iter().map(|(_, process)| process.exchange.purged(slice)).max().unwrap_or_default();

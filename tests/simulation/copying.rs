@@ -9,7 +9,7 @@ use bytes::Bytes;
 use trefoil::codec::{CheckedRecord, RecordKind};
 use trefoil::compaction::Unpaced;
 use trefoil::coordinator::Digest;
-use trefoil::metadata::Entry;
+use trefoil::metadata::{Entry, Level};
 use trefoil::model::{Durability, Instant, NodeId, ReadCommand, Stamp, Vnode};
 use trefoil::received::Slice;
 use trefoil::repair::{
@@ -20,6 +20,7 @@ use trefoil::vfs::Vfs;
 use uuid::Uuid;
 
 use super::audit::Audit;
+use super::copies::holders;
 use super::event::{Event, Message, Timer};
 use super::log::{Job, Ticket};
 use super::merge_audit::lowest_purge_watermark;
@@ -89,6 +90,9 @@ impl Node {
             return;
         }
         self.give_up_copying(sim, "it takes too long");
+        if !self.running().streaming.is_idle() {
+            return;
+        }
         if let Err(error) = self.withdraw_quarantined(sim) {
             return sim.note(|| format!("n{} cannot withdraw: {error}", self.at));
         }
@@ -98,12 +102,18 @@ impl Node {
             return sim.propose(&Entry::Withdrawn { node: self.id(), vnodes: unnumbered });
         }
         let slices: Vec<Slice> = withdrawn.keys().copied().collect();
+        // Newer metadata may show that an older disk lacks more.
+        let is_current = self.state.epoch() == sim.metadata.latest().epoch() && self.state.ring().is_member(self.id());
         match slices.is_empty() {
-            true if self.damaged.is_none() && sim.damaged == Some(self.at) => sim.damaged = None,
+            true if self.damaged.is_none() && sim.damaged == Some(self.at) && is_current => sim.damaged = None,
             true => self.merge_next(sim),
+            false if self.state.level() >= Level::TWO => {
+                let quarantined = self.running().copier.quarantined.clone();
+                self.start_stream(sim, &slices, quarantined);
+            }
             false => {
                 let slice = *sim.random.pick(&slices);
-                let others = sim.shape.replicas_of(slice).into_iter().filter(|node| *node != self.id()).collect();
+                let others = holders(&self.state, slice).into_iter().filter(|node| *node != self.id()).collect();
                 self.ask_what_they_have(sim, slice, others, Purpose::Rebuild);
             }
         }
@@ -158,7 +168,7 @@ impl Node {
     }
 
     fn withdraw_quarantined(&mut self, sim: &mut Sim) -> trefoil::Result<()> {
-        let (own, ring, now) = (self.id(), self.state.ring().clone(), Instant(sim.now_us));
+        let (own, state, now) = (self.id(), self.state.clone(), Instant(sim.now_us));
         let process = self.running();
         let withdrawn = process.store.withdrawn();
         // The disk may not know yet of what was withdrawn before.
@@ -168,9 +178,9 @@ impl Node {
         process.copier.quarantined = quarantined.iter().map(|file| file.id).collect();
         for file in quarantined {
             let Some(table) = sim.shape.schema.table_of(file.table) else { continue };
-            let keyspace = &sim.shape.schema.tables[table].keyspace;
+            let keyspace = state.keyspace(sim.shape.schema.tables[table].keyspace).unwrap();
             for vnode in file.vnodes.iter().flat_map(|(first, last)| (first.0..=last.0).map(Vnode)) {
-                let replicas = ring.replicas_of(keyspace, vnode);
+                let replicas = state.ring().holders_of(keyspace, vnode).replicas;
                 if replicas.contains(own) && !withdrawn.contains_key(&(keyspace.id, vnode)) {
                     lost.insert((keyspace.id, vnode), replicas.placement);
                 }
@@ -190,8 +200,8 @@ impl Node {
     }
 
     fn ground(&self, sim: &Sim, slice: Slice) -> Ground {
-        let tables: Vec<_> = sim.shape.schema.tables.iter().filter(|table| table.keyspace.id == slice.0).collect();
-        let replicas = self.state.ring().replicas_of(&tables[0].keyspace, slice.1);
+        let tables: Vec<_> = sim.shape.schema.tables.iter().filter(|table| table.keyspace == slice.0).collect();
+        let replicas = self.state.ring().replicas_of(self.state.keyspace(slice.0).unwrap(), slice.1);
         Ground { replicas, tables: tables.iter().map(|table| table.id).collect() }
     }
 
@@ -497,10 +507,10 @@ impl Node {
         match process.store.rebuilt(slice, &told, purged) {
             Ok(()) => {
                 process.exchange.rebuilt(slice, told.clone(), purged, now);
-                sim.count("slices rebuilt");
+                sim.count("slices rebuilt by rows at level 1");
                 sim.note(|| format!("n{} has rebuilt {slice:?} with {told:?}, purged {purged:?}", self.at));
                 sim.synced(self.at);
-                sim.rebuilt(self.at, slice, &told);
+                sim.rebuilt(self.at, slice, self.state.ring().placement(slice.1), &told);
             }
             Err(error) => sim.note(|| format!("n{} cannot say that {slice:?} is rebuilt: {error}", self.at)),
         }

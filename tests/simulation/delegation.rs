@@ -29,7 +29,8 @@ impl Node {
             Work::Relay { .. } if !is_remote || !is_delegating => {
                 return sim.fail(format!("n{} asks n{peer} to relay within a region or at level 1", self.at));
             }
-            Work::Hint(_) if is_remote && is_delegating => {
+            // Only a hint whose region has lost its replicas may leave it.
+            Work::Hint(_) if is_remote && is_delegating && !sim.operator.has_changed_copies => {
                 return sim.fail(format!("n{} sends a hint to n{peer} in another region", self.at));
             }
             Work::Relay { record, .. } | Work::Write(record) if is_remote => record,

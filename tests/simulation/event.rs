@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use trefoil::coordinator::{Consistency, Digest, FailureReason, Unseen};
+use trefoil::metadata::Entry;
 use trefoil::model::{Direction, NodeId, ReadCommand, Stamp};
 use trefoil::received::{ReceivedSet, ReceivedSets, Slice};
 use trefoil::repair::{Found, PageAnswer};
@@ -11,6 +12,7 @@ use trefoil::requests::{Reply, WriteRequest};
 
 use super::audit::Audit;
 use super::faults::Fault;
+use super::operator::Operation;
 
 /// Something that happens to the whole, a node or a client. `run` is the life of a process: what was meant for an
 /// earlier one is forgotten.
@@ -75,6 +77,18 @@ pub enum Event {
     Increment,
     /// A schema change.
     AddColumn,
+    /// The operator changes the ring.
+    Operate(Operation),
+    /// An entry of the driver reaches the metadata log.
+    Propose(Box<Entry>),
+    /// The replicas of vnodes that have lost data are compared.
+    Compare,
+    /// A node stops for good.
+    Retire {
+        node: usize,
+    },
+    /// Time to look whether plans and replacements have finished.
+    AwaitRest,
     /// Clients begin to backdate their writes to a table.
     Burst,
     /// A node compacts a whole table.
@@ -122,6 +136,15 @@ pub enum Timer {
     Hints,
     /// It is looked whether something was lost.
     Copy,
+    /// The topology driver takes a step.
+    Drive,
+    /// Vnodes that have moved away are marked as foreign.
+    LetGo,
+    /// The receiver of a stream has slept.
+    StreamStep,
+    /// A source answers a call.
+    StreamAnswer(u64),
+    StreamTimeout(u64),
     StartAudit,
     /// An audit, or the answer to one of its calls, continues.
     AuditStep(u64),
@@ -190,6 +213,18 @@ pub enum Message {
         /// The placement version, and the table's suspension count.
         version: (u64, u32),
         record: Bytes,
+    },
+    StreamCall {
+        id: u64,
+        body: Bytes,
+    },
+    StreamAnswer {
+        id: u64,
+        answer: Result<Bytes, String>,
+    },
+    Observe,
+    Observed {
+        observation: Bytes,
     },
     AuditCall {
         id: u64,
@@ -264,6 +299,19 @@ pub enum Answer {
     Unknown,
 }
 
+impl Work {
+    pub fn name(&self) -> &'static str {
+        match self {
+            Work::Write(_) => "write",
+            Work::Relay { .. } => "relay",
+            Work::Hint(_) => "hint",
+            Work::Read(..) => "read",
+            Work::Sync => "sync",
+            Work::Forward(_) => "forward",
+        }
+    }
+}
+
 impl Message {
     /// What of it becomes part of the hash of a run.
     pub fn digest(&self) -> u64 {
@@ -295,6 +343,10 @@ impl Message {
             }
             Message::CopyPage { id, .. } => id << 8 | 12,
             Message::Give { id, record, .. } => id << 8 | 17 | (record.len() as u64) << 40,
+            Message::StreamCall { id, .. } => id << 8 | 21,
+            Message::StreamAnswer { id, answer } => id << 8 | 22 | u64::from(answer.is_ok()) << 48,
+            Message::Observe => 19,
+            Message::Observed { observation } => 20 | u64::from(crc32fast::hash(observation)) << 8,
             Message::AuditCall { id, body } => id << 8 | 31 | (body.len() as u64) << 48,
             Message::AuditAnswer { id, answer } => id << 8 | 32 | u64::from(answer.is_ok()) << 48,
             Message::Given { id, outcome } => id << 8 | 18 | u64::from(outcome.is_ok()) << 40,

@@ -8,7 +8,7 @@ use trefoil::model::{NodeId, Stamp};
 use trefoil::vfs::faulty::FaultyVfs;
 use trefoil::vfs::memory::MemoryVfs;
 
-use super::cluster::Cluster;
+use super::cluster::{Cluster, TURMOIL_US};
 use super::event::Event;
 use super::node::Node;
 use super::random::Random;
@@ -40,6 +40,8 @@ pub enum Fault {
     Return(usize),
     /// The thread that logs hangs in a sync, at a node that nobody hears.
     Hang(usize, u64),
+    /// A node learns no metadata for so long.
+    Deaf(usize, u64),
     /// A byte of a file turns over.
     Damage(usize),
     /// After so long the disk becomes what it is now.
@@ -67,6 +69,7 @@ impl Fault {
             Fault::DiskFull(_) | Fault::DiskFree(_) => "full disks",
             Fault::Leave(..) | Fault::Return(_) => "nodes away",
             Fault::Hang(..) => "syncs that hang",
+            Fault::Deaf(..) => "nodes without new metadata",
             Fault::Damage(_) => "bytes turned over",
             Fault::SetBack(..) => "disks set back",
         }
@@ -86,6 +89,9 @@ impl Cluster {
         let random = &mut self.sim.random;
         let node = random.below(nodes as u64) as usize;
         let other = (node + 1 + random.below(nodes as u64 - 1) as usize) % nodes;
+        if self.sim.shape.is_moving && random.one_in(10) {
+            return Fault::Deaf(node, random.below(60_000_000));
+        }
         match random.below(if self.sim.shape.is_losing { 25 } else { 21 }) {
             0..=2 => Fault::Kill(node),
             3..=5 => Fault::PowerLoss(node),
@@ -165,6 +171,7 @@ impl Cluster {
                 self.sim.after(for_us, Event::Fault(Fault::Return(node)));
             }
             Fault::Hang(node, for_us) => self.hang(node, for_us),
+            Fault::Deaf(node, for_us) => self.nodes[node].deaf_until_us = TURMOIL_US.min(self.sim.now_us + for_us),
             Fault::Damage(node) => {
                 if self.sim.damaged.is_none() && self.nodes[node].damage_file(&mut self.sim) {
                     self.sim.damaged = Some(node);
@@ -197,7 +204,7 @@ impl Cluster {
     /// The disk of a node becomes what it was when the image was made. Only where all others run and can be asked about it: what the
     /// only other holder of a write knows nobody tells while that is away (docs/consistency.md).
     pub fn put_back(&mut self, node: usize) {
-        let others = self.sim.network.peers(node);
+        let others = self.sim.members().filter(|peer| *peer != node);
         let can_tell = |peer: usize| self.nodes[peer].process.is_some() && self.sim.network.is_passable(node, peer);
         if self.sim.damaged.is_some() || self.nodes[node].process.is_none() || !others.into_iter().all(can_tell) {
             return;
@@ -216,7 +223,7 @@ impl Cluster {
         self.sim.history.disk_lost(self.sim.now_us);
     }
 
-    fn kill(&mut self, node: usize) {
+    pub fn kill(&mut self, node: usize) {
         if self.nodes[node].process.is_none() && self.nodes[node].starting.is_none() {
             return;
         }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use trefoil::hints::delivery::{Delivery, Limits, Now, Outcome, Reach, Step};
-use trefoil::hints::{Hint, HintLog, LogOptions, Place, targets};
+use trefoil::hints::{Hint, HintLog, LogOptions, Place, route, targets};
 use trefoil::model::{Identity, Instant, NodeId};
 use trefoil::received::Slice;
 use trefoil::vfs::Vfs;
@@ -122,8 +122,9 @@ impl Node {
         let (own, now) = (self.id(), Now { instant: Instant(sim.now_us), wall_us: self.wall_us(sim) });
         let targets: Vec<NodeId> = self.running().hints.keys().copied().collect();
         for node in targets {
+            let is_rerouted = node == own || route::is_replaced(self.state.ring(), node);
             let Process { hints, liveness, .. } = self.running();
-            let reach = if node == own || liveness.is_alive(node, now.instant) { Reach::Alive } else { Reach::Away };
+            let reach = if is_rerouted || liveness.is_alive(node, now.instant) { Reach::Alive } else { Reach::Away };
             let target = hints.get_mut(&node).unwrap();
             if std::mem::replace(&mut target.reach, reach) != reach && reach == Reach::Alive {
                 target.delivery.came_back();
@@ -145,6 +146,7 @@ impl Node {
     }
 
     pub fn finish_hint(&mut self, sim: &mut Sim, node: NodeId, place: Place, outcome: Outcome) {
+        sim.note(|| format!("{} ends a hint for {node}, {place:?}: {outcome:?}", self.id()));
         if outcome == Outcome::Acknowledged {
             sim.count("hints delivered");
         }

@@ -2,12 +2,7 @@
 //!
 //! Each write has a number of its own, which its value carries. Timestamps decide between writes, so all that there is to
 //! know of a place (one row of one partition of one table) is the greatest timestamp that surely is on so many replicas:
-//!
-//! ```text
-//!   floor[w]   the greatest timestamp known to be on at least w of n replicas of the place
-//!              raised by an acknowledgement that took w replicas, and by an answered read that took w replicas
-//!   a read of r replicas must see floor[n - r + 1] or something later: the two sets share a replica
-//! ```
+//! its *floor* (`floors.rs`). A read must see the floor of the replicas that it overlaps, or something later.
 //!
 //! What it shows must have been sent, must not have been declared "not applied", and must not have expired. Where it shows
 //! nothing, a deletion or an expiry at the floor or later must explain that. So an acknowledged write is seen by every later
@@ -21,16 +16,15 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use trefoil::codec::EncodedRow;
-use trefoil::coordinator::ReadAnswer;
+use trefoil::coordinator::{Consistency, ReadAnswer};
 use trefoil::model::{
     Bound, Deletion, Direction, Durability, Fragment, PageEnd, PagePosition, PartitionKey, ReadCommand, RowPosition,
     Stamp, Target,
 };
 
+use super::copies::{Copies, Demand};
+use super::floors::{Floors, Step, left};
 use super::schema::{PARTITIONS, ROWS, Schema};
-
-/// Replicas that a place can have.
-const REPLICAS_MAX: usize = 9;
 
 /// What one write asks for.
 #[derive(Debug, Clone)]
@@ -92,7 +86,7 @@ struct Spread {
     hidden: usize,
 }
 
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone)]
 struct Place {
     /// The writes that concern it.
     writes: Vec<u32>,
@@ -101,16 +95,12 @@ struct Place {
     backdated: BTreeMap<u64, Spread>,
 }
 
-/// By number of replicas; index 0 is not used.
-type Floors = [Option<i64>; REPLICAS_MAX + 1];
-
 /// What a read must see, taken when it begins.
 #[derive(Debug, Clone)]
 pub struct Expected {
     table: usize,
     began_us: u64,
-    /// How many are asked at least.
-    replicas: usize,
+    demand: Demand,
     /// Per place that the read covers.
     floors: Vec<(usize, Option<i64>)>,
     /// The backdated writes that have arrived on a replica that it asks: place, write, and whether it must be hidden.
@@ -124,8 +114,6 @@ pub struct History {
     lateness_us: Vec<i64>,
     /// Backdated writes that a read has seen hidden.
     pub seen_hidden: u64,
-    /// Copies of each table's data.
-    copies: Vec<usize>,
     /// When a node lost power last: what a periodic table had acknowledged before may be gone from it.
     power_lost_us: u64,
     /// When disks lost something.
@@ -133,15 +121,18 @@ pub struct History {
 }
 
 impl History {
-    pub fn new(schema: &Schema, copies: Vec<usize>) -> History {
-        let places = schema.tables.len() * usize::from(PARTITIONS) * usize::from(ROWS);
+    /// `copies` has an entry for each table.
+    pub fn new(schema: &Schema, copies: Vec<Copies>) -> History {
+        let places = |copies| {
+            let empty = Place { writes: Vec::new(), floors: Floors::new(copies), backdated: BTreeMap::new() };
+            std::iter::repeat_n(empty, place(1, 0, 0))
+        };
         History {
             writes: Vec::new(),
-            places: vec![Place::default(); places],
+            places: copies.into_iter().flat_map(places).collect(),
             durabilities: schema.tables.iter().map(|table| table.durability).collect(),
             lateness_us: schema.tables.iter().map(|table| table.lateness_us).collect(),
             seen_hidden: 0,
-            copies,
             power_lost_us: 0,
             losses_us: Vec::new(),
         }
@@ -185,51 +176,51 @@ impl History {
         self.writes[write as usize].outcome = Outcome::NotApplied;
     }
 
-    /// A client was told that `replicas` have what it sent at `began_us`.
-    pub fn acknowledged(&mut self, write: u64, replicas: usize, began_us: u64) {
+    /// A client was told that what it sent at `began_us` has met its level.
+    pub fn acknowledged(&mut self, write: u64, demand: Demand, began_us: u64) {
         let Write { change, outcome, stamped, .. } = &mut self.writes[write as usize];
         *outcome = Outcome::Acknowledged;
         let (change, Some((timestamp, _))) = (change.clone(), *stamped) else { return };
         if self.is_forgotten(change.table, began_us) {
             return;
         }
-        let replicas = self.left_of(replicas, change.table, began_us);
+        let losses = self.losses_since(began_us);
         if self.is_lasting_backdated(write) {
-            let at = place(change.table, change.partition, change.rows.start);
-            self.places[at].backdated.insert(write, Spread { arrived: replicas, hidden: 0 });
+            let place = &mut self.places[place(change.table, change.partition, change.rows.start)];
+            place.backdated.insert(write, Spread { arrived: place.floors.kept(demand, losses), hidden: 0 });
         }
         for row in change.rows {
-            raise(&mut self.places[place(change.table, change.partition, row)].floors, replicas, timestamp);
+            self.places[place(change.table, change.partition, row)].floors.raise(demand, losses, timestamp);
         }
     }
 
-    /// A node has lost what was on its disk, or some of it, and will be rebuilt from others.
-    pub fn disk_lost(&mut self, now_us: u64) {
-        self.losses_us.push(now_us);
-        let per_table = usize::from(PARTITIONS) * usize::from(ROWS);
-        for (at, place) in self.places.iter_mut().enumerate() {
-            let (copies, floors) = (self.copies[at / per_table], place.floors);
-            place.floors = Floors::default();
+    /// A node has lost what was on its disk, or some of it, and will be rebuilt from others. It may acknowledge requests
+    /// until `until_us`.
+    pub fn disk_lost(&mut self, until_us: u64) {
+        self.losses_us.push(until_us);
+        for place in &mut self.places {
+            let copies = place.floors.copies();
+            place.floors.disk_lost();
             for Spread { arrived, hidden } in place.backdated.values_mut() {
                 (*arrived, *hidden) = (left(*arrived, copies), left(*hidden, copies));
             }
-            for (replicas, floor) in floors.iter().enumerate().skip(1) {
-                if let Some(floor) = floor {
-                    raise(&mut place.floors, left(replicas, copies), *floor);
-                }
-            }
         }
     }
 
-    /// On how many replicas something is for certain that was on so many, of a request that began then.
-    fn left_of(&self, replicas: usize, table: usize, began_us: u64) -> usize {
-        let losses = self.losses_us.iter().filter(|lost_us| **lost_us >= began_us);
-        losses.fold(replicas, |replicas, _| left(replicas, self.copies[table]))
+    /// How many disks were lost since a request began.
+    pub fn losses_since(&self, began_us: u64) -> usize {
+        self.losses_us.iter().filter(|lost_us| **lost_us >= began_us).count()
     }
 
-    /// The same, also counting losses of power.
-    pub fn still_on(&self, replicas: usize, table: usize, began_us: u64) -> usize {
-        if self.is_forgotten(table, began_us) { 0 } else { self.left_of(replicas, table, began_us) }
+    /// On how many replicas of a partition a request that began then has left its data for certain.
+    pub fn still_on(&self, demand: Demand, table: usize, partition: u8, began_us: u64) -> usize {
+        let kept = self.places[place(table, partition, 0)].floors.kept(demand, self.losses_since(began_us));
+        if self.is_forgotten(table, began_us) { 0 } else { kept }
+    }
+
+    /// The replicas of a partition change.
+    pub fn moved(&mut self, table: usize, partition: u8, step: Step) {
+        (0..ROWS).for_each(|row| self.places[place(table, partition, row)].floors.step(step));
     }
 
     /// A node has lost power.
@@ -237,9 +228,10 @@ impl History {
         self.power_lost_us = now_us;
         for (table, durability) in self.durabilities.iter().enumerate() {
             if *durability == Durability::Periodic {
-                let first = place(table, 0, 0);
-                let places = &mut self.places[first..first + usize::from(PARTITIONS) * usize::from(ROWS)];
-                places.iter_mut().for_each(|place| (place.floors, place.backdated) = Default::default());
+                for place in &mut self.places[place(table, 0, 0)..place(table + 1, 0, 0)] {
+                    place.floors.forget();
+                    place.backdated.clear();
+                }
             }
         }
     }
@@ -249,31 +241,30 @@ impl History {
         self.durabilities[table] == Durability::Periodic && began_us <= self.power_lost_us
     }
 
-    /// What a read of these rows that asks `replicas` must see.
+    /// What a read of these rows must see.
     pub fn expect(
         &self,
         table: usize,
         partitions: Range<u8>,
         rows: Range<u8>,
-        replicas: usize,
+        demand: Demand,
         now_us: u64,
     ) -> Expected {
-        let shared = (self.copies[table] + 1).saturating_sub(replicas).max(1);
         let all = partitions.flat_map(|partition| rows.clone().map(move |row| place(table, partition, row)));
-        let floors: Vec<_> = all.map(|place| (place, self.places[place].floors[shared])).collect();
+        let floors: Vec<_> = all.map(|place| (place, self.places[place].floors.expected(demand))).collect();
         let backdated = floors.iter().flat_map(|(place, _)| {
+            let shared = self.places[*place].floors.shared(demand);
             let arrived = self.places[*place].backdated.iter().filter(move |(_, spread)| spread.arrived >= shared);
             arrived.map(move |(write, spread)| (*place, *write, spread.hidden >= shared))
         });
-        Expected { table, began_us: now_us, replicas, backdated: backdated.collect(), floors }
+        Expected { table, began_us: now_us, demand, backdated: backdated.collect(), floors }
     }
 
     /// Checks what a read showed: the write that each place's value is of. `now_s`: the second it was read as of, least
     /// and greatest.
     pub fn check(&mut self, expected: &Expected, shown: &[(u8, u8, u64)], now_s: (i64, i64)) -> Result<(), String> {
-        let is_forgotten = self.is_forgotten(expected.table, expected.began_us)
-            || self.losses_us.last().is_some_and(|lost_us| *lost_us >= expected.began_us);
-        let replicas = self.left_of(expected.replicas, expected.table, expected.began_us);
+        let losses = self.losses_since(expected.began_us);
+        let is_forgotten = self.is_forgotten(expected.table, expected.began_us) || losses > 0;
         let mut shown: Vec<(usize, u64)> =
             shown.iter().map(|(partition, row, id)| (place(expected.table, *partition, *row), *id)).collect();
         shown.sort_unstable();
@@ -292,7 +283,7 @@ impl History {
                 .check_place(*place, value, floor, now_s)
                 .map_err(|fault| format!("{}: {fault}", self.describe(*place)))?;
             if let Some(explained) = explained {
-                raise(&mut self.places[*place].floors, replicas, explained);
+                self.places[*place].floors.raise(expected.demand, losses, explained);
             }
         }
         for (place, write, is_hidden) in expected.backdated.iter().filter(|_| !is_forgotten) {
@@ -300,6 +291,7 @@ impl History {
             if is_shown && *is_hidden {
                 return Err(format!("{}: backdated write {write} was seen hidden, and is back", self.describe(*place)));
             }
+            let replicas = self.places[*place].floors.kept(expected.demand, losses);
             if let Some(spread) = self.places[*place].backdated.get_mut(write).filter(|_| !is_shown) {
                 self.seen_hidden += u64::from(spread.hidden == 0);
                 spread.hidden = spread.hidden.max(replicas);
@@ -376,20 +368,20 @@ impl History {
         format!("table {table} partition {partition} row {row}")
     }
 
-    /// The replicas have answered a command: what its answer says is on `replicas` of them.
+    /// The replicas have answered a command: what its answer says is on as many as its level takes.
     pub fn answered(
         &mut self,
         schema: &Schema,
         command: &ReadCommand,
         answer: &ReadAnswer,
-        replicas: usize,
+        demand: Demand,
         began_us: u64,
     ) {
         let Some(table) = schema.table_of(command.table) else { return };
         if self.is_forgotten(table, began_us) {
             return;
         }
-        let replicas = self.left_of(replicas, table, began_us);
+        let losses = self.losses_since(began_us);
         for (key, versions) in versions(&answer.fragments) {
             let Some(partition) = key.bytes().first().copied() else { continue };
             for row in 0..ROWS {
@@ -397,7 +389,7 @@ impl History {
                     continue;
                 }
                 if let Some(version) = versions.of(schema, row, command.direction) {
-                    raise(&mut self.places[place(table, partition, row)].floors, replicas, version);
+                    self.places[place(table, partition, row)].floors.raise(demand, losses, version);
                 }
             }
         }
@@ -405,24 +397,12 @@ impl History {
 
     /// What is there in the end must be everything that any replica has acknowledged.
     pub fn expect_everything(&self, table: usize, now_us: u64) -> Expected {
-        self.expect(table, 0..PARTITIONS, 0..ROWS, self.copies[table], now_us)
+        self.expect(table, 0..PARTITIONS, 0..ROWS, Demand { level: Consistency::All, region: None }, now_us)
     }
 }
 
 fn place(table: usize, partition: u8, row: u8) -> usize {
     (table * usize::from(PARTITIONS) + usize::from(partition)) * usize::from(ROWS) + usize::from(row)
-}
-
-/// On how many replicas of so many something stays that was on `replicas` of them when one loses its disk. That one is rebuilt from a
-/// quorum of the others, and has it again if it must be on one of these.
-fn left(replicas: usize, copies: usize) -> usize {
-    let (others, sources) = (copies - 1, (copies - 1) / 2 + 1);
-    let elsewhere = replicas.saturating_sub(1);
-    if elsewhere + sources > others { replicas } else { elsewhere }
-}
-
-fn raise(floors: &mut Floors, replicas: usize, timestamp: i64) {
-    floors[1..=replicas.min(REPLICAS_MAX)].iter_mut().for_each(|floor| *floor = (*floor).max(Some(timestamp)));
 }
 
 /// The greatest timestamp of each partition and row in a forward page.

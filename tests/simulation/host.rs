@@ -25,14 +25,15 @@ use trefoil::requests::{
 use trefoil::ring::Replicas;
 use trefoil::store::Access;
 
+use super::copies::Demand;
 use super::delegation::Crossings;
 use super::event::{Answer, Message, Return, Timer, Work};
 use super::log::{Job, Ticket};
 use super::node::{Node, Process};
+use super::oracle::Stamped;
 use super::scheduler::Sim;
 use super::schema::{COUNTERS, FINGERPRINT};
-use super::shape::{node_id, place_of};
-use super::workload::required;
+use super::shape::place_of;
 
 /// The sweep interval, as in the server.
 const SWEEP_US: u64 = 10_000;
@@ -56,8 +57,8 @@ pub struct Writer {
     level: Consistency,
     observed: Stamp,
     default_timestamp: Option<Timestamp>,
-    /// Set once this node has stamped the write.
-    slice: Cell<Option<Slice>>,
+    /// Set once this node has stamped the write, with the placement version of that moment.
+    slice: Cell<Option<(Slice, u64)>>,
 }
 
 pub enum Caller {
@@ -69,8 +70,7 @@ pub enum Caller {
 
 pub struct Reader {
     pub call: u64,
-    /// The replicas that its level needs.
-    pub required: usize,
+    pub demand: Demand,
     pub began_us: u64,
     /// The number of the suspension that was in force here when it began.
     pub suspension: Option<u32>,
@@ -252,6 +252,7 @@ impl Host for SimHost<'_> {
                 Work::Forward(Box::new(request.clone()))
             }
         };
+        self.sim.note(|| format!("n{} asks {node} under {placement}: {id:x} {}", self.node.at, work.name()));
         let (to, timeout_us) = (Return { run: self.node.run, id }, deadline.since_us(self.now()));
         self.node.send(self.sim, place_of(node), Message::Request { to, placement, timeout_us, work: work.clone() })?;
         self.node.on_sent(self.sim, place_of(node), id, &work);
@@ -311,7 +312,7 @@ impl Host for SimHost<'_> {
     }
 
     fn is_intact(&self, slice: Slice) -> bool {
-        self.process().exchange.is_whole(slice)
+        self.process().exchange.is_intact(slice)
     }
 
     fn withdrawals(&self, slice: Slice) -> u64 {
@@ -373,9 +374,16 @@ impl Host for SimHost<'_> {
     }
 
     fn finish_write(&mut self, writer: Writer, result: Result<WriteResult, Failure>) {
-        if let (Ok(result), Some(slice)) = (&result, writer.slice.get()) {
-            let replicas = required(&self.sim.shape, writer.table, writer.level, self.node.at);
-            self.sim.acknowledged(node_id(self.node.at), slice, result.stamp, replicas);
+        if let (Ok(result), Some((slice, placement))) = (&result, writer.slice.get()) {
+            let (state, demand) = (&self.node.state, self.sim.shape.demand(writer.level, self.node.at));
+            let name = self.sim.oracle.name(self.node.id(), slice, result.stamp);
+            self.sim.acknowledged(slice, name, demand);
+            if state.ring().placement(slice.1) == placement {
+                self.sim.check_joint_write(state, slice, name, demand);
+            }
+        }
+        if let (Err(failure), Caller::Client(_) | Caller::Increments) = (&result, &writer.caller) {
+            self.sim.check_failure(self.node.id(), writer.level, failure);
         }
         let answer = match &result {
             Ok(result) => Answer::Written { stamp: result.stamp },
@@ -401,6 +409,7 @@ impl Host for SimHost<'_> {
                 if matches!(*failure.cause, trefoil::requests::Cause::Corrupt(_)) {
                     self.sim.fail(format!("n{}: {failure:?}", self.node.at));
                 }
+                self.sim.check_failure(self.node.id(), reader.demand.level, &failure);
                 Answer::NotApplied
             }
         };
@@ -446,11 +455,12 @@ impl Host for SimHost<'_> {
         let ((slice, name), stamp) = (record.name(self.sim.shape.schema.bits).unwrap(), record.stamp());
         self.node.gave(self.sim, stamp);
         self.sim.named(slice, name, stamp);
+        self.sim.check_origin(&self.node.state, slice, name);
         self.sim.audit_stamped(record);
         let number = write.map(|(writer, _)| (writer.table, writer.number));
         self.sim.note(|| format!("n{} gives {name:?} at {} to (table, write) {number:?}", self.node.at, stamp.0));
         let Some((writer, timestamp)) = write else { return self.sim.count("records given a new ID") };
-        writer.slice.set(Some(slice));
+        writer.slice.set(Some((slice, self.node.state.ring().placement(slice.1))));
         if timestamp != writer.default_timestamp.unwrap_or(stamp.timestamp()) {
             self.sim.fail(format!("write {} gets {timestamp:?} at {stamp:?}", writer.number));
         }
@@ -458,6 +468,8 @@ impl Host for SimHost<'_> {
             self.sim
                 .fail(format!("n{} issues {stamp:?} to a client that has seen {:?}", self.node.at, writer.observed));
         }
+        let stamped = Stamped { number: writer.number, name, stamp, timestamp };
+        self.sim.oracle.writes.entry((writer.table, slice.1)).or_default().push(stamped);
         if writer.table != COUNTERS
             && let Err(fault) = self.sim.history.stamped(writer.number, stamp, timestamp.0)
         {
@@ -466,7 +478,8 @@ impl Host for SimHost<'_> {
     }
 
     fn on_command_answered(&mut self, reader: &Reader, command: &ReadCommand, answer: &ReadAnswer) {
-        self.sim.history.answered(&self.sim.shape.schema, command, answer, reader.required, reader.began_us);
+        self.sim.note(|| format!("n{} has read {:?} at {:?}", self.node.at, command.target, reader.demand));
+        self.sim.history.answered(&self.sim.shape.schema, command, answer, reader.demand, reader.began_us);
         self.sim.audit_answer(reader, command, answer);
     }
 }

@@ -8,9 +8,10 @@ use trefoil::coordinator::FailureReason;
 use trefoil::model::Durability;
 use trefoil::requests::Reply;
 use trefoil::requests::admission::{self, screen_group};
+use trefoil::store::Store;
 
 use super::event::{Message, Timer};
-use super::node::Node;
+use super::node::{Node, Process};
 use super::oracle::Synced;
 use super::scheduler::Sim;
 
@@ -35,6 +36,8 @@ pub enum Ticket {
     Copied(u64),
     /// Data that an audit heals.
     Healed(u64),
+    /// Data that the receiver of a stream gives this source.
+    Streamed(u64),
     /// Data that a peer gives this node.
     Given { peer: usize, id: u64 },
 }
@@ -54,6 +57,15 @@ pub struct Log {
 impl Log {
     pub fn queued(&self) -> usize {
         self.queue.len()
+    }
+
+    /// Whether a group is appended and not inserted yet.
+    pub fn is_syncing(&self) -> bool {
+        !self.group.is_empty()
+    }
+
+    pub fn insert_group(&self, store: &Store) -> Vec<Result<(), FailureReason>> {
+        self.group.iter().map(|(job, end)| store.insert(&job.record, *end).map_err(|error| refusal(&error))).collect()
     }
 
     pub fn is_idle(&self) -> bool {
@@ -149,14 +161,21 @@ impl Node {
     }
 
     fn insert(&mut self, sim: &mut Sim, synced: Synced) {
-        for (job, end) in std::mem::take(&mut self.running().log.group) {
-            let inserted = self.running().store.insert(&job.record, end).map_err(|error| refusal(&error));
+        let Process { log, store, .. } = self.running();
+        let outcomes = log.insert_group(store);
+        self.finish_group(sim, outcomes, synced);
+        self.go_on(sim);
+    }
+
+    /// Answers the records of the group, which has been inserted.
+    pub fn finish_group(&mut self, sim: &mut Sim, outcomes: Vec<Result<(), FailureReason>>, synced: Synced) {
+        let group = std::mem::take(&mut self.running().log.group);
+        for ((job, _), inserted) in group.iter().zip(&outcomes) {
             if let (Ok(()), Some(named)) = (inserted, job.record.name(sim.shape.schema.bits)) {
                 sim.applied(self.at, named, synced);
             }
-            self.done(sim, job.ticket, inserted);
         }
-        self.go_on(sim);
+        group.iter().zip(outcomes).for_each(|((job, _), inserted)| self.done(sim, job.ticket, inserted));
     }
 
     /// What was queued meanwhile is the next group.
@@ -187,6 +206,7 @@ impl Node {
                 self.on_own_reply(sim, id, result);
             }
             Ticket::Copied(id) => self.on_written(sim, id, outcome.map_err(|reason| format!("{reason:?}"))),
+            Ticket::Streamed(id) => self.on_stream_logged(sim, id, outcome.map_err(|reason| format!("{reason:?}"))),
             Ticket::Healed(id) => {
                 self.on_audit_result(
                     sim,

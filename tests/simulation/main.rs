@@ -16,6 +16,9 @@
 //! messages exceed every bound. In a third, one disk at a time is corrupted or reverts to an older image. In a
 //! quarter, tables take backdated writes (`backdated.rs`).
 //!
+//! In the seeds above a billion the ring changes as well (`operator.rs`): plans add and remove nodes, zones, a region and
+//! copies, or are aborted, and dead nodes are replaced or removed. `moves.rs` has their additional invariants.
+//!
 //! The invariants:
 //!
 //! - An acknowledged write is on as many replicas as its level requires, and every later overlapping read sees it.
@@ -33,14 +36,17 @@
 //!
 //! ```text
 //! .ci/run soak simulation seed=17                       one seed, with its trace if it fails
+//! .ci/run soak simulation all=true                      list all failing seeds instead of stopping at the first
 //! .ci/run soak simulation seeds=100000 seconds=36000    until either limit is reached
 //! .ci/run soak simulation backdated=true                only the seeds with backdated writes
 //! .ci/run soak simulation regions=true                  only the seeds with two regions
+//! .ci/run soak moves seeds=10000                        the seeds in which the ring changes
 //! ```
 #![allow(clippy::unwrap_used, reason = "tests")]
 #![allow(clippy::print_stdout, reason = "a soak tells how far it is")]
 #![allow(clippy::disallowed_methods, reason = "how long a soak takes is real time")]
 
+use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -48,16 +54,20 @@ use std::time::{Duration, Instant};
 
 use cluster::Report;
 use scheduler::Tally;
+use shape::MOVING_FROM;
 
 mod audit;
 mod backdated;
 mod cluster;
+mod copies;
 mod copying;
 mod delegation;
 mod divergence;
+mod driving;
 mod event;
 mod faults;
 mod fetching;
+mod floors;
 mod hints;
 mod history;
 mod host;
@@ -65,8 +75,10 @@ mod increments;
 mod log;
 mod merge_audit;
 mod metadata;
+mod moves;
 mod network;
 mod node;
+mod operator;
 mod oracle;
 #[allow(dead_code, reason = "shared with the model, which draws more kinds")]
 #[path = "../model/random.rs"]
@@ -81,6 +93,7 @@ mod shape;
 #[path = "../soak/mod.rs"]
 mod soak;
 mod start;
+mod streaming;
 mod workload;
 
 /// Seeds in the ordinary suite.
@@ -125,7 +138,8 @@ const REACHED: &[&str] = &[
     "syncs that hang",
     "damaged files",
     "directories that were older",
-    "slices rebuilt",
+    "slices rebuilt by rows at level 1",
+    "slices streamed after a loss",
     "units proven by audits",
     "units not proven by audits",
     "suspensions",
@@ -136,17 +150,59 @@ const REACHED: &[&str] = &[
     "backdated writes seen hidden",
 ];
 
+/// Seeds with a changing ring in the ordinary suite.
+const MOVING_SEEDS: u64 = 40;
+
+/// What these must have met.
+const REACHED_BY_MOVES: &[&str] = &[
+    "plans that add nodes",
+    "plans that remove nodes",
+    "plans that change replication",
+    "plans that leave a single copy",
+    "plans that add a zone",
+    "plans that add a region",
+    "plans that remove zones",
+    "plans finished",
+    "plans aborted",
+    "slices learned",
+    "slices streamed after a loss",
+    "moves ended",
+    "moves aborted in Learn",
+    "moves aborted in Joint",
+    "copies added",
+    "copies removed",
+    "writes acknowledged in Joint",
+    "increments acknowledged",
+    "nodes decommissioned",
+    "dead nodes replaced",
+    "dead nodes removed",
+    "dead nodes retired",
+];
+
 /// Lines of the trace of a failure that are printed.
 const TRACE_LINES: usize = 80;
 
 #[test]
 fn seeds() {
+    // Seeds with backdated writes run at level 2.
+    let expected = REACHED.iter().filter(|what| !(soak::is_set("backdated") && what.ends_with("at level 1")));
+    run(soak::seeds(SEEDS), expected);
+}
+
+#[test]
+fn changing_ring() {
+    let Range { start, end } = soak::seeds(MOVING_SEEDS);
+    run(MOVING_FROM + start..MOVING_FROM + end, REACHED_BY_MOVES.iter());
+}
+
+/// Runs seeds, which must together reach what is `expected`.
+fn run<'a>(seeds: Range<u64>, expected: impl Iterator<Item = &'a &'a str>) {
     if let Some(seed) = soak::parameter("seed") {
         return replay(seed);
     }
-    let seeds = soak::seeds(SEEDS);
     let until = soak::parameter("seconds").map(|seconds| Instant::now() + Duration::from_secs(seconds));
     let (next, failed, reached) = (AtomicU64::new(seeds.start), Mutex::new(None), Mutex::new(Tally::new()));
+    let failures = AtomicU64::new(0);
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let threads = soak::count("threads", cores as u64);
     // Each seed is a world of its own; several of them are run side by side.
@@ -168,7 +224,10 @@ fn seeds() {
                     let mut reached = reached.lock().unwrap();
                     *reached.entry("seeds").or_default() += 1;
                     report.tally.iter().for_each(|(what, times)| *reached.entry(what).or_default() += times);
-                    if report.failure.is_some() {
+                    if let Some(failure) = report.failure.as_ref().filter(|_| soak::is_set("all")) {
+                        println!("seed {seed}: {failure}");
+                        failures.fetch_add(1, Ordering::Relaxed);
+                    } else if report.failure.is_some() {
                         failed.lock().unwrap().get_or_insert(seed);
                     }
                     if reached["seeds"] % 1_000 == 0 {
@@ -184,8 +243,7 @@ fn seeds() {
     }
     let reached = reached.into_inner().unwrap();
     println!("{reached:?}");
-    // Seeds with backdated writes run at level 2.
-    let expected = REACHED.iter().filter(|what| !(soak::is_set("backdated") && what.ends_with("at level 1")));
+    assert_eq!(failures.into_inner(), 0, "seeds have failed");
     let missing: Vec<_> = expected.filter(|what| !reached.contains_key(*what)).collect();
     assert!(missing.is_empty(), "what the seeds are to reach and did not: {missing:?}");
 }
@@ -193,8 +251,10 @@ fn seeds() {
 /// A history that cannot be repeated cannot be understood.
 #[test]
 fn a_seed_is_one_history() {
-    let (first, second) = (attempt(1, false), attempt(1, true));
-    assert_eq!((first.events, first.hash), (second.events, second.hash));
+    for seed in [1, MOVING_FROM + 1] {
+        let (first, second) = (attempt(seed, false), attempt(seed, true));
+        assert_eq!((first.events, first.hash), (second.events, second.hash));
+    }
 }
 
 /// Runs one seed and tells what happened.

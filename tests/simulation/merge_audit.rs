@@ -62,7 +62,7 @@ impl Sim {
 impl Cluster {
     /// The copying of a merge has ended.
     pub fn note_clock_bounds(&mut self, task: &MergeTask) {
-        let replicas = self.sim.shape.replicas_of(task.slice());
+        let replicas = self.sim.holders(task.slice());
         let nodes = self.nodes.iter().filter(|node| replicas.contains(&node.id()));
         let bound = nodes.filter_map(|node| node.read_ceiling().ok()).max().unwrap_or_default();
         self.sim.backdating.audit.clock_bounds.insert((task.table(), task.slice().1), bound);

@@ -1,15 +1,20 @@
-//! The metadata log without Raft: one list of entries. Every node applies each of them, some nodes late.
+//! The metadata log without Raft: one list of entries. Nodes apply them late, and serve only some of the states.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use trefoil::metadata::{Applied, ClusterState, Entry, Epoch, apply};
-use trefoil::model::{AlterTable, ColumnDefinition, ColumnKind, Instant, Type};
+use trefoil::model::{AlterTable, ColumnDefinition, ColumnKind, Instant, Stamp, Type};
+use trefoil::topology::Duties;
 
-use super::event::Event;
-use super::node::Node;
+use super::event::{Event, Timer};
+use super::node::{Node, Process};
 use super::scheduler::Sim;
 use super::schema::{COUNTERS, specs};
+use super::shape::place_of;
+
+/// How long metadata takes to reach a node at most, if nothing is wrong.
+const FAULTLESS_LAG_US: u64 = 300_000;
 
 /// The committed entries.
 pub struct MetadataLog {
@@ -35,14 +40,30 @@ pub fn applied(state: &ClusterState, entry: &Entry) -> (ClusterState, Applied) {
 }
 
 impl Sim {
-    /// Commits an entry, unless it would change nothing.
+    /// The places of the cluster's members.
+    pub fn members(&self) -> impl Iterator<Item = usize> {
+        self.metadata.latest.ring().members().map(|node| place_of(node.id))
+    }
+
+    /// Commits an entry, unless it would change nothing. Only the driver's entries may be refused, as they can be late.
     pub fn propose(&mut self, entry: &Entry) {
-        let (next, Applied::Changed) = applied(&self.metadata.latest, entry) else { return };
-        self.note(|| format!("committed {entry:?}"));
+        let epoch = self.metadata.latest.epoch();
+        let next = match apply(&self.metadata.latest, Epoch { index: epoch.index + 1, ..epoch }, entry) {
+            (next, Ok(Applied::Changed)) => next,
+            (_, Err(refusal)) if !matches!(entry, Entry::Topology(_)) => panic!("{entry:?} is refused: {refusal:?}"),
+            _ => return,
+        };
+        assert_eq!(ClusterState::decode(next.encode().into()).unwrap(), next, "a state survives its encoding");
+        self.note(|| format!("committed {entry:?}, placements {:?}", next.ring().placements()));
         self.metadata.entries.push((next.epoch(), entry.encode().into()));
-        self.metadata.latest = next;
+        let before = std::mem::replace(&mut self.metadata.latest, next);
+        self.on_committed(&before, entry);
+        if let Entry::Topology(change) = entry {
+            self.aim_at(&before, change);
+        }
+        let longest_us = if self.shape.is_faultless() { FAULTLESS_LAG_US } else { 5_000_000 };
         for node in 0..self.shape.nodes() {
-            let most = *self.random.pick(&[20_000, 20_000, 5_000_000]);
+            let most = *self.random.pick(&[20_000, 20_000, longest_us]);
             let delay = self.delay(500, most);
             self.after(delay, Event::Learn { node });
         }
@@ -66,27 +87,63 @@ impl Sim {
 }
 
 impl Node {
-    /// Applies the entries that this node lacks.
+    /// Applies the entries that this node lacks, or only the first of them.
     pub fn learn(&mut self, sim: &mut Sim) {
-        let Some(process) = &mut self.process else { return };
+        if self.process.is_none() {
+            return;
+        }
         if sim.now_us < self.deaf_until_us {
             return sim.at(self.deaf_until_us, Event::Learn { node: self.at });
         }
+        let lacking = sim.metadata.entries.iter().filter(|(epoch, _)| *epoch > self.state.epoch());
+        let is_stepping = sim.shape.is_moving && lacking.clone().count() > 1 && sim.random.one_in(2);
         let mut state = ClusterState::clone(&self.state);
-        for (epoch, entry) in sim.metadata.entries.iter().filter(|(epoch, _)| *epoch > self.state.epoch()) {
+        for (epoch, entry) in lacking.take(if is_stepping { 1 } else { usize::MAX }) {
             state = apply(&state, *epoch, &Entry::decode(entry.clone()).unwrap()).0;
         }
-        assert_eq!(state, sim.metadata.latest, "all nodes compute the same metadata");
-        if process.store.set_tables(&specs(&state)).is_err() {
+        assert!(is_stepping || state == sim.metadata.latest, "all nodes compute the same metadata");
+        if let Err(error) = self.take_up(sim, &state) {
+            sim.note(|| format!("n{} cannot follow the metadata: {error}", self.at));
             return sim.after(500_000, Event::Learn { node: self.at });
         }
-        process.store.set_purge_gates(|table| state.purge_gate(table));
         self.state = Arc::new(state);
-        for slice in sim.shape.slices() {
-            let replicas = sim.shape.replicas_of(slice);
-            if replicas.contains(&super::shape::node_id(self.at)) {
-                process.exchange.place(slice, self.state.ring().placement(slice.1), &replicas, Instant(sim.now_us));
+        sim.note(|| format!("n{} serves placements {:?}", self.at, self.state.ring().placements()));
+        let longest_us = if sim.shape.is_faultless() { FAULTLESS_LAG_US / 10 } else { 1_000_000 };
+        let delay = sim.delay(100, longest_us);
+        self.timer(sim, delay, Timer::LetGo);
+        if is_stepping {
+            let delay = sim.delay(100, longest_us);
+            sim.after(delay, Event::Learn { node: self.at });
+        }
+    }
+
+    /// Prepares the store and the exchange for a state.
+    fn take_up(&mut self, sim: &mut Sim, state: &ClusterState) -> trefoil::Result<()> {
+        let (own, time) = (self.id(), Stamp(self.wall_us(sim)));
+        let Process { store, exchange, .. } = self.running();
+        store.set_tables(&specs(state))?;
+        store.set_purge_gates(|table| state.purge_gate(table));
+        let duties = Duties::of(state, own, &store.marks());
+        duties.take_up(store, || exchange, Instant(sim.now_us), time)?;
+        (duties.lost() > 0).then(|| sim.count("moved vnodes lost by a rollback"));
+        Ok(())
+    }
+
+    /// Gives up the vnodes that have moved away. After a plan, that ends the incarnation.
+    pub fn let_go(&mut self, sim: &mut Sim) {
+        let (own, state, wall_us) = (self.id(), self.state.clone(), self.wall_us(sim));
+        let Process { store, watermarks, stamper, exchange, .. } = self.running();
+        let mut is_done = Duties::of(&state, own, &store.marks()).let_go(store).is_ok();
+        let marks = store.marks();
+        watermarks.forget(|slice| marks.is_foreign(*slice));
+        if is_done && state.plan().is_none() && state.ended_plan().is_some() {
+            match stamper.next(Stamp::default(), || wall_us).map(|guard| guard.renew(|slice| marks.is_foreign(slice))) {
+                Ok(renewed) => renewed.into_iter().for_each(|incarnation| exchange.renew(incarnation)),
+                Err(_) => is_done = false,
             }
+        }
+        if !is_done {
+            self.timer(sim, 500_000, Timer::LetGo);
         }
     }
 }

@@ -27,6 +27,7 @@ use trefoil::{Class, Result};
 use uuid::Uuid;
 
 use super::copying::Copier;
+use super::driving::Driving;
 use super::event::{Event, Message, Timer, Work};
 use super::faults::Image;
 use super::fetching::Fetching;
@@ -38,6 +39,7 @@ use super::repair_audits::Auditor;
 use super::scheduler::{EPOCH_US, Sim};
 use super::shape::node_id;
 use super::start::Starting;
+use super::streaming::Streaming;
 
 pub const DIRECTORY: &str = "/node";
 const CEILING: &str = "/node/clock";
@@ -65,6 +67,8 @@ pub struct Node {
     pub image: Option<Image>,
     /// Whether it is to be started again by whoever stops it.
     pub is_away: bool,
+    /// Whether it has stopped for good.
+    pub is_retired: bool,
     /// Whether the power goes in the midst of one of the next calls of the disk.
     pub is_failing: bool,
     /// The largest stamp it has ever given.
@@ -90,6 +94,8 @@ pub struct Process {
     pub copier: Copier,
     pub fetching: Fetching,
     pub auditor: Auditor,
+    pub streaming: Streaming,
+    pub driving: Driving,
 }
 
 impl Node {
@@ -110,6 +116,7 @@ impl Node {
             damaged: None,
             image: None,
             is_away: false,
+            is_retired: false,
             is_failing: false,
             last_given: Stamp(0),
         }
@@ -193,6 +200,11 @@ impl Node {
             Timer::Hints => self.deliver_hints(sim),
             Timer::Save => self.save_reconciled(sim),
             Timer::Copy => self.look_after_losses(sim),
+            Timer::StreamStep => self.step_stream(sim),
+            Timer::StreamAnswer(number) => self.answer_stream_call(sim, number),
+            Timer::StreamTimeout(id) => self.on_stream_answer(sim, id, Err("it did not answer".to_owned())),
+            Timer::Drive => self.drive(sim),
+            Timer::LetGo => self.let_go(sim),
             Timer::StartAudit => self.start_audit(sim),
             Timer::AuditStep(task) => self.step_audit(sim, task),
             Timer::AuditTimeout(id) => self.on_audit_result(sim, id, Err("it did not answer".to_owned())),
@@ -344,6 +356,10 @@ impl Node {
             }
             Message::CopyPage { id, answer } => self.on_copy_page(sim, node_id(from), id, answer),
             Message::Give { id, version, record } => self.on_given(sim, from, id, version, record),
+            Message::StreamCall { id, body } => self.on_stream_call(sim, from, id, body),
+            Message::StreamAnswer { id, answer } => self.on_stream_answer(sim, id, answer),
+            Message::Observe => self.on_observe(sim, from),
+            Message::Observed { observation } => self.on_observed(node_id(from), observation),
             Message::AuditCall { id, body } => self.on_audit_call(sim, from, id, body),
             Message::AuditAnswer { id, answer } => self.on_audit_result(sim, id, answer),
             Message::Given { id, outcome } => {

@@ -7,11 +7,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use trefoil::model::{MutationName, NodeId, Stamp};
+use trefoil::model::{MutationName, NodeId, Stamp, Timestamp, Vnode};
 use trefoil::received::told::{Reconciled, Told};
 use trefoil::received::{ReceivedSet, ReceivedSets, Slice};
 use trefoil::store::Store;
 
+use super::copies::{Demand, sets};
 use super::scheduler::Sim;
 use super::shape::node_id;
 
@@ -22,8 +23,20 @@ pub enum Synced {
     NotYet,
 }
 
+/// A client's write under its first mutation ID on one node.
+#[derive(Debug)]
+pub struct Stamped {
+    /// Its number in the history.
+    pub number: u64,
+    pub name: MutationName,
+    pub stamp: Stamp,
+    pub timestamp: Timestamp,
+}
+
 #[derive(Default)]
 pub struct Oracle {
+    /// By table and vnode.
+    pub writes: BTreeMap<(usize, Vnode), Vec<Stamped>>,
     stamps: BTreeMap<(Slice, MutationName), Stamp>,
     names: BTreeMap<(Slice, Stamp), Vec<MutationName>>,
     /// By node: every name that it has told, and its last word.
@@ -38,6 +51,10 @@ pub struct Oracle {
     withdrawn: BTreeSet<(NodeId, Slice)>,
     /// Whose disk is an older one, and who has not started since.
     set_back: BTreeSet<NodeId>,
+    /// New holders, with the placement version from which they hold the slice. They count once they have copied it.
+    pub entered: BTreeMap<(NodeId, Slice), u64>,
+    /// The placement version by which each mutation ID was assigned.
+    pub placements: BTreeMap<Slice, Vec<(MutationName, u64)>>,
 }
 
 impl Oracle {
@@ -46,7 +63,24 @@ impl Oracle {
         self.applied.get(&(slice, name)).is_some_and(|nodes| nodes.contains(&node)) || self.held(node, slice, name)
     }
 
-    fn held(&self, node: NodeId, slice: Slice, name: MutationName) -> bool {
+    /// The last ID that `origin` has assigned at `stamp`.
+    pub fn name(&self, origin: NodeId, slice: Slice, stamp: Stamp) -> MutationName {
+        *self.names[&(slice, stamp)].iter().rfind(|name| name.origin == origin).unwrap()
+    }
+
+    /// Whether a holder has copied the slice and has lost nothing of it.
+    pub fn is_intact(&self, node: NodeId, slice: Slice) -> bool {
+        !self.withdrawn.contains(&(node, slice)) && !self.entered.contains_key(&(node, slice))
+    }
+
+    /// A node has become a holder under this placement version. What it had before does not count.
+    pub fn enter(&mut self, node: NodeId, slice: Slice, placement: u64) {
+        self.held.remove(&(node, slice));
+        self.entered.insert((node, slice), placement);
+    }
+
+    /// Whether a node has reported a mutation since it last copied the slice.
+    pub fn held(&self, node: NodeId, slice: Slice, name: MutationName) -> bool {
         self.held.get(&(node, slice)).is_some_and(|(held, _)| held.contains(name))
     }
 }
@@ -75,10 +109,18 @@ impl Sim {
         self.oracle.unsynced.remove(&node_id(node));
     }
 
-    /// The write that `origin` has stamped with `stamp` is acknowledged at a level that needs this many replicas.
-    pub fn acknowledged(&mut self, origin: NodeId, slice: Slice, stamp: Stamp, replicas: usize) {
-        let name = *self.oracle.names[&(slice, stamp)].iter().rfind(|name| name.origin == origin).unwrap();
-        let holders = self.oracle.applied.get(&(slice, name)).map_or(0, BTreeSet::len);
+    /// A write is acknowledged. The replicas that an abort would leave must meet its level.
+    pub fn acknowledged(&mut self, slice: Slice, name: MutationName, demand: Demand) {
+        let [mut nodes, _] = sets(self.metadata.latest(), slice);
+        let replicas = demand.of(self.shape.copies(&nodes));
+        if self.history.losses_since(0) > 0 {
+            // It may have been acknowledged by a node that has been replaced since.
+            nodes = (0..self.shape.nodes()).map(node_id).collect();
+        }
+        let holders = match self.shape.is_moving {
+            true => nodes.iter().filter(|node| self.oracle.has_had(**node, slice, name)).count(),
+            false => self.oracle.applied.get(&(slice, name)).map_or(0, BTreeSet::len),
+        };
         if holders < replicas {
             self.fail(format!("{name:?} of {slice:?} is acknowledged by {replicas} replicas, and {holders} have it"));
         }
@@ -131,11 +173,17 @@ impl Sim {
         }
     }
 
-    /// It has everything again that others count on.
-    pub fn rebuilt(&mut self, node: usize, slice: Slice, told: &Told) {
+    /// It has everything again that others count on, by its own `placement` version.
+    pub fn rebuilt(&mut self, node: usize, slice: Slice, placement: u64, told: &Told) {
         let (node, claimed) = (node_id(node), self.oracle.claimed.get(&slice).copied().unwrap_or_default());
+        let replicas = self.holders(slice);
+        // A lagging node may complete a copy for a move that was aborted.
+        if !replicas.contains(&node) || self.oracle.entered.get(&(node, slice)).is_some_and(|since| *since > placement)
+        {
+            return;
+        }
         self.oracle.withdrawn.remove(&(node, slice));
-        let replicas = self.shape.replicas_of(slice);
+        self.oracle.entered.remove(&(node, slice));
         let named = self.oracle.names.range((slice, Stamp(i64::MIN))..=(slice, Stamp(i64::MAX)));
         let (mut held, mut lacking) = (told.set().clone(), None);
         for (stamp, name) in named.flat_map(|((_, stamp), names)| names.iter().map(move |name| (*stamp, *name))) {
@@ -158,7 +206,7 @@ impl Sim {
         let node = node_id(node);
         self.oracle.unsynced.remove(&node);
         self.oracle.set_back.insert(node);
-        for slice in self.shape.slices() {
+        for slice in self.shape.schema.slices() {
             self.oracle.withdrawn.insert((node, slice));
             if let Some((_, last)) = self.oracle.held.get_mut(&(node, slice)) {
                 *last = ReceivedSet::default();
@@ -166,18 +214,22 @@ impl Sim {
         }
     }
 
-    /// A node begins, with these slices still to be rebuilt.
-    pub fn begins(&mut self, node: usize, withdrawn: &BTreeMap<Slice, u64>) {
+    /// A node begins without these slices.
+    pub fn begins(&mut self, node: usize, lacking: &[Slice]) {
         self.oracle.withdrawn.retain(|(other, _)| *other != node_id(node));
-        self.withdrew(node, withdrawn.keys());
+        self.withdrew(node, lacking.iter());
     }
 
     /// A node tells what it has of a slice.
     pub fn told(&mut self, node: usize, slice: Slice, set: &ReceivedSet) {
         let node = node_id(node);
+        if !self.holders(slice).contains(&node) || self.oracle.entered.contains_key(&(node, slice)) {
+            return;
+        }
         let (held, last) = self.oracle.held.entry((node, slice)).or_default();
         let (new, gone) = (set.difference(held), last.difference(set));
         last.clone_from(set);
+        self.note(|| format!("{node} reports {new:?} of {slice:?}"));
         let claimed = self.oracle.claimed.get(&slice).copied().unwrap_or(Stamp(i64::MIN));
         for name in names(&new) {
             match self.oracle.stamps.get(&(slice, name)) {
@@ -189,8 +241,7 @@ impl Sim {
             }
         }
         self.oracle.held.entry((node, slice)).or_default().0.union(set);
-        let mut replicas = self.shape.replicas_of(slice);
-        replicas.retain(|replica| !self.oracle.withdrawn.contains(&(*replica, slice)));
+        let replicas = self.intact_holders(slice);
         for name in names(&gone) {
             if !replicas.iter().all(|replica| self.oracle.held(*replica, slice, name)) {
                 self.fail(format!("{node} has told {name:?} of {slice:?} and tells it no more"));
@@ -198,9 +249,12 @@ impl Sim {
         }
     }
 
+    fn intact_holders(&self, slice: Slice) -> Vec<NodeId> {
+        self.holders(slice).into_iter().filter(|holder| self.oracle.is_intact(*holder, slice)).collect()
+    }
+
     fn is_held_by_another(&self, node: NodeId, slice: Slice, name: MutationName) -> bool {
-        let replicas = self.shape.replicas_of(slice);
-        replicas.into_iter().any(|other| other != node && self.oracle.held(other, slice, name))
+        self.holders(slice).into_iter().any(|other| other != node && self.oracle.held(other, slice, name))
     }
 
     /// The highest reconciled watermark that any node has saved.
@@ -214,8 +268,7 @@ impl Sim {
         if through <= before {
             return;
         }
-        let mut replicas = self.shape.replicas_of(slice);
-        replicas.retain(|replica| !self.oracle.withdrawn.contains(&(*replica, slice)));
+        let replicas = self.intact_holders(slice);
         let range = (slice, Stamp(before.0 + 1))..=(slice, through);
         let holders_of = |name: &MutationName| {
             replicas.iter().copied().filter(|replica| self.oracle.held(*replica, slice, *name)).collect::<Vec<_>>()

@@ -61,8 +61,8 @@ impl Node {
     pub fn start_audit(&mut self, sim: &mut Sim) {
         self.schedule_audit(sim);
         let schema = &sim.shape.schema;
-        let keyspace = sim.random.pick(&schema.tables).keyspace.id;
-        let tables = schema.tables.iter().filter(|table| table.keyspace.id == keyspace).map(|table| table.id).collect();
+        let keyspace = sim.random.pick(&schema.tables).keyspace;
+        let tables = schema.tables.iter().filter(|table| table.keyspace == keyspace).map(|table| table.id).collect();
         let vnodes = (sim.random.below(2) as u32..schema.bits.count()).map(Vnode).collect();
         let task = AuditTask { keyspace, vnodes, tables, regions: Vec::new(), heal: true };
         let audit = Audit::new(self.id(), &self.state, &task, sim.random.next(), Stamp(self.wall_us(sim)));

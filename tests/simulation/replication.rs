@@ -1,42 +1,42 @@
 //! What a node tells the others of what it has, and gets from them: the shell around [`Exchange`].
 
 use bytes::Bytes;
+use trefoil::Result;
 use trefoil::codec::{CheckedRecord, RecordKind};
 use trefoil::commitlog::Everywhere;
-use trefoil::model::{Instant, NodeId, Stamp};
+use trefoil::model::{Instant, Stamp};
 use trefoil::received::Slice;
 use trefoil::received::exchange::Exchange;
 use trefoil::received::report::Report;
 use trefoil::requests::admission::{Closed, Judgement};
 use trefoil::store::Store;
+use trefoil::topology::Duties;
 
 use super::cluster::TURMOIL_US;
+use super::copies::holders;
 use super::event::{Message, Timer};
 use super::node::{Node, Process};
 use super::scheduler::Sim;
-use super::shape::{Shape, node_id};
+use super::shape::node_id;
 
 /// How often a node reports, unless its thread is held up.
 const REPORT_US: u64 = 1_000_000;
 
 /// What a node knows when it starts: what it has saved, and nothing of the others.
-pub fn start(node: &Node, incarnation: u64, closed: Stamp, store: &Store, sim: &Sim) -> Exchange {
+pub fn start(node: &Node, incarnation: u64, closed: Stamp, store: &Store, sim: &Sim) -> Result<Exchange> {
     let (own, now) = (node.id(), Instant(sim.now_us));
     let exchange = Exchange::new(own, incarnation, closed, sim.shape.settling.purge_after_us);
     let mut exchange = exchange.in_parts_of(sim.shape.report_bytes_max);
-    let (mut sets, reconciled, purged) = (store.received(), store.saved_reconciled(), store.saved_purged_through());
-    for slice in sim.shape.slices() {
-        let replicas = sim.shape.replicas_of(slice);
-        if !replicas.contains(&own) {
-            continue;
-        }
-        let held = reconciled.get(&slice).cloned().unwrap_or_default();
+    let (mut sets, mut reconciled) = (store.received(), store.saved_reconciled());
+    let purged = store.saved_purged_through();
+    reconciled.keys().for_each(|slice| _ = sets.entry(*slice).or_default());
+    for (slice, set) in sets {
         let purged = purged.get(&slice).copied().unwrap_or_default();
-        exchange.restore(slice, sets.remove(&slice).unwrap_or_default(), held, purged, now);
-        exchange.place(slice, node.state.ring().placement(slice.1), &replicas, now);
+        exchange.restore(slice, set, reconciled.remove(&slice).unwrap_or_default(), purged, now);
     }
     store.withdrawn().keys().for_each(|slice| exchange.withdraw(*slice, now));
-    exchange
+    Duties::of(&node.state, own, &store.marks()).take_up(store, || &mut exchange, now, Stamp(node.wall_us(sim)))?;
+    Ok(exchange)
 }
 
 impl Node {
@@ -93,8 +93,8 @@ impl Node {
                 sim.claimed(at, slice, stamp);
             }
         }
-        let slices =
-            sim.shape.slices().into_iter().filter(|slice| sim.shape.replicas_of(*slice).contains(&node_id(at)));
+        let is_held = |slice: &Slice| holders(&self.state, *slice).contains(&node_id(at));
+        let slices = sim.shape.schema.slices().into_iter().filter(is_held);
         let everywhere: Everywhere = slices.map(|slice| (slice, process.exchange.reconciled(slice))).collect();
         if let Err(error) = process.store.held_everywhere(everywhere) {
             sim.note(|| format!("n{at} cannot let its log go: {error}"));
@@ -122,24 +122,5 @@ impl Closed for Process {
 impl Process {
     fn slice_of(&self, record: &CheckedRecord) -> Slice {
         (record.keyspace(), self.bits.vnode(record.token()))
-    }
-}
-
-impl Shape {
-    /// Every slice of every keyspace.
-    pub fn slices(&self) -> Vec<Slice> {
-        let mut keyspaces: Vec<_> = self.schema.tables.iter().map(|table| table.keyspace.id).collect();
-        keyspaces.dedup();
-        keyspaces.sort_unstable();
-        keyspaces.dedup();
-        let vnodes = 0..self.schema.bits.count();
-        keyspaces.iter().flat_map(|id| vnodes.clone().map(|vnode| (*id, trefoil::model::Vnode(vnode)))).collect()
-    }
-
-    /// Who owns a slice.
-    pub fn replicas_of(&self, (keyspace, vnode): Slice) -> Vec<NodeId> {
-        let table = self.schema.tables.iter().find(|table| table.keyspace.id == keyspace);
-        let replicas = table.map(|table| self.ring.replicas_of(&table.keyspace, vnode).nodes);
-        replicas.into_iter().flatten().map(|replica| replica.node).collect()
     }
 }

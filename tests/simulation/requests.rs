@@ -16,7 +16,6 @@ use super::increments;
 use super::node::Node;
 use super::scheduler::Sim;
 use super::schema::{COUNTERS, FINGERPRINT, VALUE};
-use super::workload::required;
 
 /// The timeout of every request.
 const TIMEOUT_US: u64 = 2_000_000;
@@ -72,8 +71,7 @@ impl Node {
         };
         let id = request.table.table.id;
         let suspension = self.state.suspended(id).map(|_| self.state.suspension_count(id));
-        let required = required(&sim.shape, read.table, level, self.at);
-        let reader = Reader { call, required, began_us: sim.now_us, suspension };
+        let reader = Reader { call, demand: sim.shape.demand(level, self.at), began_us: sim.now_us, suspension };
         self.coordinate(sim, |coordinator| coordinator.read([(request, reader)]));
     }
 

@@ -8,6 +8,7 @@ use super::event::{Answer, Event};
 use super::history::{History, Outcome};
 use super::metadata::MetadataLog;
 use super::network::Network;
+use super::operator::Operator;
 use super::oracle::Oracle;
 use super::random::Random;
 use super::shape::Shape;
@@ -34,6 +35,7 @@ pub struct Sim {
     /// The node whose disk has lost something: one at a time, as what two of three have lost nobody can give back.
     pub damaged: Option<usize>,
     pub oracle: Oracle,
+    pub operator: Operator,
     /// Why the run is over.
     pub failure: Option<String>,
     /// Everything that has happened, as one number.
@@ -50,7 +52,7 @@ impl Sim {
     pub fn new(seed: u64, shape: Shape, random: Random, is_traced: bool) -> Sim {
         let mut network = Network::new(shape.regions.clone(), shape.latency_us);
         network.strays = shape.strays;
-        let history = History::new(&shape.schema, shape.copies());
+        let history = History::new(&shape.schema, shape.first_copies());
         Sim {
             now_us: 0,
             random,
@@ -63,6 +65,7 @@ impl Sim {
             damaged: None,
             shape,
             oracle: Oracle::default(),
+            operator: Operator::default(),
             failure: None,
             hash: seed,
             events: 0,

@@ -1,6 +1,6 @@
 //! The simulated cluster's tables: few partitions of few rows, so that writers, deleters and readers collide.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use trefoil::codec::EncodedRow;
@@ -8,8 +8,9 @@ use trefoil::coordinator::ResultRow;
 use trefoil::metadata::{ClusterState, Entry};
 use trefoil::model::{
     self, ClusteringKey, ColumnDefinition, ColumnId, ColumnKind, CreateKeyspace, CreateTable, Durability, Fragment,
-    Keyspace, Order, PartitionKey, Row, Slice, TableId, TableOptions, Timestamps, Type, VnodeBits,
+    KeyspaceId, Order, PartitionKey, Row, Slice, TableId, TableOptions, Timestamps, Type, Vnode, VnodeBits,
 };
+use trefoil::received;
 use trefoil::requests::changes::{self, CellOp, ChangeOp, ClusteringRange, RowWrite};
 use trefoil::store::TableSpec;
 use uuid::Uuid;
@@ -42,7 +43,7 @@ const TABLES: [(&str, Durability, u32, Type); 4] = [
 /// What never changes about a table.
 pub struct Table {
     pub id: TableId,
-    pub keyspace: Keyspace,
+    pub keyspace: KeyspaceId,
     pub durability: Durability,
     pub lateness_us: i64,
 }
@@ -77,7 +78,7 @@ impl Schema {
             };
             let id = TableId(Uuid::from_u128(number));
             *state = applied(state, &Entry::CreateTable { id, table }).0;
-            let keyspace = Keyspace::clone(state.keyspace_named(keyspace).unwrap());
+            let keyspace = state.keyspace_named(keyspace).unwrap().id;
             tables.push(Table { id, keyspace, durability, lateness_us: i64::from(lateness_s) * 1_000_000 });
         }
         let row_key = |number| ClusteringKey::encode(&clustering(number), &[(Type::Blob, Order::Ascending)]).unwrap();
@@ -91,6 +92,12 @@ impl Schema {
 
     pub fn table_of(&self, id: TableId) -> Option<usize> {
         self.tables.iter().position(|table| table.id == id)
+    }
+
+    /// Every vnode of every keyspace.
+    pub fn slices(&self) -> Vec<received::Slice> {
+        let keyspaces: BTreeSet<KeyspaceId> = self.tables.iter().map(|table| table.keyspace).collect();
+        keyspaces.into_iter().flat_map(|id| (0..self.bits.count()).map(move |vnode| (id, Vnode(vnode)))).collect()
     }
 
     pub fn partition(&self, number: u8) -> &PartitionKey {

@@ -3,15 +3,19 @@
 use std::sync::Arc;
 
 use trefoil::metadata::{Birth, ClusterState, Level, Member, birth_at};
-use trefoil::model::{NodeId, Timestamps, VnodeBits};
+use trefoil::model::{NodeId, Timestamps, Vnode, VnodeBits};
 use trefoil::received::namer::CLOSED_BEHIND_US;
-use trefoil::ring::{Ring, Zone};
+use trefoil::ring::Zone;
 use uuid::Uuid;
 
+use super::copies::{Copies, holders};
 use super::random::Random;
 use super::schema::{Schema, VNODE_BITS};
 
-const REGIONS: [&str; 2] = ["ada", "bea"];
+pub const REGIONS: [&str; 2] = ["ada", "bea"];
+
+/// In the seeds above this number, the ring changes.
+pub const MOVING_FROM: u64 = 1_000_000_000;
 
 /// How soon what is past is settled, in microseconds. Whatever comes late comes beyond these bounds where they are short.
 #[derive(Debug, Clone, Copy)]
@@ -40,9 +44,8 @@ const HASTY: Settling =
 
 pub struct Shape {
     pub schema: Schema,
-    /// The metadata that every node starts with, and its ring. Vnodes never change owners.
+    /// The metadata that every node starts with.
     pub state: Arc<ClusterState>,
-    pub ring: Arc<Ring>,
     /// Region and zone of each node.
     pub regions: Vec<u16>,
     pub zones: Vec<u16>,
@@ -74,10 +77,14 @@ pub struct Shape {
     pub is_losing: bool,
     /// Whether tables have `timestamps = 'any'` and take backdated writes.
     pub is_backdating: bool,
+    /// Whether an operator changes the ring.
+    pub is_moving: bool,
+    /// How many vnodes a node learns at a time.
+    pub learning_max: usize,
 }
 
 impl Shape {
-    pub fn draw(random: &mut Random, is_backdating: bool) -> Shape {
+    pub fn draw(random: &mut Random, is_backdating: bool, is_moving: bool) -> Shape {
         let regions = draw_regions(random);
         let nodes_in_zone = if regions == 1 && random.one_in(3) { 2 } else { 1 };
         let mut places = Vec::new();
@@ -86,14 +93,21 @@ impl Shape {
                 places.extend(std::iter::repeat_n((region, region * 3 + zone), nodes_in_zone));
             }
         }
-        let level = if is_backdating || (regions == 2 && !random.one_in(4)) { Level::TWO } else { Level::ONE };
+        let level =
+            if is_backdating || is_moving || (regions == 2 && !random.one_in(4)) { Level::TWO } else { Level::ONE };
         let timestamps = if is_backdating { Timestamps::Any } else { Timestamps::Bounded };
         let mut state = bootstrap(&places, level);
+        if is_moving {
+            for place in draw_spares(random, places.len()) {
+                let Member { zone, peer_address, client_address } = member(places.len(), *place);
+                state.add_node(zone, peer_address, client_address);
+                places.push(*place);
+            }
+        }
         let schema = Schema::create(&mut state, REGIONS[0], timestamps);
-        // Otherwise few suspensions would end within a run.
-        let usual = if is_backdating { HASTY } else { USUAL };
+        // Otherwise few suspensions or moves would end within a run.
+        let usual = if is_backdating || (is_moving && random.one_in(2)) { HASTY } else { USUAL };
         Shape {
-            ring: state.ring().clone(),
             state: Arc::new(state),
             schema,
             regions: places.iter().map(|(region, _)| *region).collect(),
@@ -109,10 +123,13 @@ impl Shape {
             log_kept_bytes: *random.pick(&[0, 1 << 20, 1 << 20]),
             clients: 4,
             rest_us: *random.pick(&[150_000, 400_000, 800_000]),
-            calm_us: (!random.one_in(20)).then(|| *random.pick(&[4_000_000, 10_000_000, 30_000_000])),
+            calm_us: (!random.one_in(if is_moving { 8 } else { 20 }))
+                .then(|| *random.pick(&[4_000_000, 10_000_000, 30_000_000])),
             skew_us: *random.pick(&[1_000, 50_000, 200_000]),
-            is_losing: random.one_in(3),
+            is_losing: random.one_in(if is_moving { 2 } else { 3 }),
             is_backdating,
+            is_moving,
+            learning_max: if is_moving { *random.pick(&[1, 64, 64]) } else { 64 },
         }
     }
 
@@ -120,11 +137,28 @@ impl Shape {
         self.regions.len()
     }
 
-    /// Copies of each table's data.
-    pub fn copies(&self) -> Vec<usize> {
-        let first = trefoil::model::Vnode(0);
-        self.schema.tables.iter().map(|table| self.ring.replicas_of(&table.keyspace, first).len()).collect()
+    /// The copies of each table's data at the start.
+    pub fn first_copies(&self) -> Vec<Copies> {
+        self.schema.tables.iter().map(|table| self.copies(&holders(&self.state, (table.keyspace, Vnode(0))))).collect()
     }
+
+    /// Whether nothing goes wrong while the ring changes, so that no request at QUORUM may fail.
+    pub fn is_faultless(&self) -> bool {
+        self.is_moving && self.calm_us.is_none()
+    }
+}
+
+/// Whether the ring of a seed changes.
+pub fn is_moving(seed: u64) -> bool {
+    seed > MOVING_FROM
+}
+
+/// The region and zone of each spare.
+fn draw_spares(random: &mut Random, founders: usize) -> &'static [(u16, u16)] {
+    const DOUBLE: &[(u16, u16)] = &[(0, 0), (0, 1), (0, 2)];
+    const ZONE: &[(u16, u16)] = &[(0, 6), (0, 0)];
+    const REGION: &[(u16, u16)] = &[(1, 3), (1, 4), (1, 5)];
+    if founders > 3 { &[(0, 0)] } else { [DOUBLE, DOUBLE, DOUBLE, ZONE, REGION][random.below(5) as usize] }
 }
 
 /// The first draw of a seed.
@@ -146,13 +180,17 @@ pub fn place_of(node: NodeId) -> usize {
     node.0 as usize - 1
 }
 
-pub fn bootstrap(places: &[(u16, u16)], level: Level) -> ClusterState {
-    let member = |(at, (region, zone)): (usize, &(u16, u16))| Member {
-        zone: Zone { region: REGIONS[usize::from(*region)].to_owned(), name: zone.to_string() },
+fn member(at: usize, (region, zone): (u16, u16)) -> Member {
+    Member {
+        zone: Zone { region: REGIONS[usize::from(region)].to_owned(), name: zone.to_string() },
         peer_address: format!("n{at}:1"),
         client_address: format!("n{at}:2"),
-    };
-    let (members, vnode_bits) = (places.iter().enumerate().map(member).collect(), VnodeBits::new(VNODE_BITS).unwrap());
+    }
+}
+
+pub fn bootstrap(places: &[(u16, u16)], level: Level) -> ClusterState {
+    let members = places.iter().enumerate().map(|(at, place)| member(at, *place)).collect();
+    let vnode_bits = VnodeBits::new(VNODE_BITS).unwrap();
     let birth = Birth { cluster: Uuid::from_u128(1), name: "simulation".to_owned(), vnode_bits, members };
     birth_at(&birth, level).unwrap()
 }

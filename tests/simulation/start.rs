@@ -4,7 +4,6 @@
 //!   disk open ─► every other node that can be reached is greeted, one at least ─► a little later: clock, names, exchange ─► it takes part
 //! ```
 
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -17,11 +16,14 @@ use trefoil::received::lagged::LaggedWatermarks;
 use trefoil::received::namer::{HybridClock, Namer, Tick};
 use trefoil::requests::Stamper;
 use trefoil::store::{Store, StoreOptions};
+use trefoil::topology::lost_while_withdrawn;
 use trefoil::vfs::Vfs;
 use trefoil::{Class, Error, Result};
 
 use super::cluster::Cluster;
+use super::copies::holders;
 use super::copying::Copier;
+use super::driving::Driving;
 use super::event::{Event, Timer};
 use super::fetching::Fetching;
 use super::hints;
@@ -32,6 +34,7 @@ use super::replication;
 use super::scheduler::Sim;
 use super::schema::specs;
 use super::shape::node_id;
+use super::streaming::Streaming;
 
 /// How soon others are greeted again of whom none has answered, and the clock is looked at again that has not passed yet what was
 /// promised.
@@ -65,9 +68,13 @@ impl Cluster {
         // One answer is enough for a start. But what the only other holder of a write knows nobody tells while that is away, so of a disk
         // that is an older one all others must be asked (docs/consistency.md).
         let can_tell = greeted.iter().filter(|(_, greeted)| greeted.report.is_some()).count();
+        // A spare cannot tell. A starting node has fetched the metadata, so it knows the present owners.
+        let owners: Vec<NodeId> = self.sim.metadata.latest().ring().routed_owners().into_values().flatten().collect();
         let is_told = match self.sim.damaged == Some(node) {
-            true => can_tell + 1 == self.nodes.len(),
-            false => !greeted.is_empty(),
+            true => can_tell + 1 >= self.sim.members().count(),
+            false => {
+                greeted.iter().any(|(peer, _)| owners.contains(peer)) || owners.iter().all(|it| *it == node_id(node))
+            }
         };
         let Some(starting) = &mut self.nodes[node].starting else { return };
         if !is_told && !is_new {
@@ -82,7 +89,7 @@ impl Cluster {
 impl Node {
     /// Opens the disk, or tries again later: a full one stops a start. Whether it is open now, and was not before.
     fn open(&mut self, sim: &mut Sim) -> bool {
-        if self.process.is_some() || self.starting.is_some() || self.is_away {
+        if self.process.is_some() || self.starting.is_some() || self.is_away || self.is_retired {
             return false;
         }
         match self.open_store(sim) {
@@ -177,8 +184,8 @@ impl Node {
         let Starting { store, ceiling, greeted } = starting;
         let (identity, now) = (self.identity(sim), trefoil::model::Instant(sim.now_us));
         let namer = Namer::new(self.id(), start)?;
-        let mut exchange = replication::start(self, namer.incarnation(), closed, &store, sim);
-        let mut lost: BTreeMap<Slice, u64> = BTreeMap::new();
+        let mut exchange = replication::start(self, namer.incarnation(), closed, &store, sim)?;
+        let mut lost = lost_while_withdrawn(&self.state, &store.withdrawn(), &greeted, ceiling);
         for (from, greeted) in greeted {
             for (slice, placement) in exchange.take_greeting(from, greeted, ceiling, now) {
                 let highest = lost.entry(slice).or_default();
@@ -196,7 +203,10 @@ impl Node {
         self.write_ceiling(clock.ceiling())?;
         // A start that fails before this point has shown its timestamp to nobody.
         self.gave(sim, start);
-        sim.begins(self.at, &store.withdrawn());
+        let is_lacking =
+            |slice: &Slice| !holders(&self.state, *slice).contains(&self.id()) || !exchange.is_intact(*slice);
+        let lacking: Vec<Slice> = sim.shape.schema.slices().into_iter().filter(is_lacking).collect();
+        sim.begins(self.at, &lacking);
         let vfs: Arc<dyn Vfs> = Arc::new(self.disk.clone());
         Ok(Process {
             watermarks: LaggedWatermarks::new(&store.saved_reconciled()),
@@ -214,6 +224,8 @@ impl Node {
             copier: Copier::default(),
             fetching: Fetching::new(self.id()),
             auditor: Default::default(),
+            streaming: Streaming::default(),
+            driving: Driving::default(),
         })
     }
 
@@ -246,5 +258,8 @@ impl Node {
         }
         self.timer(sim, 5_000_000, Timer::SyncPeriodic);
         self.schedule_audit(sim);
+        if sim.shape.is_moving {
+            self.timer(sim, 100_000, Timer::Drive);
+        }
     }
 }

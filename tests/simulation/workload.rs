@@ -4,15 +4,16 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use trefoil::coordinator::Consistency;
-use trefoil::model::{Direction, Stamp, Vnode};
+use trefoil::model::{Direction, Stamp};
 
+use super::copies::Demand;
 use super::event::{Answer, Event, Read, ReadTarget, Request};
 use super::faults::AHEAD_US;
 use super::history::{Change, Expected, Kind};
 use super::random::Random;
 use super::scheduler::{EPOCH_US, Sim};
 use super::schema::{COUNTERS, PARTITIONS, ROWS};
-use super::shape::{Shape, place_of};
+use super::shape::place_of;
 
 /// A client waits no longer; longer than any coordinator takes.
 const PATIENCE_US: u64 = 8_000_000;
@@ -63,7 +64,7 @@ struct Call {
 }
 
 enum What {
-    Write { write: u64, replicas: usize },
+    Write { write: u64, demand: Demand },
     Read { read: Read, expected: Expected, shown: Vec<(u8, u8, u64)>, now_s: Option<(i64, i64)> },
 }
 
@@ -102,19 +103,19 @@ impl Workload {
     }
 
     fn begin_write(&mut self, sim: &mut Sim, client: usize, change: Change, level: Consistency) {
-        let table = &sim.shape.schema.tables[change.table];
-        let key = sim.shape.schema.partition(change.partition);
-        let replicas = sim.shape.ring.replicas(&table.keyspace, key.token());
+        let (schema, state) = (&sim.shape.schema, sim.metadata.latest());
+        let keyspace = state.keyspace(schema.tables[change.table].keyspace).unwrap();
+        let replicas = state.ring().replicas(keyspace, schema.partition(change.partition).token());
         // A client that is not token-aware makes nodes forward.
         let coordinator = match sim.random.one_in(4) {
             true => sim.random.below(sim.shape.nodes() as u64) as usize,
             false => place_of(sim.random.pick(&replicas.nodes).node),
         };
-        let required = required(&sim.shape, change.table, level, coordinator);
+        let demand = sim.shape.demand(level, coordinator);
         let write = sim.history.begin_write(change);
         let observed = self.observed(sim, client);
         let request = Request::Write { write, level, observed };
-        self.call(sim, client, coordinator, level, What::Write { write, replicas: required }, request);
+        self.call(sim, client, coordinator, level, What::Write { write, demand }, request);
     }
 
     fn begin_read(&mut self, sim: &mut Sim, client: usize, read: Read, level: Consistency) {
@@ -123,10 +124,8 @@ impl Workload {
             ReadTarget::Partition(partition) => (partition..partition + 1, 0..ROWS),
             ReadTarget::Scan => (0..PARTITIONS, 0..ROWS),
         };
-        // Its pages may come from coordinators in any region: the least that any of them asks.
-        let nodes = 0..sim.shape.nodes();
-        let least = nodes.map(|node| required(&sim.shape, read.table, level, node)).min().unwrap_or(1);
-        let expected = sim.history.expect(read.table, partitions, rows, least, sim.now_us);
+        // Its pages may come from coordinators in any region.
+        let expected = sim.history.expect(read.table, partitions, rows, Demand { level, region: None }, sim.now_us);
         let what = What::Read { read, expected, shown: Vec::new(), now_s: None };
         self.next_page(sim, client, level, what, Bytes::new(), sim.now_us);
     }
@@ -167,11 +166,11 @@ impl Workload {
     pub fn on_answer(&mut self, sim: &mut Sim, call: u64, answer: Answer) {
         let Some(Call { client, began_us, level, what }) = self.calls.remove(&call) else { return };
         match (what, answer) {
-            (What::Write { write, replicas }, Answer::Written { stamp }) => {
+            (What::Write { write, demand }, Answer::Written { stamp }) => {
                 sim.note(|| format!("write {write} is acknowledged at {level}"));
                 self.clients[client].observed = self.clients[client].observed.max(stamp);
                 sim.count("writes acknowledged");
-                sim.history.acknowledged(write, replicas, began_us);
+                sim.history.acknowledged(write, demand, began_us);
             }
             (What::Write { write, .. }, Answer::NotApplied) => sim.history.not_applied(write),
             (What::Write { .. }, Answer::Unknown) => sim.count("writes unknown"),
@@ -208,22 +207,6 @@ impl Workload {
     fn rest(&mut self, sim: &mut Sim, client: usize) {
         let rest = sim.delay(1_000, sim.shape.rest_us * 2);
         sim.after(rest, Event::Want { client });
-    }
-}
-
-/// How many replicas a level takes, for a coordinator in the region of `node`: said once more, not asked of the core.
-pub fn required(shape: &Shape, table: usize, level: Consistency, node: usize) -> usize {
-    let replicas = shape.ring.replicas_of(&shape.schema.tables[table].keyspace, Vnode(0)).nodes;
-    let in_region = |region: u16| replicas.iter().filter(|replica| replica.region.0 == region).count();
-    let quorum = |count: usize| if count == 0 { 0 } else { count / 2 + 1 };
-    match level {
-        Consistency::One | Consistency::LocalOne => 1,
-        Consistency::Two => 2,
-        Consistency::Three => 3,
-        Consistency::Quorum => quorum(replicas.len()),
-        Consistency::All => replicas.len(),
-        Consistency::LocalQuorum => quorum(in_region(shape.regions[node])).max(1),
-        Consistency::EachQuorum => (0..2).map(|region| quorum(in_region(region))).sum(),
     }
 }
 
