@@ -399,12 +399,81 @@ PLANTS = [
         "src/repair/job/reconcile.rs",
         "|node| !exchange.confirms(",
         "|node| !crate::planted(103) && !exchange.confirms(")]),
+    (120, "reads in Joint ask only the old replicas", [(
+        "src/requests/read/mod.rs",
+        "        session.commands += 1;\n",
+        "        let route = super::route::Route { new: if crate::planted(120) { route.old } else { route.new }, ..route };\n"
+        "        session.commands += 1;\n")]),
+    (121, "a move ends without the barrier", [(
+        "src/topology/driver.rs",
+        "        let mut has_passed = true;\n",
+        "        if crate::planted(121) {\n            return true;\n        }\n        let mut has_passed = true;\n")]),
+    (122, "a source takes its mutation IDs after the snapshot", [(
+        "src/repair/stream/source.rs",
+        "        let state = (self.local.state)();\n        let tables =",
+        "        for (vnode, (told, _)) in vnodes.iter_mut().filter(|_| crate::planted(122)) {\n"
+        "            *told = Told::new(store.received_of(self.slice(*vnode)), told.floors().clone());\n        }\n"
+        "        let state = (self.local.state)();\n        let tables =")]),
+    (123, "a new holder does not clear its leftovers", [(
+        "src/store/withdraw.rs",
+        "        let withdrawn = self.withdrawn();\n        let placement_of =",
+        "        if crate::planted(123) && vnodes.iter().all(|vnode| self.is_acquiring((keyspace, *vnode))) {\n"
+        "            return Ok(Cleared::Whole);\n        }\n"
+        "        let withdrawn = self.withdrawn();\n        let placement_of =")]),
+    (124, "reads in Joint ask only the new replicas", [(
+        "src/requests/read/mod.rs",
+        "        let (node, ReadRequest { table, level, .. }) =",
+        "        let route = super::route::Route { old: if crate::planted(124) { route.new } else { route.old }, ..route };\n"
+        "        let (node, ReadRequest { table, level, .. }) =")]),
+    (125, "writes in Joint count only the new replicas", [(
+        "src/requests/routing.rs",
+        "        WriteOp::start(self.requirement(",
+        "        let route = &Route { old: if crate::planted(125) { route.new } else { route.old }, ..route.clone() };\n"
+        "        WriteOp::start(self.requirement(")]),
+    (126, "learners assign mutation IDs and count for levels", [(
+        "src/requests/route.rs", "if phase == Phase::Learn {", "if phase == Phase::Learn && !crate::planted(126) {")]),
+    (127, "a write is not resent after its vnode has left the coordinator", [(
+        "src/requests/retry.rs", "if needs_new_id && !self", "if (needs_new_id || crate::planted(127)) && !self")]),
+    (128, "a forwarded write does not wait for the sender's placement version", [(
+        "src/requests/forward.rs", "if placement > ring", "if !crate::planted(128) && placement > ring")]),
+    (129, "a replica continues its counter shard after copying the vnode again", [(
+        "src/requests/counters.rs",
+        "+ host.withdrawals((table.keyspace, vnode));",
+        "+ host.withdrawals((table.keyspace, vnode)) * u64::from(!crate::planted(129));")]),
+    (130, "a replica acknowledges a write although the placement has changed since its arrival", [(
+        "src/requests/admission.rs",
+        "self.state.ring().placement(vnode) > placement",
+        "!crate::planted(130) && self.state.ring().placement(vnode) > placement")]),
+    (131, "an heir copies from one source without equalizing them (B055)", [(
+        "src/repair/stream/batch.rs",
+        "is_equalized: role == Role::Learner ||",
+        "is_equalized: (crate::planted(131) && role == Role::Heir) || role == Role::Learner ||")]),
+    (132, "a source does not flush before its snapshot", [(
+        "src/store/stream.rs", "self.flush_table(table)?;", "if !crate::planted(132) { self.flush_table(table)?; }")]),
+    (133, "a vnode enters Joint before its learners are filled", [(
+        "src/topology/driver.rs",
+        "if progress.is_filled {",
+        "if progress.is_filled || (crate::planted(133) && self.state.ring().phase(vnode) == Phase::Learn) {")]),
+    (134, "a former holder keeps its data", [(
+        "src/store/cleanup.rs",
+        "mixed.filter(|_| !is_moving)",
+        "mixed.filter(|_| !is_moving && !crate::planted(134))")]),
+    (135, "a node that learns a vnode again, without having seen it leave, keeps its copy", [(
+        "src/topology/duties.rs",
+        "Some(since) if marks.acquired(slice) < Some(since) =>",
+        "Some(since) if marks.acquired(slice) < Some(since) && (marks.is_foreign(slice) || !crate::planted(135)) =>")]),
+    (136, "hints for a removed node wait for it", [(
+        "src/hints/route.rs",
+        "    !ring.node(target).is_some_and(",
+        "    !crate::planted(136) && !ring.node(target).is_some_and(")]),
 ]
 
 # The faults that need the damaged replicas of tests/simulation/divergence.
 AUDIT_PLANTS = range(80, 100)
 # The faults that tests/simulation/repair_job finds.
 JOB_PLANTS = range(100, 120)
+# The faults that need a changing ring. The simulation has no backups: src/backup/move_simulation.rs plants theirs.
+MOVE_PLANTS = range(120, 140)
 
 
 def copy_tree():
@@ -444,7 +513,8 @@ def run(binary, number, what):
     begun = time.monotonic()
     soak = "\n".join(["seeds=300", *(pair for pair in sys.argv[1:] if "=" in pair)])
     env = {**os.environ, "TREFOIL_SOAK": soak, "PLANT": str(number), "RUST_BACKTRACE": "0"}
-    tests = "divergence::" if number in AUDIT_PLANTS else "repair_job::" if number in JOB_PLANTS else "seeds"
+    suites = [(AUDIT_PLANTS, "divergence::"), (JOB_PLANTS, "repair_job::"), (MOVE_PLANTS, "changing_ring")]
+    tests = next((name for numbers, name in suites if number in numbers), "seeds")
     told = subprocess.run([binary, tests, "--nocapture"], env=env, cwd=COPY, capture_output=True, text=True, errors="replace")
     seed = re.search(r"soak \w+ seed=(\d+)", told.stderr + told.stdout)
     why = re.search(r"panicked at .*\n(.*)", told.stderr)
