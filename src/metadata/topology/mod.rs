@@ -207,6 +207,20 @@ impl ClusterState {
         heirs.next().is_none() && self.keyspaces.keys().all(|keyspace| self.names_tell((*keyspace, vnode)))
     }
 
+    /// Those of `node`'s withdrawn keyspace vnodes that still count as never lost, with their placement versions. A move
+    /// has then overtaken the node's [`super::Entry::Withdrawn`], which it must propose again.
+    pub fn unrecorded_losses<'a>(
+        &self,
+        node: NodeId,
+        withdrawn: impl IntoIterator<Item = &'a (KeyspaceId, Vnode)>,
+    ) -> BTreeMap<Vnode, u64> {
+        let is_unrecorded = |&&(keyspace, vnode): &&(KeyspaceId, Vnode)| {
+            let is_held = || self.keyspace(keyspace).is_some_and(|it| self.ring.is_holder(it, vnode, node));
+            self.topology.clean.contains(&vnode) && is_held() && !self.is_learner(node, (keyspace, vnode))
+        };
+        withdrawn.into_iter().filter(is_unrecorded).map(|(_, vnode)| (*vnode, self.ring.placement(*vnode))).collect()
+    }
+
     /// The nodes that audits and repair jobs compare: all holders that count for requests. Learners take part only in
     /// a plan that loads them from a backup, because it repairs them before Joint.
     pub fn compared_replicas(&self, keyspace: &Keyspace, vnode: Vnode) -> Replicas {

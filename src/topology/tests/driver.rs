@@ -76,8 +76,12 @@ fn a_loss_stops_a_move_until_the_replicas_are_compared() {
     let mut world = doubling(Phase::Joint);
     let ring = world.state.ring().clone();
     let vnode = ring.vnodes().find(|vnode| ring.phase(*vnode) == Phase::Joint).unwrap();
-    let vnodes = BTreeMap::from([(vnode, ring.placement(vnode))]);
+    // The first report was overtaken by Joint.
+    let vnodes = BTreeMap::from([(vnode, ring.placement(vnode) - 1)]);
     world.apply(&Entry::Withdrawn { node: NodeId(5), vnodes }).unwrap();
+    let vnodes = world.state.unrecorded_losses(NodeId(5), &[(KeyspaceId(1), vnode)]);
+    world.apply(&Entry::Withdrawn { node: NodeId(5), vnodes }).unwrap();
+    assert!(world.state.unrecorded_losses(NodeId(1), &[(KeyspaceId(1), vnode)]).is_empty());
     linger(&mut world, |_| {});
     waits_only_for(&linger(&mut world, |_| {}), 1, Wait::Comparison);
     assert_eq!((world.count(Phase::Pending), world.state.ring().phase(vnode)), (1, Phase::Pending));

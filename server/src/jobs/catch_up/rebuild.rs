@@ -148,7 +148,8 @@ async fn withdraw_quarantined(cluster: &Cluster) -> Result<BTreeSet<Uuid>, Strin
 async fn announce(cluster: &Cluster) -> Result<(), String> {
     let withdrawn = cluster.shared.replica.store().withdrawn();
     let state = cluster.shared.cluster.load_full();
-    let vnodes = to_renumber(state.ring(), &withdrawn);
+    let mut vnodes = to_renumber(state.ring(), &withdrawn);
+    vnodes.extend(state.unrecorded_losses(cluster.node(), withdrawn.keys()));
     if vnodes.is_empty() {
         return Ok(());
     }

@@ -88,10 +88,12 @@ impl Comparer {
         let placement = state.ring().placement(vnode);
         let first = Due { placement, at: clock::after(self.behind), pause: self.behind };
         let due = self.due.entry((keyspace.id, vnode)).or_insert(first);
-        if due.placement != placement {
+        let replicas = state.ring().replicas_of(keyspace, vnode);
+        // Comparisons with an unfilled heir would fail, and lengthen the pause for a plan that waits.
+        let is_unfilled = |node| state.unfilled_since(node, (keyspace.id, vnode)).is_some();
+        if due.placement != placement || replicas.nodes.iter().any(|replica| is_unfilled(replica.node)) {
             *due = first;
         }
-        let replicas = state.ring().replicas_of(keyspace, vnode);
         let (alive, own) = (self.verifier.cluster.shared.peers.alive(), self.verifier.cluster.node());
         let are_there = replicas.nodes.iter().all(|replica| replica.node == own || alive.contains(&replica.node));
         clock::now() >= due.at && are_there
