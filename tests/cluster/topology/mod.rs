@@ -1,5 +1,6 @@
 //! Rings that change under load. This file and `load` are shared; the other submodules are tests.
 
+mod driver;
 mod founders;
 pub mod load;
 mod replace;
