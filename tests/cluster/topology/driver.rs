@@ -72,7 +72,11 @@ async fn joint_vnodes_return_after_an_abort_and_when_a_learner_stays_away() {
         until("the plan is aborted", async || {
             let (_, printed) = trefoil(&cluster, "ring abort").await;
             let status = client.ring_status().await.map_err(|error| error.to_string())?;
-            if status.running.is_none() && status.ended.is_some_and(|ended| ended.aborted) { Ok(()) } else { Err(printed) }
+            if status.running.is_none() && status.ended.is_some_and(|ended| ended.aborted) {
+                Ok(())
+            } else {
+                Err(printed)
+            }
         })
         .await;
         states(&cluster, "1 serving, 2 serving, 3 serving, 4 spare, 5 spare, 6 spare").await;

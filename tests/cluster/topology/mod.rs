@@ -2,6 +2,7 @@
 
 mod driver;
 mod founders;
+mod holders;
 pub mod load;
 mod replace;
 mod replication;
