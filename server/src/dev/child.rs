@@ -70,7 +70,7 @@ pub(super) fn start(
     for name in crate::config::variables_of(&["cluster", "node", "backup", "tls", "auth"]) {
         command.env_remove(name);
     }
-    command.arg("serve");
+    command.arg("serve").env_remove("TREFOIL_JOIN");
     if let Some(Join { seeds, token }) = join {
         command.arg("--join").arg(seeds.join(",")).env("TREFOIL_JOIN_TOKEN", token);
     }

@@ -26,7 +26,8 @@ pub struct ServeOptions {
     pub data_dir: Option<PathBuf>,
     /// Join a running cluster as a spare, through the client address of a member; several are separated by commas.
     /// Ignored once the node has joined.
-    #[arg(long, value_name = "ADDRESS", value_delimiter = ',', value_parser = seed, help_heading = JOINING)]
+    #[arg(long, env = "TREFOIL_JOIN", value_name = "ADDRESS", value_delimiter = ',', value_parser = seed)]
+    #[arg(help_heading = JOINING)]
     pub join: Vec<String>,
     /// The output of `trefoil token create`. Other users can see arguments, so prefer the variable or --token-file.
     #[arg(long, env = "TREFOIL_JOIN_TOKEN", hide_env_values = true, help_heading = JOINING)]
