@@ -1,4 +1,4 @@
-//! `trefoild dev --spares`, with TLS: spares across restarts, in a new region, and after the founder has retired.
+//! `trefoild dev --spares`, with TLS: spares across restarts, in a new region, and after one has retired.
 
 use std::path::Path;
 
@@ -34,7 +34,7 @@ async fn members_are(directory: &Path, port: u16, expected: Value) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn spares_outlast_restarts_and_the_founder() {
+async fn spares_outlast_restarts_unless_they_retire() {
     let (directory, port) = (tempfile::tempdir().unwrap(), free_run(PORTS));
     let directory = directory.path();
     let start = async |more: &[&str]| {
@@ -48,5 +48,16 @@ async fn spares_outlast_restarts_and_the_founder() {
 
     let mut dev = start(&["--spares", "1", "--spare-region", "eu"]).await;
     members_are(directory, port, json!([[1, "local", "a"], [2, "local", "a"], [3, "eu", "a"]])).await;
+    // Its exit is the outcome that counts, also if the command fails while the log elects a leader.
+    until("node 2 retires", async || {
+        let answer = trefoil(directory, port, "node decommission 2 --yes").await;
+        if dev.said().contains("node 2: removed") { Ok(()) } else { Err(format!("{answer:?}")) }
+    })
+    .await;
+    dev.stop().await;
+
+    let mut dev = start(&["--spares", "1"]).await;
+    dev.says("node 2: removed from the cluster").await;
+    members_are(directory, port, json!([[1, "local", "a"], [3, "eu", "a"]])).await;
     dev.stop().await;
 }

@@ -5,14 +5,16 @@ use std::path::Path;
 
 use tempfile::TempDir;
 use trefoil_client::Client;
-use trefoil_client::certs::{ISSUER_FILE, NodeIssuer, NodeKey, Validity, now_s};
+use trefoil_client::certs::{Directory, ISSUER_FILE, Issued, NodeIssuer, NodeKey, Validity, now_s};
 use trefoil_proto::v1::Consistency::All;
 
 use crate::bucket::Bucket;
 use crate::cluster::Cluster;
+use crate::door::Door;
 use crate::process::{Place, Process, Settings};
 use crate::restore_refusals::{expect, trefoil};
-use crate::upgrade::json_of;
+use crate::tls::call;
+use crate::topology::{self, operate, shell};
 use crate::wait::until;
 
 /// A node that has only its command line. The harness's file of settings is not passed.
@@ -83,24 +85,27 @@ async fn a_node_joins_with_a_token_and_restarts_from_its_directory() {
     let mut cluster = Cluster::prepare_in(&["a"], Settings { replication, ..bucket.settings() });
     cluster.begin().await;
     let (client, seed) = (cluster.client().await, cluster.seeds());
-    let created = json_of(&cluster, "token create").await;
-    let token = created["token"].as_str().unwrap();
-    assert_eq!(created["address"], seed);
+    let page = include_str!("../../docs/topology.md");
+    let blocks = page[page.find("## Join a node").unwrap()..].split("```sh\n").skip(1);
+    let blocks: Vec<&str> = blocks.map(|rest| rest.split_once("```").unwrap().0).collect();
 
     let mut new = Newcomer::new();
     Bucket::give_credentials(&mut new.process);
     let file = new.process.settings_file().with_file_name("token");
-    fs::write(&file, format!("{token}\n")).unwrap();
-    let command = new.joining(&seed, &format!("--token-file {} --zone a", file.display()));
+    shell(&cluster, &format!("cd {}; {}", file.parent().unwrap().display(), blocks[0])).await;
+    let token = &fs::read_to_string(&file).unwrap().trim().to_owned();
+    // The default ports may belong to another test.
+    let words = blocks[1].strip_prefix("trefoild serve --join 127.0.0.1:9440 ").unwrap().replace("--data-dir data", "");
+    let command = new.joining(&seed, &words.replace("file token", &format!("file {}", file.display())));
     new.start(&command);
     new.process.ready().await;
     members_are(&client, &[1, 2]).await;
     assert_eq!(client.status().await.unwrap().nodes[1].vnodes, 0, "it is a spare");
-    let door = crate::door::Door::new(new.process.place.client);
+    let door = Door::new(new.process.place.client);
     until("the spare coordinates", async || door.write(1, 2, All).await.map_err(|error| error.message)).await;
     let stored = fs::read_to_string(new.process.data_directory().join("joined.toml")).unwrap();
     assert!(stored.contains("closed_behind_s = 47") && stored.contains("[backup]"), "{stored}");
-    expect(&cluster, "token list", 0, &[created["id"].as_str().unwrap(), "used up", "1 of 1"]).await;
+    expect(&cluster, "token list", 0, &["used up", "1 of 1"]).await;
     for directory in [cluster.node(1).data_directory(), new.process.data_directory()] {
         assert!(!any_file_contains(&directory, token));
     }
@@ -185,8 +190,8 @@ async fn b118_a_refused_join_names_the_cause_and_takes_no_id() {
 }
 
 /// A cluster of one node with TLS and authentication.
-async fn secured() -> (Cluster, trefoil_client::certs::Directory) {
-    let mut cluster = Cluster::prepare_in(&["a"], Settings::default());
+async fn secured() -> (Cluster, Directory) {
+    let mut cluster = Cluster::prepare_in(&["a"], topology::settings());
     let authority = cluster.use_tls();
     cluster.node(1).add_settings("[auth]\nrequired = true\nsuperusers = [\"admin\"]\n");
     cluster.start_all().await;
@@ -229,7 +234,7 @@ async fn with_tls_an_interrupted_join_yields_one_id_and_a_certificate_that_is_re
     new.process.ready().await;
     members_are(&client, &[1, 2]).await;
 
-    let anonymous = crate::door::Door::over(cluster.admin().presenting(None).channel(new.process.place.client));
+    let anonymous = Door::over(cluster.admin().presenting(None).channel(new.process.place.client));
     assert_eq!(anonymous.ring().await.unwrap_err().status_code(), tonic::Code::Unauthenticated);
     assert!(!data.join("tls").join(ISSUER_FILE).exists(), "only voters get the issuing key");
     assert!(!any_file_contains(&cluster.node(1).data_directory().join("metadata"), "PRIVATE KEY"));
@@ -249,4 +254,35 @@ async fn with_tls_an_interrupted_join_yields_one_id_and_a_certificate_that_is_re
         if is_renewed { Ok(()) } else { Err(format!("{served:?}")) }
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_cluster_restarts_and_issues_certificates_after_its_founder_is_gone() {
+    let (mut cluster, authority) = secured().await;
+    fs::copy(authority.add_issuer().unwrap(), authority.node_path(1).join(ISSUER_FILE)).unwrap();
+    cluster.join("a").await;
+    let words = format!("node replace 1 --yes --wait --tls-dir {}", cluster.certs().join("admin").display());
+    operate(&cluster, &words).await;
+    assert!(cluster.node_mut(1).ended().await.success());
+
+    // Its directory refuses the start, and without that mark its peer does.
+    for _ in 0..2 {
+        let before = cluster.node(1).log().len();
+        cluster.node_mut(1).start();
+        assert_eq!(cluster.node_mut(1).ended().await.code(), Some(1));
+        assert!(cluster.node(1).log()[before..].contains("empty the data directory and run `trefoild serve --join`"));
+        fs::remove_file(cluster.node(1).data_directory().join("removed")).unwrap();
+    }
+    let read = |name| fs::read_to_string(authority.node_path(1).join(name)).unwrap();
+    let retired = cluster.admin().presenting(Some(Issued { certificate: read("tls.crt"), key: read("tls.key") }));
+    until("its certificate is refused", async || match call(retired.channel(cluster.node(2).place.peer), 1).await {
+        Err(status) if status.message().contains("node 1 has been removed") => Ok(()),
+        other => Err(format!("{other:?}")),
+    })
+    .await;
+
+    cluster.kill(2);
+    cluster.start_one(2).await;
+    assert_eq!(cluster.join_at(cluster.node(1).place.clone()).await, 3);
+    members_are(&cluster.client().await, &[2, 3]).await;
 }

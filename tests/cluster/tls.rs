@@ -43,7 +43,7 @@ fn report_request(node_id: u32) -> CallRequest {
 }
 
 /// Asks a peer port for its report, claiming to be `node_id`.
-async fn call(channel: Channel, node_id: u32) -> Result<(), Status> {
+pub async fn call(channel: Channel, node_id: u32) -> Result<(), Status> {
     let mut stub = PeerClient::new(channel);
     tokio::time::timeout(PATIENCE, stub.call(report_request(node_id))).await.unwrap().map(drop)
 }
