@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use trefoil::compaction::Unpaced;
 use trefoil::metadata::{Entry, TopologyChange};
-use trefoil::model::{CellKind, NodeId, Stamp, Vnode};
+use trefoil::model::{CellKind, CreateKeyspace, NodeId, Stamp, Vnode};
 use trefoil::repair::Demand;
 use trefoil::repair::stream::Limits;
 
@@ -194,13 +194,15 @@ fn too_few_sources_keep_the_remaining_data_until_the_loss_is_accepted() {
 
 #[test]
 fn the_heir_of_a_single_copy_starts_empty_once_the_loss_is_accepted() {
-    let mut world = World::with_zones(1, 1);
-    world.commit(&Entry::Topology(TopologyChange::Remove { node: NodeId(1), spare: Some(NodeId(2)) }));
-    let failed = world.attempt(2);
-    assert!(failed.len() == VNODES as usize && failed[&Vnode(0)].contains("its only replica"), "{failed:?}");
+    let (mut world, replication) = (World::new(1), [("eu".to_owned(), 1)].into());
+    world.commit(&Entry::CreateKeyspace(CreateKeyspace { name: "single".into(), replication, if_not_exists: false }));
+    world.keyspace = world.state.keyspace_named("single").unwrap().id;
+    world.commit(&Entry::Topology(TopologyChange::Remove { node: NodeId(1), spare: Some(NodeId(SPARE)) }));
+    let failed = world.attempt(SPARE);
+    assert!(!failed.is_empty() && failed.values().all(|reason| reason.contains("its only replica")), "{failed:?}");
     world.demand = Demand::WhatIsLeft;
-    assert_eq!(world.attempt(2), [].into());
-    world.assert_filled(2, &all_vnodes());
+    assert_eq!(world.attempt(SPARE), [].into());
+    assert!(world.node(SPARE).store.withdrawn().keys().all(|(keyspace, _)| *keyspace == KEYSPACE));
 }
 
 /// One call and the largest answer of each kind.

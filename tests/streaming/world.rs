@@ -9,7 +9,7 @@ use trefoil::codec::{CheckedRecord, RecordKind};
 use trefoil::metadata::{
     Applied, Birth, ClusterState, Entry, Epoch, Level, Member, Plan, PlanStart, Target, TopologyChange, apply, birth_at,
 };
-use trefoil::model::{Identity, Instant, Mutation, MutationName, NodeId, Stamp, Table, Vnode, VnodeBits};
+use trefoil::model::{Identity, Instant, KeyspaceId, Mutation, MutationName, NodeId, Stamp, Table, Vnode, VnodeBits};
 use trefoil::received::exchange::Exchange;
 use trefoil::repair::stream::{Action, Call, Limits, Local, Receiver, Request, Sessions, Standing, Task, answer};
 use trefoil::repair::{Demand, to_renumber};
@@ -135,6 +135,8 @@ pub struct Exchanged {
 pub struct World {
     pub random: Random,
     pub state: Arc<ClusterState>,
+    /// The keyspace that attempts fill.
+    pub keyspace: KeyspaceId,
     pub limits: Limits,
     pub demand: Demand,
     pub now: Instant,
@@ -154,24 +156,20 @@ pub struct World {
 
 impl World {
     pub fn new(seed: u64) -> World {
-        World::with_zones(seed, 3)
-    }
-
-    /// With one founder in each zone; the spare's ID follows theirs.
-    pub fn with_zones(seed: u64, zones: u32) -> World {
         let zone = |id: u32| Zone { region: "eu".to_owned(), name: format!("z{id}") };
         let member =
             |id| Member { zone: zone(id), peer_address: format!("n{id}:1"), client_address: format!("n{id}:2") };
-        let (members, vnode_bits) = ((1..=zones).map(member).collect(), VnodeBits::new(VNODES.ilog2() as u8).unwrap());
+        let (members, vnode_bits) = ((1..SPARE).map(member).collect(), VnodeBits::new(VNODES.ilog2() as u8).unwrap());
         let birth = Birth { cluster: Uuid::from_u128(1), name: "streaming".to_owned(), vnode_bits, members };
         let mut state = data::create_tables(birth_at(&birth, Level::TWO).unwrap());
         state.add_node(zone(1), "spare:1".to_owned(), "spare:2".to_owned());
-        let mut nodes: Vec<Node> = (1..=zones + 1).map(|id| Node::open(id, MemoryVfs::new(), &state, 1)).collect();
+        let mut nodes: Vec<Node> = (1..=SPARE).map(|id| Node::open(id, MemoryVfs::new(), &state, 1)).collect();
         nodes.iter_mut().for_each(|node| node.follow(&state));
         World {
             random: Random::new(seed),
             model: Node::open(99, MemoryVfs::new(), &state, 1),
             state: Arc::new(state),
+            keyspace: KEYSPACE,
             limits: Limits { piece_bytes: 1, ..Limits::default() },
             demand: Demand::Quorum,
             now: Instant(0),
@@ -274,8 +272,13 @@ impl World {
     /// it arrives. Calls arrive in random order.
     pub fn attempt_with(&mut self, id: u32, mut hook: impl FnMut(&mut World, u32, u8)) -> BTreeMap<Vnode, String> {
         let vnodes = self.node(id).withdrawn().into_iter().map(|vnode| (vnode, self.demand)).collect();
-        let task =
-            Task { keyspace: KEYSPACE, vnodes, quarantined: BTreeSet::new(), now_us: START.0, limits: self.limits };
+        let task = Task {
+            keyspace: self.keyspace,
+            vnodes,
+            quarantined: BTreeSet::new(),
+            now_us: START.0,
+            limits: self.limits,
+        };
         let (mut receiver, mut in_flight, mut failed) = (Receiver::new(NodeId(id), task), Vec::new(), BTreeMap::new());
         (self.calls, self.in_flight_max) = (Vec::new(), 0);
         loop {
