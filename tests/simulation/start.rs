@@ -68,7 +68,7 @@ impl Cluster {
         // One answer is enough for a start. But what the only other holder of a write knows nobody tells while that is away, so of a disk
         // that is an older one all others must be asked (docs/consistency.md).
         let can_tell = greeted.iter().filter(|(_, greeted)| greeted.report.is_some()).count();
-        // A spare cannot tell. A starting node has fetched the metadata, so it knows the present owners.
+        // A spare cannot tell. A node whose owners have all left would learn of the present ones.
         let owners: Vec<NodeId> = self.sim.metadata.latest().ring().routed_owners().into_values().flatten().collect();
         let is_told = match self.sim.damaged == Some(node) {
             true => can_tell + 1 >= self.sim.members().count(),
@@ -91,6 +91,10 @@ impl Node {
     fn open(&mut self, sim: &mut Sim) -> bool {
         if self.process.is_some() || self.starting.is_some() || self.is_away || self.is_retired {
             return false;
+        }
+        // It may fetch the metadata before it opens the store.
+        if sim.shape.is_moving && sim.now_us >= self.deaf_until_us && sim.random.one_in(2) {
+            self.state = Arc::new(sim.metadata.latest().clone());
         }
         match self.open_store(sim) {
             Ok(starting) => self.starting = Some(starting),
