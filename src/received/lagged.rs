@@ -27,7 +27,13 @@ impl LaggedWatermarks {
     /// Records a save. The values of the previous save become usable.
     pub fn rotate(&mut self, saved: &[(Slice, Reconciled)]) {
         self.before.clone_from(&self.latest);
-        self.latest.extend(saved.iter().map(|(slice, held)| (*slice, held.through)));
+        saved.iter().for_each(|(slice, held)| raise(&mut self.latest, *slice, held.through));
+    }
+
+    /// Counts a purge watermark, which was reconciled long ago. A replica that has just copied a vnode knows no other,
+    /// and read repair data must claim at least this one.
+    pub fn include_purged(&mut self, slice: Slice, purged: Stamp) {
+        [&mut self.latest, &mut self.before].into_iter().for_each(|held| raise(held, slice, purged));
     }
 
     /// Removes the vnodes of dropped keyspaces.
@@ -39,4 +45,9 @@ impl LaggedWatermarks {
     pub fn through(&self, slice: Slice) -> Stamp {
         self.before.get(&slice).copied().unwrap_or_default()
     }
+}
+
+fn raise(watermarks: &mut BTreeMap<Slice, Stamp>, slice: Slice, to: Stamp) {
+    let watermark = watermarks.entry(slice).or_default();
+    *watermark = to.max(*watermark);
 }

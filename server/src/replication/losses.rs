@@ -70,6 +70,7 @@ impl Replication {
     pub(crate) fn rebuilt(&self, slice: Slice, told: Told, purged: Stamp) -> trefoil::Result<()> {
         let _followed = self.followed.lock();
         self.store.rebuilt(slice, &told, purged)?;
+        self.known.lock().include_purged(slice, purged);
         self.exchange.lock().rebuilt(slice, told, purged, clock::now());
         self.look_what_is_withheld();
         Ok(())
@@ -82,6 +83,7 @@ impl Replication {
     ) -> trefoil::Result<Vec<Slice>> {
         let _followed = self.followed.lock();
         let (adoptions, now) = (commit(&self.store)?, clock::now());
+        adoptions.iter().for_each(|adoption| self.known.lock().include_purged(adoption.slice, adoption.purged));
         let (slices, mut exchange) = (adoptions.iter().map(|adoption| adoption.slice).collect(), self.exchange.lock());
         adoptions.into_iter().for_each(|Adoption { slice, told, purged }| exchange.rebuilt(slice, told, purged, now));
         drop(exchange);

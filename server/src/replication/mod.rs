@@ -170,6 +170,7 @@ impl Replication {
             Exchange::new(identity.node, incarnation, closed, purge_after_us).in_parts_of(REPORT_SLICES_BYTES_MAX);
         let (mut reconciled, purged) = (store.saved_reconciled(), store.saved_purged_through());
         let known = Mutex::new(LaggedWatermarks::new(&reconciled));
+        purged.iter().for_each(|(slice, purged)| known.lock().include_purged(*slice, *purged));
         let now = clock::now();
         let mut sets: BTreeMap<Slice, _> = store.take_grown().into_iter().collect();
         sets.extend(store.received().into_iter().filter(|(slice, _)| !sets.contains_key(slice)).collect::<Vec<_>>());

@@ -38,8 +38,9 @@ pub(super) struct Round {
     /// What the command was waiting for when its timer was last set.
     waiting: Waiting,
     pub(super) wake_at: Option<Instant>,
-    /// The lowest reconciled watermark that came with the pages.
-    reconciled: Option<Stamp>,
+    /// The highest reconciled watermark that came with the pages. Like this node's own, each lags so far that it held
+    /// before any of them was read. That of a new holder may be below the others' purge watermarks.
+    reconciled: Stamp,
     /// Replicas that did not count because they are catching up.
     pub(super) catching_up: ReplicaMask,
 }
@@ -94,7 +95,7 @@ impl Round {
             speculative: None,
             waiting,
             wake_at: None,
-            reconciled: None,
+            reconciled: Stamp::default(),
             catching_up: 0,
         }
     }
@@ -214,7 +215,7 @@ impl<H: Host> Coordinator<'_, H> {
             && let Some(mutation) = mutations.next()
         {
             let (host, vnode) = (&mut self.node.host, ring.vnode_bits().vnode(mutation.key.token()));
-            let known_through = host.reconciled((table.keyspace, vnode)).max(round.reconciled.unwrap_or_default());
+            let known_through = host.reconciled((table.keyspace, vnode)).max(round.reconciled);
             let kind = RecordKind::Nameless { composer: own, known_through };
             let record = CheckedRecord::encode(kind, table.keyspace, made_at, &mutation);
             host.count(ReadMetric::Repair);
@@ -250,8 +251,7 @@ impl<H: Host> Coordinator<'_, H> {
             }
             Reply::Page(page, cost, watermarks) => {
                 if let Some(watermarks) = watermarks {
-                    let reconciled = watermarks.reconciled;
-                    round.reconciled = Some(round.reconciled.map_or(reconciled, |lowest| lowest.min(reconciled)));
+                    round.reconciled = round.reconciled.max(watermarks.reconciled);
                     // A timestamp that is too far ahead comes from a wrong clock, as its owner will find out.
                     let _ = self.node.observe(watermarks.seen);
                 }
