@@ -97,7 +97,8 @@ impl Node {
             return sim.note(|| format!("n{} cannot withdraw: {error}", self.at));
         }
         let withdrawn = self.running().store.withdrawn();
-        let unnumbered = to_renumber(self.state.ring(), &withdrawn);
+        let mut unnumbered = to_renumber(self.state.ring(), &withdrawn);
+        unnumbered.extend(self.state.unrecorded_losses(self.id(), withdrawn.keys()));
         if !unnumbered.is_empty() {
             return sim.propose(&Entry::Withdrawn { node: self.id(), vnodes: unnumbered });
         }
@@ -507,6 +508,7 @@ impl Node {
         match process.store.rebuilt(slice, &told, purged) {
             Ok(()) => {
                 process.exchange.rebuilt(slice, told.clone(), purged, now);
+                process.watermarks.include_purged(slice, purged);
                 sim.count("slices rebuilt by rows at level 1");
                 sim.note(|| format!("n{} has rebuilt {slice:?} with {told:?}, purged {purged:?}", self.at));
                 sim.synced(self.at);

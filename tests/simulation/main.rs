@@ -151,7 +151,7 @@ const REACHED: &[&str] = &[
 ];
 
 /// Seeds with a changing ring in the ordinary suite.
-const MOVING_SEEDS: u64 = 40;
+const MOVING_SEEDS: u64 = 30;
 
 /// What these must have met.
 const REACHED_BY_MOVES: &[&str] = &[

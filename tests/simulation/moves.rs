@@ -8,6 +8,7 @@
 
 use std::sync::Arc;
 
+use trefoil::compaction::Unpaced;
 use trefoil::coordinator::Consistency;
 use trefoil::metadata::{ClusterState, Entry, TopologyChange};
 use trefoil::model::{MutationName, NodeId};
@@ -151,6 +152,8 @@ impl Cluster {
     pub fn inspect_former_holders(&mut self) {
         for node in self.nodes.iter().filter(|node| !node.is_retired) {
             let Some(process) = &node.process else { continue };
+            // The server compacts without the pauses of the simulation.
+            while process.store.compact_next(node.wall_us(&self.sim) / 1_000_000, &Unpaced).unwrap() {}
             // Data in a memtable would reach a file later.
             process.store.flush(None).unwrap();
             for (file, path) in process.store.live_files() {

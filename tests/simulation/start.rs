@@ -212,8 +212,10 @@ impl Node {
         let lacking: Vec<Slice> = sim.shape.schema.slices().into_iter().filter(is_lacking).collect();
         sim.begins(self.at, &lacking);
         let vfs: Arc<dyn Vfs> = Arc::new(self.disk.clone());
+        let mut watermarks = LaggedWatermarks::new(&store.saved_reconciled());
+        store.saved_purged_through().into_iter().for_each(|(slice, purged)| watermarks.include_purged(slice, purged));
         Ok(Process {
-            watermarks: LaggedWatermarks::new(&store.saved_reconciled()),
+            watermarks,
             store,
             bits: identity.vnode_bits,
             incarnation: namer.incarnation(),

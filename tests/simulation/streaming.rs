@@ -177,6 +177,7 @@ impl Node {
         let what = if copied.is_learner { "slices learned" } else { "slices streamed after a loss" };
         for Adoption { slice, told, purged } in copied.commit(&self.running().store)? {
             self.running().exchange.rebuilt(slice, told.clone(), purged, Instant(sim.now_us));
+            self.running().watermarks.include_purged(slice, purged);
             sim.count(what);
             sim.note(|| format!("n{} has copied {slice:?} with {told:?}, purged {purged:?}", self.at));
             sim.rebuilt(self.at, slice, self.state.ring().placement(slice.1), &told);
