@@ -36,6 +36,7 @@ pub use scrub::ScrubStatus;
 use snapshots::Snapshots;
 pub use snapshots::{BeforeDrop, SnapshotList, SnapshotOptions, SnapshotScope, backup_snapshot_name};
 pub use stopped::Stopped;
+pub use stream::token_ranges;
 pub(crate) use stream::{PinnedFile, StreamedFile};
 pub use withdraw::Cleared;
 

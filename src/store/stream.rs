@@ -105,7 +105,7 @@ fn pin_file(
 }
 
 /// The tokens of `vnodes`, which ascend, with one range for each run of adjacent vnodes.
-pub(super) fn token_ranges(bits: VnodeBits, vnodes: impl IntoIterator<Item = Vnode>) -> Vec<TokenRange> {
+pub fn token_ranges(bits: VnodeBits, vnodes: impl IntoIterator<Item = Vnode>) -> Vec<TokenRange> {
     let tokens = |(first, last)| TokenRange { after: bits.range(first).after, up_to: bits.range(last).up_to };
     vnode_runs::collect(vnodes).into_iter().map(tokens).collect()
 }

@@ -3,7 +3,7 @@
 //! | entry | condition |
 //! |---|---|
 //! | Learn | all holders are reachable, the vnode has no heir or unverified loss, and its learners have room |
-//! | Joint | all holders are filled |
+//! | Joint | all holders are filled; a region that is loaded from a backup has passed its audits |
 //! | Done | all holders are reconciled beyond a barrier that was set after all had applied Joint; none awaits a backup |
 //! | Pending | a new holder has been unreachable for too long |
 //! | Finish | all vnodes are Done; leaving nodes have delivered their hints and do not vote |
@@ -14,6 +14,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::seeding::{self, Audits};
 use super::{Limits, Observations, VnodeProgress, Wait, Waiting, spares};
 use crate::metadata::{ClusterState, Entry, Plan, TopologyChange};
 use crate::model::{Keyspace, NodeId, Stamp, Vnode};
@@ -88,7 +89,10 @@ impl Driver {
         if let Some(plan) = state.plan() {
             let returned = self.return_stranded(&mut round, plan);
             self.advance(&mut round, Phase::Joint, Phase::Done, &returned);
-            self.advance(&mut round, Phase::Learn, Phase::Joint, &returned);
+            match plan.seeded.is_empty() {
+                true => self.advance(&mut round, Phase::Learn, Phase::Joint, &returned),
+                false => round.admit_seeded(plan),
+            }
             round.start_learning(plan);
             round.finish(plan);
         }
@@ -205,6 +209,32 @@ impl<'a> Round<'a> {
         let holders = self.parties(vnode).all.into_iter();
         let each: Vec<_> = holders.map(|node| Some((node, self.filled(node, vnode, Wait::Copy)?))).collect();
         each.into_iter().collect()
+    }
+
+    /// Has the learners of a seeded plan audited once all are filled, and then advances their vnodes together.
+    fn admit_seeded(&mut self, plan: &Plan) {
+        let vnodes: Vec<Vnode> = self.vnodes_in(Phase::Learn).collect();
+        let (mut is_filled, mut learner) = (true, None);
+        for vnode in &vnodes {
+            let Parties { all, learners } = self.parties(*vnode);
+            learner = learner.or(learners.first().copied());
+            for node in all {
+                let unfilled = if learners.contains(&node) { Wait::Seed } else { Wait::Copy };
+                is_filled &= self.filled(node, *vnode, unfilled).is_some();
+            }
+        }
+        if vnodes.is_empty() || !is_filled {
+            return;
+        }
+        let now = self.observations.values().map(|seen| seen.clock).max().unwrap_or_default();
+        let reason = match seeding::audits(self.state, plan, now) {
+            Audits::Proven => return self.propose_phase(Phase::Joint, vnodes),
+            Audits::Start(entry) => return self.step.entries.push(*entry),
+            Audits::Running { is_local: true } => Wait::LocalAudit,
+            Audits::Running { is_local: false } => Wait::GlobalAudit,
+            Audits::Failed => Wait::Unproven,
+        };
+        learner.into_iter().for_each(|node| self.wait(node, reason));
     }
 
     /// Starts the next batch of every learner that has finished half of its last one.

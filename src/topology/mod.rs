@@ -10,6 +10,7 @@ mod observation;
 mod observe;
 mod planner;
 mod progress;
+mod seeding;
 mod spares;
 #[cfg(test)]
 mod tests;

@@ -41,10 +41,18 @@ pub enum Wait {
     SoleCopy,
     /// It is due for replacement, but another node is unreachable or being rebuilt, or a restore is running.
     Safety,
+    /// Its new region has failed every audit.
+    Unproven,
     /// It is rebuilding inherited or lost vnodes.
     Rebuild,
     /// Its vnodes once lost data, and their replicas have not been found equal since.
     Comparison,
+    /// It is in a new region, and awaits a backup or is loading it.
+    Seed,
+    /// Its new region is being audited by itself.
+    LocalAudit,
+    /// Its new region is being audited with all others.
+    GlobalAudit,
     /// It is copying vnodes, or fetching the writes that it has missed.
     Copy,
     /// It has not applied the latest entry.
@@ -75,6 +83,12 @@ impl fmt::Display for Waiting {
             Wait::Comparison => {
                 "has vnodes whose replicas are compared after a loss; if this lasts, run `trefoil repair start`"
             }
+            Wait::Seed => "awaits or loads a backup; if this lasts, see `trefoil backup status` and `trefoil status`",
+            Wait::LocalAudit => "is being repaired within its region; see `trefoil repair status`",
+            Wait::GlobalAudit => "is being repaired across all regions; see `trefoil repair status`",
+            Wait::Unproven => {
+                "was not proven equal; fix what `trefoil repair status` reports, then run `trefoil repair start`"
+            }
             Wait::Copy => "is copying data",
             Wait::Metadata => "has not applied the latest metadata",
             Wait::Barrier => "is confirming that earlier writes have reached all holders",
@@ -89,6 +103,7 @@ impl fmt::Display for Waiting {
 wire_enum!(Wait {
     1 => Unreachable {}, 2 => Heir {}, 3 => Spare {}, 4 => SoleCopy {}, 5 => Safety {}, 6 => Rebuild {},
     7 => Comparison {}, 8 => Copy {}, 9 => Metadata {}, 10 => Barrier {}, 11 => Backup {}, 12 => Hints {}, 13 => Vote {},
+    14 => Seed {}, 15 => LocalAudit {}, 16 => GlobalAudit {}, 17 => Unproven {},
 });
 wire_struct!(Waiting { reason, node });
 wire_struct!(Progress { waiting, streamed });

@@ -102,6 +102,8 @@ impl Admin {
             certificate_expires_s: self.shared().peers.transport().tls().map(|tls| tls.expires_s()),
             level_max: Level::NEWEST.0,
             level_pinned: self.log().pinned_level().0,
+            seeded_bytes: self.shared().archive.as_ref().map_or(0, |archive| archive.seeded_bytes()),
+            copied_to_regions: crate::peers::call_bytes(),
             alarms: alarms::active(self.shared()),
             ..v1::NodeReport::default()
         };

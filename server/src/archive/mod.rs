@@ -98,6 +98,8 @@ pub struct Archive {
     restorable: Mutex<Vec<KeyspaceReach>>,
     /// This node's place in the newest full backup, once the bucket has been read for it.
     pub(crate) backed_up: Mutex<Option<BackedUp>>,
+    /// The bytes that this node has loaded from the bucket as part of a new region, since its start.
+    pub(crate) seeded_bytes: AtomicU64,
     opened: Instant,
     pub(crate) parts: Mutex<BTreeMap<Uuid, PartProgress>>,
     /// Intents as they were last read or written. Those that are over do not change any more.
@@ -146,6 +148,7 @@ impl Archive {
             newest: Mutex::default(),
             restorable: Mutex::default(),
             backed_up: Mutex::default(),
+            seeded_bytes: AtomicU64::default(),
             opened: Instant::now(),
             parts: Mutex::default(),
             known: Mutex::default(),

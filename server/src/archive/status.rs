@@ -114,6 +114,10 @@ impl Archive {
         self.backed_up.lock().clone().unwrap_or(BackedUp::Without(None)).awaited(self.identity.node, state)
     }
 
+    pub(crate) fn seeded_bytes(&self) -> u64 {
+        self.seeded_bytes.load(Ordering::Relaxed)
+    }
+
     /// The recovery point of each keyspace.
     pub(crate) fn recovery_points(&self) -> Vec<RecoveryPoint> {
         let up = self.opened.elapsed();

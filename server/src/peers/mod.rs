@@ -48,7 +48,7 @@ pub use queue::{ITEM_BYTES_MAX, OutgoingReplies, ReplyQueue};
 pub(crate) use rpc::Envelope;
 pub use rpc::{Caller, PeerClient};
 pub use serve::{PeerEvents, PeerService};
-pub(crate) use wan::count_call;
+pub(crate) use wan::{call_bytes, count_call};
 
 /// The oldest protocol between nodes that this build speaks.
 pub const PROTOCOL_MIN: u32 = 1;

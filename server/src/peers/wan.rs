@@ -1,6 +1,9 @@
 //! Links to other regions: their messages are counted and, from cluster level 2 on, compressed.
 
+use std::collections::BTreeMap;
+
 use metrics::Counter;
+use parking_lot::Mutex;
 use prost::Message;
 use trefoil::metadata::{ClusterState, Level};
 use trefoil::model::NodeId;
@@ -8,6 +11,9 @@ use trefoil_proto::convert::batch;
 use trefoil_proto::v1::PeerMessage;
 
 use crate::metrics::wan::{Traffic, sent_bytes};
+
+/// The bytes of calls and their responses that this process has sent, by region. Metrics cannot be read back.
+static CALL_BYTES: Mutex<BTreeMap<String, u64>> = Mutex::new(BTreeMap::new());
 
 /// The sending side of a stream to another region.
 #[derive(Clone)]
@@ -35,7 +41,13 @@ impl WanSender {
 pub(crate) fn count_call(state: &ClusterState, own: NodeId, peer: NodeId, body: &[u8]) {
     if let Some(region) = other_region(state, own, peer) {
         sent_bytes(region, Traffic::Call).increment(body.len() as u64);
+        *CALL_BYTES.lock().entry(region.to_owned()).or_default() += body.len() as u64;
     }
+}
+
+/// The totals of [`count_call`]: streaming, catch-up and repair, but not new writes.
+pub(crate) fn call_bytes() -> BTreeMap<String, u64> {
+    CALL_BYTES.lock().clone()
 }
 
 /// The region of `peer`, unless `own` is in it too.

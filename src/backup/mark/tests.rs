@@ -8,7 +8,9 @@ use proptest::prelude::*;
 use super::*;
 use crate::backup::{Hold, LASTS_MAX_US, Listed, ListedPart, ListedPiece, Phase, Scope, StoredFile};
 use crate::commitlog::Position;
+use crate::metadata::{Birth, Entry, Epoch, Level, Member, TopologyChange, apply, birth_at};
 use crate::model::{KeyspaceId, TableId, VnodeBits};
+use crate::ring::Zone;
 use crate::sstable::SstableMeta;
 
 const CLUSTER: Uuid = Uuid::from_u128(1);
@@ -297,4 +299,26 @@ fn partial_backups_displace_each_other_but_never_the_last_full_one() {
 
     facts.manifests.extend([60, 70].map(|day| manifest(day, "", &[&part(day as u128, 1, 1, &[])], &[])));
     assert_eq!(kept(&facts), [60, 70], "partial backups do not outlive the outage");
+}
+
+#[test]
+fn the_logs_of_spares_and_retired_nodes_are_pruned() {
+    let zone = Zone { region: "eu".to_owned(), name: "a".to_owned() };
+    let members = vec![Member { zone: zone.clone(), peer_address: "a:1".to_owned(), client_address: "a:2".to_owned() }];
+    let born = Birth { cluster: CLUSTER, name: "c".to_owned(), vnode_bits: VnodeBits::new(3).unwrap(), members };
+    let mut state = birth_at(&born, Level::TWO).unwrap();
+    let [spare, retired] =
+        ["b", "c"].map(|host| state.add_node(zone.clone(), format!("{host}:1"), format!("{host}:2")));
+    for change in [TopologyChange::Remove { node: retired, spare: None }, TopologyChange::Retire { node: retired }] {
+        let epoch = Epoch { generation: 0, index: state.epoch().index + 1 };
+        let (next, verdict) = apply(&state, epoch, &Entry::Topology(change));
+        verdict.unwrap();
+        state = next;
+    }
+    let mut facts = two();
+    facts.manifests[1].state = state.encode().into();
+    let newer = NodeId(9);
+    facts.objects.extend(old([spare, retired, newer].iter().flat_map(|id| [1, 2].map(|it| layout::piece(*id, it)))));
+    let expected = [layout::piece(spare, 1), layout::piece(retired, 1), layout::piece(retired, 2)];
+    assert_eq!(unneeded(&facts, &Retention::default())[2..], expected);
 }

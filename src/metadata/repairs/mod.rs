@@ -235,9 +235,13 @@ impl ClusterState {
     }
 
     /// The regions in which a table has replicas; none if it has been dropped.
-    fn regions_of_table(&self, table: TableId) -> impl Iterator<Item = &str> {
+    pub(crate) fn regions_of_table(&self, table: TableId) -> impl Iterator<Item = &str> {
         let keyspace = self.table(table).and_then(|table| self.keyspace(table.keyspace));
-        let replication = keyspace.map(|keyspace| &keyspace.replication);
+        // A region that is loaded from a backup is repaired before it counts.
+        let replication = keyspace.map(|keyspace| match self.plan().is_some_and(|plan| !plan.seeded.is_empty()) {
+            true => self.ring.target_replication(keyspace),
+            false => &keyspace.replication,
+        });
         // A keyspace that names no region is in all of them.
         let has_replicas = move |region: &&str| {
             replication.is_some_and(|copies| copies.is_empty() || copies.get(*region).is_some_and(|count| *count > 0))

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use uuid::Uuid;
 
 use super::{VNODES, World, adding, factors, ids};
-use crate::metadata::{Entry, Plan, PlanOutcome, TopologyChange};
-use crate::model::{KeyspaceId, NodeId, Stamp};
+use crate::metadata::{Entry, Plan, PlanOutcome, RepairChange, RepairState, TopologyChange};
+use crate::model::{ColumnDefinition, ColumnKind, CreateTable, KeyspaceId, NodeId, Stamp, TableId, TableOptions, Type};
 use crate::ring::{NodeState, Phase};
 use crate::topology::{Goal, Observations, Step, VnodeProgress, Wait, Waiting, plan};
 
@@ -143,4 +143,40 @@ fn a_seeded_region_learns_all_vnodes_at_once_and_can_be_cut() {
     world.change(TopologyChange::CutRegion { region: "us".into() }).unwrap();
     world.settle();
     assert_eq!((world.copies(1), world.state_of(4)), (3, NodeState::Gone));
+}
+
+#[test]
+fn a_seeded_region_is_audited_locally_then_globally_before_it_counts() {
+    let mut world = World::new(&["a", "b", "c"], &["us/x"]);
+    let key = ColumnDefinition { name: "k".into(), ty: Type::Text, kind: ColumnKind::PartitionKey };
+    let (keyspace, name, options) = ("all".into(), "t".into(), TableOptions::default());
+    let table = CreateTable { keyspace, name, columns: vec![key], options, if_not_exists: false };
+    world.apply(&Entry::CreateTable { id: TableId(Uuid::from_u128(1)), table }).unwrap();
+    let proposal = plan(&world.state, &adding([4]), &Observations::new(), &world.limits).unwrap();
+    let seeded = Plan { id: Uuid::from_u128(1), seeded: ["us".to_owned()].into(), ..Plan::default() };
+    world.apply(&proposal.start(seeded)).unwrap();
+    let waits = |world: &mut World, reason: Wait| {
+        world.step();
+        world.step();
+        assert_eq!(world.step().waiting, [Waiting { reason, node: NodeId(4) }].into());
+        assert_eq!(world.count(Phase::Learn), VNODES);
+    };
+    let end = |world: &mut World, state: RepairState| {
+        let (job, placement_sum) = (world.state.open_repairs().next().unwrap().id, world.state.placement_sum());
+        let (at, unproven, summary) = Default::default();
+        world.apply(&Entry::Repair(RepairChange::End { job, state, at, placement_sum, unproven, summary })).unwrap();
+    };
+    waits(&mut world, Wait::LocalAudit);
+    end(&mut world, RepairState::Proven);
+    for state in [RepairState::Differing, RepairState::Cancelled, RepairState::NotProven] {
+        waits(&mut world, Wait::GlobalAudit);
+        end(&mut world, state);
+    }
+    waits(&mut world, Wait::Unproven);
+    let spec = world.state.repair_jobs().last().unwrap().spec.clone();
+    let by_hand = RepairChange::Start { key: "by hand".into(), spec, scheduled: false, at: Default::default() };
+    world.apply(&Entry::Repair(by_hand)).unwrap();
+    end(&mut world, RepairState::Proven);
+    world.step();
+    assert_eq!(world.count(Phase::Joint), VNODES);
 }

@@ -18,6 +18,7 @@ mod fetch;
 mod purging;
 mod rebuild;
 mod report_pace;
+mod seed;
 mod stream;
 
 use std::sync::Arc;

@@ -30,6 +30,7 @@ use uuid::Uuid;
 
 use super::compare::found;
 use super::copy::{copy, ground};
+use super::seed::seed;
 use super::stream::receive;
 use crate::clock;
 use crate::cluster::Cluster;
@@ -182,6 +183,7 @@ async fn rebuild_keyspace(
         return Ok(());
     }
     if state.level() >= Level::TWO {
+        let vnodes = seed(cluster, keyspace, vnodes, quarantined).await?;
         let vnodes =
             vnodes.iter().map(|vnode| (*vnode, replication.losses.lock().demand((keyspace, *vnode)))).collect();
         let (quarantined, now_us) = (quarantined.clone(), cluster.shared.replica.trusted_clock().latest_us());

@@ -1,0 +1,164 @@
+//! Loads some vnodes of one keyspace from one replica's copy in the bucket. Blocks.
+//!
+//! ```text
+//!   the part's SSTables ─► their blocks of these vnodes, unchanged ─┐
+//!   the archived log after the part ─► memtables ─► SSTables ───────┴─► files that no manifest lists yet
+//! ```
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use futures_util::{StreamExt, stream};
+use tokio::runtime::Handle;
+use trefoil::Error;
+use trefoil::backup::PieceHead;
+use trefoil::codec::CheckedRecord;
+use trefoil::compaction::Unpaced;
+use trefoil::memtable::Memtable;
+use trefoil::metadata::ClusterState;
+use trefoil::model::{Direction, Instant, KeyspaceId, ScanRange, Slice as RowSlice, Stamp, TableId, Vnode};
+use trefoil::received::Slice;
+use trefoil::store::{Cleared, Expected, Refill, Store, token_ranges};
+use trefoil_s3::Class;
+use trefoil_s3::repository::{Moment, Source, TableAt};
+use uuid::Uuid;
+
+use crate::archive::Archive;
+use crate::clock;
+use crate::foreground::Foreground;
+
+/// Memtables are written out when they hold this much together, in bytes.
+const MEMORY_BYTES: u64 = 64 << 20;
+
+/// Log chunks that are fetched concurrently.
+const CHUNKS_AT_ONCE: usize = 4;
+
+/// The least that a row takes in a memtable, in bytes. It bounds the size of a filter.
+const ROW_IN_MEMORY_LEAST_BYTES: u64 = 48;
+
+/// Why vnodes were not loaded.
+#[derive(Debug)]
+pub(super) enum Failure {
+    /// An object is missing or damaged, so this copy will never do.
+    Unusable(String),
+    /// This copy cannot be loaded yet, which is no fault of the bucket.
+    Early(&'static str),
+    /// The bucket or the disk has failed, and a later attempt may succeed.
+    Transient(String),
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Failure {
+        match error {
+            Error::Corrupt(_) | Error::Version { .. } => Failure::Unusable(error.to_string()),
+            _ => Failure::Transient(error.to_string()),
+        }
+    }
+}
+
+impl From<trefoil_s3::Error> for Failure {
+    fn from(error: trefoil_s3::Error) -> Failure {
+        match matches!(error.class, Class::NotFound | Class::Damaged) || error.is_archived() {
+            true => Failure::Unusable(error.to_string()),
+            false => Failure::Transient(error.to_string()),
+        }
+    }
+}
+
+/// Records of one table that are in memory, with the range of their timestamps.
+type Buffered = (Arc<Memtable>, (Stamp, Stamp));
+
+/// One load.
+pub(super) struct Load {
+    pub(super) archive: Arc<Archive>,
+    pub(super) store: Arc<Store>,
+    pub(super) foreground: Arc<Foreground>,
+    pub(super) runtime: Handle,
+    /// This node's metadata, which is no older than any in the copy.
+    pub(super) state: Arc<ClusterState>,
+    /// The copy; it has one source.
+    pub(super) copy: Arc<Moment>,
+    pub(super) keyspace: KeyspaceId,
+    pub(super) vnodes: BTreeSet<Vnode>,
+    /// The marks under which the copy was found suitable. The files are refused if they change.
+    pub(super) withdrawn: Arc<BTreeMap<Slice, u64>>,
+}
+
+impl Load {
+    /// Removes leftovers of the vnodes, and writes their files. `quarantined` is for [`Store::clear_withdrawn`].
+    pub(super) fn run(&self, quarantined: &BTreeSet<Uuid>, now_us: i64) -> Result<Refill, Failure> {
+        if self.store.clear_withdrawn(self.keyspace, &self.vnodes, quarantined, now_us, &Unpaced)? == Cleared::NotYet {
+            return Err(Failure::Transient("leftovers of these vnodes are being compacted".to_owned()));
+        }
+        let mut refill = self.store.begin_refill(self.keyspace, &self.vnodes, &self.withdrawn);
+        for table in self.state.tables().filter(|table| table.keyspace == self.keyspace) {
+            self.copy_files(&mut refill, table.id)?;
+        }
+        self.copy.sources.values().try_for_each(|source| self.replay(&mut refill, source))?;
+        Ok(refill)
+    }
+
+    fn copy_files(&self, refill: &mut Refill, table: TableId) -> Result<(), Error> {
+        let at = TableAt::new(&self.archive.repository, &self.copy, (self.keyspace, table), self.runtime.clone());
+        let (mut since, mut counted) = (clock::now(), 0);
+        for extract in at.extracts(&token_ranges(self.copy.vnode_bits(), self.vnodes.iter().copied())) {
+            let source = at.open(&extract)?;
+            let copied = refill.loader(&self.store, table)?.copy(&source, &extract.tokens, |ranges| {
+                Ok(at.fetch(&extract, ranges)?.inspect(|_| self.foreground.give_way(&mut since)))
+            })?;
+            refill.add_files(copied);
+            let fetched = at.fetched().0;
+            self.count(fetched - std::mem::replace(&mut counted, fetched), &mut since);
+        }
+        Ok(())
+    }
+
+    fn replay(&self, refill: &mut Refill, source: &Source) -> Result<(), Failure> {
+        let fetch = |head: &PieceHead| self.archive.repository.piece(head.node, head.number);
+        let mut chunks =
+            stream::iter(source.pieces.iter().filter(|head| head.records > 0).map(fetch)).buffered(CHUNKS_AT_ONCE);
+        let (mut tables, mut since) = (BTreeMap::new(), clock::now());
+        while let Some(chunk) = self.runtime.block_on(chunks.next()).transpose()? {
+            self.count(chunk.bytes(), &mut since);
+            let replayed = chunk.for_each(|logged| match source.is_in_files(&logged) {
+                true => Ok(()),
+                false => self.buffer(&mut tables, &logged.record),
+            });
+            replayed.map_err(|error| error.in_file(Path::new(&chunk.head.key()), 0))?;
+            if tables.values().map(|(memtable, _)| memtable.bytes()).sum::<u64>() >= MEMORY_BYTES {
+                self.flush(refill, std::mem::take(&mut tables))?;
+            }
+        }
+        Ok(self.flush(refill, tables)?)
+    }
+
+    fn buffer(&self, tables: &mut BTreeMap<TableId, Buffered>, record: &CheckedRecord) -> Result<(), Error> {
+        let (table, stamp, vnode) = (record.table(), record.stamp(), self.copy.vnode_bits().vnode(record.token()));
+        if record.keyspace() != self.keyspace || !self.vnodes.contains(&vnode) || self.state.is_dropped(table) {
+            return Ok(());
+        }
+        // Its mutation ID is adopted, so it must not be skipped.
+        self.state.table(table).ok_or(Error::UnknownTable { table })?;
+        let (memtable, stamps) = tables.entry(table).or_insert_with(|| (Arc::default(), (stamp, stamp)));
+        *stamps = (stamps.0.min(stamp), stamps.1.max(stamp));
+        memtable.insert(record.token(), &record.mutation()?).map(drop)
+    }
+
+    fn flush(&self, refill: &mut Refill, tables: BTreeMap<TableId, Buffered>) -> Result<(), Error> {
+        for (table, (memtable, stamps)) in tables {
+            let (partitions, rows) = (memtable.partitions(), memtable.bytes() / ROW_IN_MEMORY_LEAST_BYTES);
+            let expected = Expected { stamps, density_bytes: memtable.bytes() as f64, partitions, rows };
+            let mut all = memtable.scan(ScanRange::default(), &[RowSlice::all()], Direction::Forward);
+            let files = refill.loader(&self.store, table)?.write(&mut all, &expected)?;
+            refill.add_files(files);
+        }
+        Ok(())
+    }
+
+    fn count(&self, bytes: u64, since: &mut Instant) {
+        self.archive.seeded_bytes.fetch_add(bytes, Ordering::Relaxed);
+        self.foreground.give_way(since);
+    }
+}

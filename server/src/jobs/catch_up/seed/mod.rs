@@ -1,0 +1,196 @@
+//! Fills the learners of a new region from the backup bucket instead of across the WAN.
+//!
+//! ```text
+//!   a backup from after Learn ─► batches of vnodes, each from one old replica's part and log       load.rs
+//!     ─► that replica's incarnation and purge watermarks, which parts lack ─► one edit: files and mutation IDs
+//! ```
+//!
+//! The node is then like a replica that was down, and fetches later writes by their IDs. Each zone prefers another
+//! replica's copy. If an object is missing or damaged, the other copies are tried, and finally the vnodes are streamed.
+//! A crash repeats only the unfinished batch.
+
+mod load;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use futures_util::{StreamExt, TryStreamExt, stream};
+use tokio::runtime::Handle;
+use trefoil::backup::Manifest;
+use trefoil::metadata::ClusterState;
+use trefoil::model::{KeyspaceId, NodeId, Vnode};
+use trefoil::received::told::Told;
+use trefoil::repair::COPIES_MAX;
+use trefoil::store::Adoption;
+use trefoil_s3::repository::Source;
+use uuid::Uuid;
+
+use super::compare::found;
+use crate::archive::Archive;
+use crate::cluster::Cluster;
+use crate::replication::off_runtime;
+use load::{Failure, Load};
+
+/// A source's vnodes are loaded in at most this many batches, because each reads the archived log again.
+const BATCHES_MAX: u64 = 8;
+
+/// Less data than this is not worth another batch, in bytes.
+const BATCH_BYTES_MIN: u64 = 256 << 20;
+
+const WHAT: &str = "loading a new region from the backup";
+const TOO_OLD: &str = "the newest backup is older than the plan; another one starts by itself";
+const ABORTED: &str = "the task was aborted";
+
+/// One attempt at one keyspace.
+struct Seeding<'a> {
+    cluster: &'a Cluster,
+    archive: &'a Arc<Archive>,
+    manifest: Manifest,
+    /// The metadata at its cut.
+    at_cut: ClusterState,
+    keyspace: KeyspaceId,
+    quarantined: &'a BTreeSet<Uuid>,
+}
+
+/// Loads those of `vnodes` that this node is to get from a backup. Returns the vnodes to stream.
+pub(super) async fn seed(
+    cluster: &Cluster,
+    keyspace: KeyspaceId,
+    vnodes: BTreeSet<Vnode>,
+    quarantined: &BTreeSet<Uuid>,
+) -> Result<BTreeSet<Vnode>, String> {
+    let (state, own) = (cluster.state(), cluster.node());
+    let region = state.ring().node(own).map(|node| &node.zone.region);
+    let is_seeded = state.plan().zip(region).is_some_and(|(plan, region)| plan.seeded.contains(region));
+    let (seeded, mut streamed): (BTreeSet<Vnode>, BTreeSet<Vnode>) =
+        vnodes.into_iter().partition(|vnode| is_seeded && state.is_learner(own, (keyspace, *vnode)));
+    if seeded.is_empty() {
+        return Ok(streamed);
+    }
+    let archive = cluster.shared.archive.as_ref().ok_or("this node has no [backup] section; add it and restart")?;
+    let unreadable = |error: String| {
+        archive.failed(WHAT, error.clone());
+        error
+    };
+    let Some(manifest) = newest_backup(archive).await.map_err(|error| unreadable(error.to_string()))? else {
+        return Err("the cluster has no full backup yet".to_owned());
+    };
+    let at_cut = ClusterState::decode(manifest.state.clone()).map_err(|error| unreadable(error.to_string()))?;
+    let seeding = Seeding { cluster, archive, manifest, at_cut, keyspace, quarantined };
+    let mut by_sources: BTreeMap<Vec<NodeId>, Vec<Vnode>> = BTreeMap::new();
+    seeded.into_iter().for_each(|vnode| by_sources.entry(seeding.sources(&state, vnode)).or_default().push(vnode));
+    for (sources, vnodes) in by_sources {
+        for batch in vnodes.chunks(vnodes.len().div_ceil(seeding.batches(&sources))) {
+            if !seeding.load_from_any(&sources, batch).await? {
+                tracing::warn!(vnodes = batch.len(), "the bucket has no usable copy of some vnodes; streaming them");
+                streamed.extend(batch);
+            }
+        }
+    }
+    archive.succeeded(WHAT);
+    Ok(streamed)
+}
+
+async fn newest_backup(archive: &Archive) -> trefoil_s3::Result<Option<Manifest>> {
+    let index = archive.repository.index().await?;
+    match index.entries.iter().rev().find(|entry| entry.is_full()) {
+        Some(entry) => archive.repository.manifest(entry.backup).await.map(Some),
+        None => Ok(None),
+    }
+}
+
+impl Seeding<'_> {
+    /// The old replicas that have a part, in this zone's order of preference.
+    fn sources(&self, state: &ClusterState, vnode: Vnode) -> Vec<NodeId> {
+        let Some(keyspace) = state.keyspace(self.keyspace) else { return Vec::new() };
+        let holders = state.ring().holders_of(keyspace, vnode);
+        let mut sources: Vec<NodeId> = holders.among(holders.old).map(|replica| replica.node).collect();
+        sources.retain(|node| self.manifest.parts.iter().any(|part| part.node == *node));
+        // With one replica per zone the order is the same for all vnodes, so that batches are large.
+        sources.sort_by_key(|node| state.ring().node(*node).map(|node| &node.zone));
+        let own = holders.replicas.nodes.iter().find(|replica| replica.node == self.cluster.node());
+        let first = own.map_or(0, |own| usize::from(own.zone.0)) % sources.len().max(1);
+        sources.rotate_left(first);
+        sources
+    }
+
+    fn batches(&self, sources: &[NodeId]) -> usize {
+        let part = self.manifest.parts.iter().find(|part| Some(&part.node) == sources.first());
+        (part.map_or(0, |part| part.file_bytes) / BATCH_BYTES_MIN).clamp(1, BATCHES_MAX) as usize
+    }
+
+    /// Returns false if every copy is unusable, and an error if a later attempt may succeed.
+    async fn load_from_any(&self, sources: &[NodeId], vnodes: &[Vnode]) -> Result<bool, String> {
+        let mut wait = sources.is_empty().then(|| "no replica of these vnodes is in the newest backup".to_owned());
+        for source in sources {
+            match self.load(*source, vnodes).await {
+                Ok(()) => return Ok(true),
+                Err(Failure::Unusable(reason)) => {
+                    tracing::warn!(source = source.0, reason, "cannot use a replica's copy in the backup");
+                }
+                Err(Failure::Early(reason)) => wait = Some(reason.to_owned()),
+                Err(Failure::Transient(reason)) => {
+                    self.archive.failed(WHAT, reason.clone());
+                    return Err(reason);
+                }
+            }
+        }
+        wait.map_or(Ok(false), Err)
+    }
+
+    async fn load(&self, source: NodeId, vnodes: &[Vnode]) -> Result<(), Failure> {
+        let (shared, keyspace) = (&self.cluster.shared, self.keyspace);
+        // The logs after an old backup are long, so they are not read in vain.
+        let present = self.cluster.state();
+        if vnodes.iter().any(|vnode| self.at_cut.ring().placement(*vnode) != present.ring().placement(*vnode)) {
+            return Err(Failure::Early(TOO_OLD));
+        }
+        let copy = Arc::new(self.archive.repository.copy_of(&self.manifest, source).await?);
+        let (store, withdrawn, state) =
+            (shared.replica.store().clone(), shared.replica.store().withdrawn(), self.cluster.state());
+        let is_suitable = vnodes.iter().all(|vnode| copy.seeds(source, &state, (keyspace, *vnode)));
+        let Some(part) = copy.sources.get(&source).filter(|_| is_suitable) else {
+            return Err(Failure::Early(TOO_OLD));
+        };
+        // This node must reject every write that the old replicas may have declared void before Learn.
+        if state.epoch() < copy.state.epoch() || shared.replication.exchange.lock().published() < part.part.made_at {
+            return Err(Failure::Early("this node's metadata or closed timestamp is behind the backup"));
+        }
+        let adoptions: Vec<_> = vnodes.iter().map(|vnode| self.adoption(&state, part, *vnode)).collect();
+        let adoptions: Vec<Adoption> = stream::iter(adoptions).buffered(COPIES_MAX).try_collect().await?;
+        let load = Load {
+            archive: self.archive.clone(),
+            store,
+            foreground: self.cluster.foreground.clone(),
+            runtime: Handle::current(),
+            state,
+            copy,
+            keyspace,
+            vnodes: vnodes.iter().copied().collect(),
+            withdrawn,
+        };
+        let (replication, quarantined) = (shared.replication.clone(), self.quarantined.clone());
+        let now_us = shared.replica.trusted_clock().latest_us();
+        let loaded = off_runtime(move || -> Result<(), Failure> {
+            let refill = load.run(&quarantined, now_us)?;
+            replication.refilled(|store| store.finish_refill(refill, &adoptions).map(|()| adoptions))?;
+            Ok(())
+        });
+        loaded.await.ok_or_else(|| Failure::Transient(ABORTED.to_owned()))??;
+        let (keyspace, backup) = (self.cluster.keyspace_name(keyspace), self.manifest.backup);
+        tracing::info!(keyspace, vnodes = vnodes.len(), source = source.0, %backup, "loaded vnodes from the backup");
+        Ok(())
+    }
+
+    /// The mutation IDs of the copy, with the present watermarks of its node. Those are no lower than at the snapshot.
+    async fn adoption(&self, state: &ClusterState, source: &Source, vnode: Vnode) -> Result<Adoption, Failure> {
+        let slice = (self.keyspace, vnode);
+        let live = found(self.cluster, source.part.node, slice).await;
+        let live = live.ok().filter(|live| live.placement == state.ring().placement(vnode));
+        let Some((told, purged)) = live.and_then(|live| Some((live.told?, live.purged))) else {
+            return Err(Failure::Early("the replica whose copy is to be loaded is down or not intact"));
+        };
+        let names = source.names.get(&slice).cloned().unwrap_or_default();
+        Ok(Adoption { slice, told: Told::new(names, told.floors().clone()), purged })
+    }
+}
