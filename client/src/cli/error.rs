@@ -181,6 +181,10 @@ pub enum Error {
         reason: String,
     },
 
+    /// A new region lacks nodes. The text says how to start them.
+    #[error("{0}")]
+    Region(String),
+
     /// A ring plan has not reached its goal.
     #[error("plan {plan} {reason}; see `trefoil node list`")]
     Plan {

@@ -47,6 +47,7 @@ mod progress;
 mod put;
 mod rebuild;
 mod recovery_point;
+mod region;
 mod regions;
 mod repair;
 mod replication;
@@ -169,6 +170,9 @@ enum Command {
     /// List, replace, remove and decommission nodes
     #[command(subcommand)]
     Node(node::NodeCommand),
+    /// Add a region from a backup, or remove one
+    #[command(subcommand)]
+    Region(region::RegionCommand),
     /// Flush memtables to SSTables on every live node, and wait for completion
     Flush(flush::Flush),
     /// Show compaction progress and SSTable statistics, or start a major compaction
@@ -269,6 +273,7 @@ impl Command {
             Command::Status(status) => status.run(global).await,
             Command::Doctor(command) => command.run(global).await,
             Command::Ring(command) => command.run(global).await,
+            Command::Region(command) => command.run(global).await,
             Command::Node(command) => command.run(global).await,
             Command::Flush(command) => command.run(global).await,
             Command::Compaction(command) => command.run(global).await,

@@ -18,6 +18,7 @@ pub(crate) mod metrics;
 mod names;
 mod nodes;
 mod rebuild;
+mod region;
 mod region_lag;
 mod repair;
 mod repair_report;

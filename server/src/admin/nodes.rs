@@ -29,6 +29,8 @@ impl Admin {
                 voter: voters.contains(&node.id),
                 vnodes: vnodes.get(&node.id).copied().unwrap_or(0),
                 bytes: report.map(|report| report.sstable_bytes),
+                seeded_bytes: report.map_or(0, |report| report.seeded_bytes),
+                copied_to_regions: report.map(|report| report.copied_to_regions.clone()).unwrap_or_default(),
                 disk_free_bytes: report.and_then(|report| report.disk_free_bytes),
             }
         };

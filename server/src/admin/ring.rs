@@ -79,7 +79,8 @@ impl Admin {
         let observations = self.driver.observe(with_sizes).await;
         let newest = observations.values().map(|observation| observation.epoch).max().unwrap_or_default();
         let (state, alive) = (self.state_at(newest).await?, Arc::clone(&self.shared().peers.alive()));
-        Ok(Planner { state, observations, alive, limits: self.driver.limits() })
+        let has_bucket = self.shared().archive.is_some();
+        Ok(Planner { state, observations, alive, limits: self.driver.limits(), has_bucket })
     }
 
     async fn change(&self, change: TopologyChange) -> Result<v1::RingStatus, Status> {

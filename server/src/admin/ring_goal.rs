@@ -19,7 +19,7 @@ pub(super) struct Planned {
     pub(super) preview: v1::RingPlan,
 }
 
-fn refuse<T>(subject: impl Into<String>, explanation: impl Into<String>) -> Result<T, Refusal> {
+pub(super) fn refuse<T>(subject: impl Into<String>, explanation: impl Into<String>) -> Result<T, Refusal> {
     Err(Refusal::new(Reason::BadMembers, subject, explanation))
 }
 
@@ -32,6 +32,8 @@ impl Planner {
         match &goal.change {
             None => self.resize(&v1::ResizeRing::default()),
             Some(Change::Resize(resize)) => self.resize(resize),
+            Some(Change::AddRegion(add)) => self.add_region(add),
+            Some(Change::RemoveRegion(remove)) => self.remove_region(remove),
             Some(Change::Replace(v1::ReplaceNode { node, spare })) => self.replace(self.node(*node)?, *spare),
             Some(Change::Remove(v1::RemoveNode { node })) => match self.node(*node)? {
                 live if self.is_alive(live.id) => refuse_node(
@@ -46,6 +48,9 @@ impl Planner {
     /// Whether an earlier call has applied the plan `id` for `goal`.
     pub(super) fn is_applied(&self, goal: &v1::RingGoal, id: &str) -> bool {
         let mut plans = self.state.plan().into_iter().chain(self.state.ended_plan().map(|ended| &ended.plan));
+        if let Some(Change::RemoveRegion(v1::RemoveRegion { name, accept_loss: true })) = &goal.change {
+            return self.state.ring().region(name).is_none();
+        }
         let dead = match goal.change {
             Some(Change::Replace(v1::ReplaceNode { node, .. }) | Change::Remove(v1::RemoveNode { node })) => node,
             _ => 0,
@@ -107,7 +112,7 @@ impl Planner {
             let spares = ring.spares().filter(|spare| ring.owners().contains_key(&spare.zone));
             goal.add = spares.map(|spare| spare.id).filter(|id| self.is_alive(*id)).collect();
         }
-        let planned = self.plan_move(&goal, resize.seeded_regions.iter().cloned().collect())?;
+        let planned = self.plan_move(&goal, BTreeSet::new())?;
         let is_idle = |start: &PlanStart| start.plan.retiring.is_empty() && start.target.replication.is_empty();
         match &planned.change {
             TopologyChange::Start(start) if planned.preview.vnodes == 0 && is_idle(start) => refuse(
@@ -178,7 +183,7 @@ impl Planner {
     }
 
     /// The last plan's ID makes a plan differ from the same one that was aborted.
-    fn id_of(&self, change: TopologyChange) -> Uuid {
+    pub(super) fn id_of(&self, change: TopologyChange) -> Uuid {
         let mut hash = Context::new(&SHA256);
         hash.update(self.state.cluster().as_bytes());
         hash.update(self.state.ended_plan().map_or(Uuid::nil(), |ended| ended.plan.id).as_bytes());

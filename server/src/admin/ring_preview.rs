@@ -22,6 +22,8 @@ pub(super) struct Planner {
     /// The nodes whose heartbeats arrive.
     pub(super) alive: Arc<BTreeSet<NodeId>>,
     pub(super) limits: Limits,
+    /// Whether backups are configured.
+    pub(super) has_bucket: bool,
 }
 
 impl Planner {
@@ -61,7 +63,7 @@ pub(super) fn purpose(state: &ClusterState, goal: &Goal) -> String {
     if parts.is_empty() { "balance the ring".to_owned() } else { parts.join("; ") }
 }
 
-fn node_change(state: &ClusterState, id: NodeId) -> v1::NodeChange {
+pub(super) fn node_change(state: &ClusterState, id: NodeId) -> v1::NodeChange {
     let (region, zone) =
         state.ring().node(id).map(|it| (it.zone.region.clone(), it.zone.name.clone())).unwrap_or_default();
     v1::NodeChange { node: id.0, region, zone, ..v1::NodeChange::default() }

@@ -90,8 +90,13 @@ async fn wait(client: &Client, global: &Global, status: RingStatus, plan: RingPl
     follow::wait(client, global, status, Awaited::Change { plan: is_plan.then_some(plan.id), retired }).await
 }
 
+/// Waits for the end of the plan that is running in `status`.
+pub async fn follow_plan(client: &Client, global: &Global, status: RingStatus, plan: String) -> Result<()> {
+    follow::wait(client, global, status, Awaited::Change { plan: Some(plan), retired: Vec::new() }).await
+}
+
 /// Repeats an idempotent call. Successive calls go to different nodes.
-async fn retried<T, F: Future<Output = trefoil_client::Result<T>>>(call: impl Fn() -> F) -> Result<T> {
+pub async fn retried<T, F: Future<Output = trefoil_client::Result<T>>>(call: impl Fn() -> F) -> Result<T> {
     let is_transient =
         |code| matches!(code, Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::Unknown);
     for _ in 1..ATTEMPTS_MAX {
