@@ -14,7 +14,7 @@ mod load;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use futures_util::{StreamExt, TryStreamExt, stream};
+use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 use tokio::runtime::Handle;
 use trefoil::backup::Manifest;
 use trefoil::metadata::ClusterState;
@@ -157,7 +157,7 @@ impl Seeding<'_> {
             return Err(Failure::Early("this node's metadata or closed timestamp is behind the backup"));
         }
         let adoptions: Vec<_> = vnodes.iter().map(|vnode| self.adoption(&state, part, *vnode)).collect();
-        let adoptions: Vec<Adoption> = stream::iter(adoptions).buffered(COPIES_MAX).try_collect().await?;
+        let adoptions: Vec<Adoption> = stream::iter(adoptions).buffered(COPIES_MAX).try_collect().boxed().await?;
         let load = Load {
             archive: self.archive.clone(),
             store,
