@@ -24,8 +24,8 @@ use crate::wait::{PATIENCE, until};
 const INTO_ONE_NODE: &str = "--region us=local:1 --region eu=local:1";
 
 /// A bucket, and the options that name one cluster's backups in it.
-struct Archive {
-    bucket: Bucket,
+pub struct Archive {
+    pub bucket: Bucket,
     options: String,
 }
 
@@ -35,14 +35,14 @@ fn settings(bucket: &Bucket) -> Settings {
 }
 
 impl Archive {
-    async fn of(bucket: Bucket, cluster: &Cluster) -> Archive {
+    pub async fn of(bucket: Bucket, cluster: &Cluster) -> Archive {
         let status: Json = trefoil(cluster, "status --json").await.1.parse().unwrap();
         let (endpoint, id) = (bucket.place().endpoint, status["cluster_id"].as_str().unwrap());
         Archive { options: format!("--bucket backups --path-style --s3-endpoint {endpoint} --cluster {id}"), bucket }
     }
 
     /// Runs `trefoil backup WORDS` without a cluster: the exit code, stdout and stderr.
-    async fn run(&self, words: &str) -> (i32, String, String) {
+    pub async fn run(&self, words: &str) -> (i32, String, String) {
         let mut command = Command::new(Path::new(env!("CARGO_BIN_EXE_trefoild")).with_file_name("trefoil"));
         command.arg("backup").args(words.split(' ').chain(self.options.split(' '))).env_clear().envs([
             ("AWS_ACCESS_KEY_ID", ACCESS_KEY),
@@ -55,7 +55,7 @@ impl Archive {
     }
 
     /// The exported rows, and stderr.
-    async fn export(&self, words: &str) -> (Model, String) {
+    pub async fn export(&self, words: &str) -> (Model, String) {
         let (code, out, notes) = self.run(&format!("export {words}")).await;
         assert_eq!(code, 0, "{words}: {notes}");
         (rows(&out), notes)
@@ -90,7 +90,7 @@ fn rows(lines: &str) -> Model {
     lines.lines().filter(|line| line.starts_with('{')).map(|line| row(line.parse().unwrap())).collect()
 }
 
-async fn scan(cluster: &Cluster, table: &str) -> Model {
+pub async fn scan(cluster: &Cluster, table: &str) -> Model {
     let (code, printed) = trefoil(cluster, &format!("scan {table}")).await;
     assert_eq!(code, 0, "{printed}");
     rows(&printed)

@@ -1,6 +1,6 @@
 //! Clusters in several regions, behind links that delay, count bytes and can be cut. The submodules are tests.
 
-mod backups;
+pub mod backups;
 mod catch_up;
 mod delegates;
 mod dev;

@@ -1,9 +1,11 @@
 //! Rings that change under load. This file and `load` are shared; the other submodules are tests.
 
+mod backups;
 mod driver;
 mod founders;
 mod holders;
 pub mod load;
+mod region;
 mod replace;
 mod replication;
 mod resize;
@@ -82,7 +84,12 @@ pub async fn status_where(client: &Client, what: &str, holds: impl Fn(&RingStatu
 /// Runs the commands under a heading of `docs/topology.md`, word for word. `block` counts its `sh` blocks from 0. Returns
 /// their standard output.
 pub async fn runbook(cluster: &Cluster, heading: &str, block: usize) -> String {
-    let page = std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/topology.md")).unwrap();
+    runbook_in(cluster, "topology.md", heading, block).await
+}
+
+/// The same for any page of the manual.
+pub async fn runbook_in(cluster: &Cluster, page: &str, heading: &str, block: usize) -> String {
+    let page = std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs").join(page)).unwrap();
     let section = page.split("\n## ").find(|section| section.lines().next() == Some(heading)).expect(heading);
     let script = section.split("```sh\n").nth(block + 1).and_then(|rest| rest.split("```").next()).expect(heading);
     shell(cluster, script).await

@@ -1,0 +1,175 @@
+//! Backups while the ring changes: a restore to any time within or after a change equals the writes up to that time.
+
+use std::collections::BTreeMap;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use tokio::process::Child;
+use trefoil_client::Client;
+use trefoil_proto::v1::RingStatus;
+use trefoil_s3::local::HttpFault;
+
+use super::{command, connect, operate, states};
+use crate::bucket::Bucket;
+use crate::cluster::{Cluster, ZONES};
+use crate::process::Settings;
+use crate::regions::backups::{Archive, scan};
+use crate::restore::Model;
+use crate::wait::{SOAK_PATIENCE, until, until_within};
+
+/// The settings of [`super::settings`], with a bucket that is written every second.
+pub fn settings(bucket: &Bucket) -> Settings {
+    Settings { backup: bucket.settings().backup.replace("log_every_s = 5", "log_every_s = 1"), ..super::settings() }
+}
+
+/// The writes of one client, and points in time between them.
+struct History {
+    client: Client,
+    rows: Model,
+    steps: i64,
+    /// By time: what the ring was doing, and the rows.
+    points: BTreeMap<i64, (String, Model)>,
+}
+
+impl History {
+    /// One write or deletion.
+    async fn step(&mut self) {
+        self.steps += 1;
+        let (client, value, key) = (&self.client, self.steps, self.steps * 37 % 101);
+        if value % 3 == 0 {
+            until("a deletion succeeds", async || client.delete("app.kv").key("k", key).send().await).await;
+            self.rows.remove(&key);
+        } else {
+            until("a write succeeds", async || client.insert("app.kv").key("k", key).value("v", value).send().await)
+                .await;
+            self.rows.insert(key, value);
+        }
+    }
+
+    fn point(&self, label: &str) -> (i64, (String, Model)) {
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_micros() as i64;
+        (now, (label.to_owned(), self.rows.clone()))
+    }
+
+    /// Some writes, then a point in time.
+    async fn live(&mut self, label: &str) -> i64 {
+        for _ in 0..60 {
+            self.step().await;
+        }
+        let (at, point) = self.point(label);
+        self.points.insert(at, point);
+        at
+    }
+
+    /// Writes until the ring's status meets a condition. Keeps the last point in time of every stage of a plan.
+    async fn live_until(&mut self, what: &str, mut holds: impl FnMut(&RingStatus) -> bool) {
+        let mut last: Option<(i64, (String, Model))> = None;
+        until_within(SOAK_PATIENCE, what, async || {
+            self.step().await;
+            let status = self.client.ring_status().await.map_err(|error| error.to_string())?;
+            let stage = status.running.as_ref().map(|it| (&it.purpose, it.vnodes_copying, it.vnodes_switching));
+            let next = self.point(&format!("{stage:?}, lost {:?}", status.lost));
+            if last.as_ref().is_some_and(|(_, (stage, _))| *stage != next.1.0) {
+                self.points.extend(last.take());
+            }
+            last = Some(next);
+            if holds(&status) { Ok(()) } else { Err(format!("{status:?}")) }
+        })
+        .await;
+        self.points.extend(last);
+    }
+
+    async fn live_through(&mut self, mut command: Child) {
+        self.live_until("the command ends", |_| command.try_wait().unwrap().is_some()).await;
+        assert!(command.wait().await.unwrap().success());
+    }
+}
+
+/// Restores `app.kv` beside itself, once the archive reaches the time, and returns its rows.
+async fn restored(cluster: &Cluster, name: &str, when: &str) -> Model {
+    let options = format!("--table app.kv --as {name} {when}");
+    until("the restore is possible", async || {
+        match crate::restore_refusals::trefoil(cluster, &format!("restore plan {options}")).await {
+            (0, _) => Ok(()),
+            (_, printed) => Err(printed),
+        }
+    })
+    .await;
+    operate(cluster, &format!("restore run {options} --yes")).await;
+    scan(cluster, &format!("app.{name} --consistency QUORUM")).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_time_within_a_doubling_a_shrink_and_a_replacement_is_restored_exactly() {
+    let bucket = Bucket::serve().await;
+    let mut cluster = Cluster::start_with(1, settings(&bucket)).await;
+    let archive = Archive::of(bucket, &cluster).await;
+    let mut history =
+        History { client: connect(&cluster).await, rows: Model::new(), steps: 0, points: BTreeMap::new() };
+    for zone in ZONES {
+        cluster.join(zone).await;
+    }
+    history.live("before the backup").await;
+    history.points.clear();
+    operate(&cluster, "backup create --wait").await;
+    let first = history.live("with spares").await;
+    assert_eq!(restored(&cluster, "with_spares", &format!("--at {first}")).await, history.rows);
+
+    // No backup can complete, so no move may end.
+    archive.bucket.fail(|request| {
+        (request.method == "PUT" && request.path.contains("/backup/"))
+            .then_some(HttpFault::Answers(403, "AccessDenied"))
+    });
+    let doubling = command(&cluster, "ring apply --wait --yes").spawn().unwrap();
+    let awaits_backup = |status: &RingStatus| status.waiting.as_ref().is_some_and(|it| it.reason.contains("backup"));
+    history.live_until("the plan waits for a backup", awaits_backup).await;
+    assert_eq!(until("a status", async || history.client.ring_status().await).await.running.unwrap().vnodes_done, 0);
+    archive.bucket.fail(|_| None);
+    history.live_through(doubling).await;
+    // The founders now have leftovers in their logs, and the next parts may have them in files.
+    let doubled = history.live("doubled").await;
+
+    // The leaving nodes stop before their logs are archived to the end of the move.
+    history.live_through(command(&cluster, "ring apply --remove 4,5,6 --wait --yes").spawn().unwrap()).await;
+    history.live("shrunk").await;
+    (4..=6).for_each(|id| cluster.kill(id));
+    let spare = cluster.join("c").await;
+    cluster.kill(3);
+    cluster.settled().await;
+    history.live_through(command(&cluster, "node replace 3 --wait --yes").spawn().unwrap()).await;
+    states(&cluster, &format!("1 serving, 2 serving, {spare} serving")).await;
+    let last = history.live("replaced").await;
+
+    assert_eq!(restored(&cluster, "last", &format!("--at {last}")).await, history.rows);
+    assert!(history.points.len() >= 8, "{:?}", history.points.values().map(|(stage, _)| stage).collect::<Vec<_>>());
+    for (at, (stage, rows)) in &history.points {
+        println!("restoring to {at}: {stage}");
+        assert_eq!(archive.export(&format!("app.kv --at {at}")).await.0, *rows, "{stage}");
+    }
+    assert_eq!(restored(&cluster, "doubled", &format!("--at {doubled}")).await, history.points[&doubled].1);
+    assert_eq!(archive.export("app.kv --latest").await.0, history.rows);
+
+    // The first backup has no copy on the replicas of that time. It is refused, although their nodes have parts in it.
+    let listed = archive.run("list --json").await.1;
+    let backups: Vec<serde_json::Value> = listed.lines().map(|line| line.parse().unwrap()).collect();
+    let (code, _, notes) =
+        archive.run(&format!("export app.kv --at {last} --backup {}", backups[0]["id"].as_str().unwrap())).await;
+    assert!(code != 0 && notes.contains("received a vnode after the backup"), "{code}: {notes}");
+    for backup in &backups {
+        let (code, _, notes) = archive.run(&format!("verify {}", backup["id"].as_str().unwrap())).await;
+        assert_eq!(code, 0, "{backup}: {notes}");
+    }
+    recovery_point_advances(&cluster, spare).await;
+}
+
+/// Neither retired nodes nor a dead one hold the recovery point back, and a backup lacks none of them.
+async fn recovery_point_advances(cluster: &Cluster, node: u32) {
+    until("the recovery point is recent", async || {
+        let metrics = cluster.node(node).get("/metrics").await.map_err(|error| error.to_string())?;
+        let gauge = |name: &str| -> Option<f64> {
+            metrics.lines().find_map(|line| line.strip_prefix(&format!("trefoil_backup_{name} ")))?.parse().ok()
+        };
+        let (age, most) = (gauge("rpo_seconds"), gauge("rpo_max_seconds"));
+        if age.is_some() && age <= most { Ok(()) } else { Err(format!("{age:?} s")) }
+    })
+    .await;
+}
