@@ -145,7 +145,10 @@ impl Seeding<'_> {
         if vnodes.iter().any(|vnode| self.at_cut.ring().placement(*vnode) != present.ring().placement(*vnode)) {
             return Err(Failure::Early(TOO_OLD));
         }
-        let copy = Arc::new(self.archive.repository.copy_of(&self.manifest, source).await?);
+        let (repository, manifest, runtime) =
+            (self.archive.repository.clone(), self.manifest.clone(), Handle::current());
+        let copy = off_runtime(move || runtime.block_on(repository.copy_of(&manifest, source))).await;
+        let copy = Arc::new(copy.ok_or_else(|| Failure::Transient(ABORTED.to_owned()))??);
         let (store, withdrawn, state) =
             (shared.replica.store().clone(), shared.replica.store().withdrawn(), self.cluster.state());
         let is_suitable = vnodes.iter().all(|vnode| copy.seeds(source, &state, (keyspace, *vnode)));
