@@ -23,7 +23,7 @@ impl Admin {
         let is_alive = |node: NodeId| self.shared().peers.alive().contains(&node);
         // The driver may also be waiting to replace a dead node by itself.
         let may_wait = is_busy || (state.level() >= Level::TWO && state.ring().data_nodes().any(|it| !is_alive(it.id)));
-        let waiting = match self.log().leader().filter(|leader| is_alive(*leader)) {
+        let waiting = match self.log().locate_leader().await.filter(|leader| is_alive(*leader)) {
             Some(_) if may_wait => self.first_wait().await,
             None if is_busy => Some(v1::RingWait { node: 0, reason: "the metadata log has no leader".to_owned() }),
             _ => None,

@@ -39,6 +39,7 @@ impl Admin {
         let reports = self.reports(&asked, &asked_for).await;
         let mut reports: BTreeMap<NodeId, v1::NodeReport> =
             asked.into_iter().zip(reports).filter_map(|(node, report)| Some((node, report?))).collect();
+        let leader = self.log().locate_leader().await;
         let vnodes = vnodes_served(state.ring());
         let region_lag = region_lag::between_all(&state, &reports);
         let status = |member: &Node| v1::NodeStatus {
@@ -53,7 +54,7 @@ impl Admin {
             witness: state.ring().witness().map_or(0, |witness| witness.0),
             answered_by: self.shared().identity.node.0,
             epoch: Some(epoch_to_proto(state.epoch())),
-            metadata_leader: self.log().leader().map_or(0, |leader| leader.0),
+            metadata_leader: leader.map_or(0, |leader| leader.0),
             level: state.level().0,
             voters: state.voters().iter().map(|voter| voter.0).collect(),
             region_lag,

@@ -64,6 +64,11 @@ pub trait MetadataLog: Send + Sync {
     /// The node that leads the log, as far as this node knows.
     fn leader(&self) -> Option<NodeId>;
 
+    /// As [`MetadataLog::leader`], which only voters know. Any other node asks them.
+    fn locate_leader(&self) -> BoxFuture<'_, Option<NodeId>> {
+        Box::pin(std::future::ready(self.leader()))
+    }
+
     /// Whether this node believes that it leads the log. For a moment, two nodes may.
     fn is_leader(&self) -> bool {
         self.leader() == Some(self.me())

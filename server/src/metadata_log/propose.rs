@@ -167,7 +167,7 @@ impl RaftLog {
     }
 
     /// Asks all voters at once whom they follow; one that is silent delays nothing if the others agree.
-    async fn find_leader(&self, findings: &mut BTreeMap<NodeId, String>) -> Option<NodeId> {
+    pub(super) async fn find_leader(&self, findings: &mut BTreeMap<NodeId, String>) -> Option<NodeId> {
         let probe = |voter: NodeId| async move { (voter, self.ask(voter, &Bytes::new(), PROBE_TIMEOUT).await) };
         let voters = self.held().state().voter_sets().all();
         let mut probes: FuturesUnordered<_> = voters.iter().map(|voter| probe(*voter)).collect();

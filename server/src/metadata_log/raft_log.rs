@@ -1,5 +1,6 @@
 //! [`MetadataLog`] on Raft: the parts put together.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -225,6 +226,16 @@ impl MetadataLog for RaftLog {
 
     fn leader(&self) -> Option<NodeId> {
         self.raft()?.metrics().borrow().current_leader.map(NodeId::from)
+    }
+
+    fn locate_leader(&self) -> BoxFuture<'_, Option<NodeId>> {
+        async move {
+            match self.held.state().voters().contains(&self.id()) {
+                true => self.leader(),
+                false => self.find_leader(&mut BTreeMap::new()).await,
+            }
+        }
+        .boxed()
     }
 
     fn state(&self) -> Arc<ClusterState> {

@@ -124,7 +124,8 @@ impl PeerEvents for LanePort {
                 || matches!(
                     kind,
                     K::Restore | K::Backup | K::Rebuild | K::Audit | K::RepairJob | K::Stream | K::Events
-                );
+                )
+                || matches!(kind, K::Observe | K::TopologyProgress);
         let own = if is_own { self.port.admin.get() } else { None };
         match own {
             Some(admin) => admin.answer(kind, body).await,

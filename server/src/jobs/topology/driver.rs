@@ -110,8 +110,8 @@ impl Driver {
         if self.cluster.state().level() < Level::TWO {
             return Ok(Progress::default());
         }
-        let leader =
-            self.cluster.log.leader().ok_or("the metadata log has no leader; start the voters that are down")?;
+        let leader = self.cluster.log.locate_leader().await;
+        let leader = leader.ok_or("the metadata log has no leader; start the voters that are down")?;
         if leader == self.cluster.node() {
             return Ok(self.progress.lock().clone());
         }
