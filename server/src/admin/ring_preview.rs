@@ -88,6 +88,9 @@ pub(super) fn start_preview(planner: &Planner, plan: &Plan, proposal: &Proposal)
     let dead = state.ring().data_nodes().filter(|node| !planner.is_alive(node.id));
     let dead =
         dead.map(|node| format!("node {} is not running; the plan waits for it to start or be replaced", node.id.0));
+    let is_silent = |id: &&NodeId| planner.is_alive(**id) && !planner.observations.contains_key(*id);
+    let silent = proposal.nodes.keys().filter(is_silent);
+    let silent = silent.map(|id| format!("node {} did not report its sizes, so its disk space was not checked", id.0));
     let copies = proposal.copies.iter().filter_map(|(id, (before, after))| {
         Some(format!(
             "the number of replicas of keyspace {} changes from {before} to {after}",
@@ -102,7 +105,7 @@ pub(super) fn start_preview(planner: &Planner, plan: &Plan, proposal: &Proposal)
         bytes: proposal.bytes,
         estimated_s: proposal.seconds,
         declared_lost: 0,
-        warnings: dead.chain(copies).chain(uneven_regions(&proposal.target.owners)).collect(),
+        warnings: dead.chain(silent).chain(copies).chain(uneven_regions(&proposal.target.owners)).collect(),
     }
 }
 

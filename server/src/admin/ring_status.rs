@@ -23,17 +23,15 @@ impl Admin {
         let is_alive = |node: NodeId| self.shared().peers.alive().contains(&node);
         // The driver may also be waiting to replace a dead node by itself.
         let may_wait = is_busy || (state.level() >= Level::TWO && state.ring().data_nodes().any(|it| !is_alive(it.id)));
-        let waiting = match self.log().locate_leader().await.filter(|leader| is_alive(*leader)) {
-            Some(_) if may_wait => self.first_wait().await,
-            None if is_busy => Some(v1::RingWait { node: 0, reason: "the metadata log has no leader".to_owned() }),
-            _ => None,
+        if !may_wait {
+            return status;
+        }
+        let progress = timeout(REPORT_TIMEOUT, self.driver.progress()).await;
+        let waiting = match progress.unwrap_or_else(|_| Err("the leader of the metadata log does not answer".into())) {
+            Ok(progress) => progress.waiting.first().map(|it| v1::RingWait { node: it.node.0, reason: it.to_string() }),
+            Err(reason) => is_busy.then_some(v1::RingWait { node: 0, reason }),
         };
         v1::RingStatus { waiting, ..status }
-    }
-
-    async fn first_wait(&self) -> Option<v1::RingWait> {
-        let progress = timeout(REPORT_TIMEOUT, self.driver.progress()).await.ok()?.ok()?;
-        progress.waiting.first().map(|waiting| v1::RingWait { node: waiting.node.0, reason: waiting.to_string() })
     }
 }
 
