@@ -160,6 +160,7 @@ async fn an_sstable_truncated_while_in_use_is_quarantined_and_rebuilt() {
     for key in 0..KEYS {
         cluster.door(1).write(key, key, All).await.unwrap();
     }
+    assert!(metric(&cluster, 1, "trefoil_sstable_index_bytes").await == 0.0);
     // On node 2 a read finds the damage; node 3 is not read, and finds it by the file's length.
     for (id, is_read) in [(2, true), (3, false)] {
         cluster.door(id).flush(id).await;
@@ -180,7 +181,6 @@ async fn an_sstable_truncated_while_in_use_is_quarantined_and_rebuilt() {
         })
         .await;
     }
-    assert!(metric(&cluster, 1, "trefoil_sstable_index_bytes").await == 0.0);
     cluster.door(1).flush(1).await;
     assert!(metric(&cluster, 1, "trefoil_sstable_index_bytes").await > 0.0);
 }

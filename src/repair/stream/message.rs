@@ -138,6 +138,11 @@ impl Request {
         self.epoch
     }
 
+    /// Whether it asks for blocks. Such a call may be repeated.
+    pub fn is_piece(&self) -> bool {
+        matches!(self.question, Question::Piece { .. })
+    }
+
     /// Whether it reads table data. A receiver makes many such calls at once, and the source should run only a few.
     pub fn is_read(&self) -> bool {
         matches!(self.question, Question::Page { .. } | Question::Piece { .. })

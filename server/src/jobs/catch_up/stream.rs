@@ -16,10 +16,15 @@ use trefoil_proto::v1;
 
 use crate::clock;
 use crate::cluster::Cluster;
+use crate::net::rpc::CallError;
 use crate::replication::{off_runtime, wait_for_epoch};
 
 /// How long a source may take to answer. This covers a flush, and a wait for its throttle at the lowest setting.
 const CALL_TIMEOUT: Duration = Duration::from_secs(180);
+
+/// How often a piece is requested again after a connection has failed, and after what pause.
+const PIECE_RETRIES: u32 = 3;
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 const ABORTED: &str = "the task was aborted";
 
@@ -76,14 +81,27 @@ pub(super) async fn receive(cluster: &Arc<Cluster>, task: Task) -> Result<(), St
 }
 
 async fn send(cluster: &Cluster, Call { to, body, .. }: Call) -> Result<Bytes, String> {
-    if !cluster.shared.peers.alive().contains(&to) {
+    // A failed piece wastes its whole batch, so neither a suspicion nor one broken connection is enough for that.
+    let is_piece = Request::decode(body.clone()).is_ok_and(|request| request.is_piece());
+    if !is_piece && !cluster.shared.peers.alive().contains(&to) {
         return Err("it is down or unreachable".to_owned());
     }
-    let (streaming, sent_bytes) = (cluster.shared.replication.streaming(), body.len());
-    let answer = cluster.rpc.call(to, v1::CallKind::Stream, body, CALL_TIMEOUT).await;
-    let answer = answer.map_err(|error| error.to_string())?;
+    let mut retries = if is_piece { PIECE_RETRIES } else { 0 };
+    let answer = loop {
+        match cluster.rpc.call(to, v1::CallKind::Stream, body.clone(), CALL_TIMEOUT).await {
+            Ok(answer) => break answer,
+            Err(CallError::NotSent(_) | CallError::Lost(_)) if retries > 0 => retries -= 1,
+            Err(error) if is_piece => {
+                tracing::info!(peer = to.0, %error, "cannot pull SSTable blocks; the batch starts over");
+                return Err(error.to_string());
+            }
+            Err(error) => return Err(error.to_string()),
+        }
+        tokio::time::sleep(RETRY_PAUSE).await;
+    };
+    let streaming = cluster.shared.replication.streaming();
     streaming.receiving.pass(answer.len() as u64).await;
-    streaming.count(answer.len(), sent_bytes);
+    streaming.count(answer.len(), body.len());
     Ok(answer)
 }
 
