@@ -30,6 +30,7 @@ use super::{ReceivedSet, Slice};
 use crate::codec::RecordKind;
 use crate::model::{Instant, KeyspaceId, MutationName, NodeId, Stamp, Vnode};
 pub use handshake::Greeted;
+use ownership::Separation;
 pub use region_lag::{NodeRegions, RegionLag};
 use slice::SliceState;
 pub use slice::Standing;
@@ -71,6 +72,8 @@ pub struct Exchange {
     latest: BTreeMap<NodeId, u64>,
     /// Nodes that have left the cluster for good.
     retired: BTreeSet<NodeId>,
+    /// By peer: the keyspace vnodes that it no longer shares with this node, until it has acknowledged that.
+    separations: BTreeMap<NodeId, BTreeMap<Slice, Separation>>,
     purge_after_us: u64,
     /// What the manifest saved, and when; oldest first.
     aging: VecDeque<(Instant, Vec<(Slice, Stamp)>)>,
@@ -160,6 +163,7 @@ impl Exchange {
             part_bytes: usize::MAX,
             latest: BTreeMap::from([(own, incarnation)]),
             retired: BTreeSet::new(),
+            separations: BTreeMap::new(),
             purge_after_us,
             aging: VecDeque::new(),
             pinned: BTreeMap::new(),
@@ -191,6 +195,7 @@ impl Exchange {
             return;
         }
         self.partners.extend(replicas);
+        self.separate(slice, placement, replicas);
         let others = replicas.iter().copied().filter(|node| *node != self.own).collect();
         self.change(slice, now, |state| state.place(placement, others));
     }
@@ -244,13 +249,14 @@ impl Exchange {
         let known = self.peers.get(&peer);
         let base = known.map_or(0, |known| known.acked);
         let listed = known.and_then(|known| known.parts.get(&base)).copied().unwrap_or((base, LAST));
-        let (mut slices, mut bytes, mut last) = (Vec::new(), 0_usize, None);
-        let mut is_whole = true;
+        let mut slices = Separation::unacknowledged(self.separations.get_mut(&peer), base);
+        let mut bytes: usize = slices.iter().map(|(slice, told)| told.size(*slice)).sum();
+        let (mut is_whole, mut last) = (true, None);
         let is_partner = self.partners.contains(&peer);
         for change in self.changes.range((Bound::Excluded(listed), Bound::Unbounded)).take_while(|_| is_partner) {
             let Some((slice, told)) = self.told(change.1, peer) else { continue };
             bytes = bytes.saturating_add(told.size(slice));
-            is_whole = bytes <= self.part_bytes || slices.is_empty();
+            is_whole = bytes <= self.part_bytes || last.is_none();
             if !is_whole {
                 break;
             }

@@ -1,12 +1,53 @@
 //! Adjusts the exchange when vnodes leave this node, and when nodes leave the cluster.
 
+use std::collections::BTreeMap;
+
 use super::{Exchange, Standing};
 use crate::model::{NodeId, Stamp};
 use crate::received::Slice;
+use crate::received::report::SliceReport;
+
+/// Notice to a peer that this node's reports no longer cover a keyspace vnode. A peer with older metadata would otherwise
+/// take the last reported set for current, and raise its reconciled watermark with this node's closed timestamp.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Separation {
+    /// The placement version under which the two do not both hold the vnode.
+    placement: u64,
+    /// Every report from this number on has the notice.
+    first_report: u64,
+}
+
+impl Separation {
+    /// The notices for a peer that has acknowledged report `acked`. Removes the others.
+    pub(super) fn unacknowledged(
+        notices: Option<&mut BTreeMap<Slice, Separation>>,
+        acked: u64,
+    ) -> Vec<(Slice, SliceReport)> {
+        let Some(notices) = notices else { return Vec::new() };
+        notices.retain(|_, notice| notice.first_report > acked);
+        notices
+            .iter()
+            .map(|(slice, notice)| (*slice, SliceReport { placement: notice.placement, told: None }))
+            .collect()
+    }
+}
 
 impl Exchange {
+    /// From `placement` on, this node shares a keyspace vnode with `holders` only.
+    pub(super) fn separate(&mut self, slice: Slice, placement: u64, holders: &[NodeId]) {
+        let former = self.slices.get(&slice).into_iter().flat_map(|state| &state.others);
+        for peer in former.filter(|peer| !holders.contains(peer)) {
+            let notice = Separation { placement, first_report: self.number + 1 };
+            self.separations.entry(*peer).or_default().insert(slice, notice);
+        }
+        for holder in holders {
+            self.separations.get_mut(holder).and_then(|notices| notices.remove(&slice));
+        }
+    }
+
     /// Forgets a keyspace vnode that this node does not hold under `placement`.
     pub(crate) fn release(&mut self, slice: Slice, placement: u64) {
+        self.separate(slice, placement, &[]);
         let Some(state) = self.slices.remove(&slice) else { return };
         self.changes.remove(&(state.changed, slice));
         self.pinned.remove(&slice);
@@ -17,6 +58,7 @@ impl Exchange {
     /// Treats the retirement of `node` as the start of a last, empty incarnation. Once the reconciled watermark passes
     /// `by`, which must be later than all the node's mutations, its incarnations leave the received sets.
     pub(crate) fn retire(&mut self, node: NodeId, by: Stamp) {
+        self.separations.remove(&node);
         if node != self.own && self.retired.insert(node) {
             super::raise(&mut self.latest, node, u64::try_from(by.0).unwrap_or(0));
         }
