@@ -98,7 +98,8 @@ impl<H: Host> Context<'_, H> {
         write.delegations = Delegations::default();
         // Replicas are listed region by region.
         let is_one_region = nodes.first().map(|first| first.region) == nodes.last().map(|last| last.region);
-        if is_one_region || self.state.level() < Level::TWO {
+        // After a move, the coordinator of a retry may be in a region without replicas.
+        if (is_one_region && write.replicas.contains(self.host.id())) || self.state.level() < Level::TWO {
             return;
         }
         let own_region = self.own_region(self.state, &write.replicas);

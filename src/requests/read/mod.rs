@@ -169,7 +169,7 @@ impl<H: Host> Coordinator<'_, H> {
         self.node.host.on_command_answered(&session.reader, round.command(), &answer);
         match session.assembler.take(answer) {
             Ok(Next::ReadAfter(position)) => {
-                session.after = Some(position);
+                session.continue_after(position);
                 return Some(session);
             }
             Ok(Next::Complete) => {

@@ -63,8 +63,7 @@ impl<C: Callers> ReadSession<C> {
         if let Start::Behind(token) = start {
             remaining.after = remaining.after.max(Some(*token));
         } else if let Some(position) = &after {
-            // Earlier partitions are done; the one at the position may have more rows.
-            remaining.after = position.partition.token().0.checked_sub(1).map(Token).max(remaining.after);
+            skip_to(&mut remaining, position);
         }
         Box::new(ReadSession {
             request,
@@ -139,6 +138,13 @@ impl<C: Callers> ReadSession<C> {
         (Target::Scan(run), route)
     }
 
+    /// Moves past a command that ended at `position`. The next run of a scan starts there, because it may be shorter than
+    /// this one if vnodes have moved.
+    pub(super) fn continue_after(&mut self, position: PagePosition) {
+        skip_to(&mut self.remaining, &position);
+        self.after = Some(position);
+    }
+
     /// Moves past a command that returned all of `covered`: to the next run of a scan, or to the next target.
     pub(super) fn advance(&mut self, covered: &Target) {
         self.after = None;
@@ -166,6 +172,11 @@ impl<C: Callers> ReadSession<C> {
         let next = next.map(|start| PagingState { target: target as u32, start, rows_left });
         (request, reader, cost, ResultPage { rows, next, now_s, stamp, commands, bytes, skipped_tombstones, large_row })
     }
+}
+
+/// Earlier partitions are done; the one at `position` may have more rows.
+fn skip_to(remaining: &mut TokenRange, position: &PagePosition) {
+    remaining.after = position.partition.token().0.checked_sub(1).map(Token).max(remaining.after);
 }
 
 fn tokens_of(target: Option<&ReadTarget>) -> TokenRange {
