@@ -466,6 +466,18 @@ PLANTS = [
         "src/hints/route.rs",
         "    !ring.node(target).is_some_and(",
         "    !crate::planted(136) && !ring.node(target).is_some_and(")]),
+    (137, "a peer is not told that it no longer shares a vnode", [(
+        "src/received/exchange/ownership.rs",
+        "|peer| !holders.contains(peer)",
+        "|peer| !holders.contains(peer) && !crate::planted(137)")]),
+    (138, "a scan that is routed anew starts at the beginning of its run", [(
+        "src/requests/read/session.rs",
+        "skip_to(&mut self.remaining, &position);",
+        "if !crate::planted(138) { skip_to(&mut self.remaining, &position); }")]),
+    (139, "read repair on a new holder claims no watermark", [(
+        "src/received/lagged.rs",
+        "|held| raise(held, slice, purged)",
+        "|held| if !crate::planted(139) { raise(held, slice, purged) }")]),
 ]
 
 # The faults that need the damaged replicas of tests/simulation/divergence.
