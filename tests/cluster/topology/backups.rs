@@ -1,20 +1,23 @@
 //! Backups while the ring changes: a restore to any time within or after a change equals the writes up to that time.
 
 use std::collections::BTreeMap;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use tokio::process::Child;
 use trefoil_client::Client;
 use trefoil_proto::v1::RingStatus;
 use trefoil_s3::local::HttpFault;
 
-use super::{command, connect, operate, states};
+use super::{PLAN_PATIENCE, command, connect, operate, states};
 use crate::bucket::Bucket;
 use crate::cluster::{Cluster, ZONES};
 use crate::process::Settings;
 use crate::regions::backups::{Archive, scan};
 use crate::restore::Model;
-use crate::wait::{SOAK_PATIENCE, until, until_within};
+use crate::wait::until;
+
+/// Paces the writes during a change of the ring.
+const STEP_PAUSE: Duration = Duration::from_millis(20);
 
 /// The settings of [`super::settings`], with a bucket that is written every second.
 pub fn settings(bucket: &Bucket) -> Settings {
@@ -63,18 +66,23 @@ impl History {
     /// Writes until the ring's status meets a condition. Keeps the last point in time of every stage of a plan.
     async fn live_until(&mut self, what: &str, mut holds: impl FnMut(&RingStatus) -> bool) {
         let mut last: Option<(i64, (String, Model))> = None;
-        until_within(SOAK_PATIENCE, what, async || {
+        let deadline = Instant::now() + PLAN_PATIENCE;
+        // Not `until`, which would abandon a slow step before the model has it.
+        loop {
             self.step().await;
-            let status = self.client.ring_status().await.map_err(|error| error.to_string())?;
+            let status = until("a node reports the status", async || self.client.ring_status().await).await;
             let stage = status.running.as_ref().map(|it| (&it.purpose, it.vnodes_copying, it.vnodes_switching));
             let next = self.point(&format!("{stage:?}, lost {:?}", status.lost));
             if last.as_ref().is_some_and(|(_, (stage, _))| *stage != next.1.0) {
                 self.points.extend(last.take());
             }
             last = Some(next);
-            if holds(&status) { Ok(()) } else { Err(format!("{status:?}")) }
-        })
-        .await;
+            if holds(&status) {
+                break;
+            }
+            assert!(Instant::now() < deadline, "waited in vain until {what}: {status:?}");
+            tokio::time::sleep(STEP_PAUSE).await;
+        }
         self.points.extend(last);
     }
 

@@ -9,7 +9,7 @@ use trefoil_s3::local::HttpFault;
 use trefoil_server::dev::Wan;
 
 use super::load::Load;
-use super::{command, connect, operate, operate_json, refused, runbook_in, states, status_where};
+use super::{PLAN_PATIENCE, command, connect, operate, operate_json, refused, runbook_in, states, status_where};
 use crate::bucket::Bucket;
 use crate::cluster::{Cluster, ZONES};
 use crate::process::Place;
@@ -17,7 +17,7 @@ use crate::regions::backups::{Archive, scan};
 use crate::regions::{EU, Regions, US};
 use crate::soak;
 use crate::upgrade::apply_when_possible;
-use crate::wait::{SOAK_PATIENCE, until, until_within};
+use crate::wait::{until, until_within};
 
 /// The size of a row of `app.blobs`.
 const BLOB_BYTES: usize = 64 << 10;
@@ -92,7 +92,7 @@ async fn archived(archive: &Archive) {
 
 /// Deletes the uploaded SSTables of `lost.t`, once a backup of the plan is complete.
 async fn lose_objects(archive: &Archive) {
-    until_within(SOAK_PATIENCE, "a backup starts by itself and completes", async || {
+    until_within(PLAN_PATIENCE, "a backup starts by itself and completes", async || {
         let (_, listed, notes) = archive.run("list --json").await;
         if listed.contains("\"topology\"") { Ok(()) } else { Err(notes) }
     })
