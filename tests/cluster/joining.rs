@@ -281,8 +281,30 @@ async fn the_cluster_restarts_and_issues_certificates_after_its_founder_is_gone(
     })
     .await;
 
+    cluster.wipe(1);
     cluster.kill(2);
     cluster.start_one(2).await;
     assert_eq!(cluster.join_at(cluster.node(1).place.clone()).await, 3);
     members_are(&cluster.client().await, &[2, 3]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_certificate_from_the_issuing_key_identifies_nobody() {
+    let (cluster, authority) = secured().await;
+    let pem = fs::read_to_string(authority.add_issuer().unwrap()).unwrap();
+    let (intermediate, key) = pem.split_at(pem.find("-----BEGIN PRIVATE KEY").unwrap());
+    let as_ca = cluster.certs().join("misused/ca");
+    fs::create_dir_all(&as_ca).unwrap();
+    for (name, text) in [("ca.crt", intermediate), ("ca.key", key), ("cluster", "test")] {
+        fs::write(as_ca.join(name), text).unwrap();
+    }
+    let misused = Directory::open(as_ca.parent().unwrap()).unwrap();
+    let mut admin = misused.authority().client("admin", Validity::days(1)).unwrap();
+    admin.certificate += intermediate;
+    let door = Door::over(cluster.admin().presenting(Some(admin)).channel(cluster.node(1).place.client));
+    until("it is treated as anonymous", async || match door.ring().await {
+        Err(error) if error.status_code() == tonic::Code::Unauthenticated => Ok(()),
+        other => Err(format!("{other:?}")),
+    })
+    .await;
 }

@@ -1,4 +1,4 @@
-//! Issues certificates in memory, with ECDSA P-256 keys and the extensions that strict verifiers demand.
+//! Issues certificates in memory, with ECDSA keys and the extensions that strict verifiers demand.
 
 use std::fmt;
 use std::net::IpAddr;

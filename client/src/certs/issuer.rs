@@ -54,7 +54,7 @@ impl NodeIssuer {
 }
 
 impl NodeKey {
-    /// Generates an ECDSA P-256 key.
+    /// Generates an ECDSA key.
     pub fn generate() -> Result<NodeKey, Error> {
         Ok(NodeKey(KeyPair::generate()?))
     }
