@@ -19,9 +19,9 @@ use crate::wait::until;
 /// Paces the writes during a change of the ring.
 const STEP_PAUSE: Duration = Duration::from_millis(20);
 
-/// The settings of [`super::settings`], with a bucket that is written every second.
+/// The settings of [`super::settings`], with a bucket.
 pub fn settings(bucket: &Bucket) -> Settings {
-    Settings { backup: bucket.settings().backup.replace("log_every_s = 5", "log_every_s = 1"), ..super::settings() }
+    Settings { backup: bucket.settings().backup, ..super::settings() }
 }
 
 /// The writes of one client, and points in time between them.
