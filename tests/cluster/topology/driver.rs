@@ -10,7 +10,7 @@ use crate::restore_refusals::trefoil;
 use crate::wait::until;
 
 fn settings_with(replication: &str, topology: &str) -> Settings {
-    Settings { replication: format!("{replication}[topology]\ndisk_percent_max = 100\n{topology}"), ..settings() }
+    Settings { replication: format!("{replication}[topology]\n{topology}"), ..settings() }
 }
 
 async fn with_spares(settings: Settings) -> Cluster {
@@ -70,7 +70,7 @@ async fn joint_vnodes_return_after_an_abort_and_when_a_learner_stays_away() {
             status_where(&client, "the moves wait for node 4", |status| has_returned(status) && is_named(status)).await;
         }
         until("the plan is aborted", async || {
-            let (_, printed) = trefoil(&cluster, "ring abort").await;
+            let (_, printed) = trefoil(&cluster, "ring abort --yes").await;
             let status = client.ring_status().await.map_err(|error| error.to_string())?;
             if status.running.is_none() && status.ended.is_some_and(|ended| ended.aborted) {
                 Ok(())
