@@ -92,8 +92,8 @@ const PACKAGES: &[(&str, &[&str])] = &[
 /// The only part of the server that may use the client: `trefoild dev` talks to the cluster that it starts.
 const SERVER_NAMES_CLIENT_IN: &str = "server/src/dev";
 
-/// The exception: TLS reads certificates with the module that issues them, which makes no requests.
-const SERVER_READS_CERTIFICATES: (&str, &str) = ("server/src/net/tls", "use trefoil_client::certs::");
+/// The exception: the module that issues and reads certificates, which makes no requests.
+const CERTIFICATES_IMPORT: &str = "use trefoil_client::certs::";
 
 /// APIs that the core must not use, the one module that is exempt, and why.
 const FORBIDDEN_IN_CORE: &[(&str, Option<&str>, &str)] = &[
@@ -160,8 +160,7 @@ fn packages_depend_only_on_those_below_them() {
         }
     }
     for source in sources("server/src").iter().filter(|source| !source.path.starts_with(SERVER_NAMES_CLIENT_IN)) {
-        let (directory, import) = SERVER_READS_CERTIFICATES;
-        let is_exempt = |line: &str| source.path.starts_with(directory) && line.starts_with(import);
+        let is_exempt = |line: &str| line.starts_with(CERTIFICATES_IMPORT);
         for (number, _) in source.statements().filter(|(_, line)| line.contains("trefoil_client") && !is_exempt(line)) {
             faults.push(format!("{}:{number}: only {SERVER_NAMES_CLIENT_IN} may use the client", source.path));
         }

@@ -8,12 +8,11 @@ mod changes;
 
 use bytes::Bytes;
 
-use crate::Result;
 use crate::codec::frame::{Framed, put_frame, read_frame};
 use crate::codec::wire::{Wire, wire_enum, wire_struct};
-use crate::error::Corrupt;
 use crate::metadata::Epoch;
 use crate::model::Stamp;
+use crate::{Corrupt, Result};
 
 pub use changes::changes;
 

@@ -232,10 +232,7 @@ impl Entry {
             Entry::Repair(change) => change.put(&mut out),
             Entry::Voters(record) => voters::put_entry(&mut out, record),
             Entry::Topology(change) => change.put(&mut out),
-            Entry::NodeStarted(node) => {
-                out.push(16);
-                put_varint(&mut out, u64::from(node.0));
-            }
+            Entry::NodeStarted(node) => put_varint(begin(&mut out, 16), u64::from(node.0)),
             Entry::Join(change) => change.put(&mut out),
             Entry::NodeAddressed(moved) => addresses::put_entry(&mut out, moved),
             Entry::Withdrawn { node, vnodes } => {
@@ -250,10 +247,7 @@ impl Entry {
             }
             Entry::PurgeSuspended { table, until } => suspension::put_suspended(&mut out, *table, *until),
             Entry::ReplicasMerged(merged) => suspension::put_merged(&mut out, merged),
-            Entry::LevelRaised(level) => {
-                out.push(48);
-                put_varint(&mut out, u64::from(level.0));
-            }
+            Entry::LevelRaised(level) => put_varint(begin(&mut out, 48), u64::from(level.0)),
         }
         out
     }
