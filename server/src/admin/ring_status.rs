@@ -5,6 +5,7 @@ use trefoil::liveness::{State, View};
 use trefoil::metadata::{ClusterState, Level, Plan, PlanOutcome};
 use trefoil::model::NodeId;
 use trefoil::ring::{NodeState, Phase};
+use trefoil::topology::{Wait, Waiting};
 use trefoil_proto::v1;
 
 use super::Admin;
@@ -28,7 +29,16 @@ impl Admin {
         }
         let progress = timeout(REPORT_TIMEOUT, self.driver.progress()).await;
         let waiting = match progress.unwrap_or_else(|_| Err("the leader of the metadata log does not answer".into())) {
-            Ok(progress) => progress.waiting.first().map(|it| v1::RingWait { node: it.node.0, reason: it.to_string() }),
+            Ok(progress) => {
+                // The driver's last step may predate the end of a plan.
+                let is_current =
+                    |it: &&Waiting| is_busy || matches!(it.reason, Wait::Spare | Wait::SoleCopy | Wait::Safety);
+                progress
+                    .waiting
+                    .iter()
+                    .find(is_current)
+                    .map(|it| v1::RingWait { node: it.node.0, reason: it.to_string() })
+            }
             Err(reason) => is_busy.then_some(v1::RingWait { node: 0, reason }),
         };
         v1::RingStatus { waiting, ..status }

@@ -5,7 +5,8 @@ use super::{no_alarms, operate, refused, runbook, settings, states};
 use crate::cluster::Cluster;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_runbooks_replace_and_remove_nodes_under_load() {
+#[ignore = "runs as a soak: .ci/run soak runbooks"]
+async fn soak_only_the_runbooks_replace_and_remove_nodes_under_load() {
     // Node 4 shares zone c with node 3.
     let mut cluster = Cluster::prepare_in(&["a", "b", "c", "c"], settings());
     cluster.begin().await;

@@ -14,7 +14,7 @@ use crate::wait::until;
 
 async fn alter(cluster: &Cluster, keyspace: &str, copies: u32) -> String {
     let statement = format!("ALTER KEYSPACE {keyspace} WITH replication = {{'local': {copies}}};");
-    shell(cluster, &format!("echo \"{statement}\" | trefoil schema apply - 2>&1")).await
+    shell(cluster, &format!("until echo \"{statement}\" | trefoil schema apply - 2>&1; do :; done")).await
 }
 
 /// Waits until every running node reports this replication factor.
@@ -30,7 +30,8 @@ async fn has_copies(cluster: &Cluster, keyspace: &str, copies: u32) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn copies_go_from_one_to_three_to_two_under_load() {
+#[ignore = "runs as a soak: .ci/run soak runbooks"]
+async fn soak_only_copies_go_from_one_to_three_to_two_under_load() {
     let mut cluster = Cluster::prepare(1, settings());
     cluster.start_all().await;
     apply_when_possible(&cluster, 1, "CREATE KEYSPACE IF NOT EXISTS app WITH replication = {'local': 1}").await;

@@ -53,6 +53,10 @@ impl Awaited {
 
 /// The status, as soon as any node answers.
 pub(super) async fn poll(client: &Client, global: &Global) -> Result<RingStatus> {
+    // One failure is normal when a node retires.
+    if let Ok(status) = client.ring_status().await {
+        return Ok(status);
+    }
     let mut retry = PollRetry::default();
     let note = |reason: &str| {
         if !global.json {
@@ -99,7 +103,12 @@ pub(super) async fn wait(client: &Client, global: &Global, mut status: RingStatu
     };
     bar.clear();
     // A closed pipe must not hide a failure.
-    let shown = report::show(global, &status);
+    let shown = match &awaited {
+        Awaited::Change { plan: None, retired } if !global.json => {
+            output::line(&format!("finished; retired {}", output::nodes(retired)))
+        }
+        _ => report::show(global, &status),
+    };
     result.and(shown)
 }
 

@@ -120,13 +120,13 @@ impl Ring {
 
 async fn abort(global: &Global, confirmation: &Confirmation) -> Result<()> {
     let client = global.connect().await?;
-    let status = client.ring_status().await?;
+    let status = change::retried(|| client.ring_status()).await?;
     let Some(plan) = status.running.as_ref().map(|plan| plan.id.clone()) else { return report::show(global, &status) };
     if !confirmation.yes {
         output::note(&report::status_text(&status));
         output::confirm("Abort this plan?", "trefoil ring status")?;
     }
-    let status = client.abort_ring(&plan).await?;
+    let status = change::retried(|| client.abort_ring(&plan)).await?;
     match confirmation.wait {
         true => follow::wait(&client, global, status, Awaited::Abort).await,
         false => report::show(global, &status),
