@@ -53,9 +53,9 @@ fn choose(ring: &Ring, present: &BTreeSet<NodeId>, unreachable: &BTreeSet<NodeId
         (Reverse(votes), ids.first().copied())
     };
     let mut chosen = in_turns(witness.or(third_site).map(|node| node.id), regions.into_values().collect(), rank);
-    // With too few zones, a second node of a zone or a spare stands in.
+    // With too few zones, a second node of a zone or a spare stands in, if that makes three.
     for node in &candidates {
-        if present.len() >= TOLERANT_MIN && chosen.len() < TOLERANT_MIN {
+        if present.len().min(candidates.len()) >= TOLERANT_MIN && chosen.len() < TOLERANT_MIN {
             chosen.insert(node.id);
         }
     }

@@ -36,13 +36,14 @@ fn cluster(nodes: &str, voters: &[u32]) -> ClusterState {
 #[test]
 fn votes_move_only_when_the_membership_calls_for_it() {
     let two = "us/a us/b us/c eu/a eu/b eu/c";
-    let cases: [(&str, &str, &[u32], &[u32], &[u32]); 11] = [
+    let cases: [(&str, &str, &[u32], &[u32], &[u32]); 12] = [
         ("a present voter stays", "r/a r/b r/c r/a", &[2, 3, 4], &[4], &[2, 3, 4]),
         ("its zone succeeds it", "r/a:down r/b r/c r/b r/a", &[1, 2, 3], &[], &[2, 3, 5]),
         ("a spare yields", "r/a:joining r/b r/c r/a", &[1, 2, 3], &[], &[2, 3, 4]),
         ("a stand-in", "r/a:leaving r/b r/c r/b:joining", &[1, 2, 3], &[], &[2, 3, 4]),
         ("an unreachable successor", "r/a:leaving r/b r/c r/a", &[1, 2, 3], &[4], &[1, 2, 3]),
         ("no successor", "r/a:down r/b r/c", &[1, 2, 3], &[], &[2, 3]),
+        ("no stand-in for two", "r/a r/b:down r/c:down r/a", &[1, 2, 3], &[], &[1]),
         ("not from one to two", "r/a r/b", &[2], &[], &[2]),
         ("from one to three", "r/a r/b r/c", &[2], &[], &[1, 2, 3]),
         ("a second region", two, &[1, 2, 3], &[], &[1, 2, 3, 4, 5]),
@@ -73,7 +74,7 @@ proptest! {
         let is_eligible = |node: &&Node| matches!(node.state, NodeState::Serving | NodeState::Joining);
         let eligible: BTreeSet<NodeId> = state.ring.nodes().filter(is_eligible).map(|node| node.id).collect();
         prop_assert!(wanted.is_subset(&eligible) && (1..=5).contains(&wanted.len()));
-        prop_assert!(state.voters().len() < 3 || wanted.len() >= eligible.len().min(3));
+        prop_assert!(state.voters().len().min(eligible.len()) < 3 || wanted.len() >= 3);
         state.voters = Voters::settled(wanted.clone());
         prop_assert_eq!(state.wanted_voters(&BTreeSet::new()), wanted);
     }
