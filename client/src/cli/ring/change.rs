@@ -96,7 +96,7 @@ pub async fn follow_plan(client: &Client, global: &Global, status: RingStatus, p
 }
 
 /// Repeats an idempotent call. Successive calls go to different nodes.
-pub pub(super) async fn retried<T, F: Future<Output = trefoil_client::Result<T>>>(call: impl Fn() -> F) -> Result<T> {
+pub async fn retried<T, F: Future<Output = trefoil_client::Result<T>>>(call: impl Fn() -> F) -> Result<T> {
     let is_transient =
         |code| matches!(code, Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::Unknown);
     for _ in 1..ATTEMPTS_MAX {
