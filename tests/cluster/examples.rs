@@ -277,20 +277,17 @@ async fn the_documented_commands_work_on_the_demo_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_readme_doubles_a_dev_cluster() {
+#[ignore = "runs as a soak: .ci/run soak runbooks"]
+async fn soak_only_the_readme_doubles_a_dev_cluster() {
     let (_, examples) = readme();
-    // Fewer vnodes and a shorter wait at the end of each move only save time. The disk may be nearly full.
-    let variables = [
-        ("TREFOIL_CLUSTER_VNODES", "64"),
-        ("TREFOIL_REPLICATION_CLOSED_BEHIND_S", "3"),
-        ("TREFOIL_TOPOLOGY_DISK_PERCENT_MAX", "100"),
-    ];
+    // A shorter wait at the end of each move only saves time. The disk may be nearly full.
+    let variables = [("TREFOIL_REPLICATION_CLOSED_BEHIND_S", "3"), ("TREFOIL_TOPOLOGY_DISK_PERCENT_MAX", "100")];
     let mut cluster = DevCluster::start_with(&examples[0].dev_arguments().unwrap(), &variables).await;
     let mut shell = Shell::open("README.md", &cluster);
     shell.run_all(&examples).await;
     let nodes = shell.run("trefoil node list --json").await;
     let nodes: Vec<Json> = nodes.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
-    assert!(nodes.len() == 6 && nodes.iter().all(|node| node["vnodes"] == 32), "{nodes:?}");
+    assert!(nodes.len() == 6 && nodes.iter().all(|node| node["vnodes"] == 512), "{nodes:?}");
     assert_eq!(shell.run("trefoil scan demo.flights --count --consistency QUORUM").await.trim(), "3007");
     cluster.stop().await;
 }
