@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use trefoil::backup::{BackedUp, Holding, Intent, Part, Scope, TOPOLOGY_TAG, has_moved, layout};
 use trefoil::metadata::{ClusterState, Epoch, Level};
-use trefoil::model::Stamp;
+use trefoil::model::{NodeId, Stamp};
 use uuid::Uuid;
 
 use super::BackupContext;
@@ -19,8 +19,8 @@ use crate::clock;
 /// The interval between two checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How much longer each node waits than the one before it, so that one of them starts the backup for all.
-const NEXT_NODE: Duration = Duration::from_millis(500);
+/// How much longer each holder of a moving vnode waits than the one before it, so that one of them starts the backup for all.
+const NEXT_NODE: Duration = Duration::from_secs(3);
 
 /// The pause before a node starts another backup for the same ring. It doubles up to [`RETRY_MAX`].
 const RETRY_FIRST: Duration = Duration::from_secs(5);
@@ -32,6 +32,8 @@ struct Watcher {
     context: Arc<BackupContext>,
     /// The last metadata that needed no backup.
     satisfied: Option<Epoch>,
+    /// Since when this node has needed a backup without any running.
+    needed_since: Option<Instant>,
     /// The newest full backup, and this node's place in it.
     newest: Option<(Uuid, BackedUp)>,
     /// The ring for which this node last started a backup (its placement sum), when, and the pause after that.
@@ -39,7 +41,8 @@ struct Watcher {
 }
 
 pub(super) async fn run(context: Arc<BackupContext>) {
-    let mut watcher = Watcher { context: context.clone(), satisfied: None, newest: None, started: None };
+    let mut watcher =
+        Watcher { context: context.clone(), satisfied: None, needed_since: None, newest: None, started: None };
     loop {
         match watcher.check().await {
             Ok(()) => context.archive.succeeded(WHAT),
@@ -56,10 +59,10 @@ impl Watcher {
             return Ok(());
         }
         if !self.is_needed(&state).await? {
+            self.needed_since = None;
             return Ok(());
         }
-        tokio::time::sleep(NEXT_NODE * self.context.turn(None)).await;
-        if !self.is_needed(&state).await? {
+        if self.needed_since.get_or_insert_with(Instant::now).elapsed() < NEXT_NODE * self.turn(&state) {
             return Ok(());
         }
         let ring = state.placement_sum();
@@ -72,6 +75,14 @@ impl Watcher {
         self.context.begin(NewJob { name: String::new(), tag: TOPOLOGY_TAG.to_owned(), scope: Scope::All }).await?;
         self.started = Some((ring, Instant::now(), pause));
         Ok(())
+    }
+
+    /// How many live holders of moving vnodes have a lower ID than this node.
+    fn turn(&self, state: &ClusterState) -> u32 {
+        let (ring, own) = (state.ring(), self.context.own());
+        let is_moving =
+            |node: NodeId| ring.vnodes().any(|vnode| ring.phase(vnode).is_moving() && ring.owns(node, vnode));
+        self.context.shared.live_data_nodes().into_iter().filter(|node| *node < own && is_moving(*node)).count() as u32
     }
 
     /// Whether this node needs a backup and none is running.

@@ -112,7 +112,7 @@ impl BackupContext {
 
     /// How many nodes are to see to what nobody does before this one: those that are seen alive and have a lower
     /// number, but for the one that has failed to.
-    pub(super) fn turn(&self, failed: Option<NodeId>) -> u32 {
+    fn turn(&self, failed: Option<NodeId>) -> u32 {
         self.shared.live_data_nodes().iter().filter(|node| **node < self.own() && Some(**node) != failed).count() as u32
     }
 
