@@ -156,7 +156,12 @@ impl<H: Host> Coordinator<'_, H> {
                 return self.on_catching_up(session, &round);
             }
             (Err(error), None) => {
-                let is_stale = is_stale(&error, &round);
+                // Pages carry the lowest watermark of their vnodes. That may be too low for the repair of another
+                // vnode, for example if one is held back by a move.
+                let splits =
+                    has_reason(&error, FailureReason::TooLate) && session.request.is_scan() && !session.is_split;
+                session.is_split |= splits;
+                let is_stale = splits || is_stale(&error, &round);
                 let failure = Failure::of_read(session.request.level, error, &round.route.replicas.nodes);
                 match is_stale {
                     // The node that lags is already fetching the metadata.
@@ -238,10 +243,9 @@ impl<H: Host> Coordinator<'_, H> {
 /// Whether a replica failed because its metadata differs from this node's. A read that was admitted in
 /// Joint may also find that the store has given up the vnode since.
 fn is_stale(error: &ReadError, round: &Round) -> bool {
-    let is_stale =
-        |reason| reason == FailureReason::Stale || (reason == FailureReason::Storage && round.route.is_joint());
-    match error {
-        ReadError::Failed { reasons, .. } => reasons.iter().any(|(_, reason)| is_stale(*reason)),
-        ReadError::Timeout { .. } => false,
-    }
+    has_reason(error, FailureReason::Stale) || (round.route.is_joint() && has_reason(error, FailureReason::Storage))
+}
+
+fn has_reason(error: &ReadError, wanted: FailureReason) -> bool {
+    matches!(error, ReadError::Failed { reasons, .. } if reasons.iter().any(|(_, reason)| *reason == wanted))
 }

@@ -26,6 +26,8 @@ pub(in crate::requests) struct ReadSession<C: Callers> {
     pub(super) after: Option<PagePosition>,
     /// For a scan: the tokens that no command has covered yet.
     remaining: TokenRange,
+    /// Whether each command of a scan covers only one vnode.
+    pub(super) is_split: bool,
     pub(super) commands: u32,
     /// The current command.
     pub(super) round: Option<Round>,
@@ -76,6 +78,7 @@ impl<C: Callers> ReadSession<C> {
             target,
             after,
             remaining,
+            is_split: false,
             commands: 0,
             round: None,
             stale: None,
@@ -126,7 +129,7 @@ impl<C: Callers> ReadSession<C> {
         let last = self.remaining.up_to.map_or(Vnode(bits.count() - 1), |up_to| bits.vnode(up_to));
         let mut vnode = bits.vnode(first);
         let mut route = sorted(vnode);
-        while vnode < last && sorted(Vnode(vnode.0 + 1)).has_same_nodes(&route) {
+        while !self.is_split && vnode < last && sorted(Vnode(vnode.0 + 1)).has_same_nodes(&route) {
             vnode.0 += 1;
         }
         let up_to = match (bits.range(vnode).up_to, self.remaining.up_to) {
