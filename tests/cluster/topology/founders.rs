@@ -6,6 +6,7 @@ use std::path::Path;
 
 use tokio::process::Command;
 use trefoil_proto::v1::Consistency::{All, One};
+use trefoil_proto::v1::RebuildAction;
 
 use super::load::Load;
 use super::{connect, no_alarms, operate, settings, shell, states};
@@ -138,6 +139,14 @@ async fn the_runbook_recovers_from_the_loss_of_two_voters_of_three() {
     }
     cluster.sees_alive(1, &BTreeSet::from([1, 1004, 1005])).await;
     shell(&cluster, &scripts[3]).await;
+    let client = connect(&cluster).await;
+    until("both new nodes list all their vnodes", async || {
+        let nodes = client.rebuild(RebuildAction::Unspecified, &[1004, 1005], "").await.map_err(|e| e.to_string())?;
+        let runs = nodes.iter().flat_map(|node| &node.waiting).flat_map(|waiting| &waiting.vnodes);
+        let listed = runs.map(|run| run.last - run.first + 1).sum::<u32>();
+        if listed == 2 * 16 { Ok(()) } else { Err(format!("{nodes:?}")) }
+    })
+    .await;
     shell(&cluster, &scripts[4]).await;
     states(&cluster, "1 serving, 1004 serving, 1005 serving").await;
     voters_are(&cluster, &[1, 1004, 1005]).await;
