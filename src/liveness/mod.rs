@@ -8,7 +8,7 @@
 //! ```
 //!
 //! A slow peer is not dead: it still receives requests, but is tried last (`coordinator/plan.rs`). Liveness only routes
-//! requests. It never moves data or decides membership, which is recorded in the metadata log.
+//! requests. Membership is recorded in the metadata log, where a spare may replace a node after a long silence.
 
 mod accrual;
 mod clocks;

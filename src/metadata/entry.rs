@@ -82,7 +82,7 @@ pub enum Entry {
         /// Its options.
         inert: InertOptions,
     },
-    /// ALTER KEYSPACE, which cannot change the replication.
+    /// The options of an ALTER KEYSPACE. A change of the replication is a plan.
     AlterKeyspace {
         /// The keyspace's name.
         name: String,
