@@ -71,6 +71,7 @@ async fn cluster_with(
         compaction: crate::config::CompactionConfig::default().of_threads(),
         hints: crate::config::HintsConfig::default().bounds(),
         repair: crate::config::RepairConfig::default(),
+        streaming: crate::config::StreamingConfig::default(),
         topology: trefoil::topology::Limits::default(),
         scrub: crate::config::ScrubConfig::default().of_thread(),
         replication: replication.clone(),

@@ -1,4 +1,5 @@
 //! The laws of choosing voters, and the order of the steps of a change.
+#![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -36,7 +37,8 @@ fn cluster(nodes: &str, voters: &[u32]) -> ClusterState {
 #[test]
 fn votes_move_only_when_the_membership_calls_for_it() {
     let two = "us/a us/b us/c eu/a eu/b eu/c";
-    let cases: [(&str, &str, &[u32], &[u32], &[u32]); 12] = [
+    type Ids = &'static [u32];
+    let cases: [(&str, &str, Ids, Ids, Ids); 12] = [
         ("a present voter stays", "r/a r/b r/c r/a", &[2, 3, 4], &[4], &[2, 3, 4]),
         ("its zone succeeds it", "r/a:down r/b r/c r/b r/a", &[1, 2, 3], &[], &[2, 3, 5]),
         ("a spare yields", "r/a:joining r/b r/c r/a", &[1, 2, 3], &[], &[2, 3, 4]),
