@@ -2,12 +2,12 @@
 //! with the vnodes' mutation IDs.
 //!
 //! ```text
-//!   clear_withdrawn ─► begin_refill ─► files from a peer's pieces, or from a Loader ─► finish_refill: one manifest edit
+//!   clear_withdrawn ─► begin_refill ─► files from pieces, or from a Loader ─► finish_refill: one manifest edit
 //!                                      in no manifest yet: removed when the Refill is dropped, or at the next start
 //! ```
 //!
-//! **Invariant:** after a crash or an error, either the vnodes are in service with all files and IDs, or they still await
-//! a rebuild and none of the files is live.
+//! **Invariant:** after a crash or an error, either the vnodes are in service with all files and IDs, or they still
+//! await a rebuild and none of the files is live.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -130,7 +130,8 @@ impl Store {
     /// refill still await a rebuild afterwards. Files of tables that were dropped meanwhile are removed. Blocks.
     ///
     /// # Errors
-    /// [`Error::Invalid`] if a vnode was rebuilt, given up or marked again since [`Store::begin_refill`]; those of the disk.
+    /// [`Error::Invalid`] if a vnode was rebuilt, given up or marked again since [`Store::begin_refill`]; those of the
+    /// disk.
     pub fn finish_refill(&self, mut refill: Refill, adoptions: &[Adoption]) -> Result<()> {
         if let Some(other) = adoptions.iter().find(|adoption| !refill.marks.contains_key(&adoption.slice)) {
             return Err(not_awaited(other.slice.1));

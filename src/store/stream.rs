@@ -40,7 +40,8 @@ impl Store {
     /// Flushes the tables of a keyspace, and pins their files that hold any of `vnodes`. Blocks.
     ///
     /// # Errors
-    /// If the files may lack data of these vnodes: one awaits a rebuild, a file is quarantined, or a table is being loaded.
+    /// If the files may lack data of these vnodes: one awaits a rebuild, a file is quarantined, or a table is being
+    /// loaded.
     pub(crate) fn pin(
         &self,
         keyspace: KeyspaceId,

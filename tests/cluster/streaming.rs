@@ -177,7 +177,7 @@ async fn speed_without_a_throttle_against_a_bulk_echo() {
         let streamed = metric(&cluster, LOST, RECEIVED).await / MIB;
         let (speed, echo) = (streamed * 1e3 / milliseconds.max(1.0), echo_mib_per_s(mib).await);
         println!(
-            "{} replicas: {streamed:.0} MiB at {speed:.0} MiB/s, {:.0} % of an echo's {echo:.0} MiB/s; peak memory {} MiB",
+            "{} replicas: {streamed:.0} MiB at {speed:.0} MiB/s, {:.0} % of an echo's {echo:.0} MiB/s; {} MiB RSS",
             zones.len(),
             100.0 * speed / echo,
             cluster.node(LOST).memory_peak_kib() >> 10,

@@ -1,4 +1,5 @@
-//! Three founders and a spare in the first one's zone, a model that gets every write, and the loop that runs an attempt.
+//! Three founders and a spare in the first one's zone, a model that gets every write, and the loop that runs an
+//! attempt.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -268,8 +269,8 @@ impl World {
         self.attempt_with(id, |_, _, _| ())
     }
 
-    /// Runs one attempt of a node, and returns why vnodes failed. `hook` gets the target and the kind of each call before
-    /// it arrives. Calls arrive in random order.
+    /// Runs one attempt of a node, and returns why vnodes failed. `hook` gets the target and the kind of each call
+    /// before it arrives. Calls arrive in random order.
     pub fn attempt_with(&mut self, id: u32, mut hook: impl FnMut(&mut World, u32, u8)) -> BTreeMap<Vnode, String> {
         let vnodes = self.node(id).withdrawn().into_iter().map(|vnode| (vnode, self.demand)).collect();
         let task = Task {

@@ -94,8 +94,8 @@ impl Survey {
         let Sources { nodes, told, known_through, purged } = sources?;
         let intact = self.ranked.iter().filter(|node| nodes.contains(node));
         let statuses: Vec<_> = intact.filter_map(|node| Some((*node, self.status(*node).ok()?))).collect();
-        // No replica's reconciled watermark exceeds the closed timestamp of any source. A replica that has lost data has
-        // kept its own.
+        // No replica's reconciled watermark exceeds the closed timestamp of any source. A replica that has lost data
+        // has kept its own.
         let closed = statuses.iter().map(|(_, status)| status.closed).min().filter(|_| role != Role::Replica);
         let bytes = statuses.iter().filter_map(|(_, status)| status.vnodes.get(&vnode)).map(|held| held.bytes).max();
         Ok(Ready {

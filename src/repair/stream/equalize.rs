@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   digests of a page, from all sources ── equal ──► the next page, twice as large
-//!            └─ different ─► large page: again, small ─► the pages ─► merged ─► each source gets the rows that it lacks
+//!            └─ different ─► large page: again, small ─► the pages ─► merged ─► each source gets what it lacks
 //! ```
 //!
 //! Mutation IDs cannot replace this comparison: a read repair has no ID, and may be the last copy of a write.

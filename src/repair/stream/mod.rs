@@ -10,11 +10,12 @@
 //!     commit     one manifest edit adds the files and adopts the IDs
 //! ```
 //!
-//! A *learner*, to which a plan moves a vnode, needs one intact member of the old set, and adopts only its IDs. A replica
-//! that has lost data, or inherits from a dead node, needs a quorum of the others and adopts the IDs of all of them.
+//! A *learner*, to which a plan moves a vnode, needs one intact member of the old set, and adopts only its IDs. A
+//! replica that has lost data, or inherits from a dead node, needs a quorum of the others and adopts the IDs of all of
+//! them.
 //!
-//! [`Receiver`] is the receiving side and [`answer`] the sending side. Both block on the disk. No progress is saved within a
-//! batch: after an error, the next attempt starts with the vnodes that are left.
+//! [`Receiver`] is the receiving side and [`answer`] the sending side. Both block on the disk. No progress is saved
+//! within a batch: after an error, the next attempt starts with the vnodes that are left.
 //!
 //! **Invariants:**
 //!

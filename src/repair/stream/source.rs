@@ -27,8 +27,8 @@ pub const SESSION_IDLE_US: u64 = 300_000_000;
 const PIECE_BYTES_MAX: u64 = 8 << 20;
 const PAGE_BYTES_MAX: u32 = 256 << 20;
 
-/// The files that a node keeps pinned for others. A receiver has one session at a time, so its next one replaces any that
-/// it has abandoned.
+/// The files that a node keeps pinned for others. A receiver has one session at a time, so its next one replaces any
+/// that it has abandoned.
 #[derive(Default)]
 pub struct Sessions {
     open: Mutex<BTreeMap<NodeId, Session>>,
