@@ -107,7 +107,8 @@ async fn restored(cluster: &Cluster, name: &str, when: &str) -> Model {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_time_within_a_doubling_a_shrink_and_a_replacement_is_restored_exactly() {
+#[ignore = "runs as a soak: .ci/run soak ring-backups"]
+async fn soak_only_every_time_within_a_doubling_a_shrink_and_a_replacement_is_restored() {
     let bucket = Bucket::serve().await;
     let mut cluster = Cluster::start_with(1, settings(&bucket)).await;
     let archive = Archive::of(bucket, &cluster).await;

@@ -1,6 +1,6 @@
 //! Regions that are added from a backup or across the WAN, and removed alive or dead.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use serde_json::Value as Json;
 use trefoil::model::Stamp;
@@ -17,10 +17,13 @@ use crate::regions::backups::{Archive, scan};
 use crate::regions::{EU, Regions, US};
 use crate::soak;
 use crate::upgrade::apply_when_possible;
-use crate::wait::{until, until_within};
+use crate::wait::until;
 
 /// The size of a row of `app.blobs`.
 const BLOB_BYTES: usize = 64 << 10;
+
+/// The pause between two listings of the bucket.
+const LIST_PAUSE: Duration = Duration::from_secs(1);
 
 /// The only value in the keyspace whose SSTables the bucket loses.
 const LOST_VALUE: &str = "q7Zx-not-in-the-bucket-K3w";
@@ -81,22 +84,30 @@ async fn join(cluster: &mut Cluster, wan: &Wan, place: Place) {
 /// Waits until all writes so far are in the bucket.
 async fn archived(archive: &Archive) {
     let now = Stamp(SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_micros() as i64).to_string();
-    until("the logs are archived", async || {
-        let (_, _, notes) = archive.run("list").await;
+    listed(archive, "list", "the logs are archived", |_, notes| {
         let reach = notes.split_once("restorable time").and_then(|(_, rest)| Some(&rest[rest.find("20")?..]));
         // Times sort as text.
-        if reach.is_some_and(|reach| reach > now.as_str()) { Ok(()) } else { Err(notes) }
+        reach.is_some_and(|reach| reach > now.as_str())
     })
     .await;
 }
 
+/// Lists the bucket until stdout and stderr meet a condition. Not `until`: one listing may outlast its limit.
+async fn listed(archive: &Archive, words: &str, what: &str, holds: impl Fn(&str, &str) -> bool) {
+    let deadline = Instant::now() + PLAN_PATIENCE;
+    loop {
+        let (_, out, notes) = archive.run(words).await;
+        if holds(&out, &notes) {
+            return;
+        }
+        assert!(Instant::now() < deadline, "waited in vain until {what}: {out}{notes}");
+        tokio::time::sleep(LIST_PAUSE).await;
+    }
+}
+
 /// Deletes the uploaded SSTables of `lost.t`, once a backup of the plan is complete.
 async fn lose_objects(archive: &Archive) {
-    until_within(PLAN_PATIENCE, "a backup starts by itself and completes", async || {
-        let (_, listed, notes) = archive.run("list --json").await;
-        if listed.contains("\"topology\"") { Ok(()) } else { Err(notes) }
-    })
-    .await;
+    listed(archive, "list --json", "a backup starts by itself", |out, _| out.contains("\"topology\"")).await;
     let has_value = |bytes: Vec<u8>| bytes.windows(LOST_VALUE.len()).any(|window| window == LOST_VALUE.as_bytes());
     let mut lost = archive.bucket.objects("/obj/");
     lost.retain(|path| std::fs::read(path).is_ok_and(|bytes| bytes.len() < BLOB_BYTES && has_value(bytes)));
@@ -105,7 +116,8 @@ async fn lose_objects(archive: &Archive) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_region_loads_the_bucket_under_writes_and_ends_equal_by_audit() {
+#[ignore = "runs as a soak: .ci/run soak ring-backups"]
+async fn soak_only_a_new_region_loads_the_bucket_under_writes_and_ends_equal_by_audit() {
     let (bucket, blobs) = (Bucket::serve().await, soak::count("mib", 24) as i64 * 16);
     let (mut cluster, wan, eu) = start_us(&bucket).await;
     let (archive, client) = (Archive::of(bucket, &cluster).await, connect(&cluster).await);
