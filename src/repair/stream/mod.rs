@@ -75,6 +75,8 @@ pub struct Standing {
     placement: u64,
     /// `None` while the vnode awaits a rebuild.
     floors: Option<Floors>,
+    /// Whether it lacks mutations that its peers had when it started.
+    is_catching_up: bool,
     reconciled: Stamp,
     purged: Stamp,
     closed: Stamp,
@@ -87,6 +89,7 @@ impl Standing {
             incarnation: exchange.incarnation(),
             placement: exchange.placement(slice).unwrap_or(0),
             floors: exchange.is_intact(slice).then(|| exchange.floors(slice)),
+            is_catching_up: !exchange.may_answer(slice),
             reconciled: exchange.reconciled(slice),
             purged: exchange.purged(slice),
             closed: exchange.published(),

@@ -95,7 +95,7 @@ pub fn answer(local: &Local<'_>, sessions: &Sessions, request: Request) -> Resul
     }
     let source = Source { local, keyspace };
     match question {
-        Question::Status { vnodes } => Ok(Reply::of(&source.status(&vnodes))),
+        Question::Status { vnodes } => Ok(Reply::of(&source.status(from, &vnodes))),
         Question::Page { scope, after, limit_bytes, known } => source.page(&scope, after, limit_bytes, known),
         Question::Give { scope, records } => source.accept(&scope, records),
         Question::Open { incarnation, placements, piece_bytes } => {
@@ -125,10 +125,13 @@ struct Source<'a> {
 }
 
 impl Source<'_> {
-    fn status(&self, vnodes: &BTreeSet<Vnode>) -> Status {
+    fn status(&self, receiver: NodeId, vnodes: &BTreeSet<Vnode>) -> Status {
         let bytes = self.local.store.vnode_sizes();
         let held = |vnode: &Vnode| {
-            let Standing { placement, floors, reconciled, purged, .. } = (self.local.standing)(self.slice(*vnode));
+            let slice = self.slice(*vnode);
+            let Standing { placement, floors, is_catching_up, reconciled, purged, .. } = (self.local.standing)(slice);
+            // A learner has only one source. After an undetected rollback, this one may lack reconciled mutations.
+            let floors = floors.filter(|_| !(is_catching_up && (self.local.state)().is_learner(receiver, slice)));
             // The IDs are read after the placement version: all that was reconciled without the receiver is among them.
             let told = floors.map(|floors| Told::new(self.local.store.received_of(self.slice(*vnode)), floors));
             (
