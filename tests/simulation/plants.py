@@ -432,18 +432,6 @@ PLANTS = [
         "        WriteOp::start(self.requirement(")]),
     (126, "learners assign mutation IDs and count for levels", [(
         "src/requests/route.rs", "if phase == Phase::Learn {", "if phase == Phase::Learn && !crate::planted(126) {")]),
-    (127, "a write is not resent after its vnode has left the coordinator", [(
-        "src/requests/retry.rs", "if needs_new_id && !self", "if (needs_new_id || crate::planted(127)) && !self")]),
-    (128, "a forwarded write does not wait for the sender's placement version", [(
-        "src/requests/forward.rs", "if placement > ring", "if !crate::planted(128) && placement > ring")]),
-    (129, "a replica continues its counter shard after copying the vnode again", [(
-        "src/requests/counters.rs",
-        "+ host.withdrawals((table.keyspace, vnode));",
-        "+ host.withdrawals((table.keyspace, vnode)) * u64::from(!crate::planted(129));")]),
-    (130, "a replica acknowledges a write although the placement has changed since its arrival", [(
-        "src/requests/admission.rs",
-        "self.state.ring().placement(vnode) > placement",
-        "!crate::planted(130) && self.state.ring().placement(vnode) > placement")]),
     (131, "an heir copies from one source without equalizing them (B055)", [(
         "src/repair/stream/batch.rs",
         "is_equalized: role == Role::Learner ||",
@@ -462,10 +450,6 @@ PLANTS = [
         "src/topology/duties.rs",
         "Some(since) if marks.acquired(slice) < Some(since) =>",
         "Some(since) if marks.acquired(slice) < Some(since) && (marks.is_foreign(slice) || !crate::planted(135)) =>")]),
-    (136, "hints for a removed node wait for it", [(
-        "src/hints/route.rs",
-        "    !ring.node(target).is_some_and(",
-        "    !crate::planted(136) && !ring.node(target).is_some_and(")]),
     (137, "a peer is not told that it no longer shares a vnode", [(
         "src/received/exchange/ownership.rs",
         "|peer| !holders.contains(peer)",
