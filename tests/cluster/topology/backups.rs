@@ -95,13 +95,12 @@ impl History {
 /// Restores `app.kv` beside itself, once the archive reaches the time, and returns its rows.
 async fn restored(cluster: &Cluster, name: &str, when: &str) -> Model {
     let options = format!("--table app.kv --as {name} {when}");
-    until("the restore is possible", async || {
-        match crate::restore_refusals::trefoil(cluster, &format!("restore plan {options}")).await {
-            (0, _) => Ok(()),
-            (_, printed) => Err(printed),
-        }
-    })
-    .await;
+    let deadline = Instant::now() + PLAN_PATIENCE;
+    // Not `until`: one plan may outlast its limit.
+    while let (1.., printed) = crate::restore_refusals::trefoil(cluster, &format!("restore plan {options}")).await {
+        assert!(Instant::now() < deadline, "the restore is not possible: {printed}");
+        tokio::time::sleep(Duration::from_millis(500)).await;
+    }
     operate(cluster, &format!("restore run {options} --yes")).await;
     scan(cluster, &format!("app.{name} --consistency QUORUM")).await
 }
