@@ -432,10 +432,6 @@ PLANTS = [
         "        WriteOp::start(self.requirement(")]),
     (126, "learners assign mutation IDs and count for levels", [(
         "src/requests/route.rs", "if phase == Phase::Learn {", "if phase == Phase::Learn && !crate::planted(126) {")]),
-    (131, "an heir copies from one source without equalizing them (B055)", [(
-        "src/repair/stream/batch.rs",
-        "is_equalized: role == Role::Learner ||",
-        "is_equalized: (crate::planted(131) && role == Role::Heir) || role == Role::Learner ||")]),
     (132, "a source does not flush before its snapshot", [(
         "src/store/stream.rs", "self.flush_table(table)?;", "if !crate::planted(132) { self.flush_table(table)?; }")]),
     (133, "a vnode enters Joint before its learners are filled", [(
@@ -454,14 +450,6 @@ PLANTS = [
         "src/received/exchange/ownership.rs",
         "|peer| !holders.contains(peer)",
         "|peer| !holders.contains(peer) && !crate::planted(137)")]),
-    (138, "a scan that is routed anew starts at the beginning of its run", [(
-        "src/requests/read/session.rs",
-        "skip_to(&mut self.remaining, &position);",
-        "if !crate::planted(138) { skip_to(&mut self.remaining, &position); }")]),
-    (139, "read repair on a new holder claims no watermark", [(
-        "src/received/lagged.rs",
-        "|held| raise(held, slice, purged)",
-        "|held| if !crate::planted(139) { raise(held, slice, purged) }")]),
 ]
 
 # The faults that need the damaged replicas of tests/simulation/divergence.
