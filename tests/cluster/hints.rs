@@ -161,6 +161,7 @@ async fn an_operator_pauses_and_drops_hints() {
     let paused = hints_are(&cluster, (1, 3), "reachable", |hints| hints.reachable).await;
     assert!(paused.paused && paused.delivered == 0 && paused.pending_bytes > 0, "{paused:?}");
     hints(&cluster, HintsAction::Resume, 1, 3).await.unwrap();
+    hints_are(&cluster, (1, 3), "delivered", |hints| hints.delivered == 50 && hints.pending_bytes == 0).await;
     holds(&cluster, 3, &rows(0..50)).await;
     cluster.kill(3);
     cluster.settled().await;

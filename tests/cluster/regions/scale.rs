@@ -21,7 +21,7 @@ async fn links_follow_shared_data_and_other_nodes_are_known_by_report() {
     cluster.start_all().await;
     for id in cluster.ids() {
         until(&format!("node {id} has its links"), async || {
-            let links = metric(cluster, id, "trefoil_peer_links").await as usize;
+            let links = metric(cluster, id, "peer_links").await as usize;
             if links == 5 * LANES + 3 { Ok(()) } else { Err(links) }
         })
         .await;
