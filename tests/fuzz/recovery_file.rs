@@ -1,16 +1,11 @@
 //! The files that `trefoild recover` passes between hosts.
 
-use trefoil::codec::frame::put_frame;
 use trefoil::metadata::{ForcedRecovery, Survivor};
 
-use super::bytes;
+use super::{bytes, framed};
 
 pub fn recovery_file(data: &[u8]) {
-    let sealed = |magic: &[u8; 8]| {
-        let mut file = magic.to_vec();
-        put_frame(&mut file, u64::from_le_bytes(*magic), data);
-        file
-    };
+    let sealed = |magic: &[u8; 8]| framed(magic, u64::from_le_bytes(*magic), data);
     for file in [data, &sealed(b"TRFLSRV1"), &sealed(b"TRFLRCV1")] {
         if let Ok(survivor) = Survivor::decode(bytes(file)) {
             assert_eq!(survivor.encode(), file, "accepted, and not as it is written");
