@@ -174,10 +174,12 @@ const REACHED_BY_MOVES: &[&str] = &[
     "writes acknowledged in Joint",
     "increments acknowledged",
     "nodes decommissioned",
-    "dead nodes replaced",
     "dead nodes removed",
     "dead nodes retired",
 ];
+
+/// What about one seed in ten meets, so that only a soak must.
+const REACHED_BY_MANY_MOVES: &[&str] = &["dead nodes replaced"];
 
 /// Lines of the trace of a failure that are printed.
 const TRACE_LINES: usize = 80;
@@ -192,7 +194,8 @@ fn seeds() {
 #[test]
 fn changing_ring() {
     let Range { start, end } = soak::seeds(MOVING_SEEDS);
-    run(MOVING_FROM + start..MOVING_FROM + end, REACHED_BY_MOVES.iter());
+    let rare = REACHED_BY_MANY_MOVES.iter().filter(|_| end - start >= 10 * MOVING_SEEDS);
+    run(MOVING_FROM + start..MOVING_FROM + end, REACHED_BY_MOVES.iter().chain(rare));
 }
 
 /// Runs seeds, which must together reach what is `expected`.
