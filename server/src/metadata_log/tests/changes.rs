@@ -96,7 +96,10 @@ async fn all_founders_are_replaced_and_the_rest_restart_without_them() {
 #[tokio::test(start_paused = true)]
 async fn a_crash_at_any_step_of_a_change_loses_nothing() {
     let nodes = six_nodes().await;
-    let (mut voters, mut created) = ([1, 2, 3], BTreeSet::new());
+    // With a keyspace, an aborted plan leaves every node its vnodes.
+    commit(&site(&nodes, 1).log(), keyspace("first")).await;
+    settle(&nodes, &ALL, &[1, 2, 3]).await;
+    let (mut voters, mut created) = ([1, 2, 3], BTreeSet::from(["first".to_owned()]));
     for round in 0..40u32 {
         let leader = voters.into_iter().find(|voter| site(&nodes, *voter).log().is_leader()).unwrap_or(voters[0]);
         // In most rounds the leader removes itself.
@@ -113,14 +116,18 @@ async fn a_crash_at_any_step_of_a_change_loses_nothing() {
         for victim in &victims {
             site(&nodes, *victim).crash(u64::from(round)).await;
         }
-        sleep(Duration::from_secs(u64::from(round % 5) * 3)).await;
+        sleep(ROUND_TRIP + Duration::from_secs(u64::from(round % 5) * 3)).await;
         for victim in &victims {
             site(&nodes, *victim).start().await.unwrap();
         }
         let (log, name) = (site(&nodes, new).log(), format!("round_{round}"));
         commit(&log, keyspace(&name)).await;
         created.insert(name);
-        voters[zone] = new;
+        until("the new node votes", ROUND_TRIP, || log.state().voters().contains(&NodeId(new))).await;
+        // A node that stood in for it meanwhile may have kept the vote of its own zone.
+        for voter in log.state().voters() {
+            voters[(voter.0 as usize - 1) % 3] = voter.0;
+        }
         settle(&nodes, &ALL, &voters).await;
         commit(&log, abort).await;
         settle(&nodes, &ALL, &voters).await;
