@@ -69,7 +69,17 @@ async fn settle(nodes: &Nodes, running: &[u32], voters: &[u32]) {
         (log.state() == logs[0].state() && *log.state().voter_sets() == expected && log.recovery().is_none())
             && members == expected.current.contains(&log.me()).then(|| ids(voters))
     };
-    until(&format!("the voters are {voters:?}"), ROUND_TRIP * 10, || logs.iter().all(is_settled)).await;
+    let began = tokio::time::Instant::now();
+    while !logs.iter().all(is_settled) {
+        let describe = |log: &Arc<RaftLog>| {
+            let (state, raft) = (log.state(), log.raft().map(|raft| raft.metrics().borrow().to_string()));
+            let (plan, own) = (state.plan().map(|plan| plan.id), state.ring().node(log.me()).map(|node| node.state));
+            let (me, epoch, waits) = (log.me(), state.epoch(), log.recovery());
+            format!("\n{me} {own:?} at {epoch}, plan {plan:?}: {:?} {waits:?} {raft:?}", state.voter_sets())
+        };
+        assert!(began.elapsed() < DEADLINE, "not {voters:?}: {}", logs.iter().map(describe).collect::<String>());
+        sleep(ROUND_TRIP * 10).await;
+    }
 }
 
 const ALL: [u32; 6] = [1, 2, 3, 4, 5, 6];
