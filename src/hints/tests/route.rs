@@ -50,6 +50,7 @@ fn a_hint_goes_to_whoever_owns_the_vnode_now() {
     assert_eq!(destination(&after, Some(&two), VNODE, NodeId(3), KEEPER), NodeId(1), "its zone has no copy any more");
     assert_eq!(destination(&after, Some(&two), VNODE, NodeId(3), NodeId(3)), NodeId(1));
     assert_eq!(destination(&after, Some(&all), VNODE, NodeId(9), KEEPER), KEEPER, "a node that nobody knows");
-    assert_eq!(destination(&after, None, VNODE, NodeId(2), KEEPER), NodeId(2), "the keyspace was dropped");
+    assert_eq!(destination(&before, None, VNODE, NodeId(2), KEEPER), NodeId(2), "the keyspace was dropped");
+    assert_eq!(destination(&after, None, VNODE, NodeId(2), KEEPER), KEEPER, "and its target can never answer");
     assert_eq!(destination(&after, Some(&all), Vnode(99), NodeId(2), KEEPER), NodeId(2));
 }
