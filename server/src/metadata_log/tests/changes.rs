@@ -106,7 +106,6 @@ async fn all_founders_are_replaced_and_the_rest_restart_without_them() {
 #[tokio::test(start_paused = true)]
 async fn a_crash_at_any_step_of_a_change_loses_nothing() {
     let nodes = six_nodes().await;
-    // With a keyspace, an aborted plan leaves every node its vnodes.
     commit(&site(&nodes, 1).log(), keyspace("first")).await;
     settle(&nodes, &ALL, &[1, 2, 3]).await;
     let (mut voters, mut created) = ([1, 2, 3], BTreeSet::from(["first".to_owned()]));
