@@ -84,8 +84,9 @@ const PACKAGES: &[(&str, &[&str])] = &[
     ("", &[]),
     ("proto", &["trefoil"]),
     ("server/s3", &["trefoil"]),
+    ("server/cql", &["trefoil"]),
     ("client", &["trefoil", "trefoil-proto", "trefoil-s3"]),
-    ("server", &["trefoil", "trefoil-proto", "trefoil-client", "trefoil-s3"]),
+    ("server", &["trefoil", "trefoil-proto", "trefoil-client", "trefoil-cql", "trefoil-s3"]),
     ("tests/bench", &["trefoil", "trefoil-proto", "trefoil-client", "trefoil-s3"]),
 ];
 

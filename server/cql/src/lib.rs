@@ -1,0 +1,4 @@
+//! CQL for the server: statements, their plans, the system tables, and the codec of Cassandra's native protocol.
+//!
+//! Like the core, this crate does no I/O, never awaits and reads no clock. It is internal to `trefoild`, and its API may
+//! change in any release.

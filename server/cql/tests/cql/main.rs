@@ -1,0 +1,2 @@
+//! The language and the codec, tested in one process.
+#![allow(clippy::unwrap_used, reason = "tests")]
