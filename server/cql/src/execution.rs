@@ -1,0 +1,109 @@
+//! What goes into one execution of a statement, and the rows that come out.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use trefoil::coordinator::{Consistency, ReadGuards};
+use trefoil::model::{Instant, Stamp, Timestamp, Type};
+
+/// A bind variable, or a column of a result.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ColumnSpec {
+    /// The keyspace of the statement's table.
+    pub keyspace: Arc<str>,
+    /// The statement's table.
+    pub table: Arc<str>,
+    /// The name that clients see.
+    pub name: String,
+    /// The type of its values.
+    pub ty: Type,
+}
+
+/// The value that a client gives to a bind variable.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum BoundValue {
+    /// No value: the clause that has the variable is ignored, where that is allowed.
+    Unset,
+    /// Null.
+    Null,
+    /// A value in CQL's serialized form, not validated yet.
+    Bytes(Bytes),
+}
+
+/// The parameters of one execution: those of the client, and the node's time and limits.
+#[derive(Debug, Clone)]
+pub struct Options {
+    /// One value for each bind variable, in their order.
+    pub values: Vec<BoundValue>,
+    /// The consistency level.
+    pub level: Consistency,
+    /// Rows per page; `None` asks for the whole result at once.
+    pub page_size: Option<u32>,
+    /// The paging state of the previous page.
+    pub paging_state: Option<Bytes>,
+    /// The timestamp of writes that have none.
+    pub default_timestamp: Option<Timestamp>,
+    /// The wall clock in microseconds since 1970, for `now()` and similar functions.
+    pub now_us: i64,
+    /// The statement is answered by then.
+    pub deadline: Instant,
+    /// The latest HLC timestamp that the client has seen.
+    pub observed: Stamp,
+    /// Limits on tombstones and row size.
+    pub guards: ReadGuards,
+    /// One read returns about this many bytes at most. A page may take several reads.
+    pub page_bytes: u32,
+}
+
+impl Options {
+    /// An execution with these values at the default level, without paging, deadline or guardrails.
+    pub fn new(values: Vec<BoundValue>, now_us: i64) -> Options {
+        Options {
+            values,
+            level: Consistency::default(),
+            page_size: None,
+            paging_state: None,
+            default_timestamp: None,
+            now_us,
+            deadline: Instant(u64::MAX),
+            observed: Stamp::default(),
+            guards: ReadGuards { tombstones_max: u64::MAX, row_bytes_warn: u64::MAX },
+            page_bytes: 1 << 20,
+        }
+    }
+}
+
+/// One page of a result.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Rows {
+    /// The columns; at least one.
+    pub columns: Arc<[ColumnSpec]>,
+    /// The values in CQL's serialized form, row after row. `None` is null.
+    pub values: Vec<Option<Bytes>>,
+    /// Where the next page starts; `None` on the last page.
+    pub paging_state: Option<Bytes>,
+    /// Warnings for the client.
+    pub warnings: Vec<String>,
+}
+
+impl Rows {
+    /// A complete result without warnings.
+    pub fn new(columns: Arc<[ColumnSpec]>, values: Vec<Option<Bytes>>) -> Rows {
+        Rows { columns, values, paging_state: None, warnings: Vec::new() }
+    }
+
+    /// The rows, each with one value per column.
+    pub fn iter(&self) -> std::slice::ChunksExact<'_, Option<Bytes>> {
+        self.values.chunks_exact(self.columns.len().max(1))
+    }
+
+    /// The number of rows.
+    pub fn len(&self) -> usize {
+        self.iter().len()
+    }
+
+    /// Whether there are no rows.
+    pub fn is_empty(&self) -> bool {
+        self.values.is_empty()
+    }
+}
