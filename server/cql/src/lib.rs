@@ -3,4 +3,8 @@
 //! Like the core, this crate does no I/O, never awaits and reads no clock. It is internal to `trefoild`, and its API may
 //! change in any release.
 
+mod error;
 pub mod execution;
+pub mod syntax;
+
+pub use error::{Error, ErrorKind, Replies, Result, WriteType};
