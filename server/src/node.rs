@@ -46,7 +46,7 @@ use crate::auth::Auth;
 use crate::bootstrap::{self, BootstrapConfig, BootstrapError, BootstrapHandler, InitialMember};
 use crate::clock;
 use crate::cluster::Cluster;
-use crate::config::Config;
+use crate::config::{Config, CqlAddresses};
 use crate::coordinate::{Admission, CounterTurns, Guardrails, Lane, LanePostman, Limits, Shared};
 use crate::foreground::Foreground;
 use crate::hints::{Ground, HintSettings, Hints};
@@ -84,6 +84,8 @@ pub struct NodeSettings {
     pub peer_address: String,
     /// Where the node listens for clients, `ip:port`; `birth` has the advertised address.
     pub client_address: String,
+    /// The CQL port, if the node has one.
+    pub cql: Option<CqlAddresses>,
     /// Who this node is to be.
     pub birth: BootstrapConfig,
     /// Further peer addresses at which to ask for the addresses of nodes that have moved.
@@ -133,6 +135,7 @@ impl NodeSettings {
             data_directory: config.node.data_dir.clone(),
             peer_address: config.node.peer_address.to_string(),
             client_address: config.node.client_address.to_string(),
+            cql: config.network.cql.clone(),
             birth: BootstrapConfig {
                 cluster: config.cluster.name.clone(),
                 vnode_bits: config.cluster.vnodes,

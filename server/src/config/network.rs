@@ -13,6 +13,26 @@ const ADDRESS: &str = "a host and a port, such as \"10.0.0.1:9441\", \"[fd00::1]
 const LISTEN: &str = "an IP address and a port, such as \"0.0.0.0:9441\" or \"[::]:9441\"";
 const SEEDS: &str = "a list of peer addresses, such as [\"10.0.0.1:9441\", \"db-2.example.com:9441\"]";
 
+/// The value of `cql_address` that opens no CQL port, as if the setting were absent.
+pub(crate) const NO_CQL: &str = "none";
+
+/// The addresses of the CQL port.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct CqlAddresses {
+    /// Where the node listens.
+    pub listen: SocketAddr,
+    /// The `host:port` that drivers are given.
+    pub advertised: String,
+}
+
+impl CqlAddresses {
+    /// A port that is advertised as it is listened on.
+    pub fn new(listen: SocketAddr) -> CqlAddresses {
+        CqlAddresses { listen, advertised: listen.to_string() }
+    }
+}
+
 /// The addresses that [`NodeConfig`] and [`ClusterConfig`] cannot hold. Those of [`NodeConfig`] are listened on.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -23,6 +43,8 @@ pub struct NetworkConfig {
     pub peer_address: Option<String>,
     /// The `host:port` of the HTTP port, if it is not the listen address.
     pub http_address: Option<String>,
+    /// The CQL port; `None` if the node has none.
+    pub cql: Option<CqlAddresses>,
     /// The `name:port` of the initial members that are listed by DNS name, by index. It applies as long as the member's
     /// own `address` is the wildcard.
     pub member_names: BTreeMap<usize, String>,
@@ -38,9 +60,10 @@ impl NetworkConfig {
     /// Whether every address that the node listens on, advertises or is told to contact is on this machine.
     pub fn is_loopback_only(&self, cluster: &ClusterConfig, node: &NodeConfig) -> bool {
         let members = self.member_addresses(cluster);
+        let cql: Vec<_> = self.cql.iter().flat_map(|cql| [cql.listen.to_string(), cql.advertised.clone()]).collect();
         let listened = [node.client_address, node.peer_address, node.http_address].map(|address| address.to_string());
         let advertised = [&self.client_address, &self.peer_address, &self.http_address].into_iter().flatten();
-        let mut all = listened.iter().chain(advertised).chain(&members).chain(&self.seeds);
+        let mut all = listened.iter().chain(advertised).chain(&cql).chain(&members).chain(&self.seeds);
         all.all(|address| Address::parse(address).is_some_and(|address| address.is_loopback()))
     }
 
@@ -92,6 +115,7 @@ const CLIENT: Port =
     Port { address_key: "client_address", listen_key: "client_listen", default: 9440, is_advertised: true };
 const PEER: Port = Port { address_key: "peer_address", listen_key: "peer_listen", default: 9441, is_advertised: true };
 const HTTP: Port = Port { address_key: "http_address", listen_key: "http_listen", default: 9442, is_advertised: false };
+const CQL: Port = Port { address_key: "cql_address", listen_key: "cql_listen", default: 9042, is_advertised: true };
 
 /// The addresses of a port, and the setting that decided where it listens.
 struct Bound {
@@ -134,6 +158,26 @@ impl Bound {
     fn advertised(&self) -> Option<String> {
         (self.address != Address::Ip(self.listen)).then(|| self.address.to_string())
     }
+
+    /// Fails if `other` listens at the same address.
+    fn check_apart(&self, address_key: &str, other: &Bound, section: &Section) -> Result<(), Problem> {
+        if self.listen != other.listen {
+            return Ok(());
+        }
+        let value = if self.listen_key == address_key { self.address.to_string() } else { self.listen.to_string() };
+        let reason = format!("{} listens on {} too; choose another port", other.listen_key, other.listen);
+        Err(section.wrong(self.listen_key, &Value::String(value), reason))
+    }
+}
+
+/// The CQL port, which is open only if one of its settings is given.
+fn cql_port(section: &mut Section) -> Result<Option<Bound>, Problem> {
+    if section.is(CQL.address_key, NO_CQL) {
+        section.take(CQL.address_key);
+        section.take(CQL.listen_key);
+        return Ok(None);
+    }
+    (section.has(CQL.address_key) || section.has(CQL.listen_key)).then(|| CQL.read(section)).transpose()
 }
 
 fn listen_address(text: &str) -> Option<SocketAddr> {
@@ -162,11 +206,11 @@ pub(super) fn ports(section: &mut Section, network: &mut NetworkConfig) -> Resul
             let reason = "client_address, peer_address and http_address must all differ".to_owned();
             return Err(section.wrong(key, &Value::String(port.address.to_string()), reason));
         }
-        if port.listen == other.listen {
-            let value = if port.listen_key == key { port.address.to_string() } else { port.listen.to_string() };
-            let reason = format!("{} listens on {} too; choose another port", other.listen_key, other.listen);
-            return Err(section.wrong(port.listen_key, &Value::String(value), reason));
-        }
+        port.check_apart(key, other, section)?;
+    }
+    if let Some(cql) = cql_port(section)? {
+        [&client, &peer, &http].into_iter().try_for_each(|other| cql.check_apart(CQL.address_key, other, section))?;
+        network.cql = Some(CqlAddresses { listen: cql.listen, advertised: cql.address.to_string() });
     }
     network.client_address = client.advertised();
     network.peer_address = peer.advertised();
@@ -204,16 +248,20 @@ pub(super) fn seeds(section: &mut Section) -> Result<Vec<String>, Problem> {
 
 /// The address settings of `[node]` as text.
 pub(super) fn text(node: &NodeConfig, network: &NetworkConfig) -> String {
+    let example = "# cql_address = \"127.0.0.1:9042\"\n".to_owned();
     format!(
         "# Where others reach this node: an IP address or a DNS name, and a port (default 9440, 9441 and 9442 on 127.0.0.1).\n\
          # The node listens there, or on 0.0.0.0 for a DNS name, unless client_listen, peer_listen or http_listen gives\n\
          # another IP address and port, such as \"[::]:9440\".\n\
          {}{}{}\
+         # The port for Cassandra drivers and cqlsh, likewise with cql_listen (default \"none\": no such port).\n\
+         {}\
          # Allow addresses beyond loopback without TLS or authentication; only for a private network (default false).\n\
          allow_insecure = {}\n",
         CLIENT.text(node.client_address, network.client_address.as_ref()),
         PEER.text(node.peer_address, network.peer_address.as_ref()),
         HTTP.text(node.http_address, network.http_address.as_ref()),
+        network.cql.as_ref().map_or(example, |cql| CQL.text(cql.listen, Some(&cql.advertised))),
         network.allow_insecure
     )
 }

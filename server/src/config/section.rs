@@ -56,6 +56,14 @@ impl Section {
         found
     }
 
+    /// Whether a setting has this text as its value. It is not taken.
+    pub(super) fn is(&self, key: &str, text: &str) -> bool {
+        match self.variable(key) {
+            Some(variable) => variable.value == text,
+            None => self.table.get(key).and_then(Value::as_str) == Some(text),
+        }
+    }
+
     /// A list of small tables, each as a section called `name[index]`.
     pub(super) fn tables(&mut self, key: &'static str, right: &str) -> Result<Vec<Section>, Problem> {
         let value = self.take(key).ok_or_else(|| self.missing(key, right))?;

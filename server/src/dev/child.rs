@@ -60,7 +60,8 @@ pub(super) fn start(
     join: Option<Join>,
 ) -> Result<(Child, impl Future<Output = Ended> + use<>), DevError> {
     let own = VARIABLES.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
-    let variables: Vec<(String, String)> = own.chain(wan.map(|wan| wan.routes(place.number))).collect();
+    let variables: Vec<(String, String)> =
+        own.chain(wan.map(|wan| wan.routes(place.number))).chain(place.cql.variable()).collect();
     let log_file = place.log();
     let open = || OpenOptions::new().create(true).append(true).open(&log_file);
     let (log, log_too) = open().and_then(|log| Ok((open()?, log))).map_err(io_error("open", &log_file))?;

@@ -108,6 +108,10 @@ impl Cluster {
         }
         #[cfg(feature = "dev-s3")]
         say(&super::bucket::about(options.port));
+        let cql: Vec<_> = self.children.iter().filter_map(|child| child.place.cql.active).collect();
+        if !cql.is_empty() {
+            say(&format!("CQL: {}", cql.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")));
+        }
         say("ready");
         let tls_dir = self.tls_dir().map(Path::to_owned);
         if options.demo {
@@ -130,6 +134,9 @@ impl Cluster {
         let port = self.children.first().map_or(options.port, |first| first.place.port);
         let remote = remote.filter(|_| self.wan.is_some());
         say(&next_steps::text(&DevOptions { port, ..options.clone() }, &program(), tls_dir.as_deref(), remote));
+        if let Some(address) = cql.first().filter(|_| tls_dir.is_none()) {
+            say(&next_steps::cqlsh(*address));
+        }
         loop {
             tokio::select! {
                 _ = signals.next_signal() => return self.stop().await,

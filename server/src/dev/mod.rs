@@ -20,6 +20,7 @@
 mod bucket;
 mod child;
 mod children;
+mod cql;
 mod demo;
 mod next_steps;
 mod regions;
@@ -101,6 +102,10 @@ pub struct ExtraOptions {
     /// Put these spares into one region, which may be new: for `trefoil region add`.
     #[arg(long, value_name = "NAME", value_parser = region_name, requires = "spares")]
     pub spare_region: Option<String>,
+    /// CQL port of all nodes, or 0 for none. Node N listens on 127.0.0.N [default: that of the first start, else 9042,
+    /// or PORT+3 with another --port]
+    #[arg(long, value_name = "PORT")]
+    pub cql_port: Option<u16>,
 }
 
 fn region_name(text: &str) -> Result<String, &'static str> {
@@ -261,16 +266,16 @@ pub fn run_with(options: &DevOptions, extra: &ExtraOptions) -> Result<(), DevErr
         let regions = Regions::resolve(&directory, extra, shape.nodes())?;
         let places = settle(&directory, shape, regions.as_ref(), extra.region.as_deref())?;
         let spares = spares::resolve(&directory, shape, &places, extra)?;
-        let all = [&places[..], &spares].concat();
+        let mut all = [&places[..], &spares].concat();
         let regions = regions.map(|regions| regions.with_nodes(&directory, &all)).transpose()?;
         // Before the settings are written: what cannot be served is not settled.
         #[cfg(feature = "dev-s3")]
         let _bucket = bucket::serve(&directory, options.port).await?;
-        for place in all.iter().filter(|place| !place.is_removed()) {
-            place.ports_are_free()?;
-            place.write_settings(&shape, &places)?;
-        }
-        spares::save(&directory, &spares)?;
+        all.iter().filter(|place| !place.is_removed()).try_for_each(Place::ports_are_free)?;
+        cql::assign(&mut all, options.port, extra.cql_port)?;
+        let (places, spares) = all.split_at(places.len());
+        all.iter().filter(|place| !place.is_removed()).try_for_each(|place| place.write_settings(&shape, places))?;
+        spares::save(&directory, spares)?;
         let access = extra.tls.then(|| tls::prepare(&directory, shape::CLUSTER, places.len() as u32)).transpose()?;
         let signals = StopSignals::take_over();
         let signals = signals.map_err(|source| DevError::Io {
@@ -283,7 +288,7 @@ pub fn run_with(options: &DevOptions, extra: &ExtraOptions) -> Result<(), DevErr
             None => None,
         };
         let cluster = Cluster::new(access, wan.as_ref().map(|(wan, _control)| wan.clone()));
-        cluster.run((places, spares), options, signals).await
+        cluster.run((places.to_vec(), spares.to_vec()), options, signals).await
     })
 }
 

@@ -1,9 +1,11 @@
 //! The commands that `trefoild dev` suggests once the cluster is ready. Each can be pasted into a shell as printed.
 
 use std::env;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 
 use super::child::quoted;
+use super::cql::STANDARD_PORT;
 use super::{DEFAULT_PORT, DevOptions};
 
 const CLI: &str = "trefoil";
@@ -46,6 +48,13 @@ pub(super) fn text(options: &DevOptions, server: &Path, tls_dir: Option<&Path>, 
         commands.extend([wan("status"), wan(&format!("cut {region}")), wan("mend")]);
     }
     format!("{preface}Ctrl-C stops the cluster. Try these in another terminal{note}:\n  {}", commands.join("\n  "))
+}
+
+/// How to connect with cqlsh, which may not be installed.
+pub(super) fn cqlsh(address: SocketAddr) -> String {
+    let is_default = address == SocketAddr::from((Ipv4Addr::LOCALHOST, STANDARD_PORT));
+    let arguments = if is_default { String::new() } else { format!(" {} {}", address.ip(), address.port()) };
+    format!("Or connect with a Cassandra driver, or with `cqlsh{arguments}`.")
 }
 
 /// How a shell starts the command line. The copy beside `server` is preferred, since it has the same version.

@@ -11,8 +11,9 @@ use serde::{Deserialize, Serialize};
 use trefoil::model::VnodeBits;
 use trefoil::ring::Zone;
 
+use super::cql::CqlPort;
 use super::{DevError, DevOptions, io_error};
-use crate::config::{ClusterConfig, Config, MemberConfig, NodeConfig};
+use crate::config::{ClusterConfig, Config, CqlAddresses, MemberConfig, NodeConfig};
 use crate::{join, serve};
 
 /// The name of every development cluster.
@@ -59,6 +60,7 @@ pub(super) struct Place {
     pub is_spare: bool,
     /// Its client port.
     pub port: u16,
+    pub cql: CqlPort,
     directory: PathBuf,
 }
 
@@ -141,6 +143,7 @@ impl Shape {
             directory: directory.join(format!("node-{}", index + 1)),
             // `check_ports` has ruled out an overflow.
             port: self.port + (index * PORT_STEP) as u16,
+            cql: CqlPort::default(),
         }
     }
 }
@@ -176,6 +179,11 @@ impl Place {
         self.address(2)
     }
 
+    /// Its client, peer and HTTP address.
+    pub(super) fn addresses(&self) -> [SocketAddr; 3] {
+        [0, 1, 2].map(|offset| self.address(offset))
+    }
+
     fn address(&self, offset: u16) -> SocketAddr {
         SocketAddr::from((Ipv4Addr::LOCALHOST, self.port + offset))
     }
@@ -207,8 +215,7 @@ impl Place {
 
     /// Whether nobody else listens where this node will.
     pub(super) fn ports_are_free(&self) -> Result<(), DevError> {
-        for (offset, what) in [(0, "client port"), (1, "peer port"), (2, "HTTP port")] {
-            let address = self.address(offset);
+        for (address, what) in self.addresses().into_iter().zip(["client port", "peer port", "HTTP port"]) {
             let port = address.port();
             TcpListener::bind(address).map_err(|source| DevError::Taken { port, what, node: self.number, source })?;
         }
@@ -247,6 +254,7 @@ impl Place {
             runtimes,
         };
         let mut config = Config::of_member(cluster, node);
+        config.network.cql = self.cql.saved.map(CqlAddresses::new);
         config.storage.log_kept_mib = LOG_KEPT_MIB;
         if shape.tls {
             super::tls::configure(&mut config, self.number);

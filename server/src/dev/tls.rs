@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use trefoil_client::certs::{ADMIN, Directory, Host, ISSUER_FILE, Validity};
 
-use super::{DevError, io_error};
+use super::{DevError, cql, io_error};
 use crate::config::{Config, TlsConfig, TransportSettings};
 use crate::net::transport::Transport;
 
@@ -29,6 +29,8 @@ pub(super) fn prepare(directory: &Path, cluster: &str, nodes: u32) -> Result<Acc
     let certs = directory.join(DIRECTORY);
     if !certs.exists() {
         let hosts = HOSTS.map(|name| Host { node: None, name: name.to_owned() });
+        let of_cql = (2..=nodes).map(|node| Host { node: Some(node), name: cql::host(node).to_string() });
+        let hosts: Vec<Host> = hosts.into_iter().chain(of_cql).collect();
         let created = Directory::init(&certs, cluster, nodes, &hosts, Validity::days(VALID_DAYS))?;
         let installed = created.node_path(1).join(ISSUER_FILE);
         std::fs::rename(created.add_issuer()?, &installed).map_err(io_error("create", &installed))?;

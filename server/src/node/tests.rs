@@ -52,6 +52,7 @@ async fn cluster_with(
         data_directory: "data".into(),
         peer_address: addresses[at].clone(),
         client_address: addresses[at + 3].clone(),
+        cql: None,
         birth: BootstrapConfig {
             cluster: "demo".into(),
             vnode_bits: VnodeBits::new(4).unwrap(),

@@ -51,6 +51,9 @@ pub struct ServeOptions {
     /// Where it serves metrics and health [default: likewise, 9442]
     #[arg(long, value_name = "HOST:PORT", help_heading = JOINING)]
     pub http_address: Option<String>,
+    /// Where Cassandra drivers reach it, usually on port 9042 [default: it serves no CQL]
+    #[arg(long, value_name = "HOST:PORT", help_heading = JOINING)]
+    pub cql_address: Option<String>,
 }
 
 const JOINING: &str = "Joining";
@@ -100,6 +103,7 @@ impl ServeOptions {
             ("client_address", self.client_address.as_deref()),
             ("peer_address", self.peer_address.as_deref()),
             ("http_address", self.http_address.as_deref()),
+            ("cql_address", self.cql_address.as_deref()),
         ] {
             value.into_iter().for_each(|value| environment.set_flag("node", key, value.into()));
         }

@@ -46,6 +46,23 @@ fn a_program_can_change_the_addresses_through_the_node_and_its_members() {
 }
 
 #[test]
+fn the_cql_port_exists_only_if_it_is_set() {
+    for (lines, expected, is_loopback) in [
+        ("", None, true),
+        ("cql_address = 'none'\ncql_listen = '0.0.0.0:7'", None, true),
+        ("cql_address = '127.0.0.2:9042'", Some(("127.0.0.2:9042", "127.0.0.2:9042")), true),
+        ("cql_address = 'db.invalid:7'", Some(("0.0.0.0:7", "db.invalid:7")), false),
+        ("cql_address = '127.0.0.1:7'\ncql_listen = '[::]:8'", Some(("[::]:8", "127.0.0.1:7")), false),
+    ] {
+        let config = parse(&format!("{LEAST}allow_insecure = true\n{lines}\n")).unwrap();
+        let found = NodeSettings::new(&config).cql.map(|cql| (cql.listen.to_string(), cql.advertised));
+        assert_eq!(found.as_ref().map(|(listen, advertised)| (&listen[..], &advertised[..])), expected, "{lines}");
+        assert_eq!(config.is_loopback_only(), is_loopback, "{lines}");
+        assert_eq!(parse(&config.to_toml()).unwrap(), config, "{lines}");
+    }
+}
+
+#[test]
 fn a_wrong_address_is_named() {
     for address in ["db", "db:", "db:0", "db:65536", "db:+1", ":1", "::1:7", "1.2.3.256:7", "a b:7", "a/b:7", "a..b:7"]
     {
@@ -53,6 +70,8 @@ fn a_wrong_address_is_named() {
         assert!(found.starts_with(&format!("node.peer_address = \"{address}\": must be a host and a port")), "{found}");
     }
     for (lines, expected) in [
+        ("cql_address = \"127.0.0.1:9440\"", "node.cql_address = \"127.0.0.1:9440\": client_address listens on"),
+        ("cql_listen = \"[::]:7\"", "node.cql_address is missing"),
         ("peer_listen = \"db:7\"", "node.peer_listen = \"db:7\": must be an IP address and a port"),
         ("peer_listen = \"[::]:7\"", "node.peer_address is missing: it must be the address at which others reach"),
         ("client_address = \"a:7\"\npeer_address = \"b:7\"", "node.peer_address = \"b:7\": client_address listens on"),
