@@ -6,5 +6,6 @@
 mod error;
 pub mod execution;
 pub mod syntax;
+pub mod system;
 
 pub use error::{Error, ErrorKind, Replies, Result, WriteType};

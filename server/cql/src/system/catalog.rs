@@ -1,0 +1,59 @@
+//! The definitions of the system tables, read from `tables.cql`.
+
+use std::sync::{Arc, LazyLock};
+
+use trefoil::model::{
+    Column, ColumnDefinition, ColumnId, CreateTable, DdlStatement, KeyspaceId, Table, TableId, fingerprint,
+};
+use uuid::Builder;
+
+pub(super) const SYSTEM: &str = "system";
+pub(super) const AUTH: &str = "system_auth";
+pub(super) const SCHEMA: &str = "system_schema";
+pub(super) const VIRTUAL_SCHEMA: &str = "system_virtual_schema";
+
+pub(super) const KEYSPACES: [&str; 4] = [SYSTEM, AUTH, SCHEMA, VIRTUAL_SCHEMA];
+
+/// By ascending keyspace and name.
+static TABLES: LazyLock<Vec<SystemTable>> = LazyLock::new(|| {
+    let statements = trefoil::cql::parse(include_str!("tables.cql")).expect("the system tables are valid CQL");
+    let tables = statements.into_iter().filter_map(|statement| match statement {
+        DdlStatement::CreateTable(create) => Some(SystemTable::new(create)),
+        _ => None,
+    });
+    tables.collect()
+});
+
+/// A read-only table whose rows are computed.
+#[derive(Debug)]
+pub struct SystemTable {
+    /// The name of its keyspace.
+    pub keyspace: &'static str,
+    /// Its definition. The cluster state knows neither its ID nor that of its keyspace.
+    pub table: Arc<Table>,
+}
+
+impl SystemTable {
+    fn new(CreateTable { keyspace, name, columns, options, .. }: CreateTable) -> SystemTable {
+        let id = Builder::from_custom_bytes(fingerprint(format!("{keyspace}.{name}").as_bytes()).to_be_bytes());
+        let keyspace = KEYSPACES.into_iter().find(|known| *known == keyspace).expect("it is a system keyspace");
+        let column = |(ColumnDefinition { name, ty, kind }, id)| Column { id: ColumnId(id), name, ty, kind };
+        let columns = columns.into_iter().zip(1..).map(column).collect();
+        let id = TableId(id.into_uuid());
+        let table = Table { id, keyspace: KeyspaceId(u32::MAX), name, version: 1, columns, options };
+        SystemTable { keyspace, table: Arc::new(table) }
+    }
+}
+
+/// Whether this is the name of a system keyspace. It hides a keyspace of that name that was created over gRPC.
+pub fn is_keyspace(name: &str) -> bool {
+    KEYSPACES.contains(&name)
+}
+
+/// The system table with this name.
+pub fn table(keyspace: &str, name: &str) -> Option<&'static SystemTable> {
+    if !is_keyspace(keyspace) {
+        return None;
+    }
+    TABLES.iter().find(|known| known.keyspace == keyspace && known.table.name == name)
+}
