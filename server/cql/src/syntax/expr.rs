@@ -94,6 +94,13 @@ pub struct Name {
     pub name: String,
 }
 
+impl Name {
+    /// The name of a function, unless its keyspace rules out that it is a native one.
+    pub fn native(&self) -> Option<&str> {
+        self.keyspace.as_deref().is_none_or(|keyspace| keyspace == "system").then_some(&self.name)
+    }
+}
+
 /// The binary operators.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Arithmetic {

@@ -4,8 +4,22 @@
 //! [`trefoil::cql`]. Features that no part of Trefoil has, such as `ORDER BY ... ANN OF`, are refused here by name.
 
 mod admin;
+mod data;
+mod describe;
+mod display;
 mod expr;
+mod expressions;
+mod lexer;
+mod parser;
+mod relations;
+mod roles;
 mod tree;
+mod types;
+
+use lexer::Kind;
+use parser::Parser;
+
+use crate::{Error, Result};
 
 pub use admin::{Describe, DescribeTarget, Grant, Permission, Resource, RoleOptions, RoleStatement, Secret};
 pub use expr::{Arithmetic, Attribute, Expr, Literal, LiteralKind, Name};
@@ -13,3 +27,49 @@ pub use tree::{
     Action, Assignment, Batch, BatchKind, Condition, Modification, Operation, Operator, Ordering, Parsed, Relation,
     Select, Selector, Statement, Subject, Test, Using,
 };
+
+/// Longest statement, in bytes.
+pub const TEXT_MAX_BYTES: usize = 16 << 20;
+/// Most tokens of a statement. This bounds the memory of its tree.
+pub const TOKENS_MAX: usize = 1_000_000;
+/// Most levels of an expression; each operator of a chain is a level. This bounds every recursion over a tree.
+pub const NESTING_MAX: usize = 64;
+/// Most bind markers of a statement: the protocol counts values in 16 bits.
+pub const MARKERS_MAX: usize = 65_535;
+
+/// Parses one statement, with or without a closing semicolon.
+pub fn parse(text: &str) -> Result<Parsed> {
+    if text.len() > TEXT_MAX_BYTES {
+        let length = text.len();
+        return Err(Error::invalid(format!("the statement has {length} bytes, and the limit is {TEXT_MAX_BYTES}")));
+    }
+    let mut parser = Parser::new(text);
+    let statement = statement(&mut parser)?;
+    if !matches!(statement, Statement::Schema) {
+        while parser.accept(";") {}
+        if parser.token.kind != Kind::End {
+            return Err(parser.unexpected("the end of the statement"));
+        }
+    }
+    Ok(Parsed { statement, markers: parser.markers })
+}
+
+fn statement(parser: &mut Parser) -> Result<Statement> {
+    Ok(if parser.accept("SELECT") {
+        Statement::Select(Box::new(data::select(parser)?))
+    } else if let Some(modification) = data::modification(parser)? {
+        Statement::Modify(Box::new(modification))
+    } else if parser.accept("BEGIN") {
+        Statement::Batch(Box::new(data::batch(parser)?))
+    } else if parser.accept("USE") {
+        Statement::Use(parser.name("a keyspace name")?)
+    } else if parser.accept("DESCRIBE") || parser.accept("DESC") {
+        Statement::Describe(describe::describe(parser)?)
+    } else if let Some(statement) = roles::statement(parser)? {
+        Statement::Role(statement)
+    } else if ["CREATE", "ALTER", "DROP", "TRUNCATE"].iter().any(|verb| parser.token.is(verb)) {
+        Statement::Schema
+    } else {
+        return Err(parser.unexpected("a statement, such as SELECT, INSERT or CREATE"));
+    })
+}
