@@ -62,8 +62,8 @@ impl Case {
         }
     }
 
-    /// Takes each replica's version. `copies` counts all replicas of the vnode, also those that take no part.
-    pub(super) fn on_inspected(&mut self, found: &[(NodeId, Option<Version>)], copies: usize) {
+    /// Takes each replica's version. `witnesses` are the vnode's established replicas, also those that take no part.
+    pub(super) fn on_inspected(&mut self, found: &[(NodeId, Option<Version>)], witnesses: &[NodeId]) {
         let mut versions: Vec<Held> = Vec::new();
         for (node, version) in found.iter().filter_map(|(node, version)| Some((*node, (*version)?))) {
             if let Some(held) = versions.iter_mut().find(|held| held.version == version) {
@@ -72,8 +72,8 @@ impl Case {
             }
             // A tombstone is purged only once all replicas have it, so the holders of deleted data have each lost it.
             // That may happen to one replica or one region, but hardly to a majority.
-            let witnesses = found.iter().filter(|(_, other)| other.is_some_and(|it| it.live == version.live)).count();
-            let is_attested = 2 * witnesses > copies;
+            let agreeing = found.iter().filter(|(_, other)| other.is_some_and(|it| it.live == version.live));
+            let is_attested = 2 * agreeing.filter(|(node, _)| witnesses.contains(node)).count() > witnesses.len();
             versions.push(Held { version, holders: vec![node], is_attested });
         }
         versions.sort_by_key(|held| Reverse(held.version.newest));

@@ -27,8 +27,8 @@ pub struct Audit {
     plan: Plan,
     /// The replicas that still take part, the nearest first.
     present: Vec<NodeId>,
-    /// The number of replicas in all regions.
-    copies: usize,
+    /// The replicas in all regions that can attest old data. New holders cannot, since they have copied it.
+    witnesses: Vec<NodeId>,
     /// The findings begin with the plan's units.
     outcome: AuditOutcome,
     /// The metadata with which the audit was planned.
@@ -83,8 +83,12 @@ impl Audit {
         let round = Round::new(own, state.ring().clone(), Hash(session));
         present.sort_by_key(|node| (round.region(*node) != round.region(own), *node != own));
         let first = state.keyspace(task.keyspace).zip(plan.vnodes.0.first()).filter(|_| plan.units() > 0);
+        let witnesses = first.map(|(keyspace, vnode)| {
+            let holders = state.ring().holders_of(keyspace, *vnode);
+            holders.among(holders.old).map(|replica| replica.node).collect()
+        });
         Audit {
-            copies: first.map_or(0, |(keyspace, vnode)| state.compared_replicas(keyspace, *vnode).len()),
+            witnesses: witnesses.unwrap_or_default(),
             stage: if plan.units() == 0 { Stage::Done } else { Stage::Watermarks },
             plan,
             present,
@@ -280,7 +284,7 @@ impl Audit {
     fn on_inspected(&mut self, cases: &[usize], answers: Answers) {
         for (at, answers) in cases.iter().zip(self.by_question::<Option<Version>>(answers, cases.len(), |_, _| true)) {
             match self.usable(self.cases[*at].item.unit, answers) {
-                Some(found) => self.cases[*at].on_inspected(&found, self.copies),
+                Some(found) => self.cases[*at].on_inspected(&found, &self.witnesses),
                 None => self.cases[*at].fail(),
             }
         }
