@@ -44,18 +44,18 @@ const ARROWS: &[(&str, &[&str], &str)] = &[
     ("ring", &["model"], "maps tokens to owners"),
     ("metadata", &["model", "codec", "ring"], "the cluster's metadata; independent of table data"),
     ("events", &["model", "codec", "ring", "metadata"], "describes changes of the cluster state"),
-    (
-        "topology",
-        &["model", "codec", "received", "ring", "metadata", "store"],
-        "plans and drives moves of vnodes; a node's duties in a move are applied to its store",
-    ),
-    ("ddl", &["model", "cql", "ring", "metadata", "topology"], "resolves parsed statements against the cluster state"),
     ("liveness", &["model", "codec", "ring", "metadata", "received"], "heartbeats carry changes of the received sets"),
     (
         "repair",
         &["model", "codec", "received", "ring", "metadata", "coordinator", "compaction", "store"],
         "reconciles replicas with the merge rule of read repair; audits scan the store, and rebuilds rewrite its files",
     ),
+    (
+        "topology",
+        &["model", "codec", "received", "ring", "metadata", "store", "repair"],
+        "plans and drives moves of vnodes; a node's duties in a move are applied to its store",
+    ),
+    ("ddl", &["model", "cql", "ring", "metadata", "topology"], "resolves parsed statements against the cluster state"),
     (
         "requests",
         &["model", "codec", "received", "ring", "metadata", "coordinator", "hints", "store"],

@@ -10,6 +10,10 @@
 //! ```
 //!
 //! Progress is kept in memory until it is in the metadata log.
+//!
+//! A move must not end while only its old replicas have a tombstone, because a read may have shown its effect. In Joint,
+//! the first new replica therefore merges all holders in the same way, without waiting for the suspension to end. Such a
+//! merge only lets the move end; it is not recorded.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,6 +23,7 @@ use crate::model::{NodeId, Stamp, TableId, TokenRange, Vnode};
 use crate::received::Slice;
 use crate::received::exchange::Exchange;
 use crate::received::namer::{AHEAD_MAX_US, CEILING_STEP_US_MAX};
+use crate::ring::Phase;
 
 /// A merge counts once the vnode is reconciled this many microseconds past its end. Copied rows have no mutation IDs, so
 /// only the clock reveals a data directory that is rolled back to before the merge: by then each replica has reported a
@@ -32,8 +37,8 @@ pub struct MergeTask {
     table: TableId,
     slice: Slice,
     range: TokenRange,
-    /// The end of the suspension.
-    until: Stamp,
+    /// The end of the suspension; `None` if the merge is part of a move.
+    until: Option<Stamp>,
     ground: Ground,
     /// The latest known incarnation of each replica.
     incarnations: Vec<u64>,
@@ -51,14 +56,18 @@ impl MergeTask {
     fn of(own: NodeId, state: &ClusterState, exchange: &Exchange, table: TableId, vnode: Vnode) -> Option<MergeTask> {
         let until = state.suspended(table).filter(|suspended| !suspended.merged.contains(&vnode))?.until;
         let keyspace = state.keyspace(state.table(table)?.keyspace)?;
-        let (slice, replicas) = ((keyspace.id, vnode), state.ring().replicas_of(keyspace, vnode));
-        if replicas.nodes.first()?.node != own || !exchange.is_whole(slice) || exchange.purged(slice) < until {
+        let (ring, slice) = (state.ring(), (keyspace.id, vnode));
+        let replicas = ring.holders_of(keyspace, vnode).replicas;
+        if !exchange.is_whole(slice) {
             return None;
         }
-        // The new replicas may have copied unmerged data, so they are merged once the move has ended.
-        if state.ring().phase(vnode).is_moving() {
-            return None;
-        }
+        let until = match ring.phase(vnode) {
+            Phase::Pending | Phase::Done if replicas.nodes.first()?.node == own && exchange.purged(slice) >= until => {
+                Some(until)
+            }
+            Phase::Joint if is_awaited_by_move(own, state, table, vnode) => None,
+            _ => return None,
+        };
         // A restore may still bring tombstones to that replica.
         if replicas.nodes.iter().any(|replica| state.is_catching_up(replica.node, table)) {
             return None;
@@ -78,6 +87,11 @@ impl MergeTask {
         self.slice
     }
 
+    /// The end of the suspension that the merge helps to lift; `None` if it is part of a move.
+    pub fn until(&self) -> Option<Stamp> {
+        self.until
+    }
+
     /// The other replicas.
     pub fn others(&self) -> Vec<NodeId> {
         self.ground.replicas.nodes.iter().map(|replica| replica.node).filter(|node| *node != self.own).collect()
@@ -88,12 +102,27 @@ impl MergeTask {
     /// Each purge watermark must have passed the suspension. Every backdated write is then on all replicas, and all of
     /// them reject repair data that was read earlier, whose tombstones might be on no replica any more.
     pub fn start(&self, found: Vec<(NodeId, Result<Found, String>)>) -> Result<Option<Copying>, Obstacle> {
-        if found.iter().any(|(_, found)| found.as_ref().is_ok_and(|found| found.purged < self.until)) {
+        let until = self.until.unwrap_or_default();
+        if found.iter().any(|(_, found)| found.as_ref().is_ok_and(|found| found.purged < until)) {
             return Ok(None);
         }
-        let sources = Sources::at_least(self.others().len(), &self.ground.replicas, self.until, found)?.0;
+        let sources = Sources::at_least(self.others().len(), &self.ground.replicas, until, found)?.0;
         Ok(Some(Copying::new(self.own, self.ground.clone(), self.range, sources, Purpose::Merge)))
     }
+}
+
+/// Whether the move of `vnode` cannot end until `own` has merged its holders' copies of `table`.
+fn is_awaited_by_move(own: NodeId, state: &ClusterState, table: TableId, vnode: Vnode) -> bool {
+    let is_unmerged = state.suspended(table).is_some_and(|suspended| !suspended.merged.contains(&vnode));
+    let Some(keyspace) = state.table(table).and_then(|table| state.keyspace(table.keyspace)) else { return false };
+    let holders = state.ring().holders_of(keyspace, vnode);
+    let first = holders.among(holders.new).next().map(|replica| replica.node);
+    is_unmerged && holders.phase == Phase::Joint && holders.old != holders.new && first == Some(own)
+}
+
+/// Whether a merge that ended `at` can no longer be lost to an unnoticed rollback.
+fn counts(task: &MergeTask, at: Stamp, exchange: &Exchange) -> bool {
+    exchange.reconciled(task.slice).0 > at.0.saturating_add(ROLLBACK_MARGIN_US)
 }
 
 impl Merges {
@@ -117,15 +146,26 @@ impl Merges {
     pub fn confirmed(&mut self, state: &ClusterState, exchange: &Exchange) -> Vec<Entry> {
         self.forget_outdated(state, exchange);
         let mut entries: BTreeMap<TableId, ReplicasMerged> = BTreeMap::new();
-        for (MergeTask { table, slice, until, .. }, at) in self.finished.values() {
-            if exchange.reconciled(*slice).0 > at.0.saturating_add(ROLLBACK_MARGIN_US) {
-                let first = ReplicasMerged { table: *table, until: *until, at: *at, vnodes: BTreeSet::new() };
-                let entry = entries.entry(*table).or_insert(first);
+        for (task, at) in self.finished.values() {
+            if let Some(until) = task.until.filter(|_| counts(task, *at, exchange)) {
+                let first = ReplicasMerged { table: task.table, until, at: *at, vnodes: BTreeSet::new() };
+                let entry = entries.entry(task.table).or_insert(first);
                 entry.at = entry.at.max(*at);
-                entry.vnodes.insert(slice.1);
+                entry.vnodes.insert(task.slice.1);
             }
         }
         entries.into_values().map(Entry::ReplicasMerged).collect()
+    }
+
+    /// Whether the move of `vnode` must wait for a merge by node `own`.
+    pub(crate) fn delays_move(&self, own: NodeId, state: &ClusterState, exchange: &Exchange, vnode: Vnode) -> bool {
+        let is_merged = |table: TableId| {
+            self.finished.get(&(table, vnode)).is_some_and(|(task, at)| {
+                counts(task, *at, exchange) && MergeTask::of(own, state, exchange, table, vnode).as_ref() == Some(task)
+            })
+        };
+        let mut tables = state.suspended_tables().map(|suspended| suspended.table);
+        tables.any(|table| is_awaited_by_move(own, state, table, vnode) && !is_merged(table))
     }
 
     /// Forgets merges that are recorded, and those voided by an extension, a data loss or a restart.

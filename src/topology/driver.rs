@@ -4,7 +4,7 @@
 //! |---|---|
 //! | Learn | all holders are reachable, the vnode has no heir or unverified loss, and its learners have room |
 //! | Joint | all holders are filled; a region that is loaded from a backup has passed its audits |
-//! | Done | all holders are reconciled beyond a barrier that was set after all had applied Joint; none awaits a backup |
+//! | Done | all holders are filled, and reconciled beyond a barrier that was set after all had applied Joint; none awaits a backup |
 //! | Pending | a new holder has been unreachable for too long |
 //! | Finish | all vnodes are Done; leaving nodes have delivered their hints and do not vote |
 //! | Filled, Retire | an heir is filled; a dead node has no unfilled heir and does not vote |

@@ -43,7 +43,7 @@ pub struct Observation {
 pub struct VnodeProgress {
     /// The placement version under which the rest was observed.
     pub placement: u64,
-    /// Whether it has copied all of them, awaits no rebuild, and lacks no old mutation.
+    /// Whether it has copied all of them, awaits no rebuild, lacks no old mutation, and owes the move no merge.
     pub is_filled: bool,
     /// Their lowest reconciled watermark. The driver ignores a node that holds the vnode in no keyspace.
     pub reconciled: Stamp,

@@ -7,13 +7,14 @@ use crate::metadata::ClusterState;
 use crate::model::{Instant, NodeId, Stamp, Vnode};
 use crate::received::Slice;
 use crate::received::exchange::Exchange;
+use crate::repair::Merges;
 
 /// A mutation that has been missing for this long is no longer on its way, in microseconds.
 const OLD_HOLE_US: u64 = 4_000_000;
 
 impl Observation {
     /// The epoch, progress and withdrawn vnodes of `node`, which serves `state`. The caller fills in the rest.
-    pub fn of(state: &ClusterState, node: NodeId, exchange: &Exchange, now: Instant) -> Observation {
+    pub fn of(state: &ClusterState, node: NodeId, exchange: &Exchange, merges: &Merges, now: Instant) -> Observation {
         let ring = state.ring();
         let behind: BTreeSet<Slice> = exchange.behind(OLD_HOLE_US, now).into_iter().collect();
         let progress = |vnode: Vnode| {
@@ -29,7 +30,8 @@ impl Observation {
             };
             VnodeProgress {
                 placement,
-                is_filled: slices.iter().all(|slice| is_in_service(*slice) && !behind.contains(slice)),
+                is_filled: slices.iter().all(|slice| is_in_service(*slice) && !behind.contains(slice))
+                    && !merges.delays_move(node, state, exchange, vnode),
                 reconciled: slices.iter().map(reconciled).min().unwrap_or_default(),
                 ..VnodeProgress::default()
             }

@@ -1,4 +1,4 @@
-//! Backdated writes, in a quarter of the seeds: the workload that provokes their races. `audit.rs` and
+//! Backdated writes, in a quarter of the seeds (an eighth where the ring changes): the workload that provokes their races. `audit.rs` and
 //! `merge_audit.rs` have the checks.
 //!
 //! ```text
@@ -38,7 +38,7 @@ const YEAR_US: i64 = 365 * 86_400 * 1_000_000;
 
 /// Whether the tables of a seed take backdated writes.
 pub fn is_backdating(seed: u64) -> bool {
-    seed % 4 == 3 && !is_moving(seed)
+    seed % if is_moving(seed) { 8 } else { 4 } == 3
 }
 
 #[derive(Default)]

@@ -82,11 +82,8 @@ impl Cluster {
         }
         self.plan_fault();
         self.sim.at(TURMOIL_US, Event::Calm);
-        let mut settling_us = SETTLING_US;
         if self.sim.shape.is_backdating {
             self.begin_backdating();
-            // Merging starts only when everything else has settled.
-            settling_us *= 2;
         }
         if self.sim.shape.is_moving {
             self.sim.after(3_000_000, Event::Operate(Operation::Any));
@@ -94,7 +91,7 @@ impl Cluster {
         }
         // A node that dies just before the calm is declared within 20 seconds.
         let end = if self.sim.shape.is_moving { Event::AwaitRest } else { Event::Inspect };
-        self.sim.at(TURMOIL_US + settling_us, end);
+        self.sim.at(TURMOIL_US + self.sim.shape.settling_us(), end);
         while self.sim.failure.is_none()
             && let Some(event) = self.sim.next()
         {

@@ -46,7 +46,7 @@ pub struct Copier {
     last: u64,
     /// The quarantined files whose vnodes were withdrawn.
     quarantined: BTreeSet<Uuid>,
-    merges: Merges,
+    pub merges: Merges,
     /// Set if the copy under way is a merge.
     merging: Option<MergeTask>,
 }
@@ -163,6 +163,8 @@ impl Node {
     fn scrub(&mut self, sim: &mut Sim) {
         let Some((id, at_us)) = self.damaged.filter(|(_, at_us)| *at_us <= sim.now_us) else { return };
         match self.running().store.scrub_file(id) {
+            // A quarantine that has not reached the disk ends with the process.
+            Ok(_) if self.running().store.quarantined().iter().any(|file| file.id == id) => {}
             Ok(_) => self.damaged = None,
             Err(error) => sim.note(|| format!("n{} cannot read {id}, due at {at_us}: {error}", self.at)),
         }
@@ -271,7 +273,10 @@ impl Node {
                 let lowest_watermark = lowest_purge_watermark(purged, &found);
                 let copying = task.start(found.into_iter().collect());
                 if matches!(copying, Ok(Some(_))) {
-                    sim.audit_merge_start(&task, until, lowest_watermark);
+                    match task.until().is_none() {
+                        true => sim.count("merges within moves"),
+                        false => sim.audit_merge_start(&task, until, lowest_watermark),
+                    }
                 }
                 self.running().copier.merging = Some(*task);
                 Some(copying)

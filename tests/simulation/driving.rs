@@ -59,11 +59,11 @@ impl Node {
     }
 
     fn observe(&self, sim: &Sim) -> Observation {
-        let Process { exchange, stamper, hints, .. } = self.process.as_ref().unwrap();
+        let Process { exchange, stamper, hints, copier, .. } = self.process.as_ref().unwrap();
         Observation {
             clock: stamper.seen().max(Stamp(self.wall_us(sim))),
             hints: hints.values().filter(|target| !target.is_drained()).count() as u64,
-            ..Observation::of(&self.state, self.id(), exchange, Instant(sim.now_us))
+            ..Observation::of(&self.state, self.id(), exchange, &copier.merges, Instant(sim.now_us))
         }
     }
 

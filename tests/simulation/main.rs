@@ -179,7 +179,7 @@ const REACHED_BY_MOVES: &[&str] = &[
 ];
 
 /// What about one seed in ten meets, so that only a soak must.
-const REACHED_BY_MANY_MOVES: &[&str] = &["dead nodes replaced"];
+const REACHED_BY_MANY_MOVES: &[&str] = &["dead nodes replaced", "merges within moves"];
 
 /// Lines of the trace of a failure that are printed.
 const TRACE_LINES: usize = 80;

@@ -18,7 +18,7 @@ use trefoil::ring::Phase;
 use trefoil::sstable::{BlockCache, Sstable};
 use trefoil::topology::Driver;
 
-use super::cluster::{Cluster, SETTLING_US, TURMOIL_US};
+use super::cluster::{Cluster, TURMOIL_US};
 use super::copies::{Demand, holders, sets};
 use super::event::Event;
 use super::floors::Step;
@@ -134,11 +134,11 @@ impl Sim {
 }
 
 impl Cluster {
-    /// Schedules the inspection for a minute after the ring has come to rest.
+    /// Schedules the inspection once the ring has come to rest.
     pub fn await_rest(&mut self) {
         let (sim, state) = (&self.sim, self.sim.metadata.latest());
         if !Driver::has_work(state) {
-            self.sim.after(SETTLING_US, Event::Inspect);
+            self.sim.after(self.sim.shape.settling_us(), Event::Inspect);
         } else if sim.now_us < TURMOIL_US + FINISHING_US {
             self.sim.after(5_000_000, Event::AwaitRest);
         } else {

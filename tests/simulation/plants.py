@@ -254,8 +254,8 @@ PLANTS = [
         "(self.purpose != Purpose::Fill && !(crate::planted(45) && self.purpose == Purpose::Merge)) || *node")]),
     (46, "a merge does not wait for the purge watermarks of the other replicas", [(
         "src/repair/merges.rs",
-        "found.purged < self.until",
-        "found.purged < self.until && !crate::planted(46)")]),
+        "found.purged < until",
+        "found.purged < until && !crate::planted(46)")]),
     (47, "a merge counts before a rollback would be detected", [(
         "src/repair/merges.rs",
         "at.0.saturating_add(ROLLBACK_MARGIN_US)",
@@ -446,6 +446,10 @@ PLANTS = [
         "src/topology/duties.rs",
         "Some(since) if marks.acquired(slice) < Some(since) =>",
         "Some(since) if marks.acquired(slice) < Some(since) && (marks.is_foreign(slice) || !crate::planted(135)) =>")]),
+    (136, "a move ends without merging the holders of a suspended table", [(
+        "src/repair/merges.rs",
+        "    is_unmerged && holders.phase",
+        "    !crate::planted(136) && is_unmerged && holders.phase")]),
     (137, "a peer is not told that it no longer shares a vnode", [(
         "src/received/exchange/ownership.rs",
         "|peer| !holders.contains(peer)",

@@ -8,6 +8,7 @@ use trefoil::received::namer::CLOSED_BEHIND_US;
 use trefoil::ring::Zone;
 use uuid::Uuid;
 
+use super::cluster::SETTLING_US;
 use super::copies::{Copies, holders};
 use super::random::Random;
 use super::schema::{Schema, VNODE_BITS};
@@ -135,6 +136,11 @@ impl Shape {
 
     pub fn nodes(&self) -> usize {
         self.regions.len()
+    }
+
+    /// From the last fault or move to the inspection. Merging starts only when everything else has settled.
+    pub fn settling_us(&self) -> u64 {
+        SETTLING_US * if self.is_backdating { 2 } else { 1 }
     }
 
     /// The copies of each table's data at the start.

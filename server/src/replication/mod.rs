@@ -45,7 +45,7 @@ use trefoil::received::Slice;
 use trefoil::received::exchange::{Exchange, RegionLag, SliceStatus, Taken, Whereabouts};
 use trefoil::received::lagged::LaggedWatermarks;
 use trefoil::received::report::Report;
-use trefoil::repair::Losses;
+use trefoil::repair::{Losses, Merges};
 use trefoil::store::Store;
 
 use crate::clock;
@@ -145,6 +145,8 @@ pub struct Replication {
     /// The keyspace vnodes that this node holds as a learner, filled or not. They count for no consistency level.
     learning: ArcSwap<BTreeSet<Slice>>,
     pub(crate) losses: Mutex<Losses>,
+    /// Locked before `exchange`.
+    pub(crate) merges: Mutex<Merges>,
     pub(crate) counts: Counts,
     pub(crate) pacer: Pacer,
     pub(crate) throttle: Throttle,
@@ -203,6 +205,7 @@ impl Replication {
             followed: Mutex::default(),
             learning: ArcSwap::default(),
             losses: Mutex::default(),
+            merges: Mutex::default(),
             counts: Counts::default(),
             pacer: Pacer::default(),
             wanted_suspensions: suspensions::WantedSuspensions::default(),

@@ -89,7 +89,7 @@ impl Node {
     }
 
     fn is_filled(&self, state: &ClusterState) -> bool {
-        Observation::of(state, self.id, &self.exchange, NOW).vnodes[&SLICE.1].is_filled
+        Observation::of(state, self.id, &self.exchange, &Default::default(), NOW).vnodes[&SLICE.1].is_filled
     }
 
     fn report(&mut self, closed: i64, to: &mut Node) {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use trefoil::metadata::Entry;
 use trefoil::model::{NodeId, Stamp};
-use trefoil::repair::{MergeTask, Merges};
+use trefoil::repair::MergeTask;
 
 use super::compare::found;
 use super::copy::{copy, table_name};
@@ -44,29 +44,31 @@ pub(crate) async fn suspend_purging(cluster: Arc<Cluster>) {
 
 /// Merges the vnodes of suspended tables for which this node is the first replica. Runs until it is dropped.
 pub(crate) async fn resume_purging(cluster: Arc<Cluster>) {
-    let (replication, mut merges) = (&cluster.shared.replication, Merges::default());
+    let replication = &cluster.shared.replication;
     loop {
         tokio::time::sleep(replication.settings.report).await;
         let state = cluster.state();
         if state.suspended_tables().next().is_none() {
             continue;
         }
-        record(&cluster, &mut merges).await;
-        let due = merges.due(cluster.node(), &state, &replication.exchange.lock());
+        record(&cluster).await;
+        let due = replication.merges.lock().due(cluster.node(), &state, &replication.exchange.lock());
         let (mut failure, round_end) = (None, clock::after(ROUND_MAX));
         for task in due {
             if clock::now() >= round_end {
                 break;
             }
             match merge(&cluster, &task).await {
-                Ok(true) => merges.finish(task, &replication.exchange.lock(), Stamp(clock::stamp_us())),
+                Ok(true) => {
+                    replication.merges.lock().finish(task, &replication.exchange.lock(), Stamp(clock::stamp_us()))
+                }
                 Ok(false) => {}
                 Err(reason) => failure = Some((task.table(), reason)),
             }
         }
         if let Some((table, reason)) = failure {
             let table = table_name(&cluster, table);
-            tracing::warn!(table, reason, "cannot merge replicas to resume tombstone purging; retrying");
+            tracing::warn!(table, reason, "cannot merge replicas after backdated writes; retrying");
             tokio::time::sleep(RETRY_PAUSE).await;
         }
     }
@@ -86,8 +88,9 @@ async fn merge(cluster: &Cluster, task: &MergeTask) -> Result<bool, String> {
 }
 
 /// Records the merges that count by now.
-async fn record(cluster: &Cluster, merges: &mut Merges) {
-    let entries = merges.confirmed(&cluster.state(), &cluster.shared.replication.exchange.lock());
+async fn record(cluster: &Cluster) {
+    let replication = &cluster.shared.replication;
+    let entries = replication.merges.lock().confirmed(&cluster.state(), &replication.exchange.lock());
     for entry in entries {
         let Entry::ReplicasMerged(merged) = &entry else { continue };
         let (id, table) = (merged.table, table_name(cluster, merged.table));

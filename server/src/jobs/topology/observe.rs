@@ -11,7 +11,10 @@ use crate::replication::off_runtime;
 pub(crate) async fn observe(cluster: &Cluster, with_bytes: bool) -> Observation {
     let (shared, state, own) = (cluster.shared.clone(), cluster.state(), cluster.node());
     let observed = off_runtime(move || {
-        let mut observation = Observation::of(&state, own, &shared.replication.exchange.lock(), clock::now());
+        let mut observation = {
+            let merges = shared.replication.merges.lock();
+            Observation::of(&state, own, &shared.replication.exchange.lock(), &merges, clock::now())
+        };
         observation.clock = shared.naming.seen().max(Stamp(clock::stamp_us()));
         observation.hints = shared.hints.status().values().map(|target| target.pending_bytes).sum();
         for vnode in shared.archive.iter().flat_map(|archive| archive.awaited_by_moves(&state)) {
