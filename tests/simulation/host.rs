@@ -420,6 +420,9 @@ impl Host for SimHost<'_> {
         if matches!(reply, Reply::Stale(_)) {
             self.sim.count("requests refused as stale");
         }
+        if matches!(reply, Reply::Acknowledged) {
+            self.sim.check_acknowledgement(self.node.at, &self.node.state, (peer, to));
+        }
         if let Reply::Relayed(relayed) = &reply {
             self.node.on_relayed(self.sim, (peer, to), relayed);
         }
@@ -470,9 +473,9 @@ impl Host for SimHost<'_> {
         }
         let stamped = Stamped { number: writer.number, name, stamp, timestamp };
         self.sim.oracle.writes.entry((writer.table, slice.1)).or_default().push(stamped);
-        if writer.table != COUNTERS
-            && let Err(fault) = self.sim.history.stamped(writer.number, stamp, timestamp.0)
-        {
+        if writer.table == COUNTERS {
+            self.sim.check_shard(slice, record);
+        } else if let Err(fault) = self.sim.history.stamped(writer.number, stamp, timestamp.0) {
             self.sim.fail(fault);
         }
     }

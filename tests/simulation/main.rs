@@ -17,7 +17,7 @@
 //! quarter, tables take backdated writes (`backdated.rs`).
 //!
 //! In the seeds above a billion the ring changes as well (`operator.rs`): plans add and remove nodes, zones, a region and
-//! copies, or are aborted, and dead nodes are replaced or removed. `moves.rs` has their additional invariants.
+//! copies, or are aborted, and dead nodes are replaced or removed. `moves.rs` and `fences.rs` have their invariants.
 //!
 //! The invariants:
 //!
@@ -66,6 +66,7 @@ mod divergence;
 mod driving;
 mod event;
 mod faults;
+mod fences;
 mod fetching;
 mod floors;
 mod hints;

@@ -177,6 +177,7 @@ impl Sim {
     pub fn rebuilt(&mut self, node: usize, slice: Slice, placement: u64, told: &Told) {
         let (node, claimed) = (node_id(node), self.oracle.claimed.get(&slice).copied().unwrap_or_default());
         let replicas = self.holders(slice);
+        self.fences.on_copied(node, slice);
         // A lagging node may complete a copy for a move that was aborted.
         if !replicas.contains(&node) || self.oracle.entered.get(&(node, slice)).is_some_and(|since| *since > placement)
         {

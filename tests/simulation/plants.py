@@ -432,6 +432,14 @@ PLANTS = [
         "        WriteOp::start(self.requirement(")]),
     (126, "learners assign mutation IDs and count for levels", [(
         "src/requests/route.rs", "if phase == Phase::Learn {", "if phase == Phase::Learn && !crate::planted(126) {")]),
+    (129, "a replica continues its counter shard after copying the vnode again", [(
+        "src/requests/counters.rs",
+        "+ host.withdrawals((table.keyspace, vnode));",
+        "+ host.withdrawals((table.keyspace, vnode)) * u64::from(!crate::planted(129));")]),
+    (130, "a replica acknowledges a write although the placement has changed since its arrival", [(
+        "src/requests/admission.rs",
+        "self.state.ring().placement(vnode) > placement",
+        "!crate::planted(130) && self.state.ring().placement(vnode) > placement")]),
     (132, "a source does not flush before its snapshot", [(
         "src/store/stream.rs", "self.flush_table(table)?;", "if !crate::planted(132) { self.flush_table(table)?; }")]),
     (133, "a vnode enters Joint before its learners are filled", [(

@@ -90,6 +90,9 @@ impl Node {
             Work::Sync => Ok(PeerWork::Sync),
             Work::Forward(request) => Ok(PeerWork::Forward(request, 0)),
         };
+        if let Ok(PeerWork::Write(record, _)) = &work {
+            sim.on_write_arrived(self.at, peer, placement, record);
+        }
         let request = PeerRequest { peer, placement, deadline: Instant(sim.now_us + timeout_us), work: work.unwrap() };
         self.coordinate(sim, |coordinator| coordinator.serve([request]));
     }

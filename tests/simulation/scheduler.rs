@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use super::audit::Suspensions;
 use super::backdated::Backdating;
 use super::event::{Answer, Event};
+use super::fences::Fences;
 use super::history::{History, Outcome};
 use super::metadata::MetadataLog;
 use super::network::Network;
@@ -29,6 +30,7 @@ pub struct Sim {
     pub shape: Shape,
     /// The outcome of each counter increment.
     pub increments: Vec<Outcome>,
+    pub fences: Fences,
     pub metadata: MetadataLog,
     pub backdating: Backdating,
     pub suspensions: Suspensions,
@@ -59,6 +61,7 @@ impl Sim {
             network,
             history,
             increments: Vec::new(),
+            fences: Fences::default(),
             metadata: MetadataLog::new(&shape.state),
             backdating: Backdating::default(),
             suspensions: Suspensions::new(),
