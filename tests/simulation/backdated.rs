@@ -15,7 +15,7 @@ use trefoil::model::{Stamp, TableId};
 use trefoil::received::exchange::Exchange;
 
 use super::audit::Audit;
-use super::cluster::{Cluster, TURMOIL_US};
+use super::cluster::Cluster;
 use super::event::{Event, Read, ReadTarget};
 use super::faults::Fault;
 use super::history::{Change, Kind};
@@ -93,7 +93,7 @@ impl Sim {
 
     /// A merge gives rows to `node`. Its disk may be rolled back to before them, so soon that the handshake misses it.
     pub fn aim_rollback(&mut self, node: usize) {
-        if self.shape.is_losing && self.now_us + ROLLBACK_US_MAX < TURMOIL_US && self.random.one_in(2) {
+        if self.shape.is_losing && self.now_us + ROLLBACK_US_MAX < self.shape.turmoil_us && self.random.one_in(2) {
             let after_us = self.delay(20_000, ROLLBACK_US_MAX);
             self.count("rollbacks aimed at merges");
             self.after(0, Event::Fault(Fault::SetBack(node, after_us)));
@@ -134,7 +134,7 @@ impl Cluster {
         }
         let late = sim.random.below(nodes) as usize;
         if sim.random.one_in(2) {
-            self.nodes[late].deaf_until_us = TURMOIL_US.min(sim.now_us + sim.delay(1_000_000, 20_000_000));
+            self.nodes[late].deaf_until_us = sim.shape.turmoil_us.min(sim.now_us + sim.delay(1_000_000, 20_000_000));
         }
         for node in [late, late, sim.random.below(nodes) as usize, sim.random.below(nodes) as usize] {
             let most_us = *sim.random.pick(&[10_000_000, 60_000_000]);
@@ -142,7 +142,7 @@ impl Cluster {
             sim.after(delay, Event::Purge { node, table });
         }
         let delay = sim.delay(8_000_000, 45_000_000);
-        if sim.now_us + delay < TURMOIL_US {
+        if sim.now_us + delay < sim.shape.turmoil_us {
             sim.after(delay, Event::Burst);
         }
     }

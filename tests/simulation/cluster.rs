@@ -17,9 +17,7 @@ use super::schema::{COUNTERS, PARTITIONS};
 use super::shape::{Shape, is_moving, node_id};
 use super::workload::Workload;
 
-/// How long clients ask and things go wrong.
-pub const TURMOIL_US: u64 = 9 * 60 * 1_000_000;
-/// How long afterwards replicas may take to become equal.
+/// How long after the last fault replicas may take to become equal.
 pub const SETTLING_US: u64 = 60 * 1_000_000;
 /// So far before the end of all trouble lies, at most, what replicas then know to have in common: what a node promises lies
 /// a minute behind its clock, and its clock a little behind the others.
@@ -77,11 +75,11 @@ impl Cluster {
         }
         self.sim.after(1_000_000, Event::Increment);
         for _ in 0..3 {
-            let delay = self.sim.delay(0, TURMOIL_US);
+            let delay = self.sim.delay(0, self.sim.shape.turmoil_us);
             self.sim.after(delay, Event::AddColumn);
         }
         self.plan_fault();
-        self.sim.at(TURMOIL_US, Event::Calm);
+        self.sim.at(self.sim.shape.turmoil_us, Event::Calm);
         if self.sim.shape.is_backdating {
             self.begin_backdating();
         }
@@ -91,7 +89,7 @@ impl Cluster {
         }
         // A node that dies just before the calm is declared within 20 seconds.
         let end = if self.sim.shape.is_moving { Event::AwaitRest } else { Event::Inspect };
-        self.sim.at(TURMOIL_US + self.sim.shape.settling_us(), end);
+        self.sim.at(self.sim.shape.turmoil_us + self.sim.shape.settling_us(), end);
         while self.sim.failure.is_none()
             && let Some(event) = self.sim.next()
         {
@@ -142,13 +140,13 @@ impl Cluster {
             Event::Answer { call, answer } => self.workload.on_answer(sim, call, answer),
             Event::GiveUp { call } => self.workload.give_up(sim, call),
             Event::Want { client } => self.workload.want(sim, client),
-            Event::Trouble if sim.now_us < TURMOIL_US => {
+            Event::Trouble if sim.now_us < sim.shape.turmoil_us => {
                 let fault = self.draw_fault();
                 self.on_fault(fault);
                 self.plan_fault();
             }
-            Event::Fault(fault) if sim.now_us < TURMOIL_US => self.on_fault(fault),
-            Event::PutBack { node } if sim.now_us < TURMOIL_US => self.put_back(node),
+            Event::Fault(fault) if sim.now_us < sim.shape.turmoil_us => self.on_fault(fault),
+            Event::PutBack { node } if sim.now_us < sim.shape.turmoil_us => self.put_back(node),
             Event::Trouble | Event::Fault(_) | Event::PutBack { .. } => {}
             Event::Calm => {
                 sim.note(|| "CALM".to_owned());
@@ -229,7 +227,7 @@ impl Cluster {
 
     /// All replicas know that they have everything that was written before nothing went wrong any more.
     fn inspect_knowledge(&mut self) {
-        let known = Stamp(EPOCH_US + TURMOIL_US as i64 - KNOWN_BEHIND_US);
+        let known = Stamp(EPOCH_US + self.sim.shape.turmoil_us as i64 - KNOWN_BEHIND_US);
         for node in &self.nodes {
             let Some(process) = &node.process else { continue };
             for slice in self.sim.shape.schema.slices() {

@@ -7,7 +7,7 @@ use trefoil::metadata::{Entry, Voters};
 use trefoil::model::{Instant, NodeId, Stamp};
 use trefoil::topology::{Driver, Limits, Observation, Observations};
 
-use super::cluster::{Cluster, TURMOIL_US};
+use super::cluster::Cluster;
 use super::event::{Event, Message, Timer};
 use super::node::{Node, Process};
 use super::scheduler::{EPOCH_US, Sim};
@@ -34,7 +34,7 @@ impl Node {
     pub fn drive(&mut self, sim: &mut Sim) {
         self.timer(sim, STEP_US, Timer::Drive);
         let has_leader = sim.metadata.latest().ring().is_member(node_id(sim.operator.leader));
-        if !has_leader || (sim.now_us < TURMOIL_US && sim.random.one_in(500)) {
+        if !has_leader || (sim.now_us < sim.shape.turmoil_us && sim.random.one_in(500)) {
             sim.operator.leader = self.at;
         }
         if sim.operator.leader != self.at || !Driver::has_work(&self.state) {
@@ -49,7 +49,7 @@ impl Node {
         let step = driver.step(&state, &std::mem::take(observations), &limits, sim.now_us / 1_000);
         sim.operator.waiting = step.waiting;
         for entry in step.entries {
-            let is_late = sim.now_us < TURMOIL_US && sim.random.one_in(10);
+            let is_late = sim.now_us < sim.shape.turmoil_us && sim.random.one_in(10);
             let delay = sim.delay(500, if is_late { 20_000_000 } else { 20_000 });
             sim.after(delay, Event::Propose(Box::new(entry)));
         }

@@ -8,7 +8,7 @@ use trefoil::model::{NodeId, Stamp};
 use trefoil::vfs::faulty::FaultyVfs;
 use trefoil::vfs::memory::MemoryVfs;
 
-use super::cluster::{Cluster, TURMOIL_US};
+use super::cluster::Cluster;
 use super::event::Event;
 use super::node::Node;
 use super::random::Random;
@@ -171,7 +171,9 @@ impl Cluster {
                 self.sim.after(for_us, Event::Fault(Fault::Return(node)));
             }
             Fault::Hang(node, for_us) => self.hang(node, for_us),
-            Fault::Deaf(node, for_us) => self.nodes[node].deaf_until_us = TURMOIL_US.min(self.sim.now_us + for_us),
+            Fault::Deaf(node, for_us) => {
+                self.nodes[node].deaf_until_us = self.sim.shape.turmoil_us.min(self.sim.now_us + for_us)
+            }
             Fault::Damage(node) => {
                 if self.sim.damaged.is_none() && self.nodes[node].damage_file(&mut self.sim) {
                     self.sim.damaged = Some(node);

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use super::cluster::{Cluster, TURMOIL_US};
+use super::cluster::Cluster;
 use super::event::{Answer, Event};
 use super::history::Outcome;
 use super::scheduler::Sim;
@@ -37,7 +37,7 @@ impl Cluster {
             }
         }
         let delay = sim.delay(1_000, 6_000_000);
-        if sim.now_us + delay < TURMOIL_US {
+        if sim.now_us + delay < sim.shape.turmoil_us {
             sim.after(delay, Event::Increment);
         }
     }

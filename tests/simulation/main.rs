@@ -18,6 +18,7 @@
 //!
 //! In the seeds above a billion the ring changes as well (`operator.rs`): plans add and remove nodes, zones, a region and
 //! copies, or are aborted, and dead nodes are replaced or removed. `moves.rs` and `fences.rs` have their invariants.
+//! Nine in ten of these seeds have two minutes of faults instead of nine.
 //!
 //! The invariants:
 //!
@@ -152,7 +153,7 @@ const REACHED: &[&str] = &[
 ];
 
 /// Seeds with a changing ring in the ordinary suite.
-const MOVING_SEEDS: u64 = 30;
+const MOVING_SEEDS: u64 = 80;
 
 /// What these must have met.
 const REACHED_BY_MOVES: &[&str] = &[
@@ -195,7 +196,7 @@ fn seeds() {
 #[test]
 fn changing_ring() {
     let Range { start, end } = soak::seeds(MOVING_SEEDS);
-    let rare = REACHED_BY_MANY_MOVES.iter().filter(|_| end - start >= 10 * MOVING_SEEDS);
+    let rare = REACHED_BY_MANY_MOVES.iter().filter(|_| end - start >= 5 * MOVING_SEEDS);
     run(MOVING_FROM + start..MOVING_FROM + end, REACHED_BY_MOVES.iter().chain(rare));
 }
 

@@ -18,7 +18,7 @@ use trefoil::ring::Phase;
 use trefoil::sstable::{BlockCache, Sstable};
 use trefoil::topology::Driver;
 
-use super::cluster::{Cluster, TURMOIL_US};
+use super::cluster::Cluster;
 use super::copies::{Demand, holders, sets};
 use super::event::Event;
 use super::floors::Step;
@@ -139,7 +139,7 @@ impl Cluster {
         let (sim, state) = (&self.sim, self.sim.metadata.latest());
         if !Driver::has_work(state) {
             self.sim.after(self.sim.shape.settling_us(), Event::Inspect);
-        } else if sim.now_us < TURMOIL_US + FINISHING_US {
+        } else if sim.now_us < sim.shape.turmoil_us + FINISHING_US {
             self.sim.after(5_000_000, Event::AwaitRest);
         } else {
             let phases: Vec<Phase> = state.ring().vnodes().map(|vnode| state.ring().phase(vnode)).collect();

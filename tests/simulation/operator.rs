@@ -9,7 +9,7 @@ use trefoil::ring::{Node, Phase, Zone};
 use trefoil::topology::{Goal, Limits, Observations, Waiting, plan};
 use uuid::Uuid;
 
-use super::cluster::{Cluster, TURMOIL_US};
+use super::cluster::Cluster;
 use super::copies::holders;
 use super::event::Event;
 use super::faults::Fault;
@@ -48,10 +48,10 @@ impl Cluster {
         let sim = &mut self.sim;
         match operation {
             Operation::Declare(node, until_us) => self.declare(node, until_us),
-            _ if sim.now_us >= TURMOIL_US => {}
+            _ if sim.now_us >= sim.shape.turmoil_us => {}
             Operation::Abort => sim.abort_plan(),
             Operation::Any => {
-                let delay = sim.delay(1_000_000, 30_000_000);
+                let delay = sim.delay(1_000_000, (sim.shape.turmoil_us / 8).min(30_000_000));
                 sim.after(delay, Event::Operate(Operation::Any));
                 match sim.random.below(12) {
                     _ if sim.operator.is_declaring => {}

@@ -10,7 +10,6 @@ use trefoil::received::Slice;
 use trefoil::repair::audit::{Action, Audit, Call, Input, Local, Serving, Sessions, Standing};
 use trefoil::repair::outcome::{AuditOutcome, AuditTask, Unproven};
 
-use super::cluster::TURMOIL_US;
 use super::event::{Message, Timer};
 use super::log::{Job, Ticket};
 use super::node::Node;
@@ -23,8 +22,8 @@ const PAUSE_MAX_US: u64 = 150_000_000;
 /// Timeouts are shortened by this factor, as a run lasts ten minutes.
 const TIMEOUT_DIVISOR: u64 = 8;
 
-/// By then the replicas are equal, and a last audit starts.
-const SETTLED_US: u64 = TURMOIL_US + 55_000_000;
+/// This long after the last fault the replicas are equal, and a last audit starts.
+const SETTLED_US: u64 = 55_000_000;
 
 #[derive(Default)]
 pub struct Auditor {
@@ -52,9 +51,13 @@ enum Work {
 
 impl Node {
     pub fn schedule_audit(&mut self, sim: &mut Sim) {
-        if self.state.level() >= Level::TWO && sim.now_us < SETTLED_US {
+        if self.state.level() >= Level::TWO && sim.now_us < sim.shape.turmoil_us + SETTLED_US {
             let at_us = sim.now_us + sim.delay(0, PAUSE_MAX_US);
-            self.timer(sim, if at_us < TURMOIL_US { at_us } else { SETTLED_US } - sim.now_us, Timer::StartAudit);
+            self.timer(
+                sim,
+                if at_us < sim.shape.turmoil_us { at_us } else { sim.shape.turmoil_us + SETTLED_US } - sim.now_us,
+                Timer::StartAudit,
+            );
         }
     }
 
@@ -157,7 +160,7 @@ impl Node {
             }
             Action::Throttle(_) | Action::Reply(_) => {
                 let most_us = *sim.random.pick(&[1_000, 1_000, 2_000_000]);
-                let delay = sim.delay(0, if sim.now_us < TURMOIL_US { most_us } else { 1_000 });
+                let delay = sim.delay(0, if sim.now_us < sim.shape.turmoil_us { most_us } else { 1_000 });
                 self.timer(sim, delay, Timer::AuditStep(task_id));
             }
         }
@@ -188,7 +191,7 @@ fn check(sim: &mut Sim, outcome: &AuditOutcome, started_us: u64) {
         if finding.unproven == Some(Unproven::MaybeDeleted) && !sim.shape.is_losing {
             sim.fail(format!("an audit finds old data on a minority, although no disk has lost any: {finding:?}"));
         }
-        if finding.differing > 0 && started_us >= SETTLED_US {
+        if finding.differing > 0 && started_us >= sim.shape.turmoil_us + SETTLED_US {
             sim.fail(format!("an audit finds a difference after the replicas have settled: {finding:?}"));
         }
     }

@@ -12,7 +12,6 @@ use trefoil::requests::admission::{Closed, Judgement};
 use trefoil::store::Store;
 use trefoil::topology::Duties;
 
-use super::cluster::TURMOIL_US;
 use super::copies::holders;
 use super::event::{Message, Timer};
 use super::node::{Node, Process};
@@ -59,7 +58,7 @@ impl Node {
             }
         }
         self.fetch(sim);
-        let is_held_up = sim.now_us < TURMOIL_US && sim.random.one_in(20);
+        let is_held_up = sim.now_us < sim.shape.turmoil_us && sim.random.one_in(20);
         let delay = if is_held_up { sim.delay(REPORT_US, sim.shape.report_us + 1) } else { REPORT_US };
         self.timer(sim, delay, Timer::Report);
     }

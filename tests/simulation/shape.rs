@@ -18,6 +18,12 @@ pub const REGIONS: [&str; 2] = ["ada", "bea"];
 /// In the seeds above this number, the ring changes.
 pub const MOVING_FROM: u64 = 1_000_000_000;
 
+/// How long clients send requests and faults occur, in microseconds.
+const TURMOIL_US: u64 = 9 * 60 * 1_000_000;
+
+/// The same in nine of ten runs with a changing ring. These have twice the nodes, and need minutes to come to rest.
+const SHORT_TURMOIL_US: u64 = 2 * 60 * 1_000_000;
+
 /// How soon what is past is settled, in microseconds. Whatever comes late comes beyond these bounds where they are short.
 #[derive(Debug, Clone, Copy)]
 pub struct Settling {
@@ -82,6 +88,8 @@ pub struct Shape {
     pub is_moving: bool,
     /// How many vnodes a node learns at a time.
     pub learning_max: usize,
+    /// How long clients send requests and faults occur.
+    pub turmoil_us: u64,
 }
 
 impl Shape {
@@ -106,8 +114,9 @@ impl Shape {
             }
         }
         let schema = Schema::create(&mut state, REGIONS[0], timestamps);
+        let is_short = is_moving && !random.one_in(10);
         // Otherwise few suspensions or moves would end within a run.
-        let usual = if is_backdating || (is_moving && random.one_in(2)) { HASTY } else { USUAL };
+        let usual = if is_backdating || is_short || (is_moving && random.one_in(2)) { HASTY } else { USUAL };
         Shape {
             state: Arc::new(state),
             schema,
@@ -130,6 +139,7 @@ impl Shape {
             is_losing: random.one_in(if is_moving { 2 } else { 3 }),
             is_backdating,
             is_moving,
+            turmoil_us: if is_short { SHORT_TURMOIL_US } else { TURMOIL_US },
             learning_max: if is_moving { *random.pick(&[1, 64, 64]) } else { 64 },
         }
     }

@@ -14,7 +14,6 @@ use trefoil::repair::stream::{
 use trefoil::store::Adoption;
 use uuid::Uuid;
 
-use super::cluster::TURMOIL_US;
 use super::event::{Message, Timer};
 use super::log::{Job, Ticket};
 use super::node::{Node, Process};
@@ -120,7 +119,7 @@ impl Node {
 
     /// Some calls wait while the log's sync hangs, so that records are ready to be inserted in the midst of them.
     pub fn on_stream_call(&mut self, sim: &mut Sim, from: usize, id: u64, body: Bytes) {
-        let is_held = sim.now_us < TURMOIL_US && !sim.shape.is_faultless() && sim.random.one_in(3);
+        let is_held = sim.now_us < sim.shape.turmoil_us && !sim.shape.is_faultless() && sim.random.one_in(3);
         let (number, delay) = (self.question(), sim.delay(100, if is_held { 1_500_000 } else { 1_000 }));
         let Process { streaming, log, .. } = self.running();
         if is_held {
