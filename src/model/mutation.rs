@@ -62,7 +62,7 @@ pub struct MutationBuilder {
     table: TableId,
     key: PartitionKey,
     deletion: Option<Deletion>,
-    static_row: Option<Row>,
+    static_rows: Vec<((), Row)>,
     rows: Vec<(ClusteringKey, Row)>,
     ranges: Ranges,
 }
@@ -70,7 +70,7 @@ pub struct MutationBuilder {
 impl MutationBuilder {
     /// Begins a write to a partition.
     pub fn new(table: TableId, key: PartitionKey) -> MutationBuilder {
-        MutationBuilder { table, key, deletion: None, static_row: None, rows: Vec::new(), ranges: Ranges::new() }
+        MutationBuilder { table, key, deletion: None, static_rows: Vec::new(), rows: Vec::new(), ranges: Ranges::new() }
     }
 
     /// Changes a row: its cells, its marker, its deletion. A row that holds nothing changes nothing.
@@ -84,10 +84,7 @@ impl MutationBuilder {
     pub fn add_static(&mut self, row: Row) {
         debug_assert!(row.marker.is_none() && row.deletion.is_none(), "a static row has cells only");
         if !row.is_empty() {
-            self.static_row = Some(match self.static_row.take() {
-                Some(earlier) => merge_rows(earlier, row),
-                None => row,
-            });
+            self.static_rows.push(((), row));
         }
     }
 
@@ -104,20 +101,15 @@ impl MutationBuilder {
     /// The mutation: rows sorted and merged, what its own deletions cover left out.
     pub fn finish(mut self) -> Mutation {
         self.rows.sort_by(|(a, _), (b, _)| a.cmp(b));
-        let mut rows: Vec<(ClusteringKey, Row)> = Vec::with_capacity(self.rows.len());
-        for (key, row) in self.rows {
-            match rows.last_mut() {
-                Some((last, earlier)) if *last == key => *earlier = merge_rows(std::mem::take(earlier), row),
-                _ => rows.push((key, row)),
-            }
-        }
+        merge_equal_keys(&mut self.rows);
+        merge_equal_keys(&mut self.static_rows);
         let partition = self.deletion;
         let under = |row: Row, deletion: Option<Deletion>| match deletion {
             Some(deletion) => shadow_row(row, deletion),
             None => Some(row),
         };
         let ranges = &self.ranges;
-        let rows = rows.into_iter().filter_map(|(key, row)| {
+        let rows = self.rows.into_iter().filter_map(|(key, row)| {
             let covering = merge_deletions(partition, ranges.in_force_at(key.bytes()));
             under(row, covering).map(|row| (key, row))
         });
@@ -126,10 +118,25 @@ impl MutationBuilder {
             table: self.table,
             key: self.key,
             deletion: partition,
-            static_row: self.static_row.and_then(|row| under(row, partition)),
+            static_row: self.static_rows.pop().and_then(|(_, row)| under(row, partition)),
             rows: rows.collect(),
             ranges: ranges.deletions().filter(uncovered).collect(),
         }
+    }
+}
+
+/// Merges adjacent rows with equal keys. Merging in pairs takes O(n log n) for n changes to one collection; merging each
+/// into the first would be quadratic.
+fn merge_equal_keys<K: PartialEq>(rows: &mut Vec<(K, Row)>) {
+    while rows.windows(2).any(|pair| pair[0].0 == pair[1].0) {
+        let mut has_merged = false;
+        rows.dedup_by(|later, earlier| {
+            has_merged = !has_merged && later.0 == earlier.0;
+            if has_merged {
+                earlier.1 = merge_rows(std::mem::take(&mut earlier.1), std::mem::take(&mut later.1));
+            }
+            has_merged
+        });
     }
 }
 
