@@ -63,8 +63,8 @@ pub fn describe_with_types(keyspace: &str, table: &Table) -> String {
     types.collect::<String>() + &describe_table(keyspace, table)
 }
 
-/// Types behind those that they are made of.
-fn made_before_used(mut types: Vec<&UserType>) -> Vec<&UserType> {
+/// Orders types so that each follows the types that it uses.
+pub fn made_before_used(mut types: Vec<&UserType>) -> Vec<&UserType> {
     let mut ordered: Vec<&UserType> = Vec::with_capacity(types.len());
     while !types.is_empty() {
         let waiting: Vec<&str> = types.iter().map(|definition| definition.name.as_str()).collect();
@@ -162,7 +162,8 @@ fn options_of(table: &Table, clustering: &[(&Column, Order)]) -> Vec<String> {
     options
 }
 
-fn inert_option((option, value): (&String, &InertValue)) -> String {
+/// `name = value`
+pub fn inert_option((option, value): (&String, &InertValue)) -> String {
     let is_bare = |text: &str| text == "true" || text == "false" || number_length(text) == Some(text.len());
     let value = match value {
         InertValue::Scalar(text) if is_bare(text) => text.clone(),
@@ -172,7 +173,8 @@ fn inert_option((option, value): (&String, &InertValue)) -> String {
     format!("{} = {value}", name(option))
 }
 
-fn map(entries: &BTreeMap<String, String>) -> String {
+/// A map literal of strings.
+pub fn map(entries: &BTreeMap<String, String>) -> String {
     let entries = entries.iter().map(|(key, value)| format!("{}: {}", quoted(key), quoted(value)));
     format!("{{{}}}", entries.collect::<Vec<_>>().join(", "))
 }
@@ -198,15 +200,16 @@ pub(super) fn type_words(ty: &Type) -> String {
 }
 
 /// The name of a user-defined type: quoted also where it would be taken for a type of CQL.
-fn type_name(text: &str) -> String {
+pub fn type_name(text: &str) -> String {
     if is_type_word(text) { format!("\"{text}\"") } else { name(text) }
 }
 
 /// A name as it must be written to be read as itself.
-fn name(name: &str) -> String {
+pub fn name(name: &str) -> String {
     if is_plain_name(name) { name.to_owned() } else { format!("\"{}\"", name.replace('"', "\"\"")) }
 }
 
-fn quoted(text: &str) -> String {
+/// `text` as a string literal.
+pub fn quoted(text: &str) -> String {
     format!("'{}'", text.replace('\'', "''"))
 }

@@ -55,7 +55,7 @@ fn replication(parser: &mut Parser, is_alter: bool) -> Parsed<Replication> {
         }
         let factor = factor(parser)?;
         if factor == 0 && !is_alter && zero.is_none() {
-            zero = Some(place.error(format!(
+            zero = Some(place.option_error(format!(
                 "found replication factor 0 for '{key}', expected 1 or more; omit regions that hold no replicas"
             )));
         }
@@ -79,10 +79,10 @@ fn strategy(
     match (class_name(class).as_str(), datacenters.keys().next()) {
         ("networktopologystrategy", _) => Ok(Replication::Topology { default, datacenters }),
         ("simplestrategy", None) => Ok(Replication::Simple(default)),
-        ("simplestrategy", Some(key)) => Err(place.error(format!(
+        ("simplestrategy", Some(key)) => Err(place.option_error(format!(
             "SimpleStrategy takes only '{FACTOR}', not '{key}'; use NetworkTopologyStrategy to name datacenters"
         ))),
-        _ => Err(place.error(format!(
+        _ => Err(place.option_error(format!(
             "the replication strategy {class} is not supported; use NetworkTopologyStrategy or SimpleStrategy"
         ))),
     }
@@ -91,7 +91,7 @@ fn strategy(
 /// `3`, `'3'`, or ScyllaDB's list of racks with one replica each.
 fn factor(parser: &mut Parser) -> Parsed<u32> {
     if matches!(&parser.token().kind, Kind::Text(text) if text.contains('/')) {
-        return Err(parser.place().error("transient replication is not supported"));
+        return Err(parser.place().option_error("transient replication is not supported"));
     }
     if !parser.accept_symbol('[') {
         return parser.number("a replication factor");

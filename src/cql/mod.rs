@@ -25,10 +25,15 @@ mod table;
 mod types;
 
 pub use describe::{describe, describe_with_options, describe_with_types};
-pub use problem::{Place, Problem};
+pub use problem::{Place, Problem, ProblemKind};
 pub(crate) use script::PROBLEMS_MAX;
 pub use script::{Item, SCRIPT_MAX_BYTES, Script, Settings, parse};
 pub use statement::{Replication, Statement};
+
+/// The parts of [`describe()`] that other printers of CQL share.
+pub mod spelling {
+    pub use super::describe::{inert_option, made_before_used, map, name, quoted, type_name};
+}
 
 #[cfg(test)]
 mod tests;

@@ -6,7 +6,7 @@ use super::compaction;
 use super::lexer::Kind;
 use super::parser::Parser;
 use super::problem::{Parsed, Place};
-use crate::model::inert::{COMPACTION, check_table_option};
+use crate::model::inert::{COMPACTION, check_table_option, is_known};
 use crate::model::{Durability, InertOptions, InertValue, OptionChanges};
 
 pub(super) const COMPACT_STORAGE: &str = "COMPACT STORAGE is not supported; remove it";
@@ -21,7 +21,7 @@ pub(super) fn each_option(
         let place = parser.place();
         let name = parser.name("an option name")?;
         if !given.insert(name.clone()) {
-            parser.report(place.error(format!("the option {name} is given twice")));
+            parser.report(place.syntax_error(format!("the option {name} is given twice")));
         }
         option(parser, &name, place)?;
         if !parser.accept_word("and") {
@@ -77,7 +77,8 @@ pub(super) fn inert_option(
             parser.findings.inert.push(name.to_owned());
             inert.insert(name.to_owned(), value);
         }
-        Err(reason) => parser.report(place.error(reason)),
+        Err(reason) if is_known(name) => parser.report(place.option_error(reason)),
+        Err(reason) => parser.report(place.syntax_error(reason)),
     }
     Ok(())
 }
@@ -104,7 +105,7 @@ impl TableChanges {
                 let place = parser.place();
                 let words = map(parser)?;
                 if let Err(reason) = self.compaction(parser, words) {
-                    parser.report(place.error(reason));
+                    parser.report(place.option_error(reason));
                 }
             }
             _ => inert_option(parser, &mut self.inert, (name, place), check_table_option)?,

@@ -233,8 +233,8 @@ impl<'a> Parser<'a> {
     /// The next token is not what it should be.
     pub(super) fn unexpected(&self, expected: &str) -> Problem {
         match &self.token.kind {
-            Kind::Invalid(reason) => self.place().error(reason),
-            kind => self.place().error(format!("found {kind}, expected {expected}")),
+            Kind::Invalid(reason) => self.place().syntax_error(reason),
+            kind => self.place().syntax_error(format!("found {kind}, expected {expected}")),
         }
     }
 }

@@ -22,8 +22,8 @@ pub struct Place {
 impl Place {
     pub(super) const START: Place = Place { line: 1, column: 1 };
 
-    /// A problem at this position. Control characters in `message` are escaped.
-    pub(crate) fn error(self, message: impl AsRef<str>) -> Problem {
+    /// An invalid statement at this position. Control characters in `message` are escaped.
+    pub fn error(self, message: impl AsRef<str>) -> Problem {
         let mut chars = message.as_ref().chars();
         let mut message = String::new();
         for c in chars.by_ref().take(MESSAGE_MAX_CHARS) {
@@ -32,7 +32,15 @@ impl Place {
         if chars.next().is_some() {
             message += "...";
         }
-        Problem { place: self, message }
+        Problem { place: self, kind: ProblemKind::Invalid, message }
+    }
+
+    pub(super) fn syntax_error(self, message: impl AsRef<str>) -> Problem {
+        Problem { kind: ProblemKind::Syntax, ..self.error(message) }
+    }
+
+    pub(super) fn option_error(self, message: impl AsRef<str>) -> Problem {
+        Problem { kind: ProblemKind::Option, ..self.error(message) }
     }
 }
 
@@ -42,12 +50,25 @@ impl fmt::Display for Place {
     }
 }
 
+/// The classes of mistakes that have different error codes in Cassandra.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ProblemKind {
+    /// The text does not follow the grammar, or names an unknown option.
+    Syntax,
+    /// An option has an invalid value.
+    Option,
+    /// The statement is well-formed, but invalid or not supported.
+    Invalid,
+}
+
 /// A mistake in CQL text.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{place}: {message}")]
 pub struct Problem {
     /// Where it is.
     pub place: Place,
+    /// Its class.
+    pub kind: ProblemKind,
     /// What is wrong, in one line without control characters.
     pub message: String,
 }

@@ -8,7 +8,7 @@ use super::problem::{Parsed, Place, Problem};
 use super::statement::Statement;
 use super::{alter, index, keyspace, table, types};
 use crate::Result;
-use crate::model::{DdlStatement, DropIndex, DropKeyspace, DropTable, DropType, TruncateTable};
+use crate::model::{DdlStatement, DropIndex, DropKeyspace, DropTable, DropType, Timestamps, TruncateTable};
 
 /// Longest script, in bytes.
 pub const SCRIPT_MAX_BYTES: usize = 4 << 20;
@@ -58,6 +58,8 @@ pub struct Settings {
     pub keyspace: Option<String>,
     /// Whether every table is created with `timestamps = 'any'`.
     pub any_timestamps: bool,
+    /// The `timestamps` of a table that does not set the option.
+    pub default_timestamps: Timestamps,
     /// Whether column masks are dropped with a notice instead of refused.
     pub drop_masks: bool,
 }

@@ -165,7 +165,7 @@ fn named(parser: &mut Parser) -> Parsed<Named> {
 /// `[WITH ... AND ...]`: the options, and CLUSTERING ORDER BY.
 fn with(parser: &mut Parser) -> Parsed<(TableOptions, Orders)> {
     let (mut changes, mut orders) = (TableChanges::default(), Orders::new());
-    let (mut lateness_s, mut timestamps) = (None, Timestamps::Bounded);
+    let (mut lateness_s, mut timestamps) = (None, parser.settings.default_timestamps);
     if parser.accept_word("with") {
         each_option(parser, |parser, name, place| {
             match name {

@@ -128,6 +128,11 @@ pub(crate) fn check_keyspace_option(name: &str, value: &InertValue) -> Result<()
     check(KEYSPACE_OPTIONS, "replication", name, value)
 }
 
+/// Whether tables or keyspaces have an inert option of this name.
+pub(crate) fn is_known(name: &str) -> bool {
+    TABLE_OPTIONS.iter().chain(KEYSPACE_OPTIONS).any(|(known, _)| *known == name)
+}
+
 fn check(known: &[(&str, Shape)], effective: &str, name: &str, value: &InertValue) -> Result<(), String> {
     let Some((_, shape)) = known.iter().find(|(known, _)| *known == name) else {
         return Err(format!(

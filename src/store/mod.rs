@@ -28,7 +28,7 @@ use compacting::Compacting;
 pub use load::{Expected, Loader};
 use manifest::Manifest;
 use memory::Memory;
-pub use ownership::Marks;
+pub use ownership::{Marks, VnodeEstimate};
 pub use quarantine::QuarantinedFile;
 pub use refill::{Adoption, Refill};
 use scrub::Scrub;

@@ -17,7 +17,7 @@ use super::change::Change;
 use super::manifest::Manifest;
 use super::{Store, vnode_runs};
 use crate::Result;
-use crate::model::{KeyspaceId, Vnode};
+use crate::model::{KeyspaceId, TableId, Vnode};
 use crate::received::Slice;
 use crate::sstable::VnodeSpan;
 
@@ -52,6 +52,16 @@ impl Marks {
     pub fn acquired(&self, slice: Slice) -> Option<u64> {
         self.acquired.get(&slice).copied()
     }
+}
+
+/// The approximate amount of data that a table has in one vnode.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct VnodeEstimate {
+    /// A partition counts once for each file that has a part of it.
+    pub partitions: u64,
+    /// The size on disk.
+    pub bytes: u64,
 }
 
 impl Store {
@@ -109,21 +119,33 @@ impl Store {
 
     /// The approximate size in SSTables of each keyspace vnode that has data and is not foreign, in bytes.
     pub fn vnode_sizes(&self) -> BTreeMap<Slice, u64> {
-        let (marks, mut sizes) = (self.marks(), BTreeMap::<Slice, u64>::new());
-        for table in self.memory.tables.load().values() {
-            let keyspace = table.spec().keyspace;
-            for file in &table.view().files {
-                // Neighbouring vnodes share blocks, so the file's size is divided by rows.
-                let spans = &file.sstable.vnodes().spans;
-                let weight = |span: &VnodeSpan| u128::from(span.partitions) + u128::from(span.rows);
-                let total = spans.iter().map(weight).sum::<u128>().max(1);
-                for span in spans.iter().filter(|span| !marks.is_foreign((keyspace, span.vnode))) {
-                    let bytes = u128::from(file.meta.bytes).saturating_mul(weight(span)) / total;
-                    *sizes.entry((keyspace, span.vnode)).or_default() += bytes as u64;
-                }
+        let mut sizes = BTreeMap::<Slice, u64>::new();
+        for (id, table) in self.memory.tables.load().iter() {
+            for (vnode, estimate) in self.vnode_estimates(*id) {
+                *sizes.entry((table.spec().keyspace, vnode)).or_default() += estimate.bytes;
             }
         }
         sizes
+    }
+
+    /// The data in the SSTables of one table, for each vnode that has any and is not foreign.
+    pub fn vnode_estimates(&self, id: TableId) -> BTreeMap<Vnode, VnodeEstimate> {
+        let (marks, tables) = (self.marks(), self.memory.tables.load());
+        let mut estimates = BTreeMap::<Vnode, VnodeEstimate>::new();
+        let Some(table) = tables.get(&id) else { return estimates };
+        let keyspace = table.spec().keyspace;
+        for file in &table.view().files {
+            // Neighbouring vnodes share blocks, so the file's size is divided by rows.
+            let spans = &file.sstable.vnodes().spans;
+            let weight = |span: &VnodeSpan| u128::from(span.partitions) + u128::from(span.rows);
+            let total = spans.iter().map(weight).sum::<u128>().max(1);
+            for span in spans.iter().filter(|span| !marks.is_foreign((keyspace, span.vnode))) {
+                let estimate = estimates.entry(span.vnode).or_default();
+                estimate.bytes += (u128::from(file.meta.bytes).saturating_mul(weight(span)) / total) as u64;
+                estimate.partitions = estimate.partitions.saturating_add(span.partitions);
+            }
+        }
+        estimates
     }
 
     /// Shows the manifest's marks to reads and inserts.

@@ -186,7 +186,9 @@ async fn refuses_calls_for_others_and_addresses_from_strangers(cluster: &Cluster
     let mut stub = stub(cluster).await;
     assert_eq!(stub.call(good.clone()).await.unwrap().into_inner().node_id, 1);
     let (peer_address, client_address) = ("127.0.0.1:1".to_owned(), "127.0.0.1:2".to_owned());
-    let address = Some(trefoil_proto::v1::NodeAddress { node_id: 2, version: u64::MAX, peer_address, client_address });
+    let (version, cql_address) = (u64::MAX, None);
+    let address =
+        Some(trefoil_proto::v1::NodeAddress { node_id: 2, version, peer_address, client_address, cql_address });
     let good = CallRequest { address, ..good };
     for (request, expected) in [
         (CallRequest { kind: CallKind::RaftVote.into(), target_id: 3, ..good.clone() }, "meant for node 3"),

@@ -91,7 +91,7 @@ impl Admin {
         let Some((item, plan)) = alters.find_map(|item| Some((item, ring_plan(&item.statement)?))) else {
             return Ok(Vec::new());
         };
-        let preview = self.preview_goal(&plan.goal).await.map_err(|message| Problem { place: item.place, message })?;
+        let preview = self.preview_goal(&plan.goal).await.map_err(|message| item.place.error(message))?;
         let v1::RingPlan { vnodes, bytes, estimated_s, warnings, .. } = preview;
         let (verb, mib) = (if is_dry_run { "would move" } else { "moves" }, bytes.div_ceil(1 << 20));
         let cost =
@@ -181,6 +181,6 @@ fn new_id() -> TableId {
     TableId(Uuid::new_v4())
 }
 
-fn problem(Problem { place, message }: Problem) -> v1::CqlProblem {
+fn problem(Problem { place, message, .. }: Problem) -> v1::CqlProblem {
     v1::CqlProblem { line: place.line, column: place.column, message }
 }

@@ -110,12 +110,12 @@ impl Addresses {
 
 fn to_proto(addresses: &NodeAddresses) -> v1::NodeAddress {
     let NodeAddresses { node, version, peer_address, client_address } = addresses.clone();
-    v1::NodeAddress { node_id: node.0, version, peer_address, client_address }
+    v1::NodeAddress { node_id: node.0, version, peer_address, client_address, cql_address: None }
 }
 
 /// `None` for an announcement that nobody could dial.
 fn from_proto(message: v1::NodeAddress) -> Option<NodeAddresses> {
-    let v1::NodeAddress { node_id, version, peer_address, client_address } = message;
+    let v1::NodeAddress { node_id, version, peer_address, client_address, .. } = message;
     let is_valid = |text: &str| Address::parse(text).is_some_and(|address| !address.is_wildcard());
     let are_valid = is_valid(&peer_address) && is_valid(&client_address);
     are_valid.then_some(NodeAddresses { node: NodeId(node_id), version, peer_address, client_address })

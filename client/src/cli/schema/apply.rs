@@ -6,7 +6,7 @@ use std::io::Read;
 use clap::Args;
 use serde_json::json;
 use tonic::Code;
-use trefoil::cql::{Place, Problem, SCRIPT_MAX_BYTES, Script, Settings};
+use trefoil::cql::{Place, Problem, ProblemKind, SCRIPT_MAX_BYTES, Script, Settings};
 use trefoil::model::{DdlStatement, Timestamps};
 use trefoil_client::Client;
 use trefoil_proto::v1::{ApplySchemaRequest, ApplySchemaResponse};
@@ -137,7 +137,7 @@ impl Apply {
                 output::note(&format!("{file}: {problem}"));
                 continue;
             }
-            let Problem { place: Place { line, column }, message } = problem;
+            let Problem { place: Place { line, column }, message, .. } = problem;
             if let Err(error) = output::line(&json!({ "line": line, "column": column, "problem": message }).to_string())
             {
                 return error;
@@ -195,7 +195,7 @@ impl Apply {
             let title = item.statement.title();
             match item.statement.to_plain().filter(is_known) {
                 Some(plain) => statements.push((title, plain)),
-                None => problems.push(Problem { place: item.place, message: format!("this {title} {UPGRADE}") }),
+                None => problems.push(item.place.error(format!("this {title} {UPGRADE}"))),
             }
         }
         if !problems.is_empty() {
@@ -219,7 +219,10 @@ async fn all_problems(global: &Global, request: ApplySchemaRequest) -> Option<Ve
 
 fn problems(response: ApplySchemaResponse) -> Vec<Problem> {
     let problems = response.problems.into_iter();
-    problems.map(|it| Problem { place: Place { line: it.line, column: it.column }, message: it.message }).collect()
+    let kind = ProblemKind::Invalid;
+    problems
+        .map(|it| Problem { place: Place { line: it.line, column: it.column }, kind, message: it.message })
+        .collect()
 }
 
 fn warn_of(global: &Global, nodes_behind: &[u32]) {
