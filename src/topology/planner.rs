@@ -122,7 +122,7 @@ fn members(ring: &Ring, goal: &Goal, removed: &BTreeSet<NodeId>) -> Result<BTree
             }
             Some(_) => continue,
         };
-        return refuse(format!("node {id}"), explanation);
+        return refuse(format!("node {}", id.0), explanation);
     }
     if let Some(zone) = goal.remove_zones.iter().find(|zone| !ring.owners().contains_key(zone)) {
         return refuse(format!("zone {}", zone.to_string().escape_debug()), "no zone of this name holds data");
@@ -226,7 +226,7 @@ fn check_disks(proposal: &Proposal, observations: &Observations, limits: &Limits
                 change.bytes_in.div_ceil(1 << 20),
                 limits.disk_percent_max
             );
-            return Err(Refusal::new(Reason::TooMany, format!("node {id}"), explanation));
+            return Err(Refusal::new(Reason::TooMany, format!("node {}", id.0), explanation));
         }
     }
     Ok(())

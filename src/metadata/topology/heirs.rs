@@ -43,7 +43,7 @@ impl ClusterState {
 
     fn known_node(&self, id: NodeId) -> Result<Node, Refusal> {
         let unknown =
-            || Refusal::new(Reason::UnknownNode, format!("node {id}"), "no such node; see `trefoil node list`");
+            || Refusal::new(Reason::UnknownNode, format!("node {}", id.0), "no such node; see `trefoil node list`");
         self.ring.node(id).cloned().ok_or_else(unknown)
     }
 
@@ -56,7 +56,7 @@ impl ClusterState {
 
     pub(super) fn remove_node(&mut self, id: NodeId, spare: Option<NodeId>) -> Verdict {
         let node = self.known_node(id)?;
-        let (subject, is_owner) = (format!("node {id}"), self.is_listed_as_owner(id));
+        let (subject, is_owner) = (format!("node {}", id.0), self.is_listed_as_owner(id));
         if !self.ring.is_member(id) && !is_owner {
             return Ok(Applied::AlreadySo);
         }
@@ -95,15 +95,15 @@ impl ClusterState {
     fn check_spare(&self, dead: &Node, id: NodeId, is_owner: bool) -> Result<(), Refusal> {
         let spare = self.known_node(id)?;
         let explanation = if !is_owner {
-            format!("{} owns no vnodes, so there is nothing to take over; use `trefoil node remove`", dead.id)
+            format!("node {} owns no vnodes, so there is nothing to take over; use `trefoil node remove`", dead.id.0)
         } else if !self.ring.spares().any(|spare| spare.id == id) {
             "it is not a spare; join a node with an empty directory, and name that one".to_owned()
         } else if spare.zone != dead.zone {
-            format!("it is in zone {}, but {} is in {}; join a node in that zone", spare.zone, dead.id, dead.zone)
+            format!("it is in zone {}, but node {} is in {}; join a node there", spare.zone, dead.id.0, dead.zone)
         } else {
             return Ok(());
         };
-        Err(Refusal::new(Reason::BadMembers, format!("node {id}"), explanation))
+        Err(Refusal::new(Reason::BadMembers, format!("node {}", id.0), explanation))
     }
 
     /// The successor of `dead` in each vnode for which either side lists it: the spare; or else the vnode's owner on
@@ -137,7 +137,7 @@ impl ClusterState {
                         dead.zone,
                         if self.plan().is_some() { ", or abort the running plan" } else { "" }
                     );
-                    return Err(Refusal::new(Reason::BadMembers, format!("node {}", dead.id), explanation));
+                    return Err(Refusal::new(Reason::BadMembers, format!("node {}", dead.id.0), explanation));
                 }
             }
         }
@@ -205,12 +205,12 @@ impl ClusterState {
             NodeState::Down => "its vnodes have not been rebuilt elsewhere yet",
             _ => "it has not been declared down; use `trefoil node decommission` or `trefoil node remove`",
         };
-        Err(Refusal::new(Reason::InUse, format!("node {id}"), explanation))
+        Err(Refusal::new(Reason::InUse, format!("node {}", id.0), explanation))
     }
 
     pub(super) fn set_gone(&mut self, id: NodeId) -> Result<(), Refusal> {
         if self.is_or_becomes_voter(id) {
-            return Err(Refusal::new(Reason::InUse, format!("node {id}"), "it still votes in the metadata log"));
+            return Err(Refusal::new(Reason::InUse, format!("node {}", id.0), "it still votes in the metadata log"));
         }
         self.edit_ring(|layout| {
             layout.nodes.entry(id).and_modify(|node| node.state = NodeState::Gone);

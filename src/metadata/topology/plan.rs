@@ -61,7 +61,7 @@ impl ClusterState {
                 _ if owners.contains(id) && plan.retiring.contains(id) => "it cannot both retire and own vnodes",
                 _ => continue,
             };
-            return Err(Refusal::new(Reason::BadMembers, format!("node {id}"), explanation));
+            return Err(Refusal::new(Reason::BadMembers, format!("node {}", id.0), explanation));
         }
         let is_added =
             |name: &String| self.ring.zones_in(name) == 0 && target.owners.keys().any(|it| it.region == *name);
