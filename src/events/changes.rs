@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::{Event, Topic};
-use crate::metadata::{ClusterState, Plan, PlanOutcome, RepairJob, RepairState};
+use crate::metadata::{ClusterState, Epoch, Plan, PlanOutcome, RepairJob, RepairState};
 use crate::model::{NodeId, Stamp};
 use crate::ring::NodeState;
 
@@ -25,6 +25,14 @@ pub fn changes(before: &ClusterState, after: &ClusterState, at: Stamp) -> Vec<Ev
     let event =
         |((topic, text, cause), us): (Change, i64)| Event { epochs, ..Event::new(Stamp(us), topic, &text, &cause) };
     found.into_iter().zip(at.0..).map(event).collect()
+}
+
+/// The latest forced recovery, if `node` survived it. It happens offline, so no node sees it as a change.
+pub(super) fn forced_recovery(state: &ClusterState, node: NodeId, at: Stamp) -> Option<Event> {
+    let (end, survivors) = state.last_recovery().filter(|(_, survivors)| survivors.contains(&node))?;
+    let text = format!("a forced recovery declared all nodes lost except {}", list(survivors.iter().copied()));
+    let epochs = Some((end, Epoch { generation: state.epoch().generation, ..end }));
+    Some(Event { epochs, ..Event::new(at, Topic::Node, &text, "trefoild recover apply") })
 }
 
 fn metadata_log(before: &ClusterState, after: &ClusterState, found: &mut Vec<Change>) {

@@ -10,8 +10,8 @@ use bytes::Bytes;
 
 use crate::codec::frame::{Framed, put_frame, read_frame};
 use crate::codec::wire::{Wire, wire_enum, wire_struct};
-use crate::metadata::Epoch;
-use crate::model::Stamp;
+use crate::metadata::{ClusterState, Epoch};
+use crate::model::{NodeId, Stamp};
 use crate::{Corrupt, Result};
 
 pub use changes::changes;
@@ -121,6 +121,14 @@ impl Journal {
         all.sort_by_key(|event| event.at);
         all.drain(..all.len().saturating_sub(EVENTS_MAX));
         std::mem::replace(&mut self.0, all) != self.0
+    }
+
+    /// Adds the forced recovery that `node` has survived, unless the journal reaches into the generation that it began.
+    pub fn record_recovery(&mut self, state: &ClusterState, node: NodeId, at: Stamp) {
+        let mut known = self.0.iter().filter_map(|event| event.epochs);
+        if known.all(|(_, through)| through.generation < state.epoch().generation) {
+            self.merge(changes::forced_recovery(state, node, at));
+        }
     }
 
     /// The bytes of the file, and of a message between nodes.

@@ -51,6 +51,14 @@ pub struct ForcedRecovery {
     state: ClusterState,
 }
 
+impl ClusterState {
+    /// The last epoch that the latest forced recovery kept, and its survivors.
+    pub(crate) fn last_recovery(&self) -> Option<(Epoch, &BTreeSet<NodeId>)> {
+        let (generation, index) = self.recoveries.ends.last_key_value()?;
+        Some((Epoch { generation: *generation, index: *index }, &self.recoveries.survivors))
+    }
+}
+
 impl Survivor {
     /// The contents of a survivor file.
     pub fn encode(&self) -> Vec<u8> {
