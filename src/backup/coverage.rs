@@ -105,6 +105,11 @@ impl FromIterator<Holding> for Coverage {
 }
 
 impl Coverage {
+    /// Applies [`Holding::observe`] to every holding.
+    pub fn observe(&mut self, state: &ClusterState) {
+        self.0.values_mut().for_each(|holding| holding.observe(state));
+    }
+
     /// The holding of a node with a part.
     pub fn holding(&self, node: NodeId) -> Option<&Holding> {
         self.0.get(&node)

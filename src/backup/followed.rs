@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use uuid::Uuid;
 
+use super::coverage::Coverage;
 use super::manifest::{Manifest, Scope};
 use super::piece::PieceHead;
 use super::reach::KeyspaceReach;
@@ -58,18 +59,30 @@ impl FollowedBackup {
 
     /// The reach of a keyspace; `None` unless the backup has all of it, with every quorum.
     pub fn reach(&self, state: &ClusterState, keyspace: &Keyspace) -> Option<KeyspaceReach> {
+        self.covered_reach(state, keyspace, &Coverage::default())
+    }
+
+    fn covered_reach(&self, state: &ClusterState, keyspace: &Keyspace, coverage: &Coverage) -> Option<KeyspaceReach> {
         if !self.scope.covers(Scope::Keyspace(keyspace.id), state) {
             return None;
         }
         let closed = self.logs.iter().map(|(node, log)| (*node, log.closed)).collect();
-        Some(KeyspaceReach::of(state, keyspace, &closed)).filter(|reach| reach.through().is_some())
+        Some(KeyspaceReach::covered(state, keyspace, &closed, coverage)).filter(|reach| reach.through().is_some())
     }
 }
 
-/// The reach of every keyspace, from the first of `newest_first` that has all of it.
-pub fn restorable(newest_first: &[FollowedBackup], state: &ClusterState) -> Vec<KeyspaceReach> {
+/// The reach of every keyspace, from the first of `newest_first` that has all of it. In a backup that is listed in
+/// `coverage`, a node does not count for the vnodes that it received later.
+pub fn restorable(
+    newest_first: &[FollowedBackup],
+    coverage: &BTreeMap<Uuid, Coverage>,
+    state: &ClusterState,
+) -> Vec<KeyspaceReach> {
+    let unknown = Coverage::default();
     let of_keyspace = |keyspace: &Keyspace| {
-        let found = newest_first.iter().find_map(|backup| backup.reach(state, keyspace));
+        let found = newest_first
+            .iter()
+            .find_map(|it| it.covered_reach(state, keyspace, coverage.get(&it.backup).unwrap_or(&unknown)));
         found.unwrap_or_else(|| KeyspaceReach::of(state, keyspace, &BTreeMap::new()))
     };
     state.keyspaces().map(|keyspace| of_keyspace(keyspace)).collect()

@@ -126,7 +126,7 @@ impl World {
             (log[0].node, cursor)
         };
         let logs = self.logs.iter().map(follow).collect();
-        restorable(&[FollowedBackup { backup: Uuid::nil(), scope: Scope::All, logs }], &self.state)
+        restorable(&[FollowedBackup { backup: Uuid::nil(), scope: Scope::All, logs }], &Default::default(), &self.state)
     }
 
     /// As a restore to a given time checks it.

@@ -84,7 +84,7 @@ impl BackupContext {
             Ok(_) => self.archive.succeeded(WHAT),
             Err(error) => self.archive.failed(WHAT, error.to_string()),
         }
-        self.archive.set_restorable(restorable(&followed.backups, &state));
+        self.archive.set_restorable(restorable(&followed.backups, &Default::default(), &state));
         *self.followed.lock() = followed;
         matches!(outcome, Ok(false))
     }

@@ -9,7 +9,7 @@ use super::{
 /// Follows the logs to their ends, and returns the restorable time.
 fn follow(world: &World, repository: &Repository, followed: &mut Vec<FollowedBackup>) -> Stamp {
     while !world.runtime.block_on(repository.follow(followed, &state())).unwrap() {}
-    restorable(followed, &state())[0].through().unwrap()
+    restorable(followed, &Default::default(), &state())[0].through().unwrap()
 }
 
 #[test]
