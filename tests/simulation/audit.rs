@@ -36,6 +36,10 @@ pub enum Audit {
     Copied(Box<MergeTask>),
     /// This entry has taken effect.
     Merged(ReplicasMerged),
+    /// A slice has entered Joint.
+    Joint(received::Slice),
+    /// The move of a slice has ended.
+    Moved(received::Slice),
     /// A read during a suspension has seen these timestamps, by partition and row, and claims them for `replicas`.
     Answered {
         table: usize,
@@ -94,6 +98,8 @@ impl Cluster {
         match audit {
             Audit::Agreement => self.audit_agreement(),
             Audit::Copied(task) => self.note_clock_bounds(&task),
+            Audit::Joint(slice) => self.note_unmerged(slice),
+            Audit::Moved(slice) => self.audit_moved(slice),
             Audit::Merged(merged) => merged.vnodes.iter().for_each(|vnode| self.audit_merged(&merged, *vnode)),
             Audit::Answered { table, vnode, seen, replicas } => {
                 let (held, copies) = (
@@ -124,7 +130,7 @@ impl Cluster {
     }
 
     /// What the intact replicas of a vnode have, by node.
-    fn held(&self, table: usize, vnode: Vnode) -> Vec<(usize, Held)> {
+    pub fn held(&self, table: usize, vnode: Vnode) -> Vec<(usize, Held)> {
         self.nodes.iter().filter_map(|node| Some((node.at, node.held(&self.sim, table, vnode)?))).collect()
     }
 
@@ -205,6 +211,6 @@ impl Node {
     }
 }
 
-fn lacks(held: &Held, place: (u8, u8), timestamp: i64) -> bool {
+pub fn lacks(held: &Held, place: (u8, u8), timestamp: i64) -> bool {
     held.get(&place).is_none_or(|(newest, _)| *newest < timestamp)
 }

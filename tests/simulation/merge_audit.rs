@@ -8,10 +8,13 @@ use std::collections::BTreeMap;
 
 use trefoil::metadata::ReplicasMerged;
 use trefoil::model::{NodeId, Stamp, TableId, Vnode};
+use trefoil::received::Slice;
 use trefoil::received::exchange::Exchange;
 use trefoil::repair::{Found, MergeTask};
 
+use super::audit::{Held, lacks};
 use super::cluster::Cluster;
+use super::copies::sets;
 use super::scheduler::Sim;
 
 /// The latest merge of each vnode.
@@ -21,6 +24,8 @@ pub struct MergeAudit {
     clock_bounds: BTreeMap<(TableId, Vnode), Stamp>,
     /// The end of the suspension under which it was recorded.
     recorded: BTreeMap<(TableId, Vnode), Stamp>,
+    /// By slice in Joint: the suspended tables that each holder had when it entered, and the time.
+    unmerged: BTreeMap<Slice, (Vec<(usize, Held)>, u64)>,
 }
 
 /// The lowest purge watermark of all replicas, if all others have answered.
@@ -60,6 +65,39 @@ impl Sim {
 }
 
 impl Cluster {
+    /// A slice has entered Joint. Notes the unmerged data of the holders that do not purge it.
+    pub fn note_unmerged(&mut self, slice: Slice) {
+        let (state, mut unmerged) = (self.sim.metadata.latest(), Vec::new());
+        let [old, new] = sets(state, slice);
+        for (at, table) in self.sim.shape.schema.tables.iter().enumerate() {
+            let is_unmerged = state.suspended(table.id).is_some_and(|it| !it.merged.contains(&slice.1));
+            if table.keyspace == slice.0 && is_unmerged && old != new {
+                let count = state.suspension_count(table.id);
+                let held = self.held(at, slice.1).into_iter();
+                let kept = held.filter(|(node, _)| self.nodes[*node].state.suspension_count(table.id) == count);
+                unmerged.extend(kept.map(|(_, held)| (at, held)));
+            }
+        }
+        self.sim.backdating.audit.unmerged.insert(slice, (unmerged, self.sim.now_us));
+    }
+
+    /// A move has ended. Unless a disk was lost meanwhile, every new replica has all data that was noted.
+    pub fn audit_moved(&mut self, slice: Slice) {
+        let Some((unmerged, since_us)) = self.sim.backdating.audit.unmerged.remove(&slice) else { return };
+        if self.sim.damaged.is_some() || self.sim.history.losses_since(since_us) > 0 {
+            return;
+        }
+        for (table, before) in unmerged {
+            for (node, held) in self.held(table, slice.1) {
+                if let Some(lost) = before.iter().find(|(place, (newest, _))| lacks(&held, **place, *newest)) {
+                    self.sim.fail(format!(
+                        "{slice:?} has moved to n{node}, which lacks {lost:?} of suspended table {table}"
+                    ));
+                }
+            }
+        }
+    }
+
     /// The copying of a merge has ended.
     pub fn note_clock_bounds(&mut self, task: &MergeTask) {
         let replicas = self.sim.holders(task.slice());

@@ -18,6 +18,7 @@ use trefoil::ring::Phase;
 use trefoil::sstable::{BlockCache, Sstable};
 use trefoil::topology::Driver;
 
+use super::audit::Audit;
 use super::cluster::Cluster;
 use super::copies::{Demand, holders, sets};
 use super::event::Event;
@@ -48,6 +49,9 @@ impl Sim {
             for node in present.iter().filter(|node| !former.contains(node)) {
                 self.oracle.enter(*node, slice, placement);
             }
+            if self.shape.is_backdating && after.ring().phase(slice.1) == Phase::Joint {
+                self.after(0, Event::Audit(Audit::Joint(slice)));
+            }
             let step = match (before.ring().phase(slice.1), after.ring().phase(slice.1)) {
                 (Phase::Pending, Phase::Learn) => Step::Begin(self.shape.copies(&sets(&after, slice)[1])),
                 (Phase::Joint, _) if is_end => Step::End,
@@ -68,6 +72,9 @@ impl Sim {
                     self.count(if old.len() < new.len() { "copies added" } else { "copies removed" });
                 }
                 self.check_end(before, slice);
+                if self.shape.is_backdating {
+                    self.after(0, Event::Audit(Audit::Moved(slice)));
+                }
             }
             (Step::Abort, Phase::Joint) => self.count("moves aborted in Joint"),
             (Step::Abort, _) => self.count("moves aborted in Learn"),

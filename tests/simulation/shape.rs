@@ -160,7 +160,7 @@ impl Shape {
 
     /// Whether nothing goes wrong while the ring changes, so that no request at QUORUM may fail.
     pub fn is_faultless(&self) -> bool {
-        self.is_moving && self.calm_us.is_none()
+        self.is_moving && self.calm_us.is_none() && !self.is_backdating
     }
 }
 
