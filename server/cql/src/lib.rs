@@ -3,8 +3,11 @@
 //! Like the core, this crate does no I/O, never awaits and reads no clock. It is internal to `trefoild`, and its API may
 //! change in any release.
 
+pub mod ddl;
+pub mod describe;
 mod error;
 pub mod execution;
+pub mod roles;
 pub mod syntax;
 pub mod system;
 

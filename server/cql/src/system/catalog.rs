@@ -57,3 +57,8 @@ pub fn table(keyspace: &str, name: &str) -> Option<&'static SystemTable> {
     }
     TABLES.iter().find(|known| known.keyspace == keyspace && known.table.name == name)
 }
+
+/// The tables of a system keyspace, by ascending name.
+pub(super) fn tables_in(keyspace: &'static str) -> impl Iterator<Item = &'static Table> {
+    TABLES.iter().filter(move |known| known.keyspace == keyspace).map(|known| &*known.table)
+}

@@ -1,5 +1,70 @@
-//! The system tables that drivers and tools read.
+//! The system tables that drivers and tools read, and the events that tell drivers to read them again.
+//!
+//! Nothing here is stored. [`SystemTable::rows`] computes a table from the cluster state and from [`Facts`] that only
+//! the running node knows. A region is published as a datacenter and a zone as a rack.
 
+pub(crate) mod auth;
 mod catalog;
+mod changes;
+mod estimates;
+mod events;
+mod fields;
+mod nodes;
+pub(crate) mod options;
+mod schema;
+mod tokens;
+pub(crate) mod view;
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use trefoil::metadata::ClusterState;
+use trefoil::model::{NodeId, TableId, Vnode};
+use trefoil::store::VnodeEstimate;
+use uuid::Uuid;
+
+use crate::Result;
 
 pub use catalog::{SystemTable, is_keyspace, table};
+pub use changes::{ChangeKind, SchemaChange, SchemaObject, schema_changes, schema_version};
+pub use events::{RingEvent, RingWatcher};
+pub use nodes::{CQL_VERSION, Member};
+pub(crate) use tokens::ranges;
+pub use tokens::tokens;
+pub use view::Viewer;
+
+/// What a node contributes to its system tables.
+pub struct Facts<'a> {
+    /// The metadata in force.
+    pub state: &'a ClusterState,
+    /// The [`schema_version`] of `state`.
+    pub schema_version: Uuid,
+    /// This node.
+    pub own: NodeId,
+    /// The nodes that have a CQL port, including this one.
+    pub members: &'a [Member],
+    /// The client that asks.
+    pub viewer: &'a dyn Viewer,
+    /// This node's data of a table.
+    pub estimates: &'a dyn Fn(TableId) -> BTreeMap<Vnode, VnodeEstimate>,
+}
+
+impl SystemTable {
+    /// All rows in any order, each with one value for each column of [`SystemTable::table`].
+    pub fn rows(&self, facts: &Facts<'_>) -> Result<Vec<Vec<Option<Bytes>>>> {
+        let name = self.table.name.as_str();
+        let rows = match (self.keyspace, name) {
+            (catalog::SYSTEM, "local") => vec![nodes::local(facts)],
+            (catalog::SYSTEM, "peers") => nodes::peers(facts),
+            (catalog::SYSTEM, "peers_v2") => nodes::peers_v2(facts),
+            (catalog::SYSTEM, "size_estimates") => estimates::size_estimates(facts),
+            (catalog::SYSTEM, "table_estimates") => estimates::table_estimates(facts),
+            (catalog::SCHEMA, _) => schema::rows(name, facts),
+            (catalog::VIRTUAL_SCHEMA, _) => schema::virtual_rows(name),
+            (catalog::AUTH, "roles") => auth::roles(facts),
+            (catalog::AUTH, "role_permissions") => auth::role_permissions(facts),
+            _ => Vec::new(),
+        };
+        rows.iter().map(|row| fields::encode(&self.table, row)).collect()
+    }
+}

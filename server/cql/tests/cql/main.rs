@@ -1,2 +1,4 @@
 //! The language and the codec, tested in one process.
 #![allow(clippy::unwrap_used, reason = "tests")]
+
+mod system;

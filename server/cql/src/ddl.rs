@@ -1,0 +1,100 @@
+//! One schema statement as the CQL port reads and answers it. The core parses and plans it, and the server commits it.
+
+use trefoil::cql::{Item, ProblemKind, Replication, Script, Settings, Statement};
+use trefoil::ddl::Plan;
+use trefoil::metadata::{ClusterState, Reason, Refusal};
+use trefoil::model::{DdlStatement, Timestamps};
+
+use crate::system::{self, ChangeKind, SchemaChange, SchemaObject};
+use crate::{Error, ErrorKind, Result};
+
+/// Parses one statement, with `keyspace` in use. As in Cassandra, a new table accepts any timestamp by default.
+pub fn parse(text: &str, keyspace: Option<&str>) -> Result<Item> {
+    let mut settings = Settings::default();
+    (settings.keyspace, settings.default_timestamps) = (keyspace.map(str::to_owned), Timestamps::Any);
+    let Script { items, problems, .. } = Script::parse(text, &settings);
+    if let Some(problem) = problems.iter().min_by_key(|problem| problem.kind != ProblemKind::Syntax) {
+        let kind = match problem.kind {
+            ProblemKind::Syntax => ErrorKind::Syntax,
+            ProblemKind::Option => ErrorKind::Config,
+            ProblemKind::Invalid => ErrorKind::Invalid,
+        };
+        return Err(Error::new(kind, problem.to_string()));
+    }
+    let Ok([item]) = <[Item; 1]>::try_from(items) else {
+        return Err(Error::syntax("a request must contain exactly one statement"));
+    };
+    match item.statement.subject() {
+        (name, _) if system::is_keyspace(name) => {
+            Err(Error::unauthorized(format!("the keyspace {name} is computed by each node and cannot be changed")))
+        }
+        _ => Ok(item),
+    }
+}
+
+/// Cassandra's error for a statement that the metadata refuses.
+pub fn error(statement: &Statement, refusal: &Refusal) -> Error {
+    let (keyspace, table) = statement.subject();
+    let kind = match (refusal.reason, statement) {
+        (Reason::Exists, Statement::CreateKeyspace { .. } | Statement::Plain(DdlStatement::CreateTable(_))) => {
+            ErrorKind::AlreadyExists { keyspace: keyspace.to_owned(), table: table.to_owned() }
+        }
+        (_, Statement::CreateIndex { .. }) => ErrorKind::Invalid,
+        (Reason::BadCopies | Reason::UnknownRegion | Reason::BadOption, _) => ErrorKind::Config,
+        _ => ErrorKind::Invalid,
+    };
+    Error::new(kind, refusal.to_string())
+}
+
+/// The result of a statement that has changed the state `before`; `None` for TRUNCATE.
+pub fn change(statement: &Statement, before: &ClusterState) -> Option<SchemaChange> {
+    use ChangeKind::{Created, Dropped, Updated};
+    let (keyspace, name) = statement.subject();
+    let (table, ty) = (|| SchemaObject::Table(name.to_owned()), || SchemaObject::Type(name.to_owned()));
+    let (kind, object) = match statement {
+        Statement::CreateKeyspace { .. } => (Created, SchemaObject::Keyspace),
+        Statement::AlterKeyspace { .. } => (Updated, SchemaObject::Keyspace),
+        Statement::Plain(DdlStatement::DropKeyspace(_)) => (Dropped, SchemaObject::Keyspace),
+        Statement::Plain(DdlStatement::CreateTable(_)) => (Created, table()),
+        Statement::AlterTable { .. } | Statement::CreateIndex { .. } => (Updated, table()),
+        Statement::Plain(DdlStatement::DropTable(_)) => (Dropped, table()),
+        Statement::Plain(DdlStatement::CreateType(_)) => (Created, ty()),
+        Statement::AlterType { .. } => (Updated, ty()),
+        Statement::Plain(DdlStatement::DropType(_)) => (Dropped, ty()),
+        Statement::DropIndex(_) => {
+            let mut tables = before.keyspace_named(keyspace).into_iter().flat_map(|found| before.tables_in(found));
+            let indexed = tables.find(|table| table.options.indexes.iter().any(|index| index.name == name));
+            (Updated, indexed.map_or(SchemaObject::Keyspace, |table| SchemaObject::Table(table.name.clone())))
+        }
+        _ => return None,
+    };
+    Some(SchemaChange { kind, keyspace: keyspace.to_owned(), object })
+}
+
+/// The warnings about a statement that was carried out by `plan`, and left the state `after`.
+pub fn warnings(item: &Item, plan: &Plan, after: &ClusterState) -> Vec<String> {
+    let is_expected = match &item.statement {
+        Statement::CreateKeyspace { name, replication, .. }
+        | Statement::AlterKeyspace { name, replication: Some(replication), .. } => {
+            is_as_asked(after, name, replication)
+        }
+        _ => false,
+    };
+    let mut warnings: Vec<String> = plan.notice.iter().filter(|_| !is_expected).chain(&item.notices).cloned().collect();
+    if !item.inert.is_empty() {
+        warnings.push(format!("these options are stored but have no effect: {}", item.inert.join(", ")));
+    }
+    warnings
+}
+
+/// Whether the keyspace has more than one replica, and no factor was lowered.
+fn is_as_asked(state: &ClusterState, name: &str, asked: &Replication) -> bool {
+    let keyspace = state.keyspace_named(name).map(|keyspace| &**keyspace);
+    let (_, factors) = system::options::replication(state.ring(), keyspace);
+    let asked_in = |region: &String| match asked {
+        Replication::Exact(_) => None,
+        Replication::Simple(factor) => *factor,
+        Replication::Topology { default, datacenters } => datacenters.get(region).copied().or(*default),
+    };
+    factors.values().sum::<u32>() > 1 && factors.iter().all(|(region, factor)| asked_in(region) <= Some(*factor))
+}

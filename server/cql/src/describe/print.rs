@@ -1,0 +1,127 @@
+//! Prints schema objects in the layout of Cassandra's DESCRIBE.
+//!
+//! Run on the CQL port, the statements create the same schema again. Trefoil's own options appear only where they
+//! differ from that port's defaults, so that Cassandra accepts the rest. Options without effect appear only if set.
+
+use std::collections::BTreeMap;
+
+use trefoil::cql::spelling::{inert_option, map, name, quoted, type_name};
+use trefoil::metadata::ClusterState;
+use trefoil::model::{
+    Column, ColumnKind, Durability, Index, IndexKind, Order, Table, TableOptions, Timestamps, UserType,
+};
+
+use crate::system::options::{self, type_text};
+use crate::system::view::{KeyspaceView, Kind};
+
+/// Cassandra's default for `gc_grace_seconds`: ten days.
+const GC_GRACE_DEFAULT_S: u32 = 864_000;
+
+pub(super) fn keyspace(state: &ClusterState, view: &KeyspaceView<'_>) -> String {
+    let (keyspace, title) = (view.kind.user(), name(view.name));
+    if view.kind == Kind::Virtual {
+        return for_reference(&format!("KEYSPACE {title};"));
+    }
+    let (strategy, factors) = options::replication(state.ring(), keyspace);
+    let factors: String = factors.iter().map(|(region, factor)| format!(", {}: '{factor}'", quoted(region))).collect();
+    let mut text = format!("CREATE KEYSPACE {title} WITH replication = {{'class': '{strategy}'{factors}}}");
+    text += &format!("  AND durable_writes = {}", options::durable_writes(state, keyspace));
+    let inert = keyspace.and_then(|keyspace| state.keyspace_options(keyspace.id)).into_iter().flatten();
+    for option in inert.filter(|(option, _)| *option != "durable_writes") {
+        text += &format!(" AND {}", inert_option(option));
+    }
+    text + ";"
+}
+
+pub(super) fn user_type(definition: &UserType) -> String {
+    let fields = definition.fields.iter().map(|field| format!("    {} {}", name(&field.name), type_text(&field.ty)));
+    let fields = fields.collect::<Vec<_>>().join(",\n");
+    format!("CREATE TYPE {}.{} (\n{fields}\n);", name(&definition.keyspace), type_name(&definition.name))
+}
+
+pub(super) fn table(view: &KeyspaceView<'_>, table: &Table, internals: bool) -> String {
+    let mut options = Vec::from_iter(internals.then(|| format!("ID = {}", table.id)));
+    let orders = table.clustering().map(|(column, order)| match order {
+        Order::Ascending => format!("{} ASC", name(&column.name)),
+        Order::Descending => format!("{} DESC", name(&column.name)),
+    });
+    let orders = orders.collect::<Vec<_>>().join(", ");
+    options.extend((!orders.is_empty()).then(|| format!("CLUSTERING ORDER BY ({orders})")));
+    options.extend(table_options(&table.options, view.kind.user().is_some()));
+    let (title, columns) = (format!("{}.{}", name(view.name), name(&table.name)), columns(table).join(",\n    "));
+    let body = format!("TABLE {title} (\n    {columns}\n) WITH {};", options.join("\n    AND "));
+    if view.kind == Kind::Virtual { for_reference(&body) } else { format!("CREATE {body}") }
+}
+
+pub(super) fn index(keyspace: &str, table: &Table, index: &Index) -> String {
+    let head = format!("INDEX {} ON {}.{}", name(&index.name), name(keyspace), name(&table.name));
+    let target = options::index_target(table, index);
+    match index.kind {
+        IndexKind::Plain => format!("CREATE {head} ({target});"),
+        IndexKind::Local => format!("CREATE {head} (({}), {target});", names(table.partition_key()).join(", ")),
+        IndexKind::StorageAttached if index.options.is_empty() => {
+            format!("CREATE CUSTOM {head} ({target}) USING 'sai';")
+        }
+        IndexKind::StorageAttached => {
+            format!("CREATE CUSTOM {head} ({target}) USING 'sai' WITH OPTIONS = {};", map(&index.options))
+        }
+    }
+}
+
+fn for_reference(definition: &str) -> String {
+    format!("/*\nThis object is virtual and cannot be created with CQL.\nVIRTUAL {definition}\n*/")
+}
+
+fn names<'a>(columns: impl Iterator<Item = &'a Column>) -> Vec<String> {
+    columns.map(|column| name(&column.name)).collect()
+}
+
+/// The lines between the parentheses. After the key come the static and then the regular columns, each group by name
+/// with its unfrozen collections last.
+fn columns(table: &Table) -> Vec<String> {
+    let (partition, clustering) = (names(table.partition_key()), names(table.clustering().map(|(column, _)| column)));
+    let mut columns: Vec<&Column> = table.columns.iter().collect();
+    columns[partition.len() + clustering.len()..]
+        .sort_by_key(|column| (column.kind == ColumnKind::Regular, column.ty.is_complex(), column.name.as_str()));
+    let is_inline = partition.len() + clustering.len() == 1;
+    let line = |column: &Column| {
+        let suffix = match column.kind {
+            ColumnKind::PartitionKey if is_inline => " PRIMARY KEY",
+            ColumnKind::Static => " static",
+            _ => "",
+        };
+        format!("{} {}{suffix}", name(&column.name), type_text(&column.ty))
+    };
+    let mut lines: Vec<String> = columns.into_iter().map(line).collect();
+    if !is_inline {
+        let first = if partition.len() == 1 { partition } else { vec![format!("({})", partition.join(", "))] };
+        lines.push(format!("PRIMARY KEY ({})", [first, clustering].concat().join(", ")));
+    }
+    lines
+}
+
+/// By ascending name. A table that stores no data has only a comment.
+fn table_options(own: &TableOptions, stores_data: bool) -> Vec<String> {
+    let mut values = vec![("comment", quoted(&own.comment))];
+    if stores_data {
+        values.push(("compaction", map(&options::compaction(own))));
+        values.push(("default_time_to_live", own.default_ttl_s.to_string()));
+        values.extend((own.durability == Durability::Periodic).then(|| ("durability", quoted("periodic"))));
+        values.extend((own.timestamps == Timestamps::Bounded).then(|| ("timestamps", quoted("bounded"))));
+        values.extend((own.lateness_s != implied_lateness_s(own)).then(|| ("lateness", own.lateness_s.to_string())));
+    }
+    let mut options: BTreeMap<&str, String> =
+        own.inert.iter().map(|option| (option.0.as_str(), inert_option(option))).collect();
+    options.extend(values.into_iter().map(|(option, value)| (option, format!("{option} = {value}"))));
+    options.into_values().collect()
+}
+
+/// The lateness that the other options give a new table.
+fn implied_lateness_s(own: &TableOptions) -> u32 {
+    let least = TableOptions::default().lateness_s;
+    let grace = options::scalar(&own.inert, "gc_grace_seconds").and_then(|text| text.parse().ok());
+    match own.timestamps {
+        Timestamps::Bounded => least,
+        Timestamps::Any => least.max(grace.unwrap_or(GC_GRACE_DEFAULT_S)),
+    }
+}

@@ -1,0 +1,129 @@
+//! The schema version, and the differences between two schemas as drivers are told them.
+
+use std::collections::BTreeMap;
+
+use trefoil::codec::varint::put_bytes;
+use trefoil::cql::spelling;
+use trefoil::metadata::ClusterState;
+use trefoil::model::{Keyspace, Table, fingerprint};
+use uuid::{Builder, Uuid};
+
+use super::catalog::is_keyspace;
+use super::tokens::routing_factors;
+
+/// A SCHEMA_CHANGE: the result of a statement, or an event.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SchemaChange {
+    /// What happened.
+    pub kind: ChangeKind,
+    /// The keyspace of the object.
+    pub keyspace: String,
+    /// The object.
+    pub object: SchemaObject,
+}
+
+/// What happened to an object.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ChangeKind {
+    /// CREATED
+    Created,
+    /// UPDATED
+    Updated,
+    /// DROPPED
+    Dropped,
+}
+
+/// The object of a change. A change of an index is one of its table.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum SchemaObject {
+    /// The keyspace itself.
+    Keyspace,
+    /// A table, by name.
+    Table(String),
+    /// A user-defined type, by name.
+    Type(String),
+}
+
+/// A hash that is equal on all nodes of a cluster that have the same schema.
+pub fn schema_version(state: &ClusterState) -> Uuid {
+    let mut bytes = state.cluster().as_bytes().to_vec();
+    for keyspace in state.keyspaces() {
+        bytes.extend(keyspace.id.0.to_be_bytes());
+        put_bytes(&mut bytes, keyspace_options(state, keyspace).as_bytes());
+    }
+    for table in state.tables() {
+        bytes.extend(table.id.0.as_bytes());
+        bytes.extend(table.version.to_be_bytes());
+    }
+    for definition in state.types() {
+        put_bytes(&mut bytes, format!("{}.{}", definition.keyspace, definition.name).as_bytes());
+        for field in &definition.fields {
+            put_bytes(&mut bytes, format!("{} {}", field.name, field.ty).as_bytes());
+        }
+    }
+    Builder::from_custom_bytes(fingerprint(&bytes).to_be_bytes()).into_uuid()
+}
+
+/// The changes from `old` to `new`: keyspaces before their types, and those before their tables. The objects of a
+/// dropped keyspace are left out. TRUNCATE is no change.
+pub fn schema_changes(old: &ClusterState, new: &ClusterState) -> Vec<SchemaChange> {
+    let mut changes = Vec::new();
+    for (kind, name) in differences(keyspaces(old), keyspaces(new), |old, new| old == new) {
+        changes.push(SchemaChange { kind, keyspace: name.to_owned(), object: SchemaObject::Keyspace });
+    }
+    let types =
+        [old, new].map(|state| state.types().map(|it| ((it.keyspace.as_str(), it.name.as_str()), it)).collect());
+    let [old_types, new_types] = types;
+    for (kind, (keyspace, name)) in differences(old_types, new_types, |old, new| old == new) {
+        changes.push(SchemaChange { kind, keyspace: keyspace.to_owned(), object: SchemaObject::Type(name.to_owned()) });
+    }
+    for (kind, (keyspace, name)) in differences(tables(old), tables(new), |old, new| is_same_table(old, new)) {
+        changes.push(SchemaChange {
+            kind,
+            keyspace: keyspace.to_owned(),
+            object: SchemaObject::Table(name.to_owned()),
+        });
+    }
+    changes.retain(|change| {
+        !is_keyspace(&change.keyspace)
+            && (change.object == SchemaObject::Keyspace || new.keyspace_named(&change.keyspace).is_some())
+    });
+    changes
+}
+
+fn is_same_table(old: &Table, new: &Table) -> bool {
+    std::ptr::eq(old, new) || (old.columns == new.columns && old.options == new.options)
+}
+
+fn keyspaces(state: &ClusterState) -> BTreeMap<&str, String> {
+    state.keyspaces().map(|keyspace| (keyspace.name.as_str(), keyspace_options(state, keyspace))).collect()
+}
+
+fn tables(state: &ClusterState) -> BTreeMap<(&str, &str), &Table> {
+    let tables = state.keyspaces().flat_map(|keyspace| state.tables_in(keyspace).map(move |table| (keyspace, table)));
+    tables.map(|(keyspace, table)| ((keyspace.name.as_str(), table.name.as_str()), &**table)).collect()
+}
+
+/// The options as text. The factors also change with the ring, in a keyspace that has a replica in every zone.
+fn keyspace_options(state: &ClusterState, keyspace: &Keyspace) -> String {
+    let factors = routing_factors(state.ring(), keyspace).into_iter().map(|(region, n)| format!("{region} = {n}"));
+    let inert = state.keyspace_options(keyspace.id).into_iter().flatten().map(spelling::inert_option);
+    factors.chain(inert).collect::<Vec<_>>().join(", ")
+}
+
+fn differences<K: Ord, V>(
+    mut old: BTreeMap<K, V>,
+    new: BTreeMap<K, V>,
+    is_same: impl Fn(&V, &V) -> bool,
+) -> Vec<(ChangeKind, K)> {
+    let mut found = Vec::new();
+    for (key, value) in new {
+        match old.remove(&key) {
+            None => found.push((ChangeKind::Created, key)),
+            Some(before) if !is_same(&before, &value) => found.push((ChangeKind::Updated, key)),
+            Some(_) => {}
+        }
+    }
+    found.extend(old.into_keys().map(|key| (ChangeKind::Dropped, key)));
+    found
+}

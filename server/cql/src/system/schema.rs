@@ -1,0 +1,156 @@
+//! The tables of `system_schema` and `system_virtual_schema`.
+
+use bytes::Bytes;
+use trefoil::metadata::ClusterState;
+use trefoil::model::{ColumnKind, IndexKind, InertValue, Order, Table, Type, UserType, Value};
+
+use super::fields::{Fields, text, text_map, texts};
+use super::options::{self, is_true, scalar, type_text};
+use super::tokens::routing_factors;
+use super::view::{self, KeyspaceView, Kind};
+use super::{Facts, catalog};
+
+// Options without effect, each with the value that Cassandra shows if it is not set.
+const TEXTS: [(&str, Option<&str>); 4] = [
+    ("additional_write_policy", Some("99p")),
+    ("memtable", None),
+    ("read_repair", Some("BLOCKING")),
+    ("speculative_retry", Some("99p")),
+];
+const FRACTIONS: [(&str, f64); 4] = [
+    ("bloom_filter_fp_chance", 0.01),
+    ("crc_check_chance", 1.0),
+    ("dclocal_read_repair_chance", 0.0),
+    ("read_repair_chance", 0.0),
+];
+const COUNTS: [(&str, u32); 3] =
+    [("max_index_interval", 2_048), ("memtable_flush_period_in_ms", 0), ("min_index_interval", 128)];
+const FLAGS: [&str; 3] = ["allow_auto_snapshot", "cdc", "incremental_backups"];
+const MAPS: [(&str, [(&str, &str); 2]); 2] = [
+    ("caching", [("keys", "ALL"), ("rows_per_partition", "NONE")]),
+    ("compression", [("chunk_length_in_kb", "16"), ("class", "org.apache.cassandra.io.compress.LZ4Compressor")]),
+];
+
+/// The rows of a table of `system_schema`.
+pub(super) fn rows(name: &str, facts: &Facts<'_>) -> Vec<Fields> {
+    let of_keyspace = |view: KeyspaceView<'_>| match name {
+        "keyspaces" => named(&view, vec![keyspace(facts.state, &view)]),
+        "types" => named(&view, view.types.iter().map(|definition| user_type(definition)).collect()),
+        "tables" => of_tables(&view, |table| vec![table_options(table)]),
+        "columns" => of_tables(&view, columns),
+        "indexes" => of_tables(&view, indexes),
+        _ => Vec::new(),
+    };
+    let views = view::keyspaces(facts.state, facts.viewer).into_iter();
+    views.filter(|view| view.kind != Kind::Virtual).flat_map(of_keyspace).collect()
+}
+
+/// The rows of a table of `system_virtual_schema`, which describes only itself.
+pub(super) fn virtual_rows(name: &str) -> Vec<Fields> {
+    let view = view::system_keyspace(catalog::VIRTUAL_SCHEMA);
+    match name {
+        "keyspaces" => named(&view, vec![Fields::new()]),
+        "tables" => of_tables(&view, |table| vec![vec![("comment", text(&table.options.comment))]]),
+        _ => of_tables(&view, columns),
+    }
+}
+
+fn named(view: &KeyspaceView<'_>, mut rows: Vec<Fields>) -> Vec<Fields> {
+    rows.iter_mut().for_each(|row| row.push(("keyspace_name", text(view.name))));
+    rows
+}
+
+fn of_tables(view: &KeyspaceView<'_>, rows_of: impl Fn(&Table) -> Vec<Fields>) -> Vec<Fields> {
+    let mut rows = Vec::new();
+    for table in &view.tables {
+        for mut row in rows_of(table) {
+            row.push(("table_name", text(&table.name)));
+            rows.push(row);
+        }
+    }
+    named(view, rows)
+}
+
+fn keyspace(state: &ClusterState, view: &KeyspaceView<'_>) -> Fields {
+    let keyspace = view.kind.user();
+    let (strategy, _) = options::replication(state.ring(), keyspace);
+    let factors = keyspace.map(|keyspace| routing_factors(state.ring(), keyspace)).unwrap_or_default();
+    let mut replication: Vec<_> = factors.into_iter().map(|(region, factor)| (region, factor.to_string())).collect();
+    replication.push(("class".to_owned(), format!("org.apache.cassandra.locator.{strategy}")));
+    let durable_writes = Value::Boolean(options::durable_writes(state, keyspace));
+    vec![("durable_writes", durable_writes), ("replication", text_map(replication))]
+}
+
+fn user_type(definition: &UserType) -> Fields {
+    vec![
+        ("type_name", text(&definition.name)),
+        ("field_names", Value::List(texts(definition.fields.iter().map(|field| &field.name)))),
+        ("field_types", Value::List(texts(definition.fields.iter().map(|field| type_text(&field.ty))))),
+    ]
+}
+
+fn table_options(table: &Table) -> Fields {
+    let own = &table.options;
+    let stored = |name: &str| scalar(&own.inert, name);
+    let count = |name: &str, default: u32| int(stored(name).and_then(|text| text.parse().ok()).unwrap_or(default));
+    let is_counter = table.columns.iter().any(|column| column.ty == Type::Counter);
+    let mut row = vec![
+        ("id", Value::Uuid(table.id.0)),
+        ("comment", text(&own.comment)),
+        ("compaction", text_map(options::compaction(own))),
+        ("default_time_to_live", int(own.default_ttl_s)),
+        ("extensions", Value::Map(Vec::new())),
+        ("flags", Value::Set(texts(["compound"].into_iter().chain(is_counter.then_some("counter"))))),
+        ("gc_grace_seconds", count("gc_grace_seconds", own.lateness_s)),
+    ];
+    row.extend(TEXTS.into_iter().filter_map(|(name, default)| Some((name, text(stored(name).or(default)?)))));
+    row.extend(FLAGS.into_iter().filter_map(|name| Some((name, Value::Boolean(is_true(stored(name)?))))));
+    row.extend(COUNTS.map(|(name, default)| (name, count(name, default))));
+    for (name, default) in FRACTIONS {
+        row.push((name, Value::Double(stored(name).and_then(|text| text.parse().ok()).unwrap_or(default))));
+    }
+    row.extend(MAPS.map(|(name, default)| match own.inert.get(name) {
+        Some(InertValue::Map(map)) => (name, text_map(map)),
+        _ => (name, text_map(default)),
+    }));
+    row
+}
+
+fn int(number: u32) -> Value {
+    Value::Integer(i32::try_from(number).unwrap_or(i32::MAX).into())
+}
+
+fn columns(table: &Table) -> Vec<Fields> {
+    let partition_columns = table.partition_key().count() as i64;
+    let rows = table.columns.iter().zip(0..).map(|(column, at)| {
+        let (kind, position, order) = match column.kind {
+            ColumnKind::PartitionKey => ("partition_key", at, "none"),
+            ColumnKind::Clustering(Order::Ascending) => ("clustering", at - partition_columns, "asc"),
+            ColumnKind::Clustering(Order::Descending) => ("clustering", at - partition_columns, "desc"),
+            ColumnKind::Static => ("static", -1, "none"),
+            ColumnKind::Regular => ("regular", -1, "none"),
+        };
+        vec![
+            ("column_name", text(&column.name)),
+            ("column_name_bytes", Value::Blob(Bytes::copy_from_slice(column.name.as_bytes()))),
+            ("clustering_order", text(order)),
+            ("kind", text(kind)),
+            ("position", Value::Integer(position)),
+            ("type", text(type_text(&column.ty))),
+        ]
+    });
+    rows.collect()
+}
+
+fn indexes(table: &Table) -> Vec<Fields> {
+    let rows = table.options.indexes.iter().map(|index| {
+        let (mut map, mut kind) = (index.options.clone(), "COMPOSITES");
+        map.insert("target".to_owned(), options::index_target(table, index));
+        if index.kind == IndexKind::StorageAttached {
+            map.insert("class_name".to_owned(), options::SAI.to_owned());
+            kind = "CUSTOM";
+        }
+        vec![("index_name", text(&index.name)), ("kind", text(kind)), ("options", text_map(map))]
+    });
+    rows.collect()
+}
