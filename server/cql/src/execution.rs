@@ -30,6 +30,19 @@ pub enum BoundValue {
     Bytes(Bytes),
 }
 
+impl BoundValue {
+    /// The bytes; `None` if it is null or unset.
+    pub fn into_option(self) -> Option<Bytes> {
+        if let BoundValue::Bytes(bytes) = self { Some(bytes) } else { None }
+    }
+}
+
+impl From<Option<Bytes>> for BoundValue {
+    fn from(value: Option<Bytes>) -> BoundValue {
+        value.map_or(BoundValue::Null, BoundValue::Bytes)
+    }
+}
+
 /// The parameters of one execution: those of the client, and the node's time and limits.
 #[derive(Debug, Clone)]
 pub struct Options {

@@ -7,8 +7,12 @@ pub mod ddl;
 pub mod describe;
 mod error;
 pub mod execution;
+pub mod functions;
+pub mod json;
 pub mod roles;
 pub mod syntax;
 pub mod system;
+pub mod term;
+mod values;
 
 pub use error::{Error, ErrorKind, Replies, Result, WriteType};

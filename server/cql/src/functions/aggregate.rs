@@ -1,0 +1,191 @@
+//! `count`, `min`, `max`, `sum` and `avg`. All skip nulls, and all but `count` return the type of their argument.
+
+use std::cmp::Ordering;
+
+use bytes::Bytes;
+use trefoil::model::Type;
+use trefoil::model::value::compare;
+
+use crate::syntax::Name;
+use crate::values::{Checked, Decimal, NUMERIC_TYPES, Number, Rounding};
+use crate::{Error, Result};
+
+/// An aggregate function for one type of argument.
+#[derive(Debug, Clone)]
+pub struct Aggregate {
+    kind: Kind,
+    argument: Type,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    Count,
+    Min,
+    Max,
+    Sum,
+    Average,
+}
+
+impl Kind {
+    fn named(name: &str) -> Option<Kind> {
+        Some(match name {
+            "count" => Kind::Count,
+            "min" => Kind::Min,
+            "max" => Kind::Max,
+            "sum" => Kind::Sum,
+            "avg" => Kind::Average,
+            _ => return None,
+        })
+    }
+}
+
+impl Aggregate {
+    /// Whether this is the name of an aggregate.
+    pub fn is_named(name: &Name) -> bool {
+        name.native().and_then(Kind::named).is_some()
+    }
+
+    /// `None` if no aggregate has this name; an error if it does not take this type.
+    pub fn find(name: &Name, argument: &Type) -> Option<Result<Aggregate>> {
+        Aggregate::new(name.native()?, argument)
+    }
+
+    pub(super) fn new(name: &str, argument: &Type) -> Option<Result<Aggregate>> {
+        let kind = Kind::named(name)?;
+        Some(if matches!(kind, Kind::Sum | Kind::Average) && !NUMERIC_TYPES.contains(argument) {
+            Err(Error::invalid(format!("{name} needs numbers, not values of type {argument}")))
+        } else {
+            Ok(Aggregate { kind, argument: argument.clone() })
+        })
+    }
+
+    /// The type of its result.
+    pub fn result_type(&self) -> Type {
+        if self.kind == Kind::Count { Type::BigInt } else { self.argument.clone() }
+    }
+
+    /// The state before the first value.
+    pub fn start(&self) -> Accumulator {
+        let state = match (self.kind, &self.argument) {
+            (Kind::Count, _) => State::Count,
+            (Kind::Min | Kind::Max, _) => State::Extreme(None),
+            (_, Type::Float | Type::Double) => State::Floats(KahanSum::default()),
+            (Kind::Average, Type::Decimal) => State::Mean(Decimal::default()),
+            (_, Type::Decimal | Type::VarInt) => State::Exact(Decimal::default()),
+            _ => State::Integers(0),
+        };
+        Accumulator { aggregate: self.clone(), count: 0, state }
+    }
+}
+
+/// An aggregate over the values so far.
+#[derive(Debug, Clone)]
+pub struct Accumulator {
+    aggregate: Aggregate,
+    count: i64,
+    state: State,
+}
+
+#[derive(Debug, Clone)]
+enum State {
+    Count,
+    Extreme(Option<Bytes>),
+    Integers(i128),
+    Floats(KahanSum),
+    Exact(Decimal),
+    /// Cassandra averages decimals by a running mean, which it rounds at each step.
+    Mean(Decimal),
+}
+
+impl Accumulator {
+    /// Takes in the value of one row.
+    pub fn add(&mut self, value: Option<&Bytes>) -> Result<()> {
+        value.map_or(Ok(()), |value| self.add_value(value)).map_err(failure)
+    }
+
+    fn add_value(&mut self, value: &Bytes) -> Checked<()> {
+        let Aggregate { kind, argument } = &self.aggregate;
+        match &mut self.state {
+            State::Count => self.count += 1,
+            State::Extreme(best) => {
+                let better = if *kind == Kind::Min { Ordering::Less } else { Ordering::Greater };
+                if best.as_ref().is_none_or(|best| compare(argument, value, best) == better) {
+                    *best = Some(value.clone());
+                }
+            }
+            state => {
+                let Some(number) = Number::decode(argument, value)? else { return Ok(()) };
+                self.count += 1;
+                state.add_number(&number, self.count, *kind)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The result. Without values, `min` and `max` are null and the others zero. A sum of integers wraps around.
+    pub fn finish(&self) -> Result<Option<Bytes>> {
+        let divisor = if self.aggregate.kind == Kind::Average { self.count.max(1) } else { 1 };
+        let number = match &self.state {
+            State::Extreme(best) => return Ok(best.clone()),
+            State::Count => Number::Integer(self.count),
+            State::Integers(sum) => Number::Integer((sum / i128::from(divisor)) as i64),
+            State::Floats(sum) => Number::Double(sum.total() / divisor as f64),
+            State::Exact(sum) if self.aggregate.argument == Type::VarInt => Number::VarInt(&sum.unscaled / divisor),
+            State::Exact(sum) => {
+                Number::Decimal(sum.quotient(&Decimal::integer(divisor), sum.scale, Rounding::HalfEven))
+            }
+            State::Mean(mean) => Number::Decimal(mean.clone()),
+        };
+        number.encode(&self.aggregate.result_type()).map(Some).map_err(failure)
+    }
+}
+
+impl State {
+    /// `count` includes this number.
+    fn add_number(&mut self, number: &Number, count: i64, kind: Kind) -> Checked<()> {
+        match self {
+            State::Count | State::Extreme(_) => {}
+            State::Integers(sum) => *sum += i128::from(number.to_i64()?),
+            State::Floats(sum) => {
+                let (before, value) = (sum.rounded, number.to_f64());
+                sum.add(value);
+                // The mean of finite numbers is finite, even if their sum is not.
+                if kind == Kind::Average && sum.rounded.is_infinite() && before.is_finite() && value.is_finite() {
+                    *self = State::Exact(Number::Double(before).to_decimal()?.add(&number.to_decimal()?));
+                }
+            }
+            State::Exact(sum) => *sum = sum.add(&number.to_decimal()?.bounded()?),
+            State::Mean(mean) => {
+                let difference = number.to_decimal()?.bounded()?.add(&mean.negate());
+                *mean = mean.add(&difference.quotient(&Decimal::integer(count), difference.scale, Rounding::HalfEven));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Compensated summation, step for step as in Cassandra, so that the last bits agree.
+#[derive(Debug, Clone, Default)]
+struct KahanSum {
+    rounded: f64,
+    compensation: f64,
+    plain: f64,
+}
+
+impl KahanSum {
+    fn add(&mut self, value: f64) {
+        let corrected = value - self.compensation;
+        let rounded = self.rounded + corrected;
+        *self = KahanSum { rounded, compensation: (rounded - self.rounded) - corrected, plain: self.plain + value };
+    }
+
+    fn total(&self) -> f64 {
+        let total = self.rounded + self.compensation;
+        // An infinite value turns the compensation into NaN.
+        if total.is_nan() && self.plain.is_infinite() { self.plain } else { total }
+    }
+}
+
+fn failure(reason: String) -> Error {
+    Error::invalid(format!("cannot compute the aggregate: {reason}"))
+}

@@ -1,0 +1,161 @@
+//! The operators, on numbers, on times and durations, and on strings.
+
+use std::num::Wrapping;
+use std::ops::{Add, Div, Mul, Rem, Sub};
+
+use num_bigint::Sign;
+use trefoil::model::Type;
+
+use super::function::{Call, Function, Output};
+use super::time::{from_ms, time_argument};
+use crate::syntax::Arithmetic;
+use crate::values::{Checked, DIGITS_MAX, Decimal, Duration, NUMERIC_TYPES, Number, Rounding};
+
+pub(crate) const NEGATE: &str = "_negate";
+
+const OPERATORS: [Arithmetic; 5] =
+    [Arithmetic::Add, Arithmetic::Subtract, Arithmetic::Multiply, Arithmetic::Divide, Arithmetic::Remainder];
+const BY_ZERO: &str = "division by zero";
+
+/// Cassandra's name, which clients see in errors and in the names of bind variables.
+pub(crate) fn operator_name(operator: Arithmetic) -> &'static str {
+    match operator {
+        Arithmetic::Add => "_add",
+        Arithmetic::Subtract => "_substract",
+        Arithmetic::Multiply => "_multiply",
+        Arithmetic::Divide => "_divide",
+        Arithmetic::Remainder => "_modulo",
+    }
+}
+
+fn operator(name: &str) -> Option<Arithmetic> {
+    OPERATORS.into_iter().find(|operator| operator_name(*operator) == name)
+}
+
+pub(super) fn overloads(name: &str) -> Vec<Function> {
+    if name == NEGATE {
+        return NUMERIC_TYPES.map(|ty| Function::new(name, [ty.clone()], ty, negate)).into();
+    }
+    let Some(operator) = operator(name) else { return Vec::new() };
+    let mut all = Vec::new();
+    for left in NUMERIC_TYPES {
+        all.extend(
+            NUMERIC_TYPES
+                .map(|right| Function::new(name, [left.clone(), right.clone()], wider(&left, &right), numeric)),
+        );
+    }
+    if matches!(operator, Arithmetic::Add | Arithmetic::Subtract) {
+        all.extend(
+            [Type::Timestamp, Type::Date].map(|ty| Function::new(name, [ty.clone(), Type::Duration], ty, shift)),
+        );
+    }
+    if operator == Arithmetic::Add {
+        let texts = [[Type::Text, Type::Text], [Type::Ascii, Type::Text], [Type::Text, Type::Ascii]];
+        all.extend(texts.map(|parameters| Function::new(name, parameters, Type::Text, concatenate)));
+        all.push(Function::new(name, [Type::Ascii, Type::Ascii], Type::Ascii, concatenate));
+    }
+    all
+}
+
+/// The type of the result: as wide as the wider operand, and fractional if either is.
+fn wider(left: &Type, right: &Type) -> Type {
+    let bytes = |ty: &Type| match ty {
+        Type::TinyInt => 1,
+        Type::SmallInt => 2,
+        Type::Int | Type::Float => 4,
+        Type::BigInt | Type::Counter | Type::Double => 8,
+        _ => u32::MAX,
+    };
+    let is_fractional = |ty: &Type| matches!(ty, Type::Float | Type::Double | Type::Decimal);
+    match (bytes(left).max(bytes(right)), is_fractional(left) || is_fractional(right)) {
+        (1, _) => Type::TinyInt,
+        (2, _) => Type::SmallInt,
+        (4, false) => Type::Int,
+        (4, true) => Type::Float,
+        (8, false) => Type::BigInt,
+        (8, true) => Type::Double,
+        (_, false) => Type::VarInt,
+        (_, true) => Type::Decimal,
+    }
+}
+
+fn negate(call: &Call) -> Output {
+    let Some(number) = call.number(0)? else { return Ok(None) };
+    call.numeric_result(Ok(match number {
+        Number::Integer(value) => Number::Integer(value.wrapping_neg()),
+        Number::VarInt(value) => Number::VarInt(-value),
+        Number::Float(value) => Number::Float(-value),
+        Number::Double(value) => Number::Double(-value),
+        Number::Decimal(value) => Number::Decimal(value.negate()),
+    }))
+}
+
+fn numeric(call: &Call) -> Output {
+    let (Some(left), Some(right)) = (call.number(0)?, call.number(1)?) else { return Ok(None) };
+    let operator = operator(&call.function.name).ok_or_else(|| call.invalid("no such operator"))?;
+    call.numeric_result(compute(operator, &left, &right, &call.function.result))
+}
+
+fn compute(operator: Arithmetic, left: &Number, right: &Number, ty: &Type) -> Checked<Number> {
+    let divides = matches!(operator, Arithmetic::Divide | Arithmetic::Remainder);
+    Ok(match ty {
+        Type::Float => Number::Float(apply(operator, left.to_f32(), right.to_f32())),
+        Type::Double => Number::Double(apply(operator, left.to_f64(), right.to_f64())),
+        Type::Decimal => Number::Decimal(decimal(operator, &operand(left)?, &operand(right)?)?),
+        Type::VarInt => match right.to_big_integer()? {
+            right if divides && right.sign() == Sign::NoSign => return Err(BY_ZERO.to_owned()),
+            right => Number::VarInt(apply(operator, left.to_big_integer()?, right)),
+        },
+        _ => match right.to_i64()? {
+            0 if divides => return Err(BY_ZERO.to_owned()),
+            right => Number::Integer(apply(operator, Wrapping(left.to_i64()?), Wrapping(right)).0),
+        },
+    })
+}
+
+fn apply<T>(operator: Arithmetic, left: T, right: T) -> T
+where
+    T: Add<Output = T> + Sub<Output = T> + Mul<Output = T> + Div<Output = T> + Rem<Output = T>,
+{
+    match operator {
+        Arithmetic::Add => left + right,
+        Arithmetic::Subtract => left - right,
+        Arithmetic::Multiply => left * right,
+        Arithmetic::Divide => left / right,
+        Arithmetic::Remainder => left % right,
+    }
+}
+
+/// Cassandra converts the types of fixed width to a double first, so that the integer 1 counts as 1.0.
+fn operand(number: &Number) -> Checked<Decimal> {
+    match number {
+        Number::VarInt(_) | Number::Decimal(_) => number.to_decimal()?.bounded(),
+        _ => Number::Double(number.to_f64()).to_decimal(),
+    }
+}
+
+fn decimal(operator: Arithmetic, left: &Decimal, right: &Decimal) -> Checked<Decimal> {
+    let exact = match operator {
+        Arithmetic::Add => left.add(right),
+        Arithmetic::Subtract => left.add(&right.negate()),
+        Arithmetic::Multiply => left.multiply(right),
+        _ if right.unscaled.sign() == Sign::NoSign => return Err(BY_ZERO.to_owned()),
+        Arithmetic::Divide => return Ok(left.divide(right)),
+        Arithmetic::Remainder => return Ok(left.remainder(right)),
+    };
+    Ok(exact.rounded(DIGITS_MAX as i64, Rounding::HalfUp))
+}
+
+/// A timestamp or a date, plus or minus a duration.
+fn shift(call: &Call) -> Output {
+    let (Some(ms), Some(duration)) = (time_argument(call, 0), call.argument(1).and_then(Duration::decode)) else {
+        return Ok(None);
+    };
+    call.checked(duration.check_precision(&call.function.result))?;
+    let times = if operator(&call.function.name) == Some(Arithmetic::Add) { 1 } else { -1 };
+    Ok(Some(from_ms(&call.function.result, duration.add_to(ms, times))))
+}
+
+fn concatenate(call: &Call) -> Output {
+    Ok(call.argument(0).zip(call.argument(1)).map(|(left, right)| [&left[..], &right[..]].concat().into()))
+}

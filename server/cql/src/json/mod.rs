@@ -1,0 +1,11 @@
+//! JSON as Cassandra reads and writes it: SELECT JSON, INSERT JSON, `to_json` and `from_json`.
+//!
+//! A name in a document stands for its lower-case form, unless it is enclosed in double quotes of its own.
+
+mod read;
+mod write;
+
+pub(crate) use read::from_json;
+pub use read::{VALUES_MAX, columns};
+pub use write::row;
+pub(crate) use write::to_json;

@@ -1,0 +1,112 @@
+//! Prints values and rows as JSON, with Cassandra's spacing.
+
+use std::fmt::Write;
+
+use bytes::Bytes;
+use trefoil::model::Type;
+use trefoil::model::value::parts;
+
+use crate::values::{Checked, NUMERIC_TYPES, temporal, text};
+use crate::{Error, Result};
+
+/// The document of one row of a SELECT JSON, from the name, type and value of each column.
+pub fn row<'a>(columns: impl Iterator<Item = (&'a str, &'a Type, Option<&'a Bytes>)>) -> Result<Bytes> {
+    let mut out = String::new();
+    object(&mut out, columns).map_err(|reason| Error::invalid(format!("cannot print a row as JSON: {reason}")))?;
+    Ok(out.into())
+}
+
+pub(crate) fn to_json(ty: &Type, bytes: Option<&Bytes>) -> Checked<String> {
+    let mut out = String::new();
+    value(&mut out, ty, bytes)?;
+    Ok(out)
+}
+
+fn value(out: &mut String, ty: &Type, bytes: Option<&Bytes>) -> Checked<()> {
+    let Some(bytes) = bytes else {
+        out.push_str("null");
+        return Ok(());
+    };
+    if ty.is_scalar() {
+        return scalar(out, ty, bytes);
+    }
+    let parts = parts(ty, bytes).map_err(|error| error.to_string())?;
+    let part = |at: usize| parts.get(at).and_then(Option::as_ref);
+    match ty {
+        Type::User { definition, .. } => {
+            object(out, definition.fields.iter().enumerate().map(|(at, field)| (&*field.name, &field.ty, part(at))))
+        }
+        Type::Map { key, value: inner, .. } => joined(out, ['{', '}'], parts.chunks_exact(2), |out, pair| {
+            let key = to_json(key, pair[0].as_ref())?;
+            if key.starts_with('"') {
+                out.push_str(&key)
+            } else {
+                string(out, &key)
+            }
+            out.push_str(": ");
+            value(out, inner, pair[1].as_ref())
+        }),
+        _ => {
+            let elements = (0..parts.len()).filter_map(|at| Some((ty.part(at)?, part(at))));
+            joined(out, ['[', ']'], elements, |out, (ty, element)| value(out, ty, element))
+        }
+    }
+}
+
+fn scalar(out: &mut String, ty: &Type, bytes: &Bytes) -> Checked<()> {
+    if let (Type::Timestamp, Ok(ms)) = (ty, bytes.as_ref().try_into()) {
+        string(out, &temporal::print_timestamp(i64::from_be_bytes(ms), ' '));
+        return Ok(());
+    }
+    match text::print(ty, bytes)? {
+        Some(text) if NUMERIC_TYPES.contains(ty) || *ty == Type::Boolean => {
+            out.push_str(if text == "NaN" || text.ends_with("Infinity") { "null" } else { &text });
+        }
+        text => string(out, &text.unwrap_or_default()),
+    }
+    Ok(())
+}
+
+fn object<'a>(out: &mut String, members: impl Iterator<Item = (&'a str, &'a Type, Option<&'a Bytes>)>) -> Checked<()> {
+    joined(out, ['{', '}'], members, |out, (name, ty, bytes)| {
+        if name.to_lowercase() == name {
+            string(out, name)
+        } else {
+            string(out, &format!("\"{name}\""))
+        }
+        out.push_str(": ");
+        value(out, ty, bytes)
+    })
+}
+
+fn joined<T>(
+    out: &mut String,
+    [open, close]: [char; 2],
+    items: impl Iterator<Item = T>,
+    write: impl Fn(&mut String, T) -> Checked<()>,
+) -> Checked<()> {
+    out.push(open);
+    for (at, item) in items.enumerate() {
+        out.push_str(if at == 0 { "" } else { ", " });
+        write(out, item)?;
+    }
+    out.push(close);
+    Ok(())
+}
+
+/// Unlike serde_json, Cassandra writes the digits of `\u001F` in upper case.
+fn string(out: &mut String, text: &str) {
+    out.push('"');
+    for c in text.chars() {
+        match c {
+            '"' | '\\' | '\n' | '\r' | '\t' => out.extend(c.escape_default()),
+            '\u{8}' => out.push_str("\\b"),
+            '\u{c}' => out.push_str("\\f"),
+            ..' ' => {
+                let _ = write!(out, "\\u{:04X}", u32::from(c));
+            }
+            _ => out.push(c),
+        }
+    }
+    out.push('"');
+}

@@ -1,0 +1,49 @@
+//! The proleptic Gregorian calendar in UTC, for all years that a date or a timestamp can have.
+
+use jiff::SignedDuration;
+use jiff::civil;
+
+pub(crate) const DAY_MS: i64 = 86_400_000;
+
+/// The calendar repeats every 400 years. jiff covers only the years up to 9999, so dates are mapped into one cycle.
+const CYCLE_YEARS: i64 = 400;
+const CYCLE_DAYS: i64 = 146_097;
+const EPOCH: civil::Date = civil::date(1970, 1, 1);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Date {
+    /// At most ten digits; 0 is 1 BC.
+    pub(crate) year: i64,
+    /// 1 to 12.
+    pub(crate) month: i8,
+    pub(crate) day: i8,
+}
+
+impl Date {
+    /// The date this many days after 1970-01-01.
+    pub(crate) fn from_days(days: i64) -> Date {
+        let date = EPOCH.saturating_add(SignedDuration::from_hours(24 * days.rem_euclid(CYCLE_DAYS)));
+        let year = i64::from(date.year()) + CYCLE_YEARS * days.div_euclid(CYCLE_DAYS);
+        Date { year, month: date.month(), day: date.day() }
+    }
+
+    /// Days since 1970-01-01. A day beyond the end of the month counts as its last.
+    pub(crate) fn days(self) -> i64 {
+        let first = civil::date(self.year.rem_euclid(CYCLE_YEARS) as i16, self.month, 1);
+        let before = first.duration_since(EPOCH).as_hours() / 24 + CYCLE_DAYS * self.year.div_euclid(CYCLE_YEARS);
+        before + i64::from(self.day.min(first.days_in_month())) - 1
+    }
+
+    /// Months since January of the year 0.
+    pub(crate) fn months(self) -> i64 {
+        self.year * 12 + i64::from(self.month) - 1
+    }
+}
+
+/// The timestamp this many months after `ms`, at the same time of day. Like Java's, it wraps around at 64 bits.
+pub(crate) fn add_months(ms: i64, months: i64) -> i64 {
+    let date = Date::from_days(ms.div_euclid(DAY_MS));
+    let months = date.months() + months;
+    let moved = Date { year: months.div_euclid(12), month: months.rem_euclid(12) as i8 + 1, day: date.day };
+    moved.days().wrapping_mul(DAY_MS).wrapping_add(ms.rem_euclid(DAY_MS))
+}

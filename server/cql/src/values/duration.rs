@@ -1,0 +1,127 @@
+//! Reads and prints durations, and adds them to timestamps.
+
+use std::fmt;
+
+use bytes::Bytes;
+use trefoil::model::{Type, Value};
+
+use super::Checked;
+use super::calendar::{DAY_MS, add_months};
+
+const MS_NS: i64 = 1_000_000;
+const MONTHS: usize = 0;
+const DAYS: usize = 1;
+const NANOS: usize = 2;
+
+/// In the order in which they must be written: the symbol, the part that it adds to, and how much.
+const UNITS: [(&str, usize, i64); 10] = [
+    ("y", MONTHS, 12),
+    ("mo", MONTHS, 1),
+    ("w", DAYS, 7),
+    ("d", DAYS, 1),
+    ("h", NANOS, 3_600_000 * MS_NS),
+    ("m", NANOS, 60_000 * MS_NS),
+    ("s", NANOS, 1_000 * MS_NS),
+    ("ms", NANOS, MS_NS),
+    ("us", NANOS, 1_000),
+    ("ns", NANOS, 1),
+];
+
+/// All parts have the same sign. Months and days fit in 32 bits.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Duration {
+    pub(crate) months: i64,
+    pub(crate) days: i64,
+    pub(crate) nanos: i64,
+}
+
+impl Duration {
+    /// `None` if the value is empty.
+    pub(crate) fn decode(bytes: &Bytes) -> Option<Duration> {
+        let Ok(Some(Value::Duration { months, days, nanos })) = Value::decode(&Type::Duration, bytes) else {
+            return None;
+        };
+        Some(Duration { months: months.into(), days: days.into(), nanos })
+    }
+
+    /// Reads `1h30m`, or one of the forms of ISO 8601: `P1DT2H`, `P2W`, `P0001-02-03T04:05:06`.
+    pub(super) fn parse(text: &str) -> Checked<Value> {
+        const FORM: &str = "expected numbers with units from the largest to the smallest, such as 1h30m or P1DT2H";
+        let (sign, unsigned) = text.strip_prefix('-').map_or((1, text), |unsigned| (-1, unsigned));
+        let standard = match unsigned.strip_prefix('P') {
+            Some(iso) => iso_to_standard(iso).ok_or(FORM)?,
+            None => unsigned.to_ascii_lowercase().replace('µ', "u"),
+        };
+        let (mut parts, mut units, mut rest) = ([0i64; 3], UNITS.iter(), standard.as_str());
+        loop {
+            let (number, after) = rest.split_at(rest.bytes().take_while(u8::is_ascii_digit).count());
+            let (symbol, after) = after.split_at(after.bytes().take_while(u8::is_ascii_alphabetic).count());
+            let (_, part, factor) = units.find(|unit| unit.0 == symbol).filter(|_| !number.is_empty()).ok_or(FORM)?;
+            let sum =
+                number.parse::<i64>().ok().and_then(|number| number.checked_mul(*factor)?.checked_add(parts[*part]));
+            parts[*part] = sum
+                .filter(|sum| *part == NANOS || i32::try_from(*sum).is_ok())
+                .ok_or("months and days must fit in 32 bits, and nanoseconds in 64")?;
+            rest = after;
+            if rest.is_empty() {
+                let [months, days, nanos] = parts.map(|part| sign * part);
+                return Ok(Value::Duration { months: months as i32, days: days as i32, nanos });
+            }
+        }
+    }
+
+    pub(crate) fn is_negative(self) -> bool {
+        self.months < 0 || self.days < 0 || self.nanos < 0
+    }
+
+    /// The days and the nanoseconds together.
+    pub(crate) fn fixed_ms(self) -> i64 {
+        self.days * DAY_MS + self.nanos / MS_NS
+    }
+
+    /// The timestamp `ms` plus this duration taken `times` times. It wraps around at 64 bits.
+    pub(crate) fn add_to(self, ms: i64, times: i64) -> i64 {
+        let moved = if self.months == 0 { ms } else { add_months(ms, self.months * times) };
+        moved.wrapping_add(self.fixed_ms().wrapping_mul(times))
+    }
+
+    /// Refuses a duration that is finer than the values of `ty`, a date or a timestamp.
+    pub(crate) fn check_precision(self, ty: &Type) -> Checked<()> {
+        match ty {
+            Type::Date if self.nanos != 0 => Err(format!("a date needs a duration of whole days, not {self}")),
+            _ if self.nanos % MS_NS != 0 => {
+                Err(format!("a timestamp needs a duration of whole milliseconds, not {self}"))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Rewrites what follows the P with the units of the standard form.
+fn iso_to_standard(iso: &str) -> Option<String> {
+    let (date, time) = iso.split_once('T').unwrap_or((iso, ""));
+    if date.contains('-') {
+        let shape = iso.replace(|c: char| c.is_ascii_digit(), "9");
+        let parts = iso.split(['-', 'T', ':']).zip(["y", "mo", "d", "h", "m", "s"]);
+        return (shape == "9999-99-99T99:99:99").then(|| parts.flat_map(|(number, unit)| [number, unit]).collect());
+    }
+    let has_only = |text: &str, units: &str| text.chars().all(|c| c.is_ascii_digit() || units.contains(c));
+    let is_valid = (has_only(date, "YMD") && has_only(time, "HMS")) || has_only(iso, "W");
+    is_valid.then(|| (date.replace('M', "mo") + time).to_ascii_lowercase())
+}
+
+/// As Cassandra prints it: `1y2mo10d`, and nothing at all for zero.
+impl fmt::Display for Duration {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(if self.is_negative() { "-" } else { "" })?;
+        let mut parts = [self.months, self.days, self.nanos].map(i64::unsigned_abs);
+        for (symbol, part, factor) in UNITS.into_iter().filter(|unit| unit.0 != "w") {
+            let count = parts[part] / factor as u64;
+            parts[part] %= factor as u64;
+            if count > 0 {
+                write!(f, "{count}{symbol}")?;
+            }
+        }
+        Ok(())
+    }
+}

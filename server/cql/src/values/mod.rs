@@ -1,0 +1,24 @@
+//! Values as Cassandra reads, prints and computes them. Literals, CAST, JSON and the functions share this.
+
+pub(crate) mod calendar;
+mod canonical;
+mod decimal;
+mod duration;
+mod float;
+mod number;
+mod series;
+pub(crate) mod temporal;
+pub(crate) mod text;
+
+pub(crate) use canonical::{assemble, canonical, check_size};
+pub(crate) use decimal::{Decimal, Rounding};
+pub(crate) use duration::Duration;
+pub(crate) use number::{NUMERIC_TYPES, Number};
+
+/// Most digits of a varint or a decimal that is parsed, printed or computed with. The cost grows with their square.
+pub const DIGITS_MAX: usize = 10_000;
+/// Largest scale, positive or negative, of a decimal that is computed with.
+pub const SCALE_MAX: i64 = 10_000;
+
+/// A result whose error is the reason, without the object that it is about.
+pub(crate) type Checked<T> = Result<T, String>;

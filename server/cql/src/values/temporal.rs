@@ -1,0 +1,139 @@
+//! Reads and prints dates, times and timestamps.
+
+use std::ops::{RangeBounds, RangeInclusive};
+
+use super::calendar::{DAY_MS, Date};
+
+const SECOND_NS: i64 = 1_000_000_000;
+/// The stored number of the date 1970-01-01.
+const DATE_EPOCH: i64 = 1 << 31;
+
+/// Days since 1970 of `2011-02-03`, or of a stored number.
+pub(super) fn parse_date(text: &str) -> Option<i64> {
+    if let Ok(stored) = text.parse::<u32>() {
+        return Some(i64::from(stored) - DATE_EPOCH);
+    }
+    let mut reader = Reader(text);
+    let date = reader.date()?;
+    (reader.0.is_empty() && is_iso_date(text, date)).then(|| date.days())
+}
+
+/// Nanoseconds since midnight of `08:12:54.123456789`, or of a number.
+pub(super) fn parse_time(text: &str) -> Option<i64> {
+    if let Ok(nanos) = text.parse() {
+        return Some(nanos);
+    }
+    let mut reader = Reader(text.trim());
+    let hour = reader.number(1..=9, ..24)?;
+    let minute = reader.skip(":")?.number(1..=9, ..60)?;
+    let second = reader.skip(":")?.number(1..=9, ..60)?;
+    let nanos = ((hour * 60 + minute) * 60 + second) * SECOND_NS + reader.fraction_ns()?;
+    reader.0.is_empty().then_some(nanos)
+}
+
+/// Milliseconds since 1970 of `2011-02-03 04:05:06.789+0100`, or of a number. The time and the offset are optional.
+pub(super) fn parse_timestamp(text: &str) -> Option<i64> {
+    if let Ok(ms) = text.parse() {
+        return Some(ms);
+    }
+    let mut reader = Reader(text);
+    let date = reader.date()?;
+    let has_time = reader.0.starts_with(['T', ' ']) && reader.0[1..].starts_with(|c: char| c.is_ascii_digit());
+    let time_ms = if has_time {
+        reader.0 = &reader.0[1..];
+        reader.time_ms()?
+    } else {
+        is_iso_date(&text[..text.len() - reader.0.len()], date).then_some(0)?
+    };
+    date.days().checked_mul(DAY_MS)?.checked_add(time_ms - reader.offset_ms()?)
+}
+
+/// Whether the date exists, and `text` has its four digits of the year and two of the month and the day.
+fn is_iso_date(text: &str, date: Date) -> bool {
+    print_date(date.days()) == text
+}
+
+/// The text that is left.
+struct Reader<'a>(&'a str);
+
+impl Reader<'_> {
+    fn skip(&mut self, prefix: &str) -> Option<&mut Self> {
+        self.0 = self.0.strip_prefix(prefix)?;
+        Some(self)
+    }
+
+    fn number(&mut self, digits: RangeInclusive<usize>, values: impl RangeBounds<i64>) -> Option<i64> {
+        let length = self.0.bytes().take(*digits.end()).take_while(u8::is_ascii_digit).count();
+        let (number, rest) = self.0.split_at(length);
+        self.0 = rest;
+        number.parse().ok().filter(|number| digits.contains(&length) && values.contains(number))
+    }
+
+    fn sign(&mut self) -> Option<i64> {
+        if self.skip("-").is_some() { Some(-1) } else { self.skip("+").map(|_| 1) }
+    }
+
+    fn date(&mut self) -> Option<Date> {
+        let year = self.sign().unwrap_or(1) * self.number(1..=9, ..)?;
+        let month = self.skip("-")?.number(1..=2, 1..=12)? as i8;
+        Some(Date { year, month, day: self.skip("-")?.number(1..=2, 1..=31)? as i8 })
+    }
+
+    fn time_ms(&mut self) -> Option<i64> {
+        let minutes = self.number(1..=2, ..=24)? * 60 + self.skip(":")?.number(1..=2, ..60)?;
+        let second = if self.skip(":").is_some() { self.number(1..=2, ..60)? } else { 0 };
+        Some((minutes * 60 + second) * 1_000 + self.fraction_ns()? / 1_000_000).filter(|ms| *ms <= DAY_MS)
+    }
+
+    fn fraction_ns(&mut self) -> Option<i64> {
+        if self.skip(".").is_none() {
+            return Some(0);
+        }
+        let before = self.0.len();
+        let fraction = self.number(1..=9, ..)?;
+        Some(fraction * 10i64.pow(9 - (before - self.0.len()) as u32))
+    }
+
+    /// All the rest: nothing, `Z`, `UTC`, `+01`, `+0100` or `GMT+01:00`.
+    fn offset_ms(&mut self) -> Option<i64> {
+        if self.0.len() > 1 {
+            self.skip(" ");
+        }
+        let _ = ["Z", "UTC", "GMT", "UT"].iter().any(|name| self.skip(name).is_some());
+        if self.0.is_empty() {
+            return Some(0);
+        }
+        let (sign, hours) = (self.sign()?, self.number(2..=2, ..=18)?);
+        let minutes = if self.skip(":").is_some() || !self.0.is_empty() { self.number(2..=2, ..60)? } else { 0 };
+        self.0.is_empty().then_some(sign * (hours * 60 + minutes) * 60_000)
+    }
+}
+
+pub(super) fn print_date(days: i64) -> String {
+    let date = Date::from_days(days);
+    print_civil(date.year, date)
+}
+
+fn print_civil(year: i64, date: Date) -> String {
+    let sign = match year {
+        ..0 => "-",
+        0..10_000 => "",
+        _ => "+",
+    };
+    format!("{sign}{:04}-{:02}-{:02}", year.abs(), date.month, date.day)
+}
+
+pub(super) fn print_time(nanos: i64) -> String {
+    format!("{}.{:09}", print_clock(nanos / SECOND_NS), nanos % SECOND_NS)
+}
+
+fn print_clock(seconds: i64) -> String {
+    format!("{:02}:{:02}:{:02}", seconds / 3_600, seconds / 60 % 60, seconds % 60)
+}
+
+/// `2011-02-03T04:05:06.789Z`, with `separator` for the T. As in Cassandra, years BC are printed without a sign.
+pub(crate) fn print_timestamp(ms: i64, separator: char) -> String {
+    let (date, time_ms) = (Date::from_days(ms.div_euclid(DAY_MS)), ms.rem_euclid(DAY_MS));
+    let year_of_era = if date.year > 0 { date.year } else { 1 - date.year };
+    format!("{}{separator}{}.{:03}Z", print_civil(year_of_era, date), print_clock(time_ms / 1_000), time_ms % 1_000)
+}

@@ -1,0 +1,87 @@
+//! Converts scalar values from and to text, as Cassandra does for literals, CAST and JSON.
+
+use std::fmt::Write;
+use std::net::IpAddr;
+use std::str::FromStr;
+
+use bytes::Bytes;
+use trefoil::model::{Type, Value};
+use uuid::Uuid;
+
+use super::decimal::parse_integer;
+use super::{Checked, Decimal, Duration, NUMERIC_TYPES, Number, temporal};
+
+/// The value of `text` as a `ty`. A blob is written with `0x`.
+pub(crate) fn parse(ty: &Type, text: &str) -> Checked<Bytes> {
+    let expected = |form: &str| format!("expected {form}");
+    let value = match ty {
+        Type::Ascii | Type::Text => Value::Text(text.to_owned()),
+        Type::Blob => return parse_hex(text).ok_or_else(|| expected("0x and an even number of hexadecimal digits")),
+        Type::Date => Value::Integer(temporal::parse_date(text).ok_or_else(|| expected("a date such as 2011-02-03"))?),
+        Type::Time => {
+            Value::Integer(temporal::parse_time(text).ok_or_else(|| expected("a time such as 08:12:54.123"))?)
+        }
+        Type::Boolean if text.is_empty() => Value::Boolean(false),
+        Type::Boolean => Value::Boolean(text.to_ascii_lowercase().parse().map_err(|_| expected("true or false"))?),
+        Type::Inet | Type::Timestamp | Type::Uuid | Type::TimeUuid if text.is_empty() => return Ok(Bytes::new()),
+        Type::Int | Type::BigInt | Type::Float | Type::Double | Type::Decimal if text.is_empty() => {
+            return Ok(Bytes::new());
+        }
+        Type::TinyInt | Type::SmallInt | Type::Int | Type::BigInt | Type::Counter => {
+            Value::Integer(text.parse().map_err(|_| expected("an integer within the range of the type"))?)
+        }
+        Type::VarInt => Value::VarInt(parse_integer(text)?),
+        Type::Decimal => return Number::Decimal(Decimal::parse(text)?).encode(ty),
+        Type::Float => Value::Float(parse_float(text).ok_or_else(|| expected("a number"))?),
+        Type::Double => Value::Double(parse_float(text).ok_or_else(|| expected("a number"))?),
+        Type::Timestamp => Value::Integer(temporal::parse_timestamp(text).ok_or_else(|| {
+            expected("a timestamp such as 2011-02-03 04:05:06.789+0100; time zones must be given as offsets")
+        })?),
+        Type::Duration => Duration::parse(text)?,
+        Type::Uuid | Type::TimeUuid => {
+            Value::Uuid(Uuid::try_parse(text).ok().filter(|_| text.len() == 36).ok_or_else(|| expected("a UUID"))?)
+        }
+        Type::Inet => Value::Inet(text.parse::<IpAddr>().map_err(|_| expected("an IP address"))?.to_canonical()),
+        _ => return Err(expected(&format!("a value of type {ty}, not a scalar"))),
+    };
+    value.encode(ty).map_err(|error| error.to_string())
+}
+
+fn parse_float<T: FromStr>(text: &str) -> Option<T> {
+    let text = text.trim();
+    let unsigned = text.strip_prefix(['+', '-']).unwrap_or(text);
+    // Rust also reads `inf` and `nan`.
+    let is_java = !unsigned.starts_with(char::is_alphabetic) || unsigned == "NaN" || unsigned == "Infinity";
+    text.parse().ok().filter(|_| is_java)
+}
+
+fn parse_hex(text: &str) -> Option<Bytes> {
+    let digits = text.strip_prefix("0x").or_else(|| text.strip_prefix("0X"))?;
+    let digit = |byte: &u8| char::from(*byte).to_digit(16).map(|digit| digit as u8);
+    digits.as_bytes().chunks(2).map(|pair| Some(digit(&pair[0])? << 4 | digit(pair.get(1)?)?)).collect()
+}
+
+/// A scalar value as CAST prints it; `None` if it is empty and its type has no such value.
+pub(crate) fn print(ty: &Type, bytes: &Bytes) -> Checked<Option<String>> {
+    if NUMERIC_TYPES.contains(ty) {
+        return Ok(Number::decode(ty, bytes)?.map(|number| number.to_string()));
+    }
+    Ok(match (Value::decode(ty, bytes).map_err(|error| error.to_string())?, ty) {
+        (Some(Value::Text(text)), _) => Some(text),
+        (Some(Value::Blob(blob)), _) => Some(blob.iter().fold("0x".to_owned(), |mut text, byte| {
+            let _ = write!(text, "{byte:02x}");
+            text
+        })),
+        (Some(Value::Boolean(value)), _) => Some(value.to_string()),
+        (Some(Value::Integer(days)), Type::Date) => Some(temporal::print_date(days)),
+        (Some(Value::Integer(nanos)), Type::Time) => Some(temporal::print_time(nanos)),
+        (Some(Value::Integer(ms)), _) => Some(temporal::print_timestamp(ms, 'T')),
+        (Some(Value::Uuid(uuid)), _) => Some(uuid.to_string()),
+        (Some(Value::Inet(address)), _) => Some(match address.to_canonical() {
+            IpAddr::V4(address) => address.to_string(),
+            IpAddr::V6(address) => address.segments().map(|segment| format!("{segment:x}")).join(":"),
+        }),
+        (Some(Value::Duration { .. }), _) => Duration::decode(bytes).map(|duration| duration.to_string()),
+        _ => None,
+    })
+}
