@@ -9,6 +9,7 @@ mod error;
 pub mod execution;
 pub mod functions;
 pub mod json;
+pub mod native;
 pub mod roles;
 pub mod syntax;
 pub mod system;

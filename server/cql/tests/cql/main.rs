@@ -1,4 +1,5 @@
 //! The language and the codec, tested in one process.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
+mod native;
 mod system;

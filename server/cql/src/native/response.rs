@@ -1,0 +1,230 @@
+//! The messages of the server.
+
+use std::net::IpAddr;
+
+use bytes::{BufMut, Bytes, BytesMut};
+
+use super::compression::Compression;
+use super::envelope::{RESPONSE, Version, flag, put_response};
+use super::event::{Event, put_schema_change};
+use super::metadata::{self, Metadata};
+use super::notation::{put_address, put_bytes, put_short_bytes, put_string, put_strings};
+use crate::error::{Error, ErrorKind, Replies};
+use crate::execution::{ColumnSpec, Rows};
+use crate::system::{CQL_VERSION, SchemaChange};
+
+const PROTOCOL_VERSIONS: [&str; 2] = ["4/v4", "5/v5"];
+
+/// Drivers choose SASL PLAIN by this name.
+const AUTHENTICATOR: &str = "org.apache.cassandra.auth.PasswordAuthenticator";
+
+const ERROR: u8 = 0x00;
+
+/// A response, or an event.
+#[derive(Debug, Clone, Copy)]
+pub enum Response<'a> {
+    /// The request failed.
+    Error(&'a Error),
+    /// The connection has started, or has registered for events.
+    Ready,
+    /// The client must log in.
+    Authenticate,
+    /// It has logged in.
+    AuthSuccess,
+    /// The options of STARTUP.
+    Supported,
+    /// The statement has no result.
+    Void,
+    /// A page of rows.
+    Rows(&'a Rows, Metadata),
+    /// The connection now uses this keyspace.
+    SetKeyspace(&'a str),
+    /// The statement is prepared.
+    Prepared(Prepared<'a>),
+    /// The statement has changed the schema.
+    SchemaChange(&'a SchemaChange),
+    /// An event; its stream is -1.
+    Event(&'a Event),
+}
+
+/// The description of a prepared statement.
+#[derive(Debug, Clone, Copy)]
+pub struct Prepared<'a> {
+    /// The ID for EXECUTE.
+    pub id: [u8; 16],
+    /// The [`super::metadata_id`] of `columns`.
+    pub metadata_id: [u8; 16],
+    /// The bind variables.
+    pub variables: &'a [ColumnSpec],
+    /// The index of the variable of each partition key column; empty unless all have one.
+    pub partition_key: &'a [u16],
+    /// The columns of the result; empty if it has no rows, or if they are not known yet.
+    pub columns: &'a [ColumnSpec],
+}
+
+impl Response<'_> {
+    /// Appends the message as an uncompressed envelope.
+    pub fn encode(self, version: Version, stream: i16, warnings: &[String], out: &mut BytesMut) {
+        let flags = if warnings.is_empty() { 0 } else { flag::WARNINGS };
+        put_response(out, version as u8, flags, stream, self.opcode(), |out| {
+            if !warnings.is_empty() {
+                put_strings(out, warnings);
+            }
+            self.put(out, version);
+        });
+    }
+
+    fn opcode(self) -> u8 {
+        match self {
+            Response::Error(_) => ERROR,
+            Response::Ready => 0x02,
+            Response::Authenticate => 0x03,
+            Response::Supported => 0x06,
+            Response::Void
+            | Response::Rows(..)
+            | Response::SetKeyspace(_)
+            | Response::Prepared(_)
+            | Response::SchemaChange(_) => 0x08,
+            Response::Event(_) => 0x0C,
+            Response::AuthSuccess => 0x10,
+        }
+    }
+
+    fn put(self, out: &mut BytesMut, version: Version) {
+        match self {
+            Response::Error(error) => put_error(out, error, version),
+            Response::Ready => {}
+            Response::Authenticate => put_string(out, AUTHENTICATOR),
+            Response::AuthSuccess => put_bytes(out, None),
+            Response::Supported => put_supported(out),
+            Response::Event(event) => event.put(out),
+            Response::Void => out.put_u32(1),
+            Response::Rows(rows, metadata) => {
+                out.put_u32(2);
+                metadata::put_result(out, &rows.columns, metadata, rows.paging_state.as_deref(), version);
+                out.put_u32(rows.len() as u32);
+                out.reserve(rows.values.iter().map(|value| 4 + value.as_ref().map_or(0, Bytes::len)).sum());
+                rows.values.iter().for_each(|value| put_bytes(out, value.as_deref()));
+            }
+            Response::SetKeyspace(keyspace) => {
+                out.put_u32(3);
+                put_string(out, keyspace);
+            }
+            Response::Prepared(prepared) => {
+                out.put_u32(4);
+                prepared.put(out, version);
+            }
+            Response::SchemaChange(change) => {
+                out.put_u32(5);
+                put_schema_change(out, change);
+            }
+        }
+    }
+}
+
+impl Prepared<'_> {
+    fn put(self, out: &mut BytesMut, version: Version) {
+        put_short_bytes(out, &self.id);
+        if version >= Version::V5 {
+            put_short_bytes(out, &self.metadata_id);
+        }
+        metadata::put_variables(out, self.variables, self.partition_key, version);
+        let metadata = if self.columns.is_empty() { Metadata::Skipped } else { Metadata::Full };
+        metadata::put_result(out, self.columns, metadata, None, version);
+    }
+}
+
+fn put_supported(out: &mut BytesMut) {
+    let options: [(&str, &[&str]); 3] = [
+        ("CQL_VERSION", &[CQL_VERSION]),
+        ("COMPRESSION", &Compression::ALL.map(Compression::name)),
+        ("PROTOCOL_VERSIONS", &PROTOCOL_VERSIONS),
+    ];
+    out.put_u16(options.len() as u16);
+    for (key, values) in options {
+        put_string(out, key);
+        put_strings(out, values);
+    }
+}
+
+fn put_error(out: &mut BytesMut, error: &Error, version: Version) {
+    out.put_u32(error.code());
+    put_string(out, &error.message);
+    match &error.kind {
+        ErrorKind::Unavailable { consistency, required, alive } => {
+            out.put_u16(*consistency);
+            out.put_u32(*required);
+            out.put_u32(*alive);
+        }
+        ErrorKind::WriteTimeout { replies, write_type } => {
+            put_replies(out, *replies);
+            put_string(out, write_type.name());
+        }
+        ErrorKind::ReadTimeout { replies, data_present } => {
+            put_replies(out, *replies);
+            out.put_u8((*data_present).into());
+        }
+        ErrorKind::ReadFailure { replies, failures, data_present } => {
+            put_replies(out, *replies);
+            put_failures(out, failures, version);
+            out.put_u8((*data_present).into());
+        }
+        ErrorKind::WriteFailure { replies, failures, write_type } => {
+            put_replies(out, *replies);
+            put_failures(out, failures, version);
+            put_string(out, write_type.name());
+        }
+        ErrorKind::FunctionFailure { keyspace, function, arguments } => {
+            put_string(out, keyspace);
+            put_string(out, function);
+            put_strings(out, arguments);
+        }
+        ErrorKind::AlreadyExists { keyspace, table } => {
+            put_string(out, keyspace);
+            put_string(out, table);
+        }
+        ErrorKind::Unprepared { id } => put_short_bytes(out, id),
+        ErrorKind::Server
+        | ErrorKind::Protocol
+        | ErrorKind::BadCredentials
+        | ErrorKind::Overloaded
+        | ErrorKind::Bootstrapping
+        | ErrorKind::Truncate
+        | ErrorKind::Syntax
+        | ErrorKind::Unauthorized
+        | ErrorKind::Invalid
+        | ErrorKind::Config => {}
+    }
+}
+
+fn put_replies(out: &mut BytesMut, replies: Replies) {
+    out.put_u16(replies.consistency);
+    out.put_u32(replies.received);
+    out.put_u32(replies.required);
+}
+
+fn put_failures(out: &mut BytesMut, failures: &[(IpAddr, u16)], version: Version) {
+    out.put_u32(failures.len() as u32);
+    if version >= Version::V5 {
+        for (address, reason) in failures {
+            put_address(out, *address);
+            out.put_u16(*reason);
+        }
+    }
+}
+
+/// The refusal of another protocol version, in the newest version that its sender can read.
+pub(super) fn unsupported_version(number: u8, stream: i16) -> Bytes {
+    // Drivers match the first words, and then try a lower version.
+    let error = Error::protocol(format!(
+        "Invalid or unsupported protocol version ({number}); supported versions are ({})",
+        PROTOCOL_VERSIONS.join(", ")
+    ));
+    let (version, mut out) = (number.min(Version::V5 as u8), BytesMut::new());
+    put_response(&mut out, version, 0, stream, ERROR, |out| put_error(out, &error, Version::V4));
+    if version > 2 {
+        return out.freeze();
+    }
+    // Versions 1 and 2 have a stream ID of one byte.
+    [&[RESPONSE | version, 0, stream.to_be_bytes()[0]][..], &out[4..]].concat().into()
+}
