@@ -1,0 +1,26 @@
+//! SELECT: a plan that is prepared once, and a state machine for each page.
+//!
+//! ```text
+//!   Select ─► Execution::start ─► ReadRequest ─► coordinator ─► ResultPage ─► Execution::resume ─► Rows
+//!                                      ▲                                             │
+//!                                      └─────────── the page is not full ────────────┘
+//! ```
+//!
+//! Keys, ranges, direction and limits go into the read. Filters, groups and selectors apply to the rows that it returns.
+//! A page ends between two rows or two groups, so the paging state is only a position and two counts.
+
+mod attribute;
+mod execution;
+mod grouping;
+mod memory;
+mod ordering;
+mod page;
+mod plan;
+mod row;
+mod scope;
+mod selection;
+
+pub use execution::{Execution, READ_ROWS_MAX, Step};
+pub use page::{PAGE_BYTES_MAX, RESULT_BYTES_MAX};
+pub use plan::Select;
+pub use scope::RANGES_MAX;

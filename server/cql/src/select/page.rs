@@ -1,0 +1,312 @@
+//! Fills one page of a result from stored rows: filters, limits, groups, selectors and the paging state.
+
+use bytes::Bytes;
+use trefoil::coordinator::{PagingState, ResultRow, Resume, Start};
+use trefoil::model::{Bound, Direction, PagePosition, PartitionKey, RowPosition};
+
+use super::grouping::GroupBy;
+use super::plan::{Grouping, Select};
+use super::row::{RowView, is_per_partition};
+use super::scope::{Cursor, Scope};
+use super::selection::Totals;
+use crate::execution::{Options, Rows};
+use crate::restrictions::Predicate;
+use crate::term::Context;
+use crate::{Error, Result};
+
+/// A page ends early once its values take this many bytes.
+pub const PAGE_BYTES_MAX: usize = 16 << 20;
+
+/// A result that is not paged fails if its values take more bytes than this.
+pub const RESULT_BYTES_MAX: usize = 64 << 20;
+
+/// A page being filled.
+pub(super) struct Page {
+    pub(super) scope: Scope,
+    predicates: Vec<Predicate>,
+    /// Most rows or groups of one partition.
+    pub(super) per_partition: Option<u32>,
+    /// Rows that LIMIT allows in this and later pages.
+    rows_left: Option<u64>,
+    /// `None` if the whole result is one page.
+    page_size: Option<u32>,
+    values: Vec<Option<Bytes>>,
+    rows: u64,
+    /// The memory that `values` take.
+    bytes: usize,
+    /// How many of `values` own their memory.
+    detached: usize,
+    partition: Option<Partition>,
+    group: Option<Group>,
+    /// The position after the last complete group.
+    boundary: Option<Resume>,
+}
+
+/// The partition of the last row.
+struct Partition {
+    key: PartitionKey,
+    /// Its rows or groups in the result, over all pages.
+    count: u32,
+    /// Whether the rest of its rows are not needed.
+    is_done: bool,
+}
+
+struct Group {
+    partition: PartitionKey,
+    key: Vec<Option<Bytes>>,
+    totals: Totals,
+}
+
+impl Page {
+    /// An empty page, and where to read its rows; `None` if there is nothing to read.
+    pub(super) fn start(select: &Select, options: &Options) -> Result<(Page, Option<Cursor>)> {
+        let context = &Context { values: &options.values, now_us: options.now_us };
+        let (limit, mut per_partition) = (select.limit(context)?, select.per_partition_limit(context)?);
+        let scope = Scope::evaluate(&select.restrictions, context)?;
+        // Drivers turn paging off with the largest int, or with 0.
+        let page_size = options.page_size.filter(|size| (1..i32::MAX as u32).contains(size));
+        if select.order.sorts() {
+            if page_size.is_some() && !scope.targets.is_empty() {
+                return Err(Error::invalid(
+                    "a query with ORDER BY and IN on the partition key cannot be paged; turn paging off for it",
+                ));
+            }
+            per_partition = per_partition.into_iter().chain(limit).min();
+        }
+        let is_total = matches!(select.grouping, Grouping::All);
+        let mut page = Page {
+            scope,
+            predicates: select.restrictions.predicates(context)?,
+            per_partition: per_partition.filter(|_| !is_total),
+            rows_left: limit.map(u64::from),
+            page_size: page_size.filter(|_| !is_total),
+            values: Vec::new(),
+            rows: 0,
+            bytes: 0,
+            detached: 0,
+            partition: None,
+            group: None,
+            boundary: None,
+        };
+        let cursor = match options.paging_state.as_ref().filter(|state| !state.is_empty()) {
+            Some(state) => page.resume(PagingState::decode(state, select.fingerprint)?)?,
+            None => Cursor::beginning_of(0),
+        };
+        let cursor = page.skip(select, cursor)?;
+        let cursor = page.scope.settle(cursor);
+        Ok((page, cursor))
+    }
+
+    fn resume(&mut self, state: PagingState) -> Result<Cursor> {
+        self.rows_left = self.rows_left.into_iter().chain(state.rows_left).min();
+        self.partition = state.start.resume().map(|Resume { position, rows_in_partition }| Partition {
+            key: position.partition.clone(),
+            count: *rows_in_partition,
+            is_done: self.per_partition.is_some_and(|limit| *rows_in_partition >= limit),
+        });
+        self.scope.cursor_of(state)
+    }
+
+    /// Rows that the page has room for.
+    pub(super) fn wanted(&self, select: &Select) -> u64 {
+        let limit = self.rows_left.filter(|_| !select.order.sorts() && !matches!(select.grouping, Grouping::All));
+        limit.unwrap_or(u64::MAX).min(self.page_size.map_or(u64::MAX, u64::from)).saturating_sub(self.rows)
+    }
+
+    /// Whether every stored row that a read returns becomes a row of the result.
+    pub(super) fn takes_every_row(&self, select: &Select) -> bool {
+        self.predicates.is_empty() && matches!(select.grouping, Grouping::None)
+    }
+
+    /// Takes the next stored rows, after which reading would continue at `next`. Returns whether the page is full, and
+    /// where reading continues now.
+    pub(super) fn take_all(
+        &mut self,
+        select: &Select,
+        context: &Context<'_>,
+        (rows, now_s): (&[ResultRow], i64),
+        next: Option<Cursor>,
+    ) -> Result<(bool, Option<Cursor>)> {
+        if self.takes_every_row(select) {
+            self.values.reserve(rows.len() * select.selection.width());
+        }
+        for (at, row) in rows.iter().enumerate() {
+            if let Some(resume) = self.take(select, context, &mut RowView::new(&select.restrictions, row, now_s))? {
+                let is_last = next.is_none() && at + 1 == rows.len() && matches!(select.grouping, Grouping::None);
+                return Ok((true, (!is_last).then(|| self.scope.cursor_at(resume))));
+            }
+        }
+        Ok((false, next))
+    }
+
+    /// Takes one row. If the page is full then, returns where the next one starts.
+    fn take(&mut self, select: &Select, context: &Context<'_>, view: &mut RowView<'_>) -> Result<Option<Resume>> {
+        let key = &view.row.partition;
+        self.partition.take_if(|current| current.key != *key);
+        let partition = self.partition.get_or_insert_with(|| Partition { key: key.clone(), count: 0, is_done: false });
+        if partition.is_done {
+            return Ok(None);
+        }
+        for predicate in &self.predicates {
+            let column = view.column(predicate.column);
+            if !predicate.accepts(&column.ty, view.value(predicate.column)?.as_ref())? {
+                partition.is_done = is_per_partition(column);
+                return Ok(None);
+            }
+        }
+        partition.is_done = select.needs_first_row_only();
+        let group_key = match &select.grouping {
+            Grouping::None => {
+                partition.count = partition.count.saturating_add(1);
+                partition.is_done |= self.per_partition.is_some_and(|limit| partition.count >= limit);
+                let (count, key) = (partition.count, view.row.clustering.as_ref().filter(|_| !partition.is_done));
+                select.selection.project(view, context, &mut self.values)?;
+                let row = || key.cloned().map_or(RowPosition::End, RowPosition::After);
+                return Ok(self.count_row(select)?.then(|| resume_at(&view.row.partition, row(), count)));
+            }
+            Grouping::All => Vec::new(),
+            Grouping::By(by) => {
+                let (key, resume) = self.change_group(select, by, context, view)?;
+                let Some(key) = key else { return Ok(resume) };
+                key
+            }
+        };
+        let start = || Group { partition: key.clone(), key: group_key, totals: select.selection.start() };
+        select.selection.add(&mut self.group.get_or_insert_with(start).totals, view, context)?;
+        Ok(None)
+    }
+
+    /// Ends the open group unless the row belongs to it. Returns the row's group key if the row is needed, or else
+    /// where the next page starts if this one is full.
+    fn change_group(
+        &mut self,
+        select: &Select,
+        by: &GroupBy,
+        context: &Context<'_>,
+        view: &mut RowView<'_>,
+    ) -> Result<(Option<Vec<Option<Bytes>>>, Option<Resume>)> {
+        let (key, row) = (by.key(view, context)?, view.row);
+        if self.group.as_ref().is_some_and(|group| group.partition == row.partition && group.key == key) {
+            return Ok((Some(key), None));
+        }
+        let count = self.partition.as_ref().map_or(0, |partition| partition.count);
+        if let Some(group) = self.group.take() {
+            let position =
+                match (row.clustering.as_ref().filter(|_| group.partition == row.partition), select.order.direction) {
+                    (Some(first), Direction::Forward) => RowPosition::At(first.before()),
+                    (Some(first), Direction::Reverse) => RowPosition::At(first.after()),
+                    (None, _) => RowPosition::End,
+                };
+            self.boundary = Some(resume_at(&group.partition, position, count));
+            select.selection.finish(group.totals, context, &mut self.values)?;
+            if self.count_row(select)? {
+                return Ok((None, self.boundary.take()));
+            }
+        }
+        let is_needed = self.per_partition.is_none_or(|limit| count < limit);
+        if let Some(partition) = &mut self.partition {
+            partition.count = count.saturating_add(u32::from(is_needed));
+            partition.is_done |= !is_needed;
+        }
+        Ok((is_needed.then_some(key), None))
+    }
+
+    /// Accounts for the row at the end of `values`, and returns whether the page is full.
+    fn count_row(&mut self, select: &Select) -> Result<bool> {
+        self.rows += 1;
+        self.bytes += memory(&self.values[self.values.len() - select.selection.width()..]);
+        if select.order.sorts() && self.rows_left.is_some_and(|limit| self.rows > 2 * limit) {
+            self.sort(select, select.selection.width());
+        }
+        if self.page_size.is_none() && self.bytes > RESULT_BYTES_MAX {
+            return Err(Error::invalid(format!(
+                "the result exceeds {} MiB; turn paging on, or add a LIMIT",
+                RESULT_BYTES_MAX >> 20
+            )));
+        }
+        Ok(self.wanted(select) == 0 || (self.page_size.is_some() && self.bytes >= PAGE_BYTES_MAX))
+    }
+
+    /// Sorts the rows, keeps those within LIMIT, and cuts each to `width` values.
+    fn sort(&mut self, select: &Select, width: usize) {
+        let mut rows = select.order.sorted(select.table(), &self.values, select.selection.width());
+        rows.truncate(self.rows_left.map_or(usize::MAX, |limit| limit as usize));
+        self.rows = rows.len() as u64;
+        self.values = rows.into_iter().flat_map(|row| &row[..width]).cloned().collect();
+        (self.bytes, self.detached) = (memory(&self.values), 0);
+    }
+
+    /// Moves a cursor past the rows that the result does not need: the rest of a partition, or of a group without
+    /// aggregates.
+    pub(super) fn skip(&self, select: &Select, mut cursor: Cursor) -> Result<Cursor> {
+        let Start::Resume(Resume { position, .. }) = &mut cursor.start else { return Ok(cursor) };
+        if self.partition.as_ref().is_some_and(|last| last.is_done && last.key == position.partition) {
+            position.row = RowPosition::End;
+        } else if let (Grouping::By(by), Some(group)) = (&select.grouping, &self.group)
+            && by.is_by_prefix()
+            && !select.selection.has_aggregates()
+            && group.partition == position.partition
+            && let Some(prefix) = group.key.iter().cloned().collect::<Option<Vec<Bytes>>>()
+        {
+            let direction = select.order.direction;
+            let bound = if direction == Direction::Forward { Bound::after } else { Bound::before };
+            let end = RowPosition::At(bound(&prefix, select.restrictions.clustering_types())?);
+            if end.compare(&position.row, direction).is_gt() {
+                position.row = end;
+            }
+        }
+        Ok(cursor)
+    }
+
+    /// Copies the values so far, which would otherwise keep every replica's answer in memory.
+    pub(super) fn detach(&mut self) {
+        self.values[self.detached..].iter_mut().flatten().for_each(|value| *value = Bytes::copy_from_slice(value));
+        self.detached = self.values.len();
+    }
+
+    /// Where the next page starts if this one ends early, with reading at `cursor`. `None` if it cannot end now.
+    pub(super) fn early_end(&mut self, cursor: &Cursor) -> Option<Cursor> {
+        self.page_size?;
+        if self.group.is_some() {
+            let boundary = self.boundary.take()?;
+            self.group = None;
+            return Some(self.scope.cursor_at(boundary));
+        }
+        let mut cursor = cursor.clone();
+        // The read has counted stored rows, but limits count rows of the result.
+        if let Start::Resume(resume) = &mut cursor.start {
+            let current = self.partition.as_ref().filter(|last| last.key == resume.position.partition);
+            resume.rows_in_partition = current.map_or(0, |partition| partition.count);
+        }
+        Some(cursor)
+    }
+
+    /// The result. The next page starts at `next`.
+    pub(super) fn finish(&mut self, select: &Select, options: &Options, next: Option<Cursor>) -> Result<Rows> {
+        let context = &Context { values: &options.values, now_us: options.now_us };
+        let of_no_rows = || matches!(select.grouping, Grouping::All).then(|| select.selection.start());
+        if let Some(totals) = self.group.take().map(|group| group.totals).or_else(of_no_rows) {
+            select.selection.finish(totals, context, &mut self.values)?;
+            self.count_row(select)?;
+        }
+        if select.order.sorts() {
+            self.sort(select, select.columns().len());
+        }
+        let rows_left = self.rows_left.map(|left| left.saturating_sub(self.rows));
+        let next = next.filter(|_| rows_left != Some(0)).and_then(|next| self.scope.settle(next));
+        Ok(Rows {
+            columns: select.columns().clone(),
+            values: std::mem::take(&mut self.values),
+            paging_state: next.map(|next| next.into_state(rows_left).encode(select.fingerprint)),
+            warnings: if options.paging_state.is_none() { select.warnings() } else { Vec::new() },
+        })
+    }
+}
+
+fn resume_at(partition: &PartitionKey, row: RowPosition, rows_in_partition: u32) -> Resume {
+    Resume { position: PagePosition { partition: partition.clone(), row }, rows_in_partition }
+}
+
+fn memory(values: &[Option<Bytes>]) -> usize {
+    size_of_val(values) + values.iter().flatten().map(Bytes::len).sum::<usize>()
+}

@@ -1,0 +1,210 @@
+//! Prepares a SELECT: everything that does not depend on bound values is resolved and checked once.
+
+use std::sync::Arc;
+
+use trefoil::codec::varint::{put_bytes, put_varint};
+use trefoil::metadata::ClusterState;
+use trefoil::model::{ColumnKind, Direction, Table, Token, Type};
+
+use super::grouping::GroupBy;
+use super::ordering::OrderBy;
+use super::row::is_per_partition;
+use super::selection::Selection;
+use crate::execution::{BoundValue, ColumnSpec};
+use crate::restrictions::{Purpose, Restrictions};
+use crate::syntax::{self, Expr};
+use crate::system::{self, SystemTable};
+use crate::term::{Binder, Context, Receiver, Term};
+use crate::{Error, Result, lookup};
+
+/// A prepared SELECT.
+#[derive(Debug)]
+pub struct Select {
+    system: Option<&'static SystemTable>,
+    pub(super) restrictions: Restrictions,
+    pub(super) selection: Selection,
+    pub(super) grouping: Grouping,
+    pub(super) order: OrderBy,
+    is_distinct: bool,
+    limit: Option<Term>,
+    per_partition_limit: Option<Term>,
+    /// Whether a filter can reject some rows of a partition and accept others.
+    filters_rows: bool,
+    /// Identifies the statement in paging states.
+    pub(super) fingerprint: u64,
+}
+
+/// Which rows make one row of the result.
+#[derive(Debug)]
+pub(super) enum Grouping {
+    /// Each row is one.
+    None,
+    /// All rows do: aggregates without GROUP BY.
+    All,
+    By(GroupBy),
+}
+
+impl Select {
+    /// Prepares `tree`. A table without a keyspace is looked up in `keyspace`.
+    pub(crate) fn prepare(
+        state: &ClusterState,
+        keyspace: Option<&str>,
+        tree: &syntax::Select,
+        binder: &mut Binder<'_>,
+    ) -> Result<Select> {
+        let keyspace = lookup::keyspace_of(&tree.table, keyspace)?;
+        let system = system::table(keyspace, &tree.table.name);
+        let table = match system {
+            Some(system) => &system.table,
+            None => lookup::table(state, keyspace, &tree.table.name)?,
+        };
+        binder.set_table(keyspace, table);
+        let mut selection = Selection::bind(tree, keyspace, table, binder)?;
+        let selected = selection.table_columns().into_iter().map(|column| &table.columns[column]);
+        let only_static = !tree.selectors.is_empty()
+            && selected.clone().all(is_per_partition)
+            && selected.clone().any(|column| column.kind == ColumnKind::Static);
+        // Cassandra filters its virtual tables without being asked.
+        let purpose = Purpose::Select { allow_filtering: tree.allow_filtering || keyspace == "system_virtual_schema" };
+        let restrictions = Restrictions::prepare(table, &tree.relations, purpose, only_static, binder)?;
+        let order = OrderBy::bind(&tree.order_by, &restrictions)?;
+        selection.add_sort_keys(&order.sort_keys);
+        let grouping = match &tree.group_by[..] {
+            [] if selection.has_aggregates() => Grouping::All,
+            [] => Grouping::None,
+            exprs => Grouping::By(GroupBy::bind(exprs, &restrictions, binder)?),
+        };
+        let mut bind_limit = |expr: &Option<Expr>, name: &str| {
+            expr.as_ref().map(|expr| binder.term(expr, &Receiver::new(name.to_owned(), Type::Int))).transpose()
+        };
+        let filters_rows = restrictions.filtered_columns().any(|column| !is_per_partition(&table.columns[column]));
+        let select = Select {
+            system,
+            limit: bind_limit(&tree.limit, "[limit]")?,
+            per_partition_limit: bind_limit(&tree.per_partition_limit, "[per_partition_limit]")?,
+            filters_rows,
+            fingerprint: fingerprint(keyspace, &restrictions, order.direction),
+            is_distinct: tree.distinct,
+            restrictions,
+            selection,
+            grouping,
+            order,
+        };
+        if select.per_partition_limit.is_some() && (tree.distinct || matches!(select.grouping, Grouping::All)) {
+            return Err(Error::invalid("PER PARTITION LIMIT cannot be used with DISTINCT, or aggregates of all rows"));
+        }
+        if tree.distinct {
+            select.check_distinct()?;
+        }
+        Ok(select)
+    }
+
+    fn check_distinct(&self) -> Result<()> {
+        let (columns, selected) = (&self.table().columns, self.selection.table_columns());
+        let mut used = self.restrictions.columns().chain(selected.iter().copied()).map(|column| &columns[column]);
+        if let Some(column) = used.find(|column| !is_per_partition(column)) {
+            return Err(Error::invalid(format!(
+                "SELECT DISTINCT can only use partition key columns and static columns, not {}",
+                column.name
+            )));
+        }
+        let missing = (0..self.restrictions.partition_len()).find(|column| !selected.contains(column));
+        if let Some(column) = missing.filter(|_| self.restrictions.is_scan()) {
+            let name = &columns[column].name;
+            return Err(Error::invalid(format!("SELECT DISTINCT must select the whole partition key; add {name}")));
+        }
+        if matches!(&self.grouping, Grouping::By(groups) if !groups.is_by_partition()) {
+            return Err(Error::invalid("SELECT DISTINCT cannot GROUP BY clustering columns"));
+        }
+        Ok(())
+    }
+
+    /// The keyspace of the table.
+    pub fn keyspace(&self) -> &str {
+        &self.columns()[0].keyspace
+    }
+
+    /// The table.
+    pub fn table(&self) -> &Arc<Table> {
+        self.restrictions.table()
+    }
+
+    /// The system table that it reads, if it is one. Such a statement runs by [`Select::run_in_memory`].
+    pub fn system_table(&self) -> Option<&'static SystemTable> {
+        self.system
+    }
+
+    /// The columns of the result.
+    pub fn columns(&self) -> &Arc<[ColumnSpec]> {
+        &self.selection.columns
+    }
+
+    /// LIMIT.
+    pub(super) fn limit(&self, context: &Context<'_>) -> Result<Option<u32>> {
+        evaluate_limit(self.limit.as_ref(), "LIMIT", context)
+    }
+
+    /// PER PARTITION LIMIT. With GROUP BY it counts groups.
+    pub(super) fn per_partition_limit(&self, context: &Context<'_>) -> Result<Option<u32>> {
+        evaluate_limit(self.per_partition_limit.as_ref(), "PER PARTITION LIMIT", context)
+    }
+
+    /// Whether the first matching row of a partition is all that the result needs of it.
+    pub(super) fn needs_first_row_only(&self) -> bool {
+        self.is_distinct
+            || matches!(&self.grouping, Grouping::By(by) if by.is_by_partition() && !self.selection.has_aggregates())
+    }
+
+    /// The limit of rows per partition that a read can apply, given that of the result.
+    pub(super) fn pushed_limit(&self, per_partition: Option<u32>) -> Option<u32> {
+        match self.grouping {
+            _ if self.filters_rows => None,
+            _ if self.needs_first_row_only() => Some(1),
+            Grouping::None => per_partition,
+            Grouping::All | Grouping::By(_) => None,
+        }
+    }
+
+    /// Warnings about the cost of the statement.
+    pub(super) fn warnings(&self) -> Vec<String> {
+        let (restrictions, is_grouped) = (&self.restrictions, !matches!(self.grouping, Grouping::None));
+        let reason = if self.system.is_some() {
+            return Vec::new();
+        } else if restrictions.uses_index() && restrictions.is_scan() {
+            "indexes store no data, so this query scans the table; restrict the partition key to avoid that"
+        } else if is_grouped && !restrictions.restricts_partition() {
+            "an aggregation without a partition key reads the whole table"
+        } else if is_grouped && restrictions.has_partition_in() {
+            "an aggregation with IN reads several partitions"
+        } else {
+            return Vec::new();
+        };
+        vec![format!("{}.{}: {reason}", self.keyspace(), self.table().name)]
+    }
+}
+
+fn evaluate_limit(term: Option<&Term>, clause: &str, context: &Context<'_>) -> Result<Option<u32>> {
+    let Some(term) = term else { return Ok(None) };
+    let limit = match term.evaluate(context)? {
+        BoundValue::Unset => return Ok(None),
+        BoundValue::Null => None,
+        BoundValue::Bytes(bytes) => bytes.as_ref().try_into().ok().map(i32::from_be_bytes),
+    };
+    match limit {
+        Some(limit @ 1..) => Ok(Some(limit.unsigned_abs())),
+        _ => Err(Error::invalid(format!("{clause} must be a number greater than 0"))),
+    }
+}
+
+/// A hash of the table's name, the direction and the restricted columns. Clients hold it, so it must not change.
+///
+/// It leaves out selectors, so that a paging state survives an added column, and values, which `now()` changes from page
+/// to page. A position that does not fit the values is refused on its own.
+fn fingerprint(keyspace: &str, restrictions: &Restrictions, direction: Direction) -> u64 {
+    let table = restrictions.table();
+    let mut bytes = vec![u8::from(direction == Direction::Reverse)];
+    put_bytes(&mut bytes, keyspace.as_bytes());
+    put_bytes(&mut bytes, table.name.as_bytes());
+    restrictions.columns().for_each(|column| put_varint(&mut bytes, table.columns[column].id.0.into()));
+    Token::of(&bytes).0 as u64
+}

@@ -1,0 +1,70 @@
+//! Reads the columns of a stored row.
+
+use bytes::Bytes;
+use trefoil::coordinator::ResultRow;
+use trefoil::model::{Column, ColumnKind, Row, collection};
+
+use crate::Result;
+use crate::restrictions::Restrictions;
+
+/// A row whose keys are decoded when they are first needed.
+pub(super) struct RowView<'a> {
+    restrictions: &'a Restrictions,
+    pub(super) row: &'a ResultRow,
+    /// The time at which TTLs are evaluated, in seconds since 1970.
+    pub(super) now_s: i64,
+    partition: Vec<Bytes>,
+    clustering: Vec<Bytes>,
+}
+
+impl<'a> RowView<'a> {
+    pub(super) fn new(restrictions: &'a Restrictions, row: &'a ResultRow, now_s: i64) -> RowView<'a> {
+        RowView { restrictions, row, now_s, partition: Vec::new(), clustering: Vec::new() }
+    }
+
+    /// The column at this index of the table.
+    pub(super) fn column(&self, index: usize) -> &'a Column {
+        &self.restrictions.table().columns[index]
+    }
+
+    /// The cells among which a static or regular column is stored.
+    pub(super) fn cells(&self, column: &Column) -> Option<&'a Row> {
+        match column.kind {
+            ColumnKind::Static => self.row.static_row.as_deref(),
+            _ => Some(&self.row.row),
+        }
+    }
+
+    /// The value of the column at this index of the table.
+    pub(super) fn value(&mut self, index: usize) -> Result<Option<Bytes>> {
+        let (column, partition_len) = (self.column(index), self.restrictions.partition_len());
+        match column.kind {
+            ColumnKind::PartitionKey if partition_len == 1 => Ok(Some(self.row.partition.bytes().clone())),
+            ColumnKind::PartitionKey => {
+                if self.partition.is_empty() {
+                    self.partition = self.row.partition.decode(self.restrictions.table().partition_types())?;
+                }
+                Ok(self.partition.get(index).cloned())
+            }
+            ColumnKind::Clustering(_) => {
+                if let Some(key) = self.row.clustering.as_ref().filter(|_| self.clustering.is_empty()) {
+                    self.clustering = key.decode(self.restrictions.clustering_types())?;
+                }
+                Ok(self.clustering.get(index - partition_len).cloned())
+            }
+            ColumnKind::Static | ColumnKind::Regular => {
+                let Some(cells) = self.cells(column) else { return Ok(None) };
+                match (cells.cell(column.id), cells.complex(column.id)) {
+                    (Some(cell), _) => Ok(cell.bytes_at(self.now_s)),
+                    (None, Some(complex)) => Ok(collection::put_together(&column.ty, complex, self.now_s)?),
+                    (None, None) => Ok(None),
+                }
+            }
+        }
+    }
+}
+
+/// Whether a column has one value for all rows of a partition.
+pub(super) fn is_per_partition(column: &Column) -> bool {
+    matches!(column.kind, ColumnKind::PartitionKey | ColumnKind::Static)
+}
