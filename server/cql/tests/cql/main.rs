@@ -1,6 +1,7 @@
 //! The language and the codec, tested in one process.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
+mod bench;
 mod native;
 mod select;
 mod system;

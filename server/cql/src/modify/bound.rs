@@ -1,0 +1,162 @@
+//! A statement with its values, and the changes that it makes to each partition.
+
+use std::collections::HashMap;
+
+use bytes::Bytes;
+use smallvec::SmallVec;
+use trefoil::model::{ClusteringKey, ColumnId, PartitionKey, Timestamp};
+use trefoil::requests::TableView;
+use trefoil::requests::changes::{CellOp, Change, ChangeOp, ClusteringRange, RowWrite};
+
+use super::lists::{List, ListEdit};
+use super::operation::{Edit, Effect, NO_ELEMENTS};
+use super::writes::Collector;
+use crate::Result;
+
+/// A statement whose terms are evaluated.
+#[derive(Debug)]
+pub(super) struct Bound {
+    pub(super) table: TableView,
+    pub(super) keys: SmallVec<[PartitionKey; 1]>,
+    pub(super) scope: Scope,
+    pub(super) timestamp: Option<Timestamp>,
+    pub(super) ttl_s: Option<u32>,
+    /// The lists that were read for it, by partition, row (`None` for the static row) and column.
+    pub(super) lists: HashMap<(PartitionKey, Option<ClusteringKey>, ColumnId), List>,
+}
+
+/// What a statement does in each of its partitions.
+#[derive(Debug)]
+pub(super) enum Scope {
+    Edit(Edits),
+    DeleteRows(Vec<Vec<Bytes>>),
+    DeleteRanges(Vec<ClusteringRange>),
+    DeletePartition,
+}
+
+/// Changes of columns.
+#[derive(Debug)]
+pub(super) struct Edits {
+    /// The clustering keys of the rows. One empty key if only static columns change.
+    pub(super) rows: SmallVec<[Vec<Bytes>; 1]>,
+    pub(super) edits: Vec<Edit>,
+    /// Whether the row marker is written.
+    pub(super) is_insert: bool,
+}
+
+impl Edits {
+    /// The edits that need the present elements of their list.
+    pub(super) fn reading(&self) -> impl Iterator<Item = &Edit> {
+        self.edits.iter().filter(|edit| matches!(&edit.effect, Effect::List(list) if list.reads_first()))
+    }
+}
+
+impl Bound {
+    /// The number of rows or ranges that it changes, plus that of the operations on them.
+    pub(super) fn steps(&self) -> usize {
+        let per_partition = match &self.scope {
+            Scope::Edit(edits) => edits.rows.len().saturating_mul(1 + edits.edits.len()),
+            Scope::DeleteRows(rows) => rows.len(),
+            Scope::DeleteRanges(ranges) => ranges.len(),
+            Scope::DeletePartition => 1,
+        };
+        self.keys.len().saturating_mul(per_partition)
+    }
+
+    /// Adds its changes to `collector`.
+    pub(super) fn collect(&self, collector: &mut Collector) -> Result<()> {
+        for key in &self.keys {
+            collector.select(&self.table, key);
+            match &self.scope {
+                Scope::Edit(edits) => {
+                    edits.rows.iter().try_for_each(|row| self.edit_row(key, row, edits, collector))?
+                }
+                Scope::DeleteRows(rows) => {
+                    rows.iter().try_for_each(|row| collector.add(self.change(ChangeOp::DeleteRow(row.clone()))))?;
+                }
+                Scope::DeleteRanges(ranges) => {
+                    let mut deletions = ranges.iter().cloned().map(ChangeOp::DeleteRange);
+                    deletions.try_for_each(|deletion| collector.add(self.change(deletion)))?;
+                }
+                Scope::DeletePartition => collector.add(self.change(ChangeOp::DeletePartition))?,
+            }
+        }
+        Ok(())
+    }
+
+    fn change(&self, op: ChangeOp) -> Change {
+        Change { timestamp: self.timestamp, ttl_s: self.ttl_s, op }
+    }
+
+    fn edit_row(&self, key: &PartitionKey, row: &[Bytes], edits: &Edits, collector: &mut Collector) -> Result<()> {
+        let mut cells: Vec<(ColumnId, CellOp)> = Vec::with_capacity(edits.edits.len());
+        let mut lists = self.lists_of(key, row, edits)?;
+        for Edit { column, effect, .. } in &edits.edits {
+            let op = match effect {
+                Effect::Increment(amount) => {
+                    collector.increment(row, *column, *amount)?;
+                    continue;
+                }
+                Effect::Cell(op) => op.clone(),
+                Effect::List(edit) => {
+                    self.edit_list(row, *column, edit, lists.get_mut(column), collector)?;
+                    match edit {
+                        ListEdit::Replace(_) => CellOp::Set(Some(NO_ELEMENTS)),
+                        ListEdit::Delete => CellOp::Set(None),
+                        _ => continue,
+                    }
+                }
+            };
+            // A change writes each column at most once.
+            match cells.iter().any(|(written, _)| written == column) {
+                true => collector.add(self.update(row, *column, op))?,
+                false => cells.push((*column, op)),
+            }
+        }
+        if cells.is_empty() && !edits.is_insert {
+            return Ok(());
+        }
+        let write = RowWrite { clustering: row.to_vec(), cells };
+        collector.add(self.change(if edits.is_insert { ChangeOp::Insert(write) } else { ChangeOp::Update(write) }))
+    }
+
+    fn update(&self, row: &[Bytes], column: ColumnId, op: CellOp) -> Change {
+        self.change(ChangeOp::Update(RowWrite { clustering: row.to_vec(), cells: vec![(column, op)] }))
+    }
+
+    /// The lists of a row that its edits depend on.
+    fn lists_of(&self, key: &PartitionKey, row: &[Bytes], edits: &Edits) -> Result<HashMap<ColumnId, List>> {
+        let mut lists = HashMap::new();
+        for edit in edits.reading() {
+            if lists.contains_key(&edit.column) {
+                continue;
+            }
+            let row = (!edit.is_static).then(|| ClusteringKey::encode(row, &self.table.table.clustering_types()));
+            let list = self.lists.get(&(key.clone(), row.transpose()?, edit.column));
+            lists.insert(edit.column, list.cloned().unwrap_or_default());
+        }
+        Ok(lists)
+    }
+
+    /// Writes the elements of a list edit. `list` is present if the statement depends on the list's elements.
+    fn edit_list(
+        &self,
+        row: &[Bytes],
+        column: ColumnId,
+        edit: &ListEdit,
+        list: Option<&mut List>,
+        collector: &mut Collector,
+    ) -> Result<()> {
+        let name = self.table.table.column_by_id(column).map_or("", |column| &column.name);
+        let writes = edit.writes(name, list.as_deref().unwrap_or(&List::default()), &mut collector.positions)?;
+        if let Some(list) = list {
+            // Each such edit passes over the whole list, and a statement may have thousands of them.
+            collector.charge(list.len() * size_of::<Bytes>())?;
+            list.apply(edit, &writes, self.timestamp.unwrap_or(collector.timestamp()));
+        }
+        for (path, value) in writes {
+            collector.add(self.update(row, column, CellOp::SetElement(path, value)))?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,25 @@
+//! INSERT, UPDATE, DELETE and batches: from the syntax tree to the core's write requests.
+//!
+//! ```text
+//! tree ──prepare──► Modification ──bind──► Bound ──► Execution ──► Writes: one request per partition
+//!                   typed terms            values      ▲   │
+//!                                                      └───┘ reads of lists, for operations by index or by value
+//! ```
+//!
+//! **Invariants:** all statements of a batch are validated before any request is returned · the positions of new list
+//! elements are fixed here, so forwarding and retrying a request never adds an element twice.
+
+mod batch;
+mod bound;
+mod execution;
+mod insert;
+mod lists;
+mod modification;
+mod operation;
+mod using;
+mod writes;
+
+pub use batch::{Batch, start_batch};
+pub use execution::{Execution, Step};
+pub use modification::Modification;
+pub use writes::Writes;

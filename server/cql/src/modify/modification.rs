@@ -1,0 +1,181 @@
+//! One INSERT, UPDATE or DELETE, checked against the schema.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use smallvec::smallvec;
+use trefoil::metadata::ClusterState;
+use trefoil::model::{Column, Table, Type};
+use trefoil::requests::TableView;
+
+use super::bound::{Bound, Edits, Scope};
+use super::execution::{self, Step};
+use super::insert::{Insert, is_key};
+use super::operation::{self, Operation};
+use super::using::Using;
+use super::writes::Collector;
+use crate::execution::Options;
+use crate::restrictions::{ClusteringShape, Purpose, Restrictions, column_index};
+use crate::syntax::{self, Action, Assignment, Name, Relation, Subject};
+use crate::term::{Binder, Context};
+use crate::{Error, Result, WriteType, lookup, system};
+
+/// A prepared INSERT, UPDATE or DELETE.
+#[derive(Debug)]
+pub struct Modification {
+    keyspace: String,
+    table: Arc<Table>,
+    is_counter: bool,
+    using: Using,
+    body: Body,
+}
+
+#[derive(Debug)]
+enum Body {
+    Insert(Insert),
+    /// An UPDATE, or a DELETE of columns or elements.
+    Columns(Vec<Operation>, Restrictions),
+    /// A DELETE of rows or partitions.
+    Rows(Restrictions),
+}
+
+impl Modification {
+    /// Checks a statement against the schema. `keyspace` is the one in use.
+    pub fn prepare(
+        state: &ClusterState,
+        keyspace: Option<&str>,
+        statement: &syntax::Modification,
+        binder: &mut Binder<'_>,
+    ) -> Result<Modification> {
+        let syntax::Modification { table, action, relations, using, condition } = statement;
+        let (keyspace, table) = find_table(state, keyspace, table)?;
+        if condition.is_some() {
+            return Err(Error::invalid("conditional writes (IF, IF EXISTS, IF NOT EXISTS) are not supported"));
+        }
+        binder.set_table(&keyspace, &table);
+        let using = Using::prepare(using, binder)?;
+        let is_counter = table.columns.iter().any(|column| column.ty == Type::Counter);
+        if is_counter && (using.has_timestamp() || using.has_ttl()) {
+            return Err(Error::invalid(format!("{} has counters, which take no TIMESTAMP and no TTL", table.name)));
+        }
+        let body = match action {
+            Action::Insert { .. } | Action::InsertJson { .. } if is_counter => {
+                return Err(Error::invalid(format!("{} has counters; use UPDATE instead of INSERT", table.name)));
+            }
+            Action::Insert { columns, values } => Body::Insert(Insert::values(&table, columns, values, binder)?),
+            Action::InsertJson { document, default_unset } => {
+                Body::Insert(Insert::json(&table, document, *default_unset, binder)?)
+            }
+            Action::Update(assignments) => update(&table, assignments, relations, binder)?,
+            Action::Delete(targets) => delete(&table, targets, relations, binder)?,
+        };
+        Ok(Modification { keyspace, table, is_counter, using, body })
+    }
+
+    /// The name of the table's keyspace.
+    pub fn keyspace(&self) -> &str {
+        &self.keyspace
+    }
+
+    /// The table, as it was when the statement was prepared.
+    pub fn table(&self) -> &Arc<Table> {
+        &self.table
+    }
+
+    /// Whether it reads a list before it writes.
+    pub fn reads_first(&self) -> bool {
+        matches!(&self.body, Body::Columns(operations, _) if operations.iter().any(Operation::reads_first))
+    }
+
+    /// Starts one execution.
+    pub fn start(&self, state: &Arc<ClusterState>, options: &Options) -> Result<Step> {
+        let write_type = if self.is_counter { WriteType::Counter } else { WriteType::Simple };
+        let bound = self.bind(state, &Context { values: &options.values, now_us: options.now_us });
+        execution::start(std::iter::once(bound), Collector::new(write_type, None, options), options)
+    }
+
+    pub(super) fn is_counter(&self) -> bool {
+        self.is_counter
+    }
+
+    pub(super) fn has_timestamp(&self) -> bool {
+        self.using.has_timestamp()
+    }
+
+    /// Evaluates the terms. `None` if the WHERE clause matches no row, as with an empty IN.
+    pub(super) fn bind(&self, state: &Arc<ClusterState>, context: &Context<'_>) -> Result<Option<Bound>> {
+        let timestamp = self.using.timestamp(context)?;
+        let (keys, scope) = match &self.body {
+            Body::Insert(insert) => {
+                let (key, edits) = insert.evaluate(&self.table, context)?;
+                (smallvec![key], Scope::Edit(edits))
+            }
+            Body::Columns(operations, restrictions) => {
+                let (keys, rows) = (restrictions.partition_keys(context)?, restrictions.clustering_keys(context)?);
+                if keys.is_empty() || rows.is_empty() {
+                    return Ok(None);
+                }
+                let edits = operation::evaluate(operations, context)?;
+                (keys, Scope::Edit(Edits { rows: rows.into_iter().collect(), edits, is_insert: false }))
+            }
+            Body::Rows(restrictions) => (restrictions.partition_keys(context)?, deleted_rows(restrictions, context)?),
+        };
+        let dropped = || Error::invalid(format!("table {}.{} was dropped", self.keyspace, self.table.name));
+        let table = TableView::of(state, self.table.id).ok_or_else(dropped)?;
+        Ok(Some(Bound { table, keys, scope, timestamp, ttl_s: self.using.ttl_s(context)?, lists: HashMap::new() }))
+    }
+}
+
+fn update(table: &Arc<Table>, set: &[Assignment], relations: &[Relation], binder: &mut Binder<'_>) -> Result<Body> {
+    let operation =
+        |Assignment { column, operation }: &Assignment| Operation::update(cell(table, column)?, operation, binder);
+    let operations = set.iter().map(operation).collect::<Result<Vec<_>>>()?;
+    let only_static = operation::are_static(&operations);
+    Ok(Body::Columns(operations, Restrictions::prepare(table, relations, Purpose::Update, only_static, binder)?))
+}
+
+fn delete(table: &Arc<Table>, targets: &[Subject], relations: &[Relation], binder: &mut Binder<'_>) -> Result<Body> {
+    let operation = |target: &Subject| match target {
+        Subject::Column(name) | Subject::Element(name, _) | Subject::Field(name, _) => {
+            Operation::delete(cell(table, name)?, target, binder)
+        }
+        Subject::Token(_) | Subject::Tuple(_) => Err(Error::syntax("only columns, elements and fields can be deleted")),
+    };
+    let operations = targets.iter().map(operation).collect::<Result<Vec<_>>>()?;
+    let only_static = operation::are_static(&operations);
+    let restrictions = Restrictions::prepare(table, relations, Purpose::Delete, only_static, binder)?;
+    if operations.is_empty() {
+        return Ok(Body::Rows(restrictions));
+    }
+    if !only_static && restrictions.clustering_shape() != ClusteringShape::Rows {
+        return Err(Error::invalid("a DELETE of columns must restrict every clustering column by = or IN"));
+    }
+    Ok(Body::Columns(operations, restrictions))
+}
+
+fn deleted_rows(restrictions: &Restrictions, context: &Context<'_>) -> Result<Scope> {
+    Ok(match restrictions.clustering_shape() {
+        ClusteringShape::Ranges => Scope::DeleteRanges(restrictions.clustering_ranges(context)?),
+        ClusteringShape::Rows if !restrictions.clustering_types().is_empty() => {
+            Scope::DeleteRows(restrictions.clustering_keys(context)?)
+        }
+        ClusteringShape::Rows | ClusteringShape::Unrestricted => Scope::DeletePartition,
+    })
+}
+
+/// A column that is not part of the primary key.
+fn cell<'a>(table: &'a Table, name: &str) -> Result<&'a Column> {
+    let column = &table.columns[column_index(table, name)?];
+    match is_key(column) {
+        true => Err(Error::invalid(format!("{name} is part of the primary key; it cannot be set or deleted"))),
+        false => Ok(column),
+    }
+}
+
+fn find_table(state: &ClusterState, in_use: Option<&str>, name: &Name) -> Result<(String, Arc<Table>)> {
+    let keyspace = lookup::keyspace_of(name, in_use)?;
+    if state.keyspace_named(keyspace).is_none() && system::is_keyspace(keyspace) {
+        return Err(Error::unauthorized(format!("the tables of keyspace {keyspace} are read-only")));
+    }
+    Ok((keyspace.to_owned(), lookup::table(state, keyspace, &name.name)?.clone()))
+}

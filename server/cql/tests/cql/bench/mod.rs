@@ -1,0 +1,107 @@
+//! Runs statements as the server does, on a single node in the test's thread.
+
+mod host;
+mod node;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use trefoil::model::Type;
+use trefoil_cql::execution::{BoundValue, Options, Rows};
+use trefoil_cql::statement::{self, Admin, Plan, Statement};
+use trefoil_cql::{Error, Result, json, modify, select};
+
+pub use node::{KEYSPACE, Node};
+
+pub struct Bench {
+    pub node: Node,
+}
+
+impl Bench {
+    /// A node with the schema of `ddl`. The keyspace `ks` exists and is in use.
+    pub fn new(ddl: &str) -> Bench {
+        Bench { node: Node::new(ddl) }
+    }
+
+    pub fn prepare(&self, text: &str) -> Result<Statement> {
+        statement::prepare(&self.node.state, Some(KEYSPACE), text)
+    }
+
+    /// The options of an execution with these values, at the node's time and without paging.
+    pub fn options(&self, values: Vec<BoundValue>) -> Options {
+        Options::new(values, self.node.now_us)
+    }
+
+    /// Executes a statement. A SELECT returns one page.
+    pub fn execute(&mut self, text: &str, options: Options) -> Result<Option<Rows>> {
+        let (statement, state) = (self.prepare(text)?, self.node.state.clone());
+        statement.check_value_count(options.values.len())?;
+        match statement.plan {
+            Plan::Select(select) => return self.select(select, options).map(Some),
+            Plan::Modify(modification) => self.write(modification.start(&state, &options)?)?,
+            Plan::Batch(batch) => self.write(batch.start(&state, &options)?)?,
+            Plan::Admin(Admin::Schema(text)) => self.node.change_schema(&text)?,
+            plan => panic!("the bench cannot run {plan:?}"),
+        }
+        Ok(None)
+    }
+
+    /// Executes a statement that must succeed.
+    #[track_caller]
+    pub fn run(&mut self, text: &str) {
+        if let Err(error) = self.execute(text, self.options(Vec::new())) {
+            panic!("{text}: {error}");
+        }
+    }
+
+    /// The result of a SELECT, as by [`lines`].
+    #[track_caller]
+    pub fn rows(&mut self, text: &str) -> Vec<String> {
+        match self.execute(text, self.options(Vec::new())) {
+            Ok(Some(rows)) => lines(&rows),
+            other => panic!("{text}: {other:?}"),
+        }
+    }
+
+    /// The error of a statement that must fail.
+    #[track_caller]
+    pub fn error(&mut self, text: &str) -> Error {
+        self.execute(text, self.options(Vec::new())).expect_err(text)
+    }
+
+    /// Carries out the steps of a write.
+    pub fn write(&mut self, mut step: modify::Step) -> Result<()> {
+        loop {
+            step = match step {
+                modify::Step::Read(request, execution) => execution.resume(self.node.read(request)?)?,
+                modify::Step::Write(writes) => {
+                    return writes.requests.into_iter().try_for_each(|request| self.node.write(request));
+                }
+            }
+        }
+    }
+
+    fn select(&mut self, select: Arc<select::Select>, options: Options) -> Result<Rows> {
+        let mut step = select::Execution::start(select, &self.node.state, options)?;
+        loop {
+            step = match step {
+                select::Step::Read(request, execution) => execution.resume(self.node.read(request)?)?,
+                select::Step::Done(rows) => return Ok(rows),
+            }
+        }
+    }
+}
+
+/// Each row as its values in JSON, separated by commas.
+pub fn lines(rows: &Rows) -> Vec<String> {
+    let line = |row: &[Option<Bytes>]| {
+        let values = row.iter().zip(rows.columns.iter()).map(|(value, column)| text(&column.ty, value.as_ref()));
+        values.collect::<Vec<_>>().join(", ")
+    };
+    rows.iter().map(line).collect()
+}
+
+fn text(ty: &Type, value: Option<&Bytes>) -> String {
+    let object = json::row([("v", ty, value)].into_iter()).unwrap();
+    String::from_utf8(object[r#"{"v": "#.len()..object.len() - 1].to_vec()).unwrap()
+}

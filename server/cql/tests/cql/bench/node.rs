@@ -1,0 +1,176 @@
+//! A cluster of one node in the test's thread: the core's coordinator, store and metadata.
+
+use std::sync::Arc;
+
+use trefoil::cql::{Script, Settings};
+use trefoil::ddl::{RegionMap, dry_run};
+use trefoil::metadata::{Birth, ClusterState, Level, Member, apply, birth_at, encode_table};
+use trefoil::model::{Identity, Stamp, Table, TableId, VnodeBits};
+use trefoil::received::namer::{HybridClock, Namer};
+use trefoil::requests::{
+    Cause, Context, Coordinator, CounterLocks, Failure, InFlight, ReadRequest, Reply, ResultPage, Stamper, WriteRequest,
+};
+use trefoil::ring::Zone;
+use trefoil::snapshot::TableLabel;
+use trefoil::store::{Content, Store, StoreOptions, TableSpec};
+use trefoil::vfs::memory::MemoryVfs;
+use trefoil_cql::{Error, Result};
+use uuid::Uuid;
+
+use super::host::{MemoryHost, NODE, OneCaller, Output};
+
+/// The keyspace that exists from the start.
+pub const KEYSPACE: &str = "ks";
+
+/// 2026-01-01, in microseconds since 1970.
+const START_US: i64 = 1_767_225_600_000_000;
+
+const DAY_US: i64 = 86_400_000_000;
+
+pub struct Node {
+    pub state: Arc<ClusterState>,
+    /// The clock. Each write advances it by a microsecond.
+    pub now_us: i64,
+    /// The replica ends its pages after this many bytes.
+    pub replica_page_bytes: u32,
+    /// Every read so far.
+    pub reads: Vec<ReadRequest>,
+    /// The rows that those reads returned.
+    pub rows_read: usize,
+    store: Store,
+    stamper: Stamper,
+    in_flight: InFlight<OneCaller>,
+    counters: CounterLocks<OneCaller>,
+    output: Output,
+    table_ids: u128,
+}
+
+impl Node {
+    /// A node with the keyspace `ks` and the schema of `ddl`.
+    pub fn new(ddl: &str) -> Node {
+        let zone = Zone { region: "datacenter1".into(), name: "a".into() };
+        let member = Member { zone, peer_address: "127.0.0.1:1".into(), client_address: "127.0.0.1:2".into() };
+        let (cluster, vnode_bits) = (Uuid::from_u128(1), VnodeBits::new(4).unwrap());
+        let birth = Birth { cluster, name: "bench".into(), vnode_bits, members: vec![member] };
+        let options = StoreOptions {
+            directory: "/store".into(),
+            segment_bytes: 32 << 20,
+            log_kept_bytes_max: 0,
+            memtable_budget_bytes: 256 << 20,
+            cache_bytes: 1 << 20,
+            snapshots: Default::default(),
+        };
+        let identity = Identity { cluster, node: NODE, vnode_bits };
+        let mut clock = HybridClock::new(Stamp(0), Stamp(0));
+        clock.raised(Stamp(i64::MAX / 2));
+        let mut node = Node {
+            state: Arc::new(birth_at(&birth, Level::NEWEST).unwrap()),
+            now_us: START_US,
+            replica_page_bytes: 1 << 20,
+            reads: Vec::new(),
+            rows_read: 0,
+            store: Store::open(Arc::new(MemoryVfs::new()), options, identity, &[]).unwrap(),
+            stamper: Stamper::new(clock, Namer::new(NODE, Stamp(START_US)).unwrap()),
+            in_flight: InFlight::default(),
+            counters: CounterLocks::default(),
+            output: Output::default(),
+            table_ids: 0,
+        };
+        let replication = "{'class': 'SimpleStrategy', 'replication_factor': 1}";
+        node.change_schema(&format!("CREATE KEYSPACE {KEYSPACE} WITH replication = {replication}; {ddl}")).unwrap();
+        node
+    }
+
+    /// Applies schema statements. Tables accept any timestamp, like those that are created through the CQL port.
+    pub fn change_schema(&mut self, ddl: &str) -> Result<()> {
+        let mut settings = Settings::default();
+        (settings.keyspace, settings.any_timestamps) = (Some(KEYSPACE.to_owned()), true);
+        let new_id = || {
+            self.table_ids += 1;
+            TableId(Uuid::from_u128(self.table_ids))
+        };
+        let run = dry_run(&Script::parse(ddl, &settings), &self.state, &RegionMap::new(), new_id, |_, _| Ok(()));
+        if let Some(problem) = run.problems.first() {
+            return Err(Error::invalid(&problem.message));
+        }
+        self.state = Arc::new(run.state);
+        let specs: Vec<TableSpec> = self.state.tables().map(|table| spec(&self.state, table)).collect();
+        Ok(self.store.set_tables(&specs)?)
+    }
+
+    /// Moves all data from memtables to SSTables.
+    pub fn flush(&self) {
+        self.store.flush(None).unwrap();
+    }
+
+    pub fn write(&mut self, request: WriteRequest) -> Result<()> {
+        self.now_us += 1;
+        self.coordinator().write(request, ());
+        if let Some((table, stamp)) = self.output.backdated.take()
+            && let Some(entry) = self.state.suspension_needed(table, stamp, DAY_US)
+        {
+            self.state = Arc::new(apply(&self.state, self.state.epoch(), &entry).0);
+            // The write is retried after a pause.
+            self.now_us += 100_000;
+            self.coordinator().sweep();
+        }
+        self.settle();
+        self.output.written.take().unwrap().map(drop).map_err(error)
+    }
+
+    pub fn read(&mut self, request: ReadRequest) -> Result<ResultPage> {
+        self.reads.push(request.clone());
+        self.coordinator().read([(request, ())]);
+        self.settle();
+        let page = self.output.read.take().unwrap().map_err(error)?;
+        self.rows_read += page.rows.len();
+        Ok(page)
+    }
+
+    /// Runs the coordinator until it waits for nothing.
+    fn settle(&mut self) {
+        loop {
+            if let Some(id) = self.output.logged.pop() {
+                self.coordinator().on_replies(NODE, [(id, Reply::Acknowledged)]);
+            } else if let Some(work) = self.output.deferred.pop() {
+                self.coordinator().resume(work);
+            } else {
+                return;
+            }
+        }
+    }
+
+    fn coordinator(&mut self) -> Coordinator<'_, MemoryHost<'_>> {
+        let (now_us, page_bytes_max) = (self.now_us, self.replica_page_bytes);
+        let host = MemoryHost { store: &self.store, now_us, page_bytes_max, output: &mut self.output };
+        let node = Context { host, state: &self.state, stamper: &self.stamper };
+        Coordinator { node, in_flight: &mut self.in_flight, counters: &self.counters }
+    }
+}
+
+fn error(failure: Failure) -> Error {
+    match *failure.cause {
+        Cause::Invalid(invalid) => Error::invalid(invalid.reason),
+        cause => Error::server(format!("{cause:?}")),
+    }
+}
+
+fn spec(state: &ClusterState, table: &Arc<Table>) -> TableSpec {
+    TableSpec {
+        id: table.id,
+        keyspace: table.keyspace,
+        durability: table.options.durability,
+        lateness_s: table.options.lateness_s,
+        compaction: table.options.compaction.clone(),
+        clustering: table.clustering_types(),
+        columns: table.columns.iter().map(|column| (column.id, column.ty.clone())).collect(),
+        content: Content::Whole,
+        live: state.live_columns(table.id),
+        label: TableLabel {
+            keyspace: state.keyspace(table.keyspace).unwrap().name.clone(),
+            table: table.name.clone(),
+            version: table.version,
+            definition: encode_table(table),
+        },
+    }
+}
