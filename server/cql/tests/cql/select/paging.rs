@@ -11,7 +11,7 @@ use crate::bench::{Bench, lines};
 const QUERY: &str = "SELECT * FROM t WHERE k IN (0, 1) AND v < 9 PER PARTITION LIMIT 4 LIMIT 7 ALLOW FILTERING";
 
 /// After five rows of [`QUERY`]. Every later release must continue from it.
-const GOLDEN: &str = "00";
+const GOLDEN: &str = "01b2976035e6c26f18020102010400000001010b408000000040800000003808db913a";
 
 fn fetch(bench: &mut Bench, text: &str, paging_state: Option<Bytes>) -> Result<Rows> {
     let options = Options { page_size: Some(5), paging_state, ..bench.options(Vec::new()) };
