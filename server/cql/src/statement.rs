@@ -17,8 +17,8 @@ use crate::{Error, Result, lookup};
 pub struct Statement {
     /// Its bind variables, in the order of their markers.
     pub variables: Vec<ColumnSpec>,
-    /// For each partition key column, the variable that gives its value; drivers route by them. Empty unless every column
-    /// has one.
+    /// For each partition key column, the variable that gives its value; drivers route by them. Empty unless every
+    /// column has one.
     pub partition_key_indexes: Vec<u16>,
     /// What it does.
     pub plan: Plan,

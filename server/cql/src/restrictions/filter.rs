@@ -24,6 +24,7 @@ pub(crate) struct Predicate {
 
 #[derive(Debug)]
 enum Test {
+    /// The values are ascending.
     OneOf(Vec<Bytes>),
     /// The column is on this side of the value, or equals it if that is allowed.
     Beyond {
@@ -64,7 +65,8 @@ impl Restrictions {
                 out.extend(values.map(|(column, value)| predicate(column, Test::OneOf(vec![value]))));
             }
             Condition::In(_) | Condition::InList(..) if restriction.columns.len() == 1 => {
-                let values = restriction.alternatives(table, context)?.into_iter().flatten().collect();
+                let mut values: Vec<Bytes> = restriction.alternatives(table, context)?.into_iter().flatten().collect();
+                values.sort_by(|left, right| value::compare(&table.columns[column].ty, left, right));
                 out.push(predicate(column, Test::OneOf(values)));
             }
             Condition::Range { lower, upper } if !restriction.is_tuple => {
@@ -102,7 +104,7 @@ impl Predicate {
     pub(crate) fn accepts(&self, ty: &Type, found: Option<&Bytes>) -> Result<bool> {
         let Some(found) = found else { return Ok(false) };
         Ok(match &self.test {
-            Test::OneOf(values) => values.iter().any(|value| self.compare(ty, found, value).is_eq()),
+            Test::OneOf(values) => values.binary_search_by(|value| self.compare(ty, value, found)).is_ok(),
             Test::Beyond { value, side, inclusive } => match self.compare(ty, found, value) {
                 Ordering::Equal => *inclusive,
                 order => order == *side,

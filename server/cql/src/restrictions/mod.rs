@@ -28,6 +28,12 @@ use restriction::{Condition, Restriction};
 /// Most partition keys, and most clustering ranges, that the IN relations of a statement may expand to.
 pub const IN_KEYS_MAX: usize = 1_000;
 
+/// Most values of one IN, counting repeated ones and those of filters.
+const IN_VALUES_MAX: usize = 65_535;
+
+/// Most relations of one WHERE clause.
+const RELATIONS_MAX: usize = 1_000;
+
 /// The statement that has the WHERE clause.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Purpose {
@@ -71,6 +77,9 @@ impl Restrictions {
         only_static: bool,
         binder: &mut Binder<'_>,
     ) -> Result<Restrictions> {
+        if relations.len() > RELATIONS_MAX {
+            return Err(Error::invalid(format!("a WHERE clause can have at most {RELATIONS_MAX} relations")));
+        }
         let mut this = Restrictions {
             table: table.clone(),
             partition_len: table.partition_key().count(),

@@ -2,7 +2,7 @@
 
 use trefoil::model::{Column, ColumnKind, Table, Type};
 
-use super::restriction::{Condition, Limit, Member, Operand, Restriction};
+use super::restriction::{Condition, Limit, Member, Operand, Restriction, check_in_values};
 use crate::syntax::{Expr, Operator, Relation, Subject, Test};
 use crate::term::{Binder, Receiver};
 use crate::{Error, Result};
@@ -16,6 +16,9 @@ pub(crate) fn column_index(table: &Table, name: &str) -> Result<usize> {
 
 pub(super) fn bind(table: &Table, relation: &Relation, binder: &mut Binder<'_>) -> Result<Restriction> {
     let test = &relation.test;
+    if let Test::In(values) = test {
+        check_in_values(values.len())?;
+    }
     let (columns, condition) = match &relation.subject {
         Subject::Column(name) => {
             let at = column_index(table, name)?;

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 use trefoil::model::{Table, Type, value};
 
-use super::IN_KEYS_MAX;
+use super::{IN_KEYS_MAX, IN_VALUES_MAX};
 use crate::execution::BoundValue;
 use crate::term::{Context, Term};
 use crate::{Error, Result};
@@ -133,7 +133,10 @@ impl Restriction {
             Condition::Equal(operand) => Ok(vec![self.values(operand, table, context)?]),
             Condition::In(operands) => operands.iter().map(|operand| self.values(operand, table, context)).collect(),
             Condition::InList(term, list) => {
-                let elements = self.parts(list, &self.value(term, table, context)?, table)?.into_iter();
+                let bytes = self.value(term, table, context)?;
+                // A list starts with its number of elements.
+                check_in_values(bytes.first_chunk().map_or(0, |count| u32::from_be_bytes(*count) as usize))?;
+                let elements = self.parts(list, &bytes, table)?.into_iter();
                 match list.part(0).filter(|_| self.is_tuple) {
                     Some(tuple) => elements.map(|element| self.parts(tuple, &element, table)).collect(),
                     None => Ok(elements.map(|element| Values::from_iter([element])).collect()),
@@ -149,6 +152,13 @@ impl Restriction {
 
     fn missing(&self, state: &str, table: &Table) -> Error {
         Error::invalid(format!("invalid {state} value in the restriction of {}", self.subject(table)))
+    }
+}
+
+pub(super) fn check_in_values(count: usize) -> Result<()> {
+    match count > IN_VALUES_MAX {
+        true => Err(Error::invalid(format!("IN has {count} values, more than the limit of {IN_VALUES_MAX}"))),
+        false => Ok(()),
     }
 }
 

@@ -1,5 +1,6 @@
 //! Runs one page of a SELECT on a stored table: decides what to read next, and how much.
 
+use std::ops::ControlFlow::{Break, Continue};
 use std::sync::Arc;
 
 use trefoil::coordinator::Start;
@@ -25,7 +26,6 @@ const FIRST_READ_ROWS: u32 = 32;
 const LIMITED_SCAN_ROWS: u32 = 128;
 
 /// What to do next.
-#[expect(clippy::large_enum_variant, reason = "a step is matched at once, and a box would cost every read")]
 pub enum Step {
     /// Run this read, and pass its page to [`Execution::resume`].
     Read(ReadRequest, Box<Execution>),
@@ -71,10 +71,12 @@ impl Execution {
     pub fn resume(mut self: Box<Self>, read: ResultPage) -> Result<Step> {
         let Execution { select, options, page, .. } = &mut *self;
         let context = Context { values: &options.values, now_us: options.now_us };
-        let (is_full, next) = page.take_all(select, &context, (&read.rows, read.now_s), read.next.map(Cursor::from))?;
-        let reached = match next {
-            Some(reached) if !is_full => reached,
-            next => return page.finish(select, options, next).map(Step::Done),
+        let next = read.next.map(Cursor::from);
+        let reached = match (page.take_all(select, &context, &read.rows, read.now_s, next.is_none())?, next) {
+            (Break(next), _) | (Continue(()), next @ None) => {
+                return page.finish(select, options, next).map(Step::Done);
+            }
+            (Continue(()), Some(reached)) => reached,
         };
         let cursor = page.skip(select, reached.clone())?;
         let has_skipped = cursor.start != reached.start;

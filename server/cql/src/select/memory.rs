@@ -29,8 +29,8 @@ impl Select {
             selected.extend(stored.iter().filter(|row| covers(target, &row.partition) && is_unread(row)).cloned());
         }
         let context = Context { values: &options.values, now_us: options.now_us };
-        let (_, next) = page.take_all(self, &context, (&selected, options.now_us / 1_000_000), None)?;
-        page.finish(self, options, next)
+        let flow = page.take_all(self, &context, &selected, options.now_us / 1_000_000, true)?;
+        page.finish(self, options, flow.break_value().flatten())
     }
 
     /// A row as a read would return it, except that every collection is one cell.

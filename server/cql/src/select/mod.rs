@@ -6,7 +6,7 @@
 //!                                      └─────────── the page is not full ────────────┘
 //! ```
 //!
-//! Keys, ranges, direction and limits go into the read. Filters, groups and selectors apply to the rows that it returns.
+//! Keys, ranges, direction and limits go into the read. Filters, groups and selectors apply to the rows it returns.
 //! A page ends between two rows or two groups, so the paging state is only a position and two counts.
 
 mod attribute;
@@ -21,6 +21,7 @@ mod scope;
 mod selection;
 
 pub use execution::{Execution, READ_ROWS_MAX, Step};
-pub use page::{PAGE_BYTES_MAX, RESULT_BYTES_MAX};
+pub use page::PAGE_BYTES_MAX;
 pub use plan::Select;
 pub use scope::RANGES_MAX;
+pub use selection::RESULT_BYTES_MAX;

@@ -1,14 +1,15 @@
 //! Fills one page of a result from stored rows: filters, limits, groups, selectors and the paging state.
 
+use std::ops::ControlFlow;
+
 use bytes::Bytes;
 use trefoil::coordinator::{PagingState, ResultRow, Resume, Start};
 use trefoil::model::{Bound, Direction, PagePosition, PartitionKey, RowPosition};
 
-use super::grouping::GroupBy;
 use super::plan::{Grouping, Select};
 use super::row::{RowView, is_per_partition};
 use super::scope::{Cursor, Scope};
-use super::selection::Totals;
+use super::selection::{RESULT_BYTES_MAX, Totals};
 use crate::execution::{Options, Rows};
 use crate::restrictions::Predicate;
 use crate::term::Context;
@@ -16,9 +17,6 @@ use crate::{Error, Result};
 
 /// A page ends early once its values take this many bytes.
 pub const PAGE_BYTES_MAX: usize = 16 << 20;
-
-/// A result that is not paged fails if its values take more bytes than this.
-pub const RESULT_BYTES_MAX: usize = 64 << 20;
 
 /// A page being filled.
 pub(super) struct Page {
@@ -55,6 +53,12 @@ struct Group {
     partition: PartitionKey,
     key: Vec<Option<Bytes>>,
     totals: Totals,
+}
+
+impl Group {
+    fn new(select: &Select, partition: &PartitionKey, key: Vec<Option<Bytes>>) -> Group {
+        Group { partition: partition.clone(), key, totals: select.selection.start() }
+    }
 }
 
 impl Page {
@@ -118,25 +122,26 @@ impl Page {
         self.predicates.is_empty() && matches!(select.grouping, Grouping::None)
     }
 
-    /// Takes the next stored rows, after which reading would continue at `next`. Returns whether the page is full, and
-    /// where reading continues now.
+    /// Takes the next stored rows; `are_last` if no more follow. Breaks if the page is full, with the start of the next
+    /// page if there is one.
     pub(super) fn take_all(
         &mut self,
         select: &Select,
         context: &Context<'_>,
-        (rows, now_s): (&[ResultRow], i64),
-        next: Option<Cursor>,
-    ) -> Result<(bool, Option<Cursor>)> {
+        rows: &[ResultRow],
+        now_s: i64,
+        are_last: bool,
+    ) -> Result<ControlFlow<Option<Cursor>>> {
         if self.takes_every_row(select) {
-            self.values.reserve(rows.len() * select.selection.width());
+            self.values.reserve((rows.len() * select.selection.width()).min(PAGE_BYTES_MAX / size_of::<Bytes>()));
         }
         for (at, row) in rows.iter().enumerate() {
             if let Some(resume) = self.take(select, context, &mut RowView::new(&select.restrictions, row, now_s))? {
-                let is_last = next.is_none() && at + 1 == rows.len() && matches!(select.grouping, Grouping::None);
-                return Ok((true, (!is_last).then(|| self.scope.cursor_at(resume))));
+                let is_end = are_last && at + 1 == rows.len() && matches!(select.grouping, Grouping::None);
+                return Ok(ControlFlow::Break((!is_end).then(|| self.scope.cursor_at(resume))));
             }
         }
-        Ok((false, next))
+        Ok(ControlFlow::Continue(()))
     }
 
     /// Takes one row. If the page is full then, returns where the next one starts.
@@ -155,60 +160,49 @@ impl Page {
             }
         }
         partition.is_done = select.needs_first_row_only();
-        let group_key = match &select.grouping {
+        match &select.grouping {
             Grouping::None => {
                 partition.count = partition.count.saturating_add(1);
                 partition.is_done |= self.per_partition.is_some_and(|limit| partition.count >= limit);
-                let (count, key) = (partition.count, view.row.clustering.as_ref().filter(|_| !partition.is_done));
+                let (count, last) = (partition.count, view.row.clustering.as_ref().filter(|_| !partition.is_done));
                 select.selection.project(view, context, &mut self.values)?;
-                let row = || key.cloned().map_or(RowPosition::End, RowPosition::After);
-                return Ok(self.count_row(select)?.then(|| resume_at(&view.row.partition, row(), count)));
+                let position = || last.cloned().map_or(RowPosition::End, RowPosition::After);
+                return Ok(self.count_row(select)?.then(|| resume_at(key, position(), count)));
             }
-            Grouping::All => Vec::new(),
+            Grouping::All if self.group.is_none() => self.group = Some(Group::new(select, key, Vec::new())),
+            Grouping::All => {}
             Grouping::By(by) => {
-                let (key, resume) = self.change_group(select, by, context, view)?;
-                let Some(key) = key else { return Ok(resume) };
-                key
+                let group_key = by.key(view, context)?;
+                if !self.group.as_ref().is_some_and(|group| group.partition == *key && group.key == group_key) {
+                    let count = partition.count;
+                    let is_needed = self.per_partition.is_none_or(|limit| count < limit);
+                    partition.count = count.saturating_add(u32::from(is_needed));
+                    partition.is_done |= !is_needed;
+                    if self.end_group(select, context, view.row, count)? {
+                        return Ok(self.boundary.take());
+                    }
+                    self.group = is_needed.then(|| Group::new(select, key, group_key));
+                }
             }
-        };
-        let start = || Group { partition: key.clone(), key: group_key, totals: select.selection.start() };
-        select.selection.add(&mut self.group.get_or_insert_with(start).totals, view, context)?;
+        }
+        if let Some(group) = &mut self.group {
+            select.selection.add(&mut group.totals, view, context)?;
+        }
         Ok(None)
     }
 
-    /// Ends the open group unless the row belongs to it. Returns the row's group key if the row is needed, or else
-    /// where the next page starts if this one is full.
-    fn change_group(
-        &mut self,
-        select: &Select,
-        by: &GroupBy,
-        context: &Context<'_>,
-        view: &mut RowView<'_>,
-    ) -> Result<(Option<Vec<Option<Bytes>>>, Option<Resume>)> {
-        let (key, row) = (by.key(view, context)?, view.row);
-        if self.group.as_ref().is_some_and(|group| group.partition == row.partition && group.key == key) {
-            return Ok((Some(key), None));
-        }
-        let count = self.partition.as_ref().map_or(0, |partition| partition.count);
-        if let Some(group) = self.group.take() {
-            let position =
-                match (row.clustering.as_ref().filter(|_| group.partition == row.partition), select.order.direction) {
-                    (Some(first), Direction::Forward) => RowPosition::At(first.before()),
-                    (Some(first), Direction::Reverse) => RowPosition::At(first.after()),
-                    (None, _) => RowPosition::End,
-                };
-            self.boundary = Some(resume_at(&group.partition, position, count));
-            select.selection.finish(group.totals, context, &mut self.values)?;
-            if self.count_row(select)? {
-                return Ok((None, self.boundary.take()));
-            }
-        }
-        let is_needed = self.per_partition.is_none_or(|limit| count < limit);
-        if let Some(partition) = &mut self.partition {
-            partition.count = count.saturating_add(u32::from(is_needed));
-            partition.is_done |= !is_needed;
-        }
-        Ok((is_needed.then_some(key), None))
+    /// Ends the open group before `row`, whose partition has `count` groups so far. Returns whether the page is full.
+    fn end_group(&mut self, select: &Select, context: &Context<'_>, row: &ResultRow, count: u32) -> Result<bool> {
+        let Some(group) = self.group.take() else { return Ok(false) };
+        let next = row.clustering.as_ref().filter(|_| group.partition == row.partition);
+        let position = match (next, select.order.direction) {
+            (Some(next), Direction::Forward) => RowPosition::At(next.before()),
+            (Some(next), Direction::Reverse) => RowPosition::At(next.after()),
+            (None, _) => RowPosition::End,
+        };
+        self.boundary = Some(resume_at(&group.partition, position, count));
+        select.selection.finish(group.totals, context, &mut self.values)?;
+        self.count_row(select)
     }
 
     /// Accounts for the row at the end of `values`, and returns whether the page is full.

@@ -198,8 +198,8 @@ fn evaluate_limit(term: Option<&Term>, clause: &str, context: &Context<'_>) -> R
 
 /// A hash of the table's name, the direction and the restricted columns. Clients hold it, so it must not change.
 ///
-/// It leaves out selectors, so that a paging state survives an added column, and values, which `now()` changes from page
-/// to page. A position that does not fit the values is refused on its own.
+/// It leaves out selectors, so that a paging state survives an added column, and values, which `now()` changes from
+/// page to page. A position that does not fit the values is refused on its own.
 fn fingerprint(keyspace: &str, restrictions: &Restrictions, direction: Direction) -> u64 {
     let table = restrictions.table();
     let mut bytes = vec![u8::from(direction == Direction::Reverse)];

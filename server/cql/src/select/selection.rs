@@ -14,6 +14,12 @@ use crate::syntax::{self, Expr, Name, Selector};
 use crate::term::{Binder, Context, Term};
 use crate::{Error, Result, json};
 
+/// Most bytes of one row of a result, and of a result that is not paged.
+pub const RESULT_BYTES_MAX: usize = 64 << 20;
+
+/// Most selectors of a statement, and most columns and aggregates within them.
+const SELECTORS_MAX: usize = 4_096;
+
 /// A value that selectors take from a row or a group.
 #[derive(Debug)]
 enum Input {
@@ -55,6 +61,9 @@ pub(super) struct Totals {
 
 impl Selection {
     pub(super) fn bind(tree: &syntax::Select, keyspace: &str, table: &Table, binder: &mut Binder<'_>) -> Result<Self> {
+        if tree.selectors.len() > SELECTORS_MAX {
+            return Err(too_many_selectors());
+        }
         let (keyspace, table_name) = (Arc::<str>::from(keyspace), Arc::<str>::from(table.name.as_str()));
         let spec = |name, ty| ColumnSpec { keyspace: keyspace.clone(), table: table_name.clone(), name, ty };
         let (mut inputs, mut outputs) = (Vec::new(), Vec::new());
@@ -63,6 +72,10 @@ impl Selection {
             extract(&mut expr, &mut inputs, table, binder)?;
             let (term, ty) = binder.selector(&expr)?;
             outputs.push((term, spec(alias.unwrap_or_else(|| expr.to_string()), ty)));
+        }
+        let references: usize = inputs.iter().map(|input| input.table_columns().len().max(1)).sum();
+        if references > SELECTORS_MAX.max(table.columns.len()) {
+            return Err(too_many_selectors());
         }
         let columns = match tree.json {
             true => [spec("[json]".to_owned(), Type::Text)].into(),
@@ -102,10 +115,7 @@ impl Selection {
         if !self.is_plain {
             return self.compute(&read_all(&self.inputs, view, context)?, context, out);
         }
-        for input in &self.inputs {
-            out.push(input.read(view, context)?);
-        }
-        Ok(())
+        append(out, self.inputs.iter().map(|input| input.read(view, context)))
     }
 
     /// The totals of a group without rows.
@@ -149,9 +159,7 @@ impl Selection {
 
     fn compute(&self, inputs: &[Option<Bytes>], context: &Context<'_>, out: &mut Vec<Option<Bytes>>) -> Result<()> {
         let start = out.len();
-        for (term, _) in &self.outputs {
-            out.push(term.select(context, inputs)?);
-        }
+        append(out, self.outputs.iter().map(|(term, _)| term.select(context, inputs)))?;
         if self.is_json {
             let columns = self.outputs.iter().zip(&out[start..]);
             let document = json::row(columns.map(|((_, spec), value)| (spec.name.as_str(), &spec.ty, value.as_ref())))?;
@@ -207,7 +215,28 @@ impl Input {
 }
 
 fn read_all(inputs: &[Input], view: &mut RowView<'_>, context: &Context<'_>) -> Result<Vec<Option<Bytes>>> {
-    inputs.iter().map(|input| input.read(view, context)).collect()
+    let mut values = Vec::with_capacity(inputs.len());
+    append(&mut values, inputs.iter().map(|input| input.read(view, context)))?;
+    Ok(values)
+}
+
+/// Appends the values of one row. Selectors can repeat a large column, so the size is checked as they are computed.
+fn append(out: &mut Vec<Option<Bytes>>, values: impl Iterator<Item = Result<Option<Bytes>>>) -> Result<()> {
+    let mut bytes = 0;
+    for value in values {
+        let value = value?;
+        bytes += value.as_ref().map_or(0, Bytes::len);
+        if bytes > RESULT_BYTES_MAX {
+            let limit = RESULT_BYTES_MAX >> 20;
+            return Err(Error::invalid(format!("a row of the result exceeds {limit} MiB; select fewer columns")));
+        }
+        out.push(value);
+    }
+    Ok(())
+}
+
+fn too_many_selectors() -> Error {
+    Error::invalid(format!("a SELECT can have {SELECTORS_MAX} selectors, which name as many columns at most"))
 }
 
 /// `*` is the primary key, then the static columns by name, then the others by name.

@@ -1,7 +1,7 @@
 //! A query reads what its result needs.
 
 use trefoil_cql::ErrorKind;
-use trefoil_cql::execution::Options;
+use trefoil_cql::execution::{BoundValue, Options};
 use trefoil_cql::select::{PAGE_BYTES_MAX, READ_ROWS_MAX};
 
 use super::{grid, page, pages};
@@ -49,7 +49,7 @@ fn a_late_filter_ends_its_page_but_an_aggregate_goes_on() {
 #[test]
 fn large_rows_end_a_page_early_and_fail_a_query_without_paging() {
     let mut bench = Bench::new("CREATE TABLE t (k int, c int, v blob, PRIMARY KEY (k, c))");
-    let value = trefoil_cql::execution::BoundValue::Bytes(vec![0; 1 << 20].into());
+    let value = BoundValue::Bytes(vec![0; 1 << 20].into());
     for c in 0..9 {
         let insert = format!("INSERT INTO t (k, c, v) VALUES (1, {c}, ?)");
         bench.execute(&insert, bench.options(vec![value.clone()])).unwrap();
@@ -60,6 +60,25 @@ fn large_rows_end_a_page_early_and_fail_a_query_without_paging() {
     assert_eq!((first.len(), first.paging_state.is_some()), (PAGE_BYTES_MAX / (8 << 20), true));
     let error = bench.error(text);
     assert_eq!((error.kind, error.message.contains("turn paging on")), (ErrorKind::Invalid, true));
+    let options = Options { page_size: Some(100), ..bench.options(Vec::new()) };
+    let error = bench.execute(&format!("SELECT [v{}] FROM t", ", v".repeat(64)), options).unwrap_err();
+    assert!(error.message.contains("a row of the result exceeds"), "{error}");
+}
+
+#[test]
+fn the_work_for_one_row_is_limited() {
+    let mut bench = grid(1, 1);
+    for (text, reason) in [
+        (format!("SELECT v{} FROM t", ", v".repeat(4_096)), "4096 selectors"),
+        (format!("SELECT max([v{}]) FROM t", ", v".repeat(4_096)), "4096 selectors"),
+        (format!("SELECT v FROM t WHERE v = 1{}", " AND v = 1".repeat(1_000)), "1000 relations"),
+        (format!("SELECT v FROM t WHERE k IN (1{})", ",1".repeat(65_535)), "65536 values"),
+    ] {
+        assert!(bench.error(&text).message.contains(reason), "{reason}");
+    }
+    let list = [&65_536_i32.to_be_bytes()[..], &[0, 0, 0, 4, 0, 0, 0, 1].repeat(65_536)].concat();
+    let error = bench.execute("SELECT v FROM t WHERE k IN ?", bench.options(vec![BoundValue::Bytes(list.into())]));
+    assert!(error.unwrap_err().message.contains("65536 values"));
 }
 
 #[test]

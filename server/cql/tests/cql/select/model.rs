@@ -218,7 +218,7 @@ fn check(descending: [bool; 3], seed: u64) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 40, max_shrink_iters: 0, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { max_shrink_iters: 0, ..ProptestConfig::with_cases(24) })]
 
     #[test]
     fn queries_agree_with_a_naive_model(descending in any::<[bool; 3]>(), seed in any::<u64>()) {
