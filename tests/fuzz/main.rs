@@ -125,6 +125,8 @@ fn samples(target: &str) -> Vec<Vec<u8>> {
         .map(targets::sample)
         .into(),
         "cql_text" => [cql_texts(), vec![include_bytes!("../data/cassandra.cql").to_vec()]].concat(),
+        "cql_statement" => targets::language::statement_samples(),
+        "cql_frame" => targets::language::frame_samples(),
         "paging_state" => paging_states(),
         "pipe_message" => vec![pipe_message()],
         "audit_message" => audit_messages(),
@@ -373,7 +375,9 @@ fn every_decoder_stands_damaged_samples_and_random_bytes() {
 #[test]
 fn samples_are_decoded() {
     type Decoder = fn(&[u8]) -> bool;
-    let decoders: [(&str, Decoder); 5] = [
+    let decoders: [(&str, Decoder); 7] = [
+        ("cql_statement", targets::language::is_statement),
+        ("cql_frame", targets::language::is_request),
         ("stream_message", |bytes| targets::stream::is_piece(bytes) || !reencode(&bytes.to_vec().into()).is_empty()),
         ("row", row_decodes),
         ("received_set", set_decodes),

@@ -59,6 +59,10 @@ pub use topology::topology;
 pub mod stream;
 pub use stream::stream_message;
 
+#[path = "cql.rs"]
+pub mod language;
+pub use language::{cql_frame, cql_statement};
+
 #[path = "requests.rs"]
 mod requests;
 pub use requests::{increment_request, peer_read, pipe_message, read_request, schema_request, write_request};
@@ -138,6 +142,8 @@ pub const TARGETS: &[Decoder] = &[
     ("key", &["src/model/key.rs", "src/model/ordered.rs"], key),
     ("value", &["src/model/value.rs", "src/model/duration.rs"], value),
     ("cql_text", &["src/cql/lexer.rs", "src/cql/parser.rs", "src/cql/table.rs"], cql_text),
+    ("cql_statement", &["server/cql/src/syntax/parser.rs"], cql_statement),
+    ("cql_frame", &["server/cql/src/native/framing.rs", "server/cql/src/native/request.rs"], cql_frame),
     ("paging_state", &["src/coordinator/paging.rs"], paging_state),
     ("pipe_message", &["proto/src/sequence.rs"], pipe_message),
     ("read_request", &["proto/src/convert/read.rs", "proto/src/convert/key.rs"], read_request),

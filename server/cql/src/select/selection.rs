@@ -11,7 +11,7 @@ use crate::execution::ColumnSpec;
 use crate::functions::{Accumulator, Aggregate};
 use crate::restrictions::column_index;
 use crate::syntax::{self, Expr, Name, Selector};
-use crate::term::{Binder, Context, Term};
+use crate::term::{Binder, Context, Term, preferred_type};
 use crate::{Error, Result, json};
 
 /// Most bytes of one row of a result, and of a result that is not paged.
@@ -270,7 +270,14 @@ fn extract(expr: &mut Expr, inputs: &mut Vec<Input>, table: &Table, binder: &mut
             let [argument] = &mut arguments[..] else {
                 return Err(Error::invalid(format!("{name} takes one argument, not {}", arguments.len())));
             };
-            let (argument, ty) = RowExpression::bind(argument, table, binder)?;
+            let (argument, ty) = match &*argument {
+                Expr::Literal(literal) => RowExpression::bind(
+                    &mut Expr::Hint(preferred_type(literal), argument.clone().into()),
+                    table,
+                    binder,
+                )?,
+                _ => RowExpression::bind(argument, table, binder)?,
+            };
             let unknown = || Error::invalid(format!("{name} is not an aggregate"));
             let aggregate = Aggregate::find(name, &ty).ok_or_else(unknown)??;
             let ty = aggregate.result_type();

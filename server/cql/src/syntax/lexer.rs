@@ -96,6 +96,7 @@ fn scan(text: &str) -> (Kind, usize) {
             None => unclosed("this name has no closing \""),
         },
         '/' if text.starts_with("/*") => unclosed("this comment has no closing */"),
+        ',' | '(' | ')' | '?' | '=' | ';' => (Kind::Symbol, 1),
         _ if has_shape(text, UUID_SHAPE) => (Kind::Literal(LiteralKind::Uuid), UUID_SHAPE.len()),
         _ => match constant(text) {
             Some((kind, length)) => (Kind::Literal(kind), length),

@@ -181,9 +181,6 @@ impl<'a> Binder<'a> {
         if mode == Mode::Term && is_collection && parts.iter().any(has_marker) {
             return Err(invalid("a collection literal cannot contain bind markers; bind the whole collection"));
         }
-        if mode == Mode::Selector && matches!(ty, Type::List { .. }) {
-            return Ok(Node::NullableList(parts));
-        }
         let is_constant = parts.iter().all(|part| matches!(part, Node::Constant(_)));
         let node = Node::Composite(ty.clone(), parts);
         if !is_constant {

@@ -35,8 +35,6 @@ pub(super) enum Node {
     Input(usize),
     /// A collection, vector, tuple or user-defined type, from its parts.
     Composite(Type, Vec<Node>),
-    /// The list in a selector, which may hold nulls.
-    NullableList(Vec<Node>),
     Call(Arc<Function>, Vec<Node>),
     /// A set or map of this type, and the first and last key to keep. An unset bound is open.
     Slice(Type, Box<[Node; 3]>),
@@ -93,7 +91,6 @@ impl Node {
                 Some(assemble(ty, fields.collect::<Result<_>>()?)?)
             }
             Node::Composite(ty, parts) => Some(assemble(ty, values(parts)?)?),
-            Node::NullableList(elements) => Some(nullable_list(&values(elements)?)),
             Node::Call(function, arguments) => function.call(&values(arguments)?, context.now_us)?,
             Node::Slice(ty, nodes) => {
                 let [collection, from, to] = &**nodes;
@@ -140,16 +137,6 @@ fn bound(context: &Context, index: usize, receiver: &Receiver) -> Result<BoundVa
         Some(other) => Ok(other.clone()),
         None => Err(Error::invalid(format!("no value is bound to {name}"))),
     }
-}
-
-/// The core builds only lists that can be stored.
-fn nullable_list(elements: &[Option<Bytes>]) -> Bytes {
-    let mut list = (elements.len() as i32).to_be_bytes().to_vec();
-    for element in elements {
-        list.extend_from_slice(&element.as_ref().map_or(-1, |element| element.len() as i32).to_be_bytes());
-        list.extend_from_slice(element.as_deref().unwrap_or_default());
-    }
-    list.into()
 }
 
 fn slice(ty: &Type, collection: Option<Bytes>, [from, to]: &[BoundValue; 2]) -> Result<Option<Bytes>> {

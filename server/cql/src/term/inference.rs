@@ -202,9 +202,10 @@ impl<'a> Inference<'a> {
             (Some(function), _) => function,
             (None, Expr::Cast(_, ty)) => return Err(Error::invalid(format!("no value can be cast to {ty}"))),
             (None, _) => {
-                let types =
-                    arguments.iter().map(|argument| self.type_of(argument, mode, Certainty::Suggested).ok().flatten());
-                let types: Vec<_> = types.collect();
+                let types = arguments
+                    .iter()
+                    .map(|argument| self.suggested(&name, argument, mode))
+                    .collect::<Result<Vec<_>>>()?;
                 functions::generic(&name, &Site { arguments: &types, receiver, partition_key: &self.partition_key })?
             }
         };
@@ -224,7 +225,7 @@ impl<'a> Inference<'a> {
     ) -> Result<Function> {
         let arguments = arguments_of(expr);
         let mut fits: HashMap<(usize, Type), Fit> = HashMap::new();
-        let mut weak = Vec::new();
+        let (mut exact, mut weak) = (Vec::new(), Vec::new());
         for function in overloads {
             let suits_receiver = receiver.is_none_or(|receiver| Fit::of_type(&function.result, receiver) != Fit::No);
             if !suits_receiver || function.parameters.len() != arguments.len() {
@@ -238,10 +239,13 @@ impl<'a> Inference<'a> {
                 });
             }
             match worst {
-                Fit::Exact => return Ok(function),
+                Fit::Exact => exact.push(function),
                 Fit::Weak => weak.push(function),
                 Fit::No => {}
             }
+        }
+        if let Some(function) = self.most_natural(exact, &arguments, mode, receiver) {
+            return Ok(function);
         }
         let has_marker = arguments.iter().any(|argument| matches!(argument, Expr::Marker(_)));
         let is_all_receiver = |function: &Function| function.parameters.iter().all(|ty| Some(ty) == receiver);
@@ -259,6 +263,39 @@ impl<'a> Inference<'a> {
             let call = self.describe_call(expr, mode);
             Error::invalid(format!("{call} is ambiguous; give its arguments type hints, as in (int) ?"))
         })
+    }
+
+    /// A nested call can have several types: `100 + 100` is also a tinyint. Cassandra leaves open which it takes. This
+    /// prefers the receiver's type, then the one that the argument has on its own.
+    fn most_natural(
+        &mut self,
+        mut exact: Vec<Function>,
+        arguments: &[&Expr],
+        mode: Mode,
+        receiver: Option<&Type>,
+    ) -> Option<Function> {
+        if exact.len() < 2 {
+            return exact.pop();
+        }
+        let own = |argument: &&Expr| self.type_of(parenthesized(argument), mode, Certainty::Suggested).ok().flatten();
+        let own: Vec<_> = arguments.iter().map(own).collect();
+        let rank = |(ty, own): (&Type, &Option<Type>)| {
+            [receiver, own.as_ref()].iter().position(|preferred| *preferred == Some(ty)).unwrap_or(2)
+        };
+        exact.into_iter().min_by_key(|function| function.parameters.iter().zip(&own).map(rank).sum::<usize>())
+    }
+
+    /// The type that an argument suggests to a generic function.
+    fn suggested(&mut self, function: &str, argument: &Expr, mode: Mode) -> Result<Option<Type>> {
+        match (argument, mode) {
+            (Expr::List(items), _) if function.starts_with("similarity_") => {
+                let dimension = u16::try_from(items.len()).ok().filter(|dimension| *dimension > 0);
+                Ok(dimension.map(|dimension| Type::Vector { element: Arc::new(Type::Float), dimension }))
+            }
+            // It may be a call that needs a receiver, such as `from_json`.
+            (_, Mode::Term) => Ok(self.type_of(argument, mode, Certainty::Suggested).unwrap_or(None)),
+            (_, Mode::Selector) => self.type_of(argument, mode, Certainty::Suggested),
+        }
     }
 
     /// The call with the types of its arguments, such as `int + text`. The arguments themselves may be huge.

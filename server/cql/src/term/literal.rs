@@ -13,7 +13,7 @@ use crate::{Error, Result};
 const SHOWN_MAX_CHARS: usize = 60;
 
 /// The type that suits the constant best.
-pub(super) fn preferred_type(Literal { kind, text }: &Literal) -> Type {
+pub(crate) fn preferred_type(Literal { kind, text }: &Literal) -> Type {
     match kind {
         LiteralKind::String if text.is_ascii() => Type::Ascii,
         LiteralKind::String => Type::Text,

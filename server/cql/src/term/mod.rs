@@ -18,6 +18,7 @@ mod receiver;
 pub use binder::Binder;
 pub use evaluate::{Context, OPERANDS_MAX_BYTES, Term};
 pub use inference::OVERLOADS_TRIED_MAX;
+pub(crate) use literal::preferred_type;
 pub use receiver::{Receiver, Variable};
 
 pub use crate::execution::BoundValue;

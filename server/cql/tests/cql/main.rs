@@ -2,7 +2,15 @@
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 mod bench;
+mod fuzz;
 mod modify;
 mod native;
 mod select;
+mod syntax;
 mod system;
+mod terms;
+
+#[path = "../../../../tests/soak/mod.rs"]
+mod soak;
+#[path = "../../../../tests/fuzz/cql.rs"]
+mod targets;

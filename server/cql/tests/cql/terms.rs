@@ -1,0 +1,176 @@
+//! Literals, bound values, functions, operators and JSON, through whole statements.
+
+use bytes::Bytes;
+use proptest::prelude::{any, proptest};
+use trefoil::model::value::compare;
+use trefoil::model::{Type, UserTypes};
+use trefoil_cql::execution::BoundValue;
+use trefoil_cql::syntax::{Expr, Literal, LiteralKind};
+use trefoil_cql::term::{Binder, Context, DIGITS_MAX, OPERANDS_MAX_BYTES, Receiver};
+use trefoil_cql::{Result, json};
+
+use crate::bench::{Bench, lines};
+use crate::targets::{ROW, SCHEMA};
+
+const OTHER_ROW: &str = "k = 9 AND c = 9 AND d2 = 9";
+
+fn bench() -> Bench {
+    let mut bench = Bench::new(SCHEMA);
+    bench.run(&format!("INSERT INTO t JSON '{ROW}'"));
+    bench
+}
+
+/// The type and the value of a selector.
+fn select(bench: &mut Bench, selector: &str) -> Result<String> {
+    let rows = bench.execute(&format!("SELECT {selector} FROM t WHERE k = 1"), bench.options(Vec::new()))?.unwrap();
+    Ok(format!("{} {}", rows.columns[0].ty, lines(&rows).concat()))
+}
+
+/// The value of a column after an assignment.
+fn assign(bench: &mut Bench, column: &str, term: &str, values: Vec<BoundValue>) -> Result<String> {
+    bench.execute(&format!("UPDATE t SET {column} = {term}, z = 0 WHERE {OTHER_ROW}"), bench.options(values))?;
+    Ok(bench.rows(&format!("SELECT {column} FROM t WHERE {OTHER_ROW}")).concat())
+}
+
+#[test]
+fn expressions_have_the_results_of_cassandra() {
+    let (mut bench, mut wrong) = (bench(), Vec::new());
+    for line in include_str!("terms.txt").lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
+        let (case, expected) = line.split_once(" => ").unwrap();
+        let result = match case.split_once(" = ") {
+            Some((column, term)) => assign(&mut bench, column, term, Vec::new()),
+            None => select(&mut bench, case),
+        };
+        if result.clone().unwrap_or_else(|error| format!("{:#06x}", error.code())) != expected {
+            wrong.push(format!("{line}, but it is {}", result.unwrap_or_else(|error| format!("{error:?}"))));
+        }
+    }
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}
+
+#[test]
+fn nested_operators_compute_in_the_type_of_the_column() {
+    let mut bench = bench();
+    for (column, term, result) in [
+        ("bi", "(100000 * 100000) + (100 * 100)", "10000010000"),
+        ("db", "1 / 2 + 1.5", "2.0"),
+        ("tx", "CAST((100 + 100) AS text)", "\"200\""),
+    ] {
+        assert_eq!(assign(&mut bench, column, term, Vec::new()).unwrap(), result);
+    }
+}
+
+#[test]
+fn bound_values_are_checked_and_made_canonical() {
+    let mut bench = bench();
+    let mut bind =
+        |column, bytes: &'static [u8]| assign(&mut bench, column, "?", vec![BoundValue::Bytes(bytes.into())]);
+    assert_eq!(bind("vi", b"\xff\xff\x80").unwrap(), "-128");
+    assert_eq!(bind("de", b"\0\0\0\x01\0\0\x80").unwrap(), "12.8");
+    assert_eq!(bind("bo", b"\x07").unwrap(), "true");
+    assert_eq!(bind("i", b"").unwrap(), "\"\"");
+    let repeated_key = b"\0\0\0\x02\0\0\0\x04\0\0\0\x01\0\0\0\x01a\0\0\0\x04\0\0\0\x01\0\0\0\x01b";
+    assert_eq!(bind("m", repeated_key).unwrap(), r#"{"1": "b"}"#);
+    for (column, bytes) in [("i", &b"\x01"[..]), ("si", b""), ("tx", b"\xff"), ("l", b"\x7f\xff\xff\xff")] {
+        assert!(bind(column, bytes).unwrap_err().message.contains(&format!("bound to {column}")));
+    }
+    assert!(
+        assign(&mut bench, "tp", "(?, 'a')", vec![BoundValue::Unset])
+            .unwrap_err()
+            .message
+            .contains("tp[0] cannot be unset")
+    );
+}
+
+#[test]
+fn variables_have_the_names_and_types_of_their_receivers() {
+    let text = format!("UPDATE t SET ad = {{street: ?}}, tu = max_timeuuid(?), bi = (int) ? + :n WHERE {OTHER_ROW}");
+    assert!(bench().prepare(&text).unwrap_err().message.contains("int + ? is ambiguous"));
+    let variables = bench().prepare(&text.replace(":n", "(bigint) :n")).unwrap().variables;
+    let variables: Vec<_> = variables.iter().map(|variable| format!("{} {}", variable.name, variable.ty)).collect();
+    assert_eq!(
+        variables,
+        ["ad.street text", "arg0(system.max_timeuuid) timestamp", "arg0(system._add) int", "n bigint"]
+    );
+}
+
+#[test]
+fn now_ascends_while_the_clock_stands() {
+    let mut bench = bench();
+    assert_eq!(select(&mut bench, "to_date(now())").unwrap(), r#"date "2026-01-01""#);
+    // The last tick is shared with the tests on other threads, whose clocks may be far from this one.
+    let ascends = |_| {
+        let rows = bench.execute("SELECT now(), now() FROM t", bench.options(Vec::new())).unwrap().unwrap();
+        let [Some(first), Some(second)] = rows.iter().next().unwrap() else { panic!("{rows:?}") };
+        compare(&Type::TimeUuid, first, second).is_lt()
+    };
+    assert!((0..200).map(ascends).filter(|ascends| *ascends).count() > 150);
+}
+
+#[test]
+fn aggregates_neither_overflow_nor_lose_small_values() {
+    let mut bench = Bench::new(SCHEMA);
+    for (c, de) in ["1.0", "2.0", "2.0"].into_iter().enumerate() {
+        bench.run(&format!("INSERT INTO t (k, c, d2, bi, db, de) VALUES (1, {c}, 0, {}, 1e308, {de})", i64::MAX));
+    }
+    assert_eq!(
+        bench.rows("SELECT avg(bi), avg(db), avg(de), count(z), sum(z) FROM t"),
+        ["9223372036854775807, 1.0E308, 1.7, 0, 0"]
+    );
+    let small = ["1e-16"; 100].join(", ");
+    assert_eq!(bench.rows(&format!("SELECT collection_sum([1.0, {small}]) FROM t LIMIT 1")), ["1.00000000000001"]);
+}
+
+#[test]
+fn costly_computations_are_refused() {
+    let mut bench = bench();
+    for (selector, words) in [
+        (format!("(varint) {}", "9".repeat(DIGITS_MAX + 1)), "digits"),
+        (format!("vi * {} * vi", "9".repeat(DIGITS_MAX)), "digits"),
+        ("de + 1e-2000000000".to_owned(), "scale"),
+        ("exp(vi)".to_owned(), "beyond"),
+        ("mask_default((vector<vector<int, 8192>, 8192>) null)".to_owned(), "elements"),
+    ] {
+        let error = select(&mut bench, &selector).unwrap_err();
+        assert!(error.message.contains(words), "{selector:.60}: {error}");
+    }
+    let half = BoundValue::Bytes(vec![0; OPERANDS_MAX_BYTES / 2 + 1].into());
+    let error = assign(&mut bench, "bl", "mask_replace((blob) ?, ?)", vec![half; 2]).unwrap_err();
+    assert!(error.message.contains("the parts of an expression"), "{error}");
+    let document = format!("{{\"l\": [{}1]}}", "1,".repeat(json::VALUES_MAX));
+    let error =
+        bench.execute("INSERT INTO t JSON ?", bench.options(vec![BoundValue::Bytes(document.into())])).unwrap_err();
+    assert!(error.message.contains("at most"), "{error}");
+}
+
+/// Prints a value as JSON and reads the text as a literal.
+fn reread(ty: Type, kind: LiteralKind, bytes: &[u8]) -> Bytes {
+    let document = json::row([("v", &ty, Some(&Bytes::copy_from_slice(bytes)))].into_iter()).unwrap();
+    let text = String::from_utf8_lossy(&document[r#"{"v": "#.len()..]).trim_matches(['"', '}']).to_owned();
+    let term =
+        Binder::new(&UserTypes::new(), &[]).term(&Expr::Literal(Literal { kind, text }), &Receiver::new("v", ty));
+    term.unwrap().value(&Context { values: &[], now_us: 0 }).unwrap().unwrap()
+}
+
+proptest! {
+    #[test]
+    fn printed_values_read_back(bits in any::<u64>(), shift in 0..64u32, scale in -30..30i32) {
+        let number = bits as i64 >> shift;
+        let decimal = [&scale.to_be_bytes()[..], &num_bigint::BigInt::from(number).to_signed_bytes_be()].concat();
+        let mut cases = vec![
+            (Type::Decimal, LiteralKind::Float, decimal),
+            (Type::Date, LiteralKind::String, (bits as u32).to_be_bytes().to_vec()),
+            (Type::Time, LiteralKind::String, (bits % 86_400_000_000_000).to_be_bytes().to_vec()),
+            (Type::Timestamp, LiteralKind::String, (bits >> 1 >> shift).to_be_bytes().to_vec()),
+        ];
+        for double in [f64::from_bits(bits), number as f64].into_iter().filter(|double| double.is_finite()) {
+            cases.push((Type::Double, LiteralKind::Float, double.to_be_bytes().to_vec()));
+        }
+        for float in [f32::from_bits(bits as u32), number as f32].into_iter().filter(|float| float.is_finite()) {
+            cases.push((Type::Float, LiteralKind::Float, float.to_be_bytes().to_vec()));
+        }
+        for (ty, kind, bytes) in cases {
+            assert_eq!(reread(ty.clone(), kind, &bytes), bytes, "{ty}");
+        }
+    }
+}
