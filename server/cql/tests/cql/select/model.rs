@@ -128,7 +128,8 @@ impl Query {
     fn random(rng: &mut StdRng) -> Query {
         let mut query = Query { relations: relations(rng), ..Query::default() };
         if rng.random_bool(0.6) {
-            let keys: BTreeSet<i32> = (0..rng.random_range(1..5)).map(|_| rng.random_range(0..7)).collect();
+            let keys: BTreeSet<i32> =
+                (0..[1, 1, 2, 4][rng.random_range(0..4)]).map(|_| rng.random_range(0..7)).collect();
             query.keys = Some(keys.into_iter().collect());
             query.reversed = rng.random_bool(0.4).then(|| rng.random_bool(0.7));
         }

@@ -57,6 +57,14 @@ fn order_by_over_several_partitions_cannot_be_paged() {
     }
 }
 
+#[test]
+fn a_page_ends_between_groups_in_both_directions() {
+    let bench = &mut grid(1, 503);
+    let text = |order: &str| format!("SELECT c, count(*) FROM t WHERE k = 0 GROUP BY g ORDER BY g {order}");
+    assert_eq!(pages(bench, &text("ASC"), Some(1), 1 << 20, false), [["0, 500"], ["500, 3"]]);
+    assert_eq!(pages(bench, &text("DESC"), Some(1), 1 << 20, false), [["502, 3"], ["499, 500"]]);
+}
+
 /// A deleted partition once counted against LIMIT, and a page of DISTINCT that ended on expired cells lost a row.
 #[test]
 fn b050_distinct_counts_only_live_partitions() {
