@@ -63,8 +63,8 @@ impl Restrictions {
             let subject = first.subject(&self.table);
             return Err(Error::invalid(format!("{statement} can only restrict the primary key, not {subject}")));
         }
-        if self.token.is_some() {
-            return Err(Error::invalid(format!("{statement} cannot restrict token()")));
+        if self.token.is_some() && !self.names_keys {
+            return Err(Error::invalid(format!("{statement} cannot choose partitions by token()")));
         }
         if !self.names_keys {
             return Err(self.missing_values(statement, "partition key", 0..self.partition_len));

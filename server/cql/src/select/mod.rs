@@ -14,6 +14,7 @@ mod execution;
 mod grouping;
 mod memory;
 mod ordering;
+mod padding;
 mod page;
 mod plan;
 mod row;

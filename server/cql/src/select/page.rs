@@ -6,6 +6,7 @@ use bytes::Bytes;
 use trefoil::coordinator::{PagingState, ResultRow, Resume, Start};
 use trefoil::model::{Bound, Direction, PagePosition, PartitionKey, RowPosition};
 
+use super::padding::pad;
 use super::plan::{Grouping, Select};
 use super::row::{RowView, is_per_partition};
 use super::scope::{Cursor, Scope};
@@ -286,6 +287,7 @@ impl Page {
         if select.order.sorts() {
             self.sort(select, select.columns().len());
         }
+        pad(select.columns(), &mut self.values)?;
         let rows_left = self.rows_left.map(|left| left.saturating_sub(self.rows));
         let next = next.filter(|_| rows_left != Some(0)).and_then(|next| self.scope.settle(next));
         Ok(Rows {

@@ -1,5 +1,7 @@
 //! Parses SELECT, INSERT, UPDATE, DELETE and batches.
 
+use std::collections::{HashMap, HashSet};
+
 use super::expr::LiteralKind;
 use super::expressions::{begins_expression, integer, is_column, marker_or, selector, term};
 use super::parser::Parser;
@@ -94,9 +96,25 @@ fn update(parser: &mut Parser) -> Result<Modification> {
     let table = parser.qualified_name(TABLE)?;
     let using = using(parser)?;
     parser.expect("SET")?;
-    let action = Action::Update(parser.separated(",", assignment)?);
+    let assignments = parser.separated(",", assignment)?;
+    check_compatible(&assignments)?;
+    let action = Action::Update(assignments);
     parser.expect("WHERE")?;
     Ok(Modification { table, action, using, relations: relations(parser)?, condition: parser.after("IF", condition)? })
+}
+
+/// A column that is set as a whole takes no other change, and a field is set only once.
+fn check_compatible(assignments: &[Assignment]) -> Result<()> {
+    let (mut is_replaced, mut fields) = (HashMap::new(), HashSet::new());
+    for Assignment { column, operation } in assignments {
+        let replaces = matches!(operation, Operation::Set(_));
+        if is_replaced.insert(column, replaces).is_some_and(|was_replaced| was_replaced || replaces)
+            || matches!(operation, Operation::SetField(field, _) if !fields.insert((column, field)))
+        {
+            return Err(Error::syntax(format!("column {column} is set more than once")));
+        }
+    }
+    Ok(())
 }
 
 fn delete(parser: &mut Parser) -> Result<Modification> {

@@ -72,6 +72,14 @@ fn unset_values_change_nothing_and_nulls_delete() {
 }
 
 #[test]
+fn a_user_defined_value_is_returned_with_its_null_fields() {
+    let mut bench = Bench::new(SCHEMA);
+    bench.run("INSERT INTO t (k, c, p) VALUES (1, 1, {x: 7})");
+    let rows = bench.execute("SELECT p FROM t", bench.options(Vec::new())).unwrap().unwrap();
+    assert_eq!(rows.values, [Some(Bytes::from_static(b"\0\0\0\x04\0\0\0\x07\xff\xff\xff\xff"))]);
+}
+
+#[test]
 fn json_deletes_omitted_columns_unless_they_are_unset() {
     let mut bench = Bench::new(SCHEMA);
     bench.run(r#"INSERT INTO t JSON '{"k": 1, "c": 1, "v": "a", "e": [2, 1]}'"#);
@@ -214,6 +222,7 @@ fn refusals_name_their_cause() {
         ("UPDATE hits SET n = 1 WHERE k = 1 AND c = 1", "n = n + 1"),
         ("UPDATE t SET c = 2 WHERE k = 1 AND c = 1", "c is part of the primary key"),
         ("UPDATE t SET f = f + [1] WHERE k = 1 AND c = 1", "not frozen"),
+        ("UPDATE t SET l = [], l = l + [1] WHERE k = 1 AND c = 1", "l is set more than once"),
         ("UPDATE t SET p.z = 1 WHERE k = 1 AND c = 1", "no field z"),
         ("UPDATE t SET l[0] = 1 WHERE k = 1 AND c = 1", "list l has 0 elements"),
         ("DELETE v FROM t WHERE k = 1 AND c > 1", "every clustering column"),

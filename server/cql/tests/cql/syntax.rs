@@ -67,7 +67,7 @@ fn the_longest_token_wins() {
 #[test]
 fn assignments_are_told_apart() {
     let update =
-        modification("UPDATE t SET a = a + 1, a = a -1, a -= 1, a = [1] + a, a = 1 + f(2), a[1] = 2 WHERE k = 1");
+        modification("UPDATE t SET a = a + 1, a = a -1, a -= 1, a = [1] + a, b = 1 + f(2), a[1] = 2 WHERE k = 1");
     let Action::Update(assignments) = update.action else { panic!("{update:?}") };
     let printed = assignments.iter().map(|assignment| match &assignment.operation {
         Operation::Add(value) => format!("add {value}"),
