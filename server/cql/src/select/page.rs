@@ -71,7 +71,7 @@ impl Page {
         // Drivers turn paging off with the largest int, or with 0.
         let page_size = options.page_size.filter(|size| (1..i32::MAX as u32).contains(size));
         if select.order.sorts() {
-            if page_size.is_some() && !scope.targets.is_empty() {
+            if page_size.is_some() && !(scope.targets.is_empty() && matches!(select.grouping, Grouping::None)) {
                 return Err(Error::invalid(
                     "a query with ORDER BY and IN on the partition key cannot be paged; turn paging off for it",
                 ));
