@@ -32,6 +32,7 @@ mod roles;
 mod schema;
 mod script;
 mod snapshots;
+pub(crate) mod statements;
 mod status;
 #[cfg(test)]
 mod tests;
@@ -65,9 +66,10 @@ pub struct Admin {
     cluster: Arc<Cluster>,
     /// Set before the client port opens.
     joining: OnceLock<join::JoinContext>,
-    /// `None` if the node makes no backups.
+    system: statements::SystemCache,
     /// Drives plans and replacements.
     pub(crate) driver: Arc<Driver>,
+    /// `None` if the node makes no backups.
     pub(crate) backups: Option<Arc<BackupContext>>,
     pub(crate) events: Arc<EventLog>,
     pub(crate) repairs: Arc<Repairs>,
@@ -92,6 +94,7 @@ impl Admin {
             verifier: Arc::new(Verifier::new(cluster.clone(), auditor.clone())),
             auditor,
             joining: OnceLock::new(),
+            system: statements::SystemCache::default(),
             cluster,
             backups,
             restores,

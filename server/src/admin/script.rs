@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tokio::task::spawn_blocking;
 use tonic::Code;
 use trefoil::cql::{Item, Problem, Script, Statement};
-use trefoil::ddl::{self, DryRun, RegionMap};
+use trefoil::ddl::{self, DryRun, RegionMap, RingPlan};
 use trefoil::metadata::{Applied, ClusterState, Entry, Right};
 use trefoil::model::{DdlStatement, TableId};
 use trefoil_proto::v1;
@@ -18,6 +18,9 @@ use crate::auth::{Call, Denial};
 use crate::metadata_log::{ENTRY_BYTES_MAX, ProposeError};
 use crate::metrics::outcome_name;
 use crate::peers::epoch_to_proto;
+
+pub(super) const FOLLOW_PLAN: &str =
+    "the new replication applies once the running plan ends; follow it with `trefoil ring status --wait`";
 
 impl Admin {
     /// Checks all statements and, unless one has a problem or this is a dry run, applies them in order.
@@ -64,9 +67,7 @@ impl Admin {
         }
         let state = self.log().state();
         if !is_dry_run && state.plan().is_some() && script.items.iter().any(sets_replication) {
-            let follow =
-                "the new replication applies once the running plan ends; follow it with `trefoil ring status --wait`";
-            response.notices.push(follow.to_owned());
+            response.notices.push(FOLLOW_PLAN.to_owned());
         }
         let epoch = state.epoch();
         response.epoch = Some(epoch_to_proto(epoch));
@@ -91,8 +92,12 @@ impl Admin {
         let Some((item, plan)) = alters.find_map(|item| Some((item, ring_plan(&item.statement)?))) else {
             return Ok(Vec::new());
         };
-        let preview = self.preview_goal(&plan.goal).await.map_err(|message| item.place.error(message))?;
-        let v1::RingPlan { vnodes, bytes, estimated_s, warnings, .. } = preview;
+        self.measure(item, &plan, is_dry_run).await.map_err(|message| item.place.error(message))
+    }
+
+    /// The notices about the ring plan of one statement, or why the plan is unsafe.
+    pub(super) async fn measure(&self, item: &Item, plan: &RingPlan, is_dry_run: bool) -> Result<Vec<String>, String> {
+        let v1::RingPlan { vnodes, bytes, estimated_s, warnings, .. } = self.preview_goal(&plan.goal).await?;
         let (verb, mib) = (if is_dry_run { "would move" } else { "moves" }, bytes.div_ceil(1 << 20));
         let cost =
             format!("{} {verb} {vnodes} vnodes and about {mib} MiB, in about {estimated_s} s", item.statement.title());
@@ -104,14 +109,21 @@ impl Admin {
         authorize(call, statement)?;
         let record = call.record(Some(statement.title()));
         let (keyspace, name) = statement.subject();
-        let committed = async {
-            let is_changed = self.commit(statement, regions).await?;
-            Ok::<_, ProposeError>(self.start_ring_plan(call, statement, regions).await? || is_changed)
-        };
-        let committed = committed.await;
+        let committed = self.commit_with_ring_plan(call, statement, regions).await;
         let committed = committed.map_err(|error| failure(error, (keyspace.into(), name.into()), &self.log().state()));
         record.finish(outcome_name(committed.as_ref().map_or_else(v1::Error::status_code, |_| Code::Ok)));
         committed
+    }
+
+    /// Commits one statement and starts its ring plan, if it has one; returns whether either changed anything.
+    pub(super) async fn commit_with_ring_plan(
+        &self,
+        call: &Call,
+        statement: &Statement,
+        regions: &RegionMap,
+    ) -> Result<bool, ProposeError> {
+        let is_changed = self.commit(statement, regions).await?;
+        Ok(self.start_ring_plan(call, statement, regions).await? || is_changed)
     }
 
     /// Commits one statement; returns whether it changed the schema.
@@ -151,7 +163,7 @@ impl Admin {
     }
 
     /// The limits that this node checks before it proposes an entry.
-    fn guard(&self, entry: &Entry, state: &ClusterState) -> Result<(), String> {
+    pub(super) fn guard(&self, entry: &Entry, state: &ClusterState) -> Result<(), String> {
         let bytes = entry.encode().len();
         if bytes > ENTRY_BYTES_MAX {
             return Err(ProposeError::TooLarge { bytes }.to_string());
@@ -169,7 +181,7 @@ impl Admin {
 }
 
 /// Requires the schema right on the statement's table or, if it names none, on its keyspace.
-fn authorize(call: &Call, statement: &Statement) -> Result<(), Denial> {
+pub(super) fn authorize(call: &Call, statement: &Statement) -> Result<(), Denial> {
     call.require(Right::Schema, access::object(statement.subject().0, statement.table().unwrap_or_default()))
 }
 
@@ -177,7 +189,7 @@ fn sets_replication(item: &Item) -> bool {
     matches!(item.statement, Statement::AlterKeyspace { replication: Some(_), .. })
 }
 
-fn new_id() -> TableId {
+pub(super) fn new_id() -> TableId {
     TableId(Uuid::new_v4())
 }
 

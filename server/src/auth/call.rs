@@ -16,6 +16,7 @@ use super::{Auth, Denial, Secret};
 const DATA_RIGHTS: [Right; 3] = [Right::Read, Right::Write, Right::Schema];
 
 /// Who calls, and how that is known.
+#[derive(Clone)]
 pub(super) enum Identity {
     /// Anybody, with all rights: authentication is off.
     Unchecked,
@@ -77,6 +78,11 @@ impl Call {
     ) -> Call {
         let (is_denied, is_privileged) = (AtomicBool::new(false), AtomicBool::new(false));
         Call { auth, operation, source, identity, object: OnceLock::new(), is_denied, is_privileged }
+    }
+
+    /// Another call by the same caller, such as one statement of a connection, with an audit record of its own.
+    pub(crate) fn begin(&self, operation: &'static str) -> Call {
+        Call::new(self.auth.clone(), operation, self.source, self.identity.clone())
     }
 
     /// The name of the caller's role or certificate; `None` if authentication is off.

@@ -51,6 +51,9 @@ struct Discovery {
 pub(super) fn start(settings: &NodeSettings, port: &Arc<PeerPort>, rpc: &Arc<AddressBook>) -> JoinSet<()> {
     let initial_members = settings.birth.initial_members.iter().map(|member| member.address.clone()).collect();
     let discovery = Discovery { port: port.clone(), rpc: rpc.clone(), seeds: settings.seeds.clone(), initial_members };
+    if let Some(cql) = &settings.cql {
+        discovery.addresses().set_own_cql(cql.advertised.clone());
+    }
     let mut task = JoinSet::new();
     task.spawn(async move {
         let log = discovery.port.bootstrap.opened_log().await;

@@ -2,7 +2,7 @@
 //! they have found each other.
 //!
 //! Only a node itself gives its addresses a version, and the highest version wins. So announcements can be relayed, and
-//! can arrive in any order.
+//! can arrive in any order. The address of a node's CQL port is only announced, and never recorded in the log.
 
 use std::collections::BTreeMap;
 
@@ -23,6 +23,21 @@ struct Known {
     own: Option<NodeAddresses>,
     /// Includes the addresses that others have for this node.
     heard: BTreeMap<NodeId, NodeAddresses>,
+    /// Empty if this node has no CQL port.
+    own_cql: String,
+    /// The same of other nodes, each with the version of its announcement.
+    heard_cql: BTreeMap<NodeId, (u64, String)>,
+}
+
+impl Known {
+    fn own_message(&self) -> Option<v1::NodeAddress> {
+        Some(to_proto(self.own.as_ref()?, Some(&self.own_cql)))
+    }
+
+    fn relayed_message(&self, heard: &NodeAddresses) -> v1::NodeAddress {
+        let cql = self.heard_cql.get(&heard.node).filter(|(version, _)| *version == heard.version);
+        to_proto(heard, cql.map(|(_, address)| address))
+    }
 }
 
 impl Addresses {
@@ -34,6 +49,21 @@ impl Addresses {
         known.own = Some(own);
     }
 
+    /// Sets the address of this node's CQL port, before the first announcement.
+    pub(crate) fn set_own_cql(&self, address: String) {
+        self.0.lock().own_cql = address;
+    }
+
+    /// The address of this node's CQL port, if it has one.
+    pub(crate) fn own_cql(&self) -> Option<String> {
+        Some(self.0.lock().own_cql.clone()).filter(|address| !address.is_empty())
+    }
+
+    /// The address of another node's CQL port, if it has announced one.
+    pub(crate) fn cql_of(&self, node: NodeId) -> Option<String> {
+        self.0.lock().heard_cql.get(&node).map(|(_, address)| address.clone()).filter(|address| !address.is_empty())
+    }
+
     /// This node's announcement. There is none at cluster level 1.
     pub(crate) fn own(&self) -> Option<NodeAddresses> {
         self.0.lock().own.clone()
@@ -41,7 +71,7 @@ impl Addresses {
 
     /// [`Addresses::own`] as it is sent.
     pub(crate) fn own_message(&self) -> Option<v1::NodeAddress> {
-        self.0.lock().own.as_ref().map(to_proto)
+        self.0.lock().own_message()
     }
 
     /// Other addresses for this node that its announcement does not supersede.
@@ -75,15 +105,16 @@ impl Addresses {
 
     /// Takes in the announcement in a handshake or call of the member `sender`, which must be about itself.
     pub(crate) fn learn_from(&self, sender: NodeId, message: Option<v1::NodeAddress>) {
-        if let Some(announced) = message.and_then(from_proto).filter(|announced| announced.node == sender) {
-            self.learn(announced);
+        if let Some(announced) = message.filter(|announced| announced.node_id == sender.0) {
+            self.learn_announced(announced);
         }
     }
 
     /// Takes in the announcements that a member relays, as far as they are about members.
     pub(crate) fn learn_list(&self, state: &ClusterState, list: v1::AddressList) {
-        let announced = list.sender.into_iter().chain(list.others).filter_map(from_proto);
-        announced.filter(|announced| state.ring().node(announced.node).is_some()).for_each(|new| self.learn(new));
+        let announced = list.sender.into_iter().chain(list.others);
+        let of_members = announced.filter(|announced| state.ring().node(NodeId(announced.node_id)).is_some());
+        of_members.for_each(|new| self.learn_announced(new));
     }
 
     /// All announcements, for another member.
@@ -92,7 +123,20 @@ impl Addresses {
         let own = known.own.as_ref();
         let others =
             known.heard.values().filter(|heard| heard.version > 0 && own.is_none_or(|own| own.node != heard.node));
-        v1::AddressList { sender: own.map(to_proto), others: others.map(to_proto).collect() }
+        let others = others.map(|heard| known.relayed_message(heard)).collect();
+        v1::AddressList { sender: known.own_message(), others }
+    }
+
+    fn learn_announced(&self, mut message: v1::NodeAddress) {
+        let cql = message.cql_address.take().filter(|address| address.is_empty() || is_dialable(address));
+        let Some(new) = from_proto(message) else { return };
+        if let Some(cql) = cql {
+            let heard = &mut self.0.lock().heard_cql;
+            if heard.get(&new.node).is_none_or(|(version, _)| *version < new.version) {
+                heard.insert(new.node, (new.version, cql));
+            }
+        }
+        self.learn(new);
     }
 
     fn learn(&self, new: NodeAddresses) {
@@ -108,17 +152,20 @@ impl Addresses {
     }
 }
 
-fn to_proto(addresses: &NodeAddresses) -> v1::NodeAddress {
+fn to_proto(addresses: &NodeAddresses, cql: Option<&String>) -> v1::NodeAddress {
     let NodeAddresses { node, version, peer_address, client_address } = addresses.clone();
-    v1::NodeAddress { node_id: node.0, version, peer_address, client_address, cql_address: None }
+    v1::NodeAddress { node_id: node.0, version, peer_address, client_address, cql_address: cql.cloned() }
 }
 
 /// `None` for an announcement that nobody could dial.
 fn from_proto(message: v1::NodeAddress) -> Option<NodeAddresses> {
     let v1::NodeAddress { node_id, version, peer_address, client_address, .. } = message;
-    let is_valid = |text: &str| Address::parse(text).is_some_and(|address| !address.is_wildcard());
-    let are_valid = is_valid(&peer_address) && is_valid(&client_address);
+    let are_valid = is_dialable(&peer_address) && is_dialable(&client_address);
     are_valid.then_some(NodeAddresses { node: NodeId(node_id), version, peer_address, client_address })
+}
+
+fn is_dialable(text: &str) -> bool {
+    Address::parse(text).is_some_and(|address| !address.is_wildcard())
 }
 
 #[cfg(test)]
@@ -138,7 +185,7 @@ mod tests {
         for (sender, announced) in
             [(2, at(2, 5, "new:1")), (2, at(2, 4, "old:1")), (3, at(2, 6, "other:1")), (2, at(2, 7, "0.0.0.0:1"))]
         {
-            addresses.learn_from(NodeId(sender), Some(to_proto(&announced)));
+            addresses.learn_from(NodeId(sender), Some(to_proto(&announced, None)));
             assert_eq!(addresses.of(NodeId(2)), Some(at(2, 5, "new:1")));
         }
     }

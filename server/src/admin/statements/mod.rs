@@ -1,0 +1,123 @@
+//! The CQL statements that are not about rows, and the system tables, for every front end that speaks CQL.
+//!
+//! Each statement is a call of its own: its rights are checked, and it is audited, like the gRPC call that does the same.
+
+mod roles;
+mod schema;
+mod system;
+
+use std::sync::Arc;
+
+use tokio::task::spawn_blocking;
+use tonic::Code;
+use trefoil_cql::execution::Rows;
+use trefoil_cql::statement;
+use trefoil_cql::system::SchemaChange;
+use trefoil_cql::{Error, ErrorKind, Replies, Result, WriteType};
+use trefoil_proto::v1;
+
+use super::Admin;
+use crate::auth::{Call, Denial};
+use crate::metrics::outcome_name;
+
+pub(super) use system::SystemCache;
+
+/// The protocol's number of the consistency level at which the metadata log commits.
+const QUORUM: u16 = 4;
+
+/// The answer to a statement.
+#[derive(Debug)]
+pub(crate) struct Executed {
+    pub(crate) result: StatementResult,
+    pub(crate) warnings: Vec<String>,
+}
+
+/// The kinds of results.
+#[derive(Debug)]
+pub(crate) enum StatementResult {
+    Void,
+    Rows(Rows),
+    SchemaChange(SchemaChange),
+}
+
+impl From<StatementResult> for Executed {
+    fn from(result: StatementResult) -> Executed {
+        Executed { result, warnings: Vec::new() }
+    }
+}
+
+impl Admin {
+    /// Runs DDL, TRUNCATE, DESCRIBE or a statement about roles for the caller of `session`, with `keyspace` in use.
+    /// A change is acknowledged once the live nodes have applied it.
+    pub(crate) async fn execute_statement(
+        self: &Arc<Admin>,
+        session: &Call,
+        keyspace: Option<&str>,
+        statement: &statement::Admin,
+    ) -> Result<Executed> {
+        match statement {
+            statement::Admin::Schema(text) => {
+                let call = session.begin("Cql/Schema");
+                audited(&call, self.change_schema(&call, keyspace, text)).await
+            }
+            statement::Admin::Role(statement) => {
+                let call = session.begin(roles::operation(statement));
+                audited(&call, self.run_role_statement(&call, keyspace, statement)).await
+            }
+            statement::Admin::Describe(statement) => {
+                let rows = self.describe_statement(session.begin("Cql/Describe"), keyspace, statement).await?;
+                Ok(StatementResult::Rows(rows).into())
+            }
+        }
+    }
+
+    /// Cassandra's error for a failed administrative call.
+    fn cql_error(&self, error: v1::Error) -> Error {
+        let (state, alive) = (self.log().state(), self.shared().peers.alive());
+        let voters = state.voters();
+        let required = voters.len() as u32 / 2 + 1;
+        let kind = match error.status_code() {
+            Code::InvalidArgument | Code::NotFound | Code::AlreadyExists | Code::FailedPrecondition => {
+                ErrorKind::Invalid
+            }
+            Code::PermissionDenied | Code::Unauthenticated => ErrorKind::Unauthorized,
+            Code::ResourceExhausted => ErrorKind::Overloaded,
+            Code::Unavailable => {
+                let alive = voters.iter().filter(|voter| alive.contains(voter)).count() as u32;
+                ErrorKind::Unavailable { consistency: QUORUM, required, alive: alive.min(required - 1) }
+            }
+            Code::DeadlineExceeded => {
+                let replies = Replies { consistency: QUORUM, received: 0, required };
+                ErrorKind::WriteTimeout { replies, write_type: WriteType::Simple }
+            }
+            _ => ErrorKind::Server,
+        };
+        Error::new(kind, error.message)
+    }
+
+    fn denied(&self, denial: Denial) -> Error {
+        self.cql_error(denial.into())
+    }
+}
+
+/// Runs a statement and records its outcome in the audit log, under the names of gRPC's codes.
+async fn audited(call: &Call, statement: impl Future<Output = Result<Executed>>) -> Result<Executed> {
+    let record = call.record(None);
+    let result = statement.await;
+    record.finish(outcome_name(match result.as_ref().map_err(|error| &error.kind) {
+        Ok(_) => Code::Ok,
+        Err(ErrorKind::Syntax | ErrorKind::Invalid | ErrorKind::Config) => Code::InvalidArgument,
+        Err(ErrorKind::AlreadyExists { .. }) => Code::AlreadyExists,
+        Err(ErrorKind::Unauthorized) => Code::PermissionDenied,
+        Err(ErrorKind::Overloaded) => Code::ResourceExhausted,
+        Err(ErrorKind::Unavailable { .. }) => Code::Unavailable,
+        Err(ErrorKind::WriteTimeout { .. }) => Code::DeadlineExceeded,
+        Err(_) => Code::Internal,
+    }));
+    result
+}
+
+/// Runs work that grows with the schema or the ring, which must not hold up a request thread.
+async fn off_lane<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
+    spawn_blocking(work).await.map_err(|error| Error::server(error.to_string()))?
+}

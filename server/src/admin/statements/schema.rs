@@ -1,0 +1,59 @@
+//! Runs one DDL statement or TRUNCATE.
+
+use std::sync::Arc;
+
+use trefoil::cql::Item;
+use trefoil::ddl::{Plan, RegionMap, plan};
+use trefoil::metadata::Right;
+use trefoil_cql::{Error, Result, ddl};
+
+use super::{Executed, StatementResult, off_lane};
+use crate::admin::Admin;
+use crate::admin::schema::{APPLY_TIMEOUT, refused};
+use crate::admin::script::{FOLLOW_PLAN, authorize, new_id};
+use crate::auth::Call;
+use crate::metadata_log::ProposeError;
+
+impl Admin {
+    pub(super) async fn change_schema(
+        self: &Arc<Admin>,
+        call: &Call,
+        keyspace: Option<&str>,
+        text: &str,
+    ) -> Result<Executed> {
+        call.require_somewhere(Right::Schema).map_err(|denial| self.denied(denial))?;
+        let (text, keyspace) = (text.to_owned(), keyspace.map(str::to_owned));
+        let item = off_lane(move || ddl::parse(&text, keyspace.as_deref())).await?;
+        let (statement, regions, before) = (&item.statement, RegionMap::new(), self.log().state());
+        call.about(statement.title());
+        authorize(call, statement).map_err(|denial| self.denied(denial))?;
+        let plan = plan(statement, &before, &regions, new_id()).map_err(|refusal| ddl::error(statement, &refusal))?;
+        if let Some(entry) = &plan.entry {
+            self.guard(entry, &before).map_err(Error::invalid)?;
+        }
+        let mut warnings = self.cost_of_move(&item, &plan).await?;
+        let committed = match self.commit_with_ring_plan(call, statement, &regions).await {
+            Ok(is_changed) => Ok(is_changed),
+            Err(ProposeError::Refused(refusal)) => Err(ddl::error(statement, &refusal)),
+            Err(error) => return Err(self.cql_error(refused(error, &before))),
+        };
+        // Also after a refusal: a client that is told that a table exists goes on to use it.
+        let after = self.log().state();
+        let behind = self.applied_everywhere(after.epoch(), APPLY_TIMEOUT).await;
+        if !committed? {
+            return Ok(StatementResult::Void.into());
+        }
+        warnings.extend(ddl::warnings(&item, &plan, &after));
+        warnings.extend(behind.iter().map(|node| format!("node {} has not applied the change yet", node.0)));
+        let result = ddl::change(statement, &before).map_or(StatementResult::Void, StatementResult::SchemaChange);
+        Ok(Executed { result, warnings })
+    }
+
+    /// The warnings about the data that a change of replication moves, or why the move is unsafe.
+    async fn cost_of_move(&self, item: &Item, plan: &Plan) -> Result<Vec<String>> {
+        let Some(ring_plan) = &plan.ring_plan else { return Ok(Vec::new()) };
+        let mut warnings = self.measure(item, ring_plan, false).await.map_err(Error::config)?;
+        warnings.push(FOLLOW_PLAN.to_owned());
+        Ok(warnings)
+    }
+}

@@ -1,0 +1,146 @@
+//! The facts of this node that the system tables and DESCRIBE show.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use tokio::net::lookup_host;
+use tokio::time::timeout;
+use trefoil::metadata::{ClusterState, Epoch, Object, Right};
+use trefoil::model::{Instant, NodeId};
+use trefoil::ring::NodeState;
+use trefoil_cql::Result;
+use trefoil_cql::describe::Describer;
+use trefoil_cql::execution::Rows;
+use trefoil_cql::syntax::Describe;
+use trefoil_cql::system::{self, Facts, Member, SystemTable, Viewer};
+use uuid::Uuid;
+
+use super::off_lane;
+use crate::admin::Admin;
+use crate::auth::Call;
+use crate::clock;
+
+/// How long the address of a DNS name is used before the name is resolved again.
+const NAME_LIFETIME: Duration = Duration::from_secs(5);
+
+/// How long resolving a name may take. After that, its previous address is used.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Facts that are too costly to find for each query.
+#[derive(Default)]
+pub(crate) struct SystemCache {
+    version: Mutex<Option<Version>>,
+    /// The last address found for each node that advertises a DNS name, and when to resolve that again.
+    resolved: Mutex<BTreeMap<NodeId, (Option<SocketAddr>, Instant)>>,
+}
+
+/// The schema version of the epochs from `since` to `epoch`.
+#[derive(Clone, Copy)]
+struct Version {
+    id: Uuid,
+    since: Epoch,
+    epoch: Epoch,
+}
+
+impl SystemCache {
+    fn version(&self, state: &ClusterState) -> Version {
+        let (mut known, epoch) = (self.version.lock(), state.epoch());
+        if let Some(version) = known.filter(|version| version.epoch == epoch) {
+            return version;
+        }
+        let id = system::schema_version(state);
+        let since = known.filter(|version| version.id == id).map_or(epoch, |version| version.since.min(epoch));
+        *known.insert(Version { id, since, epoch })
+    }
+
+    async fn resolve(&self, node: NodeId, address: &str) -> Option<SocketAddr> {
+        if let Ok(address) = address.parse() {
+            return Some(address);
+        }
+        let known = self.resolved.lock().get(&node).copied();
+        if let Some((address, _)) = known.filter(|(_, until)| clock::now() < *until) {
+            return address;
+        }
+        let found = timeout(LOOKUP_TIMEOUT, lookup_host(address)).await.ok().and_then(Result::ok);
+        // The lowest address, and so IPv4 before IPv6: all nodes must publish the same one.
+        let address = found.and_then(Iterator::min).or(known.and_then(|(address, _)| address));
+        self.resolved.lock().insert(node, (address, clock::after(NAME_LIFETIME)));
+        address
+    }
+}
+
+impl Viewer for Call {
+    fn sees(&self, object: Object<'_>) -> bool {
+        Call::sees(self, object)
+    }
+
+    fn sees_all_of(&self, keyspace: &str) -> bool {
+        Call::sees_all_of(self, keyspace)
+    }
+
+    fn sees_role(&self, name: &str) -> bool {
+        self.role().is_some_and(|own| **own == *name) || self.may(Right::Admin, Object::Cluster)
+    }
+}
+
+impl Admin {
+    /// The rows of a system table, as far as the caller of `session` may see them.
+    pub(crate) async fn system_rows(
+        self: &Arc<Admin>,
+        session: &Call,
+        table: &'static SystemTable,
+    ) -> Result<Vec<Vec<Option<Bytes>>>> {
+        let (admin, call) = (self.clone(), session.begin("Cql/Select"));
+        call.require_identity().map_err(|denial| self.denied(denial))?;
+        let members = self.cql_members().await;
+        off_lane(move || {
+            let state = admin.state();
+            table.rows(&Facts {
+                state: &state,
+                schema_version: admin.system.version(&state).id,
+                own: admin.cluster.node(),
+                members: &members,
+                viewer: &call,
+                estimates: &|table| admin.shared().replica.store().vnode_estimates(table),
+            })
+        })
+        .await
+    }
+
+    pub(super) async fn describe_statement(
+        &self,
+        call: Call,
+        keyspace: Option<&str>,
+        statement: &Describe,
+    ) -> Result<Rows> {
+        call.require_identity().map_err(|denial| self.denied(denial))?;
+        let (members, state) = (self.cql_members().await, self.state());
+        let (keyspace, statement) = (keyspace.map(str::to_owned), statement.clone());
+        off_lane(move || {
+            Describer { state: &state, keyspace: keyspace.as_deref(), viewer: &call, members: &members }
+                .describe(&statement)
+        })
+        .await
+    }
+
+    /// This node and the others, as far as they have announced a CQL port.
+    pub(crate) async fn cql_members(&self) -> Vec<Member> {
+        let (state, peers) = (self.state(), &self.shared().peers);
+        let (alive, behind) = (peers.alive().clone(), peers.behind(state.ring(), self.system.version(&state).since));
+        let (alive, behind) = (&alive, &behind);
+        let member = |node: NodeId| async move {
+            let addresses = peers.addresses();
+            let address = if node == self.cluster.node() { addresses.own_cql() } else { addresses.cql_of(node) }?;
+            let cql = self.system.resolve(node, &address).await?;
+            Some(Member { node, cql, is_up: alive.contains(&node), lags: behind.contains(&node) })
+        };
+        let nodes: Vec<NodeId> =
+            state.ring().nodes().filter(|node| node.state != NodeState::Gone).map(|node| node.id).collect();
+        join_all(nodes.into_iter().map(member)).await.into_iter().flatten().collect()
+    }
+}
