@@ -63,7 +63,7 @@ use crate::priority::Behind;
 use crate::replica::{CompactionSettings, Completion, Completions, Replica, ScrubSettings};
 use crate::replication::{HeardClocks, Intake, Replication, ReplicationSettings, handshake};
 use crate::runtime::ThreadRuntime;
-use client_port::ClientPort;
+use client_port::{Claimed, ClientPort};
 use incarnation::{Before, Begun};
 use peer_port::{PeerPort, serve_peers};
 use tasks::{Follower, run_lane, watch_peers};
@@ -235,7 +235,7 @@ impl Node {
     /// As [`Node::start`], for a caller that has opened the transport for a port of its own.
     pub(crate) async fn launch(net: Transport, settings: NodeSettings, vfs: Arc<dyn Vfs>) -> Result<Node, StartError> {
         let peers = Acceptor::new(&connections::PEER, listen(settings.peer_setting(), &settings.peer_address)?, &net);
-        let client_port = claim(settings.client_setting(), &settings.client_address)?;
+        let client_ports = Claimed::new(&settings)?;
         let replicating = ThreadRuntime::start_behind("replication", Behind::Short).map_err(StartError::Thread)?;
         let handler = BootstrapHandler::with(settings.birth.clone(), net.tls().map(|tls| tls.node()), settings.witness);
         let port = Arc::new(PeerPort::new(handler.clone(), replicating.handle().clone()));
@@ -299,7 +299,7 @@ impl Node {
         node.start_jobs(&admin, &settings, vfs);
         node.catch_up().await;
         backups.iter().for_each(jobs::backup::run);
-        node.serve_clients(open(client_port, settings.client_setting(), &settings.client_address)?, &admin)?;
+        node.serve_clients(client_ports, &admin)?;
         Ok(node)
     }
 

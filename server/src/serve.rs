@@ -155,6 +155,7 @@ async fn run(config: &Config, handle: &PrometheusHandle, stop_when: StopWhen) ->
     tracing::info!(
         node = started.shared().identity.node.0,
         client_address = %config.advertised_client_address(),
+        cql_address = config.network.cql.as_ref().map(|cql| cql.advertised.as_str()),
         http_address = %config.node.http_address,
         "serving"
     );
@@ -177,7 +178,9 @@ async fn run(config: &Config, handle: &PrometheusHandle, stop_when: StopWhen) ->
 /// Gives each port its share of the file descriptors, and returns the file system with the share for SSTables.
 fn limit_descriptors(config: &Config) -> CachedVfs {
     let budget = Budget::claim(config);
-    connections::CLIENT.limit_to(budget.client_connections);
+    let cql_connections = if config.network.cql.is_some() { budget.client_connections / 2 } else { 0 };
+    connections::CLIENT.limit_to(budget.client_connections - cql_connections);
+    connections::CQL.limit_to(cql_connections);
     connections::PEER.limit_to(budget.peer_connections);
     connections::HTTP.limit_to(budget.http_connections);
     CachedVfs::new(Arc::new(DiskVfs), budget.sstables as usize)

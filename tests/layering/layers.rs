@@ -13,7 +13,7 @@ type Layers = &'static [(&'static [&'static str], &'static str)];
 const SERVER: Layers = &[
     (&["compat"], "released paths of items that have moved"),
     (&["main", "dev", "serve", "join", "recover", "node", "descriptors", "huge_pages", "config"], "composition"),
-    (&["api::grpc", "api::http"], "front ends: decode, call one function, encode"),
+    (&["api::cql", "api::grpc", "api::http"], "front ends: decode, call one function, encode"),
     (&["admin"], "operations that the front ends share"),
     (&["auth"], "identities, rights and the audit log"),
     (&["jobs::topology"], "moves vnodes"),

@@ -7,7 +7,7 @@ use base64::engine::general_purpose::STANDARD;
 const PASSWORD_BYTES_MIN: usize = 8;
 const PASSWORD_BYTES_MAX: usize = 1_024;
 
-/// The longest `authorization` header, in bytes; enough for the longest name and password.
+/// The longest `authorization` header or SASL message, in bytes; enough for the longest name and password.
 const HEADER_BYTES_MAX: usize = 2_048;
 
 /// The message for [`Login::Malformed`].
@@ -51,6 +51,13 @@ impl Login {
             Some(Login::Password { role: String::from_utf8(role).ok()?, password })
         };
         parse().unwrap_or(Login::Malformed)
+    }
+
+    /// Reads a SASL PLAIN message (RFC 4616). As in Cassandra, its authorization identity is ignored.
+    pub(crate) fn sasl_plain(message: &[u8]) -> Option<Login> {
+        let mut parts = message.splitn(3, |byte| *byte == 0).skip(1);
+        let (role, password) = (parts.next()?, parts.next().filter(|_| message.len() <= HEADER_BYTES_MAX)?);
+        Some(Login::Password { role: str::from_utf8(role).ok()?.to_owned(), password: Secret(password.to_vec()) })
     }
 }
 

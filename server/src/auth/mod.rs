@@ -117,6 +117,13 @@ impl Auth {
         self.settings.is_required
     }
 
+    /// Whether a connection must log in, because its certificate, if it has one, does not identify it.
+    pub(crate) fn needs_login(&self, remote: &Remote) -> bool {
+        let is_identified =
+            matches!(&remote.certificate, Some(Subject::Client(name)) if self.accept_certificate(name).is_ok());
+        self.is_required() && !is_identified
+    }
+
     /// Identifies the caller of `operation`. A login takes precedence over the certificate of the connection.
     pub(crate) async fn authenticate(
         self: &Arc<Self>,

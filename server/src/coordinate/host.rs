@@ -19,7 +19,8 @@ use trefoil::requests::{
 use trefoil::ring::Replicas;
 use uuid::Uuid;
 
-use super::grpc::{self, Forwarded, Reader, Request};
+use super::cql;
+use super::grpc::{self, Forwarded};
 use super::lane::Lane;
 use super::peer_wire::{self, PeerCaller};
 use crate::replica::{Arrivals, Judgement, Ticket, WriteJob, judge};
@@ -32,8 +33,20 @@ pub struct CounterTurns(pub(super) CounterLocks<NodeCallers>);
 /// The handles that operations keep on a real node.
 pub(super) struct NodeCallers;
 
+/// Who waits for a write.
+pub(super) enum Writer {
+    Grpc(grpc::Request),
+    Cql(cql::Writer),
+}
+
+/// Who waits for a read.
+pub(super) enum Reader {
+    Grpc(grpc::Reader),
+    Cql(cql::Reader),
+}
+
 impl Callers for NodeCallers {
-    type Writer = Request;
+    type Writer = Writer;
     type Reader = Reader;
     type Peer = PeerCaller;
     type Forwarded = Box<Forwarded>;
@@ -218,12 +231,16 @@ impl Host for LaneHost<'_> {
         forwarded: Box<Forwarded>,
         peer: PeerCaller,
         deadline: Instant,
-    ) -> Option<(WriteRequest, Request)> {
-        forwarded.resolve(&self.0.shared, deadline, grpc::Reply::Peer(peer.replies, peer.id))
+    ) -> Option<(WriteRequest, Writer)> {
+        let resolved = forwarded.resolve(&self.0.shared, deadline, grpc::Reply::Peer(peer.replies, peer.id));
+        resolved.map(|(write, request)| (write, Writer::Grpc(request)))
     }
 
-    fn finish_write(&mut self, writer: Request, result: Result<WriteResult, Failure>) {
-        writer.finish_write(result);
+    fn finish_write(&mut self, writer: Writer, result: Result<WriteResult, Failure>) {
+        match writer {
+            Writer::Grpc(request) => request.finish_write(result),
+            Writer::Cql(writer) => writer.finish(&self.0.shared, result),
+        }
     }
 
     fn finish_read(
@@ -233,7 +250,10 @@ impl Host for LaneHost<'_> {
         cost: ReadCost,
         result: Result<ResultPage, Failure>,
     ) {
-        reader.finish(&self.0.shared.guardrails, request, &cost, result);
+        match reader {
+            Reader::Grpc(reader) => reader.finish(&self.0.shared.guardrails, request, &cost, result),
+            Reader::Cql(reader) => reader.finish(self.0, request, cost, result),
+        }
     }
 
     fn reply(&mut self, peer: PeerCaller, reply: Reply) {

@@ -2,15 +2,16 @@
 //!
 //! ```text
 //!   grpc/         protobuf requests ─► resolved operations; results ─► protobuf
+//!   cql/          prepared statements ─► resolved operations; results ─► native protocol
 //!   lane.rs       one request thread: its operations in flight, its links, its sweep
 //!   host.rs       the core's `Host`: where its actions reach replica, peers and hints
 //!   peer_wire.rs  the core's messages ◄─► the peer protocol
 //! ```
 //!
-//! A lane belongs to one runtime, and a request stays on the lane of its connection. Another client protocol adds a
-//! folder beside `grpc/` that builds the same resolved operations, and a variant of [`Reply`] for its answers.
+//! A lane belongs to one runtime, and a request stays on the lane of its connection.
 
 mod admission;
+pub(crate) mod cql;
 mod grpc;
 mod guardrails;
 mod hint_sender;
@@ -19,6 +20,7 @@ mod lane;
 mod naming;
 mod peer_wire;
 mod shared;
+mod slow_log;
 #[cfg(test)]
 mod tests;
 

@@ -18,6 +18,7 @@ use buckets::{About, Buckets};
 use labels::{Guardrail, Kind};
 
 const REQUESTS: &str = "trefoil_requests_total";
+const CQL_ERRORS: &str = "trefoil_cql_errors_total";
 const READ_REPAIRS: &str = "trefoil_read_repair_mutations_total";
 const READ_DIFFERS: &str = "trefoil_reads_differing_total";
 const READ_SPECULATED: &str = "trefoil_reads_speculated_total";
@@ -94,6 +95,11 @@ pub fn request(kind: Kind, code: Code, elapsed_us: u64) {
     metrics.took_us.record(elapsed_us);
 }
 
+/// The CQL port has sent an error with this code of Cassandra's.
+pub(crate) fn cql_error(code: u32) {
+    counter!(CQL_ERRORS, "code" => format!("{code:#06x}")).increment(1);
+}
+
 /// A request was near a limit.
 pub fn guardrail_warning(guardrail: Guardrail) {
     GUARDRAIL_METRICS[guardrail as usize].0.increment(1);
@@ -147,6 +153,7 @@ pub(crate) fn describe() {
     auth::describe();
     wan::describe();
     describe_counter!(REQUESTS, "Client requests answered, by `kind` and `outcome` (the gRPC code)");
+    describe_counter!(CQL_ERRORS, "Errors sent by the CQL port, by Cassandra's error `code`, such as 0x2200");
     describe_counter!(READ_REPAIRS, "Mutations written back by read repair");
     describe_counter!(READ_DIFFERS, "Reads with a digest mismatch between replicas");
     describe_counter!(READ_SPECULATED, "Speculative reads: one more replica was asked because another was slow");

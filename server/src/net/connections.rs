@@ -25,11 +25,12 @@ use crate::clock;
 const REMEMBERED: Duration = Duration::from_secs(30);
 
 pub(crate) static CLIENT: Port = Port::new(Service::Client, "client");
+pub(crate) static CQL: Port = Port::new(Service::Client, "cql");
 pub(crate) static PEER: Port = Port::new(Service::Peer, "peer");
 pub(crate) static HTTP: Port = Port::new(Service::Http, "http");
 
 /// All ports of a node.
-pub(crate) static PORTS: [&Port; 3] = [&CLIENT, &PEER, &HTTP];
+pub(crate) static PORTS: [&Port; 4] = [&CLIENT, &CQL, &PEER, &HTTP];
 
 /// The purpose of a port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -160,7 +161,7 @@ impl Connection {
     }
 
     /// Registers the socket with the current runtime, so that its events wake no other thread.
-    pub(super) fn adopt(self) -> io::Result<Connection> {
+    pub(crate) fn adopt(self) -> io::Result<Connection> {
         let stream = match self.stream {
             Stream::Plain(socket) => Stream::Plain(TcpStream::from_std(socket.into_std()?)?),
             Stream::Tls(mut stream) => {

@@ -1,4 +1,4 @@
-//! Transport: every socket of the client, peer and HTTP ports is accepted or dialled here, with or without TLS.
+//! Transport: every socket of the client, CQL, peer and HTTP ports is accepted or dialled here, with or without TLS.
 //!
 //! ```text
 //!   listen        binds ports, hands connections to the lanes and serves gRPC on them

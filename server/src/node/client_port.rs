@@ -1,16 +1,51 @@
-//! The client port: opened last, closed first.
+//! The ports for clients, gRPC and CQL: opened last, closed first.
 
 use std::sync::Arc;
 
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::{mpsc, watch};
 
-use super::{Node, StartError};
+use super::{Node, NodeSettings, StartError, claim, open};
 use crate::admin::Admin;
+use crate::api::cql::CqlService;
 use crate::api::grpc::{self, HealthService};
 use crate::auth::Auth;
 use crate::net::accept::Acceptor;
-use crate::net::{connections, listen};
+use crate::net::connections::{self, Connection, Port};
+use crate::net::listen;
+
+/// The ports for clients: bound, so that a conflict shows at once, but not yet open.
+pub(super) struct Claimed {
+    grpc: ClaimedPort,
+    cql: Option<ClaimedPort>,
+}
+
+struct ClaimedPort {
+    socket: TcpSocket,
+    setting: &'static str,
+    address: String,
+}
+
+impl Claimed {
+    pub(super) fn new(settings: &NodeSettings) -> Result<Claimed, StartError> {
+        let grpc = ClaimedPort::new(settings.client_setting(), settings.client_address.clone())?;
+        let cql = settings.cql.as_ref().map(|cql| {
+            let address = cql.listen.to_string();
+            ClaimedPort::new(if address == cql.advertised { "node.cql_address" } else { "node.cql_listen" }, address)
+        });
+        Ok(Claimed { grpc, cql: cql.transpose()? })
+    }
+}
+
+impl ClaimedPort {
+    fn new(setting: &'static str, address: String) -> Result<ClaimedPort, StartError> {
+        Ok(ClaimedPort { socket: claim(setting, &address)?, setting, address })
+    }
+
+    fn open(self) -> Result<TcpListener, StartError> {
+        open(self.socket, self.setting, &self.address)
+    }
+}
 
 /// What ends the service to clients.
 pub(super) struct ClientPort {
@@ -32,7 +67,8 @@ impl ClientPort {
 }
 
 impl Node {
-    pub(super) fn serve_clients(&mut self, listener: TcpListener, admin: &Arc<Admin>) -> Result<(), StartError> {
+    pub(super) fn serve_clients(&mut self, ports: Claimed, admin: &Arc<Admin>) -> Result<(), StartError> {
+        let (listener, cql_listener) = (ports.grpc.open()?, ports.cql.map(ClaimedPort::open).transpose()?);
         let ClientPort { auth, stop, health } = &self.clients;
         // Only now, so that no login is checked against roles that were replaced while the node was down.
         auth.start(self.log.clone()).map_err(StartError::Audit)?;
@@ -44,15 +80,34 @@ impl Node {
             sockets.push(sender);
         }
         self.tasks.push(tokio::spawn(health.clone().follow(self.shared.clone())));
-        let acceptor = Acceptor::new(&connections::CLIENT, listener, self.shared.peers.transport());
-        let mut stop = stop.subscribe();
+        self.accept(&connections::CLIENT, listener, sockets);
+        if let Some(listener) = cql_listener {
+            self.serve_cql(listener, admin);
+        }
+        Ok(())
+    }
+
+    fn serve_cql(&mut self, listener: TcpListener, admin: &Arc<Admin>) {
+        let (service, mut sockets) = (CqlService::new(admin.clone(), self.clients.auth.clone()), Vec::new());
+        for (lane, runtime) in self.lanes.iter().zip(&self.runtimes) {
+            let (sender, receiver) = mpsc::unbounded_channel();
+            runtime.handle().spawn(service.clone().serve(lane.clone(), receiver, self.clients.stop.subscribe()));
+            sockets.push(sender);
+        }
+        self.tasks.push(tokio::spawn(service.publish_events(self.shared.clone())));
+        self.accept(&connections::CQL, listener, sockets);
+    }
+
+    /// Hands the connections of a port to the lanes, until the node stops.
+    fn accept(&mut self, port: &'static Port, listener: TcpListener, lanes: Vec<mpsc::UnboundedSender<Connection>>) {
+        let acceptor = Acceptor::new(port, listener, self.shared.peers.transport());
+        let mut stop = self.clients.stop.subscribe();
         self.tasks.push(tokio::spawn(async move {
             // Closes the listener at once: a connection that is accepted but never served would fail its first call.
             tokio::select! {
-                () = listen::distribute(acceptor, sockets) => {}
+                () = listen::distribute(acceptor, lanes) => {}
                 _ = stop.wait_for(|stop| *stop) => {}
             }
         }));
-        Ok(())
     }
 }

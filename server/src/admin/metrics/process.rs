@@ -24,7 +24,7 @@ static START_US: LazyLock<i64> = LazyLock::new(clock::wall_us);
 /// To be called when the process starts.
 pub(super) fn describe() {
     LazyLock::force(&START_US);
-    describe_gauge!(CONNECTIONS, "Open incoming connections, by `port`: client, peer or http");
+    describe_gauge!(CONNECTIONS, "Open incoming connections, by `port`: client, cql, peer or http");
     describe_gauge!(CONNECTIONS_MAX, "Limit on incoming connections, by `port`");
     describe_counter!(CONNECTIONS_REFUSED, "Connections closed for exceeding the limit, by `port`");
 }

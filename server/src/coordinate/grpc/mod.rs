@@ -15,13 +15,14 @@ use bytes::Bytes;
 use trefoil::requests::Failure;
 use trefoil_proto::v1::pipe_operation::Op as Operation;
 
+use super::host;
 use super::lane::Lane;
 use crate::clock;
 use crate::metrics::labels::Kind;
 
 #[cfg(test)]
 pub(super) use batch::Batch;
-pub(super) use outcome::{decode_write, encode_write};
+pub(super) use outcome::{decode_write, encode_failure, encode_write};
 pub use pipe::{AnswerQueue, Answers};
 pub(super) use read::Reader;
 pub use request::Reply;
@@ -71,8 +72,8 @@ impl Lane {
             }
         }
         self.coordinate(|coordinator| {
-            writes.into_iter().for_each(|(request, writer)| coordinator.write(request, writer));
-            coordinator.read(reads);
+            writes.into_iter().for_each(|(request, writer)| coordinator.write(request, host::Writer::Grpc(writer)));
+            coordinator.read(reads.into_iter().map(|(request, reader)| (request, host::Reader::Grpc(reader))));
         });
     }
 }

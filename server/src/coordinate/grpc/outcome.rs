@@ -37,7 +37,7 @@ pub(in crate::coordinate) fn decode_write(peer: NodeId, answer: Option<Answer>) 
 }
 
 #[cold]
-pub(super) fn encode_failure(failure: Failure) -> v1::Error {
+pub(in crate::coordinate) fn encode_failure(failure: Failure) -> v1::Error {
     let outcome = match failure.effect {
         Effect::NotApplied => v1::Outcome::NotApplied,
         Effect::Unknown => v1::Outcome::Unknown,

@@ -15,12 +15,10 @@ use super::outcome::encode_write;
 use super::pipe::AnswerQueue;
 use crate::coordinate::admission::Permit;
 use crate::coordinate::shared::Shared;
+use crate::coordinate::slow_log::{self, SLOW_US};
 use crate::metrics::labels::Kind;
 use crate::peers::ReplyQueue;
 use crate::{clock, metrics};
-
-/// Requests that take longer are logged.
-const SLOW_US: u64 = 500_000;
 
 /// Where an answer is sent.
 pub enum Reply {
@@ -134,21 +132,7 @@ impl Request {
             Answer::Page(page) => page.warnings.join("; "),
             Answer::Error(error) => error.message.clone(),
         };
-        let ReadCost { sstables_read, blocks_cached, blocks_read, bytes_read, rows, tombstones, .. } = *cost;
-        tracing::warn!(
-            kind = self.kind.name(),
-            request_id = %self.request_id.escape_ascii(),
-            elapsed_ms = elapsed_us / 1_000,
-            outcome = ?code,
-            sstables = sstables_read,
-            blocks = blocks_cached + blocks_read,
-            blocks_read,
-            bytes_read,
-            rows,
-            tombstones,
-            warnings,
-            "slow operation"
-        );
+        slow_log::log(self.kind, &self.request_id, elapsed_us, code, &warnings, cost);
     }
 }
 

@@ -1,0 +1,64 @@
+//! The CQL port: Cassandra's native protocol, for its drivers and tools.
+//!
+//! ```text
+//!   socket ─► handshake ─► session ─┬─► statements on stored tables ─► the connection's lane ─┐
+//!      ▲                            └─► schema, roles, system tables ─► Admin ────────────────┤
+//!      └───────────────────────────── Outbox ◄── events ◄─────────────────────────────────────┘
+//! ```
+//!
+//! A connection is one task on one lane. `trefoil_cql` has the codec and the language.
+
+mod connection;
+mod events;
+mod handshake;
+mod input;
+mod prepared;
+mod rights;
+mod session;
+
+use std::sync::Arc;
+
+use tokio::sync::{mpsc, watch};
+
+use crate::admin::Admin;
+use crate::auth::Auth;
+use crate::coordinate::{Lane, Shared};
+use crate::net::connections::Connection;
+use events::Events;
+use prepared::PreparedCache;
+
+/// What the CQL connections of a node share.
+pub(crate) struct CqlService {
+    admin: Arc<Admin>,
+    auth: Arc<Auth>,
+    prepared: PreparedCache,
+    events: Events,
+}
+
+impl CqlService {
+    pub(crate) fn new(admin: Arc<Admin>, auth: Arc<Auth>) -> Arc<CqlService> {
+        Arc::new(CqlService { admin, auth, prepared: PreparedCache::new(), events: Events::new() })
+    }
+
+    /// Turns changes of the cluster into events, until the future is dropped.
+    pub(crate) async fn publish_events(self: Arc<Self>, shared: Arc<Shared>) {
+        self.events.publish(&shared, &self.admin).await;
+    }
+
+    /// Serves the connections of one lane. Runs on that lane's runtime. They end when `stop` turns true.
+    pub(crate) async fn serve(
+        self: Arc<Self>,
+        lane: Arc<Lane>,
+        mut connections: mpsc::UnboundedReceiver<Connection>,
+        stop: watch::Receiver<bool>,
+    ) {
+        while let Some(connection) = connections.recv().await {
+            let served = connection::serve(self.clone(), lane.clone(), connection, stop.clone());
+            tokio::spawn(async move {
+                if let Err(error) = served.await {
+                    tracing::debug!(%error, "a CQL connection failed");
+                }
+            });
+        }
+    }
+}

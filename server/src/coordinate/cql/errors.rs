@@ -1,0 +1,125 @@
+//! The core's failures as Cassandra's errors, by way of the protobuf form in which forwarded writes report them.
+//!
+//! **Invariant:** drivers retry Unavailable, Overloaded and IsBootstrapping on another node, so only a statement that
+//! changed nothing gets them. A write with an unknown outcome is a WriteTimeout or a WriteFailure.
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+
+use tonic::Code;
+use trefoil::model::NodeId;
+use trefoil::requests::TableView;
+use trefoil_cql::{Error, ErrorKind, Replies, WriteType};
+use trefoil_proto::v1;
+use trefoil_proto::v1::error_detail::Kind as Detail;
+
+use crate::coordinate::shared::Shared;
+
+/// Cassandra's reasons for the failure of a replica.
+const UNKNOWN_REASON: u16 = 0;
+const TOO_MANY_TOMBSTONES: u16 = 1;
+
+/// What failed.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Access {
+    Read,
+    Write(WriteType),
+}
+
+/// The error for a client that asked for the level numbered `consistency`.
+#[cold]
+pub(super) fn convert(shared: &Shared, error: &v1::Error, access: Access, consistency: u16) -> Error {
+    Error::new(kind(error, access, consistency, |node| address(shared, node)), &error.message)
+}
+
+fn kind(error: &v1::Error, access: Access, consistency: u16, address: impl Fn(NodeId) -> IpAddr) -> ErrorKind {
+    let replies = |received, required| Replies { consistency, received, required };
+    let timeout = |replies| match access {
+        Access::Read => ErrorKind::ReadTimeout { replies, data_present: false },
+        Access::Write(write_type) => ErrorKind::WriteTimeout { replies, write_type },
+    };
+    let failure = |replies, failures| match access {
+        Access::Read => ErrorKind::ReadFailure { replies, failures, data_present: false },
+        Access::Write(write_type) => ErrorKind::WriteFailure { replies, failures, write_type },
+    };
+    let is_uncertain = matches!(access, Access::Write(_)) && error.outcome() != v1::Outcome::NotApplied;
+    match (error.kind(), error.status_code()) {
+        (Some(Detail::Timeout(detail)), _) => timeout(replies(detail.received, detail.required)),
+        (Some(Detail::ReplicaFailure(detail)), _) => {
+            let failures = detail.failures.iter().map(|failed| (address(NodeId(failed.node)), UNKNOWN_REASON));
+            failure(replies(detail.received, detail.required), failures.collect::<Vec<_>>())
+        }
+        (_, Code::InvalidArgument | Code::OutOfRange) => ErrorKind::Invalid,
+        (_, Code::DeadlineExceeded) => timeout(replies(0, 1)),
+        _ if is_uncertain => timeout(replies(0, 1)),
+        (Some(Detail::Unavailable(detail)), _) => {
+            ErrorKind::Unavailable { consistency, required: detail.required, alive: detail.alive }
+        }
+        // A mismatch means that the table was truncated while the write was forwarded.
+        (Some(Detail::SchemaMismatch(_)), _) | (_, Code::ResourceExhausted) => ErrorKind::Overloaded,
+        (_, Code::Unavailable) => ErrorKind::Bootstrapping,
+        (_, Code::NotFound | Code::FailedPrecondition) => ErrorKind::Invalid,
+        _ => ErrorKind::Server,
+    }
+}
+
+/// The error of a read that exceeded the limit on tombstones.
+pub(super) fn too_many_tombstones(shared: &Shared, message: &str, consistency: u16) -> Error {
+    let replies = Replies { consistency, received: 0, required: 1 };
+    let failures = vec![(address(shared, shared.identity.node), TOO_MANY_TOMBSTONES)];
+    Error::new(ErrorKind::ReadFailure { replies, failures, data_present: false }, message)
+}
+
+/// The error of a statement whose reads all succeeded, but did not end before the deadline.
+pub(super) fn too_much_to_read(table: &TableView, consistency: u16) -> Error {
+    let replies = Replies { consistency, received: 0, required: 1 };
+    let message = format!(
+        "the statement could not read enough of {} within limits.timeout_default_ms; restrict it, or use paging",
+        table.name()
+    );
+    Error::new(ErrorKind::ReadTimeout { replies, data_present: false }, message)
+}
+
+/// The `outcome` under which the request metrics count an error.
+pub(super) fn outcome(error: &Error) -> Code {
+    match error.kind {
+        ErrorKind::Unavailable { .. } | ErrorKind::Bootstrapping => Code::Unavailable,
+        ErrorKind::Overloaded => Code::ResourceExhausted,
+        ErrorKind::ReadTimeout { .. } | ErrorKind::WriteTimeout { .. } => Code::DeadlineExceeded,
+        ErrorKind::ReadFailure { .. } | ErrorKind::WriteFailure { .. } => Code::Aborted,
+        ErrorKind::Server => Code::Internal,
+        _ => Code::InvalidArgument,
+    }
+}
+
+/// The IP address at which clients reach a node; 0.0.0.0 for one that has a DNS name.
+fn address(shared: &Shared, node: NodeId) -> IpAddr {
+    let state = shared.cluster.load();
+    let address = state.ring().node(node).and_then(|node| node.client_address.parse::<SocketAddr>().ok());
+    address.map_or(Ipv4Addr::UNSPECIFIED.into(), |address| address.ip())
+}
+
+#[cfg(test)]
+mod tests {
+    use trefoil::coordinator::Consistency;
+    use trefoil::requests::{Cause, Failure};
+
+    use super::*;
+    use crate::coordinate::grpc::encode_failure;
+
+    /// Drivers have sent counter updates twice because an error looked like one that changed nothing.
+    #[test]
+    fn b011_only_a_write_that_changed_nothing_gets_an_error_that_drivers_retry() {
+        let code = |failure| {
+            let access = Access::Write(WriteType::Counter);
+            Error::new(kind(&encode_failure(failure), access, 1, |_| Ipv4Addr::LOCALHOST.into()), "").code()
+        };
+        for (cause, retried) in [
+            (Cause::TooFewAlive { level: Consistency::One, required: 1, alive: 0, misconfiguration: None }, 0x1000),
+            (Cause::Overloaded { stage: "counters", retry_after_ms: 1, message: None }, 0x1001),
+            (Cause::Unavailable("stopping".to_owned()), 0x1002),
+        ] {
+            assert_eq!(code(Failure::not_applied(cause.clone())), retried);
+            assert_eq!(code(Failure::unknown(cause)), 0x1100);
+        }
+    }
+}

@@ -1,0 +1,205 @@
+//! The CQL front end of a lane: admits statements, runs their plans on the core's reads and writes, and answers them.
+//!
+//! ```text
+//!   Incoming ─► admission ─► plan ─► Action::Read  ─► core ─► Reader ─► plan ─► next Action
+//!                                    Action::Write ─► core ─► Writer ─► Reply ─► Outbox
+//! ```
+//!
+//! A statement that needs one read, or only writes, has no task, timer or channel.
+
+mod errors;
+mod outbox;
+mod read;
+mod request;
+mod write;
+
+use std::sync::Arc;
+
+use trefoil::coordinator::Consistency;
+use trefoil::metadata::ClusterState;
+use trefoil::model::Stamp;
+use trefoil::requests::{ReadRequest, TableView, WriteRequest};
+use trefoil_cql::execution::{BoundValue, Options, Rows};
+use trefoil_cql::native::Parameters;
+use trefoil_cql::statement::{Plan, Statement};
+use trefoil_cql::syntax::BatchKind;
+use trefoil_cql::{Error, modify, select};
+
+use super::host;
+use super::lane::Lane;
+use super::shared::Shared;
+use crate::clock;
+use crate::metrics::labels::Kind;
+
+pub(crate) use outbox::{Outbox, Reply};
+pub(super) use read::Reader;
+pub(super) use write::Writer;
+
+use request::Request;
+
+/// A statement that reads or writes stored tables, as it arrived. The caller has checked the client's rights.
+pub(crate) struct Incoming {
+    pub(crate) work: Work,
+    pub(crate) options: Options,
+    /// The consistency level as the client numbered it, which errors repeat.
+    pub(crate) consistency: u16,
+    /// The size of its message.
+    pub(crate) bytes: usize,
+    pub(crate) reply: Reply,
+}
+
+/// What a client asks for.
+pub(crate) enum Work {
+    /// A SELECT, a modification, or `BEGIN BATCH`.
+    Statement(Arc<Statement>),
+    /// A BATCH message: modifications, each with its values.
+    Batch(BatchKind, Vec<(Arc<Statement>, Vec<BoundValue>)>),
+}
+
+/// The next step of any plan.
+#[allow(clippy::large_enum_variant, reason = "it is matched at once, and a box would cost every statement")]
+enum Action {
+    Read(ReadRequest, read::Waiting),
+    Write(modify::Writes),
+    Answer(Rows),
+}
+
+/// Reads and writes that enter the core together.
+#[derive(Default)]
+struct Group {
+    writes: Vec<(WriteRequest, host::Writer)>,
+    reads: Vec<(ReadRequest, host::Reader)>,
+}
+
+impl Shared {
+    /// The options of an execution that starts now.
+    pub(crate) fn cql_options(&self, parameters: Parameters<'_>, level: Consistency) -> Options {
+        Options {
+            values: parameters.values,
+            level,
+            page_size: parameters.page_size,
+            paging_state: parameters.paging_state,
+            default_timestamp: parameters.timestamp,
+            now_us: clock::wall_us(),
+            deadline: clock::after(self.limits.timeout_default),
+            observed: Stamp::default(),
+            guards: self.guardrails.of_reads(),
+            page_bytes: self.limits.page_bytes_default,
+        }
+    }
+
+    /// Checks a batch against the guardrails, and returns its warnings.
+    pub(crate) fn check_cql_batch(&self, statements: usize, bytes: usize) -> Result<Vec<String>, Error> {
+        self.guardrails.check_batch(statements, bytes).map_err(|invalid| Error::invalid(invalid.reason))
+    }
+}
+
+impl Lane {
+    /// Starts statements that arrived together, in phases as [`Lane::begin_together`] does. Never blocks.
+    pub(crate) fn begin_statements(&self, statements: impl Iterator<Item = Incoming>) {
+        let (shared, state, mut group) = (&*self.shared, self.shared.cluster.load(), Group::default());
+        for Incoming { work, options, consistency, bytes, reply } in statements {
+            let mut request = Request::new(work.kind(), consistency, reply);
+            let action = request.admit(shared, bytes).and_then(|()| work.start(&state, options));
+            group.add(shared, action, request);
+        }
+        group.start(self);
+    }
+}
+
+impl Work {
+    fn kind(&self) -> Kind {
+        match self {
+            Work::Statement(statement) => match &statement.plan {
+                Plan::Select(_) => Kind::Read,
+                Plan::Batch(_) => Kind::Batch,
+                Plan::Modify(_) | Plan::Use(_) | Plan::Admin(_) => Kind::Mutate,
+            },
+            Work::Batch(..) => Kind::Batch,
+        }
+    }
+
+    fn start(self, state: &Arc<ClusterState>, options: Options) -> Result<Action, Error> {
+        match self {
+            Work::Statement(statement) => match &statement.plan {
+                Plan::Select(plan) => select::Execution::start(plan.clone(), state, options).map(Action::from),
+                Plan::Modify(modification) => modification.start(state, &options).map(Action::from),
+                Plan::Batch(batch) => batch.start(state, &options).map(Action::from),
+                Plan::Use(_) | Plan::Admin(_) => Err(Error::server("the statement neither reads nor writes data")),
+            },
+            Work::Batch(kind, statements) => {
+                let parts = statements.iter().map(|(statement, values)| match &statement.plan {
+                    Plan::Modify(modification) => Ok((&**modification, &values[..])),
+                    _ => Err(Error::invalid("a batch can hold only INSERT, UPDATE and DELETE statements")),
+                });
+                let parts = parts.collect::<Result<Vec<_>, Error>>()?;
+                modify::start_batch(kind, &parts, state, &options).map(Action::from)
+            }
+        }
+    }
+}
+
+impl From<select::Step> for Action {
+    fn from(step: select::Step) -> Action {
+        match step {
+            select::Step::Read(read, execution) => Action::Read(read, read::Waiting::Select(execution)),
+            select::Step::Done(rows) => Action::Answer(rows),
+        }
+    }
+}
+
+impl From<modify::Step> for Action {
+    fn from(step: modify::Step) -> Action {
+        match step {
+            modify::Step::Read(read, execution) => Action::Read(read, read::Waiting::Modify(execution)),
+            modify::Step::Write(writes) => Action::Write(writes),
+        }
+    }
+}
+
+impl Action {
+    /// Applies the checks that do not depend on the plan.
+    fn check(&self, shared: &Shared) -> Result<(), Error> {
+        match self {
+            Action::Read(read, _) => {
+                let ranges = read.targets.iter().map(|target| target.slices.len()).max().unwrap_or(0);
+                shared.guardrails.check_ranges(ranges).map_err(|invalid| Error::invalid(invalid.reason))?;
+                check_open(&read.table)
+            }
+            Action::Write(writes) => writes.requests.iter().try_for_each(|write| check_open(&write.table)),
+            Action::Answer(_) => Ok(()),
+        }
+    }
+}
+
+/// Fails while the table is being restored.
+fn check_open(table: &TableView) -> Result<(), Error> {
+    let Some(restore) = table.state.restore_of(table.table.id) else { return Ok(()) };
+    Err(Error::invalid(format!("table {} is being restored; see `trefoil restore status {restore}`", table.name())))
+}
+
+impl Group {
+    /// Queues the reads or writes of an action, or answers the request.
+    fn add(&mut self, shared: &Shared, action: Result<Action, Error>, request: Request) {
+        match action.and_then(|action| action.check(shared).map(|()| action)) {
+            Ok(Action::Read(read, waiting)) => self.reads.push((read, host::Reader::Cql(Reader { request, waiting }))),
+            Ok(Action::Write(writes)) => write::add(writes, request, &mut self.writes),
+            Ok(Action::Answer(rows)) => request.finish_rows(rows),
+            Err(error) => request.fail(&error),
+        }
+    }
+
+    fn is_empty(&self) -> bool {
+        self.writes.is_empty() && self.reads.is_empty()
+    }
+
+    fn start(self, lane: &Lane) {
+        if self.is_empty() {
+            return;
+        }
+        lane.coordinate(|coordinator| {
+            self.writes.into_iter().for_each(|(write, writer)| coordinator.write(write, writer));
+            coordinator.read(self.reads);
+        });
+    }
+}

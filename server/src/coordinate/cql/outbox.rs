@@ -1,0 +1,201 @@
+//! The responses of one connection. Each is encoded when it is ready, and all that are ready share one write.
+
+use std::sync::Arc;
+
+use bytes::BytesMut;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use trefoil_cql::Error;
+use trefoil_cql::execution::Rows;
+use trefoil_cql::native::{Event, Metadata, Response, Version};
+
+use crate::metrics;
+
+/// No more requests are read from a connection while this many bytes wait for its client.
+const WAITING_BYTES_MAX: usize = 8 << 20;
+
+/// Nor while this many of its requests are in flight.
+const OPEN_MAX: usize = 2_048;
+
+/// The reads and writes of one statement add at most this many warnings.
+const WARNINGS_MAX: usize = 16;
+
+/// The first capacity of the buffer, in bytes.
+const BUFFER_BYTES: usize = 1 << 10;
+
+/// The stream of events.
+const EVENT_STREAM: i16 = -1;
+
+/// Responses that wait to be sent.
+pub(crate) struct Outbox {
+    version: Version,
+    state: Mutex<State>,
+    /// Wakes the writer.
+    filled: Notify,
+    /// Wakes those who wait for room.
+    drained: Notify,
+}
+
+#[derive(Default)]
+struct State {
+    envelopes: BytesMut,
+    /// Requests that have no response yet.
+    open: usize,
+    is_closing: bool,
+}
+
+/// The duty to answer one request. Dropping it answers with an error.
+pub(crate) struct Reply {
+    /// `None` once the response is sent.
+    outbox: Option<Arc<Outbox>>,
+    stream: i16,
+    /// How rows are described.
+    pub(crate) metadata: Metadata,
+    /// They are sent with the response.
+    pub(crate) warnings: Vec<String>,
+}
+
+impl Outbox {
+    pub(crate) fn new(version: Version) -> Arc<Outbox> {
+        Arc::new(Outbox { version, state: Mutex::default(), filled: Notify::new(), drained: Notify::new() })
+    }
+
+    /// Registers a request.
+    pub(crate) fn open(self: &Arc<Self>, stream: i16) -> Reply {
+        self.state.lock().open += 1;
+        Reply { outbox: Some(self.clone()), stream, metadata: Metadata::Full, warnings: Vec::new() }
+    }
+
+    /// Waits until the client has taken enough of its responses.
+    pub(crate) async fn room(&self) {
+        loop {
+            let drained = self.drained.notified();
+            if self.state.lock().has_room() {
+                return;
+            }
+            drained.await;
+        }
+    }
+
+    /// Queues an event.
+    pub(crate) fn push_event(&self, event: &Event) {
+        self.change(|state| Response::Event(event).encode(self.version, EVENT_STREAM, &[], &mut state.envelopes));
+    }
+
+    /// Queues an encoded response to bytes that were no request.
+    pub(crate) fn push_encoded(&self, envelope: &[u8]) {
+        self.change(|state| state.envelopes.extend_from_slice(envelope));
+    }
+
+    /// Ends the connection as soon as all of its requests are answered.
+    pub(crate) fn close(&self) {
+        self.change(|state| state.is_closing = true);
+    }
+
+    /// Waits for envelopes and takes them all; `None` when the connection is to end.
+    pub(crate) async fn take(&self) -> Option<BytesMut> {
+        loop {
+            {
+                let mut state = self.state.lock();
+                if !state.envelopes.is_empty() {
+                    self.drained.notify_waiters();
+                    return Some(std::mem::take(&mut state.envelopes));
+                }
+                if state.is_closing && state.open == 0 {
+                    return None;
+                }
+            }
+            // A change since then has left a permit.
+            self.filled.notified().await;
+        }
+    }
+
+    fn change(&self, change: impl FnOnce(&mut State)) {
+        let mut state = self.state.lock();
+        let was_empty = state.envelopes.is_empty();
+        if was_empty {
+            state.envelopes.reserve(BUFFER_BYTES);
+        }
+        change(&mut state);
+        drop(state);
+        // Otherwise the writer has been notified already.
+        if was_empty {
+            self.filled.notify_one();
+        }
+    }
+}
+
+impl State {
+    fn has_room(&self) -> bool {
+        self.envelopes.len() < WAITING_BYTES_MAX && self.open < OPEN_MAX
+    }
+}
+
+impl Reply {
+    /// Answers the request.
+    pub(crate) fn send(mut self, response: Response<'_>) {
+        self.put(response);
+    }
+
+    /// Answers with a page of rows and its warnings.
+    pub(crate) fn send_rows(mut self, mut rows: Rows) {
+        self.warnings.append(&mut rows.warnings);
+        self.put(Response::Rows(&rows, self.metadata));
+    }
+
+    /// Adds warnings, unless it has them already.
+    pub(crate) fn warn(&mut self, warnings: Vec<String>) {
+        for warning in warnings {
+            if self.warnings.len() < WARNINGS_MAX && !self.warnings.contains(&warning) {
+                self.warnings.push(warning);
+            }
+        }
+    }
+
+    fn put(&mut self, response: Response<'_>) {
+        let Some(outbox) = self.outbox.take() else { return };
+        if let Response::Error(error) = response {
+            metrics::cql_error(error.code());
+        }
+        outbox.change(|state| {
+            state.open -= 1;
+            response.encode(outbox.version, self.stream, &self.warnings, &mut state.envelopes);
+        });
+    }
+}
+
+impl Drop for Reply {
+    fn drop(&mut self) {
+        if self.outbox.is_some() {
+            self.put(Response::Error(&Error::server("the node abandoned the request; its outcome is unknown")));
+        }
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used, reason = "tests")]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    #[test]
+    fn a_client_that_takes_no_responses_gets_no_room() {
+        let outbox = Outbox::new(Version::V4);
+        outbox.push_encoded(&vec![0; WAITING_BYTES_MAX]);
+        assert!(outbox.room().now_or_never().is_none());
+        assert!(outbox.take().now_or_never().unwrap().is_some());
+        assert!(outbox.room().now_or_never().is_some());
+    }
+
+    #[test]
+    fn a_connection_ends_after_its_last_response() {
+        let outbox = Outbox::new(Version::V4);
+        let reply = outbox.open(7);
+        outbox.close();
+        assert!(outbox.take().now_or_never().is_none(), "a response is due");
+        drop(reply);
+        assert_eq!(outbox.take().now_or_never().unwrap().unwrap()[..5], [0x84, 0, 0, 7, 0]);
+        assert_eq!(outbox.take().now_or_never(), Some(None));
+    }
+}

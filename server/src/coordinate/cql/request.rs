@@ -1,0 +1,74 @@
+//! A statement in flight: where its answer is sent, the permit that it holds, and its metrics and slow log.
+
+use tonic::Code;
+use trefoil::model::{Instant, ReadCost};
+use trefoil_cql::Error;
+use trefoil_cql::execution::Rows;
+use trefoil_cql::native::Response;
+
+use super::errors::{self, Access};
+use super::outbox::Reply;
+use crate::coordinate::admission::Permit;
+use crate::coordinate::shared::Shared;
+use crate::coordinate::slow_log::{self, SLOW_US};
+use crate::metrics::labels::Kind;
+use crate::{clock, metrics};
+
+/// A statement in flight.
+pub(super) struct Request {
+    pub(super) reply: Reply,
+    pub(super) kind: Kind,
+    pub(super) started: Instant,
+    /// The consistency level as the client numbered it.
+    pub(super) consistency: u16,
+    /// What its reads have cost so far. Boxed, so that the handle of a write stays small.
+    cost: Option<Box<ReadCost>>,
+    /// Held until the answer.
+    permit: Option<Permit>,
+}
+
+impl Request {
+    /// A request that starts now.
+    pub(super) fn new(kind: Kind, consistency: u16, reply: Reply) -> Request {
+        Request { reply, kind, started: clock::lately(), consistency, cost: None, permit: None }
+    }
+
+    /// Counts the request against the node's limits.
+    pub(super) fn admit(&mut self, shared: &Shared, bytes: usize) -> Result<(), Error> {
+        let refused = |error| errors::convert(shared, &error, Access::Read, self.consistency);
+        self.permit = Some(shared.admission.admit(bytes).map_err(refused)?);
+        Ok(())
+    }
+
+    pub(super) fn add_cost(&mut self, cost: ReadCost) {
+        **self.cost.get_or_insert_default() += cost;
+    }
+
+    pub(super) fn finish_rows(self, rows: Rows) {
+        self.record(Code::Ok, None);
+        self.reply.send_rows(rows);
+    }
+
+    pub(super) fn finish_write(self) {
+        self.record(Code::Ok, None);
+        self.reply.send(Response::Void);
+    }
+
+    pub(super) fn fail(self, error: &Error) {
+        self.record(errors::outcome(error), Some(error));
+        self.reply.send(Response::Error(error));
+    }
+
+    fn record(&self, code: Code, error: Option<&Error>) {
+        let elapsed_us = clock::lately().since_us(self.started);
+        let cost = self.cost.as_deref().copied().unwrap_or_default();
+        metrics::request(self.kind, code, elapsed_us);
+        if self.kind == Kind::Read {
+            metrics::read_cost(&cost);
+        }
+        if elapsed_us > SLOW_US {
+            let warnings = error.map_or_else(|| self.reply.warnings.join("; "), |error| error.message.clone());
+            slow_log::log(self.kind, &[], elapsed_us, code, &warnings, &cost);
+        }
+    }
+}

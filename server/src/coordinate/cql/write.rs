@@ -1,0 +1,97 @@
+//! Sends the writes of a statement, one per partition, and answers when all have ended.
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use trefoil::requests::{Effect, Failure, WriteRequest, WriteResult};
+use trefoil_cql::WriteType;
+use trefoil_cql::modify::Writes;
+
+use super::errors::{self, Access};
+use super::request::Request;
+use crate::coordinate::grpc::encode_failure;
+use crate::coordinate::host;
+use crate::coordinate::shared::Shared;
+use crate::metrics::labels::Kind;
+
+/// A statement whose write is in flight.
+pub(in crate::coordinate) enum Writer {
+    /// It has one write.
+    Whole(Progress),
+    /// It has several; `None` once it is answered.
+    Part(Arc<Mutex<Option<Progress>>>),
+}
+
+/// The results of a statement's writes so far.
+pub(in crate::coordinate) struct Progress {
+    request: Request,
+    write_type: WriteType,
+    pending: usize,
+    /// The first failure.
+    failure: Option<Failure>,
+    /// Whether a write has been applied, or may be.
+    has_effect: bool,
+}
+
+/// Adds the writes of a statement to `group`.
+pub(super) fn add(writes: Writes, mut request: Request, group: &mut Vec<(WriteRequest, host::Writer)>) {
+    let Writes { mut requests, write_type } = writes;
+    if write_type == WriteType::Counter && request.kind == Kind::Mutate {
+        request.kind = Kind::Increment;
+    }
+    let progress = Progress { request, write_type, pending: requests.len(), failure: None, has_effect: false };
+    match requests.len() {
+        0 => progress.request.finish_write(),
+        1 => group.push((requests.remove(0), host::Writer::Cql(Writer::Whole(progress)))),
+        _ => {
+            let progress = Arc::new(Mutex::new(Some(progress)));
+            group.extend(requests.into_iter().map(|write| (write, host::Writer::Cql(Writer::Part(progress.clone())))));
+        }
+    }
+}
+
+impl Writer {
+    /// Takes the result of one write.
+    pub(in crate::coordinate) fn finish(self, shared: &Shared, result: Result<WriteResult, Failure>) {
+        let complete = match self {
+            Writer::Whole(mut progress) => progress.note(result).then_some(progress),
+            Writer::Part(progress) => progress.lock().take_if(|progress| progress.note(result)),
+        };
+        if let Some(progress) = complete {
+            progress.answer(shared);
+        }
+    }
+}
+
+impl Progress {
+    /// Returns whether this was the last result.
+    fn note(&mut self, result: Result<WriteResult, Failure>) -> bool {
+        match result {
+            Ok(written) => {
+                self.has_effect = true;
+                self.request.reply.warn(written.warnings);
+            }
+            Err(failure) => {
+                self.has_effect |= failure.effect == Effect::Unknown;
+                self.failure.get_or_insert(failure);
+            }
+        }
+        self.pending -= 1;
+        self.pending == 0
+    }
+
+    fn answer(self, shared: &Shared) {
+        let Some(mut failure) = self.failure else { return self.request.finish_write() };
+        // A driver must not take the statement for one that changed nothing, and send it again.
+        let is_partial = self.has_effect && failure.effect == Effect::NotApplied;
+        if is_partial {
+            failure.effect = Effect::Unknown;
+        }
+        let mut error = encode_failure(failure);
+        if is_partial {
+            error.message += "; other parts of the statement may have been applied";
+        }
+        let error = errors::convert(shared, &error, Access::Write(self.write_type), self.request.consistency);
+        self.request.fail(&error);
+    }
+}
