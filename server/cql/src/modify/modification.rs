@@ -102,7 +102,7 @@ impl Modification {
         self.using.has_timestamp()
     }
 
-    /// Evaluates the terms. `None` if the WHERE clause matches no row, as with an empty IN.
+    /// Evaluates the terms. `None` if an empty IN on a clustering column leaves no row to change.
     pub(super) fn bind(&self, state: &Arc<ClusterState>, context: &Context<'_>) -> Result<Option<Bound>> {
         let timestamp = self.using.timestamp(context)?;
         let (keys, scope) = match &self.body {
@@ -112,10 +112,10 @@ impl Modification {
             }
             Body::Columns(operations, restrictions) => {
                 let (keys, rows) = (restrictions.partition_keys(context)?, restrictions.clustering_keys(context)?);
-                if keys.is_empty() || rows.is_empty() {
+                if rows.is_empty() {
                     return Ok(None);
                 }
-                let edits = operation::evaluate(operations, context)?;
+                let edits = if keys.is_empty() { Vec::new() } else { operation::evaluate(operations, context)? };
                 (keys, Scope::Edit(Edits { rows: rows.into_iter().collect(), edits, is_insert: false }))
             }
             Body::Rows(restrictions) => (restrictions.partition_keys(context)?, deleted_rows(restrictions, context)?),

@@ -79,6 +79,11 @@ fn tuple_or_nested(parser: &mut Parser) -> Result<Relation> {
     }
     let subject = Subject::Tuple(parser.parenthesized(Parser::column)?);
     let test = if parser.accept("IN") { in_values(parser, tuple)? } else { comparison(parser, tuple)? };
+    if let Test::In(values) = &test
+        && values.windows(2).any(|pair| matches!(pair[0], Expr::Marker(_)) != matches!(pair[1], Expr::Marker(_)))
+    {
+        return Err(Error::syntax("IN on several columns takes either tuples or markers, not both"));
+    }
     Ok(Relation { subject, test })
 }
 
