@@ -1,0 +1,118 @@
+"""Runs `trefoild dev` with a CQL port, and connects cqlsh and the Python driver to it."""
+
+import contextlib
+import os
+import re
+import signal
+import socket
+import subprocess
+import sys
+import tempfile
+import urllib.request
+from pathlib import Path
+
+from cassandra import ConsistencyLevel, Unavailable
+from cassandra.cluster import EXEC_PROFILE_DEFAULT, Cluster, ExecutionProfile, NoHostAvailable
+from cassandra.policies import DCAwareRoundRobinPolicy, TokenAwarePolicy
+from support.manual import BINARIES, until
+
+HOST = "127.0.0.1"
+PATIENCE_S = 60
+# A stalled test machine must not look like a failed request.
+VARIABLES = {"AWS_EC2_METADATA_DISABLED": "true", "TREFOIL_LIMITS_TIMEOUT_DEFAULT_MS": str(PATIENCE_S * 1000)}
+DIRECT = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+
+
+def free_ports(count):
+    """The first of `count` consecutive free ports, below those that the system assigns."""
+    for first in range(25_000, 26_000 - count, 50):
+        with contextlib.suppress(OSError), contextlib.ExitStack() as stack:
+            for port in range(first, first + count):
+                stack.enter_context(socket.socket()).bind((HOST, port))
+            return first
+    raise AssertionError("no free ports")
+
+
+def must(command, **options):
+    """The output of a command that must succeed."""
+    done = subprocess.run(command, capture_output=True, text=True, timeout=900, **options)
+    assert done.returncode == 0, f"{command}: {done.stdout}{done.stderr}"
+    return done.stdout
+
+
+class Dev:
+    """A running cluster. Node N serves CQL at 127.0.0.N."""
+
+    def __init__(self, directory, port):
+        self.directory, self.port, self.cql_port = directory, port, port + 3
+        self.output = directory / "dev.out"
+
+    def kill(self, node):
+        os.kill(int(re.search(rf"^node {node}: pid (\d+),", self.output.read_text(), re.MULTILINE)[1]), signal.SIGKILL)
+
+    def until_alive(self, count, among):
+        """Waits until each of the nodes `among` sees `count` nodes alive."""
+
+        def alive(node):
+            with DIRECT.open(f"http://{HOST}:{self.port + 10 * (node - 1) + 2}/metrics", timeout=PATIENCE_S) as answer:
+                return int(re.search(r"^trefoil_nodes_alive (\d+)", answer.read().decode(), re.MULTILINE)[1])
+
+        until(f"{count} nodes are alive", lambda: all(alive(node) == count for node in among))
+
+    def trefoil(self, *arguments, **options):
+        return must([BINARIES / "trefoil", "--endpoint", f"{HOST}:{self.port}", *arguments], **options)
+
+    def cqlsh(self, script):
+        """The output of a script, all of whose statements must succeed."""
+        (path := self.directory / "script.cql").write_text(script)
+        timeouts = [f"--connect-timeout={PATIENCE_S}", f"--request-timeout={PATIENCE_S}"]
+        command = [sys.executable, "-m", "cqlshlib", *timeouts, "-f", path, HOST, str(self.cql_port)]
+        return must(command, cwd=self.directory, env={**os.environ, "HOME": str(self.directory)})
+
+    @contextlib.contextmanager
+    def session(self, host=HOST, **options):
+        policy = TokenAwarePolicy(DCAwareRoundRobinPolicy())
+        profile = ExecutionProfile(policy, consistency_level=ConsistencyLevel.LOCAL_QUORUM, request_timeout=PATIENCE_S)
+        options = {"connect_timeout": PATIENCE_S, "control_connection_timeout": PATIENCE_S, **options}
+        profiles = {EXEC_PROFILE_DEFAULT: profile}
+        with Cluster([host], self.cql_port, protocol_version=5, execution_profiles=profiles, **options) as cluster:
+            yield cluster.connect(wait_for_all_pools=True)
+
+
+@contextlib.contextmanager
+def dev(*options, **variables):
+    """A cluster of up to four nodes. The ends of their logs are printed if the test fails."""
+    with tempfile.TemporaryDirectory() as directory:
+        cluster = Dev(Path(directory), free_ports(40))
+        ports = ["--port", str(cluster.port), "--cql-port", str(cluster.cql_port)]
+        command = [BINARIES / "trefoild", "dev", "--dir", cluster.directory / "dev", *ports, *options]
+        with cluster.output.open("w") as output:
+            streams = {"stdin": subprocess.DEVNULL, "stdout": output, "stderr": output}
+            process = subprocess.Popen(command, env={**os.environ, **VARIABLES, **variables}, **streams)
+        try:
+            until("the cluster serves", lambda: process.poll() is not None or "\nready\n" in cluster.output.read_text())
+            assert process.poll() is None, "trefoild dev has ended"
+            yield cluster
+        except BaseException:
+            for log in [cluster.output, *sorted(cluster.directory.glob("dev/*/*.log"))]:
+                print(f"== {log}", *log.read_text().splitlines()[-5:], sep="\n", file=sys.stderr)
+            raise
+        finally:
+            process.terminate()
+            process.wait(timeout=120)
+
+
+def unavailable_keys(session, table, keys):
+    """The keys of a table with one replica that the cluster cannot read, because their replica is dead."""
+
+    def is_unavailable(key):
+        try:
+            assert session.execute(f"SELECT k FROM {table} WHERE k = {key}").one(), f"key {key} of {table} is lost"
+        except Unavailable:
+            return True
+        except NoHostAvailable as error:
+            assert any(isinstance(cause, Unavailable) for cause in error.errors.values()), error
+            return True
+        return False
+
+    return {key for key in keys if is_unavailable(key)}
