@@ -15,8 +15,8 @@ use super::tokens::tokens;
 /// The version of CQL that Cassandra 5.0 announces.
 pub const CQL_VERSION: &str = "3.4.7";
 
-/// Drivers choose their queries of the system tables by this Cassandra release.
-const RELEASE_VERSION: &str = "5.0.9";
+/// Drivers choose their queries of the system tables by this Cassandra release. The cqlsh from PyPI warns of any other.
+const RELEASE_VERSION: &str = "5.0.0";
 
 const PARTITIONER: &str = "org.apache.cassandra.dht.Murmur3Partitioner";
 
