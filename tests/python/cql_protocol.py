@@ -1,0 +1,243 @@
+"""The CQL port of `trefoild dev`: its address, framings, errors, limits, events, TLS, passwords and rights."""
+
+import contextlib
+import json
+import logging
+import os
+import random
+import socket
+import ssl
+import struct
+import subprocess
+import tempfile
+from pathlib import Path
+
+from cassandra.cluster import Cluster
+from support import cql_frames as cql
+from support.cql_frames import Connection, frame, parameters, sized
+from support.manual import BINARIES, until
+
+PASSWORD = "correct horse stäple"
+SCHEMA = (
+    "CREATE KEYSPACE IF NOT EXISTS app WITH replication = {'class': 'SimpleStrategy', 'replication_factor': 1}",
+    "CREATE TABLE IF NOT EXISTS app.kv (k text, c text, v blob, PRIMARY KEY (k, c))",
+)
+# For a node of `dev` that runs without its parent, and so without its bucket.
+NODE_ALONE = {"AWS_EC2_METADATA_DISABLED": "true", "AWS_ACCESS_KEY_ID": "none", "AWS_SECRET_ACCESS_KEY": "none"}
+INSERT = "INSERT INTO app.kv (k, c, v) VALUES (?, ?, ?)"
+
+
+def free_ports():
+    """The first of ten ports, below the ephemeral range."""
+    for first in random.sample(range(20_000, 30_000, 10), 100):
+        with contextlib.suppress(OSError), contextlib.ExitStack() as stack:
+            for port in range(first, first + 10):
+                stack.enter_context(socket.socket()).bind(("127.0.0.1", port))
+            return first
+    raise AssertionError("no free ports")
+
+
+def dev_command(directory, port, *options):
+    return [BINARIES / "trefoild", "dev", "--zones", "1", "--dir", directory, "--port", str(port), *map(str, options)]
+
+
+@contextlib.contextmanager
+def dev(directory, port, *options):
+    """Runs one node, and yields what `dev` has printed until it was ready."""
+    environment = {**os.environ, "AWS_EC2_METADATA_DISABLED": "true", "TREFOIL_GUARDRAILS_TOMBSTONES_MAX": "1000"}
+    command = dev_command(directory, port, *options)
+    with subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, text=True) as process:
+        try:
+            said = ""
+            while (line := process.stdout.readline()) != "ready\n":
+                assert line, f"dev has ended: {said}"
+                said += line
+            yield said
+        finally:
+            process.terminate()
+            process.communicate()
+    assert process.returncode == 0
+
+
+def started(address):
+    connection = Connection(address)
+    assert connection.start() == cql.READY
+    return connection
+
+
+def check_framings(address):
+    """The Python driver, with a value that spans several segments."""
+    value = random.randbytes(1_000) * 300
+    for version, compression in [(4, False), (4, "lz4"), (4, "snappy"), (5, False), (5, "lz4")]:
+        options = {"protocol_version": version, "compression": compression, "connect_timeout": 120}
+        with Cluster([address[0]], address[1], control_connection_timeout=120, **options) as cluster:
+            session, key = cluster.connect(), f"{version} {compression}"
+            insert, select = session.prepare(INSERT), session.prepare("SELECT c, v FROM app.kv WHERE k = ?")
+            insert.is_idempotent, select.fetch_size = True, 2
+            rows = [("a", value), ("b", b""), ("c", None)]
+            for row in rows:
+                until("the write succeeds", lambda: attempt(session, insert, (key, *row)) is not None)  # noqa: B023
+            assert until("the read succeeds", lambda: attempt(session, select, (key,))) == rows  # noqa: B023
+
+
+def attempt(session, statement, values):
+    try:
+        return list(session.execute(statement, values, timeout=120))
+    except Exception as error:
+        print(f"retrying: {error!r}")
+        return None
+
+
+def check_bad_input(address):
+    for first in [frame(cql.OPTIONS, version=3), b"GET / HTTP/1.1\r\n\r\n", frame(cql.STARTUP, bytes(70_000))]:
+        connection = Connection(address)
+        connection.socket.sendall(first)
+        assert (connection.receive().code, connection.receive()) == (cql.PROTOCOL, None), first[:20]
+    connection = Connection(address)
+    assert connection.query("SELECT * FROM app.kv").code == cql.PROTOCOL
+    assert connection.start() == cql.READY
+    for response, code in [
+        (connection.call(0x55), cql.PROTOCOL),
+        (connection.call(cql.QUERY, b"\x7f\xff\xff\xff"), cql.PROTOCOL),
+        (connection.query(b"\xff"), cql.PROTOCOL),
+        (connection.query("SELECT * FROM app.kv", flags=1), cql.PROTOCOL),
+        (connection.query("SELECT * FROM app.kv", level=99), cql.PROTOCOL),
+        (connection.query(bytes(21 << 20)), cql.INVALID),
+        (connection.query("SELEKT" + " " * 100_000), cql.SYNTAX),
+        (connection.query(INSERT, ["one value"]), cql.INVALID),
+        (connection.call(cql.PREPARE, sized(INSERT + " " * (1 << 20))), cql.INVALID),
+        (connection.call(cql.BATCH, b"\1\0\1\0" + sized("USE app") + b"\0\0\0\1\0"), cql.INVALID),
+        (connection.call(cql.BATCH, b"\1\0\x10" + (b"\1\0\0\xff\xff" + bytes(4 * 0xFFFF)) * 16), cql.INVALID),
+        (connection.execute(sized("unknown", 2)), cql.UNPREPARED),
+    ]:
+        assert response.code == code, response
+    body, generator = sized(INSERT) + parameters(["k", "c", "v"]), random.Random(1)
+    for _ in range(500):
+        damaged = bytearray(body)
+        damaged[generator.randrange(len(body))] = generator.randrange(256)
+        assert connection.call(generator.choice([cql.QUERY, cql.EXECUTE, cql.BATCH]), bytes(damaged)).code != 0
+
+
+def check_errors_and_warnings(address):
+    connection, select = started(address), "SELECT * FROM app.kv WHERE k = 'w'"
+    unavailable = connection.query(select, level=cql.TWO)
+    assert unavailable.code == cql.UNAVAILABLE and unavailable.body.endswith(struct.pack(">Hii", cql.TWO, 2, 1))
+    assert [connection.query(select, level=level).code for level in (cql.ANY, cql.SERIAL)] == [cql.INVALID] * 2
+    written = connection.query(INSERT, ["w", "large", bytes(2 << 20)], level=cql.ANY)
+    assert written.code is None and "value_kib_warn" in written.warnings[0], written
+    assert connection.query(INSERT, ["w", "too large", bytes(9 << 20)]).code == cql.INVALID
+    assert "tracing" in connection.query(select, flags=2).warnings[0]
+    deletions = "".join(f"DELETE FROM app.kv WHERE k = 'dead' AND c = '{row}';" for row in range(1_100))
+    connection.must(f"BEGIN BATCH {deletions} APPLY BATCH")
+    assert connection.query("SELECT * FROM app.kv WHERE k = 'dead'").code == cql.READ_FAILURE
+
+
+def check_pipelining(address):
+    """More requests than a connection may have in flight, and more responses than it may have waiting."""
+    connection = started(address)
+    connection.query(INSERT, ["p", "c", bytes(5_000)])
+    select = connection.prepare("SELECT v FROM app.kv WHERE k = 'p'") + parameters()
+    connection.socket.sendall(b"".join(frame(cql.EXECUTE, select, stream) for stream in range(2_500)))
+    connection.socket.shutdown(socket.SHUT_WR)
+    responses = list(iter(connection.receive, None))
+    assert sorted(response.stream for response in responses) == list(range(2_500))
+    assert all(response.code in cql.TRANSIENT or response.body.endswith(sized(bytes(5_000))) for response in responses)
+
+
+def check_schema_changes(address):
+    connection, listener = started(address), started(address)
+    assert listener.call(cql.REGISTER, b"\0\1" + sized("SCHEMA_CHANGE", 2)).opcode == cql.READY
+    connection.must("CREATE TABLE IF NOT EXISTS app.t (k text PRIMARY KEY, v text)", "USE app")
+    created = b"".join(sized(text, 2) for text in ("SCHEMA_CHANGE", "CREATED", "TABLE", "app", "t"))
+    until("the event arrives", lambda: listener.receive() == cql.Response(-1, cql.EVENT, [], created))
+
+    assert connection.prepare(INSERT) == started(address).prepare(INSERT), "the keyspace in use does not matter"
+    insert = connection.prepare("INSERT INTO t (k, v) VALUES (:key, :value)")
+    select = connection.prepare("SELECT * FROM t")
+    connection.must("TRUNCATE t")
+    assert connection.execute(insert, {"value": "second", "key": "first"}).code is None
+    assert connection.execute(select).body.endswith(sized("first") + sized("second"))
+    connection.must("ALTER TABLE t ADD IF NOT EXISTS w int")
+    assert [connection.execute(insert, ["a", "b"]).code, connection.execute(select).code] == [None, cql.UNPREPARED]
+
+
+def check_ports(directory, port):
+    """Continues the cluster of `main`, whose CQL port is `port + 3`."""
+    settings = directory / "node-1/node.toml"
+    with socket.create_server(("127.0.0.1", port + 3)):
+        refused = subprocess.run(dev_command(directory, port, "--cql-port", port + 3), capture_output=True, text=True)
+        assert refused.returncode != 0 and "choose another --cql-port" in refused.stderr, refused
+        with dev(directory, port) as said:
+            assert "serves no CQL" in said, said
+        command = [BINARIES / "trefoild", "serve", "--until-input-ends", "--config", settings]
+        with subprocess.Popen(
+            command, env=NODE_ALONE, stdin=subprocess.PIPE, stderr=subprocess.PIPE, text=True
+        ) as node:
+            assert any("starting without the CQL port" in line for line in node.stderr)
+            node.communicate()
+    settings.write_text(settings.read_text().replace("\ncql_address", "\n# cql_address"))
+    with dev(directory, port) as said, socket.create_server(("127.0.0.1", port + 3)):
+        assert "CQL" not in said, said
+    with dev(directory, port, "--cql-port", port + 4):
+        assert b"second" in started(("127.0.0.1", port + 4)).must("SELECT v FROM app.t").body
+
+
+def check_access(directory, address):
+    def connect(certificate=None):
+        context = ssl.create_default_context(cafile=directory / "certs/admin/ca.crt")
+        if certificate:
+            context.load_cert_chain(certificate / "tls.crt", certificate / "tls.key")
+        return Connection(address, context)
+
+    plaintext = Connection(address)
+    plaintext.socket.sendall(frame(cql.OPTIONS))
+    assert plaintext.input.read(1) == b"\x15", "a TLS alert"
+
+    admin, app = connect(directory / "certs/admin"), connect()
+    assert (admin.start(), app.start()) == (cql.READY, cql.AUTHENTICATE)
+    admin.must(*SCHEMA, f"CREATE ROLE IF NOT EXISTS app WITH LOGIN = true AND PASSWORD = '{PASSWORD}'")
+    assert app.query("SELECT * FROM system.local").code == cql.PROTOCOL
+    assert app.call(cql.AUTH_RESPONSE, sized("no separators")).code == cql.BAD_CREDENTIALS
+    assert app.log_in("app", "wrong password").code == cql.BAD_CREDENTIALS
+    assert app.log_in("app", PASSWORD).opcode == cql.AUTH_SUCCESS
+    app.must("SELECT * FROM system.local")
+
+    insert, row = admin.prepare(INSERT), ["k", "c", "v"]
+    batch = b"\1\0\1\1" + insert + parameters(row)[3:] + b"\0\1\0"
+    attempts = {
+        "prepare": lambda: app.call(cql.PREPARE, sized(INSERT)),
+        "select": lambda: app.query("SELECT * FROM app.kv"),
+        "execute": lambda: app.execute(insert, row),
+        "batch message": lambda: app.call(cql.BATCH, batch),
+        "batch statement": lambda: app.query(f"BEGIN BATCH {INSERT} APPLY BATCH", row),
+        "drop": lambda: app.query("DROP TABLE app.kv"),
+    }
+    for grant, allowed in [("USE app", 0), ("GRANT SELECT ON app.kv TO app", 2), ("GRANT MODIFY ON app.kv TO app", 5)]:
+        admin.must(grant)
+        codes = {name: request().code for name, request in attempts.items()}
+        assert list(codes.values()) == [None] * allowed + [cql.UNAUTHORIZED] * (6 - allowed), (grant, codes)
+    admin.must("DROP ROLE IF EXISTS app")
+    assert app.receive() is None, "the connection closes with its role"
+
+
+def main():
+    logging.getLogger("cassandra").setLevel(logging.ERROR)
+    with tempfile.TemporaryDirectory() as directory:
+        plain, secure, port = Path(directory, "plain"), Path(directory, "secure"), free_ports()
+        address = ("127.0.0.1", port + 3)
+        with dev(plain, port) as said:
+            assert f"CQL: 127.0.0.1:{port + 3}\n" in said, said
+            idle = started(address)
+            idle.must(*SCHEMA)
+            for check in [check_framings, check_bad_input, check_errors_and_warnings, check_pipelining]:
+                check(address)
+            check_schema_changes(address)
+        assert idle.receive() is None, "a node that stops closes its connections"
+        check_ports(plain, port)
+        with dev(secure, port, "--tls"):
+            check_access(secure, address)
+    print(json.dumps({"checks": "passed"}))
+
+
+if __name__ == "__main__":
+    main()
