@@ -235,7 +235,7 @@ impl Node {
     /// As [`Node::start`], for a caller that has opened the transport for a port of its own.
     pub(crate) async fn launch(net: Transport, settings: NodeSettings, vfs: Arc<dyn Vfs>) -> Result<Node, StartError> {
         let peers = Acceptor::new(&connections::PEER, listen(settings.peer_setting(), &settings.peer_address)?, &net);
-        let client_ports = Claimed::new(&settings)?;
+        let (client_ports, settings) = Claimed::new(settings)?;
         let replicating = ThreadRuntime::start_behind("replication", Behind::Short).map_err(StartError::Thread)?;
         let handler = BootstrapHandler::with(settings.birth.clone(), net.tls().map(|tls| tls.node()), settings.witness);
         let port = Arc::new(PeerPort::new(handler.clone(), replicating.handle().clone()));

@@ -24,12 +24,14 @@ pub struct CqlAddresses {
     pub listen: SocketAddr,
     /// The `host:port` that drivers are given.
     pub advertised: String,
+    /// Whether the node starts without the port if it cannot listen there.
+    pub is_optional: bool,
 }
 
 impl CqlAddresses {
-    /// A port that is advertised as it is listened on.
+    /// A port that is advertised as it is listened on, and that the node cannot start without.
     pub fn new(listen: SocketAddr) -> CqlAddresses {
-        CqlAddresses { listen, advertised: listen.to_string() }
+        CqlAddresses { listen, advertised: listen.to_string(), is_optional: false }
     }
 }
 
@@ -208,9 +210,10 @@ pub(super) fn ports(section: &mut Section, network: &mut NetworkConfig) -> Resul
         }
         port.check_apart(key, other, section)?;
     }
+    let is_optional = section.flag("cql_optional", false)?;
     if let Some(cql) = cql_port(section)? {
         [&client, &peer, &http].into_iter().try_for_each(|other| cql.check_apart(CQL.address_key, other, section))?;
-        network.cql = Some(CqlAddresses { listen: cql.listen, advertised: cql.address.to_string() });
+        network.cql = Some(CqlAddresses { listen: cql.listen, advertised: cql.address.to_string(), is_optional });
     }
     network.client_address = client.advertised();
     network.peer_address = peer.advertised();
@@ -256,12 +259,15 @@ pub(super) fn text(node: &NodeConfig, network: &NetworkConfig) -> String {
          {}{}{}\
          # The port for Cassandra drivers and cqlsh, likewise with cql_listen (default \"none\": no such port).\n\
          {}\
+         # Start without that port if another program has it (default false).\n\
+         {}cql_optional = true\n\
          # Allow addresses beyond loopback without TLS or authentication; only for a private network (default false).\n\
          allow_insecure = {}\n",
         CLIENT.text(node.client_address, network.client_address.as_ref()),
         PEER.text(node.peer_address, network.peer_address.as_ref()),
         HTTP.text(node.http_address, network.http_address.as_ref()),
         network.cql.as_ref().map_or(example, |cql| CQL.text(cql.listen, Some(&cql.advertised))),
+        if network.cql.as_ref().is_some_and(|cql| cql.is_optional) { "" } else { "# " },
         network.allow_insecure
     )
 }

@@ -254,7 +254,7 @@ impl Place {
             runtimes,
         };
         let mut config = Config::of_member(cluster, node);
-        config.network.cql = self.cql.saved.map(CqlAddresses::new);
+        config.network.cql = self.cql.saved.map(|at| CqlAddresses { is_optional: true, ..CqlAddresses::new(at) });
         config.storage.log_kept_mib = LOG_KEPT_MIB;
         if shape.tls {
             super::tls::configure(&mut config, self.number);

@@ -17,7 +17,8 @@ use crate::net::listen;
 /// The ports for clients: bound, so that a conflict shows at once, but not yet open.
 pub(super) struct Claimed {
     grpc: ClaimedPort,
-    cql: Option<ClaimedPort>,
+    /// With whether it is optional.
+    cql: Option<(ClaimedPort, bool)>,
 }
 
 struct ClaimedPort {
@@ -27,13 +28,28 @@ struct ClaimedPort {
 }
 
 impl Claimed {
-    pub(super) fn new(settings: &NodeSettings) -> Result<Claimed, StartError> {
+    /// Returns `settings` without an optional CQL port that cannot be bound, so that it is not advertised.
+    pub(super) fn new(mut settings: NodeSettings) -> Result<(Claimed, NodeSettings), StartError> {
         let grpc = ClaimedPort::new(settings.client_setting(), settings.client_address.clone())?;
-        let cql = settings.cql.as_ref().map(|cql| {
-            let address = cql.listen.to_string();
-            ClaimedPort::new(if address == cql.advertised { "node.cql_address" } else { "node.cql_listen" }, address)
-        });
-        Ok(Claimed { grpc, cql: cql.transpose()? })
+        let Some(addresses) = &settings.cql else { return Ok((Claimed { grpc, cql: None }, settings)) };
+        let (address, is_cql_optional) = (addresses.listen.to_string(), addresses.is_optional);
+        let setting = if address == addresses.advertised { "node.cql_address" } else { "node.cql_listen" };
+        let cql = tolerate(ClaimedPort::new(setting, address), is_cql_optional)?;
+        if cql.is_none() {
+            settings.cql = None;
+        }
+        Ok((Claimed { grpc, cql: cql.map(|port| (port, is_cql_optional)) }, settings))
+    }
+}
+
+/// Turns the failure of an optional port into a warning.
+fn tolerate<T>(port: Result<T, StartError>, is_optional: bool) -> Result<Option<T>, StartError> {
+    match port {
+        Err(error) if is_optional => {
+            tracing::warn!("{error}; starting without the CQL port, because node.cql_optional is set");
+            Ok(None)
+        }
+        port => port.map(Some),
     }
 }
 
@@ -68,7 +84,8 @@ impl ClientPort {
 
 impl Node {
     pub(super) fn serve_clients(&mut self, ports: Claimed, admin: &Arc<Admin>) -> Result<(), StartError> {
-        let (listener, cql_listener) = (ports.grpc.open()?, ports.cql.map(ClaimedPort::open).transpose()?);
+        let listener = ports.grpc.open()?;
+        let cql_listener = ports.cql.map_or(Ok(None), |(port, is_optional)| tolerate(port.open(), is_optional))?;
         let ClientPort { auth, stop, health } = &self.clients;
         // Only now, so that no login is checked against roles that were replaced while the node was down.
         auth.start(self.log.clone()).map_err(StartError::Audit)?;

@@ -11,6 +11,9 @@ use crate::error::{Error, Result};
 use crate::execution::BoundValue;
 use crate::syntax::BatchKind;
 
+/// The most bound values of all statements of a batch. A value takes ten times its least size in memory.
+pub const BATCH_VALUES_MAX: usize = 1_000_000;
+
 /// The flags of the parameters of QUERY, EXECUTE and BATCH.
 mod has {
     pub const VALUES: u32 = 0x01;
@@ -213,14 +216,19 @@ fn batch<'a>(reader: &mut Reader<'a>, version: Version) -> Result<Batch<'a>> {
         other => return Err(Error::protocol(format!("{other} is not a type of batch"))),
     };
     let count = reader.short()?;
-    let mut statements = Vec::with_capacity(reader.capacity(count, 5));
+    let (mut statements, mut total) = (Vec::with_capacity(reader.capacity(count, 5)), 0);
     for _ in 0..count {
         let query = match reader.byte()? {
             0 => BatchQuery::Text(reader.long_string()?),
             1 => BatchQuery::Prepared(reader.short_bytes()?),
             other => return Err(Error::protocol(format!("{other} is not a kind of statement in a batch"))),
         };
-        statements.push((query, values(reader, None)?));
+        let values = values(reader, None)?;
+        total += values.len();
+        if total > BATCH_VALUES_MAX {
+            return Err(Error::invalid(format!("a batch may have {BATCH_VALUES_MAX} bound values; split it")));
+        }
+        statements.push((query, values));
     }
     Ok(Batch { kind, statements, parameters: parameters(reader, version)? })
 }

@@ -51,7 +51,7 @@ fn the_cql_port_exists_only_if_it_is_set() {
         ("", None, true),
         ("cql_address = 'none'\ncql_listen = '0.0.0.0:7'", None, true),
         ("cql_address = '127.0.0.2:9042'", Some(("127.0.0.2:9042", "127.0.0.2:9042")), true),
-        ("cql_address = 'db.invalid:7'", Some(("0.0.0.0:7", "db.invalid:7")), false),
+        ("cql_address = 'db.invalid:7'\ncql_optional = true", Some(("0.0.0.0:7", "db.invalid:7")), false),
         ("cql_address = '127.0.0.1:7'\ncql_listen = '[::]:8'", Some(("[::]:8", "127.0.0.1:7")), false),
     ] {
         let config = parse(&format!("{LEAST}allow_insecure = true\n{lines}\n")).unwrap();

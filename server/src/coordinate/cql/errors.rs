@@ -4,6 +4,7 @@
 //! changed nothing gets them. A write with an unknown outcome is a WriteTimeout or a WriteFailure.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::time::Duration;
 
 use tonic::Code;
 use trefoil::model::NodeId;
@@ -70,10 +71,10 @@ pub(super) fn too_many_tombstones(shared: &Shared, message: &str, consistency: u
 }
 
 /// The error of a statement whose reads all succeeded, but did not end before the deadline.
-pub(super) fn too_much_to_read(table: &TableView, consistency: u16) -> Error {
+pub(super) fn too_much_to_read(table: &TableView, allowed: Duration, consistency: u16) -> Error {
     let replies = Replies { consistency, received: 0, required: 1 };
     let message = format!(
-        "the statement could not read enough of {} within limits.timeout_default_ms; restrict it, or use paging",
+        "the statement could not read enough of {} within {allowed:?}; restrict it, or use paging",
         table.name()
     );
     Error::new(ErrorKind::ReadTimeout { replies, data_present: false }, message)

@@ -1,5 +1,7 @@
 //! Hands the page of a read to the plan that waits for it, and starts the plan's next step.
 
+use std::time::Duration;
+
 use trefoil::model::ReadCost;
 use trefoil::requests::{Cause, Failure, ReadRequest, ResultPage};
 use trefoil_cql::{Error, modify, select};
@@ -64,20 +66,24 @@ fn resume(
     let mut warnings = Vec::new();
     shared.guardrails.check_page(read, &page, &mut warnings);
     request.reply.warn(warnings);
-    let now = clock::lately();
-    let action = match waiting {
+    let (now, limits) = (clock::lately(), &shared.limits);
+    let elapsed = Duration::from_micros(now.since_us(request.started));
+    let (mut action, allowed) = match waiting {
         Waiting::Select(mut execution) => {
-            if now.since_us(request.started) > read.deadline.since_us(now) {
+            if elapsed > limits.timeout_default / 2 {
                 execution.hurry();
             }
-            Action::from(execution.resume(page)?)
+            // An aggregate or an unpaged result cannot end early. It may go on while each of its reads is in time.
+            (Action::from(execution.resume(page)?), limits.timeout_max)
         }
-        Waiting::Modify(execution) => Action::from(execution.resume(page)?),
+        Waiting::Modify(execution) => (Action::from(execution.resume(page)?), limits.timeout_default),
     };
-    match action {
-        Action::Read(..) if now >= read.deadline => Err(errors::too_much_to_read(&read.table, request.consistency)),
-        action => Ok(action),
+    if let Action::Read(next, _) = &mut action {
+        let left = allowed.checked_sub(elapsed);
+        let left = left.ok_or_else(|| errors::too_much_to_read(&next.table, allowed, request.consistency))?;
+        next.deadline = clock::after(left.min(limits.timeout_default));
     }
+    Ok(action)
 }
 
 #[cold]
