@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Real Cassandra, cqlsh and DSBulk for the soak `cassandra` (tests/cluster/cassandra.rs). All traffic is on loopback.
+# Real Cassandra, cqlsh and DSBulk for the soaks `cassandra` and `cql-differential`. All traffic is on loopback.
 #
 #   tools.sh install                         download them into $CASSANDRA_TOOLS (default: target/cassandra)
 #   tools.sh serve DIR                       run one node in the foreground, with its files in DIR
@@ -40,6 +40,7 @@ seed_provider: [{class_name: org.apache.cassandra.locator.SimpleSeedProvider, pa
 endpoint_snitch: SimpleSnitch
 partitioner: org.apache.cassandra.dht.Murmur3Partitioner
 num_tokens: 1
+prepared_statements_cache_size: 200MiB
 commitlog_sync: periodic
 commitlog_sync_period: 10s
 YAML

@@ -1,0 +1,118 @@
+"""Starts Cassandra and Trefoil on loopback, and runs the requests of one seed against either."""
+
+import contextlib
+import os
+import pathlib
+import random
+import socket
+import subprocess
+import tempfile
+import time
+
+from .wire import ALREADY_EXISTS, READ_FAILURE, SYNTAX_ERROR, Connection
+
+ROOT = pathlib.Path(__file__).resolve().parents[4]
+BINARIES = pathlib.Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")) / "debug"
+
+# How long a server may fail to start, or to finish one seed.
+PATIENCE_S = 900
+
+# Unavailable, overloaded, bootstrapping, the timeouts and the failures of replicas: they say nothing about a statement.
+TRANSIENT = {0x1000, 0x1001, 0x1002, 0x1100, 0x1200, 0x1300, 0x1500}
+
+KEYSPACE = "CREATE KEYSPACE IF NOT EXISTS ks WITH replication = {'class': 'SimpleStrategy', 'replication_factor': 1}"
+
+
+class InterruptedSeedError(Exception):
+    """A write may or may not have been applied."""
+
+
+class Server:
+    def __init__(self, address, process):
+        self.address, self.process, self.connection = address, process, None
+        self.is_dirty = False
+
+    def run_seed(self, requests):
+        """The answers. After a failure that a slow machine can cause, the seed starts again in an empty keyspace."""
+        deadline = time.monotonic() + PATIENCE_S
+        while True:
+            try:
+                self.connect(deadline)
+                return [self.run(request, deadline) for request in requests]
+            except (OSError, InterruptedSeedError) as error:
+                if self.connection:
+                    print(f"starting the seed again: {error}", flush=True)
+                    self.connection.close()
+                    self.connection, self.is_dirty = None, True
+                if self.process.poll() is not None or time.monotonic() > deadline:
+                    raise
+                time.sleep(0.2)
+
+    def connect(self, deadline):
+        if not self.connection:
+            self.connection = Connection(self.address)
+            for text in ["DROP KEYSPACE IF EXISTS ks"] * self.is_dirty + [KEYSPACE, "USE ks"]:
+                self.run({"text": text}, deadline)
+
+    def run(self, request, deadline):
+        is_read, is_schema = "page_size" in request, "timestamp" not in request and "page_size" not in request
+        while True:
+            answer = self.connection.run(request)
+            if "error" not in answer:
+                return answer
+            if is_schema:
+                assert answer["error"] < SYNTAX_ERROR or answer["error"] == ALREADY_EXISTS, (request, answer)
+            elif not self.is_transient(answer):
+                return answer
+            if not is_read or time.monotonic() > deadline:
+                raise InterruptedSeedError(f"{request.get('text', 'a batch')}: {answer['message']}")
+            time.sleep(0.2)
+
+    def is_transient(self, answer):
+        return answer["error"] in TRANSIENT
+
+
+class Cassandra(Server):
+    def is_transient(self, answer):
+        """A bug in its storage engine fails the same read every time. A new index is only unavailable for a moment."""
+        return "INDEX_" in answer["message"] if answer["error"] == READ_FAILURE else super().is_transient(answer)
+
+
+@contextlib.contextmanager
+def running(kind, command, address, **options):
+    with subprocess.Popen(command, stdout=subprocess.DEVNULL, **options) as process:
+        try:
+            yield kind(address, process)
+        finally:
+            process.terminate()
+
+
+@contextlib.contextmanager
+def cassandra():
+    tools, address = ROOT / "tests/cassandra/tools.sh", ("127.0.1.1", 9042)
+    subprocess.run([tools, "install"], check=True)
+    with tempfile.TemporaryDirectory() as directory, running(Cassandra, [tools, "serve", directory], address) as server:
+        subprocess.run([tools, "wait", directory], check=True)
+        yield server
+        server.process.kill()  # An orderly stop would flush every table.
+
+
+def free_ports(count):
+    """The first of `count` consecutive ports that are free on all addresses, below the ephemeral range."""
+    for first in random.sample(range(20_000, 30_000, count), 100):
+        with contextlib.suppress(OSError), contextlib.ExitStack() as stack:
+            for port in range(first, first + count):
+                stack.enter_context(socket.socket()).bind(("127.0.0.1", port))
+            return first
+    raise SystemExit("no free ports")
+
+
+@contextlib.contextmanager
+def trefoil(nodes, port):
+    """One zone. With several nodes, writes are forwarded, and each scan takes hundreds of reads."""
+    port = port or free_ports(10 * nodes)
+    options = f"dev --zones 1 --nodes-per-zone {nodes} --port {port} --cql-port {port + 3}"
+    with tempfile.TemporaryDirectory() as directory:
+        command, environment = [BINARIES / "trefoild", *options.split()], {"AWS_EC2_METADATA_DISABLED": "true"}
+        with running(Server, command, ("127.0.0.1", port + 3), cwd=directory, env=environment) as server:
+            yield server
