@@ -12,7 +12,8 @@ import subprocess
 import tempfile
 from pathlib import Path
 
-from cassandra.cluster import Cluster
+from cassandra import Timeout
+from cassandra.cluster import Cluster, NoHostAvailable
 from support import cql_frames as cql
 from support.cql_frames import Connection, frame, parameters, sized
 from support.manual import BINARIES, until
@@ -69,23 +70,43 @@ def check_framings(address):
     """The Python driver, with a value that spans several segments."""
     value = random.randbytes(1_000) * 300
     for version, compression in [(4, False), (4, "lz4"), (4, "snappy"), (5, False), (5, "lz4")]:
-        options = {"protocol_version": version, "compression": compression, "connect_timeout": 120}
-        with Cluster([address[0]], address[1], control_connection_timeout=120, **options) as cluster:
+        with driver(address, protocol_version=version, compression=compression) as cluster:
             session, key = cluster.connect(), f"{version} {compression}"
             insert, select = session.prepare(INSERT), session.prepare("SELECT c, v FROM app.kv WHERE k = ?")
-            insert.is_idempotent, select.fetch_size = True, 2
+            select.fetch_size = 2
             rows = [("a", value), ("b", b""), ("c", None)]
             for row in rows:
-                until("the write succeeds", lambda: attempt(session, insert, (key, *row)) is not None)  # noqa: B023
-            assert until("the read succeeds", lambda: attempt(session, select, (key,))) == rows  # noqa: B023
+                run(session, insert, (key, *row))
+            assert run(session, select, (key,)) == rows
 
 
-def attempt(session, statement, values):
-    try:
-        return list(session.execute(statement, values, timeout=120))
-    except Exception as error:
-        print(f"retrying: {error!r}")
-        return None
+def check_changed_columns(address):
+    """One client prepares `SELECT *` again after a column is added. Another still has the old columns."""
+    connection, select = started(address), "SELECT * FROM app.grown"
+    connection.must("CREATE TABLE IF NOT EXISTS app.grown (k int PRIMARY KEY)", "INSERT INTO app.grown (k) VALUES (1)")
+    for version, columns in [(4, ("k", "v4")), (5, ("k", "v4", "v5"))]:
+        with driver(address, protocol_version=version) as cluster:
+            session = cluster.connect()
+            prepared = session.prepare(select)
+            connection.must(f"ALTER TABLE app.grown ADD IF NOT EXISTS v{version} int")
+            connection.prepare(select)
+            assert run(session, prepared)[0]._fields == columns
+
+
+def driver(address, **options):
+    return Cluster([address[0]], address[1], connect_timeout=120, control_connection_timeout=120, **options)
+
+
+def run(session, statement, values=()):
+    """The rows of a statement that may be repeated."""
+
+    def attempt():
+        try:
+            return [list(session.execute(statement, values, timeout=120))]
+        except (NoHostAvailable, Timeout) as error:
+            print(f"retrying: {error!r}")
+
+    return until("the statement succeeds", attempt)[0]
 
 
 def check_bad_input(address):
@@ -231,6 +252,7 @@ def main():
             idle.must(*SCHEMA)
             for check in [check_framings, check_bad_input, check_errors_and_warnings, check_pipelining]:
                 check(address)
+            check_changed_columns(address)
             check_schema_changes(address)
         assert idle.receive() is None, "a node that stops closes its connections"
         check_ports(plain, port)
