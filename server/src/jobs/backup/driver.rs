@@ -395,7 +395,12 @@ impl Job {
                 manifest.pieces.push(ListedPiece { node: *node, number, object: Listed::of(&object.bytes) });
             }
         }
-        self.are_there(files).await?;
+        if let Some(key) = self.first_missing(files).await? {
+            // Nodes upload files only while they make their part, so waiting cannot help.
+            return Ok(Step::Fails(format!(
+                "object {key} is missing from the bucket; the next backup uploads it again"
+            )));
+        }
         // All that took its time: prune relies on no manifest being written of a backup that has lasted too long
         // (B080).
         if !self.may_complete().await? {
@@ -423,13 +428,16 @@ impl Job {
         Ok(found.is_some_and(|intent| is_own(&intent) && intent.may_complete(Stamp(clock::wall_us()))))
     }
 
-    async fn are_there(&self, files: BTreeMap<String, u64>) -> Result<(), StepError> {
+    /// The key of one of `files` that the bucket lacks. An object of another length is an error.
+    async fn first_missing(&self, files: BTreeMap<String, u64>) -> Result<Option<String>, StepError> {
         let bucket = &self.context.archive.bucket;
         let all = stream::iter(files).map(async |(key, bytes)| match bucket.head(&key).await? {
-            Some(found) if found.bytes == bytes => Ok(()),
-            found => Err(StepError::OtherLength(key, found.map_or(0, |found| found.bytes), bytes)),
+            Some(found) if found.bytes == bytes => Ok(None),
+            Some(found) => Err(StepError::OtherLength(key, found.bytes, bytes)),
+            None => Ok(Some(key)),
         });
-        all.buffer_unordered(HEADS_AT_ONCE).try_collect::<()>().await
+        let missing: Vec<Option<String>> = all.buffer_unordered(HEADS_AT_ONCE).try_collect().await?;
+        Ok(missing.into_iter().flatten().next())
     }
 
     fn absent(&self, chains: &BTreeMap<NodeId, Chain>, gaps: &BTreeMap<NodeId, String>) -> Vec<Absent> {
@@ -474,9 +482,17 @@ impl Seen {
 impl BackupContext {
     /// Changes an intent, as long as this node is its driver.
     async fn say(&self, backup: Uuid, change: impl Fn(&mut Intent)) -> Result<(), StepError> {
-        let own = self.own();
+        self.change_if(backup, |intent| intent.driver == self.own(), change).await
+    }
+
+    async fn change_if(
+        &self,
+        backup: Uuid,
+        is_allowed: impl Fn(&Intent) -> bool,
+        change: impl Fn(&mut Intent),
+    ) -> Result<(), StepError> {
         let said = self.archive.change(backup, |intent| {
-            if intent.driver != own {
+            if !is_allowed(intent) {
                 return false;
             }
             change(intent);
@@ -494,7 +510,10 @@ impl BackupContext {
     async fn conclude(&self, backup: Uuid, phase: Phase, reason: String) {
         let outcome = if phase == Phase::Complete { "is complete" } else { "failed" };
         self.events.record(Topic::Backup, &format!("backup {backup} {outcome}"), &reason);
-        if let Err(error) = self.say(backup, |intent| (intent.phase, intent.reason) = (phase, reason.clone())).await {
+        // A backup that the index lists is complete, even if another node has taken it over meanwhile.
+        let is_allowed = |intent: &Intent| phase == Phase::Complete || intent.driver == self.own();
+        let end = |intent: &mut Intent| (intent.phase, intent.reason) = (phase, reason.clone());
+        if let Err(error) = self.change_if(backup, is_allowed, end).await {
             tracing::warn!(%error, %backup, "cannot record the end of a backup in the bucket; retrying");
             self.archive.end_unrecorded(backup, phase, reason);
         }
