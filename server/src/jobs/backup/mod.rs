@@ -22,6 +22,7 @@ mod early_close;
 mod moves;
 pub(crate) mod part;
 mod recovery_point;
+mod restorable;
 mod scheduler;
 #[cfg(test)]
 mod tests;

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::Instant;
-use trefoil::backup::{FollowedBackup, LogCursor, Scope, restorable};
+use trefoil::backup::{FollowedBackup, LogCursor, Scope};
 use trefoil::commitlog::Position;
 use trefoil::metadata::Level;
 use trefoil::model::{KeyspaceId, NodeId, Stamp};
@@ -17,6 +17,7 @@ use trefoil_proto::v1;
 use uuid::Uuid;
 
 use super::BackupContext;
+use super::restorable::Restorable;
 
 /// Rounds per `backup.log_every_s`.
 const ROUNDS_PER_CHUNK: u32 = 3;
@@ -38,9 +39,9 @@ pub(super) struct Followed {
 
 pub(super) async fn run(context: Arc<BackupContext>) {
     let round = ROUND_MIN.max(context.archive.settings.log_every / ROUNDS_PER_CHUNK);
-    let mut was_behind = false;
+    let (mut restorable, mut was_behind) = (Restorable::default(), false);
     loop {
-        let has_more = context.update_recovery_point(round).await;
+        let has_more = context.update_recovery_point(&mut restorable, round).await;
         if has_more {
             continue;
         }
@@ -59,7 +60,7 @@ pub(super) async fn run(context: Arc<BackupContext>) {
 
 impl BackupContext {
     /// One round. Returns whether more chunks wait to be read.
-    async fn update_recovery_point(&self, round: Duration) -> bool {
+    async fn update_recovery_point(&self, restorable: &mut Restorable, round: Duration) -> bool {
         let state = self.shared.cluster.load_full();
         let mut followed = self.followed.lock().clone();
         // Nodes of the first release do not answer the call.
@@ -80,11 +81,12 @@ impl BackupContext {
                 followed.read_at = Some(Instant::now());
             }
         }
-        match &outcome {
-            Ok(_) => self.archive.succeeded(WHAT),
-            Err(error) => self.archive.failed(WHAT, error.to_string()),
+        let updated = restorable.update(&self.archive, &followed.backups, &state).await;
+        match (&outcome, updated) {
+            (Err(error), _) => self.archive.failed(WHAT, error.to_string()),
+            (_, Err(error)) => self.archive.failed(WHAT, error.to_string()),
+            _ => self.archive.succeeded(WHAT),
         }
-        self.archive.set_restorable(restorable(&followed.backups, &Default::default(), &state));
         *self.followed.lock() = followed;
         matches!(outcome, Ok(false))
     }
