@@ -331,7 +331,8 @@ impl Node {
         self.tasks.push(tokio::spawn(admin.auditor.clone().expire_sessions()));
         self.tasks.push(tokio::spawn(admin.driver.clone().run(settings.topology)));
         let (directory, background) = (settings.data_directory.clone(), self.replicating.handle().clone());
-        let queues = admin.backups.iter().map(|backups| backups.events.clone()).chain([settings.auth.events.clone()]);
+        let queues = admin.backups.iter().map(|backups| backups.events.clone());
+        let queues = queues.chain([settings.auth.events.clone(), admin.driver.events.clone()]);
         let events = jobs::events::run(admin.events.clone(), queues.collect(), vfs.clone(), directory.clone());
         self.tasks.push(background.spawn(events));
         self.tasks.push(tokio::spawn(jobs::repair::run(admin.repairs.clone(), vfs, directory, background)));

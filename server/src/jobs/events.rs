@@ -85,6 +85,7 @@ pub(crate) async fn run(log: Arc<EventLog>, queues: Vec<Arc<EventQueue>>, vfs: A
     let mut saved = off_runtime(move || reading.read()).await.unwrap_or_default();
     log.journal.lock().merge(saved.events().iter().cloned());
     let (mut state, mut epochs) = (cluster.state(), cluster.log.watch());
+    log.journal.lock().record_recovery(&state, cluster.node(), now());
     let started = format!("node {} started", cluster.node().0);
     let mut own = vec![Event::new(now(), Topic::Node, &started, concat!("trefoild ", env!("CARGO_PKG_VERSION")))];
     let (mut watcher, mut unsent) = (Watcher::default(), Unsent::default());

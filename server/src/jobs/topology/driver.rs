@@ -12,6 +12,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tonic::Status;
+use trefoil::events::Topic;
 use trefoil::metadata::{Applied, ClusterState, Entry, Level, TopologyChange};
 use trefoil::model::NodeId;
 use trefoil::topology::{self, Limits, Observation, Observations, Progress};
@@ -20,6 +21,7 @@ use trefoil_proto::v1::CallKind;
 use super::observe::observe;
 use crate::clock;
 use crate::cluster::Cluster;
+use crate::event_queue::EventQueue;
 
 /// The pause between two steps.
 const TICK: Duration = Duration::from_millis(500);
@@ -37,11 +39,12 @@ pub(crate) struct Driver {
     limits: OnceLock<Limits>,
     /// The result of the latest step on this node; empty unless it leads.
     progress: Mutex<Progress>,
+    pub(crate) events: Arc<EventQueue>,
 }
 
 impl Driver {
     pub(crate) fn new(cluster: Arc<Cluster>) -> Driver {
-        Driver { cluster, limits: OnceLock::new(), progress: Mutex::default() }
+        Driver { cluster, limits: OnceLock::new(), progress: Mutex::default(), events: Arc::default() }
     }
 
     /// This node's settings for planning and driving.
@@ -81,7 +84,13 @@ impl Driver {
         let applied = self.cluster.log.propose(entry.clone(), PROPOSE_TIMEOUT).await.map(|proposed| proposed.applied);
         match (applied, entry) {
             (Err(error), _) => tracing::warn!(%error, "cannot record a topology change; retrying"),
-            (Ok(Applied::Changed), Entry::Topology(change)) => log(&change),
+            (Ok(Applied::Changed), Entry::Topology(change)) => {
+                log(&change);
+                if let TopologyChange::Remove { node, spare: Some(spare) } = change {
+                    let text = format!("node {} replaces node {} automatically", spare.0, node.0);
+                    self.events.record(Topic::Node, &text, "it was silent for topology.replace_after_s");
+                }
+            }
             (Ok(_), _) => {}
         }
     }
@@ -111,13 +120,23 @@ impl Driver {
             return Ok(Progress::default());
         }
         let leader = self.cluster.log.locate_leader().await;
-        let leader = leader.ok_or("the metadata log has no leader; start the voters that are down")?;
+        let leader = leader.ok_or_else(|| self.without_leader())?;
         if leader == self.cluster.node() {
             return Ok(self.progress.lock().clone());
         }
         let answer = self.cluster.rpc.call(leader, CallKind::TopologyProgress, Bytes::new(), PROGRESS_TIMEOUT).await;
         let answer = answer.map_err(|error| format!("node {}, which drives plans, is {error}", leader.0))?;
         Progress::decode(answer).map_err(|error| format!("node {}: {error}", leader.0))
+    }
+
+    /// Why the metadata log has no leader, and what to do.
+    fn without_leader(&self) -> &'static str {
+        let (state, alive) = (self.cluster.state(), self.cluster.shared.peers.alive());
+        let running = state.voters().iter().filter(|voter| alive.contains(*voter)).count();
+        match 2 * running > state.voters().len() {
+            true => "the metadata log is electing a leader",
+            false => "the metadata log has no quorum; start the voters that are down",
+        }
     }
 
     /// Answers the two calls of another node's driver.
