@@ -4,7 +4,8 @@ use serde_json::{Value as Json, json};
 use trefoil::metadata::Level;
 use trefoil::ring::NodeState;
 use trefoil_proto::v1::{
-    Alarm, ArchiveStanding, Epoch, Membership, NodeStatus, PeerView, QuarantinedFile, StatusResponse, SuspendedTable,
+    Alarm, ArchiveStanding, Epoch, Membership, Node, NodeStatus, PeerView, QuarantinedFile, StatusResponse,
+    SuspendedTable,
 };
 
 use super::error::Result;
@@ -321,16 +322,22 @@ fn node_json(status: &NodeStatus, cluster: &StatusResponse) -> Json {
             "storage_failure": (!report.storage_failure.is_empty()).then_some(&report.storage_failure),
         })
     });
+    let mut json = member_json(&node, membership_name(membership(cluster, node.id)));
+    json["vnodes"] = json!(status.vnodes);
+    json["report"] = json!(report);
+    json
+}
+
+/// A node's identity, addresses and state, for programs.
+pub fn member_json(node: &Node, state: &str) -> Json {
     json!({
         "id": node.id,
         "region": node.region,
         "zone": node.zone,
         "client_address": node.client_address,
         "peer_address": node.peer_address,
-        "state": membership_name(membership(cluster, node.id)),
+        "state": state,
         "alive": node.alive,
-        "vnodes": status.vnodes,
-        "report": report,
     })
 }
 

@@ -7,7 +7,7 @@ use trefoil_proto::v1::Topology;
 
 use crate::cli::error::Result;
 use crate::cli::output::Align;
-use crate::cli::status::{cluster_id, epoch_json, liveness, state_name};
+use crate::cli::status::{cluster_id, epoch_json, liveness, member_json, state_name};
 use crate::cli::{Global, output};
 
 /// Shows the owners of each zone's vnodes, and the replication of each keyspace.
@@ -64,17 +64,7 @@ fn shares(topology: &Topology) -> Vec<Vec<String>> {
 }
 
 fn as_json(topology: &Topology) -> Json {
-    let nodes = topology.nodes.iter().map(|node| {
-        json!({
-            "id": node.id,
-            "region": node.region,
-            "zone": node.zone,
-            "client_address": node.client_address,
-            "peer_address": node.peer_address,
-            "state": state_name(node.state),
-            "alive": node.alive,
-        })
-    });
+    let nodes = topology.nodes.iter().map(|node| member_json(node, state_name(node.state)));
     let zones = topology.zones.iter();
     let zones = zones.map(|zone| json!({ "region": zone.region, "zone": zone.zone, "owners": zone.owners }));
     let keyspaces = topology.keyspaces.iter();
