@@ -167,6 +167,11 @@ impl Cluster {
         .await
     }
 
+    /// With TLS, the variable that makes `trefoil` connect as `admin`.
+    pub fn tls_variable(&self) -> Option<(&'static str, PathBuf)> {
+        self.nodes[0].tls_client.clone().map(|directory| ("TREFOIL_TLS_DIR", directory))
+    }
+
     fn is_witness(&self, id: u32) -> bool {
         self.node(id).place.region(&self.settings) == WITNESS_REGION
     }

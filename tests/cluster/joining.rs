@@ -261,8 +261,7 @@ async fn the_cluster_restarts_and_issues_certificates_after_its_founder_is_gone(
     let (mut cluster, authority) = secured().await;
     fs::copy(authority.add_issuer().unwrap(), authority.node_path(1).join(ISSUER_FILE)).unwrap();
     cluster.join("a").await;
-    let words = format!("node replace 1 --yes --wait --tls-dir {}", cluster.certs().join("admin").display());
-    operate(&cluster, &words).await;
+    operate(&cluster, "node replace 1 --yes --wait").await;
     assert!(cluster.node_mut(1).ended().await.success());
 
     // Its directory refuses the start, and without that mark its peer does.

@@ -17,6 +17,7 @@ pub async fn trefoil(cluster: &Cluster, words: &str) -> (i32, String) {
         cluster.running().iter().map(|id| cluster.node(*id).place.client.to_string()).collect();
     let mut command = Command::new(program);
     command.args(words.split(' ')).env("TREFOIL_ENDPOINT", endpoints.join(",")).kill_on_drop(true);
+    command.envs(cluster.tls_variable());
     let output = timeout(PATIENCE, command.output()).await.unwrap_or_else(|_| panic!("{words}: it hangs")).unwrap();
     (output.status.code().unwrap(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
 }

@@ -8,32 +8,39 @@ use trefoil_client::Client;
 use trefoil_proto::v1::RingStatus;
 use trefoil_s3::local::HttpFault;
 
-use super::{PLAN_PATIENCE, command, connect, operate, states};
+use super::{PLAN_PATIENCE, command, connect, operate, prints, refused, states};
 use crate::bucket::Bucket;
 use crate::cluster::{Cluster, ZONES};
 use crate::process::Settings;
 use crate::regions::backups::{Archive, scan};
 use crate::restore::Model;
-use crate::wait::until;
+use crate::restore_refusals::expect;
+use crate::wait::{until, until_within};
 
 /// Paces the writes during a change of the ring.
 const STEP_PAUSE: Duration = Duration::from_millis(20);
 
-/// The settings of [`super::settings`], with a bucket.
+/// The settings of [`super::settings`], with a bucket. With a short `absent_after_s`, the nodes of a busy machine would
+/// keep taking a backup over from each other.
 pub fn settings(bucket: &Bucket) -> Settings {
-    Settings { backup: bucket.settings().backup, ..super::settings() }
+    let backup = bucket.settings().backup.replace("absent_after_s = 5", "absent_after_s = 45");
+    Settings { backup, ..super::settings() }
 }
 
 /// The writes of one client, and points in time between them.
-struct History {
+pub struct History {
     client: Client,
-    rows: Model,
+    pub rows: Model,
     steps: i64,
     /// By time: what the ring was doing, and the rows.
     points: BTreeMap<i64, (String, Model)>,
 }
 
 impl History {
+    pub async fn new(cluster: &Cluster) -> History {
+        History { client: connect(cluster).await, rows: Model::new(), steps: 0, points: BTreeMap::new() }
+    }
+
     /// One write or deletion.
     async fn step(&mut self) {
         self.steps += 1;
@@ -54,7 +61,7 @@ impl History {
     }
 
     /// Some writes, then a point in time.
-    async fn live(&mut self, label: &str) -> i64 {
+    pub async fn live(&mut self, label: &str) -> i64 {
         for _ in 0..60 {
             self.step().await;
         }
@@ -93,7 +100,7 @@ impl History {
 }
 
 /// Restores `app.kv` beside itself, once the archive reaches the time, and returns its rows.
-async fn restored(cluster: &Cluster, name: &str, when: &str) -> Model {
+pub async fn restored(cluster: &Cluster, name: &str, when: &str) -> Model {
     let options = format!("--table app.kv --as {name} {when}");
     let deadline = Instant::now() + PLAN_PATIENCE;
     // Not `until`: one plan may outlast its limit.
@@ -105,14 +112,24 @@ async fn restored(cluster: &Cluster, name: &str, when: &str) -> Model {
     scan(cluster, &format!("app.{name} --consistency QUORUM")).await
 }
 
+fn refuse_manifests(bucket: &Bucket) {
+    bucket.fail(|request| {
+        (request.method == "PUT" && request.path.contains("/backup/"))
+            .then_some(HttpFault::Answers(403, "AccessDenied"))
+    });
+}
+
+fn awaits_backup(status: &RingStatus) -> bool {
+    status.waiting.as_ref().is_some_and(|it| it.reason.contains("backup"))
+}
+
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "runs as a soak: .ci/run soak ring-backups"]
 async fn soak_only_every_time_within_a_doubling_a_shrink_and_a_replacement_is_restored() {
     let bucket = Bucket::serve().await;
     let mut cluster = Cluster::start_with(1, settings(&bucket)).await;
     let archive = Archive::of(bucket, &cluster).await;
-    let mut history =
-        History { client: connect(&cluster).await, rows: Model::new(), steps: 0, points: BTreeMap::new() };
+    let mut history = History::new(&cluster).await;
     for zone in ZONES {
         cluster.join(zone).await;
     }
@@ -123,12 +140,8 @@ async fn soak_only_every_time_within_a_doubling_a_shrink_and_a_replacement_is_re
     assert_eq!(restored(&cluster, "with_spares", &format!("--at {first}")).await, history.rows);
 
     // No backup can complete, so no move may end.
-    archive.bucket.fail(|request| {
-        (request.method == "PUT" && request.path.contains("/backup/"))
-            .then_some(HttpFault::Answers(403, "AccessDenied"))
-    });
+    refuse_manifests(&archive.bucket);
     let doubling = command(&cluster, "ring apply --wait --yes").spawn().unwrap();
-    let awaits_backup = |status: &RingStatus| status.waiting.as_ref().is_some_and(|it| it.reason.contains("backup"));
     history.live_until("the plan waits for a backup", awaits_backup).await;
     assert_eq!(until("a status", async || history.client.ring_status().await).await.running.unwrap().vnodes_done, 0);
     archive.bucket.fail(|_| None);
@@ -153,6 +166,13 @@ async fn soak_only_every_time_within_a_doubling_a_shrink_and_a_replacement_is_re
         println!("restoring to {at}: {stage}");
         assert_eq!(archive.export(&format!("app.kv --at {at}")).await.0, *rows, "{stage}");
     }
+    // The cluster loads the same times as the export: here the last of each phase, in both directions.
+    let within_moves = history.points.iter().filter(|(_, (stage, _))| stage.contains(" 8"));
+    let within_moves: BTreeMap<_, _> = within_moves.map(|(at, (stage, rows))| (stage, (at, rows))).collect();
+    assert!(within_moves.len() >= 2, "{:?}", within_moves.keys());
+    for (stage, (at, rows)) in within_moves {
+        assert_eq!(restored(&cluster, &format!("at_{at}"), &format!("--at {at}")).await, *rows, "{stage}");
+    }
     assert_eq!(restored(&cluster, "doubled", &format!("--at {doubled}")).await, history.points[&doubled].1);
     assert_eq!(archive.export("app.kv --latest").await.0, history.rows);
 
@@ -169,9 +189,53 @@ async fn soak_only_every_time_within_a_doubling_a_shrink_and_a_replacement_is_re
     recovery_point_advances(&cluster, spare).await;
 }
 
+/// A backup whose SSTables vanish from the bucket fails at once. If it waited, it would hold up every plan.
+async fn backup_fails_when_its_objects_are_lost(cluster: &Cluster, bucket: &Bucket) {
+    let objects = bucket.root().to_owned();
+    bucket.fail(move |request| {
+        if request.method == "PUT" && request.path.contains("/part/") {
+            let mut find = std::process::Command::new("find");
+            find.arg(&objects).args(["-path", "*/obj/*", "-type", "f", "-delete"]).status().unwrap();
+        }
+        None
+    });
+    expect(cluster, "backup create --wait", 1, &["is missing from the bucket"]).await;
+    bucket.fail(|_| None);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "runs as a soak: .ci/run soak ring-backups"]
+async fn soak_only_a_move_without_a_backup_stops_the_recovery_point_until_the_next_one() {
+    let bucket = Bucket::serve().await;
+    let mut cluster = Cluster::prepare_in(&["a", "a"], settings(&bucket));
+    cluster.begin().await;
+    let mut history = History::new(&cluster).await;
+    history.live("before the backup").await;
+    backup_fails_when_its_objects_are_lost(&cluster, &bucket).await;
+    operate(&cluster, "backup create --wait").await;
+    let before = history.live("before the move").await;
+    recovery_point_advances(&cluster, 1).await;
+
+    refuse_manifests(&bucket);
+    operate(&cluster, "ring apply --remove 2 --keep-as-spares --yes").await;
+    history.live_until("the plan waits for a backup", awaits_backup).await;
+    history.live_through(command(&cluster, "ring apply --no-backup --wait").spawn().unwrap()).await;
+    states(&cluster, "1 serving, 2 spare").await;
+    let after = history.live("after the move").await;
+    // Node 1 has a part in the backup and keeps archiving, but the vnodes that it received are in neither.
+    prints(&cluster, "status", &["keyspace app: the latest restorable time is"]).await;
+    refused(&cluster, &format!("restore plan --table app.kv --as after --at {after}"), "received a vnode after").await;
+
+    bucket.fail(|_| None);
+    recovery_point_advances(&cluster, 1).await;
+    for (name, at) in [("before", before), ("after", after)] {
+        assert_eq!(restored(&cluster, name, &format!("--at {at}")).await, history.points[&at].1, "{name}");
+    }
+}
+
 /// Neither retired nodes nor a dead one hold the recovery point back, and a backup lacks none of them.
-async fn recovery_point_advances(cluster: &Cluster, node: u32) {
-    until("the recovery point is recent", async || {
+pub async fn recovery_point_advances(cluster: &Cluster, node: u32) {
+    until_within(PLAN_PATIENCE, "the recovery point is recent", async || {
         let metrics = cluster.node(node).get("/metrics").await.map_err(|error| error.to_string())?;
         let gauge = |name: &str| -> Option<f64> {
             metrics.lines().find_map(|line| line.strip_prefix(&format!("trefoil_backup_{name} ")))?.parse().ok()

@@ -3,7 +3,7 @@
 use trefoil_proto::v1::{RingStatus, RunningPlan};
 
 use super::load::Load;
-use super::{connect, operate, runbook, settings, states, status_where};
+use super::{connect, has_events, operate, runbook, settings, states, status_where};
 use crate::cluster::{Cluster, ZONES};
 use crate::process::Settings;
 use crate::restore_refusals::trefoil;
@@ -45,6 +45,12 @@ async fn a_spare_replaces_a_silent_voter_by_itself() {
     status_where(&load.client, "the spare has taken over", |status| status.spares.is_empty()).await;
     states(&cluster, "1 serving, 2 serving, 4 serving").await;
     runbook(&cluster, "Keep spares", 0).await;
+    has_events(&cluster, &[["node 3 was declared lost", ""], ["node 3 retired", ""]]).await;
+    // A leader that loses the answer to its proposal records no event, which a stalling machine can cause.
+    let is_logged = |node| cluster.node(node).log().contains("a spare replaces a node");
+    if is_logged(1) || is_logged(2) {
+        has_events(&cluster, &[["node 4 replaces node 3 automatically", "topology.replace_after_s"]]).await;
+    }
     // The heir is now needed for every quorum.
     cluster.kill(1);
     load.advance(100).await;

@@ -5,13 +5,17 @@ use std::fs;
 use std::path::Path;
 
 use tokio::process::Command;
+use trefoil_client::certs::ISSUER_FILE;
 use trefoil_proto::v1::Consistency::{All, One};
 use trefoil_proto::v1::RebuildAction;
 
+use super::backups::{History, recovery_point_advances, restored};
 use super::load::Load;
-use super::{connect, no_alarms, operate, settings, shell, states};
+use super::{connect, has_events, no_alarms, operate, prints, settings, shell, states};
+use crate::bucket::Bucket;
 use crate::cluster::Cluster;
 use crate::process::Place;
+use crate::regions::backups::scan;
 use crate::voters::apply;
 use crate::wait::until;
 
@@ -115,6 +119,31 @@ async fn recover_node_1(cluster: &mut Cluster, scripts: &[String]) {
     assert!(step(2).await.ends_with("node 1 has already applied this recovery\n"));
 }
 
+/// Steps 6 and 7 of the runbook.
+async fn replace_lost_nodes(cluster: &mut Cluster, scripts: &[String]) {
+    prints(cluster, "status", &["ring_stuck", "run `trefoil node replace 2`"]).await;
+    has_events(cluster, &[["a forced recovery declared all nodes lost except 1", "trefoild recover apply"]]).await;
+    // The harness numbers them 4 and 5.
+    for zone in ["b", "c"] {
+        let new = cluster.prepare_join(Place::new(zone)).await;
+        cluster.node_mut(new).start();
+        cluster.node_mut(new).ready().await;
+    }
+    cluster.sees_alive(1, &BTreeSet::from([1, 1004, 1005])).await;
+    shell(cluster, &scripts[3]).await;
+    let client = connect(cluster).await;
+    until("both new nodes list all their vnodes", async || {
+        let nodes = client.rebuild(RebuildAction::Unspecified, &[1004, 1005], "").await.map_err(|e| e.to_string())?;
+        let runs = nodes.iter().flat_map(|node| &node.waiting).flat_map(|waiting| &waiting.vnodes);
+        let listed = runs.map(|run| run.last - run.first + 1).sum::<u32>();
+        if listed == 2 * 16 { Ok(()) } else { Err(format!("{nodes:?}")) }
+    })
+    .await;
+    shell(cluster, &scripts[4]).await;
+    states(cluster, "1 serving, 1004 serving, 1005 serving").await;
+    voters_are(cluster, &[1, 1004, 1005]).await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn the_runbook_recovers_from_the_loss_of_two_voters_of_three() {
     let (mut cluster, scripts) = (Cluster::start_with(1, settings()).await, runbook());
@@ -131,25 +160,7 @@ async fn the_runbook_recovers_from_the_loss_of_two_voters_of_three() {
     until("a write at ONE succeeds", async || cluster.door(1).write(50, -50, One).await.map_err(|e| e.message)).await;
     is_turned_away(&mut cluster, 2, "node 2 was declared lost in a forced recovery").await;
 
-    // The harness numbers them 4 and 5.
-    for zone in ["b", "c"] {
-        let new = cluster.prepare_join(Place::new(zone)).await;
-        cluster.node_mut(new).start();
-        cluster.node_mut(new).ready().await;
-    }
-    cluster.sees_alive(1, &BTreeSet::from([1, 1004, 1005])).await;
-    shell(&cluster, &scripts[3]).await;
-    let client = connect(&cluster).await;
-    until("both new nodes list all their vnodes", async || {
-        let nodes = client.rebuild(RebuildAction::Unspecified, &[1004, 1005], "").await.map_err(|e| e.to_string())?;
-        let runs = nodes.iter().flat_map(|node| &node.waiting).flat_map(|waiting| &waiting.vnodes);
-        let listed = runs.map(|run| run.last - run.first + 1).sum::<u32>();
-        if listed == 2 * 16 { Ok(()) } else { Err(format!("{nodes:?}")) }
-    })
-    .await;
-    shell(&cluster, &scripts[4]).await;
-    states(&cluster, "1 serving, 1004 serving, 1005 serving").await;
-    voters_are(&cluster, &[1, 1004, 1005]).await;
+    replace_lost_nodes(&mut cluster, &scripts).await;
     no_alarms(&cluster).await;
 
     // The new nodes alone have all data and a quorum, also for a client from before the recovery.
@@ -159,4 +170,49 @@ async fn the_runbook_recovers_from_the_loss_of_two_voters_of_three() {
     let rows = until("a scan succeeds", async || early_client.select("app.kv").all().await).await;
     let rows: BTreeSet<(i64, i64)> = rows.iter().map(|row| (row.get("k").unwrap(), row.get("v").unwrap())).collect();
     assert_eq!(rows, (0..=50).map(|key| (key, -key)).collect());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "runs as a soak: .ci/run soak ring-backups"]
+async fn soak_only_certificates_and_backups_outlast_a_forced_recovery() {
+    let (bucket, scripts) = (Bucket::serve().await, runbook());
+    let mut cluster = Cluster::prepare(1, super::backups::settings(&bucket));
+    let authority = cluster.use_tls();
+    // Only a node that will be lost is given the issuing key.
+    fs::copy(authority.add_issuer().unwrap(), authority.node_path(2).join(ISSUER_FILE)).unwrap();
+    cluster.begin().await;
+    let issuer = cluster.node(1).data_directory().join("tls").join(ISSUER_FILE);
+    until("node 1 has the issuing key", async || issuer.exists().then_some(()).ok_or("not yet")).await;
+    operate(&cluster, "backup create --wait").await;
+    let mut history = History::new(&cluster).await;
+    let (before, rows_before) = (history.live("before the loss").await, history.rows.clone());
+    assert_eq!(restored(&cluster, "archived", &format!("--at {before}")).await, rows_before);
+    // Reading at ALL puts every row on the survivor.
+    assert_eq!(scan(&cluster, "app.kv --consistency ALL").await, rows_before);
+
+    cluster.kill(2);
+    cluster.kill(3);
+    recover_node_1(&mut cluster, &scripts).await;
+    cluster.node_mut(1).start();
+    cluster.node_mut(1).ready().await;
+    is_turned_away(&mut cluster, 2, "node 2 ").await;
+    replace_lost_nodes(&mut cluster, &scripts).await;
+
+    // Step 8.
+    operate(&cluster, "backup create --wait").await;
+    let after = history.live("after the recovery").await;
+    assert_eq!(restored(&cluster, "after", &format!("--at {after}")).await, history.rows);
+    assert_eq!(restored(&cluster, "before", &format!("--at {before}")).await, rows_before);
+    recovery_point_advances(&cluster, 1).await;
+    no_alarms(&cluster).await;
+    // The new voters issue certificates by themselves.
+    for node in [4, 5] {
+        let issuer = cluster.node(node).data_directory().join("tls").join(ISSUER_FILE);
+        until("a new voter has the issuing key", async || issuer.exists().then_some(()).ok_or("not yet")).await;
+    }
+    cluster.kill(1);
+    let spare = cluster.prepare_join(Place::new("a")).await;
+    cluster.node_mut(spare).start();
+    cluster.node_mut(spare).ready().await;
+    assert_eq!(scan(&cluster, "app.kv --consistency QUORUM").await, history.rows);
 }

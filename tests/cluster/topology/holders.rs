@@ -227,7 +227,13 @@ async fn vnodes_leave_and_return_while_nodes_are_killed() {
             shrinks_to(&cluster, 4..7, 0).await;
         }
     }
-    load.stop().await.check(&cluster).await;
+    let expected = load.stop().await;
+    expected.check(&cluster).await;
+    // A kill may take the answer to the one increment that is in flight. Everything else is retried.
+    if soak::is_set("strict") {
+        let (errors, kills) = (&expected.errors, 2 * phases * soak::count("rounds", 1));
+        assert!(errors.len() as u64 == expected.unknown_increments && errors.len() as u64 <= kills, "{errors:?}");
+    }
     no_alarms(&cluster).await;
     for id in cluster.ids().filter(|_| !soak::is_set("rollback")) {
         let log = cluster.node(id).log();

@@ -35,6 +35,7 @@ struct Progress {
     requests: AtomicU64,
     /// Requests that failed after the client's own retries, and were repeated.
     errors: Mutex<Vec<String>>,
+    unknown_increments: AtomicU64,
     latencies: Mutex<Vec<Duration>>,
 }
 
@@ -54,6 +55,8 @@ pub struct Expected {
     counters: Counters,
     /// Requests that failed even after the client's retries. The load repeated them, or widened a counter's range.
     pub errors: Vec<String>,
+    /// How many of `errors` were increments with an unknown outcome, which no client may retry.
+    pub unknown_increments: u64,
 }
 
 impl Load {
@@ -96,8 +99,11 @@ impl Load {
         let counters = self.counter.await.unwrap();
         let errors = self.progress.errors.lock().unwrap().clone();
         let (requests, retried) = (self.progress.requests.load(Relaxed), self.client.retried());
-        println!("load: {requests} requests, {retried} retried by the client, {} errors", errors.len());
-        Expected { rows, counters, errors }
+        let (failed, unknown_increments) = (errors.len(), self.progress.unknown_increments.load(Relaxed));
+        println!(
+            "load: {requests} requests, {retried} retried, {failed} errors ({unknown_increments} unknown increments)"
+        );
+        Expected { rows, counters, errors, unknown_increments }
     }
 }
 
@@ -187,15 +193,20 @@ async fn count(client: Client, progress: Arc<Progress>) -> Counters {
         step += 1;
         let key = noise(step) % KEYS;
         let row = progress.send(|| client.select("app.hits").key("k", key).one()).await;
-        check_counter(&counters, key, row.map(|row| row.get("n").unwrap()));
-        let (started, (least, most)) = (Instant::now(), counters.get(&key).cloned().unwrap_or(0..=0).into_inner());
+        let found = row.map(|row| row.get("n").unwrap());
+        check_counter(&counters, key, found);
+        // Once an increment with an unknown outcome has been read, it must never disappear.
+        let (least, most) = (found.unwrap_or(0), counters.get(&key).map_or(0, |range| *range.end()));
+        let started = Instant::now();
         match client.increment("app.hits").key("k", key).add("n", 1).send().await {
             Ok(_) => {
                 counters.insert(key, least + 1..=most + 1);
                 progress.succeeded(started);
             }
             Err(error) => {
-                counters.insert(key, least..=most + i64::from(error.outcome() != Outcome::NotApplied));
+                let is_unknown = error.outcome() != Outcome::NotApplied;
+                counters.insert(key, least..=most + i64::from(is_unknown));
+                progress.unknown_increments.fetch_add(is_unknown.into(), Relaxed);
                 progress.failed(&error, started).await;
             }
         }

@@ -9,6 +9,7 @@ mod region;
 mod replace;
 mod replication;
 mod resize;
+mod zones;
 
 use std::path::Path;
 use std::time::Duration;
@@ -16,7 +17,7 @@ use std::time::Duration;
 use serde_json::Value as Json;
 use tokio::process::Command;
 use tokio::time::timeout;
-use trefoil_client::{Client, Consistency};
+use trefoil_client::{Client, Consistency, Tls};
 use trefoil_proto::v1::RingStatus;
 
 use crate::cluster::Cluster;
@@ -38,7 +39,10 @@ fn running_endpoints(cluster: &Cluster) -> Vec<String> {
 
 /// A QUORUM client of the running nodes.
 pub async fn connect(cluster: &Cluster) -> Client {
-    let builder = Client::builder(running_endpoints(cluster)).consistency(Consistency::Quorum);
+    let mut builder = Client::builder(running_endpoints(cluster)).consistency(Consistency::Quorum);
+    if let Some((_, directory)) = cluster.tls_variable() {
+        builder = builder.tls(Tls::from_directory(directory).unwrap());
+    }
     until("a client connects", async || builder.clone().timeout(Duration::from_secs(30)).connect().await).await
 }
 
@@ -46,6 +50,7 @@ pub async fn connect(cluster: &Cluster) -> Client {
 pub fn command(cluster: &Cluster, words: &str) -> Command {
     let mut command = Command::new(Path::new(env!("CARGO_BIN_EXE_trefoild")).with_file_name("trefoil"));
     command.args(words.split(' ')).env("TREFOIL_ENDPOINT", running_endpoints(cluster).join(",")).kill_on_drop(true);
+    command.envs(cluster.tls_variable());
     command
 }
 
@@ -101,7 +106,7 @@ pub async fn shell(cluster: &Cluster, script: &str) -> String {
     let mut bash = Command::new("bash");
     bash.args(["-e", "-o", "pipefail", "-c", script]).kill_on_drop(true);
     bash.env("PATH", format!("{}:{}", binaries.display(), std::env::var("PATH").unwrap()));
-    bash.env("TREFOIL_ENDPOINT", running_endpoints(cluster).join(","));
+    bash.env("TREFOIL_ENDPOINT", running_endpoints(cluster).join(",")).envs(cluster.tls_variable());
     succeed(cluster, script, bash).await
 }
 
@@ -123,6 +128,22 @@ pub async fn states(cluster: &Cluster, expected: &str) {
         if nodes.collect::<Vec<_>>().join(", ") == expected { Ok(()) } else { Err(printed) }
     })
     .await;
+}
+
+/// Waits until a command that changes nothing prints a line with all of `parts`.
+pub async fn prints(cluster: &Cluster, words: &str, parts: &[&str]) {
+    until_within(PLAN_PATIENCE, &format!("`{words}` prints {parts:?}"), async || {
+        let (_, printed) = crate::restore_refusals::trefoil(cluster, words).await;
+        if printed.lines().any(|line| parts.iter().all(|part| line.contains(part))) { Ok(()) } else { Err(printed) }
+    })
+    .await;
+}
+
+/// Waits until `trefoil events` lists each of these events with its cause.
+pub async fn has_events(cluster: &Cluster, events: &[[&str; 2]]) {
+    for event in events {
+        prints(cluster, "events --limit 0", event).await;
+    }
 }
 
 /// Waits until `trefoil status` reports no alarm and no unreachable peer.

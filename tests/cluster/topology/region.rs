@@ -5,6 +5,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use serde_json::Value as Json;
 use trefoil::model::Stamp;
 use trefoil_client::{Client, Consistency};
+use trefoil_proto::v1::Consistency::{All, LocalOne, One};
 use trefoil_s3::local::HttpFault;
 use trefoil_server::dev::Wan;
 
@@ -21,6 +22,9 @@ use crate::wait::until;
 
 /// The size of a row of `app.blobs`.
 const BLOB_BYTES: usize = 64 << 10;
+
+/// Rows of `app.kv` from before the region is added. The load uses lower keys.
+const EARLY_KEYS: std::ops::Range<i64> = 1_000..1_016;
 
 /// The pause between two listings of the bucket.
 const LIST_PAUSE: Duration = Duration::from_secs(1);
@@ -56,6 +60,9 @@ async fn fill(cluster: &Cluster, client: &Client, blobs: i64) {
         apply_when_possible(cluster, 1, statement).await;
     }
     write_blobs(client, 0..blobs).await;
+    for key in EARLY_KEYS {
+        until("a write succeeds", async || cluster.door(1).write(key, key, All).await.map_err(|e| e.message)).await;
+    }
     until("a write succeeds", async || client.insert("lost.t").key("k", 1_i64).value("v", LOST_VALUE).send().await)
         .await;
 }
@@ -145,6 +152,7 @@ async fn soak_only_a_new_region_loads_the_bucket_under_writes_and_ends_equal_by_
     interrupted.kill().await.unwrap();
     cluster.kill(EU[1]);
     cluster.start_one(EU[1]).await;
+    b122_a_restarted_learner_serves_no_partial_data(&cluster).await;
     archive.bucket.fail(|_| None);
     runbook_in(&cluster, "regions.md", "Add a region", 1).await;
 
@@ -172,6 +180,17 @@ async fn soak_only_a_new_region_loads_the_bucket_under_writes_and_ends_equal_by_
     assert!(operate(&cluster, "region remove eu").await.contains("has been removed"));
     archived(&archive).await;
     assert_eq!(archive.export("app.kv --latest").await.0, scan(&cluster, "app.kv --consistency ALL").await);
+}
+
+/// B122 (CASSANDRA-14525): a node that was restarted during its bootstrap answered reads from half of its data.
+async fn b122_a_restarted_learner_serves_no_partial_data(cluster: &Cluster) {
+    let door = cluster.door(EU[1]);
+    for key in EARLY_KEYS {
+        let found = until("a read succeeds", async || door.read(key, One).await.map_err(|error| error.message)).await;
+        assert_eq!(found, Some(key));
+        let local = door.read(key, LocalOne).await;
+        assert!(local.is_err(), "its region has no replica yet: {local:?}");
+    }
 }
 
 /// Reads the new region by itself.

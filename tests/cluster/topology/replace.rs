@@ -1,7 +1,7 @@
 //! The runbooks that replace a live node, replace a dead one and remove a dead one.
 
 use super::load::Load;
-use super::{no_alarms, operate, refused, runbook, settings, states};
+use super::{has_events, no_alarms, operate, refused, runbook, settings, states};
 use crate::cluster::Cluster;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -32,6 +32,19 @@ async fn soak_only_the_runbooks_replace_and_remove_nodes_under_load() {
 
     states(&cluster, "4 serving, 5 serving, 6 serving").await;
     refused(&cluster, "node remove 3 --dry-run", "node 3 has retired").await;
+    let events = [
+        ["node 5 joined in zone local/a", "a join token"],
+        ["node 1 hands over its vnodes", "plan "],
+        ["node 1 retired", "plan "],
+        ["node 2 is down", "does not hear it"],
+        ["node 2 was declared lost", "replaced by node 6"],
+        ["node 6 takes over vnodes", "it replaces node 2"],
+        ["replace dead node 2 with node 6", "a client at 127.0.0.1"],
+        ["node 3 was declared lost", "replaced by node 4"],
+        ["node 3 retired", "nothing depends on it"],
+    ];
+    has_events(&cluster, &events).await;
+    operate(&cluster, "events").await;
     no_alarms(&cluster).await;
     assert!(operate(&cluster, "ring status --wait").await.contains("no change is in progress"));
     load.advance(100).await;

@@ -44,6 +44,9 @@ async fn soak_only_copies_go_from_one_to_three_to_two_under_load() {
         operate(&cluster, "ring status --wait").await;
         has_copies(&cluster, "app", copies).await;
     }
+    apply_when_possible(&cluster, 1, "CREATE KEYSPACE IF NOT EXISTS demo").await;
+    runbook(&cluster, "Change replication", 0).await;
+    has_copies(&cluster, "demo", 2).await;
     load.advance(100).await;
     let expected = load.stop().await;
     expected.check(&cluster).await;
