@@ -1,6 +1,7 @@
 //! Backups while the ring changes: a restore to any time within or after a change equals the writes up to that time.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use tokio::process::Child;
@@ -189,15 +190,14 @@ async fn soak_only_every_time_within_a_doubling_a_shrink_and_a_replacement_is_re
     recovery_point_advances(&cluster, spare).await;
 }
 
-/// A backup whose SSTables vanish from the bucket fails at once. If it waited, it would hold up every plan.
+/// A backup of two nodes fails at once if its SSTables vanish from the bucket. If it waited, it would hold up plans.
 async fn backup_fails_when_its_objects_are_lost(cluster: &Cluster, bucket: &Bucket) {
-    let objects = bucket.root().to_owned();
+    let parts = AtomicUsize::new(0);
     bucket.fail(move |request| {
-        if request.method == "PUT" && request.path.contains("/part/") {
-            let mut find = std::process::Command::new("find");
-            find.arg(&objects).args(["-path", "*/obj/*", "-type", "f", "-delete"]).status().unwrap();
-        }
-        None
+        let is_part = request.method == "PUT" && request.path.contains("/part/");
+        let are_all_uploaded = parts.fetch_add(is_part.into(), Ordering::Relaxed) >= 2;
+        (are_all_uploaded && request.method == "HEAD" && request.path.contains("/obj/"))
+            .then_some(HttpFault::Answers(404, "NoSuchKey"))
     });
     expect(cluster, "backup create --wait", 1, &["is missing from the bucket"]).await;
     bucket.fail(|_| None);

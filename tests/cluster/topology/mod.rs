@@ -1,5 +1,6 @@
-//! Rings that change under load. This file and `load` are shared; the other submodules are tests.
+//! Rings that change under load. This file, `load` and `backdating` are shared; the other submodules are tests.
 
+mod backdating;
 mod backups;
 mod driver;
 mod founders;

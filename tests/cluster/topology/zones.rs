@@ -1,5 +1,6 @@
 //! Zones that are added and removed, and a plan that is stuck and then reversed.
 
+use super::backdating::Backdating;
 use super::load::Load;
 use super::{has_events, no_alarms, operate, prints, refused, settings, states, status_where};
 use crate::cluster::Cluster;
@@ -38,6 +39,7 @@ async fn soak_only_a_stuck_plan_for_a_new_zone_is_reversed_and_then_zones_are_ad
     cluster.start_one(4).await;
     no_alarms(&cluster).await;
 
+    let backdating = Backdating::start(&cluster).await;
     operate(&cluster, "ring apply --add 5 --yes --wait").await;
     zones_are(&load, &["a", "b", "c", "d"]).await;
     refused(&cluster, "ring plan --remove-zone local/e", "no zone of this name holds data").await;
@@ -45,6 +47,7 @@ async fn soak_only_a_stuck_plan_for_a_new_zone_is_reversed_and_then_zones_are_ad
     states(&cluster, "1 serving, 2 serving, 5 serving").await;
     zones_are(&load, &["a", "b", "d"]).await;
     [3, 4].into_iter().for_each(|retired| cluster.kill(retired));
+    backdating.check(&cluster).await;
     let events = [
         ["started: add node 5", "an anonymous client"],
         ["moves its vnodes back", "trefoil ring abort"],

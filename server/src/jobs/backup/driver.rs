@@ -396,7 +396,7 @@ impl Job {
             }
         }
         if let Some(key) = self.first_missing(files).await? {
-            // Nodes upload files only while they make their part, so waiting cannot help.
+            // A node does not look at the files of a finished part again, so waiting would not help.
             return Ok(Step::Fails(format!(
                 "object {key} is missing from the bucket; the next backup uploads it again"
             )));
