@@ -228,7 +228,8 @@ async fn soak_only_a_move_without_a_backup_stops_the_recovery_point_until_the_ne
 
     bucket.fail(|_| None);
     recovery_point_advances(&cluster, 1).await;
-    for (name, at) in [("before", before), ("after", after)] {
+    let later = history.live("after the next backup").await;
+    for (name, at) in [("before", before), ("later", later)] {
         assert_eq!(restored(&cluster, name, &format!("--at {at}")).await, history.points[&at].1, "{name}");
     }
 }
