@@ -442,12 +442,13 @@ fn every_decoder_has_a_target() {
 }
 
 /// Sources that only call decoders of others, or are the reader itself that all of them use.
-const ELSEWHERE: [&str; 8] = [
+const ELSEWHERE: [&str; 9] = [
     "src/codec/varint.rs",
     "src/coordinator/assemble.rs",
     "proto/src/codec.rs",
     "proto/src/convert/answer.rs",
     "src/requests/counters.rs",
+    "server/src/api/cql/input.rs",
     "server/src/coordinate/grpc/outcome.rs",
     "server/src/coordinate/peer_wire.rs",
     "server/s3/src/repository/mod.rs",
