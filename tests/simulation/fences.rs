@@ -19,8 +19,8 @@ type WriteId = (usize, usize, u64, u64);
 
 #[derive(Default)]
 pub struct Fences {
-    /// The vnode and the highest placement version of each unanswered write.
-    writes: BTreeMap<WriteId, (Vnode, u32)>,
+    /// The vnodes and placement versions of each operation's writes. The repair of a scan has several.
+    writes: BTreeMap<WriteId, Vec<(Vnode, u32)>>,
     /// How often each node has copied a slice.
     copies: BTreeMap<(NodeId, Slice), u64>,
     /// That count when a shard, given by its node and incarnation, was first used.
@@ -37,16 +37,14 @@ impl Sim {
     /// A write arrives at `node`. The upper half of `version` counts suspensions.
     pub fn on_write_arrived(&mut self, node: usize, (peer, to): (usize, Return), version: u64, record: &CheckedRecord) {
         let vnode = record.slice(self.shape.schema.bits).1;
-        let (_, placement) = self.fences.writes.entry((node, peer, to.run, to.id)).or_insert((vnode, 0));
-        *placement = (version as u32).max(*placement);
+        self.fences.writes.entry((node, peer, to.run, to.id)).or_default().push((vnode, version as u32));
     }
 
     /// `node`, which serves `state`, acknowledges a request.
     pub fn check_acknowledgement(&mut self, node: usize, state: &ClusterState, (peer, to): (usize, Return)) {
-        let Some((vnode, sent)) = self.fences.writes.remove(&(node, peer, to.run, to.id)) else { return };
-        let present = state.ring().placement(vnode);
-        if present > u64::from(sent) {
-            self.fail(format!("n{node} acknowledges a write to {vnode:?} of placement {sent} under {present}"));
+        let Some(writes) = self.fences.writes.get(&(node, peer, to.run, to.id)) else { return };
+        if writes.iter().all(|(vnode, sent)| state.ring().placement(*vnode) > u64::from(*sent)) {
+            self.fail(format!("n{node} acknowledges one of {writes:?} under a later placement version"));
         }
     }
 
