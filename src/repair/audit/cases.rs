@@ -129,3 +129,26 @@ impl Case {
         (self.versions, self.has_failed) = (Some(VecDeque::new()), true);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::naive::partition_key;
+    use crate::repair::audit::items::{Place, Position};
+
+    /// Whether old data that `holders` have is attested, in a move from nodes 1 to 3 to nodes 1 to 6.
+    fn is_attested(holders: &[u32]) -> bool {
+        let version = Version { hash: Hash(1), live: Hash(1), newest: (1, None) };
+        let found: Vec<_> = (1..=6).map(|node| (NodeId(node), holders.contains(&node).then_some(version))).collect();
+        let mut case =
+            Case::new(Item { unit: 0, position: Position { partition: partition_key(1), place: Place::Static } });
+        case.on_inspected(&found, &[1, 2, 3].map(NodeId));
+        case.next_offers(&[1, 2, 3, 4, 5, 6].map(NodeId), |_| 0).is_some_and(|(is_attested, _)| is_attested)
+    }
+
+    #[test]
+    fn new_holders_do_not_attest_the_rows_that_they_have_copied() {
+        assert!(!is_attested(&[1, 4, 5, 6]));
+        assert!(is_attested(&[1, 2]));
+    }
+}
