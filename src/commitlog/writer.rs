@@ -166,6 +166,12 @@ impl CommitLog {
         self.write(records, ends).inspect_err(|_| ends.truncate(before))
     }
 
+    /// Seals the segment if a write to it has failed, so that the rejected records are never read back.
+    pub(crate) fn void_refused(&mut self) -> Result<()> {
+        self.check_alive()?;
+        if self.active.next == Next::Seal { self.seal() } else { Ok(()) }
+    }
+
     /// Why the log takes no more writes, if it does not.
     pub fn failure(&self) -> Option<&str> {
         self.failure.as_deref()

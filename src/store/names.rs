@@ -64,6 +64,8 @@ struct Unsettled {
     lowest: Stamp,
     /// Where the last of them ends; `None` while they are not logged yet.
     end: Option<Position>,
+    /// Whether the log has refused them, and no later group has been logged.
+    is_refused: bool,
 }
 
 impl Names {
@@ -92,13 +94,32 @@ impl Names {
     /// Records were logged, up to `end`.
     pub(super) fn on_appended(&mut self, end: Position) {
         self.appended = end.max(self.appended);
-        self.unsettled.iter_mut().rev().take_while(|group| group.end.is_none()).for_each(|group| group.end = Some(end));
+        self.unsettled
+            .iter_mut()
+            .rev()
+            .take_while(|group| group.end.is_none())
+            .for_each(|group| (group.end, group.is_refused) = (Some(end), false));
+    }
+
+    /// The log has refused the group that was begun last.
+    pub(super) fn on_refused(&mut self) {
+        self.unsettled
+            .iter_mut()
+            .rev()
+            .take_while(|group| group.end.is_none())
+            .for_each(|group| group.is_refused = true);
+    }
+
+    /// The refused groups can no longer be replayed.
+    pub(super) fn forget_refused(&mut self) {
+        self.unsettled.retain(|group| !group.is_refused);
     }
 
     /// Records stamped from `lowest` on are about to be logged; answers what is promised. A group that the log refused
-    /// counts on, as it may be read back when the log is opened again, until another one was logged behind it.
+    /// counts on, as it may be read back when the log is opened again, until a later one is logged or
+    /// [`Names::forget_refused`] is called.
     pub(super) fn begin(&mut self, lowest: Stamp) -> Stamp {
-        self.unsettled.push_back(Unsettled { lowest, end: None });
+        self.unsettled.push_back(Unsettled { lowest, end: None, is_refused: false });
         self.closed_through
     }
 

@@ -19,8 +19,17 @@ impl Store {
             return Err(Error::Busy { held_bytes, budget_bytes });
         }
         let mut log = self.log.lock();
-        log.append(records, ends)?;
+        log.append(records, ends).inspect_err(|_| self.memory.names.lock().on_refused())?;
         ends.iter().last().into_iter().for_each(|end| self.memory.names.lock().on_appended(*end));
+        Ok(())
+    }
+
+    /// Makes sure that records which the log has refused are never replayed. Until then they hold back the closed
+    /// timestamp. The next append does the same, but an idle node may have none, so call this periodically.
+    pub fn void_refused_appends(&self) -> Result<()> {
+        let mut log = self.log.lock();
+        log.void_refused()?;
+        self.memory.names.lock().forget_refused();
         Ok(())
     }
 

@@ -23,6 +23,10 @@ impl Replication {
             Err(error) => tracing::error!(%error, "cannot save the reconciled watermarks in the manifest; retrying"),
         }
         self.known.lock().rotate(&raised);
+        if let Err(error) = self.store.void_refused_appends() {
+            // The failed write was reported already.
+            tracing::debug!(%error, "cannot seal the commit log after a failed write; retrying");
+        }
         self.release_log();
         self.keep_clocks();
         self.exchange.lock().purgeable(now)

@@ -13,6 +13,7 @@ use crate::model::{KeyspaceId, Mutation, MutationName, NodeId, Stamp, Vnode};
 use crate::received::told::{Floors, Reconciled};
 use crate::received::{ReceivedSet, ReceivedSets, Slice};
 use crate::store::{Store, StoreOptions};
+use crate::vfs::faulty::{Fault, FaultyVfs, Operation};
 use crate::vfs::memory::MemoryVfs;
 
 /// A node that keeps so much of its log for others.
@@ -246,6 +247,27 @@ fn a_refused_group_holds_the_promise_until_the_next_one_is_settled() {
     assert_eq!(node.store.close_through(Stamp(9)), Stamp(4));
     node.write(&rows(1, [(0, value("v", 1))]));
     assert_eq!(node.store.close_through(Stamp(9)), Stamp(9));
+}
+
+#[test]
+fn an_idle_node_closes_past_a_refused_group_once_that_is_void() {
+    let faulty = FaultyVfs::new(Arc::new(MemoryVfs::new()));
+    let mut node = Node::on(Arc::new(faulty.clone()));
+    node.write(&rows(1, [(0, value("v", 1))]));
+    let refused = node.record(&rows(2, [(0, value("v", 1))]));
+    node.store.begin_append(Stamp(5));
+    faulty.fail(Operation::Write, 1, Fault::ShortWrite);
+    node.store.append(&[refused], &mut Vec::new()).unwrap_err();
+    faulty.fail(Operation::Write, 1, Fault::Full);
+    node.store.void_refused_appends().unwrap_err();
+    assert_eq!(node.store.close_through(Stamp(9)), Stamp(4));
+    // A group that has not reached the log yet still counts.
+    node.store.begin_append(Stamp(8));
+    node.store.void_refused_appends().unwrap();
+    assert_eq!(node.store.close_through(Stamp(9)), Stamp(7));
+    node.write(&rows(1, [(1, value("v", 1))]));
+    assert_eq!(node.store.close_through(Stamp(9)), Stamp(9));
+    assert_eq!(node.restart().scan(TABLE), "p1 0 1");
 }
 
 #[test]
