@@ -66,6 +66,8 @@ struct Unsettled {
     end: Option<Position>,
     /// Whether the log has refused them, and no later group has been logged.
     is_refused: bool,
+    /// Whether a vnode was withdrawn after they were admitted.
+    precedes_withdrawal: bool,
 }
 
 impl Names {
@@ -119,7 +121,7 @@ impl Names {
     /// counts on, as it may be read back when the log is opened again, until a later one is logged or
     /// [`Names::forget_refused`] is called.
     pub(super) fn begin(&mut self, lowest: Stamp) -> Stamp {
-        self.unsettled.push_back(Unsettled { lowest, end: None, is_refused: false });
+        self.unsettled.push_back(Unsettled { lowest, end: None, is_refused: false, precedes_withdrawal: false });
         self.closed_through
     }
 
@@ -207,6 +209,7 @@ impl Names {
         for slice in slices {
             if self.withdrawn.insert(slice) {
                 *self.withdrawals.entry(slice).or_default() += 1;
+                self.unsettled.iter_mut().for_each(|group| group.precedes_withdrawal = true);
             }
             self.sets.remove(&slice);
             self.fresh.remove(slice);
@@ -215,6 +218,11 @@ impl Names {
             self.unsaved.remove(&slice);
             self.grown.remove(&slice);
         }
+    }
+
+    /// Whether a record that was admitted before a withdrawal may still be inserted.
+    pub(super) fn awaits_earlier_records(&self) -> bool {
+        self.unsettled.iter().any(|group| group.precedes_withdrawal && group.end.is_none_or(|end| end > self.inserted))
     }
 
     /// Replaces the foreign vnodes, and forgets their IDs.

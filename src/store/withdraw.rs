@@ -40,7 +40,8 @@ use crate::{Error, Result};
 pub enum Cleared {
     /// They are.
     Whole,
-    /// A file that holds some is being compacted or was quarantined just now, or a table is being loaded: ask again later.
+    /// A file that holds some is being compacted or was just quarantined, a table is being loaded, or earlier writes are
+    /// still being logged: retry later.
     NotYet,
 }
 
@@ -93,6 +94,10 @@ impl Store {
         let placement_of = |vnode: &Vnode| withdrawn.get(&(keyspace, *vnode)).copied();
         let vnodes: BTreeSet<Vnode> = vnodes.iter().filter(|vnode| placement_of(vnode).is_some()).copied().collect();
         let Some(placement) = vnodes.iter().filter_map(placement_of).max() else { return Ok(Cleared::Whole) };
+        // Inserted later, such a record would be in the rebuilt vnode without its ID, and perhaps on no other replica.
+        if self.memory.names.lock().awaits_earlier_records() {
+            return Ok(Cleared::NotYet);
+        }
         // A new holder's leftovers are from an earlier ownership or an interrupted copy, and not worth a snapshot.
         let lost: BTreeSet<Vnode> =
             vnodes.iter().filter(|vnode| !self.is_acquiring((keyspace, **vnode))).copied().collect();

@@ -184,9 +184,9 @@ impl Receiver {
         let (ready, Task { quarantined, now_us, .. }) = (self.queue.keys().copied().collect(), &self.task);
         match local.store.clear_withdrawn(keyspace, &ready, quarantined, *now_us, &Unpaced) {
             Ok(Cleared::Whole) => {}
-            Ok(Cleared::NotYet) => {
-                self.give_up("SSTables of these vnodes are being compacted or were just quarantined")
-            }
+            Ok(Cleared::NotYet) => self.give_up(
+                "SSTables of these vnodes are being compacted or were just quarantined, or the commit log is busy",
+            ),
             Err(error) => self.give_up(&format!("cannot snapshot and remove the remaining local data: {error}")),
         }
         (Phase::NextBatch, None)

@@ -238,3 +238,17 @@ fn a_withdrawal_survives_the_loss_of_power_at_every_call() {
         at += 1;
     }
 }
+
+#[test]
+fn a_vnode_is_not_cleared_before_the_records_that_it_has_admitted_are_inserted() {
+    let mut node = node();
+    node.store.begin_append(Stamp(9));
+    withdraw(&node);
+    assert_eq!(clear(&node, &[], &Unpaced).unwrap(), Cleared::NotYet);
+    let (record, end) = node.append(&rows(apart().0, [(3, value("late", 3))]));
+    assert_eq!(clear(&node, &[], &Unpaced).unwrap(), Cleared::NotYet);
+    node.store.insert(&record, end).unwrap();
+    // Records that are admitted later are no obstacle.
+    node.store.begin_append(Stamp(10));
+    assert_eq!(clear(&node, &[], &Unpaced).unwrap(), Cleared::Whole);
+}
