@@ -15,6 +15,7 @@ use trefoil::coordinator::FailureReason;
 use trefoil::liveness::{Heartbeat, LinkId, Liveness};
 use trefoil::metadata::ClusterState;
 use trefoil::model::{Identity, Instant, NodeId, Stamp, VnodeBits};
+use trefoil::received::Slice;
 use trefoil::received::exchange::Exchange;
 use trefoil::received::lagged::LaggedWatermarks;
 use trefoil::repair::FetchOutcome;
@@ -63,6 +64,8 @@ pub struct Node {
     pub deaf_until_us: u64,
     /// A file that is damaged, and when that is found out at the latest.
     pub damaged: Option<(Uuid, u64)>,
+    /// The slices that awaited a copy when its commit failed, with their placement versions. It may be on the disk.
+    pub unsure_copies: Vec<(Slice, u64)>,
     /// What its disk was some time ago.
     pub image: Option<Image>,
     /// Whether it is to be started again by whoever stops it.
@@ -114,6 +117,7 @@ impl Node {
             heard: BTreeMap::new(),
             deaf_until_us: 0,
             damaged: None,
+            unsure_copies: Vec::new(),
             image: None,
             is_away: false,
             is_retired: false,

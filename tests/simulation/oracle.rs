@@ -126,12 +126,17 @@ impl Sim {
         }
     }
 
-    /// A node has started: what it says it has of what no sync had covered must be in its log, whatever it lost.
+    /// A node has started.
     pub fn came_back(&mut self, node: usize, store: &Store) {
         let node = node_id(node);
         if self.oracle.set_back.remove(&node) {
             self.holds_no_more_than(node, store);
         }
+    }
+
+    /// A node has opened its store. The unsynced mutations that it claims must be in its log, whatever it has lost.
+    pub fn check_reopened_log(&mut self, node: usize, store: &Store) {
+        let node = node_id(node);
         let Some(unsynced) = self.oracle.unsynced.remove(&node) else { return };
         let told = store.received();
         for (slice, names) in unsynced {

@@ -97,9 +97,15 @@ impl Node {
             self.state = Arc::new(sim.metadata.latest().clone());
         }
         match self.open_store(sim) {
-            Ok(starting) => self.starting = Some(starting),
+            Ok(starting) => {
+                self.find_unsure_copies(sim, &starting.store);
+                sim.check_reopened_log(self.at, &starting.store);
+                self.starting = Some(starting);
+            }
             Err(error) => self.on_failed_start(sim, &error),
         }
+        // Even a failed start may have flushed the log and released it.
+        sim.synced(self.at);
         self.starting.is_some()
     }
 

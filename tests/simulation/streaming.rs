@@ -7,11 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use trefoil::model::{Durability, Instant, Stamp};
 use trefoil::received::Slice;
+use trefoil::received::told::Told;
 use trefoil::repair::Demand;
 use trefoil::repair::stream::{
     Action, Call, Copied, Limits, Local, Receiver, Request, Sessions, Standing, Task, answer,
 };
-use trefoil::store::Adoption;
+use trefoil::store::{Adoption, Store};
 use uuid::Uuid;
 
 use super::event::{Message, Timer};
@@ -74,7 +75,12 @@ impl Node {
                 }
                 Action::Commit(copied) => match self.commit_copy(sim, *copied) {
                     Ok(()) => {}
-                    Err(error) => return sim.note(|| format!("n{} cannot commit a copy: {error}", self.at)),
+                    Err(error) => {
+                        let withdrawn = self.running().store.withdrawn();
+                        self.unsure_copies =
+                            withdrawn.keys().map(|it| (*it, self.state.ring().placement(it.1))).collect();
+                        return sim.note(|| format!("n{} cannot commit a copy: {error}", self.at));
+                    }
                 },
                 Action::Failed(setbacks) => sim.note(|| format!("n{} cannot copy {setbacks:?}", self.at)),
                 Action::Done => return,
@@ -177,6 +183,7 @@ impl Node {
         for Adoption { slice, told, purged } in copied.commit(&self.running().store)? {
             self.running().exchange.rebuilt(slice, told.clone(), purged, Instant(sim.now_us));
             self.running().watermarks.include_purged(slice, purged);
+            self.unsure_copies.retain(|(unsure, _)| *unsure != slice);
             sim.count(what);
             sim.note(|| format!("n{} has copied {slice:?} with {told:?}, purged {purged:?}", self.at));
             sim.rebuilt(self.at, slice, self.state.ring().placement(slice.1), &told);
@@ -186,6 +193,16 @@ impl Node {
             }
         }
         Ok(())
+    }
+
+    /// Counts the copies that a reopened store has, although their commit had failed.
+    pub fn find_unsure_copies(&mut self, sim: &mut Sim, store: &Store) {
+        for (slice, placement) in std::mem::take(&mut self.unsure_copies) {
+            if !store.withdrawn().contains_key(&slice) && !store.marks().is_foreign(slice) {
+                let floors = store.saved_reconciled().remove(&slice).unwrap_or_default().floors;
+                sim.rebuilt(self.at, slice, placement, &Told::new(store.received_of(slice), floors));
+            }
+        }
     }
 
     /// A copy has the effect of every write whose ID it has adopted, and no value that one of them has superseded.
