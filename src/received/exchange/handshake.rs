@@ -104,6 +104,9 @@ impl Exchange {
             self.on_report(from, report, now);
         }
         let lost = self.lost(from, remembered.as_ref(), clock, ceiling);
+        for slice in &lost {
+            self.slices.entry(*slice).or_default().is_lost_at_start = true;
+        }
         let told_under = |slice: &Slice| {
             let state = self.slices.get(slice);
             let own = state.map_or(0, |state| state.placement);
@@ -200,4 +203,23 @@ impl Exchange {
 fn listed<'a>(report: &'a Report, slice: &Slice) -> Option<&'a SliceReport> {
     let at = report.slices.binary_search_by_key(slice, |(slice, _)| *slice).ok()?;
     Some(&report.slices[at].1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::{KeyspaceId, Vnode};
+
+    /// The lost mutations may be on a new holder that the older disk does not know of, and on no other.
+    #[test]
+    fn an_older_disk_that_equals_a_peer_raises_no_watermark() {
+        let (slice, nodes, now) = ((KeyspaceId(1), Vnode(0)), [NodeId(1), NodeId(2)], Instant(0));
+        let [mut own, mut peer] = nodes.map(|node| Exchange::new(node, 1, Stamp(100), 0));
+        own.place(slice, 1, &nodes, now);
+        peer.place(slice, 1, &nodes, now);
+        let greeted = peer.answer_greeting(nodes[0], Stamp(90), None);
+        assert_eq!(own.take_greeting(nodes[1], greeted, Stamp(50), now), [(slice, 1)].into());
+        own.withdraw(slice, now);
+        assert_eq!(own.reconciled(slice), Stamp(0));
+    }
 }

@@ -485,10 +485,7 @@ impl Exchange {
     pub fn withdraw(&mut self, slice: Slice, now: Instant) {
         self.aging.iter_mut().for_each(|(_, batch)| batch.retain(|(aging, _)| *aging != slice));
         self.pinned.remove(&slice);
-        self.change(slice, now, |state| {
-            state.own = Told::default();
-            state.stand(Standing::Rebuilt);
-        });
+        self.change(slice, now, SliceState::withdraw);
     }
 
     /// The slice is whole again: it has what its sources had told, and takes nothing that is older than what any of them may

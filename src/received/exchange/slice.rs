@@ -43,6 +43,8 @@ pub(super) struct SliceState {
     pub(super) pins: u32,
     /// Names without which nothing is answered: those that the peers held that were greeted at the start.
     pub(super) wanted: ReceivedSet,
+    /// Set from the handshake that finds a loss until the withdrawal.
+    pub(super) is_lost_at_start: bool,
     heard: Vec<(NodeId, SliceReport)>,
     /// Everything stamped so or before is in all replicas; more, while all sets are equal.
     through: Stamp,
@@ -125,6 +127,15 @@ impl SliceState {
         // Writes that were refused during a rebuild are not on their way, so they are as old as the rebuild.
         self.missing = self.missing.take().map(|(_, since)| (self.all_holes(), since));
         self.phase = Phase::Unheard;
+    }
+
+    /// Gives up the own set. If the handshake has found it incomplete, so is every conclusion drawn from it since the start.
+    pub(super) fn withdraw(&mut self) {
+        if std::mem::take(&mut self.is_lost_at_start) {
+            self.through = self.saved.through;
+        }
+        self.own = Told::default();
+        self.stand(Standing::Rebuilt);
     }
 
     /// Another replica told this.

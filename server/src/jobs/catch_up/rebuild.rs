@@ -231,7 +231,10 @@ async fn clear(
     let clear = move || store.clear_withdrawn(keyspace, &vnodes, &quarantined, now_us, &Unpaced);
     match off_runtime(clear).await.ok_or("the task was aborted")? {
         Ok(Cleared::Whole) => Ok(()),
-        Ok(Cleared::NotYet) => Err("SSTables of these vnodes are being compacted or were just quarantined".to_owned()),
+        Ok(Cleared::NotYet) => {
+            Err("SSTables of these vnodes are being compacted or were just quarantined, or the commit log is busy"
+                .to_owned())
+        }
         Err(error) => Err(format!("cannot snapshot and remove the remaining local data: {error}")),
     }
 }
