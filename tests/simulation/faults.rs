@@ -216,6 +216,7 @@ impl Cluster {
         self.lose_power(node);
         let target = &mut self.nodes[node];
         (target.state, target.heard, target.damaged) = (state, heard, None);
+        target.unsure_copies.clear();
         // Of its clock others know what it promised, not each stamp.
         target.last_given = Stamp(0);
         target.disk = FaultyVfs::new(Arc::new(memory.clone()));

@@ -247,6 +247,7 @@ impl Node {
     fn compact(&mut self, sim: &mut Sim) {
         let now_s = self.wall_us(sim) / 1_000_000;
         let store = &self.running().store;
+        let flushes = store.status().flushes;
         let compacted = match sim.random.one_in(4) {
             true => {
                 let table = sim.random.below(sim.shape.schema.tables.len() as u64) as usize;
@@ -254,6 +255,10 @@ impl Node {
             }
             false => store.compact_next(now_s, &Unpaced).map(|_| ()),
         };
+        // Dropping moved vnodes begins with a flush.
+        if store.status().flushes > flushes {
+            sim.synced(self.at);
+        }
         self.on_background(sim, "compaction", compacted);
     }
 
