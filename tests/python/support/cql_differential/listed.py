@@ -4,11 +4,14 @@ import re
 
 from .compare import masked
 
+BAD_VALUE = r"invalid (null|unset) value in the restriction|Key may not be empty|the value bound to"
+
 # Patterns of statements that Cassandra accepts, and of Trefoil's errors.
 REFUSED_BY_TREFOIL = [
     (r"^SELECT .*\[(\S+), \1\].* FROM ", r"collections cannot contain null|has type counter, but \[selection\]"),
     (r"^SELECT .*\(\S+, \S+\).* FROM ", r"counters cannot be nested"),
     (r'^SELECT .*(?i:c\d"? [<>]=? (null|\?)|[sv]\d"? IN )', r"invalid null value in the restriction"),
+    (r" IN \(\)", BAD_VALUE),
     (r"", r"of type tuple<.*: it is a constant"),
 ]
 
@@ -29,9 +32,7 @@ def error(text, _request, expected, found):
             return True
     else:
         rules, message = REFUSED_BY_TREFOIL, found["message"]
-        if expected.get("rows") == [] and re.search(
-            "invalid null value in the restriction|Key may not be empty", message
-        ):
+        if expected.get("rows") == [] and re.search(BAD_VALUE, message):
             return True
     return any(re.search(statement, text) and re.search(refusal, message) for statement, refusal in rules)
 
@@ -41,12 +42,13 @@ def key_indexes(text, _request, expected, _found):
 
 
 def columns(_text, _request, expected, found):
-    """A name with a literal of a user-defined type has its fields in any order."""
+    """A literal's fields are in any order, and a descending column is not recognized as having the type of its CAST."""
 
-    def unordered(answer):
-        return [(sorted(name) if "{f" in name else name, of) for name, of in answer.get("columns", [])]
+    def normalized(answer):
+        names = ((re.sub(r'(?i)^cast\("?(c\d)"? as \w+\)$', r"\1", name), of) for name, of in answer.get("columns", []))
+        return [(sorted(name) if "{f" in name else name, of) for name, of in names]
 
-    return unordered(expected) == unordered(found) and masked(expected) == masked(found)
+    return normalized(expected) == normalized(found) and masked(expected) == masked(found)
 
 
 def rows(text, request, expected, found):
