@@ -56,6 +56,9 @@ def rows(text, request, expected, found):
         # Cassandra returns these rows in a wrong order, so a limit keeps the wrong ones.
         theirs, ours = sorted(expected["rows"]), sorted(found["rows"])
         return len(theirs) == len(ours) if re.search("(?<!PARTITION) LIMIT", text) else theirs == ours
+    # With two slices of one map, it can return empty values.
+    if re.search(r"(\S+)\[[^]]*\.\..*, \1\[[^]]*\.\..* FROM ", text):
+        return len(expected["rows"]) == len(found["rows"])
     # On a static column, its CONTAINS also matches deleted elements, and a filter over small pages loses rows.
     if re.search(r'\b[sS]\d"? CONTAINS ', text):
         return True
