@@ -498,6 +498,7 @@ impl Node {
             sim.synced(self.at);
             sim.note(|| format!("n{} has filled {slice:?}: {adopted:?}", self.at));
             if adopted.is_ok() {
+                sim.oracle.adopted.insert((self.id(), slice), self.running().store.received_of(slice));
                 self.on_filled(sim);
             }
             return;

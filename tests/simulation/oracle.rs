@@ -45,6 +45,8 @@ pub struct Oracle {
     applied: BTreeMap<(Slice, MutationName), BTreeSet<NodeId>>,
     /// By node: what was inserted since its log was synced last.
     unsynced: BTreeMap<NodeId, ReceivedSets>,
+    /// By node: the IDs that its latest fill has adopted. They are durable without their records.
+    pub adopted: BTreeMap<(NodeId, Slice), ReceivedSet>,
     /// Up to where a claim was found to be true.
     claimed: BTreeMap<Slice, Stamp>,
     /// Who has lost something of a slice and has not got it again: nothing that it told counts.
@@ -99,7 +101,8 @@ impl Sim {
         let node = node_id(node);
         self.oracle.applied.entry((slice, name)).or_default().insert(node);
         // What it has told is durable by other means: it came without its name when the slice was rebuilt.
-        if durability == Synced::NotYet && !self.oracle.held(node, slice, name) {
+        let is_adopted = self.oracle.adopted.get(&(node, slice)).is_some_and(|set| set.contains(name));
+        if durability == Synced::NotYet && !is_adopted && !self.oracle.held(node, slice, name) {
             self.oracle.unsynced.entry(node).or_default().entry(slice).or_default().add(name);
         }
     }
