@@ -309,7 +309,9 @@ fn fixed_width(ty: &Type) -> Option<usize> {
         Type::Int | Type::Float => Some(4),
         Type::BigInt | Type::Double | Type::Timestamp => Some(8),
         Type::Uuid | Type::TimeUuid => Some(16),
-        Type::Vector { element, dimension } => fixed_width(element).map(|width| width * usize::from(*dimension)),
+        Type::Vector { element, dimension } => {
+            fixed_width(element).map(|width| width.saturating_mul(usize::from(*dimension)))
+        }
         _ => None,
     }
 }

@@ -174,3 +174,10 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn a_short_value_of_a_vector_wider_than_memory_is_refused() {
+    let ty = (0..6).fold(Type::Int, |element, _| Type::Vector { element: element.into(), dimension: 8_192 });
+    let error = trefoil::model::value::validate(&ty, &[0; 4]).unwrap_err();
+    assert!(error.to_string().contains("truncated"), "{error}");
+}
