@@ -10,8 +10,9 @@ import time
 import urllib.parse
 import urllib.request
 
-from support.cql_cluster import DIRECT, HOST, PATIENCE_S, dev, free_ports, must
+from support.cql_cluster import DIRECT, HOST, PATIENCE_S, dev, must
 from support.manual import TARGET, until
+from support.ports import free_ports
 
 JAEGER = TARGET / "ci/jaeger"
 SCHEMA_MODULE = "github.com/jaegertracing/jaeger@v1.42.0"

@@ -17,6 +17,7 @@ from cassandra.cluster import Cluster, NoHostAvailable
 from support import cql_frames as cql
 from support.cql_frames import Connection, frame, parameters, sized
 from support.manual import BINARIES, until
+from support.ports import free_ports
 
 PASSWORD = "correct horse stäple"
 SCHEMA = (
@@ -26,16 +27,6 @@ SCHEMA = (
 # For a node of `dev` that runs without its parent, and so without its bucket.
 NODE_ALONE = {"AWS_EC2_METADATA_DISABLED": "true", "AWS_ACCESS_KEY_ID": "none", "AWS_SECRET_ACCESS_KEY": "none"}
 INSERT = "INSERT INTO app.kv (k, c, v) VALUES (?, ?, ?)"
-
-
-def free_ports():
-    """The first of ten ports, below the ephemeral range."""
-    for first in random.sample(range(20_000, 30_000, 10), 100):
-        with contextlib.suppress(OSError), contextlib.ExitStack() as stack:
-            for port in range(first, first + 10):
-                stack.enter_context(socket.socket()).bind(("127.0.0.1", port))
-            return first
-    raise AssertionError("no free ports")
 
 
 def dev_command(directory, port, *options):
@@ -244,7 +235,7 @@ def check_access(directory, address):
 def main():
     logging.getLogger("cassandra").setLevel(logging.ERROR)
     with tempfile.TemporaryDirectory() as directory:
-        plain, secure, port = Path(directory, "plain"), Path(directory, "secure"), free_ports()
+        plain, secure, port = Path(directory, "plain"), Path(directory, "secure"), free_ports(10)
         address = ("127.0.0.1", port + 3)
         with dev(plain, port) as said:
             assert f"CQL: 127.0.0.1:{port + 3}\n" in said, said

@@ -10,8 +10,6 @@ import contextlib
 import json
 import os
 import pathlib
-import random
-import socket
 import subprocess
 import sys
 import tempfile
@@ -19,6 +17,7 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 
 import duckdb
+from support.ports import free_ports
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 BINARIES = pathlib.Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")) / "debug"
@@ -73,16 +72,6 @@ class Cluster:
         )
         assert done.returncode == code, f"trefoil {line}: exit code {done.returncode}: {done.stderr}"
         return done.stdout + done.stderr
-
-
-def free_ports(count: int) -> int:
-    """The first of `count` free consecutive ports, below the ephemeral range."""
-    for first in random.sample(range(20_000, 30_000, count), 100):
-        with contextlib.suppress(OSError), contextlib.ExitStack() as stack:
-            for port in range(first, first + count):
-                stack.enter_context(socket.socket()).bind(("127.0.0.1", port))
-            return first
-    raise SystemExit("no free ports")
 
 
 @contextlib.contextmanager

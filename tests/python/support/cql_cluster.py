@@ -4,7 +4,6 @@ import contextlib
 import os
 import re
 import signal
-import socket
 import subprocess
 import sys
 import tempfile
@@ -15,22 +14,13 @@ from cassandra import ConsistencyLevel, Unavailable
 from cassandra.cluster import EXEC_PROFILE_DEFAULT, Cluster, ExecutionProfile, NoHostAvailable
 from cassandra.policies import DCAwareRoundRobinPolicy, TokenAwarePolicy
 from support.manual import BINARIES, until
+from support.ports import free_ports
 
 HOST = "127.0.0.1"
 PATIENCE_S = 60
 # A stalled test machine must not look like a failed request.
 VARIABLES = {"AWS_EC2_METADATA_DISABLED": "true", "TREFOIL_LIMITS_TIMEOUT_DEFAULT_MS": str(PATIENCE_S * 1000)}
 DIRECT = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-
-
-def free_ports(count):
-    """The first of `count` consecutive free ports, below those that the system assigns."""
-    for first in range(25_000, 26_000 - count, 50):
-        with contextlib.suppress(OSError), contextlib.ExitStack() as stack:
-            for port in range(first, first + count):
-                stack.enter_context(socket.socket()).bind((HOST, port))
-            return first
-    raise AssertionError("no free ports")
 
 
 def must(command, **options):

@@ -3,11 +3,11 @@
 import contextlib
 import os
 import pathlib
-import random
-import socket
 import subprocess
 import tempfile
 import time
+
+from support.ports import free_ports
 
 from .wire import ALREADY_EXISTS, READ_FAILURE, SYNTAX_ERROR, Connection
 
@@ -95,16 +95,6 @@ def cassandra():
         subprocess.run([tools, "wait", directory], check=True)
         yield server
         server.process.kill()  # An orderly stop would flush every table.
-
-
-def free_ports(count):
-    """The first of `count` consecutive ports that are free on all addresses, below the ephemeral range."""
-    for first in random.sample(range(20_000, 30_000, count), 100):
-        with contextlib.suppress(OSError), contextlib.ExitStack() as stack:
-            for port in range(first, first + count):
-                stack.enter_context(socket.socket()).bind(("127.0.0.1", port))
-            return first
-    raise SystemExit("no free ports")
 
 
 @contextlib.contextmanager
