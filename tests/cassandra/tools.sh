@@ -1,8 +1,11 @@
 #!/usr/bin/env bash
-# Real Cassandra, cqlsh and DSBulk for the soaks `cassandra` and `cql-differential`. All traffic is on loopback.
+# Real Cassandra, cqlsh and DSBulk for the soaks `cassandra` and `cql-differential`, and for the benchmark. All traffic
+# is on loopback.
 #
 #   tools.sh install                         download them into $CASSANDRA_TOOLS (default: target/cassandra)
 #   tools.sh serve DIR                       run one node in the foreground, with its files in DIR
+#   tools.sh serve-tuned DIR N PORT SYNC MIB the same for node N of a benchmark: on 127.0.1.N with CQL on PORT and peers
+#                                            on PORT+1, commitlog_sync SYNC (periodic or batch), and MIB of heap
 #   tools.sh wait DIR                        wait until that node accepts clients
 #   tools.sh cqlsh ARGUMENT...               run cqlsh against it
 #   tools.sh TOOL-unload KEYSPACE TABLE FILE write a table to a file; TOOL is cqlsh or dsbulk
@@ -30,9 +33,7 @@ install() {
 }
 
 serve() {
-    local package opens=()
     cd "$1"
-    mkdir triggers
     cat >cassandra.yaml <<YAML
 listen_address: $ADDRESS
 rpc_address: $ADDRESS
@@ -44,6 +45,52 @@ prepared_statements_cache_size: 200MiB
 commitlog_sync: periodic
 commitlog_sync_period: 10s
 YAML
+    run_node "${java[@]}" -Xmx768m -Dcassandra.test.flush_local_schema_changes=false
+}
+
+# Cassandra's fastest settings: trie memtables, BTI files and unified compaction, with the G1 options that it ships.
+# The timeouts are as long as Trefoil's in the benchmark, so that a slow request counts as slow and not as failed.
+serve_tuned() {
+    local node=$2 port=$3 sync=$4 heap=$5m
+    cd "$1"
+    printf 'dc=local\nrack=r%s\n' "$node" >cassandra-rackdc.properties
+    cat >cassandra.yaml <<YAML
+listen_address: 127.0.1.$node
+rpc_address: 127.0.1.$node
+native_transport_port: $port
+storage_port: $((port + 1))
+seed_provider:
+  - {class_name: org.apache.cassandra.locator.SimpleSeedProvider, parameters: [{seeds: "$ADDRESS:$((port + 1))"}]}
+endpoint_snitch: GossipingPropertyFileSnitch
+partitioner: org.apache.cassandra.dht.Murmur3Partitioner
+num_tokens: 16
+auto_bootstrap: false
+read_request_timeout: 60s
+write_request_timeout: 60s
+native_transport_timeout: 60s
+storage_compatibility_mode: NONE
+sstable: {selected_format: bti}
+memtable: {configurations: {default: {class_name: TrieMemtable}}}
+memtable_allocation_type: offheap_objects
+default_compaction: {class_name: UnifiedCompactionStrategy, parameters: {scaling_parameters: T4}}
+commitlog_sync: $sync
+YAML
+    case $sync in
+    periodic) echo 'commitlog_sync_period: 10s' ;;
+    batch) echo 'concurrent_writes: 128' ;; # Each writer waits for the fsync, so more writers share one.
+    esac >>cassandra.yaml
+    # On few cores the request threads starve the JIT compiler, unless it has priority. Raising that needs root.
+    run_node java "-Xms$heap" "-Xmx$heap" -XX:ThreadPriorityPolicy=1 -XX:CompilerThreadPriority=-15 -Xss256k \
+        -XX:+UseG1GC -XX:+ParallelRefProcEnabled -XX:MaxTenuringThreshold=2 -XX:G1HeapRegionSize=16m \
+        -XX:+UnlockExperimentalVMOptions -XX:G1NewSizePercent=50 -XX:MaxGCPauseMillis=300 -XX:+PerfDisableSharedMem \
+        -XX:+ExitOnOutOfMemoryError -Dio.netty.tryReflectionSetAccessible=true -Djava.net.preferIPv4Stack=true \
+        -Dcassandra.ring_delay_ms=1000
+}
+
+# run_node JAVA OPTION...: runs the node that cassandra.yaml in the working directory describes.
+run_node() {
+    local package opens=()
+    mkdir triggers
     echo '<configuration><appender name="log" class="ch.qos.logback.core.ConsoleAppender">
         <encoder><pattern>%level %message%n</pattern></encoder></appender>
         <root level="INFO"><appender-ref ref="log"/></root></configuration>' >logback.xml
@@ -52,10 +99,9 @@ YAML
         opens+=("--add-opens=java.base/$package=ALL-UNNAMED")
     done
     echo $$ >pid
-    exec "${java[@]}" -Xmx768m "${opens[@]}" -javaagent:"$(echo "$tools"/server/jamm-*.jar)" \
+    exec "$@" "${opens[@]}" -javaagent:"$(echo "$tools"/server/jamm-*.jar)" \
         -classpath ".:$tools/server/*" -Dcassandra-foreground=yes -Dcassandra.storagedir=. \
-        -Dcassandra.skip_wait_for_gossip_to_settle=0 -Dcassandra.test.flush_local_schema_changes=false \
-        org.apache.cassandra.service.CassandraDaemon >log 2>&1
+        -Dcassandra.skip_wait_for_gossip_to_settle=0 org.apache.cassandra.service.CassandraDaemon >log 2>&1
 }
 
 await() {
@@ -86,6 +132,7 @@ dsbulk() {
 case ${1:-} in
 install) install ;;
 serve) serve "$2" ;;
+serve-tuned) serve_tuned "${@:2}" ;;
 wait) await "$2" ;;
 cqlsh)
     in_scratch

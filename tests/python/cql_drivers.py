@@ -1,6 +1,6 @@
 """Released drivers work unchanged, send each request to its replica, and lose no request when a node is killed.
 
-Runs the programs of tests/drivers on one cluster. The arguments choose among python, go and java; by default all run.
+Runs the programs of tests/drivers on one cluster. The arguments choose among python, rust, go and java (default: all).
 """
 
 import contextlib
@@ -9,6 +9,7 @@ import shutil
 import subprocess
 import sys
 
+from support import rust_driver
 from support.cql_cluster import HOST, dev, must, unavailable_keys
 from support.manual import ROOT, TARGET, until
 
@@ -35,7 +36,12 @@ def build_java():
     return ["java", *options, "-cp", f"{directory}/lib/*", PROGRAMS / "java/Main.java"]
 
 
-BUILDERS = {"python": lambda: [sys.executable, PROGRAMS / "main.py"], "go": build_go, "java": build_java}
+BUILDERS = {
+    "python": lambda: [sys.executable, PROGRAMS / "main.py"],
+    "rust": lambda: [rust_driver.build(), "check"],
+    "go": build_go,
+    "java": build_java,
+}
 
 
 class Program:

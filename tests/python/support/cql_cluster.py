@@ -33,12 +33,15 @@ def must(command, **options):
 class Dev:
     """A running cluster. Node N serves CQL at 127.0.0.N."""
 
-    def __init__(self, directory, port):
-        self.directory, self.port, self.cql_port = directory, port, port + 3
+    def __init__(self, directory, port, binaries):
+        self.directory, self.port, self.cql_port, self.binaries = directory, port, port + 3, binaries
         self.output = directory / "dev.out"
 
+    def pid(self, node):
+        return int(re.search(rf"^node {node}: pid (\d+),", self.output.read_text(), re.MULTILINE)[1])
+
     def kill(self, node):
-        os.kill(int(re.search(rf"^node {node}: pid (\d+),", self.output.read_text(), re.MULTILINE)[1]), signal.SIGKILL)
+        os.kill(self.pid(node), signal.SIGKILL)
 
     def until_alive(self, count, among):
         """Waits until each of the nodes `among` sees `count` nodes alive."""
@@ -50,7 +53,7 @@ class Dev:
         until(f"{count} nodes are alive", lambda: all(alive(node) == count for node in among))
 
     def trefoil(self, *arguments, **options):
-        return must([BINARIES / "trefoil", "--endpoint", f"{HOST}:{self.port}", *arguments], **options)
+        return must([self.binaries / "trefoil", "--endpoint", f"{HOST}:{self.port}", *arguments], **options)
 
     def cqlsh(self, script):
         """The output of a script, all of whose statements must succeed."""
@@ -70,12 +73,12 @@ class Dev:
 
 
 @contextlib.contextmanager
-def dev(*options, **variables):
+def dev(*options, binaries=BINARIES, **variables):
     """A cluster of up to four nodes. The ends of their logs are printed if the test fails."""
     with tempfile.TemporaryDirectory() as directory:
-        cluster = Dev(Path(directory), free_ports(40))
+        cluster = Dev(Path(directory), free_ports(40), binaries)
         ports = ["--port", str(cluster.port), "--cql-port", str(cluster.cql_port)]
-        command = [BINARIES / "trefoild", "dev", "--dir", cluster.directory / "dev", *ports, *options]
+        command = [binaries / "trefoild", "dev", "--dir", cluster.directory / "dev", *ports, *options]
         with cluster.output.open("w") as output:
             streams = {"stdin": subprocess.DEVNULL, "stdout": output, "stderr": output}
             process = subprocess.Popen(command, env={**os.environ, **VARIABLES, **variables}, **streams)

@@ -1,0 +1,69 @@
+//! The load generator. It reads one job per line of its input, and prints one line of results for each, all in JSON.
+//!
+//! Its connections last across jobs, so that the servers' CPU time during a job is that of the job's requests.
+
+mod pace;
+mod tally;
+mod workload;
+
+use std::io;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use scylla::policies::retry::FallthroughRetryPolicy;
+use scylla::statement::Consistency;
+use serde::Deserialize;
+use tokio::task::LocalSet;
+
+use crate::{Result, session};
+use pace::Pace;
+use workload::{Kind, Table, Workload};
+
+#[derive(Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum Job {
+    /// Counts the nodes that the driver is connected to.
+    CountNodes {},
+    /// Runs one statement, and waits for schema agreement.
+    Execute(String),
+    /// Writes every key once.
+    Fill { table: Table, in_flight: usize },
+    /// Times operations on random keys.
+    Measure { table: Table, kind: Kind, pace: Pace, seconds: f64 },
+}
+
+pub(crate) async fn run(host: &str, port: &str) -> Result<()> {
+    // Without retries, every failed request is counted.
+    let no_retries = Arc::new(FallthroughRetryPolicy);
+    let builder = session(host, port, |profile| profile.consistency(Consistency::Quorum).retry_policy(no_retries));
+    let session = Rc::new(builder.build().await?);
+    while let Some(line) = next_line().await? {
+        let answer = match serde_json::from_str(&line)? {
+            Job::CountNodes {} => {
+                session.refresh_metadata().await?;
+                session.get_cluster_state().get_nodes_info().iter().filter(|node| node.is_connected()).count().into()
+            }
+            Job::Execute(text) => {
+                session.query_unpaged(text, ()).await?;
+                serde_json::json!({})
+            }
+            Job::Fill { table, in_flight } => {
+                let workload = Workload::prepare(session.clone(), table, Kind::Write).await?;
+                LocalSet::new().run_until(pace::fill(workload, in_flight)).await?.into_json()
+            }
+            Job::Measure { table, kind, pace, seconds } => {
+                let workload = Workload::prepare(session.clone(), table, kind).await?;
+                let duration = Duration::try_from_secs_f64(seconds)?;
+                LocalSet::new().run_until(pace.measure(workload, duration)).await?.into_json()
+            }
+        };
+        println!("{answer}");
+    }
+    Ok(())
+}
+
+/// Reads on another thread, so that the driver can answer events and send keepalives meanwhile.
+async fn next_line() -> Result<Option<String>> {
+    Ok(tokio::task::spawn_blocking(|| io::stdin().lines().next()).await?.transpose()?)
+}

@@ -1,0 +1,77 @@
+"""Starts a cluster of either system on loopback, and reads what its processes use."""
+
+import contextlib
+import os
+import re
+import subprocess
+import tempfile
+from pathlib import Path
+
+from support.cql_cluster import HOST, dev, must
+from support.manual import ROOT
+from support.ports import free_ports
+
+CASSANDRA_TOOLS = ROOT / "tests/cassandra/tools.sh"
+
+
+def cpu_seconds(pid):
+    """The user and system time of a process."""
+    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+
+
+class Cluster:
+    table_options = ""
+
+    def __init__(self, host, port, pids):
+        self.host, self.port, self.pids = host, port, pids
+
+    def cpu_seconds(self):
+        return sum(map(cpu_seconds, self.pids))
+
+    def memory_mib(self):
+        """Of the largest node. Mapped files are left out: they are page cache, which both systems use."""
+        statuses = (Path(f"/proc/{pid}/status").read_text() for pid in self.pids)
+        return max(int(re.search(r"^RssAnon:\s+(\d+)", status, re.MULTILINE)[1]) for status in statuses) / 1024
+
+    def methods_to_compile(self):
+        return 0
+
+
+class Trefoil(Cluster):
+    def __init__(self, running, nodes, durability):
+        super().__init__(HOST, running.cql_port, [running.pid(node + 1) for node in range(nodes)])
+        self.dev, self.table_options = running, f"WITH durability = '{durability}'"
+
+
+class Cassandra(Cluster):
+    def methods_to_compile(self):
+        """Those that the JIT compilers of all nodes are working on or have queued."""
+        command = ["jcmd", "-J-XX:TieredStopAtLevel=1"]
+        queues = [must([*command, str(pid), "Compiler.queue"]) for pid in self.pids]
+        assert all("compile queue" in queue for queue in queues), f"jcmd printed no compile queue: {queues}"
+        return sum("::" in line for queue in queues for line in queue.splitlines())
+
+
+@contextlib.contextmanager
+def trefoil(durability, options):
+    with dev("--zones", str(options.nodes), binaries=options.binaries.absolute()) as running:
+        running.until_alive(options.nodes, among=range(1, options.nodes + 1))
+        yield Trefoil(running, options.nodes, durability)
+
+
+@contextlib.contextmanager
+def cassandra(durability, options):
+    port, sync, pids = free_ports(2), "batch" if durability == "commit" else "periodic", []
+    with contextlib.ExitStack() as stack:
+        for node in range(1, options.nodes + 1):
+            directory = stack.enter_context(tempfile.TemporaryDirectory())
+            arguments = map(str, [directory, node, port, sync, options.heap_mib])
+            process = stack.enter_context(subprocess.Popen([CASSANDRA_TOOLS, "serve-tuned", *arguments]))
+            stack.callback(process.kill)  # An orderly stop would flush every table.
+            must([CASSANDRA_TOOLS, "wait", directory])
+            pids.append(process.pid)
+        yield Cassandra("127.0.1.1", port, pids)
+
+
+STARTERS = {"Trefoil": trefoil, "Cassandra": cassandra}

@@ -1,0 +1,102 @@
+"""Runs one scenario on a started cluster: waits until it is idle, warms it up, and measures."""
+
+import contextlib
+import os
+import sys
+import tempfile
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+IDLE_CORES_PER_NODE = 0.1
+# The cost has stopped falling if none of the last FLAT_RUNS runs is FALL cheaper than the best before them.
+FLAT_RUNS, FALL = 3, 0.03
+FSYNC_INTERVAL_S, FSYNC_BYTES, FSYNC_BLOCKS = 0.01, 4096, 1024
+
+
+def note(text):
+    print(text, file=sys.stderr, flush=True)
+
+
+def runs(scenario, cluster, clients, options):
+    """Yields every run, those of the warm-up too. The clients alternate, so that drift affects them alike."""
+    wait_until_idle(cluster, options.warm_up_limit)
+    is_warm = {}
+    for client in clients:
+        is_warm[client] = yield from warm_up(scenario, cluster, client, options)
+    for _ in range(options.runs):
+        for client in clients:
+            yield {**run_once("measured", scenario, cluster, client, options.seconds), "warm": is_warm[client]}
+
+
+def wait_until_idle(cluster, limit_s):
+    """Lets the flushes, compactions and hints of earlier scenarios end."""
+    for _ in range(limit_s):
+        before = cluster.cpu_seconds()
+        time.sleep(1)
+        if cluster.cpu_seconds() - before <= IDLE_CORES_PER_NODE * len(cluster.pids):
+            return
+    note(f"warning: the nodes are still busy after {limit_s} s without load")
+
+
+def warm_up(scenario, cluster, client, options):
+    """Yields runs until the cost is stable and no method awaits compilation. Returns False if time runs out first."""
+    costs, deadline = [], time.monotonic() + options.warm_up_limit
+    while time.monotonic() < deadline:
+        run = run_once("warm-up", scenario, cluster, client, options.seconds)
+        queued = cluster.methods_to_compile()
+        yield {**run, "methods_to_compile": queued}
+        costs.append(run["server_cpu_us_per_op"])
+        if has_stopped_falling(costs) and queued == 0:
+            return True
+    return False
+
+
+def has_stopped_falling(costs):
+    return len(costs) > FLAT_RUNS and min(costs[-FLAT_RUNS:]) > (1 - FALL) * min(costs[:-FLAT_RUNS])
+
+
+def run_once(phase, scenario, cluster, client, seconds):
+    with bare_fsyncs() if scenario.compares_fsync else contextlib.nullcontext({}) as fsyncs:
+        before = cluster.cpu_seconds()
+        run = client.run(scenario, seconds)
+        used = cluster.cpu_seconds() - before
+    if not run["ops"]:
+        sys.exit(f"every request of '{scenario.name}' failed, the last with: {run['last_error']}")
+    cost = used * 1e6 / run["ops"]
+    failed = run["errors"] + run["shed"] + run.get("unfinished", 0)
+    note(f"{scenario.name}; {client.name}, {phase}: {run['ops_per_s']:,.0f}/s, {cost:,.0f} µs each, {failed} failed")
+    usage = {"server_cpu_us_per_op": cost, "memory_mib": cluster.memory_mib()}
+    return {"client": client.name, "phase": phase, **run, "failed": failed, **usage, **fsyncs}
+
+
+@contextlib.contextmanager
+def bare_fsyncs():
+    """Times fsyncs on the nodes' disk during the block. Its value is a dict that gets their p99 at the end."""
+    result, stop = {}, threading.Event()
+    with tempfile.TemporaryFile(buffering=0) as file, ThreadPoolExecutor(1) as thread:
+        # Like a commit log segment, the file is written before use, so that a sync changes no metadata.
+        file.write(bytes(FSYNC_BYTES * FSYNC_BLOCKS))
+        os.fsync(file.fileno())
+        timing = thread.submit(time_fsyncs, file.fileno(), stop)
+        try:
+            yield result
+        finally:
+            stop.set()
+        latencies = sorted(timing.result())
+        result["fsync_p99_us"] = latencies[len(latencies) * 99 // 100] * 1e6
+
+
+def time_fsyncs(descriptor, stop):
+    """An fsync that the previous one delays counts from its scheduled start, as the requests do."""
+    latencies, due = [], time.monotonic()
+    while not latencies or not stop.is_set():
+        begun = due
+        if (early := due - time.monotonic()) > 0:
+            time.sleep(early)
+            begun = time.monotonic()
+        os.pwrite(descriptor, os.urandom(FSYNC_BYTES), len(latencies) % FSYNC_BLOCKS * FSYNC_BYTES)
+        os.fdatasync(descriptor)
+        latencies.append(time.monotonic() - begun)
+        due += FSYNC_INTERVAL_S
+    return latencies

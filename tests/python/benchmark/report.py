@@ -1,0 +1,98 @@
+"""Turns the measured runs into Markdown tables."""
+
+import collections
+import os
+import platform
+from statistics import median
+
+from .scenarios import FSYNC_GOAL, PIPE_GOAL
+
+CPU, P99 = "server_cpu_us_per_op", "p99_us"
+# A steady run that completes less than this share of its rate has not kept up.
+KEPT_UP = 0.95
+
+
+def render(runs, options, load_before):
+    measured = collections.defaultdict(list)
+    for run in runs:
+        if run["phase"] == "measured":
+            measured[run["scenario"]].append(run)
+    figures, ratios = [], []
+    for scenario in options.scenarios:
+        series = collections.defaultdict(list)
+        for run in measured[scenario.name]:
+            series[run["system"], run["client"]].append(run)
+        figures += [figures_row(scenario, *subject, own) for subject, own in series.items()]
+        ratios += ratio_rows(scenario, series)
+    return "\n\n".join(
+        [
+            heading(options, load_before),
+            table("scenario|system|ops/s|servers' CPU, µs/op|p50, ms|p99, ms|MiB per node|flaws", figures),
+            table("scenario|ratio|measured|goal", ratios),
+        ]
+    )
+
+
+def heading(options, load_before):
+    memory_gib = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") / 2**30
+    return (
+        f"Machine: {len(os.sched_getaffinity(0))} cores for the nodes and the client, {memory_gib:.0f} GiB, "
+        f"Linux {platform.release()}. Load average at the start: {load_before:.1f}.\n"
+        f"Nodes: {options.nodes}, QUORUM. Rows: {options.keys:,}, or {options.large_keys:,} where large. "
+        f"Cassandra's heap: {options.heap_mib} MiB.\n"
+        f"Trefoil's binaries: {options.binaries or 'not run'}. Cargo profile: {options.profile}.\n"
+        f"Runs: {options.runs} of {options.seconds} s. Figures are medians (min to max). Missed goals are bold."
+    )
+
+
+def figures_row(scenario, system, client, runs):
+    columns = [("ops_per_s", 1), (CPU, 1), ("p50_us", 1000), (P99, 1000), ("memory_mib", 1)]
+    figures = [spread([run[key] / unit for run in runs]) for key, unit in columns]
+    return [scenario.name, f"{system}, {client}", *figures, ", ".join(flaws(scenario, runs))]
+
+
+def flaws(scenario, runs):
+    """Why these runs cannot be compared with others."""
+    found = [] if all(run["warm"] for run in runs) else ["not warm"]
+    if failed := sum(run["failed"] for run in runs):
+        found.append(f"{failed:,} failed or shed")
+    if scenario.rate and any(run["ops_per_s"] < KEPT_UP * scenario.rate for run in runs):
+        found.append("did not keep up")
+    return found
+
+
+def ratio_rows(scenario, series):
+    trefoil, cassandra, pipe = series["Trefoil", "CQL"], series["Cassandra", "CQL"], series["Trefoil", "Pipe"]
+
+    def row(name, above, below, key, key_below=None, at_least=None, at_most=None):
+        ratio = median(run[key] for run in above) / median(run[key_below or key] for run in below)
+        goal = f"≥ {at_least}" if at_least else f"≤ {at_most}" if at_most else ""
+        is_missed = ratio < at_least if at_least else at_most and ratio > at_most
+        if found := flaws(scenario, above + below):
+            return [scenario.name, name, f"invalid: {', '.join(found)}", goal]
+        return [scenario.name, name, f"{ratio:.2f}", f"**{goal}**" if is_missed else goal]
+
+    if trefoil and cassandra:
+        yield row("CPU, Cassandra ÷ Trefoil", cassandra, trefoil, CPU, at_least=scenario.cpu_goal)
+        if scenario.rate:
+            yield row("p99, Cassandra ÷ Trefoil", cassandra, trefoil, P99, at_least=scenario.p99_goal)
+        else:
+            yield row("ops/s, Trefoil ÷ Cassandra", trefoil, cassandra, "ops_per_s")
+    if pipe:
+        yield row("CPU, CQL ÷ Pipe", trefoil, pipe, CPU, at_most=PIPE_GOAL)
+    if scenario.compares_fsync:
+        for system, runs, goal in [("Trefoil", trefoil, FSYNC_GOAL), ("Cassandra", cassandra, None)]:
+            if runs:
+                fsync_ms = spread([run["fsync_p99_us"] / 1000 for run in runs])
+                yield row(f"p99, {system} ÷ bare fsync of {fsync_ms} ms", runs, runs, P99, "fsync_p99_us", at_most=goal)
+
+
+def spread(values):
+    points = min(values), median(values), max(values)
+    low, middle, high = (f"{value:,.{0 if value >= 10 else 1}f}" for value in points)
+    return middle if low == high else f"{middle} ({low} to {high})"
+
+
+def table(header, rows):
+    columns = header.split("|")
+    return "\n".join(f"| {' | '.join(cells)} |" for cells in [columns, ["---"] * len(columns), *rows])

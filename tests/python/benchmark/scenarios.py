@@ -1,0 +1,58 @@
+"""The workloads, in the order in which they run, and their goals."""
+
+from typing import NamedTuple
+
+
+class Table(NamedTuple):
+    name: str
+    keys: int
+    value_bytes: int
+
+
+class Scenario(NamedTuple):
+    kind: str  # write, read or mixed
+    durability: str  # periodic or commit
+    table: Table
+    in_flight: int | None = None
+    rate: int | None = None
+    compares_pipe: bool = False
+    cpu_goal: int | None = None  # Cassandra's CPU per operation ÷ Trefoil's, at least
+    p99_goal: int | None = None  # Cassandra's p99 ÷ Trefoil's, at least
+
+    @property
+    def name(self):
+        load = f"{self.rate}/s" if self.rate else f"{self.in_flight} in flight"
+        return f"{self.kind}, {self.durability}, {'large, ' if self.table.name == LARGE else ''}{load}"
+
+    @property
+    def compares_fsync(self):
+        return self.durability == "commit" and self.rate is not None
+
+
+LARGE = "bench.large"
+PIPE_GOAL = 1.2  # The servers' CPU per prepared statement ÷ per operation of the Pipe, at most
+FSYNC_GOAL = 5  # The p99 of steady, durable requests ÷ that of a bare fsync, at most
+
+
+def scenarios(options):
+    # `trefoil bench` uses the tables with these two names.
+    periodic, commit = Table("bench.kv_periodic", options.keys, 100), Table("bench.kv", options.keys, 100)
+    large = Table(LARGE, options.large_keys, 1000)
+    depth, rate = options.in_flight, options.rate
+    # Latencies compare only at a rate that both systems sustain.
+    low_rate = (rate + 2) // 3
+    return [
+        Scenario("write", "periodic", periodic, depth, compares_pipe=True, cpu_goal=15),
+        Scenario("read", "periodic", periodic, depth, compares_pipe=True, cpu_goal=20),
+        Scenario("mixed", "periodic", periodic, depth, compares_pipe=True),
+        Scenario("write", "periodic", periodic, rate=rate),
+        Scenario("read", "periodic", periodic, rate=rate),
+        Scenario("mixed", "periodic", periodic, rate=rate, cpu_goal=3, p99_goal=10),
+        Scenario("read", "periodic", large, depth),
+        Scenario("write", "periodic", large, depth),
+        Scenario("mixed", "periodic", large, depth),
+        Scenario("mixed", "periodic", large, rate=low_rate),
+        Scenario("write", "commit", commit, depth, compares_pipe=True, cpu_goal=25),
+        Scenario("write", "commit", commit, rate=low_rate),
+        Scenario("write", "commit", commit, rate=rate),
+    ]
