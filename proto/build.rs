@@ -25,10 +25,12 @@ const FILES: &[&str] = &[
 ];
 
 /// What is large and passes through queues: an acknowledgement is not to take the room of a page.
-const BOXED: [&str; 9] = [
+const BOXED: [&str; 11] = [
     ".trefoil.v1.PipeOperation.op",
     ".trefoil.v1.PipeAnswer.result.page",
     ".trefoil.v1.PipeAnswer.result.error",
+    ".trefoil.v1.PipeAnswer.result.executed",
+    ".trefoil.v1.PipeAnswer.result.prepared",
     ".trefoil.v1.PeerOperation.op.read",
     ".trefoil.v1.PeerOperation.op.forward",
     ".trefoil.v1.PeerOperation.op.relay",

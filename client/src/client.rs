@@ -105,6 +105,8 @@ pub(crate) struct RequestOptions {
     pub(crate) timeout: Option<Duration>,
     /// Whether it may be retried after an unknown outcome.
     pub(crate) repetition: Repetition,
+    /// Whether one attempt may take the whole timeout, instead of the client's attempt timeout.
+    pub(crate) may_be_slow: bool,
 }
 
 impl Client {
@@ -207,10 +209,15 @@ impl Shared {
         u128::from(self.request_prefix) << 64 | u128::from(number)
     }
 
+    /// The consistency level of a request.
+    pub(crate) fn consistency(&self, request: &RequestOptions) -> Consistency {
+        request.consistency.unwrap_or(self.settings.consistency)
+    }
+
     /// The wire options of the request with this ID.
     pub(crate) fn options(&self, id: u128, request: &RequestOptions, default_timestamp_us: Option<i64>) -> Options {
         Options {
-            consistency: request.consistency.unwrap_or(self.settings.consistency).into(),
+            consistency: self.consistency(request).into(),
             default_timestamp_us,
             trace: false,
             idempotent: request.repetition == Repetition::Safe,
@@ -239,7 +246,9 @@ impl Shared {
         request: &RequestOptions,
         deadline: Instant,
     ) -> impl Future<Output = Result<pipe_answer::Result>> {
-        let deadlines = Deadlines::new(deadline, self.timeout(request), self.settings.attempt_timeout);
+        let timeout = self.timeout(request);
+        let attempt_timeout = if request.may_be_slow { timeout } else { self.settings.attempt_timeout };
+        let deadlines = Deadlines::new(deadline, timeout, attempt_timeout);
         let mut first = Some(op);
         unconstrained(async move {
             // The clock is read again only after a wait.
@@ -249,7 +258,7 @@ impl Shared {
                 return Err(Error::Overloaded { requests_max: self.settings.requests_max });
             };
             self.budget.deposit();
-            let reach = match request.consistency.unwrap_or(self.settings.consistency) {
+            let reach = match self.consistency(request) {
                 Consistency::LocalQuorum | Consistency::LocalOne | Consistency::Unspecified => Reach::Region,
                 _ => Reach::Anywhere,
             };
@@ -386,7 +395,11 @@ impl Shared {
                 };
                 batch.items.iter().map(stamp).max().unwrap_or(0)
             }
-            pipe_answer::Result::Error(_) => 0,
+            pipe_answer::Result::Executed(result) => {
+                self.timestamps.acknowledged(result.timestamp_us);
+                result.stamp
+            }
+            pipe_answer::Result::Prepared(_) | pipe_answer::Result::Error(_) => 0,
         };
         self.observed_stamp.fetch_max(stamp, Ordering::Relaxed);
     }

@@ -121,6 +121,8 @@ impl Error {
             Answer::Batch(_) => "a batch result",
             Answer::Page(_) => "a page",
             Answer::Error(_) => "an error",
+            Answer::Executed(_) => "a statement's result",
+            Answer::Prepared(_) => "a prepared statement",
         };
         Error::Column { column: String::new(), reason: format!("the response ({kind}) does not match the request") }
     }

@@ -30,13 +30,19 @@
 //!     println!("{}", row.get::<i32>("day")?);
 //! }
 //!
+//! let worst = client.query("SELECT max(minutes) AS worst FROM app.delays WHERE origin = ?").bind("JFK");
+//! if let Some(row) = worst.one().await? {
+//!     println!("{}", row.get::<i32>("worst")?);
+//! }
+//!
 //! client.delete("app.delays").key("origin", "JFK").send().await?;
 //! # Ok(())
 //! # }
 //! ```
 
-// A request passes through the modules in this order: write, select or increment (the builders); schema and place
-// (names and values to keys and cells); client and retry (the retry loop); routing (the order of nodes); node; pipe.
+// A request passes through the modules in this order: write, select, increment or query (the builders); schema and
+// place (names and values to keys and cells); client and retry (the retry loop); routing (the order of nodes); node;
+// pipe.
 mod admin;
 mod backup;
 #[cfg(feature = "certs")]
@@ -49,6 +55,7 @@ mod increment;
 mod node;
 mod pipe;
 mod place;
+mod query;
 mod repair;
 mod restores;
 mod retry;
@@ -73,6 +80,7 @@ pub use admin::{Schema, SnapshotOf};
 pub use client::{Client, ClientBuilder};
 pub use error::{Error, Result};
 pub use increment::Increment;
+pub use query::{Prepared, Query, QueryPage, QueryPages, ResultKind};
 pub use retry::Repetition;
 pub use row::{CellMetadata, ElementMetadata, FromRow, Heading, Row, path_type};
 pub use schema::TableView;

@@ -42,6 +42,11 @@ impl Heading {
         Ok(heading)
     }
 
+    /// The heading of a statement's result. [`Row::of_values`] makes its rows.
+    pub(crate) fn of_columns(columns: Vec<(String, Type)>) -> Heading {
+        Heading { partition: columns.len(), clustering: 0, columns }
+    }
+
     /// The column names and types, in the order of [`Row::values`].
     pub fn columns(&self) -> impl Iterator<Item = (&str, &Type)> {
         self.columns.iter().map(|(name, ty)| (name.as_str(), ty))
@@ -69,7 +74,8 @@ pub struct ElementMetadata {
     pub cell: CellMetadata,
 }
 
-/// A row of a result: the key columns, then the other selected columns.
+/// A row of a result. A [`Select`](crate::Select) returns the key columns, then the other selected columns; a
+/// [`Query`](crate::Query) returns the columns of its statement.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Row {
     heading: Arc<Heading>,
@@ -103,6 +109,11 @@ impl Row {
             return Err(Error::Column { column: String::new(), reason });
         }
         Ok(Row { heading: heading.clone(), wire, marker: None })
+    }
+
+    /// A row of a statement's result. Its values have no metadata, so they are kept like those of a key.
+    pub(crate) fn of_values(heading: &Arc<Heading>, values: Vec<v1::Value>) -> Result<Row> {
+        Row::new(heading, v1::Row { partition: values, ..v1::Row::default() })
     }
 
     /// Attaches the row's entry of [`v1::ReadPage::row_markers`].

@@ -77,6 +77,7 @@ pub mod service {
 
     pub use crate::admin::Admin as Control;
     use crate::api::grpc::{self, HealthService};
+    use crate::api::statements::PreparedCache;
     use crate::auth::{Auth, AuthSettings};
     use crate::coordinate::Lane;
     use crate::jobs::verify;
@@ -84,7 +85,8 @@ pub mod service {
     /// All services of the client port, for the connections of one lane. Their health service always answers SERVING;
     /// that of a [`Node`](crate::node::Node) follows the node.
     pub fn client_routes(lane: Arc<Lane>, control: Arc<Control>) -> Routes {
-        grpc::routes(lane, control, Arc::new(Auth::new(AuthSettings::default())), HealthService::default())
+        let (auth, prepared) = (Arc::new(Auth::new(AuthSettings::default())), Arc::new(PreparedCache::new()));
+        grpc::routes(lane, control, auth, prepared, HealthService::default())
     }
 
     /// Compares the replicas of vnodes that once lost data, until the future is dropped. `behind` must exceed the time

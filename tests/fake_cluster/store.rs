@@ -59,6 +59,11 @@ impl Store {
                 let error = v1::Error::new(Code::Unimplemented, "there are no counters here", Outcome::NotApplied);
                 Answer::Error(Box::new(error))
             }
+            Op::Execute(_) | Op::Prepare(_) => Answer::Error(Box::new(v1::Error::new(
+                Code::Unimplemented,
+                "there is no CQL here",
+                Outcome::NotApplied,
+            ))),
             Op::Batch(request) => {
                 let timestamp = request.options.unwrap_or_default().default_timestamp_us.unwrap_or(0);
                 let item = |mutation| match self.mutate(mutation, timestamp) {

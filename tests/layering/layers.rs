@@ -14,6 +14,7 @@ const SERVER: Layers = &[
     (&["compat"], "released paths of items that have moved"),
     (&["main", "dev", "serve", "join", "recover", "node", "descriptors", "huge_pages", "config"], "composition"),
     (&["api::cql", "api::grpc", "api::http"], "front ends: decode, call one function, encode"),
+    (&["api::statements"], "prepares and starts CQL statements for two front ends"),
     (&["admin"], "operations that the front ends share"),
     (&["auth"], "identities, rights and the audit log"),
     (&["jobs::topology"], "moves vnodes"),
@@ -38,7 +39,7 @@ const CLIENT: Layers = &[
     (&["certs"], "issuing and reading certificates"),
     (&["tokens"], "calls about join tokens"),
     (&["backup", "restores", "repair", "ring", "roles", "events", "clock", "upgrade", "admin"], "administrative calls"),
-    (&["select", "increment", "write", "place"], "request builders"),
+    (&["query", "select", "increment", "write", "place"], "request builders"),
     (&["schema_fetch"], "fetches table definitions"),
     (&["client"], "routing and retries of one request"),
     (

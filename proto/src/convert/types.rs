@@ -2,6 +2,7 @@
 //!
 //! On the wire a user-defined type is only named, and its keyspace is that of whatever names it.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use trefoil::model::types::TYPE_DEPTH_MAX;
@@ -11,7 +12,11 @@ use trefoil::model::{Field as ModelField, Type as ModelType, UserType as ModelUs
 use super::Result;
 use crate::v1::r#type::{Kind, Map, Tuple, Vector};
 use crate::v1::user_type::Field;
-use crate::v1::{InvalidDetail, Type, UserType};
+use crate::v1::{InvalidDetail, ResultColumn, Type, UserType};
+
+/// The deepest type of a result column. A selector can nest deeper than a stored column, but each level takes two of the
+/// 100 nested messages that protobuf decoders accept.
+const RESULT_DEPTH_MAX: usize = 32;
 
 /// The wire form of a type.
 pub fn ty(ty: &ModelType) -> Type {
@@ -35,23 +40,23 @@ pub fn ty(ty: &ModelType) -> Type {
 
 /// A type from its wire form; user-defined types of `keyspace` are named only.
 pub fn ty_to_model(ty: Type, keyspace: &str) -> Result<ModelType> {
-    let ty = converted(ty, keyspace, 1)?;
+    let ty = converted(ty, keyspace, 1, TYPE_DEPTH_MAX)?;
     match ty.refused() {
         None => Ok(ty),
         Some(reason) => Err(InvalidDetail::new(format!("cannot be of type {ty}: {reason}"))),
     }
 }
 
-fn converted(ty: Type, keyspace: &str, depth: usize) -> Result<ModelType> {
-    if depth > TYPE_DEPTH_MAX {
-        return Err(InvalidDetail::new(format!("has types nested more than {TYPE_DEPTH_MAX} deep")));
+fn converted(ty: Type, keyspace: &str, depth: usize, depth_max: usize) -> Result<ModelType> {
+    if depth > depth_max {
+        return Err(too_deep(depth_max));
     }
     let Some(kind) = ty.kind else { return Err(unknown()) };
     let frozen = ty.frozen;
     if frozen && matches!(kind, Kind::Scalar(_) | Kind::Tuple(_) | Kind::Vector(_)) {
         return Err(InvalidDetail::new("is marked frozen, but only lists, sets, maps and user-defined types can be"));
     }
-    let inside = |ty: Type| converted(ty, keyspace, depth + 1);
+    let inside = |ty: Type| converted(ty, keyspace, depth + 1, depth_max);
     let boxed = |ty: Option<Box<Type>>| inside(*ty.ok_or_else(unknown)?).map(Arc::new);
     Ok(match kind {
         Kind::Scalar(code) => u8::try_from(code).ok().and_then(ModelType::scalar).ok_or_else(unknown)?,
@@ -66,6 +71,10 @@ fn converted(ty: Type, keyspace: &str, depth: usize) -> Result<ModelType> {
             ModelType::Vector { element: boxed(vector.element)?, dimension }
         }
     })
+}
+
+fn too_deep(depth_max: usize) -> InvalidDetail {
+    InvalidDetail::new(format!("has types nested more than {depth_max} deep"))
 }
 
 fn unknown() -> InvalidDetail {
@@ -111,4 +120,31 @@ pub(super) fn fields_to_model(fields: Vec<Field>, keyspace: &str, name: &str) ->
 pub fn user_types_to_model(definitions: Vec<UserType>) -> Result<UserTypes> {
     let named = definitions.into_iter().map(user_type_to_model).collect::<Result<_>>()?;
     usertype::resolved(named).map_err(|unknown| InvalidDetail::new(unknown.to_string()))
+}
+
+/// The wire form of a column of a statement's result, or of a bind marker. Fails if its type is too deep.
+pub fn result_column(name: &str, model: &ModelType) -> Result<ResultColumn> {
+    let (mut definitions, mut pending) = (BTreeMap::new(), vec![(model, 1)]);
+    while let Some((part, depth)) = pending.pop() {
+        if depth > RESULT_DEPTH_MAX {
+            return Err(too_deep(RESULT_DEPTH_MAX).column(name));
+        }
+        if let ModelType::User { definition, .. } = part {
+            definitions.insert(&definition.name, definition);
+        }
+        pending.extend(part.parts().into_iter().map(|inner| (inner, depth + 1)));
+    }
+    let user_types = definitions.into_values().map(|definition| user_type(definition)).collect();
+    Ok(ResultColumn { name: name.to_owned(), r#type: Some(ty(model)), user_types })
+}
+
+/// The name and type of such a column. The type need not be one that a table can have.
+pub fn result_column_to_model(column: ResultColumn) -> Result<(String, ModelType)> {
+    let ResultColumn { name, r#type, user_types } = column;
+    let keyspace = user_types.first().map(|definition| definition.keyspace.clone()).unwrap_or_default();
+    let resolved = converted(r#type.unwrap_or_default(), &keyspace, 1, RESULT_DEPTH_MAX).and_then(|named| {
+        named.resolved(&user_types_to_model(user_types)?).map_err(|unknown| InvalidDetail::new(unknown.to_string()))
+    });
+    let ty = resolved.map_err(|invalid| invalid.column(&name))?;
+    Ok((name, ty))
 }

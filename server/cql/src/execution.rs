@@ -6,6 +6,8 @@ use bytes::Bytes;
 use trefoil::coordinator::{Consistency, ReadGuards};
 use trefoil::model::{Instant, Stamp, Timestamp, Type};
 
+use crate::select::PAGE_BYTES_MAX;
+
 /// A bind variable, or a column of a result.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ColumnSpec {
@@ -66,6 +68,8 @@ pub struct Options {
     pub guards: ReadGuards,
     /// One read returns about this many bytes at most. A page may take several reads.
     pub page_bytes: u32,
+    /// A page ends once its rows take this many bytes; at most [`PAGE_BYTES_MAX`].
+    pub full_page_bytes: usize,
 }
 
 impl Options {
@@ -82,6 +86,7 @@ impl Options {
             observed: Stamp::default(),
             guards: ReadGuards { tombstones_max: u64::MAX, row_bytes_warn: u64::MAX },
             page_bytes: 1 << 20,
+            full_page_bytes: PAGE_BYTES_MAX,
         }
     }
 }

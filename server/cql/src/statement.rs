@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use trefoil::metadata::ClusterState;
+use trefoil::metadata::{ClusterState, Right};
 use trefoil::model::Table;
 
 use crate::execution::ColumnSpec;
@@ -10,7 +10,7 @@ use crate::modify::{Batch, Modification};
 use crate::select::Select;
 use crate::syntax::{self, Describe, Parsed, RoleStatement};
 use crate::term::{Binder, Variable};
-use crate::{Error, Result, lookup};
+use crate::{Error, Result, lookup, system};
 
 /// A statement that can run many times, with different values.
 #[derive(Debug)]
@@ -22,6 +22,8 @@ pub struct Statement {
     pub partition_key_indexes: Vec<u16>,
     /// What it does.
     pub plan: Plan,
+    /// Whether running it twice with the same default timestamp has the effect of running it once.
+    pub is_idempotent: bool,
 }
 
 /// What a statement does.
@@ -69,6 +71,13 @@ pub fn prepare(state: &ClusterState, keyspace: Option<&str>, text: &str) -> Resu
         syntax::Statement::Describe(describe) => Plan::Admin(Admin::Describe(describe)),
         syntax::Statement::Role(role) => Plan::Admin(Admin::Role(role)),
     };
+    let is_idempotent = match &plan {
+        Plan::Select(_) | Plan::Use(_) | Plan::Admin(Admin::Describe(_)) => true,
+        Plan::Modify(_) | Plan::Batch(_) => {
+            !binder.is_volatile() && plan.modifications().iter().all(Modification::is_idempotent)
+        }
+        Plan::Admin(Admin::Schema(_) | Admin::Role(_)) => false,
+    };
     let variables = binder.finish()?;
     let partition_key_indexes = partition_key_indexes(&plan, &variables).unwrap_or_default();
     let spec = |Variable { keyspace, table, name, ty, .. }| ColumnSpec {
@@ -77,7 +86,26 @@ pub fn prepare(state: &ClusterState, keyspace: Option<&str>, text: &str) -> Resu
         name,
         ty,
     };
-    Ok(Statement { variables: variables.into_iter().map(spec).collect(), partition_key_indexes, plan })
+    Ok(Statement { variables: variables.into_iter().map(spec).collect(), partition_key_indexes, plan, is_idempotent })
+}
+
+/// The tables that `text` reads or writes, whether or not they exist: the right that it needs, the keyspace and the
+/// name. System tables are left out. Empty if the text has a syntax error.
+pub fn named_tables(state: &ClusterState, keyspace: Option<&str>, text: &str) -> Vec<(Right, String, String)> {
+    let names = match syntax::parse(text).map(|parsed| parsed.statement) {
+        Ok(syntax::Statement::Select(tree)) => vec![(Right::Read, tree.table)],
+        Ok(syntax::Statement::Modify(tree)) => vec![(Right::Write, tree.table)],
+        Ok(syntax::Statement::Batch(tree)) => {
+            tree.statements.into_iter().map(|tree| (Right::Write, tree.table)).collect()
+        }
+        _ => Vec::new(),
+    };
+    let stored = names.into_iter().filter_map(|(right, name)| {
+        let keyspace = lookup::keyspace_of(&name, keyspace).ok()?.to_owned();
+        (state.keyspace_named(&keyspace).is_some() || !system::is_keyspace(&keyspace))
+            .then_some((right, keyspace, name.name))
+    });
+    stored.collect()
 }
 
 impl Statement {
@@ -112,15 +140,19 @@ impl Statement {
 }
 
 impl Plan {
+    /// The INSERT, UPDATE and DELETE statements that it consists of.
+    pub fn modifications(&self) -> &[Modification] {
+        match self {
+            Plan::Modify(modification) => std::slice::from_ref(&**modification),
+            Plan::Batch(batch) => batch.statements(),
+            Plan::Select(_) | Plan::Use(_) | Plan::Admin(_) => &[],
+        }
+    }
+
     /// The table of each statement that reads or writes data.
     fn tables(&self) -> impl Iterator<Item = &Arc<Table>> {
-        let (selected, modifications) = match self {
-            Plan::Select(select) => (Some(select.table()), &[][..]),
-            Plan::Modify(modification) => (None, std::slice::from_ref(&**modification)),
-            Plan::Batch(batch) => (None, batch.statements()),
-            Plan::Use(_) | Plan::Admin(_) => (None, &[][..]),
-        };
-        selected.into_iter().chain(modifications.iter().map(Modification::table))
+        let selected = if let Plan::Select(select) = self { Some(select.table()) } else { None };
+        selected.into_iter().chain(self.modifications().iter().map(Modification::table))
     }
 }
 

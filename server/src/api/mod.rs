@@ -1,6 +1,7 @@
 //! The front ends, one module per protocol. A handler decodes a request, calls one function of [`crate::admin`] or
-//! [`crate::coordinate`], and encodes the result.
+//! [`crate::coordinate`], and encodes the result. The two that speak CQL share `statements`.
 
 pub(crate) mod cql;
 pub(crate) mod grpc;
 pub(crate) mod http;
+pub(crate) mod statements;

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   grpc/         protobuf requests ─► resolved operations; results ─► protobuf
-//!   cql/          prepared statements ─► resolved operations; results ─► native protocol
+//!   cql/          prepared statements ─► resolved operations; results ─► native protocol or protobuf
 //!   lane.rs       one request thread: its operations in flight, its links, its sweep
 //!   host.rs       the core's `Host`: where its actions reach replica, peers and hints
 //!   peer_wire.rs  the core's messages ◄─► the peer protocol

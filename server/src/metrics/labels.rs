@@ -16,12 +16,12 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// That of an operation.
+    /// That of an operation. Only the plan of a CQL statement gives its real kind.
     pub fn of(operation: &Operation) -> Kind {
         match operation {
-            Operation::Mutate(_) => Kind::Mutate,
+            Operation::Mutate(_) | Operation::Execute(_) => Kind::Mutate,
             Operation::Batch(_) => Kind::Batch,
-            Operation::Read(_) => Kind::Read,
+            Operation::Read(_) | Operation::Prepare(_) => Kind::Read,
             Operation::Increment(_) => Kind::Increment,
         }
     }

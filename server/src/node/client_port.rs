@@ -9,6 +9,7 @@ use super::{Node, NodeSettings, StartError, claim, open};
 use crate::admin::Admin;
 use crate::api::cql::CqlService;
 use crate::api::grpc::{self, HealthService};
+use crate::api::statements::PreparedCache;
 use crate::auth::Auth;
 use crate::net::accept::Acceptor;
 use crate::net::connections::{self, Connection, Port};
@@ -89,23 +90,23 @@ impl Node {
         let ClientPort { auth, stop, health } = &self.clients;
         // Only now, so that no login is checked against roles that were replaced while the node was down.
         auth.start(self.log.clone()).map_err(StartError::Audit)?;
-        let mut sockets = Vec::new();
+        let (prepared, mut sockets) = (Arc::new(PreparedCache::new()), Vec::new());
         for (lane, runtime) in self.lanes.iter().zip(&self.runtimes) {
             let (sender, receiver) = mpsc::unbounded_channel();
-            let routes = grpc::routes(lane.clone(), admin.clone(), auth.clone(), health.clone());
+            let routes = grpc::routes(lane.clone(), admin.clone(), auth.clone(), prepared.clone(), health.clone());
             listen::serve(runtime, routes, receiver, stop.subscribe());
             sockets.push(sender);
         }
         self.tasks.push(tokio::spawn(health.clone().follow(self.shared.clone())));
         self.accept(&connections::CLIENT, listener, sockets);
         if let Some(listener) = cql_listener {
-            self.serve_cql(listener, admin);
+            self.serve_cql(listener, admin, prepared);
         }
         Ok(())
     }
 
-    fn serve_cql(&mut self, listener: TcpListener, admin: &Arc<Admin>) {
-        let (service, mut sockets) = (CqlService::new(admin.clone(), self.clients.auth.clone()), Vec::new());
+    fn serve_cql(&mut self, listener: TcpListener, admin: &Arc<Admin>, prepared: Arc<PreparedCache>) {
+        let (service, mut sockets) = (CqlService::new(admin.clone(), self.clients.auth.clone(), prepared), Vec::new());
         for (lane, runtime) in self.lanes.iter().zip(&self.runtimes) {
             let (sender, receiver) = mpsc::unbounded_channel();
             runtime.handle().spawn(service.clone().serve(lane.clone(), receiver, self.clients.stop.subscribe()));

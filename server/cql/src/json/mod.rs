@@ -6,6 +6,6 @@ mod read;
 mod write;
 
 pub(crate) use read::from_json;
-pub use read::{VALUES_MAX, columns};
+pub use read::{VALUES_MAX, columns, from_text};
 pub use write::row;
 pub(crate) use write::to_json;

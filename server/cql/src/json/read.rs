@@ -26,6 +26,11 @@ pub fn columns(document: &[u8], table: &Table) -> Result<Vec<(ColumnId, Option<B
     by_name(&members).into_iter().map(column).collect()
 }
 
+/// The value that `text` stands for as a JSON string: a scalar without quotes, or the document of any other value.
+pub fn from_text(ty: &Type, text: &str) -> Result<Bytes> {
+    from_string(ty, text).map_err(Error::invalid)
+}
+
 pub(crate) fn from_json(ty: &Type, document: &[u8]) -> Checked<Option<Bytes>> {
     value(ty, &parse(document)?)
 }

@@ -87,6 +87,19 @@ impl Modification {
         matches!(&self.body, Body::Columns(operations, _) if operations.iter().any(Operation::reads_first))
     }
 
+    /// Whether running it again with the same timestamp and the same values of its terms changes nothing.
+    pub(crate) fn is_idempotent(&self) -> bool {
+        match &self.body {
+            _ if self.is_counter => false,
+            Body::Insert(Insert::Values { operations, .. }) | Body::Columns(operations, _) => {
+                operations.iter().all(Operation::is_idempotent)
+            }
+            // The document may name a list, also one that is added to the table later.
+            Body::Insert(Insert::Json { .. }) => false,
+            Body::Rows(_) => true,
+        }
+    }
+
     /// Starts one execution.
     pub fn start(&self, state: &Arc<ClusterState>, options: &Options) -> Result<Step> {
         let write_type = if self.is_counter { WriteType::Counter } else { WriteType::Simple };

@@ -113,6 +113,11 @@ impl Operation {
             && matches!(self.kind, Kind::Subtract(_) | Kind::SetElement(..) | Kind::DeleteElement(_))
     }
 
+    /// Whether applying it again with the same timestamp changes nothing. New list elements get new positions.
+    pub(super) fn is_idempotent(&self) -> bool {
+        !is_list(&self.column.ty) || matches!(self.kind, Kind::Delete)
+    }
+
     /// `None` if it changes nothing, as with an unset value.
     pub(super) fn evaluate(&self, context: &Context<'_>) -> Result<Option<Edit>> {
         let effect = match &self.kind {

@@ -29,6 +29,8 @@ pub(super) struct Page {
     rows_left: Option<u64>,
     /// `None` if the whole result is one page.
     page_size: Option<u32>,
+    /// With paging, the page ends when `bytes` reaches this.
+    full_bytes: usize,
     values: Vec<Option<Bytes>>,
     rows: u64,
     /// The memory that `values` take.
@@ -85,6 +87,7 @@ impl Page {
             per_partition: per_partition.filter(|_| !is_total),
             rows_left: limit.map(u64::from),
             page_size: page_size.filter(|_| !is_total),
+            full_bytes: options.full_page_bytes,
             values: Vec::new(),
             rows: 0,
             bytes: 0,
@@ -219,7 +222,7 @@ impl Page {
                 RESULT_BYTES_MAX >> 20
             )));
         }
-        Ok(self.wanted(select) == 0 || (self.page_size.is_some() && self.bytes >= PAGE_BYTES_MAX))
+        Ok(self.wanted(select) == 0 || (self.page_size.is_some() && self.bytes >= self.full_bytes))
     }
 
     /// Sorts the rows, keeps those within LIMIT, and cuts each to `width` values.

@@ -45,11 +45,16 @@ pub fn parse(text: &str) -> Result<Parsed> {
     }
     let mut parser = Parser::new(text);
     let statement = statement(&mut parser)?;
-    if !matches!(statement, Statement::Schema) {
-        while parser.accept(";") {}
-        if parser.token.kind != Kind::End {
-            return Err(parser.unexpected("the end of the statement"));
+    if matches!(statement, Statement::Schema) {
+        // The parser of schema statements reads whole scripts, and would accept a USE after this one.
+        while !parser.token.is(";") && !matches!(parser.token.kind, Kind::End | Kind::Invalid(_)) {
+            parser.advance();
         }
+    }
+    let is_left_to_core = matches!((&statement, parser.token.kind), (Statement::Schema, Kind::Invalid(_)));
+    while parser.accept(";") {}
+    if parser.token.kind != Kind::End && !is_left_to_core {
+        return Err(parser.unexpected("the end of the statement"));
     }
     Ok(Parsed { statement, markers: parser.markers })
 }

@@ -23,13 +23,14 @@ pub struct Binder<'a> {
     table: String,
     names: &'a [Option<String>],
     variables: Vec<Option<Variable>>,
+    is_volatile: bool,
 }
 
 impl<'a> Binder<'a> {
     /// `markers` are those of the parsed statement. Hints may name `types`.
     pub fn new(types: &'a UserTypes, markers: &'a [Option<String>]) -> Binder<'a> {
         let variables = vec![None; markers.len()];
-        Binder { inference: Inference::new(types), table: String::new(), names: markers, variables }
+        Binder { inference: Inference::new(types), table: String::new(), names: markers, variables, is_volatile: false }
     }
 
     /// Sets the table that the following expressions are about.
@@ -52,6 +53,11 @@ impl<'a> Binder<'a> {
         Ok((Term(node), ty))
     }
 
+    /// Whether a term so far depends on the clock or on chance.
+    pub(crate) fn is_volatile(&self) -> bool {
+        self.is_volatile
+    }
+
     /// The bind variables, in the order of their markers.
     pub fn finish(self) -> Result<Vec<Variable>> {
         let unused = |at: usize| Error::invalid(format!("bind marker {} has no effect; remove it", at + 1));
@@ -66,6 +72,7 @@ impl<'a> Binder<'a> {
     fn bind(&mut self, expr: &Expr, mode: Mode, receiver: &Receiver) -> Result<Node> {
         match expr {
             Expr::Literal(literal) if is_now(literal.kind, &literal.text, &receiver.ty) => {
+                self.is_volatile = true;
                 Ok(Node::Call(Arc::new(functions::current_timestamp()), Vec::new()))
             }
             Expr::Literal(literal) => Ok(Node::Constant(BoundValue::Bytes(literal::value(literal, receiver)?))),
@@ -139,6 +146,7 @@ impl<'a> Binder<'a> {
             }
             _ => return Err(Error::invalid(format!("{expr} cannot be used here"))),
         };
+        self.is_volatile |= function.parameters.is_empty();
         let ty = function.result.clone();
         Ok((Node::Call(function, arguments), ty))
     }

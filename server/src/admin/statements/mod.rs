@@ -10,14 +10,13 @@ use std::sync::Arc;
 
 use tokio::task::spawn_blocking;
 use tonic::Code;
-use trefoil_cql::execution::Rows;
 use trefoil_cql::statement;
-use trefoil_cql::system::SchemaChange;
 use trefoil_cql::{Error, ErrorKind, Replies, Result, WriteType};
 use trefoil_proto::v1;
 
 use super::Admin;
 use crate::auth::{Call, Denial};
+use crate::coordinate::cql::StatementResult;
 use crate::metrics::outcome_name;
 
 pub(super) use system::SystemCache;
@@ -30,14 +29,6 @@ const QUORUM: u16 = 4;
 pub(crate) struct Executed {
     pub(crate) result: StatementResult,
     pub(crate) warnings: Vec<String>,
-}
-
-/// The kinds of results.
-#[derive(Debug)]
-pub(crate) enum StatementResult {
-    Void,
-    Rows(Rows),
-    SchemaChange(SchemaChange),
 }
 
 impl From<StatementResult> for Executed {

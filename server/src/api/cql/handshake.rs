@@ -9,7 +9,7 @@ use trefoil_cql::native::{Envelope, Framing, Request, Response, Version};
 use trefoil_cql::{Error, ErrorKind};
 
 use super::input::Input;
-use super::rights;
+use crate::api::statements::refused_login;
 use crate::auth::{Auth, Call, Login};
 use crate::metrics;
 use crate::net::connections::Connection;
@@ -94,7 +94,7 @@ impl Handshake<'_> {
     }
 
     async fn identify(&mut self, login: Option<Login>) -> Result<(), Error> {
-        self.call = Some(self.auth.authenticate(OPERATION, &self.remote, login).await.map_err(rights::refused_login)?);
+        self.call = Some(self.auth.authenticate(OPERATION, &self.remote, login).await.map_err(refused_login)?);
         Ok(())
     }
 }

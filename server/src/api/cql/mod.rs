@@ -12,32 +12,30 @@ mod connection;
 mod events;
 mod handshake;
 mod input;
-mod prepared;
-mod rights;
 mod session;
 
 use std::sync::Arc;
 
 use tokio::sync::{mpsc, watch};
 
+use super::statements::PreparedCache;
 use crate::admin::Admin;
 use crate::auth::Auth;
 use crate::coordinate::{Lane, Shared};
 use crate::net::connections::Connection;
 use events::Events;
-use prepared::PreparedCache;
 
 /// What the CQL connections of a node share.
 pub(crate) struct CqlService {
     admin: Arc<Admin>,
     auth: Arc<Auth>,
-    prepared: PreparedCache,
+    prepared: Arc<PreparedCache>,
     events: Events,
 }
 
 impl CqlService {
-    pub(crate) fn new(admin: Arc<Admin>, auth: Arc<Auth>) -> Arc<CqlService> {
-        Arc::new(CqlService { admin, auth, prepared: PreparedCache::new(), events: Events::new() })
+    pub(crate) fn new(admin: Arc<Admin>, auth: Arc<Auth>, prepared: Arc<PreparedCache>) -> Arc<CqlService> {
+        Arc::new(CqlService { admin, auth, prepared, events: Events::new() })
     }
 
     /// Turns changes of the cluster into events, until the future is dropped.

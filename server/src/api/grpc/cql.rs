@@ -2,20 +2,59 @@
 
 use std::sync::Arc;
 
+use prost::Message;
+use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
 use tonic::{Request, Response, Status};
 use trefoil::cql::{Script, Settings};
 use trefoil::metadata::Right;
 use trefoil_proto::v1;
 use trefoil_proto::v1::cql_server::Cql;
+use trefoil_proto::v1::pipe_answer::Result as Answer;
 
-use super::guard;
+use super::data::{answer_of, mixed_up};
+use super::execute::Executor;
+use super::{deadline, guard};
 use crate::admin::Admin;
+use crate::api::statements::{Dispatcher, PreparedCache};
+use crate::auth::Call;
+use crate::coordinate::{Lane, Reply};
 
-pub(super) struct CqlService(pub(super) Arc<Admin>);
+/// The service, for the connections of one lane.
+#[derive(Clone)]
+pub(super) struct CqlService {
+    pub(super) lane: Arc<Lane>,
+    pub(super) admin: Arc<Admin>,
+    pub(super) prepared: Arc<PreparedCache>,
+}
+
+impl CqlService {
+    /// Runs the statements of one call or one Pipe.
+    pub(super) fn executor(&self, call: Arc<Call>) -> Executor {
+        Executor::new(Dispatcher::new(self.lane.clone(), self.admin.clone(), self.prepared.clone(), call))
+    }
+}
 
 #[tonic::async_trait]
 impl Cql for CqlService {
+    async fn execute(&self, request: Request<v1::ExecuteRequest>) -> Result<Response<v1::ExecuteResponse>, Status> {
+        let timeout = deadline::timeout(request.metadata());
+        let (call, request) = guard::open(request)?;
+        let (mut executor, bytes, (sender, receiver)) =
+            (self.executor(call), request.encoded_len(), oneshot::channel());
+        executor.execute(request, bytes, timeout, Reply::Unary(sender)).await;
+        executor.start_group();
+        match answer_of(receiver).await? {
+            Answer::Executed(response) => Ok(Response::new(*response)),
+            _ => Err(mixed_up()),
+        }
+    }
+
+    async fn prepare(&self, request: Request<v1::PrepareRequest>) -> Result<Response<v1::PrepareResponse>, Status> {
+        let (call, request) = guard::open(request)?;
+        self.executor(call).prepare(request).await.map(Response::new).map_err(v1::Error::into_status)
+    }
+
     async fn apply_schema(
         &self,
         request: Request<v1::ApplySchemaRequest>,
@@ -29,6 +68,10 @@ impl Cql for CqlService {
         settings.drop_masks = drop_masks;
         let script = spawn_blocking(move || Script::parse(&text, &settings)).await;
         let script = script.map_err(|error| Status::internal(error.to_string()))?;
-        self.0.apply_script(&call, script, regions, dry_run).await.map(Response::new).map_err(v1::Error::into_status)
+        self.admin
+            .apply_script(&call, script, regions, dry_run)
+            .await
+            .map(Response::new)
+            .map_err(v1::Error::into_status)
     }
 }

@@ -18,6 +18,8 @@ use trefoil_proto::v1::data_server::Data;
 use trefoil_proto::v1::pipe_answer::Result as Answer;
 use trefoil_proto::v1::pipe_operation::Op as Operation;
 
+use super::cql::CqlService;
+use super::execute::Executor;
 use super::{deadline, guard};
 use crate::auth::{Call, Denial};
 use crate::clock;
@@ -29,11 +31,13 @@ const TOGETHER: usize = 64;
 /// The service, for the connections of one lane.
 pub(super) struct DataService {
     lane: Arc<Lane>,
+    /// For the statements of a Pipe.
+    cql: CqlService,
 }
 
 impl DataService {
-    pub(super) fn new(lane: Arc<Lane>) -> DataService {
-        DataService { lane }
+    pub(super) fn new(lane: Arc<Lane>, cql: CqlService) -> DataService {
+        DataService { lane, cql }
     }
 }
 
@@ -45,7 +49,8 @@ impl Data for DataService {
     async fn pipe(&self, request: Request<Streaming<v1::PipeRequest>>) -> Result<Response<Answers>, Status> {
         let (call, requests) = guard::open(request)?;
         let answers = Arc::new(AnswerQueue::default());
-        tokio::spawn(take_in(self.lane.clone(), call, requests, answers.clone()));
+        let executor = self.cql.executor(call.clone());
+        tokio::spawn(take_in(self.lane.clone(), call, executor, requests, answers.clone()));
         Ok(Response::new(Answers(answers)))
     }
 
@@ -97,12 +102,13 @@ impl Data for DataService {
 async fn take_in(
     lane: Arc<Lane>,
     call: Arc<Call>,
+    mut executor: Executor,
     mut requests: Streaming<v1::PipeRequest>,
     answers: Arc<AnswerQueue>,
 ) {
     let fault = loop {
         match requests.message().await {
-            Ok(Some(request)) => match begin_all(&lane, &call, request, &answers).await {
+            Ok(Some(request)) => match begin_all(&lane, &call, &mut executor, request, &answers).await {
                 Ok(()) => {}
                 Err(error) => break Some(Status::new(Code::Internal, error.to_string())),
             },
@@ -118,6 +124,7 @@ async fn take_in(
 async fn begin_all(
     lane: &Arc<Lane>,
     call: &Call,
+    executor: &mut Executor,
     request: v1::PipeRequest,
     answers: &Arc<AnswerQueue>,
 ) -> Result<(), prost::DecodeError> {
@@ -131,11 +138,35 @@ async fn begin_all(
         // Nothing follows an error.
         let fault = together.pop_if(|last| last.is_err());
         answers.open(together.len()).await;
-        lane.begin_together(together.into_iter().flatten().filter_map(|operation| asked(call, operation, answers)));
+        let mut statements = Vec::new();
+        lane.begin_together(together.into_iter().flatten().filter_map(|operation| {
+            let incoming = asked(call, operation, answers)?;
+            if matches!(incoming.operation, Operation::Execute(_) | Operation::Prepare(_)) {
+                statements.push(incoming);
+                return None;
+            }
+            Some(incoming)
+        }));
+        begin_statements(executor, statements).await;
         if let Some(Err(error)) = fault {
             return Err(error);
         }
     }
+}
+
+/// Begins the CQL operations of a Pipe.
+async fn begin_statements(executor: &mut Executor, statements: Vec<Incoming>) {
+    for Incoming { operation, bytes, timeout, reply } in statements {
+        match operation {
+            Operation::Execute(request) => executor.execute(*request, bytes, timeout, reply).await,
+            Operation::Prepare(request) => reply.send(match executor.prepare(*request).await {
+                Ok(prepared) => Answer::Prepared(Box::new(prepared)),
+                Err(error) => Answer::Error(Box::new(error)),
+            }),
+            _ => unreachable!("other operations have gone to the lane"),
+        }
+    }
+    executor.start_group();
 }
 
 /// An operation of a Pipe as a lane takes it; none if it was refused.
@@ -169,6 +200,8 @@ fn authorize(call: &Call, operation: &Operation) -> Result<(), Denial> {
         Operation::Increment(request) => require(call, Right::Write, request.table.as_ref()),
         Operation::Mutate(request) => request.mutation.iter().try_for_each(write),
         Operation::Batch(request) => request.mutations.iter().try_for_each(write),
+        // Their tables are known once they are parsed.
+        Operation::Execute(_) | Operation::Prepare(_) => Ok(()),
     }
 }
 
@@ -190,6 +223,11 @@ async fn ask(lane: &Arc<Lane>, call: &Call, operation: Operation, timeout: Optio
     authorize(call, &operation)?;
     let (sender, receiver) = oneshot::channel();
     lane.begin(operation, timeout, Reply::Unary(sender));
+    answer_of(receiver).await
+}
+
+/// The answer to a unary call; an error as its status.
+pub(super) async fn answer_of(receiver: oneshot::Receiver<Answer>) -> Result<Answer, Status> {
     match receiver.await {
         Ok(Answer::Error(error)) => Err(error.into_status()),
         Ok(answer) => Ok(answer),
@@ -210,7 +248,7 @@ async fn page(
     }
 }
 
-fn mixed_up() -> Status {
+pub(super) fn mixed_up() -> Status {
     let text = "internal error: the response type does not match the request";
     v1::Error::new(Code::Internal, text, v1::Outcome::Unknown).into_status()
 }

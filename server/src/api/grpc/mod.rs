@@ -1,7 +1,7 @@
 //! The gRPC services of the client port.
 //!
 //! ```text
-//!   Data                                       ─► the lane of the connection's runtime
+//!   Data, statements on stored tables          ─► the lane of the connection's runtime
 //!   the other services of trefoil.v1           ─► Admin
 //!   health, reflection                         answered here
 //! ```
@@ -9,12 +9,14 @@
 //! Every call first passes `guard`, which applies the table in `rules`.
 
 mod backup;
+mod bound_values;
 mod clock;
 mod cluster;
 mod cql;
 mod data;
 mod deadline;
 mod events;
+mod execute;
 mod guard;
 mod health;
 mod join;
@@ -46,6 +48,7 @@ use trefoil_proto::v1::schema_server::SchemaServer;
 use trefoil_proto::v1::upgrade_server::UpgradeServer;
 use trefoil_proto::{FILE_DESCRIPTOR_SET, MESSAGE_BYTES_MAX};
 
+use super::statements::PreparedCache;
 use crate::admin::Admin;
 use crate::auth::Auth;
 use crate::coordinate::Lane;
@@ -72,7 +75,13 @@ const SERVICES: &[&str] = &[
 ];
 
 /// All services of the client port, for the connections of one lane. The caller keeps `health` up to date.
-pub(crate) fn routes(lane: Arc<Lane>, admin: Arc<Admin>, auth: Arc<Auth>, health: HealthService) -> Routes {
+pub(crate) fn routes(
+    lane: Arc<Lane>,
+    admin: Arc<Admin>,
+    auth: Arc<Auth>,
+    prepared: Arc<PreparedCache>,
+    health: HealthService,
+) -> Routes {
     macro_rules! limited {
         ($server:expr) => {
             $server
@@ -81,11 +90,12 @@ pub(crate) fn routes(lane: Arc<Lane>, admin: Arc<Admin>, auth: Arc<Auth>, health
                 .accept_compressed(CompressionEncoding::Gzip)
         };
     }
+    let cql = cql::CqlService { lane: lane.clone(), admin: admin.clone(), prepared };
     let mut routes = RoutesBuilder::default();
     routes
-        .add_service(limited!(DataServer::new(data::DataService::new(lane))))
+        .add_service(limited!(DataServer::new(data::DataService::new(lane, cql.clone()))))
         .add_service(limited!(SchemaServer::new(schema::SchemaService(admin.clone()))))
-        .add_service(limited!(CqlServer::new(cql::CqlService(admin.clone()))))
+        .add_service(limited!(CqlServer::new(cql)))
         .add_service(limited!(RolesServer::new(roles::RolesService(admin.clone()))))
         .add_service(limited!(JoinTokensServer::new(join::TokensService(admin.clone()))))
         .add_service(join::server(admin.clone(), auth.clone()))

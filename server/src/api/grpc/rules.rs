@@ -39,6 +39,10 @@ const RULES: &[Rule] = &[
     plain("trefoil.v1.Data/Mutate", Need::PerObject),
     plain("trefoil.v1.Data/Batch", Need::PerObject),
     plain("trefoil.v1.Data/IncrementCounters", Need::PerObject),
+    // As above. Statements about the schema or roles are checked and audited like the calls that do the same.
+    plain("trefoil.v1.Cql/Execute", Need::PerObject),
+    // Any right on the data of each table.
+    plain("trefoil.v1.Cql/Prepare", Need::PerObject),
     // `schema` on the keyspace or table.
     audited("trefoil.v1.Schema/Apply", Need::PerObject),
     audited("trefoil.v1.Cql/ApplySchema", Need::PerObject),

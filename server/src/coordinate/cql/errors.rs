@@ -19,6 +19,21 @@ use crate::coordinate::shared::Shared;
 const UNKNOWN_REASON: u16 = 0;
 const TOO_MANY_TOMBSTONES: u16 = 1;
 
+/// Why a statement failed.
+#[derive(Debug)]
+pub(crate) struct Fault {
+    /// For the native protocol.
+    pub(super) error: Error,
+    /// For gRPC, if the core has reported it: this form has the outcome and the details.
+    pub(super) reported: Option<Box<v1::Error>>,
+}
+
+impl From<Error> for Fault {
+    fn from(error: Error) -> Fault {
+        Fault { error, reported: None }
+    }
+}
+
 /// What failed.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Access {
@@ -28,8 +43,9 @@ pub(super) enum Access {
 
 /// The error for a client that asked for the level numbered `consistency`.
 #[cold]
-pub(super) fn convert(shared: &Shared, error: &v1::Error, access: Access, consistency: u16) -> Error {
-    Error::new(kind(error, access, consistency, |node| address(shared, node)), &error.message)
+pub(super) fn convert(shared: &Shared, error: v1::Error, access: Access, consistency: u16) -> Fault {
+    let kind = kind(&error, access, consistency, |node| address(shared, node));
+    Fault { error: Error::new(kind, &error.message), reported: Some(Box::new(error)) }
 }
 
 fn kind(error: &v1::Error, access: Access, consistency: u16, address: impl Fn(NodeId) -> IpAddr) -> ErrorKind {
@@ -64,10 +80,11 @@ fn kind(error: &v1::Error, access: Access, consistency: u16, address: impl Fn(No
 }
 
 /// The error of a read that exceeded the limit on tombstones.
-pub(super) fn too_many_tombstones(shared: &Shared, message: &str, consistency: u16) -> Error {
+pub(super) fn too_many_tombstones(shared: &Shared, error: v1::Error, consistency: u16) -> Fault {
     let replies = Replies { consistency, received: 0, required: 1 };
     let failures = vec![(address(shared, shared.identity.node), TOO_MANY_TOMBSTONES)];
-    Error::new(ErrorKind::ReadFailure { replies, failures, data_present: false }, message)
+    let kind = ErrorKind::ReadFailure { replies, failures, data_present: false };
+    Fault { error: Error::new(kind, &error.message), reported: Some(Box::new(error)) }
 }
 
 /// The error of a statement whose reads all succeeded, but did not end before the deadline.

@@ -2,14 +2,16 @@
 //!
 //! ```text
 //!   Incoming ─► admission ─► plan ─► Action::Read  ─► core ─► Reader ─► plan ─► next Action
-//!                                    Action::Write ─► core ─► Writer ─► Reply ─► Outbox
+//!                                    Action::Write ─► core ─► Writer ─► Reply ─► Outbox, or gRPC
 //! ```
 //!
 //! A statement that needs one read, or only writes, has no task, timer or channel.
 
 mod errors;
+mod grpc_reply;
 mod outbox;
 mod read;
+mod reply;
 mod request;
 mod write;
 
@@ -31,10 +33,13 @@ use super::shared::Shared;
 use crate::clock;
 use crate::metrics::labels::Kind;
 
-pub(crate) use outbox::{Outbox, Reply};
+pub(crate) use grpc_reply::{GrpcReply, encode_columns, encode_error};
+pub(crate) use outbox::Outbox;
 pub(super) use read::Reader;
+pub(crate) use reply::{Reply, StatementResult};
 pub(super) use write::Writer;
 
+use errors::Fault;
 use request::Request;
 
 /// A statement that reads or writes stored tables, as it arrived. The caller has checked the client's rights.
@@ -85,6 +90,7 @@ impl Shared {
             observed: Stamp::default(),
             guards: self.guardrails.of_reads(),
             page_bytes: self.limits.page_bytes_default,
+            full_page_bytes: select::PAGE_BYTES_MAX,
         }
     }
 
@@ -100,7 +106,7 @@ impl Lane {
         let (shared, state, mut group) = (&*self.shared, self.shared.cluster.load(), Group::default());
         for Incoming { work, options, consistency, bytes, reply } in statements {
             let mut request = Request::new(work.kind(), consistency, reply);
-            let action = request.admit(shared, bytes).and_then(|()| work.start(&state, options));
+            let action = request.admit(shared, bytes).and_then(|()| Ok(work.start(&state, options)?));
             group.add(shared, action, request);
         }
         group.start(self);
@@ -180,12 +186,12 @@ fn check_open(table: &TableView) -> Result<(), Error> {
 
 impl Group {
     /// Queues the reads or writes of an action, or answers the request.
-    fn add(&mut self, shared: &Shared, action: Result<Action, Error>, request: Request) {
-        match action.and_then(|action| action.check(shared).map(|()| action)) {
+    fn add(&mut self, shared: &Shared, action: Result<Action, Fault>, request: Request) {
+        match action.and_then(|action| action.check(shared).map(|()| action).map_err(Fault::from)) {
             Ok(Action::Read(read, waiting)) => self.reads.push((read, host::Reader::Cql(Reader { request, waiting }))),
             Ok(Action::Write(writes)) => write::add(writes, request, &mut self.writes),
             Ok(Action::Answer(rows)) => request.finish_rows(rows),
-            Err(error) => request.fail(&error),
+            Err(fault) => request.fail(fault),
         }
     }
 

@@ -6,7 +6,6 @@ use bytes::BytesMut;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use trefoil_cql::Error;
-use trefoil_cql::execution::Rows;
 use trefoil_cql::native::{Event, Metadata, Response, Version};
 
 use crate::metrics;
@@ -16,9 +15,6 @@ const WAITING_BYTES_MAX: usize = 8 << 20;
 
 /// Nor while this many of its requests are in flight.
 const OPEN_MAX: usize = 2_048;
-
-/// The reads and writes of one statement add at most this many warnings.
-const WARNINGS_MAX: usize = 16;
 
 /// The first capacity of the buffer, in bytes.
 const BUFFER_BYTES: usize = 1 << 10;
@@ -45,14 +41,12 @@ struct State {
 }
 
 /// The duty to answer one request. Dropping it answers with an error.
-pub(crate) struct Reply {
+pub(crate) struct NativeReply {
     /// `None` once the response is sent.
     outbox: Option<Arc<Outbox>>,
     stream: i16,
     /// How rows are described.
     pub(crate) metadata: Metadata,
-    /// They are sent with the response.
-    pub(crate) warnings: Vec<String>,
 }
 
 impl Outbox {
@@ -61,9 +55,9 @@ impl Outbox {
     }
 
     /// Registers a request.
-    pub(crate) fn open(self: &Arc<Self>, stream: i16) -> Reply {
+    pub(crate) fn open(self: &Arc<Self>, stream: i16) -> NativeReply {
         self.state.lock().open += 1;
-        Reply { outbox: Some(self.clone()), stream, metadata: Metadata::Full, warnings: Vec::new() }
+        NativeReply { outbox: Some(self.clone()), stream, metadata: Metadata::Full }
     }
 
     /// Waits until the client has taken enough of its responses.
@@ -131,43 +125,28 @@ impl State {
     }
 }
 
-impl Reply {
+impl NativeReply {
     /// Answers the request.
-    pub(crate) fn send(mut self, response: Response<'_>) {
-        self.put(response);
+    pub(crate) fn send(mut self, response: Response<'_>, warnings: &[String]) {
+        self.put(response, warnings);
     }
 
-    /// Answers with a page of rows and its warnings.
-    pub(crate) fn send_rows(mut self, mut rows: Rows) {
-        self.warnings.append(&mut rows.warnings);
-        self.put(Response::Rows(&rows, self.metadata));
-    }
-
-    /// Adds warnings, unless it has them already.
-    pub(crate) fn warn(&mut self, warnings: Vec<String>) {
-        for warning in warnings {
-            if self.warnings.len() < WARNINGS_MAX && !self.warnings.contains(&warning) {
-                self.warnings.push(warning);
-            }
-        }
-    }
-
-    fn put(&mut self, response: Response<'_>) {
+    fn put(&mut self, response: Response<'_>, warnings: &[String]) {
         let Some(outbox) = self.outbox.take() else { return };
         if let Response::Error(error) = response {
             metrics::cql_error(error.code());
         }
         outbox.change(|state| {
             state.open -= 1;
-            response.encode(outbox.version, self.stream, &self.warnings, &mut state.envelopes);
+            response.encode(outbox.version, self.stream, warnings, &mut state.envelopes);
         });
     }
 }
 
-impl Drop for Reply {
+impl Drop for NativeReply {
     fn drop(&mut self) {
         if self.outbox.is_some() {
-            self.put(Response::Error(&Error::server("the node abandoned the request; its outcome is unknown")));
+            self.put(Response::Error(&Error::server("the node abandoned the request; its outcome is unknown")), &[]);
         }
     }
 }

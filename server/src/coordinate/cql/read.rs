@@ -6,11 +6,11 @@ use trefoil::model::ReadCost;
 use trefoil::requests::{Cause, Failure, ReadRequest, ResultPage};
 use trefoil_cql::{Error, modify, select};
 
-use super::errors::{self, Access};
+use super::errors::{self, Access, Fault};
 use super::request::Request;
 use super::{Action, Group};
 use crate::clock;
-use crate::coordinate::grpc::encode_failure;
+use crate::coordinate::grpc::{encode_failure, too_many_tombstones};
 use crate::coordinate::lane::Lane;
 use crate::coordinate::shared::Shared;
 
@@ -38,7 +38,7 @@ impl Reader {
         let (Reader { mut request, waiting }, shared) = (self, &*lane.shared);
         request.add_cost(cost);
         let action = match result {
-            Ok(page) => resume(shared, &mut request, waiting, read, page),
+            Ok(page) => resume(shared, &mut request, waiting, read, page).map_err(Fault::from),
             Err(failure) => Err(read_error(shared, &request, read, failure)),
         };
         let mut group = Group::default();
@@ -66,31 +66,33 @@ fn resume(
     let mut warnings = Vec::new();
     shared.guardrails.check_page(read, &page, &mut warnings);
     request.reply.warn(warnings);
-    let (now, limits) = (clock::lately(), &shared.limits);
+    request.reply.observe(page.stamp, None);
+    let (now, limits, timeout) = (clock::lately(), &shared.limits, request.reply.timeout());
+    let per_step = timeout.unwrap_or(limits.timeout_default);
     let elapsed = Duration::from_micros(now.since_us(request.started));
     let (mut action, allowed) = match waiting {
         Waiting::Select(mut execution) => {
-            if elapsed > limits.timeout_default / 2 {
+            if elapsed > per_step.min(limits.timeout_default) / 2 {
                 execution.hurry();
             }
             // An aggregate or an unpaged result cannot end early. It may go on while each of its reads is in time.
-            (Action::from(execution.resume(page)?), limits.timeout_max)
+            (Action::from(execution.resume(page)?), timeout.unwrap_or(limits.timeout_max))
         }
-        Waiting::Modify(execution) => (Action::from(execution.resume(page)?), limits.timeout_default),
+        Waiting::Modify(execution) => (Action::from(execution.resume(page)?), per_step),
     };
     if let Action::Read(next, _) = &mut action {
         let left = allowed.checked_sub(elapsed);
         let left = left.ok_or_else(|| errors::too_much_to_read(&next.table, allowed, request.consistency))?;
-        next.deadline = clock::after(left.min(limits.timeout_default));
+        next.deadline = clock::after(left.min(per_step));
     }
     Ok(action)
 }
 
 #[cold]
-fn read_error(shared: &Shared, request: &Request, read: &ReadRequest, failure: Failure) -> Error {
+fn read_error(shared: &Shared, request: &Request, read: &ReadRequest, failure: Failure) -> Fault {
     if let Cause::TooManyTombstones { partition, found } = &*failure.cause {
-        let message = shared.guardrails.refuse_tombstones(&read.table, partition, *found);
-        return errors::too_many_tombstones(shared, &message, request.consistency);
+        let error = too_many_tombstones(&shared.guardrails, &read.table, partition, *found);
+        return errors::too_many_tombstones(shared, error, request.consistency);
     }
-    errors::convert(shared, &encode_failure(failure), Access::Read, request.consistency)
+    errors::convert(shared, encode_failure(failure), Access::Read, request.consistency)
 }

@@ -4,10 +4,9 @@ use tonic::Code;
 use trefoil::model::{Instant, ReadCost};
 use trefoil_cql::Error;
 use trefoil_cql::execution::Rows;
-use trefoil_cql::native::Response;
 
-use super::errors::{self, Access};
-use super::outbox::Reply;
+use super::errors::{self, Access, Fault};
+use super::reply::{Reply, StatementResult};
 use crate::coordinate::admission::Permit;
 use crate::coordinate::shared::Shared;
 use crate::coordinate::slow_log::{self, SLOW_US};
@@ -34,8 +33,8 @@ impl Request {
     }
 
     /// Counts the request against the node's limits.
-    pub(super) fn admit(&mut self, shared: &Shared, bytes: usize) -> Result<(), Error> {
-        let refused = |error| errors::convert(shared, &error, Access::Read, self.consistency);
+    pub(super) fn admit(&mut self, shared: &Shared, bytes: usize) -> Result<(), Fault> {
+        let refused = |error| errors::convert(shared, error, Access::Read, self.consistency);
         self.permit = Some(shared.admission.admit(bytes).map_err(refused)?);
         Ok(())
     }
@@ -46,17 +45,17 @@ impl Request {
 
     pub(super) fn finish_rows(self, rows: Rows) {
         self.record(Code::Ok, None);
-        self.reply.send_rows(rows);
+        self.reply.send(StatementResult::Rows(rows));
     }
 
     pub(super) fn finish_write(self) {
         self.record(Code::Ok, None);
-        self.reply.send(Response::Void);
+        self.reply.send(StatementResult::Void);
     }
 
-    pub(super) fn fail(self, error: &Error) {
-        self.record(errors::outcome(error), Some(error));
-        self.reply.send(Response::Error(error));
+    pub(super) fn fail(self, fault: Fault) {
+        self.record(errors::outcome(&fault.error), Some(&fault.error));
+        self.reply.fail(fault);
     }
 
     fn record(&self, code: Code, error: Option<&Error>) {

@@ -69,6 +69,7 @@ impl Progress {
         match result {
             Ok(written) => {
                 self.has_effect = true;
+                self.request.reply.observe(written.stamp, Some(written.timestamp));
                 self.request.reply.warn(written.warnings);
             }
             Err(failure) => {
@@ -91,7 +92,7 @@ impl Progress {
         if is_partial {
             error.message += "; other parts of the statement may have been applied";
         }
-        let error = errors::convert(shared, &error, Access::Write(self.write_type), self.request.consistency);
-        self.request.fail(&error);
+        let fault = errors::convert(shared, error, Access::Write(self.write_type), self.request.consistency);
+        self.request.fail(fault);
     }
 }

@@ -83,7 +83,7 @@ impl Batch {
         state.results[part] = Some(match answer {
             Answer::Write(write) => v1::batch_item::Result::Write(write),
             Answer::Error(error) => v1::batch_item::Result::Error(*error),
-            Answer::Batch(_) | Answer::Page(_) => {
+            Answer::Batch(_) | Answer::Page(_) | Answer::Executed(_) | Answer::Prepared(_) => {
                 let text = "a part of a batch got the wrong kind of answer";
                 v1::batch_item::Result::Error(v1::Error::new(tonic::Code::Internal, text, v1::Outcome::Unknown))
             }

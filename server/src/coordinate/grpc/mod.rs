@@ -13,6 +13,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use trefoil::requests::Failure;
+use trefoil_proto::v1;
+use trefoil_proto::v1::pipe_answer::Result as Answer;
 use trefoil_proto::v1::pipe_operation::Op as Operation;
 
 use super::host;
@@ -23,8 +25,9 @@ use crate::metrics::labels::Kind;
 #[cfg(test)]
 pub(super) use batch::Batch;
 pub(super) use outcome::{decode_write, encode_failure, encode_write};
+pub(super) use pipe::ANSWER_BYTES_MAX;
 pub use pipe::{AnswerQueue, Answers};
-pub(super) use read::Reader;
+pub(super) use read::{Reader, too_many_tombstones};
 pub use request::Reply;
 pub(super) use request::{Request, peer_answer};
 pub(super) use write::Forwarded;
@@ -69,6 +72,10 @@ impl Lane {
                 Operation::Increment(request) => writes.extend(arrival.increment(*request, reply)),
                 Operation::Batch(request) => arrival.batch(*request, reply, &mut writes),
                 Operation::Read(request) => reads.extend(arrival.read(*request, reply)),
+                Operation::Execute(_) | Operation::Prepare(_) => {
+                    let invalid = v1::InvalidDetail::new("CQL statements must be sent to the node's gRPC port");
+                    reply.send(Answer::Error(Box::new(v1::Error::invalid(invalid))));
+                }
             }
         }
         self.coordinate(|coordinator| {

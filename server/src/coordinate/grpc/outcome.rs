@@ -27,7 +27,7 @@ pub(in crate::coordinate) fn decode_write(peer: NodeId, answer: Option<Answer>) 
             return Ok(WriteResult { stamp: Stamp(stamp), timestamp: Timestamp(timestamp_us), warnings });
         }
         Some(Answer::Error(error)) => *error,
-        Some(Answer::Batch(_) | Answer::Page(_)) | None => {
+        Some(Answer::Batch(_) | Answer::Page(_) | Answer::Executed(_) | Answer::Prepared(_)) | None => {
             v1::Error::new(Code::Internal, format!("{peer} sent no result for a forwarded write"), v1::Outcome::Unknown)
         }
     };

@@ -20,7 +20,7 @@ const BATCH_ANSWERS: usize = 128;
 const BATCH_BYTES: usize = 256 << 10;
 
 /// The largest answer: with what else is in its message it must not exceed what a message may have.
-pub(super) const ANSWER_BYTES_MAX: usize = MESSAGE_BYTES_MAX - BATCH_BYTES - (1 << 10);
+pub(in crate::coordinate) const ANSWER_BYTES_MAX: usize = MESSAGE_BYTES_MAX - BATCH_BYTES - (1 << 10);
 
 /// Bytes of answers that wait for a client before nothing more is taken from it.
 const WAITING_BYTES_MAX: usize = 8 << 20;

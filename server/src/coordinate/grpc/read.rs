@@ -190,7 +190,13 @@ fn fingerprint(read: &ReadRequest) -> u64 {
     Token::of(&bytes).0 as u64
 }
 
-fn too_many_tombstones(guardrails: &Guardrails, view: &TableView, partition: &PartitionKey, found: u64) -> v1::Error {
+/// Counts a read that scanned too many tombstones, and returns its error.
+pub(in crate::coordinate) fn too_many_tombstones(
+    guardrails: &Guardrails,
+    view: &TableView,
+    partition: &PartitionKey,
+    found: u64,
+) -> v1::Error {
     let message = guardrails.refuse_tombstones(view, partition, found);
     // A long key would not fit in the HTTP headers that carry a gRPC status.
     let fits = partition.bytes().len() <= KEY_SHOWN_BYTES_MAX;

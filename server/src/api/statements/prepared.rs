@@ -31,16 +31,17 @@ const WEIGHT_MAX: u64 = CACHE_BYTES / SHARDS as u64 / 2;
 type Id = [u8; 16];
 
 /// Prepared statements by ID.
-pub(super) struct PreparedCache(Cache<Id, Arc<Prepared>, Memory>);
+pub(crate) struct PreparedCache(Cache<Id, Arc<Prepared>, Memory>);
 
 /// A prepared statement.
-pub(super) struct Prepared {
-    id: Id,
+pub(crate) struct Prepared {
+    pub(crate) id: Id,
     text: String,
     /// The keyspace in use, if the statement depends on it.
-    pub(super) keyspace: Option<String>,
-    metadata_id: Id,
-    pub(super) statement: Arc<Statement>,
+    pub(crate) keyspace: Option<String>,
+    /// Identifies the columns of its result.
+    pub(crate) metadata_id: Id,
+    pub(crate) statement: Arc<Statement>,
 }
 
 #[derive(Clone)]
@@ -55,7 +56,7 @@ impl Weighter<Id, Arc<Prepared>> for Memory {
 }
 
 impl PreparedCache {
-    pub(super) fn new() -> PreparedCache {
+    pub(crate) fn new() -> PreparedCache {
         let mut options = OptionsBuilder::new();
         options.shards(SHARDS).weight_capacity(CACHE_BYTES).estimated_items_capacity(10_000);
         let options = options.build().expect("the options are constants, and valid");
@@ -115,7 +116,7 @@ impl Prepared {
     }
 
     /// The response to PREPARE.
-    pub(super) fn response(&self) -> Response<'_> {
+    pub(crate) fn response(&self) -> Response<'_> {
         Response::Prepared(native::Prepared {
             id: self.id,
             metadata_id: self.metadata_id,
@@ -126,7 +127,7 @@ impl Prepared {
     }
 
     /// How to describe the rows to a client that has the metadata `known`, or any in version 4.
-    pub(super) fn metadata(&self, known: Option<&[u8]>, may_skip: bool) -> Metadata {
+    pub(crate) fn metadata(&self, known: Option<&[u8]>, may_skip: bool) -> Metadata {
         let Plan::Select(select) = &self.statement.plan else { return Metadata::Full };
         match known {
             Some(known) if known != self.metadata_id => Metadata::Changed(self.metadata_id),

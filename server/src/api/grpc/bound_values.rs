@@ -1,0 +1,118 @@
+//! The values of an Execute, as the bytes that its statement takes.
+//!
+//! Unlike the service `Data`, Execute also accepts the nearest form that a client can write without knowing the exact
+//! type: text for any type, any number for a numeric type, and a list for a set or a tuple.
+
+use std::collections::{BTreeMap, HashSet};
+
+use trefoil::model::Type;
+use trefoil_cql::execution::{BoundValue, ColumnSpec};
+use trefoil_cql::statement::Statement;
+use trefoil_cql::{Error, Result, json};
+use trefoil_proto::convert::value::to_bytes;
+use trefoil_proto::v1::Value;
+use trefoil_proto::v1::value::{Entries, Items, Kind};
+
+/// The most types that the markers of one name may have. Its value is converted once for each.
+const TYPES_PER_NAME_MAX: usize = 8;
+
+/// One value for each variable of `statement`, from positional or from named values.
+pub(super) fn convert(
+    statement: &Statement,
+    values: Vec<Value>,
+    named: BTreeMap<String, Value>,
+) -> Result<Vec<BoundValue>> {
+    let variables = &statement.variables;
+    if named.is_empty() {
+        statement.check_value_count(values.len())?;
+        return variables.iter().zip(values).map(|(variable, value)| bind(variable, value)).collect();
+    }
+    if !values.is_empty() {
+        return Err(Error::invalid("the request has both positional and named values; use one kind"));
+    }
+    let names: HashSet<&str> = variables.iter().map(|variable| variable.name.as_str()).collect();
+    if let Some(unknown) = named.keys().find(|name| !names.contains(name.as_str())) {
+        return Err(Error::invalid(format!("the statement has no bind marker named {unknown}")));
+    }
+    // A name may stand for thousands of markers, which must share the memory of its value.
+    let mut converted: BTreeMap<&str, Vec<(&Type, BoundValue)>> = BTreeMap::new();
+    let mut bound = Vec::with_capacity(variables.len());
+    for variable in variables {
+        let Some(value) = named.get(&variable.name) else {
+            bound.push(BoundValue::Unset);
+            continue;
+        };
+        let known = converted.entry(&variable.name).or_default();
+        let found = known.iter().find(|(ty, _)| **ty == variable.ty).map(|(_, value)| value.clone());
+        bound.push(match found {
+            Some(value) => value,
+            None if known.len() == TYPES_PER_NAME_MAX => {
+                let name = &variable.name;
+                return Err(Error::invalid(format!(
+                    "the markers named {name} have more than {TYPES_PER_NAME_MAX} types; rename some"
+                )));
+            }
+            None => {
+                let value = bind(variable, value.clone())?;
+                known.push((&variable.ty, value.clone()));
+                value
+            }
+        });
+    }
+    Ok(bound)
+}
+
+fn bind(ColumnSpec { name, ty, .. }: &ColumnSpec, mut value: Value) -> Result<BoundValue> {
+    let invalid = |reason: String| Error::invalid(format!("invalid value for {name} of type {ty}: {reason}"));
+    coerce(&mut value, ty).map_err(|error| invalid(error.message))?;
+    match value.kind {
+        // The plan validates it.
+        Some(Kind::Raw(bytes)) => Ok(BoundValue::Bytes(bytes)),
+        _ => to_bytes(value, ty).map(BoundValue::from).map_err(|detail| invalid(detail.reason)),
+    }
+}
+
+/// Replaces the forms that only Execute accepts. It recurses no deeper than `ty` is.
+fn coerce(value: &mut Value, ty: &Type) -> Result<()> {
+    let Some(kind) = &mut value.kind else { return Ok(()) };
+    let text = match (&mut *kind, ty) {
+        (Kind::Text(_), Type::Ascii | Type::Text) | (Kind::Float(_), Type::Float) | (Kind::Double(_), Type::Double) => {
+            return Ok(());
+        }
+        (Kind::Text(text), _) if text.is_empty() => return Err(Error::invalid("the text is empty; send null instead")),
+        (Kind::Text(text), _) => std::mem::take(text),
+        (Kind::Integer(number), Type::VarInt | Type::Decimal | Type::Float | Type::Double) => number.to_string(),
+        (Kind::Double(number), Type::Float) if number.is_finite() && (*number as f32).is_infinite() => {
+            return Err(Error::invalid("the number is out of range"));
+        }
+        (Kind::Float(number), _) if is_numeric(ty) => number.to_string().replace("inf", "Infinity"),
+        (Kind::Double(number), _) if is_numeric(ty) => number.to_string().replace("inf", "Infinity"),
+        (Kind::List(items), Type::Set { .. }) => {
+            *kind = Kind::Set(std::mem::take(items));
+            return coerce(value, ty);
+        }
+        (Kind::List(items), Type::Tuple(_) | Type::User { .. }) => {
+            *kind = Kind::Tuple(std::mem::take(items));
+            return coerce(value, ty);
+        }
+        (Kind::List(Items { items }) | Kind::Set(Items { items }) | Kind::Tuple(Items { items }), _) => {
+            return coerce_parts(items.iter_mut(), ty);
+        }
+        (Kind::Map(Entries { keys, values }), _) => {
+            return coerce_parts(keys.iter_mut().zip(values).flat_map(|(key, value)| [key, value]), ty);
+        }
+        _ => return Ok(()),
+    };
+    *kind = Kind::Raw(json::from_text(ty, &text)?);
+    Ok(())
+}
+
+/// Parts that `ty` does not have are left for `to_bytes` to refuse.
+fn coerce_parts<'a>(parts: impl Iterator<Item = &'a mut Value>, ty: &Type) -> Result<()> {
+    parts.enumerate().try_for_each(|(at, part)| ty.part(at).map_or(Ok(()), |ty| coerce(part, ty)))
+}
+
+fn is_numeric(ty: &Type) -> bool {
+    use Type::{BigInt, Counter, Decimal, Double, Float, Int, SmallInt, TinyInt, VarInt};
+    matches!(ty, TinyInt | SmallInt | Int | BigInt | Counter | VarInt | Decimal | Float | Double)
+}

@@ -1,0 +1,201 @@
+//! The path of a CQL statement from its text or ID to its start, for the native port and for gRPC.
+//!
+//! ```text
+//!   parse or find ─► bind ─► start ─┬─► statements on stored tables ─► a group ─► the lane
+//!                                   └─► schema, roles, system tables ─► a task ─► Admin
+//! ```
+//!
+//! **Invariant:** a [`Dispatcher`] returns a statement to run only if the caller has the rights for it.
+
+mod prepared;
+mod rights;
+
+use std::sync::Arc;
+
+use tokio::task::{spawn_blocking, yield_now};
+use trefoil::coordinator::Consistency;
+use trefoil::metadata::ClusterState;
+use trefoil_cql::execution::Options;
+use trefoil_cql::native::{Parameters, consistency};
+use trefoil_cql::statement::{self, Plan, Statement};
+use trefoil_cql::{Error, Result};
+
+use crate::admin::Admin;
+use crate::admin::statements::Executed;
+use crate::auth::Call;
+use crate::coordinate::cql::{Incoming, Reply, StatementResult, Work};
+use crate::coordinate::{Lane, Shared};
+
+pub(crate) use prepared::{Prepared, PreparedCache};
+pub(crate) use rights::refused_login;
+
+use rights::Intent;
+
+/// A longer text is parsed on another thread. The lane also gets a turn each time that shorter ones add up to this.
+const PARSED_ON_LANE_BYTES: usize = 64 << 10;
+
+/// Starts the statements of one caller on one lane.
+pub(crate) struct Dispatcher {
+    lane: Arc<Lane>,
+    admin: Arc<Admin>,
+    prepared: Arc<PreparedCache>,
+    call: Arc<Call>,
+    /// Statements that wait for [`Dispatcher::start_group`].
+    group: Vec<Incoming>,
+    /// The text that has been parsed since the last yield, in bytes.
+    parsed_bytes: usize,
+}
+
+/// A statement with its values, ready to start.
+pub(crate) enum Bound {
+    /// USE, with its keyspace.
+    Use(String),
+    /// A statement on stored tables, with the native protocol's number for its consistency level.
+    Data(Work, Options, u16),
+    /// A statement for [`Admin`], with the keyspace in use.
+    Admin(Arc<Statement>, Options, Option<String>),
+}
+
+impl Dispatcher {
+    pub(crate) fn new(lane: Arc<Lane>, admin: Arc<Admin>, prepared: Arc<PreparedCache>, call: Arc<Call>) -> Dispatcher {
+        Dispatcher { lane, admin, prepared, call, group: Vec::new(), parsed_bytes: 0 }
+    }
+
+    pub(crate) fn shared(&self) -> &Shared {
+        self.lane.shared()
+    }
+
+    /// Parses a statement that is to run once.
+    pub(crate) async fn parse(&mut self, keyspace: Option<&str>, text: &str) -> Result<Arc<Statement>> {
+        let statement = self.resolve(statement::prepare, Intent::Run, keyspace, text).await?;
+        Intent::Run.authorize(&self.call, &statement)?;
+        Ok(Arc::new(statement))
+    }
+
+    /// Prepares a statement in order to describe it. Only [`Dispatcher::find`] checks that the caller may run it.
+    pub(crate) async fn prepare(&mut self, keyspace: Option<&str>, text: &str) -> Result<Arc<Prepared>> {
+        self.prepare_for(Intent::Prepare, keyspace, text).await
+    }
+
+    /// Prepares a statement that is to run now.
+    pub(crate) async fn prepare_to_run(&mut self, keyspace: Option<&str>, text: &str) -> Result<Arc<Prepared>> {
+        self.prepare_for(Intent::Run, keyspace, text).await
+    }
+
+    /// The prepared statement with this ID, resolved against the present schema, in order to run it.
+    pub(crate) fn find(&self, id: &[u8]) -> Result<Arc<Prepared>> {
+        let (mut prepared, state) = (self.prepared.get(id)?, self.shared().cluster.load());
+        if !prepared.statement.is_current(&state) {
+            prepared = self.prepared.refresh(&prepared, &state)?;
+        }
+        Intent::Run.authorize(&self.call, &prepared.statement)?;
+        Ok(prepared)
+    }
+
+    /// Checks one execution of a statement, whose request has `bytes`. The values must be positional.
+    pub(crate) fn bind(
+        &self,
+        statement: Arc<Statement>,
+        parameters: Parameters<'_>,
+        bytes: usize,
+        warnings: &mut Vec<String>,
+    ) -> Result<Bound> {
+        statement.check_value_count(parameters.values.len())?;
+        let (shared, number) = (self.shared(), parameters.consistency);
+        let level = match &statement.plan {
+            Plan::Select(select) if select.system_table().is_none() => consistency::of_read(number)?,
+            Plan::Modify(_) => consistency::of_write(number)?,
+            Plan::Batch(batch) => {
+                warnings.extend(shared.check_cql_batch(batch.statements().len(), bytes)?);
+                consistency::of_write(number)?
+            }
+            Plan::Use(keyspace) => return Ok(Bound::Use(keyspace.clone())),
+            Plan::Select(_) | Plan::Admin(_) => {
+                let keyspace = parameters.keyspace.map(str::to_owned);
+                return Ok(Bound::Admin(statement.clone(), shared.cql_options(parameters, Consistency::One), keyspace));
+            }
+        };
+        Ok(Bound::Data(Work::Statement(statement), shared.cql_options(parameters, level), number))
+    }
+
+    /// Answers a statement, starts a task that will, or adds it to the group.
+    pub(crate) fn start(&mut self, bound: Bound, bytes: usize, mut reply: Reply) {
+        match bound {
+            Bound::Use(keyspace) => reply.send(StatementResult::Keyspace(keyspace)),
+            Bound::Data(work, options, consistency) => {
+                self.group.push(Incoming { work, options, consistency, bytes, reply });
+            }
+            // The task outlives the connection, so that a change of the schema is never left half done.
+            Bound::Admin(statement, options, keyspace) => {
+                let (admin, call) = (self.admin.clone(), self.call.clone());
+                tokio::spawn(async move {
+                    match administer(&admin, &call, keyspace.as_deref(), &statement, &options).await {
+                        Ok(Executed { result, warnings }) => {
+                            reply.warnings.extend(warnings);
+                            reply.send(result);
+                        }
+                        Err(error) => reply.fail(error.into()),
+                    }
+                });
+            }
+        }
+    }
+
+    /// Starts the statements that have gathered.
+    pub(crate) fn start_group(&mut self) {
+        if !self.group.is_empty() {
+            self.lane.begin_statements(self.group.drain(..));
+        }
+    }
+
+    async fn prepare_for(&mut self, intent: Intent, keyspace: Option<&str>, text: &str) -> Result<Arc<Prepared>> {
+        let prepared = self.resolve(Prepared::new, intent, keyspace, text).await?;
+        intent.authorize(&self.call, &prepared.statement)?;
+        Ok(self.prepared.insert(prepared))
+    }
+
+    /// Applies `prepare` to a text, without holding up the lane.
+    async fn resolve<T: Send + 'static>(
+        &mut self,
+        prepare: fn(&ClusterState, Option<&str>, &str) -> Result<T>,
+        intent: Intent,
+        keyspace: Option<&str>,
+        text: &str,
+    ) -> Result<T> {
+        self.parsed_bytes += text.len();
+        if self.parsed_bytes > PARSED_ON_LANE_BYTES {
+            self.parsed_bytes = 0;
+            self.start_group();
+            yield_now().await;
+        }
+        let (state, call) = (self.shared().cluster.load_full(), self.call.clone());
+        let run = move |keyspace: Option<&str>, text: &str| {
+            prepare(&state, keyspace, text).map_err(|error| intent.conceal(error, &call, &state, keyspace, text))
+        };
+        if text.len() <= PARSED_ON_LANE_BYTES {
+            return run(keyspace, text);
+        }
+        let (keyspace, text) = (keyspace.map(str::to_owned), text.to_owned());
+        let parsed = spawn_blocking(move || run(keyspace.as_deref(), &text)).await;
+        parsed.map_err(|error| Error::server(error.to_string()))?
+    }
+}
+
+/// Runs a statement about the schema or roles, or reads a system table.
+async fn administer(
+    admin: &Arc<Admin>,
+    call: &Arc<Call>,
+    keyspace: Option<&str>,
+    statement: &Statement,
+    options: &Options,
+) -> Result<Executed> {
+    match &statement.plan {
+        Plan::Admin(statement) => admin.execute_statement(call, keyspace, statement).await,
+        Plan::Select(select) => {
+            let table = select.system_table().ok_or_else(|| Error::server("the table is not a system table"))?;
+            let rows = select.run_in_memory(admin.system_rows(call, table).await?, options)?;
+            Ok(StatementResult::Rows(rows).into())
+        }
+        Plan::Modify(_) | Plan::Batch(_) | Plan::Use(_) => Err(Error::server("the statement is not administrative")),
+    }
+}

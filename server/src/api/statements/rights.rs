@@ -1,0 +1,79 @@
+//! The rights that statements need. They are those of the service `Data`.
+
+use trefoil::metadata::{ClusterState, Object, Right};
+use trefoil_cql::statement::{self, Plan, Statement};
+use trefoil_cql::{Error, ErrorKind};
+
+use crate::auth::{Call, Denial};
+
+/// What the caller wants with a statement.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Intent {
+    Run,
+    /// Preparing shows the definitions of its tables, so the caller must be allowed to see them.
+    Prepare,
+}
+
+impl Intent {
+    /// Checks the caller's rights on a statement. `Admin` checks those about the schema and roles when it runs them.
+    pub(super) fn authorize(self, call: &Call, statement: &Statement) -> Result<(), Error> {
+        let modifications = match &statement.plan {
+            _ if call.is_unrestricted() => return Ok(()),
+            Plan::Select(select) if select.system_table().is_none() => {
+                return self.require(call, Right::Read, select.keyspace(), &select.table().name);
+            }
+            Plan::Select(_) | Plan::Use(_) | Plan::Admin(_) => return call.require_identity().map_err(refused),
+            Plan::Modify(_) | Plan::Batch(_) => statement.plan.modifications(),
+        };
+        // Writes first, so that the denial is the same as that of `conceal`.
+        let writes = modifications.iter().map(|modification| (Right::Write, modification));
+        let reads = modifications.iter().filter(|it| it.reads_first()).map(|modification| (Right::Read, modification));
+        writes.chain(reads).try_for_each(|(right, it)| self.require(call, right, it.keyspace(), &it.table().name))
+    }
+
+    /// The error for a text that could not be prepared. A caller that lacks a right on one of its tables gets the same
+    /// denial as for a valid statement, because `error` would reveal which tables and columns exist.
+    pub(super) fn conceal(
+        self,
+        error: Error,
+        call: &Call,
+        state: &ClusterState,
+        keyspace: Option<&str>,
+        text: &str,
+    ) -> Error {
+        if call.is_unrestricted() {
+            return error;
+        }
+        let tables = statement::named_tables(state, keyspace, text);
+        tables
+            .iter()
+            .find_map(|(right, keyspace, table)| self.require(call, *right, keyspace, table).err())
+            .unwrap_or(error)
+    }
+
+    fn require(self, call: &Call, right: Right, keyspace: &str, table: &str) -> Result<(), Error> {
+        let table = Object::Table(keyspace, table);
+        match self {
+            Intent::Run => call.require(right, table).map_err(refused),
+            Intent::Prepare => call.require_sight(table).map_err(refused),
+        }
+    }
+}
+
+/// The error of a refused statement.
+fn refused(denial: Denial) -> Error {
+    let kind = match denial {
+        Denial::Unauthenticated(_) | Denial::Forbidden(_) => ErrorKind::Unauthorized,
+        Denial::Throttled => ErrorKind::Overloaded,
+        Denial::Starting => ErrorKind::Bootstrapping,
+    };
+    Error::new(kind, denial.to_string())
+}
+
+/// The error of a refused login.
+pub(crate) fn refused_login(denial: Denial) -> Error {
+    match denial {
+        Denial::Unauthenticated(message) => Error::new(ErrorKind::BadCredentials, message),
+        denial => refused(denial),
+    }
+}

@@ -1,0 +1,170 @@
+//! The results and errors of statements as protobuf answers.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use prost::Message;
+use tokio::sync::OwnedSemaphorePermit;
+use tonic::Code;
+use trefoil::model::{Stamp, Timestamp};
+use trefoil_cql::execution::{ColumnSpec, Rows};
+use trefoil_cql::system::{ChangeKind, SchemaChange, SchemaObject};
+use trefoil_cql::{Error, ErrorKind, json};
+use trefoil_proto::convert::{types, value};
+use trefoil_proto::v1::error_detail::Kind as Detail;
+use trefoil_proto::v1::pipe_answer::Result as Answer;
+use trefoil_proto::v1::{self, Outcome, RowForm, ValueForm, schema_change};
+
+use super::errors::Fault;
+use super::reply::StatementResult;
+use crate::coordinate::grpc::{self, ANSWER_BYTES_MAX};
+
+/// The duty to answer one Execute.
+pub(crate) struct GrpcReply {
+    reply: grpc::Reply,
+    /// How long the client waits, if it has said so.
+    pub(crate) timeout: Option<Duration>,
+    pub(crate) form: RowForm,
+    /// Whether the client knows the columns of the result.
+    pub(crate) omits_columns: bool,
+    /// Held until the answer.
+    pub(crate) permit: Option<OwnedSemaphorePermit>,
+    /// The highest HLC timestamp and the highest write timestamp so far.
+    stamp: i64,
+    timestamp_us: Option<i64>,
+}
+
+impl GrpcReply {
+    pub(crate) fn new(reply: grpc::Reply, timeout: Option<Duration>) -> GrpcReply {
+        let form = RowForm::Typed;
+        GrpcReply { reply, timeout, form, omits_columns: false, permit: None, stamp: 0, timestamp_us: None }
+    }
+
+    pub(super) fn observe(&mut self, stamp: Stamp, timestamp: Option<Timestamp>) {
+        self.stamp = self.stamp.max(stamp.0);
+        self.timestamp_us = self.timestamp_us.max(timestamp.map(|timestamp| timestamp.0));
+    }
+
+    pub(super) fn send(self, result: StatementResult, warnings: Vec<String>) {
+        let (stamp, timestamp_us) = (self.stamp, self.timestamp_us.unwrap_or(0));
+        let mut response = v1::ExecuteResponse { warnings, stamp, timestamp_us, ..v1::ExecuteResponse::default() };
+        match result {
+            StatementResult::Void => {}
+            StatementResult::Keyspace(keyspace) => response.keyspace = keyspace,
+            StatementResult::SchemaChange(change) => response.schema_change = Some(encode_change(change)),
+            StatementResult::Rows(rows) => {
+                if let Err(error) = self.add_rows(rows, &mut response) {
+                    return self.reply.send(Answer::Error(Box::new(error)));
+                }
+            }
+        }
+        self.reply.send(Answer::Executed(Box::new(response)));
+    }
+
+    pub(crate) fn fail(self, fault: Fault) {
+        let error = match fault.reported {
+            None => encode_error(fault.error),
+            // The table was truncated while a write was forwarded. A retry gets a new plan; the client has no schema.
+            Some(error) if matches!(error.kind(), Some(Detail::SchemaMismatch(_))) => v1::Error::new(
+                Code::Unavailable,
+                "the table changed while the statement ran; retry it",
+                error.outcome(),
+            ),
+            // NOT_FOUND is reserved for prepared IDs.
+            Some(error) if error.status_code() == Code::NotFound => {
+                v1::Error { code: Code::InvalidArgument as u32, ..*error }
+            }
+            Some(error) => *error,
+        };
+        self.reply.send(Answer::Error(Box::new(error)));
+    }
+
+    fn add_rows(&self, rows: Rows, response: &mut v1::ExecuteResponse) -> Result<(), v1::Error> {
+        // Before the conversion too, because typed values take much more memory than raw ones.
+        check_size(rows.values.iter().flatten().map(Bytes::len).sum())?;
+        if !self.omits_columns {
+            response.columns = encode_columns(&rows.columns)?;
+        }
+        let encoded = rows.iter().map(|values| encode_row(&rows.columns, values, self.form));
+        response.rows = encoded.collect::<Result<_, _>>().map_err(encode_error)?;
+        response.paging_state = rows.paging_state.unwrap_or_default();
+        check_size(response.encoded_len())
+    }
+}
+
+fn check_size(bytes: usize) -> Result<(), v1::Error> {
+    // A Pipe adds an ID and two lengths.
+    let limit = ANSWER_BYTES_MAX - 32;
+    if bytes <= limit {
+        return Ok(());
+    }
+    let text =
+        format!("the result takes {bytes} bytes, but a message holds {limit}; use paging, or select fewer columns");
+    Err(v1::Error::new(Code::OutOfRange, text, Outcome::NotApplied))
+}
+
+fn encode_row(columns: &[ColumnSpec], values: &[Option<Bytes>], form: RowForm) -> Result<v1::ResultRow, Error> {
+    let cells = columns.iter().zip(values);
+    let form = match form {
+        RowForm::Typed => ValueForm::Typed,
+        RowForm::Raw => ValueForm::Raw,
+        RowForm::Json => {
+            let document = json::row(cells.map(|(column, bytes)| (column.name.as_str(), &column.ty, bytes.as_ref())))?;
+            return Ok(v1::ResultRow { values: Vec::new(), json: String::from_utf8_lossy(&document).into_owned() });
+        }
+    };
+    let encode = |(column, bytes): (&ColumnSpec, &Option<Bytes>)| {
+        bytes.clone().map_or_else(value::null, |bytes| value::from_bytes(bytes, &column.ty, form))
+    };
+    Ok(v1::ResultRow { values: cells.map(encode).collect(), json: String::new() })
+}
+
+/// The description of result columns or bind variables.
+pub(crate) fn encode_columns(columns: &[ColumnSpec]) -> Result<Vec<v1::ResultColumn>, v1::Error> {
+    let encoded = columns.iter().map(|column| types::result_column(&column.name, &column.ty));
+    encoded.collect::<Result<_, _>>().map_err(|invalid| encode_error(Error::invalid(invalid.to_string())))
+}
+
+fn encode_change(SchemaChange { kind, keyspace, object }: SchemaChange) -> v1::SchemaChange {
+    let kind = match kind {
+        ChangeKind::Created => schema_change::Kind::Created,
+        ChangeKind::Updated => schema_change::Kind::Updated,
+        ChangeKind::Dropped => schema_change::Kind::Dropped,
+    };
+    let (table, user_type) = match object {
+        SchemaObject::Keyspace => (String::new(), String::new()),
+        SchemaObject::Table(name) => (name, String::new()),
+        SchemaObject::Type(name) => (String::new(), name),
+    };
+    v1::SchemaChange { kind: kind.into(), keyspace, table, user_type }
+}
+
+/// An error of the language or of an administrative statement. The core's errors have a protobuf form of their own.
+pub(crate) fn encode_error(Error { kind, message }: Error) -> v1::Error {
+    let (code, outcome) = match kind {
+        ErrorKind::Syntax
+        | ErrorKind::Invalid
+        | ErrorKind::Config
+        | ErrorKind::FunctionFailure { .. }
+        | ErrorKind::Protocol => {
+            return v1::Error::invalid(v1::InvalidDetail::new(message));
+        }
+        ErrorKind::AlreadyExists { keyspace, table } => {
+            let detail = Detail::Invalid(v1::InvalidDetail::new(&message).table(&keyspace, &table));
+            return v1::Error::with(Code::AlreadyExists, message, Outcome::NotApplied, detail);
+        }
+        ErrorKind::Unprepared { .. } => (Code::NotFound, Outcome::NotApplied),
+        ErrorKind::Unauthorized => (Code::PermissionDenied, Outcome::NotApplied),
+        ErrorKind::BadCredentials => (Code::Unauthenticated, Outcome::NotApplied),
+        ErrorKind::Overloaded => (Code::ResourceExhausted, Outcome::NotApplied),
+        ErrorKind::Bootstrapping => (Code::Unavailable, Outcome::NotApplied),
+        // The metadata log has no quorum. A statement about a role may have made the first of two changes.
+        ErrorKind::Unavailable { .. } => (Code::Unavailable, Outcome::Unknown),
+        ErrorKind::ReadTimeout { .. } => (Code::DeadlineExceeded, Outcome::NotApplied),
+        ErrorKind::WriteTimeout { .. } => (Code::DeadlineExceeded, Outcome::Unknown),
+        ErrorKind::ReadFailure { .. } => (Code::Aborted, Outcome::NotApplied),
+        ErrorKind::WriteFailure { .. } | ErrorKind::Truncate => (Code::Aborted, Outcome::Unknown),
+        ErrorKind::Server => (Code::Internal, Outcome::Unknown),
+    };
+    v1::Error::new(code, message, outcome)
+}

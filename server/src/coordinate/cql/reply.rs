@@ -1,0 +1,100 @@
+//! Where the result of a statement goes: to a connection of the native port, or to a gRPC client.
+
+use std::time::Duration;
+
+use trefoil::model::{Stamp, Timestamp};
+use trefoil_cql::execution::Rows;
+use trefoil_cql::native::Response;
+use trefoil_cql::system::SchemaChange;
+
+use super::errors::Fault;
+use super::grpc_reply::GrpcReply;
+use super::outbox::NativeReply;
+
+/// The reads and writes of one statement add at most this many warnings.
+const WARNINGS_MAX: usize = 16;
+
+/// The result of a statement that has succeeded.
+#[derive(Debug)]
+pub(crate) enum StatementResult {
+    Void,
+    Rows(Rows),
+    /// The keyspace of a USE.
+    Keyspace(String),
+    SchemaChange(SchemaChange),
+}
+
+/// The duty to answer one statement.
+pub(crate) struct Reply {
+    destination: Destination,
+    /// They are sent with the result.
+    pub(crate) warnings: Vec<String>,
+}
+
+enum Destination {
+    Native(NativeReply),
+    /// Boxed, so that the handle of a write stays small.
+    Grpc(Box<GrpcReply>),
+}
+
+impl Reply {
+    pub(crate) fn native(reply: NativeReply, warnings: Vec<String>) -> Reply {
+        Reply { destination: Destination::Native(reply), warnings }
+    }
+
+    pub(crate) fn grpc(reply: GrpcReply, warnings: Vec<String>) -> Reply {
+        Reply { destination: Destination::Grpc(Box::new(reply)), warnings }
+    }
+
+    /// Answers with a result and the warnings.
+    pub(crate) fn send(self, mut result: StatementResult) {
+        let Reply { destination, mut warnings } = self;
+        if let StatementResult::Rows(rows) = &mut result {
+            warnings.append(&mut rows.warnings);
+        }
+        match destination {
+            Destination::Grpc(reply) => reply.send(result, warnings),
+            Destination::Native(reply) => {
+                let response = match &result {
+                    StatementResult::Void => Response::Void,
+                    StatementResult::Rows(rows) => Response::Rows(rows, reply.metadata),
+                    StatementResult::Keyspace(keyspace) => Response::SetKeyspace(keyspace),
+                    StatementResult::SchemaChange(change) => Response::SchemaChange(change),
+                };
+                reply.send(response, &warnings);
+            }
+        }
+    }
+
+    /// Answers with an error.
+    pub(crate) fn fail(self, fault: Fault) {
+        match self.destination {
+            Destination::Native(reply) => reply.send(Response::Error(&fault.error), &self.warnings),
+            Destination::Grpc(reply) => reply.fail(fault),
+        }
+    }
+
+    /// Adds warnings, unless it has them already.
+    pub(super) fn warn(&mut self, warnings: Vec<String>) {
+        for warning in warnings {
+            if self.warnings.len() < WARNINGS_MAX && !self.warnings.contains(&warning) {
+                self.warnings.push(warning);
+            }
+        }
+    }
+
+    /// Notes the HLC timestamp of a read or a write, and the default timestamp of a write. Only gRPC reports them.
+    pub(super) fn observe(&mut self, stamp: Stamp, timestamp: Option<Timestamp>) {
+        if let Destination::Grpc(reply) = &mut self.destination {
+            reply.observe(stamp, timestamp);
+        }
+    }
+
+    /// How long the client waits for the answer, if it has said so.
+    pub(super) fn timeout(&self) -> Option<Duration> {
+        match &self.destination {
+            Destination::Native(_) => None,
+            Destination::Grpc(reply) => reply.timeout,
+        }
+    }
+}
