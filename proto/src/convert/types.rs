@@ -14,9 +14,8 @@ use crate::v1::r#type::{Kind, Map, Tuple, Vector};
 use crate::v1::user_type::Field;
 use crate::v1::{InvalidDetail, ResultColumn, Type, UserType};
 
-/// The deepest type of a result column. A selector can nest deeper than a stored column, but each level takes two of the
-/// 100 nested messages that protobuf decoders accept.
-const RESULT_DEPTH_MAX: usize = 32;
+/// The deepest type of a bind marker: that of `(a, b) IN ?` is a list of tuples of the types of columns.
+const MARKER_DEPTH_MAX: usize = TYPE_DEPTH_MAX + 2;
 
 /// The wire form of a type.
 pub fn ty(ty: &ModelType) -> Type {
@@ -49,7 +48,7 @@ pub fn ty_to_model(ty: Type, keyspace: &str) -> Result<ModelType> {
 
 fn converted(ty: Type, keyspace: &str, depth: usize, depth_max: usize) -> Result<ModelType> {
     if depth > depth_max {
-        return Err(too_deep(depth_max));
+        return Err(InvalidDetail::new(format!("has types nested more than {depth_max} deep")));
     }
     let Some(kind) = ty.kind else { return Err(unknown()) };
     let frozen = ty.frozen;
@@ -71,10 +70,6 @@ fn converted(ty: Type, keyspace: &str, depth: usize, depth_max: usize) -> Result
             ModelType::Vector { element: boxed(vector.element)?, dimension }
         }
     })
-}
-
-fn too_deep(depth_max: usize) -> InvalidDetail {
-    InvalidDetail::new(format!("has types nested more than {depth_max} deep"))
 }
 
 fn unknown() -> InvalidDetail {
@@ -122,27 +117,24 @@ pub fn user_types_to_model(definitions: Vec<UserType>) -> Result<UserTypes> {
     usertype::resolved(named).map_err(|unknown| InvalidDetail::new(unknown.to_string()))
 }
 
-/// The wire form of a column of a statement's result, or of a bind marker. Fails if its type is too deep.
-pub fn result_column(name: &str, model: &ModelType) -> Result<ResultColumn> {
-    let (mut definitions, mut pending) = (BTreeMap::new(), vec![(model, 1)]);
-    while let Some((part, depth)) = pending.pop() {
-        if depth > RESULT_DEPTH_MAX {
-            return Err(too_deep(RESULT_DEPTH_MAX).column(name));
-        }
+/// The wire form of a column of a statement's result, or of a bind marker.
+pub fn result_column(name: &str, model: &ModelType) -> ResultColumn {
+    let (mut definitions, mut pending) = (BTreeMap::new(), vec![model]);
+    while let Some(part) = pending.pop() {
         if let ModelType::User { definition, .. } = part {
             definitions.insert(&definition.name, definition);
         }
-        pending.extend(part.parts().into_iter().map(|inner| (inner, depth + 1)));
+        pending.extend(part.parts());
     }
     let user_types = definitions.into_values().map(|definition| user_type(definition)).collect();
-    Ok(ResultColumn { name: name.to_owned(), r#type: Some(ty(model)), user_types })
+    ResultColumn { name: name.to_owned(), r#type: Some(ty(model)), user_types }
 }
 
 /// The name and type of such a column. The type need not be one that a table can have.
 pub fn result_column_to_model(column: ResultColumn) -> Result<(String, ModelType)> {
     let ResultColumn { name, r#type, user_types } = column;
     let keyspace = user_types.first().map(|definition| definition.keyspace.clone()).unwrap_or_default();
-    let resolved = converted(r#type.unwrap_or_default(), &keyspace, 1, RESULT_DEPTH_MAX).and_then(|named| {
+    let resolved = converted(r#type.unwrap_or_default(), &keyspace, 1, MARKER_DEPTH_MAX).and_then(|named| {
         named.resolved(&user_types_to_model(user_types)?).map_err(|unknown| InvalidDetail::new(unknown.to_string()))
     });
     let ty = resolved.map_err(|invalid| invalid.column(&name))?;

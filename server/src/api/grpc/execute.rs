@@ -44,8 +44,8 @@ impl Executor {
         let routing_variable = statement.partition_key_indexes.first().map(|at| &statement.variables[usize::from(*at)]);
         Ok(v1::PrepareResponse {
             id: Bytes::copy_from_slice(&prepared.id),
-            variables: encode_columns(&statement.variables)?,
-            columns: statement.columns().map_or(Ok(Vec::new()), |columns| encode_columns(columns))?,
+            variables: encode_columns(&statement.variables),
+            columns: statement.columns().map(|columns| encode_columns(columns)).unwrap_or_default(),
             columns_id: Bytes::copy_from_slice(&prepared.metadata_id),
             partition_key_indexes: statement.partition_key_indexes.iter().map(|at| u32::from(*at)).collect(),
             keyspace: routing_variable.map(|variable| variable.keyspace.to_string()).unwrap_or_default(),

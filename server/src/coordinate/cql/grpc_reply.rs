@@ -19,6 +19,9 @@ use super::errors::Fault;
 use super::reply::StatementResult;
 use crate::coordinate::grpc::{self, ANSWER_BYTES_MAX};
 
+/// The longest error message. A status holds it three times, encoded, and stock clients accept 8 KiB of headers.
+const ERROR_BYTES_MAX: usize = 1_000;
+
 /// The duty to answer one Execute.
 pub(crate) struct GrpcReply {
     reply: grpc::Reply,
@@ -83,7 +86,7 @@ impl GrpcReply {
         // Before the conversion too, because typed values take much more memory than raw ones.
         check_size(rows.values.iter().flatten().map(Bytes::len).sum())?;
         if !self.omits_columns {
-            response.columns = encode_columns(&rows.columns)?;
+            response.columns = encode_columns(&rows.columns);
         }
         let encoded = rows.iter().map(|values| encode_row(&rows.columns, values, self.form));
         response.rows = encoded.collect::<Result<_, _>>().map_err(encode_error)?;
@@ -120,9 +123,8 @@ fn encode_row(columns: &[ColumnSpec], values: &[Option<Bytes>], form: RowForm) -
 }
 
 /// The description of result columns or bind variables.
-pub(crate) fn encode_columns(columns: &[ColumnSpec]) -> Result<Vec<v1::ResultColumn>, v1::Error> {
-    let encoded = columns.iter().map(|column| types::result_column(&column.name, &column.ty));
-    encoded.collect::<Result<_, _>>().map_err(|invalid| encode_error(Error::invalid(invalid.to_string())))
+pub(crate) fn encode_columns(columns: &[ColumnSpec]) -> Vec<v1::ResultColumn> {
+    columns.iter().map(|column| types::result_column(&column.name, &column.ty)).collect()
 }
 
 fn encode_change(SchemaChange { kind, keyspace, object }: SchemaChange) -> v1::SchemaChange {
@@ -140,7 +142,10 @@ fn encode_change(SchemaChange { kind, keyspace, object }: SchemaChange) -> v1::S
 }
 
 /// An error of the language or of an administrative statement. The core's errors have a protobuf form of their own.
-pub(crate) fn encode_error(Error { kind, message }: Error) -> v1::Error {
+pub(crate) fn encode_error(Error { kind, mut message }: Error) -> v1::Error {
+    if message.len() > ERROR_BYTES_MAX {
+        message.replace_range(message.floor_char_boundary(ERROR_BYTES_MAX).., "...");
+    }
     let (code, outcome) = match kind {
         ErrorKind::Syntax
         | ErrorKind::Invalid
