@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 mod public_paths;
+mod statements;
 
 use std::net::TcpListener;
 use std::path::PathBuf;

@@ -1,12 +1,15 @@
-"""Roles are managed in CQL, over TLS, and limit what the Python driver may do and see."""
+"""Roles are managed in CQL, over TLS, and limit what the Python driver and a gRPC client may do and see."""
 
+import base64
 import json
 import ssl
 
+import grpc
 from cassandra import AuthenticationFailed, InvalidRequest, Unauthorized
 from cassandra.auth import PlainTextAuthProvider
 from cassandra.cluster import NoHostAvailable
-from support.cql_cluster import dev
+from stock_grpc import generate
+from support.cql_cluster import HOST, PATIENCE_S, dev
 
 PASSWORD, NEW_PASSWORD = "correct horse battery", "another horse stäple"
 SETUP = [
@@ -43,10 +46,54 @@ def as_reader(app):
     assert [row[0] for row in rows(app, "LIST ROLES") + rows(app, "SELECT role FROM system_auth.roles")] == ["app"] * 2
     refused(app, InvalidRequest, "DESCRIBE TABLE shop.secret")
     refused(app, Unauthorized, "SELECT * FROM shop.secret", "INSERT INTO shop.open (k) VALUES (1)")
+    refused(app, Unauthorized, "SELECT nothing FROM shop.secret", "SELECT * FROM shop.nothing")
+    refused(app, InvalidRequest, "SELECT nothing FROM shop.open", "SELECT * FROM system.nothing")
     refused(app, Unauthorized, "TRUNCATE shop.open", "DROP KEYSPACE shop", "CREATE ROLE other", "DROP ROLE root")
     refused(app, Unauthorized, "GRANT ALL ON KEYSPACE shop TO app", "REVOKE SELECT ON shop.open FROM app")
     refused(app, Unauthorized, "ALTER ROLE app WITH SUPERUSER = true", "LIST ALL PERMISSIONS OF root")
     refused(app, Unauthorized, f"ALTER ROLE root WITH PASSWORD = '{NEW_PASSWORD}'")
+
+
+def over_grpc(cluster):
+    """The reader has the same rights there. Its denials do not show which tables and columns exist."""
+    generate(cluster.directory)
+    from trefoil.v1.cql_pb2 import ExecuteRequest, PrepareRequest
+    from trefoil.v1.cql_pb2_grpc import CqlStub
+    from trefoil.v1.data_pb2 import PipeOperation, PipeRequest
+    from trefoil.v1.data_pb2_grpc import DataStub
+
+    def options(role):
+        login = base64.b64encode(f"{role}:{PASSWORD}".encode()).decode()
+        return {"metadata": [("authorization", f"Basic {login}")], "timeout": PATIENCE_S}
+
+    def denial(call, request):
+        try:
+            call(request, **options("app"))
+        except grpc.RpcError as error:
+            assert error.code() == grpc.StatusCode.PERMISSION_DENIED, error
+            return error.details()
+        raise AssertionError(f"not refused: {request}")
+
+    certificates = cluster.directory / "dev/certs/admin"
+    tls = grpc.ssl_channel_credentials((certificates / "ca.crt").read_bytes())
+    name = [("grpc.ssl_target_name_override", (certificates / "server-name").read_text().strip())]
+    with grpc.secure_channel(f"{HOST}:{cluster.port}", tls, name) as channel:
+        cql, secret = CqlStub(channel), "SELECT k FROM shop.secret"
+        assert cql.Execute(ExecuteRequest(text="SELECT k FROM shop.open"), **options("app")).columns[0].name == "k"
+        assert len(cql.Execute(ExecuteRequest(text="LIST ROLES"), **options("app")).rows) == 1
+        for call, request in ((cql.Execute, ExecuteRequest), (cql.Prepare, PrepareRequest)):
+            texts = [secret, "SELECT nothing FROM shop.secret", "SELECT k FROM shop.absent"]
+            assert len({denial(call, request(text=text)).replace("absent", "secret") for text in texts}) == 1
+        for text in ("DROP TABLE shop.open", "GRANT ALL ON shop.secret TO app"):
+            denial(cql.Execute, ExecuteRequest(text=text))
+        insert = "INSERT INTO shop.open (k) VALUES (1)"
+        denial(cql.Execute, ExecuteRequest(prepared_id=b"unknown", text=insert))
+        for role, text in (("app", insert), ("root", secret)):
+            prepared = cql.Prepare(PrepareRequest(text=text), **options(role))
+            denial(cql.Execute, ExecuteRequest(prepared_id=prepared.id))
+        request = PipeRequest(operations=[PipeOperation(execute=ExecuteRequest(text=secret))])
+        (response,) = DataStub(channel).Pipe(iter([request]), **options("app"))
+        assert response.answers[0].error.code == grpc.StatusCode.PERMISSION_DENIED.value[0], response
 
 
 def as_superuser(root, app):
@@ -75,6 +122,7 @@ def main():
                 root.execute(statement)
             with log_in(cluster, "app", PASSWORD) as app:
                 as_reader(app)
+                over_grpc(cluster)
                 as_superuser(root, app)
                 app.execute(f"ALTER ROLE app WITH PASSWORD = '{NEW_PASSWORD}'")
             with log_in(cluster, "app", NEW_PASSWORD):

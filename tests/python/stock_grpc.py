@@ -1,9 +1,9 @@
 """A client made with nothing but stock grpcio: the proto files say all that is needed.
 
 Generates stubs from proto/, starts a cluster of three nodes with the trefoild that cargo has built, and goes through
-health, reflection, schema, unary writes and reads, values of every kind of type and their elements, the Pipe, and an
-error whose details are decoded. Ends with exit code 0 if all of it holds; whatever is missing (Python packages, trefoild)
-ends it with another.
+health, reflection, schema, unary writes and reads, values of every kind of type and their elements, the Pipe, CQL, and
+an error whose details are decoded. Ends with exit code 0 if all of it holds; whatever is missing (Python packages,
+trefoild) ends it with another.
 """
 
 import contextlib
@@ -428,6 +428,55 @@ def check_types(writer, reader):
     assert [item.text for item in row()["list"].value.list.items] == ["b", "A", "c"]
 
 
+def check_cql(first, second):
+    """Statements as text, and prepared ones, which each node must learn. Pages continue on another node."""
+    from trefoil.v1 import cql_pb2, cql_pb2_grpc, data_pb2, data_pb2_grpc
+
+    def execute(channel, statement="", **fields):
+        request = cql_pb2.ExecuteRequest(text=statement, keyspace="py", **fields)
+        return cql_pb2_grpc.CqlStub(channel).Execute(request, timeout=PATIENCE_S)
+
+    def refusal(*arguments, **fields):
+        try:
+            execute(*arguments, **fields)
+        except grpc.RpcError as error:
+            return error.code()
+        raise AssertionError(f"not refused: {arguments} {fields}")
+
+    # The error repeats the name, but must fit into the headers that this library accepts.
+    assert refusal(first, 'SELECT "' + "𝄞" * 3000 + '" FROM readings') == grpc.StatusCode.INVALID_ARGUMENT
+    created = execute(first, "CREATE TABLE visits (site text, day date, n int, PRIMARY KEY (site, day))")
+    assert created.schema_change.table == "visits", created
+    insert = "INSERT INTO visits (site, day, n) VALUES ('a', ?, ?)"
+    request = cql_pb2.PrepareRequest(text=insert, keyspace="py")
+    prepared = cql_pb2_grpc.CqlStub(first).Prepare(request, timeout=PATIENCE_S)
+    assert [variable.name for variable in prepared.variables] == ["day", "n"] and prepared.idempotent, prepared
+    written = execute(first, prepared_id=prepared.id, values=[text("1970-01-02"), integer(10)])
+    assert written.stamp > 0 and written.timestamp_us > 0, written
+    by_name = {"prepared_id": prepared.id, "named_values": {"day": integer(2), "n": integer(20)}}
+    assert refusal(second, **by_name) == grpc.StatusCode.NOT_FOUND
+    execute(second, insert, **by_name)
+    execute(second, **by_name)
+
+    select = "SELECT day, n AS count FROM visits WHERE site = 'a'"
+    page = execute(first, select, page_rows=1)
+    assert [column.name for column in page.columns] == ["day", "count"], page
+    assert [[value.integer for value in row.values] for row in page.rows] == [[1, 10]], page
+    page = execute(second, select, paging_state=page.paging_state, row_form=cql_pb2.ROW_FORM_JSON)
+    assert [json.loads(row.json) for row in page.rows] == [{"day": "1970-01-03", "count": 20}], page
+    assert not page.paging_state, page
+
+    operations = [
+        data_pb2.PipeOperation(id=1, prepare=request),
+        data_pb2.PipeOperation(id=2, execute=cql_pb2.ExecuteRequest(text="SELECT nothing")),
+        data_pb2.PipeOperation(id=3, read=read("unary")),
+        data_pb2.PipeOperation(id=4, execute=cql_pb2.ExecuteRequest(text=select, keyspace="py")),
+    ]
+    responses = data_pb2_grpc.DataStub(second).Pipe(iter([data_pb2.PipeRequest(operations=operations)]), PATIENCE_S)
+    kinds = {answer.id: answer.WhichOneof("result") for response in responses for answer in response.answers}
+    assert kinds == {1: "prepared", 2: "error", 3: "page", 4: "executed"}, kinds
+
+
 def check_error(channel):
     """An error's status, and what its details say to a program."""
     from google.rpc import status_pb2
@@ -464,6 +513,7 @@ def main():
             check_unary(channels[1], channels[2])
             check_pipe(channels[2])
             check_types(channels[0], channels[1])
+            check_cql(channels[0], channels[1])
             check_error(channels[0])
             for channel in channels:
                 channel.close()

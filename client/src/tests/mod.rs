@@ -5,6 +5,7 @@
 #[path = "../../../tests/fake_cluster/mod.rs"]
 mod fake_cluster;
 mod overload;
+mod query;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -43,7 +43,12 @@ fn cells() -> Vec<(&'static str, Vec<u8>, &'static str)> {
     let describe = v1::DescribeRequest { keyspace: "app".to_owned(), table: "kv".to_owned() };
     let resume = v1::HintsRequest { action: v1::HintsAction::Resume.into(), ..Default::default() };
     let accept = v1::RebuildRequest { action: v1::RebuildAction::AcceptLoss.into(), ..Default::default() };
+    let execute = |text: &str| v1::ExecuteRequest { text: text.to_owned(), ..Default::default() }.encode_to_vec();
+    let prepare = v1::PrepareRequest { text: "SELECT * FROM app.kv".to_owned(), ..Default::default() };
     let mut cells = vec![
+        ("Cql/Execute", execute("SELECT * FROM app.kv"), "read"),
+        ("Cql/Execute", execute("DELETE FROM app.kv WHERE k = -1"), "write"),
+        ("Cql/Prepare", prepare.encode_to_vec(), "read write schema repair"),
         ("Data/Read", read.encode_to_vec(), "read"),
         ("Data/ReadStream", read.encode_to_vec(), "read"),
         ("Data/Mutate", write.encode_to_vec(), "write"),
