@@ -79,8 +79,8 @@ impl Prepared {
         self.description.heading.as_deref()
     }
 
-    /// Whether the client retries it after an unknown outcome. It does not if the statement changes counters, lists, the
-    /// schema or roles, or writes the result of a function such as `now()` or `uuid()`.
+    /// Whether the client retries it after an unknown outcome. It does not if the statement changes counters, lists,
+    /// the schema or roles, or writes the result of a function such as `now()` or `uuid()`.
     pub fn is_idempotent(&self) -> bool {
         self.description.is_idempotent
     }
