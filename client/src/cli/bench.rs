@@ -92,7 +92,7 @@ pub struct Bench {
 }
 
 /// A length of time such as 20s, 500ms or 2m.
-fn duration(text: &str) -> Result<Duration, String> {
+pub fn duration(text: &str) -> Result<Duration, String> {
     let parsed: jiff::SignedDuration =
         text.parse().map_err(|_| "expected a duration like 20s, 500ms or 2m".to_owned())?;
     match Duration::try_from(parsed) {

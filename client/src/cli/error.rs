@@ -71,6 +71,10 @@ pub enum Error {
         error: Box<trefoil_client::Error>,
     },
 
+    /// A statement of `trefoil cql` or `trefoil shell` failed.
+    #[error("{0}")]
+    Cql(String),
+
     /// A file, or the standard input or output.
     #[error("cannot {operation} {what}: {source}")]
     Io {

@@ -297,7 +297,7 @@ fn is_float(ty: &Type) -> bool {
 }
 
 /// Whether values of the type are JSON numbers.
-fn is_number(ty: &Type) -> bool {
+pub fn is_number(ty: &Type) -> bool {
     is_float(ty) || matches!(ty, Type::TinyInt | Type::SmallInt | Type::Int | Type::BigInt | Type::Counter)
 }
 

@@ -18,6 +18,8 @@ mod compaction;
 mod completions;
 mod connect;
 mod consistency;
+mod cql;
+mod cql_file;
 mod credentials;
 mod csv;
 mod delete;
@@ -88,6 +90,7 @@ as JSON. The examples in all help texts work on the cluster that `trefoild dev -
 Examples:
   trefoil status
   trefoil schema show
+  trefoil cql 'SELECT origin, dest, dep_delay FROM demo.flights LIMIT 3'
   trefoil get demo.flights '{\"origin\": \"JFK\", \"year\": 2013, \"month\": 1}' --limit 3
   trefoil scan demo.flights --count --consistency QUORUM
   trefoil export demo.flights flights.csv";
@@ -139,6 +142,10 @@ struct Global {
 
 #[derive(Debug, Subcommand)]
 enum Command {
+    /// Run CQL statements from an argument or a file
+    Cql(cql::Cql),
+    /// Run CQL statements interactively
+    Shell(cql::Shell),
     /// Create, alter, drop and show keyspaces, tables and types
     #[command(subcommand)]
     Schema(schema::SchemaCommand),
@@ -261,6 +268,8 @@ fn report(global: &Global, error: &Error) -> ExitCode {
 impl Command {
     async fn run(self, global: &Global) -> Result<()> {
         match self {
+            Command::Cql(command) => command.run(global).await,
+            Command::Shell(command) => command.run(global).await,
             Command::Schema(command) => command.run(global).await,
             Command::Put(command) => command.run(global).await,
             Command::Get(command) => command.run(global).await,

@@ -118,11 +118,7 @@ impl<'a, W: Write> Printer<'a, W> {
             }
             json::print_string(name, &mut self.line);
             self.line.push(':');
-            match stored(row, name, ty)? {
-                Stored::Null => self.line.push_str("null"),
-                Stored::Empty => self.line.push_str("\"\""),
-                Stored::Value(value) => json::print_value(&value, ty, &mut self.line),
-            }
+            stored(row, name, ty)?.print_json(ty, &mut self.line);
         }
         self.line.push('}');
         Ok(())
@@ -156,12 +152,25 @@ fn failed(source: std::io::Error) -> Error {
     Error::io("write to", "the output", source)
 }
 
-/// What stands in a column of a row.
-enum Stored {
+/// The content of a column of a row.
+pub enum Stored {
+    /// No value.
     Null,
     /// Legal in storage for every type, though only texts and blobs have a value for it.
     Empty,
+    /// A value of the column's type.
     Value(Value),
+}
+
+impl Stored {
+    /// Writes it as JSON.
+    pub fn print_json(&self, ty: &Type, out: &mut String) {
+        match self {
+            Stored::Null => out.push_str("null"),
+            Stored::Empty => out.push_str("\"\""),
+            Stored::Value(value) => json::print_value(value, ty, out),
+        }
+    }
 }
 
 fn stored(row: &Row, name: &str, ty: &Type) -> Result<Stored> {

@@ -1,7 +1,6 @@
 //! `trefoil schema apply`: checks a file of CQL schema statements, then applies them.
 
 use std::collections::BTreeMap;
-use std::io::Read;
 
 use clap::Args;
 use serde_json::json;
@@ -12,7 +11,7 @@ use trefoil_client::Client;
 use trefoil_proto::v1::{ApplySchemaRequest, ApplySchemaResponse};
 
 use crate::cli::error::{Error, Result};
-use crate::cli::{Global, output};
+use crate::cli::{Global, cql_file, output};
 
 /// Arguments of `trefoil schema apply`.
 #[derive(Debug, Args)]
@@ -52,21 +51,13 @@ fn region_pair(text: &str) -> Result<(String, String), &'static str> {
     pair.map(|(datacenter, region)| (datacenter.into(), region.into())).ok_or("expected two names, as in dc1=local")
 }
 
-/// cqlsh writes a warning about the server's version to its standard output, ahead of a dump. Line numbers stay.
-fn without_cqlsh_warning(mut text: String) -> String {
-    if text.starts_with("WARNING: cqlsh was built against") {
-        text.insert_str(0, "-- ");
-    }
-    text
-}
-
 impl Apply {
     pub(super) async fn run(self, global: &Global) -> Result<()> {
         let regions: BTreeMap<String, String> = self.map_region.iter().cloned().collect();
         if regions.len() < self.map_region.len() {
             return Err(Error::Usage("--map-region names a datacenter twice"));
         }
-        let text = without_cqlsh_warning(self.read()?);
+        let text = cql_file::read(&self.file, SCRIPT_MAX_BYTES)?;
         let mut settings = Settings::default();
         settings.keyspace.clone_from(&self.keyspace);
         settings.any_timestamps = self.any_timestamps;
@@ -74,7 +65,7 @@ impl Apply {
         let script = Script::parse(&text, &settings);
         let is_valid = script.problems.is_empty();
         if script.items.is_empty() && is_valid {
-            output::note(&format!("warning: {} contains no schema statements", self.name()));
+            output::note(&format!("warning: {} contains no schema statements", cql_file::name(&self.file)));
             return Ok(());
         }
         let request = ApplySchemaRequest {
@@ -96,33 +87,6 @@ impl Apply {
             Err(error) if error.code() == Code::Unimplemented => self.apply_to_old_node(global, &client, &script).await,
             Err(error) if self.dry_run || error.outcome() == trefoil_client::Outcome::NotApplied => Err(error.into()),
             Err(error) => Err(Error::Interrupted(Box::new(error))),
-        }
-    }
-
-    fn name(&self) -> &str {
-        if self.file == "-" { "the standard input" } else { &self.file }
-    }
-
-    /// The file's text: UTF-8, or UTF-16 with a byte order mark, as PowerShell writes it.
-    fn read(&self) -> Result<String> {
-        let mut bytes = Vec::new();
-        let limit = SCRIPT_MAX_BYTES as u64 + 1;
-        let read = match self.file.as_str() {
-            "-" => std::io::stdin().take(limit).read_to_end(&mut bytes),
-            file => std::fs::File::open(file).and_then(|file| file.take(limit).read_to_end(&mut bytes)),
-        };
-        read.map_err(|source| Error::io("read", &self.file, source))?;
-        let invalid = |reason: String| Error::io("read", self.name(), std::io::Error::other(reason));
-        if bytes.len() > SCRIPT_MAX_BYTES {
-            return Err(invalid(format!("it is longer than {} MiB; split it", SCRIPT_MAX_BYTES >> 20)));
-        }
-        match encoding_rs::UTF_8.decode(&bytes) {
-            (text, _, false) => Ok(text.into_owned()),
-            (text, encoding, true) => {
-                let line =
-                    text.chars().take_while(|c| *c != char::REPLACEMENT_CHARACTER).filter(|c| *c == '\n').count();
-                Err(invalid(format!("line {} is not valid {}; save the file as UTF-8", line + 1, encoding.name())))
-            }
         }
     }
 
@@ -228,17 +192,5 @@ fn problems(response: ApplySchemaResponse) -> Vec<Problem> {
 fn warn_of(global: &Global, nodes_behind: &[u32]) {
     if !global.json && !nodes_behind.is_empty() {
         output::note(&format!("warning: not yet applied on {}", output::nodes(nodes_behind)));
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_dump_may_begin_with_the_version_warning_of_cqlsh() {
-        let dump = "WARNING: cqlsh was built against 5.0.0, but this server is 5.0.9.\n\nCREATE KEYSPACE k;";
-        let script = Script::parse(&without_cqlsh_warning(dump.to_owned()), &Settings::default());
-        assert_eq!((script.items.len(), script.problems.len()), (1, 0));
     }
 }

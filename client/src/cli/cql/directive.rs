@@ -1,0 +1,74 @@
+//! The commands that the shell runs itself, under the names that they have in cqlsh.
+
+use trefoil_client::Consistency;
+
+use super::lexer;
+use crate::cli::consistency;
+use crate::cli::error::{Error, Result};
+
+/// The first words of the commands, including those of cqlsh that are refused.
+pub const KEYWORDS: &str = "CONSISTENCY PAGING EXPAND HELP ? EXIT QUIT SOURCE LOGIN TRACING CAPTURE SHOW SERIAL";
+
+/// The output of HELP.
+pub const HELP: &str = "\
+End a CQL statement with a semicolon; it may span lines. Tab completes keywords and names.
+Ctrl-C discards the input or cancels a statement. Ctrl-R searches the history.
+
+  USE keyspace;          set the keyspace of unqualified names
+  DESCRIBE TABLES        list the tables; also KEYSPACES, TYPES, SCHEMA, or the name of an object
+  CONSISTENCY [level]    show or set the consistency level
+  PAGING [rows|ON|OFF]   show or set after how many rows the shell pauses
+  EXPAND [ON|OFF]        show or set whether each column gets a line of its own
+  EXIT                   leave; also QUIT or Ctrl-D";
+
+/// Rows between pauses, unless PAGING sets another number.
+pub const PAUSE_ROWS: u32 = 100;
+
+/// A command. Without an argument, a setting is shown.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Directive {
+    /// The consistency level.
+    Consistency(Option<Consistency>),
+    /// Rows between pauses; 0 never pauses.
+    Paging(Option<u32>),
+    /// Whether each column gets a line.
+    Expand(Option<bool>),
+    /// Lists the commands.
+    Help,
+    /// Ends the shell or the script.
+    Exit,
+}
+
+/// The command in a statement's text, or `None` if the statement is for the server.
+pub fn parse(text: &str) -> Result<Option<Directive>> {
+    let words: Vec<String> = lexer::words(text).take(3).map(|word| word.text.to_ascii_uppercase()).collect();
+    let words: Vec<&str> = words.iter().map(String::as_str).collect();
+    let refused = |message: &str| Error::Cql(message.to_owned());
+    let paging = || refused("PAGING takes ON, OFF or a number of rows");
+    Ok(Some(match words[..] {
+        ["CONSISTENCY"] => Directive::Consistency(None),
+        ["CONSISTENCY", level] => {
+            let level = consistency::parse(level).map_err(|reason| Error::Cql(format!("CONSISTENCY: {reason}")))?;
+            Directive::Consistency(Some(level))
+        }
+        ["CONSISTENCY", ..] => return Err(refused("CONSISTENCY takes one level, such as QUORUM")),
+        ["PAGING"] => Directive::Paging(None),
+        ["PAGING", "ON"] => Directive::Paging(Some(PAUSE_ROWS)),
+        ["PAGING", "OFF"] => Directive::Paging(Some(0)),
+        ["PAGING", rows] => Directive::Paging(Some(rows.parse().map_err(|_| paging())?)),
+        ["PAGING", ..] => return Err(paging()),
+        ["EXPAND"] => Directive::Expand(None),
+        ["EXPAND", switch @ ("ON" | "OFF")] => Directive::Expand(Some(switch == "ON")),
+        ["EXPAND", ..] => return Err(refused("EXPAND takes ON or OFF")),
+        ["HELP" | "?", ..] => Directive::Help,
+        ["EXIT" | "QUIT"] => Directive::Exit,
+        ["COPY", ..] => return Err(refused("COPY is a command of cqlsh; use `trefoil import` or `trefoil export`")),
+        ["SOURCE", ..] => return Err(refused("SOURCE is a command of cqlsh; use `trefoil cql -f FILE`")),
+        ["LOGIN", ..] => return Err(refused("LOGIN is a command of cqlsh; start again with --user")),
+        ["SHOW", ..] => return Err(refused("SHOW is a command of cqlsh; use DESCRIBE or `trefoil status`")),
+        [word @ ("TRACING" | "CAPTURE" | "SERIAL"), ..] => {
+            return Err(Error::Cql(format!("{word} is a command of cqlsh; HELP lists the commands of this shell")));
+        }
+        _ => return Ok(None),
+    }))
+}
