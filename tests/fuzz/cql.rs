@@ -93,7 +93,10 @@ pub fn cql_statement(data: &[u8]) {
     let given = pieces.map(|value| BoundValue::Bytes(Bytes::copy_from_slice(value)));
     let values = given.chain([BoundValue::Unset]).chain(std::iter::repeat(BoundValue::Null));
     let options = Options::new(values.take(parsed.markers.len()).collect(), 1_767_225_600_000_000);
-    evaluate_selectors(parsed, &Context { values: &options.values, now_us: options.now_us });
+    evaluate_selectors(
+        parsed,
+        &Context { values: &options.values, now_us: options.now_us, meter: &Default::default() },
+    );
     match prepare(&CLUSTER, Some("ks"), &text).map(|statement| statement.plan) {
         Ok(Plan::Select(select)) if select.system_table().is_none() => {
             drop(select::Execution::start(select, &CLUSTER, options));

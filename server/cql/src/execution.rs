@@ -6,7 +6,9 @@ use bytes::Bytes;
 use trefoil::coordinator::{Consistency, ReadGuards};
 use trefoil::model::{Instant, Stamp, Timestamp, Type};
 
+use crate::meter::{CpuClock, Meter};
 use crate::select::PAGE_BYTES_MAX;
+use crate::term::Context;
 
 /// A bind variable, or a column of a result.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -70,6 +72,8 @@ pub struct Options {
     pub page_bytes: u32,
     /// A page ends once its rows take this many bytes; at most [`PAGE_BYTES_MAX`].
     pub full_page_bytes: usize,
+    /// The clock by which the CPU time of each step is limited.
+    pub cpu_clock: Option<CpuClock>,
 }
 
 impl Options {
@@ -87,7 +91,18 @@ impl Options {
             guards: ReadGuards { tombstones_max: u64::MAX, row_bytes_warn: u64::MAX },
             page_bytes: 1 << 20,
             full_page_bytes: PAGE_BYTES_MAX,
+            cpu_clock: None,
         }
+    }
+
+    /// The meter of a step that starts now.
+    pub(crate) fn meter(&self) -> Meter {
+        Meter::new(self.cpu_clock)
+    }
+
+    /// The context of the statement's terms in one step.
+    pub(crate) fn context<'a>(&'a self, meter: &'a Meter) -> Context<'a> {
+        Context { values: &self.values, now_us: self.now_us, meter }
     }
 }
 

@@ -10,6 +10,7 @@ pub mod execution;
 pub mod functions;
 pub mod json;
 mod lookup;
+pub mod meter;
 pub mod modify;
 pub mod native;
 pub mod restrictions;

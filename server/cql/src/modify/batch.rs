@@ -52,7 +52,8 @@ impl Batch {
 
     /// Starts one execution.
     pub fn start(&self, state: &Arc<ClusterState>, options: &Options) -> Result<Step> {
-        let context = Context { values: &options.values, now_us: options.now_us };
+        let meter = options.meter();
+        let context = options.context(&meter);
         let collector = Collector::new(self.write_type, self.using.timestamp(&context)?, options);
         execution::start(self.statements.iter().map(|statement| statement.bind(state, &context)), collector, options)
     }
@@ -66,8 +67,8 @@ pub fn start_batch(
     options: &Options,
 ) -> Result<Step> {
     let write_type = write_type(kind, statements.iter().map(|(statement, _)| *statement))?;
-    let bound =
-        statements.iter().map(|(statement, values)| statement.bind(state, &Context { values, now_us: options.now_us }));
+    let (now_us, meter) = (options.now_us, &options.meter());
+    let bound = statements.iter().map(|(statement, values)| statement.bind(state, &Context { values, now_us, meter }));
     execution::start(bound, Collector::new(write_type, None, options), options)
 }
 

@@ -103,7 +103,7 @@ impl Modification {
     /// Starts one execution.
     pub fn start(&self, state: &Arc<ClusterState>, options: &Options) -> Result<Step> {
         let write_type = if self.is_counter { WriteType::Counter } else { WriteType::Simple };
-        let bound = self.bind(state, &Context { values: &options.values, now_us: options.now_us });
+        let bound = self.bind(state, &options.context(&options.meter()));
         execution::start(std::iter::once(bound), Collector::new(write_type, None, options), options)
     }
 

@@ -1,46 +1,38 @@
-//! Runs one page of a SELECT on a stored table: decides what to read next, and how much.
+//! Runs one page of a SELECT on a stored table: decides what to read next.
 
-use std::ops::ControlFlow::{Break, Continue};
 use std::sync::Arc;
 
 use trefoil::coordinator::Start;
 use trefoil::metadata::ClusterState;
-use trefoil::requests::{ReadRequest, ResultPage, TableView};
+use trefoil::model::Target;
+use trefoil::requests::{ReadRequest, ReadTarget, ResultPage, TableView};
 
-use super::page::Page;
-use super::plan::{Grouping, Select};
+use super::page::{PAGE_BYTES_MAX, Page, Taken, Usage};
+use super::plan::Select;
+use super::read_size::ReadSize;
+use super::scan::Scan;
 use super::scope::Cursor;
 use crate::execution::{Options, Rows};
-use crate::term::Context;
 use crate::{Error, Result};
-
-/// Most rows of one read.
-pub const READ_ROWS_MAX: u32 = 5_000;
-
-/// A filter or GROUP BY needs an unknown number of rows. The first read asks for at least this many, and later reads
-/// for twice as many each time.
-const FIRST_READ_ROWS: u32 = 32;
-
-/// Replicas apply no limit per partition: they fill a read from one wide partition, and the coordinator drops the
-/// excess. A scan with such a limit therefore reads only this many rows at a time, unless the limit is larger.
-const LIMITED_SCAN_ROWS: u32 = 128;
 
 /// What to do next.
 pub enum Step {
     /// Run this read, and pass its page to [`Execution::resume`].
     Read(ReadRequest, Box<Execution>),
+    /// Run these reads side by side, and pass their pages to [`Execution::resume_scan`].
+    Scan(Vec<ReadRequest>, Box<Execution>),
     /// The page is complete.
     Done(Rows),
 }
 
-/// A page of a SELECT that waits for a read.
+/// A page of a SELECT that waits for its reads.
 pub struct Execution {
     select: Arc<Select>,
     view: TableView,
     options: Options,
     page: Page,
-    /// The least number of rows to read if not every row becomes a row of the result.
-    batch: u32,
+    size: ReadSize,
+    scan: Scan,
     is_late: bool,
 }
 
@@ -52,8 +44,8 @@ impl Execution {
         })?;
         let (mut page, cursor) = Page::start(&select, &options)?;
         let Some(cursor) = cursor else { return page.finish(&select, &options, None).map(Step::Done) };
-        let batch = if matches!(select.grouping, Grouping::All) { READ_ROWS_MAX } else { FIRST_READ_ROWS };
-        Ok(Box::new(Execution { select, view, options, page, batch, is_late: false }).read(cursor))
+        let (size, scan) = (ReadSize::new(&select, &page), Scan::default());
+        Ok(Box::new(Execution { select, view, options, page, size, scan, is_late: false }).read(cursor))
     }
 
     /// The statement.
@@ -68,65 +60,78 @@ impl Execution {
     }
 
     /// Continues with the result of the read.
-    pub fn resume(mut self: Box<Self>, read: ResultPage) -> Result<Step> {
-        let Execution { select, options, page, .. } = &mut *self;
-        let context = Context { values: &options.values, now_us: options.now_us };
-        let next = read.next.map(Cursor::from);
-        let reached = match (page.take_all(select, &context, &read.rows, read.now_s, next.is_none())?, next) {
-            (Break(next), _) | (Continue(()), next @ None) => {
-                return page.finish(select, options, next).map(Step::Done);
+    pub fn resume(self: Box<Self>, read: ResultPage) -> Result<Step> {
+        self.resume_scan(read, Vec::new())
+    }
+
+    /// Continues with the results of the reads, in their order. `further` ends before the first read that failed, which
+    /// is repeated if the page needs it.
+    pub fn resume_scan(mut self: Box<Self>, first: ResultPage, further: Vec<ResultPage>) -> Result<Step> {
+        let Execution { select, options, page, size, scan, .. } = &mut *self;
+        let (meter, mut usage) = (options.meter(), Usage::default());
+        let context = options.context(&meter);
+        let (mut reached, mut completed) = (None, 0);
+        for read in std::iter::once(first).chain(further) {
+            let is_complete = read.next.is_none();
+            reached = read.next.map(Cursor::from).or(scan.after(completed).map(|start| Cursor { target: 0, start }));
+            match page.take_all(select, &context, &read.rows, read.now_s, reached.is_none(), &mut usage)? {
+                Taken::PageFull(next) => return page.finish(select, options, next).map(Step::Done),
+                // The other rows are read again, after the thread has served other requests.
+                Taken::Until(cursor) => reached = Some(cursor),
+                Taken::All => {}
             }
-            (Continue(()), Some(reached)) => reached,
-        };
+            if !is_complete || usage.is_interrupted {
+                break;
+            }
+            completed += 1;
+        }
+        let Some(reached) = reached else { return page.finish(select, options, None).map(Step::Done) };
         let cursor = page.skip(select, reached.clone())?;
-        let has_skipped = cursor.start != reached.start;
+        size.adapt(&usage, cursor.start != reached.start);
+        scan.complete(completed);
         let Some(cursor) = page.scope.settle(cursor) else { return page.finish(select, options, None).map(Step::Done) };
         if self.is_late
             && let Some(next) = self.page.early_end(&cursor)
         {
             return self.page.finish(&self.select, &self.options, Some(next)).map(Step::Done);
         }
-        if !has_skipped {
-            self.batch = (self.batch * 2).min(READ_ROWS_MAX);
-        }
         self.page.detach();
         Ok(self.read(cursor))
     }
 
-    fn read(self: Box<Self>, cursor: Cursor) -> Step {
-        let Execution { select, options, page, .. } = &*self;
-        let per_partition_limit = select.pushed_limit(page.per_partition);
-        let page_rows = self.rows_to_read(&cursor, per_partition_limit);
+    fn read(mut self: Box<Self>, cursor: Cursor) -> Step {
+        let Execution { select, view, options, page, size, scan, .. } = &mut *self;
+        let page_rows = size.rows(select, page, &cursor);
+        let runs = match page.scope.targets.first() {
+            Some(Target::Scan(range)) => {
+                let room = (PAGE_BYTES_MAX / options.page_bytes.max(1) as usize).max(1);
+                let width = scan.width(size.taken(), page_rows, page.wanted(select)).min(room);
+                scan.cut(view, *range, &cursor.start, width)
+            }
+            _ => Vec::new(),
+        };
         let is_at_beginning = cursor.target == 0 && cursor.start == Start::Beginning;
-        let request = ReadRequest {
-            table: self.view.clone(),
-            targets: page.scope.read_targets(),
+        let mut paging = (!is_at_beginning).then(|| Box::new(cursor.into_state(None)));
+        let mut request = |targets| ReadRequest {
+            table: view.clone(),
+            targets,
             direction: select.order.direction,
             limit: None,
-            per_partition_limit,
+            per_partition_limit: select.pushed_limit(page.per_partition),
             page_rows,
             page_bytes: options.page_bytes,
-            paging: (!is_at_beginning).then(|| Box::new(cursor.into_state(None))),
+            // Only the first read starts at the cursor.
+            paging: paging.take(),
             guards: options.guards,
             level: options.level,
             deadline: options.deadline,
             observed: options.observed,
         };
-        Step::Read(request, self)
-    }
-
-    fn rows_to_read(&self, cursor: &Cursor, per_partition_limit: Option<u32>) -> u32 {
-        let Execution { select, page, .. } = self;
-        let wanted = u32::try_from(page.wanted(select)).unwrap_or(u32::MAX);
-        let rows = if page.takes_every_row(select) { wanted } else { wanted.max(self.batch) };
-        let most = match per_partition_limit {
-            None => u32::MAX,
-            Some(limit) if select.restrictions.is_scan() => limit.max(LIMITED_SCAN_ROWS),
-            Some(limit) => {
-                let partitions = (page.scope.targets.len() - cursor.target) as u32;
-                limit.saturating_mul(partitions).min(limit.max(LIMITED_SCAN_ROWS))
-            }
-        };
-        rows.min(most).min(READ_ROWS_MAX)
+        let of_run = |run| vec![ReadTarget { target: Target::Scan(run), slices: page.scope.slices.to_vec() }];
+        match runs[..] {
+            [] => Step::Read(request(page.scope.read_targets()), self),
+            [run] => Step::Read(request(of_run(run)), self),
+            _ => Step::Scan(runs.into_iter().map(of_run).map(request).collect(), self),
+        }
     }
 }

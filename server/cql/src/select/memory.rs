@@ -4,11 +4,10 @@ use bytes::Bytes;
 use trefoil::coordinator::{ResultRow, Start};
 use trefoil::model::{Cell, CellKind, ClusteringKey, Direction, PartitionKey, Row, RowPosition, Slice, Timestamp};
 
-use super::page::Page;
+use super::page::{Page, Taken, Usage};
 use super::plan::Select;
 use super::scope::covers;
 use crate::execution::{Options, Rows};
-use crate::term::Context;
 use crate::{Error, Result};
 
 impl Select {
@@ -28,9 +27,16 @@ impl Select {
             let is_unread = |row: &ResultRow| at > cursor.target || is_after(row, &cursor.start, direction);
             selected.extend(stored.iter().filter(|row| covers(target, &row.partition) && is_unread(row)).cloned());
         }
-        let context = Context { values: &options.values, now_us: options.now_us };
-        let flow = page.take_all(self, &context, &selected, options.now_us / 1_000_000, true)?;
-        page.finish(self, options, flow.break_value().flatten())
+        let (meter, now_s, mut rows) = (options.meter(), options.now_us / 1_000_000, &selected[..]);
+        // This cannot yield, so all rows share the time of one step.
+        loop {
+            let mut usage = Usage::default();
+            match page.take_all(self, &options.context(&meter), rows, now_s, true, &mut usage)? {
+                Taken::PageFull(next) => return page.finish(self, options, next),
+                Taken::All => return page.finish(self, options, None),
+                Taken::Until(_) => rows = &rows[usage.rows as usize..],
+            }
+        }
     }
 
     /// A row as a read would return it, except that every collection is one cell.

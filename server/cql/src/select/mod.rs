@@ -7,6 +7,7 @@
 //! ```
 //!
 //! Keys, ranges, direction and limits go into the read. Filters, groups and selectors apply to the rows it returns.
+//! `read_size` decides how many rows a read asks for, and `scan` how many reads run at a time.
 //! A page ends between two rows or two groups, so the paging state is only a position and two counts.
 
 mod attribute;
@@ -17,12 +18,16 @@ mod ordering;
 mod padding;
 mod page;
 mod plan;
+mod read_size;
 mod row;
+mod scan;
 mod scope;
 mod selection;
 
-pub use execution::{Execution, READ_ROWS_MAX, Step};
+pub use execution::{Execution, Step};
 pub use page::PAGE_BYTES_MAX;
 pub use plan::Select;
+pub use read_size::READ_ROWS_MAX;
+pub use scan::SCAN_READS_MAX;
 pub use scope::RANGES_MAX;
 pub use selection::RESULT_BYTES_MAX;

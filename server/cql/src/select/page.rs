@@ -1,7 +1,5 @@
 //! Fills one page of a result from stored rows: filters, limits, groups, selectors and the paging state.
 
-use std::ops::ControlFlow;
-
 use bytes::Bytes;
 use trefoil::coordinator::{PagingState, ResultRow, Resume, Start};
 use trefoil::model::{Bound, Direction, PagePosition, PartitionKey, RowPosition};
@@ -32,7 +30,10 @@ pub(super) struct Page {
     /// With paging, the page ends when `bytes` reaches this.
     full_bytes: usize,
     values: Vec<Option<Bytes>>,
-    rows: u64,
+    /// The rows of the result so far.
+    pub(super) rows: u64,
+    /// Whether a read could have skipped the last stored row.
+    was_unneeded: bool,
     /// The memory that `values` take.
     bytes: usize,
     /// How many of `values` own their memory.
@@ -41,6 +42,28 @@ pub(super) struct Page {
     group: Option<Group>,
     /// The position after the last complete group.
     boundary: Option<Resume>,
+}
+
+/// How far a page has taken the rows of a read.
+pub(super) enum Taken {
+    /// It needs more.
+    All,
+    /// The step's CPU time has run out here.
+    Until(Cursor),
+    /// The next page starts here, if there is one.
+    PageFull(Option<Cursor>),
+}
+
+/// The stored rows that one step has taken.
+#[derive(Default)]
+pub(super) struct Usage {
+    pub(super) rows: u32,
+    /// Those that a read could have skipped.
+    pub(super) unneeded: u32,
+    /// The stretches of consecutive unneeded rows.
+    pub(super) stretches: u32,
+    /// Whether the step's CPU time has run out.
+    pub(super) is_interrupted: bool,
 }
 
 /// The partition of the last row.
@@ -67,7 +90,8 @@ impl Group {
 impl Page {
     /// An empty page, and where to read its rows; `None` if there is nothing to read.
     pub(super) fn start(select: &Select, options: &Options) -> Result<(Page, Option<Cursor>)> {
-        let context = &Context { values: &options.values, now_us: options.now_us };
+        let meter = options.meter();
+        let context = &options.context(&meter);
         let (limit, mut per_partition) = (select.limit(context)?, select.per_partition_limit(context)?);
         let scope = Scope::evaluate(&select.restrictions, context)?;
         // Drivers turn paging off with the largest int, or with 0.
@@ -90,6 +114,7 @@ impl Page {
             full_bytes: options.full_page_bytes,
             values: Vec::new(),
             rows: 0,
+            was_unneeded: false,
             bytes: 0,
             detached: 0,
             partition: None,
@@ -126,8 +151,18 @@ impl Page {
         self.predicates.is_empty() && matches!(select.grouping, Grouping::None)
     }
 
-    /// Takes the next stored rows; `are_last` if no more follow. Breaks if the page is full, with the start of the next
-    /// page if there is one.
+    /// Whether the result may need only the first rows of a partition or a group.
+    pub(super) fn may_skip(&self, select: &Select) -> bool {
+        let filters_partitions =
+            || self.predicates.iter().any(|test| is_per_partition(&select.table().columns[test.column]));
+        !select.restrictions.clustering_types().is_empty()
+            && (self.per_partition.is_some()
+                || select.needs_first_row_only()
+                || select.skips_groups()
+                || filters_partitions())
+    }
+
+    /// Takes the next stored rows; `are_last` if no more follow.
     pub(super) fn take_all(
         &mut self,
         select: &Select,
@@ -135,17 +170,35 @@ impl Page {
         rows: &[ResultRow],
         now_s: i64,
         are_last: bool,
-    ) -> Result<ControlFlow<Option<Cursor>>> {
+        usage: &mut Usage,
+    ) -> Result<Taken> {
         if self.takes_every_row(select) {
             self.values.reserve((rows.len() * select.selection.width()).min(PAGE_BYTES_MAX / size_of::<Bytes>()));
         }
         for (at, row) in rows.iter().enumerate() {
+            let is_last = are_last && at + 1 == rows.len();
+            let is_in_stretch = std::mem::take(&mut self.was_unneeded) && usage.rows > 0;
             if let Some(resume) = self.take(select, context, &mut RowView::new(&select.restrictions, row, now_s))? {
-                let is_end = are_last && at + 1 == rows.len() && matches!(select.grouping, Grouping::None);
-                return Ok(ControlFlow::Break((!is_end).then(|| self.scope.cursor_at(resume))));
+                let is_end = is_last && matches!(select.grouping, Grouping::None);
+                return Ok(Taken::PageFull((!is_end).then(|| self.scope.cursor_at(resume))));
+            }
+            usage.rows += 1;
+            usage.unneeded += u32::from(self.was_unneeded);
+            usage.stretches += u32::from(self.was_unneeded && !is_in_stretch);
+            if context.meter.should_yield() && !is_last {
+                usage.is_interrupted = true;
+                return Ok(Taken::Until(self.cursor_after(row)));
             }
         }
-        Ok(ControlFlow::Continue(()))
+        Ok(Taken::All)
+    }
+
+    /// Where a read continues after the row that was taken last.
+    fn cursor_after(&self, row: &ResultRow) -> Cursor {
+        // With a count of 0, the read would take the partition for one that has only static values.
+        let count = self.partition.as_ref().map_or(0, |partition| partition.count).max(1);
+        let position = row.clustering.clone().map_or(RowPosition::End, RowPosition::After);
+        self.scope.cursor_at(resume_at(&row.partition, position, count))
     }
 
     /// Takes one row. If the page is full then, returns where the next one starts.
@@ -154,11 +207,13 @@ impl Page {
         self.partition.take_if(|current| current.key != *key);
         let partition = self.partition.get_or_insert_with(|| Partition { key: key.clone(), count: 0, is_done: false });
         if partition.is_done {
+            self.was_unneeded = true;
             return Ok(None);
         }
         for predicate in &self.predicates {
-            let column = view.column(predicate.column);
-            if !predicate.accepts(&column.ty, view.value(predicate.column)?.as_ref())? {
+            let (column, value) = (view.column(predicate.column), view.value(predicate.column)?);
+            context.meter.count(value.as_ref())?;
+            if !predicate.accepts(&column.ty, value.as_ref())? {
                 partition.is_done = is_per_partition(column);
                 return Ok(None);
             }
@@ -186,6 +241,8 @@ impl Page {
                         return Ok(self.boundary.take());
                     }
                     self.group = is_needed.then(|| Group::new(select, key, group_key));
+                } else {
+                    self.was_unneeded = select.skips_groups();
                 }
             }
         }
@@ -240,9 +297,8 @@ impl Page {
         let Start::Resume(Resume { position, .. }) = &mut cursor.start else { return Ok(cursor) };
         if self.partition.as_ref().is_some_and(|last| last.is_done && last.key == position.partition) {
             position.row = RowPosition::End;
-        } else if let (Grouping::By(by), Some(group)) = (&select.grouping, &self.group)
-            && by.is_by_prefix()
-            && !select.selection.has_aggregates()
+        } else if let Some(group) = &self.group
+            && select.skips_groups()
             && group.partition == position.partition
             && let Some(prefix) = group.key.iter().cloned().collect::<Option<Vec<Bytes>>>()
         {
@@ -281,7 +337,8 @@ impl Page {
 
     /// The result. The next page starts at `next`.
     pub(super) fn finish(&mut self, select: &Select, options: &Options, next: Option<Cursor>) -> Result<Rows> {
-        let context = &Context { values: &options.values, now_us: options.now_us };
+        let meter = options.meter();
+        let context = &options.context(&meter);
         let of_no_rows = || matches!(select.grouping, Grouping::All).then(|| select.selection.start());
         if let Some(totals) = self.group.take().map(|group| group.totals).or_else(of_no_rows) {
             select.selection.finish(totals, context, &mut self.values)?;

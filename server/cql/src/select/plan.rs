@@ -155,8 +155,18 @@ impl Select {
             || matches!(&self.grouping, Grouping::By(by) if by.is_by_partition() && !self.selection.has_aggregates())
     }
 
-    /// The limit of rows per partition that a read can apply, given that of the result.
+    /// Whether the first row of a group is all that the result needs of it, and the group's end is known from that row.
+    pub(super) fn skips_groups(&self) -> bool {
+        matches!(&self.grouping, Grouping::By(by) if by.is_by_prefix() && !self.selection.has_aggregates())
+    }
+
+    /// The limit of rows per partition for a read. A scan has none: the size of its reads follows the rows it drops.
     pub(super) fn pushed_limit(&self, per_partition: Option<u32>) -> Option<u32> {
+        self.rows_per_partition(per_partition).filter(|_| !self.restrictions.is_scan())
+    }
+
+    /// The most stored rows that the result needs of a partition, given its own limit per partition.
+    pub(super) fn rows_per_partition(&self, per_partition: Option<u32>) -> Option<u32> {
         match self.grouping {
             _ if self.filters_rows => None,
             _ if self.needs_first_row_only() => Some(1),

@@ -206,11 +206,13 @@ impl Input {
 
     /// Its value in one row. That of an aggregate is filled in when its group ends.
     fn read(&self, view: &mut RowView<'_>, context: &Context<'_>) -> Result<Option<Bytes>> {
-        match self {
-            Input::Column(column) => view.value(*column),
-            Input::Attribute(attribute) => attribute.read(view, context),
-            Input::RowCount | Input::Aggregate(..) => Ok(None),
-        }
+        let value = match self {
+            Input::Column(column) => view.value(*column)?,
+            Input::Attribute(attribute) => attribute.read(view, context)?,
+            Input::RowCount | Input::Aggregate(..) => None,
+        };
+        context.meter.count(value.as_ref())?;
+        Ok(value)
     }
 }
 

@@ -11,6 +11,7 @@ use super::literal;
 use super::receiver::{Receiver, Variable};
 use crate::execution::BoundValue;
 use crate::functions;
+use crate::meter::Meter;
 use crate::syntax::{Expr, LiteralKind};
 use crate::{Error, Result};
 
@@ -194,7 +195,7 @@ impl<'a> Binder<'a> {
         if !is_constant {
             return Ok(node);
         }
-        node.evaluate(&Context { values: &[], now_us: 0 }, &[])
+        node.evaluate(&Context { values: &[], now_us: 0, meter: &Meter::default() }, &[])
             .map(Node::Constant)
             .map_err(|error| invalid(&error.message))
     }

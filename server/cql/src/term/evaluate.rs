@@ -9,6 +9,7 @@ use trefoil::model::value::{compare, parts};
 use super::receiver::Receiver;
 use crate::execution::BoundValue;
 use crate::functions::Function;
+use crate::meter::Meter;
 use crate::values::{assemble, canonical};
 use crate::{Error, Result};
 
@@ -22,6 +23,8 @@ pub struct Context<'a> {
     pub values: &'a [BoundValue],
     /// The wall clock in microseconds since 1970.
     pub now_us: i64,
+    /// Limits the time that evaluation takes.
+    pub meter: &'a Meter,
 }
 
 /// An expression with all its types and functions resolved.
@@ -80,6 +83,12 @@ impl Term {
 
 impl Node {
     pub(super) fn evaluate(&self, context: &Context, inputs: &[Option<Bytes>]) -> Result<BoundValue> {
+        let value = self.compute(context, inputs)?;
+        context.meter.count(if let BoundValue::Bytes(bytes) = &value { Some(bytes) } else { None })?;
+        Ok(value)
+    }
+
+    fn compute(&self, context: &Context, inputs: &[Option<Bytes>]) -> Result<BoundValue> {
         let values = |nodes: &[Node]| operands(nodes, context, inputs);
         let value = match self {
             Node::Constant(value) => return Ok(value.clone()),

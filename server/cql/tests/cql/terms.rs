@@ -149,7 +149,7 @@ fn reread(ty: Type, kind: LiteralKind, bytes: &[u8]) -> Bytes {
     let text = String::from_utf8_lossy(&document[r#"{"v": "#.len()..]).trim_matches(['"', '}']).to_owned();
     let term =
         Binder::new(&UserTypes::new(), &[]).term(&Expr::Literal(Literal { kind, text }), &Receiver::new("v", ty));
-    term.unwrap().value(&Context { values: &[], now_us: 0 }).unwrap().unwrap()
+    term.unwrap().value(&Context { values: &[], now_us: 0, meter: &Default::default() }).unwrap().unwrap()
 }
 
 proptest! {

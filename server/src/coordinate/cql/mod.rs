@@ -65,6 +65,8 @@ pub(crate) enum Work {
 #[allow(clippy::large_enum_variant, reason = "it is matched at once, and a box would cost every statement")]
 enum Action {
     Read(ReadRequest, read::Waiting),
+    /// Reads that run side by side.
+    Scan(Vec<ReadRequest>, Box<select::Execution>),
     Write(modify::Writes),
     Answer(Rows),
 }
@@ -91,6 +93,7 @@ impl Shared {
             guards: self.guardrails.of_reads(),
             page_bytes: self.limits.page_bytes_default,
             full_page_bytes: select::PAGE_BYTES_MAX,
+            cpu_clock: Some(clock::thread_cpu),
         }
     }
 
@@ -149,6 +152,7 @@ impl From<select::Step> for Action {
     fn from(step: select::Step) -> Action {
         match step {
             select::Step::Read(read, execution) => Action::Read(read, read::Waiting::Select(execution)),
+            select::Step::Scan(reads, execution) => Action::Scan(reads, execution),
             select::Step::Done(rows) => Action::Answer(rows),
         }
     }
@@ -167,15 +171,18 @@ impl Action {
     /// Applies the checks that do not depend on the plan.
     fn check(&self, shared: &Shared) -> Result<(), Error> {
         match self {
-            Action::Read(read, _) => {
-                let ranges = read.targets.iter().map(|target| target.slices.len()).max().unwrap_or(0);
-                shared.guardrails.check_ranges(ranges).map_err(|invalid| Error::invalid(invalid.reason))?;
-                check_open(&read.table)
-            }
+            Action::Read(read, _) => check_read(shared, read),
+            Action::Scan(reads, _) => reads.iter().try_for_each(|read| check_read(shared, read)),
             Action::Write(writes) => writes.requests.iter().try_for_each(|write| check_open(&write.table)),
             Action::Answer(_) => Ok(()),
         }
     }
+}
+
+fn check_read(shared: &Shared, read: &ReadRequest) -> Result<(), Error> {
+    let ranges = read.targets.iter().map(|target| target.slices.len()).max().unwrap_or(0);
+    shared.guardrails.check_ranges(ranges).map_err(|invalid| Error::invalid(invalid.reason))?;
+    check_open(&read.table)
 }
 
 /// Fails while the table is being restored.
@@ -188,7 +195,13 @@ impl Group {
     /// Queues the reads or writes of an action, or answers the request.
     fn add(&mut self, shared: &Shared, action: Result<Action, Fault>, request: Request) {
         match action.and_then(|action| action.check(shared).map(|()| action).map_err(Fault::from)) {
-            Ok(Action::Read(read, waiting)) => self.reads.push((read, host::Reader::Cql(Reader { request, waiting }))),
+            Ok(Action::Read(read, waiting)) => {
+                self.reads.push((read, host::Reader::Cql(Reader::single(request, waiting))))
+            }
+            Ok(Action::Scan(reads, execution)) => {
+                let readers = Reader::side_by_side(request, execution, reads.len());
+                self.reads.extend(reads.into_iter().zip(readers.into_iter().map(host::Reader::Cql)));
+            }
             Ok(Action::Write(writes)) => write::add(writes, request, &mut self.writes),
             Ok(Action::Answer(rows)) => request.finish_rows(rows),
             Err(fault) => request.fail(fault),

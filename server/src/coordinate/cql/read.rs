@@ -1,7 +1,9 @@
-//! Hands the page of a read to the plan that waits for it, and starts the plan's next step.
+//! Hands the pages of reads to the plan that waits for them, and starts the plan's next step.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use trefoil::model::ReadCost;
 use trefoil::requests::{Cause, Failure, ReadRequest, ResultPage};
 use trefoil_cql::{Error, modify, select};
@@ -14,10 +16,14 @@ use crate::coordinate::grpc::{encode_failure, too_many_tombstones};
 use crate::coordinate::lane::Lane;
 use crate::coordinate::shared::Shared;
 
-/// A statement whose read is in flight.
-pub(in crate::coordinate) struct Reader {
-    pub(super) request: Request,
-    pub(super) waiting: Waiting,
+/// The receiver of one read of a statement.
+pub(in crate::coordinate) struct Reader(Receiver);
+
+#[allow(clippy::large_enum_variant, reason = "a box would cost every statement with one read")]
+enum Receiver {
+    Single(Request, Waiting),
+    /// The read at this index of several. The last one to finish continues the statement.
+    Part(Arc<Mutex<Scan>>, usize),
 }
 
 /// The plan that has asked for the read.
@@ -26,7 +32,24 @@ pub(super) enum Waiting {
     Modify(Box<modify::Execution>),
 }
 
+/// A statement whose reads run side by side.
+struct Scan {
+    request: Request,
+    execution: Box<select::Execution>,
+    results: Vec<Option<Result<ResultPage, Failure>>>,
+}
+
 impl Reader {
+    pub(super) fn single(request: Request, waiting: Waiting) -> Reader {
+        Reader(Receiver::Single(request, waiting))
+    }
+
+    /// The receivers of `count` reads, in their order.
+    pub(super) fn side_by_side(request: Request, execution: Box<select::Execution>, count: usize) -> Vec<Reader> {
+        let scan = Arc::new(Mutex::new(Scan { request, execution, results: (0..count).map(|_| None).collect() }));
+        (0..count).map(|index| Reader(Receiver::Part(scan.clone(), index))).collect()
+    }
+
     /// Continues the statement. The core calls this, so further reads and writes start in a task.
     pub(in crate::coordinate) fn finish(
         self,
@@ -35,10 +58,29 @@ impl Reader {
         cost: ReadCost,
         result: Result<ResultPage, Failure>,
     ) {
-        let (Reader { mut request, waiting }, shared) = (self, &*lane.shared);
-        request.add_cost(cost);
+        let shared = &*lane.shared;
+        let (mut request, waiting, result, further) = match self.0 {
+            Receiver::Single(mut request, waiting) => {
+                request.add_cost(cost);
+                (request, waiting, result, Vec::new())
+            }
+            Receiver::Part(scan, index) => {
+                {
+                    let mut scan = scan.lock();
+                    scan.request.add_cost(cost);
+                    scan.results[index] = Some(result);
+                }
+                let Some(scan) = Arc::into_inner(scan) else { return };
+                let Scan { request, execution, results } = scan.into_inner();
+                let mut results = results.into_iter().map_while(|result| result);
+                let Some(first) = results.next() else {
+                    return request.fail(Error::server("a read of the scan was not answered").into());
+                };
+                (request, Waiting::Select(execution), first, results.map_while(Result::ok).collect())
+            }
+        };
         let action = match result {
-            Ok(page) => resume(shared, &mut request, waiting, read, page).map_err(Fault::from),
+            Ok(page) => resume(shared, &mut request, waiting, read, page, further).map_err(Fault::from),
             Err(failure) => Err(read_error(shared, &request, read, failure)),
         };
         let mut group = Group::default();
@@ -56,17 +98,21 @@ impl Reader {
     }
 }
 
+/// Passes `page` to the plan, and for a scan the `further` pages that follow it.
 fn resume(
     shared: &Shared,
     request: &mut Request,
     waiting: Waiting,
     read: &ReadRequest,
     page: ResultPage,
+    further: Vec<ResultPage>,
 ) -> Result<Action, Error> {
     let mut warnings = Vec::new();
-    shared.guardrails.check_page(read, &page, &mut warnings);
+    for page in std::iter::once(&page).chain(&further) {
+        shared.guardrails.check_page(read, page, &mut warnings);
+        request.reply.observe(page.stamp, None);
+    }
     request.reply.warn(warnings);
-    request.reply.observe(page.stamp, None);
     let (now, limits, timeout) = (clock::lately(), &shared.limits, request.reply.timeout());
     let per_step = timeout.unwrap_or(limits.timeout_default);
     let elapsed = Duration::from_micros(now.since_us(request.started));
@@ -76,11 +122,16 @@ fn resume(
                 execution.hurry();
             }
             // An aggregate or an unpaged result cannot end early. It may go on while each of its reads is in time.
-            (Action::from(execution.resume(page)?), timeout.unwrap_or(limits.timeout_max))
+            (Action::from(execution.resume_scan(page, further)?), timeout.unwrap_or(limits.timeout_max))
         }
         Waiting::Modify(execution) => (Action::from(execution.resume(page)?), per_step),
     };
-    if let Action::Read(next, _) = &mut action {
+    let reads = match &mut action {
+        Action::Read(next, _) => std::slice::from_mut(next),
+        Action::Scan(reads, _) => &mut reads[..],
+        Action::Write(_) | Action::Answer(_) => &mut [],
+    };
+    for next in reads {
         let left = allowed.checked_sub(elapsed);
         let left = left.ok_or_else(|| errors::too_much_to_read(&next.table, allowed, request.consistency))?;
         next.deadline = clock::after(left.min(per_step));

@@ -41,6 +41,7 @@ pub struct Output {
     pub backdated: Option<(TableId, Stamp)>,
     pub written: Option<Result<WriteResult, Failure>>,
     pub read: Option<Result<ResultPage, Failure>>,
+    pub replica_rows: u64,
 }
 
 pub struct MemoryHost<'a> {
@@ -188,7 +189,8 @@ impl Host for MemoryHost<'_> {
         self.output.written = Some(result);
     }
 
-    fn finish_read(&mut self, (): (), _: &ReadRequest, _: ReadCost, result: Result<ResultPage, Failure>) {
+    fn finish_read(&mut self, (): (), _: &ReadRequest, cost: ReadCost, result: Result<ResultPage, Failure>) {
+        self.output.replica_rows += cost.rows;
         self.output.read = Some(result);
     }
 

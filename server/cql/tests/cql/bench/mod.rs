@@ -8,6 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use trefoil::model::Type;
 use trefoil_cql::execution::{BoundValue, Options, Rows};
+use trefoil_cql::meter::CpuClock;
 use trefoil_cql::statement::{self, Admin, Plan, Statement};
 use trefoil_cql::{Error, Result, json, modify, select};
 
@@ -15,12 +16,16 @@ pub use node::{KEYSPACE, Node};
 
 pub struct Bench {
     pub node: Node,
+    /// How often a SELECT has waited for reads.
+    pub waits: usize,
+    /// The clock of all executions.
+    pub cpu_clock: Option<CpuClock>,
 }
 
 impl Bench {
     /// A node with the schema of `ddl`. The keyspace `ks` exists and is in use.
     pub fn new(ddl: &str) -> Bench {
-        Bench { node: Node::new(ddl) }
+        Bench { node: Node::new(ddl), waits: 0, cpu_clock: None }
     }
 
     pub fn prepare(&self, text: &str) -> Result<Statement> {
@@ -29,7 +34,7 @@ impl Bench {
 
     /// The options of an execution with these values, at the node's time and without paging.
     pub fn options(&self, values: Vec<BoundValue>) -> Options {
-        Options::new(values, self.node.now_us)
+        Options { cpu_clock: self.cpu_clock, ..Options::new(values, self.node.now_us) }
     }
 
     /// Executes a statement. A SELECT returns one page.
@@ -37,7 +42,7 @@ impl Bench {
         let (statement, state) = (self.prepare(text)?, self.node.state.clone());
         statement.check_value_count(options.values.len())?;
         match statement.plan {
-            Plan::Select(select) => return self.select(select, options).map(Some),
+            Plan::Select(select) => return self.select(select, options, false).map(Some),
             Plan::Modify(modification) => self.write(modification.start(&state, &options)?)?,
             Plan::Batch(batch) => self.write(batch.start(&state, &options)?)?,
             Plan::Admin(Admin::Schema(text)) => self.node.change_schema(&text)?,
@@ -81,13 +86,22 @@ impl Bench {
         }
     }
 
-    fn select(&mut self, select: Arc<select::Select>, options: Options) -> Result<Rows> {
-        let mut step = select::Execution::start(select, &self.node.state, options)?;
+    /// One page. A late one is told to hurry after every read.
+    pub fn select(&mut self, select: Arc<select::Select>, options: Options, is_late: bool) -> Result<Rows> {
+        let state = self.node.pretended.as_ref().unwrap_or(&self.node.state);
+        let mut step = select::Execution::start(select, state, options)?;
         loop {
-            step = match step {
-                select::Step::Read(request, execution) => execution.resume(self.node.read(request)?)?,
+            let (reads, mut execution) = match step {
+                select::Step::Read(read, execution) => (vec![read], execution),
+                select::Step::Scan(reads, execution) => (reads, execution),
                 select::Step::Done(rows) => return Ok(rows),
+            };
+            self.waits += 1;
+            if is_late {
+                execution.hurry();
             }
+            let mut pages = reads.into_iter().map(|read| self.node.read(read)).collect::<Result<Vec<_>>>()?;
+            step = execution.resume_scan(pages.remove(0), pages)?;
         }
     }
 }

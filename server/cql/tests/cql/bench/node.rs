@@ -8,7 +8,8 @@ use trefoil::metadata::{Birth, ClusterState, Level, Member, apply, birth_at, enc
 use trefoil::model::{Identity, Stamp, Table, TableId, VnodeBits};
 use trefoil::received::namer::{HybridClock, Namer};
 use trefoil::requests::{
-    Cause, Context, Coordinator, CounterLocks, Failure, InFlight, ReadRequest, Reply, ResultPage, Stamper, WriteRequest,
+    Cause, Context, Coordinator, CounterLocks, Failure, InFlight, ReadRequest, Reply, ResultPage, Stamper, TableView,
+    WriteRequest,
 };
 use trefoil::ring::Zone;
 use trefoil::snapshot::TableLabel;
@@ -37,6 +38,8 @@ pub struct Node {
     pub reads: Vec<ReadRequest>,
     /// The rows that those reads returned.
     pub rows_read: usize,
+    /// The metadata by which SELECT plans its reads, if it differs from `state`: see [`Node::pretend_three_nodes`].
+    pub pretended: Option<Arc<ClusterState>>,
     store: Store,
     stamper: Stamper,
     in_flight: InFlight<OneCaller>,
@@ -48,10 +51,23 @@ pub struct Node {
 impl Node {
     /// A node with the keyspace `ks` and the schema of `ddl`.
     pub fn new(ddl: &str) -> Node {
-        let zone = Zone { region: "datacenter1".into(), name: "a".into() };
-        let member = Member { zone, peer_address: "127.0.0.1:1".into(), client_address: "127.0.0.1:2".into() };
-        let (cluster, vnode_bits) = (Uuid::from_u128(1), VnodeBits::new(4).unwrap());
-        let birth = Birth { cluster, name: "bench".into(), vnode_bits, members: vec![member] };
+        Node::first_of(1, 4, ddl)
+    }
+
+    /// Lets SELECT plan for a ring of `2^vnode_bits` vnodes in which neighbours have different replicas. This node
+    /// still answers all reads. `ddl` is that of [`Node::new`].
+    pub fn pretend_three_nodes(&mut self, vnode_bits: u8, ddl: &str) {
+        self.pretended = Some(Node::first_of(3, vnode_bits, ddl).state);
+    }
+
+    fn first_of(nodes: u8, vnode_bits: u8, ddl: &str) -> Node {
+        let member = |number| Member {
+            zone: Zone { region: "datacenter1".into(), name: char::from(b'a' + number - 1).into() },
+            peer_address: format!("127.0.0.{number}:1"),
+            client_address: format!("127.0.0.{number}:2"),
+        };
+        let (cluster, vnode_bits) = (Uuid::from_u128(1), VnodeBits::new(vnode_bits).unwrap());
+        let birth = Birth { cluster, name: "bench".into(), vnode_bits, members: (1..=nodes).map(member).collect() };
         let options = StoreOptions {
             directory: "/store".into(),
             segment_bytes: 32 << 20,
@@ -69,6 +85,7 @@ impl Node {
             replica_page_bytes: 1 << 20,
             reads: Vec::new(),
             rows_read: 0,
+            pretended: None,
             store: Store::open(Arc::new(MemoryVfs::new()), options, identity, &[]).unwrap(),
             stamper: Stamper::new(clock, Namer::new(NODE, Stamp(START_US)).unwrap()),
             in_flight: InFlight::default(),
@@ -98,6 +115,11 @@ impl Node {
         Ok(self.store.set_tables(&specs)?)
     }
 
+    /// The rows that the replica has read.
+    pub fn replica_rows(&self) -> u64 {
+        self.output.replica_rows
+    }
+
     /// Moves all data from memtables to SSTables.
     pub fn flush(&self) {
         self.store.flush(None).unwrap();
@@ -118,7 +140,10 @@ impl Node {
         self.output.written.take().unwrap().map(drop).map_err(error)
     }
 
-    pub fn read(&mut self, request: ReadRequest) -> Result<ResultPage> {
+    pub fn read(&mut self, mut request: ReadRequest) -> Result<ResultPage> {
+        if self.pretended.is_some() {
+            request.table = TableView::of(&self.state, request.table.table.id).unwrap();
+        }
         self.reads.push(request.clone());
         self.coordinator().read([(request, ())]);
         self.settle();

@@ -21,7 +21,7 @@ fn limits_and_skipping_reach_the_read() {
     assert_eq!(cost(bench, "SELECT v FROM t WHERE k = 1 ORDER BY g DESC LIMIT 3"), (3, 1, 3));
     assert_eq!(cost(bench, "SELECT v FROM t LIMIT 3"), (3, 1, 3));
     assert_eq!(cost(bench, "SELECT DISTINCT s FROM t WHERE k = 1"), (1, 1, 1));
-    assert_eq!(cost(bench, "SELECT DISTINCT k FROM t"), (3, 1, 128));
+    assert_eq!(cost(bench, "SELECT DISTINCT k FROM t"), (3, 4, 4 * 65));
     assert_eq!(cost(bench, "SELECT v FROM t WHERE k IN (0, 1, 2) PER PARTITION LIMIT 2"), (6, 1, 6));
     assert_eq!(cost(bench, "SELECT v FROM t WHERE k IN (0, 1, 2) ORDER BY g LIMIT 2"), (2, 1, 6));
     assert_eq!(cost(bench, "SELECT v FROM t WHERE k = 1 AND v = 9 LIMIT 2 ALLOW FILTERING"), (2, 1, 32));

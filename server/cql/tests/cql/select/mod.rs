@@ -1,18 +1,25 @@
 //! SELECT and prepared statements. The differential test compares the same features with Cassandra.
 
 mod costs;
+mod cpu;
 mod model;
 mod paging;
 mod prepared;
 mod results;
 mod rules;
+mod scans;
+
+use std::cell::Cell;
+use std::time::Duration;
 
 use bytes::Bytes;
 use trefoil_cql::execution::{BoundValue, Options, Rows};
-use trefoil_cql::select::{Execution, Step};
+use trefoil_cql::meter::STEP_CPU;
 use trefoil_cql::statement::Plan;
 
 use crate::bench::{Bench, lines};
+
+const GRID: &str = "CREATE TABLE t (k int, g int, c int, s int STATIC, v int, PRIMARY KEY (k, g, c))";
 
 fn int(value: i32) -> BoundValue {
     BoundValue::Bytes(Bytes::copy_from_slice(&value.to_be_bytes()))
@@ -22,18 +29,13 @@ fn int(value: i32) -> BoundValue {
 fn page(bench: &mut Bench, text: &str, options: Options, is_late: bool) -> Rows {
     let statement = bench.prepare(text).unwrap_or_else(|error| panic!("{text}: {error}"));
     let Plan::Select(select) = statement.plan else { panic!("{text} is no SELECT") };
-    let mut step = Execution::start(select, &bench.node.state, options);
-    loop {
-        match step.unwrap_or_else(|error| panic!("{text}: {error}")) {
-            Step::Done(rows) => return rows,
-            Step::Read(request, mut execution) => {
-                if is_late {
-                    execution.hurry();
-                }
-                step = execution.resume(bench.node.read(request).unwrap());
-            }
-        }
-    }
+    bench.select(select, options, is_late).unwrap_or_else(|error| panic!("{text}: {error}"))
+}
+
+/// A CPU clock that advances by the time of one step whenever it is read.
+fn fast_clock() -> Duration {
+    thread_local!(static NOW: Cell<Duration> = const { Cell::new(Duration::ZERO) });
+    NOW.replace(NOW.get() + STEP_CPU)
 }
 
 /// All pages of a query.
@@ -51,7 +53,7 @@ fn pages(bench: &mut Bench, text: &str, page_size: Option<u32>, page_bytes: u32,
 
 /// The table `t` with `partitions` of `rows` rows each. In each row, `v` is `c` modulo 10.
 fn grid(partitions: u32, rows: u32) -> Bench {
-    let mut bench = Bench::new("CREATE TABLE t (k int, g int, c int, s int STATIC, v int, PRIMARY KEY (k, g, c))");
+    let mut bench = Bench::new(GRID);
     for k in 0..partitions {
         let insert = |c| format!("INSERT INTO t (k, g, c, s, v) VALUES ({k}, {}, {c}, {k}, {});", c / 500, c % 10);
         bench.run(&format!("BEGIN UNLOGGED BATCH {} APPLY BATCH", (0..rows).map(insert).collect::<String>()));

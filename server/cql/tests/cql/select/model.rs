@@ -7,7 +7,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use trefoil::model::Token;
 
-use super::pages;
+use super::{fast_clock, pages};
 use crate::bench::Bench;
 
 const COLUMNS: [&str; 6] = ["k", "a", "b", "c", "s", "v"];
@@ -198,17 +198,22 @@ impl Query {
 fn check(descending: [bool; 3], seed: u64) {
     let rng = &mut StdRng::seed_from_u64(seed);
     let [a, b, c] = descending.map(|descending| if descending { "DESC" } else { "ASC" });
-    let mut bench = Bench::new(&format!(
+    let ddl = format!(
         "CREATE TABLE t (k int, a int, b int, c int, s int STATIC, v int, PRIMARY KEY (k, a, b, c))
          WITH CLUSTERING ORDER BY (a {a}, b {b}, c {c})"
-    ));
+    );
+    let mut bench = Bench::new(&ddl);
     let table = fill(&mut bench, descending, rng);
+    if rng.random_bool(0.5) {
+        bench.node.pretend_three_nodes(rng.random_range(2..6), &ddl);
+    }
     for _ in 0..60 {
         let query = Query::random(rng);
         let page_size = (!query.sorts() && rng.random_bool(0.8)).then(|| rng.random_range(1..8));
         let [read_bytes, replica_bytes] = [(); 2].map(|()| [1, 100, 1 << 20][rng.random_range(0..3)]);
         let (text, is_late) = (query.text(descending), rng.random_bool(0.3));
         bench.node.replica_page_bytes = replica_bytes;
+        bench.cpu_clock = rng.random_bool(0.5).then_some(fast_clock);
         let pages = pages(&mut bench, &text, page_size, read_bytes, is_late);
         let case = format!("{text}; pages of {page_size:?}, {read_bytes} and {replica_bytes} bytes, late: {is_late}");
         assert_eq!(pages.concat(), query.evaluate(&table, descending), "{case}");
