@@ -24,7 +24,7 @@ const NAMES_TIMEOUT: Duration = Duration::from_secs(5);
 /// Runs the shell until EXIT or the end of the input.
 pub async fn run(global: &Global, options: &Options, history: Option<PathBuf>) -> Result<()> {
     let mut session = Session::open(global, options).await?;
-    let editor = Editor::open(history);
+    let editor = Editor::open(history)?;
     let pager = io::stdout().is_terminal().then_some(&editor);
     output::note("End a statement with a semicolon. HELP lists the commands, and Ctrl-D leaves.");
     while let Some(input) = read(&editor, &session).await? {
