@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use trefoil_proto::convert::{schema, types};
 use trefoil_proto::v1::pipe_answer::Result as Answer;
 use trefoil_proto::v1::pipe_operation::Op;
-use trefoil_proto::v1::{ExecuteResponse, PrepareResponse, TimeoutDetail};
+use trefoil_proto::v1::{PrepareResponse, TimeoutDetail};
 
 use super::{Reply, all_up, connect, start, written};
 use crate::{Outcome, Repetition, Type};
@@ -24,7 +24,7 @@ fn described(idempotent: bool) -> Reply {
 }
 
 fn executed() -> Reply {
-    Reply::Answer(Answer::Executed(Box::new(ExecuteResponse::default())))
+    Reply::Answer(Answer::Executed(Box::default()))
 }
 
 #[tokio::test]
