@@ -125,9 +125,12 @@ impl Exchange {
     /// promises from a distance behind its clock is left out of account, since the distance is a setting that may change from run
     /// to run: a disk that is older by less than that lacks nothing that anybody has purged or forgotten.
     pub fn clock_of(&self, peer: NodeId) -> Option<Stamp> {
-        let known = self.peers.get(&peer)?;
-        let begun = Stamp(i64::try_from(known.newest?.incarnation).unwrap_or(i64::MAX));
-        Some(begun.max(known.closed?))
+        let known = self.peers.get(&peer);
+        // A mutation may reveal an incarnation before any report does. The peer's next one must be later, or the
+        // incarnation watermark would drop it from the sets.
+        let reported = known.and_then(|known| known.newest).map(|newest| newest.incarnation);
+        let begun = Stamp(i64::try_from(reported.max(self.latest.get(&peer).copied())?).unwrap_or(i64::MAX));
+        Some(begun).max(known.and_then(|known| known.closed))
     }
 
     /// The slices of which this node holds less than it told. `remembered`: what the greeted peer has of it; `clock`:
@@ -208,7 +211,7 @@ fn listed<'a>(report: &'a Report, slice: &Slice) -> Option<&'a SliceReport> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::{KeyspaceId, Vnode};
+    use crate::model::{KeyspaceId, MutationName, Vnode};
 
     /// The lost mutations may be on a new holder that the older disk does not know of, and on no other.
     #[test]
@@ -221,5 +224,36 @@ mod tests {
         assert_eq!(own.take_greeting(nodes[1], greeted, Stamp(50), now), [(slice, 1)].into());
         own.withdraw(slice, now);
         assert_eq!(own.reconciled(slice), Stamp(0));
+    }
+
+    /// Two replicas, of which the first has a mutation of the second one's incarnation 70.
+    fn with_one_mutation() -> (Slice, [NodeId; 2], [Exchange; 2]) {
+        let (slice, nodes) = ((KeyspaceId(1), Vnode(0)), [NodeId(1), NodeId(2)]);
+        let mut all = nodes.map(|node| Exchange::new(node, 1, Stamp(10), 0));
+        all.iter_mut().for_each(|exchange| exchange.place(slice, 1, &nodes, Instant(0)));
+        let mut set = ReceivedSet::default();
+        set.add(MutationName { origin: nodes[1], incarnation: 70, sequence: 1 });
+        all[0].own_changed(slice, &set, Instant(0));
+        (slice, nodes, all)
+    }
+
+    #[test]
+    fn an_incarnation_that_only_a_mutation_reveals_is_returned_to_its_node() {
+        let (_, nodes, [mut peer, mut own]) = with_one_mutation();
+        peer.on_report(nodes[1], own.report_for(nodes[0]), Instant(0));
+        assert_eq!(peer.answer_greeting(nodes[1], Stamp(0), None).clock, Stamp(70));
+    }
+
+    #[test]
+    fn reads_resume_when_no_replica_has_a_wanted_mutation_any_more() {
+        let ((slice, nodes, [mut peer, mut own]), now) = (with_one_mutation(), Instant(0));
+        own.take_greeting(nodes[0], peer.answer_greeting(nodes[1], Stamp(0), None), Stamp(100), now);
+        peer.withdraw(slice, now);
+        [&mut own, &mut peer].into_iter().for_each(|exchange| exchange.place(slice, 2, &nodes, now));
+        own.on_report(nodes[0], peer.report_for(nodes[1]), now);
+        assert!(!own.may_answer(slice));
+        peer.rebuilt(slice, Told::default(), Stamp(0), now);
+        own.on_report(nodes[0], peer.report_for(nodes[1]), now);
+        assert!(own.may_answer(slice));
     }
 }

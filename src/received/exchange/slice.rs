@@ -246,6 +246,10 @@ impl SliceState {
             self.wanted = ReceivedSet::default();
         }
         let lacking = self.all_holes();
+        if !self.wanted.is_empty() && self.others.iter().all(|other| self.counted(*other).is_some()) {
+            // A replica may have lost the only copy since the handshake.
+            self.wanted = self.wanted.intersection(&lacking);
+        }
         let still = self.missing.take().map(|(missing, since)| (missing.intersection(&lacking), since));
         let still = still.filter(|(missing, _)| !missing.is_empty());
         self.missing = still.or_else(|| (!lacking.is_empty()).then_some((lacking, now)));
