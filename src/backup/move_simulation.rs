@@ -130,8 +130,12 @@ impl World {
     }
 
     fn change(&mut self, change: TopologyChange) {
+        self.commit(&Entry::Topology(change));
+    }
+
+    fn commit(&mut self, entry: &Entry) {
         let epoch = Epoch { generation: 0, index: self.state.epoch().index + 1 };
-        let (next, verdict) = apply(&self.state, epoch, &Entry::Topology(change));
+        let (next, verdict) = apply(&self.state, epoch, entry);
         verdict.unwrap();
         self.state = next;
         self.states.push((self.now + 1, self.state.clone()));
@@ -296,6 +300,9 @@ impl World {
         let awaits = |id: &NodeId| self.backed_up(*id).awaited(*id, &self.state).contains(&vnode);
         let phase = match (ring.phase(vnode), holders.iter().find(|id| !self.is_filled(**id, vnode))) {
             (_, Some(learner)) => return self.fill(*learner, vnode),
+            (Phase::Pending, _) if !self.state.names_tell((self.keyspace.id, vnode)) => {
+                return self.commit(&Entry::Compared { keyspace: self.keyspace.id, vnodes });
+            }
             (Phase::Pending, _) => Phase::Learn,
             (Phase::Learn, _) => Phase::Joint,
             (Phase::Joint, _) if self.fault == Fault::EndWithoutBackup || !holders.iter().any(awaits) => Phase::Done,

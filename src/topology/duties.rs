@@ -15,7 +15,7 @@ use std::ops::DerefMut;
 
 use crate::Result;
 use crate::metadata::{ClusterState, Level};
-use crate::model::{Instant, NodeId, Stamp};
+use crate::model::{Instant, KeyspaceId, NodeId, Stamp};
 use crate::received::Slice;
 use crate::received::exchange::{Exchange, Greeted};
 use crate::ring::NodeState;
@@ -99,8 +99,16 @@ impl<'a> Duties<'a> {
         store.acquire(&self.acquired, &self.lost)?;
         let (ring, mut exchange) = (self.state.ring(), exchange());
         self.acquired.keys().chain(self.lost.keys()).for_each(|slice| exchange.withdraw(*slice, now));
+        let (logged_through, merging) = (store.close_through(Stamp::default()), self.merging_keyspaces());
         for (slice, holders) in &self.held {
-            exchange.place(*slice, ring.placement(slice.1), holders, now);
+            let placement = ring.placement(slice.1);
+            if exchange.is_intact(*slice) && exchange.placement(*slice) < Some(placement) {
+                exchange.drain(*slice, logged_through, &store.received_of(*slice), now);
+            }
+            exchange.place(*slice, placement, holders, now);
+            // A tombstone whose mutation ID is lost may be on some replicas only, although all have the same IDs.
+            let is_in_doubt = self.state.level() >= Level::TWO && !self.state.names_tell(*slice);
+            exchange.await_comparison(*slice, is_in_doubt && !merging.contains(&slice.0));
         }
         let others: Vec<Slice> = exchange.slices().filter(|slice| !self.held.contains_key(slice)).collect();
         // Reports about a keyspace that this node does not know yet stay.
@@ -115,6 +123,13 @@ impl<'a> Duties<'a> {
             exchange.retire(node.id, Stamp(time.0.saturating_add(RETIREMENT_MARGIN_US)));
         }
         Ok(())
+    }
+
+    /// The keyspaces with a table whose purging is suspended. Their purge watermarks cannot wait for a comparison,
+    /// because the replicas may differ until a merge, and the merge waits for these watermarks.
+    fn merging_keyspaces(&self) -> BTreeSet<KeyspaceId> {
+        let tables = self.state.suspended_tables().filter_map(|suspended| self.state.table(suspended.table));
+        tables.map(|table| table.keyspace).collect()
     }
 
     /// Marks the vnodes that the node does not hold as foreign. Call it once requests use the state, because requests

@@ -81,7 +81,7 @@ impl fmt::Display for Waiting {
             }
             Wait::Rebuild => "is rebuilding vnodes; `trefoil rebuild` shows any that are blocked",
             Wait::Comparison => {
-                "has vnodes whose replicas are compared after a loss; if this lasts, run `trefoil repair start`"
+                "has vnodes whose replicas are compared after a loss or an abort; if this lasts, run `trefoil repair start`"
             }
             Wait::Seed => "awaits or loads a backup; if this lasts, see `trefoil backup status` and `trefoil status`",
             Wait::LocalAudit => "is being repaired within its region; see `trefoil repair status`",

@@ -2,6 +2,7 @@
 
 use trefoil::codec::EncodedRow;
 use trefoil::coordinator::read_repair;
+use trefoil::metadata::Level;
 use trefoil::model::{Direction, Fragment, ReadCommand, Slice, Stamp, Target, Timestamp, Vnode};
 use trefoil::store::Access;
 use trefoil::store::digest::{DigestRange, compare};
@@ -85,6 +86,8 @@ impl Cluster {
         }
         if self.sim.shape.is_moving {
             self.sim.after(3_000_000, Event::Operate(Operation::Any));
+        }
+        if self.sim.metadata.latest().level() >= Level::TWO {
             self.sim.after(0, Event::Compare);
         }
         // A node that dies just before the calm is declared within 20 seconds.

@@ -78,23 +78,31 @@ impl Node {
 }
 
 impl Cluster {
-    /// Records that the replicas of vnodes which have lost data are equal again, as the server does after an audit. Such
-    /// a vnode does not move before.
+    /// Records that the replicas of vnodes which may have lost mutation IDs are equal again, as the server does after an
+    /// audit. Such a vnode neither moves nor purges before. A real audit runs only where the IDs hide a difference.
     pub fn compare_after_losses(&mut self) {
         self.sim.after(COMPARE_US, Event::Compare);
         let state = self.sim.metadata.latest().clone();
         let now_s = (EPOCH_US + self.sim.now_us as i64) / 1_000_000;
         for (keyspace, vnode) in self.sim.shape.schema.slices().into_iter().filter(|slice| !state.names_tell(*slice)) {
             let placement = state.ring().placement(vnode);
-            let is_ready = |node: &Node| node.process.is_some() && node.state.ring().placement(vnode) == placement;
-            if !self.sim.holders((keyspace, vnode)).iter().all(|node| is_ready(&self.nodes[place_of(*node)])) {
-                continue;
-            }
+            let holders: Vec<usize> = self.sim.holders((keyspace, vnode)).into_iter().map(place_of).collect();
+            let set_if_ready = |at: &usize| {
+                let Node { process, state, .. } = &self.nodes[*at];
+                let process = process.as_ref().filter(|process| process.log.is_idle())?;
+                (state.ring().placement(vnode) == placement).then(|| process.store.received_of((keyspace, vnode)))
+            };
+            let Some(sets) = holders.iter().map(set_if_ready).collect::<Option<Vec<_>>>() else { continue };
             let tables = (0..).zip(&self.sim.shape.schema.tables).filter(|(_, table)| table.keyspace == keyspace);
             let tables: Vec<usize> = tables.map(|(at, _)| at).collect();
             if tables.into_iter().all(|table| self.compare_vnode(table, vnode, now_s).is_ok()) {
                 self.sim.propose(&Entry::Compared { keyspace, vnodes: [(vnode, placement)].into() });
+            } else if sets.windows(2).all(|pair| pair[0] == pair[1]) {
+                self.nodes[holders[0]].heal(&mut self.sim, (keyspace, vnode));
             }
+        }
+        if !self.sim.shape.is_moving {
+            return;
         }
         // Voters follow the membership by a protocol of their own, which needs Raft.
         let voters = state.wanted_voters(&BTreeSet::new());

@@ -119,12 +119,18 @@ impl Node {
 
     /// Prepares the store and the exchange for a state.
     fn take_up(&mut self, sim: &mut Sim, state: &ClusterState) -> trefoil::Result<()> {
-        let (own, time) = (self.id(), Stamp(self.wall_us(sim)));
+        let (own, at, time, before) = (self.id(), self.at, Stamp(self.wall_us(sim)), self.state.clone());
         let Process { store, exchange, .. } = self.running();
         store.set_tables(&specs(state))?;
         store.set_purge_gates(|table| state.purge_gate(table));
         let duties = Duties::of(state, own, &store.marks());
-        duties.take_up(store, || exchange, Instant(sim.now_us), time)?;
+        duties.take_up(store, || &mut *exchange, Instant(sim.now_us), time)?;
+        // A new placement version brings the exchange's set up to date.
+        for (slice, set) in store.received() {
+            if exchange.is_intact(slice) && before.ring().placement(slice.1) < state.ring().placement(slice.1) {
+                sim.told(at, slice, &set);
+            }
+        }
         (duties.lost() > 0).then(|| sim.count("moved vnodes lost by a rollback"));
         Ok(())
     }

@@ -4,11 +4,11 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use trefoil::metadata::Level;
-use trefoil::model::{Durability, Instant, Stamp, Vnode};
+use trefoil::metadata::{Entry, Level};
+use trefoil::model::{Durability, Instant, KeyspaceId, Stamp, Vnode};
 use trefoil::received::Slice;
 use trefoil::repair::audit::{Action, Audit, Call, Input, Local, Serving, Sessions, Standing};
-use trefoil::repair::outcome::{AuditOutcome, AuditTask, Unproven};
+use trefoil::repair::outcome::{AuditOutcome, AuditTask, Finding, Unproven};
 
 use super::event::{Message, Timer};
 use super::log::{Job, Ticket};
@@ -43,8 +43,8 @@ struct Task {
 }
 
 enum Work {
-    /// With its start time.
-    Driving(Box<Audit>, u64),
+    /// With its start time, and the keyspace vnode that counts as compared if it is proven.
+    Driving(Box<Audit>, u64, Option<Slice>),
     /// With the calling node and the ID of the call.
     Serving(Box<Serving>, usize, u64),
 }
@@ -63,13 +63,25 @@ impl Node {
 
     pub fn start_audit(&mut self, sim: &mut Sim) {
         self.schedule_audit(sim);
-        let schema = &sim.shape.schema;
-        let keyspace = sim.random.pick(&schema.tables).keyspace;
-        let tables = schema.tables.iter().filter(|table| table.keyspace == keyspace).map(|table| table.id).collect();
-        let vnodes = (sim.random.below(2) as u32..schema.bits.count()).map(Vnode).collect();
+        let keyspace = sim.random.pick(&sim.shape.schema.tables).keyspace;
+        let vnodes = (sim.random.below(2) as u32..sim.shape.schema.bits.count()).map(Vnode).collect();
+        self.drive_audit(sim, keyspace, vnodes, None);
+    }
+
+    /// Audits one keyspace vnode, unless this node is busy with another audit.
+    pub fn heal(&mut self, sim: &mut Sim, (keyspace, vnode): Slice) {
+        if self.running().auditor.tasks.is_empty() {
+            sim.count("audits after lost IDs");
+            self.drive_audit(sim, keyspace, vec![vnode], Some((keyspace, vnode)));
+        }
+    }
+
+    fn drive_audit(&mut self, sim: &mut Sim, keyspace: KeyspaceId, vnodes: Vec<Vnode>, compared: Option<Slice>) {
+        let tables = sim.shape.schema.tables.iter().filter(|table| table.keyspace == keyspace);
+        let tables = tables.map(|table| table.id).collect();
         let task = AuditTask { keyspace, vnodes, tables, regions: Vec::new(), heal: true };
         let audit = Audit::new(self.id(), &self.state, &task, sim.random.next(), Stamp(self.wall_us(sim)));
-        self.spawn_audit_task(sim, Work::Driving(Box::new(audit), sim.now_us));
+        self.spawn_audit_task(sim, Work::Driving(Box::new(audit), sim.now_us, compared));
     }
 
     pub fn on_audit_call(&mut self, sim: &mut Sim, from: usize, id: u64, body: Bytes) {
@@ -107,7 +119,7 @@ impl Node {
         let mut task = self.running().auditor.tasks.remove(&id).unwrap();
         let results: Vec<_> = task.results.drain(..).flatten().collect();
         let action = match &mut task.work {
-            Work::Driving(audit, _) => Ok(Action::Call(audit.step(results))),
+            Work::Driving(audit, ..) => Ok(Action::Call(audit.step(results))),
             Work::Serving(serving, ..) if results.is_empty() => self.serve_audit(sim, serving, Input::Continue),
             Work::Serving(serving, ..) if task.is_logging => {
                 self.serve_audit(sim, serving, Input::Logged(results.into_iter().try_for_each(|it| it.map(drop))))
@@ -122,7 +134,11 @@ impl Node {
         };
         task.pins.iter().for_each(|slice| self.running().exchange.unpin(*slice));
         match task.work {
-            Work::Driving(audit, started_us) => check(sim, &audit.finish(&self.state), started_us),
+            Work::Driving(audit, started_us, compared) => {
+                let outcome = audit.finish(&self.state);
+                check(sim, &outcome, started_us);
+                compared.into_iter().for_each(|slice| record_proof(sim, slice, &outcome));
+            }
             Work::Serving(_, from, id) if from == self.at => self.on_audit_result(sim, id, answer),
             Work::Serving(_, from, id) => drop(self.send(sim, from, Message::AuditAnswer { id, answer }).is_ok()),
         }
@@ -181,6 +197,14 @@ impl Node {
                 self.on_audit_result(sim, id, Err("it is not linked".to_owned()));
             }
         }
+    }
+}
+
+/// An audit also proves replicas that differ in old tombstones which cover nothing. Only purging makes these equal, and
+/// it waits for this entry.
+fn record_proof(sim: &mut Sim, (keyspace, vnode): Slice, outcome: &AuditOutcome) {
+    if let Some(first) = outcome.findings.first().filter(|_| outcome.findings.iter().all(Finding::is_proven)) {
+        sim.propose(&Entry::Compared { keyspace, vnodes: [(vnode, first.placement)].into() });
     }
 }
 

@@ -325,11 +325,11 @@ impl Replication {
     pub(crate) fn close(&self, closable: Stamp) {
         let published = self.exchange.lock().publish(closable);
         self.published.store(published.0, Ordering::Relaxed);
-        let closed = self.store.close_through(published);
-        let grown = self.store.take_grown();
-        let now = clock::now();
+        // Locked first, so that no old mutation is accepted and no placement changes between the reading and its use.
         let mut exchange = self.exchange.lock();
-        for (slice, set) in &grown {
+        let closed = self.store.close_through(published);
+        let now = clock::now();
+        for (slice, set) in &self.store.take_grown() {
             exchange.own_changed(*slice, set, now);
         }
         exchange.close(closed);

@@ -85,9 +85,14 @@ impl ClusterState {
         if vnodes.is_empty() {
             return Ok(Applied::AlreadySo);
         }
+        // In Joint the new replicas assign mutation IDs. A read repair may have copied such a mutation, without its ID, to
+        // some of the old replicas, so its ID is lost when the new ones leave.
+        let loses_ids = |vnode: &Vnode| phase == Phase::Pending && self.ring.phase(*vnode) == Phase::Joint;
+        let (in_doubt, clean): (BTreeSet<Vnode>, BTreeSet<Vnode>) = vnodes.iter().copied().partition(loses_ids);
         self.edit_ring(|layout| vnodes.iter().for_each(|vnode| enter(layout, *vnode, phase)));
         self.compared.retain(|(_, vnode)| !vnodes.contains(vnode));
-        self.topology_mut().clean.extend(vnodes);
+        self.topology_mut().clean.retain(|vnode| !in_doubt.contains(vnode));
+        self.topology_mut().clean.extend(clean);
         Ok(Applied::Changed)
     }
 

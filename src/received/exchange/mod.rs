@@ -29,6 +29,7 @@ use super::told::{Reconciled, Told};
 use super::{ReceivedSet, Slice};
 use crate::codec::RecordKind;
 use crate::model::{Instant, KeyspaceId, MutationName, NodeId, Stamp, Vnode};
+use draining::Draining;
 pub use handshake::Greeted;
 use ownership::Separation;
 pub use region_lag::{NodeRegions, RegionLag};
@@ -37,6 +38,7 @@ pub use slice::Standing;
 pub use whereabouts::Whereabouts;
 
 mod confirm;
+mod draining;
 mod handshake;
 mod ownership;
 mod region_lag;
@@ -74,6 +76,7 @@ pub struct Exchange {
     retired: BTreeSet<NodeId>,
     /// By peer: the keyspace vnodes that it no longer shares with this node, until it has acknowledged that.
     separations: BTreeMap<NodeId, BTreeMap<Slice, Separation>>,
+    draining: Draining,
     purge_after_us: u64,
     /// What the manifest saved, and when; oldest first.
     aging: VecDeque<(Instant, Vec<(Slice, Stamp)>)>,
@@ -164,6 +167,7 @@ impl Exchange {
             latest: BTreeMap::from([(own, incarnation)]),
             retired: BTreeSet::new(),
             separations: BTreeMap::new(),
+            draining: Draining::default(),
             purge_after_us,
             aging: VecDeque::new(),
             pinned: BTreeMap::new(),
@@ -240,6 +244,7 @@ impl Exchange {
     /// gave them. So the order is: publish; find the lowest stamp that is logged and in no set yet; give the sets;
     /// close below that stamp. Not more than what is promised is told.
     pub fn close(&mut self, through: Stamp) {
+        self.end_draining(through);
         self.closed = self.closed.max(through.min(self.published));
     }
 
@@ -281,7 +286,7 @@ impl Exchange {
     fn told(&self, slice: Slice, peer: NodeId) -> Option<(Slice, SliceReport)> {
         let state = self.slices.get(&slice).filter(|state| state.placement > 0 && state.others.contains(&peer))?;
         let told = (state.standing == Standing::Whole).then(|| state.own.clone());
-        Some((slice, SliceReport { placement: state.placement, told }))
+        Some((slice, SliceReport { placement: state.draining.unwrap_or(state.placement), told }))
     }
 
     /// A report came from a peer, which the connection has proved to be `from`.
@@ -340,7 +345,7 @@ impl Exchange {
         if state.is_some_and(|state| stamp <= state.purged) {
             return if here { Arrival::Received } else { Arrival::Purged };
         }
-        if stamp > self.published || here || state.is_some_and(|state| state.is_told(name)) {
+        if stamp > self.published || here || state.is_some_and(|state| state.admits(name)) {
             return Arrival::Apply;
         }
         Arrival::Closed
@@ -413,11 +418,12 @@ impl Exchange {
         let slices = &mut self.slices;
         self.pinned.retain(|slice, through| {
             let Some(state) = slices.get_mut(slice) else { return false };
-            if state.pins == 0 && *through > state.purged {
+            let is_held = state.pins > 0 || state.awaits_comparison;
+            if !is_held && *through > state.purged {
                 state.purged = *through;
                 raised.push((*slice, *through));
             }
-            state.pins > 0
+            is_held
         });
         raised
     }

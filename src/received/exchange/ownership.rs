@@ -64,6 +64,13 @@ impl Exchange {
         }
     }
 
+    /// Stops or resumes the purge watermark of a keyspace vnode that this node holds.
+    pub(crate) fn await_comparison(&mut self, slice: Slice, awaits: bool) {
+        if let Some(state) = self.slices.get_mut(&slice) {
+            state.awaits_comparison = awaits;
+        }
+    }
+
     /// Announces a new incarnation of this node. Peers take it for a restart, so the next reports list every set.
     pub fn renew(&mut self, incarnation: u64) {
         self.incarnation = incarnation.max(self.incarnation);

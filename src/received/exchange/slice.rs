@@ -41,6 +41,11 @@ pub(super) struct SliceState {
     pub(super) purged: Stamp,
     /// How many sessions forbid that `purged` rises.
     pub(super) pins: u32,
+    /// Whether `purged` must wait until the replicas have been compared.
+    pub(super) awaits_comparison: bool,
+    /// The previous placement version, while old mutations that were accepted under it may still be on their way into
+    /// `own`. Reports carry it, so that they do not count yet.
+    pub(super) draining: Option<u64>,
     /// Names without which nothing is answered: those that the peers held that were greeted at the start.
     pub(super) wanted: ReceivedSet,
     /// Set from the handshake that finds a loss until the withdrawal.
@@ -177,6 +182,11 @@ impl SliceState {
         self.others.iter().filter_map(|other| self.counted(*other)).any(|told| told.lists(name))
     }
 
+    /// Whether another replica's report allows a mutation below the closed timestamp to be logged.
+    pub(super) fn admits(&self, name: MutationName) -> bool {
+        self.draining.is_none() && self.is_told(name)
+    }
+
     /// Decides anew, after something changed. `low`: the lowest closed_through of all replicas.
     pub(super) fn evaluate(&mut self, low: Stamp, now: Instant) {
         self.look_for_holes(now);
@@ -204,7 +214,7 @@ impl SliceState {
 
     /// What every replica has told that is not settled, this one first; none if one has told nothing, or may not.
     fn sets(&self, floors: &Floors) -> Option<Vec<Cow<'_, ReceivedSet>>> {
-        if self.placement == 0 || self.standing != Standing::Whole {
+        if self.placement == 0 || self.standing != Standing::Whole || self.draining.is_some() {
             return None;
         }
         let told = std::iter::once(Some(&self.own)).chain(self.others.iter().map(|other| self.counted(*other)));

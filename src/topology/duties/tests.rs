@@ -7,8 +7,9 @@ use uuid::Uuid;
 
 use super::*;
 use crate::metadata::{Birth, Entry, Epoch, Member, Plan, PlanStart, Target, TopologyChange, apply, birth_at};
-use crate::model::{CreateKeyspace, Identity, KeyspaceId, MutationName, Vnode, VnodeBits};
+use crate::model::{CreateKeyspace, Identity, MutationName, Vnode, VnodeBits};
 use crate::received::ReceivedSet;
+use crate::received::exchange::Arrival;
 use crate::received::namer::Namer;
 use crate::received::told::Told;
 use crate::ring::{Phase, Zone};
@@ -224,4 +225,60 @@ fn a_former_holder_ends_its_incarnation_and_the_new_holder_drops_it() {
     }
     // If the vnode returns, its IDs are above that watermark.
     assert_eq!(namer.name(SLICE.0, SLICE.1), MutationName { origin: old.id, incarnation: 100, sequence: 1 });
+}
+
+/// Both nodes in Joint, closed through 100. The new one has reported a mutation that the old one lacks.
+fn joint_with_a_missing_mutation() -> (ClusterState, Node, MutationName) {
+    let [learn, joint, _] = moved(&founded(Level::TWO), 2);
+    let (mut old, mut new) = (Node::new(1), Node::new(2));
+    new.follow(&learn);
+    new.fill();
+    old.follow(&joint);
+    new.follow(&joint);
+    let (name, mut set) = (MutationName { origin: new.id, incarnation: 1, sequence: 1 }, ReceivedSet::default());
+    set.add(name);
+    new.exchange.own_changed(SLICE, &set, NOW);
+    new.report(100, &mut old);
+    old.store.close_through(Stamp(100));
+    (joint, old, name)
+}
+
+#[test]
+fn the_watermark_waits_for_an_old_mutation_that_is_being_logged_when_its_reporter_leaves() {
+    let (joint, mut old, name) = joint_with_a_missing_mutation();
+    old.store.begin_append(Stamp(50));
+    assert_eq!(old.exchange.arrival(SLICE, name, Stamp(50)), Arrival::Apply);
+    old.follow(&advance(&joint, Phase::Pending));
+    // The first of these was read from the store before the mutation came.
+    for logged_through in [100, 49, 49] {
+        old.exchange.close(Stamp(logged_through));
+        assert_eq!(old.exchange.reconciled(SLICE), Stamp(0));
+    }
+    old.exchange.close(Stamp(100));
+    assert_eq!(old.exchange.reconciled(SLICE), Stamp(100));
+}
+
+#[test]
+fn reports_count_under_a_new_placement_version_once_old_mutations_are_logged() {
+    let (joint, mut old, _) = joint_with_a_missing_mutation();
+    let (pending, before) = (advance(&joint, Phase::Pending), joint.ring().placement(SLICE.1));
+    let compared = Entry::Compared { keyspace: SLICE.0, vnodes: [(SLICE.1, before + 1)].into() };
+    old.store.begin_append(Stamp(50));
+    old.follow(&advance(&next(&pending, compared), Phase::Learn));
+    let reported = |old: &mut Node| old.exchange.report_for(NodeId(2)).slices[0].1.placement;
+    assert_eq!(reported(&mut old), before);
+    (0..2).for_each(|_| old.exchange.close(Stamp(100)));
+    assert_eq!(reported(&mut old), before + 2);
+}
+
+#[test]
+fn purging_waits_for_a_comparison_after_a_move_has_returned_from_joint() {
+    let (joint, mut old, _) = joint_with_a_missing_mutation();
+    let pending = advance(&joint, Phase::Pending);
+    old.follow(&pending);
+    old.exchange.saved(&old.exchange.raised(), NOW);
+    assert_eq!((old.exchange.reconciled(SLICE), old.exchange.purgeable(NOW)), (Stamp(100), vec![]));
+    let vnodes = [(SLICE.1, pending.ring().placement(SLICE.1))].into();
+    old.follow(&next(&pending, Entry::Compared { keyspace: SLICE.0, vnodes }));
+    assert_eq!(old.exchange.purgeable(NOW), [(SLICE, Stamp(100))]);
 }

@@ -186,7 +186,10 @@ fn check_slice(before: &ClusterState, after: &ClusterState, slice: Slice, entry:
         return;
     }
     assert!(quorums_intersect(&old_sets, &new_sets), "quorums may be disjoint: {}", context());
-    let is_loss = matches!(entry, Entry::Withdrawn { .. });
+    let is_abort = matches!(entry, Entry::Topology(TopologyChange::Abort { .. }));
+    let is_return = old.phase == Phase::Joint && (new.phase == Phase::Pending || (is_abort && is_raised));
+    assert!(!is_return || !after.names_tell(slice), "no comparison: {}", context());
+    let is_loss = is_return || matches!(entry, Entry::Withdrawn { .. });
     assert!(is_loss || after.names_tell(slice) || !before.names_tell(slice), "needless comparison: {}", context());
 }
 

@@ -62,10 +62,11 @@ async fn a_spare_replaces_a_silent_voter_by_itself() {
 async fn joint_vnodes_return_after_an_abort_and_when_a_learner_stays_away() {
     // No barrier passes within the test, which holds the vnodes in Joint.
     let replication = "report_ms = 200\nclosed_behind_s = 3600\npurge_after_s = 3600\n";
-    let mut cluster = with_spares(settings_with(replication, "abort_after_s = 3\n")).await;
-    let load = Load::start(&cluster).await;
-    let client = connect(&cluster).await;
     for is_learner_killed in [false, true] {
+        // Another plan would wait as long for the comparison of the returned vnodes.
+        let mut cluster = with_spares(settings_with(replication, "abort_after_s = 3\n")).await;
+        let load = Load::start(&cluster).await;
+        let client = connect(&cluster).await;
         double(&cluster).await;
         status_where(&client, "half the ring is in Joint", running(|plan| plan.vnodes_switching == 8)).await;
         load.advance(100).await;
@@ -87,9 +88,11 @@ async fn joint_vnodes_return_after_an_abort_and_when_a_learner_stays_away() {
         .await;
         states(&cluster, "1 serving, 2 serving, 3 serving, 4 spare, 5 spare, 6 spare").await;
         load.advance(100).await;
+        if is_learner_killed {
+            cluster.start_one(4).await;
+        }
+        load.stop().await.check(&cluster).await;
     }
-    cluster.start_one(4).await;
-    load.stop().await.check(&cluster).await;
 }
 
 /// Repair segments from before a topology change were retried for ever against former owners (cassandra-reaper #1367).

@@ -1,16 +1,17 @@
-//! Compares all replicas of vnodes that once lost data, until they are identical.
+//! Compares all replicas of vnodes that may have lost mutation IDs, until they are identical.
 //!
 //! ```text
-//!   a placement was renumbered ─ a pause: what was on its way has come ─► a dry run of the audit, every table
-//!                                    ▲                                        │ all the same ─► Entry::Compared
-//!                                    └─ a longer one: they differ, or one is away ─┘
+//!   a new placement version ─ a pause for writes in flight ─► an audit of every table ─ proven ─► Entry::Compared
+//!                                    ▲                               │
+//!                                    └─ a longer pause: not proven ──┘
 //! ```
 //!
-//! Whoever has lost something may have handed out before, without its name, what was left nowhere else. So names do not
-//! tell who has what of the vnode, and a restore reads all copies of it ([`ClusterState::names_tell`]). Once all
-//! replicas were found to hold the same they do again, and one copy is enough.
+//! A read repair copies a mutation without its ID. If the only holder of that ID then loses its data, or leaves because
+//! a move returns from Joint, equal received sets no longer prove equal data ([`ClusterState::names_tell`]). Until the
+//! comparison, the vnode neither moves nor purges tombstones, and a restore reads all its copies. At cluster level 1 the
+//! comparison heals nothing, and purging does not wait for it.
 //!
-//! The lowest node that is seen alive does it. What was found stands in the metadata; nothing else is kept.
+//! The lowest live node runs it. The result is in the metadata; nothing else is stored.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,6 +20,7 @@ use std::time::Duration;
 use trefoil::metadata::{ClusterState, Entry};
 use trefoil::model::{Instant, Keyspace, Vnode};
 use trefoil::received::Slice;
+use trefoil::repair::outcome::Unproven;
 
 use super::Verifier;
 use crate::clock;
@@ -29,9 +31,11 @@ const LOOK: Duration = Duration::from_secs(2);
 /// How long the metadata log may take.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The longest pause between two comparisons of a vnode whose replicas differ. What they lack comes with reads, or with
-/// the next loss.
+/// The longest pause between two comparisons of a vnode whose replicas differ.
 const PAUSE_MAX: Duration = Duration::from_secs(3_600);
+
+/// The same while a replica cannot take part, for example during its rebuild.
+const UNAVAILABLE_PAUSE_MAX: Duration = Duration::from_secs(300);
 
 /// Compares what there is to compare, for as long as the node runs. `behind`: longer than a mutation is on its way.
 pub(crate) async fn compare_lost(verifier: Arc<Verifier>, behind: Duration) {
@@ -69,17 +73,33 @@ impl Comparer {
             let vnodes = (0..state.ring().vnode_bits().count()).map(Vnode);
             let lost = vnodes.filter(|vnode| !state.names_tell((keyspace.id, *vnode)));
             let due: BTreeSet<Vnode> = lost.filter(|vnode| self.is_due(&state, keyspace, *vnode)).collect();
-            let equal = self.verifier.equal_vnodes(&state, keyspace, &due).await;
-            for vnode in due.difference(&equal) {
-                self.due.entry((keyspace.id, *vnode)).and_modify(|due| {
-                    due.at = clock::after(due.pause);
-                    due.pause = (due.pause * 2).min(PAUSE_MAX);
-                });
-            }
+            let unproven = self.verifier.unproven_vnodes(&state, keyspace, &due).await;
+            self.postpone(keyspace, &unproven);
+            let equal = due.into_iter().filter(|vnode| !unproven.contains_key(vnode));
+            let equal: BTreeMap<Vnode, u64> = equal.map(|vnode| (vnode, state.ring().placement(vnode))).collect();
             if !equal.is_empty() {
-                self.tell(keyspace, equal.into_iter().map(|vnode| (vnode, state.ring().placement(vnode))).collect())
-                    .await;
+                self.tell(keyspace, equal).await;
             }
+        }
+    }
+
+    /// Schedules the next attempt, and warns of the vnodes that need an operator.
+    fn postpone(&mut self, keyspace: &Keyspace, unproven: &BTreeMap<Vnode, Option<Unproven>>) {
+        for (vnode, reason) in unproven {
+            let is_unavailable = matches!(reason, Some(Unproven::Replica { .. } | Unproven::Restoring));
+            self.due.entry((keyspace.id, *vnode)).and_modify(|due| {
+                due.at = clock::after(due.pause);
+                due.pause = (due.pause * 2).min(if is_unavailable { UNAVAILABLE_PAUSE_MAX } else { PAUSE_MAX });
+            });
+        }
+        let vnodes = unproven.values().filter(|reason| **reason == Some(Unproven::MaybeDeleted)).count();
+        if vnodes > 0 {
+            tracing::warn!(
+                keyspace = keyspace.name,
+                vnodes,
+                reason = %Unproven::MaybeDeleted,
+                "replicas differ after a data loss; these vnodes neither move nor purge tombstones until they are equal"
+            );
         }
     }
 

@@ -92,24 +92,24 @@ impl Verifier {
         compared.buffer_unordered(AT_ONCE).flatten().map(move |found| progress.next(found))
     }
 
-    /// Those of `vnodes` in which all replicas hold the same data in every table of the keyspace.
-    async fn equal_vnodes(
+    /// Those of `vnodes` in which the replicas are not proven to hold the same data in every table of the keyspace, each
+    /// with the reason if there is one. From cluster level 2 on, differences are healed.
+    async fn unproven_vnodes(
         self: &Arc<Self>,
         state: &Arc<ClusterState>,
         keyspace: &Arc<Keyspace>,
         vnodes: &BTreeSet<Vnode>,
-    ) -> BTreeSet<Vnode> {
+    ) -> BTreeMap<Vnode, Option<Unproven>> {
         let tables: Vec<Arc<Table>> = state.tables_in(keyspace).cloned().collect();
         if tables.iter().any(|table| state.restore_of(table.id).is_some()) {
-            return BTreeSet::new();
+            return vnodes.iter().map(|vnode| (*vnode, Some(Unproven::Restoring))).collect();
         }
-        let mut equal = vnodes.clone();
+        let mut unproven = BTreeMap::new();
         for batch in batches(state, keyspace, vnodes.iter().copied(), AUDIT_UNITS_MAX / tables.len().max(1)) {
             if state.level() >= Level::TWO {
-                let outcome = self.auditor.audit(dry_run(keyspace, &tables, batch)).await;
-                for finding in outcome.findings.iter().filter(|finding| !finding.is_proven()) {
-                    equal.remove(&finding.vnode);
-                }
+                let outcome = self.auditor.audit(AuditTask { heal: true, ..dry_run(keyspace, &tables, batch) }).await;
+                let findings = outcome.findings.into_iter().filter(|finding| !finding.is_proven());
+                unproven.extend(findings.map(|finding| (finding.vnode, finding.unproven)));
                 continue;
             }
             for table in tables.clone() {
@@ -117,12 +117,12 @@ impl Verifier {
                     Verified { verifier: self.clone(), state: state.clone(), keyspace: keyspace.clone(), table };
                 let found = verified.compare_digests(batch[0]).await;
                 if found.differing > 0 || !found.missing.is_empty() {
-                    equal.remove(&batch[0]);
+                    unproven.insert(batch[0], None);
                     break;
                 }
             }
         }
-        equal
+        unproven
     }
 }
 
