@@ -30,6 +30,7 @@ pub mod config;
 pub mod coordinate;
 mod descriptors;
 pub mod dev;
+mod disk_space;
 mod event_queue;
 pub mod foreground;
 #[cfg(test)]

@@ -280,8 +280,8 @@ async fn the_documented_commands_work_on_the_demo_cluster() {
 #[ignore = "runs as a soak: .ci/run soak runbooks"]
 async fn soak_only_the_readme_doubles_a_dev_cluster() {
     let (_, examples) = readme();
-    // A shorter wait at the end of each move only saves time. The disk may be nearly full.
-    let variables = [("TREFOIL_REPLICATION_CLOSED_BEHIND_S", "3"), ("TREFOIL_TOPOLOGY_DISK_PERCENT_MAX", "100")];
+    // A shorter wait at the end of each move only saves time.
+    let variables = [("TREFOIL_REPLICATION_CLOSED_BEHIND_S", "3")];
     let mut cluster = DevCluster::start_with(&examples[0].dev_arguments().unwrap(), &variables).await;
     let mut shell = Shell::open("README.md", &cluster);
     shell.run_all(&examples).await;

@@ -22,6 +22,7 @@ use super::repair_report::verifications;
 use super::topology::node;
 use super::{Admin, alarms, region_lag};
 use crate::clock;
+use crate::disk_space::DiskSpace;
 use crate::jobs::repair;
 use crate::jobs::timekeeping::stalled_below;
 use crate::peers::epoch_to_proto;
@@ -139,9 +140,8 @@ impl Admin {
 /// Adds the limit on open files, and the size of the file system of `directory`.
 fn report_host(report: &mut v1::NodeReport, directory: &Path) {
     report.open_files_max = Some(getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX));
-    if let Ok(space) = rustix::fs::statvfs(directory) {
-        report.disk_total_bytes = Some(space.f_blocks.saturating_mul(space.f_frsize));
-        report.disk_free_bytes = Some(space.f_bavail.saturating_mul(space.f_frsize));
+    if let Some(space) = DiskSpace::of(directory) {
+        (report.disk_total_bytes, report.disk_free_bytes) = (Some(space.total_bytes), Some(space.free_bytes));
     }
 }
 

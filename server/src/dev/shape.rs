@@ -256,6 +256,8 @@ impl Place {
         let mut config = Config::of_member(cluster, node);
         config.network.cql = self.cql.saved.map(|at| CqlAddresses { is_optional: true, ..CqlAddresses::new(at) });
         config.storage.log_kept_mib = LOG_KEPT_MIB;
+        // A workstation's disk is often nearly full of other files.
+        config.topology.disk_percent_max = 100;
         if shape.tls {
             super::tls::configure(&mut config, self.number);
         }

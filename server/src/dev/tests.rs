@@ -45,6 +45,7 @@ fn each_node_has_settings_that_hold_and_keep_what_somebody_changed() {
     assert_eq!(last.node.peer_address.to_string(), "127.0.0.1:9491");
     assert_eq!(last.node.data_dir, directory.path().join("node-6/data"));
     assert_eq!(last.cluster.initial_members.len(), 6);
+    assert_eq!(last.topology.disk_percent_max, 100, "other files on the disk must not prevent a move");
     let endpoint = last.backup.and_then(|backup| backup.endpoint);
     assert_eq!(endpoint.as_deref(), cfg!(feature = "dev-s3").then_some("http://127.0.0.1:9449"));
     assert_eq!(last.cluster.initial_members[5].address, last.node.peer_address);

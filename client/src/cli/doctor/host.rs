@@ -40,7 +40,9 @@ pub(super) fn descriptors() -> Finding {
 pub(super) fn disk(directory: &Path) -> Vec<Finding> {
     let verdicts = match rustix::fs::statvfs(directory) {
         Ok(space) => {
-            let [free, total] = [space.f_bavail, space.f_blocks].map(|blocks| blocks.saturating_mul(space.f_frsize));
+            // As in `df`, reserved blocks count as neither used nor free.
+            let usable = space.f_blocks.saturating_sub(space.f_bfree).saturating_add(space.f_bavail);
+            let [free, total] = [space.f_bavail, usable].map(|blocks| blocks.saturating_mul(space.f_frsize));
             vec![finding::disk_space(free, total), volatility(directory).unwrap_or_else(|| sync_latency(directory))]
         }
         Err(error) => vec![(Severity::Failed, format!("{error}; create it, or pass --data-dir"))],

@@ -16,6 +16,7 @@ use trefoil_proto::v1;
 
 use crate::clock;
 use crate::cluster::Cluster;
+use crate::disk_space::DiskSpace;
 use crate::net::rpc::CallError;
 use crate::replication::{off_runtime, wait_for_epoch};
 
@@ -164,10 +165,7 @@ pub(crate) async fn serve_stream(cluster: &Arc<Cluster>, body: Bytes) -> Result<
 
 fn with_local<T>(cluster: &Cluster, work: impl FnOnce(&Local<'_>) -> T) -> T {
     let replication = &cluster.shared.replication;
-    let free_bytes = || {
-        let space = rustix::fs::statvfs(replication.store.directory());
-        space.map_or(u64::MAX, |space| space.f_bavail.saturating_mul(space.f_frsize))
-    };
+    let free_bytes = || DiskSpace::of(replication.store.directory()).map_or(u64::MAX, |space| space.free_bytes);
     work(&Local {
         node: cluster.node(),
         state: &|| cluster.state(),

@@ -5,6 +5,7 @@ use trefoil::topology::Observation;
 
 use crate::clock;
 use crate::cluster::Cluster;
+use crate::disk_space::DiskSpace;
 use crate::replication::off_runtime;
 
 /// Observes this node. `with_bytes` adds the size of each keyspace vnode, which looks at every SSTable.
@@ -25,9 +26,8 @@ pub(crate) async fn observe(cluster: &Cluster, with_bytes: bool) -> Observation 
         if with_bytes {
             observation.bytes = store.vnode_sizes();
         }
-        if let Ok(space) = rustix::fs::statvfs(store.directory()) {
-            observation.disk_total = space.f_blocks.saturating_mul(space.f_frsize);
-            observation.disk_free = space.f_bavail.saturating_mul(space.f_frsize);
+        if let Some(space) = DiskSpace::of(store.directory()) {
+            (observation.disk_total, observation.disk_free) = (space.total_bytes, space.free_bytes);
         }
         let alive = shared.peers.alive();
         let is_silent = |node: NodeId| node != own && state.ring().is_member(node) && !alive.contains(&node);
