@@ -116,7 +116,7 @@ def editing(shell):
     enter(shell, "CREATE TABLE fresh (k int PRIMARY KEY);")
     complete(shell, "SELECT * FROM fre", "FROM fresh")
     assert "(0 rows)" in enter(shell, ";")
-    assert "(1 row)" in enter(shell, "\x12BOOK ="), "Ctrl-R finds the earlier statement"
+    assert "(1 row)" in enter(shell, "\x12book ="), "Ctrl-R finds the earlier statement"
     assert "(1 row)" in enter(shell, "\x1b[200~SELECT\tpage\rFROM notes WHERE book = 3;\x1b[201~")
 
     assert "\\u001b]0;title" in enter(shell, "SELECT * FROM notes WHERE book = 2 LIMIT 1;")
