@@ -3,6 +3,7 @@
 //! A socket is handed to one lane's runtime when it is accepted and stays there: a request never crosses threads but for the
 //! log and for cold reads.
 
+use std::cell::Cell;
 use std::io;
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -12,6 +13,15 @@ use tokio::sync::oneshot;
 
 pub use crate::compat::runtime::{Sockets, accept};
 use crate::priority::{Behind, step_back};
+
+thread_local! {
+    static IS_LANE: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Whether the current thread is a lane.
+pub(crate) fn is_lane() -> bool {
+    IS_LANE.get()
+}
 
 /// A thread with a runtime on which tasks can be started from anywhere.
 pub struct ThreadRuntime {
@@ -23,7 +33,7 @@ pub struct ThreadRuntime {
 impl ThreadRuntime {
     /// Starts the thread of a lane.
     pub fn start_lane(number: usize) -> io::Result<ThreadRuntime> {
-        ThreadRuntime::start(format!("lane-{number}"), &mut Builder::new_current_thread(), || ())
+        ThreadRuntime::start(format!("lane-{number}"), &mut Builder::new_current_thread(), || IS_LANE.set(true))
     }
 
     /// Starts a thread that steps back behind the lanes, and so do those on which its tasks block.

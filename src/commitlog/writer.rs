@@ -158,12 +158,18 @@ impl CommitLog {
     pub fn append<R: AsRef<CheckedRecord>>(&mut self, records: &[R], ends: &mut Vec<Position>) -> Result<()> {
         self.check_alive()?;
         records.iter().try_for_each(|record| self.check(record.as_ref()))?;
-        let group = MARK_BYTES + records.iter().map(|record| framed_bytes(record.as_ref())).sum::<u64>();
+        let group = group_bytes(records);
         if self.needs_switch(group) {
             self.switch(group)?;
         }
         let before = ends.len();
         self.write(records, ends).inspect_err(|_| ends.truncate(before))
+    }
+
+    /// Whether appending `records` is a single write to the active segment, which is not being synced.
+    pub(crate) fn can_append_at_once<R: AsRef<CheckedRecord>>(&self, records: &[R]) -> bool {
+        let fits = self.active.end.offset + group_bytes(records) <= self.active.capacity;
+        fits && self.active.next == Next::Records && !self.active.file.failure.is_locked()
     }
 
     /// Seals the segment if a write to it has failed, so that the rejected records are never read back.
@@ -359,6 +365,10 @@ impl CommitLog {
         self.synced = self.active.end;
         Ok(())
     }
+}
+
+fn group_bytes<R: AsRef<CheckedRecord>>(records: &[R]) -> u64 {
+    MARK_BYTES + records.iter().map(|record| framed_bytes(record.as_ref())).sum::<u64>()
 }
 
 fn framed_bytes(record: &CheckedRecord) -> u64 {

@@ -1,13 +1,13 @@
 //! The store's interface for replication: closed timestamps, received sets, and log reads for other replicas.
 //!
 //! ```text
-//!   begin(lowest) ─► reject late records ─► append ─► sync, insert ─► reportable        the log thread
+//!   begin(lowest) ─► reject late records ─► append ─► sync, insert ─► reportable        the writing thread
 //!   close(c) ─► sets that have grown ─► report                                          once a second
 //! ```
 //!
 //! **Invariant (closed timestamp):** once [`Store::close_through`] has returned s, sets taken afterwards contain every
 //! mutation ID with an HLC timestamp up to s that this node will ever have, except those already reported by another
-//! replica. The log thread announces what it is about to log and then reads the closed timestamp; the closing thread
+//! replica. The writer announces what it is about to log and then reads the closed timestamp; the closing thread
 //! publishes the closed timestamp and then reads that announcement. Both use one lock, so at least one sees the other.
 
 use std::collections::BTreeMap;

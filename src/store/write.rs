@@ -24,6 +24,13 @@ impl Store {
         Ok(())
     }
 
+    /// Whether [`Store::append`] would only copy `records` to the page cache: the memtables have ample room, the log is
+    /// not locked or being synced, and its segment need not change. This is a hint, and never blocks on the disk.
+    pub fn can_append_at_once<R: AsRef<CheckedRecord>>(&self, records: &[R]) -> bool {
+        self.memtable_bytes() <= self.options.memtable_budget_bytes / 4 * 3
+            && self.log.try_lock().is_some_and(|log| log.can_append_at_once(records))
+    }
+
     /// Makes sure that records which the log has refused are never replayed. Until then they hold back the closed
     /// timestamp. The next append does the same, but an idle node may have none, so call this periodically.
     pub fn void_refused_appends(&self) -> Result<()> {

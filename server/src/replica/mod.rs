@@ -8,7 +8,8 @@
 //!
 //! One thread writes the commit log, with group commit: the next group collects in the queue while an fsync runs, and
 //! there is no timer or added delay. Acknowledgements leave in the same groups, so they are batched on the streams too.
-//! Writes whose acknowledgement does not wait for an fsync are synced by a separate thread.
+//! Writes whose acknowledgement does not wait for an fsync are synced by a separate thread, and a lane appends small
+//! groups of them itself while the log thread is idle.
 //!
 //! **Invariant:** a record is inserted (and so visible) and acknowledged only after it is as durable as its table's
 //! mode requires. The records of one table are inserted in log order.
@@ -17,6 +18,7 @@ mod arrivals;
 mod background;
 mod compaction;
 mod log_thread;
+mod log_writer;
 mod readers;
 mod scrub;
 
@@ -40,6 +42,7 @@ use background::Background;
 pub use compaction::CompactionSettings;
 use compaction::Pool;
 use log_thread::LogQueue;
+use log_writer::LogWriter;
 use readers::{ReadJob, ReaderQueue};
 pub use scrub::ScrubSettings;
 use scrub::Scrubber;
@@ -152,8 +155,8 @@ impl Replica {
         let [syncing, flushing, tending] = std::array::from_fn(|_| Arc::new(Background::default()));
         let compacting = Pool::new(compaction, store.clone(), clock.clone());
         let scrubbing = Scrubber::new(scrub, store.clone());
-        let mut working =
-            vec![log_thread::start(log.clone(), store.clone(), flushing.clone(), lanes.clone(), arrivals.clone())?];
+        let writer = LogWriter::new(store.clone(), flushing.clone(), lanes.clone(), arrivals.clone());
+        let mut working = vec![log_thread::start(log.clone(), writer)?];
         working.extend(readers::start(&readers, &store, &lanes)?);
         let start = |name, background: &Arc<Background>, behind, work: background::Work| {
             background::start(name, background.clone(), store.clone(), clock.clone(), behind, work)
