@@ -215,6 +215,7 @@ pub struct Node {
     restore_tasks: Arc<RestoreTasks>,
     log: Arc<RaftLog>,
     lanes: Vec<Arc<Lane>>,
+    /// One for each lane, and then that of the backup uploads, if any.
     runtimes: Vec<ThreadRuntime>,
     /// Where replicas are kept informed of each other.
     replicating: ThreadRuntime,
@@ -298,7 +299,7 @@ impl Node {
         node.keep_up(ceiling, timekeeper, cluster);
         node.start_jobs(&admin, &settings, vfs);
         node.catch_up().await;
-        backups.iter().for_each(jobs::backup::run);
+        node.runtimes.extend(backups.as_ref().map(backups::start).transpose().map_err(StartError::Thread)?);
         node.serve_clients(client_ports, &admin)?;
         Ok(node)
     }

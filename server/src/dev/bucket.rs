@@ -13,6 +13,8 @@ use trefoil_s3::local::{Credentials, LocalS3};
 use super::shape::BUCKET_OFFSET;
 use super::{DevError, io_error};
 use crate::config::BackupConfig;
+use crate::priority::Behind;
+use crate::runtime::ThreadRuntime;
 
 /// What the bucket is called.
 const BUCKET: &str = "backups";
@@ -21,15 +23,22 @@ const BUCKET: &str = "backups";
 pub(super) const ACCESS_KEY: &str = "trefoil";
 pub(super) const SECRET_KEY: &str = "trefoil-dev";
 
-/// Serves the bucket of the cluster in `directory`.
-pub(super) async fn serve(directory: &Path, first_port: u16) -> Result<LocalS3, DevError> {
+/// Serves the bucket of the cluster in `directory`, at a low priority: unlike a real S3, it shares the nodes' cores.
+pub(super) async fn serve(directory: &Path, first_port: u16) -> Result<(LocalS3, ThreadRuntime), DevError> {
     let address = address(first_port);
     let taken = |source| DevError::BucketTaken { port: address.port(), source };
-    let listener = TcpListener::bind(address).await.map_err(taken)?;
+    let listener = TcpListener::bind(address).await.and_then(TcpListener::into_std).map_err(taken)?;
     let root = directory.join("s3");
     LocalS3::make_bucket(&root, BUCKET).map_err(io_error("create", &root))?;
     let credentials = Credentials { access_key: ACCESS_KEY.to_owned(), secret_key: SECRET_KEY.to_owned() };
-    LocalS3::serve(listener, &root, &credentials, None).map_err(io_error("serve", &root))
+    let start = || {
+        let runtime = ThreadRuntime::start_behind("bucket", Behind::Short)?;
+        let entered = runtime.handle().enter();
+        let server = LocalS3::serve(TcpListener::from_std(listener)?, &root, &credentials, None)?;
+        drop(entered);
+        Ok((server, runtime))
+    };
+    start().map_err(io_error("serve", &root))
 }
 
 /// What the nodes' settings say of it.

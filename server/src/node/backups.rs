@@ -1,12 +1,14 @@
 //! The handles of a node's backup jobs.
 
+use std::io;
 use std::sync::Arc;
 
 use trefoil::vfs::Vfs;
 
 use super::{AddressBook, NodeSettings};
 use crate::coordinate::{Lane, Shared};
-use crate::jobs::backup::{BackupContext, EarlyClose};
+use crate::jobs::backup::{BackupContext, EarlyClose, run_uploading_on};
+use crate::priority::Behind;
 use crate::runtime::ThreadRuntime;
 
 /// `None` if the node makes no backups. Must be called before the node accepts writes, with or without backups: a cut that an
@@ -23,4 +25,11 @@ pub(super) fn context(
     let context =
         |archive| Arc::new(BackupContext::new(shared.clone(), rpc.clone(), archive).closing_early(early_close));
     Ok(shared.archive.clone().map(context))
+}
+
+/// Starts the backup jobs. Returns the low-priority thread of their uploads.
+pub(super) fn start(context: &Arc<BackupContext>) -> io::Result<ThreadRuntime> {
+    let uploading = ThreadRuntime::start_behind("upload", Behind::Short)?;
+    run_uploading_on(context, uploading.handle());
+    Ok(uploading)
 }

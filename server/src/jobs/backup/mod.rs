@@ -32,6 +32,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use tokio::runtime::Handle;
 use tokio::time::Instant;
 use trefoil::backup::{Intent, RESTORED_TAG, SCHEDULED_TAG};
 use trefoil::events::Topic;
@@ -65,10 +66,17 @@ pub struct BackupContext {
 
 /// Starts the uploads, the scheduler and the tracking of the recovery point, which run until [`Archive::stop`].
 pub fn run(context: &Arc<BackupContext>) {
+    run_uploading_on(context, &Handle::current());
+}
+
+/// As [`run`], with the uploads on another runtime. Their hashing and copying take whole cores for seconds.
+pub(crate) fn run_uploading_on(context: &Arc<BackupContext>, uploads: &Handle) {
     let archive = &context.archive;
     let store = context.shared.replica.store();
+    let entered = uploads.enter();
     archive.start(upload::files(archive.clone(), store.clone()));
     archive.start(upload::commit_log(archive.clone(), store.clone()));
+    drop(entered);
     archive.start(scheduler::run(context.clone()));
     archive.start(moves::run(context.clone()));
     archive.start(recovery_point::run(context.clone()));
