@@ -134,8 +134,8 @@ impl Cluster {
         let port = self.children.first().map_or(options.port, |first| first.place.port);
         let remote = remote.filter(|_| self.wan.is_some());
         say(&next_steps::text(&DevOptions { port, ..options.clone() }, &program(), tls_dir.as_deref(), remote));
-        if let Some(address) = cql.first().filter(|_| tls_dir.is_none()) {
-            say(&next_steps::cqlsh(*address));
+        if let Some(address) = cql.first() {
+            say(&next_steps::cqlsh(*address, tls_dir.as_deref()));
         }
         loop {
             tokio::select! {

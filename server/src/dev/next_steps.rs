@@ -51,10 +51,14 @@ pub(super) fn text(options: &DevOptions, server: &Path, tls_dir: Option<&Path>, 
 }
 
 /// How to connect with cqlsh, which may not be installed.
-pub(super) fn cqlsh(address: SocketAddr) -> String {
+pub(super) fn cqlsh(address: SocketAddr, tls_dir: Option<&Path>) -> String {
     let is_default = address == SocketAddr::from((Ipv4Addr::LOCALHOST, STANDARD_PORT));
     let arguments = if is_default { String::new() } else { format!(" {} {}", address.ip(), address.port()) };
-    format!("Or connect with a Cassandra driver, or with `cqlsh{arguments}`.")
+    let cqlsh = match tls_dir {
+        Some(directory) => format!("SSL_CERTFILE={} cqlsh --ssl -u ROLE", quoted(&directory.join("ca.crt"))),
+        None => "cqlsh".to_owned(),
+    };
+    format!("For CQL, use `trefoil shell`, a Cassandra driver, or `{cqlsh}{arguments}`.")
 }
 
 /// How a shell starts the command line. The copy beside `server` is preferred, since it has the same version.
