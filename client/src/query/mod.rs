@@ -12,10 +12,12 @@ use bytes::Bytes;
 use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 use trefoil::model::Value;
 use trefoil_proto::convert::value::{from_model, null};
+use trefoil_proto::v1::cql_client::CqlClient;
 use trefoil_proto::v1::pipe_answer::Result as Answer;
 use trefoil_proto::v1::pipe_operation::Op;
 use trefoil_proto::v1::{Consistency, ExecuteRequest, RowForm};
 
+use crate::admin;
 use crate::client::{Client, RequestOptions};
 use crate::error::{Error, Result};
 use crate::retry::Repetition;
@@ -193,6 +195,9 @@ impl Query {
         let may_be_slow = target.is_none() || self.options.repetition == Repetition::Unsafe;
         let options = RequestOptions { may_be_slow, ..self.options };
         let timestamp_us = self.timestamp_us.unwrap_or_else(|| shared.next_timestamp());
+        if alters_role(&self.text) {
+            return self.send_unary(timestamp_us).await;
+        }
         let operation = || Op::Execute(Box::new(self.request(timestamp_us)));
         match shared.execute_until(operation(), || Ok(operation()), target, &options, shared.deadline(&options)).await?
         {
@@ -201,6 +206,13 @@ impl Query {
             }
             other => Err(Error::unexpected(&other)),
         }
+    }
+
+    /// A change of the caller's own password ends its Pipe before the answer, so such a statement has its own call.
+    async fn send_unary(&self, timestamp_us: i64) -> Result<QueryPage> {
+        let mut stub = CqlClient::new(self.client.any_channel().await?);
+        let response = stub.execute(admin::request(self.request(timestamp_us))).await;
+        QueryPage::new(response.map_err(|status| Error::from_status(&status))?.into_inner(), None)
     }
 
     /// The text accompanies a prepared ID, so that a node that does not know the ID needs no second request. Values are
@@ -225,6 +237,14 @@ impl Query {
             columns_id,
         }
     }
+}
+
+/// Whether a statement begins with ALTER ROLE or ALTER USER.
+fn alters_role(text: &str) -> bool {
+    let mut words = text.split_ascii_whitespace();
+    let mut next_is =
+        |any: &[&str]| words.next().is_some_and(|word| any.iter().any(|one| word.eq_ignore_ascii_case(one)));
+    next_is(&["ALTER"]) && next_is(&["ROLE", "USER"])
 }
 
 /// Whether a statement certainly changes nothing. One that begins with a comment is not recognized.
