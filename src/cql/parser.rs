@@ -1,7 +1,7 @@
 //! A cursor over the tokens, with the parts that all statements share: words, names, strings and numbers.
 
 use super::lexer::{Kind, Lexer, Token, is_reserved};
-use super::problem::{Parsed, Place, Problem};
+use super::problem::{Parsed, Place, Problem, ProblemKind};
 use super::script::{PROBLEMS_MAX, Settings};
 
 /// Most tokens of one statement of a script.
@@ -148,7 +148,8 @@ impl<'a> Parser<'a> {
     /// A whole number, with or without quotes.
     pub(super) fn number(&mut self, what: &str) -> Parsed<u32> {
         let (Kind::Number(digits) | Kind::Text(digits)) = &self.token.kind else { return Err(self.unexpected(what)) };
-        let number = digits.parse().map_err(|_| self.unexpected(&format!("{what}, 0 to {}", u32::MAX)))?;
+        let out_of_range = || self.unexpected(&format!("{what}, 0 to {}", u32::MAX));
+        let number = digits.parse().map_err(|_| Problem { kind: ProblemKind::Option, ..out_of_range() })?;
         self.advance();
         Ok(number)
     }

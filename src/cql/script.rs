@@ -181,7 +181,7 @@ fn skip_statement(parser: &mut Parser) {
     }
 }
 
-/// One statement; USE yields none.
+/// One statement; USE yields none, nor does dropping an object that cannot exist.
 fn statement(parser: &mut Parser) -> Parsed<Option<Statement>> {
     let place = parser.place();
     match parser.accept_one_of(&["use", "truncate", "create", "alter", "drop"]) {
@@ -196,7 +196,9 @@ fn statement(parser: &mut Parser) -> Parsed<Option<Statement>> {
                 refuse_unsupported_object(parser, place)?;
                 return Err(parser.unexpected("FUNCTION or AGGREGATE"));
             }
-            refuse_unsupported_object(parser, place)?;
+            if let Err(refusal) = refuse_unsupported_object(parser, place) {
+                return if verb == "drop" && accept_absent_object(parser)? { Ok(None) } else { Err(refusal) };
+            }
             match verb {
                 "create" => create(parser),
                 "alter" => alter(parser),
@@ -211,6 +213,28 @@ fn statement(parser: &mut Parser) -> Parsed<Option<Statement>> {
 fn refuse_unsupported_object(parser: &Parser, statement: Place) -> Parsed<()> {
     let found = UNSUPPORTED_OBJECTS.iter().find(|(word, _)| parser.is_word(word));
     found.map_or(Ok(()), |(_, refusal)| Err(statement.error(refusal)))
+}
+
+/// Takes the rest of a DROP ... IF EXISTS of a view, function, aggregate or trigger. Returns whether it is one.
+fn accept_absent_object(parser: &mut Parser) -> Parsed<bool> {
+    let is_view = parser.accept_word("materialized") && parser.accept_word("view");
+    let is_object = is_view || parser.accept_one_of(&["function", "aggregate", "trigger"]).is_some();
+    if !(is_object && parser.accept_word("if") && parser.accept_word("exists")) {
+        return Ok(false);
+    }
+    parser.qualified_name("a name", "")?;
+    if parser.accept_word("on") {
+        parser.qualified_name("a table name", "")?;
+    } else if parser.accept_symbol('(') {
+        // The types of the arguments, which contain no parentheses.
+        while !parser.accept_symbol(')') {
+            if parser.token().kind == Kind::End || parser.is_symbol(';') {
+                return Err(parser.unexpected("')'"));
+            }
+            parser.skip();
+        }
+    }
+    Ok(true)
 }
 
 fn unsupported_statement(parser: &mut Parser) -> Problem {

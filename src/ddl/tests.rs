@@ -277,9 +277,10 @@ const REFUSED: &[(&str, &str)] = &[
     ("CREATE INDEX ON k.t (c) USING 'sai' WITH OPTIONS = {'speed': 1}", "unknown index option 'speed'"),
     ("CREATE INDEX ON k.t (c, v)", "exactly one column"),
     ("CREATE INDEX ON k.t ((c), v)", "must begin with the partition key, (p)"),
-    ("CREATE INDEX ON k.t (v)", "an equal index, k.by_v: already exists"),
+    ("CREATE INDEX ON k.t (v)", "the equal index k.by_v: already exists"),
     ("CREATE INDEX by_v ON k.hits (c)", "index k.by_v: already exists"),
     ("CREATE INDEX \"a\tb\" ON k.t (c)", "index name must consist of"),
+    ("CREATE TABLE k.\"m-12\" (p int PRIMARY KEY)", "this one contains '-'"),
     ("CREATE INDEX ON k.t (x)", "column x does not exist"),
     ("CREATE INDEX ON k.t (p)", "the whole partition key"),
     ("CREATE INDEX ON k.t (f)", "FULL(column)"),
@@ -307,7 +308,7 @@ const REFUSED: &[(&str, &str)] = &[
     ("ALTER TABLE k.t WITH compaction = {'scalling': 'T4'}", "'scalling' is not a known key"),
     ("ALTER TABLE k.t WITH compaction = {'class': 'Fast'}", "compaction class Fast is not supported"),
     ("ALTER KEYSPACE k WITH graph_engine = 'Core'", "unknown option graph_engine"),
-    ("ALTER TABLE k.t DROP \"\u{1b}[2J\n\"", "column \\u{1b}[2J\\n does not exist"),
+    ("ALTER TABLE k.t DROP \"\u{1b}[2J\n\"", "column \\u{1b}[2J\\n was not found"),
 ];
 
 #[test]

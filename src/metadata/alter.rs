@@ -199,7 +199,8 @@ impl Change<'_> {
     fn position(&self, name: &str) -> std::result::Result<usize, Refusal> {
         match self.columns.iter().position(|column| column.name == name) {
             Some(at) => Ok(at),
-            None => self.refuse(Reason::UnknownColumn, format!("column {name} does not exist")),
+            // Cassandra's migration tools ignore errors that say "not found" or "already exists".
+            None => self.refuse(Reason::UnknownColumn, format!("column {name} was not found")),
         }
     }
 
@@ -237,6 +238,9 @@ impl Change<'_> {
         let ColumnDefinition { name, ty, kind } = column.clone();
         if is_key(kind) {
             return self.refuse(Reason::BadKey, format!("column {name} cannot be added to the primary key"));
+        }
+        if self.columns.iter().any(|column| column.name == name) {
+            return self.refuse(Reason::DuplicateColumn, format!("column {name} already exists"));
         }
         let Some(next) = self.next_column.checked_add(1) else {
             return self.refuse(Reason::TooMany, "the table has run out of column IDs".into());

@@ -148,7 +148,7 @@ impl ClusterState {
         let index = Index { name, column: column.id, target, kind: ask.kind, options: ask.options.clone() };
         let is_same = |other: &&Index| **other == Index { name: other.name.clone(), ..index.clone() };
         if let Some(same) = table.options.indexes.iter().find(is_same) {
-            let subject = format!("an equal index, {}.{}", ask.keyspace, same.name);
+            let subject = format!("the equal index {}.{}", ask.keyspace, same.name);
             return already(ask.if_not_exists, subject);
         }
         if table.options.indexes.len() >= INDEXES_MAX {

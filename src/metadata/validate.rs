@@ -56,8 +56,11 @@ fn name(kind: &str, name: &str, max: usize, alphabet: &Alphabet) -> Result<(), R
         return Ok(());
     }
     let shown: String = name.chars().take(max).flat_map(char::escape_debug).collect();
-    let explanation =
-        format!("a {kind} name must consist of 1 to {max} {}; this one has length {chars}", alphabet.words);
+    let fault = match name.chars().find(|c| !(alphabet.allows)(*c)) {
+        Some(c) => format!("contains {c:?}"),
+        None => format!("has length {chars}"),
+    };
+    let explanation = format!("a {kind} name must consist of 1 to {max} {}; this one {fault}", alphabet.words);
     Err(Refusal::new(Reason::BadName, format!("{kind} \"{shown}\""), explanation))
 }
 

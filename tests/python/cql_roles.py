@@ -101,6 +101,9 @@ def as_superuser(root, app):
     assert rows(root, "LIST ALL PERMISSIONS OF app") == [("app", "app", "<table shop.open>", "SELECT")]
     refused(root, InvalidRequest, "CREATE ROLE app", "DROP ROLE root", "DROP ROLE nobody", "GRANT root TO app")
     refused(root, InvalidRequest, f"CREATE ROLE locked WITH PASSWORD = '{PASSWORD}'", "GRANT DROP ON shop.open TO app")
+    granted = root.execute("GRANT SELECT ON system.size_estimates TO app")
+    assert "nothing was granted" in granted.response_future.warnings[0]
+    root.execute("DROP MATERIALIZED VIEW IF EXISTS shop.by_name")
     root.execute("GRANT ALL ON shop.open TO app")
     app.execute("TRUNCATE shop.open")
     refused(app, Unauthorized, "DROP TABLE shop.secret")

@@ -9,7 +9,9 @@ use crate::system::{self, ChangeKind, SchemaChange, SchemaObject};
 use crate::{Error, ErrorKind, Result};
 
 /// Parses one statement, with `keyspace` in use. As in Cassandra, a new table accepts any timestamp by default.
-pub fn parse(text: &str, keyspace: Option<&str>) -> Result<Item> {
+///
+/// Returns `None` for a statement that never has an effect, such as DROP FUNCTION IF EXISTS.
+pub fn parse(text: &str, keyspace: Option<&str>) -> Result<Option<Item>> {
     let mut settings = Settings::default();
     (settings.keyspace, settings.default_timestamps) = (keyspace.map(str::to_owned), Timestamps::Any);
     let Script { items, problems, .. } = Script::parse(text, &settings);
@@ -21,6 +23,9 @@ pub fn parse(text: &str, keyspace: Option<&str>) -> Result<Item> {
         };
         return Err(Error::new(kind, problem.to_string()));
     }
+    if items.is_empty() {
+        return Ok(None);
+    }
     let Ok([item]) = <[Item; 1]>::try_from(items) else {
         return Err(Error::syntax("a request must contain exactly one statement"));
     };
@@ -28,7 +33,7 @@ pub fn parse(text: &str, keyspace: Option<&str>) -> Result<Item> {
         (name, _) if system::is_keyspace(name) => {
             Err(Error::unauthorized(format!("the keyspace {name} is computed by each node and cannot be changed")))
         }
-        _ => Ok(item),
+        _ => Ok(Some(item)),
     }
 }
 

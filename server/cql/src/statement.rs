@@ -132,9 +132,9 @@ impl Statement {
     pub fn check_value_count(&self, values: usize) -> Result<()> {
         match self.variables.len() {
             variables if variables == values => Ok(()),
-            variables => {
-                Err(Error::invalid(format!("the statement has {variables} bind markers, but {values} values")))
-            }
+            variables => Err(Error::invalid(format!(
+                "wrong number of values for the bind markers: expected {variables}, got {values}"
+            ))),
         }
     }
 }

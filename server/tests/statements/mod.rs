@@ -190,7 +190,7 @@ async fn errors_have_a_code_an_outcome_and_a_cause() {
         (client.query("CREATE TABLE k.u (k int PRIMARY KEY); USE k"), "the end of the statement"),
         (client.query("SELECT * FROM k.t").paging_state("garbage"), "paging state"),
         (client.query(format!("SELECT {} nothing FROM k.t", " ".repeat(1 << 20))), "nothing"),
-        (update().bind(1), "2 bind markers, but 1 values"),
+        (update().bind(1), "bind markers: expected 2, got 1"),
         (update().bind(1).bind_named("k", 1), "both positional and named"),
         (update().bind_named("k", 1).bind_named("w", 1), "no bind marker named w"),
         (update().bind_named("v", 1), "unset"),

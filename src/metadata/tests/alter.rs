@@ -47,10 +47,10 @@ fn what_cannot_be_altered_is_refused_by_the_name_of_the_culprit() {
     let cases = [
         (alter(|alter| alter.name = "u".into()), Reason::UnknownTable, "table ks.u: no such table"),
         (alter(|alter| alter.keyspace = "no".into()), Reason::UnknownKeyspace, "keyspace no: no such keyspace"),
-        (dropped("colour"), Reason::UnknownColumn, "table ks.t: column colour does not exist"),
+        (dropped("colour"), Reason::UnknownColumn, "table ks.t: column colour was not found"),
         (dropped("id"), Reason::BadKey, "column id is part of the primary key and cannot be dropped"),
         (dropped("at"), Reason::BadKey, "column at is part of the primary key and cannot be dropped"),
-        (added("value", Type::Int, ColumnKind::Regular), Reason::DuplicateColumn, "column value is defined twice"),
+        (added("value", Type::Int, ColumnKind::Regular), Reason::DuplicateColumn, "column value already exists"),
         (
             added("x", Type::Int, ColumnKind::PartitionKey),
             Reason::BadKey,
@@ -59,7 +59,7 @@ fn what_cannot_be_altered_is_refused_by_the_name_of_the_culprit() {
         (added("x", Type::Int, clustering), Reason::BadKey, "column x cannot be added to the primary key"),
         (added("", Type::Int, ColumnKind::Regular), Reason::BadName, "a column name must consist of 1 to 192"),
         (alter(many), Reason::TooMany, "has 1004 columns; the limit is 1000"),
-        (renamed(&[("colour", "x")]), Reason::UnknownColumn, "column colour does not exist"),
+        (renamed(&[("colour", "x")]), Reason::UnknownColumn, "column colour was not found"),
         (renamed(&[("value", "x")]), Reason::BadKey, "column value is not part of the primary key"),
         (renamed(&[("id", "value")]), Reason::DuplicateColumn, "column value is defined twice"),
         (renamed(&[("id", "x"), ("id", "y")]), Reason::DuplicateColumn, "column id is renamed twice"),

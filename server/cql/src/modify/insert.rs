@@ -34,7 +34,10 @@ pub(super) enum Insert {
 impl Insert {
     pub(super) fn values(table: &Table, names: &[String], values: &[Expr], binder: &mut Binder<'_>) -> Result<Insert> {
         if names.len() != values.len() {
-            return Err(Error::invalid(format!("the INSERT has {} columns but {} values", names.len(), values.len())));
+            let (expected, got) = (names.len(), values.len());
+            return Err(Error::invalid(format!(
+                "wrong number of values for the columns: expected {expected}, got {got}"
+            )));
         }
         let (mut named, mut keys, mut operations) = (HashSet::new(), Vec::new(), Vec::new());
         for (name, value) in names.iter().zip(values) {

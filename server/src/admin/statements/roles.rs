@@ -3,7 +3,7 @@
 use trefoil::metadata::{ClusterState, Grant, Object, Right, Role, Scope};
 use trefoil_cql::execution::Rows;
 use trefoil_cql::syntax::{RoleOptions, RoleStatement};
-use trefoil_cql::system::Viewer;
+use trefoil_cql::system::{self, Viewer};
 use trefoil_cql::{Error, Result, roles};
 use trefoil_proto::convert::role as convert;
 use trefoil_proto::v1;
@@ -13,6 +13,12 @@ use crate::admin::Admin;
 use crate::auth::Call;
 
 const SUPERUSER: Grant = Grant { right: Right::Admin, scope: Scope::Everything };
+
+/// Scripts for Cassandra grant SELECT on system tables, which need no grant here.
+fn is_system_read(grant: &Grant) -> bool {
+    grant.right == Right::Read
+        && matches!(&grant.scope, Scope::Keyspace(name) | Scope::Table(name, _) if system::is_keyspace(name))
+}
 
 /// The name of a statement in the audit log.
 pub(super) fn operation(statement: &RoleStatement) -> &'static str {
@@ -132,6 +138,10 @@ impl Admin {
 
     async fn grant_to_role(&self, call: &Call, name: &str, grants: &[Grant]) -> Result<Vec<String>> {
         self.require_admin(call)?;
+        if grants.iter().all(is_system_read) {
+            self.log().state().role(name).ok_or_else(|| unknown(name))?;
+            return Ok(vec!["nothing was granted: every role may read the system tables".to_owned()]);
+        }
         self.role_warnings(self.grant_rights(call, request(name, grants)).await)
     }
 

@@ -23,7 +23,9 @@ impl Admin {
     ) -> Result<Executed> {
         call.require_somewhere(Right::Schema).map_err(|denial| self.denied(denial))?;
         let (text, keyspace) = (text.to_owned(), keyspace.map(str::to_owned));
-        let item = off_lane(move || ddl::parse(&text, keyspace.as_deref())).await?;
+        let Some(item) = off_lane(move || ddl::parse(&text, keyspace.as_deref())).await? else {
+            return Ok(StatementResult::Void.into());
+        };
         let (statement, regions, before) = (&item.statement, RegionMap::new(), self.log().state());
         call.about(statement.title());
         authorize(call, statement).map_err(|denial| self.denied(denial))?;

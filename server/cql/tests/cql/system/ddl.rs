@@ -52,6 +52,9 @@ fn mistakes_get_cassandras_codes() {
         ("CREATE TABLE x (k int PRIMARY KEY", ErrorKind::Syntax),
         ("CREATE TABLE x (k int PRIMARY KEY) WITH colour = 'red'", ErrorKind::Syntax),
         ("DROP TABLE t; DROP TYPE u", ErrorKind::Syntax),
+        ("CREATE TABLE x (k int PRIMARY KEY) WITH default_time_to_live = -1", ErrorKind::Config),
+        ("DROP FUNCTION f", ErrorKind::Invalid),
+        ("DROP FUNCTION IF EXISTS f (int", ErrorKind::Syntax),
         ("CREATE TABLE x (k int PRIMARY KEY) WITH crc_check_chance = 2", ErrorKind::Config),
         ("CREATE TABLE x (k int PRIMARY KEY) WITH compaction = {'class': 'Tidy'}", ErrorKind::Config),
         ("CREATE KEYSPACE x WITH replication = {'class': 'Tidy'}", ErrorKind::Config),
@@ -85,5 +88,17 @@ fn only_a_surprising_replication_factor_is_warned_of() {
             world.execute(&format!("CREATE KEYSPACE k{factor} WITH replication = {replication}")).unwrap();
         assert_eq!(warnings.len(), usize::from(expected.is_some()), "{warnings:?}");
         assert!(expected.is_none_or(|words| warnings[0].contains(words)), "{warnings:?}");
+    }
+}
+
+#[test]
+fn dropping_an_object_that_cannot_exist_does_nothing() {
+    for text in [
+        "DROP MATERIALIZED VIEW IF EXISTS ks.by_name",
+        "DROP FUNCTION IF EXISTS f (int, map<int, text>);",
+        "DROP AGGREGATE IF EXISTS a",
+        "DROP TRIGGER IF EXISTS x ON ks.t",
+    ] {
+        assert_eq!(trefoil_cql::ddl::parse(text, None).unwrap(), None, "{text}");
     }
 }

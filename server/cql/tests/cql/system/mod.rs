@@ -89,7 +89,8 @@ impl World {
 
     /// Runs one statement with `ks` in use, and returns its result and warnings.
     fn execute(&mut self, text: &str) -> Result<(Option<SchemaChange>, Vec<String>)> {
-        let (item, before) = (trefoil_cql::ddl::parse(text, Some("ks"))?, self.state.clone());
+        let Some(item) = trefoil_cql::ddl::parse(text, Some("ks"))? else { return Ok((None, Vec::new())) };
+        let before = self.state.clone();
         let refused = |refusal| trefoil_cql::ddl::error(&item.statement, &refusal);
         let id = TableId(Uuid::from_u128(before.epoch().index.into()));
         let plan = plan(&item.statement, &before, &RegionMap::new(), id).map_err(refused)?;
