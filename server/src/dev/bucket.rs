@@ -5,13 +5,14 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
+use std::sync::Arc;
 
 use tokio::net::TcpListener;
 use trefoil_s3::Location;
-use trefoil_s3::local::{Credentials, LocalS3};
+use trefoil_s3::local::{Credentials, LocalS3, OnStored};
 
 use super::shape::BUCKET_OFFSET;
-use super::{DevError, io_error};
+use super::{DevError, io_error, write_back};
 use crate::config::BackupConfig;
 use crate::priority::Behind;
 use crate::runtime::ThreadRuntime;
@@ -33,8 +34,11 @@ pub(super) async fn serve(directory: &Path, first_port: u16) -> Result<(LocalS3,
     let credentials = Credentials { access_key: ACCESS_KEY.to_owned(), secret_key: SECRET_KEY.to_owned() };
     let start = || {
         let runtime = ThreadRuntime::start_behind("bucket", Behind::Short)?;
+        let (written, objects) = (write_back::start()?, root.clone());
+        let on_stored: Arc<OnStored> = Arc::new(move |path: &str| drop(written.send(objects.join(path))));
         let entered = runtime.handle().enter();
-        let server = LocalS3::serve(TcpListener::from_std(listener)?, &root, &credentials, None)?;
+        let listener = TcpListener::from_std(listener)?;
+        let server = LocalS3::serve_observed(listener, &root, &credentials, None, Some(on_stored))?;
         drop(entered);
         Ok((server, runtime))
     };

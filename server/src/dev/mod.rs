@@ -31,6 +31,8 @@ mod tests;
 mod tls;
 mod wan;
 mod wan_control;
+#[cfg(feature = "dev-s3")]
+mod write_back;
 
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};

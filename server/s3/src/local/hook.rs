@@ -36,6 +36,11 @@ impl Request {
             body_bytes: length(request).unwrap_or(0),
         }
     }
+
+    /// Whether it is a PUT of a whole object, or the end of a multipart upload.
+    fn completes_object(&self) -> bool {
+        self.method == if self.query.contains("uploadId=") { Method::POST } else { Method::PUT }
+    }
 }
 
 /// What becomes of a request.
@@ -60,11 +65,15 @@ pub enum HttpFault {
 /// Decides on each request; none lets it through.
 pub type Hook = dyn Fn(&Request) -> Option<HttpFault> + Send + Sync;
 
+/// Called with the path, `bucket/key`, of each object that has been stored.
+pub type OnStored = dyn Fn(&str) + Send + Sync;
+
 /// A server behind a hook.
 #[derive(Clone)]
 pub(super) struct Hooked {
     pub service: S3Service,
     pub hook: Option<Arc<Hook>>,
+    pub on_stored: Option<Arc<OnStored>>,
 }
 
 impl Service<hyper::Request<Incoming>> for Hooked {
@@ -76,9 +85,15 @@ impl Service<hyper::Request<Incoming>> for Hooked {
         let seen = Request::of(&request);
         let fault = self.hook.as_ref().and_then(|hook| hook(&seen));
         let service = self.service.clone();
+        let on_stored = self.on_stored.clone().filter(|_| seen.completes_object());
         Box::pin(async move {
             let done = async move {
-                Service::call(&service, request).await.map_err(|error| io::Error::other(format!("{error:?}")))
+                let response = Service::call(&service, request).await;
+                let response = response.map_err(|error| io::Error::other(format!("{error:?}")))?;
+                if let Some(on_stored) = on_stored.filter(|_| response.status().is_success()) {
+                    on_stored(seen.path.trim_start_matches('/'));
+                }
+                io::Result::Ok(response)
             };
             match fault {
                 None => done.await,

@@ -27,7 +27,7 @@ use tokio::net::TcpListener;
 use tokio::task::{JoinHandle, JoinSet};
 
 pub use emulation::{Emulation, Exchange};
-pub use hook::{Hook, HttpFault, Request};
+pub use hook::{Hook, HttpFault, OnStored, Request};
 
 /// Who may use it.
 #[derive(Debug, Clone)]
@@ -52,10 +52,21 @@ impl LocalS3 {
         credentials: &Credentials,
         hook: Option<Arc<Hook>>,
     ) -> io::Result<LocalS3> {
+        LocalS3::serve_observed(listener, directory, credentials, hook, None)
+    }
+
+    /// As [`LocalS3::serve`], and reports each stored object to `on_stored`.
+    pub fn serve_observed(
+        listener: TcpListener,
+        directory: &Path,
+        credentials: &Credentials,
+        hook: Option<Arc<Hook>>,
+        on_stored: Option<Arc<OnStored>>,
+    ) -> io::Result<LocalS3> {
         let address = listener.local_addr()?;
         let mut builder = service_of(directory)?;
         builder.set_auth(SimpleAuth::from_single(credentials.access_key.as_str(), credentials.secret_key.as_str()));
-        let task = tokio::spawn(accept(listener, hook::Hooked { service: builder.build(), hook }));
+        let task = tokio::spawn(accept(listener, hook::Hooked { service: builder.build(), hook, on_stored }));
         Ok(LocalS3 { address, task })
     }
 
