@@ -2,6 +2,8 @@
 
 import base64
 import json
+import os
+import shutil
 import ssl
 
 import grpc
@@ -115,6 +117,15 @@ def as_superuser(root, app):
     assert "has no grant" in root.execute("REVOKE SELECT ON shop.open FROM app").response_future.warnings[0]
 
 
+def own_password_over_grpc(cluster):
+    """The change ends the role's streams, but `trefoil cql` still gets its answer."""
+    (trust := cluster.directory / "trust").mkdir()
+    shutil.copy(cluster.directory / "dev/certs/admin/ca.crt", trust)
+    for old, new in [(NEW_PASSWORD, PASSWORD), (PASSWORD, NEW_PASSWORD)]:
+        statement, variables = f"ALTER ROLE app WITH PASSWORD = '{new}'", {**os.environ, "TREFOIL_PASSWORD": old}
+        cluster.trefoil("--tls-dir", trust, "--user", "app", "cql", statement, env=variables)
+
+
 def main():
     with dev("--zones", "1", "--tls") as cluster:
         admin = ["--tls-dir", cluster.directory / "dev/certs/admin"]
@@ -128,6 +139,7 @@ def main():
                 over_grpc(cluster)
                 as_superuser(root, app)
                 app.execute(f"ALTER ROLE app WITH PASSWORD = '{NEW_PASSWORD}'")
+            own_password_over_grpc(cluster)
             with log_in(cluster, "app", NEW_PASSWORD):
                 root.execute("DROP ROLE app")
         try:

@@ -6,11 +6,13 @@ use std::time::Duration;
 use aws_smithy_types::base64;
 use bytes::Bytes;
 use md5::Md5;
+use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
+use tokio::net::TcpListener;
 
 use super::emulated::{Emulated, is_write};
-use super::{behaves, limits, noise};
-use crate::local::Exchange;
+use super::{Real, SECRET, behaves, limits, noise};
+use crate::local::{Credentials, Exchange, LocalS3, OnStored};
 use crate::{Below, Class, Creation, Encryption, Faulty, Limits, ObjectStore, Source};
 
 /// A source whose hash is known, like an SSTable.
@@ -307,4 +309,25 @@ async fn completing_a_multipart_upload_may_take_longer_than_other_requests() {
     let store = bucket.store_with(Limits { attempt, ..limits() });
     assert_eq!(store.upload("large", Arc::new(noise((5 << 20) + 1))).await.unwrap(), Creation::New);
     assert_eq!(Limits::default().completion_deadline(), Duration::from_secs(15 * 60));
+}
+
+#[tokio::test]
+async fn the_local_server_reports_each_stored_object() {
+    let mut real = Real::serve(None).await;
+    let paths = Arc::new(Mutex::new(Vec::new()));
+    let reported = paths.clone();
+    let on_stored: Arc<OnStored> = Arc::new(move |path: &str| reported.lock().push(path.to_owned()));
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let credentials = Credentials { access_key: "key".to_owned(), secret_key: SECRET.to_owned() };
+    let root = real._directory.path().to_owned();
+    real.server = LocalS3::serve_observed(listener, &root, &credentials, None, Some(on_stored)).unwrap();
+    real.location.endpoint = Some(real.server.endpoint());
+
+    let store = real.door(limits());
+    for (key, bytes) in [("streamed", 1_000), ("multipart", (6 << 20) + 1)] {
+        store.upload(key, Arc::new(Hashed(noise(bytes)))).await.unwrap();
+        let path = format!("backups/some/where/{key}");
+        assert!(paths.lock().contains(&path), "{:?}", paths.lock());
+        assert_eq!(root.join(path).metadata().unwrap().len(), bytes as u64);
+    }
 }
