@@ -239,7 +239,12 @@ pub fn run() -> ExitCode {
         Err(error) => error.exit(),
     };
     // One thread: the transport costs a third more on two, and every command waits for the cluster most of its time.
-    let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
+    // The shell has a second, because its line editor blocks the main thread.
+    let mut runtime = match command {
+        Command::Shell(_) => tokio::runtime::Builder::new_multi_thread(),
+        _ => tokio::runtime::Builder::new_current_thread(),
+    };
+    let runtime = match runtime.worker_threads(1).enable_all().build() {
         Ok(runtime) => runtime,
         Err(source) => return report(&global, &Error::io("start", "the runtime", source)),
     };

@@ -1,8 +1,7 @@
-//! Line editing and the history file. Reading blocks a thread of its own, so that the client's connections stay alive.
+//! Line editing and the history file. Reading blocks, so the runtime needs a worker thread to keep connections alive.
 
 use std::io;
 use std::path::PathBuf;
-use std::sync::Arc;
 
 use parking_lot::Mutex;
 use rustyline::completion::Completer;
@@ -34,7 +33,7 @@ pub enum Input {
 
 /// The terminal's line editor.
 pub struct Editor {
-    lines: Arc<Mutex<rustyline::Editor<Completing, FileHistory>>>,
+    lines: Mutex<rustyline::Editor<Completing, FileHistory>>,
     /// `None` also after the file has failed once.
     history: Mutex<Option<PathBuf>>,
 }
@@ -45,7 +44,7 @@ impl Editor {
         let config = Config::builder().max_history_size(HISTORY_ENTRIES_MAX).map_err(failed)?;
         // The prompt goes to the terminal even if results are redirected.
         let config = config.completion_type(CompletionType::List).behavior(Behavior::PreferTerm).build();
-        let lines = Arc::new(Mutex::new(rustyline::Editor::with_config(config).map_err(failed)?));
+        let lines = Mutex::new(rustyline::Editor::with_config(config).map_err(failed)?);
         // Saving changes the file's mode, which must not happen to /dev/null.
         let history = history.filter(|path| path.is_file() || !path.exists());
         let editor = Editor { lines, history: Mutex::new(history) };
@@ -53,15 +52,12 @@ impl Editor {
         Ok(editor)
     }
 
-    /// Reads a line.
-    pub async fn read(&self, prompt: String, completion: Option<Completion>) -> Result<Input> {
-        let lines = self.lines.clone();
-        let reading = tokio::task::spawn_blocking(move || {
-            let mut lines = lines.lock();
-            lines.set_helper(completion.map(Completing));
-            lines.readline(&prompt)
-        });
-        match reading.await.map_err(|panic| failed(io::Error::from(panic).into()))? {
+    /// Reads a line. Call it on the main thread: on any other, Ctrl-Z would stop the process only after the editor has
+    /// taken the terminal back.
+    pub fn read(&self, prompt: &str, completion: Option<Completion>) -> Result<Input> {
+        let mut lines = self.lines.lock();
+        lines.set_helper(completion.map(Completing));
+        match tokio::task::block_in_place(|| lines.readline(prompt)) {
             Ok(line) => Ok(Input::Line(line)),
             Err(ReadlineError::Interrupted) => Ok(Input::Interrupted),
             Err(ReadlineError::Eof) => Ok(Input::End),

@@ -121,7 +121,7 @@ impl Session {
 
             let Some(state) = page.paging_state.take() else { break };
             if let Some(editor) = pager.filter(|_| has_rows)
-                && !wants_more(editor).await?
+                && !wants_more(editor)?
             {
                 self.note(&format!("(stopped after {})", output::count(printed, "row")));
                 return Ok(());
@@ -186,7 +186,7 @@ async fn first_page(statement: Statement<'_>, query: &Query) -> Result<QueryPage
     }
 }
 
-async fn wants_more(editor: &Editor) -> Result<bool> {
-    let answer = editor.read("-- more: Enter continues, q stops: ".to_owned(), None).await?;
+fn wants_more(editor: &Editor) -> Result<bool> {
+    let answer = editor.read("-- more: Enter continues, q stops: ", None)?;
     Ok(matches!(answer, Input::Line(line) if line.trim().is_empty()))
 }

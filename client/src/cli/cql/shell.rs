@@ -27,7 +27,7 @@ pub async fn run(global: &Global, options: &Options, history: Option<PathBuf>) -
     let editor = Editor::open(history)?;
     let pager = io::stdout().is_terminal().then_some(&editor);
     output::note("End a statement with a semicolon. HELP lists the commands, and Ctrl-D leaves.");
-    while let Some(input) = read(&editor, &session).await? {
+    while let Some(input) = read(&editor, &session)? {
         if !may_hold_password(&input) {
             editor.remember(input.trim());
         }
@@ -57,7 +57,7 @@ pub async fn run(global: &Global, options: &Options, history: Option<PathBuf>) -
 }
 
 /// Reads lines until no statement is open. `None` at the end of the input.
-async fn read(editor: &Editor, session: &Session) -> Result<Option<String>> {
+fn read(editor: &Editor, session: &Session) -> Result<Option<String>> {
     let name = session.keyspace.as_ref().map_or_else(|| "trefoil".to_owned(), |keyspace| format!("trefoil:{keyspace}"));
     let name = output::escaped(&name);
     let mut input = String::new();
@@ -66,7 +66,7 @@ async fn read(editor: &Editor, session: &Session) -> Result<Option<String>> {
         // The first poll starts to listen. The handler stays installed, so Ctrl-C never ends the process.
         let mut interrupt = pin!(ctrl_c().fuse());
         let _ = interrupt.as_mut().now_or_never();
-        let typed = editor.read(prompt, Some(completion(session, input.clone()))).await?;
+        let typed = editor.read(&prompt, Some(completion(session, input.clone())))?;
         // A dumb terminal sends a signal instead of a key, and discards only its own line.
         if interrupt.now_or_never().is_some() {
             input.clear();
