@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, TryStreamExt, stream};
+use tokio::time::Instant;
 use trefoil::model::Value;
 use trefoil_proto::convert::value::{from_model, null};
 use trefoil_proto::v1::cql_client::CqlClient;
@@ -17,7 +18,6 @@ use trefoil_proto::v1::pipe_answer::Result as Answer;
 use trefoil_proto::v1::pipe_operation::Op;
 use trefoil_proto::v1::{Consistency, ExecuteRequest, RowForm};
 
-use crate::admin;
 use crate::client::{Client, RequestOptions};
 use crate::error::{Error, Result};
 use crate::retry::Repetition;
@@ -211,7 +211,9 @@ impl Query {
     /// A change of the caller's own password ends its Pipe before the answer, so such a statement has its own call.
     async fn send_unary(&self, timestamp_us: i64) -> Result<QueryPage> {
         let mut stub = CqlClient::new(self.client.any_channel().await?);
-        let response = stub.execute(admin::request(self.request(timestamp_us))).await;
+        let mut request = tonic::Request::new(self.request(timestamp_us));
+        request.set_timeout(self.client.shared.deadline(&self.options).duration_since(Instant::now()));
+        let response = stub.execute(request).await;
         QueryPage::new(response.map_err(|status| Error::from_status(&status))?.into_inner(), None)
     }
 

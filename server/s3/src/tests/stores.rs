@@ -270,7 +270,7 @@ async fn every_object_is_written_with_the_requested_encryption() {
 /// With SSE-KMS an ETag is no MD5, and writing the same bytes again changes it.
 #[tokio::test]
 async fn etags_are_opaque() {
-    let version = parking_lot::Mutex::new(0);
+    let version = Mutex::new(0);
     let bucket = Emulated::serve(move |exchange| {
         let mut version = version.lock();
         if exchange.headers.remove("if-match").is_some_and(|tag| tag != format!("\"v{version}\"")) {
