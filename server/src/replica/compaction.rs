@@ -168,25 +168,11 @@ impl Pace for Pool {
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
 
-    use trefoil::model::{Identity, NodeId, VnodeBits};
-    use trefoil::store::StoreOptions;
-    use trefoil::vfs::memory::MemoryVfs;
-
     use super::*;
+    use crate::replica::empty_store::store;
 
     fn pool(bytes_per_s: u64) -> Arc<Pool> {
-        let options = StoreOptions {
-            directory: "/node".into(),
-            segment_bytes: 1 << 20,
-            log_kept_bytes_max: 0,
-            memtable_budget_bytes: 1 << 20,
-            cache_bytes: 1 << 20,
-            snapshots: Default::default(),
-        };
-        let identity =
-            Identity { cluster: uuid::Uuid::from_u128(1), node: NodeId(1), vnode_bits: VnodeBits::new(1).unwrap() };
-        let store = Arc::new(Store::open(Arc::new(MemoryVfs::new()), options, identity, &[]).unwrap());
-        Pool::new(CompactionSettings { threads: 2, bytes_per_s }, store, TrustedClock::default())
+        Pool::new(CompactionSettings { threads: 2, bytes_per_s }, store(), TrustedClock::default())
     }
 
     #[test]

@@ -17,6 +17,8 @@
 mod arrivals;
 mod background;
 mod compaction;
+#[cfg(test)]
+pub(crate) mod empty_store;
 mod log_thread;
 mod log_writer;
 mod readers;

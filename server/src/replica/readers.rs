@@ -168,26 +168,11 @@ mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
 
     use tokio::sync::mpsc;
-    use trefoil::model::{Direction, Identity, NodeId, TableId, Target, TokenRange, VnodeBits};
-    use trefoil::store::StoreOptions;
-    use trefoil::vfs::memory::MemoryVfs;
+    use trefoil::model::{Direction, TableId, Target, TokenRange};
     use uuid::Uuid;
 
     use super::*;
-
-    fn store() -> Arc<Store> {
-        let options = StoreOptions {
-            directory: "/node".into(),
-            segment_bytes: 1 << 20,
-            log_kept_bytes_max: 0,
-            memtable_budget_bytes: 1 << 20,
-            cache_bytes: 1 << 20,
-            snapshots: Default::default(),
-        };
-        let identity =
-            Identity { cluster: Uuid::from_u128(1), node: NodeId(1), vnode_bits: VnodeBits::new(1).unwrap() };
-        Arc::new(Store::open(Arc::new(MemoryVfs::new()), options, identity, &[]).unwrap())
-    }
+    use crate::replica::empty_store::store;
 
     /// A read of a table that is not there, which is an answer too.
     fn job(id: u64) -> ReadJob {

@@ -5,37 +5,19 @@ use futures_util::FutureExt;
 use tokio::sync::mpsc;
 use trefoil::coordinator::FailureReason;
 use trefoil::metadata::{Birth, Entry, Epoch, Member, apply, birth};
-use trefoil::model::{
-    CreateKeyspace, DropKeyspace, KeyspaceId, Mutation, MutationName, PartitionKey, TableId, Vnode, VnodeBits,
-};
+use trefoil::model::{CreateKeyspace, DropKeyspace, KeyspaceId, Mutation, MutationName, PartitionKey, TableId, Vnode};
 use trefoil::received::report::{ReportNumber, SliceReport};
 use trefoil::received::told::{Floors, Reconciled, Told};
 use trefoil::received::{ReceivedSet, ReceivedSets};
 use trefoil::ring::Zone;
-use trefoil::store::StoreOptions;
 use trefoil::vfs::memory::MemoryVfs;
 
 use super::*;
+use crate::replica::empty_store::{identity, store};
 use crate::replica::{Completion, Outcome, WriteJob};
 
 const KEYSPACE: KeyspaceId = KeyspaceId(3);
 const OTHER: NodeId = NodeId(2);
-
-fn identity() -> Identity {
-    Identity { cluster: uuid::Uuid::from_u128(1), node: NodeId(1), vnode_bits: VnodeBits::new(2).unwrap() }
-}
-
-fn store() -> Arc<Store> {
-    let options = StoreOptions {
-        directory: "/node".into(),
-        segment_bytes: 1 << 20,
-        log_kept_bytes_max: 0,
-        memtable_budget_bytes: 1 << 20,
-        cache_bytes: 1 << 20,
-        snapshots: Default::default(),
-    };
-    Arc::new(Store::open(Arc::new(MemoryVfs::new()), options, identity(), &[]).unwrap())
-}
 
 fn replication(store: &Arc<Store>, closed: i64) -> Replication {
     let heard = HeardClocks::open(Arc::new(MemoryVfs::new()), std::path::Path::new("/node")).unwrap();

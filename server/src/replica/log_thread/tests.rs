@@ -4,16 +4,13 @@
 
 use tokio::sync::mpsc;
 use trefoil::codec::{CheckedRecord, RecordKind};
-use trefoil::model::{
-    Durability, Identity, KeyspaceId, Mutation, NodeId, PartitionKey, ReadCommand, Stamp, TableId, VnodeBits,
-};
-use trefoil::store::{Store, StoreOptions};
-use trefoil::vfs::memory::MemoryVfs;
+use trefoil::model::{Durability, KeyspaceId, Mutation, NodeId, PartitionKey, ReadCommand, Stamp, TableId};
 use uuid::Uuid;
 
 use super::super::{Arrivals, Completion, Judgement, Outcome, Ticket};
 use super::*;
 use crate::clock;
+use crate::replica::empty_store::store;
 
 fn job(bytes: usize, durability: Durability) -> WriteJob {
     let ticket = Ticket { lane: 0, id: 1 };
@@ -47,18 +44,8 @@ impl Arrivals for Delay {
 }
 
 fn writer(delay: Duration) -> (LogWriter, mpsc::UnboundedReceiver<Vec<Completion>>) {
-    let options = StoreOptions {
-        directory: "/node".into(),
-        segment_bytes: 1 << 20,
-        log_kept_bytes_max: 0,
-        memtable_budget_bytes: 1 << 20,
-        cache_bytes: 1 << 20,
-        snapshots: Default::default(),
-    };
-    let identity = Identity { cluster: Uuid::from_u128(1), node: NodeId(1), vnode_bits: VnodeBits::DEFAULT };
-    let store = Arc::new(Store::open(Arc::new(MemoryVfs::new()), options, identity, &[]).unwrap());
     let (lane, completions) = mpsc::unbounded_channel();
-    (LogWriter::new(store, Arc::default(), vec![lane], Arc::new(Delay(delay))), completions)
+    (LogWriter::new(store(), Arc::default(), vec![lane], Arc::new(Delay(delay))), completions)
 }
 
 /// A queue with a writer but without a log thread.
