@@ -135,12 +135,15 @@ impl<H: Host> Coordinator<'_, H> {
         });
         let replicas = &route.replicas;
         let (distances, alive) = (node.distances(&table.state, replicas), node.host.alive(replicas) & route.counted());
-        let order = self.in_flight.latency.order(replicas, &distances, alive, spread, |id| node.host.backlog(id));
+        let (latency, now) = (&mut self.in_flight.latency, node.host.recently());
+        let mut order = latency.order(replicas, &distances, alive, spread, |id| node.host.backlog(id));
+        let zone_wait_us = speculation::zone_wait_us(*level, session.request.deadline.since_us(now))
+            .filter(|wait_us| latency.prefer_zone(&mut order, replicas, &distances, *wait_us));
         let asked = if session.asks_all.is_some() { Consistency::All } else { *level };
         let (requirement, mut actions) = (node.requirement(asked, &table.state, &route), Vec::new());
         match ReadOp::start(command, requirement, &order, purged_below, table.table.options.durability, &mut actions) {
             Ok(op) => {
-                session.round = Some(Round::new(op, route, node.host.recently()));
+                session.round = Some(Round::new(op, route, now, zone_wait_us.unwrap_or(0)));
                 Some(Step { session, id: self.in_flight.ops.reserve(), actions })
             }
             Err(unavailable) => {

@@ -33,6 +33,8 @@ pub(super) struct Round {
     began: Instant,
     /// Replicas that were asked at the start and whose latency is not recorded yet.
     timed: ReplicaMask,
+    /// The least delay of a speculative read, in microseconds.
+    delay_min_us: u64,
     /// The replica of the speculative read.
     speculative: Option<usize>,
     /// What the command was waiting for when its timer was last set.
@@ -84,7 +86,7 @@ enum Acted {
 }
 
 impl Round {
-    pub(super) fn new(op: ReadOp, route: Route, began: Instant) -> Round {
+    pub(super) fn new(op: ReadOp, route: Route, began: Instant, delay_min_us: u64) -> Round {
         let (timed, waiting, repairs) = (op.outstanding(), Waiting::Nothing, Vec::new());
         Round {
             op,
@@ -92,6 +94,7 @@ impl Round {
             repairs,
             began,
             timed,
+            delay_min_us,
             speculative: None,
             waiting,
             wake_at: None,
@@ -366,7 +369,7 @@ impl<H: Host> Coordinator<'_, H> {
         round.wake_at = match waiting {
             Waiting::Answers if round.op.can_speculate() => {
                 let asked = indices(round.op.outstanding()).map(|replica| round.node(replica));
-                Some(round.began.plus_us(self.in_flight.latency.speculation_delay_us(asked)))
+                Some(round.began.plus_us(self.in_flight.latency.speculation_delay_us(asked).max(round.delay_min_us)))
             }
             Waiting::Pages => {
                 self.node.host.count(ReadMetric::DigestMismatch);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::coordinator::{Budget, Distance, Load, Order, ReplicaMask, Speed, best_first, nearest_first};
+use crate::coordinator::{Budget, Consistency, Distance, Load, Order, ReplicaMask, Speed, best_first, nearest_first};
 use crate::model::NodeId;
 use crate::requests::routing::PerReplica;
 use crate::ring::Replicas;
@@ -19,6 +19,15 @@ const DELAY_MIN_US: u64 = 2_000;
 /// The latency recorded for a refusal, in microseconds. Its real latency would make a replica that refuses everything
 /// look like the fastest.
 const REFUSED_US: u64 = 50_000;
+
+/// A replica that takes longer than this many microseconds is stalled, and not just reading from a disk.
+const STALLED_US: u64 = 100_000;
+
+/// How long a command with `remaining_us` until its deadline waits for a replica in the coordinator's zone before it
+/// may ask another. Only LOCAL_ONE waits: it accepts some latency to avoid traffic between zones.
+pub(super) fn zone_wait_us(level: Consistency, remaining_us: u64) -> Option<u64> {
+    (level == Consistency::LocalOne).then(|| STALLED_US.min(remaining_us / 4))
+}
 
 /// The estimates of one request thread, and its budget for speculative reads.
 #[derive(Default)]
@@ -71,5 +80,48 @@ impl LatencyTracker {
             |node: NodeId| Load { usual_us: self.speeds.get(&node).map(Speed::usual_us), in_flight: backlog(node) };
         let loads: PerReplica<Load> = replicas.nodes.iter().map(|replica| load(replica.node)).collect();
         best_first(distances, &loads, alive, spread)
+    }
+
+    /// Moves the replicas of the coordinator's zone that usually answer within `wait_us` to the front. Returns whether
+    /// there is one.
+    pub(super) fn prefer_zone(
+        &self,
+        order: &mut Order,
+        replicas: &Replicas,
+        distances: &[Distance],
+        wait_us: u64,
+    ) -> bool {
+        let usual_us = |replica: usize| self.speeds.get(&replicas.nodes[replica].node).map_or(0, Speed::usual_us);
+        let is_preferred = |replica: usize| distances[replica] <= Distance::Zone && usual_us(replica) <= wait_us;
+        order.sort_by_key(|replica| !is_preferred(*replica));
+        order.first().is_some_and(|replica| is_preferred(*replica))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::Vnode;
+    use crate::ring::{RegionNumber, Replica, ZoneNumber};
+
+    /// The replica that is asked first if the own one, replica 0, usually takes `own_us` and the others 300 µs.
+    fn first(level: Consistency, own_us: u64, remaining_us: u64) -> usize {
+        let replica = |at: u16| Replica { node: NodeId(at.into()), region: RegionNumber(0), zone: ZoneNumber(at) };
+        let replicas = Replicas { vnode: Vnode(0), placement: 1, nodes: (0..3).map(replica).collect() };
+        let (mut tracker, distances) = (LatencyTracker::default(), [Distance::Own, Distance::Region, Distance::Region]);
+        (0..).zip([own_us, 300, 300]).for_each(|(node, us)| tracker.answered(NodeId(node), us));
+        let mut order = tracker.order(&replicas, &distances, 0b111, 0, |_| 0);
+        if let Some(wait_us) = zone_wait_us(level, remaining_us) {
+            assert_eq!(tracker.prefer_zone(&mut order, &replicas, &distances, wait_us), order[0] == 0);
+        }
+        order[0]
+    }
+
+    #[test]
+    fn local_one_bypasses_its_zone_only_if_the_replica_is_stalled() {
+        assert_eq!(first(Consistency::One, 40_000, 2_000_000), 1);
+        assert_eq!(first(Consistency::LocalOne, 40_000, 2_000_000), 0);
+        assert_eq!(first(Consistency::LocalOne, 150_000, 2_000_000), 1);
+        assert_eq!(first(Consistency::LocalOne, 40_000, 50_000), 1, "it is too slow for this timeout");
     }
 }

@@ -151,3 +151,24 @@ async fn a_replica_that_refuses_reads_is_asked_last() {
         assert!((1..READS / 3).contains(&refused), "{kind:?}: it was asked for {refused} of {READS}");
     }
 }
+
+/// A node whose own replica has partition 1 only on a disk that hangs. Its peers answer at once.
+async fn site_with_hung_disk() -> (Site, tokio::sync::OwnedMutexGuard<()>) {
+    let site = Site::new().await;
+    let acknowledged = || PeerResult::Acknowledged(v1::Acknowledged {});
+    for peer in &site.peers {
+        peer.does(move |op| Some(if matches!(op, Op::Read(_)) { nothing() } else { acknowledged() }));
+    }
+    assert!(matches!(site.ask(site::write("all", 1, Consistency::All), LONG).await, Answer::Write(_)));
+    site.lane.shared().replica.flush(None).unwrap();
+    let hung = site.disk.clone().lock_owned().await;
+    (site, hung)
+}
+
+#[tokio::test]
+async fn local_one_waits_100_ms_for_its_zone_and_then_asks_another() {
+    let (site, _hung) = site_with_hung_disk().await;
+    let began = clock::now();
+    assert_eq!(value_of(&site.ask(read(Consistency::LocalOne), LONG).await), None, "a peer answered");
+    assert!((100_000..SOON_US).contains(&clock::now().since_us(began)));
+}

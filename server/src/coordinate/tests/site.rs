@@ -117,6 +117,8 @@ impl Running {
 pub struct Site {
     pub lane: Arc<Lane>,
     pub peers: Vec<Running>,
+    /// While a test holds it, the own replica's writes and disk reads do not finish.
+    pub disk: Arc<tokio::sync::Mutex<()>>,
     tasks: Vec<tokio::task::JoinHandle<()>>,
 }
 
@@ -144,15 +146,17 @@ impl Site {
             let events = Arc::new(LaneHandle(lane.clone()));
             tasks.push(tokio::spawn(run_link(link, lane.shared().peers.clone(), events)));
         }
-        let completing = lane.clone();
+        let disk = Arc::new(tokio::sync::Mutex::new(()));
+        let (completing, gate) = (lane.clone(), disk.clone());
         tasks.push(tokio::spawn(async move {
             while let Some(completions) = done.recv().await {
+                drop(gate.lock().await);
                 completing.complete(completions);
             }
         }));
         tasks.push(tokio::spawn(lane.clone().keep_deadlines()));
         eventually(|| lane.shared().peers.alive().len() == 3).await;
-        Site { lane, peers, tasks }
+        Site { lane, peers, disk, tasks }
     }
 
     /// Begins one operation.
