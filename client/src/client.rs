@@ -322,17 +322,20 @@ impl Shared {
         deadlines: &Deadlines,
     ) -> Result<()> {
         let deadline = if failure == Failure::QueueTimeout { deadlines.queue } else { deadlines.request };
-        let delay = match decide(&failure, repetition) {
+        let (delay, needs_budget) = match decide(&failure, repetition) {
             Decision::GiveUp => return Err(attempt.give_up(failure)),
-            Decision::NextNode if attempt.tries < ATTEMPTS_MAX => Duration::ZERO,
-            Decision::Later { at_least } if attempt.tries < ATTEMPTS_MAX && self.budget.withdraw() => {
-                at_least + backoff(attempt.tries, rand::random_range(0.0..=1.0))
+            Decision::NextNode if attempt.tries < ATTEMPTS_MAX => (Duration::ZERO, false),
+            Decision::Later { at_least } if attempt.tries < ATTEMPTS_MAX => {
+                (at_least + backoff(attempt.tries, rand::random_range(0.0..=1.0)), true)
             }
             Decision::NextNode | Decision::Later { .. } => return Err(attempt.give_up(failure)),
         };
         if Instant::now() + delay >= deadline {
             // A request that starts too late gets here without having waited for anything.
             yield_now().await;
+            return Err(attempt.give_up(failure));
+        }
+        if needs_budget && !self.budget.withdraw() {
             return Err(attempt.give_up(failure));
         }
         if !delay.is_zero() {

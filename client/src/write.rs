@@ -372,7 +372,7 @@ impl Batch {
                 Err(error) if progress.round == 1 && !error.is_schema_out_of_date() => return Err(error),
                 Err(error) => pending.iter().map(|_| Err(error.clone())).collect(),
             };
-            pending = self.sort_out(&pending, items, &mut progress);
+            pending = self.sort_out(&pending, items, &mut progress, deadline);
             if progress.stale
                 && let Err(error) = Box::pin(self.refresh_tables(&pending, deadline)).await
             {
@@ -432,7 +432,13 @@ impl Batch {
     }
 
     /// Records the latest result of each write; returns the indexes of those to retry.
-    fn sort_out(&self, places: &[usize], items: Vec<Result<WriteResult>>, progress: &mut Progress) -> Vec<usize> {
+    fn sort_out(
+        &self,
+        places: &[usize],
+        items: Vec<Result<WriteResult>>,
+        progress: &mut Progress,
+        deadline: Instant,
+    ) -> Vec<usize> {
         let mut at_least = Duration::ZERO;
         let mut again = Vec::new();
         // One withdrawal from the budget covers all writes, so that a partition is never retried in part.
@@ -454,7 +460,9 @@ impl Batch {
                     progress.stale = true;
                     again.push(place);
                 }
-                Decision::Later { at_least: asked } if progress.round < ROUNDS_MAX && *may_repeat => {
+                Decision::Later { at_least: asked }
+                    if progress.round < ROUNDS_MAX && Instant::now() + asked < deadline && *may_repeat =>
+                {
                     at_least = at_least.max(asked);
                     again.push(place);
                 }

@@ -173,6 +173,26 @@ async fn overload_is_waited_out_elsewhere() {
     assert_eq!(timestamps.len(), 1, "every attempt is the same write");
 }
 
+#[tokio::test]
+async fn a_retry_delay_beyond_the_deadline_costs_no_retry_budget() {
+    let refusal = |seconds| v1::Error::overloaded("rate", Duration::from_secs(seconds));
+    let cluster = start(move |_, op, nth| match (op, nth) {
+        (Op::Batch(_), _) => items([Some(refusal(3_600))]),
+        (_, 0..6) => Reply::error(refusal(3_600)),
+        (_, 6) => Reply::error(refusal(0)),
+        _ => written(),
+    })
+    .await;
+    // The budget has two retries.
+    let client = Client::builder([cluster.address()]).in_flight_max(1).connect().await.unwrap();
+    for _ in 0..3 {
+        insert(&client, 1).send().await.unwrap_err();
+        assert!(client.batch().with(insert(&client, 1)).send().await.unwrap()[0].is_err());
+    }
+    insert(&client, 1).send().await.unwrap();
+    assert_eq!(cluster.seen().len(), 8);
+}
+
 /// B011: a write whose outcome is unknown was sent again as if nothing had happened. It is sent again only if the caller
 /// has not forbidden it; the caller is told that the outcome is unknown.
 #[tokio::test]
