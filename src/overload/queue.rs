@@ -160,6 +160,11 @@ impl<T> FairQueue<T> {
         }
     }
 
+    /// How long scans must pause after a step of `used_us` that did not pass through this queue, in microseconds.
+    pub fn scan_pause_us(&self, used_us: u64) -> u64 {
+        if self.ready.iter().any(|(_, key)| !key.is_scan) { used_us * SCAN_WEIGHT } else { 0 }
+    }
+
     #[cfg(test)]
     pub(super) fn flow_count(&self) -> usize {
         self.flows.len()

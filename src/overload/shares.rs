@@ -24,6 +24,8 @@ const SECOND_NS: u64 = 1_000_000_000;
 pub struct Shares {
     tenants: BTreeMap<Tenant, (Usage, Instant)>,
     total: Usage,
+    /// As `total`, but a batch counts for at most half a burst. Tenants within their share wait only for this.
+    capped: Usage,
     /// The rate under which the `paid_ns` were computed.
     rate: Option<NonZeroU32>,
     swept: Instant,
@@ -88,11 +90,11 @@ impl Shares {
     /// How long `tenant` must wait for a request at `rate` per second, in microseconds.
     pub(super) fn wait_us(&mut self, tenant: &Tenant, rate: NonZeroU32, now: Instant) -> u64 {
         if self.rate.replace(rate) != Some(rate) {
-            self.total.paid_ns = 0;
+            (self.total.paid_ns, self.capped.paid_ns) = (0, 0);
             self.tenants.values_mut().for_each(|(usage, _)| usage.paid_ns = 0);
         }
         let allowed_ns = allowed_debt_ns(rate);
-        let within_share = self.share_wait_ns(tenant, rate, now).max(self.total.wait_ns(now, allowed_ns));
+        let within_share = self.share_wait_ns(tenant, rate, now).max(self.capped.wait_ns(now, allowed_ns));
         let beyond_share = self.total.wait_ns(now, allowed_ns / 2);
         within_share.min(beyond_share).div_ceil(1_000)
     }
@@ -101,6 +103,7 @@ impl Shares {
     pub(super) fn pay(&mut self, tenant: &Tenant, rate: NonZeroU32, requests: u64, now: Instant) {
         let cost_ns = requests.saturating_mul(SECOND_NS).div_ceil(rate.get().into());
         self.total.pay(now, cost_ns);
+        self.capped.pay(now, cost_ns.min((allowed_debt_ns(rate) / 2).max(interval_ns(rate))));
         if self.share_wait_ns(tenant, rate, now) == 0 {
             let cost_ns = cost_ns.saturating_mul(self.tenant_count());
             self.tenants.entry(tenant.clone()).or_default().0.pay(now, cost_ns);
@@ -110,7 +113,11 @@ impl Shares {
     /// Forgets the tenants that have left, and returns whether anything remains to be remembered.
     pub(super) fn sweep(&mut self, now: Instant) -> bool {
         self.swept = now;
-        self.tenants.retain(|_, (usage, visited)| usage.slots > 0 || now.since_us(*visited) < RECENT_US);
+        // Forgetting a tenant that is still paying for a batch would let it send the next one.
+        let has_batch_debt = self.total.wait_ns(now, 0) > self.capped.wait_ns(now, 0);
+        self.tenants.retain(|_, (usage, visited)| {
+            usage.slots > 0 || now.since_us(*visited) < RECENT_US || (has_batch_debt && usage.wait_ns(now, 0) > 0)
+        });
         !self.tenants.is_empty() || self.total.wait_ns(now, 0) > 0
     }
 
@@ -129,8 +136,11 @@ impl Shares {
 
 /// The debt up to which one more request fits in the burst.
 fn allowed_debt_ns(rate: NonZeroU32) -> u64 {
-    let interval_ns = SECOND_NS.div_ceil(rate.get().into());
-    (BURST_REQUESTS * interval_ns).clamp(SECOND_NS / 10, SECOND_NS) - interval_ns
+    (BURST_REQUESTS * interval_ns(rate)).clamp(SECOND_NS / 10, SECOND_NS) - interval_ns(rate)
+}
+
+fn interval_ns(rate: NonZeroU32) -> u64 {
+    SECOND_NS.div_ceil(rate.get().into())
 }
 
 fn nanoseconds(instant: Instant) -> u64 {

@@ -66,6 +66,32 @@ fn a_batch_counts_once_per_mutation_and_a_new_rate_cancels_its_debt() {
 }
 
 #[test]
+fn batches_of_one_tenant_leave_another_its_share_of_a_rate() {
+    const SECONDS: u64 = 100;
+    // In the second case, tenant b is idle for longer than a tenant without debt is remembered.
+    for (rate, mutations, period_ms) in [(5_000, 1_000, 1), (100, 2_000, 11_000)] {
+        let (limits, mut quotas) = (limits([(table(), rate, 0)]), Quotas::default());
+        let single = Claim::of(&limits, &caller("a"), TABLE).unwrap();
+        let batch = Claim::of(&limits, &caller("b"), &TABLE.repeat(mutations)).unwrap();
+        let mut served = 0;
+        for ms in 0..SECONDS * 1_000 {
+            let now = Instant(ms * 1_000);
+            if ms % 40 == 0 {
+                assert_eq!(quotas.admit(&single, now), Ok(()), "at {ms} ms");
+                quotas.release(&single);
+                served += 1;
+            }
+            if ms % period_ms == 0 && quotas.admit(&batch, now).is_ok() {
+                quotas.release(&batch);
+                served += mutations;
+            }
+        }
+        let allowed = (u64::from(rate) * SECONDS) as usize;
+        assert!((allowed * 3 / 4..=allowed + 2 * mutations).contains(&served), "{served} of {allowed}");
+    }
+}
+
+#[test]
 fn an_own_quota_replaces_the_default_and_a_refusal_uses_no_other_quota() {
     let own = (Subject::Role("b".to_owned()), 0, 5);
     let limits = limits([(Subject::EachRole, 0, 2), own, (Subject::EachAddress, 8, 0)]);
@@ -120,6 +146,15 @@ fn flows_share_time_and_a_scan_gets_a_quarter_as_much() {
         queue.charge(batch.flow, Instant(0), Instant(flows[number].1));
     }
     assert_eq!(used, [80_000, 80_000, 20_000]);
+}
+
+#[test]
+fn a_running_scan_pauses_only_for_waiting_point_requests() {
+    let mut queue = FairQueue::default();
+    queue.push(FlowKey { is_scan: true, ..flow("a") }, 0, NEVER, Instant(0));
+    assert_eq!(queue.scan_pause_us(500), 0);
+    queue.push(flow("b"), 1, NEVER, Instant(0));
+    assert_eq!(queue.scan_pause_us(500), 2_000);
 }
 
 #[test]

@@ -26,6 +26,13 @@ pub(super) enum DeferredWork<C: Callers> {
     Step(u64, Box<Result<SerialResult, Failure>>),
 }
 
+impl<C: Callers> Deferred<C> {
+    /// Whether it continues a read of token ranges.
+    pub fn is_scan(&self) -> bool {
+        matches!(&self.0, DeferredWork::Read(session) if session.is_scan())
+    }
+}
+
 impl<H: Host> Coordinator<'_, H> {
     /// Handles replies from one node, which may be this one, by the ids of their operations.
     pub fn on_replies(&mut self, from: NodeId, replies: impl IntoIterator<Item = (u64, Reply)>) {

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
+use tokio::task::yield_now;
 use trefoil::coordinator::Consistency;
 use trefoil::metadata::ClusterState;
 use trefoil::model::Instant;
@@ -65,6 +66,8 @@ pub(super) enum Job {
 pub(super) struct JobQueue {
     jobs: Mutex<FairQueue<Job>>,
     filled: Notify,
+    /// Held by the one running scan that may take its next step.
+    scan_turn: tokio::sync::Mutex<()>,
 }
 
 impl<'a> Entrance<'a> {
@@ -74,10 +77,10 @@ impl<'a> Entrance<'a> {
 
     /// Admits a request of `bytes`. If a flow is returned, the request must be passed to [`Entrance::enqueue`].
     pub(super) fn admit(&self, demand: &impl Demand, bytes: usize) -> Result<(Permit, Option<FlowKey>), v1::Error> {
-        let (admitted, sampler) = (self.check(demand, bytes), self.lane.shared.admission.sampler());
-        if sampler.is_active() {
-            let is_write = !matches!(demand.kind(), Kind::Read | Kind::SerialRead);
-            sampler.count_tenant(&self.tenant, is_write, admitted.is_err());
+        let admitted = self.check(demand, bytes);
+        // A queued request is counted when it leaves the queue, because it may still be refused.
+        if !matches!(admitted, Ok((_, Some(_)))) {
+            self.lane.count_tenant(&self.tenant, || demand.kind(), admitted.is_err());
         }
         admitted
     }
@@ -100,10 +103,15 @@ impl<'a> Entrance<'a> {
             flow = Some(key);
         }
         let mut permit = self.lane.shared.admission.admit_tenant(&self.tenant, bytes, is_scan)?;
-        if !limits.quotas.is_empty()
-            && let Some(claim) = Claim::of(limits, self.caller, &demand.tables(self.state))
-        {
-            permit.claim(claim, self.now)?;
+        if !limits.quotas.is_empty() {
+            let mut tables = demand.tables(self.state);
+            // A batch above the guardrail fails when it starts, so it counts as one request.
+            if tables.len() as u64 > self.lane.shared.guardrails.batch_mutations_max {
+                tables.truncate(1);
+            }
+            if let Some(claim) = Claim::of(limits, self.caller, &tables) {
+                permit.claim(claim, self.now)?;
+            }
         }
         if flow.is_some() {
             permit.wait();
@@ -135,28 +143,67 @@ impl Lane {
         let mut turn_began = clock::now();
         loop {
             let began = clock::now();
-            let next = self.queue.jobs.lock().next(began);
-            match next {
-                Next::Batch(Batch { flow, start, shed, expired }) => {
-                    shed.into_iter().for_each(|job| job.fail(self, refuse(Limit::Queue.into())));
-                    expired
-                        .into_iter()
-                        .for_each(|job| job.fail(self, grpc::encode_failure(Failure::expired_in_queue())));
-                    self.start_jobs(start.into_iter().map(|(mut job, running)| {
-                        job.permit().run(running);
-                        job
-                    }));
+            match self.next_batch(began) {
+                Next::Batch(batch) => {
+                    let flow = self.run_batch(batch);
                     let now = clock::now();
                     self.queue.jobs.lock().charge(flow, began, now);
                     if now.since_us(turn_began) < TURN_US {
                         continue;
                     }
-                    tokio::task::yield_now().await;
+                    // The first yield only wakes the connections. The second lets the tasks that they wake finish.
+                    yield_now().await;
+                    yield_now().await;
                 }
                 Next::Held => drop(tokio::time::timeout(HELD_PAUSE, self.queue.filled.notified()).await),
                 Next::Empty => self.queue.filled.notified().await,
             }
             turn_began = clock::now();
+        }
+    }
+
+    /// Runs a further step of a scan that has started. The lane serves its sockets and its queue between any two such
+    /// steps, however many scans are running.
+    pub(super) async fn continue_scan(&self, step: impl FnOnce()) {
+        let _turn = self.queue.scan_turn.lock().await;
+        yield_now().await;
+        let began = clock::now();
+        step();
+        let pause_us = self.queue.jobs.lock().scan_pause_us(clock::now().since_us(began));
+        if pause_us > 0 {
+            tokio::time::sleep(Duration::from_micros(pause_us)).await;
+        }
+    }
+
+    fn next_batch(&self, now: Instant) -> Next<Job> {
+        let mut jobs = self.queue.jobs.lock();
+        jobs.set_limit(self.shared.cluster.load().traffic_limits().adaptive);
+        jobs.next(now)
+    }
+
+    /// Starts or fails the jobs of a batch, and returns its flow.
+    fn run_batch(&self, Batch { flow, start, shed, expired }: Batch<Job>) -> FlowKey {
+        for job in shed {
+            self.count_tenant(&flow.tenant, || job.kind(), true);
+            job.fail(self, refuse(Limit::Queue.into()));
+        }
+        for job in expired {
+            self.count_tenant(&flow.tenant, || job.kind(), false);
+            job.fail(self, grpc::encode_failure(Failure::expired_in_queue()));
+        }
+        self.start_jobs(start.into_iter().map(|(mut job, running)| {
+            self.count_tenant(&flow.tenant, || job.kind(), false);
+            job.permit().run(running);
+            job
+        }));
+        flow
+    }
+
+    /// Counts a request for `trefoil top`, if that is running.
+    fn count_tenant(&self, tenant: &Tenant, kind: impl FnOnce() -> Kind, is_refused: bool) {
+        let sampler = self.shared.admission.sampler();
+        if sampler.is_active() {
+            sampler.count_tenant(tenant, !matches!(kind(), Kind::Read | Kind::SerialRead), is_refused);
         }
     }
 
@@ -175,6 +222,13 @@ impl Lane {
 }
 
 impl Job {
+    fn kind(&self) -> Kind {
+        match self {
+            Job::Grpc(operation) => operation.kind(),
+            Job::Cql(statement) => statement.kind(),
+        }
+    }
+
     fn permit(&mut self) -> &mut Permit {
         match self {
             Job::Grpc(operation) => &mut operation.permit,

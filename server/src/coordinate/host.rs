@@ -282,6 +282,9 @@ impl Host for LaneHost<'_> {
     fn defer(&mut self, (lane, runtime): (Weak<Lane>, Handle), work: Deferred<NodeCallers>) {
         let Some(lane) = lane.upgrade() else { return };
         runtime.spawn(async move {
+            if work.is_scan() {
+                return lane.continue_scan(|| lane.coordinate(|coordinator| coordinator.resume(work))).await;
+            }
             clock::tick();
             lane.coordinate(|coordinator| coordinator.resume(work));
         });

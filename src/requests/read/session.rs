@@ -48,6 +48,10 @@ pub(super) struct StaleRetry {
 }
 
 impl<C: Callers> ReadSession<C> {
+    pub(in crate::requests) fn is_scan(&self) -> bool {
+        self.request.is_scan()
+    }
+
     pub(super) fn new(
         request: ReadRequest,
         reader: Recipient<C::Reader, C>,

@@ -122,6 +122,10 @@ impl Shared {
 }
 
 impl Admitted {
+    pub(super) fn kind(&self) -> Kind {
+        self.work.kind()
+    }
+
     pub(super) fn fail(self, shared: &Shared, error: v1::Error) {
         self.request.refuse(shared, error);
     }

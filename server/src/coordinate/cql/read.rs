@@ -98,8 +98,12 @@ impl Reader {
         if !group.is_empty()
             && let Some(lane) = lane.this.upgrade()
         {
+            let is_scan = read.is_scan();
             tokio::spawn(async move {
-                // Lets the runtime poll its sockets: a scan of cached data would otherwise keep it from that.
+                if is_scan {
+                    return lane.continue_scan(|| group.start(&lane)).await;
+                }
+                // Lets the runtime poll its sockets: reads of cached data would otherwise keep it from that.
                 tokio::task::yield_now().await;
                 clock::tick();
                 group.start(&lane);

@@ -65,6 +65,10 @@ pub(super) struct Admitted {
 }
 
 impl Admitted {
+    pub(super) fn kind(&self) -> Kind {
+        Kind::of(&self.operation)
+    }
+
     pub(super) fn fail(self, error: v1::Error) {
         Request::new(Kind::of(&self.operation), self.reply, Bytes::new(), Some(self.permit))
             .since(self.arrived)

@@ -4,6 +4,7 @@
 
 mod asking;
 mod early_close;
+mod entrance;
 mod late;
 mod outcomes;
 mod retries;
