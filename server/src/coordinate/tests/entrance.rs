@@ -3,7 +3,7 @@
 use std::cell::{Cell, RefCell};
 use std::num::NonZeroU32;
 
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use tonic::Code;
 use trefoil::metadata::{Entry, Level, LimitChange, Quota, Subject};
 use trefoil_proto::v1;
@@ -39,6 +39,6 @@ async fn other_tasks_run_between_any_two_steps_of_scans() {
             tokio::task::yield_now().await;
         }
     };
-    tokio::join!(scans, other);
+    join(scans, other).await;
     assert!(steps.borrow().is_sorted_by(|a, b| a < b), "{steps:?}");
 }
