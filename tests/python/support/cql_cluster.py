@@ -83,7 +83,9 @@ def dev(*options, binaries=BINARIES, **variables):
             streams = {"stdin": subprocess.DEVNULL, "stdout": output, "stderr": output}
             process = subprocess.Popen(command, env={**os.environ, **VARIABLES, **variables}, **streams)
         try:
-            until("the cluster serves", lambda: process.poll() is not None or "\nready\n" in cluster.output.read_text())
+            # The sample is loaded after "ready".
+            line = "\ndemo: " if "--demo" in options else "\nready\n"
+            until("the cluster serves", lambda: process.poll() is not None or line in cluster.output.read_text())
             assert process.poll() is None, "trefoild dev has ended"
             yield cluster
         except BaseException:
