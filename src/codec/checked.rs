@@ -85,6 +85,13 @@ impl CheckedRecord {
         CheckedRecord { bytes, kind: RecordKind::Named(name), stamp, ..self.clone() }
     }
 
+    /// The same record for another table of its keyspace. It needs a new mutation ID before it is logged.
+    pub(crate) fn for_table(&self, table: TableId) -> CheckedRecord {
+        let (head, mutation) = self.bytes.split_at(self.mutation_at);
+        let bytes = [head, &super::mutation::for_table(mutation, table)[..]].concat().into();
+        CheckedRecord { bytes, table, ..self.clone() }
+    }
+
     /// The whole record, as it is logged and sent.
     pub fn bytes(&self) -> &Bytes {
         &self.bytes

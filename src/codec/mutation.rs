@@ -105,6 +105,11 @@ pub fn table_of(bytes: &[u8]) -> Result<TableId> {
     Ok(TableId(Uuid::from_bytes(Cursor::new("mutation", bytes).array::<TABLE_BYTES>()?)))
 }
 
+/// A copy of a checked mutation that belongs to `table`.
+pub(crate) fn for_table(mutation: &[u8], table: TableId) -> Bytes {
+    [table.0.as_bytes().as_slice(), &mutation[TABLE_BYTES..]].concat().into()
+}
+
 /// The token of an encoded mutation's partition, without decoding the rest.
 pub fn token_of(bytes: &[u8]) -> Result<Token> {
     let mut cursor = Cursor::new("mutation", bytes);

@@ -25,11 +25,11 @@ use super::failure::{Cause, Failure, RETRY_AFTER_MS};
 use super::host::{Callers, Host, Writer};
 use super::in_flight::Op;
 use super::messages::Reply;
-use super::operation::{WriteBody, WriteRequest, WriteResult};
+use super::operation::{TableView, WriteBody, WriteRequest, WriteResult};
 use super::recipient::Recipient;
 use super::route::Route;
 use super::stamps::NoStamp;
-use super::write::{Waiting, Write};
+use super::write::{Source, Waiting, Write};
 use crate::Result;
 use crate::codec::entry::{Trust, read_entry};
 use crate::codec::varint::Reader;
@@ -148,19 +148,25 @@ impl<H: Host> Coordinator<'_, H> {
         self.on_counter_reply(counter, reply);
     }
 
-    /// The route by the current metadata, if this node may still coordinate the increment.
+    /// The route by the current metadata, if this node may still coordinate the increment under its lock.
     fn current_route(&self, counter: &mut CounterWrite<H::Callers>) -> Option<Route> {
         let WriteRequest { table, key, .. } = &mut counter.request;
         table.refresh(self.node.state);
+        if TableView::successor(self.node.state, &table.table).is_some() {
+            return None;
+        }
         Some(table.route(key.token())).filter(|route| self.node.may_coordinate(table.keyspace.id, route))
     }
 
-    /// Forwards an increment that holds the lock and has logged nothing.
+    /// Forwards an increment that holds the lock and has logged nothing, or starts it again after a TRUNCATE.
     #[expect(clippy::boxed_local, reason = "every caller has it boxed")]
     fn forward_increment(&mut self, counter: Box<CounterWrite<H::Callers>>) {
         self.unlock(&counter.partition());
-        let CounterWrite { request, writer, .. } = *counter;
+        let CounterWrite { mut request, writer, .. } = *counter;
         if let Some(writer) = writer {
+            if request.follow_truncation(self.node.state) {
+                return self.write(request, writer);
+            }
             let route = request.table.route(request.key.token());
             self.forward(request, writer, &route);
         }
@@ -175,6 +181,7 @@ impl<H: Host> Coordinator<'_, H> {
                 let stamp = write.stamp();
                 let result = WriteResult { stamp, timestamp: stamp.timestamp(), warnings: Vec::new() };
                 write.caller = counter.writer.map(|writer| (Recipient::Host(writer), result));
+                write.source = Source::Increment(Box::new(counter.request));
                 self.replicate(write, None);
             }
             (None, Reply::Failed(..)) if self.current_route(&mut counter).is_none() => self.forward_increment(counter),

@@ -158,6 +158,10 @@ impl Failure {
         Failure::not_applied(Cause::Invalid(Invalid::new("the table was dropped or truncated during the request")))
     }
 
+    pub(super) fn schema_behind() -> Failure {
+        Failure::not_applied(Cause::Unavailable("the coordinator's schema was out of date; retry".to_owned()))
+    }
+
     pub(super) fn cannot_coordinate() -> Failure {
         let message = "the coordinator is not an intact replica of the partition, or its clock is off";
         Failure::not_applied(Cause::Unavailable(message.to_owned()))

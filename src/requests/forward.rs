@@ -12,6 +12,7 @@ use super::messages::{Reply, ToPeer};
 use super::operation::{TableView, WriteBody, WriteRequest};
 use super::route::Route;
 use super::routing::is_local;
+use super::truncation::DROPPED;
 use super::write::Waiting;
 use crate::coordinator::{Consistency, Distance, FailureReason, Unavailable, nearest_first};
 use crate::metadata::Level;
@@ -135,6 +136,7 @@ impl<H: Host> Coordinator<'_, H> {
     pub(super) fn on_forward_reply(&mut self, mut forward: Box<Forward<H::Callers>>, reply: Reply) {
         let (failure, may_retry) = match reply {
             Reply::Forwarded(Ok(result)) => return self.node.host.finish_write(forward.writer, Ok(result)),
+            Reply::Stale(DROPPED) => return self.forward_after_drop(forward),
             Reply::Forwarded(Err(failure)) => {
                 let may_retry = failure.allows_failover();
                 (failure, may_retry)
@@ -153,6 +155,22 @@ impl<H: Host> Coordinator<'_, H> {
         match may_retry && !forward.others.is_empty() {
             true => self.send_to_next(forward),
             false => self.fail_forward(forward, failure),
+        }
+    }
+
+    /// Waits until this node knows that the table is gone, and starts the write again if it was truncated.
+    pub(super) fn forward_after_drop(&mut self, mut forward: Box<Forward<H::Callers>>) {
+        let (state, deadline) = (self.node.state, forward.deadline());
+        if self.node.host.now() >= deadline {
+            self.fail_forward(forward, Failure::schema_behind());
+        } else if !state.is_dropped(forward.request.table.table.id) {
+            self.wait_for_stamp(Waiting::Forward(forward), deadline);
+        } else if forward.request.follow_truncation(state) {
+            forward.request.hops -= 1;
+            self.write(forward.request, forward.writer);
+        } else {
+            // A retry finds the table that has this name now, if there is one.
+            self.fail_forward(forward, Failure::schema_behind());
         }
     }
 

@@ -15,7 +15,9 @@ use super::operation::TableView;
 use super::part::Part;
 use super::recipient::Caller;
 use super::serial::SerialRequest;
+use super::truncation::DROPPED;
 use super::wire::{self, Body, Message};
+use super::write::Waiting;
 use super::{Context, Coordinator};
 use crate::coordinator::FailureReason;
 use crate::model::{Instant, InternalTable, NodeId, TableId};
@@ -26,21 +28,32 @@ pub(super) struct Handoff<C: Callers> {
     /// The remaining candidates, best last. This node is among them if it can lead the operation.
     others: Vec<NodeId>,
     message: Bytes,
-    kind: Kind,
+    subject: Subject,
     pub(super) deadline: Instant,
     caller: Caller<C>,
     effect: Effect,
 }
 
-/// What it means to lose an operation on its way.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Kind {
-    /// Nothing: it changes no data.
-    Read,
-    /// Its outcome is unknown, but running it twice is harmless.
-    Idempotent,
-    /// Its outcome is unknown, and it must not run again.
-    Conditional,
+/// The operation that is handed off.
+pub(super) enum Subject {
+    /// A conditional write or a serial read, and the node that received it.
+    Serial(Box<SerialRequest>, NodeId),
+    /// An encoded mutation of this table. Running it twice is harmless.
+    Part(TableId),
+}
+
+impl Subject {
+    fn table(&self) -> TableId {
+        match self {
+            Subject::Serial(request, _) => request.read.table.table.id,
+            Subject::Part(table) => *table,
+        }
+    }
+
+    /// Whether its outcome is unknown if it is lost on its way.
+    fn writes(&self) -> bool {
+        !matches!(self, Subject::Serial(request, _) if request.program.is_none())
+    }
 }
 
 impl<H: Host> Context<'_, H> {
@@ -65,7 +78,7 @@ impl<H: Host> Coordinator<'_, H> {
     /// Sends an operation to the first of `candidates` that is connected.
     pub(super) fn hand_off(
         &mut self,
-        (body, kind): (Body, Kind),
+        (body, subject): (Body, Subject),
         mut candidates: Vec<NodeId>,
         deadline: Instant,
         caller: Caller<H::Callers>,
@@ -73,10 +86,13 @@ impl<H: Host> Coordinator<'_, H> {
         candidates.reverse();
         let (node, message) = (self.node.host.id(), Message { epoch: self.node.state.epoch(), body }.encode());
         let effect = Effect::NotApplied;
-        self.hand_to_next(Handoff { node, others: candidates, message, kind, deadline, caller, effect });
+        self.hand_to_next(Handoff { node, others: candidates, message, subject, deadline, caller, effect });
     }
 
     fn hand_to_next(&mut self, mut handoff: Handoff<H::Callers>) {
+        if self.node.state.is_dropped(handoff.subject.table()) {
+            return self.hand_off_after_drop(handoff);
+        }
         let failure = loop {
             let Some(node) = handoff.others.pop() else {
                 break Failure::not_applied(Cause::Unavailable(
@@ -112,20 +128,39 @@ impl<H: Host> Coordinator<'_, H> {
                 return self.hand_to_next(handoff);
             }
             Reply::Forwarded(Err(failure)) => return self.fail_handoff(handoff, failure),
+            Reply::Stale(DROPPED) => return self.hand_off_after_drop(handoff),
             reply => reply.into_reason(),
         };
-        if !is_refusal(reason) && handoff.kind != Kind::Read {
+        if !is_refusal(reason) && handoff.subject.writes() {
             handoff.effect = Effect::Unknown;
         }
-        if !handoff.others.is_empty() && (handoff.kind != Kind::Conditional || handoff.effect == Effect::NotApplied) {
+        let may_repeat = matches!(handoff.subject, Subject::Part(_)) || handoff.effect == Effect::NotApplied;
+        if may_repeat && !handoff.others.is_empty() {
             return self.hand_to_next(handoff);
         }
         let message = format!("{} did not coordinate the request: {}", handoff.node, reason.name());
         self.fail_handoff(handoff, Failure::not_applied(Cause::Unavailable(message)));
     }
 
+    /// Waits until this node knows that the table is gone. Starts a serial operation again if it was truncated.
+    pub(super) fn hand_off_after_drop(&mut self, handoff: Handoff<H::Callers>) {
+        let (state, deadline) = (self.node.state, handoff.deadline);
+        if self.node.host.now() >= deadline {
+            return self.fail_handoff(handoff, Failure::schema_behind());
+        }
+        if !state.is_dropped(handoff.subject.table()) {
+            return self.wait_for_stamp(Waiting::Handoff(Box::new(handoff)), deadline);
+        }
+        match handoff.subject {
+            Subject::Serial(request, origin) if TableView::successor(state, &request.read.table.table).is_some() => {
+                self.route_serial(*request, origin, handoff.caller);
+            }
+            _ => self.fail_handoff(handoff, Failure::table_dropped()),
+        }
+    }
+
     pub(super) fn on_handoff_due(&mut self, mut handoff: Handoff<H::Callers>) {
-        if handoff.kind != Kind::Read {
+        if handoff.subject.writes() {
             handoff.effect = Effect::Unknown;
         }
         let message = format!("{} did not answer in time", handoff.node);

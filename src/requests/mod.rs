@@ -42,6 +42,7 @@ mod schema_wait;
 mod serial;
 mod serve;
 mod stamps;
+mod truncation;
 mod wire;
 mod write;
 

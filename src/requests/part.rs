@@ -5,8 +5,8 @@ use bytes::Bytes;
 
 use super::Coordinator;
 use super::backdated::not_suspended;
-use super::failure::{Cause, Failure, Invalid};
-use super::handoff::Kind;
+use super::failure::{Failure, Invalid};
+use super::handoff::Subject;
 use super::host::{Callers, Host};
 use super::operation::{TableView, WriteResult};
 use super::recipient::{Caller, Recipient};
@@ -15,6 +15,7 @@ use super::wire::Body;
 use super::write::{Waiting, Write};
 use crate::Result;
 use crate::codec::CheckedRecord;
+use crate::codec::mutation::for_table;
 use crate::codec::mutation::view::MutationView;
 use crate::coordinator::{Consistency, Unavailable};
 use crate::model::{ColumnId, Instant, Stamp, Table, TableId, Timestamp, Timestamps, Token};
@@ -46,6 +47,11 @@ impl Part {
         Ok(Part { mutation, table, token, last_column, oldest, level, observed, deadline })
     }
 
+    /// Makes this a write to another table with the same columns.
+    pub(super) fn move_to(&mut self, table: TableId) {
+        (self.mutation, self.table) = (for_table(&self.mutation, table), table);
+    }
+
     /// Whether a part of a batch from `logged_at` can no longer be written at `now`: it might undo a purged deletion.
     pub(super) fn is_too_late(&self, table: &Table, logged_at: Stamp, now: Stamp) -> bool {
         let oldest = self.oldest.filter(|_| table.options.timestamps == Timestamps::Bounded);
@@ -68,7 +74,12 @@ impl<H: Host> Coordinator<'_, H> {
             let failure = self.node.too_few_alive(level, &table, &route, Unavailable { required, alive: 0 });
             return self.node.conclude(caller, Err(failure));
         }
-        self.hand_off((Body::Write { mutation, level, observed }, Kind::Idempotent), candidates, deadline, caller);
+        self.hand_off(
+            (Body::Write { mutation, level, observed }, Subject::Part(table.table.id)),
+            candidates,
+            deadline,
+            caller,
+        );
     }
 
     /// Starts the write on this node, or refuses it. If the vnode has moved away, its new replicas get the write: they
@@ -77,8 +88,8 @@ impl<H: Host> Coordinator<'_, H> {
         let (state, node) = (self.node.state, &mut self.node);
         let is_known = |column: ColumnId| state.next_column(part.table).is_some_and(|next| column < next);
         let Some(table) = TableView::of(state, part.table).filter(|_| part.last_column.is_none_or(is_known)) else {
-            let lagging = || Failure::not_applied(Cause::Unavailable("the coordinator lacks the schema".to_owned()));
-            let failure = if state.is_dropped(part.table) { Failure::table_dropped() } else { lagging() };
+            let failure =
+                if state.is_dropped(part.table) { Failure::table_dropped() } else { Failure::schema_behind() };
             return node.conclude(caller, Err(failure));
         };
         let (route, options) = (table.route(part.token), &table.table.options);

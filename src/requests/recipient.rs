@@ -39,6 +39,9 @@ impl<H: Host> Context<'_, H> {
         match (caller, result) {
             (Caller::Host(caller), result) => self.host.finish_serial(caller, result),
             (Caller::Peer(peer), Ok(result)) => self.host.reply(peer, Reply::Serial(wire::encode_result(result))),
+            (Caller::Peer(peer), Err(failure)) if failure == Failure::table_dropped() => {
+                self.host.reply(peer, Reply::TABLE_DROPPED);
+            }
             (Caller::Peer(peer), Err(failure)) => self.host.reply(peer, Reply::Forwarded(Err(failure))),
             (Caller::Op(id), result) => {
                 self.host.defer(self.host.lane(), Deferred(DeferredWork::Step(id, Box::new(result))));

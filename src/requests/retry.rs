@@ -3,6 +3,7 @@
 //! | a replica answered | retry |
 //! |---|---|
 //! | stale: other placement version, or unknown table | the same record, routed by the metadata of that moment |
+//! | stale, and the table was truncated | on its [successor](super::truncation) |
 //! | a storage failure in Joint: the holder may just have given up the vnode | likewise |
 //! | too late: below its closed timestamp | the same mutation under a new ID, once, if its timestamps allow it |
 //! | anything else, or no time is left | none; the outcome is unknown |
@@ -13,9 +14,10 @@
 
 use super::Coordinator;
 use super::host::Host;
-use super::operation::TableView;
+use super::operation::{TableView, WriteRequest};
+use super::recipient::Recipient;
 use super::stamps::StampGuard;
-use super::write::Write;
+use super::write::{Source, Write};
 use crate::coordinator::{FailureReason, WriteError};
 use crate::model::{Durability, Instant, Stamp};
 
@@ -67,6 +69,13 @@ impl Retry {
 impl<'a, H: Host> Coordinator<'a, H> {
     /// Handles a write whose retry or deadline is due.
     pub(super) fn retry_or_end(&mut self, mut write: Box<Write<H::Callers>>) {
+        if let Source::Increment(request) = &mut write.source
+            && self.node.host.now() < write.deadline
+            && request.follow_truncation(self.node.state)
+            && let Some((Recipient::Host(writer), _)) = write.caller.take()
+        {
+            return self.write(WriteRequest::clone(request), writer);
+        }
         match self.prepare_retry(&mut write) {
             Some((durability, guard)) => {
                 self.replicate(write, Some(durability));
@@ -78,11 +87,15 @@ impl<'a, H: Host> Coordinator<'a, H> {
 
     /// Resets the write for its next attempt under the current metadata. Leaves it unchanged if there can be none.
     fn prepare_retry(&mut self, write: &mut Write<H::Callers>) -> Option<(Durability, Option<StampGuard<'a>>)> {
-        let needs_new_id = write.retry.as_ref()?.needs_new_id;
+        let was_too_late = write.retry.as_ref()?.needs_new_id;
         if self.node.host.now() >= write.deadline {
             return None;
         }
-        let table = TableView::of(self.node.state, write.record.table())?;
+        let table = TableView::of(self.node.state, write.record.table()).or_else(|| match &write.source {
+            Source::Changes(old) => TableView::successor(self.node.state, old),
+            Source::Step | Source::Increment(_) => None,
+        })?;
+        let needs_new_id = was_too_late || table.table.id != write.record.table();
         let (route, options) = (table.route(write.record.token()), &table.table.options);
         if needs_new_id && !self.node.may_coordinate(table.keyspace.id, &route) {
             return None;
@@ -94,10 +107,11 @@ impl<'a, H: Host> Coordinator<'a, H> {
             if !write.record.may_be_named_at(guard.stamp, options.lateness_s).ok()? {
                 return None;
             }
-            write.record = write.record.named_anew(guard.name(table.keyspace.id, route.replicas.vnode), guard.stamp);
+            let name = guard.name(table.keyspace.id, route.replicas.vnode);
+            write.record = write.record.for_table(table.table.id).named_anew(name, guard.stamp);
             self.node.host.on_stamped(&write.record, None);
             result.stamp = guard.stamp;
-            write.attempts.late += 1;
+            write.attempts.late += u32::from(was_too_late);
             Some(guard)
         } else {
             write.attempts.stale += 1;

@@ -1,5 +1,7 @@
 //! Writes that this node coordinates: stamp, encode once, send to the live holders, count acknowledgements.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 
 use super::backdated::not_suspended;
@@ -7,6 +9,8 @@ use super::changes::{self, Change, TIMESTAMP_AHEAD_MAX_US, WriteContext};
 use super::counters::CounterWrite;
 use super::delegation::Delegations;
 use super::failure::{Failure, Invalid};
+use super::forward::Forward;
+use super::handoff::Handoff;
 use super::host::{Callers, Host, Writer};
 use super::in_flight::Op;
 use super::messages::{Reply, ToPeer};
@@ -20,7 +24,7 @@ use super::stamps::{NoStamp, StampGuard};
 use super::{Context, Coordinator};
 use crate::codec::{CheckedRecord, RecordKind};
 use crate::coordinator::{Consistency, FailureReason, WriteError, WriteOp, bit, indices};
-use crate::model::{Durability, Instant, Mutation, NodeId, PartitionKey, Stamp, Timestamps};
+use crate::model::{Durability, Instant, Mutation, NodeId, PartitionKey, Stamp, Table, Timestamps};
 use crate::received::catch_up::CatchUp;
 use crate::ring::Replicas;
 
@@ -42,6 +46,15 @@ pub(super) struct Write<C: Callers> {
     /// Set while the write has failed and waits for another attempt.
     pub(super) retry: Option<Retry>,
     pub(super) delegations: Delegations,
+    pub(super) source: Source,
+}
+
+/// What a write keeps of its request, to continue after a TRUNCATE.
+pub(super) enum Source {
+    /// The write is a step of another operation, which continues as a whole.
+    Step,
+    Changes(Arc<Table>),
+    Increment(Box<WriteRequest>),
 }
 
 /// A request that waits for the clock bound to be persisted, for purging to be suspended, or for metadata.
@@ -63,6 +76,10 @@ pub(super) enum Waiting<C: Callers> {
     Part(Box<WaitingPart<C>>),
     /// It was forwarded under this placement version, which it waits for until the given time.
     Placement(Box<WriteRequest>, C::Writer, u64, Instant),
+    /// It was forwarded to a node that has dropped its table, and waits until this node has too.
+    Forward(Box<Forward<C>>),
+    /// The same for a serial operation, or a part of a logged batch.
+    Handoff(Box<Handoff<C>>),
 }
 
 impl<C: Callers> Write<C> {
@@ -86,6 +103,7 @@ impl<C: Callers> Write<C> {
             attempts: Attempts::default(),
             retry: None,
             delegations,
+            source: Source::Step,
         })
     }
 
@@ -114,6 +132,7 @@ impl<H: Host> Coordinator<'_, H> {
     /// Starts a write, or forwards it to a replica if this node may not coordinate it.
     pub fn write(&mut self, mut request: WriteRequest, writer: Writer<H>) {
         request.table.refresh(self.node.state);
+        request.follow_truncation(self.node.state);
         let table = &request.table;
         let route = table.route(request.key.token());
         let is_increment = matches!(request.body, WriteBody::Increment(_));
@@ -145,7 +164,9 @@ impl<H: Host> Coordinator<'_, H> {
                 self.node.host.on_stamped(&record, Some((&writer, result.timestamp)));
                 let mut write = Write::new(op, route, record, request.level, request.deadline);
                 write.caller = Some((Recipient::Host(writer), result));
-                self.replicate(write, Some(request.table.table.options.durability));
+                let durability = request.table.table.options.durability;
+                write.source = Source::Changes(request.table.table);
+                self.replicate(write, Some(durability));
             }
             Err(failure) => self.node.host.finish_write(writer, Err(failure)),
         }
@@ -246,6 +267,8 @@ impl<H: Host> Coordinator<'_, H> {
             Waiting::Placement(request, writer, placement, until) => {
                 self.write_under(*request, writer, placement, until);
             }
+            Waiting::Forward(forward) => self.forward_after_drop(forward),
+            Waiting::Handoff(handoff) => self.hand_off_after_drop(*handoff),
             Waiting::Part(waiting) => self.retry_part(*waiting),
             Waiting::Counter(counter) if now < counter.deadline() => self.read_shard(counter),
             Waiting::Counter(counter) => self.abort_increment(counter, NoStamp::Soon.into()),
@@ -351,6 +374,9 @@ impl<H: Host> Context<'_, H> {
         let outcome = outcome.map_err(|error| Failure::of_write(write.level, error, &write.replicas.nodes));
         match writer {
             Recipient::Host(writer) => self.host.finish_write(writer, outcome.map(|()| result)),
+            Recipient::Step(caller) if outcome.is_err() && self.state.is_dropped(write.record.table()) => {
+                self.conclude(caller, Err(Failure::table_dropped()));
+            }
             Recipient::Step(caller) => self.conclude(caller, outcome.map(|()| SerialResult::of_write(result))),
         }
     }

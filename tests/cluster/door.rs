@@ -11,14 +11,15 @@ use trefoil_proto::MESSAGE_BYTES_MAX;
 use trefoil_proto::convert::schema::ddl;
 use trefoil_proto::v1::change::Op;
 use trefoil_proto::v1::cluster_client::ClusterClient;
+use trefoil_proto::v1::cql_client::CqlClient;
 use trefoil_proto::v1::data_client::DataClient;
 use trefoil_proto::v1::read_request::Target;
 use trefoil_proto::v1::schema_client::SchemaClient;
 use trefoil_proto::v1::value::Kind;
 use trefoil_proto::v1::{
     ApplyRequest, ApplyResponse, CellWrite, Change, Consistency, DescribeRequest, DescribeResponse, Error,
-    FlushRequest, MutateRequest, Mutation, Options, ReadPage, ReadRequest, RingRequest, RowWrite, Slice, TableRef,
-    TokenScan, Topology, Value, WriteResult,
+    ExecuteRequest, ExecuteResponse, FlushRequest, MutateRequest, Mutation, Options, ReadPage, ReadRequest,
+    RingRequest, RowWrite, Slice, TableRef, TokenScan, Topology, Value, WriteResult,
 };
 
 /// How long a request may take: longer than anything here should, so that an answer is the node's and not the clock's.
@@ -58,6 +59,11 @@ impl Door {
         let [statement] = statements.as_slice() else { panic!("one statement at a time") };
         let request = ApplyRequest { ddl: Some(ddl(statement)) };
         answer(SchemaClient::new(self.channel()).apply(timed(request)).await)
+    }
+
+    /// Runs one CQL statement.
+    pub async fn execute(&self, request: ExecuteRequest) -> Result<ExecuteResponse, Error> {
+        answer(CqlClient::new(self.channel()).execute(timed(request)).await)
     }
 
     pub async fn describe(&self) -> Result<DescribeResponse, Error> {
@@ -122,6 +128,10 @@ impl Door {
 /// The table `app.kv`.
 pub fn table() -> Option<TableRef> {
     Some(TableRef { keyspace: "app".to_owned(), name: "kv".to_owned(), ..TableRef::default() })
+}
+
+pub fn statement(text: &str, level: Consistency) -> ExecuteRequest {
+    ExecuteRequest { text: text.to_owned(), consistency: level.into(), ..ExecuteRequest::default() }
 }
 
 pub fn options(level: Consistency) -> Option<Options> {

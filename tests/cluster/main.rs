@@ -108,6 +108,7 @@ mod tls_files;
 mod tombstones;
 mod top;
 mod topology;
+mod truncation;
 mod types;
 mod upgrade;
 mod upgrade_soak;

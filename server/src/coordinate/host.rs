@@ -239,7 +239,12 @@ impl Host for LaneHost<'_> {
         peer: PeerCaller,
         deadline: Instant,
     ) -> Option<(WriteRequest, Writer)> {
-        let resolved = forwarded.resolve(&self.0.shared, deadline, grpc::Reply::Peer(peer.replies, peer.id));
+        let state = self.0.shared.cluster.load();
+        if forwarded.table_id().is_some_and(|id| state.is_dropped(id)) {
+            self.reply(peer, Reply::TABLE_DROPPED);
+            return None;
+        }
+        let resolved = forwarded.resolve(&self.0.shared, &state, deadline, grpc::Reply::Peer(peer.replies, peer.id));
         resolved.map(|(write, request)| (write, Writer::Grpc(request)))
     }
 

@@ -12,6 +12,8 @@
 
 mod entry;
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 
 use super::changes::WriteContext;
@@ -27,7 +29,7 @@ use super::{Context, Coordinator};
 use crate::codec::mutation::encode_mutation;
 use crate::coordinator::Consistency;
 use crate::metadata::Level;
-use crate::model::{Instant, InternalTable, Stamp, TableId, Token};
+use crate::model::{Instant, InternalTable, Stamp, Table, TableId, Token};
 
 use entry::Entry;
 pub(super) use entry::reencode_entry;
@@ -42,22 +44,36 @@ const REPLAY_MARGIN_US: i64 = 50_000_000;
 /// A batch that is being written or replayed.
 pub(super) struct Batch<C: Callers> {
     entry: Entry,
-    /// The parts, until the entry is written.
     parts: Vec<Part>,
+    /// The table of each part. Empty in a replay, which does not follow a TRUNCATE.
+    tables: Vec<Arc<Table>>,
+    /// Whether the entry is written.
+    is_logged: bool,
+    /// Unknown once parts were sent.
+    effect: Effect,
     /// Writes in flight.
     pending: usize,
     /// `Nobody` in a replay.
     caller: Caller<C>,
-    result: Result<WriteResult, Failure>,
+    written: WriteResult,
+    failure: Option<Failure>,
+}
+
+impl<C: Callers> Batch<C> {
+    fn new(entry: Entry, parts: Vec<Part>, caller: Caller<C>, written: WriteResult) -> Batch<C> {
+        let (tables, effect) = (Vec::new(), Effect::NotApplied);
+        Batch { entry, parts, tables, is_logged: false, effect, pending: 0, caller, written, failure: None }
+    }
 }
 
 impl<H: Host> Coordinator<'_, H> {
     /// Starts a logged batch. All parts must have the same level and deadline. The level is raised to a quorum.
     pub fn logged_batch(&mut self, parts: Vec<WriteRequest>, caller: <H::Callers as Callers>::Serial) {
         let caller = Caller::Host(caller);
+        let tables = parts.iter().map(|part| part.table.table.clone()).collect();
         match self.node.build_batch(parts) {
             Ok((entry, logged, parts, written)) => {
-                self.write_entry(Batch { entry, parts, pending: 1, caller, result: Ok(written) }, logged);
+                self.write_entry(Batch { tables, ..Batch::new(entry, parts, caller, written) }, logged);
             }
             Err(failure) => self.node.conclude(caller, Err(failure)),
         }
@@ -71,22 +87,20 @@ impl<H: Host> Coordinator<'_, H> {
         let logged_at = entry.logged_at(&batches.table).unwrap_or(entry.stamp);
         let Some(parts) = self.node.parts_to_replay(mutations, logged_at, deadline) else { return };
         self.node.host.count_serial(SerialMetric::BatchReplayed);
-        entry.stamp = self.node.now_or_seen().max(Stamp(entry.stamp.0.saturating_add(1)));
-        let renewed = entry.insertion(parts.iter().map(|part| part.mutation.clone()).collect());
-        let level = self.node.durable_level(&batches, entry.key.token());
-        let Ok(renewed) = Part::check(renewed, level, entry.stamp, deadline) else { return };
-        let result = Ok(WriteResult { stamp: entry.stamp, timestamp: entry.stamp.timestamp(), warnings: Vec::new() });
-        self.write_entry(Batch { entry, parts, pending: 1, caller: Caller::Nobody, result }, renewed);
+        let Some(renewed) = self.node.renew_entry(&mut entry, &parts, deadline) else { return };
+        let written = WriteResult { stamp: entry.stamp, timestamp: entry.stamp.timestamp(), warnings: Vec::new() };
+        self.write_entry(Batch::new(entry, parts, Caller::Nobody, written), renewed);
     }
 
-    fn write_entry(&mut self, batch: Batch<H::Callers>, entry: Part) {
+    fn write_entry(&mut self, mut batch: Batch<H::Callers>, entry: Part) {
+        (batch.pending, batch.is_logged, batch.failure) = (1, false, None);
         let id = self.in_flight.ops.insert(Op::Batch(Box::new(batch)));
         self.write_part(entry, Caller::Op(id));
     }
 
     fn write_parts(&mut self, mut batch: Box<Batch<H::Callers>>) {
-        let parts = std::mem::take(&mut batch.parts);
-        batch.pending = parts.len();
+        let parts = batch.parts.clone();
+        (batch.pending, batch.is_logged, batch.effect) = (parts.len(), true, Effect::Unknown);
         let id = self.in_flight.ops.insert(Op::Batch(batch));
         parts.into_iter().for_each(|part| self.write_part(part, Caller::Op(id)));
     }
@@ -97,16 +111,17 @@ impl<H: Host> Coordinator<'_, H> {
         mut batch: Box<Batch<H::Callers>>,
         step: Result<SerialResult, Failure>,
     ) -> Option<Op<H::Callers>> {
-        let is_entry = !batch.parts.is_empty();
-        match (step, &mut batch.result) {
-            (Ok(step), Ok(written)) => written.stamp = written.stamp.max(step.page.stamp),
-            (Err(failure), Ok(_)) if is_entry => batch.result = Err(failure),
-            (Err(failure), Ok(_)) => batch.result = Err(Failure { effect: Effect::Unknown, ..failure }),
-            (_, Err(_)) => {}
+        match step {
+            Ok(step) => batch.written.stamp = batch.written.stamp.max(step.page.stamp),
+            Err(failure) => batch.failure = batch.failure.take().or(Some(failure)),
         }
         batch.pending -= 1;
         match batch.pending {
-            0 if is_entry && batch.result.is_ok() => self.write_parts(batch),
+            0 if batch.failure.is_none() && !batch.is_logged && !batch.parts.is_empty() => self.write_parts(batch),
+            0 if batch.failure.is_some() && batch.is_logged => match self.node.follow_truncations(&mut batch) {
+                Some(renewed) => self.write_entry(*batch, renewed),
+                None => self.end_batch(*batch),
+            },
             0 => self.end_batch(*batch),
             _ => return Some(Op::Batch(batch)),
         }
@@ -114,7 +129,12 @@ impl<H: Host> Coordinator<'_, H> {
     }
 
     /// Answers, and deletes the entry of a complete batch. Nobody waits for that: a remaining entry is replayed.
-    fn end_batch(&mut self, Batch { entry, caller, result, .. }: Batch<H::Callers>) {
+    fn end_batch(&mut self, Batch { entry, caller, written, failure, effect, .. }: Batch<H::Callers>) {
+        let result = match (failure, effect) {
+            (None, _) => Ok(written),
+            (Some(failure), Effect::NotApplied) => Err(failure),
+            (Some(failure), Effect::Unknown) => Err(Failure { effect, ..failure }),
+        };
         if let (Ok(_), Some(table)) = (&result, TableView::of(self.node.state, entry.table)) {
             let (now, deadline) = (self.node.now_or_seen(), self.node.host.now().plus_us(REPLAY_TIMEOUT_US));
             let level = self.node.durable_level(&table, entry.key.token());
@@ -187,6 +207,26 @@ impl<H: Host> Context<'_, H> {
             return Err(table.refuse(Invalid::new(reason)));
         }
         Ok((part, warnings))
+    }
+
+    /// The write that stores an entry again, with these parts.
+    fn renew_entry(&self, entry: &mut Entry, parts: &[Part], deadline: Instant) -> Option<Part> {
+        let level = self.durable_level(&TableView::of(self.state, entry.table)?, entry.key.token());
+        entry.stamp = self.now_or_seen().max(Stamp(entry.stamp.0.saturating_add(1)));
+        let renewed = entry.insertion(parts.iter().map(|part| part.mutation.clone()).collect());
+        Part::check(renewed, level, entry.stamp, deadline).ok()
+    }
+
+    /// Moves the parts of truncated tables to their successors. If there are any, returns the write of the new entry.
+    fn follow_truncations(&self, batch: &mut Batch<H::Callers>) -> Option<Part> {
+        let mut deadline = None;
+        for (part, table) in batch.parts.iter_mut().zip(&mut batch.tables) {
+            if let Some(successor) = TableView::successor(self.state, table) {
+                part.move_to(successor.table.id);
+                (*table, deadline) = (successor.table, Some(part.deadline));
+            }
+        }
+        self.renew_entry(&mut batch.entry, &batch.parts, deadline.filter(|deadline| self.host.now() < *deadline)?)
     }
 
     /// The parts of an open batch that can still be written. `None` if this node does not know all tables yet.

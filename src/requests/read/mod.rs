@@ -96,7 +96,7 @@ impl<H: Host> Coordinator<'_, H> {
 
     /// Starts the session's next command; `None` if the session was answered instead.
     fn next_command(&mut self, mut session: Session<H>) -> Option<Step<H::Callers>> {
-        session.request.table.refresh(self.node.state);
+        session.refresh(self.node.state);
         let Some(ReadTarget { target, slices }) = session.request.targets.get(session.target) else {
             self.answer_page(session, None);
             return None;
@@ -240,6 +240,7 @@ impl<H: Host> Coordinator<'_, H> {
         let Some(StaleRetry { failure, .. }) = session.stale.take() else {
             return self.on_read_event(id, session, if has_time { Event::Late } else { Event::Expired }, steps);
         };
+        session.refresh(self.node.state);
         if has_time && self.node.state.table(session.request.table.table.id).is_some() {
             session.commands -= 1;
             self.run_reads(vec![session]);

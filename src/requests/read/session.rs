@@ -1,7 +1,10 @@
 //! The progress of one page through its targets.
 
+use std::sync::Arc;
+
 use super::round::Round;
 use crate::coordinator::{Assembler, PageLimits, PagingState, ReadGuards, Start};
+use crate::metadata::ClusterState;
 use crate::model::{Instant, LiveColumns, NodeId, PagePosition, ReadCost, Stamp, Target, Token, TokenRange, Vnode};
 use crate::requests::failure::Failure;
 use crate::requests::host::Callers;
@@ -110,6 +113,14 @@ impl<C: Callers> ReadSession<C> {
     /// True for every replica of the current command: failing one that is not awaited changes nothing.
     pub(in crate::requests) fn waits_for(&self, node: NodeId) -> bool {
         self.round.as_ref().is_some_and(|round| round.route.replicas.contains(node))
+    }
+
+    /// Routes by `state` from now on. A client's read also follows a TRUNCATE; a serial one starts again as a whole.
+    pub(super) fn refresh(&mut self, state: &Arc<ClusterState>) {
+        self.request.table.refresh(state);
+        if matches!(self.reader, Recipient::Host(_)) {
+            self.request.table.follow_truncation(state);
+        }
     }
 
     /// Whether the page is returned although it is not full.

@@ -29,7 +29,7 @@ use std::fmt;
 use bytes::Bytes;
 
 use super::failure::{Cause, Failure, Invalid, RETRY_AFTER_MS};
-use super::handoff::Kind;
+use super::handoff::Subject;
 use super::host::{Callers, Host};
 use super::operation::{ReadRequest, ReadTarget, ResultPage, WriteResult};
 use super::recipient::Caller;
@@ -121,6 +121,7 @@ impl<H: Host> Coordinator<'_, H> {
     /// Finds the leader of an operation that `origin` has received.
     pub(super) fn route_serial(&mut self, mut request: SerialRequest, origin: NodeId, caller: Caller<H::Callers>) {
         request.read.table.refresh(self.node.state);
+        request.read.table.follow_truncation(self.node.state);
         let (key, leaders) = match request.check().and_then(|key| Ok((self.node.leaders(&request, &key)?, key))) {
             Ok((leaders, key)) => (key, leaders),
             Err(failure) => return self.node.conclude(caller, Err(failure)),
@@ -129,8 +130,8 @@ impl<H: Host> Coordinator<'_, H> {
         if *first == self.node.host.id() {
             return self.lead(request, origin, caller);
         }
-        let kind = if request.program.is_some() { Kind::Conditional } else { Kind::Read };
-        self.hand_off((Body::lead(origin, key, &request), kind), leaders, request.read.deadline, caller);
+        let (body, deadline) = (Body::lead(origin, key, &request), request.read.deadline);
+        self.hand_off((body, Subject::Serial(Box::new(request), origin)), leaders, deadline, caller);
     }
 
     /// Queues an operation that `origin` has received, and starts it if its partition is free.

@@ -12,6 +12,7 @@ use crate::requests::dispatch::{Deferred, DeferredWork};
 use crate::requests::failure::{Cause, Effect, Failure};
 use crate::requests::host::{Callers, Host, SerialMetric};
 use crate::requests::in_flight::{NEVER, Op};
+use crate::requests::operation::TableView;
 
 /// The longest first backoff, in microseconds. It doubles with each failed ballot.
 const BACKOFF_US: u64 = 10_000;
@@ -38,6 +39,8 @@ pub(in crate::requests) struct Proposer<C: Callers> {
     pub(super) attempts: Vec<(ProposalId, Vec<Outcome>)>,
     /// The ballots under which it has proposed anything, from its first write on.
     pub(super) ballots: Vec<Ballot>,
+    /// The one of its `attempts` that a quorum has accepted.
+    pub(super) chosen: Option<ProposalId>,
     failed_ballots: u32,
     started: Instant,
 }
@@ -73,6 +76,7 @@ impl<C: Callers> Proposer<C> {
             ballot: Ballot::default(),
             attempts: Vec::new(),
             ballots: Vec::new(),
+            chosen: None,
             failed_ballots: 0,
             started,
         }))
@@ -183,18 +187,32 @@ impl<H: Host> Coordinator<'_, H> {
     /// operations that have proposed no write. That node waits for this one's metadata, so it does not hand them back.
     pub(super) fn give_up_lead(&mut self, mut proposer: Running<H>, failure: &Failure) {
         let route = proposer.request.read.table.route(proposer.key.token());
-        let has_moved = !route.has(route.new, self.node.host.id());
-        for at in 0..proposer.operations.len() {
-            let can_move = has_moved && !proposer.has_written(at);
-            if let Some(Operation { request, origin, caller, .. }) = proposer.operations[at].take_if(|_| can_move) {
-                self.route_serial(request, origin, caller);
-            }
+        if !route.has(route.new, self.node.host.id()) {
+            self.restart_unwritten(&mut proposer);
         }
         self.fail_round(proposer, failure);
     }
 
-    /// Fails all operations.
-    pub(super) fn fail_round(&mut self, proposer: Running<H>, failure: &Failure) {
+    /// Takes the operations that have proposed no write out of the round, and finds their leader again.
+    fn restart_unwritten(&mut self, proposer: &mut Running<H>) {
+        for at in 0..proposer.operations.len() {
+            let can_move = !proposer.has_written(at);
+            if let Some(Operation { request, origin, caller, .. }) = proposer.operations[at].take_if(|_| can_move) {
+                self.route_serial(request, origin, caller);
+            }
+        }
+    }
+
+    /// Fails all operations, except those that can continue after a TRUNCATE.
+    pub(super) fn fail_round(&mut self, mut proposer: Running<H>, failure: &Failure) {
+        if TableView::successor(self.node.state, &proposer.request.read.table.table).is_some() {
+            // A quorum still had the table when the proposal was made, so the write precedes the TRUNCATE.
+            if let Some(own) = proposer.attempts.iter().position(|(id, _)| Some(*id) == proposer.chosen) {
+                let (_, outcomes) = proposer.attempts.swap_remove(own);
+                return self.end_round(proposer, outcomes);
+            }
+            self.restart_unwritten(&mut proposer);
+        }
         let outcome = |at: usize| Outcome::Answer(Err(proposer.failure_of(at, failure)));
         let outcomes = (0..proposer.operations.len()).map(outcome).collect();
         self.end_round(proposer, outcomes);

@@ -75,6 +75,9 @@ impl<H: Host> Coordinator<'_, H> {
         let chosen = match std::mem::replace(&mut proposer.phase, Phase::Idle) {
             Phase::Reading => return self.propose(proposer, step.page),
             Phase::Accepting(Proposal { id, mutation: Some(mutation) }) => {
+                if proposer.owns(id) {
+                    proposer.chosen = Some(id);
+                }
                 proposer.phase = Phase::Committing(id);
                 return self.send_record(proposer, PaxosTag::Commit, &mutation);
             }

@@ -176,7 +176,8 @@ impl Modification {
             Body::Rows(restrictions) => (restrictions.partition_keys(context)?, deleted_rows(restrictions, context)?),
         };
         let dropped = || Error::invalid(format!("table {}.{} was dropped", self.keyspace, self.table.name));
-        let table = TableView::of(state, self.table.id).ok_or_else(dropped)?;
+        let table = TableView::of(state, self.table.id).or_else(|| TableView::successor(state, &self.table));
+        let table = table.ok_or_else(dropped)?;
         Ok(Some(Bound { table, keys, scope, timestamp, ttl_s: self.using.ttl_s(context)?, lists: HashMap::new() }))
     }
 }

@@ -39,7 +39,8 @@ pub struct Execution {
 impl Execution {
     /// Starts one page of a statement on a stored table.
     pub fn start(select: Arc<Select>, state: &Arc<ClusterState>, options: Options) -> Result<Step> {
-        let view = TableView::of(state, select.table().id).ok_or_else(|| {
+        let view = TableView::of(state, select.table().id).or_else(|| TableView::successor(state, select.table()));
+        let view = view.ok_or_else(|| {
             Error::invalid(format!("table {}.{} was dropped or truncated", select.keyspace(), select.table().name))
         })?;
         let (mut page, cursor) = Page::start(&select, &options)?;

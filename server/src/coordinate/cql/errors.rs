@@ -75,7 +75,7 @@ fn kind(error: &v1::Error, access: Access, consistency: u16, address: impl Fn(No
         (Some(Detail::Unavailable(detail)), _) => {
             ErrorKind::Unavailable { consistency, required: detail.required, alive: detail.alive }
         }
-        // A mismatch means that the table was truncated while the write was forwarded.
+        // The write was forwarded to a node with another schema.
         (Some(Detail::SchemaMismatch(_)), _) | (_, Code::ResourceExhausted) => ErrorKind::Overloaded,
         (_, Code::Unavailable) => ErrorKind::Bootstrapping,
         (_, Code::NotFound | Code::FailedPrecondition) => ErrorKind::Invalid,

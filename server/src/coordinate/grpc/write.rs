@@ -1,9 +1,10 @@
 //! Resolves mutations and increments, from clients and from nodes that forward them.
 
 use std::cell::Cell;
+use std::sync::Arc;
 
 use trefoil::metadata::ClusterState;
-use trefoil::model::{Instant, PartitionKey, Stamp, Timestamp};
+use trefoil::model::{Instant, PartitionKey, Stamp, TableId, Timestamp};
 use trefoil::requests::{Pinned, TableView, WriteBody, WriteRequest};
 use trefoil_proto::convert::{counter, key, level, mutation, schema};
 use trefoil_proto::v1;
@@ -48,17 +49,26 @@ impl Forwarded {
 
     /// False if the write names a table, or a version of it, that `state` does not have.
     pub(in crate::coordinate) fn fits(&self, state: &ClusterState) -> bool {
-        let reference = match &self.write {
-            ForwardedWrite::Mutate(request) => request.mutation.as_ref().and_then(|mutation| mutation.table.as_ref()),
+        self.table().is_none_or(|named| table::find(state, named).is_some_and(|table| schema::fits(named, table)))
+    }
+
+    /// The ID of the table, if the write requires one.
+    pub(in crate::coordinate) fn table_id(&self) -> Option<TableId> {
+        schema::table_id_to_model(&self.table().filter(|named| !named.id.is_empty())?.id).ok()
+    }
+
+    fn table(&self) -> Option<&v1::TableRef> {
+        match &self.write {
+            ForwardedWrite::Mutate(request) => request.mutation.as_ref()?.table.as_ref(),
             ForwardedWrite::Increment(request) => request.table.as_ref(),
-        };
-        reference.is_none_or(|named| table::find(state, named).is_some_and(|table| schema::fits(named, table)))
+        }
     }
 
     /// Admits and resolves the write. Answers a refused one and returns `None`.
     pub(in crate::coordinate) fn resolve(
         self,
         shared: &Shared,
+        state: &Arc<ClusterState>,
         deadline: Instant,
         reply: Reply,
     ) -> Option<(WriteRequest, Request)> {
@@ -70,8 +80,7 @@ impl Forwarded {
                 return None;
             }
         };
-        let (state, arrived) = (&shared.cluster.load(), clock::lately());
-        let arrival = Arrival { shared, state, permit, arrived, deadline, hops: self.hops };
+        let arrival = Arrival { shared, state, permit, arrived: clock::lately(), deadline, hops: self.hops };
         match self.write {
             ForwardedWrite::Mutate(request) => arrival.mutate(*request, reply),
             ForwardedWrite::Increment(request) => arrival.increment(*request, reply),

@@ -1,0 +1,65 @@
+//! Requests that overlap a TRUNCATE. It gives the table a new ID, and replicas then refuse the old one, so such a
+//! request continues on the table's *successor*.
+//!
+//! | request | continues |
+//! |---|---|
+//! | read | from the position that it has reached |
+//! | write | with the same changes and timestamps, under a new mutation ID |
+//! | increment | from the start, because its record holds a sum over the old table |
+//! | conditional write, serial read | from the start, unless it has proposed a write; a chosen proposal is the answer |
+//! | logged batch | with a new entry and all its parts, so that the successor does not get only some of them |
+//!
+//! Only a node that knew the old table can find the successor. Any other answers [`Reply::TABLE_DROPPED`], and the
+//! sender waits for the metadata.
+//!
+//! **Invariant:** no write is acknowledged merely because its table is gone. Its coordinator may have learned of the
+//! TRUNCATE late, and the client may have sent the write after that returned.
+
+use std::sync::Arc;
+
+use super::messages::Reply;
+use super::operation::{TableView, WriteBody, WriteRequest};
+use crate::metadata::ClusterState;
+use crate::model::Table;
+
+/// A placement version that no vnode has.
+pub(super) const DROPPED: u64 = u64::MAX;
+
+impl Reply {
+    /// Refuses a forwarded request whose table was dropped or truncated. To earlier releases it is just stale.
+    #[doc(hidden)]
+    pub const TABLE_DROPPED: Reply = Reply::Stale(DROPPED);
+}
+
+impl TableView {
+    /// The table that has replaced `old` by TRUNCATE, if it still has all columns of `old`.
+    #[doc(hidden)]
+    pub fn successor(state: &Arc<ClusterState>, old: &Table) -> Option<TableView> {
+        let keyspace = state.keyspace(old.keyspace).filter(|_| state.is_dropped(old.id))?;
+        let new = state.table_named(&keyspace.name, &old.name)?;
+        let continues = new.version > old.version
+            && new.partition_key().eq(old.partition_key())
+            && new.clustering().eq(old.clustering())
+            && old.columns.iter().all(|column| new.columns.contains(column))
+            && state.restore_of(new.id).is_none();
+        // Requests refer to columns by their position, so the columns stay as they were resolved.
+        let table = continues.then(|| Arc::new(Table { columns: old.columns.clone(), ..Table::clone(new) }))?;
+        Some(TableView { state: state.clone(), keyspace: keyspace.clone(), table })
+    }
+
+    /// Switches to the successor in `state`, and returns whether there is one.
+    pub(super) fn follow_truncation(&mut self, state: &Arc<ClusterState>) -> bool {
+        state.epoch() > self.state.epoch() && TableView::successor(state, &self.table).map(|new| *self = new).is_some()
+    }
+}
+
+impl WriteRequest {
+    /// As [`TableView::follow_truncation`].
+    pub(super) fn follow_truncation(&mut self, state: &Arc<ClusterState>) -> bool {
+        let has_switched = self.table.follow_truncation(state);
+        if let WriteBody::Increment(increment) = &mut self.body {
+            increment.table = self.table.table.id;
+        }
+        has_switched
+    }
+}
