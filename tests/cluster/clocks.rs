@@ -8,11 +8,11 @@ use tonic::Code;
 use trefoil_client::Client;
 use trefoil_proto::v1::Consistency::{All, One, Quorum};
 use trefoil_proto::v1::restore_request::{What, When};
-use trefoil_proto::v1::{HintsAction, MutateRequest, NodeReport, Outcome, Snapshot};
+use trefoil_proto::v1::{ExecuteRequest, HintsAction, MutateRequest, NodeReport, Outcome, Snapshot};
 use uuid::Uuid;
 
 use crate::cluster::Cluster;
-use crate::door::write_request;
+use crate::door::{statement, write_request};
 use crate::process::{Settings, get};
 use crate::restore::{Past, empty, over, rows, text};
 use crate::system_clock::SystemClock;
@@ -334,6 +334,9 @@ async fn a_single_node_that_starts_with_a_clock_ahead_loses_nothing_and_resumes(
     cluster.start_all().await;
     write(&cluster, 1, write_request(1, 7, One)).await;
     assert_eq!(cluster.door(1).read(1, One).await.unwrap(), Some(7));
+    let update = statement("UPDATE app.kv SET v = 6 WHERE k IN (1, 2)", One);
+    cluster.door(1).execute(ExecuteRequest { default_timestamp_us: Some(now_us()), ..update }).await.unwrap();
+    assert_eq!(cluster.door(1).scan(One).await.unwrap(), [(1, 6), (2, 6)]);
     await_no_alarm(&cluster).await;
 }
 
@@ -384,10 +387,13 @@ async fn writes_resume_after_all_nodes_ran_a_day_ahead() {
     }
     let mut by_wall_clock = write_request(13, 1, All);
     by_wall_clock.options.as_mut().unwrap().default_timestamp_us = Some(now_us());
-    let refused = cluster.door(1).mutate(by_wall_clock).await.unwrap_err();
+    cluster.door(1).mutate(by_wall_clock).await.unwrap();
+    let mut explicit = write_request(13, 2, All);
+    explicit.mutation.as_mut().unwrap().changes[0].timestamp_us = Some(now_us());
+    let refused = cluster.door(1).mutate(explicit).await.unwrap_err();
     assert!(refused.message.contains("would lose against earlier writes"), "{refused:?}");
     write(cluster, 1, expiring(14, 1)).await;
-    let expected = [(1, 1), (2, 2), (10, 1), (11, 1), (12, 1), (13, 0)];
+    let expected = [(1, 1), (2, 2), (10, 1), (11, 1), (12, 1), (13, 1)];
     until("a TTL counts by the clock", async || match cluster.door(2).scan(All).await {
         Ok(rows) if rows == expected => Ok(()),
         other => Err(text(other)),

@@ -11,6 +11,7 @@ import struct
 import subprocess
 import tempfile
 from pathlib import Path
+from unittest import mock
 
 from cassandra import Timeout
 from cassandra.cluster import Cluster, NoHostAvailable
@@ -82,6 +83,20 @@ def check_changed_columns(address):
             connection.must(f"ALTER TABLE app.grown ADD IF NOT EXISTS v{version} int")
             connection.prepare(select)
             assert run(session, prepared)[0]._fields == columns
+
+
+def check_resumed_clock(directory, port, address):
+    """The driver sends the time of its clock, which is a day behind the timestamps of the cluster."""
+    with mock.patch.dict(os.environ, TREFOIL_CLOCK_OFFSET_MS="86400000"), dev(directory, port):
+        started(address).must(*SCHEMA, "INSERT INTO app.kv (k, c, v) VALUES ('k', 'c', 0xff)")
+    with dev(directory, port), driver(address) as cluster:
+        resume = [BINARIES / "trefoil", "clock", "--resume", "--yes", "--endpoint", f"127.0.0.1:{port}"]
+        subprocess.run(resume, check=True, stdout=subprocess.DEVNULL)
+        session = cluster.connect()
+        insert = session.prepare(INSERT)
+        for value in [b"3", b"2", b"1"]:
+            run(session, insert, ("k", "c", value))
+            assert run(session, "SELECT v FROM app.kv") == [(value,)]
 
 
 def driver(address, **options):
@@ -247,6 +262,7 @@ def main():
             check_schema_changes(address)
         assert idle.receive() is None, "a node that stops closes its connections"
         check_ports(plain, port)
+        check_resumed_clock(Path(directory, "ahead"), port, address)
         with dev(secure, port, "--tls"):
             check_access(secure, address)
     print(json.dumps({"checks": "passed"}))

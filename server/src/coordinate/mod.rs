@@ -12,6 +12,7 @@
 //! A lane belongs to one runtime, and a request stays on the lane of its connection.
 
 mod admission;
+mod client_timestamps;
 pub(crate) mod cql;
 mod entrance;
 mod grpc;

@@ -84,7 +84,7 @@ impl Collector {
 
     /// About the timestamp that changes get if they have none.
     pub(super) fn timestamp(&self) -> Timestamp {
-        self.default_timestamp.unwrap_or(Timestamp(self.now_us))
+        self.default_timestamp.unwrap_or(Timestamp(self.now_us.max(self.observed.0)))
     }
 
     /// Chooses the partition of the following changes.
@@ -166,9 +166,15 @@ impl Collector {
     /// Builds a request's mutation as the coordinator will, so that an invalid part stops the others before they start.
     fn rehearse(&self, request: &WriteRequest) -> Result<()> {
         let WriteBody::Changes(changes) = &request.body else { return Ok(()) };
-        let (table, stamp) = (&request.table.table, Stamp(self.now_us));
-        let context = WriteContext { table, stamp, default_timestamp: self.default_timestamp, request_id: &[] };
-        changes::build(&context, stamp.seconds(), request.key.clone(), changes.clone()).map(drop).map_err(refusal)
+        let (table, now) = (&request.table.table, Stamp(self.now_us));
+        let build = |stamp: Stamp| {
+            let context = WriteContext { table, stamp, default_timestamp: self.default_timestamp, request_id: &[] };
+            changes::build(&context, now.seconds(), request.key.clone(), changes.clone()).map(drop)
+        };
+        // The cluster's timestamps may run ahead of the clock.
+        build(now)
+            .or_else(|invalid| if self.observed > now { build(self.observed) } else { Err(invalid) })
+            .map_err(refusal)
     }
 }
 

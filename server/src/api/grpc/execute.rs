@@ -140,7 +140,7 @@ impl Executor {
 
 /// Sets the options that the native protocol lacks.
 fn adjust(options: &mut Options, observed: Stamp, timeout: Option<Duration>) {
-    options.observed = observed;
+    options.observed = options.observed.max(observed);
     // Stock gRPC clients refuse a message of more than 4 MiB.
     options.full_page_bytes = options.full_page_bytes.min(options.page_bytes as usize);
     if let Some(timeout) = timeout {

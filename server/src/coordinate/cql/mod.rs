@@ -33,9 +33,9 @@ use trefoil_proto::v1;
 
 use super::admission::Permit;
 use super::entrance::{Entrance, Job, slow_down};
-use super::host;
 use super::lane::Lane;
 use super::shared::Shared;
+use super::{client_timestamps, host};
 use crate::clock;
 use crate::metrics::labels::Kind;
 
@@ -97,6 +97,8 @@ struct Group {
 impl Shared {
     /// The options of an execution that starts now.
     pub(crate) fn cql_options(&self, parameters: Parameters<'_>, level: Consistency) -> Options {
+        let now_us = clock::wall_us();
+        let stamp_us = clock::catch_up().stamp_us(now_us);
         Options {
             values: parameters.values,
             level,
@@ -104,10 +106,11 @@ impl Shared {
             serial_write: parameters.serial_consistency.map_or(Some(SerialLevel::Serial), consistency::serial),
             page_size: parameters.page_size,
             paging_state: parameters.paging_state,
-            default_timestamp: parameters.timestamp,
-            now_us: clock::wall_us(),
+            default_timestamp: parameters.timestamp.map(client_timestamps::adapt),
+            now_us,
             deadline: clock::after(self.limits.timeout_default),
-            observed: Stamp::default(),
+            // Plans check timestamps against this one while the cluster's run ahead of the clock.
+            observed: if stamp_us > now_us { Stamp(stamp_us) } else { Stamp::default() },
             guards: self.guardrails.of_reads(),
             page_bytes: self.limits.page_bytes_default,
             full_page_bytes: select::PAGE_BYTES_MAX,

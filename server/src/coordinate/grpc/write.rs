@@ -14,6 +14,7 @@ use trefoil_proto::v1::pipe_operation::Op as Operation;
 use super::request::{Arrival, Reply, Request};
 use super::table;
 use crate::clock;
+use crate::coordinate::client_timestamps;
 use crate::coordinate::shared::Shared;
 use crate::metrics::labels::Kind;
 
@@ -135,6 +136,7 @@ impl Arrival<'_> {
     }
 
     fn request(&self, to: Destination, body: WriteBody, options: v1::Options) -> Result<WriteRequest, v1::Error> {
+        let timestamp = options.default_timestamp_us.map(Timestamp);
         Ok(WriteRequest {
             table: to.table,
             pinned: to.pinned,
@@ -143,7 +145,7 @@ impl Arrival<'_> {
             level: level::to_model(options.consistency).map_err(v1::Error::invalid)?,
             deadline: self.deadline,
             observed: Stamp(options.observed_stamp),
-            default_timestamp: options.default_timestamp_us.map(Timestamp),
+            default_timestamp: if self.hops == 0 { timestamp.map(client_timestamps::adapt) } else { timestamp },
             request_id: options.request_id,
             hops: self.hops,
         })
