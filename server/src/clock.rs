@@ -19,7 +19,7 @@ use trefoil::received::catch_up::CatchUp;
 
 /// Sets the wall clock of a process off by so many milliseconds: for tests, since there is no other way to give two
 /// processes of one machine different clocks.
-const OFFSET: &str = "TREFOIL_CLOCK_OFFSET_MS";
+pub(crate) const OFFSET: &str = "TREFOIL_CLOCK_OFFSET_MS";
 
 /// The node's time is the system clock itself while the two differ by no more than this, in microseconds.
 pub(crate) const DRIFT_MAX_US: u64 = 100_000;

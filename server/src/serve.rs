@@ -7,6 +7,7 @@
 mod input;
 mod options;
 mod removal;
+mod warnings;
 
 use std::io::IsTerminal;
 use std::path::Path;
@@ -139,6 +140,7 @@ async fn run(config: &Config, handle: &PrometheusHandle, stop_when: StopWhen) ->
     let parts = Arc::new(OnceLock::new());
     let transport = Transport::open(&config.transport(), &config.cluster.name).map_err(StartError::from)?;
     let settings = NodeSettings::new(config);
+    warnings::log(config, &settings.auth);
     let mut input = input::follow(stop_when, settings.auth.events.clone());
     let console = Arc::new(Console::new(health.clone(), settings.auth.clone(), config.network.http_address.clone()));
     let stop_http = start_http(config, &transport, &settings.auth, handle, &health, &parts, &console).await?;

@@ -98,6 +98,7 @@ mod small_disk;
 mod snapshots;
 #[path = "../soak/mod.rs"]
 mod soak;
+mod start_warnings;
 mod steps;
 mod stopping;
 mod streaming;

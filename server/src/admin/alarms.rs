@@ -6,7 +6,7 @@
 use trefoil_proto::v1::Alarm;
 
 use super::ring_status;
-use crate::coordinate::Shared;
+use crate::coordinate::{Shared, slowed_alarm};
 use crate::jobs::{repair, restore, timekeeping};
 use crate::net::connections;
 
@@ -17,6 +17,7 @@ type Check = fn(&Shared) -> Option<String>;
 const ALARMS: &[(&str, Check)] = &[
     ("connections_refused", |_| connections::alarm()),
     ("insecure", |shared| shared.peers.transport().insecure_alarm()),
+    ("slowed", |_| slowed_alarm()),
     ("certificate_expiry", |shared| shared.peers.transport().tls()?.expiry_alarm()),
     ("certificate_reload", |shared| shared.peers.transport().tls()?.reload_alarm()),
     ("clock_behind", timekeeping::behind_alarm),

@@ -26,10 +26,16 @@ use crate::metrics::labels::Kind;
 const HELD_PAUSE: Duration = Duration::from_millis(1);
 
 /// For overload tests: a lane sleeps this many microseconds for each client request that it starts.
-const SLOW_VARIABLE: &str = "TREFOIL_SLOW_US";
+pub(crate) const SLOW_VARIABLE: &str = "TREFOIL_SLOW_US";
 
 static SLOWDOWN: LazyLock<Option<Duration>> =
     LazyLock::new(|| std::env::var(SLOW_VARIABLE).ok()?.parse().ok().map(Duration::from_micros));
+
+/// The alarm of a node that is slowed.
+pub(crate) fn slowed_alarm() -> Option<String> {
+    let pause = SLOWDOWN.filter(|pause| !pause.is_zero())?;
+    Some(format!("{SLOW_VARIABLE} delays every request by {pause:?}; unset it and restart the node"))
+}
 
 /// What admission needs to know about a request before it is resolved.
 pub(super) trait Demand {

@@ -29,6 +29,7 @@ mod tests;
 pub(crate) mod top;
 
 pub use admission::Admission;
+pub(crate) use entrance::{SLOW_VARIABLE, slowed_alarm};
 pub use grpc::{AnswerQueue, Answers, Incoming, Reply};
 pub use guardrails::Guardrails;
 pub use hint_sender::LanePostman;

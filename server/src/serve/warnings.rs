@@ -1,0 +1,29 @@
+//! Warnings at the start about settings that are unsafe in production.
+
+use crate::auth::Auth;
+use crate::clock;
+use crate::config::Config;
+use crate::coordinate::SLOW_VARIABLE;
+use crate::net::dial;
+
+/// The environment variables for tests, and their effects.
+const TEST_HOOKS: [(&str, &str); 3] = [
+    (SLOW_VARIABLE, "delays every request"),
+    (clock::OFFSET, "shifts this node's clock"),
+    (dial::ROUTES, "redirects connections to other nodes"),
+];
+
+pub(super) fn log(config: &Config, auth: &Auth) {
+    if !config.network.is_console_off && !auth.is_required() {
+        tracing::warn!(
+            "the web console on {} runs CQL without authentication, so anyone who reaches it can read and change all \
+             data; enable authentication (docs/roles.md), or set node.console = false",
+            config.node.http_address
+        );
+    }
+    for (name, effect) in TEST_HOOKS {
+        if std::env::var_os(name).is_some_and(|value| !value.is_empty()) {
+            tracing::warn!("{name} is set, which {effect}; it is meant for tests, so unset it in production");
+        }
+    }
+}
