@@ -26,7 +26,7 @@ pub static PORTS_IN_USE: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(
 fn releases() -> Vec<String> {
     let name = |path: PathBuf| Some(path.file_name()?.to_str()?.strip_suffix(".tar.gz")?.to_owned());
     let names: Vec<String> = entries(Path::new(FIXTURES)).into_iter().filter_map(name).collect();
-    assert!(names.iter().any(|name| name == "0ae2ea8"), "{names:?}");
+    assert!(["0ae2ea8", "24c24626"].iter().all(|release| names.iter().any(|name| name == release)), "{names:?}");
     names
 }
 
@@ -64,13 +64,26 @@ fn is_level_2(fixture: &TempDir) -> bool {
     fixture.path().join("expected/level-2").exists()
 }
 
-/// Checks the table that a fixture has from level 2 on.
+/// Checks the tables that a fixture has from level 2 on.
 async fn check_level_2_table(fixture: &TempDir, endpoint: &str) {
     assert_eq!(scan(endpoint, "app.history").await, expected(fixture, "level-2", "history"));
     let schema = trefoil(endpoint, &["schema", "show"]).await.unwrap();
     for part in ["timestamps = 'any'", "bloom_filter_fp_chance = 0.125", "history_by_v"] {
         assert!(schema.contains(part), "{part}: {schema}");
     }
+    if has_cql(fixture) {
+        assert_eq!(scan(endpoint, "app.accounts").await, expected(fixture, "cql", "accounts"));
+        for key in [1, 2] {
+            let update = format!("UPDATE app.accounts SET balance = 30 WHERE k = {key} IF balance = 20");
+            until("the condition is decided", async || trefoil(endpoint, &["cql", &update]).await).await;
+        }
+        let updated = expected(fixture, "cql", "accounts").replace("\"balance\":20", "\"balance\":30");
+        assert_eq!(scan(endpoint, "app.accounts").await, updated);
+    }
+}
+
+fn has_cql(fixture: &TempDir) -> bool {
+    fixture.path().join("expected/cql").exists()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -121,6 +134,9 @@ async fn the_killed_cluster_of_each_release_starts_with_all_its_rows() {
             check_level_2_table(&fixture, &endpoint).await;
             let roles = std::fs::read_to_string(fixture.path().join("expected/level-2/roles.json")).unwrap();
             assert_eq!(trefoil(&endpoint, &["role", "list", "--json"]).await.unwrap(), roles);
+        }
+        if has_cql(&fixture) {
+            assert!(trefoil(&endpoint, &["limits"]).await.unwrap().contains("app.accounts"));
         }
         assert!(trefoil(&endpoint, &["snapshot", "list"]).await.unwrap().contains("released"));
         let increment = ["increment", "app.hits", r#"{"page":"home"}"#, "count=90", "--consistency", "ALL"];

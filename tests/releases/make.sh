@@ -5,6 +5,7 @@
 # node 3, a snapshot, and a bucket with a backup and archived logs), and the rows that the release itself returned:
 # `expected/backup` at the backup's cut, `expected/latest` at the end of the archive, `expected/live` before the kill.
 # A release with cluster level 2 also gets a role and a table with an index and stored options; see `expected/level-2`.
+# One with CQL gets conditional writes, logged batches, more types and a quota; see `expected/cql`.
 # tests/cluster/releases.rs opens every fixture in this directory.
 # A committed fixture is never written again.
 set -euo pipefail
@@ -74,8 +75,24 @@ CQL
     trefoil scan app.history --consistency ALL >expected/level-2/history.jsonl
     trefoil role list --json >expected/level-2/roles.json
 fi
+# statements NUMBER: leaves proposals and batch entries in the internal tables.
+statements() {
+    trefoil cql --help >/dev/null 2>&1 || return 0
+    cat >statements.cql <<CQL
+CREATE TABLE IF NOT EXISTS app.accounts (k int PRIMARY KEY, balance int, notes map<text, int>, at vector<float, 2>);
+INSERT INTO app.accounts (k, balance) VALUES ($1, 10) IF NOT EXISTS;
+UPDATE app.accounts SET balance = 20, notes['paid'] = $1 WHERE k = $1 IF balance = 10;
+BEGIN BATCH INSERT INTO app.accounts (k, at) VALUES (1$1, [0.5, $1]) INSERT INTO app.accounts (k) VALUES (2$1) APPLY BATCH;
+CQL
+    trefoil cql -f statements.cql --consistency ALL
+    trefoil limits set --table app.accounts --rate 5000
+    mkdir -p expected/cql
+    trefoil scan app.accounts --consistency ALL >expected/cql/accounts.jsonl
+}
+statements 1
 round 1 ALL
 trefoil flush
+statements 2
 round 2 ALL
 trefoil snapshot create released
 expect backup

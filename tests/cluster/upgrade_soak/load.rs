@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
 use tokio::task::JoinHandle;
-use trefoil_client::{Client, Consistency};
+use trefoil_client::{Client, Consistency, Repetition};
 use trefoil_proto::v1::Outcome;
 
 use super::run;
@@ -52,6 +52,11 @@ impl Load {
         let mut writers: Vec<_> = (0..WRITERS).map(spawn).collect();
         writers.push(tokio::spawn(write_by_command(released_cli, endpoints, progress.clone())));
         Load { counter: tokio::spawn(count(client.clone(), progress.clone())), client, progress, writers }
+    }
+
+    /// Adds the requests that need cluster level 2.
+    pub fn add_conditions_and_batches(&mut self) {
+        self.writers.push(tokio::spawn(write_conditionally(self.client.clone(), self.progress.clone())));
     }
 
     /// Waits until so many more requests, and one more command, have succeeded.
@@ -109,6 +114,28 @@ async fn write(client: Client, first_key: i64, progress: Arc<Progress>) -> Model
         pace(1).await;
     }
     model
+}
+
+/// Key -1 counts by conditional writes, and a logged batch copies it to the keys -2 and -3.
+async fn write_conditionally(client: Client, progress: Arc<Progress>) -> Model {
+    let mut value = 0_i64;
+    client.query("INSERT INTO app.kv (k, v) VALUES (-1, 0) IF NOT EXISTS").send().await.unwrap();
+    while !progress.stop.load(Relaxed) {
+        let mut may_be_applied = false;
+        let is_applied = loop {
+            match client.update("app.kv").key("k", -1_i64).value("v", value + 1).if_equal("v", value).send().await {
+                Ok(result) => break result.applied,
+                Err(error) if error.outcome() == Outcome::Unknown => may_be_applied = true,
+                Err(error) => panic!("a conditional write failed: {error}"),
+            }
+        };
+        assert!(is_applied || may_be_applied, "the value is not {value}");
+        value += 1;
+        let batch = format!("BEGIN BATCH UPDATE app.kv SET v = {value} WHERE k IN (-2, -3) APPLY BATCH");
+        client.query(batch.as_str()).repetition(Repetition::Safe).send().await.unwrap();
+        pace(1).await;
+    }
+    (-3..0).map(|key| (key, value)).collect()
 }
 
 async fn write_by_command(program: PathBuf, endpoints: Vec<String>, progress: Arc<Progress>) -> Model {

@@ -25,14 +25,18 @@ use load::Load;
 
 const THIS_BUILD: &str = env!("CARGO_BIN_EXE_trefoild");
 
-/// The directory of the release's binaries, which are built if they are not there.
-fn release() -> PathBuf {
+/// The releases of cluster levels 1 and 2.
+const FIRST: &str = "0ae2ea8";
+const LATEST: &str = "24c24626";
+
+/// The directory of a release's binaries, which are built if they are not there.
+fn release(commit: &str) -> PathBuf {
     static BUILDING: std::sync::Mutex<()> = std::sync::Mutex::new(());
-    let commit: String = soak::parameter("commit").expect("this test runs only as: .ci/run soak upgrade");
+    let releases: PathBuf = soak::parameter("releases").expect("this test runs only as: .ci/run soak upgrade");
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let binaries = soak::parameter("binaries").unwrap_or_else(|| root.join("target/releases").join(&commit));
+    let binaries = root.join(releases).join(commit);
     let _building = BUILDING.lock().unwrap();
-    let built = Command::new(root.join("tests/releases/build.sh")).arg(&commit).arg(&binaries).status().unwrap();
+    let built = Command::new(root.join("tests/releases/build.sh")).arg(commit).arg(&binaries).status().unwrap();
     assert!(built.success(), "cannot build {commit}");
     binaries
 }
@@ -64,14 +68,17 @@ struct Rolling {
 }
 
 impl Rolling {
-    async fn start(bucket: &Bucket) -> Rolling {
-        let release = release();
+    async fn start(bucket: &Bucket, commit: &str) -> Rolling {
+        let release = release(commit);
         // Node 4 does not vote, and pulls the metadata from the others.
         let mut cluster = Cluster::prepare_in(&["a", "b", "c", "a"], bucket.settings());
         cluster.ids().for_each(|id| cluster.node_mut(id).set_program(release.join("trefoild")));
         cluster.begin().await;
         cluster.door(1).apply("CREATE TABLE app.hits (k bigint PRIMARY KEY, n counter)").await.unwrap();
-        let load = Load::start(cluster.endpoints(), release.join("trefoil")).await;
+        let mut load = Load::start(cluster.endpoints(), release.join("trefoil")).await;
+        if commit != FIRST {
+            load.add_conditions_and_batches();
+        }
         Rolling { cluster, load, release, restarts: 0 }
     }
 
@@ -138,7 +145,7 @@ impl Rolling {
 #[ignore = "needs the binaries of a release: .ci/run soak upgrade"]
 async fn upgrade_roll_back_upgrade_and_finish_under_load() {
     let bucket = Bucket::serve().await;
-    let mut rolling = Rolling::start(&bucket).await;
+    let mut rolling = Rolling::start(&bucket, FIRST).await;
     let (old, new) = (rolling.release.join("trefoild"), Path::new(THIS_BUILD));
     expect(&rolling.cluster, "upgrade status", 1, &["all reachable nodes run the first release"]).await;
     // Node 1 drives backups and restores: first as the only upgraded node, later as the only one that is not.
@@ -174,8 +181,31 @@ async fn upgrade_roll_back_upgrade_and_finish_under_load() {
     assert!(rolling.cluster.terminate(2).await.success());
     refuses_its_directory(&mut rolling.cluster, 2, &old, "format version 6").await;
     rolling.replace(3, new).await;
+    check_results(rolling).await;
+}
 
-    let Rolling { cluster, load, .. } = rolling;
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the binaries of a release: .ci/run soak upgrade"]
+async fn upgrade_from_the_latest_release_and_roll_back_under_load() {
+    let bucket = Bucket::serve().await;
+    let mut rolling = Rolling::start(&bucket, LATEST).await;
+    let (old, new) = (rolling.release.join("trefoild"), Path::new(THIS_BUILD));
+    for (name, program) in [("upgraded", new), ("rolled_back", &old)] {
+        // Node 1 drives backups and restores, as the only node of its build.
+        rolling.replace(1, program).await;
+        rolling.back_up_and_restore(&format!("partly_{name}")).await;
+        for id in [4, 2, 3] {
+            rolling.replace(id, program).await;
+        }
+        rolling.restore(&format!("before_{name}")).await;
+        rolling.back_up_and_restore(name).await;
+        assert_eq!(rolling.levels().await, json!([2, [2, 2, 2, 2]]));
+    }
+    check_results(rolling).await;
+}
+
+/// Stops the load, and checks that all replicas have exactly the acknowledged writes.
+async fn check_results(Rolling { cluster, load, .. }: Rolling) {
     let expected = load.stop().await;
     let client = Client::builder(cluster.endpoints()).consistency(Consistency::Quorum).connect().await.unwrap();
     let rows = client.select("app.kv").all().await.unwrap();
@@ -205,7 +235,7 @@ async fn refuses_its_directory(cluster: &mut Cluster, id: u32, old: &Path, reaso
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the binaries of a release: .ci/run soak upgrade"]
 async fn a_pinned_directory_and_a_node_that_was_left_out_keep_the_release_out() {
-    let (old, mut cluster) = (release().join("trefoild"), Cluster::prepare(1, Settings::default()));
+    let (old, mut cluster) = (release(FIRST).join("trefoild"), Cluster::prepare(1, Settings::default()));
     // The first member decides the level of a new cluster.
     [1, 3].into_iter().for_each(|id| cluster.node_mut(id).set_program(old.clone()));
     cluster.begin().await;
@@ -240,7 +270,7 @@ async fn a_pinned_directory_and_a_node_that_was_left_out_keep_the_release_out() 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the binaries of a release: .ci/run soak upgrade"]
 async fn a_new_cluster_of_this_build_waits_for_a_member_of_the_release_to_be_upgraded() {
-    let (old, mut cluster) = (release().join("trefoild"), Cluster::prepare(1, Settings::default()));
+    let (old, mut cluster) = (release(FIRST).join("trefoild"), Cluster::prepare(1, Settings::default()));
     cluster.node_mut(3).set_program(old);
     cluster.ids().for_each(|id| cluster.node_mut(id).start());
     logs(&cluster, 3, "but the cluster is at level 2; upgrade that node").await;
