@@ -5,15 +5,16 @@ use std::net::IpAddr;
 
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use rcgen::{
-    BasicConstraints, CertificateParams, DistinguishedName, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose,
-    PublicKeyData, SerialNumber,
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, IsCa, KeyPair, KeyUsagePurpose, PublicKeyData,
+    SerialNumber,
 };
-use rustls::pki_types::DnsName;
+use rustls::pki_types::{CertificateDer, DnsName};
 use time::OffsetDateTime;
 
 use super::Error;
 use super::describe::{Description, Holder, NODE_ISSUER, format_time, now_s, read_certificates};
 use super::names::{domain, node_name, nodes_name, parse_node_name};
+use super::signer::Signer;
 
 const DAY_S: i64 = 24 * 3_600;
 
@@ -37,7 +38,7 @@ pub struct Authority {
     cluster: String,
     certificate: String,
     description: Description,
-    issuer: Issuer<'static, KeyPair>,
+    signer: Signer,
 }
 
 /// A certificate and its private key, both in PEM.
@@ -72,9 +73,9 @@ impl Authority {
 
     /// The CA of `cluster` with this certificate and key.
     pub(super) fn from_pem(cluster: &str, pem: &Issued) -> Result<Authority, Error> {
-        let (description, key) = parse(pem)?;
-        let issuer = Issuer::from_ca_cert_pem(&pem.certificate, key)?;
-        Ok(Authority { cluster: cluster.to_owned(), certificate: pem.certificate.clone(), description, issuer })
+        let (der, description, key) = parse(pem)?;
+        let signer = Signer::new(&der, key)?;
+        Ok(Authority { cluster: cluster.to_owned(), certificate: pem.certificate.clone(), description, signer })
     }
 
     /// The name of its cluster.
@@ -88,7 +89,7 @@ impl Authority {
     }
 
     pub(super) fn key(&self) -> String {
-        self.issuer.key().serialize_pem()
+        self.signer.key().serialize_pem()
     }
 
     /// Issues the certificate of node `id`, which is also valid for `hosts`: DNS names and IP addresses.
@@ -124,7 +125,7 @@ impl Authority {
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
         params.use_authority_key_identifier_extension = true;
         let key = KeyPair::generate()?;
-        Ok(Issued { certificate: params.signed_by(&key, &self.issuer)?.pem(), key: key.serialize_pem() })
+        Ok(Issued { certificate: self.signer.sign(&params, &key)?, key: key.serialize_pem() })
     }
 
     /// Issues the certificate of a client that acts as the role `name`.
@@ -135,7 +136,7 @@ impl Authority {
 
     /// Issues a certificate of this CA again, with the same names and key.
     pub fn renew(&self, old: &Issued, validity: Validity) -> Result<Issued, Error> {
-        let (description, key) = parse(old)?;
+        let (_, description, key) = parse(old)?;
         match description.holder {
             _ if description.issuer != self.description.subject => {
                 Err(Error::Invalid(format!("it was issued by another CA, {:?}", description.issuer)))
@@ -172,7 +173,7 @@ impl Authority {
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = purposes;
         params.use_authority_key_identifier_extension = true;
-        Ok(params.signed_by(key, &self.issuer)?.pem())
+        self.signer.sign(&params, key)
     }
 
     /// Returns `host` as it is written in a certificate.
@@ -216,13 +217,15 @@ fn params(
     Ok(params)
 }
 
-fn parse(pem: &Issued) -> Result<(Description, KeyPair), Error> {
+fn parse(pem: &Issued) -> Result<(CertificateDer<'static>, Description, KeyPair), Error> {
     let certificates = read_certificates(pem.certificate.as_bytes());
     let (der, description) = certificates.map_err(|reason| Error::Invalid(reason.to_owned()))?.swap_remove(0);
     let key = KeyPair::from_pem(&pem.key).map_err(|_| Error::Invalid("its key is not PKCS #8 in PEM".to_owned()))?;
-    let is_its_key = x509_parser::parse_x509_certificate(&der)
-        .is_ok_and(|(_, certificate)| *certificate.public_key().subject_public_key.data == *key.der_bytes());
-    if is_its_key { Ok((description, key)) } else { Err(Error::Invalid("it does not match its key".to_owned())) }
+    if description.public_key == key.der_bytes() {
+        Ok((der, description, key))
+    } else {
+        Err(Error::Invalid("it does not match its key".to_owned()))
+    }
 }
 
 fn check_name(what: &str, name: &str, punctuation: &[char]) -> Result<(), Error> {

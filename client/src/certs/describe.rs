@@ -2,6 +2,8 @@
 
 use std::net::IpAddr;
 
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use time::OffsetDateTime;
@@ -29,6 +31,8 @@ pub struct Description {
     pub validity: Validity,
     /// Whom it identifies.
     pub holder: Holder,
+    /// The bits of its public key, without the algorithm.
+    pub public_key: Vec<u8>,
 }
 
 /// Whom a certificate identifies.
@@ -71,6 +75,7 @@ impl Description {
             issuer: certificate.issuer().to_string(),
             serial: certificate.raw_serial().iter().map(|byte| format!("{byte:02x}")).collect(),
             validity: Validity { from_s: validity.not_before.timestamp(), until_s: validity.not_after.timestamp() },
+            public_key: certificate.public_key().subject_public_key.data.to_vec(),
             hosts,
             holder,
         })
@@ -107,6 +112,14 @@ pub fn read_certificates(pem: &[u8]) -> Result<Vec<(CertificateDer<'static>, Des
         certificates.push((der, description));
     }
     if certificates.is_empty() { Err("it holds no certificate in PEM format") } else { Ok(certificates) }
+}
+
+/// Converts a certificate from DER to PEM.
+#[doc(hidden)]
+pub fn certificate_pem(der: &[u8]) -> String {
+    // 48 bytes make a line of 64 characters.
+    let lines: String = der.chunks(48).map(|line| BASE64_STANDARD.encode(line) + "\n").collect();
+    format!("-----BEGIN CERTIFICATE-----\n{lines}-----END CERTIFICATE-----\n")
 }
 
 /// The system's time in seconds since 1970, by which certificates are judged.
