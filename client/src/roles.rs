@@ -4,8 +4,8 @@ use trefoil::metadata::Grant;
 use trefoil_proto::convert::role as convert;
 use trefoil_proto::v1::roles_client::RolesClient;
 use trefoil_proto::v1::{
-    CreateRoleRequest, DropRoleRequest, ListRolesRequest, Password, RightsRequest, Role, RoleChanged,
-    SetPasswordRequest,
+    CreateRoleRequest, DropRoleRequest, ListRolesRequest, ListRolesResponse, Password, RightsRequest, Role,
+    RoleChanged, SetPasswordRequest,
 };
 
 use crate::admin::{answer, request};
@@ -43,9 +43,14 @@ impl Client {
 
     /// Lists all roles, or only the caller's own if it lacks the admin right.
     pub async fn roles(&self) -> Result<Vec<Role>> {
+        Ok(self.roles_and_superusers().await?.roles)
+    }
+
+    /// As [`Client::roles`]. An administrator also gets the certificates in one node's `auth.superusers`.
+    pub async fn roles_and_superusers(&self) -> Result<ListRolesResponse> {
         let mut client =
             RolesClient::new(self.any_channel().await?).max_decoding_message_size(trefoil_proto::MESSAGE_BYTES_MAX);
-        Ok(answer(client.list_roles(request(ListRolesRequest {})).await)?.roles)
+        answer(client.list_roles(request(ListRolesRequest {})).await)
     }
 }
 

@@ -8,7 +8,7 @@ use clap::{Args, Subcommand};
 use serde_json::{Value as Json, json};
 use trefoil_client::{BucketPath, Grant, Right, Scope};
 use trefoil_proto::convert::role::grant_to_model;
-use trefoil_proto::v1::{Role, RoleChanged};
+use trefoil_proto::v1::{ListRolesResponse, Role, RoleChanged};
 
 use super::error::{Error, Result};
 use super::output::Align;
@@ -94,7 +94,9 @@ impl RoleCommand {
     /// Runs the command.
     pub async fn run(self, global: &Global) -> Result<()> {
         let (role, changed, verb) = match &self {
-            RoleCommand::List => return list(global, &global.connect_for_status().await?.roles().await?),
+            RoleCommand::List => {
+                return list(global, &global.connect_for_status().await?.roles_and_superusers().await?);
+            }
             RoleCommand::Create { role, with_password, new_password_file: file, if_not_exists } => {
                 let password = (*with_password || file.is_some()).then(|| new_password(file.as_deref())).transpose()?;
                 (role, global.connect().await?.create_role(role, password.as_deref(), *if_not_exists).await?, "created")
@@ -176,7 +178,10 @@ fn first_line(input: impl Read) -> io::Result<String> {
 }
 
 fn report(global: &Global, name: &str, changed: &RoleChanged, verb: &str) -> Result<()> {
-    let RoleChanged { applied, role, nodes_behind } = changed;
+    let RoleChanged { applied, role, nodes_behind, is_superuser } = changed;
+    if *is_superuser {
+        output::note(&format!("warning: the certificate {name} has all rights, because auth.superusers names it"));
+    }
     if global.json {
         let role = role.as_ref().map(as_json).transpose()?;
         return output::line(&json!({ "applied": applied, "role": role, "nodes_behind": nodes_behind }).to_string());
@@ -196,16 +201,33 @@ fn report(global: &Global, name: &str, changed: &RoleChanged, verb: &str) -> Res
     Ok(())
 }
 
-fn list(global: &Global, roles: &[Role]) -> Result<()> {
+fn list(global: &Global, ListRolesResponse { roles, superusers }: &ListRolesResponse) -> Result<()> {
+    let mut roles = roles.clone();
+    for name in superusers {
+        if let Err(at) = roles.binary_search_by(|role| role.name.cmp(name)) {
+            roles.insert(at, Role { name: name.clone(), ..Role::default() });
+        }
+    }
     if global.json {
-        return roles.iter().try_for_each(|role| output::line(&as_json(role)?.to_string()));
+        return roles.iter().try_for_each(|role| {
+            let mut fields = as_json(role)?;
+            if superusers.contains(&role.name) {
+                fields["superuser"] = true.into();
+            }
+            output::line(&fields.to_string())
+        });
     }
     if roles.is_empty() {
         return output::line("no roles");
     }
     let row = |role: &Role| {
         let login = if role.has_password { "password or certificate" } else { "certificate" };
-        Ok(vec![role.name.clone(), login.to_owned(), rights_text(role)?])
+        let rights = match (superusers.contains(&role.name), role.has_password) {
+            (false, _) => rights_text(role)?,
+            (true, false) => "all (auth.superusers)".to_owned(),
+            (true, true) => format!("all (auth.superusers); with the password: {}", rights_text(role)?),
+        };
+        Ok(vec![role.name.clone(), login.to_owned(), rights])
     };
     let rows = roles.iter().map(row).collect::<Result<_>>()?;
     output::line(&output::table(&[("role", Align::Left), ("login", Align::Left), ("rights", Align::Left)], rows))

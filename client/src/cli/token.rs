@@ -88,6 +88,7 @@ fn state(token: &JoinTokenInfo) -> &'static str {
     match token.valid {
         true => "valid",
         false if token.used >= token.uses => "used up",
+        false if token.orphaned => "orphaned",
         false => "expired",
     }
 }

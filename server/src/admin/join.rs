@@ -13,7 +13,7 @@ use trefoil::ring::Zone;
 use trefoil_proto::v1;
 
 use super::{Admin, schema};
-use crate::auth::Call;
+use crate::auth::{Auth, Call};
 use crate::bootstrap::token;
 use crate::clock;
 use crate::jobs::certificates::Certificates;
@@ -50,6 +50,13 @@ impl Admin {
         self.joining.get_or_init(context).certificates.clone()
     }
 
+    /// With TLS, learns which CAs issue the certificates of joining nodes.
+    pub(crate) async fn learn_issuer_keys(&self) {
+        if let Some(JoinContext { certificates: Some(certificates), .. }) = self.joining.get() {
+            certificates.learn_issuer_keys().await;
+        }
+    }
+
     pub(crate) async fn create_token(
         &self,
         call: &Call,
@@ -82,9 +89,12 @@ impl Admin {
         Ok(v1::CreateJoinTokenResponse { token: token::format(&token), info: Some(info), address })
     }
 
-    pub(crate) fn list_tokens(&self) -> v1::ListJoinTokensResponse {
+    pub(crate) fn list_tokens(&self, auth: &Auth) -> v1::ListJoinTokensResponse {
         let state = self.log().state();
         let mut tokens: Vec<_> = state.join_tokens().iter().map(|(token, record)| describe(token, record)).collect();
+        for token in tokens.iter_mut().filter(|token| token.valid && is_orphaned(auth, &token.created_by)) {
+            (token.valid, token.orphaned) = (false, true);
+        }
         tokens.sort_by_key(|token| token.created_us);
         v1::ListJoinTokensResponse { tokens }
     }
@@ -102,14 +112,26 @@ impl Admin {
         Ok(v1::JoinTokenInfo { valid: false, ..describe(token, record) })
     }
 
+    /// Revokes the tokens of `role` that are neither used up nor expired.
+    pub(super) async fn revoke_tokens_of(&self, role: &str) -> Result<(), v1::Error> {
+        let state = self.log().state();
+        for (token, record) in state.join_tokens() {
+            if !role.is_empty() && record.created_by == role && state.check_token(token, now()).is_ok() {
+                let revoked = self.change_joins(JoinChange::RevokeToken { token: *token }).await;
+                revoked.map_err(|error| schema::refused(error, &state))?;
+            }
+        }
+        Ok(())
+    }
+
     /// Checks the caller's token against this node's metadata, so that a caller without one never reaches the log.
-    pub(crate) async fn join(&self, request: v1::JoinRequest) -> Result<v1::JoinResponse, Status> {
+    pub(crate) async fn join(&self, auth: &Auth, request: v1::JoinRequest) -> Result<v1::JoinResponse, Status> {
         let (state, context) = (self.log().state(), self.join_context()?);
         let level = state.require_level(Level::TWO, "adding nodes");
         level.map_err(|refusal| Status::failed_precondition(refusal.to_string()))?;
         let token = token::parse(&request.token).map_err(Status::invalid_argument)?;
         let key = Fingerprint::of(&request.public_key);
-        check_credentials(&state, &token, &key)?;
+        check_credentials(auth, &state, &token, &key)?;
         self.check_can_admit(&state, Level::announced(request.level_max))?;
         let regions: BTreeSet<&String> = state.ring().data_nodes().map(|node| &node.zone.region).collect();
         let regions = regions.into_iter().cloned().collect();
@@ -203,7 +225,7 @@ impl Admin {
 }
 
 /// A node that was admitted but has not started needs no valid token: its key identifies it.
-fn check_credentials(state: &ClusterState, token: &JoinToken, key: &Fingerprint) -> Result<(), Status> {
+fn check_credentials(auth: &Auth, state: &ClusterState, token: &JoinToken, key: &Fingerprint) -> Result<(), Status> {
     if token.cluster != state.cluster() {
         return Err(Status::permission_denied("the join token belongs to another cluster; check the address"));
     }
@@ -218,15 +240,35 @@ fn check_credentials(state: &ClusterState, token: &JoinToken, key: &Fingerprint)
         Some(_) => Ok(()),
         None => {
             let checked = state.check_token(&token.fingerprint(), now());
-            checked.map_err(|refusal| Status::permission_denied(refusal.to_string()))
+            checked.map_err(|refusal| Status::permission_denied(refusal.to_string()))?;
+            match state.join_tokens().get(&token.fingerprint()) {
+                Some(record) if is_orphaned(auth, &record.created_by) => Err(Status::permission_denied(
+                    "the join token's creator is no longer an administrator; create another with `trefoil token create`",
+                )),
+                _ => Ok(()),
+            }
         }
     }
+}
+
+/// Whether a token's creator has lost the admin right. A token from a time without authentication has no creator.
+fn is_orphaned(auth: &Auth, creator: &str) -> bool {
+    !creator.is_empty() && !auth.is_administrator(creator)
 }
 
 fn describe(token: &Fingerprint, record: &TokenRecord) -> v1::JoinTokenInfo {
     let TokenRecord { created, created_by, expires, uses, used } = record.clone();
     let valid = used < uses && now() < expires;
-    v1::JoinTokenInfo { id: token.id(), created_us: created.0, created_by, expires_us: expires.0, uses, used, valid }
+    v1::JoinTokenInfo {
+        id: token.id(),
+        created_us: created.0,
+        created_by,
+        expires_us: expires.0,
+        uses,
+        used,
+        valid,
+        orphaned: false,
+    }
 }
 
 fn now() -> Stamp {

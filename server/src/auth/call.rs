@@ -6,15 +6,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use trefoil::events::Topic;
-use trefoil::metadata::{ClusterState, Grant, Object, PasswordHash, Right, Role, Scope};
+use trefoil::metadata::{ClusterState, Object, PasswordHash, Right, Role};
 use trefoil::model::TableId;
 use trefoil::overload;
 
 use super::audit::{Event, Log};
-use super::{Auth, Denial, Secret};
+use super::{Auth, Denial, Secret, sight};
 
-/// The rights that allow seeing a definition.
-const DATA_RIGHTS: [Right; 3] = [Right::Read, Right::Write, Right::Schema];
+/// Most characters of a name that a denial repeats.
+const SHOWN_CHARS_MAX: usize = 200;
 
 /// Who calls, and how that is known.
 #[derive(Clone)]
@@ -116,20 +116,24 @@ impl Call {
         self.test(|role, _| role.may(right, object)).unwrap_or(false)
     }
 
-    /// Whether the caller may see the definition of `object`: it has a right on its data or, for a keyspace, on the
-    /// data of one of its tables. The `repair` right shows all definitions, which `trefoil verify` needs for keys.
+    /// Whether the caller may see the definition of `object`.
     pub(crate) fn sees(&self, object: Object<'_>) -> bool {
-        let is_within =
-            |grant: &Grant| matches!(&grant.scope, Scope::Table(keyspace, _) if object == Object::Keyspace(keyspace));
-        let sees =
-            |role: &Role| DATA_RIGHTS.iter().any(|right| role.may(*right, object)) || role.grants().any(is_within);
-        self.test(|role, _| sees(role) || role.may(Right::Repair, Object::Cluster)).unwrap_or(false)
+        self.test(|role, _| sight::sees(role, object)).unwrap_or(false)
     }
 
     /// Whether the caller may see the definitions of everything in a keyspace.
     pub(crate) fn sees_all_of(&self, keyspace: &str) -> bool {
-        DATA_RIGHTS.iter().any(|right| self.may(*right, Object::Keyspace(keyspace)))
-            || self.may(Right::Repair, Object::Cluster)
+        self.test(|role, _| sight::sees_all_of(role, Object::Keyspace(keyspace))).unwrap_or(false)
+    }
+
+    /// The names in `auth.superusers` for an administrator; otherwise none.
+    pub(crate) fn visible_superusers(&self) -> &[String] {
+        if self.may(Right::Admin, Object::Cluster) { &self.auth.settings.superusers } else { &[] }
+    }
+
+    /// The authenticator that has identified the caller.
+    pub(crate) fn auth(&self) -> &Auth {
+        &self.auth
     }
 
     /// Denies the call unless the identity is still valid.
@@ -169,10 +173,23 @@ impl Call {
         self.conclude(self.test(|_, _| self.sees(object)), "read, write or schema", &object)
     }
 
-    /// Hashes a new password. Only administrators are exempt from the rate limit of logins.
-    pub(crate) async fn hash_password(&self, password: Secret) -> Result<PasswordHash, Denial> {
+    /// Denies the call unless the caller may see a user-defined type. The denial does not reveal whether it exists.
+    pub(crate) fn require_sight_of_type(&self, keyspace: &str, name: &str) -> Result<(), Denial> {
+        let allowed = self.test(|role, state| sight::sees_type(role, state, keyspace, name));
+        let (name, keyspace) =
+            (name.escape_debug().take(SHOWN_CHARS_MAX).collect::<String>(), Object::Keyspace(keyspace));
+        self.conclude(allowed, "read, write or schema", &format_args!("{keyspace} or a table with the type {name}"))
+    }
+
+    /// Hashes a password, or returns `present` if that is its hash.
+    /// Only administrators are exempt from the rate limit of logins.
+    pub(crate) async fn hash_password(
+        &self,
+        password: Secret,
+        present: Option<PasswordHash>,
+    ) -> Result<PasswordHash, Denial> {
         let is_attempt = !self.may(Right::Admin, Object::Cluster);
-        let hashed = self.auth.passwords.hash(self.source, password, is_attempt).await;
+        let hashed = self.auth.passwords.hash(self.source, password, present, is_attempt).await;
         let hash = hashed.map_err(|denial| self.deny(denial, None))?;
         self.is_privileged.store(true, Ordering::Relaxed);
         // The caller's own password may have been reset while the hash was queued.

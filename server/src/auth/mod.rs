@@ -16,6 +16,7 @@ mod call;
 mod credentials;
 mod passwords;
 mod rate;
+pub(crate) mod sight;
 
 use std::io;
 use std::path::PathBuf;
@@ -43,6 +44,8 @@ pub(crate) struct AuthSettings {
     pub(crate) is_required: bool,
     /// The common names of the certificates that have all rights.
     pub(crate) superusers: Vec<String>,
+    /// Whether the CQL port asks for a password even if a certificate identifies the client.
+    pub(crate) cql_requires_password: bool,
     /// The directory of the audit log and its size limit in bytes, if the node keeps one.
     pub(crate) audit: Option<(PathBuf, u64)>,
 }
@@ -117,11 +120,23 @@ impl Auth {
         self.settings.is_required
     }
 
-    /// Whether a connection must log in, because its certificate, if it has one, does not identify it.
+    /// Whether a certificate with this name has all rights.
+    pub(crate) fn is_superuser(&self, name: &str) -> bool {
+        self.settings.superusers.iter().any(|superuser| superuser == name)
+    }
+
+    /// Whether a caller of this name can have the admin right.
+    pub(crate) fn is_administrator(&self, name: &str) -> bool {
+        let is_granted =
+            |state: Arc<ClusterState>| state.role(name).is_some_and(|role| role.may(Right::Admin, Object::Cluster));
+        self.is_superuser(name) || self.state().is_ok_and(is_granted)
+    }
+
+    /// Whether a CQL connection is asked for a password. Drivers send none unless they are asked.
     pub(crate) fn needs_login(&self, remote: &Remote) -> bool {
         let is_identified =
             matches!(&remote.certificate, Some(Subject::Client(name)) if self.accept_certificate(name).is_ok());
-        self.is_required() && !is_identified
+        self.is_required() && (self.settings.cql_requires_password || !is_identified || remote.has_join_issuer())
     }
 
     /// Identifies the caller of `operation`. A login takes precedence over the certificate of the connection.
@@ -139,6 +154,11 @@ impl Auth {
                 // A name that is no role may be a password in the wrong field, so it is not recorded.
                 let is_known = identified.is_err() && self.state().is_ok_and(|state| state.role(&role).is_some());
                 ("password", is_known.then(|| role.into()), identified)
+            }
+            (None, None | Some(Subject::Client(_))) if remote.has_join_issuer() => {
+                let text = "the certificate comes from the CA in issuer.pem, whose key is on the nodes, so it \
+                            identifies no client; use a certificate from another CA, or a password";
+                ("certificate", None, Err(unauthenticated(text)))
             }
             (None, Some(Subject::Client(name))) => ("certificate", Some(name.clone()), self.accept_certificate(name)),
             (None, Some(Subject::Node(_))) => {
@@ -181,7 +201,7 @@ impl Auth {
     }
 
     fn accept_certificate(&self, name: &Arc<str>) -> Result<Identity, Denial> {
-        if self.settings.superusers.iter().any(|superuser| **superuser == **name) {
+        if self.is_superuser(name) {
             return Ok(Identity::Superuser(name.clone()));
         }
         if self.state()?.role(name).is_none() {

@@ -5,21 +5,25 @@
 //!
 //! 1. The connection has already passed with this MAC, or the MAC is known to be wrong: answer at once.
 //! 2. The same login is being hashed: wait for that hash.
-//! 3. The source has used up its failures: refuse, even the right password. Otherwise step 4 would test guesses at any
+//! 3. The source has its share of the queue, and is not guessing: wait for a place, then start again.
+//! 4. The source has used up its attempts: refuse, even the right password. Otherwise step 5 would test guesses at any
 //!    rate.
-//! 4. The role has already passed with this MAC: accept.
-//! 5. Queue a hash.
+//! 5. The role has already passed with this MAC: accept.
+//! 6. Queue a hash, or refuse if there is no place.
 
 use std::collections::{HashMap, HashSet};
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::sync::{Arc, LazyLock, mpsc};
+use std::time::Duration;
 
 use argon2::{Algorithm, Argon2, Params, Version};
 use parking_lot::Mutex;
 use ring::hmac;
 use subtle::ConstantTimeEq;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::{Semaphore, oneshot, watch};
+use tokio::time::timeout;
 use trefoil::metadata::PasswordHash;
+use trefoil::model::Instant;
 
 use super::rate::{Rate, Usage};
 use super::{Denial, Secret};
@@ -31,8 +35,15 @@ const MEMORY_KIB: u32 = 19 << 10;
 const PASSES: u32 = 2;
 
 /// Most hashes that are queued or running, in all and for one source.
-const QUEUED_MAX: usize = 64;
+const QUEUED_MAX: usize = 256;
 const QUEUED_PER_SOURCE_MAX: usize = 8;
+
+/// Most callers that wait for a place in the queue, and for how long.
+const WAITING_MAX: usize = 4_096;
+const WAIT_MAX: Duration = Duration::from_secs(20);
+
+/// A source with more distinct wrong passwords, 20 a minute, is guessing.
+const MISTAKES: Rate = Rate { burst: 20, interval_us: 3_000_000 };
 
 /// Distinct wrong passwords and own password changes of one source: 20 at once, then 5 per second.
 const ATTEMPTS: Rate = Rate { burst: 20, interval_us: 200_000 };
@@ -52,6 +63,7 @@ pub(super) struct Passwords {
     /// Stands in for a missing hash, so that an unknown user takes as long as a wrong password.
     decoy: PasswordHash,
     state: Arc<Mutex<State>>,
+    waiting: Semaphore,
     /// The thread starts with the first job.
     jobs: LazyLock<mpsc::Sender<Job>>,
 }
@@ -64,6 +76,7 @@ struct State {
     wrong: HashSet<Mac>,
     queued: Vec<Queued>,
     attempts: HashMap<Source, Usage>,
+    mistakes: HashMap<Source, Usage>,
 }
 
 struct Queued {
@@ -85,6 +98,7 @@ impl Passwords {
             key: hmac::Key::new(hmac::HMAC_SHA256, &rand::random::<[u8; 32]>()),
             decoy: PasswordHash { digest: rand::random(), ..salted() },
             state: Arc::default(),
+            waiting: Semaphore::new(WAITING_MAX),
             jobs: LazyLock::new(start_thread),
         }
     }
@@ -100,32 +114,38 @@ impl Passwords {
         let stored = stored.unwrap_or(&self.decoy);
         let (mac, source) = (self.mac(role, &password, stored), source(connection));
         let is_same = |known: Option<&Mac>| known.is_some_and(|known| known.ct_eq(&mac).into());
-        let (mut verdict, place) = {
-            let mut state = self.state.lock();
-            if is_same(connection.and_then(|connection| state.by_connection.get(&connection))) {
-                return Ok(true);
-            }
-            if state.wrong.contains(&mac) {
-                return Ok(false);
-            }
-            if let Some(queued) = state.queued.iter().find(|queued| is_same(Some(&queued.mac))) {
-                (queued.is_right.clone(), None)
-            } else {
-                state.attempt(source)?;
-                if is_same(state.by_role.get(role)) {
-                    state.refund(source);
-                    state.remember(connection, mac);
+        let mut since = None;
+        let (mut verdict, place) = loop {
+            let ahead = {
+                let mut state = self.state.lock();
+                if is_same(connection.and_then(|connection| state.by_connection.get(&connection))) {
                     return Ok(true);
                 }
-                let place = self.enqueue(&mut state, mac, source)?;
-                (place.is_right.subscribe(), Some(place))
-            }
+                if state.wrong.contains(&mac) {
+                    return Ok(false);
+                }
+                if let Some(queued) = state.queued.iter().find(|queued| is_same(Some(&queued.mac))) {
+                    break (queued.is_right.clone(), None);
+                }
+                let Some(ahead) = state.ahead_of(source) else {
+                    state.attempt(source)?;
+                    if is_same(state.by_role.get(role)) {
+                        state.refund(source);
+                        state.remember(connection, mac);
+                        return Ok(true);
+                    }
+                    let place = self.enqueue(&mut state, mac, source)?;
+                    break (place.is_right.subscribe(), Some(place));
+                };
+                ahead
+            };
+            self.wait_for(ahead, *since.get_or_insert_with(clock::now)).await?;
         };
         if let Some(place) = place {
             let (role, stored) = (role.to_owned(), stored.clone());
             self.run(move || {
-                if let Some(digest) = digest(&password, &stored) {
-                    place.decide(role, source, digest.ct_eq(&stored.digest).into());
+                if let Some(is_right) = is_match(&password, &stored) {
+                    place.decide(role, source, is_right);
                 }
             });
         }
@@ -137,30 +157,47 @@ impl Passwords {
         Ok(is_right)
     }
 
-    /// Hashes a new password. With `is_attempt` it counts against the source's rate limit.
+    /// Hashes a new password, or returns `present` if it matches: logins last as long as their salt. With `is_attempt`
+    /// it counts against the source's rate limit, and does not wait for a place.
     pub(super) async fn hash(
         &self,
         connection: Option<SocketAddr>,
         password: Secret,
+        present: Option<PasswordHash>,
         is_attempt: bool,
     ) -> Result<PasswordHash, Denial> {
-        let source = source(connection);
-        let place = {
-            let mut state = self.state.lock();
-            if is_attempt {
-                state.attempt(source)?;
-            }
-            self.enqueue(&mut state, rand::random(), source)?
+        let (source, since) = (source(connection), clock::now());
+        let place = loop {
+            let ahead = {
+                let mut state = self.state.lock();
+                if is_attempt {
+                    state.attempt(source)?;
+                }
+                match state.ahead_of(source) {
+                    Some(ahead) if !is_attempt => ahead,
+                    _ => break self.enqueue(&mut state, rand::random(), source)?,
+                }
+            };
+            self.wait_for(ahead, since).await?;
         };
         let (sender, receiver) = oneshot::channel();
         self.run(move || {
-            let salted = salted();
-            let hash = digest(&password, &salted).map(|digest| PasswordHash { digest, ..salted });
+            let hash = present.filter(|present| is_match(&password, present) == Some(true)).or_else(|| {
+                let salted = salted();
+                digest(&password, &salted).map(|digest| PasswordHash { digest, ..salted })
+            });
             drop(place);
             // The caller may have left.
             let _ = sender.send(hash);
         });
         receiver.await.ok().flatten().ok_or(Denial::Throttled)
+    }
+
+    /// Waits until a hash has left the queue, for a caller that began to wait at `since`.
+    async fn wait_for(&self, mut ahead: watch::Receiver<bool>, since: Instant) -> Result<(), Denial> {
+        let _waiting = self.waiting.try_acquire().map_err(|_| Denial::Throttled)?;
+        let left = WAIT_MAX.saturating_sub(Duration::from_micros(clock::now().since_us(since)));
+        timeout(left, async { while ahead.changed().await.is_ok() {} }).await.map_err(|_| Denial::Throttled)
     }
 
     fn mac(&self, role: &str, password: &Secret, stored: &PasswordHash) -> Mac {
@@ -190,6 +227,17 @@ impl Passwords {
 }
 
 impl State {
+    /// The oldest hash of `source`, if that has its share of the queue and is not guessing.
+    fn ahead_of(&self, source: Source) -> Option<watch::Receiver<bool>> {
+        let oldest =
+            self.queued.iter().rev().filter(|queued| queued.source == source).nth(QUEUED_PER_SOURCE_MAX - 1)?;
+        (!self.is_guessing(source)).then(|| oldest.is_right.clone())
+    }
+
+    fn is_guessing(&self, source: Source) -> bool {
+        self.mistakes.get(&source).is_some_and(|usage| !usage.has_room(MISTAKES, clock::now()))
+    }
+
     /// Counts an attempt of `source`, unless it has made too many.
     fn attempt(&mut self, source: Source) -> Result<(), Denial> {
         let now = clock::now();
@@ -227,12 +275,16 @@ impl Place {
         }
         if state.wrong.len() >= CACHED_MAX {
             state.wrong.clear();
+            state.mistakes.clear();
         }
         if is_right {
             state.by_role.insert(role, self.mac);
             state.refund(source);
         } else {
             state.wrong.insert(self.mac);
+            if !state.is_guessing(source) {
+                state.mistakes.entry(source).or_default().add(MISTAKES, clock::now());
+            }
         }
         drop(state);
         self.is_right.send_replace(is_right);
@@ -272,6 +324,10 @@ fn digest(password: &Secret, hash: &PasswordHash) -> Option<[u8; 32]> {
     Some(digest)
 }
 
+fn is_match(password: &Secret, hash: &PasswordHash) -> Option<bool> {
+    digest(password, hash).map(|digest| digest.ct_eq(&hash.digest).into())
+}
+
 fn source(connection: Option<SocketAddr>) -> Source {
     Some(match connection?.ip().to_canonical() {
         IpAddr::V6(address) => IpAddr::V6(Ipv6Addr::from_bits(address.to_bits() >> 64 << 64)),
@@ -284,7 +340,7 @@ mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
 
     use futures_util::FutureExt;
-    use futures_util::future::join_all;
+    use futures_util::future::{join_all, maybe_done};
 
     use super::*;
 
@@ -294,6 +350,11 @@ mod tests {
 
     fn from(host: u8, port: u16) -> Option<SocketAddr> {
         Some(([10, 0, 0, host], port).into())
+    }
+
+    fn cheap_hash(text: &str) -> PasswordHash {
+        let salted = PasswordHash { memory_kib: 8, passes: 1, ..salted() };
+        PasswordHash { digest: digest(&secret(text), &salted).unwrap(), ..salted }
     }
 
     /// Occupies the thread until the sender is dropped.
@@ -306,7 +367,7 @@ mod tests {
     #[tokio::test]
     async fn equal_logins_share_a_hash_and_are_cached_until_the_password_changes() {
         let passwords = Passwords::new();
-        let stored = passwords.hash(None, secret("the right one"), false).await.unwrap();
+        let stored = passwords.hash(None, secret("the right one"), None, false).await.unwrap();
         let login = |port, text, stored| passwords.verify(from(1, port), "app", secret(text), Some(stored));
         let stalled = stall(&passwords);
         let mut logins: Vec<_> = (0..100).map(|port| login(port, "the right one", &stored).boxed()).collect();
@@ -315,7 +376,7 @@ mod tests {
         drop(stalled);
         assert!(join_all(logins).await.into_iter().all(|verdict| verdict == Ok(true)));
         assert_eq!(login(0, "a wrong one", &stored).await, Ok(false));
-        let changed = passwords.hash(None, secret("the new one"), false).await.unwrap();
+        let changed = passwords.hash(None, secret("the new one"), None, false).await.unwrap();
 
         let stalled = stall(&passwords);
         for _ in 0..100 {
@@ -330,18 +391,45 @@ mod tests {
     async fn the_queue_is_bounded_for_each_source_and_for_all() {
         let passwords = Passwords::new();
         let _stalled = stall(&passwords);
-        let is_queued = |host: u8, number: usize| {
+        let stored = cheap_hash("the right one");
+        let guess = |host: u8, number: usize| {
             let guess = secret(&format!("guess {host} {number}"));
-            passwords.verify(from(host, 1), "unknown", guess, None).now_or_never().is_none()
+            passwords.verify(from(host, 1), "app", guess, Some(&stored)).now_or_never()
         };
-        let queued = (0..10).map(|host| (0..10).filter(|number| is_queued(host, *number)).count());
-        assert_eq!(queued.collect::<Vec<_>>(), [8, 8, 8, 8, 8, 8, 8, 8, 0, 0]);
+        for host in 0..32 {
+            assert!((0..10).all(|number| guess(host, number).is_none()));
+            assert_eq!(passwords.state.lock().queued.len(), 8 * (usize::from(host) + 1));
+        }
+        assert_eq!(guess(32, 0), Some(Err(Denial::Throttled)));
+        passwords.waiting.forget_permits(WAITING_MAX);
+        assert_eq!(guess(0, 10), Some(Err(Denial::Throttled)));
+    }
+
+    #[tokio::test]
+    async fn many_roles_of_one_source_wait_their_turn_but_guesses_are_refused() {
+        let (passwords, stored) = (Passwords::new(), cheap_hash("the right one"));
+        let roles: Vec<String> = (0..240).map(|number| format!("role{number}")).collect();
+        let at_once = async |host: u8, wrong: usize| {
+            let stalled = stall(&passwords);
+            let text = |number| secret(if number < wrong { "a wrong one" } else { "the right one" });
+            let login = |number: usize| passwords.verify(from(host, 1), &roles[number], text(number), Some(&stored));
+            let mut logins: Vec<_> = (0..roles.len()).map(|number| Box::pin(maybe_done(login(number)))).collect();
+            logins.iter_mut().for_each(|login| _ = login.now_or_never());
+            drop(stalled);
+            join_all(&mut logins).await;
+            logins.iter_mut().map(|login| login.as_mut().take_output().unwrap()).collect::<Vec<_>>()
+        };
+        assert_eq!(at_once(1, 3).await, (0..240).map(|number| Ok(number >= 3)).collect::<Vec<_>>());
+        let started = clock::now();
+        let checked = at_once(2, 240).await.into_iter().filter(|verdict| *verdict != Err(Denial::Throttled)).count();
+        let allowed = 3 + ATTEMPTS.burst + clock::now().since_us(started) / ATTEMPTS.interval_us;
+        assert!(checked as u64 <= allowed, "{checked} guesses were answered");
     }
 
     #[tokio::test]
     async fn a_throttled_source_cannot_test_guesses_against_the_cache() {
         let passwords = Passwords::new();
-        let stored = passwords.hash(None, secret("the right one"), false).await.unwrap();
+        let stored = passwords.hash(None, secret("the right one"), None, false).await.unwrap();
         let login = |connection| passwords.verify(connection, "app", secret("the right one"), Some(&stored));
         assert_eq!(login(from(1, 1)).await, Ok(true));
         // The verdict is sent just before its hash leaves the queue, and a queued hash is shared.

@@ -23,6 +23,8 @@ pub struct AuthConfig {
     pub required: Option<bool>,
     /// The common names of the client certificates that have all rights.
     pub superusers: Vec<String>,
+    /// Whether the CQL port asks for a password even if a certificate identifies the client.
+    pub cql_requires_password: bool,
     /// The directory of the audit log. `None`: `audit` in the data directory, if authentication is required.
     pub audit_dir: Option<PathBuf>,
     /// The disk space of the audit log.
@@ -31,7 +33,13 @@ pub struct AuthConfig {
 
 impl Default for AuthConfig {
     fn default() -> AuthConfig {
-        AuthConfig { required: None, superusers: Vec::new(), audit_dir: None, audit_mib: AUDIT_MIB.default }
+        AuthConfig {
+            required: None,
+            superusers: Vec::new(),
+            cql_requires_password: false,
+            audit_dir: None,
+            audit_mib: AUDIT_MIB.default,
+        }
     }
 }
 
@@ -41,7 +49,12 @@ impl Config {
         let is_required = self.auth.required.unwrap_or_else(|| self.must_authenticate());
         let directory = self.auth.audit_dir.clone().or_else(|| is_required.then(|| self.node.data_dir.join("audit")));
         let audit = directory.map(|directory| (directory, self.auth.audit_mib << 20));
-        AuthSettings { is_required, superusers: self.auth.superusers.clone(), audit }
+        AuthSettings {
+            is_required,
+            superusers: self.auth.superusers.clone(),
+            cql_requires_password: self.auth.cql_requires_password,
+            audit,
+        }
     }
 
     fn must_authenticate(&self) -> bool {
@@ -55,6 +68,7 @@ pub(super) fn load(mut section: Section, base: &Path) -> Result<AuthConfig, Prob
     let config = AuthConfig {
         required: section.has("required").then(|| section.flag("required", false)).transpose()?,
         superusers: section.texts("superusers", SUPERUSERS, is_text)?,
+        cql_requires_password: section.flag("cql_requires_password", false)?,
         audit_dir: section.text_or_none("audit_dir", "the path of a directory", is_text)?.map(|path| base.join(path)),
         audit_mib: section.number(&AUDIT_MIB)?,
     };
@@ -74,6 +88,8 @@ pub(super) fn check(config: &Config) -> Result<(), Problem> {
 /// A section with only defaults is written as a comment, so that earlier releases can read the file.
 pub(super) fn text(config: &AuthConfig) -> String {
     let required = config.required.map_or("#required = true".to_owned(), |required| format!("required = {required}"));
+    let password =
+        if config.cql_requires_password { "cql_requires_password = true" } else { "#cql_requires_password = false" };
     let audit_dir = match &config.audit_dir {
         Some(path) => format!("audit_dir = {}", quoted(&path.to_string_lossy())),
         None => "#audit_dir = \"/var/log/trefoil\"".to_owned(),
@@ -84,6 +100,8 @@ pub(super) fn text(config: &AuthConfig) -> String {
          {required}\n\
          # Common names of client certificates that have all rights without a role (default none).\n\
          superusers = {}\n\
+         # Whether the CQL port asks for a password even if a certificate identifies the client (default false).\n\
+         {password}\n\
          # Where the audit log is written (default: `audit` in data_dir if authentication is required, else nowhere).\n\
          {audit_dir}\n\
          {}",

@@ -13,6 +13,7 @@ impl Config {
             tls: self.tls.clone(),
             is_exposed: !self.is_loopback_only(),
             allow_insecure: self.network.allow_insecure,
+            data_directory: Some(self.node.data_dir.clone()),
         }
     }
 }

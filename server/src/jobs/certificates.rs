@@ -1,9 +1,10 @@
 //! Issues and renews the certificates of joined nodes.
 //!
 //! The operator puts an intermediate CA on one node. Every node that has it hands it to the voters, so it outlives any
-//! single node without entering the metadata. Other nodes only ask for certificates.
+//! single node without entering the metadata. Other nodes only ask for certificates. All nodes learn its public
+//! key from the voters, in order to refuse client certificates from it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -11,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use prost::Message;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
@@ -19,12 +21,13 @@ use trefoil::metadata::{Fingerprint, Level};
 use trefoil::model::NodeId;
 use trefoil_client::certs::{ISSUER_FILE, NodeIssuer, NodeKey, Validity, now_s};
 use trefoil_proto::v1::certificate_call::Action;
-use trefoil_proto::v1::{CallKind, CertificateCall, IssueCertificate};
+use trefoil_proto::v1::{CallKind, CertificateCall, IssueCertificate, IssuerKeys};
 
 use crate::cluster::Cluster;
 use crate::net::address::Address;
 use crate::net::rpc::CallError;
 use crate::net::tls::Tls;
+use crate::net::tls::issuer_keys::KeyHash;
 use crate::net::tls::issuing::{DIRECTORY, write_private};
 
 /// The lifetime of a joined node's certificate. The node renews it after half of that.
@@ -37,6 +40,9 @@ const POLL: Duration = Duration::from_secs(2);
 const RENEW_PAUSE_MAX: Duration = Duration::from_secs(3_600);
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long an exchange of issuer keys may take. A start waits for one.
+const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The refusal of a node without an issuer's file.
 const NO_KEY: &str = "it has no issuing key";
@@ -63,7 +69,15 @@ impl Certificates {
 
     /// Never returns.
     pub(crate) async fn run(self: Arc<Self>) {
-        tokio::join!(self.keep_voters_supplied(), self.keep_renewed());
+        tokio::join!(self.keep_voters_supplied(), self.keep_keys_known(), self.keep_renewed());
+    }
+
+    /// Learns the issuers' keys from this node's files and from the voters that answer. Runs before clients are served.
+    pub(crate) async fn learn_issuer_keys(&self) {
+        // Most nodes have no issuer, and `issue` reports a bad one.
+        let _ = self.issuer().await;
+        let voters = self.cluster.log.state().voters().iter().copied().collect();
+        self.exchange_keys(voters).await;
     }
 
     /// Has this node, or else a live member, issue a certificate. Without a request, only checks that one could.
@@ -101,6 +115,10 @@ impl Certificates {
     pub(crate) async fn answer(&self, from: NodeId, body: Bytes) -> Result<Bytes, Status> {
         self.check_callers_are_verified()?;
         let call = CertificateCall::decode(body).map_err(|error| Status::invalid_argument(error.to_string()))?;
+        if let Some(keys) = call.issuer_keys {
+            self.add_keys(keys).await;
+            return Ok(self.known_keys().encode_to_vec().into());
+        }
         let answer = match (call.action, self.issuer().await) {
             (Some(Action::KeepIssuer(pem)), Err(_)) => self.keep(pem).await.map(|()| String::new()),
             (_, Err(reason)) => Err(reason),
@@ -116,29 +134,31 @@ impl Certificates {
         if self.tls.config().allow_plaintext { Err(Status::failed_precondition(text)) } else { Ok(()) }
     }
 
-    /// The operator's file, or else the one that was handed over.
+    /// The operator's file, or else the one that was handed over. Both are read, so that both keys are known.
     async fn issuer(&self) -> Result<NodeIssuer, String> {
         let files = [self.tls.config().key_file.with_file_name(ISSUER_FILE), self.directory.join(ISSUER_FILE)];
         let tls = self.tls.clone();
         let read = move || {
-            let mut problem = None;
+            let (mut first, mut problem) = (None, None);
             for file in files {
                 let issuer = match fs::read_to_string(&file) {
                     Err(error) if error.kind() == ErrorKind::NotFound => continue,
                     pem => pem.map_err(|error| error.to_string()).and_then(|pem| tls.issuer(&pem)),
                 };
                 match issuer {
-                    Ok(issuer) => return Ok(issuer),
+                    Ok(issuer) => first = first.or(Some(issuer)),
                     Err(reason) => problem = problem.or(Some(format!("cannot use {}: {reason}", file.display()))),
                 }
             }
-            Err(problem.unwrap_or_else(|| NO_KEY.to_owned()))
+            first.ok_or_else(|| problem.unwrap_or_else(|| NO_KEY.to_owned()))
         };
         spawn_blocking(read).await.map_err(|error| error.to_string())?
     }
 
     async fn keep(&self, pem: String) -> Result<(), String> {
-        write(self.directory.join(ISSUER_FILE), self.tls.issuer(&pem)?.to_pem()).await?;
+        let tls = self.tls.clone();
+        let issuer = spawn_blocking(move || tls.issuer(&pem)).await.map_err(|error| error.to_string())??;
+        write(self.directory.join(ISSUER_FILE), issuer.to_pem()).await?;
         tracing::info!("received the key that issues the certificates of joining nodes");
         Ok(())
     }
@@ -159,8 +179,9 @@ impl Certificates {
         let (mut epochs, mut supplied) = (self.cluster.log.watch(), BTreeSet::new());
         loop {
             let state = self.cluster.log.state();
-            let is_allowed = state.level() >= Level::TWO && self.check_callers_are_verified().is_ok();
-            if is_allowed && let Ok(issuer) = self.issuer().await {
+            if let Ok(issuer) = self.issuer().await
+                && self.may_call()
+            {
                 let pem = issuer.to_pem();
                 let version = Fingerprint::of(pem.as_bytes());
                 for voter in state.voters().iter().filter(|voter| **voter != self.cluster.node()) {
@@ -177,6 +198,52 @@ impl Certificates {
                 return;
             }
         }
+    }
+
+    /// Exchanges issuer keys with each voter, or as a voter with each member: once, and again after learning a key.
+    async fn keep_keys_known(&self) {
+        let mut exchanged = BTreeMap::<NodeId, usize>::new();
+        loop {
+            let (state, count) = (self.cluster.log.state(), self.tls.issuer_keys.all().len());
+            let informs_all = count > 0 && state.voters().contains(&self.cluster.node());
+            let mut due: Vec<NodeId> = state.ring().members().map(|node| node.id).collect();
+            due.retain(|node| informs_all || state.voters().contains(node));
+            due.retain(|node| exchanged.get(node) != Some(&count) && self.is_alive(*node));
+            let answered = self.exchange_keys(due).await;
+            exchanged.extend(answered.into_iter().map(|node| (node, count)));
+            sleep(POLL).await;
+        }
+    }
+
+    /// Returns the nodes that have answered.
+    async fn exchange_keys(&self, mut nodes: Vec<NodeId>) -> Vec<NodeId> {
+        nodes.retain(|node| *node != self.cluster.node() && self.may_call());
+        let exchange = |node: NodeId| async move {
+            let body = CertificateCall { action: None, issuer_keys: Some(self.known_keys()) }.encode_to_vec();
+            match self.cluster.rpc.call(node, CallKind::Certificate, body.into(), EXCHANGE_TIMEOUT).await {
+                Ok(answer) => self.add_keys(IssuerKeys::decode(answer).ok()?).await,
+                // An earlier release. The node asks by itself after its upgrade.
+                Err(CallError::Refused(reason)) if reason == NO_KEY => {}
+                Err(_) => return None,
+            }
+            Some(node)
+        };
+        join_all(nodes.into_iter().map(exchange)).await.into_iter().flatten().collect()
+    }
+
+    fn known_keys(&self) -> IssuerKeys {
+        IssuerKeys { hashes: self.tls.issuer_keys.all().iter().map(|hash| Bytes::copy_from_slice(hash)).collect() }
+    }
+
+    async fn add_keys(&self, IssuerKeys { hashes }: IssuerKeys) {
+        let known = self.tls.issuer_keys.clone();
+        let add = move || known.add(hashes.iter().filter_map(|hash| KeyHash::try_from(&hash[..]).ok()));
+        // It fails only if the node is stopping.
+        let _ = spawn_blocking(add).await;
+    }
+
+    fn may_call(&self) -> bool {
+        self.cluster.log.state().level() >= Level::TWO && self.check_callers_are_verified().is_ok()
     }
 
     fn is_alive(&self, node: NodeId) -> bool {
@@ -217,7 +284,7 @@ impl Certificates {
 }
 
 fn call(action: Option<Action>) -> Bytes {
-    CertificateCall { action }.encode_to_vec().into()
+    CertificateCall { action, issuer_keys: None }.encode_to_vec().into()
 }
 
 async fn write(file: PathBuf, text: String) -> Result<(), String> {

@@ -7,6 +7,7 @@ use tonic::{Request, Status};
 use trefoil::model::NodeId;
 
 use super::probation::Probation;
+use super::tls::issuer_keys::Chain;
 
 /// The other side of a connection. Every request carries a clone in its extensions: as it is on the gRPC ports, and
 /// as `axum::extract::ConnectInfo<Remote>` on the HTTP port.
@@ -18,6 +19,8 @@ pub(crate) struct Remote {
     pub(crate) is_encrypted: bool,
     /// The certificate that it presented, which has been verified against the CA.
     pub(crate) certificate: Option<Subject>,
+    /// The keys on which that certificate depends.
+    pub(crate) chain: Option<Arc<Chain>>,
     /// Set for a TLS connection without a certificate.
     pub(crate) probation: Weak<Probation>,
 }
@@ -35,6 +38,11 @@ impl Remote {
     /// The sender of a gRPC request.
     pub(crate) fn of<T>(request: &Request<T>) -> Remote {
         request.extensions().get().cloned().unwrap_or_default()
+    }
+
+    /// Whether its certificate depends on the CA of joining nodes.
+    pub(crate) fn has_join_issuer(&self) -> bool {
+        self.chain.as_ref().is_some_and(|chain| chain.has_join_issuer())
     }
 
     /// Checks the node ID that a request on the peer port claims against the certificate, if the connection has one.

@@ -1,8 +1,9 @@
 //! How one node's connections are protected: with TLS, or not at all. Its ports and its outgoing channels share this.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
-use super::tls::{Tls, TlsConfig, TlsError};
+use super::tls::{Tls, TlsConfig, TlsError, issuer_keys};
 
 /// The settings of a node's transport. The default is plaintext on loopback.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -12,6 +13,8 @@ pub struct TransportSettings {
     pub(crate) is_exposed: bool,
     /// The setting `node.allow_insecure`.
     pub(crate) allow_insecure: bool,
+    /// The node's data directory, where it remembers the join issuers.
+    pub(crate) data_directory: Option<PathBuf>,
 }
 
 /// Why a node's connections cannot be protected as they must be.
@@ -57,6 +60,9 @@ impl Transport {
     pub(crate) fn open(settings: &TransportSettings, cluster: &str) -> Result<Transport, TransportError> {
         settings.check()?;
         let tls = settings.tls.as_ref().map(|config| Tls::open(config, cluster)).transpose()?;
+        if let Some((tls, directory)) = tls.as_ref().zip(settings.data_directory.as_ref()) {
+            tls.issuer_keys.load(directory.join(issuer_keys::FILE));
+        }
         let transport = Transport { tls, is_opted_out: settings.is_exposed && settings.allow_insecure };
         if let Some(warning) = transport.insecure_alarm() {
             tracing::warn!("{warning}");
@@ -97,7 +103,7 @@ mod tests {
         let tls = |allow_plaintext| Some(TlsConfig { allow_plaintext, ..TlsConfig::in_directory("tls") });
         for (tls, is_closed) in [(None, false), (tls(true), false), (tls(false), true)] {
             let starts = |is_exposed, allow_insecure| {
-                TransportSettings { tls: tls.clone(), is_exposed, allow_insecure }.check().is_ok()
+                TransportSettings { tls: tls.clone(), is_exposed, allow_insecure, data_directory: None }.check().is_ok()
             };
             assert_eq!([starts(false, false), starts(true, true), starts(true, false)], [true, true, is_closed]);
         }

@@ -81,6 +81,8 @@ async fn changes_reach_open_streams_and_a_cut_off_node_is_reported() {
     let mut pipe = Pipe::open(caller(2, &password("app"))).await;
     let mut watch = ClusterClient::new(caller(3, &password("app"))).watch(v1::WatchRequest {}).await.unwrap();
     assert_eq!(pipe.read_and_write().await, [Code::Ok, Code::Ok]);
+    assert!(!secured.root.set_password("app", Some(&password("app"))).await.unwrap().applied);
+    assert_eq!(pipe.read_and_write().await, [Code::Ok, Code::Ok], "the same password ends no stream");
 
     // The small window keeps these two streams open until they are read. At ONE, all pages would be sent together.
     let endpoint = Endpoint::from_shared(format!("http://{}", secured.cluster.node(3).place.client)).unwrap();

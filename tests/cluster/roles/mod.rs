@@ -4,8 +4,10 @@ mod audit;
 mod certificates;
 mod changes;
 mod console;
+mod joins;
 mod logins;
 mod matrix;
+mod plans;
 mod restores;
 
 use std::fs;

@@ -57,6 +57,7 @@ pub(super) fn batch(parser: &mut Parser) -> Result<Batch> {
     let using = using(parser)?;
     let mut statements = Vec::new();
     while !parser.clause("APPLY BATCH")? {
+        parser.statement = statements.len();
         let statement = modification(parser)?;
         statements.push(statement.ok_or_else(|| parser.unexpected("INSERT, UPDATE, DELETE or APPLY BATCH"))?);
         parser.accept(";");

@@ -206,8 +206,16 @@ fn hint_or_tuple(parser: &mut Parser, mode: Mode) -> Result<Expr> {
     let mut inner = primary(parser, mode)?;
     if ty.any(&mut |ty| matches!(ty, Type::User { .. })) {
         keys_to_fields(&mut inner);
+        note_user_types(parser, &ty);
     }
     Ok(Expr::Hint(ty, Box::new(inner)))
+}
+
+fn note_user_types(parser: &mut Parser, ty: &Type) {
+    match ty {
+        Type::User { definition, .. } => parser.hinted.push((parser.statement, definition.clone())),
+        _ => ty.parts().into_iter().for_each(|part| note_user_types(parser, part)),
+    }
 }
 
 /// Under a hint with a user-defined type, the names in `{a: 1}` are fields rather than columns.

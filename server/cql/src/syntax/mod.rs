@@ -11,6 +11,7 @@ mod expr;
 mod expressions;
 mod lexer;
 mod parser;
+mod references;
 mod relations;
 mod roles;
 mod tree;
@@ -18,11 +19,13 @@ mod types;
 
 use lexer::Kind;
 use parser::Parser;
+use references::Hinted;
 
 use crate::{Error, Result};
 
 pub use admin::{Describe, DescribeTarget, Grant, Permission, Resource, RoleOptions, RoleStatement, Secret};
 pub use expr::{Arithmetic, Attribute, Expr, Literal, LiteralKind, Name};
+pub use references::check_references;
 pub use tree::{
     Action, Assignment, Batch, BatchKind, Condition, Modification, Operation, Operator, Ordering, Parsed, Relation,
     Select, Selector, Statement, Subject, Test, Using,

@@ -2,7 +2,7 @@
 
 use super::expr::{LiteralKind, Name};
 use super::lexer::{Kind, Token, token_at};
-use super::{MARKERS_MAX, NESTING_MAX, TOKENS_MAX};
+use super::{Hinted, MARKERS_MAX, NESTING_MAX, TOKENS_MAX};
 use crate::{Error, Result};
 
 /// Most characters of a token that an error repeats.
@@ -14,6 +14,9 @@ pub(super) struct Parser<'a> {
     pub(super) token: Token<'a>,
     tokens: usize,
     pub(super) markers: Vec<Option<String>>,
+    pub(super) hinted: Vec<Hinted>,
+    /// The index of the current statement within its batch.
+    pub(super) statement: usize,
     /// How many expressions enclose the next token.
     depth: usize,
     /// The greatest depth within the innermost operator chain.
@@ -22,7 +25,16 @@ pub(super) struct Parser<'a> {
 
 impl<'a> Parser<'a> {
     pub(super) fn new(text: &'a str) -> Parser<'a> {
-        Parser { text, token: token_at(text, 0), tokens: 1, markers: Vec::new(), depth: 0, deepest: 0 }
+        Parser {
+            text,
+            token: token_at(text, 0),
+            tokens: 1,
+            markers: Vec::new(),
+            hinted: Vec::new(),
+            statement: 0,
+            depth: 0,
+            deepest: 0,
+        }
     }
 
     /// Takes the next token.

@@ -1,6 +1,6 @@
 //! The schema version, and the differences between two schemas as drivers are told them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use trefoil::codec::varint::put_bytes;
 use trefoil::cql::spelling;
@@ -10,6 +10,7 @@ use uuid::{Builder, Uuid};
 
 use super::catalog::is_keyspace;
 use super::tokens::routing_factors;
+use super::view::{self, Viewer};
 
 /// A SCHEMA_CHANGE: the result of a statement, or an event.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -89,6 +90,62 @@ pub fn schema_changes(old: &ClusterState, new: &ClusterState) -> Vec<SchemaChang
             && (change.object == SchemaObject::Keyspace || new.keyspace_named(&change.keyspace).is_some())
     });
     changes
+}
+
+/// The [`schema_changes`] between two states as one client sees them, given its rights in each. An object that comes
+/// into its view is created, and one that leaves it is dropped.
+#[doc(hidden)]
+pub fn visible_changes(
+    changes: &[SchemaChange],
+    old: (&ClusterState, &dyn Viewer),
+    new: (&ClusterState, &dyn Viewer),
+) -> Vec<SchemaChange> {
+    let (before, after) = (visible(old.0, old.1), visible(new.0, new.1));
+    let changed: BTreeSet<_> = changes.iter().map(Named::of).collect();
+    let change = |object: &Named<'_>| {
+        let kind = match (before.contains(object), after.contains(object)) {
+            (true, true) => changed.contains(object).then_some(ChangeKind::Updated)?,
+            (true, false) => ChangeKind::Dropped,
+            (false, _) => ChangeKind::Created,
+        };
+        let (keyspace, object) = match *object {
+            Named::Keyspace(keyspace) => (keyspace, SchemaObject::Keyspace),
+            Named::Type(keyspace, name) => (keyspace, SchemaObject::Type(name.to_owned())),
+            Named::Table(keyspace, name) => (keyspace, SchemaObject::Table(name.to_owned())),
+        };
+        let is_needed = object == SchemaObject::Keyspace || after.contains(&Named::Keyspace(keyspace));
+        is_needed.then(|| SchemaChange { kind, keyspace: keyspace.to_owned(), object })
+    };
+    before.union(&after).filter_map(change).collect()
+}
+
+/// An object by keyspace and name, in the order in which drivers need their events.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Named<'a> {
+    Keyspace(&'a str),
+    Type(&'a str, &'a str),
+    Table(&'a str, &'a str),
+}
+
+impl<'a> Named<'a> {
+    fn of(SchemaChange { keyspace, object, .. }: &'a SchemaChange) -> Named<'a> {
+        match object {
+            SchemaObject::Keyspace => Named::Keyspace(keyspace),
+            SchemaObject::Type(name) => Named::Type(keyspace, name),
+            SchemaObject::Table(name) => Named::Table(keyspace, name),
+        }
+    }
+}
+
+fn visible<'a>(state: &'a ClusterState, viewer: &dyn Viewer) -> BTreeSet<Named<'a>> {
+    let mut objects = BTreeSet::new();
+    for view in view::keyspaces(state, viewer) {
+        let keyspace = view.name;
+        objects.insert(Named::Keyspace(keyspace));
+        objects.extend(view.types.into_iter().map(|definition| Named::Type(keyspace, &definition.name)));
+        objects.extend(view.tables.into_iter().map(|table| Named::Table(keyspace, &table.name)));
+    }
+    objects
 }
 
 fn is_same_table(old: &Table, new: &Table) -> bool {

@@ -26,7 +26,7 @@ use uuid::Uuid;
 use crate::Result;
 
 pub use catalog::{SystemTable, is_keyspace, table};
-pub use changes::{ChangeKind, SchemaChange, SchemaObject, schema_changes, schema_version};
+pub use changes::{ChangeKind, SchemaChange, SchemaObject, schema_changes, schema_version, visible_changes};
 pub use events::{RingEvent, RingWatcher};
 pub use nodes::{CQL_VERSION, Member};
 pub(crate) use tokens::ranges;

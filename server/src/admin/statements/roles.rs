@@ -43,7 +43,10 @@ impl Admin {
     ) -> Result<Executed> {
         call.require_identity().map_err(|denial| self.denied(denial))?;
         let state = self.log().state();
-        let listed = |rows: Rows| Ok(StatementResult::Rows(rows).into());
+        let listed = |rows: Rows| {
+            let warnings = call.visible_superusers().iter().map(|name| superuser_warning(name)).collect();
+            Ok(Executed { result: StatementResult::Rows(rows), warnings })
+        };
         let warnings = match statement {
             RoleStatement::Create { name, options, if_not_exists } => {
                 self.create_role_with(call, name, options, *if_not_exists).await?
@@ -131,7 +134,9 @@ impl Admin {
         let is_superuser = self.log().state().role(name).is_some_and(|role| role.grants().any(|it| *it == SUPERUSER));
         match options.superuser {
             Some(true) => self.grant_to_role(call, name, &[SUPERUSER]).await,
-            Some(false) if is_superuser => self.revoke_from_role(call, name, &[SUPERUSER]).await,
+            Some(false) if is_superuser || call.auth().is_superuser(name) => {
+                self.revoke_from_role(call, name, &[SUPERUSER]).await
+            }
             _ => Ok(warnings),
         }
     }
@@ -157,6 +162,7 @@ impl Admin {
         if !held.is_empty() {
             warnings.extend(self.role_warnings(self.revoke_rights(call, request(name, &held)).await)?);
         }
+        warnings.extend(call.auth().is_superuser(name).then(|| superuser_warning(name)));
         Ok(warnings)
     }
 
@@ -192,6 +198,10 @@ fn name_superuser_change(call: &Call, name: &str, options: &RoleOptions) {
     if let Some(is_superuser) = options.superuser {
         call.about(format_args!("role {name}: SUPERUSER = {is_superuser}"));
     }
+}
+
+fn superuser_warning(name: &str) -> String {
+    format!("the certificate {name} has all rights, because auth.superusers names it")
 }
 
 fn is_own(call: &Call, name: &str) -> bool {

@@ -9,6 +9,7 @@ use trefoil_cql::{Error, Result, ddl};
 
 use super::{Executed, StatementResult, off_lane};
 use crate::admin::Admin;
+use crate::admin::access::hide_plan;
 use crate::admin::schema::{APPLY_TIMEOUT, refused};
 use crate::admin::script::{FOLLOW_PLAN, authorize, new_id};
 use crate::auth::Call;
@@ -29,7 +30,10 @@ impl Admin {
         let (statement, regions, before) = (&item.statement, RegionMap::new(), self.log().state());
         call.about(statement.title());
         authorize(call, statement).map_err(|denial| self.denied(denial))?;
-        let plan = plan(statement, &before, &regions, new_id()).map_err(|refusal| ddl::error(statement, &refusal))?;
+        let plan = plan(statement, &before, &regions, new_id()).map_err(|mut refusal| {
+            hide_plan(call, &before, &mut refusal.explanation);
+            ddl::error(statement, &refusal)
+        })?;
         if let Some(entry) = &plan.entry {
             self.guard(entry, &before).map_err(Error::invalid)?;
         }

@@ -1,30 +1,38 @@
 //! Tells registered clients about changes of the schema, the members and their liveness.
+//!
+//! A role gets the changes of the schema as it sees it, so a GRANT creates objects and a REVOKE drops them.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::broadcast;
-use trefoil::metadata::Object;
+use tokio::task::spawn_blocking;
+use trefoil::metadata::{ClusterState, Object, Role};
 use trefoil_cql::native::{Event, EventKind};
-use trefoil_cql::system::{self, RingWatcher, SchemaObject};
+use trefoil_cql::system::{self, RingEvent, RingWatcher, SchemaChange, Viewer};
 
 use crate::admin::Admin;
-use crate::auth::Call;
+use crate::auth::{Call, sight};
 use crate::coordinate::Shared;
 use crate::coordinate::cql::Outbox;
 
 /// How often the cluster is compared with its previous state.
 const INTERVAL: Duration = Duration::from_millis(250);
 
-/// A client that lags by more events is disconnected. Its driver then reconnects and reads the system tables.
-const LAG_MAX: usize = 4_096;
+/// A client that lags by more batches is disconnected. Its driver then reconnects and reads the system tables.
+const LAG_MAX: usize = 256;
+
+/// A channel of batches for each role with registered clients. `None` stands for the clients that see everything.
+type Audiences = HashMap<Option<Arc<str>>, broadcast::Sender<Arc<[Event]>>>;
 
 /// The source of a node's events.
-pub(super) struct Events(broadcast::Sender<Arc<Event>>);
+pub(super) struct Events(Mutex<Audiences>);
 
 impl Events {
     pub(super) fn new() -> Events {
-        Events(broadcast::Sender::new(LAG_MAX))
+        Events(Mutex::default())
     }
 
     /// Runs until the future is dropped.
@@ -32,14 +40,13 @@ impl Events {
         let (mut previous, mut ring) = (shared.cluster.load_full(), RingWatcher::default());
         loop {
             let state = shared.cluster.load_full();
-            let mut events = Vec::new();
-            if state.epoch() != previous.epoch() {
-                events.extend(system::schema_changes(&previous, &state).into_iter().map(Event::Schema));
-            }
-            events.extend(ring.update(&state, &admin.cql_members().await).into_iter().map(Event::Ring));
-            for event in events {
-                // An error means that no client has registered.
-                let _ = self.0.send(Arc::new(event));
+            let members = admin.cql_members().await;
+            let of_ring = ring.update(&state, &members);
+            if state.epoch() != previous.epoch() || !of_ring.is_empty() {
+                self.0.lock().retain(|_, channel| channel.receiver_count() > 0);
+                let (audiences, state) = (self.0.lock().clone(), state.clone());
+                // It fails only if the node is stopping.
+                let _ = spawn_blocking(move || send(audiences, &previous, &state, &of_ring)).await;
             }
             previous = state;
             tokio::time::sleep(INTERVAL).await;
@@ -53,12 +60,15 @@ impl Events {
         call: Arc<Call>,
         outbox: Arc<Outbox>,
     ) -> impl Future<Output = ()> + use<> {
-        let mut events = self.0.subscribe();
+        let role = call.role().filter(|_| !call.is_unrestricted()).cloned();
+        let mut batches = self.0.lock().entry(role).or_insert_with(|| broadcast::Sender::new(LAG_MAX)).subscribe();
         async move {
-            while let Ok(event) = events.recv().await {
-                if kinds.contains(&event.kind()) && is_visible(&event, &call) {
-                    outbox.room().await;
-                    outbox.push_event(&event);
+            while let Ok(batch) = batches.recv().await {
+                for event in batch.iter() {
+                    if kinds.contains(&event.kind()) {
+                        outbox.room().await;
+                        outbox.push_event(event);
+                    }
                 }
             }
             outbox.close();
@@ -66,10 +76,40 @@ impl Events {
     }
 }
 
-fn is_visible(event: &Event, call: &Call) -> bool {
-    let Event::Schema(change) = event else { return true };
-    call.sees(match &change.object {
-        SchemaObject::Table(table) => Object::Table(&change.keyspace, table),
-        SchemaObject::Keyspace | SchemaObject::Type(_) => Object::Keyspace(&change.keyspace),
-    })
+fn send(audiences: Audiences, old: &ClusterState, new: &ClusterState, of_ring: &[RingEvent]) {
+    let changes = system::schema_changes(old, new);
+    for (role, channel) in audiences {
+        let of_schema = role.map_or_else(|| changes.clone(), |role| seen_by(&role, &changes, old, new));
+        let batch: Arc<[Event]> =
+            of_schema.into_iter().map(Event::Schema).chain(of_ring.iter().copied().map(Event::Ring)).collect();
+        if !batch.is_empty() {
+            // An error means that the clients have left.
+            let _ = channel.send(batch);
+        }
+    }
+}
+
+fn seen_by(role: &str, changes: &[SchemaChange], old: &ClusterState, new: &ClusterState) -> Vec<SchemaChange> {
+    let (before, after) = (old.role(role), new.role(role));
+    if after.is_none() || (changes.is_empty() && before == after) {
+        return Vec::new();
+    }
+    system::visible_changes(changes, (old, &RoleView(before)), (new, &RoleView(after)))
+}
+
+/// A role as of one state. A [`Call`] has only its present rights, which a DROP has already removed.
+struct RoleView<'a>(Option<&'a Role>);
+
+impl Viewer for RoleView<'_> {
+    fn sees(&self, object: Object<'_>) -> bool {
+        self.0.is_some_and(|role| sight::sees(role, object))
+    }
+
+    fn sees_all_of(&self, keyspace: &str) -> bool {
+        self.0.is_some_and(|role| sight::sees_all_of(role, Object::Keyspace(keyspace)))
+    }
+
+    fn sees_role(&self, _: &str) -> bool {
+        false
+    }
 }

@@ -57,6 +57,10 @@ pub(super) async fn run(
         let response = answer.as_ref().map_or_else(Response::Error, |response| *response);
         if let Response::Error(error) = response {
             metrics::cql_error(error.code());
+            // Drivers take any error for a wrong password and give up, but they reopen a closed connection.
+            if matches!(error.kind, ErrorKind::Overloaded) {
+                return Ok(None);
+            }
         }
         response.encode(version, envelope.stream, &[], &mut out);
         socket.write_all(&framing.wrap(out)).await?;

@@ -38,9 +38,10 @@ impl JoinTokens for TokensService {
 
     async fn list(
         &self,
-        _: Request<v1::ListJoinTokensRequest>,
+        request: Request<v1::ListJoinTokensRequest>,
     ) -> Result<Response<v1::ListJoinTokensResponse>, Status> {
-        Ok(Response::new(self.0.list_tokens()))
+        let (call, _) = guard::open(request)?;
+        Ok(Response::new(self.0.list_tokens(call.auth())))
     }
 
     async fn revoke(
@@ -56,7 +57,7 @@ impl JoinTokens for TokensService {
 impl Join for JoinService {
     async fn join(&self, request: Request<v1::JoinRequest>) -> Result<Response<v1::JoinResponse>, Status> {
         let remote = Remote::of(&request);
-        let joined = self.admin.join(request.into_inner()).await;
+        let joined = self.admin.join(&self.auth, request.into_inner()).await;
         match &joined {
             Ok(response) if response.node != 0 => self.auth.record_join(&remote, Ok(response.node)),
             Err(status) if status.code() == Code::PermissionDenied => {

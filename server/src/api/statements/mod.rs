@@ -170,6 +170,7 @@ impl Dispatcher {
         }
         let (state, call) = (self.shared().cluster.load_full(), self.call.clone());
         let run = move |keyspace: Option<&str>, text: &str| {
+            rights::check_references(&call, keyspace, text)?;
             prepare(&state, keyspace, text).map_err(|error| intent.conceal(error, &call, &state, keyspace, text))
         };
         if text.len() <= PARSED_ON_LANE_BYTES {

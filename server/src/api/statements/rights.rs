@@ -2,7 +2,7 @@
 
 use trefoil::metadata::{ClusterState, Object, Right};
 use trefoil_cql::statement::{self, Plan, Statement};
-use trefoil_cql::{Error, ErrorKind};
+use trefoil_cql::{Error, ErrorKind, syntax, system};
 
 use crate::auth::{Call, Denial};
 
@@ -22,7 +22,8 @@ impl Intent {
             Plan::Select(select) if select.system_table().is_none() => {
                 return self.require(call, Right::Read, select.keyspace(), &select.table().name);
             }
-            Plan::Select(_) | Plan::Use(_) | Plan::Admin(_) => return call.require_identity().map_err(refused),
+            Plan::Use(keyspace) => return require_keyspace(call, keyspace),
+            Plan::Select(_) | Plan::Admin(_) => return call.require_identity().map_err(refused),
             Plan::Modify(_) | Plan::Batch(_) => statement.plan.modifications(),
         };
         // Writes first, so that the denial is the same as that of `conceal`.
@@ -57,6 +58,24 @@ impl Intent {
             Intent::Run => call.require(right, table).map_err(refused),
             Intent::Prepare => call.require_sight(table).map_err(refused),
         }
+    }
+}
+
+/// Denies a USE or a type hint that names something that the caller may not see, before it is looked up.
+pub(super) fn check_references(call: &Call, in_use: Option<&str>, text: &str) -> Result<(), Error> {
+    if call.sees(Object::Cluster) {
+        return Ok(());
+    }
+    syntax::check_references(in_use, text, |keyspace, name| match name {
+        Some(name) => call.require_sight_of_type(keyspace, name).map_err(refused),
+        None => require_keyspace(call, keyspace),
+    })
+}
+
+fn require_keyspace(call: &Call, keyspace: &str) -> Result<(), Error> {
+    match system::is_keyspace(keyspace) {
+        true => call.require_identity().map_err(refused),
+        false => call.require_sight(Object::Keyspace(keyspace)).map_err(refused),
     }
 }
 

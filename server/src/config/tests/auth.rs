@@ -32,5 +32,8 @@ fn the_section_is_written_as_it_was_read() {
     let config = parse(&format!("{LEAST}{section}")).unwrap();
     assert_eq!(config.auth_settings().audit.unwrap().0, Path::new("/base/log"));
     assert_eq!(parse(&config.to_toml()).unwrap(), config);
+    assert!(!config.shared_settings().contains("cql_requires_password"), "earlier releases refuse the key");
+    let strict = parse(&format!("{LEAST}[auth]\ncql_requires_password = true")).unwrap();
+    assert!(strict.shared_settings().contains("cql_requires_password = true"));
     assert!(message(&format!("{LEAST}[auth]\nsuperusers = \"admin\"")).contains("must be a list"));
 }

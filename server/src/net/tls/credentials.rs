@@ -5,8 +5,6 @@ use std::io::Read;
 use std::path::Path;
 use std::sync::Arc;
 
-use base64::Engine;
-use base64::prelude::BASE64_STANDARD;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::client::{Resumption, WebPkiServerVerifier};
 use rustls::crypto::CryptoProvider;
@@ -47,6 +45,8 @@ pub(super) struct Credentials {
     pub(super) authority: Option<PinnedAuthority>,
     /// All trusted CAs in PEM, without anything else that their file may hold.
     pub(super) authorities: String,
+    /// The same CAs.
+    pub(super) trusted: Vec<Description>,
     pub(super) peer_port: Arc<ServerConfig>,
     pub(super) client_port: Arc<ServerConfig>,
     pub(super) http_port: Arc<ServerConfig>,
@@ -115,21 +115,21 @@ impl Credentials {
             subject: anchor.subject.to_vec().into(),
             public_key: anchor.subject_public_key_info.to_vec().into(),
         });
-        let authorities = authorities.iter().map(|(der, _)| pem(der)).collect();
+        let (authorities, trusted): (String, Vec<_>) =
+            authorities.into_iter().map(|(der, ca)| (certs::certificate_pem(&der), ca)).unzip();
         let credentials = verifiers.configure(node, path, key, &provider);
-        Ok(Credentials { authority, authorities, ..credentials.map_err(|error| TlsError::certificate(config, error))? })
+        Ok(Credentials {
+            authority,
+            authorities,
+            trusted,
+            ..credentials.map_err(|error| TlsError::certificate(config, error))?
+        })
     }
 
     pub(super) fn log(&self, message: &str) {
         let Description { serial, validity, .. } = &self.path[0];
         tracing::info!(node = self.node.0, serial, expires = certs::format_time(validity.until_s), "{message}");
     }
-}
-
-fn pem(certificate: &[u8]) -> String {
-    // 48 bytes make a line of 64 characters.
-    let lines: String = certificate.chunks(48).map(|line| BASE64_STANDARD.encode(line) + "\n").collect();
-    format!("-----BEGIN CERTIFICATE-----\n{lines}-----END CERTIFICATE-----\n")
 }
 
 fn node_of(certificate: &Description, cluster: &str) -> Result<NodeId, String> {
@@ -208,6 +208,7 @@ impl Verifiers {
             path,
             authority: None,
             authorities: String::new(),
+            trusted: Vec::new(),
             peer_port: port(&[&TLS13], self.required, &[HTTP2])?,
             client_port: port(&[&TLS13, &TLS12], self.optional.clone(), &[HTTP2])?,
             http_port: port(&[&TLS13, &TLS12], self.optional, &[])?,

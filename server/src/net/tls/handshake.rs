@@ -1,6 +1,7 @@
 //! The server's side of a handshake: verifies and identifies the other side, or refuses it.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt};
@@ -8,6 +9,8 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 use trefoil_client::certs::Holder;
 
+use super::credentials::Credentials;
+use super::issuer_keys::Chain;
 use super::refusal::{Reason, explain, tls_error};
 use super::{Tls, buffered, holder};
 use crate::net::connections::{Io, Port, Service, Stream};
@@ -47,7 +50,8 @@ impl Tls {
             close(socket, if port.service == Service::Http { BAD_REQUEST } else { FATAL_ALERT }).await;
             return None;
         }
-        let mut stream = match self.acceptor(port.service).accept(buffered(socket)).into_fallible().await {
+        let credentials = self.credentials.load_full();
+        let mut stream = match acceptor(&credentials, port.service).accept(buffered(socket)).into_fallible().await {
             Ok(stream) => stream,
             Err((error, socket)) => {
                 let (reason, detail) = explain(tls_error(&error)?);
@@ -57,12 +61,14 @@ impl Tls {
                 return None;
             }
         };
-        match self.identify(port.service, holder(stream.get_ref().1)) {
+        let presented = stream.get_ref().1.peer_certificates().unwrap_or_default();
+        let chain = Chain::of(presented, &credentials.trusted, self.issuer_keys.clone()).map(Arc::new);
+        match self.identify(port.service, holder(stream.get_ref().1).filter(|_| chain.is_some())) {
             Ok(certificate) => {
                 stream.fill_buf().await.ok()?;
                 Some((
                     Stream::Tls(Box::new(stream)),
-                    Remote { address: Some(address), is_encrypted: true, certificate, ..Remote::default() },
+                    Remote { address: Some(address), is_encrypted: true, certificate, chain, ..Remote::default() },
                 ))
             }
             Err((reason, detail)) => {
@@ -71,15 +77,6 @@ impl Tls {
                 None
             }
         }
-    }
-
-    fn acceptor(&self, service: Service) -> TlsAcceptor {
-        let credentials = self.credentials.load();
-        TlsAcceptor::from(match service {
-            Service::Client => credentials.client_port.clone(),
-            Service::Peer => credentials.peer_port.clone(),
-            Service::Http => credentials.http_port.clone(),
-        })
     }
 
     /// Decides whether the holder of a verified certificate may use a port, and as whom.
@@ -101,6 +98,14 @@ impl Tls {
             _ => Ok(None),
         }
     }
+}
+
+fn acceptor(credentials: &Credentials, service: Service) -> TlsAcceptor {
+    TlsAcceptor::from(match service {
+        Service::Client => credentials.client_port.clone(),
+        Service::Peer => credentials.peer_port.clone(),
+        Service::Http => credentials.http_port.clone(),
+    })
 }
 
 async fn close(mut stream: impl Io, farewell: &[u8]) {

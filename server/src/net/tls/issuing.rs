@@ -3,6 +3,7 @@
 //! ```text
 //!   DATA/tls/   ca.crt, tls.crt, tls.key   of a node that has joined
 //!               issuer.pem                 handed to a voter by another node
+//!               issuer-keys                the hashes of all issuers' public keys
 //! ```
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
@@ -14,7 +15,7 @@ use trefoil::metadata::PinnedAuthority;
 use trefoil_client::certs::{NodeIssuer, NodeKey, Validity};
 
 use super::credentials::{Credentials, Files};
-use super::{Tls, TlsConfig};
+use super::{Tls, TlsConfig, issuer_keys};
 
 /// The subdirectory of the data directory.
 pub(crate) const DIRECTORY: &str = "tls";
@@ -54,7 +55,8 @@ impl Tls {
         self.credentials.load().path[0].validity
     }
 
-    /// Reads the text of an issuer's file, and checks that this node would accept its certificates.
+    /// Reads the text of an issuer's file, and checks that this node would accept its certificates. From then on
+    /// they identify no client. Blocks.
     pub(crate) fn issuer(&self, pem: &str) -> Result<NodeIssuer, String> {
         let issuer = NodeIssuer::from_pem(&self.cluster, pem).map_err(|error| error.to_string())?;
         let key = NodeKey::generate().map_err(|error| error.to_string())?;
@@ -62,7 +64,10 @@ impl Tls {
         let certificate = sample.map_err(|error| error.to_string())?.into_bytes();
         let files = Files { ca: self.authorities().into_bytes(), certificate, key: key.to_pem().into_bytes() };
         match Credentials::new(&files, &self.config, &self.cluster) {
-            Ok(_) => Ok(issuer),
+            Ok(sample) => {
+                self.issuer_keys.add(sample.path.get(1).map(issuer_keys::hash));
+                Ok(issuer)
+            }
             Err(error) => Err(format!("the nodes would refuse its certificates: {}", error.reason)),
         }
     }

@@ -5,6 +5,7 @@
 //!   reload        replaces them when the files change
 //!   handshake     accepts a connection and identifies the other side
 //!   issuing       writes the files of a joined node, and checks an issuing key
+//!   issuer_keys   the issuing keys, whose certificates identify no client
 //!   refusal       classifies, logs and counts refused connections
 //! ```
 //!
@@ -13,6 +14,7 @@
 
 mod credentials;
 mod handshake;
+pub(crate) mod issuer_keys;
 pub(crate) mod issuing;
 pub(super) mod refusal;
 mod reload;
@@ -34,6 +36,7 @@ use trefoil::model::NodeId;
 use trefoil_client::certs::{self, Description, Holder, Validity};
 
 use credentials::{Credentials, Files};
+use issuer_keys::IssuerKeys;
 use refusal::Refusals;
 
 /// The alarm is raised this long before a certificate expires, or in the last quarter of a shorter lifetime.
@@ -76,6 +79,7 @@ pub(crate) struct Tls {
     /// Why the files on disk are not in use, if they are not.
     reload_failure: Mutex<Option<TlsError>>,
     pub(super) refusals: Refusals,
+    pub(crate) issuer_keys: Arc<IssuerKeys>,
 }
 
 impl TlsConfig {
@@ -103,6 +107,7 @@ impl Tls {
             credentials: ArcSwap::from_pointee(credentials),
             reload_failure: Mutex::new(None),
             refusals: Refusals::default(),
+            issuer_keys: Arc::default(),
         });
         tokio::spawn(reload::run(Arc::downgrade(&tls), files));
         Ok(tls)
