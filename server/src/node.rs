@@ -299,7 +299,7 @@ impl Node {
         node.keep_up(ceiling, timekeeper, cluster);
         node.start_jobs(&admin, &settings, vfs);
         node.catch_up().await;
-        node.runtimes.extend(backups.as_ref().map(backups::start).transpose().map_err(StartError::Thread)?);
+        node.runtimes.extend(backups::start(backups.as_ref()).map_err(StartError::Thread)?);
         admin.learn_issuer_keys().await;
         node.serve_clients(client_ports, &admin)?;
         Ok(node)

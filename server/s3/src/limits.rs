@@ -1,6 +1,7 @@
 //! Limits on concurrency and bandwidth, and request timeouts.
 
 use std::num::NonZeroU64;
+use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -85,7 +86,9 @@ pub(crate) struct Gate {
     requests: Semaphore,
     bytes_per_s: Option<NonZeroU64>,
     /// When the bytes that were let through so far will have been moved at that rate.
-    busy_until: Mutex<Instant>,
+    busy_until: Arc<Mutex<Instant>>,
+    /// The same of another gate, which is charged for these bytes too.
+    overtaken: Option<Arc<Mutex<Instant>>>,
 }
 
 impl Gate {
@@ -93,8 +96,14 @@ impl Gate {
         Gate {
             requests: Semaphore::new(limits.requests_at_once.max(1)),
             bytes_per_s: limits.bytes_per_s,
-            busy_until: Mutex::new(Instant::now()),
+            busy_until: Arc::new(Mutex::new(Instant::now())),
+            overtaken: None,
         }
+    }
+
+    /// A gate whose requests never wait for those of this one. Their bytes count against both rates.
+    pub(crate) fn overtaking(&self, limits: &Limits) -> Gate {
+        Gate { overtaken: Some(self.busy_until.clone()), ..Gate::new(limits) }
     }
 
     /// Waits until a request of so many bytes may begin; it is under way as long as the permit is held.
@@ -110,11 +119,35 @@ impl Gate {
     /// So many bytes more are moved: when that may begin, if there is a limit.
     pub(crate) fn moved(&self, bytes: u64) -> Option<Instant> {
         let rate = self.bytes_per_s?;
-        let mut busy_until = self.busy_until.lock();
-        let begin = (*busy_until).max(Instant::now());
-        // What takes longer than there is time counts as nothing: the length was made up.
+        // A length that overflows the clock is false, and costs nothing.
         let takes = Duration::try_from_secs_f64(bytes as f64 / rate.get() as f64).unwrap_or_default();
-        *busy_until = begin.checked_add(takes).unwrap_or(begin);
-        Some(begin)
+        let charge = |busy_until: &Mutex<Instant>| {
+            let mut busy_until = busy_until.lock();
+            let begin = (*busy_until).max(Instant::now());
+            *busy_until = begin.checked_add(takes).unwrap_or(begin);
+            begin
+        };
+        if let Some(overtaken) = &self.overtaken {
+            charge(overtaken);
+        }
+        Some(charge(&self.busy_until))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+
+    use super::*;
+
+    #[test]
+    fn an_overtaking_gate_waits_only_for_itself_and_the_other_one_pays() {
+        let limits = Limits { bytes_per_s: NonZeroU64::new(1), ..Limits::default() };
+        let bulk = Gate::new(&limits);
+        let log = bulk.overtaking(&limits);
+        let (backlog, chunk) = (bulk.moved(90_000).unwrap(), log.moved(1_000).unwrap());
+        assert!(chunk <= Instant::now());
+        assert_eq!(log.moved(0).unwrap() - chunk, Duration::from_secs(1_000));
+        assert_eq!(bulk.moved(0).unwrap() - backlog, Duration::from_secs(91_000));
     }
 }

@@ -106,11 +106,13 @@ impl Archive {
         if presence == Presence::Possible && self.has(&key, meta.bytes).await? {
             return Ok(());
         }
+        let has_log_backlog = self.has_log_backlog.load(Ordering::Relaxed);
+        let _alone = if has_log_backlog { Some(self.single_upload.lock().await) } else { None };
         let (opened, id) = (store.clone(), meta.id);
         let file = off_runtime(move || opened.open_sealed(id)).await?.ok_or(StepError::FileGone(id))?;
         let (foreground, since) = (self.foreground.clone(), Mutex::new(clock::now()));
         let source = Arc::new(FileSource { file, bytes: meta.bytes, hash: meta.hash, foreground, since });
-        let uploaded = self.bucket.upload(&key, source).await;
+        let uploaded = self.bulk.store().upload(&key, source).await;
         if uploaded.as_ref().is_err_and(|error| error.class == Class::Damaged) && self.is_damaged(store, id).await? {
             return Err(StepError::Damaged(id));
         }

@@ -26,6 +26,9 @@ use crate::clock;
 /// Records of one piece, in bytes, about: so much log is not waited for any longer.
 const PIECE_BYTES: usize = 16 << 20;
 
+/// With more unarchived log than this, in bytes, SSTables are uploaded one at a time.
+const BACKLOG_BYTES: u64 = 4 * PIECE_BYTES as u64;
+
 /// What goes to the bucket here, as it is told.
 pub(crate) const WHAT: &str = "archiving the commit log";
 
@@ -99,8 +102,14 @@ impl Archive {
         off_runtime(move || store.set_archived(Some(end.to))).await
     }
 
+    /// Records how much of the log awaits archiving.
+    pub(crate) fn set_log_backlog(&self, bytes: u64) {
+        self.has_log_backlog.store(bytes > BACKLOG_BYTES, Ordering::Relaxed);
+    }
+
     /// Ships one piece behind `end`. Answers whether there is more to be shipped at once.
     pub(crate) async fn ship(&self, store: &Arc<Store>, end: End) -> Result<bool, StepError> {
+        self.set_log_backlog(store.status().log_unarchived_bytes);
         let (reading, states) = (store.clone(), self.states.clone());
         let found = off_runtime(move || Ok((read(&reading, end.to)?, states.next()))).await?;
         let (Read { closed, range, is_behind_gap }, (states, until)) = found;
@@ -132,7 +141,7 @@ impl Archive {
         let (told_states, key, vnode_bits) = (head.states.len(), head.key(), self.identity.vnode_bits);
         let body = off_runtime(move || Ok(encode(head, &range.records, vnode_bits))).await?;
         let length = body.len() as u64;
-        if self.bucket.create(&key, body).await? == Creation::AlreadyThere {
+        if self.log_bucket.create(&key, body).await? == Creation::AlreadyThere {
             // An attempt of ours whose answer was lost, or one before a restart: either way it is what comes next.
             let number = end.number + 1;
             let head = self.piece_head(self.identity.node, number).await?.ok_or(StepError::PieceGone(number))?;

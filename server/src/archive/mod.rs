@@ -9,6 +9,9 @@
 //!   states    metadata versions that no log chunk has recorded yet
 //! ```
 //!
+//! Log chunks, SSTables and all other requests each have an S3 client of their own, so that no backlog of one delays
+//! another. SSTables get the part of the rate limit that the others leave.
+//!
 //! The bucket is the only record of progress: a failed upload is never remembered as done, and a restarted node resumes
 //! from the bucket's contents (B082).
 //!
@@ -25,7 +28,7 @@ mod status;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -76,6 +79,10 @@ pub struct Archive {
     pub(crate) repository: Repository,
     /// The objects of the repository.
     pub(crate) bucket: Arc<dyn ObjectStore>,
+    /// The same objects, for transfers of table data.
+    pub(crate) bulk: Repository,
+    /// The same objects, for uploads of log chunks.
+    log_bucket: Arc<dyn ObjectStore>,
     pub(crate) identity: Identity,
     /// What uploads give way to.
     foreground: Arc<Foreground>,
@@ -87,6 +94,10 @@ pub struct Archive {
     /// Files that are not in the bucket yet, as far as is known.
     files_waiting: AtomicU64,
     upload_locks: files::UploadLocks,
+    /// Whether the log is written faster than it is archived.
+    has_log_backlog: AtomicBool,
+    /// Held by each SSTable upload that starts meanwhile, so that a saturated network serves the log.
+    single_upload: tokio::sync::Mutex<()>,
     /// The number of the piece behind the last gap that was told.
     gap_before: AtomicU64,
     /// Up to where some backup waits for the log.
@@ -119,22 +130,24 @@ impl Archive {
         states: States,
     ) -> trefoil_s3::Result<Archive> {
         let encryption = settings.bucket.encryption();
-        let (bucket, traffic): (Arc<dyn ObjectStore>, _) = match &mut settings.bucket {
+        let (clients, traffic): ([Arc<dyn ObjectStore>; 3], _) = match &mut settings.bucket {
             Bucket::At(location, limits) | Bucket::Encrypted(location, limits, _) => {
                 let s3 = S3::connect(location.clone(), limits.clone()).await?.with_encryption(encryption);
                 // The endpoint may come from this node's environment; clients that ask for the location need it too.
                 location.clone_from(s3.location());
                 let traffic = s3.traffic().clone();
-                (Arc::new(s3), Some(traffic))
+                ([s3.overtaking()?, s3.overtaking()?, s3].map(|s3| Arc::new(s3) as Arc<dyn ObjectStore>), Some(traffic))
             }
-            Bucket::Given(store) => (store.clone(), None),
+            Bucket::Given(store) => ([store.clone(), store.clone(), store.clone()], None),
         };
-        let repository = Repository::new(bucket, identity.cluster);
+        let [repository, log, bulk] = clients.map(|client| Repository::new(client, identity.cluster));
         Ok(Archive {
             settings,
             traffic,
             bucket: repository.store().clone(),
             repository,
+            bulk,
+            log_bucket: log.store().clone(),
             identity,
             foreground,
             counts: Counts::default(),
@@ -142,6 +155,8 @@ impl Archive {
             troubles: Mutex::default(),
             files_waiting: AtomicU64::default(),
             upload_locks: files::UploadLocks::default(),
+            has_log_backlog: AtomicBool::default(),
+            single_upload: tokio::sync::Mutex::default(),
             gap_before: AtomicU64::default(),
             wanted: AtomicI64::default(),
             states: Arc::new(states),

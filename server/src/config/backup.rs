@@ -30,8 +30,10 @@ const KEEP_COUNT: Number = number(
     7,
     "It also keeps this many of the newest backups of the cluster, of each keyspace and of each table",
 );
-const MIB_PER_S: Number = number("mib_per_s", 1, 1 << 20, 64, "Throughput limit for uploads and downloads");
-const REQUESTS_AT_ONCE: Number = number("requests_at_once", 1, 1_024, 16, "Concurrent requests to the bucket");
+const MIB_PER_S: Number =
+    number("mib_per_s", 1, 1 << 20, 64, "Average limit for uploads and downloads; the commit log goes first");
+const REQUESTS_AT_ONCE: Number =
+    number("requests_at_once", 1, 1_024, 16, "Concurrent SSTable transfers; other requests have as many again");
 const ATTEMPT_S: Number = number(
     "attempt_s",
     1,

@@ -27,9 +27,11 @@ pub(super) fn context(
     Ok(shared.archive.clone().map(context))
 }
 
-/// Starts the backup jobs. Returns the low-priority thread of their uploads.
-pub(super) fn start(context: &Arc<BackupContext>) -> io::Result<ThreadRuntime> {
-    let uploading = ThreadRuntime::start_behind("upload", Behind::Short)?;
-    run_uploading_on(context, uploading.handle());
-    Ok(uploading)
+/// Starts the backup jobs. Returns the low-priority threads that upload SSTables and the commit log.
+pub(super) fn start(context: Option<&Arc<BackupContext>>) -> io::Result<Vec<ThreadRuntime>> {
+    let Some(context) = context else { return Ok(Vec::new()) };
+    let files = ThreadRuntime::start_behind("upload", Behind::Short)?;
+    let log = ThreadRuntime::start_behind("archive", Behind::Short)?;
+    run_uploading_on(context, files.handle(), log.handle());
+    Ok(vec![files, log])
 }

@@ -99,6 +99,15 @@ impl S3 {
         S3 { encryption, ..self }
     }
 
+    /// Another client like one from [`S3::connect`], whose requests never wait for this one's: it has its own
+    /// connections, permits and retry budget. Its bytes also count against this one's rate, and in its traffic.
+    #[doc(hidden)]
+    pub fn overtaking(&self) -> Result<S3> {
+        let opened = S3::open(self.location.clone(), self.limits.clone(), self.credentials.clone(), proxied_client())?;
+        let (gate, traffic) = (self.gate.overtaking(&self.limits), self.traffic.clone());
+        Ok(S3 { gate, traffic, encryption: self.encryption.clone(), ..opened }.with_probe())
+    }
+
     /// Probes the store for conditional writes before the first write.
     pub(crate) fn with_probe(self) -> S3 {
         S3 { probe: Some(Probe::default()), ..self }

@@ -66,15 +66,17 @@ pub struct BackupContext {
 
 /// Starts the uploads, the scheduler and the tracking of the recovery point, which run until [`Archive::stop`].
 pub fn run(context: &Arc<BackupContext>) {
-    run_uploading_on(context, &Handle::current());
+    run_uploading_on(context, &Handle::current(), &Handle::current());
 }
 
-/// As [`run`], with the uploads on another runtime. Their hashing and copying take whole cores for seconds.
-pub(crate) fn run_uploading_on(context: &Arc<BackupContext>, uploads: &Handle) {
+/// As [`run`], with the uploads on other runtimes. Their hashing and copying take whole cores for seconds.
+pub(crate) fn run_uploading_on(context: &Arc<BackupContext>, files: &Handle, log: &Handle) {
     let archive = &context.archive;
     let store = context.shared.replica.store();
-    let entered = uploads.enter();
+    let entered = files.enter();
     archive.start(upload::files(archive.clone(), store.clone()));
+    drop(entered);
+    let entered = log.enter();
     archive.start(upload::commit_log(archive.clone(), store.clone()));
     drop(entered);
     archive.start(scheduler::run(context.clone()));

@@ -279,6 +279,24 @@ async fn more_log_than_may_be_kept_is_a_gap_that_is_told() {
     alone.check_files().await;
 }
 
+#[tokio::test(start_paused = true)]
+async fn sstables_are_uploaded_one_at_a_time_while_the_log_has_a_backlog() {
+    let mut alone = Alone::start(1 << 30, MINUTE).await;
+    for _ in 0..2 * files::AT_ONCE {
+        alone.write();
+        alone.flush();
+    }
+    for (backlog_bytes, expected) in [(1 << 30, 1), (0, files::AT_ONCE)] {
+        let bucket = Arc::new(Faulty::new(Arc::new(Memory::default()), |_: Call, _: &str| Some(Fault::Stalls)));
+        let archive = Arc::new(open(&bucket, alone.archive.identity).await);
+        archive.set_log_backlog(backlog_bytes);
+        let mut known = Default::default();
+        let uploads = files::upload_missing(&archive, &alone.store, &mut known, files::Presence::Unlikely);
+        tokio::time::timeout(MINUTE, uploads).await.unwrap_err();
+        assert_eq!(bucket.calls().len(), expected);
+    }
+}
+
 /// B089 (Scylla): what a compaction made was uploaded as if it were new data, and incremental backups grew without bound. Here
 /// what it makes is uploaded once, as that is what a backup lists from then on; without a compaction nothing is, and what is
 /// uploaded altogether is what was written to the disk altogether.

@@ -101,7 +101,7 @@ impl Load {
     }
 
     fn copy_files(&self, refill: &mut Refill, table: TableId) -> Result<(), Error> {
-        let at = TableAt::new(&self.archive.repository, &self.copy, (self.keyspace, table), self.runtime.clone());
+        let at = TableAt::new(&self.archive.bulk, &self.copy, (self.keyspace, table), self.runtime.clone());
         let (mut since, mut counted) = (clock::now(), 0);
         for extract in at.extracts(&token_ranges(self.copy.vnode_bits(), self.vnodes.iter().copied())) {
             let source = at.open(&extract)?;
@@ -116,7 +116,7 @@ impl Load {
     }
 
     fn replay(&self, refill: &mut Refill, source: &Source) -> Result<(), Failure> {
-        let fetch = |head: &PieceHead| self.archive.repository.piece(head.node, head.number);
+        let fetch = |head: &PieceHead| self.archive.bulk.piece(head.node, head.number);
         let mut chunks =
             stream::iter(source.pieces.iter().filter(|head| head.records > 0).map(fetch)).buffered(CHUNKS_AT_ONCE);
         let (mut tables, mut since) = (BTreeMap::new(), clock::now());

@@ -145,8 +145,7 @@ impl Seeding<'_> {
         if vnodes.iter().any(|vnode| self.at_cut.ring().placement(*vnode) != present.ring().placement(*vnode)) {
             return Err(Failure::Early(TOO_OLD));
         }
-        let (repository, manifest, runtime) =
-            (self.archive.repository.clone(), self.manifest.clone(), Handle::current());
+        let (repository, manifest, runtime) = (self.archive.bulk.clone(), self.manifest.clone(), Handle::current());
         let copy = off_runtime(move || runtime.block_on(repository.copy_of(&manifest, source))).await;
         let copy = Arc::new(copy.ok_or_else(|| Failure::Transient(ABORTED.to_owned()))??);
         let (store, withdrawn, state) =
