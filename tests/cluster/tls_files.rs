@@ -148,6 +148,8 @@ async fn expiry_is_a_metric_a_report_and_an_alarm() {
         let validity = Validity { from_s: now_s() - 365 * 86_400, ..Validity::days(days_left) };
         certs.renew(&["node-1".to_owned()], validity).unwrap();
         shows_metric(cluster.node(1), &format!("trefoil_tls_expiry_timestamp_seconds {}", validity.until_s)).await;
+        let lifetime_s = validity.until_s - validity.from_s;
+        shows_metric(cluster.node(1), &format!("trefoil_tls_lifetime_seconds {lifetime_s}")).await;
         let status = ClusterClient::new(cluster.door(1).channel()).status(StatusRequest::default()).await.unwrap();
         let report = status.into_inner().nodes.remove(0).report.unwrap();
         assert_eq!(report.certificate_expires_s, Some(validity.until_s));

@@ -50,6 +50,21 @@ CASES = {
     "ArchiveGap": ({"backup_log_gaps_total": "1+0"}, {"backup_log_gaps_total": "0+1"}),
 }
 
+# Further series that differ from the healthy ones, and the alerts that they fire.
+EXPIRY, LIFETIME = "tls_expiry_timestamp_seconds", "tls_lifetime_seconds"
+VARIANTS = [
+    # A certificate for a day, with eight hours left and with five; one for a year, with eight days and with six.
+    ({LIFETIME: "86400+0", EXPIRY: "28800+60"}, []),
+    ({LIFETIME: "86400+0", EXPIRY: "18000+60"}, ["CertificateExpiring"]),
+    ({LIFETIME: "31536000+0", EXPIRY: "691200+60"}, []),
+    ({LIFETIME: "31536000+0", EXPIRY: "518400+60"}, ["CertificateExpiring"]),
+    ({'requests_total{outcome="INVALID_ARGUMENT"}': "0+20"}, []),
+    *(
+        ({f'requests_total{{outcome="{code}"}}': "0+20"}, ["RequestsFailing"])
+        for code in ["ABORTED", "DEADLINE_EXCEEDED", "INTERNAL", "DATA_LOSS"]
+    ),
+]
+
 
 def rule_test(series, firing):
     """A test for promtool: after some time of these series, exactly the alerts in `firing` fire."""
@@ -75,6 +90,7 @@ def check_rules():
     assert {rule["alert"] for group in groups for rule in group["rules"]} == {f"Trefoil{name}" for name in CASES}
     healthy = {name: values for series, _ in CASES.values() for name, values in series.items()}
     tests = [rule_test(healthy, [])] + [rule_test(healthy | bad, [name]) for name, (_, bad) in CASES.items()]
+    tests += [rule_test(healthy | series, firing) for series, firing in VARIANTS]
     with tempfile.TemporaryDirectory() as directory:
         path = Path(directory, "tests.yml")
         path.write_text(yaml.safe_dump({"rule_files": [str(ALERTS)], "evaluation_interval": "5m", "tests": tests}))

@@ -16,16 +16,17 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "A node of {{ $labels.job }} cannot reach {{ $value }} of the others"
-          description: Run `trefoil status` against several nodes, to tell a dead node from a network partition.
+          description: Run `trefoil status --coordinator ID` for several nodes, to tell a dead node from a partition.
       - alert: TrefoilRequestsFailing
         expr: >-
-          sum by (job) (rate(trefoil_requests_total{outcome=~"UNAVAILABLE|DEADLINE_EXCEEDED|INTERNAL|DATA_LOSS"}[5m]))
+          sum by (job) (rate(
+            trefoil_requests_total{outcome=~"UNAVAILABLE|DEADLINE_EXCEEDED|ABORTED|INTERNAL|DATA_LOSS"}[5m]))
           / sum by (job) (rate(trefoil_requests_total[5m])) > 0.01
         for: 5m
         labels: { severity: critical }
         annotations:
           summary: "{{ $value | humanizePercentage }} of the requests to {{ $labels.job }} fail"
-          description: Run `trefoil status`. Too few replicas answer for the requests' consistency level.
+          description: Run `trefoil status`. Too few replicas succeed for the requests' consistency level.
       - alert: TrefoilOverloaded
         expr: >-
           sum by (job, instance) (rate(trefoil_requests_total{outcome="RESOURCE_EXHAUSTED"}[5m]))
@@ -57,7 +58,10 @@ groups:
           summary: "The clock of {{ $labels.instance }} is off by {{ $value | humanizeDuration }}"
           description: The node coordinates no writes until its clock is corrected. See recovery.md.
       - alert: TrefoilCertificateExpiring
-        expr: trefoil_tls_expiry_timestamp_seconds - time() < 7 * 86400
+        # In the last week, but not before the last quarter of a short lifetime.
+        expr: >-
+          trefoil_tls_expiry_timestamp_seconds - time() < 7 * 86400
+          unless trefoil_tls_expiry_timestamp_seconds - time() > trefoil_tls_lifetime_seconds / 4
         labels: { severity: critical }
         annotations:
           summary: "The certificate or the CA of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"

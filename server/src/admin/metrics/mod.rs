@@ -70,6 +70,7 @@ const STORAGE_FREE_BYTES: &str = "trefoil_storage_free_bytes";
 const STORAGE_SIZE_BYTES: &str = "trefoil_storage_size_bytes";
 const ALARMS: &str = "trefoil_alarms";
 const TLS_EXPIRY: &str = "trefoil_tls_expiry_timestamp_seconds";
+const TLS_LIFETIME: &str = "trefoil_tls_lifetime_seconds";
 const SNAPSHOTS: &str = "trefoil_snapshots";
 const SNAPSHOT_ONLY_BYTES: &str = "trefoil_snapshot_only_bytes";
 const TABLES_LEAVING: &str = "trefoil_tables_leaving";
@@ -150,6 +151,7 @@ fn look_at(shared: &Shared) {
     gauge!(ALARMS).set(alarms::active(shared).len() as f64);
     if let Some(tls) = shared.peers.transport().tls() {
         gauge!(TLS_EXPIRY).set(tls.expires_s() as f64);
+        gauge!(TLS_LIFETIME).set(tls.lifetime_s() as f64);
     }
     gauge!(SNAPSHOTS).set(store.snapshots as f64);
     gauge!(SNAPSHOT_ONLY_BYTES).set(store.snapshot_only_bytes as f64);
@@ -335,6 +337,7 @@ fn describe() {
     describe_gauge!(STORAGE_SIZE_BYTES, Unit::Bytes, "Size of that file system, without reserved blocks");
     describe_gauge!(ALARMS, "Active alarms; `trefoil status` shows their causes");
     describe_gauge!(TLS_EXPIRY, "When the node's certificate, or a CA that it depends on, expires (Unix time)");
+    describe_gauge!(TLS_LIFETIME, Unit::Seconds, "Validity period of the certificate that expires first");
     describe_gauge!(SNAPSHOTS, "Snapshots, including damaged ones");
     describe_gauge!(SNAPSHOT_ONLY_BYTES, Unit::Bytes, "Disk space held only by snapshots");
     describe_gauge!(TABLES_LEAVING, "Dropped or truncated tables whose data is not yet removed");

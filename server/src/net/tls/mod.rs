@@ -127,6 +127,13 @@ impl Tls {
         self.credentials.load().path.iter().map(|link| link.validity.until_s).min().unwrap_or_default()
     }
 
+    /// The whole validity period of the certificate that expires first, in seconds.
+    pub(crate) fn lifetime_s(&self) -> i64 {
+        let credentials = self.credentials.load();
+        let first = credentials.path.iter().min_by_key(|link| link.validity.until_s);
+        first.map_or(0, |link| link.validity.until_s - link.validity.from_s)
+    }
+
     /// The message of the alarm `certificate_expiry`, while it is raised.
     pub(crate) fn expiry_alarm(&self) -> Option<String> {
         expiry_warning(&self.credentials.load().path, certs::now_s())
