@@ -356,6 +356,9 @@ impl Shared {
             if let Some(plan) = self.plan_now(target, reach) {
                 return Ok(plan);
             }
+            if let Some(failure) = self.coordinator_failure() {
+                return Err(failure);
+            }
             if reach == Reach::Region {
                 self.check_local_region()?;
             }
@@ -373,11 +376,24 @@ impl Shared {
     fn plan_now(&self, target: Option<(&str, Token)>, reach: Reach) -> Option<Plan> {
         let view = self.view.load_full()?;
         let usable = |id| view.nodes.get(&id).is_some_and(|node| node.is_up());
+        if let Some(id) = self.settings.coordinator.map(NodeId) {
+            return usable(id).then(|| Plan { view: view.clone(), order: Order::from_iter([id]) });
+        }
         let turn = self.turn.fetch_add(1, Ordering::Relaxed);
         let home = self.home.get().filter(|home| home.region.is_some());
         let home = home.or((reach == Reach::Anywhere).then_some(&self.settings.home))?;
         let order = view.topology.plan(home, reach, target, usable, turn);
         (!order.is_empty()).then_some(Plan { view, order })
+    }
+
+    /// Why the node chosen with [`ClientBuilder::coordinator`] cannot be asked, once that is known.
+    fn coordinator_failure(&self) -> Option<Error> {
+        let (id, view) = (self.settings.coordinator?, self.view.load_full()?);
+        let (tried, cause) = match view.nodes.get(&NodeId(id)) {
+            Some(node) => (node.address.clone(), node.failure()?.to_string()),
+            None => (self.settings.endpoints.join(", "), "the cluster has no such node".to_owned()),
+        };
+        Some(Error::Unreachable { tried, reason: format!("node {id} was chosen as the coordinator: {cause}") })
     }
 
     fn unreachable(&self) -> Error {

@@ -12,6 +12,7 @@ use trefoil_proto::v1::{
 use crate::cluster::Cluster;
 use crate::door::{answer, timed};
 use crate::process::{Settings, get};
+use crate::restore_refusals::{expect, trefoil};
 use crate::verify::verify;
 use crate::wait::until;
 
@@ -236,4 +237,14 @@ async fn with_too_few_replicas_a_node_is_rebuilt_once_the_loss_is_accepted() {
     let from_less: Vec<u64> = reports.map(|report| report.replication[0].vnodes_from_less).collect();
     assert!(from_less[0] == 0 && from_less[1] > 0, "{from_less:?}");
     assert!(cluster.node(2).log().contains("the loss of a vnode was accepted"));
+
+    expect(&cluster, "status", 0, &["accepted data loss"]).await;
+    cluster.start_one(3).await;
+    cluster.whole().await;
+    expect(&cluster, "repair start --keyspace app --wait", 0, &[]).await;
+    until("the audit ends the warning", async || {
+        let (code, printed) = trefoil(&cluster, "status --coordinator 2").await;
+        if code != 0 || printed.contains("accepted data loss") { Err(printed) } else { Ok(()) }
+    })
+    .await;
 }

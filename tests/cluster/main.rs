@@ -42,6 +42,7 @@ mod basics;
 mod bucket;
 mod cassandra;
 mod chaos;
+mod chosen_coordinator;
 mod client_examples;
 mod clocks;
 mod cluster;

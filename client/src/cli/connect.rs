@@ -62,6 +62,7 @@ impl Global {
 
     async fn client(&self, who: &Credentials, timeout: Duration, in_flight_max: usize) -> Result<Client> {
         let builder = Client::builder(self.endpoints()).consistency(self.consistency).timeout(timeout);
+        let builder = if let Some(node) = self.coordinator { builder.coordinator(node) } else { builder };
         let builder = who.apply(self.locality.apply(builder).in_flight_max(in_flight_max))?;
         let client = builder.connect().await.map_err(|error| who.explain(error))?;
         self.locality.check(&client).await?;

@@ -128,6 +128,9 @@ struct Global {
         value_name = "URL"
     )]
     endpoint: Vec<String>,
+    /// Send every request to this node, to see the cluster as it does
+    #[arg(long, global = true, value_name = "ID")]
+    coordinator: Option<u32>,
     /// How long to wait for a node to start listening [default: 0 for commands that only show status, else 15]
     #[arg(long, global = true, env = "TREFOIL_CONNECT_WAIT", value_name = "SECONDS")]
     connect_wait: Option<u32>,

@@ -105,9 +105,10 @@ pub fn troubles(node: u32, report: &NodeReport) -> impl Iterator<Item = String> 
             count(keyspace.vnodes_withdrawn, "vnode")
         )
     });
-    let less = report.replication.iter().filter(|keyspace| keyspace.vnodes_from_less > 0).map(move |keyspace| {
+    let is_unproven = |keyspace: &&KeyspaceReplicas| keyspace.vnodes_from_less > 0 && !keyspace.loss_audited;
+    let less = report.replication.iter().filter(is_unproven).map(move |keyspace| {
         format!(
-            "node {node}: {}: rebuilt {} with accepted data loss; run `trefoil verify`",
+            "node {node}: {0}: rebuilt {1} with accepted data loss; run `trefoil repair start --keyspace {0}`",
             keyspace.keyspace,
             count(keyspace.vnodes_from_less, "vnode")
         )
@@ -158,6 +159,7 @@ pub fn as_json(report: &NodeReport) -> Json {
             "vnodes_withdrawn": keyspace.vnodes_withdrawn,
             "vnodes_not_read": keyspace.vnodes_not_read,
             "vnodes_from_less": keyspace.vnodes_from_less,
+            "loss_audited": keyspace.loss_audited,
             "lag_ms": keyspace.lag_ms,
             "purge_lag_ms": keyspace.purge_lag_ms,
             "others": others.collect::<Vec<_>>(),

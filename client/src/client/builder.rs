@@ -16,6 +16,7 @@ use crate::transport::{Credentials, Transport};
 pub struct ClientBuilder {
     pub(super) endpoints: Vec<String>,
     pub(super) home: Home,
+    pub(super) coordinator: Option<u32>,
     pub(super) consistency: Consistency,
     pub(super) timeout: Duration,
     pub(super) attempt_timeout: Duration,
@@ -29,6 +30,7 @@ impl ClientBuilder {
         ClientBuilder {
             endpoints,
             home: Home::default(),
+            coordinator: None,
             consistency: Consistency::LocalQuorum,
             timeout: Duration::from_secs(15),
             attempt_timeout: Duration::from_secs(3),
@@ -73,6 +75,13 @@ impl ClientBuilder {
     /// in the client's region.
     pub fn zone(mut self, zone: impl Into<String>) -> ClientBuilder {
         self.home.zone = Some(zone.into());
+        self
+    }
+
+    /// Sends every request to the node with this ID, to see the cluster as that node does. Requests fail while it is
+    /// down, and LOCAL levels refer to its region. The endpoints alone do not decide which node answers.
+    pub fn coordinator(mut self, node: u32) -> ClientBuilder {
+        self.coordinator = Some(node);
         self
     }
 

@@ -4,6 +4,7 @@
 //! used as plain data. The node that receives a request fans it out to the nodes concerned, where [`Admin::answer`]
 //! handles it.
 
+mod accepted_losses;
 pub(crate) mod access;
 pub(crate) mod alarms;
 mod backup;
@@ -70,6 +71,7 @@ pub struct Admin {
     /// Set before the client port opens.
     joining: OnceLock<join::JoinContext>,
     system: statements::SystemCache,
+    accepted_losses: accepted_losses::AcceptedLosses,
     /// Drives plans and replacements.
     pub(crate) driver: Arc<Driver>,
     /// `None` if the node makes no backups.
@@ -96,6 +98,7 @@ impl Admin {
             repairs: Arc::new(Repairs::new(cluster.clone(), auditor.clone())),
             verifier: Arc::new(Verifier::new(cluster.clone(), auditor.clone())),
             auditor,
+            accepted_losses: accepted_losses::AcceptedLosses::default(),
             joining: OnceLock::new(),
             system: statements::SystemCache::default(),
             cluster,

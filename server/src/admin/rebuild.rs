@@ -13,6 +13,7 @@ use trefoil_proto::v1;
 
 use super::Admin;
 use super::fan_out::REPORT_TIMEOUT;
+use crate::jobs::repair;
 
 impl Admin {
     /// Shows the vnodes that await a rebuild, or accepts their loss, on the named nodes or on all.
@@ -69,6 +70,7 @@ impl Admin {
         for Waiting { slice: (keyspace, vnode), needed, found, why_not, demand } in waiting {
             let Some(keyspace) = state.keyspace(keyspace) else { continue };
             if call.action() == v1::RebuildAction::AcceptLoss && demand == Demand::WhatIsLeft {
+                self.accepted_losses.add(keyspace.id, repair::time(self.shared()));
                 tracing::warn!(
                     keyspace = keyspace.name,
                     vnode = vnode.0,

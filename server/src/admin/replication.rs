@@ -26,7 +26,8 @@ impl Admin {
         let whole = state.keyspace_named(vnodes_of).map(|keyspace| keyspace.id);
         for (keyspace, summary) in self.shared().replication.summaries(whole) {
             if let Some(keyspace) = state.keyspace(keyspace) {
-                report.replication.push(told(keyspace.name.clone(), &summary));
+                let loss_audited = summary.vnodes_from_less > 0 && self.accepted_losses.is_audited(&state, keyspace);
+                report.replication.push(told(keyspace.name.clone(), &summary, loss_audited));
             }
         }
     }
@@ -88,7 +89,7 @@ fn suspended_table(state: &ClusterState, suspended: SuspendedTable<'_>) -> Optio
     })
 }
 
-fn told(keyspace: String, summary: &Summary) -> v1::KeyspaceReplicas {
+fn told(keyspace: String, summary: &Summary, loss_audited: bool) -> v1::KeyspaceReplicas {
     v1::KeyspaceReplicas {
         keyspace,
         vnodes: summary.vnodes,
@@ -97,6 +98,7 @@ fn told(keyspace: String, summary: &Summary) -> v1::KeyspaceReplicas {
         vnodes_withdrawn: summary.vnodes_withdrawn,
         vnodes_not_read: summary.vnodes_not_read,
         vnodes_from_less: summary.vnodes_from_less,
+        loss_audited,
         lag_ms: (summary.unknown == 0).then(|| millis(summary.lag_s)),
         purge_lag_ms: (summary.unpurged == 0).then(|| millis(summary.purge_lag_s)),
         others: summary.others.iter().map(|(node, other)| replica_view(*node, other)).collect(),
