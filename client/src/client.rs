@@ -390,7 +390,7 @@ impl Shared {
     fn coordinator_failure(&self) -> Option<Error> {
         let (id, view) = (self.settings.coordinator?, self.view.load_full()?);
         let (tried, cause) = match view.nodes.get(&NodeId(id)) {
-            Some(node) => (node.address.clone(), node.failure()?.to_string()),
+            Some(node) => (node.address.clone(), node.failure()?),
             None => (self.settings.endpoints.join(", "), "the cluster has no such node".to_owned()),
         };
         Some(Error::Unreachable { tried, reason: format!("node {id} was chosen as the coordinator: {cause}") })

@@ -33,6 +33,7 @@ mod addresses;
 mod audit;
 mod backdated;
 mod backup;
+mod backup_alarms;
 mod backup_backlog;
 mod backup_cli;
 mod backup_jobs;

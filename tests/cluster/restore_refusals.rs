@@ -5,6 +5,7 @@ use std::path::Path;
 use tokio::process::Command;
 use tokio::time::timeout;
 
+use crate::bucket::{ACCESS_KEY, SECRET_KEY};
 use crate::cluster::Cluster;
 use crate::process::Settings;
 use crate::restore::Past;
@@ -18,6 +19,7 @@ pub async fn trefoil(cluster: &Cluster, words: &str) -> (i32, String) {
     let mut command = Command::new(program);
     command.args(words.split(' ')).env("TREFOIL_ENDPOINT", endpoints.join(",")).kill_on_drop(true);
     command.envs(cluster.tls_variable());
+    command.envs([("AWS_ACCESS_KEY_ID", ACCESS_KEY), ("AWS_SECRET_ACCESS_KEY", SECRET_KEY)]);
     let output = timeout(PATIENCE, command.output()).await.unwrap_or_else(|_| panic!("{words}: it hangs")).unwrap();
     (output.status.code().unwrap(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
 }

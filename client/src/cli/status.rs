@@ -56,7 +56,7 @@ impl Status {
             None => show(&status, client.local_region()).and_then(|()| verifications::show(&status.verifications))?,
         }
         let lines = status.nodes.iter().flat_map(troubles).chain(overdue(&status.nodes));
-        let lines = lines.chain(recovery_point::missed(&status.nodes));
+        let lines = lines.chain(recovery_point::missed(&status.nodes)).chain(restoring(&status.nodes));
         let lines = lines.chain(suspended_tables(&status).iter().map(suspended_line));
         lines.chain(unfinished(&status)).try_for_each(|line| output::line(&line))
     }
@@ -207,6 +207,12 @@ pub(super) fn overdue(nodes: &[NodeStatus]) -> Option<String> {
     (age > most).then(|| format!("{problem}; the limit is {}; see `trefoil backup status`", duration(most)))
 }
 
+/// A line about the tables that restores keep closed.
+fn restoring(nodes: &[NodeStatus]) -> Option<String> {
+    let tables = nodes.iter().filter_map(|node| Some(node.report.as_ref()?.tables_restoring)).max()?;
+    (tables > 0).then(|| format!("{} closed until restored; see `trefoil restore status`", count(tables, "table")))
+}
+
 /// Problems with a node's commit log archive.
 fn archive_troubles(id: u32, archive: &ArchiveStanding) -> Vec<String> {
     let mut lines = Vec::new();
@@ -215,7 +221,7 @@ fn archive_troubles(id: u32, archive: &ArchiveStanding) -> Vec<String> {
         let (rpo, most) = (duration(rpo), duration(most));
         lines.push(format!("node {id}: commit log archiving is {rpo} behind; the limit is {most}"));
     }
-    if archive.gaps > 0 {
+    if archive.gaps > 0 && !archive.gaps_covered {
         let gaps = count(archive.gaps, "new gap");
         lines.push(format!(
             "node {id}: the archived commit log has {gaps}, which restores cannot cross; run `trefoil backup create`"
@@ -235,6 +241,7 @@ fn archive_json(archive: &ArchiveStanding) -> Json {
         "newest_backup_age_max_ms": archive.newest_age_max_ms,
         "files_waiting": archive.files_waiting,
         "gaps": archive.gaps,
+        "gaps_covered": archive.gaps_covered,
         "troubles": archive.troubles,
     })
 }
@@ -306,6 +313,7 @@ fn node_json(status: &NodeStatus, cluster: &StatusResponse) -> Json {
             "snapshots": report.snapshots,
             "snapshot_only_bytes": report.snapshot_only_bytes,
             "tables_leaving": report.tables_leaving,
+            "tables_restoring": report.tables_restoring,
             "quarantined": report.quarantined.iter().map(quarantined_json).collect::<Vec<_>>(),
             "alarms": report.alarms.iter().map(alarm_json).collect::<Vec<_>>(),
             "hint_bytes": report.hint_bytes,

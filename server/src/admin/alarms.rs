@@ -7,7 +7,7 @@ use trefoil_proto::v1::Alarm;
 
 use super::ring_status;
 use crate::coordinate::{Shared, slowed_alarm};
-use crate::jobs::{repair, restore, timekeeping};
+use crate::jobs::{backup, repair, restore, timekeeping};
 use crate::net::connections;
 
 /// Returns the message of an alarm while its condition holds: the cause, and what to do.
@@ -25,6 +25,10 @@ const ALARMS: &[(&str, Check)] = &[
     ("metadata_mismatch", |shared| shared.peers.agreement().mismatch()),
     ("metadata_recovery", |shared| shared.peers.agreement().recovery()),
     ("repair_overdue", repair::overdue_alarm),
+    ("archive_behind", backup::alarms::archive_behind),
+    ("backup_stalled", backup::alarms::backup_stalled),
+    ("restore_unprotected", backup::alarms::restore_unprotected),
+    ("restore_stalled", |shared| shared.replication.stalled_restore.lock().clone()),
     ("restore_catch_up", restore::catch_up_alarm),
     ("ring_stuck", ring_status::stuck_alarm),
     ("rebuild_stuck", |shared| shared.replication.stuck_rebuild(&shared.cluster.load())),

@@ -16,7 +16,7 @@ use uuid::Uuid;
 use super::Admin;
 use crate::archive::{JobError, NewJob};
 use crate::clock;
-use crate::jobs::backup::{BackupContext, phase_to_proto};
+use crate::jobs::backup::{BackupContext, is_all_restoring, phase_to_proto};
 use crate::jobs::restore::place;
 
 /// Longest name and tag, in bytes.
@@ -73,6 +73,11 @@ impl Admin {
         }
         let state = self.state();
         let scope = scope_named(&state, &keyspace, table.as_ref())?;
+        if is_all_restoring(scope, &state) {
+            return Err(Status::failed_precondition(
+                "every table of this backup is being restored; a backup starts by itself when the restore ends",
+            ));
+        }
         let intent = backups.begin(NewJob { name, tag, scope }).await.map_err(refused)?;
         Ok(job(&intent, &state))
     }
@@ -207,8 +212,9 @@ impl Admin {
         backups.archive().known_intents().iter().map(|intent| job(intent, &state)).collect()
     }
 
-    /// What a report says of the archive.
+    /// Adds the running restores and the archive to a report.
     pub(super) fn report_backup(&self, report: &mut v1::NodeReport) {
+        report.tables_restoring = self.state().restores().values().map(|restore| restore.tables.len() as u64).sum();
         let Some(archive) = self.backups.as_ref().map(|backups| backups.archive()) else { return };
         let standing = archive.standing();
         let points = archive.recovery_points();
@@ -228,6 +234,7 @@ impl Admin {
             files_waiting: standing.files_waiting,
             troubles: standing.troubles,
             gaps: standing.gaps,
+            gaps_covered: !archive.has_open_gap(),
             newest_age_max_ms: standing.newest_age_max.map(|most| most.as_millis() as u64),
         });
     }

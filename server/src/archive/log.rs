@@ -113,6 +113,9 @@ impl Archive {
         let (reading, states) = (store.clone(), self.states.clone());
         let found = off_runtime(move || Ok((read(&reading, end.to)?, states.next()))).await?;
         let (Read { closed, range, is_behind_gap }, (states, until)) = found;
+        if is_behind_gap {
+            *self.gap_at.lock() = Some(Stamp(clock::stamp_us()));
+        }
         // Once, however often the piece behind it is tried.
         if is_behind_gap && self.gap_before.swap(end.number + 1, Ordering::Relaxed) != end.number + 1 {
             self.counts.gaps.fetch_add(1, Ordering::Relaxed);

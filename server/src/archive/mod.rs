@@ -25,6 +25,7 @@ mod part;
 mod settings;
 mod states;
 mod status;
+mod unprotected;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -100,6 +101,8 @@ pub struct Archive {
     single_upload: tokio::sync::Mutex<()>,
     /// The number of the piece behind the last gap that was told.
     gap_before: AtomicU64,
+    /// When a gap was last found.
+    gap_at: Mutex<Option<Stamp>>,
     /// Up to where some backup waits for the log.
     wanted: AtomicI64,
     states: Arc<States>,
@@ -158,6 +161,7 @@ impl Archive {
             has_log_backlog: AtomicBool::default(),
             single_upload: tokio::sync::Mutex::default(),
             gap_before: AtomicU64::default(),
+            gap_at: Mutex::default(),
             wanted: AtomicI64::default(),
             states: Arc::new(states),
             newest: Mutex::default(),
@@ -201,6 +205,11 @@ impl Archive {
     pub fn learned(&self, state: &ClusterState, applied_at: Stamp) -> trefoil::Result<()> {
         self.emptiness.lock().observe(state);
         self.states.learn(state, applied_at)
+    }
+
+    /// The restored tables that await a backup.
+    pub(crate) fn unprotected(&self) -> &unprotected::Unprotected {
+        &self.states.unprotected
     }
 
     /// Ends everything that is under way here. What was begun goes on at the next start.

@@ -23,6 +23,9 @@ use trefoil::received::ReceivedSets;
 use trefoil::vfs::Vfs;
 use trefoil::{Corrupt, Error, Result};
 
+use super::unprotected::Unprotected;
+use crate::clock;
+
 /// States that one piece tells, in bytes, unless two are larger: one that was told before, and a new one.
 const PIECE_BYTES: usize = 4 << 20;
 
@@ -40,6 +43,7 @@ pub struct States {
     directory: PathBuf,
     identity: Identity,
     memory: Mutex<Memory>,
+    pub(super) unprotected: Unprotected,
 }
 
 #[derive(Default)]
@@ -65,7 +69,8 @@ impl States {
         let names = vfs.list(&directory)?;
         let mut numbers: Vec<u64> = names.iter().filter_map(|name| u64::from_str_radix(name, 16).ok()).collect();
         numbers.sort_unstable();
-        let states = States { vfs, directory, identity, memory: Mutex::default() };
+        let unprotected = Unprotected::open(vfs.clone(), data_directory)?;
+        let states = States { vfs, directory, identity, memory: Mutex::default(), unprotected };
         let mut memory = Memory { known: Vec::new(), last: numbers.last().copied().unwrap_or(0) };
         for number in numbers {
             match states.read(number) {
@@ -119,6 +124,10 @@ impl States {
         // The one that was in force when the node stopped is in force again.
         if memory.known.last().is_some_and(|last| last.state.epoch() == state.epoch()) {
             return Ok(());
+        }
+        // A state with a running restore is kept until the next one, also across a restart.
+        if let Some(before) = memory.known.last() {
+            self.unprotected.observe(&before.state, state, Stamp(clock::wall_us()))?;
         }
         let number = memory.last + 1;
         self.write(number, applied_at, state)?;

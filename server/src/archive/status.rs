@@ -105,6 +105,11 @@ impl Archive {
         }
     }
 
+    /// Whether this run has left a gap in the log since the newest full backup.
+    pub(crate) fn has_open_gap(&self) -> bool {
+        *self.gap_at.lock() > *self.newest.lock()
+    }
+
     pub(crate) fn set_restorable(&self, keyspaces: Vec<KeyspaceReach>) {
         *self.restorable.lock() = keyspaces;
     }

@@ -145,6 +145,8 @@ pub struct Replication {
     /// The keyspace vnodes that this node holds as a learner, filled or not. They count for no consistency level.
     learning: ArcSwap<BTreeSet<Slice>>,
     pub(crate) losses: Mutex<Losses>,
+    /// Why a restore that this node drives cannot fill its replicas.
+    pub(crate) stalled_restore: Mutex<Option<String>>,
     /// Locked before `exchange`.
     pub(crate) merges: Mutex<Merges>,
     pub(crate) counts: Counts,
@@ -205,6 +207,7 @@ impl Replication {
             followed: Mutex::default(),
             learning: ArcSwap::default(),
             losses: Mutex::default(),
+            stalled_restore: Mutex::default(),
             merges: Mutex::default(),
             counts: Counts::default(),
             pacer: Pacer::default(),

@@ -95,6 +95,8 @@ impl Show {
             .filter(|table| manifest.scope.covers(Scope::Table(table.id), &state))
             .filter_map(|table| Some(format!("{}.{}", state.keyspace(table.keyspace)?.name, table.name)))
             .collect();
+        // The manifest is shown even if the logs cannot be read.
+        let missing = repository.unloaded_tables(&manifest).await.ok();
         let details = json!({
             "backup": entry_json(&IndexEntry::of(&manifest)),
             "began_at": manifest.began_at.to_string(),
@@ -102,6 +104,7 @@ impl Show {
             "cluster_id": repository.cluster().to_string(),
             "vnodes": state.ring().vnode_bits().count(),
             "tables": tables,
+            "tables_missing": missing,
             "parts": manifest.parts.iter().map(|part| json!({
                 "node": part.node.0, "files": part.files, "bytes": part.file_bytes,
             })).collect::<Vec<_>>(),

@@ -22,8 +22,8 @@ const HOUR_US: i64 = 3_600 * 1_000_000;
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Checks the length and SHA-256 of every object, that the logs reach the cut without a gap, and that
-every vnode has a quorum. An object archived to Glacier counts as a problem. The exit code is 1 if
-there are problems.")]
+every vnode has a quorum. An object archived to Glacier counts as a problem, and so does a table that
+was being restored during the backup. The exit code is 1 if there are problems.")]
 pub struct VerifyBackup {
     /// The backup ID
     backup: Uuid,
@@ -131,6 +131,9 @@ impl VerifyBackup {
             } else {
                 format!("{key}: {reason}")
             })?;
+        }
+        if !global.json && found.faults.is_empty() && repository.manifest(self.backup).await?.is_partial() {
+            output::note("warning: this backup is partial; `trefoil backup show` lists the absent nodes");
         }
         let problems = count(found.faults.len(), "problem");
         let text = format!("{}, {}: {problems}", count(found.objects, "object"), bytes(found.bytes));

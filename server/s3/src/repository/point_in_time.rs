@@ -132,6 +132,14 @@ impl Reached {
         broken.map_or(Ok(()), |incomplete| Err(refused(self.manifest.backup, incomplete.to_string())))
     }
 
+    /// The names of the tables in scope whose data is missing, because a restore was loading them.
+    pub(super) fn unloaded_tables(&self) -> Vec<String> {
+        let state = &self.state;
+        let ids = self.loading.iter().filter(|id| self.scope.covers(Scope::Table(**id), state));
+        let tables = ids.filter_map(|id| state.table(*id));
+        tables.filter_map(|table| Some(format!("{}.{}", state.keyspace(table.keyspace)?.name, table.name))).collect()
+    }
+
     /// The latest time that every required quorum reaches; at least the cut.
     pub(super) fn latest(&self) -> Stamp {
         let keyspaces = self.keyspaces(self.scope);
@@ -205,6 +213,12 @@ impl Repository {
             reached.check_complete()?;
         }
         self.load_moment(reached).await
+    }
+
+    /// The names of the tables that cannot be read from a backup, because a restore was loading them meanwhile.
+    #[doc(hidden)]
+    pub async fn unloaded_tables(&self, manifest: &Manifest) -> Result<Vec<String>> {
+        Ok(self.follow_logs(manifest.clone(), manifest.cut, None).await?.unloaded_tables())
     }
 
     /// The logs behind a backup up to a time, or else up to its cut.

@@ -1,5 +1,5 @@
-//! Verifies a backup: every object exists with the right length and hash, the logs have no gaps, and every vnode has a
-//! quorum.
+//! Verifies a backup: every object exists with the right length and hash, the logs have no gaps, every vnode has a
+//! quorum, and no table was being restored.
 
 use std::collections::BTreeMap;
 
@@ -82,8 +82,15 @@ impl Repository {
             progress(found.objects, all);
         }
         // The logs and the quorums, by the same code that a restore goes by.
-        match self.reach(backup, None).await.and_then(|reached| reached.check_cut()) {
-            Ok(()) => {}
+        let reached = self.reach(backup, None).await;
+        match reached.and_then(|reached| reached.check_cut().map(|()| reached.unloaded_tables())) {
+            Ok(unloaded) => {
+                for table in unloaded {
+                    let reason =
+                        format!("table {table} was being restored, so its data is missing; use a later backup");
+                    found.fault(layout::backup(backup), reason);
+                }
+            }
             Err(error) if error.class == Class::Retry || error.class == Class::Denied => return Err(error),
             Err(error) if found.faults.is_empty() => found.fault(error.place, error.reason),
             Err(_) => {}

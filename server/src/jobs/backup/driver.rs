@@ -16,6 +16,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use futures_util::{StreamExt, TryStreamExt, stream};
+use tokio::runtime::Handle;
 use tokio::time::Instant;
 use trefoil::backup::{
     Absent, Chain, Coverage, Holding, Incomplete, IndexEntry, Intent, Listed, ListedPart, ListedPiece, Manifest,
@@ -32,9 +33,11 @@ use trefoil_s3::Creation;
 use uuid::Uuid;
 
 use super::BackupContext;
+use super::after_restore::{LACKS_TABLES, tables_in};
+use super::alarms::some_of;
 use super::backoff::Backoff;
 use super::calls::about;
-use crate::archive::{BackupSettings, JobError, StepError};
+use crate::archive::{BackupSettings, JobError, StepError, off_runtime};
 use crate::clock;
 
 /// From one look at a job to the next, right after it has advanced. Each further pause is longer by half.
@@ -55,7 +58,7 @@ enum Step {
     Waits(String),
     /// It cannot become complete.
     Fails(String),
-    /// The manifest is there and the index lists it. The text is empty unless the backup is partial.
+    /// The manifest is there and the index lists it. The text is empty unless the backup lacks something.
     Complete(String),
 }
 
@@ -229,7 +232,8 @@ impl Job {
         }
         let partial = Intent { tag: PARTIAL_TAG.to_owned(), ..intent.clone() };
         Ok(match self.finish(&partial, cut, &state, &chains, &gaps).await? {
-            Step::Complete(_) => Step::Complete(format!("partial: {incomplete}")),
+            Step::Complete(remark) if remark.is_empty() => Step::Complete(format!("partial: {incomplete}")),
+            Step::Complete(remark) => Step::Complete(format!("partial: {incomplete}; {remark}")),
             step => step,
         })
     }
@@ -401,6 +405,10 @@ impl Job {
                 "object {key} is missing from the bucket; the next backup uploads it again"
             )));
         }
+        let remark = match self.judge_tables(&manifest, state).await? {
+            Step::Complete(remark) => remark,
+            step => return Ok(step),
+        };
         // All that took its time: prune relies on no manifest being written of a backup that has lasted too long
         // (B080).
         if !self.may_complete().await? {
@@ -417,8 +425,29 @@ impl Job {
         }
         match archive.change_index(|index| index.add(IndexEntry::of(&manifest))).await {
             Err(refused @ StepError::Refused(_)) => Ok(Step::Fails(refused.to_string())),
-            listed => listed.map(|()| Step::Complete(String::new())),
+            listed => listed.map(|()| Step::Complete(remark)),
         }
+    }
+
+    /// Names the tables that a restore was loading during the backup, which fails if it has no others.
+    async fn judge_tables(&self, manifest: &Manifest, state: &ClusterState) -> Result<Step, StepError> {
+        let mut has_restore = !state.restores().is_empty();
+        for known in self.heads.values().flatten().flat_map(|head| &head.states) {
+            has_restore = has_restore || !ClusterState::decode(known.state.clone())?.restores().is_empty();
+        }
+        if !has_restore {
+            return Ok(Step::Complete(String::new()));
+        }
+        // Decided by the code that restores use. It decodes every part.
+        let (repository, read, runtime) =
+            (self.context.archive.repository.clone(), manifest.clone(), Handle::current());
+        let unloaded = off_runtime(move || Ok(runtime.block_on(repository.unloaded_tables(&read)))).await??;
+        let (count, text) = (unloaded.len(), format!("{LACKS_TABLES}: {}", some_of(unloaded)));
+        Ok(match count {
+            0 => Step::Complete(String::new()),
+            _ if count < tables_in(manifest.scope, state).len() => Step::Complete(text),
+            _ => Step::Fails(text),
+        })
     }
 
     /// Whether the backup is still wanted, not too old, and this node's to see to: as the bucket has it now.

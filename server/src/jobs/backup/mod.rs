@@ -7,6 +7,7 @@
 //!   driver          one node     intent ─► parts ─► cut ─► logs archived through the cut ─► manifest ─► index
 //!   part            every node   snapshot ─► its files uploaded ─► the list of them
 //!   moves           every node   starts the backups that a change of the ring needs
+//!   after_restore   every node   starts backups until one holds the restored tables
 //!   recovery_point  every node   the restorable time of each keyspace; one node reads the bucket for all
 //! ```
 //!
@@ -15,6 +16,8 @@
 //!
 //! **Invariants:** a part is written only after all its files. The manifest is written last (B035).
 
+mod after_restore;
+pub(crate) mod alarms;
 mod backoff;
 mod calls;
 mod driver;
@@ -45,6 +48,7 @@ use crate::event_queue::EventQueue;
 use crate::net::rpc::PeerRpc;
 use driver::drive;
 
+pub(crate) use after_restore::is_all_restoring;
 pub(crate) use calls::phase_to_proto;
 pub(crate) use early_close::EarlyClose;
 
@@ -80,6 +84,7 @@ pub(crate) fn run_uploading_on(context: &Arc<BackupContext>, files: &Handle, log
     archive.start(upload::commit_log(archive.clone(), store.clone()));
     drop(entered);
     archive.start(scheduler::run(context.clone()));
+    archive.start(after_restore::run(context.clone()));
     archive.start(moves::run(context.clone()));
     archive.start(recovery_point::run(context.clone()));
 }
@@ -115,6 +120,7 @@ impl BackupContext {
 
     /// Starts a backup, which this node drives.
     pub async fn begin(self: &Arc<Self>, job: NewJob) -> Result<Intent, JobError> {
+        self.wait_out_restore().await;
         let intent = self.archive.announce(job).await?;
         let cause = match intent.tag.as_str() {
             SCHEDULED_TAG => "the backup schedule",

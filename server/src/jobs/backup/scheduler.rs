@@ -9,9 +9,8 @@ use trefoil::model::{NodeId, Stamp};
 use trefoil::snapshot::Cause;
 use uuid::Uuid;
 
-use super::backoff::Backoff;
 use super::driver::driven_every;
-use super::{BackupContext, part};
+use super::{BackupContext, is_all_restoring, part};
 use crate::archive::{JobError, NewJob};
 use crate::clock;
 
@@ -20,12 +19,6 @@ const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(30);
 
 /// From one backup that is due to the next try, if it failed.
 const DUE_AGAIN: Duration = Duration::from_secs(3_600);
-
-/// From the end of a restore to the backup that follows it: by every node's clock that is begun later.
-const AFTER_RESTORE: Duration = Duration::from_secs(2);
-
-/// So much longer than the node before it each one waits whether that backup is begun.
-const NEXT_NODE: Duration = Duration::from_secs(5);
 
 pub(super) async fn run(context: Arc<BackupContext>) {
     let every = CHECK_INTERVAL_MAX.min(context.archive.settings.log_every);
@@ -55,33 +48,6 @@ enum Check {
 }
 
 impl BackupContext {
-    /// A restore has ended. What it has loaded is in no log, so that no older backup brings it back: a backup of
-    /// everything follows. Every node calls this; the first one begins it, and each of the others a little later if
-    /// nobody has.
-    pub(crate) fn begin_after_restore(self: &Arc<Self>) {
-        let context = self.clone();
-        let ended = Stamp(clock::wall_us());
-        let before = self.shared.live_data_nodes().iter().take_while(|node| **node != self.own()).count() as u32;
-        self.archive.start(async move {
-            tokio::time::sleep(AFTER_RESTORE + NEXT_NODE * before).await;
-            let mut backoff = Backoff::default();
-            while let Err(error) = context.begin_unless_begun(ended).await {
-                context.archive.failed("starting a backup after a restore", error.to_string());
-                backoff.wait().await;
-            }
-            context.archive.succeeded("starting a backup after a restore");
-        });
-    }
-
-    async fn begin_unless_begun(self: &Arc<Self>, ended: Stamp) -> Result<(), JobError> {
-        let since = Stamp(ended.0 + AFTER_RESTORE.as_micros() as i64 / 2);
-        let intents = self.archive.intents().await?;
-        if !intents.iter().any(|intent| intent.scope == Scope::All && intent.began_at >= since) {
-            self.begin(NewJob { name: String::new(), tag: RESTORED_TAG.to_owned(), scope: Scope::All }).await?;
-        }
-        Ok(())
-    }
-
     async fn check_backups(self: &Arc<Self>, check: Check) -> Result<(), JobError> {
         let index = self.archive.index().await?;
         let mut intents = self.archive.intents().await?;
@@ -112,7 +78,7 @@ impl BackupContext {
 
     /// How many nodes are to see to what nobody does before this one: those that are seen alive and have a lower
     /// number, but for the one that has failed to.
-    fn turn(&self, failed: Option<NodeId>) -> u32 {
+    pub(super) fn turn(&self, failed: Option<NodeId>) -> u32 {
         self.shared.live_data_nodes().iter().filter(|node| **node < self.own() && Some(**node) != failed).count() as u32
     }
 
@@ -149,9 +115,12 @@ impl BackupContext {
     fn is_due(&self, mut complete: impl Iterator<Item = Stamp>, intents: &[Intent]) -> bool {
         let Some(every) = self.archive.settings.every else { return false };
         // The backup of a replacement cluster that is still empty would be mistaken for the lost cluster's.
-        if self.shared.cluster.load().keyspaces().next().is_none() {
+        let state = self.shared.cluster.load();
+        if state.keyspaces().next().is_none() || is_all_restoring(Scope::All, &state) {
             return false;
         }
+        // A backup follows each restore, but a long one must not leave the other tables without.
+        let every = if state.restores().is_empty() { every } else { every * 3 / 2 };
         let now_us = clock::wall_us();
         // A time far in the future comes from a wrong clock, and must neither postpone backups nor hide a recent one.
         let within = |at: Stamp, time: Duration| u128::from(now_us.abs_diff(at.0)) < time.as_micros();

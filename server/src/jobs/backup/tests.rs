@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::Instant;
-use trefoil::backup::{Piece, layout};
+use trefoil::backup::{Index, IndexEntry, Piece, Scope, layout};
 use trefoil::codec::{CheckedRecord, Record, RecordKind};
 use trefoil::compaction::Unpaced;
 use trefoil::metadata::{Birth, ClusterState, Entry, Epoch, Member, RestoreBegun, apply, birth};
@@ -276,6 +276,12 @@ async fn more_log_than_may_be_kept_is_a_gap_that_is_told() {
     assert_eq!((gaps.len(), alone.archive.standing().gaps), (1, 1));
     let missing: Vec<u64> = sequences.windows(2).map(|pair| pair[1] - pair[0] - 1).filter(|gap| *gap > 0).collect();
     assert_eq!(missing.len(), 1, "{missing:?}");
+    for (cut, is_open) in [(Stamp(alone.began_us), true), (Stamp(clock::stamp_us()), false)] {
+        let (backup, name, tag, scope) = (Uuid::nil(), String::new(), String::new(), Scope::All);
+        let entry = IndexEntry { backup, name, tag, scope, began_at: cut, cut, bytes: 0, objects: 0, absent: 0 };
+        alone.archive.saw(&Index { cluster: Uuid::nil(), entries: vec![entry] });
+        assert_eq!(alone.archive.has_open_gap(), is_open, "only a later backup ends the warning");
+    }
     alone.check_files().await;
 }
 
@@ -293,7 +299,7 @@ async fn sstables_are_uploaded_one_at_a_time_while_the_log_has_a_backlog() {
         let mut known = Default::default();
         let uploads = files::upload_missing(&archive, &alone.store, &mut known, files::Presence::Unlikely);
         tokio::time::timeout(MINUTE, uploads).await.unwrap_err();
-        assert_eq!(bucket.calls().len(), expected);
+        assert_eq!(bucket.take_calls().len(), expected);
     }
 }
 

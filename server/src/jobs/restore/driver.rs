@@ -61,12 +61,14 @@ pub async fn run(context: Arc<RestoreContext>) {
         catching_up: BTreeSet::new(),
         ordered: BTreeMap::new(),
         failing: BTreeMap::new(),
+        errors: BTreeMap::new(),
         ended: BTreeMap::new(),
     };
     let mut epochs = driver.context.cluster.log.watch();
     let mut pause = LOOK_FIRST;
     loop {
         driver.step().await;
+        *driver.context.cluster.shared.replication.stalled_restore.lock() = driver.alarm();
         tokio::select! {
             changed = epochs.changed() => match changed {
                 Ok(()) => pause = LOOK_FIRST,
@@ -88,6 +90,8 @@ struct Driver {
     ordered: BTreeMap<(Uuid, NodeId), Instant>,
     /// When each node was first found not to be loading.
     failing: BTreeMap<(Uuid, NodeId), Instant>,
+    /// The last error of each node that has loaded nothing since.
+    errors: BTreeMap<(Uuid, NodeId), String>,
     /// Restores that were under way when it was last looked, and the nodes that are still to be told of their end.
     ended: BTreeMap<Uuid, Vec<NodeId>>,
 }
@@ -99,7 +103,7 @@ impl Driver {
         self.follow(&state);
         self.end(&state).await;
         if !self.context.cluster.is_lowest_alive() {
-            return;
+            return self.errors.clear();
         }
         for (restore, known) in state.restores() {
             self.ended.insert(*restore, nodes.clone());
@@ -125,6 +129,7 @@ impl Driver {
         let shares = join_all(looks).await;
         let (mut absent, mut waits) = (BTreeSet::new(), false);
         for (node, share) in nodes.iter().zip(shares) {
+            self.note(restore, *node, &share);
             waits |= match share {
                 Ok(share) if share.state() == State::Done => continue,
                 Ok(share) if share.state() == State::Running => true,
@@ -140,6 +145,30 @@ impl Driver {
             absent.insert(*node);
         }
         (!waits).then_some(absent)
+    }
+
+    /// Records a node's error, or forgets it once the node makes progress.
+    fn note(&mut self, restore: Uuid, node: NodeId, share: &Result<v1::RestoreShare, String>) {
+        let key = (restore, node);
+        match share {
+            Err(error) => self.errors.insert(key, error.clone()),
+            Ok(share) if share.state() == State::Stopped => self.errors.insert(key, share.error.clone()),
+            Ok(share) if share.state() == State::Done || share.bytes_loaded > 0 => self.errors.remove(&key),
+            Ok(_) => None,
+        };
+    }
+
+    /// The message of the alarm for a restore that cannot finish without a node that is down or failing.
+    fn alarm(&self) -> Option<String> {
+        let state = self.context.cluster.state();
+        state.restores().iter().filter(|_| !self.errors.is_empty()).find_map(|(restore, known)| {
+            let failing = self.errors.keys().filter(|(of, _)| of == restore).map(|(_, node)| *node).collect();
+            let needed = state.needed_for_restore(&known.tables, &failing);
+            let (node, error) = needed.iter().find_map(|node| Some((node.0, self.errors.get(&(*restore, *node))?)))?;
+            Some(format!(
+                "a restore waits for node {node}: {error}; fix that, or run `trefoil restore cancel {restore}`"
+            ))
+        })
     }
 
     /// Whether a live node that is not loading is still waited for.
@@ -166,6 +195,7 @@ impl Driver {
         let begun = self.context.call_task(node, call(restore, v1::RestoreAction::Begin, Some(order.clone()))).await;
         if let Err(error) = begun {
             tracing::warn!(%restore, node = node.0, error, "cannot start a node's restore task");
+            self.errors.insert((restore, node), error);
         }
     }
 
@@ -220,6 +250,7 @@ impl Driver {
             let told = join_all(ends).await;
             silent.extend(nodes.iter().zip(told).filter(|(_, told)| told.is_err()).map(|(node, _)| *node));
             self.ordered.retain(|(of, _), _| *of != restore);
+            self.errors.retain(|(of, _), _| *of != restore);
             self.failing.retain(|(of, _), _| *of != restore);
             let is_there = |node: &NodeId| state.ring().node(*node).is_some();
             if silent.iter().any(is_there) {

@@ -1,0 +1,67 @@
+//! Restored tables that no backup holds yet. Their data is in no commit log, so the archive does not protect it.
+//!
+//! ```text
+//! restore/unprotected_<table ID>_<end of its restore, microseconds since 1970>    an empty file
+//! ```
+//!
+//! The files outlast restarts, so that the backup which must follow a restore is never forgotten.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use trefoil::Result;
+use trefoil::metadata::ClusterState;
+use trefoil::model::{Stamp, TableId};
+use trefoil::vfs::Vfs;
+
+const DIRECTORY: &str = "restore";
+const PREFIX: &str = "unprotected_";
+
+pub(crate) struct Unprotected {
+    vfs: Arc<dyn Vfs>,
+    directory: PathBuf,
+    /// The end of each table's restore, and the name of its file.
+    tables: Mutex<BTreeMap<TableId, (Stamp, String)>>,
+}
+
+impl Unprotected {
+    /// Reads the files of earlier runs. Blocks.
+    pub(super) fn open(vfs: Arc<dyn Vfs>, data_directory: &Path) -> Result<Unprotected> {
+        let directory = data_directory.join(DIRECTORY);
+        vfs.create_dir(&directory)?;
+        let parse = |name: String| {
+            let (table, ended) = name.strip_prefix(PREFIX)?.split_once('_')?;
+            Some((TableId(table.parse().ok()?), (Stamp(ended.parse().ok()?), name.clone())))
+        };
+        let tables = Mutex::new(vfs.list(&directory)?.into_iter().filter_map(parse).collect());
+        Ok(Unprotected { vfs, directory, tables })
+    }
+
+    /// Durably adds the tables that opened between two states. Blocks.
+    pub(super) fn observe(&self, before: &ClusterState, after: &ClusterState, now: Stamp) -> Result<()> {
+        let loading = before.restores().values().flat_map(|restore| &restore.tables);
+        let opened =
+            Vec::from_iter(loading.filter(|id| after.table(**id).is_some() && after.restore_of(**id).is_none()));
+        for table in opened.iter().copied().filter(|table| !self.tables.lock().contains_key(*table)) {
+            let name = format!("{PREFIX}{}_{}", table.0, now.0);
+            self.vfs.create(&self.directory.join(&name))?;
+            self.tables.lock().insert(*table, (now, name));
+        }
+        if opened.is_empty() { Ok(()) } else { self.vfs.sync_dir(&self.directory) }
+    }
+
+    /// Each table with the end of its restore. An end after `now` came from a wrong clock, and becomes `now`.
+    pub(crate) fn tables(&self, now: Stamp) -> Vec<(TableId, Stamp)> {
+        let mut tables = self.tables.lock();
+        tables.values_mut().for_each(|(ended, _)| *ended = now.min(*ended));
+        tables.iter().map(|(table, (ended, _))| (*table, *ended)).collect()
+    }
+
+    /// Forgets a table that was backed up or dropped. Blocks.
+    pub(crate) fn remove(&self, table: TableId) -> Result<()> {
+        let removed = self.tables.lock().remove(&table);
+        removed.map_or(Ok(()), |(_, name)| self.vfs.remove(&self.directory.join(name)))
+    }
+}

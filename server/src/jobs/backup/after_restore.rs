@@ -1,0 +1,136 @@
+//! Starts the backup that follows a restore, and repeats it until one holds the restored tables.
+//!
+//! Restored data is in no commit log, so a backup holds it only if it began after the restore ended.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::sleep;
+use trefoil::backup::{Intent, Phase, RESTORED_TAG, Scope};
+use trefoil::metadata::ClusterState;
+use trefoil::model::{Stamp, TableId};
+
+use super::BackupContext;
+use super::backoff::Backoff;
+use crate::archive::{JobError, NewJob, StepError, off_runtime};
+use crate::clock;
+
+/// How much later than a restore's end a backup must begin, by another node's clock, in microseconds.
+const CLOCKS_APART_US: i64 = 1_000_000;
+
+/// The pause between the end of a restore and the next backup.
+const AFTER_RESTORE: Duration = Duration::from_secs(2);
+
+/// How much longer each node waits than the one before it, so that only one starts the backup.
+const NEXT_NODE: Duration = Duration::from_secs(5);
+
+/// The interval between two checks. The bucket is read only while a table awaits its backup.
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+
+/// In the reason of a backup that overlapped a restore, before the names of the tables.
+pub(super) const LACKS_TABLES: &str = "it lacks the tables that were being restored";
+
+/// Whether the scope has tables, and restores are loading all of them.
+pub(crate) fn is_all_restoring(scope: Scope, state: &ClusterState) -> bool {
+    let tables = tables_in(scope, state);
+    !tables.is_empty() && tables.into_iter().all(|table| state.restore_of(table).is_some())
+}
+
+/// The users' tables in a scope.
+pub(super) fn tables_in(scope: Scope, state: &ClusterState) -> Vec<TableId> {
+    let tables = scope.keyspaces(state).flat_map(|keyspace| state.tables_in(keyspace));
+    tables.map(|table| table.id).filter(|table| scope.covers(Scope::Table(*table), state)).collect()
+}
+
+/// Repeats a backup that failed, was cancelled, or never began because the nodes restarted.
+pub(super) async fn run(context: Arc<BackupContext>) {
+    const WHAT: &str = "repeating the backup after a restore";
+    let mut checks_due = 0;
+    loop {
+        sleep(CHECK_INTERVAL).await;
+        let checked = async {
+            checks_due = if context.check_restored().await? { checks_due + 1 } else { 0 };
+            // One check is left to the first attempt, and one to each node before this one.
+            if checks_due > 1 + context.turn(None) {
+                context.begin(job()).await?;
+            }
+            Ok::<(), StepError>(())
+        };
+        match checked.await {
+            Ok(()) => context.archive.succeeded(WHAT),
+            Err(error) => context.archive.failed(WHAT, error.to_string()),
+        }
+    }
+}
+
+fn job() -> NewJob {
+    NewJob { name: String::new(), tag: RESTORED_TAG.to_owned(), scope: Scope::All }
+}
+
+fn began_after(intent: &Intent, ended: Stamp) -> bool {
+    intent.began_at.0 >= ended.0.saturating_add(CLOCKS_APART_US)
+}
+
+impl BackupContext {
+    /// Every node calls this when a restore or a catch-up has ended. The first one starts a full backup; each of the
+    /// others does so a little later if none has begun.
+    pub(crate) fn begin_after_restore(self: &Arc<Self>) {
+        const WHAT: &str = "starting a backup after a restore";
+        let (context, ended, turn) = (self.clone(), Stamp(clock::wall_us()), self.turn(None));
+        self.archive.start(async move {
+            sleep(AFTER_RESTORE + NEXT_NODE * turn).await;
+            let mut backoff = Backoff::default();
+            while let Err(error) = context.begin_unless_begun(ended).await {
+                context.archive.failed(WHAT, error.to_string());
+                backoff.wait().await;
+            }
+            context.archive.succeeded(WHAT);
+        });
+    }
+
+    async fn begin_unless_begun(self: &Arc<Self>, ended: Stamp) -> Result<(), JobError> {
+        self.wait_out_restore().await;
+        let intents = self.archive.intents().await?;
+        if !intents.iter().any(|intent| intent.scope == Scope::All && began_after(intent, ended)) {
+            self.begin(job()).await?;
+        }
+        Ok(())
+    }
+
+    /// Waits until a new backup would hold the tables of a restore that has just ended.
+    pub(super) async fn wait_out_restore(&self) {
+        let now = Stamp(clock::wall_us());
+        let ended = self.archive.unprotected().tables(now).into_iter().map(|(_, ended)| ended).max();
+        if let Some(ended) = ended {
+            sleep(AFTER_RESTORE.saturating_sub(Duration::from_micros(now.0.abs_diff(ended.0)))).await;
+        }
+    }
+
+    /// Forgets the restored tables that were backed up or dropped. Returns whether the others need a new backup now.
+    async fn check_restored(&self) -> Result<bool, StepError> {
+        let now = Stamp(clock::wall_us());
+        let tables = self.archive.unprotected().tables(now);
+        if tables.is_empty() {
+            return Ok(false);
+        }
+        let (intents, state) = (self.archive.intents().await?, self.shared.cluster.load_full());
+        // While another restore runs, every backup lacks that one's tables.
+        let is_whole = |it: &Intent| !it.reason.contains(LACKS_TABLES) || !state.restores().is_empty();
+        let pause_us = self.archive.settings.absent_after.as_micros() as u64;
+        let is_recent = |it: &Intent| it.phase != Phase::Complete && now.0.abs_diff(it.driven_at.0) < pause_us;
+        let mut is_due = false;
+        for (table, ended) in tables {
+            let later: Vec<&Intent> = intents
+                .iter()
+                .filter(|it| began_after(it, ended) && it.scope.covers(Scope::Table(table), &state))
+                .collect();
+            if state.table(table).is_none() || later.iter().any(|it| it.phase == Phase::Complete && is_whole(it)) {
+                let archive = self.archive.clone();
+                off_runtime(move || archive.unprotected().remove(table)).await?;
+            } else {
+                is_due |= !later.iter().any(|it| it.may_complete(now) || is_recent(it));
+            }
+        }
+        Ok(is_due)
+    }
+}

@@ -1,0 +1,56 @@
+//! The alarms for data that the bucket does not protect. None of them makes a request.
+
+use trefoil::backup::{Phase, Scope};
+use trefoil::model::Stamp;
+
+use crate::clock;
+use crate::coordinate::Shared;
+
+/// Tables that a message names, at most.
+const TABLES_NAMED_MAX: usize = 3;
+
+/// The first of these names, and the number of the others.
+pub(super) fn some_of(mut names: Vec<String>) -> String {
+    names.sort();
+    let (named, others) = names.split_at(names.len().min(TABLES_NAMED_MAX));
+    let more = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
+    format!("{}{more}", named.join(", "))
+}
+
+/// This node's archived log does not reach the present.
+pub(crate) fn archive_behind(shared: &Shared) -> Option<String> {
+    let archive = shared.archive.as_ref()?;
+    let standing = archive.standing();
+    // A node that has just started has not had the time to catch up.
+    if standing.is_behind() && standing.up > standing.rpo_max {
+        let advice = "check the bucket and backup.mib_per_s; `trefoil status` shows the errors";
+        return Some(format!("the commit log archive misses the recovery point objective; {advice}"));
+    }
+    let gap = "the commit log archive has a gap after the newest backup; run `trefoil backup create`";
+    archive.has_open_gap().then(|| gap.to_owned())
+}
+
+/// The last full backup has failed or is paused.
+pub(crate) fn backup_stalled(shared: &Shared) -> Option<String> {
+    let mut newest_first = shared.archive.as_ref()?.known_intents().into_iter().rev();
+    let last =
+        newest_first.find(|it| it.scope == Scope::All && !matches!(it.phase, Phase::Running | Phase::Cancelled))?;
+    let (id, reason) = (last.backup, last.reason);
+    match last.phase {
+        Phase::Failed => Some(format!("backup {id} failed: {reason}; fix that, and run `trefoil backup create`")),
+        Phase::Paused => Some(format!("a paused backup holds up the schedule; run `trefoil backup resume {id}`")),
+        _ => None,
+    }
+}
+
+/// A restored table has been without a backup for longer than the recovery point objective.
+pub(crate) fn restore_unprotected(shared: &Shared) -> Option<String> {
+    let (archive, state, now_us) = (shared.archive.as_ref()?, shared.cluster.load(), clock::wall_us());
+    let due = Stamp(now_us - archive.rpo_max().as_micros() as i64);
+    let late = archive.unprotected().tables(Stamp(now_us)).into_iter().filter(|(_, ended)| *ended < due);
+    let tables = late.filter_map(|(id, _)| state.table(id));
+    let names: Vec<String> =
+        tables.filter_map(|table| Some(format!("{}.{}", state.keyspace(table.keyspace)?.name, table.name))).collect();
+    (!names.is_empty())
+        .then(|| format!("no backup holds restored table {} yet; see `trefoil backup status`", some_of(names)))
+}
