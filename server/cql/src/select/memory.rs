@@ -1,42 +1,109 @@
-//! Runs a SELECT over rows in memory, such as those of a system table.
+//! Runs a SELECT over computed rows, those of a system table. Only the parts that the page needs are computed, one at a
+//! time.
+
+use std::time::Duration;
 
 use bytes::Bytes;
 use trefoil::coordinator::{ResultRow, Start};
-use trefoil::model::{Cell, CellKind, ClusteringKey, Direction, PartitionKey, Row, RowPosition, Slice, Timestamp};
+use trefoil::model::{Bound, Cell, CellKind, ClusteringKey, Direction, PartitionKey, Row, RowPosition, Slice, Timestamp};
 
 use super::page::{Page, Taken, Usage};
 use super::plan::Select;
-use super::scope::covers;
+use super::scope::{Cursor, covers};
 use crate::execution::{Options, Rows};
 use crate::{Error, Result};
 
+/// After this much CPU time a page ends where it can, even if it is short.
+const PAGE_CPU: Duration = Duration::from_secs(1);
+
+/// A page that cannot end early fails after this much CPU time.
+const PAGE_CPU_MAX: Duration = Duration::from_secs(10);
+
+/// Rows in any order, each with one value for every column in the table's order.
+type Values = Vec<Vec<Option<Bytes>>>;
+
+/// All rows of a table whose keys begin with the same values.
+#[doc(hidden)]
+pub struct Part<'a> {
+    /// Those values: the partition key, and a prefix of the clustering key.
+    pub key: Vec<Bytes>,
+    /// Computes the rows.
+    pub rows: Box<dyn Fn() -> Result<Values> + 'a>,
+}
+
+/// A part that a page may need, with its partition and the position from which to read it.
+type Needed<'a> = (&'a Part<'a>, PartitionKey, Start);
+
 impl Select {
-    /// Returns one page of the statement for a table that holds `rows`. They come in any order, each with one value for
-    /// every column in the table's order. The table has no static columns.
-    pub fn run_in_memory(&self, rows: Vec<Vec<Option<Bytes>>>, options: &Options) -> Result<Rows> {
+    /// Returns one page of the statement for a table that consists of `parts`, in any order. The table has no static
+    /// columns.
+    pub fn run_in_memory(&self, parts: &[Part<'_>], options: &Options) -> Result<Rows> {
         let (mut page, cursor) = Page::start(self, options)?;
         let Some(cursor) = cursor else { return page.finish(self, options, None) };
-        let direction = self.order.direction;
-        let mut stored = rows.into_iter().map(|values| self.stored_row(values)).collect::<Result<Vec<_>>>()?;
-        stored.retain(|row| row.clustering.as_ref().is_some_and(|key| is_in_slices(key, &page.scope.slices)));
-        stored.sort_by(|left, right| {
-            left.partition.cmp(&right.partition).then_with(|| direction.order(left.clustering.cmp(&right.clustering)))
-        });
-        let mut selected = Vec::new();
-        for (at, target) in page.scope.targets.iter().enumerate().skip(cursor.target) {
-            let is_unread = |row: &ResultRow| at > cursor.target || is_after(row, &cursor.start, direction);
-            selected.extend(stored.iter().filter(|row| covers(target, &row.partition) && is_unread(row)).cloned());
-        }
-        let (meter, now_s, mut rows) = (options.meter(), options.now_us / 1_000_000, &selected[..]);
-        // This cannot yield, so all rows share the time of one step.
-        loop {
-            let mut usage = Usage::default();
-            match page.take_all(self, &options.context(&meter), rows, now_s, true, &mut usage)? {
-                Taken::PageFull(next) => return page.finish(self, options, next),
-                Taken::All => return page.finish(self, options, None),
-                Taken::Until(_) => rows = &rows[usage.rows as usize..],
+        let cpu_time = || options.cpu_clock.map_or(Duration::ZERO, |clock| clock());
+        let (needed, began) = (self.needed(parts, &page, &cursor)?, cpu_time());
+        for (at, (part, partition, start)) in needed.iter().enumerate() {
+            if page.is_done_with(partition) {
+                continue;
+            }
+            if cpu_time().saturating_sub(began) > PAGE_CPU_MAX {
+                return Err(Error::invalid(format!(
+                    "the query on {}.{} takes more than {PAGE_CPU_MAX:?} of CPU time; restrict its key, or page it",
+                    self.keyspace(),
+                    self.table().name
+                )));
+            }
+            let (stored, is_last) = (self.rows_of(part, &page.scope.slices, start)?, at + 1 == needed.len());
+            let (meter, now_s, mut rows) = (options.meter(), options.now_us / 1_000_000, &stored[..]);
+            loop {
+                let mut usage = Usage::default();
+                match page.take_all(self, &options.context(&meter), rows, now_s, is_last, &mut usage)? {
+                    Taken::PageFull(next) => return page.finish(self, options, next),
+                    Taken::All => break,
+                    Taken::Until(_) => rows = &rows[usage.rows as usize..],
+                }
+            }
+            if let Some(last) = stored.last().filter(|_| !is_last && cpu_time().saturating_sub(began) > PAGE_CPU)
+                && let Some(next) = page.early_end(&page.skip(self, page.cursor_after(last))?)
+            {
+                return page.finish(self, options, Some(next));
             }
         }
+        page.finish(self, options, None)
+    }
+
+    /// The parts that may have rows of the page's scope after `cursor`, in the order of the result.
+    fn needed<'a>(&self, parts: &'a [Part<'a>], page: &Page, cursor: &Cursor) -> Result<Vec<Needed<'a>>> {
+        let (direction, types, mut located) = (self.order.direction, self.restrictions.clustering_types(), Vec::new());
+        for part in parts {
+            let (partition, prefix) = part.key.split_at(self.restrictions.partition_len().min(part.key.len()));
+            let partition = PartitionKey::encode(partition, self.table().partition_types())?;
+            let (first, last) = (Bound::before(prefix, types)?, Bound::after(prefix, types)?);
+            if page.scope.slices.iter().any(|slice| slice.start < last && first < slice.end) {
+                let end = RowPosition::At(if direction == Direction::Forward { last } else { first });
+                located.push((partition, end, part));
+            }
+        }
+        located.sort_by(|left, right| left.0.cmp(&right.0).then_with(|| left.1.compare(&right.1, direction)));
+        let mut needed = Vec::new();
+        for (at, target) in page.scope.targets.iter().enumerate().skip(cursor.target) {
+            let start = if at == cursor.target { &cursor.start } else { &Start::Beginning };
+            let unread = located.iter().filter(|(key, end, _)| covers(target, key) && is_after(key, end, start, direction));
+            needed.extend(unread.map(|(key, _, part)| (*part, key.clone(), start.clone())));
+        }
+        Ok(needed)
+    }
+
+    /// The rows of a part that lie in `slices` and after `start`, in the order of the result.
+    fn rows_of(&self, part: &Part<'_>, slices: &[Slice], start: &Start) -> Result<Vec<ResultRow>> {
+        let direction = self.order.direction;
+        let mut rows = (part.rows)()?.into_iter().map(|values| self.stored_row(values)).collect::<Result<Vec<_>>>()?;
+        rows.retain(|row| {
+            let key = row.clustering.clone().filter(|key| is_in_slices(key, slices));
+            key.is_some_and(|key| is_after(&row.partition, &RowPosition::After(key), start, direction))
+        });
+        rows.sort_by(|left, right| direction.order(left.clustering.cmp(&right.clustering)));
+        Ok(rows)
     }
 
     /// A row as a read would return it, except that every collection is one cell.
@@ -65,13 +132,12 @@ fn is_in_slices(key: &ClusteringKey, slices: &[Slice]) -> bool {
     slices.iter().any(|slice| slice.start.bytes() < key.bytes() && key.bytes() < slice.end.bytes())
 }
 
-fn is_after(row: &ResultRow, start: &Start, direction: Direction) -> bool {
+fn is_after(partition: &PartitionKey, position: &RowPosition, start: &Start, direction: Direction) -> bool {
     match start {
         Start::Beginning => true,
-        Start::Behind(token) => row.partition.token() > *token,
+        Start::Behind(token) => partition.token() > *token,
         Start::Resume(resume) => {
-            let position = row.clustering.clone().map_or(RowPosition::End, RowPosition::After);
-            let by_partition = row.partition.cmp(&resume.position.partition);
+            let by_partition = partition.cmp(&resume.position.partition);
             by_partition.then_with(|| position.compare(&resume.position.row, direction)).is_gt()
         }
     }

@@ -25,6 +25,7 @@ mod scope;
 mod selection;
 
 pub use execution::{Execution, Step};
+pub use memory::Part;
 pub(crate) use padding::pad;
 pub use page::PAGE_BYTES_MAX;
 pub use plan::Select;

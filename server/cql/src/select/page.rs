@@ -194,7 +194,7 @@ impl Page {
     }
 
     /// Where a read continues after the row that was taken last.
-    fn cursor_after(&self, row: &ResultRow) -> Cursor {
+    pub(super) fn cursor_after(&self, row: &ResultRow) -> Cursor {
         // With a count of 0, the read would take the partition for one that has only static values.
         let count = self.partition.as_ref().map_or(0, |partition| partition.count).max(1);
         let position = row.clustering.clone().map_or(RowPosition::End, RowPosition::After);
@@ -291,11 +291,16 @@ impl Page {
         (self.bytes, self.detached) = (memory(&self.values), 0);
     }
 
+    /// Whether the result needs no further rows of this partition.
+    pub(super) fn is_done_with(&self, partition: &PartitionKey) -> bool {
+        self.partition.as_ref().is_some_and(|last| last.is_done && last.key == *partition)
+    }
+
     /// Moves a cursor past the rows that the result does not need: the rest of a partition, or of a group without
     /// aggregates.
     pub(super) fn skip(&self, select: &Select, mut cursor: Cursor) -> Result<Cursor> {
         let Start::Resume(Resume { position, .. }) = &mut cursor.start else { return Ok(cursor) };
-        if self.partition.as_ref().is_some_and(|last| last.is_done && last.key == position.partition) {
+        if self.is_done_with(&position.partition) {
             position.row = RowPosition::End;
         } else if let Some(group) = &self.group
             && select.skips_groups()

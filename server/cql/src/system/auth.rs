@@ -6,7 +6,7 @@ use trefoil::metadata::{Object, Right, Role, Scope};
 use trefoil::model::Value;
 
 use super::Facts;
-use super::fields::{Fields, text, texts};
+use super::fields::{Fields, Group, text, texts};
 
 /// Whether the role has all rights.
 pub(crate) fn is_superuser(role: &Role) -> bool {
@@ -32,21 +32,22 @@ pub(super) fn roles(facts: &Facts<'_>) -> Vec<Fields> {
     facts.state.roles().filter(|(name, _)| facts.viewer.sees_role(name)).map(row).collect()
 }
 
-pub(super) fn role_permissions(facts: &Facts<'_>) -> Vec<Fields> {
-    let mut granted = BTreeMap::<(&str, String), Vec<&str>>::new();
-    for (name, role) in facts.state.roles().filter(|(name, _)| facts.viewer.sees_role(name)) {
-        for grant in role.grants() {
-            let resource = match &grant.scope {
-                Scope::Everything => "data".to_owned(),
-                Scope::Keyspace(keyspace) => format!("data/{keyspace}"),
-                Scope::Table(keyspace, table) => format!("data/{keyspace}/{table}"),
-                Scope::Bucket(_) => continue,
-            };
-            granted.entry((name, resource)).or_default().extend(permissions(grant.right, &grant.scope));
-        }
+pub(super) fn role_permissions<'a>(facts: &Facts<'a>) -> Vec<Group<'a>> {
+    let visible = facts.state.roles().filter(|(name, _)| facts.viewer.sees_role(name));
+    visible.map(|(name, role)| Group::new(vec![("role", text(name))], move || resources(role))).collect()
+}
+
+fn resources(role: &Role) -> Vec<Fields> {
+    let mut granted = BTreeMap::<String, Vec<&str>>::new();
+    for grant in role.grants() {
+        let resource = match &grant.scope {
+            Scope::Everything => "data".to_owned(),
+            Scope::Keyspace(keyspace) => format!("data/{keyspace}"),
+            Scope::Table(keyspace, table) => format!("data/{keyspace}/{table}"),
+            Scope::Bucket(_) => continue,
+        };
+        granted.entry(resource).or_default().extend(permissions(grant.right, &grant.scope));
     }
-    let rows = granted.into_iter().filter(|(_, names)| !names.is_empty()).map(|((role, resource), names)| {
-        vec![("role", text(role)), ("resource", text(resource)), ("permissions", Value::Set(texts(names)))]
-    });
-    rows.collect()
+    let rows = granted.into_iter().filter(|(_, names)| !names.is_empty());
+    rows.map(|(resource, names)| vec![("resource", text(resource)), ("permissions", Value::Set(texts(names)))]).collect()
 }

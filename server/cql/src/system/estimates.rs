@@ -3,52 +3,53 @@
 //! A node reports the vnodes of which it is the first replica, so that the rows of all nodes cover the ring once. Only
 //! data in SSTables counts, and a table that has none there has no rows.
 
-use trefoil::model::{Keyspace, NodeId, Value, Vnode};
+use trefoil::model::{Keyspace, NodeId, TableId, Value, Vnode};
 use trefoil::ring::{RegionNumber, Ring};
 
-use super::fields::{Fields, text};
+use super::fields::{Fields, Group, text};
 use super::tokens::bounds;
 use super::{Facts, view};
 
-pub(super) fn size_estimates(facts: &Facts<'_>) -> Vec<Fields> {
-    estimates(facts, None)
+pub(super) fn size_estimates<'a>(facts: &'a Facts<'a>) -> Vec<Group<'a>> {
+    groups(facts, None, None)
 }
 
-pub(super) fn table_estimates(facts: &Facts<'_>) -> Vec<Fields> {
-    let mut rows = Vec::new();
-    for (range_type, region) in [("primary", None), ("local_primary", facts.state.ring().region_of(facts.own))] {
-        for mut row in estimates(facts, region) {
-            row.push(("range_type", text(range_type)));
-            rows.push(row);
+pub(super) fn table_estimates<'a>(facts: &'a Facts<'a>) -> Vec<Group<'a>> {
+    let mut all = groups(facts, Some("primary"), None);
+    all.extend(groups(facts, Some("local_primary"), facts.state.ring().region_of(facts.own)));
+    all
+}
+
+/// One group for each table.
+fn groups<'a>(facts: &'a Facts<'a>, range_type: Option<&str>, region: Option<RegionNumber>) -> Vec<Group<'a>> {
+    let mut groups = Vec::new();
+    for view in view::keyspaces(facts.state, facts.viewer) {
+        let Some(keyspace) = view.kind.user() else { continue };
+        for table in view.tables {
+            let mut key = vec![("keyspace_name", text(view.name)), ("table_name", text(&table.name))];
+            key.extend(range_type.map(|name| ("range_type", text(name))));
+            groups.push(Group::new(key, move || rows(facts, keyspace, table.id, region)));
         }
     }
-    rows
+    groups
 }
 
 /// The rows for the vnodes of which this node is the first replica in `region`, or in the whole cluster.
-fn estimates(facts: &Facts<'_>, region: Option<RegionNumber>) -> Vec<Fields> {
-    let (ring, mut rows) = (facts.state.ring(), Vec::new());
-    for view in view::keyspaces(facts.state, facts.viewer) {
-        let Some(keyspace) = view.kind.user() else { continue };
-        let is_primary = |vnode: &Vnode| first_replica(ring, keyspace, *vnode, region) == Some(facts.own);
-        let primary: Vec<Vnode> = ring.vnodes().filter(is_primary).collect();
-        for table in &view.tables {
-            let estimates = (facts.estimates)(table.id);
-            for vnode in primary.iter().filter(|_| !estimates.is_empty()) {
-                let (estimate, (start, end)) =
-                    (estimates.get(vnode).copied().unwrap_or_default(), bounds(ring, *vnode));
-                rows.push(vec![
-                    ("keyspace_name", text(view.name)),
-                    ("table_name", text(&table.name)),
-                    ("range_start", text(start)),
-                    ("range_end", text(end)),
-                    ("mean_partition_size", bigint(estimate.bytes.checked_div(estimate.partitions).unwrap_or(0))),
-                    ("partitions_count", bigint(estimate.partitions)),
-                ]);
-            }
-        }
+fn rows(facts: &Facts<'_>, keyspace: &Keyspace, table: TableId, region: Option<RegionNumber>) -> Vec<Fields> {
+    let (ring, estimates) = (facts.state.ring(), (facts.estimates)(table));
+    if estimates.is_empty() {
+        return Vec::new();
     }
-    rows
+    let row = |vnode: Vnode| {
+        let (estimate, (start, end)) = (estimates.get(&vnode).copied().unwrap_or_default(), bounds(ring, vnode));
+        vec![
+            ("range_start", text(start)),
+            ("range_end", text(end)),
+            ("mean_partition_size", bigint(estimate.bytes.checked_div(estimate.partitions).unwrap_or(0))),
+            ("partitions_count", bigint(estimate.partitions)),
+        ]
+    };
+    ring.vnodes().filter(|vnode| first_replica(ring, keyspace, *vnode, region) == Some(facts.own)).map(row).collect()
 }
 
 fn first_replica(ring: &Ring, keyspace: &Keyspace, vnode: Vnode, region: Option<RegionNumber>) -> Option<NodeId> {

@@ -1,12 +1,38 @@
-//! A row of a system table as named values, and its encoding.
+//! The rows of a system table as named values, and their encoding.
 
 use bytes::Bytes;
 use trefoil::model::{Table, Value};
 
+use crate::select::Part;
 use crate::{Error, Result};
 
 /// The columns of a row that are not null.
 pub(super) type Fields = Vec<(&'static str, Value)>;
+
+/// The rows whose keys begin with the same values.
+pub(super) struct Group<'a> {
+    /// The columns that all rows share, which include the partition key.
+    shared: Fields,
+    /// Computes the other columns of each row.
+    rows: Box<dyn Fn() -> Vec<Fields> + 'a>,
+}
+
+impl<'a> Group<'a> {
+    pub(super) fn new(shared: Fields, rows: impl Fn() -> Vec<Fields> + 'a) -> Group<'a> {
+        Group { shared, rows: Box::new(rows) }
+    }
+
+    pub(super) fn of_row(row: Fields) -> Group<'a> {
+        Group::new(row, || vec![Fields::new()])
+    }
+
+    pub(super) fn encode(self, table: &'a Table) -> Result<Part<'a>> {
+        let (shared, rows) = (encode(table, &self.shared, vec![None; table.columns.len()])?, self.rows);
+        let key_len = table.partition_key().count() + table.clustering().count();
+        let key = shared.iter().take(key_len).map_while(Option::clone).collect();
+        Ok(Part { key, rows: Box::new(move || rows().iter().map(|row| encode(table, row, shared.clone())).collect()) })
+    }
+}
 
 pub(super) fn text(text: impl ToString) -> Value {
     Value::Text(text.to_string())
@@ -20,9 +46,8 @@ pub(super) fn text_map(entries: impl IntoIterator<Item = (impl ToString, impl To
     Value::Map(entries.into_iter().map(|(key, value)| (text(key), text(value))).collect())
 }
 
-/// One value for each column of `table`. As in a stored row, an empty set is null unless it is frozen.
-pub(super) fn encode(table: &Table, fields: &Fields) -> Result<Vec<Option<Bytes>>> {
-    let mut row = vec![None; table.columns.len()];
+/// Adds `fields` to a row of `table`. As in a stored row, an empty set is null unless it is frozen.
+fn encode(table: &Table, fields: &Fields, mut row: Vec<Option<Bytes>>) -> Result<Vec<Option<Bytes>>> {
     for (name, value) in fields {
         let failed = |reason: String| Error::server(format!("column {name} of system table {}: {reason}", table.name));
         let at = table.columns.iter().position(|column| column.name == *name);

@@ -1,6 +1,6 @@
 //! The system tables that drivers and tools read, and the events that tell drivers to read them again.
 //!
-//! Nothing here is stored. [`SystemTable::rows`] computes a table from the cluster state and from [`Facts`] that only
+//! Nothing here is stored. [`SystemTable::parts`] computes a table from the cluster state and from [`Facts`] that only
 //! the running node knows. A region is published as a datacenter and a zone as a rack.
 
 pub(crate) mod auth;
@@ -17,13 +17,14 @@ pub(crate) mod view;
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
 use trefoil::metadata::ClusterState;
 use trefoil::model::{NodeId, TableId, Vnode};
 use trefoil::store::VnodeEstimate;
 use uuid::Uuid;
 
 use crate::Result;
+use crate::select::Part;
+use fields::Group;
 
 pub use catalog::{SystemTable, is_keyspace, table};
 pub use changes::{ChangeKind, SchemaChange, SchemaObject, schema_changes, schema_version, visible_changes};
@@ -50,21 +51,21 @@ pub struct Facts<'a> {
 }
 
 impl SystemTable {
-    /// All rows in any order, each with one value for each column of [`SystemTable::table`].
-    pub fn rows(&self, facts: &Facts<'_>) -> Result<Vec<Vec<Option<Bytes>>>> {
+    /// Its rows, in parts that are computed on demand: one for each keyspace, table, type, role or node.
+    pub fn parts<'a>(&'a self, facts: &'a Facts<'a>) -> Result<Vec<Part<'a>>> {
         let name = self.table.name.as_str();
-        let rows = match (self.keyspace, name) {
-            (catalog::SYSTEM, "local") => vec![nodes::local(facts)],
-            (catalog::SYSTEM, "peers") => nodes::peers(facts),
-            (catalog::SYSTEM, "peers_v2") => nodes::peers_v2(facts),
+        let groups = match (self.keyspace, name) {
+            (catalog::SYSTEM, "local") => vec![Group::of_row(nodes::local(facts))],
+            (catalog::SYSTEM, "peers") => nodes::peers(facts).into_iter().map(Group::of_row).collect(),
+            (catalog::SYSTEM, "peers_v2") => nodes::peers_v2(facts).into_iter().map(Group::of_row).collect(),
             (catalog::SYSTEM, "size_estimates") => estimates::size_estimates(facts),
             (catalog::SYSTEM, "table_estimates") => estimates::table_estimates(facts),
-            (catalog::SCHEMA, _) => schema::rows(name, facts),
-            (catalog::VIRTUAL_SCHEMA, _) => schema::virtual_rows(name),
-            (catalog::AUTH, "roles") => auth::roles(facts),
+            (catalog::SCHEMA, _) => schema::groups(name, facts),
+            (catalog::VIRTUAL_SCHEMA, _) => schema::virtual_groups(name),
+            (catalog::AUTH, "roles") => auth::roles(facts).into_iter().map(Group::of_row).collect(),
             (catalog::AUTH, "role_permissions") => auth::role_permissions(facts),
             _ => Vec::new(),
         };
-        rows.iter().map(|row| fields::encode(&self.table, row)).collect()
+        groups.into_iter().map(|group| group.encode(&self.table)).collect()
     }
 }

@@ -57,7 +57,7 @@ pub(super) fn local(facts: &Facts<'_>) -> Fields {
     row.extend(placement(facts.state, node, &tokens(ring), facts.schema_version));
     if let Some(Member { cql, .. }) = facts.members.iter().find(|member| member.node == facts.own) {
         row.extend(["broadcast_address", "listen_address", "rpc_address"].map(|name| (name, Value::Inet(cql.ip()))));
-        row.extend(["broadcast_port", "listen_port"].map(|name| (name, peer_port(node))));
+        row.extend(["broadcast_port", "listen_port"].map(|name| (name, peer_port(facts, node, *cql))));
         row.push(("rpc_port", Value::Integer(cql.port().into())));
     }
     row
@@ -73,7 +73,7 @@ pub(super) fn peers(facts: &Facts<'_>) -> Vec<Fields> {
 
 pub(super) fn peers_v2(facts: &Facts<'_>) -> Vec<Fields> {
     let with_ports = |(cql, node, mut row): (SocketAddr, &Node, Fields)| {
-        row.push(("peer_port", peer_port(node)));
+        row.push(("peer_port", peer_port(facts, node, cql)));
         row.push(("native_address", Value::Inet(cql.ip())));
         row.push(("native_port", Value::Integer(cql.port().into())));
         row
@@ -113,7 +113,12 @@ fn host_id(state: &ClusterState, node: NodeId) -> Uuid {
     Uuid::from_u128((state.cluster().as_u128() & !u128::from(u32::MAX)) | u128::from(node.0))
 }
 
-fn peer_port(node: &Node) -> Value {
-    let port = node.peer_address.rsplit(':').next().and_then(|port| port.parse::<u16>().ok());
-    Value::Integer(port.unwrap_or(0).into())
+/// The port that identifies a node together with the host of its CQL address. Nodes behind one public address may have
+/// the same peer port; all of them then show their CQL ports instead.
+fn peer_port(facts: &Facts<'_>, node: &Node, cql: SocketAddr) -> Value {
+    let port = |node: &Node| node.peer_address.rsplit(':').next().and_then(|port| port.parse::<u16>().ok());
+    let (at_host, mut taken) = (facts.members.iter().filter(|member| member.cql.ip() == cql.ip()), BTreeMap::new());
+    let mut ports = at_host.filter_map(|member| Some((port(facts.state.ring().node(member.node)?), member.cql)));
+    let is_ambiguous = ports.any(|(port, cql)| *taken.entry(port).or_insert(cql) != cql);
+    Value::Integer(if is_ambiguous { cql.port() } else { port(node).unwrap_or(0) }.into())
 }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use trefoil::metadata::ClusterState;
 use trefoil::model::{ColumnKind, IndexKind, InertValue, Order, Table, Type, UserType, Value};
 
-use super::fields::{Fields, text, text_map, texts};
+use super::fields::{Fields, Group, text, text_map, texts};
 use super::options::{self, is_true, scalar, type_text};
 use super::tokens::routing_factors;
 use super::view::{self, KeyspaceView, Kind};
@@ -32,43 +32,42 @@ const MAPS: [(&str, [(&str, &str); 2]); 2] = [
 ];
 
 /// The rows of a table of `system_schema`.
-pub(super) fn rows(name: &str, facts: &Facts<'_>) -> Vec<Fields> {
-    let of_keyspace = |view: KeyspaceView<'_>| match name {
-        "keyspaces" => named(&view, vec![keyspace(facts.state, &view)]),
-        "types" => named(&view, view.types.iter().map(|definition| user_type(definition)).collect()),
+pub(super) fn groups<'a>(name: &str, facts: &Facts<'a>) -> Vec<Group<'a>> {
+    let state = facts.state;
+    let of_keyspace = |view: KeyspaceView<'a>| match name {
+        "keyspaces" => vec![Group::new(vec![name_of(&view)], move || vec![keyspace(state, &view)])],
+        "types" => of_types(&view),
         "tables" => of_tables(&view, |table| vec![table_options(table)]),
         "columns" => of_tables(&view, columns),
         "indexes" => of_tables(&view, indexes),
         _ => Vec::new(),
     };
-    let views = view::keyspaces(facts.state, facts.viewer).into_iter();
+    let views = view::keyspaces(state, facts.viewer).into_iter();
     views.filter(|view| view.kind != Kind::Virtual).flat_map(of_keyspace).collect()
 }
 
 /// The rows of a table of `system_virtual_schema`, which describes only itself.
-pub(super) fn virtual_rows(name: &str) -> Vec<Fields> {
+pub(super) fn virtual_groups<'a>(name: &str) -> Vec<Group<'a>> {
     let view = view::system_keyspace(catalog::VIRTUAL_SCHEMA);
     match name {
-        "keyspaces" => named(&view, vec![Fields::new()]),
+        "keyspaces" => vec![Group::of_row(vec![name_of(&view)])],
         "tables" => of_tables(&view, |table| vec![vec![("comment", text(&table.options.comment))]]),
         _ => of_tables(&view, columns),
     }
 }
 
-fn named(view: &KeyspaceView<'_>, mut rows: Vec<Fields>) -> Vec<Fields> {
-    rows.iter_mut().for_each(|row| row.push(("keyspace_name", text(view.name))));
-    rows
+fn name_of(view: &KeyspaceView<'_>) -> (&'static str, Value) {
+    ("keyspace_name", text(view.name))
 }
 
-fn of_tables(view: &KeyspaceView<'_>, rows_of: impl Fn(&Table) -> Vec<Fields>) -> Vec<Fields> {
-    let mut rows = Vec::new();
-    for table in &view.tables {
-        for mut row in rows_of(table) {
-            row.push(("table_name", text(&table.name)));
-            rows.push(row);
-        }
-    }
-    named(view, rows)
+fn of_types<'a>(view: &KeyspaceView<'a>) -> Vec<Group<'a>> {
+    let key = |name: &str| vec![name_of(view), ("type_name", text(name))];
+    view.types.iter().map(|&ty| Group::new(key(&ty.name), move || vec![user_type(ty)])).collect()
+}
+
+fn of_tables<'a>(view: &KeyspaceView<'a>, rows_of: fn(&Table) -> Vec<Fields>) -> Vec<Group<'a>> {
+    let key = |name: &str| vec![name_of(view), ("table_name", text(name))];
+    view.tables.iter().map(|&table| Group::new(key(&table.name), move || rows_of(table))).collect()
 }
 
 fn keyspace(state: &ClusterState, view: &KeyspaceView<'_>) -> Fields {
@@ -83,7 +82,6 @@ fn keyspace(state: &ClusterState, view: &KeyspaceView<'_>) -> Fields {
 
 fn user_type(definition: &UserType) -> Fields {
     vec![
-        ("type_name", text(&definition.name)),
         ("field_names", Value::List(texts(definition.fields.iter().map(|field| &field.name)))),
         ("field_types", Value::List(texts(definition.fields.iter().map(|field| type_text(&field.ty))))),
     ]

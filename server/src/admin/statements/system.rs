@@ -5,7 +5,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tokio::net::lookup_host;
@@ -15,7 +14,8 @@ use trefoil::model::{Instant, NodeId};
 use trefoil::ring::NodeState;
 use trefoil_cql::Result;
 use trefoil_cql::describe::Describer;
-use trefoil_cql::execution::Rows;
+use trefoil_cql::execution::{Options, Rows};
+use trefoil_cql::select::Select;
 use trefoil_cql::syntax::Describe;
 use trefoil_cql::system::{self, Facts, Member, SystemTable, Viewer};
 use uuid::Uuid;
@@ -89,25 +89,28 @@ impl Viewer for Call {
 }
 
 impl Admin {
-    /// The rows of a system table, as far as the caller of `session` may see them.
+    /// One page of a query on a system table, of the rows that the caller of `session` may see.
     pub(crate) async fn system_rows(
         self: &Arc<Admin>,
         session: &Call,
         table: &'static SystemTable,
-    ) -> Result<Vec<Vec<Option<Bytes>>>> {
+        select: Arc<Select>,
+        options: Options,
+    ) -> Result<Rows> {
         let (admin, call) = (self.clone(), session.begin("Cql/Select"));
         call.require_identity().map_err(|denial| self.denied(denial))?;
         let members = self.cql_members().await;
         off_lane(move || {
             let state = admin.state();
-            table.rows(&Facts {
+            let facts = Facts {
                 state: &state,
                 schema_version: admin.system.version(&state).id,
                 own: admin.cluster.node(),
                 members: &members,
                 viewer: &call,
                 estimates: &|table| admin.shared().replica.store().vnode_estimates(table),
-            })
+            };
+            select.run_in_memory(&table.parts(&facts)?, &options)
         })
         .await
     }

@@ -194,7 +194,7 @@ async fn administer(
         Plan::Admin(statement) => admin.execute_statement(call, keyspace, statement).await,
         Plan::Select(select) => {
             let table = select.system_table().ok_or_else(|| Error::server("the table is not a system table"))?;
-            let rows = select.run_in_memory(admin.system_rows(call, table).await?, options)?;
+            let rows = admin.system_rows(call, table, select.clone(), options.clone()).await?;
             Ok(StatementResult::Rows(rows).into())
         }
         Plan::Modify(_) | Plan::Batch(_) | Plan::Use(_) => Err(Error::server("the statement is not administrative")),

@@ -113,6 +113,17 @@ fn peers_that_a_driver_could_not_reach_are_left_out() {
 }
 
 #[test]
+fn nodes_behind_one_address_have_distinct_keys() {
+    let world = World::with_schema("");
+    let mut members = world.members();
+    members.iter_mut().zip(9001..).for_each(|(member, port)| member.cql = (address(9).ip(), port).into());
+    let peers = world.rows_on(1, &members, "system.peers_v2");
+    let keys: Vec<String> = peers.iter().map(|row| line(row, &["peer", "peer_port"])).collect();
+    assert_eq!(keys, ["10.0.0.9 | 9002", "10.0.0.9 | 9003"]);
+    assert_eq!(line(&world.rows_on(2, &members, "system.local")[0], &["broadcast_address", "broadcast_port"]), keys[0]);
+}
+
+#[test]
 fn the_estimates_of_all_nodes_cover_the_ring_once() {
     let world = World::with_schema(SCHEMA);
     let rows: Vec<_> =
