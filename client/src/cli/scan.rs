@@ -16,7 +16,7 @@ use super::{Global, csv, output};
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Rows are ordered by token, then by clustering key. A partition that has only static columns is
-printed with a null clustering key, and is not counted.
+printed with a null clustering key, and counts as one row.
 
 Examples:
   trefoil scan demo.flights --count
@@ -98,7 +98,7 @@ async fn count(select: Select, is_traced: bool, json: bool) -> Result<u64> {
     let (mut count, mut report) = (0, Report::default());
     while let Some(page) = pages.try_next().await? {
         report.page(&page);
-        let rows = page.rows.iter().filter(|row| !row.is_static_only()).count() as u64;
+        let rows = page.rows.len() as u64;
         count += rows;
         progress.rows_done(rows);
     }

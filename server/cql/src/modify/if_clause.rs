@@ -10,6 +10,7 @@ use crate::execution::BoundValue;
 use crate::restrictions::column_index;
 use crate::syntax::{self, Relation, Subject, Test};
 use crate::term::{Binder, Context, Receiver, Term};
+use crate::values::canonical;
 use crate::{Error, Result};
 
 /// The most conditions of one IF clause.
@@ -154,14 +155,24 @@ impl ColumnTest {
                     }
                 }
             }
-            Operands::List(term, list) => match term.evaluate(context)? {
-                BoundValue::Bytes(values) => operands = parts(list, &values)?,
-                BoundValue::Null => {}
-                BoundValue::Unset => return Err(missing("the list after IN cannot be unset")),
+            // The list is not checked as a whole, because unlike any other it may hold null.
+            Operands::List(term, list) => match term.marker().and_then(|index| context.values.get(index)) {
+                Some(BoundValue::Bytes(values)) => {
+                    context.meter.count(Some(values))?;
+                    let invalid = |error| missing(&format!("the value after IN is not of type {list}: {error}"));
+                    operands = elements(list, values).map_err(invalid)?;
+                }
+                Some(BoundValue::Null) => {}
+                Some(BoundValue::Unset) | None => return Err(missing("the list after IN cannot be unset")),
             },
         }
         Ok(Condition { column: self.column.id, part, operator: self.operator, operands })
     }
+}
+
+fn elements(list: &Type, values: &Bytes) -> Result<Vec<Option<Bytes>>> {
+    let checked = |part: Option<Bytes>| list.part(0).zip(part).map(|(ty, bytes)| canonical(ty, bytes)).transpose();
+    parts(list, values)?.into_iter().map(checked).collect()
 }
 
 fn operator(test: &Test) -> Result<Operator> {

@@ -9,7 +9,7 @@ use trefoil::model::Type;
 use trefoil_cql::execution::{BoundValue, ColumnSpec};
 use trefoil_cql::statement::Statement;
 use trefoil_cql::{Error, Result, json};
-use trefoil_proto::convert::value::to_bytes;
+use trefoil_proto::convert::value::{null, to_bytes};
 use trefoil_proto::v1::Value;
 use trefoil_proto::v1::value::{Entries, Items, Kind};
 
@@ -65,10 +65,20 @@ pub(super) fn convert(
 fn bind(ColumnSpec { name, ty, .. }: &ColumnSpec, mut value: Value) -> Result<BoundValue> {
     let invalid = |reason: String| Error::invalid(format!("invalid value for {name} of type {ty}: {reason}"));
     coerce(&mut value, ty).map_err(|error| invalid(error.message))?;
-    match value.kind {
+    match (value.kind, ty) {
         // The plan validates it.
-        Some(Kind::Raw(bytes)) => Ok(BoundValue::Bytes(bytes)),
-        _ => to_bytes(value, ty).map(BoundValue::from).map_err(|detail| invalid(detail.reason)),
+        (Some(Kind::Raw(bytes)), _) => Ok(BoundValue::Bytes(bytes)),
+        // The plan accepts such a list only in `IF column IN ?`.
+        (Some(Kind::List(Items { items })), Type::List { element, .. }) if items.contains(&null()) => {
+            let mut list = (items.len() as i32).to_be_bytes().to_vec();
+            for item in items {
+                let bytes = to_bytes(item, element).map_err(|detail| invalid(detail.reason))?;
+                list.extend(bytes.as_ref().map_or(-1, |bytes| bytes.len() as i32).to_be_bytes());
+                list.extend_from_slice(&bytes.unwrap_or_default());
+            }
+            Ok(BoundValue::Bytes(list.into()))
+        }
+        (kind, _) => to_bytes(Value { kind }, ty).map(BoundValue::from).map_err(|detail| invalid(detail.reason)),
     }
 }
 
