@@ -16,6 +16,9 @@ use crate::model::{
 /// A row larger than this many bytes begins a new page, so that the rows before it do not overflow its message.
 const OWN_PAGE_ROW_BYTES: u64 = 8 << 20;
 
+/// One more command costs about as much as this many rows. A partition is wide if it has this many beyond its limit.
+const SEEK_ROWS: u32 = 64;
+
 /// A row as a client sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ResultRow {
@@ -103,6 +106,10 @@ pub struct Assembler {
     skipped: u64,
     /// The largest of those that are too large to say nothing about.
     large_row: Option<LargeRow>,
+    /// Consecutive rows that were beyond the limit per partition.
+    surplus_rows: u32,
+    /// Visible rows since the last wide partition.
+    narrow_rows: u32,
 }
 
 /// The partition whose rows are being taken.
@@ -132,6 +139,8 @@ impl Assembler {
             tombstones: 0,
             skipped: 0,
             large_row: None,
+            surplus_rows: 0,
+            narrow_rows: 0,
         }
     }
 
@@ -169,6 +178,13 @@ impl Assembler {
     /// Rows that are still wanted.
     pub fn wanted(&self) -> u32 {
         self.limits.rows.saturating_sub(self.rows.len() as u32).max(1)
+    }
+
+    /// The rows that the next command asks for. Only a new command can skip the rest of a partition, so with a limit
+    /// per partition commands stay small among wide partitions, and double among narrow ones.
+    pub(crate) fn command_rows(&self) -> u32 {
+        let limit = self.limits.rows_per_partition.unwrap_or(u32::MAX);
+        self.wanted().min(limit.saturating_add(SEEK_ROWS).saturating_add(self.narrow_rows))
     }
 
     /// The rows of the page.
@@ -252,7 +268,10 @@ impl Assembler {
         let row_bytes = row.bytes().len() as u64;
         let Some(row) = self.decode(row)?.filter(|row| row.is_visible_at(self.now_s)) else { return Ok(None) };
         let Some(current) = self.partition.as_mut() else { return Ok(None) };
-        if self.limits.rows_per_partition.is_some_and(|limit| current.rows >= limit) {
+        let is_surplus = self.limits.rows_per_partition.is_some_and(|limit| current.rows >= limit);
+        self.surplus_rows = if is_surplus { self.surplus_rows.saturating_add(1) } else { 0 };
+        self.narrow_rows = if self.surplus_rows < SEEK_ROWS { self.narrow_rows.saturating_add(1) } else { 0 };
+        if is_surplus {
             return Ok(None);
         }
         if row_bytes + current.static_bytes > OWN_PAGE_ROW_BYTES

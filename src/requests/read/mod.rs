@@ -130,7 +130,7 @@ impl<H: Host> Coordinator<'_, H> {
             direction: session.request.direction,
             after: session.after.clone(),
             now_s: session.now_s,
-            limit_rows: session.assembler.wanted(),
+            limit_rows: session.assembler.command_rows(),
             limit_bytes: node.host.limits().page_bytes_max,
         });
         let replicas = &route.replicas;

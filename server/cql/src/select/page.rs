@@ -12,7 +12,7 @@ use super::selection::{RESULT_BYTES_MAX, Totals};
 use crate::execution::{Options, Rows};
 use crate::restrictions::Predicate;
 use crate::term::Context;
-use crate::{Error, Result};
+use crate::{Error, Result, json};
 
 /// A page ends early once its values take this many bytes.
 pub const PAGE_BYTES_MAX: usize = 16 << 20;
@@ -29,6 +29,10 @@ pub(super) struct Page {
     page_size: Option<u32>,
     /// With paging, the page ends when `bytes` reaches this.
     full_bytes: usize,
+    /// Whether a row counts with the length of its JSON, if that is more than its memory.
+    is_sent_as_json: bool,
+    /// Whether the last row was too large for this page, and is left to the next.
+    has_deferred_row: bool,
     values: Vec<Option<Bytes>>,
     /// The rows of the result so far.
     pub(super) rows: u64,
@@ -40,7 +44,7 @@ pub(super) struct Page {
     detached: usize,
     partition: Option<Partition>,
     group: Option<Group>,
-    /// The position after the last complete group.
+    /// The position after the last row or complete group.
     boundary: Option<Resume>,
 }
 
@@ -112,6 +116,8 @@ impl Page {
             rows_left: limit.map(u64::from),
             page_size: page_size.filter(|_| !is_total),
             full_bytes: options.full_page_bytes,
+            is_sent_as_json: options.is_sent_as_json && page_size.is_some(),
+            has_deferred_row: false,
             values: Vec::new(),
             rows: 0,
             was_unneeded: false,
@@ -179,7 +185,7 @@ impl Page {
             let is_last = are_last && at + 1 == rows.len();
             let is_in_stretch = std::mem::take(&mut self.was_unneeded) && usage.rows > 0;
             if let Some(resume) = self.take(select, context, &mut RowView::new(&select.restrictions, row, now_s))? {
-                let is_end = is_last && matches!(select.grouping, Grouping::None);
+                let is_end = is_last && !self.has_deferred_row && matches!(select.grouping, Grouping::None);
                 return Ok(Taken::PageFull((!is_end).then(|| self.scope.cursor_at(resume))));
             }
             usage.rows += 1;
@@ -225,8 +231,9 @@ impl Page {
                 partition.is_done |= self.per_partition.is_some_and(|limit| partition.count >= limit);
                 let (count, last) = (partition.count, view.row.clustering.as_ref().filter(|_| !partition.is_done));
                 select.selection.project(view, context, &mut self.values)?;
-                let position = || last.cloned().map_or(RowPosition::End, RowPosition::After);
-                return Ok(self.count_row(select)?.then(|| resume_at(key, position(), count)));
+                let position = last.cloned().map_or(RowPosition::End, RowPosition::After);
+                let is_full = self.count_row(select, Some(resume_at(key, position, count)))?;
+                return Ok(self.boundary.take_if(|_| is_full));
             }
             Grouping::All if self.group.is_none() => self.group = Some(Group::new(select, key, Vec::new())),
             Grouping::All => {}
@@ -261,15 +268,27 @@ impl Page {
             (Some(next), Direction::Reverse) => RowPosition::At(next.after()),
             (None, _) => RowPosition::End,
         };
-        self.boundary = Some(resume_at(&group.partition, position, count));
         select.selection.finish(group.totals, context, &mut self.values)?;
-        self.count_row(select)
+        self.count_row(select, Some(resume_at(&group.partition, position, count)))
     }
 
-    /// Accounts for the row at the end of `values`, and returns whether the page is full.
-    fn count_row(&mut self, select: &Select) -> Result<bool> {
+    /// Accounts for the row at the end of `values`, whose stored rows reach up to `end`. Returns whether the page is
+    /// full. A row that would take the page beyond twice its size is left to the next one.
+    fn count_row(&mut self, select: &Select, end: Option<Resume>) -> Result<bool> {
+        let first = self.values.len() - select.selection.width();
+        let mut bytes = memory(&self.values[first..]);
+        if self.is_sent_as_json {
+            let cells = select.columns().iter().zip(&self.values[first..]);
+            bytes = bytes.max(json::row(cells.map(|(it, value)| (it.name.as_str(), &it.ty, value.as_ref())))?.len());
+        }
+        if self.page_size.is_some() && self.boundary.is_some() && (self.bytes + bytes) / 2 > self.full_bytes {
+            self.values.truncate(first);
+            self.has_deferred_row = true;
+            return Ok(true);
+        }
+        self.boundary = end;
         self.rows += 1;
-        self.bytes += memory(&self.values[self.values.len() - select.selection.width()..]);
+        self.bytes += bytes;
         if select.order.sorts() && self.rows_left.is_some_and(|limit| self.rows > 2 * limit) {
             self.sort(select, select.selection.width());
         }
@@ -341,13 +360,16 @@ impl Page {
     }
 
     /// The result. The next page starts at `next`.
-    pub(super) fn finish(&mut self, select: &Select, options: &Options, next: Option<Cursor>) -> Result<Rows> {
+    pub(super) fn finish(&mut self, select: &Select, options: &Options, mut next: Option<Cursor>) -> Result<Rows> {
         let meter = options.meter();
         let context = &options.context(&meter);
         let of_no_rows = || matches!(select.grouping, Grouping::All).then(|| select.selection.start());
         if let Some(totals) = self.group.take().map(|group| group.totals).or_else(of_no_rows) {
             select.selection.finish(totals, context, &mut self.values)?;
-            self.count_row(select)?;
+            self.count_row(select, None)?;
+            if self.has_deferred_row {
+                next = self.boundary.take().map(|boundary| self.scope.cursor_at(boundary));
+            }
         }
         if select.order.sorts() {
             self.sort(select, select.columns().len());

@@ -26,6 +26,9 @@ const TASKS_MAX: usize = 64;
 /// The largest page size. The plans take a larger one for "no paging".
 const PAGE_ROWS_MAX: u32 = i32::MAX as u32 - 1;
 
+/// Stock gRPC clients refuse a message of more than 4 MiB. The last row may double a page, and so may typed values.
+const FULL_PAGE_BYTES_MAX: usize = 1 << 20;
+
 /// Runs the statements of one caller.
 pub(super) struct Executor {
     dispatcher: Dispatcher,
@@ -113,6 +116,7 @@ impl Executor {
         let mut bound = self.dispatcher.bind(statement, parameters, bytes, warnings)?;
         if let Bound::Data(_, options, _) | Bound::Admin(_, options, _) = &mut bound {
             adjust(options, Stamp(request.observed_stamp), reply.timeout);
+            options.is_sent_as_json = reply.form == v1::RowForm::Json;
         }
         Ok(bound)
     }
@@ -141,8 +145,7 @@ impl Executor {
 /// Sets the options that the native protocol lacks.
 fn adjust(options: &mut Options, observed: Stamp, timeout: Option<Duration>) {
     options.observed = options.observed.max(observed);
-    // Stock gRPC clients refuse a message of more than 4 MiB.
-    options.full_page_bytes = options.full_page_bytes.min(options.page_bytes as usize);
+    options.full_page_bytes = options.full_page_bytes.min(options.page_bytes as usize).min(FULL_PAGE_BYTES_MAX);
     if let Some(timeout) = timeout {
         options.deadline = clock::after(timeout);
     }

@@ -104,6 +104,7 @@ impl Shared {
             level,
             serial_read: consistency::serial(parameters.consistency),
             serial_write: parameters.serial_consistency.map_or(Some(SerialLevel::Serial), consistency::serial),
+            is_sent_as_json: false,
             page_size: parameters.page_size,
             paging_state: parameters.paging_state,
             default_timestamp: parameters.timestamp.map(client_timestamps::adapt),

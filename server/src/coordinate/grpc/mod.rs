@@ -5,6 +5,7 @@ mod demand;
 mod guards;
 mod outcome;
 mod pipe;
+mod position;
 mod read;
 mod request;
 mod serial;

@@ -16,12 +16,19 @@ use trefoil_proto::v1::read_request::Target;
 use super::outcome::encode_failure;
 use super::pipe::ANSWER_BYTES_MAX;
 use super::request::{Arrival, Reply, Request};
-use super::table;
+use super::{position, table};
 use crate::coordinate::guardrails::{Guardrails, KEY_SHOWN_BYTES_MAX, show_key};
 use crate::metrics::labels::Kind;
 
 /// A page whose stored rows are larger is measured before it is sent, because it may exceed a message.
 const MEASURED_ABOVE_BYTES: u64 = 4 << 20;
+
+/// The encoded rows of a page, unless it has only one. Stock gRPC clients refuse a message of more than 4 MiB; the rest
+/// is for the columns and the paging state.
+const PAGE_ROWS_BYTES_MAX: usize = (4 << 20) - (512 << 10);
+
+/// The most bytes that a row takes in a page besides its own: its field header and its marker.
+const ROW_OVERHEAD_BYTES: usize = 36;
 
 /// A read in flight, and how to present its page.
 pub(in crate::coordinate) struct Reader {
@@ -36,6 +43,8 @@ pub(super) struct Presentation {
     warnings: Vec<String>,
     /// Whether the page reports its cost.
     is_traced: bool,
+    /// Whether the client can ask for a further page.
+    is_paged: bool,
 }
 
 impl Arrival<'_> {
@@ -86,7 +95,7 @@ impl Arrival<'_> {
             let paging = paging.map_err(|error| table::invalid(&read.table, v1::InvalidDetail::from_core(&error)))?;
             read.paging = Some(Box::new(paging));
         }
-        Ok((read, Presentation { projection: parts.projection, warnings, is_traced: options.trace }))
+        Ok((read, Presentation { projection: parts.projection, warnings, is_traced: options.trace, is_paged: true }))
     }
 }
 
@@ -120,7 +129,7 @@ pub(super) fn encode_read_failure(guardrails: &Guardrails, table: &TableView, fa
 impl Presentation {
     /// For the rows of a request that is not a read.
     pub(super) fn new(projection: ProjectionParts) -> Presentation {
-        Presentation { projection, warnings: Vec::new(), is_traced: false }
+        Presentation { projection, warnings: Vec::new(), is_traced: false, is_paged: false }
     }
 
     pub(super) fn encode(
@@ -128,17 +137,21 @@ impl Presentation {
         guardrails: &Guardrails,
         read: &ReadRequest,
         cost: &ReadCost,
-        page: ResultPage,
+        mut page: ResultPage,
     ) -> Result<Box<v1::ReadPage>, v1::Error> {
         let table = &read.table;
         let mut warnings = self.warnings;
         warnings.iter_mut().for_each(|warning| *warning = format!("{}: {warning}", table.name()));
         guardrails.check_page(read, &page, &mut warnings);
         let projector = Projector::new(&table.table, &self.projection, page.now_s);
-        let rows = project(&projector, &page.rows).map_err(|error| {
+        let rows = project(&projector, &page.rows, self.is_paged).map_err(|error| {
             let text = format!("stored keys do not match the schema of {}: {error}", table.name());
             v1::Error::new(tonic::Code::DataLoss, text, v1::Outcome::NotApplied)
         })?;
+        if rows.len() < page.rows.len() {
+            page.rows.truncate(rows.len());
+            page.next = Some(position::after(read, &page.rows));
+        }
         let has_markers = self.projection.metadata == Metadata::WithElements;
         let encoded = Box::new(v1::ReadPage {
             columns: projector.columns(),
@@ -157,27 +170,33 @@ impl Presentation {
     }
 }
 
-fn project(projector: &Projector<'_>, results: &[ResultRow]) -> trefoil::Result<Vec<v1::Row>> {
-    let mut rows = Vec::with_capacity(results.len());
+/// One row for each result; if `is_paged`, only as many as fit into a page.
+fn project(projector: &Projector<'_>, results: &[ResultRow], is_paged: bool) -> trefoil::Result<Vec<v1::Row>> {
+    let (mut rows, mut bytes) = (Vec::with_capacity(results.len()), 0);
     let mut partition: Option<(&PartitionKey, Vec<v1::Value>)> = None;
     for result in results {
         if partition.as_ref().is_none_or(|(key, _)| **key != result.partition) {
             partition = Some((&result.partition, projector.partition(&result.partition)?));
         }
         let Some((_, values)) = &partition else { continue };
-        rows.push(match (&result.clustering, &result.static_row) {
+        let row = match (&result.clustering, &result.static_row) {
             (Some(key), static_row) => projector.row(values, key, &result.row, static_row.as_deref())?,
-            (None, Some(static_row)) => projector.static_row(values, static_row)?,
-            (None, None) => continue,
-        });
+            (None, static_row) => projector.static_row(values, &static_row.clone().unwrap_or_default())?,
+        };
+        if is_paged && results.len() > 1 {
+            bytes += row.encoded_len() + ROW_OVERHEAD_BYTES;
+            if bytes > PAGE_ROWS_BYTES_MAX && !rows.is_empty() {
+                break;
+            }
+        }
+        rows.push(row);
     }
     Ok(rows)
 }
 
 /// One marker for each row of [`project`].
 fn markers(projector: &Projector<'_>, results: &[ResultRow]) -> Vec<v1::Cell> {
-    let shown = results.iter().filter(|result| result.clustering.is_some() || result.static_row.is_some());
-    shown.map(|result| projector.marker(&result.row)).collect()
+    results.iter().map(|result| projector.marker(&result.row)).collect()
 }
 
 /// A hash of what must stay the same from page to page: the targets, their order and the limits. Paging states that
