@@ -140,6 +140,7 @@ pub const TARGETS: &[Decoder] = &[
             "server/src/metadata_log/held.rs",
             "server/src/metadata_log/propose.rs",
             "server/src/metadata_log/pull.rs",
+            "server/src/metadata_log/retired.rs",
         ],
         metadata_log,
     ),

@@ -4,6 +4,7 @@
 //!  state   frame: version u8 | node varint | Raft's position | cluster state     replaced whole after every change
 //!          version 2 has a pinned level varint after the version: builds below that level refuse the directory
 //!  vote    frame: version u8 | vote                                              replaced whole
+//!  retired frame: the types of former columns; see `retired.rs`                  replaced whole
 //!  origin, recovering    whether the directory may be an older copy; see `files/origin.rs`
 //!  forcing-GENERATION    exists while a forced recovery is being applied; see `files/forced.rs`
 //!  log     "TRFLMLG1" | version u8 | frames, each salted with its offset:
@@ -29,6 +30,7 @@ use trefoil::model::NodeId;
 use trefoil::vfs::{File, Vfs};
 use trefoil::{Corrupt, Error, Result};
 
+use super::retired::{self, Facts};
 use super::types::{Entry, LogId, StoredMembership, Vote};
 use super::wire::Wire;
 
@@ -44,6 +46,7 @@ const FORMAT_VERSION_PINNED: u8 = 2;
 const LOG_MAGIC: &[u8; 8] = b"TRFLMLG1";
 const LOG_HEADER_BYTES: u64 = 9;
 const STATE_SALT: u64 = u64::from_le_bytes(*b"metastat");
+const RETIRED_SALT: u64 = u64::from_le_bytes(*b"metatype");
 const VOTE_SALT: u64 = u64::from_le_bytes(*b"metavote");
 
 /// The directory.
@@ -120,6 +123,14 @@ impl Files {
 
     pub(super) fn write_vote(&self, vote: &Vote) -> Result<()> {
         self.replace("vote", VOTE_SALT, &encode_vote(vote))
+    }
+
+    pub(super) fn read_retired(&self) -> Result<Facts> {
+        self.read_whole("retired", RETIRED_SALT)?.map_or(Ok(Facts::new()), retired::decode)
+    }
+
+    pub(super) fn write_retired(&self, facts: &Facts) -> Result<()> {
+        self.replace("retired", RETIRED_SALT, &retired::encode(facts))
     }
 
     /// Writes state and vote anew, as far as they are there: what was read of them may be in the page cache alone, after a

@@ -10,7 +10,7 @@ use super::held::News;
 use super::propose::Reply;
 use super::types::{Entry, LogId, Membership, StoredMembership, Types, Vote, VoterId};
 use super::wire::{SnapshotMessage, Wire};
-use super::{files, propose, pull};
+use super::{files, propose, pull, retired};
 
 /// What is read, and the bytes that its encoder makes of what was read.
 pub type Decoder = (&'static str, fn(Bytes) -> Result<Bytes>);
@@ -30,6 +30,7 @@ pub const EXACT: &[Decoder] = &[
     of::<SnapshotResponse<VoterId>>(),
     ("news", |bytes| News::decode(bytes).map(|news| news.encode())),
     ("question for news", |bytes| pull::read_question(bytes).map(pull::question)),
+    ("retired types", |bytes| retired::decode(bytes).map(|facts| retired::encode(&facts))),
     ("vote file", |payload| files::decode_vote(payload).map(|vote| files::encode_vote(&vote).into())),
     ("state file", |payload| {
         let saved = files::decode_saved(payload)?;

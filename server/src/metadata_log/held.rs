@@ -14,6 +14,7 @@ use trefoil::model::NodeId;
 use trefoil::{Error, Result};
 
 use super::files::{Files, Position, Saved};
+use super::retired::{self, Facts, RetiredTypes};
 
 /// Most entries kept for peers that are a little behind; who is further behind gets the whole state.
 const TAIL_ENTRIES_MAX: usize = 64;
@@ -23,6 +24,8 @@ pub(super) struct Held {
     me: NodeId,
     files: Files,
     state: ArcSwap<ClusterState>,
+    /// Updated before `state`, in memory and on disk.
+    pub(super) retired: Arc<ArcSwap<RetiredTypes>>,
     epoch: watch::Sender<Epoch>,
     tail: Mutex<Tail>,
     /// Raft's position in the file `state`. Locked while that file is written.
@@ -44,15 +47,21 @@ struct Tail {
 pub(super) struct Advance {
     pub(super) state: Arc<ClusterState>,
     entries: Vec<(u64, Bytes)>,
+    retired: Facts,
 }
 
 impl Held {
     pub(super) fn new(files: Files, saved: Saved) -> Arc<Held> {
         let epoch = saved.state.epoch();
+        let retired = files.read_retired().unwrap_or_else(|error| {
+            tracing::warn!(%error, "cannot read the types of dropped columns; fetching them from other nodes");
+            Facts::new()
+        });
         let held = Held {
             me: saved.node,
             files,
             state: ArcSwap::from_pointee(saved.state),
+            retired: Arc::new(ArcSwap::from_pointee(RetiredTypes::new(retired))),
             epoch: watch::Sender::new(epoch),
             tail: Mutex::new(Tail { from: epoch, entries: VecDeque::new() }),
             position: Mutex::new(saved.position),
@@ -101,18 +110,33 @@ impl Held {
     }
 
     pub(super) fn advance(&self) -> Advance {
-        Advance { state: self.state(), entries: Vec::new() }
+        Advance { state: self.state(), entries: Vec::new(), retired: Facts::new() }
     }
 
     /// Makes the advanced state durable, then visible, unless a later one is held already. Only Raft passes a
     /// `position`. Blocks on the disk.
     pub(super) fn publish(&self, advance: Advance, position: Option<&Position>) -> Result<()> {
+        self.retire(advance.retired, &advance.state)?;
         self.store(advance.state, Some(advance.entries), position)
     }
 
     /// The same for a whole state.
     pub(super) fn replace(&self, state: ClusterState, position: Option<&Position>) -> Result<()> {
+        let held = self.state();
+        if state.epoch() > held.epoch() {
+            self.retire(retired::between(&held, &state), &state)?;
+        }
         self.store(Arc::new(state), None, position)
+    }
+
+    /// Durably adds to the types of former columns. Blocks on the disk.
+    pub(super) fn retire(&self, facts: Facts, state: &ClusterState) -> Result<()> {
+        let _writing = self.position.lock();
+        if let Some(merged) = self.retired.load_full().merged(facts, state) {
+            self.files.write_retired(merged.facts())?;
+            self.retired.store(Arc::new(merged));
+        }
+        Ok(())
     }
 
     fn store(
@@ -199,6 +223,7 @@ impl Advance {
         }
         let entry = Entry::decode(bytes.clone())?;
         let (next, verdict) = apply(&self.state, epoch, &entry);
+        self.retired.extend(retired::between(&self.state, &next));
         self.state = Arc::new(next);
         self.entries.push((index, bytes));
         Ok(Some(verdict))

@@ -42,6 +42,7 @@ mod propose;
 mod pull;
 mod raft_log;
 mod recovery;
+mod retired;
 mod role;
 #[cfg(test)]
 mod tests;
@@ -51,6 +52,7 @@ mod wire;
 
 pub(crate) use files::Files;
 pub use raft_log::RaftLog;
+pub(crate) use retired::RetiredTypes;
 pub use voters::voters;
 
 /// Largest entry, in bytes.

@@ -13,12 +13,26 @@ use trefoil::metadata::{ClusterState, Epoch};
 use trefoil::model::NodeId;
 use trefoil_proto::v1::CallKind;
 
-use super::Timing;
 use super::held::{Held, News};
+use super::{Timing, retired};
 use crate::net::rpc::PeerRpc;
 
 /// How long a peer may take to answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Begins a request for the types of former columns, which ends with the digest of those that the sender has. A build
+/// that keeps none refuses it as a malformed [`question`].
+const RETIRED_QUESTION: &[u8] = b"\0\0retired";
+
+/// Answers a request for newer metadata or for the types of former columns.
+pub(super) fn answer(held: &Held, body: Bytes) -> Result<Bytes> {
+    let own = held.retired.load();
+    Ok(match body.strip_prefix(RETIRED_QUESTION) {
+        Some(digest) if digest == own.digest().to_le_bytes() => Bytes::new(),
+        Some(_) => retired::encode(own.facts()),
+        None => held.newer_than(read_question(body)?).encode(),
+    })
+}
 
 pub(super) fn question(after: Epoch) -> Bytes {
     let mut out = Vec::new();
@@ -66,6 +80,34 @@ pub(super) async fn follow(
         if let Err(reason) = fetch(&held, &*rpc, peer).await {
             tracing::debug!(%peer, reason, "cannot fetch metadata from a peer");
         }
+    }
+}
+
+/// Merges the types of former columns from one peer after the other. A node that skips states does not see them all.
+pub(super) async fn follow_retired(held: Arc<Held>, rpc: Arc<dyn PeerRpc>, timing: Timing) {
+    for turn in 1.. {
+        tokio::time::sleep(timing.pull).await;
+        if let Some(peer) = next_peer(&held, turn) {
+            fetch_retired(&held, &*rpc, peer, ANSWER_TIMEOUT).await;
+        }
+    }
+}
+
+/// Merges those of all voters that answer within `patience`.
+pub(super) async fn learn_retired(held: &Arc<Held>, rpc: &dyn PeerRpc, patience: Duration) {
+    let mut voters = peers(held);
+    voters.retain(|peer| held.state().is_or_becomes_voter(*peer));
+    join_all(voters.into_iter().map(|voter| fetch_retired(held, rpc, voter, patience))).await;
+}
+
+async fn fetch_retired(held: &Arc<Held>, rpc: &dyn PeerRpc, peer: NodeId, patience: Duration) {
+    let question = [RETIRED_QUESTION, &held.retired.load().digest().to_le_bytes()[..]].concat();
+    let answer = rpc.call(peer, CallKind::Metadata, question.into(), patience).await;
+    let Some(answer) = answer.ok().filter(|answer| !answer.is_empty()) else { return };
+    let held = Arc::clone(held);
+    let merged = tokio::task::spawn_blocking(move || held.retire(retired::decode(answer)?, &held.state())).await;
+    if let Ok(Err(error)) = merged {
+        tracing::warn!(%peer, %error, "cannot store the types of dropped columns that a peer has sent");
     }
 }
 

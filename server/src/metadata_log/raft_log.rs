@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use arc_swap::ArcSwapOption;
+use arc_swap::{ArcSwap, ArcSwapOption};
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -23,7 +23,7 @@ use super::recovery::Standing;
 use super::role::{self, Voter};
 use super::types::{Raft, Types, VoterId};
 use super::wire::{SnapshotMessage, Wire};
-use super::{MetadataLog, ProposeError, Proposed, Timing, propose, pull};
+use super::{MetadataLog, ProposeError, Proposed, RetiredTypes, Timing, propose, pull};
 use crate::net::rpc::{CallError, PeerRpc};
 
 /// Peers that are heard of while a fetch is under way.
@@ -77,7 +77,8 @@ impl RaftLog {
         let log = Arc::new(RaftLog { held, files, rpc, timing, voter, tasks, heard, check, dropped_out });
         log.switch_role().await?;
         let pulling = tokio::spawn(pull::follow(log.held.clone(), log.rpc.clone(), timing, news));
-        *log.tasks.lock().await = vec![pulling, tokio::spawn(role::follow_state(log.clone()))];
+        let merging = tokio::spawn(pull::follow_retired(log.held.clone(), log.rpc.clone(), timing));
+        *log.tasks.lock().await = vec![pulling, merging, tokio::spawn(role::follow_state(log.clone()))];
         Ok(log)
     }
 
@@ -123,6 +124,16 @@ impl RaftLog {
         epoch
     }
 
+    /// The types of former columns. They are at least as recent as any state that was loaded before.
+    pub(crate) fn retired_types(&self) -> Arc<ArcSwap<RetiredTypes>> {
+        self.held.retired.clone()
+    }
+
+    /// Fetches the types of former columns from the voters that answer within `patience`.
+    pub(crate) async fn learn_retired_types(&self, patience: Duration) {
+        pull::learn_retired(&self.held, &*self.rpc, patience).await;
+    }
+
     pub(super) fn id(&self) -> NodeId {
         self.held.me()
     }
@@ -157,7 +168,7 @@ impl RaftLog {
     async fn answer(&self, kind: CallKind, body: Bytes) -> Result<Bytes, CallError> {
         let garbled = |error: Error| CallError::Refused(error.to_string());
         match kind {
-            CallKind::Metadata => Ok(self.held.newer_than(pull::read_question(body).map_err(garbled)?).encode()),
+            CallKind::Metadata => pull::answer(&self.held, body).map_err(garbled),
             CallKind::Propose => {
                 let (wait, entry) = propose::read_question(body).map_err(garbled)?;
                 // What cannot be read must not get into the log: no node could apply it, now or ever.

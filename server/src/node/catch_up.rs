@@ -17,7 +17,7 @@ impl Node {
     ///
     /// A start needs nobody: members that are silent are not waited for, and what does not come in time comes later.
     pub(super) async fn catch_up(&self) {
-        let goal = self.log.furthest(ASK_PATIENCE).await;
+        let (goal, ()) = tokio::join!(self.log.furthest(ASK_PATIENCE), self.log.learn_retired_types(ASK_PATIENCE));
         let patience = clock::after(CATCH_UP_PATIENCE);
         until(patience, || self.shared.cluster.load().epoch() >= goal).await;
         let own = self.shared.cluster.load().epoch();

@@ -93,7 +93,7 @@ impl Node {
         let ClientPort { auth, stop, health, .. } = &self.clients;
         // Only now, so that no login is checked against roles that were replaced while the node was down.
         auth.start(self.log.clone()).map_err(StartError::Audit)?;
-        let (prepared, mut sockets) = (Arc::new(PreparedCache::new()), Vec::new());
+        let (prepared, mut sockets) = (Arc::new(PreparedCache::new(self.log.retired_types())), Vec::new());
         for (lane, runtime) in self.lanes.iter().zip(&self.runtimes) {
             let (sender, receiver) = mpsc::unbounded_channel();
             let routes = grpc::routes(lane.clone(), admin.clone(), auth.clone(), prepared.clone(), health.clone());

@@ -158,6 +158,7 @@ impl Layout {
             ("metadata", "state") => Layout::new("metadata state", &[""], Some(u64::from_le_bytes(*b"metastat"))),
             ("metadata", "vote") => Layout::new("metadata vote", &[""], Some(u64::from_le_bytes(*b"metavote"))),
             ("metadata", "origin") => Layout::new("metadata origin", &[""], Some(u64::from_le_bytes(*b"metaorig"))),
+            ("metadata", "retired") => Layout::new("retired types", &[""], Some(u64::from_le_bytes(*b"metatype"))),
             ("metadata", "log") => Layout::new("metadata log", &["TRFLMLG1\x01"], None),
             ("restore", id) if Uuid::try_parse(id).is_ok() => {
                 Layout::new("restore progress", &["TRFLRST1\x01\0\0\0", "TRFLRST1\x02\0\0\0"], Some(1))

@@ -17,6 +17,8 @@ mod roles;
 mod tree;
 mod types;
 
+use std::collections::BTreeSet;
+
 use lexer::Kind;
 use parser::Parser;
 use references::Hinted;
@@ -60,6 +62,23 @@ pub fn parse(text: &str) -> Result<Parsed> {
         return Err(parser.unexpected("the end of the statement"));
     }
     Ok(Parsed { statement, markers: parser.markers })
+}
+
+/// The names in a valid statement that may decide the type of a bind marker: all, except those in a list of selectors
+/// that has no marker.
+#[doc(hidden)]
+pub fn names_near_markers(text: &str) -> BTreeSet<String> {
+    let (mut names, mut has_marker, mut token) = (BTreeSet::new(), false, lexer::token_at(text, 0));
+    while token.kind != Kind::End {
+        has_marker |= token.is("?") || token.is(":");
+        if token.is("FROM") && !has_marker {
+            names.clear();
+        } else if token.is_name() {
+            names.insert(token.content());
+        }
+        token = lexer::token_at(text, token.at + token.text.len());
+    }
+    names
 }
 
 fn statement(parser: &mut Parser) -> Result<Statement> {

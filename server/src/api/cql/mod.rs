@@ -9,6 +9,7 @@
 //! A connection is one task on one lane. `trefoil_cql` has the codec and the language.
 
 mod connection;
+mod described;
 mod events;
 mod handshake;
 mod input;

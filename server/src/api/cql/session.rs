@@ -12,6 +12,7 @@ use trefoil_cql::statement::Statement;
 use trefoil_cql::{Error, Result};
 
 use super::CqlService;
+use super::described::Described;
 use crate::api::statements::{Bound, Dispatcher, Prepared};
 use crate::auth::Call;
 use crate::coordinate::Lane;
@@ -23,6 +24,7 @@ pub(super) struct Session {
     dispatcher: Dispatcher,
     call: Arc<Call>,
     outbox: Arc<Outbox>,
+    described: Described,
     /// Set by USE.
     keyspace: Option<String>,
     /// The events that the client has registered for, and the task that sends them.
@@ -40,7 +42,8 @@ enum Resolved {
 impl Session {
     pub(super) fn new(service: Arc<CqlService>, lane: Arc<Lane>, call: Arc<Call>, outbox: Arc<Outbox>) -> Session {
         let dispatcher = Dispatcher::new(lane, service.admin.clone(), service.prepared.clone(), call.clone());
-        Session { service, dispatcher, call, outbox, keyspace: None, registered: (Vec::new(), JoinSet::new()) }
+        let (described, registered) = Default::default();
+        Session { service, dispatcher, call, outbox, described, keyspace: None, registered }
     }
 
     /// Answers a request, starts a task that will, or adds it to the group. Waits only for the parsing of long texts.
@@ -72,7 +75,10 @@ impl Session {
         let (bytes, in_use) = (envelope.body.len(), self.keyspace.as_deref());
         match Request::decode(envelope)? {
             Request::Execute { id, metadata_id, parameters } => {
-                let prepared = self.dispatcher.find(id)?;
+                let prepared = self.described.find(&self.dispatcher, id)?;
+                if metadata_id.is_none() && parameters.skips_metadata {
+                    self.described.check_columns(&prepared)?;
+                }
                 let metadata = prepared.metadata(metadata_id, parameters.skips_metadata);
                 let parameters = Parameters { keyspace: prepared.keyspace.as_deref().or(in_use), ..parameters };
                 Ok(Resolved::Run(self.bind(prepared.statement.clone(), parameters, bytes, warnings)?, metadata))
@@ -83,7 +89,9 @@ impl Session {
                 Ok(Resolved::Run(self.bind(statement, parameters, bytes, warnings)?, Metadata::Full))
             }
             Request::Prepare { text, keyspace } => {
-                self.dispatcher.prepare(keyspace.or(in_use), text).await.map(Resolved::Prepared)
+                let prepared = self.dispatcher.prepare(keyspace.or(in_use), text).await?;
+                self.described.record(&prepared);
+                Ok(Resolved::Prepared(prepared))
             }
             Request::Batch(batch) => {
                 warnings.extend(self.dispatcher.shared().check_cql_batch(batch.statements.len(), bytes)?);
@@ -119,7 +127,7 @@ impl Session {
         for (query, values) in statements {
             let statement = match query {
                 BatchQuery::Text(text) => self.dispatcher.parse(keyspace, text).await?,
-                BatchQuery::Prepared(id) => self.dispatcher.find(id)?.statement.clone(),
+                BatchQuery::Prepared(id) => self.described.find(&self.dispatcher, id)?.statement.clone(),
             };
             statement.check_value_count(values.len())?;
             resolved.push((statement, values));

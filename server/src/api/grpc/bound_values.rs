@@ -10,8 +10,8 @@ use trefoil_cql::execution::{BoundValue, ColumnSpec};
 use trefoil_cql::statement::Statement;
 use trefoil_cql::{Error, Result, json};
 use trefoil_proto::convert::value::{null, to_bytes};
-use trefoil_proto::v1::Value;
 use trefoil_proto::v1::value::{Entries, Items, Kind};
+use trefoil_proto::v1::{ExecuteRequest, Value};
 
 /// The most types that the markers of one name may have. Its value is converted once for each.
 const TYPES_PER_NAME_MAX: usize = 8;
@@ -60,6 +60,22 @@ pub(super) fn convert(
         });
     }
     Ok(bound)
+}
+
+/// Whether the values keep their meaning if they were meant for variables of other types. Raw bytes do not, nor do the
+/// fields of a user-defined value, which are given by position.
+pub(super) fn are_self_describing(statement: &Statement, request: &ExecuteRequest) -> bool {
+    let mut is_user_type = |ty: &Type| matches!(ty, Type::User { .. });
+    !statement.variables.iter().any(|variable| variable.ty.any(&mut is_user_type))
+        && !request.values.iter().chain(request.named_values.values()).any(has_raw_bytes)
+}
+
+fn has_raw_bytes(value: &Value) -> bool {
+    match &value.kind {
+        Some(Kind::List(parts) | Kind::Set(parts) | Kind::Tuple(parts)) => parts.items.iter().any(has_raw_bytes),
+        Some(Kind::Map(Entries { keys, values })) => keys.iter().chain(values).any(has_raw_bytes),
+        kind => matches!(kind, Some(Kind::Raw(_))),
+    }
 }
 
 fn bind(ColumnSpec { name, ty, .. }: &ColumnSpec, mut value: Value) -> Result<BoundValue> {

@@ -14,7 +14,7 @@ use trefoil_proto::convert::level;
 use trefoil_proto::v1;
 
 use super::bound_values;
-use crate::api::statements::{Bound, Dispatcher};
+use crate::api::statements::{Bound, Dispatcher, retyped};
 use crate::clock;
 use crate::coordinate;
 use crate::coordinate::cql::{GrpcReply, Reply, encode_columns, encode_error};
@@ -137,6 +137,12 @@ impl Executor {
             }
             found => found?,
         };
+        if prepared.is_retyped
+            && request.prepared_id[..] != prepared.id
+            && !bound_values::are_self_describing(&prepared.statement, request)
+        {
+            return Err(retyped());
+        }
         reply.omits_columns = prepared.statement.columns().is_some() && request.columns_id[..] == prepared.metadata_id;
         Ok((prepared.statement.clone(), prepared.keyspace.clone()))
     }

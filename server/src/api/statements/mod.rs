@@ -26,7 +26,7 @@ use crate::auth::Call;
 use crate::coordinate::cql::{Incoming, Reply, StatementResult, Work};
 use crate::coordinate::{Lane, Shared};
 
-pub(crate) use prepared::{Prepared, PreparedCache};
+pub(crate) use prepared::{Id, Prepared, PreparedCache, retyped, text_id, unprepared};
 pub(crate) use rights::refused_login;
 
 use rights::Intent;
@@ -84,10 +84,7 @@ impl Dispatcher {
 
     /// The prepared statement with this ID, resolved against the present schema, in order to run it.
     pub(crate) fn find(&self, id: &[u8]) -> Result<Arc<Prepared>> {
-        let (mut prepared, state) = (self.prepared.get(id)?, self.shared().cluster.load());
-        if !prepared.statement.is_current(&state) {
-            prepared = self.prepared.refresh(&prepared, &state)?;
-        }
+        let prepared = self.prepared.get(id, &self.shared().cluster.load())?;
         Intent::Run.authorize(&self.call, &prepared.statement)?;
         Ok(prepared)
     }
@@ -149,7 +146,9 @@ impl Dispatcher {
     }
 
     async fn prepare_for(&mut self, intent: Intent, keyspace: Option<&str>, text: &str) -> Result<Arc<Prepared>> {
-        let prepared = self.resolve(Prepared::new, intent, keyspace, text).await?;
+        let cache = self.prepared.clone();
+        let prepare = move |state: &ClusterState, keyspace: Option<&str>, text: &str| cache.prepare(state, keyspace, text);
+        let prepared = self.resolve(prepare, intent, keyspace, text).await?;
         intent.authorize(&self.call, &prepared.statement)?;
         Ok(self.prepared.insert(prepared))
     }
@@ -157,7 +156,7 @@ impl Dispatcher {
     /// Applies `prepare` to a text, without holding up the lane.
     async fn resolve<T: Send + 'static>(
         &mut self,
-        prepare: fn(&ClusterState, Option<&str>, &str) -> Result<T>,
+        prepare: impl Fn(&ClusterState, Option<&str>, &str) -> Result<T> + Send + 'static,
         intent: Intent,
         keyspace: Option<&str>,
         text: &str,

@@ -1,17 +1,26 @@
 //! The prepared statements of a node. A statement has the same ID on all nodes, and a driver prepares it again on a node
 //! that does not know it.
+//!
+//! Drivers then insist on the same ID, and go on encoding values by the types that they learned first. So an ID must
+//! change when those types do, and never otherwise: it is a hash of the text, whose second half also depends on the
+//! columns that have come back with another type.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use arc_swap::ArcSwap;
 use bytes::Bytes;
 use quick_cache::sync::{Cache, DefaultLifecycle};
 use quick_cache::{DefaultHashBuilder, OptionsBuilder, Weighter};
 use ring::digest;
 use trefoil::metadata::ClusterState;
+use trefoil::model::{Table, Type};
 use trefoil_cql::execution::ColumnSpec;
 use trefoil_cql::native::{self, Metadata, Response};
 use trefoil_cql::statement::{self, Plan, Statement};
-use trefoil_cql::{Error, ErrorKind};
+use trefoil_cql::{Error, ErrorKind, syntax};
+
+use crate::metadata_log::RetiredTypes;
 
 /// The longest text that can be prepared, in bytes.
 const TEXT_BYTES_MAX: usize = 1 << 20;
@@ -28,10 +37,18 @@ const BYTES_PER_COLUMN: usize = 256;
 const SHARDS: usize = 4;
 const WEIGHT_MAX: u64 = CACHE_BYTES / SHARDS as u64 / 2;
 
-type Id = [u8; 16];
+pub(crate) type Id = [u8; 16];
+
+/// The part of an ID that depends only on the text and the keyspace.
+pub(crate) fn text_id(id: &[u8]) -> Option<[u8; 8]> {
+    id.first_chunk().copied()
+}
 
 /// Prepared statements by ID.
-pub(crate) struct PreparedCache(Cache<Id, Arc<Prepared>, Memory>);
+pub(crate) struct PreparedCache {
+    statements: Cache<Id, Arc<Prepared>, Memory>,
+    retired: Arc<ArcSwap<RetiredTypes>>,
+}
 
 /// A prepared statement.
 pub(crate) struct Prepared {
@@ -42,6 +59,12 @@ pub(crate) struct Prepared {
     /// Identifies the columns of its result.
     pub(crate) metadata_id: Id,
     pub(crate) statement: Arc<Statement>,
+    /// Whether the text has had another ID, because its variables may have had other types.
+    pub(crate) is_retyped: bool,
+    /// Whether its result may have had other columns under the same ID.
+    pub(crate) had_other_columns: bool,
+    /// The digest of the former types that it was prepared with.
+    retired: u64,
 }
 
 #[derive(Clone)]
@@ -56,33 +79,41 @@ impl Weighter<Id, Arc<Prepared>> for Memory {
 }
 
 impl PreparedCache {
-    pub(crate) fn new() -> PreparedCache {
+    pub(crate) fn new(retired: Arc<ArcSwap<RetiredTypes>>) -> PreparedCache {
         let mut options = OptionsBuilder::new();
         options.shards(SHARDS).weight_capacity(CACHE_BYTES).estimated_items_capacity(10_000);
         let options = options.build().expect("the options are constants, and valid");
-        PreparedCache(Cache::with_options(options, Memory, DefaultHashBuilder::default(), DefaultLifecycle::default()))
+        let statements = Cache::with_options(options, Memory, DefaultHashBuilder::default(), DefaultLifecycle::default());
+        PreparedCache { statements, retired }
+    }
+
+    /// Prepares `text` for a connection that uses `keyspace`, without inserting it.
+    pub(super) fn prepare(&self, state: &ClusterState, keyspace: Option<&str>, text: &str) -> Result<Prepared, Error> {
+        Prepared::new(state, &self.retired.load(), keyspace, text)
     }
 
     pub(super) fn insert(&self, prepared: Prepared) -> Arc<Prepared> {
         let prepared = Arc::new(prepared);
-        self.0.insert(prepared.id, prepared.clone());
+        self.statements.insert(prepared.id, prepared.clone());
         prepared
     }
 
-    /// The statement with this ID. Its tables may have changed since it was prepared.
-    pub(super) fn get(&self, id: &[u8]) -> Result<Arc<Prepared>, Error> {
-        Id::try_from(id).ok().and_then(|id| self.0.get(&id)).ok_or_else(|| unprepared(id))
+    /// The statement with this ID, resolved against `state`.
+    pub(super) fn get(&self, id: &[u8], state: &ClusterState) -> Result<Arc<Prepared>, Error> {
+        let found = Id::try_from(id).ok().and_then(|id| self.statements.get(&id)).ok_or_else(|| unprepared(id))?;
+        let is_current = found.statement.is_current(state) && found.retired == self.retired.load().digest();
+        if is_current { Ok(found) } else { self.refresh(&found, state) }
     }
 
     /// Resolves a statement again after its tables have changed. If its variables or result columns have changed too,
     /// the client must prepare it again to learn them.
-    pub(super) fn refresh(&self, old: &Prepared, state: &ClusterState) -> Result<Arc<Prepared>, Error> {
-        match Prepared::new(state, old.keyspace.as_deref(), &old.text) {
-            Ok(new) if new.metadata_id == old.metadata_id && new.statement.variables == old.statement.variables => {
+    fn refresh(&self, old: &Prepared, state: &ClusterState) -> Result<Arc<Prepared>, Error> {
+        match self.prepare(state, old.keyspace.as_deref(), &old.text) {
+            Ok(new) if (new.id, new.metadata_id) == (old.id, old.metadata_id) && new.statement.variables == old.statement.variables => {
                 Ok(self.insert(new))
             }
             _ => {
-                self.0.remove(&old.id);
+                self.statements.remove(&old.id);
                 Err(unprepared(&old.id))
             }
         }
@@ -90,8 +121,7 @@ impl PreparedCache {
 }
 
 impl Prepared {
-    /// Prepares `text` for a connection that uses `keyspace`.
-    pub(super) fn new(state: &ClusterState, keyspace: Option<&str>, text: &str) -> Result<Prepared, Error> {
+    fn new(state: &ClusterState, retired: &RetiredTypes, keyspace: Option<&str>, text: &str) -> Result<Prepared, Error> {
         if text.len() > TEXT_BYTES_MAX {
             let length = text.len();
             return Err(Error::invalid(format!(
@@ -110,9 +140,13 @@ impl Prepared {
             .for_each(|part| hash.update(part));
         let mut id = Id::default();
         id.copy_from_slice(&hash.finish().as_ref()[..size_of::<Id>()]);
+        let change = change_of_variables(&statement, text, retired);
+        id[8..].iter_mut().zip(change.unwrap_or(0).to_le_bytes()).for_each(|(byte, change)| *byte ^= change);
+        let (is_retyped, had_other_columns) = (change.is_some(), had_other_columns(&statement, retired));
         let (text, keyspace) = (text.to_owned(), keyspace.map(str::to_owned));
         let metadata_id = native::metadata_id(columns(&statement));
-        Ok(Prepared { id, text, keyspace, metadata_id, statement: Arc::new(statement) })
+        let (statement, retired) = (Arc::new(statement), retired.digest());
+        Ok(Prepared { id, text, keyspace, metadata_id, statement, is_retyped, had_other_columns, retired })
     }
 
     /// The response to PREPARE.
@@ -133,9 +167,38 @@ impl Prepared {
             Some(known) if known != self.metadata_id => Metadata::Changed(self.metadata_id),
             // This may be `SELECT *`, prepared before a column was added or dropped.
             None if select.columns().len() == select.table().columns.len() => Metadata::Full,
+            None if self.had_other_columns => Metadata::Full,
             _ if may_skip => Metadata::Skipped,
             _ => Metadata::Full,
         }
+    }
+}
+
+/// A hash of the changed column types that the statement's variables may depend on, if there are any.
+fn change_of_variables(statement: &Statement, text: &str, retired: &RetiredTypes) -> Option<u64> {
+    statement.variables.first()?;
+    let tables: BTreeMap<_, (&str, &Table)> = match &statement.plan {
+        Plan::Select(select) => [(select.table().id, (select.keyspace(), &**select.table()))].into(),
+        plan => plan.modifications().iter().map(|it| (it.table().id, (it.keyspace(), &**it.table()))).collect(),
+    };
+    let names: &BTreeSet<String> = &syntax::names_near_markers(text);
+    let changes = tables.into_values().flat_map(|(keyspace, table)| {
+        let named = table.columns.iter().filter(move |column| names.contains(&column.name));
+        named.filter_map(move |column| retired.change_of(keyspace, table, column))
+    });
+    changes.reduce(u64::wrapping_add)
+}
+
+fn had_other_columns(statement: &Statement, retired: &RetiredTypes) -> bool {
+    let Plan::Select(select) = &statement.plan else { return false };
+    let (keyspace, table) = (select.keyspace(), select.table());
+    let mut is_user_type = |ty: &Type| matches!(ty, Type::User { .. });
+    // `SELECT *` follows the columns of its table, and a user-defined type can gain fields.
+    let can_grow = select.columns().len() == table.columns.len()
+        || select.columns().iter().any(|column| column.ty.any(&mut is_user_type));
+    match can_grow {
+        true => table.version > 1 || table.columns.iter().any(|column| retired.knows(keyspace, table, column)),
+        false => table.columns.iter().any(|column| retired.change_of(keyspace, table, column).is_some()),
     }
 }
 
@@ -143,7 +206,15 @@ fn columns(statement: &Statement) -> &[ColumnSpec] {
     statement.columns().map_or(&[], |columns| columns)
 }
 
-fn unprepared(id: &[u8]) -> Error {
+/// The error for values that were encoded for a statement's former ID.
+pub(crate) fn retyped() -> Error {
+    Error::invalid(
+        "a column of this statement has another type than when it was prepared; prepare it again in the application",
+    )
+}
+
+/// The error that makes a driver prepare a statement again.
+pub(crate) fn unprepared(id: &[u8]) -> Error {
     let kind = ErrorKind::Unprepared { id: Bytes::copy_from_slice(id) };
     Error::new(kind, "this node does not know the prepared statement, or its table has changed; prepare it again")
 }

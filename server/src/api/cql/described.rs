@@ -1,0 +1,43 @@
+//! What a connection has learned by PREPARE about statements whose variables or result columns have changed.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use trefoil_cql::Result;
+
+use crate::api::statements::{Dispatcher, Id, Prepared, retyped, text_id, unprepared};
+
+/// Beyond this many statements a connection forgets one, which its client may then have to prepare again.
+const STATEMENTS_MAX: usize = 4_096;
+
+/// The ID and the metadata ID that were last sent for each such text.
+#[derive(Default)]
+pub(super) struct Described(HashMap<Option<[u8; 8]>, (Id, Id)>);
+
+impl Described {
+    pub(super) fn record(&mut self, prepared: &Prepared) {
+        if !prepared.is_retyped && !prepared.had_other_columns {
+            return;
+        }
+        if let Some(any) = self.0.keys().next().copied().filter(|_| self.0.len() >= STATEMENTS_MAX) {
+            self.0.remove(&any);
+        }
+        self.0.insert(text_id(&prepared.id), (prepared.id, prepared.metadata_id));
+    }
+
+    /// Finds a statement. A driver that keeps a former ID although it has been given the present one gets a final
+    /// error: after Unprepared it would prepare and retry forever.
+    pub(super) fn find(&self, dispatcher: &Dispatcher, id: &[u8]) -> Result<Arc<Prepared>> {
+        dispatcher.find(id).map_err(|error| match self.0.get(&text_id(id)) {
+            Some((sent, _)) if sent[..] != *id && dispatcher.find(sent).is_ok() => retyped(),
+            _ => error,
+        })
+    }
+
+    /// Fails if the client may have outdated result columns. Version 4 cannot report that with the rows, and some
+    /// drivers ignore metadata that they have asked to skip.
+    pub(super) fn check_columns(&self, prepared: &Prepared) -> Result<()> {
+        let is_known = || self.0.get(&text_id(&prepared.id)) == Some(&(prepared.id, prepared.metadata_id));
+        if !prepared.had_other_columns || is_known() { Ok(()) } else { Err(unprepared(&prepared.id)) }
+    }
+}
