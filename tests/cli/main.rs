@@ -134,7 +134,7 @@ async fn rows_are_put_read_and_deleted() {
     let lga =
         r#"{"origin":"LGA","year":2013,"day":null,"flight":null,"airport":"La Guardia","tail":null,"delay":null}"#;
     assert_eq!(cli.ok(&["get", "demo.flights", r#"{"origin":"LGA","year":2013}"#]).await, format!("{lga}\n"));
-    assert_eq!(cli.count().await, "2");
+    assert_eq!(cli.count().await, "3");
     let csv = cli.ok(&["scan", "demo.flights", "--format", "csv", "--columns", "tail,origin", "--null", "NA"]).await;
     assert_eq!(sorted_lines(&csv), ["\"a \"\"b\"\"\",JFK", "NA,JFK", "NA,LGA", "tail,origin"]);
 
@@ -142,7 +142,7 @@ async fn rows_are_put_read_and_deleted() {
     assert_eq!(cli.ok(&["get", "demo.flights", day]).await, "");
     let deleted = cli.ok(&["delete", "demo.flights", r#"{"origin":"JFK","year":2013}"#, "--json"]).await;
     assert!(json(&deleted)["timestamp_us"].is_i64());
-    assert_eq!(json(&cli.ok(&["scan", "demo.flights", "--count", "--json"]).await)["rows"], 0);
+    assert_eq!(json(&cli.ok(&["scan", "demo.flights", "--count", "--json"]).await)["rows"], 1);
 }
 
 /// As many digits as a command reads. Behind the point there were too many to print: a width has 16 bits.

@@ -39,6 +39,7 @@ fn of(decoder: &str) -> Vec<Vec<u8>> {
         "raft snapshot" => vec![[VOTE, &[1], LOG_ID, &[0], MEMBERSHIP, b"\x0240\x03abc"].concat()],
         "news" => vec![vec![0], vec![1, 2, 7, 2, 8, 9, 8, 0], vec![2, 5, 5]],
         "question for news" => vec![vec![1, 40]],
+        "retired types" => vec![vec![1], (1..=49).collect()],
         "vote file" => payload("metadata-vote"),
         "state file" => [payload("metadata-state"), payload("pinned-state")].concat(),
         "answer to a proposal" => vec![

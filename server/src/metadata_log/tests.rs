@@ -29,6 +29,7 @@ mod changes;
 mod formats;
 mod levels;
 mod restored;
+mod retired_types;
 mod trouble;
 
 const WAIT: Duration = Duration::from_secs(10);
@@ -353,7 +354,10 @@ fn every_changed_byte_and_every_cut_of_state_and_vote_is_noticed() {
     files.write_vote(&Vote::new(3, VoterId(1))).unwrap();
     let read_state = || files.read_state().map(|saved| saved.is_some());
     let read_vote = || files.read_vote().map(|vote| vote.is_some());
-    let readers: [(&str, &dyn Fn() -> trefoil::Result<bool>); 2] = [("state", &read_state), ("vote", &read_vote)];
+    files.write_retired(&[((1, 2), 3)].into()).unwrap();
+    let read_retired = || files.read_retired().map(|facts| facts.len() == 1);
+    let readers: [(&str, &dyn Fn() -> trefoil::Result<bool>); 3] =
+        [("state", &read_state), ("vote", &read_vote), ("retired", &read_retired)];
     for (name, read) in readers {
         assert!(read().unwrap());
         let handle = vfs.open(&Path::new("data/metadata").join(name)).unwrap();

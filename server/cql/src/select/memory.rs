@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use trefoil::coordinator::{ResultRow, Start};
-use trefoil::model::{Bound, Cell, CellKind, ClusteringKey, Direction, PartitionKey, Row, RowPosition, Slice, Timestamp};
+use trefoil::model::{
+    Bound, Cell, CellKind, ClusteringKey, Direction, PartitionKey, Row, RowPosition, Slice, Timestamp,
+};
 
 use super::page::{Page, Taken, Usage};
 use super::plan::Select;
@@ -88,7 +90,8 @@ impl Select {
         let mut needed = Vec::new();
         for (at, target) in page.scope.targets.iter().enumerate().skip(cursor.target) {
             let start = if at == cursor.target { &cursor.start } else { &Start::Beginning };
-            let unread = located.iter().filter(|(key, end, _)| covers(target, key) && is_after(key, end, start, direction));
+            let unread =
+                located.iter().filter(|(key, end, _)| covers(target, key) && is_after(key, end, start, direction));
             needed.extend(unread.map(|(key, _, part)| (*part, key.clone(), start.clone())));
         }
         Ok(needed)

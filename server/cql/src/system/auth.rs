@@ -49,5 +49,6 @@ fn resources(role: &Role) -> Vec<Fields> {
         granted.entry(resource).or_default().extend(permissions(grant.right, &grant.scope));
     }
     let rows = granted.into_iter().filter(|(_, names)| !names.is_empty());
-    rows.map(|(resource, names)| vec![("resource", text(resource)), ("permissions", Value::Set(texts(names)))]).collect()
+    rows.map(|(resource, names)| vec![("resource", text(resource)), ("permissions", Value::Set(texts(names)))])
+        .collect()
 }

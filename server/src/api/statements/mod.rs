@@ -147,7 +147,8 @@ impl Dispatcher {
 
     async fn prepare_for(&mut self, intent: Intent, keyspace: Option<&str>, text: &str) -> Result<Arc<Prepared>> {
         let cache = self.prepared.clone();
-        let prepare = move |state: &ClusterState, keyspace: Option<&str>, text: &str| cache.prepare(state, keyspace, text);
+        let prepare =
+            move |state: &ClusterState, keyspace: Option<&str>, text: &str| cache.prepare(state, keyspace, text);
         let prepared = self.resolve(prepare, intent, keyspace, text).await?;
         intent.authorize(&self.call, &prepared.statement)?;
         Ok(self.prepared.insert(prepared))

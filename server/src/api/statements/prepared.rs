@@ -83,7 +83,8 @@ impl PreparedCache {
         let mut options = OptionsBuilder::new();
         options.shards(SHARDS).weight_capacity(CACHE_BYTES).estimated_items_capacity(10_000);
         let options = options.build().expect("the options are constants, and valid");
-        let statements = Cache::with_options(options, Memory, DefaultHashBuilder::default(), DefaultLifecycle::default());
+        let statements =
+            Cache::with_options(options, Memory, DefaultHashBuilder::default(), DefaultLifecycle::default());
         PreparedCache { statements, retired }
     }
 
@@ -109,7 +110,10 @@ impl PreparedCache {
     /// the client must prepare it again to learn them.
     fn refresh(&self, old: &Prepared, state: &ClusterState) -> Result<Arc<Prepared>, Error> {
         match self.prepare(state, old.keyspace.as_deref(), &old.text) {
-            Ok(new) if (new.id, new.metadata_id) == (old.id, old.metadata_id) && new.statement.variables == old.statement.variables => {
+            Ok(new)
+                if (new.id, new.metadata_id) == (old.id, old.metadata_id)
+                    && new.statement.variables == old.statement.variables =>
+            {
                 Ok(self.insert(new))
             }
             _ => {
@@ -121,7 +125,12 @@ impl PreparedCache {
 }
 
 impl Prepared {
-    fn new(state: &ClusterState, retired: &RetiredTypes, keyspace: Option<&str>, text: &str) -> Result<Prepared, Error> {
+    fn new(
+        state: &ClusterState,
+        retired: &RetiredTypes,
+        keyspace: Option<&str>,
+        text: &str,
+    ) -> Result<Prepared, Error> {
         if text.len() > TEXT_BYTES_MAX {
             let length = text.len();
             return Err(Error::invalid(format!(

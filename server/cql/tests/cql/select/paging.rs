@@ -66,6 +66,25 @@ fn a_page_ends_between_groups_in_both_directions() {
     assert_eq!(pages(bench, &text("DESC"), Some(1), 1 << 20, false), [["502, 3"], ["499, 500"]]);
 }
 
+#[test]
+fn a_row_that_would_double_a_page_begins_the_next() {
+    let mut bench = Bench::new("CREATE TABLE t (k int, c int, v text, PRIMARY KEY (k, c))");
+    for (c, length) in [1, 900, 3_500, 1, 3_500].into_iter().enumerate() {
+        bench.run(&format!("INSERT INTO t (k, c, v) VALUES (1, {c}, '{}')", "x".repeat(length)));
+    }
+    for text in ["SELECT c, v FROM t", "SELECT c, v FROM t LIMIT 5", "SELECT c, max(v) FROM t GROUP BY k, c"] {
+        let (mut pages, mut paging_state) = (Vec::new(), None);
+        while pages.is_empty() || paging_state.is_some() {
+            let options =
+                Options { page_size: Some(9), full_page_bytes: 1_100, paging_state, ..bench.options(Vec::new()) };
+            let rows = bench.execute(text, options).unwrap().unwrap();
+            pages.push(lines(&rows).iter().map(|line| &line[..1]).collect::<String>());
+            paging_state = rows.paging_state;
+        }
+        assert_eq!(pages, ["01", "2", "3", "4"], "{text}");
+    }
+}
+
 /// A deleted partition once counted against LIMIT, and a page of DISTINCT that ended on expired cells lost a row.
 #[test]
 fn b050_distinct_counts_only_live_partitions() {
@@ -91,7 +110,8 @@ fn a_system_table_is_restricted_ordered_and_paged() {
             values
         };
         let keys = [["b", "t", "x"], ["a", "u", "y"], ["a", "t", "z"], ["a", "t", "x"], ["c", "t", "x"]];
-        let parts = keys.map(|key| Part { key: key.map(Bytes::from).into(), rows: Box::new(move || Ok(vec![row(key)])) });
+        let parts =
+            keys.map(|key| Part { key: key.map(Bytes::from).into(), rows: Box::new(move || Ok(vec![row(key)])) });
         let (mut pages, mut paging_state) = (Vec::new(), None);
         while pages.is_empty() || paging_state.is_some() {
             let options = Options { page_size: Some(2), paging_state, ..bench.options(Vec::new()) };
