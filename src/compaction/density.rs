@@ -68,20 +68,25 @@ fn crowd<'a>(files: impl IntoIterator<Item = &'a FileFacts>) -> (usize, Token) {
 /// What is to be merged of these files. `threshold_most`: of however many files the options want to wait for, this many are
 /// enough.
 pub(super) fn choose(files: &[&FileFacts], terms: &Terms<'_>, threshold_most: usize) -> Vec<Choice> {
-    let mut levels: Vec<Vec<&FileFacts>> = vec![Vec::new(); LEVELS];
+    due_sets(files, terms, threshold_most).into_iter().map(|set| Choice::new(Action::Merge, &at_once(set))).collect()
+}
+
+/// The sets that have reached the threshold of their level.
+pub(super) fn due_sets<'a>(
+    files: &[&'a FileFacts],
+    terms: &Terms<'_>,
+    threshold_most: usize,
+) -> Vec<Vec<&'a FileFacts>> {
+    let mut levels: BTreeMap<usize, Vec<&FileFacts>> = BTreeMap::new();
     for file in files {
-        levels[level(terms, density([*file], terms.bits))].push(file);
+        levels.entry(level(terms, density([*file], terms.bits))).or_default().push(file);
     }
-    let mut choices = Vec::new();
-    for (number, level) in levels.into_iter().enumerate() {
+    let mut due = Vec::new();
+    for (number, level) in levels {
         let threshold = terms.options.scaling(number).threshold().min(threshold_most);
-        for set in overlapping(level) {
-            if overlap(set.iter().copied()) >= threshold {
-                choices.push(Choice::new(Action::Merge, &at_once(set)));
-            }
-        }
+        due.extend(overlapping(level).into_iter().filter(|set| overlap(set.iter().copied()) >= threshold));
     }
-    choices
+    due
 }
 
 /// The level of a density.

@@ -114,6 +114,14 @@ pub fn choose(files: &[FileFacts], terms: &Terms<'_>, busy: &BTreeSet<Uuid>) -> 
     choices
 }
 
+/// The most files of one time window that hold the same token and are due for a merge. Overlap that the strategy leaves
+/// alone, between windows or below a level's threshold, does not count.
+pub(crate) fn backlog_depth(files: &[&FileFacts], terms: &Terms<'_>) -> usize {
+    let depth =
+        |window: &Window<'_>| overlap(density::due_sets(&window.files, terms, usize::MAX).into_iter().flatten());
+    windows(files, terms.options).iter().map(depth).max().unwrap_or(0)
+}
+
 impl Choice {
     fn new(action: Action, files: &[&FileFacts]) -> Choice {
         let mut inputs: Vec<Uuid> = files.iter().map(|file| file.id).collect();

@@ -21,6 +21,12 @@ pub enum Proceed {
 pub trait Pace: Sync {
     /// Bytes were read; returns when more may be.
     fn spend(&self, bytes: u64) -> Proceed;
+
+    /// The free space on the disk, in bytes. A compaction fails before it has used all of it.
+    #[doc(hidden)]
+    fn free_bytes(&self) -> u64 {
+        u64::MAX
+    }
 }
 
 /// As fast as it goes, to the end.

@@ -32,6 +32,12 @@ pub(super) struct Importer {
 }
 
 impl Lacking {
+    /// The keyspace vnode.
+    #[doc(hidden)]
+    pub fn slice(&self) -> Slice {
+        self.slice
+    }
+
     /// The vnodes in which node `own` has lacked mutations for `age_us` or since its start, in ascending order.
     pub fn all(
         own: NodeId,

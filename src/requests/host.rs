@@ -147,6 +147,11 @@ pub trait Host {
     -> Result<(), Refusal>;
     /// Records that wait for the commit log.
     fn queued_writes(&self) -> usize;
+    /// Whether new writes to a table are refused here, because they outrun its compaction.
+    #[doc(hidden)]
+    fn holds_writes(&self, _table: TableId) -> bool {
+        false
+    }
     /// Reads from the node's own replica. `None` means that a reply with `id` follows.
     fn read(
         &mut self,

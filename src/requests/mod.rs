@@ -17,6 +17,7 @@
 
 pub mod admission;
 mod backdated;
+mod backpressure;
 mod batch;
 pub mod changes;
 mod counters;

@@ -99,7 +99,10 @@ impl<H: Host> Coordinator<'_, H> {
     /// Admits and logs the delegate's own copy like any write of a peer, or lets it wait for the metadata.
     pub(super) fn log_own_copy(&mut self, copy: OwnCopy) {
         let id = copy.id;
-        let reply = match self.node.admit_record(&copy.record, copy.last_column, copy.placement, DroppedTable::Refuse) {
+        let admitted = self.node.admit_live_write(&copy.record).and_then(|()| {
+            self.node.admit_record(&copy.record, copy.last_column, copy.placement, DroppedTable::Refuse)
+        });
+        let reply = match admitted {
             Ok(durability) => match self.node.host.log(id, copy.record, durability, copy.deadline) {
                 Ok(()) => return,
                 Err((reason, text)) => Reply::Failed(reason, text),

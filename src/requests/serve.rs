@@ -109,6 +109,7 @@ impl<H: Host> Coordinator<'_, H> {
         let mut admitted = Admitted { durability: Durability::Commit, read: AdmittedRead::default(), message: None };
         match &request.work {
             PeerWork::Write(record, last_column) => {
+                node.admit_live_write(record)?;
                 admitted.durability = node.admit_record(record, *last_column, placement, DroppedTable::Refuse)?;
             }
             PeerWork::Hint(record, last_column) => {

@@ -141,6 +141,13 @@ impl<H: Host> Coordinator<'_, H> {
         if cannot_read || !self.node.may_coordinate(table.keyspace.id, &route) {
             return self.forward(request, writer, &route);
         }
+        if let Err(failure) = self.node.check_backpressure(table) {
+            // The other replicas may meet the level without this one.
+            return match request.hops == 0 && !self.candidates(request.level, table, &route).is_empty() {
+                true => self.forward(request, writer, &route),
+                false => self.node.host.finish_write(writer, Err(failure)),
+            };
+        }
         let WriteBody::Changes(changes) = &mut request.body else { return self.increment(request, writer, &route) };
         let mut guard = match self.node.next_stamp(request.observed) {
             Ok(guard) => guard,

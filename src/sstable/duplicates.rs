@@ -9,7 +9,8 @@ use super::filter::RowHash;
 use super::index::IndexEntry;
 use super::reader::Sstable;
 
-/// Keys sampled for one estimate, shared among the files by size; every file gets at least one.
+/// Keys sampled for one estimate, shared among the files by size. Of more files than this, only so many are
+/// examined, and each stands for its neighbours in size.
 const SAMPLES: u64 = 256;
 
 /// The estimated size in bytes of `files` if every row were in only one of them.
@@ -17,16 +18,18 @@ pub(crate) fn distinct_bytes<'a>(files: impl IntoIterator<Item = &'a Sstable>) -
     let mut files: Vec<&Sstable> = files.into_iter().collect();
     files.sort_by_key(|file| (Reverse(file.bytes), file.id));
     let total_bytes = files.iter().map(|file| file.bytes).sum::<u64>().max(1);
-    let distinct = files.iter().enumerate().map(|(at, file)| {
+    let step = files.len().div_ceil(SAMPLES as usize).max(1);
+    let distinct = files.chunks(step).zip((0..).step_by(step)).map(|(group, at)| {
+        let (file, bytes) = (group[0], group.iter().map(|file| file.bytes).sum::<u64>());
         let larger: Vec<&Sstable> = files[..at].iter().copied().filter(|other| may_share_rows(file, other)).collect();
         let blocks = u64::from(file.blocks());
-        let samples = SAMPLES.saturating_mul(file.bytes).div_ceil(total_bytes).min(blocks);
+        let samples = SAMPLES.saturating_mul(bytes).div_ceil(total_bytes).min(blocks);
         if larger.is_empty() || samples == 0 {
-            return file.bytes;
+            return bytes;
         }
         let entries = (0..samples).filter_map(|sample| file.index.entry((sample * blocks / samples) as u32).ok());
         let duplicates = entries.filter(|entry| larger.iter().any(|other| may_hold(other, entry))).count() as u64;
-        file.bytes - file.bytes.saturating_mul(duplicates) / samples
+        bytes - bytes.saturating_mul(duplicates) / samples
     });
     distinct.sum()
 }

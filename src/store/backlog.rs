@@ -1,12 +1,12 @@
 //! Compaction statistics for operators, metrics and throttling: running compactions, the backlog, and amplification.
 
-use super::Store;
-use crate::compaction::{Action, overlap};
-use crate::model::TableId;
-use crate::sstable::distinct_bytes;
+use std::collections::BTreeMap;
 
-/// Flushes wait for compaction where so many files of a table hold one token: reads would open all of them.
-pub const OVERLAP_MAX: usize = 200;
+use super::Store;
+use super::view::View;
+use crate::compaction::{Action, FileFacts, overlap, windows};
+use crate::model::{CompactionOptions, TableId};
+use crate::sstable::distinct_bytes;
 
 /// What compaction is doing and what waits for it.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -87,11 +87,10 @@ impl Store {
             bytes: running.bytes(),
             bytes_read: running.bytes_read(),
         });
-        let running = running.collect();
+        let (running, busy) = (running.collect(), self.compacting.busy(now_s));
         let tables = self.memory.tables.load_full();
         let tables = tables.iter().filter_map(|(id, table)| {
             let view = table.view();
-            let busy = self.compacting.busy(now_s);
             let facts: Vec<_> = view.files.iter().filter_map(|file| file.facts(false)).collect();
             let waiting = self.choices(table, &view, now_s, &busy);
             let waiting = || waiting.iter().filter(|choice| choice.action == Action::Merge);
@@ -107,26 +106,16 @@ impl Store {
                 aside_files: facts.iter().filter(|file| busy.aside.contains(&file.id)).count() as u64,
                 read_amplification: overlap(&facts) as u64,
                 write_amplification: ratio(flushed + compacted, flushed),
-                space_amplification: ratio(bytes, distinct_bytes(view.files.iter().map(|file| &*file.sstable))),
+                space_amplification: ratio(bytes, compacted_bytes(&view, &facts, &table.spec().compaction)),
             })
         });
         CompactionStatus { running, tables: tables.collect() }
     }
+}
 
-    /// Whether so many files of a table overlap that no more may come before some of them are compacted. Never for files
-    /// that cannot be: these must not stop a node.
-    pub fn must_compact(&self, now_s: i64) -> bool {
-        let tables = self.memory.tables.load_full();
-        let crowded = |table: &super::table::Table| {
-            let view = table.view();
-            view.files.len() > OVERLAP_MAX
-                && overlap(&view.files.iter().filter_map(|file| file.facts(false)).collect::<Vec<_>>()) > OVERLAP_MAX
-        };
-        let mut behind = tables.values().filter(|table| crowded(table)).peekable();
-        if behind.peek().is_none() {
-            return false;
-        }
-        let aside = self.compacting.busy(now_s).aside;
-        behind.any(|table| !table.view().files.iter().any(|file| aside.contains(&file.meta.id)))
-    }
+/// The estimated size of a table after a major compaction, which merges each time window separately.
+fn compacted_bytes(view: &View, facts: &[FileFacts], options: &CompactionOptions) -> u64 {
+    let by_id: BTreeMap<_, _> = view.files.iter().map(|file| (file.meta.id, &*file.sstable)).collect();
+    let windows = windows(&facts.iter().collect::<Vec<_>>(), options);
+    windows.iter().map(|window| distinct_bytes(window.files.iter().map(|file| by_id[&file.id]))).sum()
 }

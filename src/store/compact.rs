@@ -11,10 +11,11 @@
 //! failure, stop or crash leaves the inputs live and the outputs as garbage (tests `b010_*`, `b116_*`). Readers that
 //! hold the inputs can keep reading them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use uuid::Uuid;
 
@@ -29,13 +30,17 @@ use crate::model::{KeyspaceId, Stamp, TableId, Vnode};
 use crate::sstable::{BLOCK_BYTES, Builder, BuilderOptions, SstableMeta};
 use crate::{Corrupt, Error, Result};
 
+/// A compaction leaves a quarter of the free space that it started with to flushes and the commit log, but no more than
+/// this many bytes.
+const RESERVE_BYTES_MAX: u64 = 1 << 30;
+
 impl Store {
     /// Carries out the most urgent compaction of all tables; whether there was one. May be called by several threads at
     /// once: each takes other files. `now_s` is the present second, by which data expires.
     ///
     /// # Errors
     /// After an error, which names the file if one is damaged, the inputs stay, and others are chosen for a while.
-    /// [`Error::Stopped`] if `pace` said so or the table was dropped.
+    /// [`Error::Stopped`] if `pace` said so, the table was dropped, or a rebuild needs the files.
     pub fn compact_next(&self, now_s: i64, pace: &dyn Pace) -> Result<bool> {
         while let Some(claim) = self.compacting.claim(now_s, |busy| self.most_urgent(now_s, busy)) {
             if self.carry_out(&claim, now_s, pace)? {
@@ -52,11 +57,16 @@ impl Store {
     /// As [`Store::compact_next`], and [`Error::UnknownTable`].
     pub fn compact_table(&self, id: TableId, now_s: i64, pace: &dyn Pace) -> Result<()> {
         let table = self.memory.tables.load().get(&id).cloned().ok_or(Error::UnknownTable { table: id })?;
-        // Not what this makes of them.
-        let mut left: Vec<Uuid> = table.view().files.iter().map(|file| file.meta.id).collect();
-        while let Some(claim) = self.compacting.claim(now_s, |busy| self.window_left(&table, now_s, busy, &left)) {
-            left.retain(|file| !claim.running.ids().any(|input| input == *file));
-            self.carry_out(&claim, now_s, pace)?;
+        let (view, spec) = (table.view(), table.spec());
+        let facts: Vec<FileFacts> = view.files.iter().filter_map(|file| file.facts(false)).collect();
+        // A view keeps its files on the disk.
+        drop(view);
+        for window in compaction::windows(&facts.iter().collect::<Vec<_>>(), &spec.compaction) {
+            let mut left: BTreeSet<Uuid> = window.files.iter().map(|file| file.id).collect();
+            while let Some(claim) = self.compacting.claim(now_s, |busy| merge_of(&table, busy, &left)) {
+                left = &left - &claim.running.ids().collect::<BTreeSet<Uuid>>();
+                self.carry_out(&claim, now_s, pace)?;
+            }
         }
         Ok(())
     }
@@ -130,24 +140,14 @@ impl Store {
         view.files.iter().filter_map(|file| file.facts(is_spent(file))).collect()
     }
 
-    /// The first window of the files that are left.
-    fn window_left(&self, table: &Arc<Table>, now_s: i64, busy: &Busy, left: &[Uuid]) -> Option<Job> {
-        let view = table.view();
-        let facts = self.facts(table, &view, now_s);
-        let left: Vec<&FileFacts> =
-            facts.iter().filter(|file| !busy.files.contains(&file.id) && left.contains(&file.id)).collect();
-        let spec = table.spec();
-        let windows = compaction::windows(&left, &spec.compaction);
-        let window = windows.iter().find(|window| !window.files.is_empty())?;
-        let is_in = |file: &&Arc<LiveFile>| window.files.iter().any(|facts| facts.id == file.meta.id);
-        Some((Action::Merge, table.clone(), view.files.iter().filter(is_in).cloned().collect()))
-    }
-
     /// Whether it changed anything.
     fn carry_out(&self, claim: &Claim<'_>, now_s: i64, pace: &dyn Pace) -> Result<bool> {
         let running = &claim.running;
         let outcome = match running.action {
-            Action::Merge => self.merge_files(running, now_s, pace).map(|()| true),
+            Action::Merge => {
+                let supervisor = Supervisor::new(self, running, pace);
+                self.merge_files(running, now_s, &supervisor).map(|()| true).map_err(|error| supervisor.explain(error))
+            }
             Action::Drop => self.drop_files(running, now_s),
         };
         if let Err(error) = &outcome {
@@ -163,15 +163,20 @@ impl Store {
             Error::Corrupt(Corrupt { file, .. }) => file.clone(),
             Error::Io { path, .. } => Some(path.clone()),
             // What they hold together cannot be written: a row that is too large. It will not become smaller.
-            Error::Invalid { .. } => return running.ids().for_each(|id| self.compacting.give_up(id)),
+            Error::Invalid { .. } => {
+                self.compacting.note_failure(running.ids(), error, i64::MAX);
+                return running.ids().for_each(|id| self.compacting.give_up(id));
+            }
             _ => None,
         };
         let named = named.and_then(|path| running.ids().find(|id| self.file_path(*id) == path));
-        match named {
-            Some(id) if self.quarantine_for(&running.table, error) => self.compacting.give_up(id),
-            Some(id) => self.compacting.set_aside([id], now_s),
-            None => self.compacting.set_aside(running.ids(), now_s),
-        }
+        let failed: Vec<Uuid> = match named {
+            Some(id) if self.quarantine_for(&running.table, error) => return self.compacting.give_up(id),
+            Some(id) => vec![id],
+            None => running.ids().collect(),
+        };
+        self.compacting.note_failure(failed.iter().copied(), error, now_s);
+        self.compacting.set_aside(failed, now_s);
     }
 
     fn merge_files(&self, running: &Running, now_s: i64, pace: &dyn Pace) -> Result<()> {
@@ -233,8 +238,7 @@ impl Store {
             Ok(Builder::create(&*self.vfs, options)?.watched(self.partitions.clone()))
         };
         let sources = inputs.iter().map(|file| file.sstable.clone()).collect();
-        let while_live = WhileLive { store: self, table, pace };
-        let mut steps = Steps::new(read.clone(), &while_live);
+        let mut steps = Steps::new(read.clone(), pace);
         let mut outputs = Outputs::new(cut, &mut begin);
         if spec.live.is_none() && !inputs.iter().any(|file| file.has_candidates(now_s)) {
             compaction::merge(sources, &mut steps, &mut outputs)?;
@@ -330,15 +334,48 @@ fn expected(files: &[Arc<LiveFile>], vnodes: &Range<u32>) -> (u64, u64) {
     each.fold((0, 0), |(partitions, rows), (more, more_rows)| (partitions + more, rows + more_rows))
 }
 
-/// Stops the compaction of a table that was dropped.
-struct WhileLive<'a> {
-    store: &'a Store,
-    table: &'a Arc<Table>,
-    pace: &'a dyn Pace,
+/// A merge of those of `files` that are live and idle.
+fn merge_of(table: &Arc<Table>, busy: &Busy, files: &BTreeSet<Uuid>) -> Option<Job> {
+    let is_input = |file: &&Arc<LiveFile>| files.contains(&file.meta.id) && !busy.files.contains(&file.meta.id);
+    let inputs: Vec<_> = table.view().files.iter().filter(is_input).cloned().collect();
+    (!inputs.is_empty()).then(|| (Action::Merge, table.clone(), inputs))
 }
 
-impl Pace for WhileLive<'_> {
+/// Stops a compaction that was cancelled, whose table was dropped, or that is about to fill the disk.
+struct Supervisor<'a> {
+    store: &'a Store,
+    running: &'a Running,
+    pace: &'a dyn Pace,
+    /// The free space that must remain.
+    reserve_bytes: u64,
+    lacks_space: AtomicBool,
+}
+
+impl<'a> Supervisor<'a> {
+    fn new(store: &'a Store, running: &'a Running, pace: &'a dyn Pace) -> Supervisor<'a> {
+        let reserve_bytes = RESERVE_BYTES_MAX.min(pace.free_bytes() / 4);
+        Supervisor { store, running, pace, reserve_bytes, lacks_space: AtomicBool::new(false) }
+    }
+
+    /// Turns a stop for lack of space into a failure.
+    fn explain(&self, error: Error) -> Error {
+        if !self.lacks_space.load(Ordering::Relaxed) {
+            return error;
+        }
+        let reason = format!("the disk is too full to merge {} bytes of SSTables", self.running.bytes());
+        Error::io("write to", &self.store.data_directory(), io::Error::new(io::ErrorKind::StorageFull, reason))
+    }
+}
+
+impl Pace for Supervisor<'_> {
     fn spend(&self, bytes: u64) -> Proceed {
-        if self.store.is_live(self.table) { self.pace.spend(bytes) } else { Proceed::Stop }
+        if !self.store.is_live(&self.running.table) || self.running.is_cancelled.load(Ordering::Relaxed) {
+            return Proceed::Stop;
+        }
+        if bytes > 0 && self.pace.free_bytes() < self.reserve_bytes {
+            self.lacks_space.store(true, Ordering::Relaxed);
+            return Proceed::Stop;
+        }
+        self.pace.spend(bytes)
     }
 }

@@ -8,13 +8,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use uuid::Uuid;
 
 use super::table::Table;
 use super::view::LiveFile;
+use crate::Error;
 use crate::compaction::Action;
 
 /// So long, in seconds, nothing is tried with files whose compaction failed.
@@ -23,8 +24,16 @@ const ASIDE_S: i64 = 30;
 /// So long, in seconds, a file that has expired and is still needed is not looked at again.
 const NEEDED_S: i64 = 60;
 
+/// How long a failure is reported if its files are not compacted meanwhile, in seconds.
+const FAILURE_REPORTED_S: i64 = 3_600;
+
 #[derive(Default)]
-pub(super) struct Compacting(Mutex<State>);
+pub(super) struct Compacting {
+    state: Mutex<State>,
+    /// The latest error of each input, and the second until which it is reported. It has its own lock, because health
+    /// checks must not wait for a choice.
+    failures: Mutex<BTreeMap<Uuid, (i64, Error)>>,
+}
 
 #[derive(Default)]
 struct State {
@@ -44,6 +53,8 @@ pub(super) struct Running {
     pub(super) inputs: Vec<Arc<LiveFile>>,
     /// Bytes of the inputs that were read so far.
     pub(super) read: Arc<AtomicU64>,
+    /// Set when a rebuild needs the inputs.
+    pub(super) is_cancelled: AtomicBool,
 }
 
 impl Running {
@@ -64,6 +75,8 @@ impl Running {
 pub(super) struct Busy {
     /// Claimed, or set aside.
     pub(super) files: BTreeSet<Uuid>,
+    /// Claimed.
+    pub(super) claimed: BTreeSet<Uuid>,
     /// Found to be needed a short while ago.
     pub(super) needed: BTreeSet<Uuid>,
     /// Set aside.
@@ -81,47 +94,67 @@ pub(super) struct Claim<'a> {
 
 impl Drop for Claim<'_> {
     fn drop(&mut self) {
-        self.all.0.lock().running.remove(&self.running.number);
+        self.all.state.lock().running.remove(&self.running.number);
     }
 }
 
 impl Compacting {
     /// Claims what `choose` chooses; nothing is claimed or given back meanwhile.
     pub(super) fn claim(&self, now_s: i64, choose: impl FnOnce(&Busy) -> Option<Job>) -> Option<Claim<'_>> {
-        let mut state = self.0.lock();
+        let mut state = self.state.lock();
         state.forget(now_s);
         let (action, table, inputs) = choose(&state.busy())?;
         state.next += 1;
-        let running = Arc::new(Running { number: state.next, action, table, inputs, read: Arc::default() });
+        let (read, is_cancelled) = (Arc::default(), AtomicBool::new(false));
+        let running = Arc::new(Running { number: state.next, action, table, inputs, read, is_cancelled });
         state.running.insert(running.number, running.clone());
         Some(Claim { all: self, running })
     }
 
     /// What a chooser would see.
     pub(super) fn busy(&self, now_s: i64) -> Busy {
-        let mut state = self.0.lock();
+        let mut state = self.state.lock();
         state.forget(now_s);
         state.busy()
     }
 
     /// What is being carried out, in the order in which it was begun.
     pub(super) fn running(&self) -> Vec<Arc<Running>> {
-        self.0.lock().running.values().cloned().collect()
+        self.state.lock().running.values().cloned().collect()
     }
 
     pub(super) fn set_aside(&self, files: impl IntoIterator<Item = Uuid>, now_s: i64) {
         let until = now_s.saturating_add(ASIDE_S);
-        self.0.lock().aside.extend(files.into_iter().map(|file| (file, until)));
+        self.state.lock().aside.extend(files.into_iter().map(|file| (file, until)));
     }
 
     /// These files are damaged: they are set aside for as long as they are there.
     pub(super) fn give_up(&self, file: Uuid) {
-        self.0.lock().aside.insert(file, i64::MAX);
+        self.state.lock().aside.insert(file, i64::MAX);
+    }
+
+    /// Stops a compaction, and keeps others off its inputs for a while.
+    pub(super) fn cancel(&self, running: &Running, now_s: i64) {
+        self.set_aside(running.ids(), now_s);
+        running.is_cancelled.store(true, Ordering::Relaxed);
+    }
+
+    /// Records why a compaction of these files failed at `at_s`; `i64::MAX` if it will not be retried.
+    pub(super) fn note_failure(&self, files: impl IntoIterator<Item = Uuid>, error: &Error, at_s: i64) {
+        let until = at_s.saturating_add(FAILURE_REPORTED_S);
+        self.failures.lock().extend(files.into_iter().map(|file| (file, (until, error.clone()))));
+    }
+
+    /// The recent failures by input file, including files that are gone.
+    pub(super) fn failures(&self, now_s: i64) -> BTreeMap<Uuid, Error> {
+        let mut failures = self.failures.lock();
+        failures.retain(|_, (until, _)| *until > now_s);
+        failures.iter().map(|(file, (_, error))| (*file, error.clone())).collect()
     }
 
     pub(super) fn are_needed(&self, files: impl IntoIterator<Item = Uuid>, now_s: i64) {
         let until = now_s.saturating_add(NEEDED_S);
-        self.0.lock().needed.extend(files.into_iter().map(|file| (file, until)));
+        self.state.lock().needed.extend(files.into_iter().map(|file| (file, until)));
     }
 }
 
@@ -132,9 +165,10 @@ impl State {
     }
 
     fn busy(&self) -> Busy {
-        let claimed = self.running.values().flat_map(|running| running.ids());
+        let claimed: BTreeSet<Uuid> = self.running.values().flat_map(|running| running.ids()).collect();
         Busy {
-            files: claimed.chain(self.aside.keys().copied()).collect(),
+            files: claimed.iter().chain(self.aside.keys()).copied().collect(),
+            claimed,
             needed: self.needed.keys().copied().collect(),
             aside: self.aside.keys().copied().collect(),
         }

@@ -22,7 +22,8 @@ use crate::snapshot::TableLabel;
 pub use crate::sstable::Access;
 use crate::sstable::{BlockCache, PartitionWatch};
 use crate::vfs::{Lock, Vfs};
-pub use backlog::{CompactionStatus, OVERLAP_MAX, RunningCompaction, TableFiles};
+pub use backlog::{CompactionStatus, RunningCompaction, TableFiles};
+pub use backpressure::{Backpressure, OVERLAP_MAX};
 pub use check::CheckReport;
 use compacting::Compacting;
 pub use load::{Expected, Loader};
@@ -30,6 +31,7 @@ use manifest::Manifest;
 use memory::Memory;
 pub use ownership::{Marks, VnodeEstimate};
 pub use quarantine::QuarantinedFile;
+pub(crate) use rebuild_snapshot::Redundant;
 pub use refill::{Adoption, Refill};
 use scrub::Scrub;
 pub use scrub::ScrubStatus;
@@ -42,6 +44,7 @@ pub use withdraw::Cleared;
 
 mod archive;
 mod backlog;
+mod backpressure;
 mod change;
 mod check;
 mod cleanup;
@@ -62,6 +65,7 @@ mod point;
 mod prefetch;
 mod quarantine;
 mod read;
+mod rebuild_snapshot;
 mod recovery;
 mod refill;
 mod replication;
@@ -250,7 +254,9 @@ impl Store {
         let mut only_kept = snapshots.files();
         for table in self.memory.holders() {
             let view = table.view();
-            only_kept.retain(|id, _| !view.files.iter().any(|file| file.meta.id == *id));
+            for file in &view.files {
+                only_kept.remove(&file.meta.id);
+            }
             status.memtable_bytes += view.memtable_bytes();
             status.memtables_frozen += view.frozen.len() as u64;
             status.sstables_quarantined += view.quarantined.len() as u64;

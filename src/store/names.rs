@@ -53,6 +53,8 @@ pub(super) struct Names {
     unflushed_foreign: BTreeSet<KeyspaceId>,
     /// How often each slice was withdrawn in this run.
     pub(super) withdrawals: BTreeMap<Slice, u64>,
+    /// The IDs that each slice had when it lost data in this run, until it is rebuilt.
+    pub(super) before_loss: ReceivedSets,
     /// Groups of records that are about to be logged, or are logged and not all told yet; in log order.
     unsettled: VecDeque<Unsettled>,
 }
@@ -204,6 +206,16 @@ impl Names {
             || self.named_from.get(&slice).is_some_and(|from| end <= *from)
     }
 
+    /// Remembers the IDs of slices that are about to be withdrawn after a loss.
+    pub(super) fn note_loss(&mut self, slices: impl Iterator<Item = Slice>) {
+        for slice in slices {
+            if !self.withdrawn.contains(&slice) {
+                let ids = self.of(slice);
+                self.before_loss.insert(slice, ids);
+            }
+        }
+    }
+
     /// Nothing is told of these slices any more.
     pub(super) fn withdraw(&mut self, slices: impl Iterator<Item = Slice>) {
         for slice in slices {
@@ -236,6 +248,7 @@ impl Names {
         self.withdraw(released.iter().copied());
         self.withdrawn.retain(|slice| !released.contains(slice));
         self.named_from.retain(|slice, _| !released.contains(slice));
+        self.before_loss.retain(|slice, _| !released.contains(slice));
         self.add_unflushed_foreign(released.into_iter().map(|(keyspace, _)| keyspace));
         self.foreign = foreign;
     }

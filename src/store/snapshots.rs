@@ -24,6 +24,7 @@ use uuid::Uuid;
 
 use super::Store;
 use super::table::Table;
+use super::view::LiveFile;
 use crate::codec::sha256::Sha256;
 use crate::commitlog::Position;
 use crate::model::{KeyspaceId, TableId, Vnode};
@@ -262,13 +263,18 @@ impl Store {
         let SnapshotOptions { kept_s, kept_most, .. } = self.options.snapshots;
         let oldest_us = now_us.saturating_sub_unsigned(kept_s.saturating_mul(1_000_000));
         let list = self.snapshots.list();
-        let mut own: Vec<_> = list.whole.values().filter(|snapshot| snapshot.cause.is_own()).collect();
+        // A rebuild takes one per table. These must not displace each other, or the only copy of a dropped table.
+        let automatic = list.whole.values().filter(|snapshot| snapshot.cause.is_own());
+        let (mut of_rebuilds, mut own): (Vec<_>, Vec<_>) =
+            automatic.partition(|snapshot| snapshot.cause == Cause::BeforeRebuild);
+        let withdrawn = self.withdrawn();
+        let is_rebuilt = |table: &TableInfo| withdrawn.keys().all(|(keyspace, _)| *keyspace != table.keyspace);
+        of_rebuilds.retain(|snapshot| snapshot.made_at_us < oldest_us && snapshot.tables.iter().all(is_rebuilt));
         own.sort_by_key(|snapshot| std::cmp::Reverse(snapshot.made_at_us));
         let expired = own.iter().enumerate().filter(|(at, own)| *at >= kept_most || own.made_at_us < oldest_us);
-        for (_, snapshot) in expired {
+        for snapshot in expired.map(|(_, snapshot)| snapshot).chain(&of_rebuilds) {
             self.snapshots.remove(snapshot.id)?;
-            tracing::info!(snapshot = snapshot.name, id = %snapshot.id, "removed an expired snapshot of a dropped or \
-                truncated table");
+            tracing::info!(snapshot = snapshot.name, id = %snapshot.id, "removed an expired automatic snapshot");
         }
         Ok(())
     }
@@ -287,8 +293,21 @@ impl Store {
         name: &str,
         cause: Cause,
         made_at_us: i64,
-        Held { position, mut received, required }: Held,
+        held: Held,
         tables: &[Arc<Table>],
+    ) -> Result<Arc<Snapshot>> {
+        self.take_snapshot_of(name, cause, made_at_us, held, tables, &|_| true)
+    }
+
+    /// The same with only some of the files. If one is omitted, the snapshot claims no mutation and no log position.
+    pub(super) fn take_snapshot_of(
+        &self,
+        name: &str,
+        cause: Cause,
+        made_at_us: i64,
+        Held { mut position, mut received, required }: Held,
+        tables: &[Arc<Table>],
+        is_wanted: &dyn Fn(&LiveFile) -> bool,
     ) -> Result<Arc<Snapshot>> {
         let mut infos: Vec<TableInfo> = tables.iter().map(|table| table.spec().info()).collect();
         infos.sort_by_key(|info| info.id);
@@ -309,6 +328,12 @@ impl Store {
             let quarantined: Vec<_> = tables.iter().flat_map(|table| table.view().quarantined.clone()).collect();
             let aside = files.extract_if(.., |file| quarantined.iter().any(|other| other.meta.id == file.id));
             aside.for_each(|file| self.keep_aside(draft, file.id));
+            let live = tables.iter().flat_map(|table| table.view().files.clone());
+            let omitted: BTreeSet<Uuid> = live.filter(|file| !is_wanted(file)).map(|file| file.meta.id).collect();
+            if !omitted.is_empty() {
+                files.retain(|file| !omitted.contains(&file.id));
+                (position, received) = (Position::default(), ReceivedSets::new());
+            }
             files.iter().try_for_each(|file| draft.link(&self.file_path(file.id), file.id))?;
             let (name, owner) = (name.to_owned(), self.identity);
             Ok(Snapshot { id, name, made_at_us, cause, owner, position, tables: infos.clone(), files, received })

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!   withdraw ─► stop serving reads and reporting IDs ─► manifest edit                 as soon as the loss is found
-//!   clear ─► flush ─► snapshot, as before a drop ─► remove these vnodes from all SSTables    at each rebuild attempt
+//!   clear ─► flush ─► snapshot (rebuild_snapshot.rs) ─► remove these vnodes from all SSTables    at each rebuild attempt
 //!   (the copied data arrives as new files, see refill.rs; at cluster level 1, through the commit log)
 //!   rebuilt ─► one edit: the sources' IDs and purge watermark ─► serve reads and report again
 //! ```
@@ -22,8 +22,8 @@ use uuid::Uuid;
 use super::change::Change;
 use super::manifest::Manifest;
 use super::quarantine::QuarantinedMeta;
+use super::rebuild_snapshot::Redundant;
 use super::refill::Adoption;
-use super::snapshots::BeforeDrop;
 use super::table::Table;
 use super::view::LiveFile;
 use super::{Content, Store};
@@ -31,7 +31,6 @@ use crate::compaction::{Action, Pace};
 use crate::model::{KeyspaceId, Stamp, Vnode};
 use crate::received::Slice;
 use crate::received::told::{Reconciled, Told};
-use crate::snapshot::{Cause, TableInfo};
 use crate::sstable::SstableMeta;
 use crate::{Error, Result};
 
@@ -60,6 +59,7 @@ impl Store {
         slices.retain(|slice, placement| !is_outdated(slice, *placement));
         withdrawn.extend(&slices);
         self.memory.withdrawn.store(Arc::new(withdrawn));
+        self.memory.names.lock().note_loss(slices.keys().copied());
         self.memory.names.lock().withdraw(slices.keys().copied());
         let known = &manifest.state().withdrawn;
         let news = slices.iter().filter(|(slice, placement)| known.get(slice) != Some(placement));
@@ -90,6 +90,19 @@ impl Store {
         now_us: i64,
         pace: &dyn Pace,
     ) -> Result<Cleared> {
+        self.clear_discarding(keyspace, vnodes, looked_at, None, now_us, pace)
+    }
+
+    /// The same, but the snapshots omit the `redundant` files.
+    pub(crate) fn clear_discarding(
+        &self,
+        keyspace: KeyspaceId,
+        vnodes: &BTreeSet<Vnode>,
+        looked_at: &BTreeSet<Uuid>,
+        redundant: Option<&Redundant>,
+        now_us: i64,
+        pace: &dyn Pace,
+    ) -> Result<Cleared> {
         let withdrawn = self.withdrawn();
         let placement_of = |vnode: &Vnode| withdrawn.get(&(keyspace, *vnode)).copied();
         let vnodes: BTreeSet<Vnode> = vnodes.iter().filter(|vnode| placement_of(vnode).is_some()).copied().collect();
@@ -109,7 +122,7 @@ impl Store {
                 continue;
             }
             self.flush_table(table)?;
-            self.keep_before_rebuild(table, &lost, placement, now_us)?;
+            self.keep_before_rebuild(table, &lost, redundant, placement, now_us)?;
             let is_affected = |file: &QuarantinedMeta| touches_any(&file.quarantine.vnodes, &vnodes);
             if self.remove_quarantined(table, is_affected, |id| looked_at.contains(&id))? == Cleared::NotYet
                 || self.leave_out(table, &vnodes, now_us, pace)? == Cleared::NotYet
@@ -160,36 +173,10 @@ impl Store {
         let mut withdrawn = BTreeMap::clone(&self.memory.withdrawn.load());
         for Adoption { slice, told, .. } in adoptions {
             self.memory.names.lock().rebuilt(*slice, told.set(), from);
+            self.memory.names.lock().before_loss.remove(slice);
             withdrawn.remove(slice);
         }
         self.memory.withdrawn.store(Arc::new(withdrawn));
-        Ok(())
-    }
-
-    /// What goes may be wanted back by people: it is kept as a dropped table is. Once for each withdrawal, not for each attempt.
-    fn keep_before_rebuild(
-        &self,
-        table: &Arc<Table>,
-        vnodes: &BTreeSet<Vnode>,
-        placement: u64,
-        now_us: i64,
-    ) -> Result<()> {
-        let view = table.view();
-        let has_quarantined = view.quarantined.iter().any(|file| touches_any(&file.quarantine.vnodes, vnodes));
-        let is_touched = has_quarantined || view.files.iter().any(|file| holds_any(file, vnodes));
-        if !is_touched || table.spec().id.is_internal() || self.options.snapshots.before_drop != BeforeDrop::Snapshot {
-            return Ok(());
-        }
-        let spec = table.spec();
-        let name = format!("withdrawn-{}.{}-{placement}", spec.label.keyspace, spec.label.table);
-        let _held = self.snapshots.changing.lock();
-        let has_it = |tables: &[TableInfo]| tables.iter().any(|info| info.id == spec.id);
-        if self.snapshots.list().whole.values().any(|kept| kept.name == name && has_it(&kept.tables)) {
-            return Ok(());
-        }
-        let (held, tables) = (self.held_now()?, std::slice::from_ref(table));
-        let made = self.take_snapshot(&name, Cause::BeforeRebuild, now_us, held, tables)?;
-        tracing::info!(snapshot = made.name, id = %made.id, "saved a snapshot of a table before rebuilding it");
         Ok(())
     }
 
@@ -217,14 +204,15 @@ impl Store {
         Ok(Cleared::Whole)
     }
 
-    /// Writes every file anew that holds any of these vnodes, one by one, without them.
+    /// Writes every file anew that holds any of these vnodes, one by one, without them. Cancels compactions of
+    /// such files, which could take hours.
     fn leave_out(&self, table: &Arc<Table>, vnodes: &BTreeSet<Vnode>, now_us: i64, pace: &dyn Pace) -> Result<Cleared> {
         let now_s = now_us.div_euclid(1_000_000);
         loop {
             let claim = self.compacting.claim(now_s, |busy| {
                 let view = table.view();
                 let next =
-                    view.files.iter().find(|file| holds_any(file, vnodes) && !busy.files.contains(&file.meta.id));
+                    view.files.iter().find(|file| holds_any(file, vnodes) && !busy.claimed.contains(&file.meta.id));
                 next.map(|file| (Action::Merge, table.clone(), vec![file.clone()]))
             });
             let Some(claim) = claim else { break };
@@ -237,19 +225,21 @@ impl Store {
         // The view lists the inputs of a compaction until its outputs take their place, but for those that were
         // quarantined meanwhile: of such a one only the compaction tells. Looked at first, as it ends with its outputs
         // in the view.
-        let is_running = self.compacting.running().iter().any(|running| {
+        let mut running = self.compacting.running();
+        running.retain(|running| {
             Arc::ptr_eq(&running.table, table) && running.inputs.iter().any(|file| holds_any(file, vnodes))
         });
-        let is_left = is_running || table.view().files.iter().any(|file| holds_any(file, vnodes));
+        running.iter().for_each(|running| self.compacting.cancel(running, now_s));
+        let is_left = !running.is_empty() || table.view().files.iter().any(|file| holds_any(file, vnodes));
         Ok(if is_left { Cleared::NotYet } else { Cleared::Whole })
     }
 }
 
-fn holds_any(file: &LiveFile, vnodes: &BTreeSet<Vnode>) -> bool {
+pub(super) fn holds_any(file: &LiveFile, vnodes: &BTreeSet<Vnode>) -> bool {
     file.sstable.vnodes().spans.iter().any(|span| vnodes.contains(&span.vnode))
 }
 
-fn touches_any(runs: &[(Vnode, Vnode)], vnodes: &BTreeSet<Vnode>) -> bool {
+pub(super) fn touches_any(runs: &[(Vnode, Vnode)], vnodes: &BTreeSet<Vnode>) -> bool {
     runs.iter().any(|(first, last)| vnodes.range(*first..=*last).next().is_some())
 }
 

@@ -20,18 +20,18 @@ use crate::process::{Settings, get, settings_text};
 use crate::wait::until;
 
 /// A table for values that take room.
-const BIG: &str = "CREATE TABLE app.big (p int, c int, b blob, PRIMARY KEY (p, c))";
+pub const BIG: &str = "CREATE TABLE app.big (p int, c int, b blob, PRIMARY KEY (p, c))";
 
 /// So many rows are in each partition that is written to it, of so many bytes each.
 const BIG_ROWS: i64 = 128;
 const BIG_ROW_BYTES: u64 = 4 << 10;
 
-fn big() -> Option<TableRef> {
+pub fn big() -> Option<TableRef> {
     Some(TableRef { keyspace: "app".to_owned(), name: "big".to_owned(), ..TableRef::default() })
 }
 
 /// Writes a partition of `app.big` that does not compress. `ttl_s` as in [`Change`].
-async fn write_big(door: &Door, partition: i64, ttl_s: Option<u32>) {
+pub async fn write_big(door: &Door, partition: i64, ttl_s: Option<u32>) {
     let mut random = StdRng::seed_from_u64(partition as u64);
     let changes = (0..BIG_ROWS).map(|row| {
         let bytes: Vec<u8> = (0..BIG_ROW_BYTES / 8).flat_map(|_| random.random::<u64>().to_le_bytes()).collect();
@@ -45,7 +45,7 @@ async fn write_big(door: &Door, partition: i64, ttl_s: Option<u32>) {
 }
 
 /// How many rows of a partition of `app.big` a node shows.
-async fn rows_of_big(door: &Door, partition: i64) -> usize {
+pub async fn rows_of_big(door: &Door, partition: i64) -> usize {
     let slice = Slice { partition: vec![value(Kind::Integer(partition))], ranges: Vec::new() };
     let target = Some(Target::Slice(slice));
     let request = ReadRequest { options: options(One), table: big(), target, ..ReadRequest::default() };

@@ -9,12 +9,14 @@ use trefoil_proto::v1::change::Op;
 use trefoil_proto::v1::cluster_client::ClusterClient;
 use trefoil_proto::v1::value::Kind;
 use trefoil_proto::v1::{
-    CellWrite, Change, Consistency, Error, MutateRequest, Mutation, NodeReport, RowWrite, StatusRequest, TableRef,
-    WriteResult,
+    CellWrite, Change, CompactRequest, Consistency, Error, MutateRequest, Mutation, NodeReport, RowWrite,
+    StatusRequest, TableRef, WriteResult,
 };
 
+use crate::backpressure::alarm;
 use crate::chaos::{self, Fault};
 use crate::cluster::Cluster;
+use crate::compaction::{BIG, big, rows_of_big, write_big};
 use crate::door::{answer, options, timed, value};
 use crate::process::{Settings, get};
 use crate::wait::until;
@@ -146,4 +148,54 @@ async fn a_full_disk_refuses_writes_keeps_reads_and_heals_without_a_restart() {
     cluster.kill(2);
     cluster.start_one(2).await;
     reads_everything(&cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a mount namespace"]
+async fn a_rebuild_finishes_where_a_second_copy_does_not_fit() {
+    let mut cluster = Cluster::prepare(1, settings());
+    cluster.node_mut(2).use_small_disk(2 * DISK_BYTES);
+    cluster.begin().await;
+    let (door, disk) = (cluster.door(2), cluster.node(2).disk().seen());
+    door.apply(&format!("{BIG} WITH compaction = {{'scaling': 'T64'}}")).await.unwrap();
+    // 40 MiB, and then a small file with most vnodes.
+    for partition in 0..80 {
+        write_big(&door, partition, None).await;
+    }
+    for key in 0..200 {
+        door.write(key, key, All).await.unwrap();
+    }
+    door.flush(2).await;
+    let sizes = |directory: &str| {
+        let entries = std::fs::read_dir(disk.join(directory)).unwrap().map(Result::unwrap);
+        entries.filter_map(|entry| Some((entry.metadata().ok()?.len(), entry.path()))).collect::<Vec<_>>()
+    };
+    until("the next log segment is allocated", async || match sizes("store/log") {
+        log if log.iter().map(|(bytes, _)| bytes).sum::<u64>() >= 96 << 20 => Ok(()),
+        log => Err(format!("{log:?}")),
+    })
+    .await;
+    // The SSTables take 80 % of the space that the log and the ballast leave.
+    let free_bytes = report(&cluster, 2, 2).await.disk_free_bytes.unwrap();
+    std::fs::write(disk.join("ballast"), vec![0; (free_bytes - (10 << 20)) as usize]).unwrap();
+    let (_, smallest) = sizes("store/data").into_iter().min().unwrap();
+
+    let request = timed(CompactRequest { table: big(), nodes: vec![2] });
+    answer(ClusterClient::new(door.channel()).compact(request).await).unwrap();
+    let message = until("the compaction fails", async || alarm(&cluster, 2, "compaction_failing").await).await;
+    assert!(message.contains("app.big") && message.contains("too full to merge"), "{message}");
+
+    std::fs::write(&smallest, "damage").unwrap();
+    until("the file is replaced", async || match cluster.door(1).scan(All).await {
+        Ok(rows) if rows.len() == 200 && !smallest.exists() => Ok(()),
+        other => Err(format!("{other:?}")),
+    })
+    .await;
+    assert!(!cluster.node(2).log().contains("No space left"));
+    assert!(cluster.node(2).log().contains("verifying the other replicas"));
+    [1, 3].into_iter().for_each(|id| cluster.kill(id));
+    cluster.sees_alive(2, &[2].into()).await;
+    for partition in 0..80 {
+        assert_eq!(rows_of_big(&door, partition).await, 128, "partition {partition}");
+    }
 }

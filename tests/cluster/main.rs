@@ -32,6 +32,7 @@
 mod addresses;
 mod audit;
 mod backdated;
+mod backpressure;
 mod backup;
 mod backup_alarms;
 mod backup_backlog;

@@ -20,6 +20,7 @@ mod kept;
 #[path = "../model/random.rs"]
 #[allow(dead_code, reason = "shared with the model tests")]
 mod random;
+mod room;
 #[path = "../soak/mod.rs"]
 mod soak;
 mod world;

@@ -154,6 +154,10 @@ impl Host for LaneHost<'_> {
         self.0.shared.replica.submit(WriteJob { record, durability, deadline, ticket: self.ticket(id) })
     }
 
+    fn holds_writes(&self, table: TableId) -> bool {
+        self.0.shared.replica.backpressure().holds(table)
+    }
+
     fn queued_writes(&self) -> usize {
         self.0.shared.replica.queued_writes()
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
 use trefoil::Error;
-use trefoil::store::Store;
+use trefoil::store::{Backpressure, Store};
 
 use crate::clock::{self, TrustedClock};
 use crate::priority::{Behind, step_back};
@@ -43,6 +43,8 @@ struct State {
     closed: bool,
     /// Of the last attempt.
     failure: Option<Error>,
+    /// Since when a caller has waited for the present attempt.
+    awaited_since: Option<std::time::Instant>,
 }
 
 impl Background {
@@ -60,6 +62,7 @@ impl Background {
         self.wake();
         let mut state = self.state.lock();
         if !state.closed {
+            state.awaited_since.get_or_insert_with(std::time::Instant::now);
             self.progress.wait_for(&mut state, patience);
         }
     }
@@ -79,7 +82,13 @@ impl Background {
     }
 
     fn attempted(&self, outcome: &Result<(), Error>) {
-        self.state.lock().failure = outcome.as_ref().err().cloned();
+        let mut state = self.state.lock();
+        (state.failure, state.awaited_since) = (outcome.as_ref().err().cloned(), None);
+    }
+
+    /// For how long [`Background::wake_and_wait`] has been called without any progress.
+    pub(super) fn awaited_for(&self) -> Option<Duration> {
+        self.state.lock().awaited_since.map(|since| since.elapsed())
     }
 
     /// Waits at most `patience`, or until somebody wakes it, unless that is not to be heard; `false` once closed.
@@ -97,7 +106,7 @@ impl Background {
 }
 
 /// What one of the threads does until there is nothing left to do.
-pub(super) type Work = fn(&Background, &Store, &TrustedClock) -> Result<(), Error>;
+pub(super) type Work = Box<dyn Fn(&Background, &Store, &TrustedClock) -> Result<(), Error> + Send>;
 
 pub(super) fn start(
     name: &'static str,
@@ -124,16 +133,21 @@ pub(super) fn start(
     })
 }
 
-pub(super) fn flush(background: &Background, store: &Store, trusted: &TrustedClock) -> Result<(), Error> {
-    // Where too many files wait to be compacted, writers must: memtables fill up, and then they are told so.
-    while store.wants_flush() && !store.must_compact(trusted.now_s()) {
-        match store.flush_next() {
-            Ok(true) => background.progress.notify_all(),
-            Ok(false) => break,
-            Err(error) => return Err(made_room(error, store)),
-        };
+/// Flushes until the memtables have room. It never waits for compaction, which would stop the writes to all tables.
+pub(super) fn flush(
+    background: &Background,
+    store: &Store,
+    trusted: &TrustedClock,
+    backpressure: &Backpressure,
+) -> Result<(), Error> {
+    loop {
+        backpressure.update(store, trusted.now_s());
+        if !store.wants_flush() || !store.flush_next().map_err(|error| made_room(error, store))? {
+            return Ok(());
+        }
+        background.attempted(&Ok(()));
+        background.progress.notify_all();
     }
-    Ok(())
 }
 
 /// The same error; where the disk is full, the log that is kept for other replicas alone goes.

@@ -5,6 +5,8 @@
 //!                                                                          be worked off within a minute, up to four times
 //! ```
 //!
+//! One more thread works only while a backlog is urgent, so that long compactions cannot hold up the writes to a table.
+//!
 //! A compaction asks here as it reads: it is made to wait where it is faster than the rate, and told to stop when the node
 //! does. What is stopped has had no effect.
 
@@ -17,10 +19,11 @@ use parking_lot::Mutex;
 use trefoil::Error;
 use trefoil::compaction::{Pace, Proceed};
 use trefoil::model::TableId;
-use trefoil::store::Store;
+use trefoil::store::{Backpressure, Store};
 
 use super::background::{AFTER_FAILURE, Background, Hear, IDLE};
 use crate::clock::{self, TrustedClock};
+use crate::disk_space::DiskSpace;
 use crate::priority::{Behind, step_back};
 
 /// The rate rises so far that the backlog would be read within this time.
@@ -54,6 +57,7 @@ pub(super) struct Pool {
     /// Expiry destroys values, so it goes by this time.
     trusted: TrustedClock,
     background: Background,
+    pub(super) backpressure: Backpressure,
     state: Mutex<State>,
     /// Tables that somebody wants to be compacted whole.
     requested: Mutex<VecDeque<TableId>>,
@@ -70,7 +74,8 @@ struct State {
 impl Pool {
     pub(super) fn new(settings: CompactionSettings, store: Arc<Store>, trusted: TrustedClock) -> Arc<Pool> {
         let (state, requested) = (Mutex::default(), Mutex::default());
-        Arc::new(Pool { settings, store, trusted, background: Background::default(), state, requested })
+        let (background, backpressure) = (Background::default(), Backpressure::default());
+        Arc::new(Pool { settings, store, trusted, background, backpressure, state, requested })
     }
 
     pub(super) fn start(self: &Arc<Pool>) -> std::io::Result<Vec<JoinHandle<()>>> {
@@ -78,7 +83,7 @@ impl Pool {
             let pool = self.clone();
             std::thread::Builder::new().name("compaction".to_owned()).spawn(move || pool.run(number))
         };
-        (0..self.settings.threads).map(thread).collect()
+        (0..=self.settings.threads).map(thread).collect()
     }
 
     /// A table is to be compacted whole, by whichever thread has time first.
@@ -111,7 +116,11 @@ impl Pool {
 
     fn work(&self, number: usize) -> Result<(), Error> {
         while !self.background.is_closed() {
-            let requested = self.requested.lock().pop_front();
+            // The flush thread does this too, but a flush can take long.
+            if self.backpressure.is_urgent() {
+                self.backpressure.update(&self.store, self.trusted.now_s());
+            }
+            let requested = self.requested.lock().pop_front_if(|_| number < self.settings.threads);
             if let Some(table) = requested {
                 self.store.compact_table(table, self.trusted.now_s(), self)?;
             } else if !self.is_wanted(number) || !self.store.compact_next(self.trusted.now_s(), self)? {
@@ -124,7 +133,9 @@ impl Pool {
     /// Whether so many threads are of use.
     fn is_wanted(&self, number: usize) -> bool {
         let of_others = self.settings.bytes_per_s.saturating_mul(SECONDS_PER_THREAD).saturating_mul(number as u64);
-        number == 0 || self.backlog_bytes() > of_others
+        number == 0
+            || self.backpressure.is_urgent()
+            || (number < self.settings.threads && self.backlog_bytes() > of_others)
     }
 
     fn backlog_bytes(&self) -> u64 {
@@ -161,6 +172,10 @@ impl Pace for Pool {
         let goes_on =
             if left.is_zero() { !self.background.is_closed() } else { self.background.wait(left, Hear::Nothing) };
         if goes_on { Proceed::On } else { Proceed::Stop }
+    }
+
+    fn free_bytes(&self) -> u64 {
+        DiskSpace::of(self.store.directory()).map_or(u64::MAX, |space| space.free_bytes)
     }
 }
 

@@ -14,6 +14,7 @@
 //! **Invariant:** a record is inserted (and so visible) and acknowledged only after it is as durable as its table's
 //! mode requires. The records of one table are inserted in log order.
 
+mod alarms;
 mod arrivals;
 mod background;
 mod compaction;
@@ -33,7 +34,7 @@ use trefoil::Error;
 use trefoil::codec::CheckedRecord;
 use trefoil::coordinator::FailureReason;
 use trefoil::model::{Durability, Instant, Page, ReadCommand, ReadCost, TableId};
-use trefoil::store::{Access, ScrubStatus, Store};
+use trefoil::store::{Access, Backpressure, ScrubStatus, Store};
 
 use crate::clock::{self, TrustedClock};
 use crate::priority::Behind;
@@ -163,10 +164,13 @@ impl Replica {
         let start = |name, background: &Arc<Background>, behind, work: background::Work| {
             background::start(name, background.clone(), store.clone(), clock.clone(), behind, work)
         };
+        let pool = compacting.clone();
+        let flush: background::Work =
+            Box::new(move |thread, store, clock| background::flush(thread, store, clock, &pool.backpressure));
         let mut background = vec![
-            start("sync", &syncing, None, background::sync)?,
-            start("flush", &flushing, Some(Behind::Short), background::flush)?,
-            start("upkeep", &tending, Some(Behind::Long), background::tend)?,
+            start("sync", &syncing, None, Box::new(background::sync))?,
+            start("flush", &flushing, Some(Behind::Short), flush)?,
+            start("upkeep", &tending, Some(Behind::Long), Box::new(background::tend))?,
         ];
         background.extend(compacting.start()?);
         background.extend(scrubbing.start()?);
@@ -178,6 +182,11 @@ impl Replica {
     /// The time by which data expires.
     pub(crate) fn trusted_clock(&self) -> &TrustedClock {
         &self.clock
+    }
+
+    /// The tables whose writes outrun compaction.
+    pub(crate) fn backpressure(&self) -> &Backpressure {
+        &self.compacting.backpressure
     }
 
     /// The data.

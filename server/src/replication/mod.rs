@@ -13,6 +13,7 @@
 //! **Invariant:** a closed timestamp is published first, then the store is asked for writes still in flight, and only
 //! then are the sets of mutation IDs read for a report.
 
+mod fetch_failures;
 pub(crate) mod handshake;
 mod heard;
 mod intake;
@@ -149,6 +150,7 @@ pub struct Replication {
     pub(crate) stalled_restore: Mutex<Option<String>>,
     /// Locked before `exchange`.
     pub(crate) merges: Mutex<Merges>,
+    pub(crate) fetch_failures: Mutex<fetch_failures::FetchFailures>,
     pub(crate) counts: Counts,
     pub(crate) pacer: Pacer,
     pub(crate) throttle: Throttle,
@@ -211,6 +213,7 @@ impl Replication {
             merges: Mutex::default(),
             counts: Counts::default(),
             pacer: Pacer::default(),
+            fetch_failures: Mutex::default(),
             wanted_suspensions: suspensions::WantedSuspensions::default(),
         }
     }

@@ -44,6 +44,15 @@ pub(super) struct Ready {
     bytes: u64,
 }
 
+impl Ready {
+    /// Whether both have the same placement version, and the same runs of the same sources.
+    pub(super) fn has_sources_of(&self, other: &Ready) -> bool {
+        self.replicas.placement == other.replicas.placement
+            && self.sources.len() == other.sources.len()
+            && self.sources.iter().all(|source| other.sources.contains(source))
+    }
+}
+
 /// The statuses of an attempt, and the order in which sources are preferred.
 pub(super) struct Survey {
     own: NodeId,

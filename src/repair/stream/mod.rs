@@ -2,6 +2,7 @@
 //!
 //! ```text
 //!   status     every source: its mutation IDs and watermarks, under the current placement version     receiver.rs
+//!   verify     only if the disk cannot keep the old files: equalize all vnodes, then ask again        room.rs
 //!   clear      the vnodes with enough sources leave this node's files
 //!   then, for one batch of vnodes after the other:
 //!     equalize   the sources compare digests of pages, and each gets the rows that it lacks            equalize.rs
@@ -48,6 +49,7 @@ mod equalize;
 mod message;
 mod pull;
 mod receiver;
+mod room;
 mod source;
 
 /// One node, as both sides of the protocol see it. The functions return current values on every call.

@@ -10,7 +10,7 @@ use super::calls::Calls;
 use super::equalize::Equalizer;
 use super::message::{Offer, Question, SessionId};
 use super::pull::{Fault, Pull, Pulled};
-use super::{Action, Copied, Limits, Local, Task};
+use super::{Action, Copied, Limits, Local, Task, room};
 use crate::compaction::Unpaced;
 use crate::metadata::{ClusterState, Epoch};
 use crate::model::{Instant, NodeId, TableId, Vnode};
@@ -28,6 +28,10 @@ const CLOSED_PATIENCE_US: u64 = 600_000_000;
 /// How often either is checked.
 const POLL_US: u64 = 50_000;
 
+/// How often clearing is retried within an attempt that has verified its sources, and after how many microseconds.
+const CLEAR_RETRIES_MAX: u32 = 30;
+const CLEAR_RETRY_US: u64 = 1_000_000;
+
 /// Fills the vnodes of a [`Task`]. A node runs one receiver at a time, and may drop it at any point.
 pub struct Receiver {
     task: Task,
@@ -39,6 +43,9 @@ pub struct Receiver {
     withdrawn: Arc<BTreeMap<Slice, u64>>,
     queue: BTreeMap<Vnode, Ready>,
     setbacks: Vec<(Slice, Setback)>,
+    /// The vnodes whose sources were verified, while these are asked again.
+    verified: Option<BTreeMap<Vnode, Ready>>,
+    clear_retries: u32,
 }
 
 /// The replicas that a vnode is copied from, and this node's role in it.
@@ -49,6 +56,7 @@ enum Phase {
     Asking(Grounds, Vec<(NodeId, u64)>),
     /// Waits for the sources' metadata until the deadline.
     Asked(Grounds, Statuses, Instant),
+    Verifying(Vec<Ready>, Equalizer),
     NextBatch,
     Copying(Batch, Stage),
 }
@@ -81,7 +89,17 @@ impl Receiver {
     pub fn new(own: NodeId, task: Task) -> Receiver {
         let calls = Calls::new(own, task.keyspace);
         let (tables, queue, setbacks) = (Vec::new(), BTreeMap::new(), Vec::new());
-        Receiver { task, calls, phase: Phase::Start, tables, withdrawn: Arc::default(), queue, setbacks }
+        Receiver {
+            task,
+            calls,
+            phase: Phase::Start,
+            tables,
+            withdrawn: Arc::default(),
+            queue,
+            setbacks,
+            verified: None,
+            clear_retries: 0,
+        }
     }
 
     /// Takes the reply to a call, or the reason why there is none. Duplicates and late replies are ignored.
@@ -107,6 +125,7 @@ impl Receiver {
                 }
                 phase @ Phase::Asking(..) => (phase, Some(Action::Await)),
                 Phase::Asked(grounds, statuses, deadline) => self.survey(local, &state, grounds, statuses, deadline),
+                Phase::Verifying(vnodes, equalizer) => self.verify(local, vnodes, equalizer),
                 Phase::NextBatch => self.next_batch(local),
                 Phase::Copying(batch, stage) => self.copy(local, &state, batch, stage),
             };
@@ -181,15 +200,75 @@ impl Receiver {
                 Err(setback) => self.setbacks.push((slice, setback)),
             }
         }
-        let (ready, Task { quarantined, now_us, .. }) = (self.queue.keys().copied().collect(), &self.task);
-        match local.store.clear_withdrawn(keyspace, &ready, quarantined, *now_us, &Unpaced) {
+        self.clear(local)
+    }
+
+    /// Removes the remaining data of the queued vnodes. If the disk cannot keep it, the sources are verified first.
+    fn clear(&mut self, local: &Local<'_>) -> Transition {
+        let is_verified = self.requeue_verified();
+        let redundant = match room::to_discard(local, &self.task, &self.queue) {
+            Ok(Some(_)) if !is_verified => return self.begin_verifying(),
+            Ok(redundant) => redundant,
+            Err(reason) => {
+                self.give_up(&reason);
+                return (Phase::NextBatch, None);
+            }
+        };
+        let (ready, Task { keyspace, quarantined, now_us, .. }) = (self.queue.keys().copied().collect(), &self.task);
+        match local.store.clear_discarding(*keyspace, &ready, quarantined, redundant.as_ref(), *now_us, &Unpaced) {
             Ok(Cleared::Whole) => {}
+            Ok(Cleared::NotYet) if is_verified && self.clear_retries < CLEAR_RETRIES_MAX => {
+                self.clear_retries += 1;
+                return (self.ask_again(), Some(Action::Sleep(CLEAR_RETRY_US)));
+            }
             Ok(Cleared::NotYet) => self.give_up(
                 "SSTables of these vnodes are being compacted or were just quarantined, or the commit log is busy",
             ),
             Err(error) => self.give_up(&format!("cannot snapshot and remove the remaining local data: {error}")),
         }
         (Phase::NextBatch, None)
+    }
+
+    /// Equalizes all queued vnodes, which makes every source read its copy, even a sole one. Batches then skip that step.
+    fn begin_verifying(&mut self) -> Transition {
+        let mut vnodes: Vec<Ready> = std::mem::take(&mut self.queue).into_values().collect();
+        vnodes
+            .iter_mut()
+            .for_each(|ready| ready.is_equalized = ready.role == Role::Learner || ready.sources.is_empty());
+        tracing::warn!(
+            vnodes = vnodes.len(),
+            "the disk cannot keep the previous data of lost vnodes; verifying the other replicas before discarding it"
+        );
+        let equalizer = Equalizer::new(self.task.keyspace, self.tables.clone(), &vnodes);
+        (Phase::Verifying(vnodes, equalizer), None)
+    }
+
+    fn verify(&mut self, local: &Local<'_>, mut vnodes: Vec<Ready>, mut equalizer: Equalizer) -> Transition {
+        let action = self.compare(local, &mut vnodes, &mut equalizer);
+        if !equalizer.is_done() {
+            return (Phase::Verifying(vnodes, equalizer), action);
+        }
+        self.queue.extend(vnodes.into_iter().filter(|ready| !ready.has_failed).map(|ready| (ready.vnode, ready)));
+        (self.ask_again(), None)
+    }
+
+    /// Starts over with the queued vnodes, which are verified: that can take hours, and a source may have gone since.
+    fn ask_again(&mut self) -> Phase {
+        self.task.vnodes.retain(|vnode, _| self.queue.contains_key(vnode));
+        self.verified = Some(std::mem::take(&mut self.queue));
+        Phase::Start
+    }
+
+    /// After [`Receiver::ask_again`], keeps the verified vnodes whose sources are unchanged. False in the first round.
+    fn requeue_verified(&mut self) -> bool {
+        let Some(mut verified) = self.verified.take() else { return false };
+        for (vnode, current) in std::mem::take(&mut self.queue) {
+            match verified.remove(&vnode).filter(|verified| verified.has_sources_of(&current)) {
+                Some(verified) => drop(self.queue.insert(vnode, verified)),
+                None => self.fail([vnode], &Obstacle::Changed.to_string()),
+            }
+        }
+        true
     }
 
     /// Fails all queued vnodes.
@@ -205,7 +284,10 @@ impl Receiver {
         let Some(batch) = Batch::take(&mut self.queue, &limits) else { return (Phase::NextBatch, Some(Action::Done)) };
         if batch.bytes > room_bytes {
             let (needed, free) = (batch.bytes.saturating_mul(2), 2 * room_bytes);
-            let reason = format!("the disk is too full: the copy needs {needed} free bytes, and there are {free}");
+            let reason = format!(
+                "the disk is too full: the copy needs {needed} free bytes, and there are {free}; free space \
+                 (see `trefoil snapshot list`)"
+            );
             self.fail(batch.numbers(), &reason);
             return (Phase::NextBatch, None);
         }
@@ -304,6 +386,20 @@ impl Receiver {
         Ok((Some(stage), action))
     }
 
+    /// Takes one step of `equalizer`, and records the vnodes that have ended.
+    fn compare(&mut self, local: &Local<'_>, vnodes: &mut [Ready], equalizer: &mut Equalizer) -> Option<Action> {
+        let ended = equalizer.advance(local, &mut self.calls, vnodes);
+        let action = ended.is_empty().then_some(Action::Await);
+        for (position, result) in ended {
+            vnodes[position].is_equalized = result.is_ok();
+            if let Err(reason) = result {
+                vnodes[position].has_failed = true;
+                self.fail([vnodes[position].vnode], &reason);
+            }
+        }
+        action
+    }
+
     /// Advances the comparison of the sources. At its end, opens a session for the vnodes that have not failed.
     fn equalize(
         &mut self,
@@ -311,15 +407,7 @@ impl Receiver {
         batch: &mut Batch,
         mut equalizer: Equalizer,
     ) -> (Option<Stage>, Option<Action>) {
-        let ended = equalizer.advance(local, &mut self.calls, &batch.vnodes);
-        let action = ended.is_empty().then_some(Action::Await);
-        for (position, result) in ended {
-            batch.vnodes[position].is_equalized = result.is_ok();
-            if let Err(reason) = result {
-                batch.vnodes[position].has_failed = true;
-                self.fail([batch.vnodes[position].vnode], &reason);
-            }
-        }
+        let action = self.compare(local, &mut batch.vnodes, &mut equalizer);
         if !equalizer.is_done() {
             return (Some(Stage::Equalizing(equalizer)), action);
         }

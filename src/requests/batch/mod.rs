@@ -193,6 +193,7 @@ impl<H: Host> Context<'_, H> {
             Consistency::LocalOne => Consistency::LocalQuorum,
             level => level,
         };
+        self.check_backpressure(&table)?;
         // Refuse a level that cannot be met while the batch can still fail without effect.
         self.write_op(level, &table, &table.route(key.token()))?;
         let request_id = if request_id.is_empty() { batch_id } else { &request_id };

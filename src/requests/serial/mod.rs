@@ -140,6 +140,11 @@ impl<H: Host> Coordinator<'_, H> {
             Ok(key) => key,
             Err(failure) => return self.node.conclude(caller, Err(failure)),
         };
+        if request.program.is_some()
+            && let Err(failure) = self.node.check_backpressure(&request.read.table)
+        {
+            return self.node.conclude(caller, Err(failure));
+        }
         // A timestamp that is not credible is ignored.
         let _ = self.node.observe(request.read.observed);
         match self.partitions.enter(Operation { request, key, origin, caller, arrival: 0 }) {

@@ -1,5 +1,6 @@
 //! Compaction and purge of a store: which data is removed, concurrent compactions, and bugs that other databases had.
 
+mod backpressure;
 mod purge;
 
 use std::ops::Range;

@@ -252,3 +252,30 @@ fn a_vnode_is_not_cleared_before_the_records_that_it_has_admitted_are_inserted()
     node.store.begin_append(Stamp(10));
     assert_eq!(clear(&node, &[], &Unpaced).unwrap(), Cleared::Whole);
 }
+
+#[test]
+fn snapshots_of_a_rebuild_outlast_it_and_displace_no_others() {
+    let mut node = node();
+    node.store.options.snapshots.kept_most = 1;
+    withdraw(&node);
+    clear(&node, &[], &Unpaced).unwrap();
+    node.write(&crate::model::Mutation { table: OTHER, ..rows(apart().1, [(3, value("dropped", 3))]) });
+    node.store.set_tables(&node.tables[..1]).unwrap();
+    node.store.let_go(0).unwrap();
+    let left_at = |now_us| node.store.expire_snapshots(now_us).map(|()| node.store.snapshots().whole.len()).unwrap();
+    assert_eq!((left_at(6_000_000), left_at(i64::MAX)), (3, 2));
+    node.store.rebuilt(slice(apart().0), &told([1]), Stamp(0)).unwrap();
+    assert_eq!(left_at(i64::MAX), 0);
+}
+
+#[test]
+fn a_later_loss_under_the_same_placement_version_gets_its_own_snapshot() {
+    let (mut node, later) = (node(), slice(apart().1));
+    withdraw(&node);
+    clear(&node, &[], &Unpaced).unwrap();
+    node.write(&rows(apart().1, [(3, value("later", 3))]));
+    node.store.withdraw(&BTreeMap::from([(later, 4)])).unwrap();
+    node.store.clear_withdrawn(KEYSPACE, &[later.1].into(), &BTreeSet::new(), 9_000_000, &Unpaced).unwrap();
+    let last = Some(node.store.last_stamp());
+    assert!(node.store.snapshots().whole.values().any(|snapshot| snapshot.last_stamp() == last));
+}

@@ -52,6 +52,8 @@ impl Fetching {
         let exchange = cluster.shared.replication.exchange.lock();
         let behind = Lacking::all(cluster.node(), &exchange, &state, is_alive, age_us, now);
         drop(exchange);
+        let is_behind = |slice: &Slice| behind.binary_search_by_key(slice, Lacking::slice).is_ok();
+        cluster.shared.replication.fetch_failures.lock().retain(is_behind);
         self.fetcher.plan(behind, now);
     }
 
@@ -84,6 +86,7 @@ async fn execute(cluster: Arc<Cluster>, task: FetchTask) -> FetchOutcome {
         FetchTask::Fetch(node, wanted) => {
             fetch(&cluster, node, &wanted).await.map(FetchOutcome::Found).unwrap_or_else(|reason| {
                 tracing::info!(peer = node.0, reason, "cannot fetch missing mutations; retrying");
+                wanted.keys().for_each(|slice| note_failure(&cluster, node, *slice, &reason));
                 FetchOutcome::Failed
             })
         }
@@ -132,6 +135,7 @@ async fn fetch(cluster: &Cluster, node: NodeId, wanted: &ReceivedSets) -> Result
     if taken == 0 && !found.is_empty() {
         return Err("this node accepted none of the records".to_owned());
     }
+    found.keys().for_each(|slice| replication.fetch_failures.lock().progressed(*slice));
     Ok(found)
 }
 
@@ -139,11 +143,18 @@ async fn fill(cluster: &Cluster, node: NodeId, slice: Slice) -> FetchOutcome {
     let (keyspace, vnode) = (cluster.keyspace_name(slice.0), slice.1.0);
     if let Err(reason) = compare(cluster, slice, node).await {
         tracing::warn!(peer = node.0, keyspace, vnode, reason, "cannot repair the vnode from the peer; retrying");
+        note_failure(cluster, node, slice, &reason);
         return FetchOutcome::Failed;
     }
     tracing::debug!(peer = node.0, keyspace, vnode, "repaired a whole vnode from a peer");
     cluster.shared.replication.counts.adopted.fetch_add(1, Ordering::Relaxed);
+    cluster.shared.replication.fetch_failures.lock().progressed(slice);
     FetchOutcome::Filled
+}
+
+fn note_failure(cluster: &Cluster, node: NodeId, slice: Slice, reason: &str) {
+    let reason = format!("keyspace {} from {node}: {reason}", cluster.keyspace_name(slice.0));
+    cluster.shared.replication.fetch_failures.lock().failed(slice, reason, clock::now());
 }
 
 async fn imports_of(cluster: &Cluster, node: NodeId) -> Option<u64> {

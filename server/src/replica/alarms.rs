@@ -1,0 +1,91 @@
+//! The messages of the alarms for storage work that is behind, failing or stalled.
+
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use trefoil::metadata::ClusterState;
+use trefoil::model::TableId;
+
+use super::Replica;
+
+/// Writes that wait this long for one flush raise an alarm.
+const FLUSH_PATIENCE: Duration = Duration::from_secs(10);
+
+impl Replica {
+    pub(crate) fn compaction_behind_alarm(&self, state: &ClusterState) -> Option<String> {
+        let (backpressure, behind) = (self.backpressure(), self.backpressure().behind());
+        let (is_held, depth, id) = behind.iter().map(|(id, depth)| (backpressure.holds(*id), depth, *id)).max()?;
+        let effect = if is_held { "this node refuses writes to the table" } else { "reads of the table are slow" };
+        Some(format!(
+            "compaction of {} is behind: {depth} overlapping SSTables wait, so {effect}; write less, or raise \
+             `compaction.mib_per_s` or `compaction.threads`",
+            name(state, id, behind.len())?
+        ))
+    }
+
+    pub(crate) fn compaction_failing_alarm(&self, state: &ClusterState) -> Option<String> {
+        let failures = self.store.compaction_failures(self.clock.now_s());
+        let (id, error) = failures.first_key_value()?;
+        let next = match error {
+            _ if error.is_disk_full() => "free space (see `trefoil snapshot list`)",
+            trefoil::Error::Invalid { .. } => "delete that data, restart the node, and use `trefoil compaction run`",
+            _ => "check the disk",
+        };
+        Some(format!("compaction of {} failed: {error}; {next}", name(state, *id, failures.len())?))
+    }
+
+    pub(crate) fn stalled_alarm(&self) -> Option<String> {
+        let threads = self.threads.lock();
+        stalled(threads.working.iter().chain(&threads.background), self.flushing.awaited_for())
+    }
+}
+
+fn stalled<'a>(mut threads: impl Iterator<Item = &'a JoinHandle<()>>, flush_wait: Option<Duration>) -> Option<String> {
+    if let Some(ended) = threads.find(|thread| thread.is_finished()) {
+        let name = ended.thread().name().unwrap_or("storage");
+        return Some(format!("the {name} thread has crashed; keep the node's log, and restart the node"));
+    }
+    let waited_s = flush_wait.filter(|waited| *waited >= FLUSH_PATIENCE)?.as_secs();
+    Some(format!("the memtables are full, and writes have waited {waited_s} s for a flush; check the disk"))
+}
+
+/// Names one of `count` affected tables.
+fn name(state: &ClusterState, id: TableId, count: usize) -> Option<String> {
+    let table = state.table(id)?;
+    let others = if count > 1 { format!(" (and {} more)", count - 1) } else { String::new() };
+    Some(format!("table {}.{}{others}", state.keyspace(table.keyspace)?.name, table.name))
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used, reason = "tests")]
+mod tests {
+    use std::sync::{Arc, mpsc};
+
+    use super::*;
+    use crate::clock::TrustedClock;
+    use crate::replica::background::{self, Background};
+    use crate::replica::empty_store::store;
+
+    #[test]
+    fn a_hung_or_ended_flush_thread_raises_the_alarm() {
+        let (flushing, (disk, hung)) = (Arc::new(Background::default()), mpsc::sync_channel::<()>(0));
+        let work: background::Work = Box::new(move |_, _, _| {
+            hung.iter().for_each(drop);
+            Ok(())
+        });
+        let threads =
+            [background::start("flush", flushing.clone(), store(), TrustedClock::default(), None, work).unwrap()];
+        let later = || stalled(threads.iter(), flushing.awaited_for().map(|waited| waited + FLUSH_PATIENCE));
+        assert_eq!(later(), None);
+        flushing.wake_and_wait(Duration::ZERO);
+        disk.send(()).unwrap();
+        assert!(later().unwrap().contains("for a flush"));
+        drop(disk);
+        flushing.close();
+        while !threads[0].is_finished() {
+            std::thread::yield_now();
+        }
+        assert_eq!(flushing.awaited_for(), None);
+        assert!(later().unwrap().contains("the flush thread has crashed"));
+    }
+}

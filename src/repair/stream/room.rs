@@ -1,0 +1,43 @@
+//! Decides how much of a replica's previous data its disk can keep during a rebuild.
+//!
+//! **Invariant:** an SSTable is discarded without a snapshot only if the sources have reported every write in it, and
+//! have read all their own data of these vnodes without an error.
+
+use std::collections::BTreeMap;
+
+use super::batch::Ready;
+use super::{Local, Task};
+use crate::model::{Stamp, Vnode};
+use crate::repair::Demand;
+use crate::store::Redundant;
+
+/// Returns `None` if full snapshots fit, and otherwise the data that may be discarded once the sources are verified.
+/// Fails if the rebuild would fill the disk even then.
+pub(super) fn to_discard(
+    local: &Local<'_>,
+    task: &Task,
+    queue: &BTreeMap<Vnode, Ready>,
+) -> Result<Option<Redundant>, String> {
+    let through = |ready: &Ready| {
+        // After an accepted loss, a read repair here may be the last copy of a write, and it has no ID.
+        let has_quorum = task.vnodes[&ready.vnode] == Demand::Quorum;
+        match has_quorum && local.store.is_loss_covered((task.keyspace, ready.vnode), &ready.told) {
+            _ if ready.sources.is_empty() => Stamp(i64::MIN),
+            true => Stamp(i64::MAX),
+            false => ready.known_through,
+        }
+    };
+    let lost = queue.values().filter(|ready| !local.store.is_acquiring((task.keyspace, ready.vnode)));
+    let redundant = Redundant(lost.map(|ready| (ready.vnode, through(ready))).collect());
+    let (cost, free) = (local.store.rebuild_cost(task.keyspace, &redundant), (local.free_bytes)());
+    // The remainder is for the commit log, flushes and the batch that is being copied.
+    if cost.pinned + cost.partial > free - free / 8 {
+        return Err(format!(
+            "the disk is too full: {free} bytes are free, but snapshots hold {} bytes of the SSTables to replace, and {} \
+             more may have writes that no other replica has; free space (see `trefoil snapshot list`), or give up \
+             such writes by restarting with `snapshots.before_drop = false`",
+            cost.pinned, cost.partial
+        ));
+    }
+    Ok((cost.full > cost.partial && cost.pinned + cost.full > free / 2).then_some(redundant))
+}

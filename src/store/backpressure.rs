@@ -1,0 +1,115 @@
+//! Finds the tables whose writes outrun compaction, so that their new writes can be refused.
+//!
+//! A table is *behind* while more than [`OVERLAP_MAX`] overlapping SSTables are due for a merge. It is *held* only while
+//! that backlog grows: a backlog that appears at once, after a restore or a change of strategy, refuses nothing by
+//! itself.
+//!
+//! **Invariants:**
+//!
+//! - A table is held only while a compaction of it can run, and none has failed.
+//! - Flushes and the commit log, which all tables share, never wait for compaction.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use arc_swap::ArcSwap;
+use parking_lot::Mutex;
+
+use super::Store;
+use super::table::Table;
+use crate::Error;
+use crate::compaction::{INPUTS_MAX, Terms, backlog_depth};
+use crate::model::TableId;
+
+/// Compaction of a table is behind once more files than this hold one token and are due for a merge.
+pub const OVERLAP_MAX: usize = 200;
+
+/// Above this depth, a backlog must not wait for long compactions of other files.
+const URGENT_ABOVE: usize = OVERLAP_MAX / 2;
+
+/// The urgent backlogs of a store, as of the last [`Backpressure::update`].
+#[doc(hidden)]
+#[derive(Default)]
+pub struct Backpressure {
+    backlogs: ArcSwap<BTreeMap<TableId, Backlog>>,
+    updating: Mutex<()>,
+}
+
+#[derive(Clone, Copy)]
+struct Backlog {
+    /// See [`backlog_depth`].
+    depth: usize,
+    /// The table is held above this depth.
+    limit: usize,
+}
+
+impl Backpressure {
+    /// Measures all tables. Call it after each flush and compaction, and periodically.
+    pub fn update(&self, store: &Store, now_s: i64) {
+        let _one_at_a_time = self.updating.lock();
+        let (before, failing) = (self.backlogs.load_full(), store.compaction_failures(now_s));
+        let mut backlogs = BTreeMap::new();
+        for (id, table) in store.memory.tables.load_full().iter() {
+            let Some(depth) = store.urgent_depth(table, now_s) else { continue };
+            // Internal tables are written on behalf of all tables of their keyspace.
+            let limit = match before.get(id).filter(|_| !id.is_internal() && !failing.contains_key(id)) {
+                Some(before) => before.limit.min(depth + INPUTS_MAX),
+                None => depth,
+            };
+            backlogs.insert(*id, Backlog { depth, limit: limit.max(OVERLAP_MAX) });
+        }
+        self.backlogs.store(Arc::new(backlogs));
+    }
+
+    /// Whether new writes to the table must be refused. Never blocks.
+    pub fn holds(&self, table: TableId) -> bool {
+        self.backlogs.load().get(&table).is_some_and(|backlog| backlog.depth > backlog.limit)
+    }
+
+    /// Whether a table is behind, or halfway there.
+    pub fn is_urgent(&self) -> bool {
+        !self.backlogs.load().is_empty()
+    }
+
+    /// The tables that are behind, each with the number of overlapping files that are due.
+    pub fn behind(&self) -> BTreeMap<TableId, usize> {
+        let backlogs = self.backlogs.load();
+        backlogs.iter().map(|(id, backlog)| (*id, backlog.depth)).filter(|(_, depth)| *depth > OVERLAP_MAX).collect()
+    }
+}
+
+impl Store {
+    /// Whether more than [`OVERLAP_MAX`] overlapping files of a table are due for a merge. Files that cannot be merged
+    /// do not count.
+    pub fn must_compact(&self, now_s: i64) -> bool {
+        let (tables, failing) = (self.memory.tables.load_full(), self.compaction_failures(now_s));
+        tables
+            .iter()
+            .any(|(id, table)| !failing.contains_key(id) && self.urgent_depth(table, now_s) > Some(OVERLAP_MAX))
+    }
+
+    /// The tables that still have an input of a recently failed compaction, each with the error.
+    #[doc(hidden)]
+    pub fn compaction_failures(&self, now_s: i64) -> BTreeMap<TableId, Error> {
+        let failures = self.compacting.failures(now_s);
+        if failures.is_empty() {
+            return BTreeMap::new();
+        }
+        let of = |table: &Table| table.view().files.iter().find_map(|file| failures.get(&file.meta.id).cloned());
+        self.memory.tables.load().iter().filter_map(|(id, table)| Some((*id, of(table)?))).collect()
+    }
+
+    /// The depth of a table's backlog, if it exceeds [`URGENT_ABOVE`].
+    fn urgent_depth(&self, table: &Table, now_s: i64) -> Option<usize> {
+        let (view, spec) = (table.view(), table.spec());
+        if view.files.len() <= URGENT_ABOVE {
+            return None;
+        }
+        let aside = self.compacting.busy(now_s).aside;
+        let facts: Vec<_> = view.files.iter().filter_map(|file| file.facts(false)).collect();
+        let usable: Vec<_> = facts.iter().filter(|file| !aside.contains(&file.id)).collect();
+        let (flush_bytes, bits) = (table.work.flush_bytes(), self.identity.vnode_bits);
+        let terms = Terms { options: &spec.compaction, flush_bytes, bits, now_s };
+        Some(backlog_depth(&usable, &terms)).filter(|depth| *depth > URGENT_ABOVE)
+    }
+}
