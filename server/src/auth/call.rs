@@ -181,8 +181,7 @@ impl Call {
         self.conclude(allowed, "read, write or schema", &format_args!("{keyspace} or a table with the type {name}"))
     }
 
-    /// Hashes a password, or returns `present` if that is its hash.
-    /// Only administrators are exempt from the rate limit of logins.
+    /// Hashes a password, or returns `present` if that is its hash. Only administrators are exempt from the rate limit.
     pub(crate) async fn hash_password(
         &self,
         password: Secret,

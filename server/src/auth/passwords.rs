@@ -42,8 +42,8 @@ const QUEUED_PER_SOURCE_MAX: usize = 8;
 const WAITING_MAX: usize = 4_096;
 const WAIT_MAX: Duration = Duration::from_secs(20);
 
-/// A source with more distinct wrong passwords, 20 a minute, is guessing.
-const MISTAKES: Rate = Rate { burst: 20, interval_us: 3_000_000 };
+/// A source that reaches this rate of distinct wrong passwords, 4 a minute, is guessing.
+const MISTAKES: Rate = Rate { burst: 4, interval_us: 15_000_000 };
 
 /// Distinct wrong passwords and own password changes of one source: 20 at once, then 5 per second.
 const ATTEMPTS: Rate = Rate { burst: 20, interval_us: 200_000 };
