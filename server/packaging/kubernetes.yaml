@@ -10,6 +10,7 @@ spec:
   selector:
     app.kubernetes.io/name: trefoil
   ports:
+    - { name: cql, port: 9042 }
     - { name: client, port: 9440 }
     - { name: peer, port: 9441 }
     - { name: https, port: 9442 }
@@ -32,6 +33,7 @@ data:
     [node]
     data_dir = "/var/lib/trefoil/data"
     region = "main"
+    cql_listen = "0.0.0.0:9042"
     client_listen = "0.0.0.0:9440"
     peer_listen = "0.0.0.0:9441"
     http_listen = "0.0.0.0:9442"
@@ -65,7 +67,7 @@ spec:
   # A pod's ordinal is its node ID.
   ordinals:
     start: 1
-  # The cluster forms only when all initial members are running.
+  # No pod is ready by itself, so all must start together.
   podManagementPolicy: Parallel
   minReadySeconds: 10
   selector:
@@ -105,16 +107,18 @@ spec:
             - { name: TREFOIL_NODE_ZONE, value: "$(POD)" }
             - { name: TREFOIL_NODE_PEER_ADDRESS, value: "$(POD).trefoil:9441" }
             - { name: TREFOIL_NODE_CLIENT_ADDRESS, value: "$(POD).trefoil.$(NAMESPACE).svc:9440" }
+            - { name: TREFOIL_NODE_CQL_ADDRESS, value: "$(POD).trefoil.$(NAMESPACE).svc:9042" }
             - { name: TREFOIL_TLS_CERT_FILE, value: "/etc/trefoil/tls/$(POD).crt" }
             - { name: TREFOIL_TLS_KEY_FILE, value: "/etc/trefoil/tls/$(POD).key" }
           ports:
+            - { name: cql, containerPort: 9042 }
             - { name: client, containerPort: 9440 }
             - { name: peer, containerPort: 9441 }
             - { name: https, containerPort: 9442 }
-          # /healthz fails while a node replays its log or waits for others. A restart helps with neither, so liveness
-          # checks only that the port accepts connections.
+          # A pod is ready once it has caught up and its peers use it, which paces rolling updates. A restart does not
+          # speed that up, so liveness checks only that the port accepts connections.
           readinessProbe:
-            httpGet: { path: /healthz, port: https, scheme: HTTPS }
+            httpGet: { path: "/healthz?caught-up", port: https, scheme: HTTPS }
             periodSeconds: 5
             timeoutSeconds: 3
           livenessProbe:

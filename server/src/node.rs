@@ -19,6 +19,7 @@ mod discovery;
 mod incarnation;
 mod links;
 mod peer_port;
+mod readiness;
 mod tasks;
 #[cfg(test)]
 mod tests;
@@ -31,7 +32,7 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::runtime::Handle;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 use tokio::task::{JoinHandle, JoinSet};
 use trefoil::commitlog::Position;
 use trefoil::metadata::{ClusterState, encode_table};
@@ -220,7 +221,7 @@ pub struct Node {
     /// Where replicas are kept informed of each other.
     replicating: ThreadRuntime,
     clients: ClientPort,
-    stop_peers: watch::Sender<bool>,
+    port: Arc<PeerPort>,
     tasks: Vec<JoinHandle<()>>,
     discovery: JoinSet<()>,
 }
@@ -241,8 +242,8 @@ impl Node {
         let handler = BootstrapHandler::with(settings.birth.clone(), net.tls().map(|tls| tls.node()), settings.witness);
         let port = Arc::new(PeerPort::new(handler.clone(), replicating.handle().clone()));
         let runtimes = start_runtimes(settings.lanes)?;
-        let (stop_peers, clients) = (watch::channel(false).0, ClientPort::new(settings.auth.clone()));
-        let mut tasks = vec![serve_peers(peers, &runtimes, &port, &stop_peers)];
+        let clients = ClientPort::new(settings.auth.clone());
+        let mut tasks = vec![serve_peers(peers, &runtimes, &port)];
         let rpc = Arc::new(AddressBook::new(handler.clone(), net.clone()));
         let discovery = discovery::start(&settings, &port, &rpc);
         let heard = Arc::new(HeardClocks::open(vfs.clone(), &settings.data_directory)?);
@@ -292,13 +293,12 @@ impl Node {
         shared.hints.start(Ground { vfs: vfs.clone(), directory, owner, postman }).map_err(StartError::Thread)?;
         let auditor = Auditor::new(cluster.clone(), settings.repair.disk_mib_per_s, settings.repair.wan_mib_per_s);
         let admin = Arc::new(Admin::with(cluster.clone(), restore_tasks.clone(), backups.clone(), auditor));
-        let _ = port.lanes.set(lanes.clone()); // Both are set once, here.
-        let _ = port.admin.set(admin.clone());
+        let _ = port.admin.set(admin.clone()); // Set once, here.
         let mut node =
-            Node { shared, restore_tasks, log, lanes, runtimes, replicating, clients, stop_peers, tasks, discovery };
+            Node { shared, restore_tasks, log, lanes, runtimes, replicating, clients, port, tasks, discovery };
         node.keep_up(ceiling, timekeeper, cluster);
         node.start_jobs(&admin, &settings, vfs);
-        node.catch_up().await;
+        tokio::join!(node.link_up(), node.catch_up());
         node.runtimes.extend(backups::start(backups.as_ref()).map_err(StartError::Thread)?);
         admin.learn_issuer_keys().await;
         node.serve_clients(client_ports, &admin)?;
@@ -316,6 +316,7 @@ impl Node {
         let follower = Follower::new(self.shared.clone(), self.log.clone(), self.lanes.clone(), runtimes);
         self.tasks.push(tokio::spawn(follower.run()));
         self.tasks.push(tokio::spawn(watch_peers(self.shared.clone(), self.log.clone())));
+        self.tasks.push(tokio::spawn(readiness::watch(self.lanes.clone(), self.log.clone())));
         self.tasks.push(tokio::spawn(timekeeper.run(self.shared.clone())));
         self.tasks.push(tokio::spawn(keep_raised(ceiling, self.shared.clone())));
         self.tasks.push(self.runtimes[0].handle().spawn(jobs::batches::replay(self.lanes[0].clone())));
@@ -344,11 +345,12 @@ impl Node {
     /// Stops taking requests, finishes what is under way, writes memtables to files and ends all threads.
     pub async fn stop(self) -> Result<(), trefoil::Error> {
         let patience = clock::after(STOP_PATIENCE);
-        self.clients.close().await;
+        self.drain_clients().await;
         self.shared.admission.close();
         until(patience, || self.shared.admission.requests() == 0).await;
         // Only now, since until now the others' answers were needed; their requests end with their replies.
-        self.stop_peers.send_replace(true);
+        self.port.stop.send_replace(true);
+        until(patience, || self.port.links.is_closed()).await;
         until(patience, || self.lanes.iter().all(|lane| lane.serves_nobody())).await;
         drop(self.discovery);
         for task in &self.tasks {

@@ -23,6 +23,7 @@ use trefoil::snapshot::TableLabel;
 use trefoil::vfs::cached::CachedVfs;
 use trefoil::vfs::disk::DiskVfs;
 
+use crate::admin::availability::{WAITING, restart_obstacle};
 use crate::admin::{alarms, metrics};
 use crate::api::http::console::Console;
 use crate::api::http::{self, Condition, Health, Trouble};
@@ -228,6 +229,11 @@ fn trouble(shared: &Shared) -> Trouble {
     });
     let fatal = shared.write_failure();
     let alarms = alarms::active(shared).into_iter().map(|alarm| format!("alarm {}: {}", alarm.name, alarm.message));
-    let warnings = shared.replication.catch_up_warning().into_iter().chain(alarms);
+    let waiting = restart_obstacle(shared).map(|obstacle| format!("{WAITING}: {obstacle}"));
+    let clock = shared.peers.own_clock_off().map(|off_us| {
+        let ms = off_us.unsigned_abs() / 1_000;
+        format!("the clock differs from the other nodes' by {ms} ms, so this node coordinates no writes; correct it")
+    });
+    let warnings = shared.replication.catch_up_warning().into_iter().chain(waiting).chain(clock).chain(alarms);
     Trouble { fatal, warnings: warnings.chain(shared.storage_failure()).chain(quarantined).collect() }
 }

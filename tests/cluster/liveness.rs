@@ -145,6 +145,7 @@ async fn b053_a_restarted_peer_is_heard_whatever_its_clock_says() {
     })
     .await;
     assert_eq!(report(&cluster, 1).await.unwrap().clock_off_us, None);
+    crate::availability::answers(&cluster, 3, "/healthz", 200, &["warning: the clock differs from the other"]).await;
     let mut request = write_request(1, 4, All);
     request.options.as_mut().unwrap().observed_stamp = before.stamp;
     let written = cluster.door(3).mutate(request).await.unwrap();

@@ -31,6 +31,7 @@
 
 mod addresses;
 mod audit;
+mod availability;
 mod backdated;
 mod backpressure;
 mod backup;
@@ -91,6 +92,7 @@ mod regions;
 mod releases;
 mod repair;
 mod replication;
+mod restarts;
 mod restore;
 mod restore_quorum;
 mod restore_refusals;

@@ -105,6 +105,7 @@ async fn an_older_copy_of_a_follower_does_not_form_a_quorum_with_a_stale_voter()
     raises(&cluster, 2, "metadata_recovery", "heard from node 1").await;
     let refused = cluster.door(3).apply("CREATE KEYSPACE lost").await.unwrap_err();
     assert!(refused.message.contains("may be an older copy"), "{}", refused.message);
+    assert!(refused.message.contains("only `trefoild recover` helps"), "{}", refused.message);
     cluster.start_all().await;
     create(&cluster, 3, &["c"]).await;
     all_have(&cluster, &["app", "a", "b", "c"]).await;
@@ -118,6 +119,8 @@ async fn start_alone_lets_a_copied_voter_do_without_one_that_is_gone() {
     put_back(&cluster, 2, &image(&cluster, 2));
     cluster.start_one(2).await;
     raises(&cluster, 2, "metadata_recovery", "heard from node 3").await;
+    crate::availability::answers(&cluster, 2, "/healthz?caught-up", 503, &["waiting: this node's data directory"])
+        .await;
     cluster.kill(2);
     let settings = Settings { replication: "start_alone = true\n".to_owned(), ..Settings::default() };
     cluster.node(2).configure(&settings_text(&cluster.node(2).place, &cluster.places(), &settings));

@@ -142,7 +142,7 @@ def is_ready(workstation, host, manifest):
     get, live = container["readinessProbe"]["httpGet"], container["livenessProbe"]["tcpSocket"]
     url = f"{get['scheme'].lower()}://{host.address}:{ports[get['port']]}{get['path']}"
     # The kubelet does not verify certificates either.
-    probes = f"curl --insecure --fail --max-time 3 {url} && : </dev/tcp/{host.address}/{ports[live['port']]}"
+    probes = f"curl --insecure --fail --max-time 3 '{url}' && : </dev/tcp/{host.address}/{ports[live['port']]}"
     return workstation.attempt(probes)[0] == 0
 
 
@@ -170,6 +170,8 @@ def run_stateful_set(workstation, hosts):
             workstation.run(f"trefoil schema apply {examples}/flights.cql", client)
             workstation.run(f"trefoil import demo.flights {examples}/flights-sample.csv --null NA", client)
         until("all replicas serve", lambda: count(workstation, "ALL", client) == FLIGHTS)
+        for host in hosts:
+            workstation.run(f": </dev/tcp/{host.address}/9042")
         for pod in pods:
             pod.terminate()
         assert [pod.wait(timeout=120) for pod in pods] == [0, 0, 0]

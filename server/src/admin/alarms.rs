@@ -5,7 +5,7 @@
 
 use trefoil_proto::v1::Alarm;
 
-use super::ring_status;
+use super::{availability, ring_status};
 use crate::coordinate::{Shared, slowed_alarm};
 use crate::jobs::{backup, repair, restore, timekeeping};
 use crate::net::connections;
@@ -22,6 +22,11 @@ const ALARMS: &[(&str, Check)] = &[
     ("certificate_reload", |shared| shared.peers.transport().tls()?.reload_alarm()),
     ("clock_behind", timekeeping::behind_alarm),
     ("clock_stepped", timekeeping::stepped_alarm),
+    ("replica_quorum", |shared| {
+        availability::missing_replicas(&shared.cluster.load(), shared.identity.node, &shared.peers.alive())
+    }),
+    ("metadata_quorum", |shared| availability::missing_voters(&shared.cluster.load(), &shared.peers.alive())),
+    ("metadata_behind", |shared| shared.peers.metadata_lag()),
     ("metadata_mismatch", |shared| shared.peers.agreement().mismatch()),
     ("metadata_recovery", |shared| shared.peers.agreement().recovery()),
     ("catch_up_stuck", |shared| shared.replication.fetch_failures.lock().alarm()),

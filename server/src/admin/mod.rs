@@ -7,6 +7,7 @@
 mod accepted_losses;
 pub(crate) mod access;
 pub(crate) mod alarms;
+pub(crate) mod availability;
 mod backup;
 mod clock;
 mod commit;

@@ -14,6 +14,7 @@ use trefoil::topology::Goal;
 use trefoil_proto::v1;
 
 use super::Admin;
+use super::availability::missing_voters;
 use super::ring_goal::Planned;
 use super::ring_preview::Planner;
 use super::schema::{PROPOSE_TIMEOUT, refused};
@@ -79,6 +80,10 @@ impl Admin {
         let observations = self.driver.observe(with_sizes).await;
         let newest = observations.values().map(|observation| observation.epoch).max().unwrap_or_default();
         let (state, alive) = (self.state_at(newest).await?, Arc::clone(&self.shared().peers.alive()));
+        // First, because other refusals advise steps that need a quorum.
+        if let Some(text) = missing_voters(&state, &alive.iter().chain(observations.keys()).copied().collect()) {
+            return Err(v1::Error::new(tonic::Code::Unavailable, text, v1::Outcome::NotApplied).into_status());
+        }
         let has_bucket = self.shared().archive.is_some();
         Ok(Planner { state, observations, alive, limits: self.driver.limits(), has_bucket })
     }

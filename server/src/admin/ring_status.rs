@@ -9,6 +9,7 @@ use trefoil::topology::{Wait, Waiting};
 use trefoil_proto::v1;
 
 use super::Admin;
+use super::availability::missing_voters;
 use super::fan_out::REPORT_TIMEOUT;
 use crate::coordinate::Shared;
 use crate::peers::epoch_to_proto;
@@ -26,6 +27,9 @@ impl Admin {
         let may_wait = is_busy || (state.level() >= Level::TWO && state.ring().data_nodes().any(|it| !is_alive(it.id)));
         if !may_wait {
             return status;
+        }
+        if let Some(reason) = missing_voters(&state, &self.shared().peers.alive()) {
+            return v1::RingStatus { waiting: is_busy.then_some(v1::RingWait { node: 0, reason }), ..status };
         }
         let progress = timeout(REPORT_TIMEOUT, self.driver.progress()).await;
         let waiting = match progress.unwrap_or_else(|_| Err("the leader of the metadata log does not answer".into())) {

@@ -21,7 +21,7 @@ use super::names::members;
 use super::nodes::{membership, vnodes_served};
 use super::repair_report::verifications;
 use super::topology::node;
-use super::{Admin, alarms, region_lag};
+use super::{Admin, alarms, availability, region_lag};
 use crate::disk_space::DiskSpace;
 use crate::jobs::repair;
 use crate::jobs::timekeeping::stalled_below;
@@ -41,7 +41,9 @@ impl Admin {
         let reports = self.reports(&asked, &asked_for).await;
         let mut reports: BTreeMap<NodeId, v1::NodeReport> =
             asked.into_iter().zip(reports).filter_map(|(node, report)| Some((node, report?))).collect();
-        let leader = self.log().locate_leader().await;
+        // Raft names the last leader until it has elected another.
+        let has_quorum = availability::missing_voters(&state, &alive).is_none();
+        let leader = self.log().locate_leader().await.filter(|leader| has_quorum && alive.contains(leader));
         let vnodes = vnodes_served(state.ring());
         let region_lag = region_lag::between_all(&state, &reports);
         let status = |member: &Node| v1::NodeStatus {

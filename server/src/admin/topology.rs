@@ -26,7 +26,9 @@ impl Admin {
         // Uses the metadata log's state, because only the log notifies watchers. Requests get that state a moment
         // later.
         let (state, peers) = (self.log().state(), &self.shared().peers);
-        topology(&state, &peers.alive(), self.cluster.node(), |member| peers.addresses().current(&state, member))
+        topology(&state, &peers.open_to_clients(), self.cluster.node(), |member| {
+            peers.addresses().current(&state, member)
+        })
     }
 
     /// A node without data may retire at any time, and is not notified of later changes. It sends its watchers one

@@ -24,6 +24,7 @@ use axum::serve::{IncomingStream, Listener};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 
+use crate::admin::availability::WAITING;
 use crate::auth::Auth;
 use crate::net::accept::Acceptor;
 use crate::net::connections::{self, Connection};
@@ -155,18 +156,21 @@ fn router(health: Arc<Health>, look: Look, render: Render) -> Router {
     })
 }
 
-/// A node that is catching up coordinates requests, so it is healthy, except for `/healthz?caught-up`.
+/// A node that is catching up or waits for its peers serves what it can, so it is healthy, except for `/healthz?caught-up`.
 async fn healthz(State(page): State<Page>, uri: Uri) -> (StatusCode, String) {
-    let is_strict = uri.query() == Some("caught-up");
+    let is_strict = uri.query().is_some_and(|query| query.split(['&', '=']).any(|word| word == "caught-up"));
     match page.health.condition() {
         Condition::Serving => match (page.look)() {
             Trouble { fatal: Some(reason), .. } => (StatusCode::SERVICE_UNAVAILABLE, format!("failed: {reason}\n")),
-            Trouble { warnings, .. } => {
-                if let Some(line) = warnings.iter().find(|line| is_strict && line.starts_with(CATCHING_UP)) {
-                    return (StatusCode::SERVICE_UNAVAILABLE, format!("{line}\n"));
-                }
+            Trouble { mut warnings, .. } => {
+                let is_obstacle =
+                    |line: &String| is_strict && (line.starts_with(CATCHING_UP) || line.starts_with(WAITING));
+                let (status, first) = match warnings.iter().position(is_obstacle) {
+                    Some(at) => (StatusCode::SERVICE_UNAVAILABLE, warnings.remove(at)),
+                    None => (StatusCode::OK, "serving".to_owned()),
+                };
                 let lines: String = warnings.iter().map(|line| format!("warning: {line}\n")).collect();
-                (StatusCode::OK, format!("serving\n{lines}"))
+                (status, format!("{first}\n{lines}"))
             }
         },
         Condition::Starting(reason) => (StatusCode::SERVICE_UNAVAILABLE, format!("starting: {reason}\n")),

@@ -173,6 +173,16 @@ impl Lane {
         self.links.read().values().filter(|link| link.is_open()).map(|link| link.node).collect()
     }
 
+    /// The links that stay connected while they are idle.
+    pub(crate) fn standing_links(&self) -> Vec<Arc<Link>> {
+        self.links.read().values().filter(|link| link.is_standing()).cloned().collect()
+    }
+
+    /// Whether this lane can send to this incarnation of `node`.
+    pub(crate) fn reaches(&self, node: NodeId, incarnation: u64) -> bool {
+        self.links.read().get(&node).is_some_and(|link| !link.is_standing() || link.reaches(incarnation))
+    }
+
     /// Sends a heartbeat with the metadata epoch to all peers now.
     pub fn ping_all(&self) {
         let epoch = Some(peers::epoch_to_proto(self.shared.cluster.load().epoch()));

@@ -58,6 +58,10 @@ pub use voters::voters;
 /// Largest entry, in bytes.
 pub const ENTRY_BYTES_MAX: usize = 1 << 20;
 
+/// The next step when the log has no quorum.
+pub(crate) const QUORUM_ADVICE: &str = "start the missing voters or repair the network; if half or more of all voters \
+                                        are lost for good, only `trefoild recover` helps (see docs/recovery.md)";
+
 /// The log as the rest of the node sees it. Raft is behind it and nowhere else.
 pub trait MetadataLog: Send + Sync {
     /// This node's number.
@@ -122,7 +126,7 @@ pub enum ProposeError {
     #[error(transparent)]
     Refused(#[from] Refusal),
     /// It is not in the log and will not be.
-    #[error("the metadata log has no quorum (voters: {voters}); nothing was changed after {waited_ms} ms: {findings}")]
+    #[error("the metadata log has no quorum (voters: {voters}); nothing was changed after {waited_ms} ms: {findings}; {advice}", advice = QUORUM_ADVICE)]
     Unavailable {
         /// How many voters there are.
         voters: usize,

@@ -101,6 +101,19 @@ pub(crate) async fn distribute(mut acceptor: Acceptor, lanes: Vec<mpsc::Unbounde
     }
 }
 
+/// As [`distribute`], but closes the listener as soon as `stop` turns true: a connection that is accepted and never
+/// served would fail its first request.
+pub(crate) async fn distribute_until(
+    acceptor: Acceptor,
+    lanes: Vec<mpsc::UnboundedSender<Connection>>,
+    mut stop: watch::Receiver<bool>,
+) {
+    tokio::select! {
+        () = distribute(acceptor, lanes) => {}
+        _ = stop.wait_for(|stop| *stop) => {}
+    }
+}
+
 /// The next socket, and the address of its other side. A failed accept is retried.
 pub(crate) async fn accept(listener: &TcpListener) -> (TcpStream, SocketAddr) {
     loop {

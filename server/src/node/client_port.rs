@@ -1,20 +1,26 @@
 //! The ports for clients, gRPC and CQL: opened last, closed first.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::{mpsc, watch};
 
-use super::{Node, NodeSettings, StartError, claim, open};
+use super::{Node, NodeSettings, StartError, claim, open, until};
 use crate::admin::Admin;
 use crate::api::cql::CqlService;
 use crate::api::grpc::{self, HealthService};
 use crate::api::http::console::Backend;
 use crate::api::statements::PreparedCache;
 use crate::auth::Auth;
+use crate::clock;
 use crate::net::accept::Acceptor;
 use crate::net::connections::{self, Connection, Port};
 use crate::net::listen;
+
+/// How long a stopping node serves the connections that stay open. That is three heartbeats, which tell the peers and
+/// through them their clients.
+const DRAIN_PATIENCE: Duration = Duration::from_millis(1_500);
 
 /// The ports for clients: bound, so that a conflict shows at once, but not yet open.
 pub(super) struct Claimed {
@@ -80,7 +86,7 @@ impl ClientPort {
     }
 
     /// Reports NOT_SERVING to health watchers, then takes no more calls.
-    pub(super) async fn close(&self) {
+    async fn close(&self) {
         self.health.stop().await;
         self.stop.send_replace(true);
     }
@@ -110,6 +116,15 @@ impl Node {
         Ok(())
     }
 
+    /// Sends the clients to other nodes, and serves the requests that arrive meanwhile.
+    pub(super) async fn drain_clients(&self) {
+        let peers = &self.shared.peers;
+        peers.set_draining(self.shared.identity.node, self.shared.incarnation, true);
+        self.clients.close().await;
+        let is_drained = || connections::CLIENT.open() + connections::CQL.open() == 0;
+        until(clock::after(DRAIN_PATIENCE), || is_drained() || peers.open_to_clients().is_empty()).await;
+    }
+
     /// The parts of the node that the web console uses.
     pub(crate) fn console_backend(&self) -> Option<Backend> {
         self.clients.console.clone()
@@ -129,13 +144,6 @@ impl Node {
     /// Hands the connections of a port to the lanes, until the node stops.
     fn accept(&mut self, port: &'static Port, listener: TcpListener, lanes: Vec<mpsc::UnboundedSender<Connection>>) {
         let acceptor = Acceptor::new(port, listener, self.shared.peers.transport());
-        let mut stop = self.clients.stop.subscribe();
-        self.tasks.push(tokio::spawn(async move {
-            // Closes the listener at once: a connection that is accepted but never served would fail its first call.
-            tokio::select! {
-                () = listen::distribute(acceptor, lanes) => {}
-                _ = stop.wait_for(|stop| *stop) => {}
-            }
-        }));
+        self.tasks.push(tokio::spawn(listen::distribute_until(acceptor, lanes, self.clients.stop.subscribe())));
     }
 }

@@ -37,9 +37,13 @@ impl Links {
             lane.remove_link(node);
             LaneHandle(lane.clone()).lost(node);
         }
+        // A node that has retired can open no link, but still has to finish its clients' requests.
+        let is_retiring = state.plan().is_some_and(|plan| plan.retiring.contains(&shared.identity.node));
         for (number, (lane, runtime)) in self.lanes.iter().enumerate() {
             for node in state.ring().nodes() {
-                let Some(is_standing) = ties.get(&node.id).map(|tie| tie.is_standing(number)) else { continue };
+                let Some(is_standing) = ties.get(&node.id).map(|tie| is_retiring || tie.is_standing(number)) else {
+                    continue;
+                };
                 let start = || {
                     let link = Arc::new(Link::new(node.id, node.peer_address.clone()));
                     link.set_standing(is_standing);

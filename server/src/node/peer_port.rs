@@ -32,11 +32,23 @@ pub(super) struct PeerPort {
     pub(super) heard: OnceLock<Arc<HeardClocks>>,
     pub(super) lanes: OnceLock<Vec<Arc<Lane>>>,
     pub(super) admin: OnceLock<Arc<Admin>>,
+    /// Set to true when the node stops.
+    pub(super) stop: watch::Sender<bool>,
+    /// Has a receiver for each link of a peer.
+    pub(super) links: watch::Sender<()>,
 }
 
 impl PeerPort {
     pub(super) fn new(bootstrap: Arc<BootstrapHandler>, replicating: Handle) -> PeerPort {
-        PeerPort { bootstrap, replicating, heard: OnceLock::new(), lanes: OnceLock::new(), admin: OnceLock::new() }
+        PeerPort {
+            bootstrap,
+            replicating,
+            heard: OnceLock::new(),
+            lanes: OnceLock::new(),
+            admin: OnceLock::new(),
+            stop: watch::Sender::default(),
+            links: watch::Sender::default(),
+        }
     }
 
     /// Who starts is told what there is to tell by now.
@@ -62,17 +74,12 @@ pub(super) struct LanePort {
     pub(super) port: Arc<PeerPort>,
 }
 
-pub(super) fn serve_peers(
-    acceptor: Acceptor,
-    runtimes: &[ThreadRuntime],
-    port: &Arc<PeerPort>,
-    stop: &watch::Sender<bool>,
-) -> JoinHandle<()> {
-    let mut sockets = Vec::new();
+pub(super) fn serve_peers(acceptor: Acceptor, runtimes: &[ThreadRuntime], port: &Arc<PeerPort>) -> JoinHandle<()> {
+    let (mut sockets, stop) = (Vec::new(), &port.stop);
     for (lane, runtime) in runtimes.iter().enumerate() {
         let (sender, receiver) = mpsc::unbounded_channel();
         let events = Arc::new(LanePort { lane, port: port.clone() });
-        let peers = Arc::new(PeerService::new(events, stop.subscribe()));
+        let peers = Arc::new(PeerService::new(events, stop.subscribe()).counted_by(port.links.clone()));
         let transfer = v1::peer_transfer_server::PeerTransferServer::from_arc(peers.clone());
         let service = v1::peer_server::PeerServer::from_arc(peers)
             .max_decoding_message_size(trefoil_proto::MESSAGE_BYTES_MAX)
@@ -80,7 +87,7 @@ pub(super) fn serve_peers(
         listen::serve(runtime, Routes::new(service).add_service(transfer), receiver, stop.subscribe());
         sockets.push(sender);
     }
-    tokio::spawn(listen::distribute(acceptor, sockets))
+    tokio::spawn(listen::distribute_until(acceptor, sockets, stop.subscribe()))
 }
 
 #[tonic::async_trait]
@@ -145,6 +152,17 @@ impl PeerEvents for LanePort {
 
     fn neighbours(&self) -> Option<v1::Neighbours> {
         self.port.lanes.get()?[self.lane].shared().peers.neighbours()
+    }
+
+    fn is_linked_to(&self, peer: NodeId, incarnation: u64) -> Option<bool> {
+        let lanes = self.port.lanes.get()?;
+        Some(
+            lanes[0].shared().peers.alive().contains(&peer) && lanes.iter().all(|lane| lane.reaches(peer, incarnation)),
+        )
+    }
+
+    fn is_draining(&self) -> bool {
+        self.port.lanes.get().is_some_and(|lanes| lanes[self.lane].shared().peers.is_draining())
     }
 
     fn cluster(&self) -> Option<uuid::Uuid> {

@@ -45,19 +45,20 @@ pub(super) struct Follower {
 }
 
 impl Follower {
-    /// Has no links yet; `runtimes[i]` is the one of `lanes[i]`.
+    /// Starts the links; `runtimes[i]` is the one of `lanes[i]`.
     pub(super) fn new(
         shared: Arc<Shared>,
         log: Arc<RaftLog>,
         lanes: Vec<Arc<Lane>>,
         runtimes: Vec<tokio::runtime::Handle>,
     ) -> Follower {
-        Follower { shared, log, links: Links::new(&lanes, runtimes), lanes }
+        let mut links = Links::new(&lanes, runtimes);
+        links.follow(&log.state());
+        Follower { shared, log, links, lanes }
     }
 
     pub(super) async fn run(mut self) {
         let mut epochs = self.log.watch();
-        self.links.follow(&self.log.state());
         loop {
             let state = self.log.state();
             let behind = state.epoch() > self.shared.cluster.load().epoch();

@@ -43,6 +43,12 @@ pub(super) fn check(state: &ClusterState, caller: NodeId, generation: Option<u32
     Err(status)
 }
 
+/// Whether the latest plan has retired `node`, which handed over its data and may still have clients.
+pub(super) fn has_just_retired(state: &ClusterState, node: NodeId) -> bool {
+    state.ring().node(node).is_some_and(|node| node.state == NodeState::Gone)
+        && state.ended_plan().is_some_and(|ended| ended.plan.retiring.contains(&node))
+}
+
 /// Looks at the failure of a call that this node made.
 pub(super) fn notice(status: &Status) {
     if status.metadata().contains_key(EXPELLED) {

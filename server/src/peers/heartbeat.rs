@@ -68,10 +68,9 @@ impl Heartbeats {
             unheard_us: Some(now.since_us(state.heard)),
             sent_us: Some(now.0),
             echo_us: state.echo_us,
-            state_hash: None,
-            neighbours: None,
             held_step_us: clock::held_step_us().unwrap_or(0),
             catch_up_end_us: clock::catch_up().end_us,
+            ..v1::Ping::default()
         }
     }
 

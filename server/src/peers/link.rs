@@ -21,6 +21,7 @@ use trefoil::model::NodeId;
 use trefoil_proto::convert::batch;
 use trefoil_proto::v1;
 use trefoil_proto::v1::peer_client::PeerClient as Stub;
+use trefoil_proto::v1::peer_operation::Op;
 
 use super::heartbeat::{Heartbeats, in_step};
 use super::parts::Reassembly;
@@ -43,6 +44,9 @@ const LOOK: Duration = Duration::from_millis(100);
 /// A link that is not standing disconnects after this many heartbeats without an operation: a minute.
 const IDLE_PINGS_MAX: u32 = 120;
 
+/// A peer of an older build does not report on its links. It has redialled them after this many heartbeats.
+const REDIAL_PINGS: u32 = 6;
+
 /// One lane's way to one peer.
 pub struct Link {
     /// The peer.
@@ -53,6 +57,7 @@ pub struct Link {
     /// Operations that were sent on the present connection and not replied to.
     in_flight: AtomicI64,
     is_standing: AtomicBool,
+    was_dialled: AtomicBool,
     /// Notified when a link that was not to connect has a reason to.
     wanted: Notify,
 }
@@ -64,6 +69,11 @@ struct Open {
     /// `None` until the handshake is complete.
     heartbeats: Option<Arc<Heartbeats>>,
     idle_pings: u32,
+    /// As in the peer's handshake.
+    incarnation: u64,
+    pings_heard: u32,
+    /// Whether the peer has opened all its standing links to this node.
+    is_mutual: bool,
 }
 
 /// A connection that was made, as it is received from.
@@ -96,7 +106,8 @@ impl Link {
     /// A link that is not connected yet.
     pub fn new(node: NodeId, address: String) -> Link {
         let (in_flight, is_standing) = (AtomicI64::new(0), AtomicBool::new(true));
-        Link { node, address, open: Mutex::new(None), in_flight, is_standing, wanted: Notify::new() }
+        let (was_dialled, wanted) = (AtomicBool::new(false), Notify::new());
+        Link { node, address, open: Mutex::new(None), in_flight, is_standing, was_dialled, wanted }
     }
 
     /// Sets whether the link stays connected while it is idle.
@@ -111,10 +122,55 @@ impl Link {
         self.open.lock().as_ref().is_some_and(|open| open.heartbeats.is_some())
     }
 
+    /// Whether the link stays connected while it is idle.
+    pub(crate) fn is_standing(&self) -> bool {
+        self.is_standing.load(Ordering::Relaxed)
+    }
+
+    /// Whether the first attempt to connect has ended, with either result.
+    pub(crate) fn was_dialled(&self) -> bool {
+        self.was_dialled.load(Ordering::Acquire)
+    }
+
+    /// Whether the link is connected to this incarnation of the peer.
+    pub(crate) fn reaches(&self, incarnation: u64) -> bool {
+        self.open.lock().as_ref().is_some_and(|open| open.incarnation == incarnation)
+    }
+
+    /// Whether the link is connected, and so are all the peer's standing links to this node.
+    pub(crate) fn is_mutual(&self) -> bool {
+        self.open.lock().as_ref().is_some_and(|open| open.is_mutual)
+    }
+
+    /// Follows what a heartbeat says about the peer's start or stop.
+    fn follow_peer(&self, peers: &Peers, ping: &v1::Ping) {
+        let mut open = self.open.lock();
+        let Some(open) = open.as_mut() else { return };
+        open.pings_heard = open.pings_heard.saturating_add(1);
+        open.is_mutual = ping.linked.unwrap_or(open.pings_heard > REDIAL_PINGS);
+        peers.set_draining(self.node, open.incarnation, ping.draining);
+        if ping.closing {
+            open.outbox.end();
+        }
+    }
+
+    /// Empties the queue of a connection that could not be made, and returns refusals of its forwarded requests. Those
+    /// certainly had no effect, so another replica may get even an increment or a conditional write.
+    fn refuse_unsent(&self) -> Vec<v1::PeerReply> {
+        let unsent = self.open.lock().as_ref().map(|open| open.outbox.take_unsent()).unwrap_or_default();
+        let refuse = |operation: v1::PeerOperation| {
+            let text = format!("node {} cannot be reached", self.node.0);
+            let error = v1::Error::new(tonic::Code::Unavailable, text, v1::Outcome::NotApplied);
+            let answer = v1::PipeAnswer { id: 0, result: Some(v1::pipe_answer::Result::Error(Box::new(error))) };
+            v1::PeerReply { id: operation.id, result: Some(v1::peer_reply::Result::Answer(Box::new(answer))) }
+        };
+        unsent.into_iter().filter(|it| matches!(it.op, Some(Op::Forward(_) | Op::Serial(_)))).map(refuse).collect()
+    }
+
     /// Counts a heartbeat, and disconnects the link if it has been idle for long enough. Returns whether it did.
     fn close_if_idle(&self) -> bool {
         let mut open = self.open.lock();
-        let is_needed = self.is_standing.load(Ordering::Relaxed) || self.in_flight() > 0;
+        let is_needed = self.is_standing() || self.in_flight() > 0;
         let idle = open.take_if(|open| {
             open.idle_pings = if is_needed { 0 } else { open.idle_pings + 1 };
             open.idle_pings > IDLE_PINGS_MAX
@@ -125,7 +181,7 @@ impl Link {
     /// Queues an operation for the peer.
     pub fn send(&self, operation: v1::PeerOperation) -> Result<(), FailureReason> {
         let mut open = self.open.lock();
-        if open.is_none() && !self.is_standing.load(Ordering::Relaxed) {
+        if open.is_none() && !self.is_standing() {
             *open = Some(Open::default());
             self.wanted.notify_one();
         }
@@ -176,10 +232,12 @@ impl Link {
 pub async fn run_link(link: Arc<Link>, peers: Arc<Peers>, events: Arc<dyn LinkEvents>) {
     let mut backoff = BACKOFF.0;
     loop {
-        while !link.is_standing.load(Ordering::Relaxed) && link.open.lock().is_none() {
+        while !link.is_standing() && link.open.lock().is_none() {
             link.wanted.notified().await;
         }
-        match connect(&link, &peers, events.as_ref()).await {
+        let connected = connect(&link, &peers, events.as_ref()).await;
+        link.was_dialled.store(true, Ordering::Release);
+        match connected {
             Ok(receiving) => {
                 backoff = BACKOFF.0;
                 tracing::info!(peer = link.node.0, "peer connection established");
@@ -196,7 +254,9 @@ pub async fn run_link(link: Arc<Link>, peers: Arc<Peers>, events: Arc<dyn LinkEv
             Err(reason) => {
                 tracing::debug!(peer = link.node.0, reason, "cannot connect to a peer");
                 peers.refused(link.node, reason);
+                let refusals = link.refuse_unsent();
                 if link.close() {
+                    events.replies(link.node, refusals);
                     events.lost(link.node);
                 }
             }
@@ -233,7 +293,12 @@ async fn connect(link: &Link, peers: &Peers, events: &dyn LinkEvents) -> Result<
     }
     peers.addresses().learn_from(link.node, hello.address);
     let heartbeats = Arc::new(Heartbeats::new());
-    let open = Open { outbox: outbox.clone(), heartbeats: Some(heartbeats.clone()), idle_pings: 0 };
+    let open = Open {
+        outbox: outbox.clone(),
+        heartbeats: Some(heartbeats.clone()),
+        incarnation: hello.incarnation,
+        ..Open::default()
+    };
     // Another queue exists only if the link ceased to be standing during the handshake.
     if link.open.lock().replace(open).is_some_and(|queued| !Arc::ptr_eq(&queued.outbox, &outbox)) {
         return Err("operations were queued during the handshake".to_owned());
@@ -283,6 +348,7 @@ async fn receive(
             message.replies.extend(add_reply_part(&mut large_reply, part)?);
         }
         if let Some(ping) = message.ping {
+            link.follow_peer(peers, &ping);
             peers.heard_clock(link.node, &ping);
             peers.heard_neighbours(link.node, ping.neighbours.as_ref());
             peers.heartbeat(link.node, id, heartbeats.heard(&ping));

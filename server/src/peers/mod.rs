@@ -18,6 +18,7 @@ mod level;
 mod link;
 mod parts;
 mod queue;
+mod readiness;
 mod rpc;
 mod serve;
 mod target;
@@ -66,6 +67,7 @@ pub struct Peers {
     steps: clocks::Steps,
     epochs: Mutex<BTreeMap<NodeId, Epoch>>,
     agreement: Agreement,
+    readiness: Mutex<readiness::Readiness>,
     transport: Transport,
     addresses: Arc<Addresses>,
     /// Rises whenever a peer comes, goes or tells a new epoch.
@@ -90,6 +92,7 @@ impl Peers {
             steps: clocks::Steps::default(),
             epochs: Mutex::default(),
             agreement: Agreement::default(),
+            readiness: Mutex::default(),
             addresses: Arc::default(),
             changes: watch::channel(0).0,
         }
@@ -212,18 +215,17 @@ impl Peers {
 
     /// Looks again who is alive; called a few times a second, since silence is not an event.
     pub fn refresh(&self) {
-        let (alive, own_clock) = {
-            let (mut liveness, hearsay, now) = (self.liveness.lock(), self.hearsay.lock(), clock::now());
-            liveness.forget(|node| hearsay.is_former(node));
-            let vouched = hearsay.vouched(|node| liveness.is_linked(node, now));
-            liveness.vouch(&vouched);
-            let alive = liveness.refresh(now);
-            (alive.into_iter().chain([self.own]).collect::<BTreeSet<NodeId>>(), liveness.own_clock())
-        };
-        self.note_clock(own_clock);
+        // Locked until the end, so that concurrent callers cannot store an older set over a newer one.
+        let (mut liveness, hearsay, now) = (self.liveness.lock(), self.hearsay.lock(), clock::now());
+        liveness.forget(|node| hearsay.is_former(node));
+        let vouched = hearsay.vouched(|node| liveness.is_linked(node, now));
+        liveness.vouch(&vouched);
+        let alive: BTreeSet<NodeId> = liveness.refresh(now).into_iter().chain([self.own]).collect();
+        self.note_clock(liveness.own_clock());
         if **self.alive.load() != alive {
             tracing::info!(alive = ?alive.iter().map(|node| node.0).collect::<Vec<_>>(), "the live nodes changed");
             self.alive.store(Arc::new(alive));
+            self.forget_stopped(&self.alive());
             self.changes.send_modify(|version| *version += 1);
         }
     }

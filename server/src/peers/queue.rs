@@ -91,7 +91,7 @@ impl Outbox {
     pub fn operation(&self, operation: PeerOperation) -> Result<(), Refused> {
         let size = operation.encoded_len();
         let mut state = self.state.lock();
-        if state.closed {
+        if state.closed || state.ended {
             return Err(Refused::Closed);
         }
         if size > ITEM_BYTES_MAX {
@@ -103,6 +103,11 @@ impl Outbox {
         state.operations.push(size, operation);
         state.wake();
         Ok(())
+    }
+
+    /// Removes the operations that have not been sent.
+    pub(super) fn take_unsent(&self) -> Vec<PeerOperation> {
+        std::mem::take(&mut self.state.lock().operations).items.into_iter().map(|(_, operation)| operation).collect()
     }
 
     /// Operations were taken in, each of which will be replied to.
@@ -160,7 +165,7 @@ impl Outbox {
         }
     }
 
-    /// No more operations are taken in: the stream ends with the reply to the last one.
+    /// Accepts no more operations. The stream ends after those that are queued, or after the reply to the last one.
     pub(super) fn end(&self) {
         let mut state = self.state.lock();
         state.ended = true;

@@ -2,13 +2,14 @@
 
 use std::pin::{Pin, pin};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::Stream;
+use futures_util::{Stream, StreamExt};
 use tokio::sync::watch;
 use tonic::{Request, Response, Status, Streaming};
 use trefoil::metadata::{ClusterState, Epoch, Level};
-use trefoil::model::NodeId;
+use trefoil::model::{Instant, NodeId};
 use trefoil_proto::convert::batch;
 use trefoil_proto::v1;
 use trefoil_proto::v1::peer_server::Peer;
@@ -18,7 +19,14 @@ use super::heartbeat::{Heartbeats, in_step};
 use super::queue::{Outbox, ReplyQueue};
 use super::wan::count_call;
 use super::{PROTOCOL_MAX, PROTOCOL_MIN, epoch_from_proto, expulsion, level, link, target};
+use crate::clock;
 use crate::net::remote::Remote;
+
+/// How long a stopping node waits for a peer to end its link. Older builds never do.
+const CLOSE_PATIENCE: Duration = Duration::from_secs(2);
+
+/// How long the open links of a node that a plan has retired are served, so that it can finish its clients' requests.
+const RETIREMENT_GRACE: Duration = Duration::from_secs(15);
 
 /// What the node does with what peers ask.
 #[tonic::async_trait]
@@ -46,6 +54,18 @@ pub trait PeerEvents: Send + Sync + 'static {
     /// This node's view of its region, for its heartbeats.
     fn neighbours(&self) -> Option<v1::Neighbours> {
         None
+    }
+
+    /// Whether this node sees `peer` alive, and has opened all its standing links to this incarnation of it.
+    #[doc(hidden)]
+    fn is_linked_to(&self, _peer: NodeId, _incarnation: u64) -> Option<bool> {
+        None
+    }
+
+    /// Whether this node has begun to stop.
+    #[doc(hidden)]
+    fn is_draining(&self) -> bool {
+        false
     }
 
     /// The cluster that this node belongs to. It answers others long before it serves, and is to know from the first of
@@ -83,12 +103,19 @@ pub trait PeerEvents: Send + Sync + 'static {
 pub struct PeerService<E> {
     events: Arc<E>,
     stop: watch::Receiver<bool>,
+    /// Has a receiver for each link, until its last reply is sent.
+    links: watch::Sender<()>,
 }
 
 impl<E: PeerEvents> PeerService<E> {
     /// Serves peers with `events` until `stop` turns true: then links end, each with its last reply.
     pub fn new(events: Arc<E>, stop: watch::Receiver<bool>) -> PeerService<E> {
-        PeerService { events, stop }
+        PeerService { events, stop, links: watch::Sender::default() }
+    }
+
+    /// Counts the open links as receivers of `links`.
+    pub(crate) fn counted_by(self, links: watch::Sender<()>) -> PeerService<E> {
+        PeerService { links, ..self }
     }
 }
 
@@ -123,7 +150,10 @@ impl<E: PeerEvents> Peer for PeerService<E> {
             replies.0.allow_reply_parts();
         }
         tokio::spawn(serve(self.events.clone(), theirs, messages, replies, self.stop.clone()));
-        Ok(Response::new(Box::pin(outgoing)))
+        let counted = self.links.subscribe();
+        Ok(Response::new(Box::pin(outgoing.inspect(move |_| {
+            let _held_by_the_stream = &counted;
+        }))))
     }
 
     async fn call(&self, request: Request<v1::CallRequest>) -> Result<Response<v1::CallResponse>, Status> {
@@ -161,7 +191,8 @@ impl<E: PeerEvents> Peer for PeerService<E> {
     }
 }
 
-/// Takes in one peer's operations until its stream ends or this node stops.
+/// Serves one peer's operations until its stream ends. A stopping node asks the peer to end it, because operations that
+/// are on their way when this side ends it have an unknown outcome.
 async fn serve<E: PeerEvents>(
     events: Arc<E>,
     theirs: v1::Hello,
@@ -170,11 +201,7 @@ async fn serve<E: PeerEvents>(
     mut stop: watch::Receiver<bool>,
 ) {
     let (peer, outbox, heartbeats) = (NodeId(theirs.node_id), &replies.0, Heartbeats::new());
-    let heartbeat = |hello: v1::Hello| v1::Ping {
-        state_hash: events.state_hash(),
-        neighbours: events.neighbours(),
-        ..heartbeats.beat(hello.epoch)
-    };
+    let beat = |closing: bool| send_heartbeat(&*events, &theirs, &heartbeats, outbox, closing);
     let locate = || {
         if let Some((state, own)) = events.metadata().zip(events.node()) {
             outbox.locate(&state, own, peer);
@@ -182,6 +209,7 @@ async fn serve<E: PeerEvents>(
     };
     locate();
     let mut pings = in_step(link::PING_INTERVAL);
+    let (mut closes_at, mut grace_ends) = (None::<Instant>, None);
     let mut stopped = pin!(stop.wait_for(|stop| *stop));
     loop {
         tokio::select! {
@@ -193,8 +221,8 @@ async fn serve<E: PeerEvents>(
                         let is_first = !heartbeats.has_heard();
                         heartbeats.heard(&ping);
                         // The first is answered at once: a node that starts should know soon whether its clock is right.
-                        if is_first && let Ok(hello) = events.hello() {
-                            outbox.ping(heartbeat(hello));
+                        if is_first {
+                            beat(closes_at.is_some());
                         }
                         if let Some(epoch) = ping.epoch {
                             events.told(peer, epoch_from_proto(&epoch));
@@ -213,20 +241,51 @@ async fn serve<E: PeerEvents>(
                 }
             },
             _ = pings.tick() => {
-                // Since the handshake, the level may have risen or the peer been removed.
-                let is_outdated = level::check(peer.0, theirs.level_max, events.level().0).is_err();
-                if is_outdated || check_not_expelled(&*events, &theirs).is_err() {
+                if !may_stay(&*events, &theirs, &mut grace_ends) || closes_at.is_some_and(|at| clock::now() >= at) {
                     return outbox.end();
                 }
                 locate();
-                if let Ok(hello) = events.hello() {
-                    outbox.ping(heartbeat(hello));
-                }
+                beat(closes_at.is_some());
             }
             // An error says that the node is gone.
-            _ = &mut stopped => return outbox.end(),
+            _ = &mut stopped, if closes_at.is_none() => {
+                closes_at = Some(clock::after(CLOSE_PATIENCE));
+                beat(true);
+            }
         }
     }
+}
+
+/// Sends a heartbeat of the side that accepted the link.
+fn send_heartbeat(
+    events: &impl PeerEvents,
+    theirs: &v1::Hello,
+    heartbeats: &Heartbeats,
+    outbox: &Outbox,
+    closing: bool,
+) {
+    let Ok(hello) = events.hello() else { return };
+    outbox.ping(v1::Ping {
+        state_hash: events.state_hash(),
+        neighbours: events.neighbours(),
+        linked: events.is_linked_to(NodeId(theirs.node_id), theirs.incarnation),
+        draining: events.is_draining(),
+        closing,
+        ..heartbeats.beat(hello.epoch)
+    });
+}
+
+/// Whether a link may stay open. Since its handshake, the level may have risen or the peer been removed.
+fn may_stay(events: &impl PeerEvents, theirs: &v1::Hello, grace_ends: &mut Option<Instant>) -> bool {
+    if level::check(theirs.node_id, theirs.level_max, events.level().0).is_err() {
+        return false;
+    } else if check_not_expelled(events, theirs).is_ok() {
+        return true;
+    }
+    if events.metadata().is_some_and(|state| expulsion::has_just_retired(&state, NodeId(theirs.node_id))) {
+        grace_ends.get_or_insert_with(|| clock::after(RETIREMENT_GRACE));
+    }
+    grace_ends.is_some_and(|end| clock::now() < end)
 }
 
 fn check_not_expelled(events: &impl PeerEvents, theirs: &v1::Hello) -> Result<(), Status> {

@@ -88,7 +88,7 @@ fn clock(report: &NodeReport, asked_us: i64, answered_us: i64) -> Verdict {
 
 fn leader(status: &StatusResponse) -> Verdict {
     match status.metadata_leader {
-        0 => (Severity::Failed, "there is no leader, so schema changes fail; start the nodes that are down".to_owned()),
+        0 => (Severity::Failed, "there is no leader, so schema changes fail; see `trefoil status`".to_owned()),
         node => (Severity::Ok, format!("node {node} is the leader")),
     }
 }

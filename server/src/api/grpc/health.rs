@@ -15,9 +15,10 @@ use tonic_health::pb::health_server::Health;
 use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 
 use super::SERVICES;
+use crate::admin::availability::restart_obstacle;
 use crate::coordinate::Shared;
 
-/// The service name that is also NOT_SERVING while the node is catching up.
+/// The service name that is also NOT_SERVING until the node has caught up and its peers use it.
 const CAUGHT_UP: &str = "caught-up";
 
 /// How often the node's state is polled.
@@ -52,6 +53,7 @@ impl HealthService {
             let poll = move || match shared.write_failure() {
                 Some(_) => State::Failed,
                 None if shared.replication.catching_up().is_some() => State::CatchingUp,
+                None if restart_obstacle(&shared).is_some() => State::CatchingUp,
                 None => State::Serving,
             };
             if let Ok(state) = tokio::task::spawn_blocking(poll).await {

@@ -120,23 +120,13 @@ impl Driver {
             return Ok(Progress::default());
         }
         let leader = self.cluster.log.locate_leader().await;
-        let leader = leader.ok_or_else(|| self.without_leader())?;
+        let leader = leader.ok_or("the metadata log is electing a leader")?;
         if leader == self.cluster.node() {
             return Ok(self.progress.lock().clone());
         }
         let answer = self.cluster.rpc.call(leader, CallKind::TopologyProgress, Bytes::new(), PROGRESS_TIMEOUT).await;
         let answer = answer.map_err(|error| format!("node {}, which drives plans, is {error}", leader.0))?;
         Progress::decode(answer).map_err(|error| format!("node {}: {error}", leader.0))
-    }
-
-    /// Why the metadata log has no leader, and what to do.
-    fn without_leader(&self) -> &'static str {
-        let (state, alive) = (self.cluster.state(), self.cluster.shared.peers.alive());
-        let running = state.voters().iter().filter(|voter| alive.contains(*voter)).count();
-        match 2 * running > state.voters().len() {
-            true => "the metadata log is electing a leader",
-            false => "the metadata log has no quorum; start the voters that are down",
-        }
     }
 
     /// Answers the two calls of another node's driver.
