@@ -59,7 +59,7 @@ const ARROWS: &[(&str, &[&str], &str)] = &[
     ("ddl", &["model", "cql", "ring", "metadata", "topology"], "resolves parsed statements against the cluster state"),
     (
         "requests",
-        &["model", "codec", "received", "ring", "metadata", "coordinator", "hints", "store"],
+        &["model", "codec", "received", "ring", "metadata", "coordinator", "hints", "store", "overload"],
         "runs requests on a node; uses the store only to screen records before an append and to find open batches",
     ),
     ("coordinator", &["model", "codec"], "counts responses; replicas are only indices here"),

@@ -13,6 +13,7 @@
 //!   replication  archive                             state, without tasks of its own
 //!   replica  hints  peers  metadata_log  bootstrap   one node's storage and links
 //!   net                                              listen, dial, connection limits
+//!   memory                                           the memory of requests and connections
 //!   clock  runtime  metrics  allocator  ..           the process
 //! ```
 
@@ -41,6 +42,7 @@ pub mod huge_pages;
 mod in_process;
 mod jobs;
 mod join;
+mod memory;
 pub mod metadata_log;
 pub mod metrics;
 mod net;

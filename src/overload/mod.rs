@@ -7,6 +7,7 @@
 //!
 //! `docs/overload.md` describes the behaviour, and decision 0072 the reasons.
 
+mod budget;
 mod queue;
 mod queue_limit;
 mod quotas;
@@ -21,6 +22,8 @@ use std::sync::Arc;
 
 use crate::metadata::Subject;
 
+#[doc(hidden)]
+pub use budget::{Budget, Charge, SMALL_BYTES};
 pub use queue::{Batch, FairQueue, FlowKey, Next, TURN_US};
 pub use quotas::{Claim, Quotas};
 pub use shares::Shares;

@@ -10,6 +10,7 @@ use super::dispatch::Deferred;
 use super::failure::{Failure, Invalid};
 use super::messages::{Reply, ToPeer};
 use super::operation::{ReadRequest, ResultPage, TableView, WriteRequest, WriteResult};
+use super::read::Allowance;
 use super::serial::SerialResult;
 use crate::codec::CheckedRecord;
 use crate::coordinator::{FailureReason, ReadAnswer, ReplicaMask};
@@ -170,6 +171,14 @@ pub trait Host {
     ) -> Option<Result<(Page, ReadCost), Refusal>>;
     /// Announces reads that are about to start, so that their cache misses can overlap.
     fn prefetch<'c>(&self, _commands: impl Iterator<Item = &'c ReadCommand>) {}
+    /// The memory for the pages of a read, or without a `reader` for those of a serial operation. `None` if unlimited.
+    #[doc(hidden)]
+    fn allowance(&self, _reader: Option<&Reader<Self>>) -> Option<Allowance> {
+        None
+    }
+    /// Counts a read that fails for lack of memory.
+    #[doc(hidden)]
+    fn on_memory_refused(&mut self) {}
     /// Makes everything readable durable. A reply with `id` follows.
     fn sync(&mut self, id: u64);
 

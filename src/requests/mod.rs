@@ -60,6 +60,8 @@ pub use host::{Callers, ClockFault, Host, Limits, ReadMetric, Refusal, SerialMet
 pub use in_flight::InFlight;
 pub use messages::{PeerRequest, PeerWork, RelayRequest, Relayed, Reply, ToPeer, Watermarks};
 pub use operation::{Pinned, ReadRequest, ReadTarget, ResultPage, TableView, WriteBody, WriteRequest, WriteResult};
+#[doc(hidden)]
+pub use read::Allowance;
 pub use reencode::reencode;
 pub use serial::{SerialLevel, SerialPartitions, SerialRequest, SerialResult};
 pub use stamps::{NoStamp, StampGuard, Stamper};

@@ -20,7 +20,7 @@ use crate::cluster::Cluster;
 use crate::wait::PATIENCE;
 
 /// A link to node 1, and what node 1 said first.
-async fn link(
+pub async fn link(
     cluster: &Cluster,
     hello: Option<Hello>,
 ) -> Result<(mpsc::Sender<PeerMessage>, Streaming<PeerMessage>), Status> {
@@ -37,7 +37,7 @@ async fn stub(cluster: &Cluster) -> PeerClient<Channel> {
 }
 
 /// A greeting that node 1 takes: as node 2 would send it.
-async fn greeting(cluster: &Cluster) -> Hello {
+pub async fn greeting(cluster: &Cluster) -> Hello {
     let topology = cluster.door(1).ring().await.unwrap();
     Hello {
         protocol_min: 1,

@@ -32,6 +32,7 @@ const SERVER: Layers = &[
     (&["bootstrap", "metadata_log", "peers", "hints", "replica"], "one node's storage and links"),
     (&["event_queue"], "events until they are saved"),
     (&["net"], "listen, dial, connection limits"),
+    (&["memory"], "the memory of requests and connections"),
     (&["disk_space"], "the size and free space of a file system"),
     (&["foreground", "byte_rate", "runtime", "metrics", "priority", "signal", "allocator", "clock"], "the process"),
 ];

@@ -12,6 +12,7 @@ use trefoil::overload;
 
 use super::audit::{Event, Log};
 use super::{Auth, Denial, Secret, sight};
+use crate::memory::Meter;
 
 /// Most characters of a name that a denial repeats.
 const SHOWN_CHARS_MAX: usize = 200;
@@ -31,6 +32,8 @@ pub(super) enum Identity {
 
 /// A call, or a stream of operations, whose caller has been identified.
 pub(crate) struct Call {
+    /// Counts the memory of its connection.
+    pub(crate) meter: Arc<Meter>,
     auth: Arc<Auth>,
     operation: &'static str,
     source: Option<SocketAddr>,
@@ -76,14 +79,15 @@ impl Call {
         operation: &'static str,
         source: Option<SocketAddr>,
         identity: Identity,
+        meter: Arc<Meter>,
     ) -> Call {
         let (is_denied, is_privileged) = (AtomicBool::new(false), AtomicBool::new(false));
-        Call { auth, operation, source, identity, object: OnceLock::new(), is_denied, is_privileged }
+        Call { meter, auth, operation, source, identity, object: OnceLock::new(), is_denied, is_privileged }
     }
 
     /// Another call by the same caller, such as one statement of a connection, with an audit record of its own.
     pub(crate) fn begin(&self, operation: &'static str) -> Call {
-        Call::new(self.auth.clone(), operation, self.source, self.identity.clone())
+        Call::new(self.auth.clone(), operation, self.source, self.identity.clone(), self.meter.clone())
     }
 
     /// The name of the caller's role or certificate; `None` if authentication is off.

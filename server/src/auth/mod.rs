@@ -177,7 +177,7 @@ impl Auth {
         if let Some(probation) = remote.probation.upgrade() {
             probation.pass();
         }
-        Ok(Call::new(self.clone(), operation, source, identity))
+        Ok(Call::new(self.clone(), operation, source, identity, remote.meter.clone()))
     }
 
     /// Records that a join token has admitted a node, or why it was refused.

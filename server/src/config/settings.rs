@@ -106,7 +106,7 @@ pub(super) const DROPPED_KEPT_MOST: Number =
 pub(super) const REQUESTS_IN_FLIGHT: Number =
     number("requests_in_flight", 16, 1_000_000, 16_384, "Concurrent client requests; more are refused");
 pub(super) const REQUEST_MIB_IN_FLIGHT: Number =
-    number("request_mib_in_flight", 20, 1 << 16, 256, "Total size of concurrent client requests; more are refused");
+    number("request_mib_in_flight", 20, 1 << 16, 256, "Memory for requests, their results and unsent answers");
 pub(super) const TIMEOUT_DEFAULT_MS: Number =
     number("timeout_default_ms", 10, 600_000, 5_000, "Timeout of a request that sets no deadline");
 pub(super) const TIMEOUT_MAX_MS: Number =

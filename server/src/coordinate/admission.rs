@@ -7,10 +7,11 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tonic::Code;
 use trefoil::model::Instant;
-use trefoil::overload::{Claim, Limit, Quotas, Refusal, Running, Shares, Tenant};
+use trefoil::overload::{Charge, Claim, Limit, Quotas, Refusal, Running, SMALL_BYTES, Shares, Tenant};
 use trefoil_proto::v1;
 
 use super::top::Sampler;
+use crate::memory::{Account, Memory};
 use crate::{clock, metrics};
 
 /// Scans may use this fraction of the limit on requests.
@@ -29,12 +30,15 @@ pub struct Admission {
     shares: Mutex<Shares>,
     quotas: Mutex<Quotas>,
     sampler: Arc<Sampler>,
+    memory: Arc<Memory>,
 }
 
 /// One admitted request; dropping it frees its share of the limits.
 pub struct Permit {
     admission: Arc<Admission>,
-    bytes: u64,
+    pub(super) bytes: u64,
+    /// That of its connection, unless a node has forwarded it.
+    pub(super) account: Option<Arc<Account>>,
     /// Boxed, so that the handle of a request stays small.
     extras: Option<Box<Extras>>,
 }
@@ -47,6 +51,7 @@ struct Extras {
     share: Option<Tenant>,
     claim: Option<Claim>,
     running: Option<Running>,
+    charge: Option<Charge>,
 }
 
 impl Admission {
@@ -63,7 +68,13 @@ impl Admission {
             shares: Mutex::default(),
             quotas: Mutex::default(),
             sampler: Arc::default(),
+            memory: Memory::new(usize::try_from(bytes_max).unwrap_or(usize::MAX)),
         }
+    }
+
+    /// The memory of requests.
+    pub(crate) fn memory(&self) -> &Arc<Memory> {
+        &self.memory
     }
 
     /// Counts requests for `trefoil top`.
@@ -88,7 +99,7 @@ impl Admission {
         }
         let (in_flight, bytes) = (self.requests.fetch_add(1, Ordering::Relaxed), bytes as u64);
         let total_bytes = self.bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
-        let mut permit = Permit { admission: self.clone(), bytes, extras: None };
+        let mut permit = Permit { admission: self.clone(), bytes, account: None, extras: None };
         if is_scan {
             permit.extras().is_scan = true;
             if self.scans.fetch_add(1, Ordering::Relaxed) >= self.requests_max.div_ceil(SCANS_DIVISOR) {
@@ -106,6 +117,10 @@ impl Admission {
         }
         if total_bytes > self.bytes_max {
             return Err(refuse(Limit::Bytes.into()));
+        }
+        if bytes >= SMALL_BYTES as u64 {
+            let charge = self.memory.admit(bytes as usize).ok_or_else(|| refuse(Limit::Bytes.into()))?;
+            permit.extras().charge = Some(charge);
         }
         Ok(permit)
     }

@@ -3,7 +3,7 @@
 //! With the fixed limit, a point request starts as soon as it is admitted. Scans, and all requests while the adaptive
 //! limit is on, wait in the queue.
 
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -20,6 +20,7 @@ use super::admission::{Permit, refuse};
 use super::lane::Lane;
 use super::{cql, grpc};
 use crate::clock;
+use crate::memory::Account;
 use crate::metrics::labels::Kind;
 
 /// How long the queue waits when all its flows have a full window.
@@ -56,6 +57,7 @@ pub(super) struct Entrance<'a> {
     lane: &'a Lane,
     state: &'a ClusterState,
     caller: &'a Caller,
+    account: &'a Arc<Account>,
     tenant: Tenant,
     now: Instant,
 }
@@ -77,8 +79,14 @@ pub(super) struct JobQueue {
 }
 
 impl<'a> Entrance<'a> {
-    pub(super) fn new(lane: &'a Lane, state: &'a ClusterState, caller: &'a Caller, now: Instant) -> Entrance<'a> {
-        Entrance { lane, state, caller, tenant: caller.tenant(), now }
+    pub(super) fn new(
+        lane: &'a Lane,
+        state: &'a ClusterState,
+        caller: &'a Caller,
+        account: &'a Arc<Account>,
+        now: Instant,
+    ) -> Entrance<'a> {
+        Entrance { lane, state, caller, account, tenant: caller.tenant(), now }
     }
 
     /// Admits a request of `bytes`. If a flow is returned, the request must be passed to [`Entrance::enqueue`].
@@ -98,6 +106,9 @@ impl<'a> Entrance<'a> {
 
     fn check(&self, demand: &impl Demand, bytes: usize) -> Result<(Permit, Option<FlowKey>), v1::Error> {
         let (limits, is_scan) = (self.state.traffic_limits(), demand.is_scan());
+        if self.account.is_backlogged() {
+            return Err(refuse(Limit::Bytes.into()));
+        }
         let mut flow = None;
         if is_scan || limits.adaptive.is_some() {
             let key = FlowKey { tenant: self.tenant.clone(), is_scan, is_slow: self.is_slow(demand.level()) };
@@ -109,6 +120,7 @@ impl<'a> Entrance<'a> {
             flow = Some(key);
         }
         let mut permit = self.lane.shared.admission.admit_tenant(&self.tenant, bytes, is_scan)?;
+        permit.account = Some(self.account.clone());
         if !limits.quotas.is_empty() {
             let mut tables = demand.tables(self.state);
             // A batch above the guardrail fails when it starts, so it counts as one request.

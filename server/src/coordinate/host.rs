@@ -9,14 +9,15 @@ use trefoil::coordinator::{FailureReason, ReplicaMask, bit};
 use trefoil::hints::Place;
 use trefoil::hints::delivery::Outcome;
 use trefoil::model::{Durability, Instant, Mutation, NodeId, Page, ReadCommand, ReadCost, Stamp, Table, TableId};
+use trefoil::overload::{Limit, SMALL_BYTES};
 use trefoil::received::Slice;
 use trefoil::received::catch_up::CatchUp;
 use trefoil::received::exchange::Whereabouts;
 use trefoil::requests::changes::Change;
 use trefoil::requests::{
-    Callers, ClockFault, CounterLocks, Deferred, Failure, Host, Invalid, Limits, ReadMetric, ReadRequest, Refusal,
-    Reply, ResultPage, SerialMetric, SerialPartitions, SerialResult, TableView, Takeover, ToPeer, WriteRequest,
-    WriteResult,
+    Allowance, Callers, ClockFault, CounterLocks, Deferred, Failure, Host, Invalid, Limits, ReadMetric, ReadRequest,
+    Refusal, Reply, ResultPage, SerialMetric, SerialPartitions, SerialResult, TableView, Takeover, ToPeer,
+    WriteRequest, WriteResult,
 };
 use trefoil::ring::Replicas;
 use uuid::Uuid;
@@ -188,6 +189,18 @@ impl Host for LaneHost<'_> {
         self.0.shared.replica.store().prefetch(commands);
     }
 
+    fn allowance(&self, reader: Option<&Reader>) -> Option<Allowance> {
+        match reader {
+            Some(Reader::Grpc(reader)) => reader.allowance(),
+            Some(Reader::Cql(reader)) => reader.allowance(),
+            None => Some(Allowance { budget: self.0.shared.admission.memory().serial.clone(), held: None }),
+        }
+    }
+
+    fn on_memory_refused(&mut self) {
+        metrics::request_refused(&Limit::Bytes);
+    }
+
     fn sync(&mut self, id: u64) {
         self.0.shared.replica.sync(self.ticket(id));
     }
@@ -281,6 +294,12 @@ impl Host for LaneHost<'_> {
     }
 
     fn reply(&mut self, peer: PeerCaller, reply: Reply) {
+        let reply = match reply {
+            Reply::Page(page, ..) if page.entries.len() > 2 * SMALL_BYTES && !peer.replies.has_room() => {
+                Reply::Failed(FailureReason::Overloaded, "too many pages are waiting to be sent".to_owned())
+            }
+            reply => reply,
+        };
         peer.send(peer_wire::encode_reply(reply, &self.0.shared));
     }
 

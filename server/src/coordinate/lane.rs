@@ -47,6 +47,7 @@ pub struct LaneHandle(pub Arc<Lane>);
 impl Lane {
     /// A lane without operations or links.
     pub fn new(number: usize, shared: Arc<Shared>) -> Arc<Lane> {
+        shared.replica.limit_undelivered_pages();
         Arc::new_cyclic(|this| Lane {
             number,
             shared,
@@ -83,6 +84,7 @@ impl Lane {
 
     /// Executes the requests of one message from `peer`; the replies are sent to `replies`.
     pub fn serve(self: &Arc<Self>, peer: NodeId, operations: Vec<v1::PeerOperation>, replies: &ReplyQueue) {
+        replies.count_against(&self.shared.admission.memory().peers);
         let now = clock::now();
         let decode = |operation: v1::PeerOperation| peer_wire::decode_request(peer, operation, replies, now);
         self.coordinate(|coordinator| coordinator.serve(operations.into_iter().filter_map(decode)));
@@ -93,7 +95,10 @@ impl Lane {
         clock::tick();
         let reply = |Completion { id, outcome }: Completion| match outcome {
             Outcome::Written => (id, Reply::Acknowledged),
-            Outcome::Read(page, cost) => (id, Reply::Page(page, cost, None)),
+            Outcome::Read(page, cost) => {
+                self.shared.replica.page_delivered(&page);
+                (id, Reply::Page(page, cost, None))
+            }
             Outcome::Synced => (id, Reply::Synced),
             Outcome::Failed(reason, text) => {
                 tracing::debug!(reason = text, "the local replica refused an operation");

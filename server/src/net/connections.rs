@@ -20,6 +20,7 @@ use super::probation::Probation;
 use super::remote::Remote;
 use super::tls::Socket;
 use crate::clock;
+use crate::memory::{Meter, OpenSocket};
 
 /// A refusal keeps the alarm raised for this long, and further ones out of the log.
 const REMEMBERED: Duration = Duration::from_secs(30);
@@ -70,6 +71,7 @@ pub(super) enum Stream {
 /// An incoming connection that counts against its port's limit.
 pub(crate) struct Connection {
     stream: Stream,
+    _open: OpenSocket,
     remote: Remote,
     /// Moves into `probation`, if there is one.
     slot: Option<Slot>,
@@ -149,7 +151,8 @@ impl Drop for Slot {
 
 impl Connection {
     pub(super) fn new(stream: Stream, remote: Remote, slot: Slot) -> Connection {
-        Connection { stream, remote, slot: Some(slot), probation: None }
+        let remote = Remote { meter: Meter::new(remote.address), ..remote };
+        Connection { stream, _open: OpenSocket(remote.meter.clone()), remote, slot: Some(slot), probation: None }
     }
 
     /// Makes a TLS connection without a certificate evictable, and returns the handle for that.
@@ -178,7 +181,13 @@ impl Connection {
         &self.remote
     }
 
+    fn count(&self, bytes: usize) -> usize {
+        self.remote.meter.count(bytes);
+        bytes
+    }
+
     fn io(&mut self, context: &Context<'_>) -> io::Result<Pin<&mut dyn Io>> {
+        self.remote.meter.check(context)?;
         if let Some(probation) = &self.probation {
             probation.check(context)?;
         }
@@ -199,13 +208,14 @@ impl Connected for Connection {
 
 impl AsyncRead for Connection {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        self.io(cx)?.poll_read(cx, buffer)
+        let before = buffer.filled().len();
+        self.io(cx)?.poll_read(cx, buffer).map_ok(|()| self.remote.meter.count(buffer.filled().len() - before))
     }
 }
 
 impl AsyncWrite for Connection {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        self.io(cx)?.poll_write(cx, bytes)
+        self.io(cx)?.poll_write(cx, bytes).map_ok(|written| self.count(written))
     }
 
     fn poll_write_vectored(
@@ -213,7 +223,7 @@ impl AsyncWrite for Connection {
         cx: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.io(cx)?.poll_write_vectored(cx, slices)
+        self.io(cx)?.poll_write_vectored(cx, slices).map_ok(|written| self.count(written))
     }
 
     fn is_write_vectored(&self) -> bool {

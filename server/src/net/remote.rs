@@ -8,6 +8,7 @@ use trefoil::model::NodeId;
 
 use super::probation::Probation;
 use super::tls::issuer_keys::Chain;
+use crate::memory::Meter;
 
 /// The other side of a connection. Every request carries a clone in its extensions: as it is on the gRPC ports, and
 /// as `axum::extract::ConnectInfo<Remote>` on the HTTP port.
@@ -23,6 +24,8 @@ pub(crate) struct Remote {
     pub(crate) chain: Option<Arc<Chain>>,
     /// Set for a TLS connection without a certificate.
     pub(crate) probation: Weak<Probation>,
+    /// Counts the memory of its requests.
+    pub(crate) meter: Arc<Meter>,
 }
 
 /// The holder of a verified certificate.

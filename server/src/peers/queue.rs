@@ -12,6 +12,7 @@ use prost::Message;
 use tokio::sync::Notify;
 use trefoil::metadata::ClusterState;
 use trefoil::model::NodeId;
+use trefoil::overload::{Budget, Charge, SMALL_BYTES};
 use trefoil_proto::MESSAGE_BYTES_MAX;
 use trefoil_proto::v1::{PeerFailure, PeerFailureKind, PeerMessage, PeerOperation, PeerReply, Ping, peer_reply};
 
@@ -37,6 +38,9 @@ pub const ITEM_BYTES_MAX: usize = MESSAGE_BYTES_MAX - BATCH_BYTES - (1 << 10);
 /// [`QUEUE_BYTES_MAX`], so that reads of a very large row do not stop the peer's other operations.
 const LARGE_REPLIES_BYTES_MAX: usize = 128 << 20;
 
+/// Bytes of replies that may wait for a peer even if the node is short of memory.
+const ASSURED_BYTES: usize = 4 << 20;
+
 /// What waits to be sent on one stream. Both kinds of streams between nodes use it; each fills only its own parts.
 #[derive(Default)]
 pub struct Outbox {
@@ -50,6 +54,8 @@ struct State {
     replies: Queue<PeerReply>,
     /// Replies that exceed one message. Their parts alternate with ordinary messages.
     large_replies: VecDeque<Parts>,
+    /// The budget of the replies, and their count in it.
+    memory: Option<(Arc<Budget>, Charge)>,
     /// Whether the peer accepts replies in parts.
     allows_parts: bool,
     /// Where the peer is, once that is known.
@@ -133,6 +139,7 @@ impl Outbox {
         state.open = state.open.saturating_sub(usize::from(is_last(&reply)));
         if !state.closed {
             state.push_reply(reply);
+            state.count_replies();
             state.wake();
         }
     }
@@ -194,6 +201,13 @@ impl State {
         }
     }
 
+    fn count_replies(&mut self) {
+        if let Some((_, charge)) = &mut self.memory {
+            let bytes = self.replies.bytes + self.large_replies.iter().map(Parts::bytes_left).sum::<usize>();
+            charge.resize(bytes - bytes % SMALL_BYTES);
+        }
+    }
+
     /// Queues a reply whole or in parts, or else the failure that says why it cannot be sent.
     fn push_reply(&mut self, reply: PeerReply) {
         let size = reply.encoded_len();
@@ -220,6 +234,7 @@ impl State {
             true => self.next_batch().or_else(|| self.next_part()),
             false => self.next_part().or_else(|| self.next_batch()),
         }?;
+        self.count_replies();
         self.sent_part = message.reply_part.is_some();
         if let Some(to) = self.destination {
             let part_bytes = message.reply_part.as_ref().map_or(0, |part| part.data.len());
@@ -349,6 +364,17 @@ impl ReplyQueue {
     pub fn open(first: PeerMessage) -> (ReplyQueue, OutgoingReplies) {
         let outbox = Arc::new(Outbox::default());
         (ReplyQueue(outbox.clone()), OutgoingReplies(Outgoing::new(first, outbox)))
+    }
+
+    /// Counts the waiting replies against `budget` from now on.
+    pub(crate) fn count_against(&self, budget: &Arc<Budget>) {
+        self.0.state.lock().memory.get_or_insert_with(|| (budget.clone(), budget.charge(0)));
+    }
+
+    /// Whether another large page may wait.
+    pub(crate) fn has_room(&self) -> bool {
+        let state = self.0.state.lock();
+        state.memory.as_ref().is_none_or(|(budget, charge)| charge.bytes() < ASSURED_BYTES || budget.has_room(0))
     }
 
     /// Sends a reply with whatever else is ready; dropped if the stream is gone.

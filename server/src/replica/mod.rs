@@ -238,6 +238,16 @@ impl Replica {
         }
     }
 
+    /// From now on, reads from disk pause while too many of their pages await [`Replica::page_delivered`].
+    pub(crate) fn limit_undelivered_pages(&self) {
+        self.readers.limit_undelivered();
+    }
+
+    /// A lane has received the page of a completion.
+    pub(crate) fn page_delivered(&self, page: &Page) {
+        self.readers.delivered(page);
+    }
+
     /// Has whatever can be read by now made durable; the completion comes to the ticket's lane.
     pub fn sync(&self, ticket: Ticket) {
         self.readers.push_sync(ticket);

@@ -6,7 +6,8 @@ use std::thread::JoinHandle;
 
 use parking_lot::{Condvar, Mutex};
 use trefoil::coordinator::FailureReason;
-use trefoil::model::{Instant, ReadCommand, Target};
+use trefoil::model::{Instant, Page, ReadCommand, Target};
+use trefoil::overload::SMALL_BYTES;
 use trefoil::store::{Access, Store};
 
 use super::{Completions, Outbox, Outcome, Refusal, Ticket, refusal};
@@ -24,6 +25,9 @@ pub(super) struct ReadJob {
 
 /// Point reads, and separately scans, that may wait for a thread. More would wait longer than their callers do.
 const WAITING_MAX: usize = 4_096;
+
+/// No read starts while this many bytes of large pages wait for a busy lane, which has yet to count them.
+const UNDELIVERED_BYTES_MAX: usize = 16 << 20;
 
 /// What waits for a thread, and threads that wait for it.
 ///
@@ -49,11 +53,16 @@ struct State {
     /// Threads by number; the one that went idle last is last.
     idle: Vec<usize>,
     closed: bool,
+    /// The large pages that no lane has received yet, if lanes report that.
+    undelivered_bytes: Option<usize>,
 }
 
 impl State {
     /// Point reads come first, and one thread never scans. But one scan always runs, so that scans cannot starve.
     fn next_read(&mut self, reader: usize) -> Option<ReadJob> {
+        if self.undelivered_bytes >= Some(UNDELIVERED_BYTES_MAX) && !self.closed {
+            return None;
+        }
         let scanning = self.is_scanning.iter().filter(|is_scanning| **is_scanning).count();
         let scans_max = if self.points.is_empty() { READERS - 1 } else { 1 };
         self.is_scanning[reader] = scanning < scans_max && !self.scans.is_empty();
@@ -79,6 +88,30 @@ impl ReaderQueue {
         state.syncs.push(ticket);
         if !state.is_syncing {
             self.wake_one(&mut state);
+        }
+    }
+
+    pub(super) fn limit_undelivered(&self) {
+        self.state.lock().undelivered_bytes.get_or_insert(0);
+    }
+
+    fn produced(&self, outcome: Outcome) -> Outcome {
+        if let Outcome::Read(page, _) = &outcome
+            && page.entries.len() >= SMALL_BYTES
+            && let Some(bytes) = &mut self.state.lock().undelivered_bytes
+        {
+            *bytes += page.entries.len();
+        }
+        outcome
+    }
+
+    pub(super) fn delivered(&self, page: &Page) {
+        if page.entries.len() >= SMALL_BYTES {
+            let mut state = self.state.lock();
+            state.undelivered_bytes = state.undelivered_bytes.map(|bytes| bytes.saturating_sub(page.entries.len()));
+            for _ in 0..READERS.min(state.points.len() + state.scans.len()) {
+                self.wake_one(&mut state);
+            }
         }
     }
 
@@ -145,7 +178,7 @@ pub(super) fn start(
             std::thread::Builder::new().name(format!("reader-{number}")).spawn(move || {
                 while let Some(next) = queue.take(number) {
                     match next {
-                        Next::Read(job) => outbox.push(job.ticket, read(&store, &job)),
+                        Next::Read(job) => outbox.push(job.ticket, queue.produced(read(&store, &job))),
                         Next::Sync(tickets) => {
                             let synced = store.sync().map(|_| ());
                             queue.synced();

@@ -9,6 +9,7 @@
 //! Each command has its own id in the slab, so a late reply to one never reaches the next. `round.rs` runs one command.
 
 mod catching_up;
+mod memory;
 mod round;
 mod session;
 mod speculation;
@@ -26,6 +27,7 @@ use super::serial::SerialResult;
 use crate::coordinator::{Consistency, Extent, FailureReason, Next, ReadAnswer, ReadError, ReadOp, Start};
 use crate::model::{ReadCommand, ReadCost, Slice, Target, Timestamp};
 
+pub use memory::Allowance;
 pub(super) use round::Step;
 use round::{Event, Round};
 pub(super) use session::ReadSession;
@@ -111,6 +113,7 @@ impl<H: Host> Coordinator<'_, H> {
         let slices = if is_whole { Vec::new() } else { slices.clone() };
         let (target, route) = session.route(target);
         session.commands += 1;
+        let limit_bytes = session.begin_command(&self.node.host);
         session.assembler.begin_target(if is_whole || session.needs_static_row {
             Extent::WholePartitions
         } else {
@@ -131,7 +134,7 @@ impl<H: Host> Coordinator<'_, H> {
             after: session.after.clone(),
             now_s: session.now_s,
             limit_rows: session.assembler.command_rows(),
-            limit_bytes: node.host.limits().page_bytes_max,
+            limit_bytes,
         });
         let replicas = &route.replicas;
         let (distances, alive) = (node.distances(&table.state, replicas), node.host.alive(replicas) & route.counted());
@@ -236,6 +239,9 @@ impl<H: Host> Coordinator<'_, H> {
         mut session: Session<H>,
         steps: &mut Vec<Step<H::Callers>>,
     ) -> Option<Op<H::Callers>> {
+        if session.memory.is_refused() {
+            return self.await_memory(session);
+        }
         let has_time = self.node.host.now() < session.request.deadline;
         let Some(StaleRetry { failure, .. }) = session.stale.take() else {
             return self.on_read_event(id, session, if has_time { Event::Late } else { Event::Expired }, steps);
@@ -252,7 +258,8 @@ impl<H: Host> Coordinator<'_, H> {
 
     /// Answers with a page. `next` is where the next page starts within the current target, or `None` at the end.
     #[expect(clippy::boxed_local, reason = "every caller has it boxed")]
-    fn answer_page(&mut self, session: Session<H>, next: Option<Start>) {
+    fn answer_page(&mut self, mut session: Session<H>, next: Option<Start>) {
+        self.release_memory(&mut session);
         let stamp = self.node.now_or_seen();
         let (request, reader, cost, page) = session.into_page(next, stamp);
         self.end_read(reader, &request, cost, Ok(page));

@@ -83,6 +83,8 @@ enum Acted {
     Ended(Result<ReadAnswer, ReadError>),
     /// Events that happened at once. If there are none, the command waits for replies.
     Events(Vec<Event>),
+    /// The local page found no memory.
+    Refused,
 }
 
 impl Round {
@@ -139,6 +141,10 @@ impl<H: Host> Coordinator<'_, H> {
                         self.in_flight.ops.settle(step.id, None);
                         ended.push((step.session, result));
                     }
+                    Acted::Refused => {
+                        let waiting = self.await_memory(step.session);
+                        self.in_flight.ops.settle(step.id, waiting);
+                    }
                     Acted::Events(events) if events.is_empty() => {
                         self.set_timer(&mut step.session);
                         self.in_flight.ops.settle(step.id, Some(Op::Read(step.session)));
@@ -163,12 +169,24 @@ impl<H: Host> Coordinator<'_, H> {
                 ReadAction::Repair(replica, mutations) => events.extend(self.repair(session, id, replica, mutations)),
                 ReadAction::Answer(result) => answer = Some(result),
             }
+            if session.memory.is_refused() {
+                break;
+            }
+        }
+        if session.memory.is_refused() {
+            return (step, Acted::Refused);
         }
         (step, answer.map_or(Acted::Events(events), Acted::Ended))
     }
 
     /// Asks a replica for data or a digest, or, without `want`, to make what it returned durable.
-    fn ask(&mut self, session: &ReadSession<H::Callers>, id: u64, replica: usize, want: Option<Want>) -> Option<Event> {
+    fn ask(
+        &mut self,
+        session: &mut ReadSession<H::Callers>,
+        id: u64,
+        replica: usize,
+        want: Option<Want>,
+    ) -> Option<Event> {
         let (round, deadline) = (session.round.as_ref()?, session.request.deadline);
         let (node, command) = (round.node(replica), round.op.command());
         let is_catching_up = node == self.node.host.id() && self.node.is_catching_up(command);
@@ -182,6 +200,7 @@ impl<H: Host> Coordinator<'_, H> {
                     false => host.read(id, command, deadline),
                 };
                 return Some(match read? {
+                    Ok((page, _)) if !session.keep_page(page.entries.len(), &*host) => return None,
                     Ok((page, cost)) => Event::Page(replica, page, cost),
                     Err((reason, text)) => {
                         tracing::debug!(reason = text, "the local replica refused a read");
@@ -272,6 +291,11 @@ impl<H: Host> Coordinator<'_, H> {
             Reply::Acknowledged => Event::Repaired(replica),
             reply => Event::Failed(replica, reply.into_reason()),
         };
+        if let Event::Page(_, page, _) = &event
+            && !session.keep_page(page.entries.len(), &self.node.host)
+        {
+            return self.await_memory(session);
+        }
         self.on_read_event(id, session, event, steps)
     }
 

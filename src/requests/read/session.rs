@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::memory::ReadMemory;
 use super::round::Round;
 use crate::coordinator::{Assembler, PageLimits, PagingState, ReadGuards, Start};
 use crate::metadata::ClusterState;
@@ -19,7 +20,8 @@ const COMMANDS_MAX: u32 = 4_096;
 pub(in crate::requests) struct ReadSession<C: Callers> {
     pub(super) request: ReadRequest,
     pub(super) reader: Recipient<C::Reader, C>,
-    started: Instant,
+    pub(super) started: Instant,
+    pub(super) memory: ReadMemory,
     pub(super) cost: ReadCost,
     pub(super) now_s: i64,
     rows_left: Option<u64>,
@@ -86,6 +88,7 @@ impl<C: Callers> ReadSession<C> {
             request,
             reader,
             started,
+            memory: ReadMemory::default(),
             cost: ReadCost::default(),
             now_s,
             rows_left,
@@ -105,7 +108,7 @@ impl<C: Callers> ReadSession<C> {
     pub(in crate::requests) fn due(&self) -> Instant {
         let wake_at = match &self.round {
             Some(round) => round.wake_at,
-            None => self.stale.as_ref().map(|stale| stale.at),
+            None => self.stale.as_ref().map(|stale| stale.at).or(self.memory.retry_at),
         };
         wake_at.map_or(self.request.deadline, |wake_at| wake_at.min(self.request.deadline))
     }
@@ -127,6 +130,7 @@ impl<C: Callers> ReadSession<C> {
     pub(super) fn has_done_enough(&self, now: impl FnOnce() -> Instant) -> bool {
         let is_half_spent = |now: Instant| now.since_us(self.started) > self.request.deadline.since_us(now);
         self.commands >= COMMANDS_MAX
+            || (self.memory.is_spent() && self.commands > 0 && matches!(self.reader, Recipient::Host(_)))
             || self.assembler.skipped_tombstones() > self.request.guards.tombstones_max
             || (self.commands > 0 && is_half_spent(now()))
     }

@@ -7,6 +7,7 @@ use super::proposal::{Ballot, Proposal, ProposalId};
 use super::{SerialRequest, contended};
 use crate::coordinator::FailureReason;
 use crate::model::{Instant, NodeId, PartitionKey, Stamp};
+use crate::overload::Charge;
 use crate::requests::Coordinator;
 use crate::requests::dispatch::{Deferred, DeferredWork};
 use crate::requests::failure::{Cause, Effect, Failure};
@@ -33,6 +34,8 @@ pub(in crate::requests) struct Proposer<C: Callers> {
     pub(super) origin: NodeId,
     /// In the order of evaluation. `None` for one that has been answered.
     pub(super) operations: Vec<Option<Operation<C>>>,
+    /// Counts the rows that it has read.
+    pub(in crate::requests) rows_charge: Option<Charge>,
     pub(super) phase: Phase,
     pub(super) ballot: Ballot,
     /// The proposals of this round that have writes, and the current one. Each has the outcomes in case it is chosen.
@@ -72,6 +75,7 @@ impl<C: Callers> Proposer<C> {
             key,
             origin,
             operations: operations.into_iter().map(Some).collect(),
+            rows_charge: None,
             phase: Phase::Idle,
             ballot: Ballot::default(),
             attempts: Vec::new(),

@@ -57,7 +57,7 @@ impl<H: Host> Coordinator<'_, H> {
         // Ballots increase, so a row that one operation has seen expired stays expired.
         let wall_us = self.node.host.catch_up().wall_us(proposer.ballot.stamp);
         let is_for_conditions = proposer.request.program.is_some();
-        proposer.phase = Phase::Reading;
+        (proposer.phase, proposer.rows_charge) = (Phase::Reading, None);
         let id = self.in_flight.ops.insert(Op::Serial(proposer));
         self.read_step(read, Caller::Op(id), wall_us, is_for_conditions);
     }

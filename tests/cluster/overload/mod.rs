@@ -2,6 +2,7 @@
 //!
 //! ```text
 //!   connection.rs  many requests in flight over gRPC (pipe.rs) or CQL (native.rs), never retried
+//!   heavy.rs       expensive requests on all ports
 //!   open_loop.rs   requests at a fixed rate
 //! ```
 //!
@@ -10,7 +11,9 @@
 mod connection;
 mod fixed_limit;
 mod floods;
+mod heavy;
 mod interruptions;
+mod memory;
 mod native;
 mod open_loop;
 mod pipe;
@@ -49,8 +52,12 @@ impl Nodes {
     /// One node per entry, each in its own zone, which sleeps for that many microseconds per request that it
     /// coordinates. `limits` are lines of that section of the settings.
     async fn start(slow_us: &[u64], limits: &str) -> Nodes {
+        Nodes::start_in(&crate::cluster::ZONES[..slow_us.len()], slow_us, limits).await
+    }
+
+    async fn start_in(zones: &[&str], slow_us: &[u64], limits: &str) -> Nodes {
         let settings = Settings { limits: limits.to_owned(), ..Settings::default() };
-        let mut cluster = Cluster::prepare_in(&crate::cluster::ZONES[..slow_us.len()], settings);
+        let mut cluster = Cluster::prepare_in(zones, settings);
         let mut cql_addresses = Vec::new();
         for (id, slow_us) in cluster.ids().zip(slow_us) {
             let (node, address) = (cluster.node_mut(id), SocketAddr::from((Ipv4Addr::LOCALHOST, free_run(1))));

@@ -18,7 +18,7 @@ const READ_BYTES: usize = 64 << 10;
 
 // Opcodes.
 const ERROR: u8 = 0x00;
-const STARTUP: u8 = 0x01;
+pub(super) const STARTUP: u8 = 0x01;
 const RESULT: u8 = 0x08;
 const PREPARE: u8 = 0x09;
 const EXECUTE: u8 = 0x0a;
@@ -36,9 +36,10 @@ const READ_TIMEOUT: u32 = 0x1200;
 /// The ID of each prepared statement, by its kind and table.
 type Statements = HashMap<(Kind, &'static str), Bytes>;
 
-struct Frame {
+pub(super) struct Frame {
     stream: i16,
     opcode: u8,
+    has_warnings: bool,
     body: Bytes,
 }
 
@@ -66,7 +67,7 @@ pub(super) async fn connect(node: SocketAddr, tenant: Tenant) -> Connection {
 }
 
 /// Sends one request, which must succeed, and returns the body of its response.
-async fn call(socket: &mut TcpStream, opcode: u8, body: &[u8]) -> Bytes {
+pub(super) async fn call(socket: &mut TcpStream, opcode: u8, body: &[u8]) -> Bytes {
     let (mut output, mut input) = (BytesMut::new(), BytesMut::new());
     put_frame(&mut output, 0, opcode, body);
     socket.write_all(&output).await.unwrap();
@@ -135,11 +136,14 @@ fn execute(statements: &Statements, Request { kind, table, key, level }: Request
 }
 
 /// CQL errors have no field for the limit, the delay or the outcome, so these come from the message.
-fn classify(Frame { opcode, mut body, .. }: Frame) -> Answer {
+pub(super) fn classify(Frame { opcode, has_warnings, mut body, .. }: Frame) -> Answer {
     if opcode == RESULT {
         return Answer::Served;
     }
     assert_eq!(opcode, ERROR);
+    for _ in 0..if has_warnings { body.get_u16() } else { 0 } {
+        take_short_bytes(&mut body);
+    }
     let (code, message) = (body.get_u32(), String::from_utf8(take_short_bytes(&mut body).to_vec()).unwrap());
     match (code, limit_with_delay(&message)) {
         (OVERLOADED, Some(limit)) => Answer::refused(limit),
@@ -156,7 +160,7 @@ fn limit_with_delay(message: &str) -> Option<&str> {
     (delay_ms > 0).then_some(limit)
 }
 
-fn put_frame(output: &mut BytesMut, stream: i16, opcode: u8, body: &[u8]) {
+pub(super) fn put_frame(output: &mut BytesMut, stream: i16, opcode: u8, body: &[u8]) {
     output.put_slice(&[VERSION, 0]);
     output.put_i16(stream);
     output.put_u8(opcode);
@@ -165,14 +169,20 @@ fn put_frame(output: &mut BytesMut, stream: i16, opcode: u8, body: &[u8]) {
 }
 
 /// Removes the first frame, if it is complete.
-fn take_frame(input: &mut BytesMut) -> Option<Frame> {
+pub(super) fn take_frame(input: &mut BytesMut) -> Option<Frame> {
     let mut header = input.get(..HEADER_BYTES)?;
-    let (_version_and_flags, stream, opcode) = (header.get_u16(), header.get_i16(), header.get_u8());
+    let (version_and_flags, stream, opcode) = (header.get_u16(), header.get_i16(), header.get_u8());
+    let has_warnings = version_and_flags & 0x08 != 0;
     let end = HEADER_BYTES + header.get_u32() as usize;
-    (input.len() >= end).then(|| Frame { stream, opcode, body: input.split_to(end).freeze().slice(HEADER_BYTES..) })
+    (input.len() >= end).then(|| Frame {
+        stream,
+        opcode,
+        has_warnings,
+        body: input.split_to(end).freeze().slice(HEADER_BYTES..),
+    })
 }
 
-fn long_string(text: &str) -> Vec<u8> {
+pub(super) fn long_string(text: &str) -> Vec<u8> {
     [&(text.len() as u32).to_be_bytes(), text.as_bytes()].concat()
 }
 

@@ -78,6 +78,11 @@ pub(super) fn start(
 }
 
 impl Execution {
+    /// The approximate memory of its changes and lists so far.
+    pub fn bytes(&self) -> usize {
+        self.collector.bytes
+    }
+
     /// Continues with the page that the last [`Step::Read`] asked for.
     pub fn resume(mut self: Box<Self>, page: ResultPage) -> Result<Step> {
         let &(index, read) =

@@ -29,4 +29,4 @@ pub use applied::AppliedResult;
 pub use batch::{Batch, start_batch};
 pub use execution::{Execution, Step};
 pub use modification::Modification;
-pub use writes::Writes;
+pub use writes::{Writes, write_bytes};

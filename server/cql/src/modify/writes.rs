@@ -50,7 +50,7 @@ pub(super) struct Collector {
     /// The index of each partition but the first, so that a write to one partition needs no map.
     indexes: HashMap<(TableId, PartitionKey), usize>,
     selected: usize,
-    bytes: usize,
+    pub(super) bytes: usize,
 }
 
 #[derive(Debug)]
@@ -180,6 +180,15 @@ impl Collector {
 
 pub(super) fn refusal(Invalid { column, reason, .. }: Invalid) -> Error {
     Error::invalid(if column.is_empty() { reason } else { format!("column {column}: {reason}") })
+}
+
+/// The approximate memory of a write, once its values are copied.
+pub fn write_bytes(request: &WriteRequest) -> usize {
+    let body = match &request.body {
+        WriteBody::Changes(changes) => changes.iter().map(|change| CHANGE_BYTES + size(&change.op)).sum(),
+        WriteBody::Increment(_) => CHANGE_BYTES,
+    };
+    CHANGE_BYTES + request.key.bytes().len() + body
 }
 
 fn size(op: &ChangeOp) -> usize {

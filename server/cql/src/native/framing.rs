@@ -40,6 +40,8 @@ pub struct Decoder {
     payloads: BytesMut,
     /// The bytes of an oversized body that are still to be discarded.
     discard: usize,
+    /// The version, stream and body length of the envelope that is arriving.
+    incomplete: Option<(Version, i16, usize)>,
 }
 
 /// Bytes that are no acceptable envelope.
@@ -141,7 +143,20 @@ impl Decoder {
         next
     }
 
+    /// The length of the body that is arriving; 0 if there is none.
+    pub fn incomplete_bytes(&self) -> usize {
+        self.incomplete.map_or(0, |(_, _, length)| length)
+    }
+
+    /// Discards the envelope that is arriving, and returns its response.
+    pub fn refuse_incomplete(&mut self, error: &Error) -> Option<Fault> {
+        let (version, stream, length) = self.incomplete.take()?;
+        self.discard = HEADER_BYTES + length;
+        Some(Fault::new(version, stream, error, false))
+    }
+
     fn cut(&mut self, input: &mut BytesMut) -> Result<Option<Envelope>, Fault> {
+        self.incomplete = None;
         let discarded = self.discard.min(input.len());
         input.advance(discarded);
         self.discard -= discarded;
@@ -154,6 +169,7 @@ impl Decoder {
             return Err(Fault::new(version, stream, &error, !self.is_ready));
         }
         if input.len() < HEADER_BYTES + length {
+            self.incomplete = Some((version, stream, length));
             return Ok(None);
         }
         input.advance(HEADER_BYTES);

@@ -64,8 +64,13 @@ impl Execution {
         self.options.serial_read
     }
 
-    /// Says that time is running out. From now on the page ends at the first position where it can, even if it is short
-    /// or empty. That keeps a selective filter over a large table from timing out.
+    /// The memory of its rows so far.
+    pub fn bytes(&self) -> usize {
+        self.page.bytes
+    }
+
+    /// Says that time or memory is running out. From now on the page ends as soon as it can, even if it is short or
+    /// empty. That keeps a selective filter over a large table from timing out.
     pub fn hurry(&mut self) {
         self.is_late = true;
     }

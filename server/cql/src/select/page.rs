@@ -39,7 +39,7 @@ pub(super) struct Page {
     /// Whether a read could have skipped the last stored row.
     was_unneeded: bool,
     /// The memory that `values` take.
-    bytes: usize,
+    pub(super) bytes: usize,
     /// How many of `values` own their memory.
     detached: usize,
     partition: Option<Partition>,

@@ -36,6 +36,7 @@ const READ_QUEUE: &str = "trefoil_read_queue";
 const REQUESTS_IN_FLIGHT: &str = "trefoil_requests_in_flight";
 const REQUESTS_QUEUED: &str = "trefoil_requests_queued";
 const REQUEST_BYTES_IN_FLIGHT: &str = "trefoil_request_bytes_in_flight";
+const REQUEST_MEMORY_BYTES: &str = "trefoil_request_memory_bytes";
 const LOG_QUEUE: &str = "trefoil_log_queue_records";
 const LOG_BYTES: &str = "trefoil_log_bytes";
 const LOG_KEPT_BYTES: &str = "trefoil_log_kept_bytes";
@@ -129,6 +130,7 @@ fn look_at(shared: &Shared) {
     gauge!(REQUESTS_IN_FLIGHT).set(shared.admission.requests() as f64);
     gauge!(REQUESTS_QUEUED).set(shared.admission.queued() as f64);
     gauge!(REQUEST_BYTES_IN_FLIGHT).set(shared.admission.bytes() as f64);
+    gauge!(REQUEST_MEMORY_BYTES).set(shared.admission.memory().total.used() as f64);
     gauge!(READ_QUEUE).set(shared.replica.queued_reads() as f64);
     gauge!(LOG_QUEUE).set(shared.replica.queued_writes() as f64);
     let store = shared.replica.store().status();
@@ -315,6 +317,7 @@ fn describe() {
     describe_gauge!(REQUESTS_IN_FLIGHT, "Client requests in progress");
     describe_gauge!(REQUESTS_QUEUED, "Admitted client requests that have not started");
     describe_gauge!(REQUEST_BYTES_IN_FLIGHT, Unit::Bytes, "Size of the client requests in progress");
+    describe_gauge!(REQUEST_MEMORY_BYTES, Unit::Bytes, "Memory held by large requests, results and unsent answers");
     describe_gauge!(LOG_QUEUE, "Records waiting to be written to the commit log");
     describe_gauge!(LOG_BYTES, Unit::Bytes, "Commit log that a restart would replay");
     describe_gauge!(LOG_KEPT_BYTES, Unit::Bytes, "Commit log retained only for other replicas or the backup archive");

@@ -24,6 +24,9 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Requests that start together, at most. Their responses gather whether or not the client takes them.
 const TOGETHER: usize = 64;
 
+/// A group also ends after this many bytes of decompressed requests, because admission has not counted them yet.
+const TOGETHER_BYTES: usize = 256 << 10;
+
 /// A connection that this side ends is read for this long and this many bytes. Closing it with unread input would reset
 /// it, and the client might never see the last response.
 const LINGER: Duration = Duration::from_secs(1);
@@ -39,7 +42,9 @@ pub(super) async fn serve(
     let (mut socket, mut input) = (connection.adopt()?, Input::default());
     let established = timeout(HANDSHAKE_TIMEOUT, handshake::run(&service.auth, &mut socket, &mut input)).await??;
     if let Some(Established { version, framing, call }) = established {
-        let (outbox, call) = (Outbox::new(version), Arc::new(call));
+        let account = call.meter.account(lane.shared().admission.memory());
+        input.incomplete = Some(account.input());
+        let (outbox, call) = (Outbox::new(version, account.output()), Arc::new(call));
         let session = Session::new(service, lane, call.clone(), outbox.clone());
         // A task of its own, so that it is not polled with every request.
         let watcher = tokio::spawn(close_when_due(call, outbox.clone(), stop));
@@ -50,6 +55,7 @@ pub(super) async fn serve(
             written = write_responses(writer, framing, &outbox) => written,
         };
         watcher.abort();
+        outbox.abandon();
         served?;
     }
     let linger = async {
@@ -104,9 +110,16 @@ enum GroupEnd {
 }
 
 async fn take_group(input: &mut Input, session: &mut Session, outbox: &Outbox) -> GroupEnd {
+    let mut bytes = 0;
     for _ in 0..TOGETHER {
         match input.decode() {
-            Ok(Some(envelope)) => session.handle(&envelope).await,
+            Ok(Some(envelope)) => {
+                session.handle(&envelope).await;
+                bytes += envelope.body.len();
+                if bytes >= TOGETHER_BYTES {
+                    break;
+                }
+            }
             Ok(None) => return GroupEnd::NeedsInput,
             Err(fault) => {
                 outbox.push_encoded(&fault.response);

@@ -6,6 +6,9 @@ use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use trefoil_cql::native::{Decoder, Envelope, Fault};
 
+use crate::coordinate::cql::out_of_memory;
+use crate::memory::Buffered;
+
 /// The usual size of the buffer, in bytes.
 const BUFFER_BYTES: usize = 32 << 10;
 
@@ -17,12 +20,26 @@ const ROOM_BYTES_MIN: usize = 2 << 10;
 pub(super) struct Input {
     pub(super) decoder: Decoder,
     buffer: BytesMut,
+    /// Counts the request that is arriving, after the handshake.
+    pub(super) incomplete: Option<Buffered>,
 }
 
 impl Input {
-    /// The next envelope, if all of it has arrived.
+    /// The next envelope, if all of it has arrived. One for which the node has no memory is refused by its header.
     pub(super) fn decode(&mut self) -> Result<Option<Envelope>, Fault> {
-        self.decoder.next(&mut self.buffer)
+        let next = self.decoder.next(&mut self.buffer);
+        if let Some(incomplete) = &mut self.incomplete
+            && !incomplete.admit(self.decoder.incomplete_bytes())
+            && next.is_ok()
+            && let Some(fault) = self.decoder.refuse_incomplete(&out_of_memory())
+        {
+            return Err(fault);
+        }
+        // The rest of the buffer would keep a large request in memory after its answer.
+        if matches!(&next, Ok(Some(envelope)) if envelope.body.len() > BUFFER_BYTES.max(self.buffer.len())) {
+            self.buffer = BytesMut::from(&self.buffer[..]);
+        }
+        next
     }
 
     /// Waits for more bytes. Returns false at the end of the stream.

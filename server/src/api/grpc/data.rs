@@ -24,6 +24,7 @@ use super::{deadline, guard};
 use crate::auth::{Call, Denial};
 use crate::clock;
 use crate::coordinate::{AnswerQueue, Answers, Incoming, Lane, Reply};
+use crate::memory::Account;
 
 /// Operations of one message that are begun together, at most. Their answers gather whether or not the client takes them.
 const TOGETHER: usize = 64;
@@ -48,7 +49,7 @@ impl Data for DataService {
 
     async fn pipe(&self, request: Request<Streaming<v1::PipeRequest>>) -> Result<Response<Answers>, Status> {
         let (call, requests) = guard::open(request)?;
-        let answers = Arc::new(AnswerQueue::default());
+        let answers = Arc::new(AnswerQueue::counted(account(&self.lane, &call).output()));
         let executor = self.cql.executor(call.clone());
         tokio::spawn(take_in(self.lane.clone(), call, executor, requests, answers.clone()));
         Ok(Response::new(Answers(answers)))
@@ -158,6 +159,7 @@ async fn begin_all(
     request: v1::PipeRequest,
     answers: &Arc<AnswerQueue>,
 ) -> Result<(), prost::DecodeError> {
+    let (mut waiting, bytes) = (account(lane, call).input(), request.encoded().len());
     let mut operations = request.into_iter();
     loop {
         let mut together = Vec::with_capacity(TOGETHER);
@@ -167,7 +169,9 @@ async fn begin_all(
         }
         // Nothing follows an error.
         let fault = together.pop_if(|last| last.is_err());
+        waiting.resize(bytes);
         answers.open(together.len()).await;
+        waiting.resize(0);
         let mut statements = Vec::new();
         let operations = together.into_iter().flatten().filter_map(|operation| {
             let incoming = asked(call, operation, answers)?;
@@ -177,12 +181,16 @@ async fn begin_all(
             }
             Some(incoming)
         });
-        lane.begin_operations(&call.sender(), operations);
+        lane.begin_operations(&call.sender(), account(lane, call), operations);
         begin_statements(executor, statements).await;
         if let Some(Err(error)) = fault {
             return Err(error);
         }
     }
+}
+
+fn account<'a>(lane: &Lane, call: &'a Call) -> &'a Arc<Account> {
+    call.meter.account(lane.shared().admission.memory())
 }
 
 /// Begins the CQL operations of a Pipe.
@@ -262,7 +270,7 @@ async fn ask(lane: &Arc<Lane>, call: &Call, operation: Operation, timeout: Optio
     authorize(call, &operation)?;
     let (sender, receiver) = oneshot::channel();
     let (bytes, reply) = (operation.encoded_len(), Reply::Unary(sender));
-    lane.begin_operations(&call.sender(), [Incoming { operation, bytes, timeout, reply }]);
+    lane.begin_operations(&call.sender(), account(lane, call), [Incoming { operation, bytes, timeout, reply }]);
     answer_of(receiver).await
 }
 

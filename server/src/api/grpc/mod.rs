@@ -10,6 +10,7 @@
 
 mod backup;
 mod bound_values;
+mod buffers;
 mod clock;
 mod cluster;
 mod cql;
@@ -96,6 +97,7 @@ pub(crate) fn routes(
                 .accept_compressed(CompressionEncoding::Gzip)
         };
     }
+    let memory = lane.shared().admission.memory().clone();
     let cql = cql::CqlService { lane: lane.clone(), admin: admin.clone(), prepared };
     let mut routes = RoutesBuilder::default();
     routes
@@ -124,7 +126,7 @@ pub(crate) fn routes(
         }
         (Err(error), _) | (_, Err(error)) => tracing::error!(%error, "cannot start gRPC reflection"),
     }
-    guard::protect(routes.routes(), auth)
+    guard::protect(buffers::count(routes.routes(), memory), auth)
 }
 
 fn reflection() -> tonic_reflection::server::Builder<'static> {

@@ -15,6 +15,7 @@ use std::sync::Arc;
 use tokio::task::{spawn_blocking, yield_now};
 use trefoil::coordinator::Consistency;
 use trefoil::metadata::ClusterState;
+use trefoil::overload::{Charge, SMALL_BYTES};
 use trefoil_cql::execution::Options;
 use trefoil_cql::native::{Parameters, consistency};
 use trefoil_cql::statement::{self, Plan, Statement};
@@ -23,8 +24,9 @@ use trefoil_cql::{Error, Result};
 use crate::admin::Admin;
 use crate::admin::statements::Executed;
 use crate::auth::Call;
-use crate::coordinate::cql::{Incoming, Reply, StatementResult, Work};
+use crate::coordinate::cql::{Incoming, Reply, StatementResult, Work, out_of_memory};
 use crate::coordinate::{Lane, Shared};
+use crate::memory::Account;
 
 pub(crate) use prepared::{Id, Prepared, PreparedCache, retyped, text_id, unprepared};
 pub(crate) use rights::refused_login;
@@ -125,7 +127,19 @@ impl Dispatcher {
             // The task outlives the connection, so that a change of the schema is never left half done.
             Bound::Admin(statement, options, keyspace) => {
                 let (admin, call) = (self.admin.clone(), self.call.clone());
+                let (account, charge) = match self.charge(bytes) {
+                    Ok(charge) => (self.account().clone(), charge),
+                    Err(error) => return reply.fail(error.into()),
+                };
                 tokio::spawn(async move {
+                    let _charge = charge;
+                    // These results grow with the schema, and admission does not limit their number.
+                    let _turn = match statement.plan {
+                        Plan::Select(_) | Plan::Admin(statement::Admin::Describe(_)) => {
+                            Some((account.turn().await, account.memory.system_reads.acquire().await))
+                        }
+                        _ => None,
+                    };
                     match administer(&admin, &call, keyspace.as_deref(), &statement, &options).await {
                         Ok(Executed { result, warnings }) => {
                             reply.warnings.extend(warnings);
@@ -141,8 +155,18 @@ impl Dispatcher {
     /// Starts the statements that have gathered.
     pub(crate) fn start_group(&mut self) {
         if !self.group.is_empty() {
-            self.lane.begin_statements(&self.call.sender(), self.group.drain(..));
+            let account = self.call.meter.account(self.lane.shared().admission.memory());
+            self.lane.begin_statements(&self.call.sender(), account, self.group.drain(..));
         }
+    }
+
+    fn account(&self) -> &Arc<Account> {
+        self.call.meter.account(self.shared().admission.memory())
+    }
+
+    /// Counts a large request that waits outside admission.
+    fn charge(&self, bytes: usize) -> Result<Option<Charge>> {
+        (bytes >= SMALL_BYTES).then(|| self.account().memory.admit(bytes).ok_or_else(out_of_memory)).transpose()
     }
 
     async fn prepare_for(&mut self, intent: Intent, keyspace: Option<&str>, text: &str) -> Result<Arc<Prepared>> {
@@ -162,6 +186,7 @@ impl Dispatcher {
         keyspace: Option<&str>,
         text: &str,
     ) -> Result<T> {
+        let _charge = self.charge(text.len())?;
         self.parsed_bytes += text.len();
         if self.parsed_bytes > PARSED_ON_LANE_BYTES {
             self.parsed_bytes = 0;
@@ -176,8 +201,14 @@ impl Dispatcher {
         if text.len() <= PARSED_ON_LANE_BYTES {
             return run(keyspace, text);
         }
+        let parsers = self.account().memory.parsers.clone();
+        let parser = parsers.acquire_owned().await;
         let (keyspace, text) = (keyspace.map(str::to_owned), text.to_owned());
-        let parsed = spawn_blocking(move || run(keyspace.as_deref(), &text)).await;
+        let parsed = spawn_blocking(move || {
+            let _parser = parser;
+            run(keyspace.as_deref(), &text)
+        })
+        .await;
         parsed.map_err(|error| Error::server(error.to_string()))?
     }
 }

@@ -15,6 +15,7 @@ use trefoil_proto::v1;
 use trefoil_proto::v1::error_detail::Kind as Detail;
 
 use crate::coordinate::shared::Shared;
+use crate::memory;
 
 /// Cassandra's reasons for the failure of a replica.
 const UNKNOWN_REASON: u16 = 0;
@@ -33,6 +34,19 @@ impl From<Error> for Fault {
     fn from(error: Error) -> Fault {
         Fault { error, reported: None }
     }
+}
+
+impl Fault {
+    /// Counts a statement that is refused for lack of memory, and has changed nothing.
+    pub(super) fn out_of_memory() -> Fault {
+        let error = memory::refusal();
+        Fault { error: Error::new(ErrorKind::Overloaded, &error.message), reported: Some(Box::new(error)) }
+    }
+}
+
+/// Counts a request that is refused for lack of memory before admission, and returns its error.
+pub(crate) fn out_of_memory() -> Error {
+    Fault::out_of_memory().error
 }
 
 /// What failed.

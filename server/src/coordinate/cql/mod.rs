@@ -9,6 +9,7 @@
 
 mod demand;
 mod errors;
+mod expansion;
 mod grpc_reply;
 mod outbox;
 mod read;
@@ -37,8 +38,10 @@ use super::lane::Lane;
 use super::shared::Shared;
 use super::{client_timestamps, host};
 use crate::clock;
+use crate::memory::Account;
 use crate::metrics::labels::Kind;
 
+pub(crate) use errors::out_of_memory;
 pub(crate) use grpc_reply::{GrpcReply, encode_columns, encode_error};
 pub(crate) use outbox::Outbox;
 pub(super) use read::Reader;
@@ -92,6 +95,8 @@ struct Group {
     writes: Vec<(WriteRequest, host::Writer)>,
     reads: Vec<(ReadRequest, host::Reader)>,
     serial: Vec<serial::Operation>,
+    /// Writes that enter it gradually.
+    expanded: Vec<(modify::Writes, Request)>,
 }
 
 impl Shared {
@@ -137,9 +142,14 @@ impl Admitted {
 
 impl Lane {
     /// Starts, queues or refuses each of the statements that arrived together from `caller`. Never blocks.
-    pub(crate) fn begin_statements(&self, caller: &Caller, statements: impl Iterator<Item = Incoming>) {
+    pub(crate) fn begin_statements(
+        &self,
+        caller: &Caller,
+        account: &Arc<Account>,
+        statements: impl Iterator<Item = Incoming>,
+    ) {
         let state = self.shared.cluster.load();
-        let entrance = Entrance::new(self, &state, caller, clock::lately());
+        let entrance = Entrance::new(self, &state, caller, account, clock::lately());
         let admit = |incoming: Incoming| {
             let admitted = entrance.admit(&incoming, incoming.bytes);
             let Incoming { work, options, consistency, reply, .. } = incoming;
@@ -248,8 +258,10 @@ fn check_open(table: &TableView) -> Result<(), Error> {
 
 impl Group {
     /// Queues the reads or writes of an action, or answers the request.
-    fn add(&mut self, shared: &Shared, action: Result<Action, Fault>, request: Request) {
+    fn add(&mut self, shared: &Shared, action: Result<Action, Fault>, mut request: Request) {
         match action.and_then(|action| action.check(shared).map(|()| action).map_err(Fault::from)) {
+            Ok(action) if !request.expand_to(action.bytes()) => request.fail(Fault::out_of_memory()),
+            Ok(Action::Write(writes)) if request.is_expanded() => self.expanded.push((writes, request)),
             Ok(Action::Read(read, waiting)) => match waiting.serial_level() {
                 Some(level) => self.serial.push(serial::Operation::read(read, level, waiting, request)),
                 None => self.reads.push((read, host::Reader::Cql(Reader::single(request, waiting)))),
@@ -264,19 +276,26 @@ impl Group {
             Ok(Action::Write(writes)) if writes.needs_log() => {
                 self.serial.push(serial::Operation::logged_batch(writes.requests.into_vec(), request));
             }
-            Ok(Action::Write(writes)) => write::add(writes, request, &mut self.writes),
+            Ok(Action::Write(writes)) => {
+                write::add(writes, request, |write, writer| self.writes.push((write, host::Writer::Cql(writer))));
+            }
             Ok(Action::Answer(rows)) => request.finish_rows(rows),
             Err(fault) => request.fail(fault),
         }
     }
 
     fn is_empty(&self) -> bool {
-        self.writes.is_empty() && self.reads.is_empty() && self.serial.is_empty()
+        self.writes.is_empty() && self.reads.is_empty() && self.serial.is_empty() && self.expanded.is_empty()
     }
 
     fn start(self, lane: &Lane) {
         if self.is_empty() {
             return;
+        }
+        for (writes, request) in self.expanded {
+            if let Some(lane) = lane.this.upgrade() {
+                tokio::spawn(expansion::pace(lane, writes, request));
+            }
         }
         let sampler = lane.shared.admission.sampler();
         if sampler.is_active() {

@@ -8,6 +8,7 @@ use tokio::sync::Notify;
 use trefoil_cql::Error;
 use trefoil_cql::native::{Event, Metadata, Response, Version};
 
+use crate::memory::Buffered;
 use crate::metrics;
 
 /// No more requests are read from a connection while this many bytes wait for its client.
@@ -38,6 +39,10 @@ struct State {
     /// Requests that have no response yet.
     open: usize,
     is_closing: bool,
+    /// The size of the envelopes that the writer took last.
+    writing_bytes: usize,
+    /// Counts both against the node's memory; `None` once the client is gone.
+    unsent: Option<Buffered>,
 }
 
 /// The duty to answer one request. Dropping it answers with an error.
@@ -50,8 +55,9 @@ pub(crate) struct NativeReply {
 }
 
 impl Outbox {
-    pub(crate) fn new(version: Version) -> Arc<Outbox> {
-        Arc::new(Outbox { version, state: Mutex::default(), filled: Notify::new(), drained: Notify::new() })
+    pub(crate) fn new(version: Version, unsent: Buffered) -> Arc<Outbox> {
+        let state = Mutex::new(State { unsent: Some(unsent), ..State::default() });
+        Arc::new(Outbox { version, state, filled: Notify::new(), drained: Notify::new() })
     }
 
     /// Registers a request.
@@ -86,12 +92,20 @@ impl Outbox {
         self.change(|state| state.is_closing = true);
     }
 
+    /// Discards all responses from now on, because the connection has ended.
+    pub(crate) fn abandon(&self) {
+        self.change(|state| state.unsent = None);
+    }
+
     /// Waits for envelopes and takes them all; `None` when the connection is to end.
     pub(crate) async fn take(&self) -> Option<BytesMut> {
         loop {
             {
                 let mut state = self.state.lock();
+                state.writing_bytes = 0;
+                state.count();
                 if !state.envelopes.is_empty() {
+                    state.writing_bytes = state.envelopes.len();
                     self.drained.notify_waiters();
                     return Some(std::mem::take(&mut state.envelopes));
                 }
@@ -111,6 +125,7 @@ impl Outbox {
             state.envelopes.reserve(BUFFER_BYTES);
         }
         change(&mut state);
+        state.count();
         drop(state);
         // Otherwise the writer has been notified already.
         if was_empty {
@@ -120,6 +135,13 @@ impl Outbox {
 }
 
 impl State {
+    fn count(&mut self) {
+        match &mut self.unsent {
+            Some(unsent) => unsent.resize(self.envelopes.len() + self.writing_bytes),
+            None => self.envelopes = BytesMut::new(),
+        }
+    }
+
     fn has_room(&self) -> bool {
         self.envelopes.len() < WAITING_BYTES_MAX && self.open < OPEN_MAX
     }
@@ -157,10 +179,15 @@ mod tests {
     use futures_util::FutureExt;
 
     use super::*;
+    use crate::memory::{Memory, Meter};
+
+    fn outbox() -> Arc<Outbox> {
+        Outbox::new(Version::V4, Meter::default().account(&Memory::new(usize::MAX)).output())
+    }
 
     #[test]
     fn a_client_that_takes_no_responses_gets_no_room() {
-        let outbox = Outbox::new(Version::V4);
+        let outbox = outbox();
         outbox.push_encoded(&vec![0; WAITING_BYTES_MAX]);
         assert!(outbox.room().now_or_never().is_none());
         assert!(outbox.take().now_or_never().unwrap().is_some());
@@ -169,7 +196,7 @@ mod tests {
 
     #[test]
     fn a_connection_ends_after_its_last_response() {
-        let outbox = Outbox::new(Version::V4);
+        let outbox = outbox();
         let reply = outbox.open(7);
         outbox.close();
         assert!(outbox.take().now_or_never().is_none(), "a response is due");

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use trefoil::model::ReadCost;
-use trefoil::requests::{Cause, Failure, ReadRequest, ResultPage, SerialLevel};
+use trefoil::requests::{Allowance, Cause, Failure, ReadRequest, ResultPage, SerialLevel};
 use trefoil_cql::{Error, modify, select};
 
 use super::errors::{self, Access, Fault};
@@ -60,6 +60,13 @@ impl Reader {
         (0..count).map(|index| Reader(Receiver::Part(scan.clone(), index))).collect()
     }
 
+    pub(in crate::coordinate) fn allowance(&self) -> Option<Allowance> {
+        match &self.0 {
+            Receiver::Single(request, _) => request.allowance(true),
+            Receiver::Part(scan, _) => scan.lock().request.allowance(false),
+        }
+    }
+
     /// Continues the statement. The core calls this, so further reads and writes start in a task.
     pub(in crate::coordinate) fn finish(
         self,
@@ -78,6 +85,8 @@ impl Reader {
                 {
                     let mut scan = scan.lock();
                     scan.request.add_cost(cost);
+                    let bytes = scan.request.row_bytes() + result.as_ref().map_or(0, |page| page.bytes as usize);
+                    scan.request.hold_rows(bytes);
                     scan.results[index] = Some(result);
                 }
                 let Some(scan) = Arc::into_inner(scan) else { return };
@@ -90,7 +99,7 @@ impl Reader {
             }
         };
         let action = match result {
-            Ok(page) => resume(shared, &mut request, waiting, read, page, further).map_err(Fault::from),
+            Ok(page) => resume(shared, &mut request, waiting, read, page, further),
             Err(failure) => Err(read_error(shared, &request, read, failure)),
         };
         let mut group = Group::default();
@@ -120,11 +129,12 @@ fn resume(
     read: &ReadRequest,
     page: ResultPage,
     further: Vec<ResultPage>,
-) -> Result<Action, Error> {
-    let mut warnings = Vec::new();
+) -> Result<Action, Fault> {
+    let (mut warnings, mut read_bytes) = (Vec::new(), 0);
     for page in std::iter::once(&page).chain(&further) {
         shared.guardrails.check_page(read, page, &mut warnings);
         request.reply.observe(page.stamp, None);
+        read_bytes += page.bytes as usize;
     }
     request.reply.warn(warnings);
     let (now, limits, timeout) = (clock::lately(), &shared.limits, request.reply.timeout());
@@ -132,7 +142,7 @@ fn resume(
     let elapsed = Duration::from_micros(now.since_us(request.started));
     let (mut action, allowed) = match waiting {
         Waiting::Select(mut execution) => {
-            if elapsed > per_step.min(limits.timeout_default) / 2 {
+            if elapsed > per_step.min(limits.timeout_default) / 2 || !request.has_room(execution.bytes() + read_bytes) {
                 execution.hurry();
             }
             // An aggregate or an unpaged result cannot end early. It may go on while each of its reads is in time.
@@ -140,6 +150,12 @@ fn resume(
         }
         Waiting::Modify(execution) => (Action::from(execution.resume(page)?), per_step),
     };
+    // The position of the next read keeps the last pages in memory.
+    if let Action::Read(_, Waiting::Select(execution)) | Action::Scan(_, execution) = &action
+        && !request.hold_rows(execution.bytes() + read_bytes)
+    {
+        return Err(Fault::out_of_memory());
+    }
     let reads = match &mut action {
         Action::Read(next, _) => std::slice::from_mut(next),
         Action::Scan(reads, _) => &mut reads[..],

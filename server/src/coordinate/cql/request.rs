@@ -1,7 +1,10 @@
 //! A statement in flight: where its answer is sent, the permit that it holds, and its metrics and slow log.
 
+use tokio::sync::OwnedSemaphorePermit;
 use tonic::Code;
 use trefoil::model::{Instant, ReadCost};
+use trefoil::overload::{Charge, SMALL_BYTES};
+use trefoil::requests::Allowance;
 use trefoil_cql::execution::Rows;
 use trefoil_cql::{Error, WriteType};
 use trefoil_proto::v1;
@@ -11,8 +14,12 @@ use super::reply::{Reply, StatementResult};
 use crate::coordinate::admission::Permit;
 use crate::coordinate::shared::Shared;
 use crate::coordinate::slow_log::{self, SLOW_US};
+use crate::memory::Account;
 use crate::metrics::labels::Kind;
 use crate::{clock, metrics};
+
+/// A statement counts as expanded if it takes this many bytes more than twice its message.
+const EXPANDED_BYTES: usize = 64 << 10;
 
 /// A statement in flight.
 pub(super) struct Request {
@@ -25,12 +32,21 @@ pub(super) struct Request {
     cost: Option<Box<ReadCost>>,
     /// Held until the answer.
     pub(super) permit: Option<Permit>,
+    held: Option<Box<Held>>,
+}
+
+/// The memory that only large statements hold.
+#[derive(Default)]
+struct Held {
+    rows: Option<Charge>,
+    expansion: Option<Charge>,
+    slot: Option<OwnedSemaphorePermit>,
 }
 
 impl Request {
     /// A request that starts now.
     pub(super) fn new(kind: Kind, consistency: u16, reply: Reply) -> Request {
-        Request { reply, kind, started: clock::lately(), consistency, cost: None, permit: None }
+        Request { reply, kind, started: clock::lately(), consistency, cost: None, permit: None, held: None }
     }
 
     /// Answers a request that has not started.
@@ -44,7 +60,69 @@ impl Request {
         **self.cost.get_or_insert_default() += cost;
     }
 
-    pub(super) fn finish_rows(self, rows: Rows) {
+    fn account(&self) -> Option<&Account> {
+        self.permit.as_ref()?.account.as_deref()
+    }
+
+    /// The size of the rows that it keeps between reads.
+    pub(super) fn row_bytes(&self) -> usize {
+        self.held.as_ref().and_then(|held| held.rows.as_ref()).map_or(0, Charge::bytes)
+    }
+
+    fn held_bytes(&self) -> usize {
+        self.row_bytes() + self.held.as_ref().and_then(|held| held.expansion.as_ref()).map_or(0, Charge::bytes)
+    }
+
+    /// The memory for its next read, which may wait only if it is the only one and the statement holds nothing.
+    pub(super) fn allowance(&self, is_only_read: bool) -> Option<Allowance> {
+        let held = Some(self.held_bytes()).filter(|bytes| *bytes > 0 || !is_only_read);
+        Some(self.account()?.allowance(held))
+    }
+
+    /// Whether its page may grow beyond `bytes`.
+    pub(super) fn has_room(&self, bytes: usize) -> bool {
+        bytes < SMALL_BYTES || self.account().is_none_or(|account| account.results.has_room(self.row_bytes()))
+    }
+
+    /// Counts `bytes` of rows from now on. Returns false if the statement must not read more.
+    pub(super) fn hold_rows(&mut self, bytes: usize) -> bool {
+        let Some(account) = self.account().filter(|_| bytes >= SMALL_BYTES) else {
+            self.held.iter_mut().for_each(|held| held.rows = None);
+            return true;
+        };
+        let (may_continue, charge) = (account.results.has_reserve(self.held_bytes()), account.results.charge(bytes));
+        self.held.get_or_insert_default().rows = Some(charge);
+        may_continue
+    }
+
+    /// Counts keys and changes of `bytes` if they are much larger than the message. Returns false if there is no room.
+    pub(super) fn expand_to(&mut self, bytes: usize) -> bool {
+        let before = self.held.as_mut().and_then(|held| held.expansion.take()).map_or(0, |charge| charge.bytes());
+        let message_bytes = self.permit.as_ref().map_or(0, |permit| permit.bytes as usize);
+        let Some(account) = self.account().filter(|_| bytes > 2 * message_bytes + EXPANDED_BYTES) else { return true };
+        let budget = &account.memory.expansions;
+        let charge = (bytes <= before || budget.admits()).then(|| budget.charge(bytes));
+        self.held.get_or_insert_default().expansion = charge;
+        self.is_expanded()
+    }
+
+    pub(super) fn is_expanded(&self) -> bool {
+        self.held.as_ref().is_some_and(|held| held.expansion.is_some())
+    }
+
+    /// Keeps a slot in the window of expanded writes until the answer.
+    pub(super) fn keep_slot(&mut self, slot: OwnedSemaphorePermit) {
+        self.held.get_or_insert_default().slot = Some(slot);
+    }
+
+    /// Only a statement that has changed nothing has a large result, so that may be refused.
+    pub(super) fn finish_rows(mut self, rows: Rows) {
+        self.held = None;
+        if self.account().is_some_and(|account| account.memory.is_exhausted())
+            && rows.values.len() + rows.values.iter().flatten().map(|value| value.len()).sum::<usize>() >= SMALL_BYTES
+        {
+            return self.fail(Fault::out_of_memory());
+        }
         self.record(Code::Ok, None);
         self.reply.send(StatementResult::Rows(rows));
     }

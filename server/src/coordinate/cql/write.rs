@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use tokio::sync::OwnedSemaphorePermit;
 use trefoil::requests::{Effect, Failure, WriteRequest, WriteResult};
 use trefoil_cql::WriteType;
 use trefoil_cql::modify::Writes;
@@ -10,7 +11,6 @@ use trefoil_cql::modify::Writes;
 use super::errors::{self, Access};
 use super::request::Request;
 use crate::coordinate::grpc::encode_failure;
-use crate::coordinate::host;
 use crate::coordinate::shared::Shared;
 use crate::metrics::labels::Kind;
 
@@ -20,6 +20,8 @@ pub(in crate::coordinate) enum Writer {
     Whole(Progress),
     /// It has several; `None` once it is answered.
     Part(Arc<Mutex<Option<Progress>>>),
+    /// The write has a slot in the window of expanded writes.
+    Paced(Box<(Writer, OwnedSemaphorePermit)>),
 }
 
 /// The results of a statement's writes so far.
@@ -33,8 +35,8 @@ pub(in crate::coordinate) struct Progress {
     has_effect: bool,
 }
 
-/// Adds the writes of a statement to `group`.
-pub(super) fn add(writes: Writes, mut request: Request, group: &mut Vec<(WriteRequest, host::Writer)>) {
+/// Passes the writes of a statement to `start`.
+pub(super) fn add(writes: Writes, mut request: Request, mut start: impl FnMut(WriteRequest, Writer)) {
     let Writes { mut requests, write_type } = writes;
     if write_type == WriteType::Counter && request.kind == Kind::Mutate {
         request.kind = Kind::Increment;
@@ -42,10 +44,10 @@ pub(super) fn add(writes: Writes, mut request: Request, group: &mut Vec<(WriteRe
     let progress = Progress { request, write_type, pending: requests.len(), failure: None, has_effect: false };
     match requests.len() {
         0 => progress.request.finish_write(),
-        1 => group.push((requests.remove(0), host::Writer::Cql(Writer::Whole(progress)))),
+        1 => start(requests.remove(0), Writer::Whole(progress)),
         _ => {
             let progress = Arc::new(Mutex::new(Some(progress)));
-            group.extend(requests.into_iter().map(|write| (write, host::Writer::Cql(Writer::Part(progress.clone())))));
+            requests.into_iter().for_each(|write| start(write, Writer::Part(progress.clone())));
         }
     }
 }
@@ -54,6 +56,7 @@ impl Writer {
     /// Takes the result of one write.
     pub(in crate::coordinate) fn finish(self, shared: &Shared, result: Result<WriteResult, Failure>) {
         let complete = match self {
+            Writer::Paced(paced) => return paced.0.finish(shared, result),
             Writer::Whole(mut progress) => progress.note(result).then_some(progress),
             Writer::Part(progress) => progress.lock().take_if(|progress| progress.note(result)),
         };

@@ -30,6 +30,7 @@ use super::entrance::{Entrance, Job, slow_down};
 use super::host;
 use super::lane::Lane;
 use crate::clock;
+use crate::memory::{Account, Meter};
 use crate::metrics::labels::Kind;
 
 #[cfg(test)]
@@ -86,13 +87,18 @@ impl Lane {
 
     /// Starts operations that arrived together, for a caller without a role or an address.
     pub fn begin_together(self: &Arc<Self>, operations: impl IntoIterator<Item = Incoming>) {
-        self.begin_operations(&Caller::default(), operations);
+        self.begin_operations(&Caller::default(), Meter::default().account(self.shared.admission.memory()), operations);
     }
 
     /// Starts, queues or refuses each of the operations that arrived together from `caller`. Never blocks.
-    pub(crate) fn begin_operations(&self, caller: &Caller, operations: impl IntoIterator<Item = Incoming>) {
+    pub(crate) fn begin_operations(
+        &self,
+        caller: &Caller,
+        account: &Arc<Account>,
+        operations: impl IntoIterator<Item = Incoming>,
+    ) {
         let (limits, now, state) = (&self.shared.limits, clock::now(), self.shared.cluster.load());
-        let entrance = Entrance::new(self, &state, caller, now);
+        let entrance = Entrance::new(self, &state, caller, account, now);
         let admit = |Incoming { operation, bytes, timeout, reply }: Incoming| {
             let timeout = timeout.unwrap_or(limits.timeout_default).min(limits.timeout_max);
             let deadline = now.plus_us(u64::try_from(timeout.as_micros()).unwrap_or(u64::MAX));

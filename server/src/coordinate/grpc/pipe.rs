@@ -13,6 +13,8 @@ use trefoil_proto::MESSAGE_BYTES_MAX;
 use trefoil_proto::sequence::SequenceBuilder;
 use trefoil_proto::v1::{Error, Outcome, PipeAnswer, PipeResponse, pipe_answer};
 
+use crate::memory::Buffered;
+
 /// Most answers in one message.
 const BATCH_ANSWERS: usize = 128;
 
@@ -40,6 +42,8 @@ struct State {
     next: SequenceBuilder<PipeAnswer>,
     /// The size of all answers that wait.
     bytes: usize,
+    /// Counts `bytes` against the node's memory.
+    unsent: Option<Buffered>,
     /// Operations that were taken in and are not answered yet.
     open: usize,
     /// Nothing more is taken from the client ...
@@ -51,6 +55,11 @@ struct State {
 }
 
 impl AnswerQueue {
+    /// A queue whose answers count in `unsent`.
+    pub(crate) fn counted(unsent: Buffered) -> AnswerQueue {
+        AnswerQueue { state: Mutex::new(State { unsent: Some(unsent), ..State::default() }), drained: Notify::new() }
+    }
+
     /// Takes in so many operations, once the client has taken enough of its answers or is gone.
     pub async fn open(&self, operations: usize) {
         while !self.try_open(operations) {
@@ -85,9 +94,16 @@ impl AnswerQueue {
 }
 
 impl State {
+    fn set_bytes(&mut self, bytes: usize) {
+        self.bytes = bytes;
+        if let Some(unsent) = &mut self.unsent {
+            unsent.resize(bytes);
+        }
+    }
+
     fn add(&mut self, answer: &PipeAnswer) {
         match self.next.push(answer, ANSWER_BYTES_MAX) {
-            Ok(size) => self.bytes += size,
+            Ok(size) => self.set_bytes(self.bytes + size),
             // It would end the stream: the error that says so takes its place.
             Err(size) => return self.add(&too_large(answer, size)),
         }
@@ -103,7 +119,7 @@ impl State {
             None if self.next.count() > 0 => self.next.take(),
             None => return None,
         };
-        self.bytes -= message.encoded().len();
+        self.set_bytes(self.bytes - message.encoded().len());
         Some(message)
     }
 }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use prost::Message;
 use trefoil::coordinator::{PagingState, ResultRow};
 use trefoil::model::{PartitionKey, ReadCommand, ReadCost, Stamp, Token};
-use trefoil::requests::{Cause, Effect, Failure, ReadRequest, ReadTarget, ResultPage, TableView};
+use trefoil::requests::{Allowance, Cause, Effect, Failure, ReadRequest, ReadTarget, ResultPage, TableView};
 use trefoil_proto::convert::answer::Projector;
 use trefoil_proto::convert::read::{Metadata, ProjectionParts, read_with_warnings};
 use trefoil_proto::convert::{level, peer, value};
@@ -100,6 +100,10 @@ impl Arrival<'_> {
 }
 
 impl Reader {
+    pub(in crate::coordinate) fn allowance(&self) -> Option<Allowance> {
+        Some(self.request.account()?.allowance(None))
+    }
+
     /// Answers the read.
     pub(in crate::coordinate) fn finish(
         self,

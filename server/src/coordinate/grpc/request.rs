@@ -4,10 +4,13 @@ use std::cell::Cell;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use prost::Message;
 use tokio::sync::oneshot;
 use trefoil::metadata::ClusterState;
 use trefoil::model::{Instant, ReadCost};
+use trefoil::overload::SMALL_BYTES;
 use trefoil::requests::{Failure, WriteResult};
+use trefoil_proto::v1::conditional_write_result::Result as Decision;
 use trefoil_proto::v1::pipe_answer::Result as Answer;
 use trefoil_proto::{REQUEST_ID_BYTES_MAX, v1};
 
@@ -17,6 +20,7 @@ use super::pipe::AnswerQueue;
 use crate::coordinate::admission::Permit;
 use crate::coordinate::shared::Shared;
 use crate::coordinate::slow_log::{self, SLOW_US};
+use crate::memory::{self, Account};
 use crate::metrics::labels::Kind;
 use crate::peers::ReplyQueue;
 use crate::{clock, metrics};
@@ -40,7 +44,7 @@ pub struct Request {
     started: Instant,
     request_id: Bytes,
     /// Held until the answer. The parts of a batch share the batch's permit.
-    _permit: Option<Permit>,
+    permit: Option<Permit>,
 }
 
 /// The circumstances under which an admitted request is resolved.
@@ -71,12 +75,16 @@ impl Arrival<'_> {
 impl Request {
     /// A request that starts now.
     pub fn new(kind: Kind, reply: Reply, request_id: Bytes, permit: Option<Permit>) -> Request {
-        Request { reply, kind, started: clock::lately(), request_id, _permit: permit }
+        Request { reply, kind, started: clock::lately(), request_id, permit }
     }
 
     /// Counts the request's latency from `arrived`.
     pub(super) fn since(self, arrived: Instant) -> Request {
         Request { started: arrived, ..self }
+    }
+
+    pub(super) fn account(&self) -> Option<&Account> {
+        self.permit.as_ref()?.account.as_deref()
     }
 
     /// Pairs a resolved operation with this request, or answers with the error.
@@ -105,7 +113,13 @@ impl Request {
         self.finish_with_cost(answer, &ReadCost::default());
     }
 
-    pub(super) fn finish_with_cost(self, answer: Answer, cost: &ReadCost) {
+    pub(super) fn finish_with_cost(self, mut answer: Answer, cost: &ReadCost) {
+        if let Some(page) = page_of(&answer)
+            && self.account().is_some_and(|account| account.memory.is_exhausted())
+            && page.encoded_len() >= SMALL_BYTES
+        {
+            answer = Answer::Error(Box::new(memory::refusal()));
+        }
         let elapsed_us = clock::lately().since_us(self.started);
         let code = match &answer {
             Answer::Error(error) => error.status_code(),
@@ -133,6 +147,18 @@ impl Request {
             Answer::Error(error) => error.message.clone(),
         };
         slow_log::log(self.kind, &self.request_id, elapsed_us, code, &warnings, cost);
+    }
+}
+
+/// The rows in the answer to a request that has changed nothing.
+fn page_of(answer: &Answer) -> Option<&v1::ReadPage> {
+    match answer {
+        Answer::Page(page) => Some(page),
+        Answer::Conditional(write) => match &write.result {
+            Some(Decision::Current(page)) => Some(page),
+            _ => None,
+        },
+        _ => None,
     }
 }
 

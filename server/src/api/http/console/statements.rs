@@ -31,6 +31,7 @@ use crate::api::statements::{Bound, Dispatcher};
 use crate::auth::Call;
 use crate::coordinate;
 use crate::coordinate::cql::{GrpcReply, Reply, encode_error};
+use crate::memory::count_response;
 
 /// The most rows of a page.
 const PAGE_ROWS_MAX: u32 = 1_000;
@@ -58,11 +59,14 @@ pub(super) async fn execute(
     let query: Query = serde_json::from_slice(&body)
         .map_err(|error| Failure(StatusCode::BAD_REQUEST, format!("the request is not valid: {error}")))?;
     let (backend, permit) = console.admit()?;
+    let account = call.meter.account(backend.lane.shared().admission.memory()).clone();
     // The task keeps the permit if the browser hangs up.
     let task = backend.runtime.clone().spawn(async move { (run(backend, call, query).await, permit) });
     let (response, _permit) = task.await.map_err(|_| stopping())?;
     let response = response?;
-    spawn_blocking(move || Ok(json_response(&page(response)?))).await.map_err(|_| stopping())?
+    spawn_blocking(move || Ok(count_response(json_response(&page(response)?), account)))
+        .await
+        .map_err(|_| stopping())?
 }
 
 /// Runs on the lane.

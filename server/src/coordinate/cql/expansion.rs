@@ -1,0 +1,76 @@
+//! Statements that IN or repeated bind markers make much larger than their messages.
+//!
+//! Their writes start a few at a time. Together they could overflow the queues of the links and of the commit log.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::timeout;
+use trefoil::model::{Instant, Slice, Target};
+use trefoil::requests::{Failure, ReadRequest, ReadTarget};
+use trefoil_cql::modify::{Writes, write_bytes};
+
+use super::read::Waiting;
+use super::request::Request;
+use super::{Action, Group, serial, write};
+use crate::clock;
+use crate::coordinate::host;
+use crate::coordinate::lane::Lane;
+use crate::memory::{self, WRITE_WINDOW_BYTES};
+
+impl Action {
+    /// The approximate size of its keys and changes.
+    pub(super) fn bytes(&self) -> usize {
+        match self {
+            Action::Read(read, Waiting::Modify(execution)) => read_bytes(read) + execution.bytes(),
+            Action::Read(read, Waiting::Select(_)) => read_bytes(read),
+            Action::Scan(reads, _) => reads.iter().map(read_bytes).sum(),
+            Action::Write(writes) => writes.requests.iter().map(write_bytes).sum(),
+            Action::Conditional(write, _) => write.program.as_ref().map_or(0, |program| program.len()),
+            Action::Answer(_) => 0,
+        }
+    }
+}
+
+fn read_bytes(read: &ReadRequest) -> usize {
+    let of_target = |ReadTarget { target, slices }: &ReadTarget| {
+        size_of_val(&slices[..]) + if let Target::Partition(key) = target { key.bytes().len() } else { 0 }
+    };
+    // All targets share the bytes of their bounds.
+    let bounds = read.targets.iter().take(1).flat_map(|target| &target.slices);
+    let bounds = bounds.map(|Slice { start, end }| start.bytes().len() + end.bytes().len());
+    read.targets.iter().map(of_target).chain(bounds).sum()
+}
+
+/// Starts the writes of an expanded statement as the node's window has room for them.
+pub(super) async fn pace(lane: Arc<Lane>, writes: Writes, mut request: Request) {
+    if writes.needs_log() {
+        let bytes = writes.requests.iter().map(write_bytes).sum();
+        let Some(slot) = enter_window(&lane, bytes, writes.requests[0].deadline).await else {
+            return request.refuse(&lane.shared, memory::refusal());
+        };
+        request.keep_slot(slot);
+        let serial = vec![serial::Operation::logged_batch(writes.requests.into_vec(), request)];
+        return Group { serial, ..Group::default() }.start(&lane);
+    }
+    let mut parts = Vec::new();
+    write::add(writes, request, |write, writer| parts.push((write, writer)));
+    for (write, writer) in parts {
+        let Some(slot) = enter_window(&lane, write_bytes(&write), write.deadline).await else {
+            writer.finish(&lane.shared, Err(Failure::expired_in_queue()));
+            continue;
+        };
+        let writer = host::Writer::Cql(write::Writer::Paced(Box::new((writer, slot))));
+        Group { writes: vec![(write, writer)], ..Group::default() }.start(&lane);
+    }
+}
+
+/// `None` if the deadline passes first.
+async fn enter_window(lane: &Lane, bytes: usize, deadline: Instant) -> Option<OwnedSemaphorePermit> {
+    let window = lane.shared.admission.memory().write_window.clone();
+    let left = Some(Duration::from_micros(deadline.since_us(clock::now()))).filter(|left| !left.is_zero())?;
+    let slot = timeout(left, window.acquire_many_owned(bytes.min(WRITE_WINDOW_BYTES) as u32)).await;
+    clock::tick();
+    slot.ok()?.ok()
+}

@@ -1,0 +1,101 @@
+//! The memory that requests hold on all ports of a node. `docs/overload.md` describes the rules.
+//!
+//! ```text
+//!   total ─┬─ large requests, from their first bytes to their answer
+//!          ├─ results (1/2) ─── one connection (1/4): rows being read, and unsent answers
+//!          ├─ expansions (1/2)
+//!          ├─ serial (1/4)
+//!          └─ peers (1/2)
+//! ```
+//!
+//! The parts overlap. They keep one kind of work from taking everything.
+
+mod account;
+mod body;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
+use trefoil::overload::{Budget, Charge, Limit, Refusal};
+use trefoil_proto::v1;
+
+use crate::metrics;
+
+pub(crate) use account::{Account, Buffered, Meter, OpenSocket};
+pub(crate) use body::count_response;
+
+/// Bytes of expanded writes that are with the replicas at a time. They must fit the queues of a link and of the log.
+pub(crate) const WRITE_WINDOW_BYTES: usize = 8 << 20;
+
+/// How often a task that waits for memory looks again.
+pub(crate) const POLL: Duration = Duration::from_millis(10);
+
+/// Long statements that are parsed at a time. A syntax tree is many times larger than its text.
+const PARSERS_MAX: usize = 2;
+
+/// Reads of system tables and DESCRIBE statements that run at a time.
+const SYSTEM_READS_MAX: usize = 8;
+
+/// The budgets of a node.
+pub(crate) struct Memory {
+    pub(crate) total: Arc<Budget>,
+    results: Arc<Budget>,
+    /// The keys and values that IN and batches repeat.
+    pub(crate) expansions: Arc<Budget>,
+    /// The rows of the conditional writes and serial reads that this node leads.
+    pub(crate) serial: Arc<Budget>,
+    /// Pages that wait to be sent to other nodes.
+    pub(crate) peers: Arc<Budget>,
+    pub(crate) write_window: Arc<Semaphore>,
+    pub(crate) parsers: Arc<Semaphore>,
+    pub(crate) system_reads: Semaphore,
+    stalled: Mutex<Stalled>,
+}
+
+/// The connections whose clients have stopped reading or sending.
+#[derive(Default)]
+struct Stalled {
+    connections: usize,
+    bytes: usize,
+}
+
+impl Memory {
+    pub(crate) fn new(bytes_max: usize) -> Arc<Memory> {
+        let total = Budget::new(bytes_max);
+        Arc::new(Memory {
+            results: total.part(2),
+            expansions: total.part(2),
+            serial: total.part(4),
+            peers: total.part(2),
+            total,
+            write_window: Arc::new(Semaphore::new(WRITE_WINDOW_BYTES)),
+            parsers: Arc::new(Semaphore::new(PARSERS_MAX)),
+            system_reads: Semaphore::new(SYSTEM_READS_MAX),
+            stalled: Mutex::default(),
+        })
+    }
+
+    /// Counts a large request, if it fits.
+    pub(crate) fn admit(&self, bytes: usize) -> Option<Charge> {
+        self.fits(bytes).then(|| self.total.charge(bytes))
+    }
+
+    /// Whether even a finished result is refused if it is large. This bounds results that no read has announced, such
+    /// as a column that is selected many times.
+    pub(crate) fn is_exhausted(&self) -> bool {
+        self.total.used() / 3 > self.total.max() / 2
+    }
+
+    fn fits(&self, bytes: usize) -> bool {
+        self.total.used().saturating_add(bytes) <= self.total.max()
+    }
+}
+
+/// Counts a request that is refused for lack of memory, and returns its error.
+pub(crate) fn refusal() -> v1::Error {
+    let Refusal { limit, retry_after_us } = Limit::Bytes.into();
+    metrics::request_refused(&limit);
+    v1::Error::overloaded(&limit.to_string(), Duration::from_micros(retry_after_us))
+}

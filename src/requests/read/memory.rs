@@ -1,0 +1,169 @@
+//! Counts the pages that a read receives against the node's memory.
+//!
+//! The size of a page is unknown until it arrives. If a large one finds no room, it is discarded. The read then returns
+//! the rows that it has, or waits for room and repeats its command.
+//!
+//! **Invariant:** a read that holds memory never waits for more, so reads cannot deadlock.
+
+use std::sync::Arc;
+
+use super::Session;
+use super::session::ReadSession;
+use crate::model::Instant;
+use crate::overload::{Budget, Charge, SMALL_BYTES};
+use crate::requests::Coordinator;
+use crate::requests::dispatch::{Deferred, DeferredWork};
+use crate::requests::failure::{Failure, RETRY_AFTER_MS};
+use crate::requests::host::{Callers, Host};
+use crate::requests::in_flight::Op;
+use crate::requests::recipient::{Caller, Recipient};
+
+/// How often a waiting read looks for room, in microseconds.
+const POLL_US: u64 = 5_000;
+
+/// A page ends after its commands have returned this many bytes. Each row keeps its command's whole answer in memory.
+const RECEIVED_BYTES_MAX: usize = 64 << 20;
+
+/// The memory that a read may use.
+pub struct Allowance {
+    /// Its pages count against this.
+    pub budget: Arc<Budget>,
+    /// Set if the read must not wait: the bytes that its request holds already.
+    pub held: Option<usize>,
+}
+
+/// The memory of one read.
+#[derive(Default)]
+pub(super) struct ReadMemory {
+    charge: Option<Charge>,
+    /// The size of the pages that it has kept.
+    received: usize,
+    command: Command,
+    /// When it looks for room again, while it waits.
+    pub(super) retry_at: Option<Instant>,
+}
+
+/// What happens to the large pages of the current command.
+#[derive(Default, Clone, Copy, PartialEq, Eq)]
+enum Command {
+    /// The first one needs room.
+    #[default]
+    Unchecked,
+    /// They are discarded: replicas were asked for small pages only, because there was no room.
+    Probe,
+    /// The command has not started, and has room.
+    Reserved,
+    /// They are kept.
+    Admitted,
+    /// One of this size was discarded.
+    Refused(usize),
+}
+
+impl ReadMemory {
+    /// Whether the current command must be given up.
+    pub(super) fn is_refused(&self) -> bool {
+        matches!(self.command, Command::Refused(_))
+    }
+
+    /// Whether the read has received enough for one page.
+    pub(super) fn is_spent(&self) -> bool {
+        self.received > RECEIVED_BYTES_MAX
+    }
+
+    fn has_room(&self, Allowance { budget, held }: &Allowance) -> bool {
+        match (held, self.charge.as_ref().map(Charge::bytes)) {
+            (Some(held), own) => budget.has_reserve(held + own.unwrap_or(0)),
+            (None, Some(own)) => budget.has_room(own),
+            (None, None) => budget.admits(),
+        }
+    }
+}
+
+impl<C: Callers> ReadSession<C> {
+    fn allowance(&self, host: &impl Host<Callers = C>) -> Option<Allowance> {
+        match &self.reader {
+            Recipient::Host(reader) => host.allowance(Some(reader)),
+            // The read of a serial operation cannot end early.
+            Recipient::Step(_) => {
+                host.allowance(None).map(|it| Allowance { held: self.memory.charge.is_some().then_some(0), ..it })
+            }
+        }
+    }
+
+    /// Starts to count a command, and returns the size at which replicas end its pages.
+    pub(super) fn begin_command(&mut self, host: &impl Host<Callers = C>) -> u32 {
+        let bytes_max = host.limits().page_bytes_max;
+        self.memory.command = match self.memory.command {
+            Command::Reserved => Command::Admitted,
+            _ if self.allowance(host).is_none_or(|allowance| self.memory.has_room(&allowance)) => Command::Unchecked,
+            _ => Command::Probe,
+        };
+        if self.memory.command == Command::Probe { bytes_max.min(SMALL_BYTES as u32) } else { bytes_max }
+    }
+
+    /// Counts a replica's page, and returns whether it may be kept.
+    pub(super) fn keep_page(&mut self, bytes: usize, host: &impl Host<Callers = C>) -> bool {
+        let received = self.memory.received + bytes;
+        if received >= SMALL_BYTES {
+            let Some(allowance) = self.allowance(host) else { return true };
+            let memory = &mut self.memory;
+            let is_kept = match memory.command {
+                Command::Unchecked => memory.has_room(&allowance),
+                Command::Reserved | Command::Admitted => true,
+                Command::Probe | Command::Refused(_) => false,
+            };
+            memory.command = if is_kept { Command::Admitted } else { Command::Refused(bytes) };
+            if !is_kept {
+                return false;
+            }
+            memory.charge.get_or_insert_with(|| allowance.budget.charge(0)).resize(received);
+        }
+        self.memory.received = received;
+        true
+    }
+}
+
+impl<H: Host> Coordinator<'_, H> {
+    /// Continues a read whose page was discarded. Returns it if it waits.
+    pub(super) fn await_memory(&mut self, mut session: Session<H>) -> Option<Op<H::Callers>> {
+        if session.round.take().is_some() {
+            session.commands -= 1;
+        }
+        let (host, memory) = (&mut self.node.host, &session.memory);
+        let (Some(allowance), Command::Refused(bytes)) = (session.allowance(host), memory.command) else {
+            unreachable!("only a read with an allowance discards a page");
+        };
+        let now = host.recently();
+        // The last quarter of the time is left for the read, or for the refusal to reach the client.
+        let has_time = now.since_us(session.started) / 3 < session.request.deadline.since_us(now);
+        if has_time && memory.has_room(&allowance) {
+            let bytes = memory.received + bytes.max(host.limits().page_bytes_max as usize);
+            session.memory.charge = Some(allowance.budget.charge(bytes));
+            (session.memory.command, session.memory.retry_at) = (Command::Reserved, None);
+            host.defer(host.lane(), Deferred(DeferredWork::Read(session)));
+        } else if memory.charge.is_some() && session.commands > 0 && matches!(session.reader, Recipient::Host(_)) {
+            let next = session.pause();
+            self.answer_page(session, Some(next));
+        } else if has_time && allowance.held.is_none() {
+            (session.memory.charge, session.memory.retry_at) = (None, Some(now.plus_us(POLL_US)));
+            return Some(Op::Read(session));
+        } else {
+            host.on_memory_refused();
+            self.fail_read(session, Failure::overloaded("bytes", RETRY_AFTER_MS));
+        }
+        None
+    }
+
+    /// Passes the charge of a finished read to its serial round, if it has one, which keeps the rows until it ends.
+    pub(super) fn release_memory(&mut self, session: &mut ReadSession<H::Callers>) {
+        if let Some(charge) = session.memory.charge.take()
+            && let Recipient::Step(Caller::Op(id)) = session.reader
+            && let Some(mut op) = self.in_flight.ops.take(id)
+        {
+            if let Op::Serial(proposer) = &mut op {
+                proposer.rows_charge = Some(charge);
+            }
+            self.in_flight.ops.settle(id, Some(op));
+        }
+    }
+}
