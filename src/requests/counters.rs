@@ -158,6 +158,12 @@ impl<H: Host> Coordinator<'_, H> {
         Some(table.route(key.token())).filter(|route| self.node.may_coordinate(table.keyspace.id, route))
     }
 
+    /// Whether another replica can be asked to coordinate. For a forwarded increment, its sender does that.
+    fn has_substitute(&self, request: &WriteRequest) -> bool {
+        let route = request.table.route(request.key.token());
+        request.hops == 0 && !self.candidates(request.level, &request.table, &route).is_empty()
+    }
+
     /// Forwards an increment that holds the lock and has logged nothing, or starts it again after a TRUNCATE.
     #[expect(clippy::boxed_local, reason = "every caller has it boxed")]
     fn forward_increment(&mut self, counter: Box<CounterWrite<H::Callers>>) {
@@ -185,6 +191,10 @@ impl<H: Host> Coordinator<'_, H> {
                 self.replicate(write, None);
             }
             (None, Reply::Failed(..)) if self.current_route(&mut counter).is_none() => self.forward_increment(counter),
+            // The replica is catching up after a restart.
+            (None, Reply::Failed(FailureReason::Stale, _)) if self.has_substitute(&counter.request) => {
+                self.forward_increment(counter);
+            }
             (logging, Reply::Failed(reason, text)) => {
                 self.abort_increment(counter, replica_failed(logging.is_some(), reason, &text));
             }

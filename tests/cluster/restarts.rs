@@ -22,12 +22,13 @@ use crate::process::{Place, Settings, free_run};
 use crate::topology::{operate, settings};
 use crate::wait::{PATIENCE, until};
 
-/// `#` stands for a key.
+/// `#` stands for a key, and `@` for a number of the caller: conditional writes that contend for a partition may time
+/// out when its leader changes.
 const STATEMENTS: [&str; 6] = [
     "INSERT INTO app.kv (k, v) VALUES (#, 1)",
     "SELECT v FROM app.kv WHERE k = #",
     "UPDATE app.counts SET n = n + 1 WHERE k = #",
-    "UPDATE app.locks SET v = 1 WHERE k = # IF v != 2",
+    "UPDATE app.locks SET v = 1 WHERE k = @# IF v != 2",
     "BEGIN BATCH UPDATE app.kv SET v = 2 WHERE k = #; UPDATE app.kv SET v = 2 WHERE k = 1#; APPLY BATCH",
     "SELECT v FROM app.kv LIMIT 3",
 ];
@@ -109,9 +110,10 @@ struct Tally {
 
 impl Tally {
     async fn call(self: Arc<Self>, node: usize, mut caller: Caller) {
+        let own = (2 * node + usize::from(matches!(caller, Caller::Cql(..))) + 1).to_string();
         for (number, statement) in STATEMENTS.iter().cycle().enumerate() {
             let phase = self.phases[node].load(SeqCst);
-            match caller.send(statement.replace('#', &(number % KEYS).to_string())).await {
+            match caller.send(statement.replace('@', &own).replace('#', &(number % KEYS).to_string())).await {
                 Ok(()) => {
                     self.served[node].fetch_add(1, SeqCst);
                     continue;
@@ -131,9 +133,10 @@ impl Tally {
 
     /// Waits until every running node has served more requests, and returns the failures since the last call.
     async fn take_failures(&self, cluster: &Cluster) -> Vec<String> {
+        let before = self.served.each_ref().map(|served| served.load(SeqCst));
         for node in cluster.running().into_iter().chain([0]) {
             let served = || self.served[node as usize].load(SeqCst);
-            let goal = served() + 2 * STATEMENTS.len() as u64;
+            let goal = before[node as usize] + STATEMENTS.len() as u64;
             let failure = || format!("{:?}", self.failures.lock().unwrap().last());
             until("requests are served", async || (served() >= goal).then_some(()).ok_or_else(failure)).await;
         }

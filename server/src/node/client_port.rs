@@ -18,9 +18,12 @@ use crate::net::accept::Acceptor;
 use crate::net::connections::{self, Connection, Port};
 use crate::net::listen;
 
-/// How long a stopping node serves the connections that stay open. That is three heartbeats, which tell the peers and
+/// How long a stopping node serves gRPC connections that stay open. That is three heartbeats, which tell the peers and
 /// through them their clients.
 const DRAIN_PATIENCE: Duration = Duration::from_millis(1_500);
+
+/// How long it then waits for each CQL connection to have no request in flight, which is when that closes.
+const CQL_DRAIN_PATIENCE: Duration = Duration::from_millis(3_500);
 
 /// The ports for clients: bound, so that a conflict shows at once, but not yet open.
 pub(super) struct Claimed {
@@ -121,8 +124,9 @@ impl Node {
         let peers = &self.shared.peers;
         peers.set_draining(self.shared.identity.node, self.shared.incarnation, true);
         self.clients.close().await;
-        let is_drained = || connections::CLIENT.open() + connections::CQL.open() == 0;
-        until(clock::after(DRAIN_PATIENCE), || is_drained() || peers.open_to_clients().is_empty()).await;
+        for (port, patience) in [(&connections::CLIENT, DRAIN_PATIENCE), (&connections::CQL, CQL_DRAIN_PATIENCE)] {
+            until(clock::after(patience), || port.open() == 0 || peers.open_to_clients().is_empty()).await;
+        }
     }
 
     /// The parts of the node that the web console uses.
