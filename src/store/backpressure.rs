@@ -1,7 +1,7 @@
 //! Finds the tables whose writes outrun compaction, so that their new writes can be refused.
 //!
-//! A table is *behind* while more than [`OVERLAP_MAX`] overlapping SSTables are due for a merge. It is *held* only while
-//! that backlog grows: a backlog that appears at once, after a restore or a change of strategy, refuses nothing by
+//! A table is *behind* while more than [`OVERLAP_MAX`] overlapping SSTables are due for a merge. It is *held* only
+//! while that backlog grows: one that appears at once, after a restore or a change of strategy, refuses nothing by
 //! itself.
 //!
 //! **Invariants:**

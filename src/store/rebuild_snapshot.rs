@@ -81,8 +81,8 @@ impl Store {
         })
     }
 
-    /// Takes a table's snapshot before `vnodes` are cleared, unless an earlier attempt has. It is partial if `redundant`
-    /// is given.
+    /// Takes a table's snapshot before `vnodes` are cleared, unless an earlier attempt has. It is partial if
+    /// `redundant` is given.
     pub(super) fn keep_before_rebuild(
         &self,
         table: &Arc<Table>,

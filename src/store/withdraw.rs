@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!   withdraw ─► stop serving reads and reporting IDs ─► manifest edit                 as soon as the loss is found
-//!   clear ─► flush ─► snapshot (rebuild_snapshot.rs) ─► remove these vnodes from all SSTables    at each rebuild attempt
+//!   clear ─► flush ─► snapshot (rebuild_snapshot.rs) ─► remove these vnodes from all SSTables    at each attempt
 //!   (the copied data arrives as new files, see refill.rs; at cluster level 1, through the commit log)
 //!   rebuilt ─► one edit: the sources' IDs and purge watermark ─► serve reads and report again
 //! ```

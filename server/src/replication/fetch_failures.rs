@@ -37,8 +37,8 @@ impl FetchFailures {
         let mut stuck = self.0.values().filter(|streak| streak.last.since_us(streak.first) >= STUCK_AFTER_US);
         let reason = &stuck.next()?.reason;
         Some(format!(
-            "fetching the missing writes of {} vnodes keeps failing: {reason}; check both nodes' disks and logs, and see \
-             `trefoil status --replication`",
+            "fetching the missing writes of {} vnodes keeps failing: {reason}; check both nodes' disks and logs, and \
+             see `trefoil status --replication`",
             1 + stuck.count()
         ))
     }

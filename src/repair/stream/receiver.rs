@@ -229,7 +229,7 @@ impl Receiver {
         (Phase::NextBatch, None)
     }
 
-    /// Equalizes all queued vnodes, which makes every source read its copy, even a sole one. Batches then skip that step.
+    /// Equalizes all queued vnodes, which makes every source read its copy, even a sole one. Batches then skip this.
     fn begin_verifying(&mut self) -> Transition {
         let mut vnodes: Vec<Ready> = std::mem::take(&mut self.queue).into_values().collect();
         vnodes

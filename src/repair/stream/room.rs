@@ -33,8 +33,8 @@ pub(super) fn to_discard(
     // The remainder is for the commit log, flushes and the batch that is being copied.
     if cost.pinned + cost.partial > free - free / 8 {
         return Err(format!(
-            "the disk is too full: {free} bytes are free, but snapshots hold {} bytes of the SSTables to replace, and {} \
-             more may have writes that no other replica has; free space (see `trefoil snapshot list`), or give up \
+            "the disk is too full: {free} bytes are free, but snapshots hold {} bytes of the SSTables to replace, \
+             and {} more may have writes that no other replica has; free space (see `trefoil snapshot list`), or give up \
              such writes by restarting with `snapshots.before_drop = false`",
             cost.pinned, cost.partial
         ));
