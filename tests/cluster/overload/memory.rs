@@ -14,7 +14,7 @@ use trefoil_proto::v1::{
     Consistency, ExecuteRequest, PeerMessage, PeerOperation, ReadRequest, SerialReadRequest, TokenScan, peer_operation,
 };
 
-use super::connection::{Answer, PROTOCOLS, Request, Tenant};
+use super::connection::{Answer, PROTOCOLS, Protocol, Request, Tenant};
 use super::heavy::{Heavy, ONE, QUORUM};
 use super::{LONG_TIMEOUT, Nodes};
 use crate::door::{read_request, value};
@@ -127,10 +127,14 @@ async fn large_cql_results() {
     flood(nodes, "paged", paged(SELECT), 128).await;
     flood(nodes, "unpaged", Heavy::Cql(format!("{SELECT} LIMIT 100"), ONE, 0), 8).await;
     flood(nodes, "aggregate", paged("SELECT count(*) FROM app.wide WHERE k = 0 AND c < 30"), 32).await;
+    flood(nodes, "conditional", paged("UPDATE app.wide SET v = '' WHERE k = 0 AND c = 0 IF v = ''"), 8).await;
     flood(nodes, "console", Heavy::Console(SELECT.to_owned()), 2).await;
     // From here on, reader threads fetch the rows.
     nodes.cluster.door(1).flush(1).await;
     flood(nodes, "scan", paged("SELECT * FROM app.wide"), 32).await;
+    // Reads reserve nothing for rows that they might find.
+    let small = nodes.connect(1, Protocol::Cql, Tenant::Host(1)).await.burst((0..2_048).map(Request::read)).await;
+    assert_eq!(small, vec![Answer::Served; 2_048]);
     // Alone, a result may exceed the budget.
     let whole = Heavy::Cql("SELECT v, v FROM app.wide WHERE k = 0".to_owned(), ONE, 0);
     assert_eq!(whole.send(nodes, 1, 1).await.await, [Answer::Served]);
@@ -160,9 +164,9 @@ async fn large_and_compressed_requests() {
 #[tokio::test(flavor = "multi_thread")]
 async fn expanded_writes_and_pages_from_peers() {
     let nodes = &start(&["a", "a", "b"]).await;
-    flood(nodes, "pages from peers", Heavy::Pipe(Op::Read(read(Consistency::Quorum))), 8).await;
     let expanded = |partitions| update(&format!("c = 0 AND k IN ({})", list(partitions)));
     flood(nodes, "IN", Heavy::Cql(expanded(1..1_001), QUORUM, 0), 8).await;
+    flood(nodes, "pages from peers", Heavy::Pipe(Op::Read(read(Consistency::Quorum))), 8).await;
     flood(nodes, "logged batch", Heavy::Cql(format!("BEGIN BATCH {} APPLY BATCH", expanded(1..101)), QUORUM, 0), 8)
         .await;
 }
@@ -183,9 +187,11 @@ async fn a_stalled_peer_leaves_the_node_to_others() {
         limit_rows: 5_000,
         limit_bytes: 1 << 20,
     }))));
+    // The sum of the versions of all vnodes.
+    let placement = nodes.cluster.settings().vnodes.into();
     capped(nodes, "peer", async {
         let (sender, _unread) = link(&nodes.cluster, Some(greeting(&nodes.cluster).await)).await.unwrap();
-        let operations = (0..512).map(|id| PeerOperation { id, timeout_ms: 60_000, placement: 1, op: op.clone() });
+        let operations = (0..512).map(|id| PeerOperation { id, timeout_ms: 60_000, placement, op: op.clone() });
         sender.send(PeerMessage { operations: operations.collect(), ..PeerMessage::default() }).await.unwrap();
         nodes.until_metric(MEMORY, |bytes| bytes >= (BUDGET_MIB << 20) / 4).await;
         small_requests_are_served(nodes, "peer").await;
@@ -202,6 +208,7 @@ async fn stalled_clients_leave_the_node_to_others() {
     for (name, heavy, count) in [
         ("CQL", paged(SELECT), 128),
         ("a repeated column", paged(&repeated("v", "app.wide")), 64),
+        ("a system table", paged(&repeated("tokens", "system.local")), 64),
         ("unfinished requests", Heavy::Unfinished, 1),
         ("Pipe", Heavy::Pipe(Op::Read(read(Consistency::One))), 128),
         ("unary", Heavy::Unary(execute(SELECT, &[])), 128),

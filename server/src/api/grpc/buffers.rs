@@ -18,6 +18,9 @@ use crate::net::remote::Remote;
 /// The prefix of a gRPC message: a flag and the length.
 const PREFIX_BYTES: usize = 5;
 
+/// A shorter message of a Pipe never waits, because it may consist of small operations.
+const PROMPT_BYTES: usize = 512 << 10;
+
 /// Puts all of `routes` behind the middleware.
 pub(super) fn count(routes: Routes, memory: Arc<Memory>) -> Routes {
     routes.into_axum_router().layer(from_fn_with_state(memory, count_call)).into()
@@ -62,7 +65,7 @@ fn receive_stream(body: Body, input: Buffered) -> Body {
     let state = (body.into_data_stream(), Position::default(), input);
     Body::from_stream(
         stream::unfold(state, |(mut chunks, mut position, mut input)| async move {
-            while !input.admit(position.incomplete()) {
+            while !input.admit(position.incomplete()) && position.incomplete() >= PROMPT_BYTES {
                 tokio::time::sleep(memory::POLL).await;
             }
             let chunk: Result<Bytes, _> = chunks.next().await?;
