@@ -159,8 +159,9 @@ async fn the_backup_of_each_release_is_restored_at_its_cut_and_from_its_logs() {
     for release in &releases() {
         let (fixture, bucket) = (unpack(release), Bucket::serve().await);
         copy(&fixture.path().join("cluster/s3"), bucket.root());
-        let source = entries(&bucket.root().join("backups")).remove(0);
-        let source = source.file_name().unwrap().to_str().unwrap();
+        let folders = entries(&bucket.root().join("backups"));
+        let mut names = folders.iter().map(|folder| folder.file_name().unwrap().to_str().unwrap());
+        let source = names.find(|name| name.parse::<uuid::Uuid>().is_ok()).unwrap();
         let mut cluster = Cluster::prepare(1, bucket.settings());
         cluster.start_all().await;
         let endpoint = cluster.endpoints().join(",");

@@ -21,7 +21,7 @@ const REQUESTS: [&str; 10] = [
     "serial read",
     "INSERT INTO app.kv (k, v) VALUES (#, 1)",
     "SELECT * FROM app.kv WHERE k IN (1, 2, #)",
-    "SELECT count(*) FROM app.kv",
+    "SELECT count(*) FROM app.kv WHERE token(k) > 8000000000000000000",
     "INSERT INTO app.kv (k, v) VALUES (#, 1) IF NOT EXISTS",
     "BEGIN BATCH INSERT INTO app.kv (k, v) VALUES (#, 2) INSERT INTO app.kv (k, v) VALUES (-#, 2) APPLY BATCH",
     "UPDATE app.hits SET n = n + 1 WHERE k = #",
@@ -54,7 +54,7 @@ async fn no_kind_of_request_fails_during_a_truncation() {
             send(&door, request, keys.fetch_add(1, SeqCst)).await;
         }
     };
-    let loads = [1, 4].map(|id| REQUESTS.map(|request| load(cluster.door(id), request)));
+    let loads = [1, 4].map(|id| REQUESTS.map(|request| Box::pin(load(cluster.door(id), request))));
     let truncations = async {
         for _ in 0..ROUNDS {
             let goal = keys.load(SeqCst) + 40;
