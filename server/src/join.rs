@@ -44,6 +44,9 @@ const PORT: u16 = 9440;
 const PORT_STEP: u16 = 10;
 const PORT_STEPS_MAX: u16 = 100;
 
+/// Nodes on loopback cannot share the cluster's CQL port, so each uses its client port plus this.
+const CQL_OFFSET: u16 = 3;
+
 /// One attempt after another to join.
 struct Joiner<'a> {
     sources: &'a Sources,
@@ -139,6 +142,9 @@ impl Joiner<'_> {
         let admission = self.call(&channel, Some(node)).await?;
         self.save(&admission, settings).map_err(Failure::Final)?;
         tracing::info!(node = admission.node, cluster = config.cluster.name, zone = %config.node.zone, "joined as a spare");
+        if config.network.cql.is_none() && !self.is_given("cql") {
+            tracing::warn!("this node serves no CQL, because {seed} reported no CQL port; node.cql_address opens one");
+        }
         Ok(())
     }
 
@@ -178,16 +184,18 @@ impl Joiner<'_> {
         }
         let mut first = None;
         for (offset, port) in (0..).zip(["client", "peer", "http"]) {
-            let keys = [format!("{port}_address"), format!("{port}_listen")];
-            if keys.iter().all(|key| self.sources.node_setting(key).is_none()) {
-                let port = *first.get_or_insert_with(|| default_port(host)) + offset;
-                joined.set("node", &keys[0], SocketAddr::new(host, port).to_string());
+            if !self.is_given(port) {
+                let number = *first.get_or_insert_with(|| default_port(host)) + offset;
+                joined.set("node", &format!("{port}_address"), SocketAddr::new(host, number).to_string());
             }
         }
         if self.token.authority.is_some() {
             joined.use_tls();
         }
-        let (config, _) = self.sources.over(&joined, self.directory).map_err(|error| error.problem.to_string())?;
+        let mut config = self.config(&joined)?;
+        if let (Ok(port @ 1..), false) = (u16::try_from(offer.cql_port), self.is_given("cql")) {
+            config = self.config(&with_cql(joined.clone(), &config, port))?;
+        }
         if config.cluster.name != self.token.cluster_name {
             return Err(format!("cluster.name is {}, which is not this cluster; leave it out", config.cluster.name));
         }
@@ -199,8 +207,22 @@ impl Joiner<'_> {
             let in_use = |error| format!("cannot listen on {address}: {error}; choose another --{port}-address");
             TcpListener::bind(address).map_err(in_use)?;
         }
+        if let Some(address) = config.network.cql.as_ref().filter(|cql| !cql.is_optional).map(|cql| cql.listen) {
+            let in_use =
+                |error| format!("cannot listen on {address}: {error}; choose another --cql-address, or `none`");
+            TcpListener::bind(address).map_err(in_use)?;
+        }
         let text = joined.to_text(&config).map_err(unreadable)?;
         Ok((config, text))
+    }
+
+    /// Whether the operator has chosen an address for a port.
+    fn is_given(&self, port: &str) -> bool {
+        ["address", "listen"].iter().any(|key| self.sources.node_setting(&format!("{port}_{key}")).is_some())
+    }
+
+    fn config(&self, joined: &Joined) -> Result<Config, String> {
+        self.sources.over(joined, self.directory).map(|(config, _)| config).map_err(|error| error.problem.to_string())
     }
 
     fn save(&self, admission: &v1::JoinResponse, settings: String) -> Result<(), String> {
@@ -223,8 +245,18 @@ impl Joiner<'_> {
     }
 }
 
+/// Adds a CQL port on the host and the interface of the client port.
+fn with_cql(mut joined: Joined, config: &Config, cluster_port: u16) -> Joined {
+    let (listen, advertised) = (config.node.client_address, config.advertised_client_address());
+    let port = if listen.ip().is_loopback() { listen.port().saturating_add(CQL_OFFSET) } else { cluster_port };
+    let host = advertised.rsplit_once(':').map_or("", |(host, _)| host);
+    joined.set("node", "cql_address", format!("{host}:{port}"));
+    joined.set("node", "cql_listen", SocketAddr::new(listen.ip(), port).to_string());
+    joined
+}
+
 fn default_port(host: IpAddr) -> u16 {
-    let are_free = |first: &u16| (0..3).all(|offset| TcpListener::bind((host, first + offset)).is_ok());
+    let are_free = |first: &u16| (0..=CQL_OFFSET).all(|offset| TcpListener::bind((host, first + offset)).is_ok());
     let steps = if host.is_loopback() { PORT_STEPS_MAX } else { 0 };
     (0..steps).map(|step| PORT + step * PORT_STEP).find(are_free).unwrap_or(PORT)
 }

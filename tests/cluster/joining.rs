@@ -1,6 +1,7 @@
 //! `trefoild serve --join` and `trefoil token`: nodes that join without a file of settings, with and without TLS.
 
 use std::fs;
+use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 
 use tempfile::TempDir;
@@ -11,7 +12,7 @@ use trefoil_proto::v1::Consistency::All;
 use crate::bucket::Bucket;
 use crate::cluster::Cluster;
 use crate::door::Door;
-use crate::process::{Place, Process, Settings};
+use crate::process::{Place, Process, Settings, free_run};
 use crate::restore_refusals::{expect, trefoil};
 use crate::tls::call;
 use crate::topology::{self, operate, shell};
@@ -139,6 +140,34 @@ async fn a_node_joins_with_a_token_and_restarts_from_its_directory() {
         if answers == [true, false, true] { Ok(()) } else { Err(format!("{answers:?}")) }
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_joined_node_serves_cql_if_any_member_does() {
+    let mut cluster = Cluster::prepare_in(&["a"], Settings::default());
+    cluster.node_mut(1).set_variable("TREFOIL_NODE_CQL_ADDRESS", &format!("127.0.0.1:{}", free_run(1)));
+    cluster.start_all().await;
+    let (client, words) = (cluster.client().await, format!("--zone a --token {}", cluster.token(600, 2).await));
+    let [(mut without, unused), (mut new, cql)] = [(); 2].map(|()| {
+        let (mut node, port) = (Newcomer::new(), free_run(4));
+        node.process.place.client.set_port(port);
+        (node, ("127.0.0.1", port + 3))
+    });
+
+    let taken = TcpListener::bind(unused).unwrap();
+    without.fails_to_join(&cluster.seeds(), &words, "choose another --cql-address, or `none`").await;
+    members_are(&client, &[1]).await;
+    without.start(&without.joining(&cluster.seeds(), &format!("{words} --cql-address none")));
+    without.process.ready().await;
+    members_are(&client, &[1, 2]).await;
+    drop(taken);
+
+    for command in [new.joining(&without.process.place.client.to_string(), &words), String::new()] {
+        new.start(&command);
+        new.process.ready().await;
+        TcpStream::connect(cql).unwrap();
+        new.process.kill();
+    }
 }
 
 /// B118: a join that fails says why, takes no ID, and can be retried.

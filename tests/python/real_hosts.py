@@ -1,4 +1,4 @@
-"""Installs the Debian package on four hosts in network namespaces, and follows docs/install.md word for word.
+"""Installs the Debian package on five hosts in network namespaces, and follows docs/install.md word for word.
 
 Usage: real_hosts.py [DIRECTORY]. The directory holds the output of `.ci/run dist`; without it, the debug binaries are
 packed. Needs root, dpkg, iproute2 and nftables.
@@ -6,6 +6,7 @@ packed. Needs root, dpkg, iproute2 and nftables.
 
 import csv
 import json
+import os
 import re
 import shutil
 import subprocess
@@ -19,6 +20,7 @@ from support.hosts import Host, isolate
 from support.manual import BINARIES, ROOT, blocks, until
 
 FLIGHTS = 3007
+PASSWORD = "only-for-this-test"
 RESTART_SECONDS_MAX = 30
 
 
@@ -105,6 +107,33 @@ def permute_addresses(workstation, hosts):
     return seconds
 
 
+def add_host(workstation, host):
+    """A node joins under the unit and serves CQL, also after a reinstallation and without the variables."""
+    hand_out, on_new_host = blocks("install.md", "Adding a host", "sh")
+    admin = {"TREFOIL_ENDPOINT": "192.0.2.1:9440", "TREFOIL_TLS_DIR": "certs/admin"}
+    workstation.run(hand_out, admin)
+    host.run(on_new_host)
+    until("the new node serves CQL", lambda: serves_cql(workstation, host))
+    host.run("systemctl stop trefoil && rm /etc/trefoil/environment && echo '# edited' >>/etc/trefoil/node.toml")
+    host.run("dpkg -i trefoil_*.deb && grep edited /etc/trefoil/node.toml && systemctl start trefoil")
+    until("it serves CQL again", lambda: serves_cql(workstation, host))
+    check_purge(host, "/var/lib/trefoil/tls/tls.key")
+
+
+def check_cql(workstation, hosts):
+    workstation.run(f"echo {PASSWORD} >password")
+    code, _, errors = trefoil(workstation, "role password reporting <password")
+    assert code == 0, errors
+    until("all nodes serve CQL", lambda: all(serves_cql(workstation, host) for host in hosts))
+
+
+def serves_cql(workstation, host):
+    query = "SELECT origin FROM demo.flights LIMIT 1"
+    cqlsh = f"{sys.executable} -m cqlshlib --ssl -u reporting -p {PASSWORD} -e '{query}' {host.address}"
+    variables = {"SSL_CERTFILE": "certs/ca/ca.crt", "PYTHONPATH": os.pathsep.join(sys.path)}
+    return "(1 rows)" in workstation.attempt(cqlsh, variables)[1]
+
+
 def check_packages(host, packages):
     """The unit and the sample settings are valid, the tarball runs, and a purge keeps the data."""
     if shutil.which("systemd-analyze"):
@@ -117,9 +146,10 @@ def check_packages(host, packages):
     assert sample.split() == written.replace("$ZONE", "a").replace("$N", "1").split()
 
 
-def check_purge(host):
+def check_purge(host, key="/etc/trefoil/tls/tls.key"):
     host.run("systemctl stop trefoil && dpkg --purge trefoil")
-    host.run("test ! -e /usr/bin/trefoild -a -e /var/lib/trefoil/store/MANIFEST -a -e /etc/trefoil/tls/tls.key")
+    host.run("test ! -e /usr/bin/trefoild -a ! -e /etc/trefoil/node.toml")
+    host.run(f"test -e /var/lib/trefoil/store/MANIFEST -a -e {key}")
 
 
 def start_pod(host, manifest):
@@ -184,19 +214,21 @@ def main():
         packages = Path(sys.argv[1]).resolve() if sys.argv[1:] else directory / "packages"
         if not sys.argv[1:]:
             subprocess.run([ROOT / "server/packaging/package", BINARIES, packages], check=True)
-        *hosts, workstation = [Host(directory, number) for number in (1, 2, 3, 10)]
+        *hosts, further, workstation = [Host(directory, number) for number in (1, 2, 3, 4, 10)]
         shutil.copy(next(packages.glob("*.deb")), workstation.home)
         try:
             form_cluster(workstation, hosts)
             check_packages(workstation, packages)
             check_closed(workstation)
+            check_cql(workstation, hosts)
             cut_off_zone(workstation, hosts[2])
             seconds = permute_addresses(workstation, hosts)
+            add_host(workstation, further)
             for host in hosts:
                 check_purge(host)
             run_stateful_set(workstation, hosts)
         except BaseException:
-            for host in hosts:
+            for host in [*hosts, further]:
                 print(f"---- log of node {host.number}\n{host.attempt('tail -n 20 /run/trefoil.log')[1]}")
             raise
     print(json.dumps({"seconds to serve at permuted addresses": round(seconds, 1), "checks": "passed"}))

@@ -72,7 +72,9 @@ fn created(CreateJoinTokenResponse { token, info, address }: CreateJoinTokenResp
     }
     output::note(&format!(
         "Token {} admits {} until {}. Save it in a file, and run on a new host:\n  \
-         trefoild serve --join {address} --token-file FILE --zone ZONE --data-dir DIR",
+         trefoild serve --join {address} --token-file FILE --zone ZONE --data-dir DIR\n\
+         With the Debian package, put these lines into /etc/trefoil/environment instead, and start the unit:\n  \
+         TREFOIL_JOIN={address}\n  TREFOIL_JOIN_TOKEN=TOKEN\n  TREFOIL_NODE_ZONE=ZONE",
         info.id,
         output::count(info.uses, "node"),
         time(info.expires_us)

@@ -135,7 +135,8 @@ impl Admin {
         self.check_can_admit(&state, Level::announced(request.level_max))?;
         let regions: BTreeSet<&String> = state.ring().data_nodes().map(|node| &node.zone.region).collect();
         let regions = regions.into_iter().cloned().collect();
-        let mut response = v1::JoinResponse { settings: context.settings.clone(), regions, ..Default::default() };
+        let (settings, cql_port) = (context.settings.clone(), self.cql_port(&state).unwrap_or(0));
+        let mut response = v1::JoinResponse { settings, regions, cql_port, ..Default::default() };
         if let Some(certificates) = &context.certificates {
             certificates.issue(None).await?;
         }
@@ -155,6 +156,12 @@ impl Admin {
     pub(crate) async fn answer_certificate(&self, from: NodeId, body: Bytes) -> Result<Bytes, Status> {
         let certificates = self.join_context()?.certificates.as_ref();
         certificates.ok_or_else(|| Status::failed_precondition("it has no [tls] settings"))?.answer(from, body).await
+    }
+
+    fn cql_port(&self, state: &ClusterState) -> Option<u32> {
+        let addresses = self.cluster.shared.peers.addresses();
+        let of_others = || state.ring().members().find_map(|node| addresses.cql_of(node.id));
+        addresses.own_cql().or_else(of_others)?.rsplit_once(':')?.1.parse().ok()
     }
 
     fn check_can_admit(&self, state: &ClusterState, level_max: Level) -> Result<(), Status> {

@@ -51,7 +51,8 @@ pub struct ServeOptions {
     /// Where it serves metrics and health [default: likewise, 9442]
     #[arg(long, value_name = "HOST:PORT", help_heading = JOINING)]
     pub http_address: Option<String>,
-    /// Where Cassandra drivers reach it, usually on port 9042 [default: it serves no CQL]
+    /// Where Cassandra drivers reach it, or `none` [default: if the cluster serves CQL, that port on the host of the
+    /// client address; on loopback, the client port plus 3]
     #[arg(long, value_name = "HOST:PORT", help_heading = JOINING)]
     pub cql_address: Option<String>,
 }
