@@ -155,8 +155,15 @@ async fn dev_starts_stops_and_resumes_a_cluster() {
     dev.says(&format!("node 2: pid {} has ended", nodes[&2])).await;
     assert_eq!(dev.flights(2).await, 3_007);
     assert!(dev.exit_status().is_none(), "it stays up: {}", dev.said());
+    // Once the printed command has restarted it, it stops with the others.
+    dev.says(&format!("To reach the other nodes: export TREFOIL_ENDPOINT=127.0.0.1:{port},127.0.0.1:{}", port + 20))
+        .await;
+    let said = dev.said();
+    let (_, heal) = said.lines().find_map(|line| line.split_once("start it again with: ")).unwrap();
+    let healed = Command::new("/bin/sh").args(["-c", heal]).env_remove("TREFOIL_ENDPOINT").output().unwrap();
+    assert!(healed.status.success() && dev.nodes()[&2] != nodes[&2], "{heal}: {healed:?}");
     dev.stop().await;
-    are_gone(&nodes).await;
+    are_gone(&dev.nodes()).await;
 
     let mut other = Dev::start(directory.path(), port, &["--zones", "2"]);
     assert!(!other.ended().await.success());

@@ -224,9 +224,14 @@ impl Cluster {
     }
 
     fn report(&mut self, ended: &Ended) {
-        let Some(Child { pid, again, .. }) = self.note_end(ended) else { return };
+        let Some(Child { pid, place, .. }) = self.note_end(ended) else { return };
         let Ended { number, status, .. } = ended;
-        say(&format!("node {number}: pid {pid} has ended ({status}); start it again with: {again}"));
+        // A node that is started by hand would outlive this process, and block the ports of the next one.
+        let heal = next_steps::heal(&program(), &place);
+        say(&format!("node {number}: pid {pid} has ended ({status}); start it again with: {heal}"));
+        if !self.children.is_empty() {
+            say(&format!("To reach the other nodes: export TREFOIL_ENDPOINT={}", self.endpoints().join(",")));
+        }
     }
 
     /// Stops the children that are left.

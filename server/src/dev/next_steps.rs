@@ -6,6 +6,7 @@ use std::path::Path;
 
 use super::child::quoted;
 use super::cql::STANDARD_PORT;
+use super::shape::Place;
 use super::{DEFAULT_PORT, DevOptions};
 
 const CLI: &str = "trefoil";
@@ -48,6 +49,14 @@ pub(super) fn text(options: &DevOptions, server: &Path, tls_dir: Option<&Path>, 
         commands.extend([wan("status"), wan(&format!("cut {region}")), wan("mend")]);
     }
     format!("{preface}Ctrl-C stops the cluster. Try these in another terminal{note}:\n  {}", commands.join("\n  "))
+}
+
+/// The command that makes the running cluster restart a node.
+pub(super) fn heal(server: &Path, place: &Place) -> String {
+    let cli = find_cli(server).unwrap_or_else(|| CLI.to_owned());
+    let settings = std::path::absolute(place.settings()).unwrap_or_else(|_| place.settings());
+    let directory = settings.ancestors().nth(2).unwrap_or(Path::new("."));
+    format!("{cli} chaos heal --node {} --dir {}", place.number, quoted(directory))
 }
 
 /// How to connect with cqlsh, which may not be installed.
