@@ -101,6 +101,61 @@ async fn a_reject_file_is_imported_with_the_same_options_once_it_is_fixed() {
     assert_eq!(values(&cli, "n.kv").await, json(r#"["a", "é"]"#));
 }
 
+/// The error of an import that must fail.
+async fn refusal(name: &str, content: &str, options: &str) -> String {
+    let (is_ok, said) = import(&with_tables(Cli::empty(always).await).await, "n.mix", name, content, options).await;
+    assert!(!is_ok, "{content:?} was imported");
+    said
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_tsv_file_is_read_and_written_with_tabs() {
+    let cli = with_tables(Cli::empty(always).await).await;
+    assert_eq!(import(&cli, "n.kv", "a.tsv", "id\tnote\n1\ttea\n", "").await, (true, String::new()));
+    cli.ok(&["export", "n.kv", cli.path("b.tsv").to_str().unwrap()]).await;
+    assert_eq!(std::fs::read_to_string(cli.path("b.tsv")).unwrap(), "id\tnote\n1\ttea\n");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn numbers_that_may_be_thousands_get_a_warning_or_stop_the_import() {
+    let thousands = "id;ratio\n1;1.234\n2;12.500\n";
+    check("n.mix", "a.csv", thousands, "", "[1.234, 12.5]", "thousands. If so, import it again with --decimal-mark")
+        .await;
+    check("n.mix", "a.csv", thousands, "--decimal-mark comma", "[1234.0, 12500.0]", "").await;
+    check("n.mix", "a.csv", thousands, "--decimal-mark point", "[1.234, 12.5]", "").await;
+    check("n.mix", "a.csv", &thousands.replace(';', ","), "", "[1.234, 12.5]", "").await;
+    check("n.mix", "a.csv", "id;ratio\n1;0.5\n2;1.234\n", "", "[0.5, 1.234]", "").await;
+    for options in ["", "--max-errors 9"] {
+        let said = refusal("a.csv", "id;ratio\n1;1.234\n2;12,5\n", options).await;
+        assert!(said.contains("start again at line 1") && !said.contains("--skip-lines"), "{said}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_refused_value_names_the_option_that_accepts_it() {
+    for (name, content, options, notice) in [
+        ("a.csv", "id,seen\n1,1709547630\n", "--epoch-unit s", ""),
+        ("a.jsonl", r#"{"id":1,"seen":1709547630000}"#, "--epoch-unit ms", ""),
+        ("a.csv", "id,seen\n1,2024-03-04 10:20:30.000999+00:00\n", "--round", ""),
+        ("a.jsonl", r#"{"id":1,"x":true,"Seen":"2024-03-04T10:20:30Z"}"#, "--ignore-unknown", "ignoring \"x\", which"),
+        ("a.csv", "id;x;seen\n1;2;2024-03-04T10:20:30Z\n", "--ignore-unknown", "ignoring \"x\", which"),
+        ("a.csv", ",id,seen\n0,1,2024-03-04T10:20:30Z\n", "--ignore-unknown", "ignoring \"\", which"),
+    ] {
+        let said = refusal(name, content, "").await;
+        assert!(said.contains(options.split(' ').next().unwrap()) && !said.contains("1970-"), "{said}");
+        check("n.mix", name, content, options, r#"["2024-03-04T10:20:30Z"]"#, notice).await;
+    }
+    check("n.mix", "a.csv", "id,seen\n1,1709547630000000\n", "", r#"["1709547630000000"]"#, "--epoch-unit").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn json_numbers_may_be_quoted_or_end_in_a_zero_fraction() {
+    let cli = with_tables(Cli::empty(always).await).await;
+    assert_eq!(import(&cli, "n.kv", "a.jsonl", "{\"id\":1.0}\n{\"id\":\"2\"}\n", "").await, (true, String::new()));
+    assert_eq!(cli.ok(&["export", "n.kv"]).await, "id,note\n1,\n2,\n");
+    assert!(refusal("a.jsonl", r#"{"id":1.5}"#, "").await.contains("not a valid int"));
+}
+
 const HOSTILE: &str = "{\"id\":1,\"note\":\"=2*3\"}\n{\"id\":2,\"note\":\"@a\"}\n\
                        {\"id\":3,\"note\":\"\\u001b[1m\\u009b\\u202e\"}\n";
 

@@ -167,6 +167,57 @@ def check_rejects(cluster: Cluster, db: duckdb.DuckDBPyConnection) -> None:
     assert cluster.run("scan demo.every --count") == "6\n"
 
 
+def check_portable_types(cluster: Cluster, db: duckdb.DuckDBPyConnection) -> None:
+    cluster.run("export demo.every portable.parquet --portable-types")
+    assert types_of(db, "portable.parquet") == types_of(db, "back.parquet") | {"id": "VARCHAR", "alarm": "VARCHAR"}
+    found = db.sql("SELECT id, alarm FROM 'portable.parquet' WHERE k = 1").fetchall()
+    assert found == [("123e4567-e89b-12d3-a456-426614174000", "23:59:59.123456")], found
+    assert "only to Parquet" in cluster.run("export demo.every a.csv --portable-types", code=2)
+
+
+def check_rounding(cluster: Cluster, db: duckdb.DuckDBPyConnection) -> None:
+    cluster.run("schema apply -", "CREATE TABLE demo.fine (seen timestamp PRIMARY KEY, v vector<float, 2>);")
+    for seen, vector in [("30.123999", "[0.5, 1]"), ("30.123", "[1 / 3, 1e-60]")]:
+        db.sql(f"COPY (SELECT TIMESTAMP '2024-03-04 10:20:{seen}' AS seen, {vector}::DOUBLE[] AS v) TO 'fine.parquet'")
+        assert "pass --round" in cluster.run("import demo.fine fine.parquet", code=1)
+        said = cluster.run("import demo.fine fine.parquet --round")
+        assert "rounds the key column seen" in said and "read as UTC" in said, said
+    assert json.loads(cluster.run("scan demo.fine")) == {"seen": "2024-03-04T10:20:30.123Z", "v": [0.33333334, 0]}
+
+
+def check_directory(cluster: Cluster, db: duckdb.DuckDBPyConnection) -> None:
+    """The layout of Spark's `partitionBy`, with one bad row in the second file."""
+    cluster.run("schema apply -", "CREATE TABLE demo.parts (k int, year int, city text, PRIMARY KEY (k, year));")
+    root = pathlib.Path("parts")
+    root.mkdir()
+    (root / "_SUCCESS").touch()
+    assert "contains no Parquet files" in cluster.run("import demo.parts parts", code=1)
+    for year, city, keys in [(2013, "a%2Fb%25é", [1, 2]), (2014, "__HIVE_DEFAULT_PARTITION__", [3, 4.5, 5])]:
+        (directory := root / f"year={year}/city={city}").mkdir(parents=True)
+        (directory / ".part-0.snappy.parquet.crc").touch()
+        db.sql(f"COPY (SELECT unnest({keys}) AS k, 0 AS extra) TO '{directory}/part-0.snappy.parquet'")
+    assert "--ignore-unknown" in cluster.run("import demo.parts parts", code=1)
+    load = "import demo.parts parts --ignore-unknown"
+    error = cluster.run(load, code=1)
+    assert "line 4: column k" in error and "year=2014" in error and error.count("ignoring") == 1, error
+    assert "input directory" in cluster.run(f"{load} --max-errors 1 --reject parts/bad.jsonl", code=2)
+    assert cluster.run(f"{load} --skip-lines 3 --max-errors 1 --reject rest.jsonl").startswith("1 row")
+    assert pathlib.Path("rest.jsonl").read_text() == '{"k":4.5,"year":2014,"city":null}\n'
+    rows = sorted(tuple(json.loads(line).values()) for line in cluster.run("scan demo.parts").splitlines())
+    assert rows == [(1, 2013, "a/b%é"), (2, 2013, "a/b%é"), (3, 2014, None), (5, 2014, None)], rows
+    for name, target, expected in [
+        ("_temporary", ".", "still writing"),
+        ("_delta_log", ".", "deleted or uncommitted rows"),
+        ("loop", ".", "16 levels"),
+        ("a.parquet.part", "_SUCCESS", "is not a Parquet file"),
+        ("z.parquet", "_SUCCESS", "resume with --skip-lines 5"),
+    ]:
+        (root / name).symlink_to(target)
+        error = cluster.run(f"{load} --skip-lines 4", code=1)
+        assert expected in error, error
+        (root / name).unlink()
+
+
 def main() -> None:
     flights = pathlib.Path(sys.argv[1] if len(sys.argv) > 1 else ROOT / "tests/data/flights-sample.csv").resolve()
     offline = {"autoinstall_known_extensions": False, "autoload_known_extensions": False}
@@ -176,6 +227,9 @@ def main() -> None:
             check_flights_from_duckdb(cluster, db)
             check_every_type(cluster, db)
             check_rejects(cluster, db)
+            check_portable_types(cluster, db)
+            check_rounding(cluster, db)
+            check_directory(cluster, db)
     print(json.dumps({"duckdb": duckdb.__version__, **figures, "checks": "passed"}))
 
 

@@ -11,9 +11,9 @@ use super::error::Result;
 use super::part::PartOf;
 use super::progress::{Progress, Summary};
 use super::rows::Format;
-use super::sink::{Encoding, Selection, Sink};
+use super::sink::{Encoding, FormatOptions, Selection, Sink};
 use super::table_name::TableName;
-use super::{Global, csv, output, scan};
+use super::{Global, output, scan};
 
 /// Arguments of `trefoil export`.
 #[derive(Debug, Args)]
@@ -47,7 +47,7 @@ pub struct Export {
 #[derive(Debug, Args)]
 pub struct ExportOptions {
     #[command(flatten)]
-    pub(super) csv: csv::Style,
+    pub(super) style: FormatOptions,
     /// Export only part I of N of the token ring, to run N exports in parallel
     #[arg(long, value_name = "I/N", default_value = "1/1", hide_default_value = true)]
     pub(super) part: PartOf,
@@ -58,7 +58,8 @@ pub struct ExportOptions {
 
 impl Export {
     /// Runs the command.
-    pub async fn run(self, global: &Global) -> Result<()> {
+    pub async fn run(mut self, global: &Global) -> Result<()> {
+        self.options.style.follow_name(self.format, self.file.as_deref());
         let out = Destination::open(self.file.as_deref())?;
         let is_file = out.is_file();
         let summary = self.write(global, out).await?;
@@ -76,7 +77,7 @@ impl Export {
         let name = self.table.to_string();
         let view = client.table(&name).await?;
         let file = self.file.as_deref();
-        let encoding = Encoding::new(Format::for_output(self.format, file, Format::Csv), &self.options.csv, file)?;
+        let encoding = Encoding::new(Format::for_output(self.format, file, Format::Csv), &self.options.style, file)?;
         let selection = Selection::new(&view.table, self.columns.as_deref(), self.options.write_times)?;
         let select = scan::select(&client, &name, &view.table, self.columns.as_deref())?;
         let mut rows =

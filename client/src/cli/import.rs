@@ -18,6 +18,9 @@ mod input;
 mod json_file;
 mod layout;
 mod load;
+mod names;
+#[cfg(feature = "parquet")]
+mod parquet_directory;
 #[cfg(feature = "parquet")]
 mod parquet_file;
 mod rejects;
@@ -25,17 +28,18 @@ mod source;
 
 use std::cell::Cell;
 use std::fmt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use clap::Args;
 use serde_json::json;
+use trefoil::model::{Table, Type};
 
 use super::error::{Error, Result};
 use super::progress::{Progress, Summary};
 use super::rows::Format;
 use super::table_name::TableName;
-use super::{Global, output};
+use super::{Global, output, spelling};
 use counters::CounterLoad;
 use csv_file::CsvOptions;
 use load::{Load, Loaded, Target};
@@ -65,7 +69,7 @@ pub struct Import {
     /// The table
     #[arg(value_name = "KS.TABLE")]
     table: TableName,
-    /// Input file, decompressed if its name ends in .gz; - reads stdin
+    /// Input file, decompressed if its name ends in .gz, or a directory of Parquet files; - reads stdin
     #[arg(value_name = "FILE[.gz]")]
     file: PathBuf,
     /// Input format [default: from the file extension]
@@ -106,6 +110,9 @@ impl fmt::Display for Stopped {
             Some(line) => write!(f, "line {line}: {}", self.reason)?,
             None => f.write_str(&self.reason)?,
         }
+        if spelling::needs_restart(&self.reason) {
+            return write!(f, "\n{} written", output::count(self.rows, "row"));
+        }
         write!(f, "\n{} written; resume with --skip-lines {}", output::count(self.rows, "row"), self.done_through)?;
         match self.line.filter(|line| *line == self.done_through + 1) {
             Some(line) => write!(f, " after fixing the line, or skip it with --skip-lines {line}"),
@@ -144,6 +151,11 @@ impl Import {
         let reject_file = self.reject.as_deref().map(|path| RejectFile::open(path, self.skip_lines > 0)).transpose()?;
         let rejects = Rejects::new(self.max_errors, reject_file.clone());
         let progress = Progress::of_file(source.file_bytes());
+        if let Some(column) = rounded_key(&view.table).filter(|_| self.csv.conventions.round) {
+            progress.note(&format!(
+                "warning: --round also rounds the key column {column}; rows whose keys become equal overwrite each other"
+            ));
+        }
         let position = source.position();
         let (chunks, thread) = source.start(rejects, progress.clone());
         let target = Target { client: &client, name, view, has_warned: Cell::new(false) };
@@ -164,9 +176,20 @@ impl Import {
     }
 
     fn format(&self) -> Result<Format> {
+        if self.file != Path::new("-") && self.file.is_dir() {
+            let only = Error::Usage("only Parquet is read from a directory; import its files one by one");
+            return self.format.is_none_or(|format| format == Format::Parquet).then_some(Format::Parquet).ok_or(only);
+        }
         let unknown = Error::Usage("cannot infer the format from the file name; add --format csv or --format jsonl");
         self.format.or_else(|| Format::of_file(&self.file)).ok_or(unknown)
     }
+}
+
+/// A column of the primary key that `--round` can change.
+fn rounded_key(table: &Table) -> Option<&str> {
+    let mut key = table.partition_key().chain(table.clustering().map(|(column, _)| column));
+    let mut is_rounded = |ty: &Type| matches!(ty, Type::Timestamp | Type::Float | Type::Double);
+    key.find(|column| column.ty.any(&mut is_rounded)).map(|column| column.name.as_str())
 }
 
 fn print_summary(global: &Global, summary: &Summary, loaded: &Loaded, rejected: u64) -> Result<()> {

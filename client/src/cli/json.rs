@@ -13,13 +13,32 @@ use trefoil_proto::v1;
 use super::output::count;
 use super::row::{Fault, Given, KeyInput, RowInput, checked, place_of};
 use super::text;
-use super::write_times::{TimeColumn, Times};
 
 /// The most elements in one JSON text or CQL literal: as many as fit in the largest value.
 const ELEMENTS_MAX: usize = trefoil_proto::VALUE_BYTES_MAX / 4;
 
-/// Reads the text of a scalar or of a map's key.
-pub type Scalars<'a> = &'a dyn Fn(&str, &Type) -> Result<Value, String>;
+/// Reads the scalars of a value. A plain function accepts only the standard JSON type of each.
+pub trait ReadScalar {
+    /// Reads the text of a scalar or of a map's key.
+    fn text(&self, text: &str, ty: &Type) -> Result<Value, String>;
+
+    /// Reads a JSON value in a way of its own; `None` leaves it to the standard rules.
+    fn json(&self, _json: &serde_json::Value, _ty: &Type) -> Option<Result<Value, String>> {
+        None
+    }
+}
+
+impl<F: Fn(&str, &Type) -> Result<Value, String>> ReadScalar for F {
+    fn text(&self, text: &str, ty: &Type) -> Result<Value, String> {
+        self(text, ty)
+    }
+}
+
+/// Any reader of scalars.
+pub type Scalars<'a> = &'a dyn ReadScalar;
+
+/// Returns the index of the column for a member of an object, or `None` if no column gets its value.
+pub type PlaceMember<'a> = &'a mut dyn FnMut(&str, &serde_json::Value) -> Result<Option<usize>, Fault>;
 
 /// The members of an object, in order. serde_json's own map would keep the last of two members of one name in silence.
 struct Members(Vec<(String, serde_json::Value)>);
@@ -119,7 +138,7 @@ pub fn object(text: &str) -> Result<String, String> {
 
 /// The row of a JSON object.
 pub fn read_row(text: &str, table: &Table) -> Result<RowInput, Fault> {
-    RowInput::new(table, read_members(text, table, &read_value, None)?)
+    RowInput::new(table, read_members(text, table, &read_value, &mut |name, _| place_of(table, name).map(Some))?)
 }
 
 /// The row of a line of a file. An export prints a value of zero bytes as `""`; most types read that as null.
@@ -127,41 +146,31 @@ pub fn read_imported_row(
     text: &str,
     table: &Table,
     scalars: Scalars<'_>,
-    times: &mut Times,
+    place: PlaceMember<'_>,
 ) -> Result<RowInput, Fault> {
     let read = |json: &serde_json::Value, ty: &Type| match json.as_str() {
         Some("") if ty.is_scalar() && !ty.has_empty_value() => Ok(None),
         _ => read_value_with(json, ty, scalars),
     };
-    RowInput::new(table, read_members(text, table, &read, Some(times))?)
+    RowInput::new(table, read_members(text, table, &read, place)?)
 }
 
 /// The key of a JSON object, or the beginning of one.
 pub fn read_key(text: &str, table: &Table) -> Result<KeyInput, Fault> {
-    KeyInput::new(table, read_members(text, table, &read_value, None)?)
+    KeyInput::new(table, read_members(text, table, &read_value, &mut |name, _| place_of(table, name).map(Some))?)
 }
 
 type ReadMember<'a> = &'a dyn Fn(&serde_json::Value, &Type) -> Result<Option<Value>, String>;
 
-fn read_members(
-    text: &str,
-    table: &Table,
-    read: ReadMember<'_>,
-    mut times: Option<&mut Times>,
-) -> Result<Vec<Given>, Fault> {
+fn read_members(text: &str, table: &Table, read: ReadMember<'_>, place: PlaceMember<'_>) -> Result<Vec<Given>, Fault> {
     check_size(text).map_err(Fault::new)?;
-    let Members(members) = serde_json::from_str(text).map_err(|error| Fault::new(syntax(&error)))?;
+    let Members(members) = serde_json::from_str(text).map_err(|error| Fault::new(syntax(&error, text)))?;
     if table.columns.iter().any(|column| column.ty.any(&mut has_members)) {
-        serde_json::from_str::<NoneTwice>(text).map_err(|error| Fault::new(syntax(&error)))?;
+        serde_json::from_str::<NoneTwice>(text).map_err(|error| Fault::new(syntax(&error, text)))?;
     }
     let mut given = vec![Given::Unset; table.columns.len()];
     for (name, value) in members {
-        if let Some((times, column)) = times.as_mut().zip(TimeColumn::named(table, &name)) {
-            let text = (!value.is_null()).then(|| value.as_str().map_or_else(|| value.to_string(), str::to_owned));
-            times.set(column, text.as_deref())?;
-            continue;
-        }
-        let place = place_of(table, &name)?;
+        let Some(place) = place(&name, &value)? else { continue };
         let column = &table.columns[place];
         if given[place] != Given::Unset {
             return Err(Fault::of(&name, "appears twice"));
@@ -175,10 +184,14 @@ fn read_members(
 }
 
 /// What serde_json says, without its "at line 1": an object is one line of a file whose number is said elsewhere.
-fn syntax(error: &serde_json::Error) -> String {
+fn syntax(error: &serde_json::Error, line: &str) -> String {
+    // Python's `json` module writes these without quotes.
+    let rest = line.get(error.column().saturating_sub(1)..).unwrap_or("");
+    let is_bare = rest.starts_with("NaN") || rest.starts_with("Infinity");
+    let advice = if is_bare { "; put NaN and Infinity in quotes, or write null" } else { "" };
     let text = error.to_string();
     let end = text.rfind(" at line ").unwrap_or(text.len());
-    format!("invalid JSON object: {} at column {}", &text[..end], error.column())
+    format!("invalid JSON object: {} at column {}{advice}", &text[..end], error.column())
 }
 
 /// Refuses a text with too many elements. A parsed element takes far more memory than its text.
@@ -216,16 +229,21 @@ pub fn read_value(json: &serde_json::Value, ty: &Type) -> Result<Option<Value>, 
     read_value_with(json, ty, &text::parse)
 }
 
-/// The same, with a reader for the scalars that are JSON strings.
+/// The same, with another reader of scalars.
 pub fn read_value_with(json: &serde_json::Value, ty: &Type, scalars: Scalars<'_>) -> Result<Option<Value>, String> {
     use serde_json::Value as Json;
+    if let Some(value) = scalars.json(json, ty) {
+        return value.map(Some);
+    }
     match json {
         Json::Null => Ok(None),
         Json::Bool(value) if *ty == Type::Boolean => Ok(Some(Value::Boolean(*value))),
         Json::Number(number) if is_number(ty) || matches!(ty, Type::VarInt | Type::Decimal) => {
             text::parse(number.as_str(), ty).map(Some)
         }
-        Json::String(text) if ty.is_scalar() && !is_number(ty) && *ty != Type::Boolean => scalars(text, ty).map(Some),
+        Json::String(text) if ty.is_scalar() && !is_number(ty) && *ty != Type::Boolean => {
+            scalars.text(text, ty).map(Some)
+        }
         Json::String(text) if is_float(ty) && matches!(text.as_str(), "NaN" | "Infinity" | "-Infinity") => {
             text::parse(text, ty).map(Some)
         }
@@ -265,7 +283,7 @@ fn read_object(
     let place = |name: &str, reason: String| format!("{}: {reason}", text::shown(name));
     if let Type::Map { key, value: ty, .. } = ty {
         let pair = |(name, value): (&String, &serde_json::Value)| {
-            let key = scalars(name, key).map_err(|reason| place(name, reason))?;
+            let key = scalars.text(name, key).map_err(|reason| place(name, reason))?;
             let value = read_value_with(value, ty, scalars).map_err(|reason| place(name, reason))?;
             Ok((key, value.ok_or_else(|| place(name, "cannot be null".to_owned()))?))
         };

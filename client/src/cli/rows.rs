@@ -25,9 +25,8 @@ pub enum Format {
 impl Format {
     /// The format that a file's name indicates, with or without `.gz`. Every command that reads or writes rows uses this.
     pub fn of_file(path: &Path) -> Option<Format> {
-        let name = if is_gzip(path) { Path::new(path.file_stem()?) } else { path };
-        match name.extension()?.to_str()?.to_ascii_lowercase().as_str() {
-            "csv" => Some(Format::Csv),
+        match extension(path)?.as_str() {
+            "csv" | "tsv" => Some(Format::Csv),
             "jsonl" | "ndjson" | "json" => Some(Format::Jsonl),
             "parquet" => Some(Format::Parquet),
             _ => None,
@@ -38,6 +37,12 @@ impl Format {
     pub fn for_output(option: Option<Format>, file: Option<&Path>, default: Format) -> Format {
         option.or_else(|| file.and_then(Format::of_file)).unwrap_or(default)
     }
+}
+
+/// A file's extension in lower case, before any `.gz`.
+pub fn extension(path: &Path) -> Option<String> {
+    let name = if is_gzip(path) { Path::new(path.file_stem()?) } else { path };
+    Some(name.extension()?.to_str()?.to_ascii_lowercase())
 }
 
 /// Whether a file's name says that it is compressed.

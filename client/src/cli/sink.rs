@@ -2,12 +2,13 @@
 
 use std::path::Path;
 
+use clap::Args;
 use trefoil::model::{Table, Type};
 use trefoil_client::Row;
 
 use super::destination::Destination;
 use super::error::{Error, Result};
-use super::rows::{Form, Format, Printer, is_gzip};
+use super::rows::{Form, Format, Printer, extension, is_gzip};
 use super::write_times::Extended;
 use super::{csv, scan};
 
@@ -15,18 +16,42 @@ use super::{csv, scan};
 pub const NO_PARQUET: Error =
     Error::Usage("this build of trefoil has no Parquet support; build it with `--features parquet`");
 
+/// The options of all exports that belong to one format.
+#[derive(Debug, Args)]
+pub struct FormatOptions {
+    #[command(flatten)]
+    csv: csv::Style,
+    /// In Parquet, write uuid, timeuuid and time values as strings, which Spark needs
+    #[arg(long)]
+    portable_types: bool,
+}
+
+impl FormatOptions {
+    /// Separates a `.tsv` file by tabs, unless `--format` or `--delimiter` overrides its name.
+    pub fn follow_name(&mut self, format: Option<Format>, file: Option<&Path>) {
+        if format.is_none() && file.and_then(extension).is_some_and(|extension| extension == "tsv") {
+            self.csv.delimiter.get_or_insert(b'\t');
+        }
+    }
+}
+
 /// How rows are encoded.
 #[derive(Debug, Clone, Copy)]
 pub enum Encoding<'a> {
     /// As lines of text.
     Text(Form<'a>),
     /// As a Parquet file.
-    Parquet,
+    Parquet {
+        /// With `--portable-types`.
+        #[cfg_attr(not(feature = "parquet"), allow(dead_code, reason = "only the Parquet printer reads it"))]
+        portable: bool,
+    },
 }
 
 impl<'a> Encoding<'a> {
     /// Checks the options of an export to `file`; `None` is the standard output.
-    pub fn new(format: Format, style: &'a csv::Style, file: Option<&Path>) -> Result<Encoding<'a>> {
+    pub fn new(format: Format, options: &'a FormatOptions, file: Option<&Path>) -> Result<Encoding<'a>> {
+        let (style, portable) = (&options.csv, options.portable_types);
         match format {
             Format::Parquet if !cfg!(feature = "parquet") => Err(NO_PARQUET),
             Format::Parquet if file.is_some_and(is_gzip) => {
@@ -35,7 +60,10 @@ impl<'a> Encoding<'a> {
             Format::Parquet if file.is_none_or(|file| file == "-") && is_terminal() => {
                 Err(Error::Usage("Parquet is a binary format; name an output file, or redirect the output"))
             }
-            Format::Parquet => style.check(false).map(|()| Encoding::Parquet),
+            Format::Parquet => style.check(false).map(|()| Encoding::Parquet { portable }),
+            _ if portable => {
+                Err(Error::Usage("--portable-types applies only to Parquet; remove it, or add --format parquet"))
+            }
             _ => scan::form(format, style).map(Encoding::Text),
         }
     }
@@ -91,9 +119,11 @@ impl<'a> Sink<'a> {
         let output = match encoding {
             Encoding::Text(form) => Output::Text(Box::new(Printer::new(table, names, form, out)?)),
             #[cfg(feature = "parquet")]
-            Encoding::Parquet => Output::Parquet(Box::new(super::parquet::Printer::new(table, names, out)?)),
+            Encoding::Parquet { portable } => {
+                Output::Parquet(Box::new(super::parquet::Printer::new(table, names, portable, out)?))
+            }
             #[cfg(not(feature = "parquet"))]
-            Encoding::Parquet => return Err(NO_PARQUET),
+            Encoding::Parquet { .. } => return Err(NO_PARQUET),
         };
         Ok(Sink { extended, output })
     }

@@ -28,6 +28,9 @@ const MS_FIRST: i64 = DAY_FIRST * MS_PER_DAY;
 /// The last one, 9999-12-30T21:59:59.999Z: every time zone has a year of four digits until then.
 const MS_LAST: i64 = 253_402_207_199_999;
 
+/// Ends the error for a float or double that is too small.
+pub const ROUNDED_TO_ZERO: &str = "would be rounded to zero";
+
 /// The value of `text` as a `ty`, or why it is none.
 pub fn parse(text: &str, ty: &Type) -> Result<Value, String> {
     let value = match ty {
@@ -219,9 +222,7 @@ where
         return Ok(None);
     }
     match text.parse::<F>() {
-        Ok(value) if value == F::default() && !is_zero(text) => {
-            Err(format!("{} would be rounded to zero", shown(text)))
-        }
+        Ok(value) if value == F::default() && !is_zero(text) => Err(format!("{} {ROUNDED_TO_ZERO}", shown(text))),
         Ok(value) if is_finite(value) => Ok(Some(value)),
         Ok(_) => Err(format!("{} is out of range", shown(text))),
         Err(_) => Ok(None),

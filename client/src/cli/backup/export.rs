@@ -104,7 +104,8 @@ struct Source {
 
 impl ExportBackup {
     /// Runs the command.
-    pub async fn run(self, global: &Global) -> Result<()> {
+    pub async fn run(mut self, global: &Global) -> Result<()> {
+        self.options.style.follow_name(self.format, self.output.as_deref());
         if self.tables.len() > 1 && self.directory.is_none() {
             return Err(Error::Usage("several tables need a file each; add --directory"));
         }
@@ -126,7 +127,7 @@ impl ExportBackup {
 
     fn encoding(&self) -> Result<Encoding<'_>> {
         let file = self.directory.as_ref().map(|directory| directory.join(self.part_name()));
-        Encoding::new(self.format(), &self.options.csv, file.as_deref().or(self.output.as_deref()))
+        Encoding::new(self.format(), &self.options.style, file.as_deref().or(self.output.as_deref()))
     }
 
     fn part_name(&self) -> String {

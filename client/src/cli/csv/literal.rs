@@ -38,7 +38,7 @@ impl<'a> Parser<'a> {
         self.rest = self.rest.trim_start();
         if ty.is_scalar() && self.rest.starts_with('\'') {
             let text = self.quoted('\'')?;
-            return (self.scalars)(&text, ty).map(Some);
+            return self.scalars.text(&text, ty).map(Some);
         }
         if !ty.is_scalar() && self.rest.starts_with(['[', '{', '(']) {
             return self.composite(ty).map(Some);
@@ -51,7 +51,7 @@ impl<'a> Parser<'a> {
         });
         let parsed = match ty {
             Type::Ascii | Type::Text => Err(format!("expected single quotes around {}", shown(word))),
-            _ if ty.is_scalar() && !word.is_empty() => (self.scalars)(word, ty),
+            _ if ty.is_scalar() && !word.is_empty() => self.scalars.text(word, ty),
             _ => Err(format!("{} is not a valid {ty}", shown(word))),
         };
         // Python prints a tuple's null as None.

@@ -12,6 +12,7 @@ use trefoil::model::{Stamp, Table, Type, Value};
 use super::encoding;
 use super::input::Input;
 use super::layout::{Head, Layout, Places};
+use super::names::Names;
 use super::source::Records;
 use crate::cli::csv::{self, Dialect, Field, Next, Quoting, Reader, Record, Syntax, cqlsh, excel};
 use crate::cli::error::{Error, Result};
@@ -30,6 +31,9 @@ pub struct CsvOptions {
     /// The columns of a CSV file without a header, in order; an empty name ignores a field
     #[arg(long, value_name = "A,B", value_delimiter = ',')]
     pub columns: Option<Vec<String>>,
+    /// Leave out the file's columns and JSON keys that the table does not have
+    #[arg(long, conflicts_with = "columns")]
+    pub ignore_unknown: bool,
     /// The encoding of a file without a byte order mark, such as windows-1252 [default: UTF-8 or UTF-16]
     #[arg(long, value_name = "NAME", value_parser = encoding::named)]
     pub encoding: Option<&'static Encoding>,
@@ -105,8 +109,16 @@ impl CsvFile {
         let null = options.style.null.clone();
         let spelling = Spelling::new(&options.conventions, syntax.dialect, &null, syntax.delimiter);
         let mut times = Times::new(table.clone(), path, options.exported_at);
-        let converter = Converter { table, syntax, places, ignores_unnamed: options.columns.is_some(), null, spelling };
         let mut notices = Vec::new();
+        if options.ignore_unknown {
+            let mut names = Names::new(table.clone(), true);
+            for at in 0..record.len() {
+                names.place(record.field(at).map_or("\u{fffd}", |field| field.text))?;
+            }
+            notices.extend(names.notice());
+        }
+        let ignores_unnamed = options.columns.is_some() || options.ignore_unknown;
+        let converter = Converter { table, syntax, places, ignores_unnamed, null, spelling };
         for (line, raw) in title.iter().filter(|(line, _)| *line > skip_lines) {
             notices.extend(converter.title_notice(*line, raw, title_end, &mut times)?);
         }
@@ -243,7 +255,7 @@ impl Converter {
             return Ok(());
         }
         Err(Fault::new(format!(
-            "field {} has a value, but no name in the header; to ignore it, give it an empty name in --columns",
+            "field {} has a value, but no name in the header; to ignore it, pass --ignore-unknown",
             at + 1
         )))
     }

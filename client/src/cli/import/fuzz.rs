@@ -11,15 +11,21 @@ use super::csv_file::{CsvFile, CsvOptions};
 use super::json_file::JsonFile;
 use super::source::Records;
 use crate::cli::csv::Dialect;
-use crate::cli::spelling::Spelling;
+use crate::cli::spelling::{Conventions, Spelling};
 
 /// Every dialect.
 pub(super) const DIALECTS: [Dialect; 4] = [Dialect::Standard, Dialect::Cqlsh, Dialect::Dsbulk, Dialect::Excel];
 
+fn conventions(choice: u8) -> Conventions {
+    let epoch_unit = clap::ValueEnum::from_str("s", false).ok().filter(|_| choice & 0x40 != 0);
+    Conventions { epoch_unit, round: choice & 0x80 != 0, ..Conventions::default() }
+}
+
 /// Reads a whole file. Every row that is accepted must be valid for the table.
 pub fn import_file(data: &[u8]) {
     let Some((choice, bytes)) = data.split_first() else { return };
-    let mut options = CsvOptions::default();
+    let mut options = CsvOptions { conventions: conventions(*choice), ..CsvOptions::default() };
+    options.ignore_unknown = choice & 0x34 == 0x10;
     options.style.dialect = Some(DIALECTS[usize::from(choice & 3)]).filter(|it| *it != Dialect::Standard);
     options.columns = (choice & 4 != 0).then(|| ["id", "text", ""].map(String::from).to_vec());
     options.encoding = (choice & 0x30 == 0x30).then_some(encoding_rs::SHIFT_JIS);
@@ -45,7 +51,7 @@ pub fn import_file(data: &[u8]) {
 pub fn import_value(data: &[u8]) {
     let Some((choice, bytes)) = data.split_first() else { return };
     let text = String::from_utf8_lossy(bytes);
-    let spelling = Spelling::new(&CsvOptions::default().conventions, DIALECTS[usize::from(choice & 3)], "NA", b';');
+    let spelling = Spelling::new(&conventions(*choice), DIALECTS[usize::from(choice & 3)], "NA", b';');
     for column in every_type().columns {
         if let Ok(Some(value)) = spelling.field(&text, &column.ty) {
             let _ = value.encode(&column.ty);
@@ -62,10 +68,11 @@ pub fn import_parquet(data: &[u8]) -> Option<usize> {
     // A few bytes can hold billions of valid rows.
     const ROWS_MAX: usize = 1_000;
     let (mut reader, table) = (Reader::open(bytes::Bytes::copy_from_slice(data)).ok()?, every_type());
+    let spelling = Spelling::standard(&conventions(data.len() as u8));
     for rows in 0..ROWS_MAX {
         let Some(row) = reader.next_row().ok()? else { return Some(rows) };
         for datum in row {
-            table.columns.iter().for_each(|column| drop(to_value(&datum, &column.ty, &jiff::tz::TimeZone::UTC)));
+            table.columns.iter().for_each(|column| drop(to_value(&datum, &column.ty, &spelling)));
             datum.print_json(&mut String::new());
         }
     }
@@ -118,7 +125,8 @@ mod tests {
         "1,'=1,x\n2,\"two\nlines\",\n",
         "{\"id\":1,\"decimal\":12.5,\"date\":\"31.01.2013\",\"list\":[{\"zip\":1}],\"vector\":[1,2e3],\"int\":\"\"}\n",
     ];
-    const VALUES: [&str; 8] = [
+    const VALUES: [&str; 9] = [
+        "-1709547630.1234",
         "-1 234,50e-3",
         "June 7, 2021 12:09:10.123 am +02:00",
         "2016-12-31T23:59:60Z",

@@ -9,20 +9,22 @@ use trefoil::model::Table;
 use super::csv_file::CsvOptions;
 use super::encoding;
 use super::input::Input;
+use super::names::Names;
 use super::source::Records;
-use crate::cli::csv::{Dialect, ENCODING_HINT};
+use crate::cli::csv::ENCODING_HINT;
 use crate::cli::error::{Error, Result};
 use crate::cli::json;
 use crate::cli::lines::{self, Lines, RECORD_BYTES_MAX};
 use crate::cli::row::{Fault, RowInput};
 use crate::cli::spelling::Spelling;
-use crate::cli::write_times::Times;
+use crate::cli::write_times::{Place, Times};
 
 /// A JSON Lines file.
 pub struct JsonFile {
     lines: Lines<Input>,
     table: Arc<Table>,
     spelling: Spelling,
+    names: Names,
     times: Times,
     header: Vec<u8>,
     raw: Vec<u8>,
@@ -32,10 +34,11 @@ impl JsonFile {
     /// Finds the encoding.
     pub fn open(input: Input, path: &Path, table: Arc<Table>, options: &CsvOptions) -> Result<JsonFile> {
         let input = encoding::decoded(input, options.encoding).map_err(|source| Error::file("read", path, source))?;
-        let spelling = Spelling::new(&options.conventions, Dialect::Standard, "", b',');
+        let spelling = Spelling::standard(&options.conventions);
         let times = Times::new(table.clone(), path, options.exported_at);
         Ok(JsonFile {
             lines: Lines::new(input),
+            names: Names::new(table.clone(), options.ignore_unknown),
             table,
             spelling,
             times,
@@ -55,12 +58,18 @@ impl JsonFile {
                  and indented objects with `jq -c`",
             ));
         }
-        json::read_imported_row(
-            text.trim_end(),
-            &self.table,
-            &|text, ty| self.spelling.value(text, ty),
-            &mut self.times,
-        )
+        let mut place = |name: &str, value: &serde_json::Value| -> Result<Option<usize>, Fault> {
+            match self.names.place(name)? {
+                Some(Place::Column(place)) => Ok(Some(place)),
+                Some(Place::Time(column)) => {
+                    let text =
+                        (!value.is_null()).then(|| value.as_str().map_or_else(|| value.to_string(), str::to_owned));
+                    self.times.set(column, text.as_deref()).map(|()| None)
+                }
+                None => Ok(None),
+            }
+        };
+        json::read_imported_row(text.trim_end(), &self.table, &self.spelling, &mut place)
     }
 }
 
@@ -93,6 +102,6 @@ impl Records for JsonFile {
     }
 
     fn notice(&mut self) -> Option<String> {
-        self.spelling.notice()
+        self.names.notice().or_else(|| self.spelling.notice())
     }
 }

@@ -8,12 +8,13 @@ use std::io::BufRead;
 use trefoil::model::{Column, Table};
 
 use super::csv_file::CsvOptions;
-use crate::cli::csv::{Dialect, Next, Reader, Record, Syntax, excel};
+use super::names::{find, place_named};
+use crate::cli::csv::{Dialect, Next, Reader, Record, Syntax};
 use crate::cli::error::{Error, Result};
 use crate::cli::lines::{self, Lines};
 use crate::cli::row::{Fault, place_of};
 use crate::cli::text;
-use crate::cli::write_times::{Place, TimeColumn};
+use crate::cli::write_times::Place;
 
 /// The header is within so many non-empty lines and bytes of the start.
 const HEAD_LINES_MAX: usize = 32;
@@ -123,7 +124,8 @@ impl<'a, R: BufRead> Head<'a, R> {
         let name = |place: &Option<Place>| place.map_or_else(String::new, |place| place.name(self.table));
         let names: Vec<String> = header.named.iter().map(name).collect();
         if places_of(&names, self.table, "").is_ok() {
-            fault.reason += &format!("\nto ignore unknown columns, pass --columns '{}'", names.join(","));
+            fault.reason +=
+                &format!("\nto ignore unknown columns, pass --columns '{}' or --ignore-unknown", names.join(","));
         }
         Some(fault)
     }
@@ -222,12 +224,15 @@ impl<'a, R: BufRead> Head<'a, R> {
                 }
                 Next::Unterminated | Next::End => return None,
             }
-            let names: Vec<&str> =
+            let mut names: Vec<&str> =
                 (0..record.len()).map(|at| record.field(at).map_or("\u{fffd}", |it| it.text)).collect();
             let is_padding = |name: &&str| name.starts_with(' ') && self.table.column(name).is_none();
             syntax.is_padded =
                 self.options.style.delimiter.is_none() && names.len() > 1 && names[1..].iter().all(is_padding);
             let named = names.iter().map(|name| place_named(name, self.table).ok()).collect();
+            if self.options.ignore_unknown {
+                names.iter_mut().filter(|name| find(name, self.table) == Ok(None)).for_each(|name| *name = "");
+            }
             Some(Candidate { syntax, named, places: places_of(&names, self.table, "the header") })
         };
         self.delimiters().iter().map(candidate).collect()
@@ -252,28 +257,5 @@ pub fn places_of(names: &[impl AsRef<str>], table: &Table, origin: &str) -> Resu
     {
         Some(column) => Err(Fault::of(&column.name, format!("key column is missing from {origin}"))),
         None => Ok(places),
-    }
-}
-
-fn place_named(name: &str, table: &Table) -> Result<Place, Fault> {
-    TimeColumn::named(table, name)
-        .map_or_else(|| column_named(name, table).map(Place::Column), |time| Ok(Place::Time(time)))
-}
-
-/// The column with exactly this name, or else the only one that differs in case, spaces or hyphens.
-fn column_named(name: &str, table: &Table) -> Result<usize, Fault> {
-    let exact = |name: &str| table.columns.iter().position(|column| column.name == name);
-    if let Some(place) = exact(name).or_else(|| exact(excel::unguarded(name))).or_else(|| exact(name.trim())) {
-        return Ok(place);
-    }
-    let loose = |name: &str| name.trim().trim_matches('"').to_lowercase().replace([' ', '-'], "_");
-    let wanted = loose(name);
-    let mut similar = table.columns.iter().enumerate().filter(|(_, column)| loose(&column.name) == wanted);
-    match (similar.next(), similar.next()) {
-        (Some((place, _)), None) => Ok(place),
-        (Some((_, one)), Some((_, other))) => {
-            Err(Fault::of(name, format!("could be {} or {}; write the exact name", one.name, other.name)))
-        }
-        (None, _) => place_of(table, name),
     }
 }

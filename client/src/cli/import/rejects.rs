@@ -26,9 +26,16 @@ struct Open {
     written: Vec<(u64, u64)>,
 }
 
-/// Refuses a reject file that is the import's input under any name, the standard input included.
+/// Refuses a reject file that is the import's input under any name, the standard input included, or a part of it.
 pub fn check_is_not_input(reject: &Path, input: &Path) -> Result<()> {
     let read = if input == Path::new("-") { metadata_of(io::stdin()) } else { fs::metadata(input).ok() };
+    if let Some(directory) = read.as_ref().filter(|read| read.is_dir()) {
+        let absolute = std::path::absolute(reject).map_err(|source| Error::file("create", reject, source))?;
+        let real = absolute.ancestors().find_map(|path| path.canonicalize().ok()).unwrap_or_default();
+        if real.ancestors().filter_map(|path| fs::metadata(path).ok()).any(|above| is_same_file(directory, &above)) {
+            return Err(Error::Usage("the --reject file is in the input directory; choose another place"));
+        }
+    }
     match read.zip(fs::metadata(reject).ok()) {
         Some((read, written)) if read.is_file() && is_same_file(&read, &written) => {
             Err(Error::Arguments(format!("--reject {} is the input file; choose another file", reject.display())))

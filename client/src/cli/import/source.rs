@@ -19,6 +19,7 @@ use crate::cli::error::Result;
 use crate::cli::progress::Progress;
 use crate::cli::row::{Fault, RowInput};
 use crate::cli::rows::Format;
+use crate::cli::spelling::needs_restart;
 use crate::cli::write_times::{Plan, Times};
 
 /// Lines handed on together, at most: among them rows of one partition find each other.
@@ -128,16 +129,22 @@ impl Source {
         skip_lines: u64,
     ) -> Result<Source> {
         let position = Position::default();
-        let (input, file_bytes) = input::open(path, &position)?;
-        let records: Box<dyn Records> = match format {
+        let (file_bytes, records): (u64, Box<dyn Records>) = match format {
             #[cfg(feature = "parquet")]
             Format::Parquet => {
-                Box::new(super::parquet_file::ParquetFile::open(path, table.clone(), options, &position)?)
+                let files = super::parquet_file::ParquetFiles::open(path, table.clone(), options, &position)?;
+                (files.total_bytes, Box::new(files))
             }
             #[cfg(not(feature = "parquet"))]
             Format::Parquet => return Err(crate::cli::sink::NO_PARQUET),
-            Format::Jsonl => Box::new(JsonFile::open(input, path, table.clone(), options)?),
-            Format::Csv => Box::new(CsvFile::open(input, path, table.clone(), options, skip_lines)?),
+            Format::Jsonl => {
+                let (input, bytes) = input::open(path, &position)?;
+                (bytes, Box::new(JsonFile::open(input, path, table.clone(), options)?))
+            }
+            Format::Csv => {
+                let (input, bytes) = input::open(path, &position)?;
+                (bytes, Box::new(CsvFile::open(input, path, table.clone(), options, skip_lines)?))
+            }
         };
         Ok(Source::new(StaticOnce::wrap(records, table), file_bytes, position, skip_lines))
     }
@@ -197,6 +204,7 @@ impl Source {
             self.position.add_unpacked(length as u64);
             match row.and_then(|row| self.numbered(line, length, row, progress)) {
                 Ok(row) => rows.push(row),
+                Err(fault) if needs_restart(&fault.reason) => return End::Bad(Some(line), fault.to_string()),
                 Err(fault) => match rejects.take(line, self.records.as_ref()) {
                     Ok(true) => progress.note(&format!("skipped line {line}: {fault}")),
                     Ok(false) => return End::Bad(Some(line), fault.to_string()),

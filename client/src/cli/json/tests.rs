@@ -271,6 +271,7 @@ fn bad_rows_are_refused_by_column() {
         ),
         (r#"{"p":"x","q":1,"a":{}}"#, "column a: {} is not a valid ascii"),
         (r#"{"p":"x","q":1"#, "invalid JSON object: EOF while parsing an object at column 14"),
+        (r#"{"s":NaN}"#, "invalid JSON object: expected value at column 6; put NaN and Infinity in quotes"),
         (r#"[1]"#, "invalid JSON object: invalid type: sequence, expected an object with one member per column"),
         (r#"{"p":"x"} {"#, "invalid JSON object: trailing characters"),
     ];

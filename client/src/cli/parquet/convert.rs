@@ -1,4 +1,4 @@
-//! Converts a value of a Parquet file to the type of a column. A conversion that would change the value is refused.
+//! Converts a value of a Parquet file to the type of a column. Only `--round` lets a conversion change the value.
 
 use std::sync::Arc;
 
@@ -7,8 +7,9 @@ use num_bigint::BigInt;
 use trefoil::model::{Type, Value};
 use uuid::Uuid;
 
-use super::datum::{DAY_NS, Datum, MILLISECOND_NS};
+use super::datum::{DAY_NS, Datum};
 use super::schema::DURATION_FIELDS;
+use crate::cli::spelling::Spelling;
 use crate::cli::text;
 
 /// A larger double may be the rounded form of another integer.
@@ -16,35 +17,39 @@ const EXACT_DOUBLE_MAX: f64 = (1u64 << f64::MANTISSA_DIGITS) as f64;
 /// The same for a float.
 const EXACT_FLOAT_MAX: f32 = (1u32 << f32::MANTISSA_DIGITS) as f32;
 
-/// The datum as a valid value of `ty`; `None` is null. `zone` applies to timestamps that have none.
-pub fn to_value(datum: &Datum, ty: &Type, zone: &TimeZone) -> Result<Option<Value>, String> {
-    let value = nullable(datum, ty, zone)?;
+/// The datum as a valid value of `ty`; `None` is null.
+pub fn to_value(datum: &Datum, ty: &Type, spelling: &Spelling) -> Result<Option<Value>, String> {
+    let value = nullable(datum, ty, spelling)?;
     if let Some(value) = &value {
         value.encode(ty).map_err(|error| error.to_string())?;
     }
     Ok(value)
 }
 
-fn nullable(datum: &Datum, ty: &Type, zone: &TimeZone) -> Result<Option<Value>, String> {
+fn nullable(datum: &Datum, ty: &Type, spelling: &Spelling) -> Result<Option<Value>, String> {
     match datum {
         Datum::Null => Ok(None),
-        _ => convert(datum, ty, zone).map(Some),
+        _ => convert(datum, ty, spelling).map(Some),
     }
 }
 
-fn convert(datum: &Datum, ty: &Type, zone: &TimeZone) -> Result<Value, String> {
-    let all = |data: &[Datum], ty: &Type| data.iter().map(|datum| convert(datum, ty, zone)).collect::<Result<_, _>>();
+fn convert(datum: &Datum, ty: &Type, spelling: &Spelling) -> Result<Value, String> {
+    let all =
+        |data: &[Datum], ty: &Type| data.iter().map(|datum| convert(datum, ty, spelling)).collect::<Result<_, _>>();
     Ok(match (datum, ty) {
         (Datum::Null, _) => return Err("a collection cannot contain null".to_owned()),
         (Datum::Boolean(value), Type::Boolean) => Value::Boolean(*value),
-        (Datum::Integer(_) | Datum::Float(_) | Datum::Double(_) | Datum::Decimal(..), _) => number(datum, ty)?,
+        (Datum::Integer(_) | Datum::Float(_) | Datum::Double(_) | Datum::Decimal(..), _) => match ty {
+            Type::Timestamp | Type::Date => spelling.since_1970(&datum.text(), ty)?,
+            _ => number(datum, ty).or_else(|reason| spelling.rounded(&datum.text(), ty, reason))?,
+        },
         (Datum::Binary(bytes), Type::Blob) => Value::Blob(bytes.clone()),
         (Datum::Binary(bytes), Type::Uuid | Type::TimeUuid) if let Ok(uuid) = Uuid::from_slice(bytes) => {
             Value::Uuid(uuid)
         }
         (Datum::Text(bytes), _) | (Datum::Binary(bytes), Type::Ascii | Type::Text) => {
             let invalid = |error: std::str::Utf8Error| format!("invalid UTF-8 at byte {}", error.valid_up_to());
-            text::parse(str::from_utf8(bytes).map_err(invalid)?, ty)?
+            spelling.value(str::from_utf8(bytes).map_err(invalid)?, ty)?
         }
         (Datum::Uuid(uuid), Type::Uuid | Type::TimeUuid) => Value::Uuid(*uuid),
         (Datum::Uuid(uuid), Type::Ascii | Type::Text) => Value::Text(uuid.to_string()),
@@ -53,30 +58,32 @@ fn convert(datum: &Datum, ty: &Type, zone: &TimeZone) -> Result<Value, String> {
         (Datum::Timestamp { ns, .. }, Type::Date) if ns % DAY_NS == 0 => Value::Integer((ns / DAY_NS) as i64),
         (Datum::Timestamp { .. }, Type::Date) => return Err(inexact(datum, ty)),
         (Datum::Timestamp { ns, is_utc }, Type::Timestamp) => {
-            let ms = i64::try_from(ns / MILLISECOND_NS).map_err(|_| inexact(datum, ty))?;
-            if ns % MILLISECOND_NS != 0 {
-                return Err(format!("{} is more precise than a millisecond", datum.text()));
-            }
-            Value::Integer(if *is_utc { ms } else { in_zone(ms, zone).map_err(|why| datum.text() + why)? })
+            let ms = spelling.milliseconds(*ns, || datum.text())?;
+            Value::Integer(if *is_utc {
+                ms
+            } else {
+                in_zone(ms, &spelling.zone()).map_err(|why| datum.text() + why)?
+            })
         }
         (Datum::Interval([months, days, ms]), Type::Duration) => {
             let [months, days] = [months, days].map(|part| i32::try_from(*part).map_err(|_| inexact(datum, ty)));
             Value::Duration { months: months?, days: days?, nanos: i64::from(*ms) * 1_000_000 }
         }
-        (Datum::Struct(fields), Type::Duration) => duration(fields)?,
+        (Datum::Struct(fields), Type::Duration) => duration(fields, spelling)?,
         (Datum::List(data), Type::List { element, .. } | Type::Vector { element, .. }) => {
             Value::List(all(data, element)?)
         }
         (Datum::List(data), Type::Set { element, .. }) => Value::Set(all(data, element)?),
         (Datum::Map(pairs), Type::Map { key, value, .. }) => {
-            let pair = |pair: &(Datum, Datum)| Ok((convert(&pair.0, key, zone)?, convert(&pair.1, value, zone)?));
+            let pair =
+                |pair: &(Datum, Datum)| Ok((convert(&pair.0, key, spelling)?, convert(&pair.1, value, spelling)?));
             Value::Map(pairs.iter().map(pair).collect::<Result<_, String>>()?)
         }
-        (Datum::List(data), Type::Tuple(types)) => tuple(data.iter(), types, zone)?,
-        (Datum::Struct(fields), Type::Tuple(types)) => tuple(fields.iter().map(|(_, datum)| datum), types, zone)?,
+        (Datum::List(data), Type::Tuple(types)) => tuple(data.iter(), types, spelling)?,
+        (Datum::Struct(fields), Type::Tuple(types)) => tuple(fields.iter().map(|(_, datum)| datum), types, spelling)?,
         (Datum::Struct(fields), Type::User { definition, .. }) => {
             let members: Vec<(&str, &Type)> = definition.fields.iter().map(|field| (&*field.name, &field.ty)).collect();
-            Value::Tuple(by_name(fields, &members, zone)?)
+            Value::Tuple(by_name(fields, &members, spelling)?)
         }
         _ => return Err(mismatch(datum, ty)),
     })
@@ -101,25 +108,29 @@ fn in_zone(ms: i64, zone: &TimeZone) -> Result<i64, &'static str> {
     instant.map(jiff::Timestamp::as_millisecond).map_err(|_| " is skipped or repeated by a clock change in that zone")
 }
 
-fn tuple<'a>(data: impl ExactSizeIterator<Item = &'a Datum>, types: &[Type], zone: &TimeZone) -> Result<Value, String> {
+fn tuple<'a>(
+    data: impl ExactSizeIterator<Item = &'a Datum>,
+    types: &[Type],
+    spelling: &Spelling,
+) -> Result<Value, String> {
     if data.len() != types.len() {
         return Err(format!("the tuple has {} components, but the file has {}", types.len(), data.len()));
     }
-    data.zip(types).map(|(datum, ty)| nullable(datum, ty, zone)).collect::<Result<_, _>>().map(Value::Tuple)
+    data.zip(types).map(|(datum, ty)| nullable(datum, ty, spelling)).collect::<Result<_, _>>().map(Value::Tuple)
 }
 
 /// The values of a struct in the order of `members`. Members that it lacks are null.
 fn by_name(
     fields: &[(Arc<str>, Datum)],
     members: &[(&str, &Type)],
-    zone: &TimeZone,
+    spelling: &Spelling,
 ) -> Result<Vec<Option<Value>>, String> {
     let mut values = vec![None; members.len()];
     for (name, datum) in fields {
         let fault = |reason: &str| format!("field {}: {reason}", text::shown(name));
         let at = members.iter().position(|(member, _)| *member == &**name);
         let at = at.ok_or_else(|| fault("the column's type has no such field"))?;
-        let value = nullable(datum, members[at].1, zone).map_err(|reason| fault(&reason))?;
+        let value = nullable(datum, members[at].1, spelling).map_err(|reason| fault(&reason))?;
         if std::mem::replace(&mut values[at], value).is_some() {
             return Err(fault("appears twice"));
         }
@@ -127,9 +138,9 @@ fn by_name(
     Ok(values)
 }
 
-fn duration(fields: &[(Arc<str>, Datum)]) -> Result<Value, String> {
+fn duration(fields: &[(Arc<str>, Datum)], spelling: &Spelling) -> Result<Value, String> {
     let members = DURATION_FIELDS;
-    let parts = by_name(fields, &members.each_ref().map(|(name, ty)| (*name, ty)), &TimeZone::UTC)?;
+    let parts = by_name(fields, &members.each_ref().map(|(name, ty)| (*name, ty)), spelling)?;
     if let [Some(Value::Integer(months)), Some(Value::Integer(days)), Some(Value::Integer(nanos))] = parts[..]
         && let (Ok(months), Ok(days)) = (i32::try_from(months), i32::try_from(days))
     {

@@ -22,14 +22,14 @@ pub struct Printer<W: Write + Send> {
 
 impl<W: Write + Send> Printer<W> {
     /// Starts a file with the columns in `names`, or with all.
-    pub fn new(table: &Table, names: Option<&[String]>, out: W) -> Result<Printer<W>> {
+    pub fn new(table: &Table, names: Option<&[String]>, portable: bool, out: W) -> Result<Printer<W>> {
         let columns: Vec<(String, Type)> =
             columns_of(table, names)?.into_iter().map(|column| (column.name.clone(), column.ty.clone())).collect();
         let mut seen = BTreeSet::new();
         if let Some((name, _)) = columns.iter().find(|(name, _)| !seen.insert(name)) {
             return Err(Fault::of(name, "appears twice in --columns, which Parquet does not allow").into());
         }
-        Ok(Printer { writer: Writer::new(&columns, out).map_err(failed)?, columns, empty_values: 0 })
+        Ok(Printer { writer: Writer::new(&columns, portable, out).map_err(failed)?, columns, empty_values: 0 })
     }
 
     /// Adds a row.

@@ -91,11 +91,6 @@ impl<F: ChunkReader + 'static> Reader<F> {
         self.columns.iter().map(|(name, _)| &**name)
     }
 
-    /// Whether a column has timestamps without a time zone.
-    pub fn has_local_timestamps(&self) -> bool {
-        self.meanings.iter().any(|meaning| matches!(meaning, Meaning::Timestamp { is_utc: false, .. }))
-    }
-
     /// The number of rows in the file.
     pub fn rows(&self) -> u64 {
         self.metadata.file_metadata().num_rows() as u64

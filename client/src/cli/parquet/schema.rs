@@ -12,8 +12,10 @@ pub const DURATION_FIELDS: [(&str, Type); 3] =
     [("months", Type::Int), ("days", Type::Int), ("nanoseconds", Type::BigInt)];
 
 /// The schema of a file with these columns. All are optional: a row of only static values has a null clustering key.
-pub fn message(columns: &[(String, Type)]) -> Result<TypePtr> {
-    let fields = columns.iter().map(|(name, ty)| field(name, ty, Repetition::OPTIONAL)).collect::<Result<_>>()?;
+/// A `portable` file has strings in place of `UUID` and `TIME`.
+pub fn message(columns: &[(String, Type)], portable: bool) -> Result<TypePtr> {
+    let fields =
+        columns.iter().map(|(name, ty)| field(name, ty, Repetition::OPTIONAL, portable)).collect::<Result<_>>()?;
     Field::group_type_builder("schema").with_fields(fields).build().map(Arc::new)
 }
 
@@ -26,9 +28,9 @@ pub fn leaves(ty: &Type) -> usize {
     }
 }
 
-fn field(name: &str, ty: &Type, repetition: Repetition) -> Result<TypePtr> {
-    let required = |name: &str, ty: &Type| field(name, ty, Repetition::REQUIRED);
-    let optional = |name: &str, ty: &Type| field(name, ty, Repetition::OPTIONAL);
+fn field(name: &str, ty: &Type, repetition: Repetition, portable: bool) -> Result<TypePtr> {
+    let required = |name: &str, ty: &Type| field(name, ty, Repetition::REQUIRED, portable);
+    let optional = |name: &str, ty: &Type| field(name, ty, Repetition::OPTIONAL, portable);
     let primitive = |physical, logical| {
         let length = if physical == Physical::FIXED_LEN_BYTE_ARRAY { 16 } else { -1 };
         let builder = Field::primitive_type_builder(name, physical).with_length(length);
@@ -38,6 +40,9 @@ fn field(name: &str, ty: &Type, repetition: Repetition) -> Result<TypePtr> {
     match ty {
         // A Parquet DECIMAL has one scale per column and at most 38 digits in most readers, so it would round.
         Type::Ascii | Type::Text | Type::Inet | Type::VarInt | Type::Decimal => {
+            primitive(Physical::BYTE_ARRAY, Some(LogicalType::String))
+        }
+        Type::Uuid | Type::TimeUuid | Type::Time if portable => {
             primitive(Physical::BYTE_ARRAY, Some(LogicalType::String))
         }
         Type::Blob => primitive(Physical::BYTE_ARRAY, None),

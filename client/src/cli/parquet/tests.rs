@@ -21,16 +21,25 @@ use trefoil::model::{Field, Type, UserType, Value};
 use super::writer::Writer;
 use super::{Datum, Reader, to_value};
 use crate::cli::import::fuzz::import_parquet;
+use crate::cli::spelling::{Conventions, Spelling};
 use crate::cli::text::{self, tests::value_of};
 
 mod crafted;
 
 type Row = Vec<Option<Value>>;
 
+fn exact() -> Spelling {
+    Spelling::standard(&Conventions::default())
+}
+
 fn write(types: &[Type], rows: &[Row], group_bytes: usize) -> Vec<u8> {
+    write_as(false, types, rows, group_bytes)
+}
+
+fn write_as(portable: bool, types: &[Type], rows: &[Row], group_bytes: usize) -> Vec<u8> {
     let columns: Vec<(String, Type)> =
         types.iter().enumerate().map(|(at, ty)| (format!("c{at}"), ty.clone())).collect();
-    let mut writer = Writer::with_row_groups_of(group_bytes, &columns, Vec::new()).unwrap();
+    let mut writer = Writer::with_row_groups_of(group_bytes, &columns, portable, Vec::new()).unwrap();
     rows.iter().for_each(|row| writer.write(row.clone()).unwrap());
     let (size, bytes) = writer.finish().unwrap();
     assert_eq!(size, bytes.len() as u64);
@@ -108,16 +117,20 @@ fn any_table() -> impl Strategy<Value = (Vec<Type>, Vec<Row>)> {
 
 proptest! {
     #[test]
-    fn every_type_round_trips((types, rows) in any_table(), group_bytes in prop_oneof![1..2_000usize, Just(1 << 20)]) {
+    fn every_type_round_trips(
+        (types, rows) in any_table(),
+        group_bytes in prop_oneof![1..2_000usize, Just(1 << 20)],
+        portable in any::<bool>(),
+    ) {
         let encoded = |value: Option<&Value>, ty: &Type| value.map(|value| value.encode(ty).ok());
         // Keys that differ in their bytes may still be equal, such as two spellings of a decimal.
         let mut cells = rows.iter().flat_map(|row| row.iter().zip(&types));
         prop_assume!(cells.all(|(value, ty)| encoded(value.as_ref(), ty) != Some(None)));
-        let data = read(&write(&types, &rows, group_bytes)).unwrap();
+        let data = read(&write_as(portable, &types, &rows, group_bytes)).unwrap();
         prop_assert_eq!(data.len(), rows.len());
         for (data, row) in data.iter().zip(&rows) {
             for ((datum, value), ty) in data.iter().zip(row).zip(&types) {
-                let back = to_value(datum, ty, &TimeZone::UTC).unwrap();
+                let back = to_value(datum, ty, &exact()).unwrap();
                 prop_assert_eq!(encoded(back.as_ref(), ty), encoded(value.as_ref(), ty), "{}", ty);
             }
         }
@@ -129,7 +142,7 @@ fn floats_keep_their_bits() {
     let doubles = [f64::NAN, -0.0, f64::NEG_INFINITY, f64::from_bits(0x7ff8_0000_0000_0001)];
     let rows = doubles.map(|value| vec![Some(Value::Double(value))]);
     for (row, expected) in read(&write(&[Type::Double], &rows, 1 << 20)).unwrap().iter().zip(doubles) {
-        let value = to_value(&row[0], &Type::Double, &TimeZone::UTC).unwrap().unwrap();
+        let value = to_value(&row[0], &Type::Double, &exact()).unwrap().unwrap();
         assert_eq!(value.encode(&Type::Double).unwrap()[..], expected.to_be_bytes());
     }
 }
@@ -226,7 +239,8 @@ fn conversions_are_exact_or_refused() {
         (Datum::Integer(1 << 24), Type::Float, Ok("16777216.0")),
         (Datum::Integer((1 << 24) + 1), Type::Float, Err("without changing it")),
         (Datum::Integer((1 << 53) + 1), Type::Double, Err("without changing it")),
-        (Datum::Integer(5), Type::Timestamp, Err("a Parquet integer cannot be converted to timestamp")),
+        (Datum::Integer(5), Type::Timestamp, Err("pass --epoch-unit")),
+        (Datum::Integer(5), Type::Time, Err("a Parquet integer cannot be converted to time")),
         (Datum::Double(517.0), Type::Int, Ok("517")),
         (Datum::Double(0.5), Type::Int, Err("without changing it")),
         (Datum::Double(1e17), Type::BigInt, Err("without changing it")),
@@ -252,7 +266,7 @@ fn conversions_are_exact_or_refused() {
     ];
     for (datum, ty, expected) in cases {
         let mut printed = String::new();
-        match (to_value(&datum, &ty, &TimeZone::UTC), expected) {
+        match (to_value(&datum, &ty, &exact()), expected) {
             (Ok(Some(value)), Ok(expected)) => {
                 text::print(&value, &ty, &mut printed);
                 assert_eq!(printed, expected, "{datum:?} as {ty}");
@@ -261,7 +275,8 @@ fn conversions_are_exact_or_refused() {
             (found, _) => panic!("{datum:?} as {ty}: {found:?}"),
         }
     }
-    let new_york = TimeZone::posix("EST5EDT,M3.2.0,M11.1.0").unwrap();
+    let time_zone = Some(TimeZone::posix("EST5EDT,M3.2.0,M11.1.0").unwrap());
+    let new_york = Spelling::standard(&Conventions { time_zone, ..Conventions::default() });
     assert_eq!(to_value(&local(0), &Type::Timestamp, &new_york), Ok(Some(Value::Integer(18_000_000))));
     let repeated = local(1_383_442_200_000);
     assert!(to_value(&repeated, &Type::Timestamp, &new_york).unwrap_err().contains("clock change"));

@@ -32,6 +32,7 @@ pub struct Writer<W: Write + Send> {
 #[derive(Default)]
 struct RowGroup {
     leaves: Vec<Leaf>,
+    portable: bool,
     bytes: usize,
 }
 
@@ -59,23 +60,28 @@ struct Levels {
 }
 
 impl<W: Write + Send> Writer<W> {
-    /// Starts a file with these columns.
-    pub fn new(columns: &[(String, Type)], out: W) -> io::Result<Writer<W>> {
-        Writer::with_row_groups_of(ROW_GROUP_BYTES, columns, out)
+    /// Starts a file with these columns; see [`schema::message`].
+    pub fn new(columns: &[(String, Type)], portable: bool, out: W) -> io::Result<Writer<W>> {
+        Writer::with_row_groups_of(ROW_GROUP_BYTES, columns, portable, out)
     }
 
-    pub(super) fn with_row_groups_of(bytes: usize, columns: &[(String, Type)], out: W) -> io::Result<Writer<W>> {
+    pub(super) fn with_row_groups_of(
+        bytes: usize,
+        columns: &[(String, Type)],
+        portable: bool,
+        out: W,
+    ) -> io::Result<Writer<W>> {
         // Page indexes would stay in memory until the file ends.
         let properties = WriterProperties::builder()
             .set_compression(Compression::ZSTD(ZstdLevel::default()))
             .set_statistics_enabled(EnabledStatistics::Chunk)
             .set_offset_index_disabled(true)
             .build();
-        let message = schema::message(columns).map_err(to_io)?;
+        let message = schema::message(columns, portable).map_err(to_io)?;
         let file = SerializedFileWriter::new(TrackedWrite::new(out), message, Arc::new(properties)).map_err(to_io)?;
         let leaves = file.schema_descr().columns().iter().map(|_| Leaf::default()).collect();
         let types = columns.iter().map(|(_, ty)| ty.clone()).collect();
-        Ok(Writer { file, types, group: RowGroup { leaves, bytes: 0 }, group_bytes_max: bytes })
+        Ok(Writer { file, types, group: RowGroup { leaves, portable, bytes: 0 }, group_bytes_max: bytes })
     }
 
     /// Adds a row with one value per column, each valid for its type; `None` is null.
@@ -141,7 +147,7 @@ impl RowGroup {
             }
             scalar => {
                 self.levels(leaf, at);
-                self.bytes += self.leaves[leaf].push(ty, scalar);
+                self.bytes += self.leaves[leaf].push(ty, scalar, self.portable);
                 leaf + 1
             }
         }
@@ -172,16 +178,16 @@ impl RowGroup {
 
 impl Leaf {
     /// Adds a scalar and returns the memory that it takes, in bytes.
-    fn push(&mut self, ty: &Type, value: Value) -> usize {
+    fn push(&mut self, ty: &Type, value: Value, portable: bool) -> usize {
         match value {
             Value::Boolean(value) => self.booleans.push(value),
             Value::Integer(value) if matches!(ty, Type::TinyInt | Type::SmallInt | Type::Int | Type::Date) => {
                 self.ints.push(value as i32);
             }
-            Value::Integer(value) => self.longs.push(value),
+            Value::Integer(value) if !portable || *ty != Type::Time => self.longs.push(value),
             Value::Float(value) => self.floats.push(value),
             Value::Double(value) => self.doubles.push(value),
-            Value::Uuid(value) => {
+            Value::Uuid(value) if !portable => {
                 self.uuids.push(value.as_bytes().to_vec().into());
                 return BYTE_ARRAY_OVERHEAD_BYTES;
             }

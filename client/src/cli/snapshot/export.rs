@@ -14,9 +14,9 @@ use trefoil::vfs::disk::ReadOnlyDiskVfs;
 use super::super::destination::Destination;
 use super::super::error::{Error, Result};
 use super::super::rows::Format;
-use super::super::sink::{Encoding, Selection};
+use super::super::sink::{Encoding, FormatOptions, Selection};
 use super::super::table_name::TableName;
-use super::super::{Global, csv, merged, offline, output};
+use super::super::{Global, merged, offline, output};
 
 /// Arguments of `trefoil snapshot export`.
 #[derive(Debug, Args)]
@@ -45,7 +45,7 @@ pub struct Export {
     #[arg(long)]
     format: Option<Format>,
     #[command(flatten)]
-    csv: csv::Style,
+    style: FormatOptions,
     /// Add the write time and expiry of every value, which `import` then keeps
     #[arg(long, conflicts_with = "schema")]
     write_times: bool,
@@ -53,7 +53,8 @@ pub struct Export {
 
 impl Export {
     /// Runs the command.
-    pub fn run(self, global: &Global) -> Result<()> {
+    pub fn run(mut self, global: &Global) -> Result<()> {
+        self.style.follow_name(self.format, self.output.as_deref());
         let snapshots: Vec<(&Path, Snapshot)> =
             self.directories.iter().map(|path| Ok((path.as_path(), read(path)?))).collect::<Result<_>>()?;
         let info = self.one_table(&snapshots)?;
@@ -72,7 +73,7 @@ impl Export {
         }
         let now_s = jiff::Timestamp::now().as_second();
         let file = self.output.as_deref();
-        let encoding = Encoding::new(Format::for_output(self.format, file, Format::Csv), &self.csv, file)?;
+        let encoding = Encoding::new(Format::for_output(self.format, file, Format::Csv), &self.style, file)?;
         let (selection, merged) =
             (Selection::new(&table, None, self.write_times)?, Merge::new(sources, Direction::Forward));
         let rows = merged::print(&selection, merged, encoding, now_s, Destination::open(file)?)?;

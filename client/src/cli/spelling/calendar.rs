@@ -1,12 +1,12 @@
 //! Dates, times and timestamps in their usual spellings. Each function returns `None` for a text of another shape.
 
-use std::cell::Cell;
-
 use clap::ValueEnum;
 use jiff::civil::{Date, Time};
 use jiff::tz::{Offset, TimeZone};
 use trefoil::model::Value;
 
+use super::epoch::milliseconds;
+use super::notice::Notice;
 use crate::cli::text::shown;
 
 const MONTHS: [&str; 12] = [
@@ -37,10 +37,9 @@ pub enum DateOrder {
 pub struct Calendar {
     zone: Option<TimeZone>,
     order: Option<DateOrder>,
-    has_assumed_utc: Cell<bool>,
-    has_warned: Cell<bool>,
-    has_doubtful_day_count: Cell<bool>,
-    has_warned_of_day_count: Cell<bool>,
+    round: bool,
+    assumed_utc: Notice,
+    day_count: Notice,
 }
 
 /// Parses the argument of `--time-zone`.
@@ -57,32 +56,29 @@ pub fn time_of_day(text: &str) -> Option<Value> {
 
 impl Calendar {
     /// Without a `zone`, timestamps that name none are in UTC.
-    pub fn new(zone: Option<TimeZone>, order: Option<DateOrder>) -> Calendar {
-        Calendar {
-            zone,
-            order,
-            has_assumed_utc: Cell::new(false),
-            has_warned: Cell::new(false),
-            has_doubtful_day_count: Cell::new(false),
-            has_warned_of_day_count: Cell::new(false),
-        }
+    pub fn new(zone: Option<TimeZone>, order: Option<DateOrder>, round: bool) -> Calendar {
+        Calendar { zone, order, round, assumed_utc: Notice::default(), day_count: Notice::default() }
     }
 
-    /// Reports once that UTC was assumed.
+    /// Reports each assumption once.
     pub fn notice(&self) -> Option<String> {
-        if self.has_doubtful_day_count.get() && !self.has_warned_of_day_count.replace(true) {
-            let text =
-                "warning: a date like 20210617 is read as days since 1970; for a calendar date, write 2021-06-17";
-            return Some(text.to_owned());
-        }
-        let is_due = self.has_assumed_utc.get() && !self.has_warned.replace(true);
-        is_due.then(|| "note: timestamps without a time zone are read as UTC; --time-zone changes that".to_owned())
+        let days = "warning: a date like 20210617 is read as days since 1970; for a calendar date, write 2021-06-17";
+        let utc = "note: timestamps without a time zone are read as UTC; --time-zone changes that";
+        self.day_count.take(days).or_else(|| self.assumed_utc.take(utc))
+    }
+
+    /// The zone of a timestamp that names none.
+    pub fn zone(&self) -> TimeZone {
+        self.zone.clone().unwrap_or_else(|| {
+            self.assumed_utc.raise();
+            TimeZone::UTC
+        })
     }
 
     /// Notes a date field that is a number of days, the standard form of distant dates, but looks like YYYYMMDD.
     pub fn check_day_count(&self, text: &str) {
         if text.len() == 8 && text.bytes().all(|byte| byte.is_ascii_digit()) && text.parse::<Date>().is_ok() {
-            self.has_doubtful_day_count.set(true);
+            self.day_count.raise();
         }
     }
 
@@ -96,12 +92,9 @@ impl Calendar {
     /// A date with an optional time and an optional offset.
     pub fn timestamp(&self, text: &str) -> Result<Option<Value>, String> {
         let Some((date, time, rest)) = self.date_and_time(text)? else { return Ok(None) };
-        if time.subsec_nanosecond() % 1_000_000 != 0 {
-            return Err(format!("{} is more precise than a millisecond", shown(text)));
-        }
         let local = date.to_datetime(time);
-        let offset = match (rest, &self.zone) {
-            ("", Some(zone)) => match zone.to_ambiguous_timestamp(local).offset() {
+        let offset = match rest {
+            "" => match self.zone().to_ambiguous_timestamp(local).offset() {
                 jiff::tz::AmbiguousOffset::Unambiguous { offset } => Some(offset),
                 _ => {
                     return Err(format!(
@@ -110,14 +103,11 @@ impl Calendar {
                     ));
                 }
             },
-            ("", None) => {
-                self.has_assumed_utc.set(true);
-                Some(Offset::UTC)
-            }
             _ => offset(rest),
         };
         // Unlike jiff's timestamps, this reaches the end of the year 9999.
-        let ms = local.duration_since(Date::constant(1970, 1, 1).at(0, 0, 0, 0)).as_millis() as i64;
+        let ns = local.duration_since(Date::constant(1970, 1, 1).at(0, 0, 0, 0)).as_nanos();
+        let ms = milliseconds(ns, self.round, || shown(text))?;
         Ok(offset.map(|offset| Value::Integer(ms - i64::from(offset.seconds()) * 1_000)))
     }
 

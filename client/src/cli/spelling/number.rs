@@ -5,10 +5,19 @@ use std::cell::Cell;
 use clap::ValueEnum;
 use trefoil::model::{Type, Value};
 
+use super::notice::Notice;
 use crate::cli::text;
 
 /// Characters that only ever separate thousands.
 const GROUP_SEPARATORS: [char; 5] = [' ', '\u{a0}', '\u{202f}', '\'', '’'];
+
+/// Ends the reason of a fault that also puts the earlier lines in doubt.
+const START_AGAIN: &str = "and start again at line 1: earlier numbers may have been misread";
+
+/// Whether the import can neither skip the line with this fault nor be resumed after it.
+pub fn needs_restart(reason: &str) -> bool {
+    reason.ends_with(START_AGAIN)
+}
 
 /// The character before a number's fraction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -20,6 +29,7 @@ pub enum DecimalMark {
 }
 
 /// Reads the numbers of one file.
+#[derive(Default)]
 pub struct Numbers {
     mark: Option<DecimalMark>,
     /// Whether the file may come from a locale with decimal commas, which never separates fields with commas.
@@ -27,12 +37,30 @@ pub struct Numbers {
     has_decimal_comma: Cell<bool>,
     /// Whether a number like 1.234 was read as a fraction.
     has_doubtful_point: Cell<bool>,
+    /// Whether a number like 1.5 has shown that the point is the decimal mark.
+    has_decimal_point: Cell<bool>,
+    assumed_point: Notice,
 }
 
 impl Numbers {
     /// Without a `mark`, each number must show its own.
     pub fn new(mark: Option<DecimalMark>, may_be_local: bool) -> Numbers {
-        Numbers { mark, may_be_local, has_decimal_comma: Cell::new(false), has_doubtful_point: Cell::new(false) }
+        Numbers { mark, may_be_local, ..Numbers::default() }
+    }
+
+    /// Warns once about numbers that may be a thousand times too small.
+    pub fn notice(&self) -> Option<String> {
+        if self.may_be_local
+            && self.has_doubtful_point.get()
+            && !self.has_decimal_point.get()
+            && !self.has_decimal_comma.get()
+        {
+            self.assumed_point.raise();
+        }
+        self.assumed_point.take(
+            "warning: numbers like 1.234 are read as fractions, but in a file with this separator they may be \
+             thousands. If so, import it again with --decimal-mark comma; --decimal-mark point silences this warning",
+        )
     }
 
     /// The number in `text`; `None` if `ty` is not numeric.
@@ -51,6 +79,7 @@ impl Numbers {
                 Some(mark) => mark == DecimalMark::Comma,
             };
         if !needs_care && let Ok(value) = text::parse(text, ty) {
+            self.has_decimal_point.set(self.has_decimal_point.get() || (!is_integer && text.contains('.')));
             return Some(Ok(value));
         }
         Some(self.standard_form(text.trim(), is_integer).and_then(|standard| match standard {
@@ -92,7 +121,7 @@ impl Numbers {
             self.has_doubtful_point.set(self.has_doubtful_point.get() || is_doubtful(digits, '.'));
             if self.has_decimal_comma.get() && self.has_doubtful_point.get() {
                 let reason = ambiguous(": the file has both decimal commas and numbers like 1.234");
-                return Err(format!("{reason}, and start again at line 1: earlier numbers may have been misread"));
+                return Err(format!("{reason}, {START_AGAIN}"));
             }
         }
         let whole = if whole.is_empty() { "0" } else { &whole };

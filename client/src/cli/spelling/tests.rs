@@ -30,7 +30,14 @@ fn read(spelling: &Spelling, field: &str, ty: &Type) -> Result<String, String> {
 
 #[test]
 fn spellings_with_one_reading_are_accepted() {
-    let cases: [(Type, &str, &[&str], &str); 23] = [
+    let cases: [(Type, &str, &[&str], &str); 30] = [
+        (Type::Timestamp, "--epoch-unit s", &["1709547630.25", " 1709547630.250 "], "2024-03-04T10:20:30.25Z"),
+        (Type::Timestamp, "--epoch-unit us", &["1709547630000000", "2024-03-04T10:20:30Z"], "2024-03-04T10:20:30Z"),
+        (Type::Timestamp, "--epoch-unit ns --round", &["-1", "1969-12-31T23:59:59.9999Z"], "1969-12-31T23:59:59.999Z"),
+        (Type::Timestamp, "--epoch-unit s", &["-0.5"], "1969-12-31T23:59:59.5Z"),
+        (Type::Date, "--epoch-unit ms", &["1709510400000"], "2024-03-04"),
+        (Type::Float, "--round", &["1e-60"], "0.0"),
+        (list(&Type::Int), "", &["[1.0, \"2\"]"], "[1,2]"),
         (Type::Boolean, "", &["TRUE", "True", "t", "Yes", "y", "1", " on "], "true"),
         (Type::Boolean, "", &["FALSE", "F", "no", "N", "0", "off"], "false"),
         (Type::Int, "", &["+1234567", " 1234567 ", "1,234,567", "1.234.567", "1 234 567", "1234567.0"], "1234567"),
@@ -98,6 +105,15 @@ fn other_spellings_are_refused_with_the_option_that_decides() {
         (Type::Timestamp, "", "1623053350", "is ambiguous"),
         (Type::Timestamp, "--time-zone Europe/Berlin", "2021-10-31 02:30", "skip or repeat"),
         (Type::Timestamp, "--time-zone Europe/Berlin", "2021-03-28 02:30", "skip or repeat"),
+        (Type::Timestamp, "--epoch-unit s", "1709547630000", "outside the years 0 to 9999"),
+        (Type::Timestamp, "--epoch-unit us", "1709547630000001", "pass --round"),
+        (Type::Date, "--epoch-unit s --round", "1709547630", "not midnight"),
+        (Type::Float, "--round", "1e60", "out of range"),
+        (Type::Int, "--round", "1.5", "not a valid int"),
+        (Type::Double, "--round --decimal-mark comma", "1.5", "with this --decimal-mark"),
+        (list(&Type::Int), "", "[1.5]", "not a valid int"),
+        (list(&Type::Int), "", "[1.0e1]", "not a valid int"),
+        (Type::Date, "", "45375", "format the cell as a date"),
         (Type::Blob, "", "AP8=", "--dialect dsbulk"),
         (list(&Type::Text), "", "['a' 'b']", "expected `,` or `]`"),
         (list(&Type::Text), "", "['a', null]", "expected a value of type text"),
@@ -128,4 +144,11 @@ fn a_day_count_that_looks_like_a_date_gets_one_notice() {
         spelling.notice().is_some_and(|notice| notice.contains("days since 1970"))
     });
     assert_eq!(notices, [false, false, true, false]);
+}
+
+#[test]
+fn seconds_in_a_date_column_get_a_warning() {
+    let spelling = spelling("");
+    read(&spelling, "1709510400", &Type::Date).unwrap();
+    assert!(spelling.notice().unwrap().contains("--epoch-unit"));
 }
