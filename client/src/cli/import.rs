@@ -153,7 +153,7 @@ impl Import {
         let progress = Progress::of_file(source.file_bytes());
         if let Some(column) = rounded_key(&view.table).filter(|_| self.csv.conventions.round) {
             progress.note(&format!(
-                "warning: --round also rounds the key column {column}; rows whose keys become equal overwrite each other"
+                "warning: --round rounds the key column {column}; rows whose keys become equal overwrite each other"
             ));
         }
         let position = source.position();
