@@ -298,9 +298,8 @@ impl Node {
             Node { shared, restore_tasks, log, lanes, runtimes, replicating, clients, port, tasks, discovery };
         node.keep_up(ceiling, timekeeper, cluster);
         node.start_jobs(&admin, &settings, vfs);
-        tokio::join!(node.link_up(), node.catch_up());
+        tokio::join!(node.link_up(), node.catch_up(), admin.learn_issuer_keys());
         node.runtimes.extend(backups::start(backups.as_ref()).map_err(StartError::Thread)?);
-        admin.learn_issuer_keys().await;
         node.serve_clients(client_ports, &admin)?;
         Ok(node)
     }

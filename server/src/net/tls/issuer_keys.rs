@@ -81,8 +81,8 @@ impl IssuerKeys {
 }
 
 impl Chain {
-    /// The keys of the `presented` certificates, and of the `trusted` CAs that they name as issuers, which a client need
-    /// not present. `None` if a certificate cannot be read.
+    /// The keys of the `presented` certificates, and of the `trusted` CAs that they name as issuers, which a client
+    /// need not present. `None` if a certificate cannot be read.
     pub(super) fn of(
         presented: &[CertificateDer<'_>],
         trusted: &[Description],
