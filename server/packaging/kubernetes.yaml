@@ -43,6 +43,7 @@ data:
 
     [auth]
     superusers = ["admin"]
+    cql_requires_password = true
 
     [log]
     format = "json"
