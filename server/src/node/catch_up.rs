@@ -15,8 +15,8 @@ const CATCH_UP_PATIENCE: Duration = Duration::from_secs(15);
 const DIAL_PATIENCE: Duration = Duration::from_secs(3);
 
 impl Node {
-    /// Accepts the peers' links once this node has dialled its own. Until then it could not coordinate a request, whether
-    /// from a client or forwarded. A refusal counts as dialled, so nodes that start together do not wait for each other.
+    /// Accepts the peers' links once this node has dialled its own. Until then it could coordinate no request. A
+    /// refusal counts as dialled, so nodes that start together do not wait for each other.
     pub(super) async fn link_up(&self) {
         let has_dialled = || self.lanes.iter().flat_map(|lane| lane.standing_links()).all(|link| link.was_dialled());
         until(clock::after(DIAL_PATIENCE), has_dialled).await;
