@@ -59,8 +59,6 @@ pub struct Options {
     pub serial_read: Option<SerialLevel>,
     /// The level of conditions; `None` if the client has named one that is not serial.
     pub serial_write: Option<SerialLevel>,
-    /// Whether each row will be sent as a JSON object, whose length then counts for the size of a page.
-    pub is_sent_as_json: bool,
     /// Rows per page; `None` asks for the whole result at once.
     pub page_size: Option<u32>,
     /// The paging state of the previous page.
@@ -91,7 +89,6 @@ impl Options {
             level: Consistency::default(),
             serial_read: None,
             serial_write: Some(SerialLevel::Serial),
-            is_sent_as_json: false,
             page_size: None,
             paging_state: None,
             default_timestamp: None,

@@ -64,6 +64,12 @@ impl Execution {
         self.options.serial_read
     }
 
+    /// Counts the length of each row as a JSON object for the size of the page.
+    #[doc(hidden)]
+    pub fn measure_as_json(&mut self) {
+        self.page.is_sent_as_json = true;
+    }
+
     /// The memory of its rows so far.
     pub fn bytes(&self) -> usize {
         self.page.bytes

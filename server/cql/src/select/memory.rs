@@ -37,9 +37,19 @@ pub struct Part<'a> {
 type Needed<'a> = (&'a Part<'a>, PartitionKey, Start);
 
 impl Select {
-    /// Returns one page of the statement for a table that consists of `parts`, in any order. The table has no static
-    /// columns.
-    pub fn run_in_memory(&self, parts: &[Part<'_>], options: &Options) -> Result<Rows> {
+    /// Returns one page of the statement for a table that consists of `rows`. The table has no static columns.
+    pub fn run_in_memory(&self, rows: Values, options: &Options) -> Result<Rows> {
+        let key_len = self.restrictions.partition_len() + self.restrictions.clustering_types().len();
+        let parts = rows.into_iter().map(|row| Part {
+            key: row.iter().take(key_len).flatten().cloned().collect(),
+            rows: Box::new(move || Ok(vec![row.clone()])),
+        });
+        self.run_on_parts(&parts.collect::<Vec<_>>(), options)
+    }
+
+    /// The same for a table that consists of `parts`, in any order.
+    #[doc(hidden)]
+    pub fn run_on_parts(&self, parts: &[Part<'_>], options: &Options) -> Result<Rows> {
         let (mut page, cursor) = Page::start(self, options)?;
         let Some(cursor) = cursor else { return page.finish(self, options, None) };
         let cpu_time = || options.cpu_clock.map_or(Duration::ZERO, |clock| clock());

@@ -30,7 +30,7 @@ pub(super) struct Page {
     /// With paging, the page ends when `bytes` reaches this.
     full_bytes: usize,
     /// Whether a row counts with the length of its JSON, if that is more than its memory.
-    is_sent_as_json: bool,
+    pub(super) is_sent_as_json: bool,
     /// Whether the last row was too large for this page, and is left to the next.
     has_deferred_row: bool,
     values: Vec<Option<Bytes>>,
@@ -116,7 +116,7 @@ impl Page {
             rows_left: limit.map(u64::from),
             page_size: page_size.filter(|_| !is_total),
             full_bytes: options.full_page_bytes,
-            is_sent_as_json: options.is_sent_as_json && page_size.is_some(),
+            is_sent_as_json: false,
             has_deferred_row: false,
             values: Vec::new(),
             rows: 0,
@@ -277,7 +277,7 @@ impl Page {
     fn count_row(&mut self, select: &Select, end: Option<Resume>) -> Result<bool> {
         let first = self.values.len() - select.selection.width();
         let mut bytes = memory(&self.values[first..]);
-        if self.is_sent_as_json {
+        if self.is_sent_as_json && self.page_size.is_some() {
             let cells = select.columns().iter().zip(&self.values[first..]);
             bytes = bytes.max(json::row(cells.map(|(it, value)| (it.name.as_str(), &it.ty, value.as_ref())))?.len());
         }

@@ -1,6 +1,6 @@
 //! The system tables that drivers and tools read, and the events that tell drivers to read them again.
 //!
-//! Nothing here is stored. [`SystemTable::parts`] computes a table from the cluster state and from [`Facts`] that only
+//! Nothing here is stored. [`SystemTable::rows`] computes a table from the cluster state and from [`Facts`] that only
 //! the running node knows. A region is published as a datacenter and a zone as a rack.
 
 pub(crate) mod auth;
@@ -17,6 +17,7 @@ pub(crate) mod view;
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use trefoil::metadata::ClusterState;
 use trefoil::model::{NodeId, TableId, Vnode};
 use trefoil::store::VnodeEstimate;
@@ -51,7 +52,13 @@ pub struct Facts<'a> {
 }
 
 impl SystemTable {
+    /// All rows in any order, each with one value for each column of [`SystemTable::table`].
+    pub fn rows(&self, facts: &Facts<'_>) -> Result<Vec<Vec<Option<Bytes>>>> {
+        Ok(self.parts(facts)?.iter().map(|part| (part.rows)()).collect::<Result<Vec<_>>>()?.concat())
+    }
+
     /// Its rows, in parts that are computed on demand: one for each keyspace, table, type, role or node.
+    #[doc(hidden)]
     pub fn parts<'a>(&'a self, facts: &'a Facts<'a>) -> Result<Vec<Part<'a>>> {
         let name = self.table.name.as_str();
         let groups = match (self.keyspace, name) {

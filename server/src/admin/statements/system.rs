@@ -110,7 +110,7 @@ impl Admin {
                 viewer: &call,
                 estimates: &|table| admin.shared().replica.store().vnode_estimates(table),
             };
-            select.run_in_memory(&table.parts(&facts)?, &options)
+            select.run_on_parts(&table.parts(&facts)?, &options)
         })
         .await
     }

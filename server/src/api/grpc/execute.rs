@@ -116,7 +116,6 @@ impl Executor {
         let mut bound = self.dispatcher.bind(statement, parameters, bytes, warnings)?;
         if let Bound::Data(_, options, _) | Bound::Admin(_, options, _) = &mut bound {
             adjust(options, Stamp(request.observed_stamp), reply.timeout);
-            options.is_sent_as_json = reply.form == v1::RowForm::Json;
         }
         Ok(bound)
     }

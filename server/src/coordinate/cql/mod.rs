@@ -109,7 +109,6 @@ impl Shared {
             level,
             serial_read: consistency::serial(parameters.consistency),
             serial_write: parameters.serial_consistency.map_or(Some(SerialLevel::Serial), consistency::serial),
-            is_sent_as_json: false,
             page_size: parameters.page_size,
             paging_state: parameters.paging_state,
             default_timestamp: parameters.timestamp.map(client_timestamps::adapt),
@@ -173,7 +172,13 @@ impl Lane {
         for Admitted { work, options, mut request, permit } in statements {
             slow_down();
             request.permit = Some(permit);
-            group.add(&self.shared, work.start(state, options).map_err(Fault::from), request);
+            let mut action = work.start(state, options);
+            if let Ok(Action::Read(_, read::Waiting::Select(execution)) | Action::Scan(_, execution)) = &mut action
+                && request.reply.is_json()
+            {
+                execution.measure_as_json();
+            }
+            group.add(&self.shared, action.map_err(Fault::from), request);
         }
         group.start(self);
     }

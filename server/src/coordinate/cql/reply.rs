@@ -6,6 +6,7 @@ use trefoil::model::{Stamp, Timestamp};
 use trefoil_cql::execution::Rows;
 use trefoil_cql::native::Response;
 use trefoil_cql::system::SchemaChange;
+use trefoil_proto::v1::RowForm;
 
 use super::errors::Fault;
 use super::grpc_reply::GrpcReply;
@@ -44,6 +45,11 @@ impl Reply {
 
     pub(crate) fn grpc(reply: GrpcReply, warnings: Vec<String>) -> Reply {
         Reply { destination: Destination::Grpc(Box::new(reply)), warnings }
+    }
+
+    /// Whether rows are sent as JSON objects.
+    pub(super) fn is_json(&self) -> bool {
+        matches!(&self.destination, Destination::Grpc(reply) if reply.form == RowForm::Json)
     }
 
     /// Answers with a result and the warnings.

@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 use trefoil_cql::execution::{Options, Rows};
-use trefoil_cql::select::Part;
 use trefoil_cql::statement::Plan;
 use trefoil_cql::{ErrorKind, Result};
 
@@ -110,12 +109,10 @@ fn a_system_table_is_restricted_ordered_and_paged() {
             values
         };
         let keys = [["b", "t", "x"], ["a", "u", "y"], ["a", "t", "z"], ["a", "t", "x"], ["c", "t", "x"]];
-        let parts =
-            keys.map(|key| Part { key: key.map(Bytes::from).into(), rows: Box::new(move || Ok(vec![row(key)])) });
         let (mut pages, mut paging_state) = (Vec::new(), None);
         while pages.is_empty() || paging_state.is_some() {
             let options = Options { page_size: Some(2), paging_state, ..bench.options(Vec::new()) };
-            let rows = select.run_in_memory(&parts, &options).unwrap();
+            let rows = select.run_in_memory(keys.map(row).to_vec(), &options).unwrap();
             pages.push(lines(&rows).join(" ").replace(['"', ','], ""));
             paging_state = rows.paging_state;
         }

@@ -43,7 +43,7 @@ fn query(world: &World, text: &str, mut options: Options) -> Result<(Vec<String>
     let (mut rows, mut most) = (Vec::new(), 0);
     loop {
         COMPUTED.set(0);
-        let page = select.run_in_memory(&select.system_table().unwrap().parts(&facts)?, &options)?;
+        let page = select.run_on_parts(&select.system_table().unwrap().parts(&facts)?, &options)?;
         rows.extend(lines(&page));
         (most, options.paging_state) = (most.max(COMPUTED.get()), page.paging_state);
         if options.paging_state.is_none() {

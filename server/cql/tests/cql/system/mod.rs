@@ -130,7 +130,7 @@ impl World {
             let present = table.table.columns.iter().zip(row).filter_map(|(column, value)| Some((column, value?)));
             present.map(|(it, value)| (it.name.clone(), Value::decode(&it.ty, &value).unwrap().unwrap())).collect()
         };
-        table.parts(&facts).unwrap().iter().flat_map(|part| (part.rows)().unwrap()).map(decode).collect()
+        table.rows(&facts).unwrap().into_iter().map(decode).collect()
     }
 
     /// Some columns of the rows that belong to the keyspace `ks`, as sorted lines.
