@@ -508,8 +508,8 @@ PLANTS = [
         "None if record.paxos_tag().is_some() && !crate::planted(148) =>")]),
     (149, "a conditional write is forwarded again after an unknown outcome", [(
         "src/requests/handoff.rs",
-        "(handoff.kind != Kind::Conditional ||",
-        "(crate::planted(149) || handoff.kind != Kind::Conditional ||")]),
+        "let may_repeat =",
+        "let may_repeat = crate::planted(149) ||")]),
     (150, "compaction drops the values of proposals", [(
         "src/store/compact.rs",
         "keeping_values(spec.id.is_internal())",
@@ -527,8 +527,8 @@ PLANTS = [
         "if let (true, Some(table)) = (result.is_ok() || crate::planted(152),")]),
     (153, "a batch whose part has failed is reported as not applied", [(
         "src/requests/batch/mod.rs",
-        "(Err(failure), Ok(_)) if is_entry =>",
-        "(Err(failure), Ok(_)) if is_entry || crate::planted(153) =>")]),
+        "(Some(failure), Effect::NotApplied) =>",
+        "(Some(failure), _) if crate::planted(153) => Err(failure),\n(Some(failure), Effect::NotApplied) =>")]),
     (154, "proposals are never purged", [(
         "src/compaction/purge.rs",
         "let goes = is_candidate &&",

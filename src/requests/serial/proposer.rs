@@ -216,6 +216,8 @@ impl<H: Host> Coordinator<'_, H> {
                 return self.end_round(proposer, outcomes);
             }
             self.restart_unwritten(&mut proposer);
+            let message = "the table was truncated before the replicas had agreed on the write".to_owned();
+            return self.abandon_round(proposer, &Failure::unknown(Cause::Unavailable(message)));
         }
         let outcome = |at: usize| Outcome::Answer(Err(proposer.failure_of(at, failure)));
         let outcomes = (0..proposer.operations.len()).map(outcome).collect();

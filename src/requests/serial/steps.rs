@@ -103,6 +103,10 @@ impl<H: Host> Coordinator<'_, H> {
 
     /// Evaluates the conditions, and proposes the changes, or nothing.
     fn propose(&mut self, mut proposer: Running<H>, page: ResultPage) {
+        // From here on, the outcome of a write counts as unknown.
+        if self.node.state.is_dropped(proposer.partition().0) {
+            return self.fail_round(proposer, &Failure::table_dropped());
+        }
         match self.node.evaluate(&proposer, page) {
             Ok((proposal, outcomes)) => {
                 proposer.attempts.push((proposal.id, outcomes));
