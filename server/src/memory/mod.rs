@@ -48,6 +48,8 @@ pub(crate) struct Memory {
     pub(crate) serial: Arc<Budget>,
     /// Pages that wait to be sent to other nodes.
     pub(crate) peers: Arc<Budget>,
+    /// Held by the expanded statement whose writes are entering the window.
+    pub(crate) write_turn: tokio::sync::Mutex<()>,
     pub(crate) write_window: Arc<Semaphore>,
     pub(crate) parsers: Arc<Semaphore>,
     pub(crate) system_reads: Semaphore,
@@ -70,6 +72,7 @@ impl Memory {
             serial: total.part(4),
             peers: total.part(2),
             total,
+            write_turn: tokio::sync::Mutex::new(()),
             write_window: Arc::new(Semaphore::new(WRITE_WINDOW_BYTES)),
             parsers: Arc::new(Semaphore::new(PARSERS_MAX)),
             system_reads: Semaphore::new(SYSTEM_READS_MAX),

@@ -34,7 +34,8 @@ const SELECT: &str = "SELECT * FROM app.wide WHERE k = 0";
 /// Nodes in these zones, with one partition of 400 rows of 50 kB.
 async fn start(zones: &[&str]) -> Nodes {
     let limits = format!("{LONG_TIMEOUT}request_mib_in_flight = {BUDGET_MIB}\n");
-    let nodes = Nodes::start_in(zones, &vec![0; zones.len()], &limits).await;
+    // The allocator keeps freed memory for a second, which would make the peak depend on the speed of the machine.
+    let nodes = Nodes::start_in(zones, &vec![0; zones.len()], &limits, &[("MIMALLOC_PURGE_DELAY", "10")]).await;
     nodes.cluster.door(1).apply("CREATE TABLE app.wide (k bigint, c int, v text, PRIMARY KEY (k, c))").await.unwrap();
     nodes.cluster.whole().await;
     for rows in [0..200, 200..400] {
@@ -203,17 +204,17 @@ async fn a_stalled_peer_leaves_the_node_to_others() {
 #[tokio::test(flavor = "multi_thread")]
 async fn stalled_clients_leave_the_node_to_others() {
     let nodes = &start(&["a"]).await;
-    let repeated = |column, table| format!("SELECT {} FROM {table} LIMIT 1", vec![column; 160].join(","));
+    let repeated = format!("SELECT {} FROM app.wide LIMIT 1", ["v"; 160].join(","));
     let closed = || nodes.cluster.node(1).log().matches("has stopped reading or sending").count();
     for (name, heavy, count) in [
         ("CQL", paged(SELECT), 128),
-        ("a repeated column", paged(&repeated("v", "app.wide")), 64),
-        ("a system table", paged(&repeated("tokens", "system.local")), 64),
+        ("a repeated column", paged(&repeated), 64),
+        ("a system table", paged(&format!("SELECT (text)'{}' FROM system_schema.columns", "x".repeat(8_000))), 32),
         ("unfinished requests", Heavy::Unfinished, 1),
         ("Pipe", Heavy::Pipe(Op::Read(read(Consistency::One))), 128),
         ("unary", Heavy::Unary(execute(SELECT, &[])), 128),
         ("ReadStream", Heavy::Stream(scan()), 128),
-        ("console", Heavy::Console(repeated("v", "app.wide")), 1),
+        ("console", Heavy::Console(repeated.clone()), 1),
     ] {
         capped(nodes, name, async {
             let closed_before = closed();

@@ -52,16 +52,17 @@ impl Nodes {
     /// One node per entry, each in its own zone, which sleeps for that many microseconds per request that it
     /// coordinates. `limits` are lines of that section of the settings.
     async fn start(slow_us: &[u64], limits: &str) -> Nodes {
-        Nodes::start_in(&crate::cluster::ZONES[..slow_us.len()], slow_us, limits).await
+        Nodes::start_in(&crate::cluster::ZONES[..slow_us.len()], slow_us, limits, &[]).await
     }
 
-    async fn start_in(zones: &[&str], slow_us: &[u64], limits: &str) -> Nodes {
+    async fn start_in(zones: &[&str], slow_us: &[u64], limits: &str, variables: &[(&str, &str)]) -> Nodes {
         let settings = Settings { limits: limits.to_owned(), ..Settings::default() };
         let mut cluster = Cluster::prepare_in(zones, settings);
         let mut cql_addresses = Vec::new();
         for (id, slow_us) in cluster.ids().zip(slow_us) {
             let (node, address) = (cluster.node_mut(id), SocketAddr::from((Ipv4Addr::LOCALHOST, free_run(1))));
             node.set_variable("TREFOIL_NODE_CQL_ADDRESS", &address.to_string());
+            variables.iter().for_each(|(name, value)| node.set_variable(name, value));
             if *slow_us > 0 {
                 node.set_variable("TREFOIL_SLOW_US", &slow_us.to_string());
             }

@@ -44,10 +44,17 @@ fn read_bytes(read: &ReadRequest) -> usize {
 }
 
 /// Starts the writes of an expanded statement as the node's window has room for them.
+///
+/// Statements take turns, and one that has waited for a quarter of its time is refused, so that few time out half done.
 pub(super) async fn pace(lane: Arc<Lane>, writes: Writes, mut request: Request) {
+    let Some(deadline) = writes.requests.first().map(|write| write.deadline) else { return request.finish_write() };
+    let patience = Duration::from_micros(deadline.since_us(clock::now()) / 4);
+    let Ok(_turn) = timeout(patience, lane.shared.admission.memory().write_turn.lock()).await else {
+        return request.refuse(&lane.shared, memory::refusal());
+    };
     if writes.needs_log() {
         let bytes = writes.requests.iter().map(write_bytes).sum();
-        let Some(slot) = enter_window(&lane, bytes, writes.requests[0].deadline).await else {
+        let Some(slot) = enter_window(&lane, bytes, deadline).await else {
             return request.refuse(&lane.shared, memory::refusal());
         };
         request.keep_slot(slot);
@@ -57,7 +64,7 @@ pub(super) async fn pace(lane: Arc<Lane>, writes: Writes, mut request: Request) 
     let mut parts = Vec::new();
     write::add(writes, request, |write, writer| parts.push((write, writer)));
     for (write, writer) in parts {
-        let Some(slot) = enter_window(&lane, write_bytes(&write), write.deadline).await else {
+        let Some(slot) = enter_window(&lane, write_bytes(&write), deadline).await else {
             writer.finish(&lane.shared, Err(Failure::expired_in_queue()));
             continue;
         };
