@@ -64,6 +64,7 @@ async fn a_backup_during_a_restore_names_what_it_lacks_and_another_follows_despi
     let alarms = ["restore_unprotected", "app.again", "archive_behind"];
     health_shows(&past.cluster, &alarms, &["restore_stalled"]).await;
     past.bucket.fail(|_| None);
+    health_shows(&past.cluster, &[], &["archive_behind"]).await;
     health_shows(&past.cluster, &[], &alarms).await;
 
     // A backup that is requested right after a restore holds its table.
