@@ -257,7 +257,6 @@ impl<H: Host> Coordinator<'_, H> {
     }
 
     /// Answers with a page. `next` is where the next page starts within the current target, or `None` at the end.
-    #[allow(clippy::boxed_local, reason = "every caller has it boxed")]
     fn answer_page(&mut self, mut session: Session<H>, next: Option<Start>) {
         self.release_memory(&mut session);
         let stamp = self.node.now_or_seen();

@@ -65,7 +65,7 @@ fn rows_come_with_their_lines_and_rising_timestamps() {
 #[test]
 fn write_times_do_not_hide_counters() {
     let mut table = table();
-    table.columns.iter_mut().find(|column| column.name == "s").unwrap().ty = trefoil::model::Type::Counter;
+    table.columns.iter_mut().find(|column| column.name == "s").unwrap().ty = Type::Counter;
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(file.path(), "q,p,s,writetime(*)\n1,1,3,1000\n").unwrap();
     let source = Source::open(file.path(), Format::Csv, table.into(), &CsvOptions::default(), 0).unwrap();
