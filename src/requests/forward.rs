@@ -165,7 +165,7 @@ impl<H: Host> Coordinator<'_, H> {
             self.fail_forward(forward, Failure::schema_behind());
         } else if !state.is_dropped(forward.request.table.table.id) {
             self.wait_for_stamp(Waiting::Forward(forward), deadline);
-        } else if forward.request.follow_truncation(state) {
+        } else if forward.effect == Effect::NotApplied && forward.request.follow_truncation(state) {
             forward.request.hops -= 1;
             self.write(forward.request, forward.writer);
         } else {

@@ -122,10 +122,14 @@ impl<H: Host> Coordinator<'_, H> {
     pub(super) fn route_serial(&mut self, mut request: SerialRequest, origin: NodeId, caller: Caller<H::Callers>) {
         request.read.table.refresh(self.node.state);
         request.read.table.follow_truncation(self.node.state);
-        let (key, leaders) = match request.check().and_then(|key| Ok((self.node.leaders(&request, &key)?, key))) {
+        let (key, mut leaders) = match request.check().and_then(|key| Ok((self.node.leaders(&request, &key)?, key))) {
             Ok((leaders, key)) => (key, leaders),
             Err(failure) => return self.node.conclude(caller, Err(failure)),
         };
+        let is_new_write = request.program.is_some() && matches!(caller, Caller::Host(_));
+        if is_new_write && leaders.len() > 1 && self.node.host.holds_writes(request.read.table.table.id) {
+            leaders.retain(|node| *node != self.node.host.id());
+        }
         let Some(first) = leaders.first() else { return self.node.conclude(caller, Err(Failure::cannot_coordinate())) };
         if *first == self.node.host.id() {
             return self.lead(request, origin, caller);
