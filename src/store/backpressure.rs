@@ -44,9 +44,9 @@ struct Backlog {
 }
 
 impl Backpressure {
-    /// Measures all tables. Call it after each flush and compaction, and periodically.
+    /// Measures all tables, unless another thread is doing so. Call it after flushes and compactions, and periodically.
     pub fn update(&self, store: &Store, now_s: i64) {
-        let _one_at_a_time = self.updating.lock();
+        let Some(_one_at_a_time) = self.updating.try_lock() else { return };
         let (before, failing) = (self.backlogs.load_full(), store.compaction_failures(now_s));
         let mut backlogs = BTreeMap::new();
         for (id, table) in store.memory.tables.load_full().iter() {

@@ -38,6 +38,8 @@ pub(super) struct Compacting {
 #[derive(Default)]
 struct State {
     next: u64,
+    /// The latest time that a caller has given, in seconds.
+    latest_s: i64,
     running: BTreeMap<u64, Arc<Running>>,
     /// Not to be touched before this second.
     aside: BTreeMap<Uuid, i64>,
@@ -135,6 +137,8 @@ impl Compacting {
 
     /// Stops a compaction, and keeps others off its inputs for a while.
     pub(super) fn cancel(&self, running: &Running, now_s: i64) {
+        // A rebuild knows only the time of its start, which may be hours ago.
+        let now_s = now_s.max(self.state.lock().latest_s);
         self.set_aside(running.ids(), now_s);
         running.is_cancelled.store(true, Ordering::Relaxed);
     }
@@ -160,6 +164,7 @@ impl Compacting {
 
 impl State {
     fn forget(&mut self, now_s: i64) {
+        self.latest_s = self.latest_s.max(now_s);
         self.aside.retain(|_, until| *until > now_s);
         self.needed.retain(|_, until| *until > now_s);
     }

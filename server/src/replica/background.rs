@@ -140,8 +140,14 @@ pub(super) fn flush(
     trusted: &TrustedClock,
     backpressure: &Backpressure,
 ) -> Result<(), Error> {
+    let mut due = clock::now();
     loop {
-        backpressure.update(store, trusted.now_s());
+        let began = clock::now();
+        if began >= due || !store.wants_flush() {
+            backpressure.update(store, trusted.now_s());
+            // It visits the files of all large tables, so it gets only a tenth of the time between many small flushes.
+            due = began.plus_us(10 * clock::now().since_us(began));
+        }
         if !store.wants_flush() || !store.flush_next().map_err(|error| made_room(error, store))? {
             return Ok(());
         }
