@@ -143,7 +143,9 @@ impl Joiner<'_> {
         self.save(&admission, settings).map_err(Failure::Final)?;
         tracing::info!(node = admission.node, cluster = config.cluster.name, zone = %config.node.zone, "joined as a spare");
         if config.network.cql.is_none() && !self.is_given("cql") {
-            tracing::warn!("this node serves no CQL, because {seed} reported no CQL port; node.cql_address opens one");
+            tracing::warn!(
+                "this node serves no CQL, because {seed} reported no usable port; node.cql_address opens one"
+            );
         }
         Ok(())
     }
@@ -194,7 +196,10 @@ impl Joiner<'_> {
         }
         let mut config = self.config(&joined)?;
         if let (Ok(port @ 1..), false) = (u16::try_from(offer.cql_port), self.is_given("cql")) {
-            config = self.config(&with_cql(joined.clone(), &config, port))?;
+            match self.config(&with_cql(joined.clone(), &config, port)).and_then(check_cql_port) {
+                Ok(with_port) => config = with_port,
+                Err(reason) => tracing::warn!("joining without a CQL port: {reason}"),
+            }
         }
         if config.cluster.name != self.token.cluster_name {
             return Err(format!("cluster.name is {}, which is not this cluster; leave it out", config.cluster.name));
@@ -207,11 +212,7 @@ impl Joiner<'_> {
             let in_use = |error| format!("cannot listen on {address}: {error}; choose another --{port}-address");
             TcpListener::bind(address).map_err(in_use)?;
         }
-        if let Some(address) = config.network.cql.as_ref().filter(|cql| !cql.is_optional).map(|cql| cql.listen) {
-            let in_use =
-                |error| format!("cannot listen on {address}: {error}; choose another --cql-address, or `none`");
-            TcpListener::bind(address).map_err(in_use)?;
-        }
+        let config = check_cql_port(config)?;
         let text = joined.to_text(&config).map_err(unreadable)?;
         Ok((config, text))
     }
@@ -243,6 +244,15 @@ impl Joiner<'_> {
         let metadata = Files::open(Arc::new(DiskVfs), self.directory);
         metadata.and_then(|metadata| metadata.begin(node, &state)).map_err(|error| error.to_string())
     }
+}
+
+/// Fails if the settings need a CQL port that cannot be opened.
+fn check_cql_port(config: Config) -> Result<Config, String> {
+    if let Some(address) = config.network.cql.as_ref().filter(|cql| !cql.is_optional).map(|cql| cql.listen) {
+        let in_use = |error| format!("cannot listen on {address}: {error}; choose another --cql-address, or `none`");
+        TcpListener::bind(address).map_err(in_use)?;
+    }
+    Ok(config)
 }
 
 /// Adds a CQL port on the host and the interface of the client port.

@@ -343,8 +343,8 @@ impl Node {
 
     /// Stops taking requests, finishes what is under way, writes memtables to files and ends all threads.
     pub async fn stop(self) -> Result<(), trefoil::Error> {
-        let patience = clock::after(STOP_PATIENCE);
         self.drain_clients().await;
+        let patience = clock::after(STOP_PATIENCE);
         self.shared.admission.close();
         until(patience, || self.shared.admission.requests() == 0).await;
         // Only now, since until now the others' answers were needed; their requests end with their replies.

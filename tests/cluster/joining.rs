@@ -147,20 +147,25 @@ async fn a_joined_node_serves_cql_if_any_member_does() {
     let mut cluster = Cluster::prepare_in(&["a"], Settings::default());
     cluster.node_mut(1).set_variable("TREFOIL_NODE_CQL_ADDRESS", &format!("127.0.0.1:{}", free_run(1)));
     cluster.start_all().await;
-    let (client, words) = (cluster.client().await, format!("--zone a --token {}", cluster.token(600, 2).await));
-    let [(mut without, unused), (mut new, cql)] = [(); 2].map(|()| {
+    let (client, words) = (cluster.client().await, format!("--zone a --token {}", cluster.token(600, 3).await));
+    let [(mut without, unused), (mut new, cql), (mut declining, closed)] = [(); 3].map(|()| {
         let (mut node, port) = (Newcomer::new(), free_run(4));
         node.process.place.client.set_port(port);
         (node, ("127.0.0.1", port + 3))
     });
 
     let taken = TcpListener::bind(unused).unwrap();
-    without.fails_to_join(&cluster.seeds(), &words, "choose another --cql-address, or `none`").await;
+    let named = format!("{words} --cql-address {}", taken.local_addr().unwrap());
+    without.fails_to_join(&cluster.seeds(), &named, "choose another --cql-address, or `none`").await;
     members_are(&client, &[1]).await;
-    without.start(&without.joining(&cluster.seeds(), &format!("{words} --cql-address none")));
+    without.start(&without.joining(&cluster.seeds(), &words));
     without.process.ready().await;
+    assert!(without.process.log().contains("joining without a CQL port"));
     members_are(&client, &[1, 2]).await;
     drop(taken);
+    declining.start(&declining.joining(&cluster.seeds(), &format!("{words} --cql-address none")));
+    declining.process.ready().await;
+    assert!(TcpStream::connect(closed).is_err());
 
     for command in [new.joining(&without.process.place.client.to_string(), &words), String::new()] {
         new.start(&command);
