@@ -208,6 +208,7 @@ def check_directory(cluster: Cluster, db: duckdb.DuckDBPyConnection) -> None:
     for name, target, expected in [
         ("_temporary", ".", "still writing"),
         ("_delta_log", ".", "deleted or uncommitted rows"),
+        ("other", "year=2013", "several data sets"),
         ("loop", ".", "16 levels"),
         ("a.parquet.part", "_SUCCESS", "is not a Parquet file"),
         ("z.parquet", "_SUCCESS", "resume with --skip-lines 5"),

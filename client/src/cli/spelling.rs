@@ -128,8 +128,7 @@ impl Spelling {
         if *ty == Type::Date && self.epoch_unit.is_none() {
             self.calendar.check_day_count(text);
         }
-        let number = self.numbers.parse(text, ty).map(|number| self.or_zero(number, text, ty));
-        let reason = match number.unwrap_or_else(|| self.value(text, ty)) {
+        let reason = match self.whole_value(text, ty) {
             Ok(value) => return Ok(Some(value)),
             Err(reason) => reason,
         };
@@ -144,7 +143,12 @@ impl Spelling {
         }
     }
 
-    /// A value, or a part of one. Numbers in parts and in JSON have only their standard form.
+    /// A field or a JSON string, in which a number may have the file's decimal mark.
+    fn whole_value(&self, text: &str, ty: &Type) -> Result<Value, String> {
+        self.numbers.parse(text, ty).map_or_else(|| self.value(text, ty), |number| self.or_zero(number, text, ty))
+    }
+
+    /// A value, or a part of one. Numbers have only their standard form.
     pub fn value(&self, text: &str, ty: &Type) -> Result<Value, String> {
         match (ty, self.dialect) {
             (Type::Blob, Dialect::Dsbulk) => dsbulk::blob(text),
@@ -167,6 +171,9 @@ impl Spelling {
                 .since_1970(number, ty)
                 .map_err(|reason| reason + "; in a spreadsheet, format the cell as a date");
         };
+        if *ty == Type::Date {
+            self.calendar.check_day_count(number);
+        }
         // The calendar has its own warning for 20210617.
         if number.len() > "YYYYMMDD".len() {
             self.distant_time.raise();
@@ -226,7 +233,7 @@ impl json::ReadScalar for Spelling {
                 let (whole, fraction) = number.as_str().split_once('.')?;
                 fraction.bytes().all(|digit| digit == b'0').then(|| text::parse(whole, ty))?
             }
-            (Json::String(text), _) if json::is_number(ty) || *ty == Type::Boolean => self.value(text, ty),
+            (Json::String(text), _) if json::is_number(ty) || *ty == Type::Boolean => self.whole_value(text, ty),
             _ => return None,
         })
     }

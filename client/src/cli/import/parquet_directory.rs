@@ -1,5 +1,6 @@
 //! Finds the Parquet files of a directory that Spark, Hive, pandas or `backup export` has written.
 
+use std::ffi::OsStr;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -46,7 +47,15 @@ pub fn files(root: &Path) -> Result<Vec<(PathBuf, u64)>> {
         }
     }
     files.sort();
+    if !files.windows(2).all(|pair| data_set(&pair[0].0).eq(data_set(&pair[1].0))) {
+        return Err(refused(root, "holds several data sets; import its subdirectories one by one"));
+    }
     Ok(files)
+}
+
+/// The directories above a file, apart from those like `year=2013`.
+fn data_set(file: &Path) -> impl Iterator<Item = &OsStr> {
+    file.parent().into_iter().flatten().filter(|name| !name.as_encoded_bytes().contains(&b'='))
 }
 
 /// Writers hide their markers and checksums. Some hidden names show that the files are not the table's rows.

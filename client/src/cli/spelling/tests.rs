@@ -152,3 +152,12 @@ fn seconds_in_a_date_column_get_a_warning() {
     read(&spelling, "1709510400", &Type::Date).unwrap();
     assert!(spelling.notice().unwrap().contains("--epoch-unit"));
 }
+
+#[test]
+fn strings_of_other_formats_are_read_like_fields() {
+    let spelling = spelling("--decimal-mark comma");
+    let price = json::ReadScalar::json(&spelling, &Json::String("1.234".into()), &Type::Double);
+    assert_eq!(price, Some(text::parse("1234", &Type::Double)));
+    spelling.value("20210617", &Type::Date).unwrap();
+    assert!(spelling.notice().unwrap().contains("days since 1970"));
+}
