@@ -5,6 +5,7 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use tonic::Code;
+use trefoil::received::namer::AHEAD_MAX_US;
 use trefoil_client::Client;
 use trefoil_proto::v1::Consistency::{All, One, Quorum};
 use trefoil_proto::v1::restore_request::{What, When};
@@ -332,8 +333,12 @@ async fn a_single_node_that_starts_with_a_clock_ahead_loses_nothing_and_resumes(
     until("the catch-up is on disk", async || file.exists().then_some(()).ok_or("it is not")).await;
     cluster.kill_all();
     cluster.start_all().await;
-    write(&cluster, 1, write_request(1, 7, One)).await;
+    let written_us = write(&cluster, 1, write_request(1, 7, One)).await;
     assert_eq!(cluster.door(1).read(1, One).await.unwrap(), Some(7));
+    // Just after a crash, a node's own timestamps start at its persisted bound, ahead of any client's.
+    let ahead_us = || written_us - (now_us() + end_us) / 2;
+    assert!(ahead_us() <= AHEAD_MAX_US, "{}", ahead_us());
+    until("the clock has passed that write", async || (ahead_us() < 0).then_some(()).ok_or(ahead_us())).await;
     let update = statement("UPDATE app.kv SET v = 6 WHERE k IN (1, 2)", One);
     cluster.door(1).execute(ExecuteRequest { default_timestamp_us: Some(now_us()), ..update }).await.unwrap();
     assert_eq!(cluster.door(1).scan(One).await.unwrap(), [(1, 6), (2, 6)]);
