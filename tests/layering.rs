@@ -118,6 +118,19 @@ const FORBIDDEN_IN_CORE: &[(&str, Option<&str>, &str)] = &[
     ("Uuid::now_v7", None, "pass a seeded generator and the time in"),
 ];
 
+/// What only `store/files` may use within the store, and the other files that are exempt.
+const OWNED_BY_STORE_FILES: &[(&str, &[&str])] = &[
+    ("file_name", &[]),
+    (".sst\"", &[]),
+    ("join(DATA_DIRECTORY", &[]),
+    ("BuilderOptions", &[]),
+    ("Sstable::open", &[]),
+    (".with_published(", &[]),
+    (".remove_once_settled(", &[]),
+    ("Change::FileAdded", &["src/store/change.rs"]),
+    ("Change::FileRemoved", &["src/store/change.rs"]),
+];
+
 /// File names that describe no job.
 const VAGUE_NAMES: &[&str] = &["util", "utils", "common", "helper", "helpers", "misc"];
 
@@ -178,6 +191,21 @@ fn the_core_uses_no_io_clock_or_threads() {
             for (api, exempt, reason) in FORBIDDEN_IN_CORE {
                 if line.contains(api) && *exempt != Some(source.module()) {
                     faults.push(format!("{}:{number}: {api}: {reason}", source.path));
+                }
+            }
+        }
+    }
+    report(faults);
+}
+
+#[test]
+fn one_component_of_the_store_names_and_publishes_sstables() {
+    let mut faults = Vec::new();
+    for source in sources("src/store").iter().filter(|source| !source.path.starts_with("src/store/files/")) {
+        for (number, line) in source.statements() {
+            for (api, exempt) in OWNED_BY_STORE_FILES {
+                if line.contains(api) && !exempt.contains(&source.path.as_str()) {
+                    faults.push(format!("{}:{number}: {api}: use store/files instead", source.path));
                 }
             }
         }

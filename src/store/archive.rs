@@ -17,7 +17,7 @@ use uuid::Uuid;
 use super::Store;
 use crate::Result;
 use crate::commitlog::{Gathering, LogRange, Position, Since, Stretch};
-use crate::sstable::{SstableMeta, file_name};
+use crate::sstable::SstableMeta;
 use crate::vfs::File;
 
 impl Store {
@@ -77,14 +77,14 @@ impl Store {
         [&self.flushes, &self.compactions, &self.loads].iter().map(|count| count.load(Ordering::Relaxed)).sum()
     }
 
-    /// The files in use, and where they are. They may be gone a moment later.
+    /// The live SSTables and their paths. A compaction may remove them at any time.
     pub fn live_files(&self) -> Vec<(SstableMeta, PathBuf)> {
         let holders = self.memory.holders();
         let metas = holders.iter().flat_map(|table| {
             let view = table.view();
             view.files.iter().map(|file| file.meta.clone()).collect::<Vec<_>>()
         });
-        metas.map(|meta| (meta.clone(), self.file_path(meta.id))).collect()
+        metas.map(|meta| (meta.clone(), self.files.path(meta.id))).collect()
     }
 
     /// The memory held for the indexes and filters of the files in use, in bytes.
@@ -93,21 +93,11 @@ impl Store {
         views.iter().flat_map(|view| &view.files).map(|file| file.sstable.index_bytes()).sum()
     }
 
-    /// Opens a file to be read to its end, though it goes meanwhile; one that is not in use may still be in a snapshot.
-    /// `None` if it is nowhere.
+    /// Opens an SSTable, live or in a snapshot, as plain bytes. It stays readable even if it is removed meanwhile.
+    /// `None` if it no longer exists.
     pub fn open_sealed(&self, id: Uuid) -> Result<Option<Arc<dyn File>>> {
         let snapshots = self.snapshots.list();
         let holding = snapshots.whole.values().filter(|snapshot| snapshot.holds(id));
-        let directories = holding.map(|snapshot| self.snapshots.path(snapshot.id));
-        for directory in std::iter::once(self.data_directory()).chain(directories) {
-            let path = directory.join(file_name(id));
-            // It may go between the question and the opening: then it is looked for elsewhere.
-            match self.vfs.exists(&path)?.then(|| self.vfs.open(&path)) {
-                Some(Ok(file)) => return Ok(Some(file)),
-                Some(Err(error)) if self.vfs.exists(&path)? => return Err(error),
-                _ => {}
-            }
-        }
-        Ok(None)
+        self.files.open_raw(id, holding.map(|snapshot| self.snapshots.path(snapshot.id)))
     }
 }

@@ -84,6 +84,11 @@ pub(super) enum Change {
 }
 
 impl Change {
+    /// The changes that end the quarantine of a listed file.
+    pub(super) fn back_in_service(meta: &SstableMeta) -> [Change; 2] {
+        [Change::FileRemoved(meta.id), Change::FileAdded(meta.clone())]
+    }
+
     fn put(&self, out: &mut Vec<u8>) {
         let mut body = Vec::new();
         let kind = self.put_body(&mut body);

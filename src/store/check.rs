@@ -16,6 +16,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::change::State;
+use super::files::{SSTABLE_SUFFIX, SstableDirectory};
 use super::manifest::{self, Manifest, Reading};
 use super::stopped::Stopped;
 use super::{DATA_DIRECTORY, LOG_DIRECTORY, SNAPSHOTS_DIRECTORY, identity};
@@ -24,7 +25,7 @@ use crate::codec::mutation::view::MutationView;
 use crate::commitlog::{CommitLog, Position, Replayed};
 use crate::model::{Identity, KeyspaceId, TableId, Vnode};
 use crate::snapshot::{self, Directory, Found};
-use crate::sstable::{BlockCache, Sstable, SstableMeta, file_name};
+use crate::sstable::{BlockCache, Sstable, SstableMeta};
 use crate::{Corrupt, Error, Result};
 
 /// Files are read past the cache; it serves only static rows that stand in another block.
@@ -33,7 +34,7 @@ const CACHE_BYTES: u64 = 1 << 20;
 /// What belongs into a store's directories: names, and endings of names.
 const OWN: [(&str, &[&str]); 3] = [
     ("", &["LOCK", "IDENTITY", "MANIFEST", DATA_DIRECTORY, LOG_DIRECTORY, SNAPSHOTS_DIRECTORY, ".new"]),
-    (DATA_DIRECTORY, &[".sst"]),
+    (DATA_DIRECTORY, &[SSTABLE_SUFFIX]),
     (LOG_DIRECTORY, &[".log", ".spare", ".new"]),
 ];
 
@@ -81,7 +82,7 @@ impl Stopped {
         self.check_identity(state.as_ref(), &mut report);
         match &state {
             Some(state) => state.files.values().for_each(|meta| self.check_listed(meta, &mut report)),
-            None => report.note(&self.data_directory(), "not checked, because there is no readable manifest"),
+            None => report.note(self.sstables().root(), "not checked, because there is no readable manifest"),
         }
         if let Err(error) = self.check_snapshots(&mut report) {
             report.findings.push(error);
@@ -135,23 +136,18 @@ impl Stopped {
     fn check_listed(&self, meta: &SstableMeta, report: &mut CheckReport) {
         report.sstables += 1;
         report.sstable_bytes += meta.bytes;
-        self.check_file(self.data_directory().join(file_name(meta.id)), meta, report);
+        self.check_file(&self.sstables(), meta, report);
     }
 
-    fn check_file(&self, path: PathBuf, meta: &SstableMeta, report: &mut CheckReport) {
-        let outcome = self.vfs.exists(&path).and_then(|exists| {
-            if !exists {
-                let missing = Corrupt::new("table", "an SSTable listed in the manifest is missing");
-                return Err(Corrupt { file: Some(path.clone()), ..missing }.into());
-            }
-            let sstable = Arc::new(Sstable::open(&*self.vfs, &path, Arc::new(BlockCache::new(CACHE_BYTES)))?);
+    fn check_file(&self, directory: &SstableDirectory, meta: &SstableMeta, report: &mut CheckReport) {
+        let outcome = directory.open_listed(meta.id, &Arc::new(BlockCache::new(CACHE_BYTES))).and_then(|sstable| {
             check_label(&sstable, meta, report.identity)?;
             sstable.verify(&meta.hash)
         });
-        report.findings.extend(outcome.err().map(|error| error.in_file(&path, 0)));
+        report.findings.extend(outcome.err().map(|error| error.in_file(&directory.path(meta.id), 0)));
     }
 
-    /// Every file of every snapshot, those included that the store holds as well: a name may lead elsewhere.
+    /// Checks every file of every snapshot, even if it is also live: the two paths may be different files.
     fn check_snapshots(&self, report: &mut CheckReport) -> Result<()> {
         let directory = Directory::new(self.vfs.clone(), self.directory.join(SNAPSHOTS_DIRECTORY));
         let Found { whole, damaged, unfinished } = directory.find()?;
@@ -161,9 +157,8 @@ impl Stopped {
                 let reason = format!("the snapshot belongs to node {}", snapshot.owner.node);
                 report.fault("snapshot", reason, snapshot::path(&directory.of(snapshot.id)));
             }
-            for meta in &snapshot.files {
-                self.check_file(directory.of(snapshot.id).join(file_name(meta.id)), meta, report);
-            }
+            let sstables = self.sstables().at(directory.of(snapshot.id));
+            snapshot.files.iter().for_each(|meta| self.check_file(&sstables, meta, report));
         }
         report.findings.extend(damaged.into_iter().map(|damaged| damaged.error));
         for id in unfinished {
@@ -172,18 +167,16 @@ impl Stopped {
         Ok(())
     }
 
-    /// Files that a flush, a compaction or a rewrite had not finished, or that had no time to go.
+    /// Notes the files that a crash left unfinished or unremoved.
     fn note_leftovers(&self, state: Option<&State>, report: &mut CheckReport) -> Result<()> {
         let new = self.vfs.list(&self.directory)?.into_iter().filter(|name| name.ends_with(".new"));
         new.for_each(|name| report.note(&self.directory.join(name), "incomplete; it will be rewritten"));
-        let (data, Some(state)) = (self.data_directory(), state) else { return Ok(()) };
-        if !self.vfs.exists(&data)? {
+        let (data, Some(state)) = (self.sstables(), state) else { return Ok(()) };
+        if !self.vfs.exists(data.root())? {
             return Ok(());
         }
-        let listed: BTreeSet<String> = state.files.keys().map(|id| file_name(*id)).collect();
-        let unlisted =
-            self.vfs.list(&data)?.into_iter().filter(|name| name.ends_with(".sst") && !listed.contains(name));
-        unlisted.for_each(|name| report.note(&data.join(name), "not listed in the manifest; it will be removed"));
+        let unlisted = data.unlisted(state.files.keys().copied())?;
+        unlisted.iter().for_each(|path| report.note(path, "not listed in the manifest; it will be removed"));
         Ok(())
     }
 
@@ -258,8 +251,8 @@ impl Stopped {
         if exists { manifest::read(&*self.vfs, &self.directory).map(Some) } else { Ok(None) }
     }
 
-    fn data_directory(&self) -> PathBuf {
-        self.directory.join(DATA_DIRECTORY)
+    fn sstables(&self) -> SstableDirectory {
+        SstableDirectory::of_store(self.vfs.clone(), &self.directory)
     }
 
     fn log_directory(&self) -> PathBuf {

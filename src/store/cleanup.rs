@@ -9,7 +9,8 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 
-use super::compacting::{Busy, Job};
+use super::compacting::{Busy, Job, Running};
+use super::files::NewFiles;
 use super::load::Loader;
 use super::stream::token_ranges;
 use super::table::Table;
@@ -39,13 +40,8 @@ impl Store {
             return Ok(false);
         };
         // Read after the claim: a vnode that is foreign now has had no valid data since before this file was written.
-        let (marks, table) = (self.marks(), &claim.running.table);
-        let keyspace = table.spec().keyspace;
-        for file in &claim.running.inputs {
-            let outputs = self.copy_without(table, file, |vnode| marks.is_foreign((keyspace, vnode)), pace);
-            let outputs = outputs.inspect_err(|error| self.set_aside(&claim.running, error, now_s))?;
-            self.replace_files(table, std::slice::from_ref(file), outputs)?;
-        }
+        let (marks, keyspace) = (self.marks(), claim.running.table.spec().keyspace);
+        self.rewrite_without(&claim.running, |vnode| marks.is_foreign((keyspace, vnode)), now_s, pace)?;
         Ok(true)
     }
 
@@ -99,16 +95,33 @@ impl Store {
         Ok(())
     }
 
+    /// Replaces each input of a claimed job with a copy that omits some vnodes.
+    pub(super) fn rewrite_without(
+        &self,
+        running: &Running,
+        is_left_out: impl Fn(Vnode) -> bool,
+        now_s: i64,
+        pace: &dyn Pace,
+    ) -> Result<()> {
+        for file in &running.inputs {
+            let copied = self.copy_without(&running.table, file, &is_left_out, pace);
+            let (new, outputs) = copied.inspect_err(|error| self.set_aside(running, error, now_s))?;
+            self.replace_files(&running.table, std::slice::from_ref(file), new, outputs, None)?;
+        }
+        Ok(())
+    }
+
     /// Copies a file without some vnodes. The result is empty if nothing else is in it.
-    pub(super) fn copy_without(
+    fn copy_without(
         &self,
         table: &Arc<Table>,
         file: &LiveFile,
         is_left_out: impl Fn(Vnode) -> bool,
         pace: &dyn Pace,
-    ) -> Result<Vec<Arc<LiveFile>>> {
+    ) -> Result<(NewFiles, Vec<Arc<LiveFile>>)> {
+        let mut new = self.files.begin();
         if file.sstable.vnodes().spans.iter().all(|span| is_left_out(span.vnode)) {
-            return Ok(Vec::new());
+            return Ok((new, Vec::new()));
         }
         let bits = self.identity.vnode_bits;
         let tokens = token_ranges(bits, (0..bits.count()).map(Vnode).filter(|vnode| !is_left_out(*vnode)));
@@ -119,9 +132,8 @@ impl Store {
             }
         };
         let copy = Loader::of(self, table).copy(&file.sstable, &tokens, |ranges| Ok(ranges.into_iter().map(read)))?;
-        let Some(meta) = copy else { return Ok(Vec::new()) };
-        let path = self.file_path(meta.id);
-        let opened = self.vfs.sync_dir(&self.data_directory()).and_then(|()| self.open_file(meta));
-        Ok(vec![Arc::new(opened.inspect_err(|_| self.remove_file(&path))?)])
+        let Some(meta) = copy else { return Ok((new, Vec::new())) };
+        new.adopt([meta.id]);
+        Ok((new, self.files.open_new([meta])?))
     }
 }

@@ -22,12 +22,13 @@ use uuid::Uuid;
 use super::Store;
 use super::change::Change;
 use super::compacting::{Busy, Claim, Job, Running};
+use super::files::NewFiles;
 use super::limits::Limits;
 use super::table::Table;
 use super::view::{LiveFile, View};
 use crate::compaction::{self, Action, Cut, FileFacts, Outputs, Pace, Proceed, Purged, Steps, Terms};
 use crate::model::{KeyspaceId, Stamp, TableId, Vnode};
-use crate::sstable::{BLOCK_BYTES, Builder, BuilderOptions, SstableMeta};
+use crate::sstable::SstableMeta;
 use crate::{Corrupt, Error, Result};
 
 /// A compaction leaves a quarter of the free space that it started with to flushes and the commit log, but no more than
@@ -156,7 +157,7 @@ impl Store {
         outcome
     }
 
-    /// A compaction that failed must not be the next one again. A damaged file is given up, the others can go on.
+    /// Keeps a failed compaction from being chosen again at once. A damaged input is excluded; the others can go on.
     pub(super) fn set_aside(&self, running: &Running, error: &Error, now_s: i64) {
         let named = match error {
             Error::Stopped => return,
@@ -169,7 +170,7 @@ impl Store {
             }
             _ => None,
         };
-        let named = named.and_then(|path| running.ids().find(|id| self.file_path(*id) == path));
+        let named = named.and_then(|path| running.ids().find(|id| self.files.path(*id) == path));
         let failed: Vec<Uuid> = match named {
             Some(id) if self.quarantine_for(&running.table, error) => return self.compacting.give_up(id),
             Some(id) => vec![id],
@@ -183,16 +184,11 @@ impl Store {
         let (table, inputs) = (&running.table, &running.inputs);
         // Starts over if the purge gate has changed, which happens twice per suspension.
         let bytes = loop {
-            let mut begun = Vec::new();
-            let written = self.write_merged(running, now_s, pace, &mut begun).and_then(|(metas, gate)| {
-                self.vfs.sync_dir(&self.data_directory())?;
-                let outputs = metas.into_iter().map(|meta| self.open_file(meta).map(Arc::new));
-                Ok((outputs.collect::<Result<Vec<_>>>()?, gate))
-            });
-            let (outputs, gate) =
-                written.inspect_err(|_| begun.iter().for_each(|id| self.remove_file(&self.file_path(*id))))?;
+            let mut new = self.files.begin();
+            let (metas, gate) = self.write_merged(running, now_s, pace, &mut new)?;
+            let outputs = self.files.open_new(metas)?;
             let bytes = outputs.iter().map(|file| file.meta.bytes).sum();
-            if self.replace_purged(table, inputs, outputs, gate)? {
+            if self.replace_files(table, inputs, new, outputs, gate)? {
                 break bytes;
             }
         };
@@ -201,14 +197,13 @@ impl Store {
         Ok(())
     }
 
-    /// Writes the outputs; `begun` are the files that there may be afterwards, whatever is answered. Also returns the
-    /// purge gate if anything may have been purged.
+    /// Writes the outputs as files of `new`. Also returns the purge gate if anything may have been purged.
     fn write_merged(
         &self,
         running: &Running,
         now_s: i64,
         pace: &dyn Pace,
-        begun: &mut Vec<Uuid>,
+        new: &mut NewFiles,
     ) -> Result<(Vec<SstableMeta>, Option<Stamp>)> {
         let Running { table, inputs, read, .. } = running;
         let spec = table.spec();
@@ -219,24 +214,7 @@ impl Store {
         let facts: Vec<FileFacts> = inputs.iter().filter_map(|file| file.facts(false)).collect();
         let bits = self.identity.vnode_bits;
         let cut = Cut::new(bits, compaction::density(&facts, bits), spec.compaction.target_bytes());
-        let mut begin = |first: Vnode| {
-            let id = self.next_file_id(stamps);
-            begun.push(id);
-            let shard = cut.shard(first);
-            let (expected_partitions, expected_rows) = expected(inputs, &shard);
-            let options = BuilderOptions {
-                directory: self.data_directory(),
-                id,
-                table: spec.id,
-                columns: spec.columns.clone(),
-                vnode_bits: bits,
-                stamps,
-                expected_partitions,
-                expected_rows,
-                block_bytes: BLOCK_BYTES,
-            };
-            Ok(Builder::create(&*self.vfs, options)?.watched(self.partitions.clone()))
-        };
+        let mut begin = |first: Vnode| new.create(&self.manifest, &spec, stamps, expected(inputs, &cut.shard(first)));
         let sources = inputs.iter().map(|file| file.sstable.clone()).collect();
         let mut steps = Steps::new(read.clone(), pace);
         let mut outputs = Outputs::new(cut, &mut begin);
@@ -279,47 +257,30 @@ impl Store {
         }
         let gone: Vec<_> = gone.into_iter().cloned().collect();
         self.sync()?;
-        let is_done = self.replace_purged(table, &gone, Vec::new(), Some(limits.gate))?;
+        let is_done = self.replace_files(table, &gone, self.files.begin(), Vec::new(), Some(limits.gate))?;
         self.compactions.fetch_add(u64::from(is_done), Ordering::Relaxed);
         Ok(is_done)
     }
 
-    /// Lists `outputs` in the place of `inputs`, by one edit, and swaps the view.
+    /// Publishes `outputs`, the files of `new`, in place of `inputs`. If data was purged, `gate` is the purge gate that
+    /// allowed it, and the caller has synced the log since. If the table has another gate by now, removes the outputs
+    /// instead and returns false.
     pub(super) fn replace_files(
         &self,
         table: &Arc<Table>,
         inputs: &[Arc<LiveFile>],
-        outputs: Vec<Arc<LiveFile>>,
-    ) -> Result<()> {
-        self.replace_purged(table, inputs, outputs, None).map(drop)
-    }
-
-    /// The same after purging under `gate`; the caller has synced the log since. If the table has another gate by now,
-    /// removes the outputs instead and returns false.
-    fn replace_purged(
-        &self,
-        table: &Arc<Table>,
-        inputs: &[Arc<LiveFile>],
+        new: NewFiles,
         outputs: Vec<Arc<LiveFile>>,
         gate: Option<Stamp>,
     ) -> Result<bool> {
-        let removed = inputs.iter().map(|file| Change::FileRemoved(file.meta.id));
-        let added = outputs.iter().map(|file| Change::FileAdded(file.meta.clone()));
-        let changes = removed.chain(added).collect();
-        let mut manifest = self.manifest.lock();
+        let retired: Vec<Uuid> = inputs.iter().map(|file| file.meta.id).collect();
+        let manifest = self.manifest.lock();
         let is_live = self.is_live(table);
         if !is_live || gate.is_some_and(|gate| gate != table.purge_gate()) {
-            outputs.iter().for_each(|file| self.remove_file(&self.file_path(file.meta.id)));
+            drop(new);
             return if is_live { Ok(false) } else { Err(Error::Stopped) };
         }
-        if let Err(error) = manifest.commit(changes) {
-            outputs.iter().for_each(|file| manifest.remove_once_settled(self.file_path(file.meta.id)));
-            return Err(error);
-        }
-        table.change_view(|view| view.with_replaced(inputs, outputs));
-        drop(manifest);
-        inputs.iter().for_each(|file| self.remove_file(&self.file_path(file.meta.id)));
-        Ok(true)
+        new.replace(manifest, table, &retired, outputs).map(|()| true)
     }
 
     /// Whether the table is one of the store's: not once it was dropped.
@@ -363,7 +324,7 @@ impl<'a> Supervisor<'a> {
             return error;
         }
         let reason = format!("the disk is too full to merge {} bytes of SSTables", self.running.bytes());
-        Error::io("write to", &self.store.data_directory(), io::Error::new(io::ErrorKind::StorageFull, reason))
+        Error::io("write to", self.store.files.directory(), io::Error::new(io::ErrorKind::StorageFull, reason))
     }
 }
 

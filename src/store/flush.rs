@@ -12,22 +12,17 @@
 //! **Invariant:** log segments are released only after a durable edit. If anything fails earlier, the memtable stays
 //! frozen, the log is kept, and the next flush starts with that memtable (tests `b028_*`, `b116_*`).
 
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use uuid::Uuid;
-
 use super::Store;
 use super::change::Change;
+use super::files::{Edit, NewFiles};
 use super::manifest::Manifest;
 use super::table::Table;
 use super::view::{Frozen, LiveFile};
-use crate::codec::sha256::Sha256;
 use crate::commitlog::Position;
-use crate::model::{Stamp, TableId};
-use crate::sstable::{BLOCK_BYTES, Builder, BuilderOptions, Sstable, SstableMeta, file_name};
-use crate::vfs::Vfs;
+use crate::model::TableId;
 use crate::{Error, Result};
 
 /// The log asks for a flush when it is this many times as large as the memtables may be: then old records of rarely
@@ -105,11 +100,12 @@ impl Store {
     }
 
     fn flush_one(&self, table: &Arc<Table>, frozen: &Arc<Frozen>) -> Result<()> {
-        let file = self.build(table, frozen)?;
+        let mut new = self.files.begin();
+        let files = self.build(table, frozen, &mut new)?;
         let replay_from = self.replay_from(Some(frozen));
-        self.sync().inspect_err(|_| self.remove_file(&self.file_path(file.meta.id)))?;
-        let bytes = file.meta.bytes;
-        if !self.make_live(table, frozen, file, replay_from)? {
+        self.sync()?;
+        let bytes = files.iter().map(|file| file.meta.bytes).sum();
+        if !self.make_live(table, frozen, new, files, replay_from)? {
             return Ok(());
         }
         table.work.flushed(bytes);
@@ -117,55 +113,36 @@ impl Store {
         self.discard_log_before(replay_from)
     }
 
-    /// Writes a memtable into a new file of the table and opens it; nothing is left of it after an error.
-    fn build(&self, table: &Table, frozen: &Frozen) -> Result<Arc<LiveFile>> {
-        let spec = table.spec();
-        let id = self.next_file_id(frozen.stamps);
-        let options = BuilderOptions {
-            directory: self.data_directory(),
-            id,
-            table: spec.id,
-            columns: spec.columns.clone(),
-            vnode_bits: self.identity.vnode_bits,
-            stamps: frozen.stamps,
-            expected_partitions: frozen.memtable.partitions(),
-            expected_rows: frozen.memtable.bytes() / ROW_IN_MEMORY_LEAST_BYTES,
-            block_bytes: BLOCK_BYTES,
-        };
-        let finish = || -> Result<LiveFile> {
-            let mut builder = Builder::create(&*self.vfs, options)?.watched(self.partitions.clone());
-            frozen.memtable.pour(&mut builder)?;
-            let meta = builder.finish()?;
-            self.vfs.sync_dir(&self.data_directory())?;
-            self.open_file(meta)
-        };
-        finish().map(Arc::new).inspect_err(|_| self.remove_file(&self.file_path(id)))
+    /// Writes a memtable to a new SSTable and opens it.
+    fn build(&self, table: &Table, frozen: &Frozen, new: &mut NewFiles) -> Result<Vec<Arc<LiveFile>>> {
+        let keys = (frozen.memtable.partitions(), frozen.memtable.bytes() / ROW_IN_MEMORY_LEAST_BYTES);
+        let mut builder = new.create(&self.manifest, &table.spec(), frozen.stamps, keys)?;
+        frozen.memtable.pour(&mut builder)?;
+        self.files.open_new([builder.finish()?])
     }
 
-    /// Lists the file of a memtable by an edit and swaps the view. Whether it is live: not if its table was dropped meanwhile.
+    /// Publishes a memtable's SSTable. If the table was dropped meanwhile, removes it instead and returns false.
     fn make_live(
         &self,
         table: &Arc<Table>,
         frozen: &Arc<Frozen>,
-        file: Arc<LiveFile>,
+        mut new: NewFiles,
+        files: Vec<Arc<LiveFile>>,
         replay_from: Position,
     ) -> Result<bool> {
         let mut manifest = self.manifest.lock();
         if !self.memory.holders().iter().any(|holder| Arc::ptr_eq(holder, table)) {
-            self.remove_file(&self.file_path(file.meta.id));
+            drop(new);
             return Ok(false);
         }
-        let changes = vec![Change::FileAdded(file.meta.clone()), Change::Flushed(table.spec().id, frozen.up_to)];
-        if let Err(error) = self.commit_release(&mut manifest, changes, replay_from) {
-            manifest.remove_once_settled(self.file_path(file.meta.id));
-            return Err(error);
-        }
-        table.change_view(|view| view.with_flushed(frozen, file));
+        self.commit_release(&mut manifest, replay_from, |manifest, changes| {
+            new.publish(manifest, Edit::default().record(changes).flush(table, frozen, files))
+        })?;
         Ok(true)
     }
 
-    /// Lets segments go that no memtable needs, where no flush does it: after a restart, after a table was dropped, or
-    /// after a flush could not.
+    /// Releases the log segments that no memtable needs, when no flush does: after a restart, a dropped table or a
+    /// failed flush.
     pub(super) fn release_log(&self) -> Result<()> {
         let saved = self.manifest.lock().state().replay_from;
         if self.replay_from(None).segment <= saved.segment {
@@ -173,7 +150,7 @@ impl Store {
         }
         let replay_from = self.replay_from(None);
         self.sync()?;
-        self.commit_release(&mut self.manifest.lock(), Vec::new(), replay_from)?;
+        self.commit_release(&mut self.manifest.lock(), replay_from, Manifest::commit)?;
         self.discard_log_before(replay_from)
     }
 
@@ -182,14 +159,18 @@ impl Store {
         self.discard_log()
     }
 
-    /// An edit with what it must say so that the log before `replay_from` may go: the names that the manifest lacks. The
-    /// caller has synced the log since that position was taken. The names are taken with the manifest held: they would
-    /// undo what another edit adds to their sets in between.
-    fn commit_release(&self, manifest: &mut Manifest, others: Vec<Change>, replay_from: Position) -> Result<()> {
+    /// Passes `commit` the changes that allow releasing the log before `replay_from`, including the mutation IDs that
+    /// the manifest lacks. The caller has synced the log since it took that position. The IDs are taken under the
+    /// manifest lock, or they could overwrite what another edit adds to their sets.
+    fn commit_release(
+        &self,
+        manifest: &mut Manifest,
+        replay_from: Position,
+        commit: impl FnOnce(&mut Manifest, Vec<Change>) -> Result<()>,
+    ) -> Result<()> {
         let mut changes = self.memory.names.lock().take_unsaved();
         changes.push(Change::ReplayFrom(replay_from));
-        changes.extend(others);
-        manifest.commit(changes.clone()).inspect_err(|_| self.memory.names.lock().not_saved(&changes))
+        commit(manifest, changes.clone()).inspect_err(|_| self.memory.names.lock().not_saved(&changes))
     }
 
     /// The position before which the log holds nothing that is not in a file, counting `flushed` as one.
@@ -198,45 +179,5 @@ impl Store {
         let inserted = self.memory.names.lock().inserted();
         let holders = self.memory.holders();
         holders.iter().filter_map(|table| table.unflushed_from(flushed)).fold(inserted, Position::min)
-    }
-
-    /// A name for a file: a digest of what no other file of any cluster has in common with it.
-    pub(super) fn next_file_id(&self, stamps: (Stamp, Stamp)) -> Uuid {
-        let number = self.manifest.lock().next_file();
-        let mut digest = Sha256::new();
-        digest.update(self.identity.cluster.as_bytes());
-        digest.update(self.identity.node.0.to_le_bytes());
-        digest.update(number.to_le_bytes());
-        digest.update(stamps.0.0.to_le_bytes());
-        digest.update(stamps.1.0.to_le_bytes());
-        let mut bytes = [0; 16];
-        bytes.copy_from_slice(&digest.finish()[..16]);
-        uuid::Builder::from_custom_bytes(bytes).into_uuid()
-    }
-
-    pub(super) fn data_directory(&self) -> PathBuf {
-        self.options.directory.join(super::DATA_DIRECTORY)
-    }
-
-    pub(super) fn file_path(&self, id: Uuid) -> PathBuf {
-        self.data_directory().join(file_name(id))
-    }
-
-    pub(super) fn open_file(&self, meta: SstableMeta) -> Result<LiveFile> {
-        let sstable = Sstable::open(&*self.vfs, &self.file_path(meta.id), self.cache.clone())?;
-        Ok(LiveFile { meta, sstable: Arc::new(sstable) })
-    }
-
-    /// Removes a file that is not live; what cannot be removed now goes at the next start.
-    pub(super) fn remove_file(&self, path: &Path) {
-        remove_unused(&*self.vfs, path);
-    }
-}
-
-/// See [`Store::remove_file`].
-pub(super) fn remove_unused(vfs: &dyn Vfs, path: &Path) {
-    let outcome = vfs.exists(path).and_then(|exists| if exists { vfs.remove(path) } else { Ok(()) });
-    if let Err(error) = outcome {
-        tracing::warn!(file = %path.display(), %error, "cannot remove an unused SSTable; the next start will remove it");
     }
 }

@@ -17,16 +17,15 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use uuid::Uuid;
 
-use super::change::Change;
+use super::files::Edit;
 use super::table::Table;
 use super::view::LiveFile;
 use super::{Content, Store};
 use crate::codec::EncodedRow;
 use crate::compaction::{self, Cut};
 use crate::model::{Stamp, Stream, TableId, TokenRange, Vnode};
-use crate::sstable::{BLOCK_BYTES, BlockCopy, Builder, BuilderOptions, Sstable, SstableMeta};
+use crate::sstable::{Sstable, SstableMeta};
 use crate::{Error, Result};
 
 /// Makes files of a table that nothing lists yet.
@@ -54,13 +53,12 @@ impl Store {
         Ok(Loader { store: self, table: self.loading(table)? })
     }
 
-    /// Makes files live that loaders of the table have made: all of them by one edit of the manifest, visible at once.
-    /// After an error none is that was not before; the others are gone, now or at the next start, and must not be
-    /// loaded again.
+    /// Makes files from the table's loaders live, all at once and in one manifest edit. After an error no further file
+    /// is live; those that were not live before are removed, now or at the next start, and must not be loaded again.
     ///
     /// # Errors
-    /// [`Error::UnknownTable`], [`Error::Invalid`] if the table is not being loaded or a file is not one of its own or is live
-    /// already; those of the disk.
+    /// [`Error::UnknownTable`]; [`Error::Invalid`] if the table is not being loaded, or a file belongs to another table
+    /// or is already live; I/O errors.
     pub fn load(&self, id: TableId, files: Vec<SstableMeta>) -> Result<()> {
         let table = self.loading(id)?;
         if files.is_empty() {
@@ -80,13 +78,7 @@ impl Store {
             self.discard_loaded(&files);
             return Err(refused);
         }
-        let changes = files.iter().cloned().map(Change::FileAdded).collect();
-        if let Err(error) = manifest.commit(changes) {
-            // None of them was live, as was seen above.
-            files.iter().for_each(|file| manifest.remove_once_settled(self.file_path(file.id)));
-            return Err(error);
-        }
-        table.change_view(|view| view.with_loaded(opened));
+        self.files.begin().publish(&mut manifest, Edit::default().add(&table, opened))?;
         drop(manifest);
         let last = files.iter().map(|file| file.stamps.1.0).max().unwrap_or(0);
         self.memory.last_stamp.fetch_max(last, Ordering::Relaxed);
@@ -109,30 +101,27 @@ impl Store {
         }
     }
 
-    /// Opens what was made and looks whether it is what it is said to be; their names are durable then.
+    /// Opens the files and checks them against their metadata.
     fn open_loaded(&self, table: &Arc<Table>, files: &[SstableMeta]) -> Result<Vec<Arc<LiveFile>>> {
         let id = table.spec().id;
-        self.vfs.sync_dir(&self.data_directory())?;
-        let open = |meta: &SstableMeta| {
-            let refused = |reason: &str| Err(Error::invalid(format!("cannot load file {}", meta.id), reason));
-            if meta.table != id {
-                return refused("it belongs to another table");
+        let refused = |meta: &SstableMeta, reason| Err(Error::invalid(format!("cannot load file {}", meta.id), reason));
+        if let Some(other) = files.iter().find(|meta| meta.table != id) {
+            return refused(other, "it belongs to another table");
+        }
+        let opened = self.files.open_new(files.iter().cloned())?;
+        for LiveFile { meta, sstable } in opened.iter().map(Arc::as_ref) {
+            if (sstable.id(), sstable.stats().table, sstable.bytes()) != (meta.id, id, meta.bytes) {
+                return refused(meta, "it does not match its metadata");
             }
-            let file = self.open_file(meta.clone())?;
-            let (found, bytes) = (&file.sstable, file.sstable.bytes());
-            if (found.id(), found.stats().table, bytes) != (meta.id, id, meta.bytes) {
-                return refused("it does not match its metadata");
-            }
-            Ok(Arc::new(file))
-        };
-        files.iter().map(open).collect()
+        }
+        Ok(opened)
     }
 
-    /// Removes files that were made for a load and are not to be loaded after all. What is live stays.
+    /// Removes a loader's files that will not be loaded after all. Live files are kept.
     pub fn discard_loaded(&self, files: &[SstableMeta]) {
         let manifest = self.manifest.lock();
         let unlisted = files.iter().filter(|file| !manifest.state().files.contains_key(&file.id));
-        unlisted.for_each(|file| self.remove_file(&self.file_path(file.id)));
+        unlisted.for_each(|file| self.files.remove(file.id));
     }
 }
 
@@ -144,58 +133,37 @@ impl<'a> Loader<'a> {
 }
 
 impl Loader<'_> {
-    /// Writes a stream into files, cut as a compaction would, durable but for their names. Columns that were dropped are the
-    /// caller's to leave out. After an error nothing is left.
+    /// Writes a stream to SSTables, split as in a compaction. The files are synced, but their directory entries are
+    /// not. The caller must omit dropped columns. After an error no file is left.
     pub fn write(&self, stream: &mut impl Stream<EncodedRow>, expected: &Expected) -> Result<Vec<SstableMeta>> {
         let Loader { store, table } = self;
         let (spec, bits) = (table.spec(), store.identity.vnode_bits);
         let cut = Cut::new(bits, expected.density_bytes, spec.compaction.target_bytes());
-        let mut begun = Vec::new();
-        let mut begin = |_: Vnode| {
-            let id = store.next_file_id(expected.stamps);
-            begun.push(id);
-            let options = self.options(id, expected);
-            Ok(Builder::create(&*store.vfs, options)?.watched(store.partitions.clone()))
-        };
-        let written = compaction::write(stream, cut, &mut begin);
-        written.inspect_err(|_| begun.iter().for_each(|id| store.remove_file(&store.file_path(*id))))
+        let (mut new, keys) = (store.files.begin(), (expected.partitions, expected.rows));
+        let mut begin = |_: Vnode| new.create(&store.manifest, &table.spec(), expected.stamps, keys);
+        let written = compaction::write(stream, cut, &mut begin)?;
+        new.keep();
+        Ok(written)
     }
 
-    /// Copies what `source`, a file of any node and table, holds of `tokens` (which ascend and do not overlap) into a file, durable
-    /// but for its name; `None` if that is nothing. Columns that were dropped stay in it: reads pass over them, and the next
-    /// compaction leaves them out. `fetch` is told which bytes of the source are needed, and answers them in this order.
-    /// After an error nothing is left.
+    /// Copies the data in `tokens` (ascending and disjoint) from `source`, an SSTable of any node and table, into a new
+    /// file. The file is synced, but its directory entry is not. Returns `None` if there is no such data. Dropped
+    /// columns are copied too: reads skip them, and the next compaction removes them. `fetch` is given the byte ranges
+    /// needed from the source, and returns them in that order. After an error no file is left.
     pub fn copy<P: IntoIterator<Item = Result<Bytes>>>(
         &self,
         source: &Arc<Sstable>,
         tokens: &[TokenRange],
         fetch: impl FnOnce(Vec<Range<u64>>) -> Result<P>,
     ) -> Result<Option<SstableMeta>> {
-        let stamps = source.stats().stamps;
-        let id = self.store.next_file_id(stamps);
-        let options = self.options(id, &Expected { stamps, density_bytes: 0.0, partitions: 0, rows: 0 });
-        let copied = || -> Result<Option<SstableMeta>> {
-            let Some(mut copy) = BlockCopy::create(&*self.store.vfs, source, tokens, options)? else { return Ok(None) };
-            for piece in fetch(copy.pieces())? {
-                copy.add(piece?)?;
-            }
-            copy.finish().map(Some)
-        };
-        copied().inspect_err(|_| self.store.remove_file(&self.store.file_path(id)))
-    }
-
-    pub(super) fn options(&self, id: Uuid, expected: &Expected) -> BuilderOptions {
-        let spec = self.table.spec();
-        BuilderOptions {
-            directory: self.store.data_directory(),
-            id,
-            table: spec.id,
-            columns: spec.columns.clone(),
-            vnode_bits: self.store.identity.vnode_bits,
-            stamps: expected.stamps,
-            expected_partitions: expected.partitions,
-            expected_rows: expected.rows,
-            block_bytes: BLOCK_BYTES,
+        let Loader { store, table } = self;
+        let mut new = store.files.begin();
+        let Some(mut copy) = new.copy(&store.manifest, &table.spec(), source, tokens)? else { return Ok(None) };
+        for piece in fetch(copy.pieces())? {
+            copy.add(piece?)?;
         }
+        let meta = copy.finish()?;
+        new.keep();
+        Ok(Some(meta))
     }
 }

@@ -22,8 +22,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use uuid::Uuid;
 
 use super::change::{Change, State, decode_edit, encode_edit};
+use super::files::SstableDirectory;
 use crate::codec::frame::{FRAME_HEADER_BYTES, Framed, put_frame, read_frame};
 use crate::codec::varint::Reader;
 use crate::vfs::{File, Vfs};
@@ -49,8 +51,9 @@ pub(super) struct Manifest {
     tail: Option<Tail>,
     /// Whether the last edit, if it failed, may have happened all the same.
     is_last_doubtful: bool,
-    /// Files of which a doubtful edit may say that they are live. They go once that is settled.
-    doubtful: Vec<PathBuf>,
+    /// SSTables that a doubtful edit may have added. They are removed by the next rewrite, which does not list them.
+    doubtful: Vec<Uuid>,
+    sstables: SstableDirectory,
     /// Whether something at the end of the file was passed over when it was read.
     was_torn: bool,
 }
@@ -86,8 +89,16 @@ impl Manifest {
     }
 
     fn new(vfs: Arc<dyn Vfs>, directory: &Path, state: State) -> Manifest {
-        let directory = directory.to_owned();
-        Manifest { vfs, directory, state, tail: None, is_last_doubtful: false, doubtful: Vec::new(), was_torn: false }
+        Manifest {
+            sstables: SstableDirectory::of_store(vfs.clone(), directory),
+            vfs,
+            directory: directory.to_owned(),
+            state,
+            tail: None,
+            is_last_doubtful: false,
+            doubtful: Vec::new(),
+            was_torn: false,
+        }
     }
 
     /// Whether the file, as it was read, may lack an edit.
@@ -133,12 +144,12 @@ impl Manifest {
         self.commit(Vec::new())
     }
 
-    /// A file that the last edit, which failed, was to add goes when it is certain that no manifest lists it.
-    pub(super) fn remove_once_settled(&mut self, file: PathBuf) {
+    /// Removes an SSTable that the last, failed edit was to add, as soon as it is certain that no manifest lists it.
+    pub(super) fn remove_once_settled(&mut self, id: Uuid) {
         if self.is_last_doubtful {
-            self.doubtful.push(file);
+            self.doubtful.push(id);
         } else {
-            self.remove(&file);
+            self.sstables.remove(id);
         }
     }
 
@@ -150,7 +161,7 @@ impl Manifest {
         self.vfs.rename(&new, &Manifest::path(&self.directory))?;
         self.vfs.sync_dir(&self.directory)?;
         self.tail = Some(tail);
-        std::mem::take(&mut self.doubtful).iter().for_each(|path| self.remove(path));
+        std::mem::take(&mut self.doubtful).into_iter().for_each(|id| self.sstables.remove(id));
         Ok(())
     }
 
@@ -168,7 +179,7 @@ impl Manifest {
         Ok(Tail { file, len, base: len })
     }
 
-    /// Removes a file that is not in use, if it is there; what cannot be removed now goes at the next start.
+    /// Removes an unfinished manifest, if it exists. A failure is only logged, because the next rewrite removes it.
     fn remove(&self, path: &Path) {
         let outcome = self.vfs.exists(path).and_then(|exists| if exists { self.vfs.remove(path) } else { Ok(()) });
         if let Err(error) = outcome {

@@ -20,12 +20,12 @@ use crate::commitlog::CommitLog;
 use crate::model::{ColumnId, CompactionOptions, Durability, Identity, KeyspaceId, LiveColumns, Order, TableId, Type};
 use crate::snapshot::TableLabel;
 pub use crate::sstable::Access;
-use crate::sstable::{BlockCache, PartitionWatch};
 use crate::vfs::{Lock, Vfs};
 pub use backlog::{CompactionStatus, RunningCompaction, TableFiles};
 pub use backpressure::{Backpressure, OVERLAP_MAX};
 pub use check::CheckReport;
 use compacting::Compacting;
+use files::Files;
 pub use load::{Expected, Loader};
 use manifest::Manifest;
 use memory::Memory;
@@ -51,6 +51,7 @@ mod cleanup;
 mod compact;
 mod compacting;
 pub mod digest;
+mod files;
 mod flush;
 mod identity;
 mod kway_merge;
@@ -198,8 +199,7 @@ pub struct Store {
     memory: Memory,
     log: Mutex<CommitLog>,
     manifest: Mutex<Manifest>,
-    cache: Arc<BlockCache>,
-    partitions: Arc<PartitionWatch>,
+    files: Files,
     /// Held by the one flush at a time.
     flushing: Mutex<()>,
     compacting: Compacting,
@@ -220,10 +220,10 @@ impl Store {
         self.memory.memtable_bytes()
     }
 
-    /// From now on partitions of more bytes or rows are told of, in the log and in [`StoreStatus`], when a flush or a
-    /// compaction writes them to a file.
+    /// Sets the size above which a partition is reported, in the log and in [`StoreStatus`], when a flush or a
+    /// compaction writes it.
     pub fn watch_partitions(&self, bytes_warn: u64, rows_warn: u64) {
-        self.partitions.watch(bytes_warn, rows_warn);
+        self.files.partitions.watch(bytes_warn, rows_warn);
     }
 
     /// The directory that holds the store's files.
@@ -233,14 +233,14 @@ impl Store {
 
     /// Numbers for people and metrics.
     pub fn status(&self) -> StoreStatus {
-        let (cache_bytes, cache_hits, cache_misses) = self.cache.usage();
+        let (cache_bytes, cache_hits, cache_misses) = self.files.cache.usage();
         let mut status = StoreStatus {
             cache_bytes,
             cache_hits,
             cache_misses,
             flushes: self.flushes.load(Ordering::Relaxed),
             compactions: self.compactions.load(Ordering::Relaxed),
-            large_partitions: self.partitions.large(),
+            large_partitions: self.files.partitions.large(),
             ..StoreStatus::default()
         };
         let log = self.log.lock();

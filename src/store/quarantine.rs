@@ -129,10 +129,10 @@ impl Store {
         Some((keyspace, first, last))
     }
 
-    /// That a file cannot be used.
+    /// The error for a request that needs a quarantined file.
     pub(super) fn quarantined_error(&self, file: &QuarantinedMeta) -> Error {
         let QuarantinedMeta { meta, quarantine } = file;
-        let (table, file, reason) = (meta.table, self.file_path(meta.id), quarantine.reason.clone());
+        let (table, file, reason) = (meta.table, self.files.path(meta.id), quarantine.reason.clone());
         Error::Quarantined { table, file, reason }
     }
 
@@ -156,14 +156,14 @@ impl Store {
         damage.is_some()
     }
 
-    /// Takes the file that a finding names out of use, if it is a live one of the table.
+    /// Quarantines the file that `corrupt` names, if it is a live file of the table.
     fn quarantine(&self, table: &Arc<Table>, corrupt: &Corrupt) {
-        let is_it = |id: Uuid| corrupt.file.as_deref() == Some(self.file_path(id).as_path());
+        let is_it = |id: Uuid| corrupt.file.as_deref() == Some(self.files.path(id).as_path());
         let manifest = self.manifest.lock();
         let view = table.view();
         let Some(file) = view.files.iter().find(|file| is_it(file.meta.id)) else { return };
         let quarantine = Quarantine::of(&file.sstable, &corrupt.to_string());
-        tell(&self.file_path(file.meta.id), table, &quarantine);
+        tell(&self.files.path(file.meta.id), table, &quarantine);
         let quarantined = QuarantinedMeta { meta: file.meta.clone(), quarantine };
         table.change_view(|view| view.with_quarantined(Arc::new(quarantined)));
         drop(manifest);
@@ -172,7 +172,7 @@ impl Store {
         }
     }
 
-    /// Makes the manifest say which files are out of use, and which are back, if it does not.
+    /// Records in the manifest which files were quarantined or returned to service, unless it is up to date.
     pub fn save_quarantines(&self) -> Result<()> {
         let mut manifest = self.manifest.lock();
         let mut changes = Vec::new();
@@ -182,21 +182,19 @@ impl Store {
             let unsaved = view.quarantined.iter().filter(|file| !state.quarantined.contains_key(&file.meta.id));
             changes.extend(unsaved.map(|file| Change::FileQuarantined(file.meta.id, file.quarantine.clone())));
             let back = view.files.iter().filter(|file| state.quarantined.contains_key(&file.meta.id));
-            changes.extend(
-                back.flat_map(|file| [Change::FileRemoved(file.meta.id), Change::FileAdded(file.meta.clone())]),
-            );
+            changes.extend(back.flat_map(|file| Change::back_in_service(&file.meta)));
         }
         if changes.is_empty() { Ok(()) } else { manifest.commit(changes) }
     }
 
-    /// The files that are out of use.
+    /// The quarantined files.
     pub fn quarantined(&self) -> Vec<QuarantinedFile> {
         let mut all = Vec::new();
         for table in self.memory.holders() {
             let label = &table.spec().label;
             all.extend(table.view().quarantined.iter().map(|file| QuarantinedFile {
                 id: file.meta.id,
-                path: self.file_path(file.meta.id),
+                path: self.files.path(file.meta.id),
                 table: file.meta.table,
                 label: label.clone(),
                 vnodes: file.quarantine.vnodes.clone(),

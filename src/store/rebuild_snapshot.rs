@@ -17,7 +17,6 @@ use crate::model::{KeyspaceId, Stamp, Vnode};
 use crate::received::told::{Floors, Told};
 use crate::received::{ReceivedSet, Slice};
 use crate::snapshot::{Cause, Snapshot};
-use crate::sstable::file_name;
 
 /// For each lost vnode that is being cleared, the HLC timestamp through which other replicas have all its local data.
 pub(crate) struct Redundant(pub(crate) BTreeMap<Vnode, Stamp>);
@@ -75,10 +74,8 @@ impl Store {
 
     /// Whether the snapshot's directory has every quarantined file of the table that still exists.
     fn links_quarantined(&self, snapshot: &Snapshot, table: &Table) -> bool {
-        table.view().quarantined.iter().all(|file| {
-            let link = self.snapshots.path(snapshot.id).join(file_name(file.meta.id));
-            self.vfs.exists(&link).unwrap_or(false) || !self.vfs.exists(&self.file_path(file.meta.id)).unwrap_or(true)
-        })
+        let is_linked = |id| self.files.is_linked_or_missing(id, self.snapshots.path(snapshot.id));
+        table.view().quarantined.iter().all(|file| is_linked(file.meta.id))
     }
 
     /// Takes a table's snapshot before `vnodes` are cleared, unless an earlier attempt has. It is partial if

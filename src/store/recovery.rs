@@ -12,8 +12,7 @@
 //! is replayed from the start (tests `b098_*`). Received sets are reported only after the fsync, because a replayed
 //! record may so far exist only in the page cache.
 
-use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64};
 
@@ -22,21 +21,18 @@ use parking_lot::Mutex;
 
 use super::change::State;
 use super::compacting::Compacting;
+use super::files::Files;
 use super::manifest::Manifest;
 use super::memory::{Memory, Tables};
 use super::names::Names;
-use super::quarantine::{self, Quarantine, QuarantinedMeta};
+use super::quarantine::{self, QuarantinedMeta};
 use super::scrub::Scrub;
 use super::snapshots::Snapshots;
 use super::table::Table;
-use super::view::LiveFile;
-use super::{
-    DATA_DIRECTORY, LOG_DIRECTORY, SNAPSHOTS_DIRECTORY, Store, StoreOptions, TableSpec, identity, table_lifecycle,
-};
+use super::{LOG_DIRECTORY, SNAPSHOTS_DIRECTORY, Store, StoreOptions, TableSpec, identity, table_lifecycle};
 use crate::commitlog::{CommitLog, LogOptions};
-use crate::model::{Identity, TableId, VnodeBits};
+use crate::model::{Identity, TableId};
 use crate::snapshot::Directory;
-use crate::sstable::{BlockCache, Sstable, SstableMeta, file_name};
 use crate::vfs::Vfs;
 use crate::{Corrupt, Error, Result};
 
@@ -45,21 +41,13 @@ impl Store {
     /// manifest, removes files that nothing lists, replays the log and fsyncs it. Records of tables not in `tables` are
     /// passed over, unless the manifest knows them: they were dropped meanwhile, and leave as [`Store::set_tables`] says.
     pub fn open(vfs: Arc<dyn Vfs>, options: StoreOptions, identity: Identity, tables: &[TableSpec]) -> Result<Store> {
-        let data = options.directory.join(DATA_DIRECTORY);
-        vfs.create_dir(&data)?;
+        let files = Files::new(vfs.clone(), &options.directory, identity, options.cache_bytes);
+        vfs.create_dir(files.directory())?;
         let lock = vfs.lock(&identity::lock_path(&options.directory))?;
         let mut manifest = open_manifest(&vfs, &options.directory, &identity)?;
         let dropped = table_lifecycle::dropped(manifest.state(), tables);
         let all: Vec<TableSpec> = tables.iter().cloned().chain(dropped).collect();
-        let cache = Arc::new(BlockCache::new(options.cache_bytes));
-        let files = Files {
-            vfs: &*vfs,
-            data: &data,
-            cache: &cache,
-            vnode_bits: identity.vnode_bits,
-            is_manifest_torn: manifest.was_torn(),
-        };
-        let are_all_there = files.missing(manifest.state())?.is_empty();
+        let are_all_present = files.are_all_present(&manifest)?;
         let memory = Memory {
             tables: ArcSwap::from_pointee(open_tables(&files, manifest.state(), &all)?),
             leaving: Mutex::default(),
@@ -72,8 +60,8 @@ impl Store {
         let log = replay(vfs.clone(), &options, identity, manifest.state(), &memory)?;
         // Only now: if the manifest had lost an edit, this would destroy the evidence.
         manifest.settle()?;
-        if are_all_there {
-            remove_unlisted(&*vfs, &data, manifest.state())?;
+        if are_all_present {
+            files.remove_unlisted(manifest.state())?;
         } else {
             tracing::warn!("keeping files that the manifest does not list, because some listed files are missing");
         }
@@ -86,11 +74,10 @@ impl Store {
             memory,
             log: Mutex::new(log),
             manifest: Mutex::new(manifest),
-            cache,
+            files,
             flushing: Mutex::new(()),
             compacting: Compacting::default(),
             is_moving: AtomicBool::new(true),
-            partitions: Arc::default(),
             flushes: AtomicU64::new(0),
             compactions: AtomicU64::new(0),
             loads: AtomicU64::new(0),
@@ -132,104 +119,24 @@ fn missing(what: &'static str, reason: &str, path: &Path) -> Error {
     Corrupt { file: Some(path.to_owned()), ..Corrupt::new(what, reason) }.into()
 }
 
-/// Removes files that no manifest lists: of flushes and compactions that were cut short, and of dropped tables.
-fn remove_unlisted(vfs: &dyn Vfs, data: &Path, state: &State) -> Result<()> {
-    let listed: BTreeSet<String> = state.files.keys().map(|id| file_name(*id)).collect();
-    for name in vfs.list(data)? {
-        if name.ends_with(".sst") && !listed.contains(&name) {
-            vfs.remove(&data.join(name))?;
-        }
-    }
-    Ok(())
-}
-
 fn open_tables(files: &Files, state: &State, specs: &[TableSpec]) -> Result<Tables> {
     let open = |spec: &TableSpec| -> Result<(TableId, Arc<Table>)> {
         let flushed = state.flushed.get(&spec.id).copied().unwrap_or_default();
-        let (mut whole, mut quarantined) = (Vec::new(), Vec::new());
+        let (mut intact, mut quarantined) = (Vec::new(), Vec::new());
         for meta in state.files.values().filter(|meta| meta.table == spec.id) {
-            match files.open(meta, state.quarantined.get(&meta.id))? {
-                Ok(sstable) => whole.push(Arc::new(LiveFile { meta: meta.clone(), sstable })),
+            match files.open_listed(meta, state.quarantined.get(&meta.id))? {
+                Ok(file) => intact.push(file),
                 Err(quarantine) => quarantined.push(Arc::new(QuarantinedMeta { meta: meta.clone(), quarantine })),
             }
         }
-        let table = Table::new(spec.clone(), whole, flushed);
+        let table = Table::new(spec.clone(), intact, flushed);
         for file in quarantined {
-            quarantine::tell(&files.path(&file.meta), &table, &file.quarantine);
+            quarantine::tell(&files.path(file.meta.id), &table, &file.quarantine);
             table.change_view(|view| view.with_quarantined(file));
         }
         Ok((spec.id, Arc::new(table)))
     };
     specs.iter().map(open).collect()
-}
-
-/// The listed files, as they are found at a start.
-struct Files<'a> {
-    vfs: &'a dyn Vfs,
-    data: &'a Path,
-    cache: &'a Arc<BlockCache>,
-    vnode_bits: VnodeBits,
-    /// Whether the manifest, as it was read, may lack its last edit.
-    is_manifest_torn: bool,
-}
-
-impl Files<'_> {
-    fn path(&self, meta: &SstableMeta) -> PathBuf {
-        self.data.join(file_name(meta.id))
-    }
-
-    /// Opens a file; the inner error if it cannot be used. One that could not be before is used again if it is whole to
-    /// the last byte: somebody has put it back.
-    fn open(&self, meta: &SstableMeta, before: Option<&Quarantine>) -> Result<Result<Arc<Sstable>, Quarantine>> {
-        let opened = self.open_whole(meta).and_then(|sstable| {
-            if before.is_some() {
-                sstable.verify(&meta.hash)?;
-                tracing::warn!(file = %self.path(meta).display(), "a quarantined SSTable is intact again and back in \
-                    use");
-            }
-            Ok(sstable)
-        });
-        let unusable = |corrupt: &Corrupt| match before {
-            Some(before) => before.clone(),
-            None => Quarantine::of_everything(self.vnode_bits, &corrupt.to_string()),
-        };
-        opened.map(Ok).or_else(|error| error.damage().map(|damage| Err(unusable(&damage))).ok_or(error))
-    }
-
-    fn open_whole(&self, meta: &SstableMeta) -> Result<Arc<Sstable>> {
-        let path = self.path(meta);
-        if !self.vfs.exists(&path)? {
-            return Err(missing("table", "an SSTable listed in the manifest is missing", &path));
-        }
-        let sstable = Arc::new(Sstable::open(self.vfs, &path, self.cache.clone())?);
-        let reason = if (sstable.id(), sstable.stats().table) != (meta.id, meta.table) {
-            format!("the header identifies it as file {} of table {}", sstable.id(), sstable.stats().table)
-        } else if sstable.bytes() != meta.bytes {
-            format!("size is {} bytes, but the manifest says {}", sstable.bytes(), meta.bytes)
-        } else {
-            return Ok(sstable);
-        };
-        Err(Corrupt::new("SSTable", reason).at(&path, 0).into())
-    }
-
-    /// The listed files that are not there. If the manifest may lack its last edit as well, nobody knows what should be there,
-    /// and that is no start.
-    fn missing<'s>(&self, state: &'s State) -> Result<Vec<&'s SstableMeta>> {
-        let mut missing_files = Vec::new();
-        for meta in state.files.values() {
-            if !self.vfs.exists(&self.path(meta))? {
-                missing_files.push(meta);
-            }
-        }
-        let is_news = |meta: &&&SstableMeta| !state.quarantined.contains_key(&meta.id);
-        match missing_files.iter().find(is_news).filter(|_| self.is_manifest_torn) {
-            Some(meta) => {
-                let reason = "an SSTable listed in the manifest is missing, and the end of the manifest is damaged";
-                Err(missing("table", reason, &self.path(meta)))
-            }
-            None => Ok(missing_files),
-        }
-    }
 }
 
 fn last_stamp(state: &State) -> i64 {

@@ -10,24 +10,21 @@
 //! await a rebuild and none of the files is live.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use uuid::Uuid;
 
 use super::Store;
-use super::change::Change;
-use super::load::{Expected, Loader};
+use super::files::{Edit, NewFiles};
+use super::load::Loader;
 use super::stream::{StreamedFile, token_ranges};
 use super::table::Table;
 use super::view::LiveFile;
 use crate::model::{KeyspaceId, Stamp, TableId, TokenRange, Vnode};
 use crate::received::Slice;
 use crate::received::told::Told;
-use crate::sstable::{Builder, Import, SstableMeta, file_name};
-use crate::vfs::Vfs;
+use crate::sstable::{Import, SstableMeta};
 use crate::{Error, Result};
 
 /// A peer's counts size a filter for at most this many partitions, and as many rows.
@@ -49,28 +46,25 @@ pub struct Adoption {
 
 /// New files for some vnodes of one keyspace that await a rebuild. Dropping it removes them.
 pub struct Refill {
-    vfs: Arc<dyn Vfs>,
-    directory: PathBuf,
     /// The entries of [`Store::withdrawn`] for these vnodes, at the beginning.
     marks: BTreeMap<Slice, u64>,
     tokens: Vec<TokenRange>,
     finished: Vec<SstableMeta>,
     writing: Option<Import>,
-    /// The files to remove, finished or not.
-    unlisted: BTreeSet<Uuid>,
+    /// All files, finished or not. Declared after `writing`, so that its file is closed before it is removed.
+    new: NewFiles,
 }
 
 impl Refill {
     /// A loader for a table that is in use. Pass the files that it makes to [`Refill::add_files`].
     pub fn loader<'a>(&self, store: &'a Store, table: TableId) -> Result<Loader<'a>> {
-        let tables = store.memory.tables.load();
-        Ok(Loader::of(store, tables.get(&table).ok_or(Error::UnknownTable { table })?))
+        Ok(Loader::of(store, &table_of(store, table)?))
     }
 
     /// Takes over files of a [`Refill::loader`]. They must hold no other vnodes than those of this refill.
     pub fn add_files(&mut self, files: impl IntoIterator<Item = SstableMeta>) {
         for file in files {
-            self.unlisted.insert(file.id);
+            self.new.adopt([file.id]);
             self.finished.push(file);
         }
     }
@@ -79,12 +73,9 @@ impl Refill {
     pub(crate) fn add_piece(&mut self, store: &Store, file: &StreamedFile, number: u32, piece: Bytes) -> Result<()> {
         if number == 0 {
             let keys_max = file.bytes.saturating_mul(FILTER_KEYS_PER_BYTE_MAX).min(FILTER_KEYS_MAX);
-            let (partitions, rows) = (file.partitions.min(keys_max), file.rows.min(keys_max));
-            let expected = Expected { stamps: file.stamps, density_bytes: 0.0, partitions, rows };
-            let id = store.next_file_id(file.stamps);
-            self.unlisted.insert(id);
-            let builder = Builder::create(&*self.vfs, self.loader(store, file.table)?.options(id, &expected))?;
-            self.writing = Some(Import::new(builder, &self.tokens));
+            let keys = (file.partitions.min(keys_max), file.rows.min(keys_max));
+            let spec = table_of(store, file.table)?.spec();
+            self.writing = Some(self.new.import(&store.manifest, &spec, file.stamps, keys, &self.tokens)?);
         }
         let mut import = self.writing.take().ok_or_else(|| Error::invalid("streamed file", "a piece is missing"))?;
         import.add(piece)?;
@@ -93,15 +84,6 @@ impl Refill {
             false => self.writing = Some(import),
         }
         Ok(())
-    }
-}
-
-impl Drop for Refill {
-    fn drop(&mut self) {
-        self.writing = None;
-        for path in self.unlisted.iter().map(|id| self.directory.join(file_name(*id))) {
-            super::flush::remove_unused(&*self.vfs, &path);
-        }
     }
 }
 
@@ -116,13 +98,11 @@ impl Store {
     ) -> Refill {
         let mark = |vnode: &Vnode| Some(((keyspace, *vnode), *withdrawn.get(&(keyspace, *vnode))?));
         Refill {
-            vfs: self.vfs.clone(),
-            directory: self.data_directory(),
             marks: vnodes.iter().filter_map(mark).collect(),
             tokens: token_ranges(self.identity.vnode_bits, vnodes.iter().copied()),
             finished: Vec::new(),
             writing: None,
-            unlisted: BTreeSet::new(),
+            new: self.files.begin(),
         }
     }
 
@@ -144,42 +124,38 @@ impl Store {
             return Err(not_awaited(slice.1));
         }
         opened.retain(|(table, _)| self.is_live(table));
-        let files: Vec<SstableMeta> =
-            opened.iter().flat_map(|(_, files)| files).map(|file| file.meta.clone()).collect();
-        // From here on the manifest decides whether they are removed.
-        for file in &files {
-            refill.unlisted.remove(&file.id);
-        }
-        let changes = files.iter().cloned().map(Change::FileAdded).collect();
-        let show = || opened.into_iter().for_each(|(table, files)| table.change_view(|view| view.with_loaded(files)));
-        if let Err(error) = self.commit_rebuilt(&mut manifest, changes, adoptions, show) {
-            files.iter().for_each(|file| manifest.remove_once_settled(self.file_path(file.id)));
-            return Err(error);
-        }
-        let last = files.iter().map(|file| file.stamps.1.0).max().unwrap_or(0);
+        let last = opened.iter().flat_map(|(_, files)| files).map(|file| file.meta.stamps.1.0).max().unwrap_or(0);
+        let edit = opened.into_iter().fold(Edit::default(), |edit, (table, files)| edit.add(&table, files));
+        self.commit_rebuilt(&mut manifest, adoptions, |manifest, changes| {
+            refill.new.publish(manifest, edit.record(changes))
+        })?;
         self.memory.last_stamp.fetch_max(last, Ordering::Relaxed);
         Ok(())
     }
 
-    /// Opens the finished files of the tables that still exist, and makes their names durable.
+    /// Opens the finished files of the tables that still exist.
     fn open_refilled(&self, refill: &Refill) -> Result<Vec<TableFiles>> {
-        self.vfs.sync_dir(&self.data_directory())?;
         let mut by_table: BTreeMap<TableId, TableFiles> = BTreeMap::new();
         let tables = self.memory.tables.load_full();
-        for meta in &refill.finished {
-            let Some(table) = tables.get(&meta.table) else { continue };
-            let (file, keyspace) = (self.open_file(meta.clone())?, table.spec().keyspace);
+        let wanted = refill.finished.iter().filter(|meta| tables.contains_key(&meta.table));
+        for file in self.files.open_new(wanted.cloned())? {
+            let table = &tables[&file.meta.table];
+            let keyspace = table.spec().keyspace;
             let spans = &file.sstable.vnodes().spans;
             if let Some(other) = spans.iter().find(|span| !refill.marks.contains_key(&(keyspace, span.vnode))) {
                 return Err(not_awaited(other.vnode));
             }
-            by_table.entry(meta.table).or_insert_with(|| (table.clone(), Vec::new())).1.push(Arc::new(file));
+            by_table.entry(file.meta.table).or_insert_with(|| (table.clone(), Vec::new())).1.push(file);
         }
         Ok(by_table.into_values().collect())
     }
 }
 
 type TableFiles = (Arc<Table>, Vec<Arc<LiveFile>>);
+
+fn table_of(store: &Store, table: TableId) -> Result<Arc<Table>> {
+    store.memory.tables.load().get(&table).cloned().ok_or(Error::UnknownTable { table })
+}
 
 fn not_awaited(vnode: Vnode) -> Error {
     Error::invalid(format!("cannot add copied files for vnode {}", vnode.0), "it no longer awaits this rebuild")

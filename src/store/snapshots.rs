@@ -334,7 +334,7 @@ impl Store {
                 files.retain(|file| !omitted.contains(&file.id));
                 (position, received) = (Position::default(), ReceivedSets::new());
             }
-            files.iter().try_for_each(|file| draft.link(&self.file_path(file.id), file.id))?;
+            files.iter().try_for_each(|file| self.files.link(file.id, draft))?;
             let (name, owner) = (name.to_owned(), self.identity);
             Ok(Snapshot { id, name, made_at_us, cause, owner, position, tables: infos.clone(), files, received })
         })?;
@@ -343,10 +343,10 @@ impl Store {
         Ok(made)
     }
 
-    /// What may be left of a file that is out of use goes into the directory and is not listed.
+    /// Links a quarantined file into the snapshot, if it still exists, without listing it.
     fn keep_aside(&self, draft: &Draft, id: Uuid) {
-        let path = self.file_path(id);
-        let linked = draft.link(&path, id);
+        let path = self.files.path(id);
+        let linked = self.files.link(id, draft);
         tracing::error!(file = %path.display(), is_linked = linked.is_ok(), "a snapshot is incomplete because one of \
             the table's SSTables is quarantined");
     }

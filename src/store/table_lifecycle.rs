@@ -137,11 +137,11 @@ impl Store {
             manifest.commit(changes)?;
         }
         self.memory.leaving.lock().remove(&id);
-        // Readers that hold a file read on.
+        // The view is not swapped: a reader that still holds the table must not find it empty.
         let view = table.view();
         let files = view.files.iter().map(|file| file.meta.id);
         for id in files.chain(view.quarantined.iter().map(|file| file.meta.id)) {
-            self.remove_file(&self.file_path(id));
+            self.files.remove(id);
         }
         Ok(())
     }

@@ -4,6 +4,8 @@ use std::cmp::Reverse;
 use std::ops::Range;
 use std::sync::Arc;
 
+use uuid::Uuid;
+
 use super::quarantine::QuarantinedMeta;
 use crate::commitlog::Position;
 use crate::compaction::FileFacts;
@@ -97,28 +99,19 @@ impl View {
         next
     }
 
-    /// A file takes the place of a frozen memtable.
-    pub(super) fn with_flushed(&self, frozen: &Arc<Frozen>, file: Arc<LiveFile>) -> View {
+    /// The view in which `added` replace the `flushed` memtable and the `retired` files.
+    pub(super) fn with_published(
+        &self,
+        flushed: Option<&Arc<Frozen>>,
+        retired: &[Uuid],
+        added: Vec<Arc<LiveFile>>,
+    ) -> View {
         let mut next = self.clone();
-        next.frozen.retain(|other| !Arc::ptr_eq(other, frozen));
-        next.files.push(file);
-        next.sorted()
-    }
-
-    /// Files are added.
-    pub(super) fn with_loaded(&self, files: Vec<Arc<LiveFile>>) -> View {
-        let mut next = self.clone();
-        next.files.extend(files);
-        next.sorted()
-    }
-
-    /// Files take the place of others.
-    pub(super) fn with_replaced(&self, inputs: &[Arc<LiveFile>], outputs: Vec<Arc<LiveFile>>) -> View {
-        let mut next = self.clone();
-        next.files.retain(|file| !inputs.iter().any(|input| input.meta.id == file.meta.id));
-        next.files.extend(outputs);
-        // It was read whole before it was found to be damaged.
-        next.quarantined.retain(|file| !inputs.iter().any(|input| input.meta.id == file.meta.id));
+        next.frozen.retain(|frozen| flushed.is_none_or(|flushed| !Arc::ptr_eq(frozen, flushed)));
+        next.files.retain(|file| !retired.contains(&file.meta.id));
+        next.files.extend(added);
+        // This includes a compaction's input that was quarantined after the compaction had read it.
+        next.quarantined.retain(|file| !retired.contains(&file.meta.id));
         next.sorted()
     }
 
@@ -127,13 +120,6 @@ impl View {
         let mut next = self.clone();
         next.files.retain(|other| other.meta.id != file.meta.id);
         next.quarantined.push(file);
-        next
-    }
-
-    /// Files that are out of use go for good.
-    pub(super) fn without_quarantined(&self, gone: &[SstableMeta]) -> View {
-        let mut next = self.clone();
-        next.quarantined.retain(|file| !gone.iter().any(|gone| gone.id == file.meta.id));
         next
     }
 

@@ -31,7 +31,6 @@ use crate::compaction::{Action, Pace};
 use crate::model::{KeyspaceId, Stamp, Vnode};
 use crate::received::Slice;
 use crate::received::told::{Reconciled, Told};
-use crate::sstable::SstableMeta;
 use crate::{Error, Result};
 
 /// Whether withdrawn vnodes are out of all files.
@@ -141,23 +140,23 @@ impl Store {
         if self.marks().is_foreign(slice) {
             return Err(Error::invalid(format!("cannot rebuild vnode {}", slice.1.0), "it has moved to another node"));
         }
-        self.commit_rebuilt(&mut manifest, Vec::new(), &[Adoption { slice, told: told.clone(), purged }], || ())
+        self.commit_rebuilt(&mut manifest, &[Adoption { slice, told: told.clone(), purged }], Manifest::commit)
     }
 
-    /// Returns vnodes to service in one edit with `changes`. The caller has synced the log. `show` runs after the edit, and
-    /// before the vnodes can be read.
+    /// Returns vnodes to service. The caller has synced the log. `commit` makes the changes durable in one edit; the
+    /// vnodes can be read only after it has returned.
     pub(super) fn commit_rebuilt(
         &self,
         manifest: &mut Manifest,
-        mut changes: Vec<Change>,
         adoptions: &[Adoption],
-        show: impl FnOnce(),
+        commit: impl FnOnce(&mut Manifest, Vec<Change>) -> Result<()>,
     ) -> Result<()> {
         // An ID that was logged until now counts only if the sources have it.
         let from = {
             let names = self.memory.names.lock();
             names.appended().max(names.inserted())
         };
+        let mut changes = Vec::new();
         for Adoption { slice, told, purged } in adoptions {
             let through = manifest.state().reconciled.get(slice).map(|held| held.through).unwrap_or_default();
             let (keyspace, vnode) = *slice;
@@ -168,8 +167,7 @@ impl Store {
                 Change::PurgedThrough(keyspace, vnode, *purged),
             ]);
         }
-        manifest.commit(changes)?;
-        show();
+        commit(manifest, changes)?;
         let mut withdrawn = BTreeMap::clone(&self.memory.withdrawn.load());
         for Adoption { slice, told, .. } in adoptions {
             self.memory.names.lock().rebuilt(*slice, told.set(), from);
@@ -187,25 +185,21 @@ impl Store {
         is_chosen: impl Fn(&QuarantinedMeta) -> bool,
         may_go: impl Fn(Uuid) -> bool,
     ) -> Result<Cleared> {
-        let mut manifest = self.manifest.lock();
+        let manifest = self.manifest.lock();
         let view = table.view();
-        let gone: Vec<SstableMeta> =
-            view.quarantined.iter().filter(|file| is_chosen(file)).map(|file| file.meta.clone()).collect();
-        if !gone.iter().all(|file| may_go(file.id)) {
+        let gone: Vec<Uuid> = view.quarantined.iter().filter(|file| is_chosen(file)).map(|file| file.meta.id).collect();
+        if !gone.iter().all(|id| may_go(*id)) {
             return Ok(Cleared::NotYet);
         }
         if gone.is_empty() || !self.is_live(table) {
             return Ok(Cleared::Whole);
         }
-        manifest.commit(gone.iter().map(|file| Change::FileRemoved(file.id)).collect())?;
-        table.change_view(|view| view.without_quarantined(&gone));
-        drop(manifest);
-        gone.iter().for_each(|file| self.remove_file(&self.file_path(file.id)));
+        self.files.retire(manifest, table, &gone)?;
         Ok(Cleared::Whole)
     }
 
-    /// Writes every file anew that holds any of these vnodes, one by one, without them. Cancels compactions of
-    /// such files, which could take hours.
+    /// Rewrites every file that holds any of these vnodes without them, one at a time. Cancels compactions of such
+    /// files, which could take hours.
     fn leave_out(&self, table: &Arc<Table>, vnodes: &BTreeSet<Vnode>, now_us: i64, pace: &dyn Pace) -> Result<Cleared> {
         let now_s = now_us.div_euclid(1_000_000);
         loop {
@@ -216,11 +210,7 @@ impl Store {
                 next.map(|file| (Action::Merge, table.clone(), vec![file.clone()]))
             });
             let Some(claim) = claim else { break };
-            for file in &claim.running.inputs {
-                let outputs = self.copy_without(table, file, |vnode| vnodes.contains(&vnode), pace);
-                let outputs = outputs.inspect_err(|error| self.set_aside(&claim.running, error, now_s))?;
-                self.replace_files(table, std::slice::from_ref(file), outputs)?;
-            }
+            self.rewrite_without(&claim.running, |vnode| vnodes.contains(&vnode), now_s, pace)?;
         }
         // The view lists the inputs of a compaction until its outputs take their place, but for those that were
         // quarantined meanwhile: of such a one only the compaction tells. Looked at first, as it ends with its outputs
@@ -314,7 +304,7 @@ mod tests {
         let of_lost = compact(0).unwrap();
         assert_eq!(clear(), Cleared::NotYet);
         // As if it had been quarantined: nothing but the compaction tells of it.
-        store.replace_files(&table, &of_lost.running.inputs, Vec::new()).unwrap();
+        store.replace_files(&table, &of_lost.running.inputs, store.files.begin(), Vec::new(), None).unwrap();
         assert_eq!(clear(), Cleared::NotYet);
         drop(of_lost);
         assert_eq!(clear(), Cleared::Whole);

@@ -364,7 +364,7 @@ fn a_damaged_file_holds_up_no_other_compaction() {
         node.flush();
     }
     let damaged = node.files()[2].meta.id;
-    let path = node.store.file_path(damaged);
+    let path = node.store.files.path(damaged);
     let file = memory.open(&path).unwrap();
     let mut byte = [0];
     file.read_at(&mut byte, 100).unwrap();

@@ -411,7 +411,7 @@ fn b112_a_block_that_cannot_be_read_fails_the_read() {
         node.flush();
     }
     let id = node.store.memory.tables.load().get(&TABLE).unwrap().view().files[1].meta.id;
-    flip(&memory, &node.store.file_path(id), SECOND_BLOCK);
+    flip(&memory, &node.store.files.path(id), SECOND_BLOCK);
     for command in long_reads() {
         let outcome = node.store.read(&command, Access::Disk);
         // The first one finds it, the others meet a file that is out of use.
@@ -441,7 +441,7 @@ fn b112_a_range_deletion_leads_no_read_past_an_error() {
     }
     // The newer of the two: the range deletion will be newer still.
     let id = before.store.memory.tables.load().get(&TABLE).unwrap().view().files[0].meta.id;
-    let path = before.store.file_path(id);
+    let path = before.store.files.path(id);
     let (mut answers, mut errors) = (0, 0);
     for (from, to) in (0..8).flat_map(|from| (from + 1..8).map(move |to| (8 * from, 8 * to))) {
         let whole = memory.image();

@@ -35,6 +35,7 @@ mod law;
 mod load;
 mod ownership;
 mod paging;
+mod publish;
 mod quarantine;
 mod replication;
 mod row_scan;

@@ -88,7 +88,7 @@ fn foreign_data_is_dropped_once_the_plan_has_ended() {
 fn a_store_that_holds_nothing_ends_empty_even_if_a_file_is_damaged() {
     let node = filled(Node::new());
     let id = node.store.memory.tables.load().get(&TABLE).unwrap().view().files[0].meta.id;
-    node.vfs.open(&node.store.file_path(id)).unwrap().write_at(&[0xff; 64], 100).unwrap();
+    node.vfs.open(&node.store.files.path(id)).unwrap().write_at(&[0xff; 64], 100).unwrap();
     assert_eq!(node.store.scrub_file(id).unwrap(), Some(false));
     node.store.release(&(0..4).map(|vnode| (KEYSPACE, Vnode(vnode))).collect()).unwrap();
     node.store.set_moving(false);
@@ -96,7 +96,7 @@ fn a_store_that_holds_nothing_ends_empty_even_if_a_file_is_damaged() {
     let node = node.checked();
     let status = node.store.status();
     assert_eq!((status.sstables, status.sstables_quarantined, status.memtable_bytes), (0, 0, 0));
-    assert!(node.store.received().is_empty() && node.vfs.list(&node.store.data_directory()).unwrap().is_empty());
+    assert!(node.store.received().is_empty() && node.vfs.list(node.store.files.directory()).unwrap().is_empty());
 }
 
 #[test]

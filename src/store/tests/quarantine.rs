@@ -37,7 +37,7 @@ fn flip(vfs: &Arc<dyn Vfs>, path: &Path, at: u64) {
 /// The path of the file of the table that was flushed last.
 fn newest(node: &Node, before: &[PathBuf]) -> PathBuf {
     let view = node.store.memory.tables.load().get(&TABLE).unwrap().view();
-    let mut paths = view.files.iter().map(|file| node.store.file_path(file.meta.id));
+    let mut paths = view.files.iter().map(|file| node.store.files.path(file.meta.id));
     paths.find(|path| !before.contains(path)).unwrap()
 }
 

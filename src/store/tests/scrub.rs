@@ -82,7 +82,7 @@ fn a_file_that_is_made_during_a_run_waits_for_its_own_turn() {
 }
 
 fn flip(node: &Node, id: Uuid) {
-    let file = node.vfs.open(&node.store.file_path(id)).unwrap();
+    let file = node.vfs.open(&node.store.files.path(id)).unwrap();
     let mut byte = [0];
     file.read_at(&mut byte, 50).unwrap();
     file.write_at(&[byte[0] ^ 1], 50).unwrap();

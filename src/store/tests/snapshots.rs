@@ -254,7 +254,7 @@ fn damage_that_is_found_in_the_midst_refuses_a_snapshot_unless_it_is_the_stores_
             // The manifest does not know of it yet.
             faulty.fail(Operation::Write, 1, Fault::Device);
         }
-        let damage = Corrupt::new("SSTable", "a byte of it has changed").at(&node.store.file_path(damaged), 0);
+        let damage = Corrupt::new("SSTable", "a byte of it has changed").at(&node.store.files.path(damaged), 0);
         assert!(node.store.quarantine_for(&table, &damage.into()));
         assert_eq!(node.store.manifest.lock().state().quarantined.len(), usize::from(is_noted));
         let tables = [table];

@@ -170,7 +170,7 @@ fn a_file_goes_only_after_all_it_held_was_withdrawn() {
     withdraw(&node);
     let view = node.store.memory.tables.load().get(&TABLE).unwrap().view();
     let id = view.files[0].meta.id;
-    let file = node.vfs.open(&node.store.file_path(id)).unwrap();
+    let file = node.vfs.open(&node.store.files.path(id)).unwrap();
     file.write_at(&[0xff; 64], 100).unwrap();
     assert_eq!(node.store.scrub_file(id).unwrap(), Some(false));
     assert_eq!(clear(&node, &[], &Unpaced).unwrap(), Cleared::NotYet);

@@ -1,0 +1,106 @@
+//! Changes the set of live SSTables, for flushes, compactions, loads and rebuilds alike.
+//!
+//! ```text
+//!   one manifest edit ─► swap the views ─► unlock the manifest ─► remove the retired files
+//!        └─ failed ─► no view changes; the new files are removed once it is certain that no manifest lists them
+//! ```
+//!
+//! The caller locks the manifest and checks its own preconditions first, for example that the table still exists.
+//!
+//! **Invariant:** no file is removed while the manifest on disk may list it.
+
+use std::sync::Arc;
+
+use parking_lot::MutexGuard;
+use uuid::Uuid;
+
+use super::{Files, NewFiles};
+use crate::Result;
+use crate::store::change::Change;
+use crate::store::manifest::Manifest;
+use crate::store::table::Table;
+use crate::store::view::{Frozen, LiveFile};
+
+/// One atomic edit of the manifest, with the view changes that follow from it.
+#[derive(Default)]
+pub(in crate::store) struct Edit {
+    changes: Vec<Change>,
+    swaps: Vec<Swap>,
+}
+
+/// The change of one table's view.
+struct Swap {
+    table: Arc<Table>,
+    flushed: Option<Arc<Frozen>>,
+    retired: Vec<Uuid>,
+    added: Vec<Arc<LiveFile>>,
+}
+
+impl Edit {
+    /// Appends changes that add or remove no file.
+    pub(in crate::store) fn record(mut self, changes: Vec<Change>) -> Edit {
+        self.changes.extend(changes);
+        self
+    }
+
+    /// Adds SSTables to a table.
+    pub(in crate::store) fn add(self, table: &Arc<Table>, added: Vec<Arc<LiveFile>>) -> Edit {
+        self.swap(Swap { table: table.clone(), flushed: None, retired: Vec::new(), added })
+    }
+
+    /// Replaces a frozen memtable with the SSTables that were written from it.
+    pub(in crate::store) fn flush(self, table: &Arc<Table>, frozen: &Arc<Frozen>, added: Vec<Arc<LiveFile>>) -> Edit {
+        self.swap(Swap { table: table.clone(), flushed: Some(frozen.clone()), retired: Vec::new(), added })
+    }
+
+    fn swap(mut self, swap: Swap) -> Edit {
+        self.changes.extend(swap.retired.iter().copied().map(Change::FileRemoved));
+        self.changes.extend(swap.added.iter().map(|file| Change::FileAdded(file.meta.clone())));
+        self.changes.extend(swap.flushed.iter().map(|frozen| Change::Flushed(swap.table.spec().id, frozen.up_to)));
+        self.swaps.push(swap);
+        self
+    }
+}
+
+impl NewFiles {
+    /// Commits the edit and swaps the views. Whatever the outcome, the files that it adds leave this set: the manifest
+    /// now decides whether they are removed.
+    pub(in crate::store) fn publish(&mut self, manifest: &mut Manifest, Edit { changes, swaps }: Edit) -> Result<()> {
+        let added = || swaps.iter().flat_map(|swap| &swap.added).map(|file| file.meta.id);
+        for id in added() {
+            self.ids.remove(&id);
+        }
+        manifest.commit(changes).inspect_err(|_| added().for_each(|id| manifest.remove_once_settled(id)))?;
+        for Swap { table, flushed, retired, added } in swaps {
+            table.change_view(|view| view.with_published(flushed.as_ref(), &retired, added));
+        }
+        Ok(())
+    }
+
+    /// Publishes `added` in place of `retired`, then unlocks the manifest and removes the retired files.
+    pub(in crate::store) fn replace(
+        mut self,
+        mut manifest: MutexGuard<'_, Manifest>,
+        table: &Arc<Table>,
+        retired: &[Uuid],
+        added: Vec<Arc<LiveFile>>,
+    ) -> Result<()> {
+        let swap = Swap { table: table.clone(), flushed: None, retired: retired.to_vec(), added };
+        self.publish(&mut manifest, Edit::default().swap(swap))?;
+        drop(manifest);
+        retired.iter().for_each(|id| self.files.remove(*id));
+        Ok(())
+    }
+}
+
+impl Files {
+    /// Retires SSTables of a table without a replacement.
+    pub(in crate::store) fn retire(
+        &self,
+        manifest: MutexGuard<'_, Manifest>,
+        table: &Arc<Table>,
+        retired: &[Uuid],
+    ) -> Result<()> {
+        self.begin().replace(manifest, table, retired, Vec::new())
+    }
+}
