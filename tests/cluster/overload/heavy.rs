@@ -45,6 +45,16 @@ pub(super) enum Heavy {
 pub(super) type Unread = BoxFuture<'static, Vec<Answer>>;
 
 impl Heavy {
+    /// About the size of one request, before compression.
+    pub(super) fn request_bytes(&self) -> usize {
+        match self {
+            Heavy::Cql(text, ..) | Heavy::Console(text) => text.len(),
+            Heavy::Lz4(padding) => *padding,
+            Heavy::Unfinished => 16 << 20,
+            Heavy::Pipe(op) | Heavy::Unary(op) | Heavy::Gzip(op) | Heavy::Stream(op) => op.encoded_len(),
+        }
+    }
+
     /// Sends the request `count` times over a new connection.
     pub(super) async fn send(&self, nodes: &Nodes, id: u32, count: usize) -> Unread {
         match self {

@@ -19,7 +19,8 @@ use super::heavy::{Heavy, ONE, QUORUM};
 use super::{LONG_TIMEOUT, Nodes};
 use crate::door::{read_request, value};
 use crate::peer_port::{greeting, link};
-use crate::wait::{PATIENCE, until};
+use crate::soak;
+use crate::wait::{PATIENCE, SOAK_PATIENCE, until};
 
 const BUDGET_MIB: usize = 32;
 
@@ -63,6 +64,10 @@ fn read(level: Consistency) -> Box<ReadRequest> {
     Box::new(read)
 }
 
+fn serial_read() -> Op {
+    Op::SerialRead(Box::new(SerialReadRequest { read: Some(*read(Consistency::Quorum)), serial_consistency: 0 }))
+}
+
 fn scan() -> Op {
     Op::Read(Box::new(ReadRequest { target: Some(Target::Scan(TokenScan::default())), ..*read(Consistency::One) }))
 }
@@ -76,6 +81,7 @@ fn execute(text: &str, sizes: &[usize]) -> Op {
 /// Runs `work`, and panics as soon as a node exceeds the cap. Afterwards node 1 must give back all that it has counted.
 async fn capped(nodes: &Nodes, name: &str, work: impl Future<Output = ()>) {
     let (began, mut work, mut peak_mib, mut is_done) = (Instant::now(), std::pin::pin!(work), 0, false);
+    let patience = if soak::parameter::<usize>("requests").is_some() { SOAK_PATIENCE } else { 3 * PATIENCE };
     while !is_done {
         is_done = tokio::select! {
             () = &mut work => true,
@@ -84,7 +90,7 @@ async fn capped(nodes: &Nodes, name: &str, work: impl Future<Output = ()>) {
         peak_mib =
             nodes.cluster.ids().map(|id| nodes.cluster.node(id).memory_peak_kib() >> 10).fold(peak_mib, u64::max);
         assert!(peak_mib <= CAP_MIB, "{name}: a node took {peak_mib} MiB");
-        assert!(began.elapsed() < 3 * PATIENCE, "{name}: requests are not answered");
+        assert!(began.elapsed() < patience, "{name}: requests are not answered");
     }
     nodes.until_metric(IN_FLIGHT, |requests| requests == 0).await;
     nodes.until_metric(MEMORY, |bytes| bytes == 0).await;
@@ -101,6 +107,9 @@ async fn small_requests_are_served(nodes: &Nodes, name: &str) {
 
 /// Sends `count` requests over each of 16 connections to the first two nodes. Each is served or cleanly refused.
 async fn flood(nodes: &Nodes, name: &str, heavy: Heavy, count: usize) {
+    // The console takes one connection per request, and the test itself would hold every large request.
+    let is_small = !matches!(heavy, Heavy::Console(_)) && heavy.request_bytes() < 1 << 20;
+    let count = soak::parameter("requests").filter(|_| is_small).unwrap_or(count);
     capped(nodes, name, async {
         let (ids, heavy) = (nodes.cluster.ids().take(2).collect::<Vec<_>>(), &heavy);
         let clients = ids
@@ -147,8 +156,7 @@ async fn large_grpc_results() {
     flood(nodes, "unary", Heavy::Unary(Op::Read(read(Consistency::One))), 32).await;
     flood(nodes, "scans in a Pipe", Heavy::Pipe(scan()), 32).await;
     flood(nodes, "statements", Heavy::Unary(execute(SELECT, &[])), 32).await;
-    let serial = SerialReadRequest { read: Some(*read(Consistency::Quorum)), serial_consistency: 0 };
-    flood(nodes, "serial", Heavy::Unary(Op::SerialRead(Box::new(serial))), 8).await;
+    flood(nodes, "serial", Heavy::Unary(serial_read()), 8).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -208,11 +216,13 @@ async fn stalled_clients_leave_the_node_to_others() {
     let closed = || nodes.cluster.node(1).log().matches("has stopped reading or sending").count();
     for (name, heavy, count) in [
         ("CQL", paged(SELECT), 128),
+        ("unpaged", Heavy::Cql(format!("{SELECT} LIMIT 100"), ONE, 0), 128),
         ("a repeated column", paged(&repeated), 64),
         ("a system table", paged(&format!("SELECT (text)'{}' FROM system_schema.columns", "x".repeat(8_000))), 32),
         ("unfinished requests", Heavy::Unfinished, 1),
         ("Pipe", Heavy::Pipe(Op::Read(read(Consistency::One))), 128),
         ("unary", Heavy::Unary(execute(SELECT, &[])), 128),
+        ("serial", Heavy::Pipe(serial_read()), 128),
         ("ReadStream", Heavy::Stream(scan()), 128),
         ("console", Heavy::Console(repeated.clone()), 1),
     ] {
