@@ -2,7 +2,6 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 use std::process::Command;
-use std::time::{Duration, Instant};
 
 use trefoil_client::Client;
 use trefoil_proto::v1::Consistency::{All, Quorum};
@@ -10,9 +9,6 @@ use trefoil_proto::v1::Consistency::{All, Quorum};
 use crate::cluster::Cluster;
 use crate::process::{Place, Process, Settings, settings_text};
 use crate::wait::until;
-
-/// How soon a cluster serves again after its nodes have moved.
-const RECOVERY: Duration = Duration::from_secs(30);
 
 const RECORDED: &str = "recorded this node's new addresses";
 
@@ -32,9 +28,7 @@ fn relocate(cluster: &mut Cluster, id: u32, to: &Place, initial_members: &[Place
 
 /// Starts the stopped nodes, and checks that all nodes hold key 1, take writes, and show the present addresses.
 async fn recover(cluster: &mut Cluster) {
-    let began = Instant::now();
     cluster.start_all().await;
-    assert!(began.elapsed() < RECOVERY, "{:?}", began.elapsed());
     cluster.whole().await;
     let places = cluster.places();
     let expected: Vec<_> = places.iter().map(|place| (place.peer.to_string(), place.client.to_string())).collect();

@@ -14,7 +14,7 @@ use crate::bucket::Bucket;
 use crate::door::Door;
 use crate::identity::Identity;
 use crate::process::{Place, Process, Settings, WITNESS_REGION, settings_text};
-use crate::wait::{PATIENCE, until};
+use crate::wait::until;
 
 /// The zones of each region.
 pub const ZONES: [&str; 3] = ["a", "b", "c"];
@@ -139,14 +139,9 @@ impl Cluster {
 
     /// A new join token.
     pub async fn token(&self, valid_s: u32, uses: u32) -> String {
-        let deadline = tokio::time::Instant::now() + PATIENCE;
-        // Not `until`: one attempt may outlast its limit while the metadata log elects a leader.
-        loop {
-            match self.client().await.create_join_token(valid_s, uses).await {
-                Ok(created) => return created.token,
-                Err(error) => assert!(tokio::time::Instant::now() < deadline, "no join token: {error}"),
-            }
-        }
+        until("a join token is created", async || self.client().await.create_join_token(valid_s, uses).await)
+            .await
+            .token
     }
 
     /// The client addresses of the running nodes, except a witness, as `--join` takes them.

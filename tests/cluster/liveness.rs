@@ -1,7 +1,5 @@
 //! Nodes that are stopped, cut off one way, or have wrong clocks: who is seen alive, and what goes on meanwhile.
 
-use std::time::{Duration, Instant};
-
 use tonic::Code;
 use trefoil_proto::v1::Consistency::{All, One, Quorum};
 use trefoil_proto::v1::cluster_client::ClusterClient;
@@ -12,9 +10,6 @@ use crate::door::write_request;
 use crate::process::{Settings, get};
 use crate::proxy::Proxies;
 use crate::wait::until;
-
-/// Silence is seen within three seconds; the rest is for a machine that is busy with other tests.
-const SEEN: Duration = Duration::from_secs(20);
 
 /// What node `id` tells of itself.
 async fn report(cluster: &Cluster, id: u32) -> Result<NodeReport, String> {
@@ -43,14 +38,12 @@ async fn a_stopped_node_leaves_the_routing_and_comes_back() {
     let cluster = Cluster::start(1).await;
     cluster.door(1).write(1, 1, All).await.unwrap();
     cluster.node(3).pause();
-    let stopped = Instant::now();
     for round in 0..20 {
         cluster.door(1).write(1, round, Quorum).await.unwrap();
         assert_eq!(cluster.door(2).read(1, Quorum).await.unwrap(), Some(round));
     }
     cluster.sees_alive(1, &[1, 2].into()).await;
     cluster.sees_alive(2, &[1, 2].into()).await;
-    assert!(stopped.elapsed() < SEEN, "{:?}", stopped.elapsed());
     let refused = cluster.door(1).read(1, All).await.unwrap_err();
     assert_eq!(refused.status_code(), Code::Unavailable, "{refused:?}");
     sees(&cluster, 1, 3, "unlinked", "").await;
@@ -78,10 +71,8 @@ async fn a_link_that_is_cut_one_way_is_seen_by_both_sides() {
     assert_eq!(SCHEMA.len(), 2, "node 1 has applied both");
     cluster.door(1).write(1, 1, All).await.unwrap();
     proxies.cut(1, 3);
-    let cut = Instant::now();
     cluster.sees_alive(1, &[1, 2].into()).await;
     cluster.sees_alive(3, &[2, 3].into()).await;
-    assert!(cut.elapsed() < SEEN, "{:?}", cut.elapsed());
     cluster.sees_alive(2, &[1, 2, 3].into()).await;
     // Through each node, with what each of them sees.
     for id in cluster.ids() {

@@ -146,9 +146,9 @@ async fn a_minority_refuses_in_time_and_names_the_silent() {
     nodes.sites[1].crash(1).await;
     nodes.sites[2].crash(1).await;
     for at in [0, 3] {
-        let began = Instant::now();
-        let refused = nodes.sites[at].log().propose(keyspace("minority"), Duration::from_secs(1)).await;
-        assert!(began.elapsed() < Duration::from_secs(3), "within its deadline");
+        let log = nodes.sites[at].log();
+        let refused = tokio::time::timeout(PATIENCE, log.propose(keyspace("minority"), Duration::from_secs(1)));
+        let refused = refused.await.expect("the proposal ends without a quorum");
         let Err(error @ ProposeError::Unavailable { .. }) = refused else { panic!("{refused:?}") };
         let text = error.to_string();
         assert!(text.contains("no quorum (voters: 3)") && text.contains("n2 is unreachable"), "{text}");

@@ -142,19 +142,18 @@ async fn eventually(is_so: impl Fn() -> bool) {
     waited.await.expect("it became so in time");
 }
 
-/// Writes over a Pipe, one after the other, and returns the first refusal. Returns `None` if the node has stopped
-/// completely between two writes, as it may on a busy machine.
-async fn write_until_refused(address: String, written: Arc<AtomicU64>) -> Option<v1::Error> {
+/// Writes over a Pipe, one after the other, and returns the first refusal.
+async fn write_until_refused(address: String, written: Arc<AtomicU64>) -> v1::Error {
     let mut client = DataClient::connect(format!("http://{address}")).await.unwrap();
     let (requests, receiver): (Sender<v1::PipeRequest>, _) = mpsc::channel(1);
     let mut answers = client.pipe(ReceiverStream::new(receiver)).await.unwrap().into_inner();
     for id in 1.. {
         let operation = v1::PipeOperation { id, timeout_ms: 0, op: Some(Op::Mutate(Box::new(write(id as i64)))) };
-        requests.send([operation].into_iter().collect()).await.ok()?;
-        let answer = answers.message().await.ok()??.decode().unwrap().remove(0);
+        requests.send([operation].into_iter().collect()).await.unwrap();
+        let answer = answers.message().await.unwrap().unwrap().decode().unwrap().remove(0);
         match answer.result {
             Some(Answer::Write(_)) => written.fetch_add(1, Ordering::Relaxed),
-            Some(Answer::Error(error)) => return Some(*error),
+            Some(Answer::Error(error)) => return *error,
             other => panic!("{other:?}"),
         };
     }
@@ -228,11 +227,16 @@ async fn a_node_stops_soon_while_its_clients_and_peers_go_on() {
     let errors = tokio::spawn(write_on(nodes[0].1.clone(), others.clone(), end.clone()));
     eventually(|| own.load(Ordering::Relaxed) > 20 && others.load(Ordering::Relaxed) > 20).await;
     let began = clock::now();
-    stopping.stop().await.unwrap();
+    // A request in flight keeps the node from ending between two writes of the Pipe.
+    let in_flight = stopping.shared.admission.admit(0).unwrap();
+    let (stopped, refused) = tokio::join!(stopping.stop(), async {
+        let refused = refused.await.unwrap();
+        drop(in_flight);
+        refused
+    });
+    stopped.unwrap();
     assert!(clock::now().since_us(began) < STOP_PATIENCE.as_micros() as u64 / 2);
-    if let Some(refused) = refused.await.unwrap() {
-        assert_eq!((refused.status_code(), refused.outcome()), (Code::Unavailable, v1::Outcome::NotApplied));
-    }
+    assert_eq!((refused.status_code(), refused.outcome()), (Code::Unavailable, v1::Outcome::NotApplied));
     let before = others.load(Ordering::Relaxed);
     eventually(|| others.load(Ordering::Relaxed) > before + 20).await;
     assert_eq!(nodes[0].0.shared.peers.alive().len(), 2);

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use trefoil_client::{Client, Consistency, Outcome};
@@ -13,7 +13,7 @@ use trefoil_proto::v1::BatchRequest;
 use super::{kill_under_load, patient_client};
 use crate::cluster::Cluster;
 use crate::door::{Door, answer, options, timed, write_request};
-use crate::wait::PATIENCE;
+use crate::wait::{PATIENCE, until_within};
 
 /// Partitions per batch: the first in `app.other`, the others in `app.kv`. Each holds the batch's number.
 const PARTS: i64 = 4;
@@ -85,19 +85,12 @@ async fn logged_batches_are_all_or_nothing_under_kills() {
     let outcomes: Vec<_> = join_all(tasks).await.into_iter().flat_map(Result::unwrap).collect();
 
     let client = patient_client(&cluster).await;
-    // Not `until`: the scans of a soak outlast its limit for one attempt.
-    let deadline = Instant::now() + 2 * PATIENCE;
-    let parts = loop {
-        let found = visible_parts(&client).await;
-        let partial =
-            found.as_ref().map(|parts| parts.iter().filter(|(_, count)| **count != PARTS).collect::<Vec<_>>());
-        if partial.as_ref().is_ok_and(Vec::is_empty) {
-            break found.unwrap();
-        }
-        assert!(Instant::now() < deadline, "batches stay partial: {partial:?}");
-        println!("partial batches: {:?}", partial.map(|partial| partial.len()));
-        tokio::time::sleep(POLL).await;
-    };
+    let parts = until_within(2 * PATIENCE, "no batch is partial", async || {
+        let parts = visible_parts(&client).await.map_err(|error| error.to_string())?;
+        let partial: Vec<_> = parts.iter().filter(|(_, count)| **count != PARTS).collect();
+        if partial.is_empty() { Ok(parts) } else { Err(format!("{partial:?}")) }
+    })
+    .await;
     for (number, is_applied) in &outcomes {
         assert_eq!(parts.contains_key(number), *is_applied, "batch {number}");
     }

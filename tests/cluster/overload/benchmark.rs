@@ -1,4 +1,4 @@
-//! The soak `overload`: open-loop load on three slowed nodes, with the adaptive limit and without retries.
+//! A benchmark: open-loop load on three slowed nodes, with the adaptive limit and without retries.
 //!
 //! It prints its figures beside their targets. They depend on the machine, so it asserts only that every request is
 //! answered and that no unexpected error occurs. Half of the requests are writes and half are reads, all at QUORUM.
@@ -49,8 +49,8 @@ struct Figure {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "runs as a soak: .ci/run soak overload"]
-async fn soak_only_goodput_and_latency_hold_under_overload() {
+#[ignore = "a measurement: .ci/run soak overload"]
+async fn measure_goodput_and_latency() {
     let mut columns = Vec::new();
     for protocol in PROTOCOLS {
         let mut run = Run::start(protocol).await;

@@ -1,6 +1,7 @@
 //! Admission control, and requests that are interrupted. This file starts the nodes.
 //!
 //! ```text
+//!   benchmark.rs   goodput and latency under overload, measured and printed
 //!   connection.rs  many requests in flight over gRPC (pipe.rs) or CQL (native.rs), never retried
 //!   heavy.rs       expensive requests on all ports
 //!   open_loop.rs   requests at a fixed rate
@@ -8,6 +9,7 @@
 //!
 //! The other files are tests. Without authentication a tenant is a client address, so they connect from 127.0.0.x.
 
+mod benchmark;
 mod connection;
 mod fixed_limit;
 mod floods;
@@ -18,7 +20,6 @@ mod native;
 mod open_loop;
 mod pipe;
 mod quotas;
-mod targets;
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::num::NonZeroU32;

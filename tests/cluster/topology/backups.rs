@@ -75,7 +75,6 @@ impl History {
     async fn live_until(&mut self, what: &str, mut holds: impl FnMut(&RingStatus) -> bool) {
         let mut last: Option<(i64, (String, Model))> = None;
         let deadline = Instant::now() + PLAN_PATIENCE;
-        // Not `until`, which would abandon a slow step before the model has it.
         loop {
             self.step().await;
             let status = until("a node reports the status", async || self.client.ring_status().await).await;
@@ -104,7 +103,6 @@ impl History {
 pub async fn restored(cluster: &Cluster, name: &str, when: &str) -> Model {
     let options = format!("--table app.kv --as {name} {when}");
     let deadline = Instant::now() + PLAN_PATIENCE;
-    // Not `until`: one plan may outlast its limit.
     while let (1.., printed) = crate::restore_refusals::trefoil(cluster, &format!("restore plan {options}")).await {
         assert!(Instant::now() < deadline, "the restore is not possible: {printed}");
         tokio::time::sleep(Duration::from_millis(500)).await;

@@ -2,12 +2,11 @@
 
 use std::collections::BTreeSet;
 use std::error::Error;
-use std::fmt::Display;
 use std::fs;
 use std::ops::Range;
 use std::path::Path;
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use futures_util::TryStreamExt;
 use tempfile::TempDir;
@@ -16,31 +15,19 @@ use trefoil_proto::v1::ring_goal::Change;
 use trefoil_proto::v1::{RemoveNode, ReplaceNode, ResizeRing, RingGoal, RingStatus};
 
 use super::load::Load;
-use super::{connect, no_alarms, settings, status_where};
+use super::{PLAN_PATIENCE, connect, no_alarms, settings, status_where};
 use crate::cluster::{Cluster, ZONES};
 use crate::soak;
 use crate::upgrade::apply_when_possible;
-use crate::wait::{PATIENCE, until};
+use crate::wait::{until, until_within};
 
 /// The rows of `app.large`, which outweigh all other data.
 const ROWS: i64 = 128;
-const VALUE_BYTES: usize = 8 << 10;
+const VALUE_BYTES: usize = 16 << 10;
 const LATENESS_S: u64 = 2;
 
 /// Log messages about lost data, which a move must not cause.
 const LOSS: [&str; 3] = ["older copy", "rebuilt from", "quarantined"];
-
-/// Like [`until`], for flushes, compactions and whole scans: one attempt may take long on a busy machine.
-async fn patiently<T, E: Display>(what: &str, mut attempt: impl AsyncFnMut() -> Result<T, E>) -> T {
-    let started = Instant::now();
-    loop {
-        match attempt().await {
-            Ok(found) => return found,
-            Err(error) => assert!(started.elapsed() < 3 * PATIENCE, "waited until {what}; last: {error}"),
-        }
-        tokio::time::sleep(Duration::from_millis(300)).await;
-    }
-}
 
 /// A value that compresses badly.
 fn value(key: i64) -> String {
@@ -57,7 +44,7 @@ async fn insert(client: &Client, keys: Range<i64>) {
         let insert = || client.insert("app.large").key("k", key).value("v", value(key).as_str());
         until("a row is on all replicas", async || insert().consistency(Consistency::All).send().await).await;
     }
-    patiently("all nodes flush", async || match client.flush(Some("app.large")).await {
+    until_within(PLAN_PATIENCE, "all nodes flush", async || match client.flush(Some("app.large")).await {
         Ok(flushed) if flushed.nodes.iter().all(|node| node.error.is_empty()) => Ok(()),
         other => Err(format!("{other:?}")),
     })
@@ -80,7 +67,7 @@ async fn purge(cluster: &Cluster, keys: Range<i64>) {
         until("a row is deleted", async || client.delete("app.large").key("k", key).send().await).await;
     }
     let deleted = Instant::now();
-    patiently("the tombstones may be purged", async || {
+    until_within(PLAN_PATIENCE, "the tombstones may be purged", async || {
         let lag_most_ms = (deleted.elapsed().as_millis() as u64).saturating_sub(LATENESS_S * 1_000);
         let nodes = client.status().await.map_err(|error| error.to_string())?.nodes;
         let keyspaces = nodes.iter().flat_map(|node| &node.report).flat_map(|report| &report.replication);
@@ -89,7 +76,7 @@ async fn purge(cluster: &Cluster, keys: Range<i64>) {
         if is_due { Ok(()) } else { Err(format!("the purge watermarks lag by {lags:?} ms")) }
     })
     .await;
-    patiently("the tombstones are purged", async || -> Result<(), Box<dyn Error>> {
+    until_within(PLAN_PATIENCE, "the tombstones are purged", async || -> Result<(), Box<dyn Error>> {
         client.flush(Some("app.large")).await?;
         client.compact("app.large").await?;
         let scan = client.select("app.large").consistency(Consistency::All).trace();
@@ -105,8 +92,9 @@ async fn purge(cluster: &Cluster, keys: Range<i64>) {
 /// At ALL, so that a row that came back on one replica shows.
 async fn check_keys(cluster: &Cluster, keys: Range<i64>) {
     let client = connect(cluster).await;
-    let rows =
-        patiently("a scan succeeds", async || client.select("app.large").consistency(Consistency::All).all().await);
+    let rows = until_within(PLAN_PATIENCE, "a scan succeeds", async || {
+        client.select("app.large").consistency(Consistency::All).all().await
+    });
     let mut found = BTreeSet::new();
     for row in rows.await {
         let key: i64 = row.get("k").unwrap();
@@ -129,7 +117,7 @@ fn bytes(cluster: &Cluster, nodes: impl IntoIterator<Item = u32>) -> u64 {
 }
 
 async fn shrinks_to(cluster: &Cluster, nodes: Range<u32>, most: u64) {
-    let found = patiently("foreign data is dropped", async || match bytes(cluster, nodes.clone()) {
+    let found = until_within(PLAN_PATIENCE, "foreign data is dropped", async || match bytes(cluster, nodes.clone()) {
         found if found <= most => Ok(found),
         found => Err(format!("nodes {nodes:?} have {found} bytes, more than {most}")),
     });
@@ -138,8 +126,9 @@ async fn shrinks_to(cluster: &Cluster, nodes: Range<u32>, most: u64) {
 
 async fn start(client: &Client, change: Change) -> String {
     let goal = RingGoal { change: Some(change), ..RingGoal::default() };
-    let id = patiently("the change is planned", async || client.plan_ring(goal.clone()).await).await.id;
-    patiently("the change starts", async || client.apply_ring(goal.clone(), &id).await).await;
+    let id =
+        until_within(PLAN_PATIENCE, "the change is planned", async || client.plan_ring(goal.clone()).await).await.id;
+    until_within(PLAN_PATIENCE, "the change starts", async || client.apply_ring(goal.clone(), &id).await).await;
     id
 }
 
@@ -197,7 +186,7 @@ async fn vnodes_leave_and_return_while_nodes_are_killed() {
         cluster.join(zone).await;
     }
     let (limit, load) = (fill(&cluster).await * 6 / 5, Load::start(&cluster).await);
-    let (phases, mut keys) = (soak::parameter("phases").unwrap_or(1), 0..ROWS);
+    let (phases, mut keys) = (soak::parameter("phases").unwrap_or(2), 0..ROWS);
     for round in 0..soak::count("rounds", 1) {
         let mut images = Vec::new();
         if soak::is_set("rollback") {
@@ -257,7 +246,7 @@ async fn tombstones_are_purged_again_after_dead_nodes_are_replaced_and_removed()
         cluster.settled().await;
         let client = connect(&cluster).await;
         start(&client, change).await;
-        patiently("the dead node retires", async || match client.nodes().await {
+        until_within(PLAN_PATIENCE, "the dead node retires", async || match client.nodes().await {
             Ok(nodes) if nodes.iter().all(|member| member.id != node) => Ok(()),
             _ => Err(format!("{:?}", client.ring_status().await)),
         })

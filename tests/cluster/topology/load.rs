@@ -62,10 +62,15 @@ pub struct Expected {
 impl Load {
     /// Creates `app.hits` and starts the load through the running nodes. `app.kv` must be empty.
     pub async fn start(cluster: &Cluster) -> Load {
+        Load::start_with(cluster, super::connect(cluster).await).await
+    }
+
+    /// The same through this client, which must use QUORUM.
+    pub async fn start_with(cluster: &Cluster, client: Client) -> Load {
         let node = *cluster.running().first().unwrap();
         apply_when_possible(cluster, node, "CREATE TABLE IF NOT EXISTS app.hits (k bigint PRIMARY KEY, n counter)")
             .await;
-        let (client, progress) = (super::connect(cluster).await, Arc::<Progress>::default());
+        let progress = Arc::<Progress>::default();
         let spawn = |writer| tokio::spawn(write(client.clone(), writer * KEYS, progress.clone()));
         let writers = (0..WRITERS).map(spawn).collect();
         Load { counter: tokio::spawn(count(client.clone(), progress.clone())), client, progress, writers }

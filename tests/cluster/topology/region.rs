@@ -99,7 +99,7 @@ async fn archived(archive: &Archive) {
     .await;
 }
 
-/// Lists the bucket until stdout and stderr meet a condition. Not `until`: one listing may outlast its limit.
+/// Lists the bucket until stdout and stderr meet a condition.
 async fn listed(archive: &Archive, words: &str, what: &str, holds: impl Fn(&str, &str) -> bool) {
     let deadline = Instant::now() + PLAN_PATIENCE;
     loop {

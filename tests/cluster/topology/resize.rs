@@ -21,7 +21,7 @@ use crate::process::Settings;
 use crate::replication::metric;
 use crate::soak;
 use crate::upgrade::apply_when_possible;
-use crate::wait::{SOAK_PATIENCE, until, until_within};
+use crate::wait::{PATIENCE, SOAK_PATIENCE, until, until_within};
 
 /// The size of each incompressible value of `app.bulk`.
 const VALUE_BYTES: usize = 4_096;
@@ -81,7 +81,10 @@ impl Resizing {
         .await;
         // Files that a compaction holds twice must not raise the limit.
         let disk_bytes = disk_bytes(&cluster).min(3 * rows as u64 * (VALUE_BYTES as u64 + 64));
-        Resizing { load: Load::start(&cluster).await, cluster, rows, disk_bytes }
+        // No node fails in this test, so only a stall of the machine could use up a shorter timeout.
+        let patient = Client::builder(cluster.endpoints()).timeout(PATIENCE).attempt_timeout(PATIENCE);
+        let patient = patient.consistency(Consistency::Quorum).connect().await.unwrap();
+        Resizing { load: Load::start_with(&cluster, patient).await, cluster, rows, disk_bytes }
     }
 
     /// The topology once every zone has so many owners with equal shares.
@@ -235,7 +238,5 @@ async fn a_ring_doubles_and_halves_under_load() {
     check_bulk(&test.load.client, test.rows).await;
     let expected = test.load.stop().await;
     expected.check(&test.cluster).await;
-    // On a machine that stalls, each task of the load may time out once.
-    let tolerated = if soak::is_set("strict") { 0 } else { 3 };
-    assert!(expected.errors.len() <= tolerated, "requests failed after their retries: {:?}", expected.errors);
+    assert!(expected.errors.is_empty(), "requests failed after their retries: {:?}", expected.errors);
 }
