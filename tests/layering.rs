@@ -84,18 +84,16 @@ const ARROWS: &[(&str, &[&str], &str)] = &[
 const PACKAGES: &[(&str, &[&str])] = &[
     ("", &[]),
     ("proto", &["trefoil"]),
+    ("server/certs", &[]),
     ("server/s3", &["trefoil"]),
     ("server/cql", &["trefoil"]),
-    ("client", &["trefoil", "trefoil-proto", "trefoil-s3"]),
-    ("server", &["trefoil", "trefoil-proto", "trefoil-client", "trefoil-cql", "trefoil-s3"]),
+    ("client", &["trefoil", "trefoil-proto", "trefoil-certs", "trefoil-s3"]),
+    ("server", &["trefoil", "trefoil-proto", "trefoil-certs", "trefoil-client", "trefoil-cql", "trefoil-s3"]),
     ("tests/bench", &["trefoil", "trefoil-proto", "trefoil-client", "trefoil-s3"]),
 ];
 
 /// The only part of the server that may use the client: `trefoild dev` talks to the cluster that it starts.
 const SERVER_NAMES_CLIENT_IN: &str = "server/src/dev";
-
-/// The exception: the module that issues and reads certificates, which makes no requests.
-const CERTIFICATES_IMPORT: &str = "use trefoil_client::certs::";
 
 /// APIs that the core must not use, the one module that is exempt, and why.
 const FORBIDDEN_IN_CORE: &[(&str, Option<&str>, &str)] = &[
@@ -175,8 +173,7 @@ fn packages_depend_only_on_those_below_them() {
         }
     }
     for source in sources("server/src").iter().filter(|source| !source.path.starts_with(SERVER_NAMES_CLIENT_IN)) {
-        let is_exempt = |line: &str| line.starts_with(CERTIFICATES_IMPORT);
-        for (number, _) in source.statements().filter(|(_, line)| line.contains("trefoil_client") && !is_exempt(line)) {
+        for (number, _) in source.statements().filter(|(_, line)| line.contains("trefoil_client")) {
             faults.push(format!("{}:{number}: only {SERVER_NAMES_CLIENT_IN} may use the client", source.path));
         }
     }

@@ -16,6 +16,7 @@ const CLI_ONLY: &[&str] = &[
     "mimalloc",
     // The command line enables `arbitrary_precision`, which would change how the application parses its own JSON.
     "serde_json",
+    "trefoil-certs",
     "trefoil-s3",
 ];
 

@@ -45,8 +45,6 @@
 // nodes); node; pipe.
 mod admin;
 mod backup;
-#[cfg(feature = "certs")]
-pub mod certs;
 mod client;
 mod clock;
 mod condition;
@@ -102,6 +100,9 @@ pub use trefoil::metadata::{
     AdaptiveLimit, BucketPath, Grant, Quota, Right, Scope, Subject as QuotaSubject, TrafficLimits,
 };
 pub use trefoil::model::{Token, TokenRange, Type, Value};
+#[cfg(feature = "certs")]
+#[doc(inline)]
+pub use trefoil_certs as certs;
 pub use trefoil_proto::v1::{
     ApplySchemaRequest, ApplySchemaResponse, Consistency, Outcome, ReadCost, SerialConsistency, WriteResult,
 };

@@ -21,7 +21,7 @@ use tonic::{Code, Status};
 use trefoil::metadata::{ClusterState, JoinToken, Level};
 use trefoil::model::NodeId;
 use trefoil::vfs::disk::DiskVfs;
-use trefoil_client::certs::{CA_FILE, CERTIFICATE_FILE, KEY_FILE, NodeKey};
+use trefoil_certs::{CA_FILE, CERTIFICATE_FILE, KEY_FILE, NodeKey};
 use trefoil_proto::v1::join_client::JoinClient;
 use trefoil_proto::{MESSAGE_BYTES_MAX, v1};
 

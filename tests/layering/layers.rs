@@ -40,7 +40,6 @@ const SERVER: Layers = &[
 const CLIENT: Layers = &[
     (&["bin", "cli"], "the command line, which is built on the library's public API"),
     (&["recipes"], "locks, uniqueness and objects, built on conditional writes"),
-    (&["certs"], "issuing and reading certificates"),
     (&["tokens"], "calls about join tokens"),
     (&["limits", "top"], "calls about traffic and its limits"),
     (&["backup", "restores", "repair", "ring", "roles", "events", "clock", "upgrade", "admin"], "administrative calls"),

@@ -7,7 +7,7 @@
 use std::path::{Path, PathBuf};
 
 use toml::{Table, Value};
-use trefoil_client::certs::{CA_FILE, CERTIFICATE_FILE, KEY_FILE};
+use trefoil_certs::{CA_FILE, CERTIFICATE_FILE, KEY_FILE};
 
 use super::environment::Environment;
 use super::load::{NO_FILE, parse_table};

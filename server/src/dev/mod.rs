@@ -250,7 +250,7 @@ pub enum DevError {
     },
     /// The certificates could not be created.
     #[error(transparent)]
-    Certificates(#[from] trefoil_client::certs::Error),
+    Certificates(#[from] trefoil_certs::Error),
     /// The certificates of an earlier run cannot be used.
     #[error(transparent)]
     Transport(#[from] TransportError),

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use trefoil_client::certs::{ADMIN, Directory, Host, ISSUER_FILE, Validity};
+use trefoil_certs::{ADMIN, Directory, Host, ISSUER_FILE, Validity};
 
 use super::{DevError, cql, io_error};
 use crate::config::{Config, TlsConfig, TransportSettings};

@@ -19,7 +19,7 @@ use tokio::time::{sleep, timeout};
 use tonic::Status;
 use trefoil::metadata::{Fingerprint, Level};
 use trefoil::model::NodeId;
-use trefoil_client::certs::{ISSUER_FILE, NodeIssuer, NodeKey, Validity, now_s};
+use trefoil_certs::{ISSUER_FILE, NodeIssuer, NodeKey, Validity, now_s};
 use trefoil_proto::v1::certificate_call::Action;
 use trefoil_proto::v1::{CallKind, CertificateCall, IssueCertificate, IssuerKeys};
 

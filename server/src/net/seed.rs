@@ -13,7 +13,7 @@ use tokio_rustls::TlsConnector;
 use tonic::transport::{Channel, Endpoint};
 use tower::service_fn;
 use trefoil::metadata::{JoinToken, PinnedAuthority};
-use trefoil_client::certs::nodes_name;
+use trefoil_certs::nodes_name;
 
 use super::connections::Io;
 use super::tls::refusal::{explain, tls_error};

@@ -17,7 +17,7 @@ use rustls::version::{TLS12, TLS13};
 use rustls::{ClientConfig, RootCertStore, ServerConfig, SupportedProtocolVersion};
 use trefoil::metadata::PinnedAuthority;
 use trefoil::model::NodeId;
-use trefoil_client::certs::{self, Description, Holder};
+use trefoil_certs::{self as certs, Description, Holder};
 
 use super::refusal::explain;
 use super::{TlsConfig, TlsError};

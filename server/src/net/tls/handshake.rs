@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
-use trefoil_client::certs::Holder;
+use trefoil_certs::Holder;
 
 use super::credentials::Credentials;
 use super::issuer_keys::Chain;

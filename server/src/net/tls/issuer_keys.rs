@@ -14,7 +14,7 @@ use base64::prelude::BASE64_STANDARD;
 use parking_lot::Mutex;
 use ring::digest::{SHA256, digest};
 use rustls::pki_types::CertificateDer;
-use trefoil_client::certs::Description;
+use trefoil_certs::Description;
 
 use super::issuing::write_private;
 

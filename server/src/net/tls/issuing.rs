@@ -12,7 +12,7 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::Path;
 
 use trefoil::metadata::PinnedAuthority;
-use trefoil_client::certs::{NodeIssuer, NodeKey, Validity};
+use trefoil_certs::{NodeIssuer, NodeKey, Validity};
 
 use super::credentials::{Credentials, Files};
 use super::{Tls, TlsConfig, issuer_keys};

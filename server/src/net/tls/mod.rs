@@ -33,7 +33,7 @@ use tokio::io::BufReader;
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsConnector, client};
 use trefoil::model::NodeId;
-use trefoil_client::certs::{self, Description, Holder, Validity};
+use trefoil_certs::{self as certs, Description, Holder, Validity};
 
 use credentials::{Credentials, Files};
 use issuer_keys::IssuerKeys;

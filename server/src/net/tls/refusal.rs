@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use rustls::{CertificateError, Error};
-use trefoil_client::certs::format_time;
+use trefoil_certs::format_time;
 
 use crate::metrics;
 

@@ -13,7 +13,7 @@ use rcgen::{
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
 use trefoil::model::NodeId;
-use trefoil_client::certs::{Authority, Directory, Validity, now_s, read_certificates};
+use trefoil_certs::{Authority, Directory, Validity, now_s, read_certificates};
 
 use super::credentials::Files;
 use super::refusal::{Reason, Refusals};

@@ -7,7 +7,7 @@
 //!   DIR/issuer.pem an intermediate CA and its key           lets the cluster issue certificates to joining nodes
 //! ```
 //!
-//! This module needs the feature `certs`. `docs/security.md` is the guide.
+//! Applications use this crate as `trefoil_client::certs`, with the feature `certs`. `docs/security.md` is the guide.
 
 mod authority;
 mod describe;
