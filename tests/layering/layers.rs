@@ -1,4 +1,4 @@
-//! The layers of the server and the client.
+//! The layers of the server, the client and the command line.
 //!
 //! A table lists modules from top to bottom, and a module may import only those that are listed after it. Every module
 //! is listed exactly once, so the imports cannot form a cycle. Test code may import anything.
@@ -56,6 +56,31 @@ const CLIENT: Layers = &[
     (&["row", "value", "error"], "data types"),
 ];
 
+/// The modules of `client/src/cli`.
+#[rustfmt::skip]
+const COMMAND_LINE: Layers = &[
+    (&["completions"], "describe the commands"),
+    (&["testing::demo", "testing::chaos", "testing::bench"], "commands that load and disturb a cluster"),
+    (&["backups::restore", "backups::backup", "backups::snapshot"], "commands for backups"),
+    (&["security::role", "security::token", "security::certs"], "commands for access control"),
+    (&["inspect::check", "inspect::sstable", "inspect::offline"], "commands on a stopped node's files"),
+    (&["cluster::doctor", "cluster::status", "cluster::events", "cluster::top", "cluster::region", "cluster::node",
+       "cluster::ring", "cluster::members"], "commands that show and resize the cluster"),
+    (&["cluster::upgrade", "cluster::flush", "cluster::compaction", "cluster::hints", "cluster::rebuild",
+       "cluster::clock", "cluster::repair", "cluster::verify", "cluster::limits"], "commands that maintain it"),
+    (&["data::import", "data::export", "data::cql", "data::schema", "data::object", "data::scan", "data::increment",
+       "data::element", "data::delete", "data::get", "data::put"], "commands on schemas and rows"),
+    (&["formats::merged", "formats::sink", "formats::destination", "formats::parquet", "formats::write_times",
+       "formats::rows", "formats::spelling", "formats::csv", "formats::cql_file", "formats::lines"], "files"),
+    (&["values::json", "values::row", "values::text"], "values and rows as text"),
+    (&["connection::polling", "connection::connect", "connection::global", "connection::locality",
+       "connection::credentials"], "the global options and the client"),
+    (&["args::consistency", "args::part", "args::point_in_time", "args::table_name", "args::time_span"],
+       "shared arguments"),
+    (&["terminal::report", "terminal::interrupt", "terminal::progress", "terminal::output", "terminal::error",
+       "terminal::fault", "terminal::wording"], "printing and errors"),
+];
+
 #[test]
 fn the_server_imports_only_downwards() {
     report(upward_imports(&sources("server/src"), SERVER));
@@ -64,6 +89,26 @@ fn the_server_imports_only_downwards() {
 #[test]
 fn the_client_imports_only_downwards() {
     report(upward_imports(&sources("client/src"), CLIENT));
+}
+
+/// `cli` is checked as if it were a crate, whose root may import everything and is imported by nothing.
+#[test]
+fn the_command_line_imports_only_downwards() {
+    let as_crate = |source: Source| Source {
+        path: source.path.replace("client/src/cli/", "src/").replace("src/mod.rs", "src/lib.rs"),
+        code: source.code.iter().map(|line| line.replace("crate::cli::", "crate::")).collect(),
+        ..source
+    };
+    let all: Vec<Source> = sources("client/src/cli").into_iter().map(as_crate).collect();
+    let mut faults = upward_imports(&all, COMMAND_LINE);
+    for source in all.iter().filter(|source| source.module() != "lib") {
+        for path in paths(source) {
+            if module_of(&path.iter().map(String::as_str).collect::<Vec<_>>(), COMMAND_LINE).is_none() {
+                faults.push(format!("{}: imports {}, which is in no layer", source.path, path.join("::")));
+            }
+        }
+    }
+    report(faults);
 }
 
 /// A method that a higher layer adds to a type of a lower one could be called from below without any import.
@@ -154,7 +199,9 @@ fn alias(path: &Segments) -> Option<String> {
 fn is_container(source: &Source, order: &[&str]) -> bool {
     let own = source.module_path().join("::");
     order.iter().any(|module| is_within(module, &own))
-        && source.statements().all(|(_, line)| line.is_empty() || line.starts_with("pub(crate) mod "))
+        && source
+            .statements()
+            .all(|(_, line)| line.is_empty() || line.starts_with("pub(crate) mod ") || line.starts_with("#[cfg("))
 }
 
 /// The type of a line `impl Type {`.

@@ -1,10 +1,10 @@
 //! `trefoil completions`: shell completion scripts.
 
-use clap::{Args, CommandFactory};
+use clap::{Args, Command};
 use clap_complete::Shell;
 
-use super::error::Result;
-use super::{CommandLine, output};
+use crate::cli::terminal::error::Result;
+use crate::cli::terminal::output;
 
 /// Arguments of `trefoil completions`.
 #[derive(Debug, Args)]
@@ -23,11 +23,11 @@ pub struct Completions {
 }
 
 impl Completions {
-    /// Runs the command.
-    pub fn run(self) -> Result<()> {
+    /// Prints the script for the command line `definition`.
+    pub fn run(self, mut definition: Command) -> Result<()> {
         // The generator panics if a write fails, so it must not write to stdout, which may be a closed pipe.
         let mut script = Vec::new();
-        clap_complete::generate(self.shell, &mut CommandLine::command(), "trefoil", &mut script);
+        clap_complete::generate(self.shell, &mut definition, "trefoil", &mut script);
         output::line(String::from_utf8_lossy(&script).trim_end())
     }
 }

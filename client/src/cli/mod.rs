@@ -1,96 +1,50 @@
 //! The `trefoil` command-line tool. Each command has its own file; `docs/cli.md` is the user's reference.
 //!
 //! ```text
-//! arguments ─► command ─► connect ─► Client (the library) ─► cluster
-//!                 ├─► text, json, csv    convert values
-//!                 ├─► offline            reads the files of a stopped node
-//!                 └─► output             results to stdout, everything else to stderr
+//! commands    testing, backups, security, inspect, cluster, data
+//! formats     CSV, JSON Lines and Parquet files
+//! values      values and rows as text and JSON
+//! connection  the global options, and the `Client` that they describe
+//! args        parsers of shared arguments
+//! terminal    errors; results go to stdout, everything else to stderr
 //! ```
+//!
+//! A module imports only from those below it; `tests/layering/layers.rs` has the full order.
 //!
 //! `tests/cluster/examples.rs` runs every line under `Examples:` in a help text against `trefoild dev --demo`.
 
-mod backup;
-mod bench;
-mod certs;
-mod chaos;
-mod check;
-mod clock;
-mod compaction;
+mod args;
+mod backups;
+mod cluster;
 mod completions;
-mod connect;
-mod consistency;
-mod cql;
-mod cql_file;
-mod credentials;
-mod csv;
-mod delete;
-mod demo;
-mod destination;
-mod doctor;
-mod duration;
-mod element;
-mod error;
-mod events;
-mod export;
-mod flush;
-mod get;
-mod hints;
-mod import;
-mod increment;
-mod interrupt;
-mod json;
-mod limits;
-mod lines;
-mod merged;
-mod node;
-mod object;
-mod offline;
-mod output;
-#[cfg(feature = "parquet")]
-mod parquet;
-mod part;
-mod point_in_time;
-mod progress;
-mod put;
-mod rebuild;
-mod recovery_point;
-mod region;
-mod regions;
-mod repair;
-mod replication;
-mod report;
-mod restore;
-mod ring;
-mod role;
-mod row;
-mod rows;
-mod scan;
-mod schema;
-mod sink;
-mod snapshot;
-mod spelling;
-mod sstable;
-mod status;
-mod table_name;
-mod text;
-mod token;
-mod top;
-mod upgrade;
-mod verify;
-mod write_times;
+mod connection;
+mod data;
+mod formats;
+mod inspect;
+mod security;
+mod terminal;
+mod testing;
+mod values;
 
 use std::process::ExitCode;
 
-use clap::{Args, Parser, Subcommand};
-use trefoil_client::Consistency;
+use clap::{CommandFactory, Parser, Subcommand};
 
-use error::{Error, Result};
+use backups::{backup, restore, snapshot};
+use cluster::{
+    clock, compaction, doctor, events, flush, hints, limits, node, rebuild, region, repair, ring, status, top, upgrade,
+    verify,
+};
+use connection::global::Global;
 #[cfg(feature = "fuzzing")]
 #[allow(unused_imports, reason = "only the library exports it")]
-pub use import::fuzz;
-
-/// The first node of `trefoild dev`.
-const DEFAULT_ENDPOINT: &str = "http://127.0.0.1:9440";
+pub use data::import::fuzz;
+use data::{cql, delete, element, export, get, import, increment, object, put, scan, schema};
+use inspect::{check, sstable};
+use security::{certs, role, token};
+use terminal::error::{Error, Result};
+use terminal::output;
+use testing::{bench, chaos, demo};
 
 const AFTER_HELP: &str = "\
 Exit codes: 0 success, 1 failure, 2 usage error. docs/data-model.md describes how values are written
@@ -112,44 +66,6 @@ struct CommandLine {
     global: Global,
     #[command(subcommand)]
     command: Command,
-}
-
-/// Options that every command accepts.
-#[derive(Debug, Args)]
-#[command(next_help_heading = "Global options")]
-struct Global {
-    /// Nodes to contact first, separated by commas; the others are discovered from them
-    #[arg(
-        long,
-        global = true,
-        env = "TREFOIL_ENDPOINT",
-        default_value = DEFAULT_ENDPOINT,
-        value_delimiter = ',',
-        value_name = "URL"
-    )]
-    endpoint: Vec<String>,
-    /// Send every request to this node, to see the cluster as it does
-    #[arg(long, global = true, value_name = "ID")]
-    coordinator: Option<u32>,
-    /// How long to wait for a node to start listening [default: 0 for commands that only show status, else 15]
-    #[arg(long, global = true, env = "TREFOIL_CONNECT_WAIT", value_name = "SECONDS")]
-    connect_wait: Option<u32>,
-    /// Print results and errors as JSON
-    #[arg(long, global = true)]
-    json: bool,
-    /// Consistency level: ONE, TWO, THREE, QUORUM, ALL, LOCAL_ONE, LOCAL_QUORUM or EACH_QUORUM
-    #[arg(
-        long,
-        global = true,
-        default_value = "LOCAL_QUORUM",
-        value_parser = consistency::parse,
-        value_name = "LEVEL"
-    )]
-    consistency: Consistency,
-    #[command(flatten)]
-    locality: regions::Locality,
-    #[command(flatten)]
-    credentials: credentials::Credentials,
 }
 
 #[derive(Debug, Subcommand)]
@@ -269,28 +185,18 @@ pub fn run() -> ExitCode {
     };
     let runtime = match runtime.worker_threads(1).enable_all().build() {
         Ok(runtime) => runtime,
-        Err(source) => return report(&global, &Error::io("start", "the runtime", source)),
+        Err(source) => return global.report(&Error::io("start", "the runtime", source)),
     };
     match runtime.block_on(command.run(&global)) {
         Ok(()) => ExitCode::SUCCESS,
         // The reader closed the pipe, as `head` does.
         Err(error) if error.is_broken_pipe() => ExitCode::SUCCESS,
-        Err(error) => report(&global, &error),
+        Err(error) => global.report(&error),
     }
 }
 
 fn has_controls(argument: std::ffi::OsString) -> bool {
     argument.to_string_lossy().contains(output::is_control)
-}
-
-fn report(global: &Global, error: &Error) -> ExitCode {
-    let text = if global.json {
-        serde_json::json!({ "error": error.to_string(), "exit_code": error.exit_code() }).to_string()
-    } else {
-        format!("error: {error}")
-    };
-    output::note(&text);
-    ExitCode::from(error.exit_code())
 }
 
 impl Command {
@@ -335,7 +241,7 @@ impl Command {
             Command::Certs(command) => command.run(global),
             Command::Check(command) => command.run(global),
             Command::Sstable(command) => command.run(global),
-            Command::Completions(command) => command.run(),
+            Command::Completions(command) => command.run(CommandLine::command()),
         }
     }
 }

@@ -4,6 +4,7 @@
 
 use clap::CommandFactory;
 use clap::error::ErrorKind;
+use trefoil_client::Consistency;
 
 use super::*;
 

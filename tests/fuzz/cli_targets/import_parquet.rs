@@ -1,5 +1,5 @@
 #![no_main]
-//! See `client/src/cli/import/fuzz.rs`.
+//! See `client/src/cli/data/import/fuzz.rs`.
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| {
     trefoil_client::fuzz::import_parquet(data);

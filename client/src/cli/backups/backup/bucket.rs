@@ -1,0 +1,160 @@
+//! Locates a cluster's backups in a bucket.
+
+use std::sync::Arc;
+
+use clap::Args;
+use trefoil::model::Stamp;
+use trefoil_proto::v1::BackupLocation;
+use trefoil_s3::repository::{Discovery, Repository, describe_clusters, discover};
+use trefoil_s3::{Class, Encryption, Limits, Location, ObjectStore, S3};
+use uuid::Uuid;
+
+use crate::cli::connection::global::Global;
+use crate::cli::terminal::error::{Error, Result};
+
+/// The options that locate backups. Without `--bucket`, the location comes from the running cluster.
+#[derive(Debug, Clone, Args)]
+pub struct Bucket {
+    /// The backup bucket [default: ask the running cluster]
+    #[arg(long, env = "TREFOIL_BACKUP_BUCKET", value_name = "NAME")]
+    bucket: Option<String>,
+    /// Key prefix in the bucket
+    #[arg(long, env = "TREFOIL_BACKUP_PREFIX", default_value = "", hide_default_value = true, value_name = "PREFIX")]
+    prefix: String,
+    /// Endpoint of an S3-compatible store [default: AWS]
+    #[arg(long, env = "TREFOIL_BACKUP_ENDPOINT", value_name = "URL")]
+    s3_endpoint: Option<String>,
+    /// AWS region of the bucket
+    #[arg(long, env = "TREFOIL_BACKUP_REGION", default_value = "us-east-1", value_name = "NAME")]
+    s3_region: String,
+    /// Use path-style S3 URLs instead of virtual-hosted ones
+    #[arg(long, env = "TREFOIL_BACKUP_PATH_STYLE")]
+    path_style: bool,
+    /// ID of the cluster that was backed up; `trefoil backup list --bucket NAME` shows the IDs
+    #[arg(long, env = "TREFOIL_BACKUP_CLUSTER", value_name = "ID")]
+    cluster: Option<Uuid>,
+}
+
+impl Bucket {
+    /// The backups there. Fails if the bucket or the cluster is not there.
+    pub async fn open(&self, global: &Global) -> Result<Repository> {
+        Ok(self.open_with_settings(global, None).await?.0)
+    }
+
+    /// The same, and what the cluster says of its backups, if it was asked. Writes request `encryption`, or else the
+    /// cluster's.
+    pub async fn open_with_settings(
+        &self,
+        global: &Global,
+        encryption: Option<Encryption>,
+    ) -> Result<(Repository, Option<BackupLocation>)> {
+        let (location, cluster, settings) = self.place(global).await?;
+        let encryption = match (encryption, &settings) {
+            (None, Some(settings)) => {
+                Encryption::parse(&settings.encryption, Some(settings.kms_key_id.as_str()).filter(|id| !id.is_empty()))?
+            }
+            (encryption, _) => encryption.unwrap_or_default(),
+        };
+        let store = S3::connect(location.clone(), Limits::default()).await?.with_encryption(encryption);
+        let repository = Repository::new(Arc::new(store), cluster).with_clock_check();
+        // A running cluster may not have uploaded anything yet.
+        let is_running = settings.as_ref().is_some_and(|settings| settings.cluster_id[..] == cluster.as_bytes()[..]);
+        if repository.exists().await.map_err(|error| explain(error, &location))? || is_running {
+            return Ok((repository, settings));
+        }
+        let clusters = describe_clusters(&connect_to_root(&location).await?, &location.prefix).await;
+        Err(not_found(&location, format!("cluster {cluster} has no backups {}; {clusters}", under(&location))))
+    }
+
+    /// The location, if the options name a bucket but no cluster.
+    pub fn without_cluster(&self) -> Option<Location> {
+        self.location().filter(|_| self.cluster.is_none())
+    }
+
+    fn location(&self) -> Option<Location> {
+        Some(Location {
+            endpoint: self.s3_endpoint.clone(),
+            region: self.s3_region.clone(),
+            bucket: self.bucket.clone()?,
+            prefix: self.prefix.clone(),
+            path_style: self.path_style,
+        })
+    }
+
+    async fn place(&self, global: &Global) -> Result<(Location, Uuid, Option<BackupLocation>)> {
+        if let Some(location) = self.location() {
+            let Some(cluster) = self.cluster else {
+                let (bucket, _) = find_clusters(&location).await?;
+                let clusters = describe_clusters(&bucket, &location.prefix).await;
+                return Err(Error::Arguments(format!("--bucket needs --cluster; {clusters}")));
+            };
+            return Ok((location, cluster, None));
+        }
+        let settings = global.connect().await?.backup_location().await?;
+        let cluster = self.cluster.or_else(|| Uuid::from_slice(&settings.cluster_id).ok());
+        let cluster = cluster.ok_or(Error::Usage("the cluster ID is unknown; pass --cluster"))?;
+        let place = settings.place.clone().unwrap_or_default();
+        let location = Location {
+            endpoint: Some(place.endpoint).filter(|endpoint| !endpoint.is_empty()),
+            region: place.region,
+            bucket: place.bucket,
+            prefix: place.prefix,
+            path_style: place.path_style,
+        };
+        Ok((location, cluster, Some(settings)))
+    }
+}
+
+/// A bucket.
+async fn connect(location: Location) -> Result<Arc<dyn ObjectStore>> {
+    Ok(Arc::new(S3::connect(location, Limits::default()).await?))
+}
+
+/// The whole bucket of `location`, without its prefix.
+async fn connect_to_root(location: &Location) -> Result<Arc<dyn ObjectStore>> {
+    location.check()?;
+    connect(Location { prefix: String::new(), ..location.clone() }).await
+}
+
+/// The whole bucket, and the clusters at or below the prefix. Fails if there are none.
+pub async fn find_clusters(location: &Location) -> Result<(Arc<dyn ObjectStore>, Discovery)> {
+    let bucket = connect_to_root(location).await?;
+    let discovery = discover(&bucket, &location.prefix).await.map_err(|error| explain(error, location))?;
+    if !discovery.clusters.is_empty() {
+        return Ok((bucket, discovery));
+    }
+    let reason = match (location.prefix.is_empty(), discovery.is_complete) {
+        (_, false) => "no cluster found before the search limit was reached; pass the cluster's --prefix".to_owned(),
+        (true, true) => "the bucket contains no backups; check its name and the endpoint".to_owned(),
+        (false, true) => format!("there are no backups {}; {}", under(location), describe_clusters(&bucket, "").await),
+    };
+    Err(not_found(location, reason))
+}
+
+/// Explains the failure of a listing, where "not found" means the bucket itself.
+pub fn explain(error: trefoil_s3::Error, location: &Location) -> Error {
+    if !error.is_not_found() {
+        return error.into();
+    }
+    let (bucket, store) = (&location.bucket, location.endpoint.as_deref().unwrap_or("the default endpoint"));
+    not_found(
+        location,
+        format!("there is no bucket {bucket} at {store} ({}); check its name and the endpoint", error.reason),
+    )
+}
+
+fn not_found(location: &Location, reason: String) -> Error {
+    trefoil_s3::Error::new(Class::NotFound, "open", location.to_string(), reason).into()
+}
+
+fn under(location: &Location) -> String {
+    match location.prefix.as_str() {
+        "" => "at the top of the bucket".to_owned(),
+        prefix => format!("under prefix {prefix}"),
+    }
+}
+
+/// The time.
+pub fn now() -> Stamp {
+    Stamp(jiff::Timestamp::now().as_microsecond())
+}

@@ -1,0 +1,328 @@
+//! `trefoil backup export` and `get`: read rows as of a point in time, directly from the bucket.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use clap::{ArgGroup, Args};
+use serde_json::json;
+use tokio::runtime::Handle;
+use trefoil::backup::{RequiredRegions, Scope};
+use trefoil::codec::EncodedRow;
+use trefoil::model::{
+    Bound, Direction, Fragment, Merge, Order, PartitionKey, Stamp, Stream, Table, Token, TokenRange, Type, Value,
+};
+use trefoil::sstable::FragmentStream;
+use trefoil_s3::repository::{Moment, Repository, TableAt, Wanted, When};
+use uuid::Uuid;
+
+use super::bucket::Bucket;
+use crate::cli::args::point_in_time;
+use crate::cli::args::table_name::TableName;
+use crate::cli::connection::global::Global;
+use crate::cli::data::export::ExportOptions;
+use crate::cli::formats::destination::Destination;
+use crate::cli::formats::merged;
+use crate::cli::formats::rows::{Form, Format};
+use crate::cli::formats::sink::{Encoding, Selection};
+use crate::cli::terminal::error::{Error, Result};
+use crate::cli::terminal::output;
+use crate::cli::values::json;
+
+/// Arguments of `trefoil backup export`.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Merges all replicas of the newest suitable backup with the archived commit logs. A time that the
+logs do not cover is refused. TTLs are evaluated as of that time. The logs are read once per table
+and per 256 MiB of their records.
+
+All tables are exported as of the same time. So are all parts, given the same --at or --backup.
+
+Examples (CUT_TIME is a `cut` from the list):
+  export AWS_ACCESS_KEY_ID=trefoil AWS_SECRET_ACCESS_KEY=trefoil-dev
+  trefoil backup create --wait
+  trefoil backup list
+  trefoil backup export demo.flights --at CUT_TIME --output flights.jsonl.gz
+  trefoil backup export demo.flights --at CUT_TIME --part 2/8 > flights-2.jsonl
+  trefoil backup export demo.flights --latest --format parquet --directory lake")]
+pub struct ExportBackup {
+    /// The tables, by their names at that time; several need --directory
+    #[arg(value_name = "KS.TABLE", required = true)]
+    tables: Vec<TableName>,
+    #[command(flatten)]
+    moment: At,
+    /// Output file, replaced only when complete and compressed if its name ends in .gz [default: stdout]
+    #[arg(long, short, value_name = "FILE[.gz]")]
+    output: Option<PathBuf>,
+    /// Write each table to DIR/KS.TABLE/part-I-of-N.FORMAT
+    #[arg(long, value_name = "DIR", conflicts_with = "output")]
+    directory: Option<PathBuf>,
+    /// Output format [default: from the file extension, else jsonl]
+    #[arg(long)]
+    format: Option<Format>,
+    #[command(flatten)]
+    options: ExportOptions,
+}
+
+/// Arguments of `trefoil backup get`.
+#[derive(Debug, Args)]
+pub struct GetBackup {
+    /// The table's name at that time
+    #[arg(value_name = "KS.TABLE")]
+    table: TableName,
+    /// The full partition key, followed by any prefix of the clustering columns
+    #[arg(value_name = "JSON-KEY", value_parser = json::object)]
+    key: String,
+    #[command(flatten)]
+    moment: At,
+}
+
+/// Which time, of which backups.
+#[derive(Debug, Args)]
+#[command(group = ArgGroup::new("when").args(["at", "latest", "backup"]).required(true).multiple(true))]
+struct At {
+    /// The point in time, inclusive: RFC 3339 (2026-03-01T12:00:00.250Z) or microseconds since 1970
+    #[arg(long, value_name = "TIME", value_parser = point_in_time::parse)]
+    at: Option<Stamp>,
+    /// The latest time that the archived commit logs cover
+    #[arg(long, conflicts_with = "at")]
+    latest: bool,
+    /// Require only these regions of the backup to reach that time; writes acknowledged elsewhere may be missing
+    #[arg(long, value_name = "REGION,...", value_delimiter = ',')]
+    from_regions: Vec<String>,
+    /// The base backup [default: the newest suitable one]; without --at or --latest, the time is its cut
+    #[arg(long, value_name = "ID")]
+    backup: Option<Uuid>,
+    #[command(flatten)]
+    bucket: Bucket,
+}
+
+/// A table as of the point in time.
+struct Source {
+    name: TableName,
+    table: Arc<Table>,
+    data: Arc<TableAt>,
+    /// The writes that may be missing or are left out.
+    warnings: Vec<String>,
+}
+
+impl ExportBackup {
+    /// Runs the command.
+    pub async fn run(mut self, global: &Global) -> Result<()> {
+        self.options.style.follow_name(self.format, self.output.as_deref());
+        if self.tables.len() > 1 && self.directory.is_none() {
+            return Err(Error::Usage("several tables need a file each; add --directory"));
+        }
+        self.encoding()?;
+        let (at, sources) = self.moment.open(&self.tables, global).await?;
+        if self.moment.latest && self.options.part.of > 1 {
+            return Err(Error::Arguments(format!(
+                "with --latest each part would choose its own time; pass --at {} to all of them",
+                point_in_time::exact(at)
+            )));
+        }
+        let is_json = global.json;
+        blocking(move || sources.into_iter().try_for_each(|source| self.export(&source, at, is_json))).await
+    }
+
+    fn format(&self) -> Format {
+        Format::for_output(self.format, self.output.as_deref(), Format::Jsonl)
+    }
+
+    fn encoding(&self) -> Result<Encoding<'_>> {
+        let file = self.directory.as_ref().map(|directory| directory.join(self.part_name()));
+        Encoding::new(self.format(), &self.options.style, file.as_deref().or(self.output.as_deref()))
+    }
+
+    fn part_name(&self) -> String {
+        let extension = match self.format() {
+            Format::Jsonl => "jsonl",
+            Format::Csv => "csv",
+            Format::Parquet => "parquet",
+        };
+        format!("part-{:05}-of-{:05}.{extension}", self.options.part.number, self.options.part.of)
+    }
+
+    fn export(&self, source: &Source, at: Stamp, is_json: bool) -> Result<()> {
+        let Source { name, table, data, warnings } = source;
+        if !is_json {
+            warn(warnings);
+        }
+        let mut file = self.output.clone();
+        if let Some(directory) = &self.directory {
+            let directory = directory.join(name.to_string());
+            std::fs::create_dir_all(&directory).map_err(|source| Error::file("create", &directory, source))?;
+            file = Some(directory.join(self.part_name()));
+        }
+        let rows: FragmentStream = match self.options.part.tokens(data.moment().vnode_bits()) {
+            Some(range) => data.rows(range),
+            // A part without vnodes still gets its file.
+            None => Box::new(Merge::new(Vec::<FragmentStream>::new(), Direction::Forward)),
+        };
+        let (selection, out) =
+            (Selection::new(table, None, self.options.write_times)?, Destination::open(file.as_deref())?);
+        let count = merged::print(&selection, rows, self.encoding()?, at.seconds(), out)?;
+        let (sstable_bytes, _) = data.fetched();
+        let text = format!("{} as of {at}", output::count(count, "row"));
+        output::note(&match (is_json, &self.directory) {
+            (true, _) => json!({
+                "rows": count, "at_us": at.0, "table": name.to_string(), "sstable_bytes": sstable_bytes,
+                "warnings": warnings,
+            })
+            .to_string(),
+            (false, Some(_)) => format!("{name}: {text}"),
+            (false, None) => text,
+        });
+        Ok(())
+    }
+}
+
+impl GetBackup {
+    /// Runs the command.
+    pub async fn run(self, global: &Global) -> Result<()> {
+        let (at, mut sources) = self.moment.open(std::slice::from_ref(&self.table), global).await?;
+        let Source { table, data, warnings, .. } = sources.remove(0);
+        warn(&warnings);
+        let key = json::read_key(&self.key, &table)?;
+        let types: Vec<Type> = table.partition_key().map(|column| column.ty.clone()).collect();
+        let partition = PartitionKey::encode(&encoded(&key.partition, &types)?, &types)?;
+        let clustering: Vec<(Type, Order)> =
+            table.clustering().map(|(column, order)| (column.ty.clone(), order)).collect();
+        let prefix_types: Vec<Type> = clustering.iter().map(|(ty, _)| ty.clone()).collect();
+        let prefix = encoded(&key.clustering, &prefix_types)?;
+        let rows = (Bound::before(&prefix, &clustering)?, Bound::after(&prefix, &clustering)?);
+        let token = partition.token();
+        let range = TokenRange { after: token.0.checked_sub(1).map(Token), up_to: Some(token) };
+        let count = blocking(move || {
+            let stream = data.rows(range);
+            let only = Only { stream, partition, rows, is_inside: false };
+            let selection = Selection::new(&table, None, false)?;
+            merged::print(&selection, only, Encoding::Text(Form::JsonLines), at.seconds(), Destination::open(None)?)
+        })
+        .await?;
+        // As for `trefoil get` that is no failure; but here somebody looks for what was lost.
+        if count == 0 && !global.json {
+            output::note(&format!("no matching row as of {at}"));
+        }
+        Ok(())
+    }
+}
+
+impl At {
+    /// The point in time, and each of the tables as of then. Fails before any data is read if one is unavailable.
+    async fn open(&self, names: &[TableName], global: &Global) -> Result<(Stamp, Vec<Source>)> {
+        let required = RequiredRegions::only(self.from_regions.iter().cloned());
+        let repository = self.bucket.open(global).await?.with_required_regions(required);
+        let when = self.at.map_or(if self.latest { When::Latest } else { When::Cut }, When::At);
+        let mut moments: Vec<Arc<Moment>> = Vec::new();
+        let mut at = Stamp(i64::MAX);
+        let mut sources = Vec::new();
+        // Tables may have different base backups, whose logs reach different times. The first pass finds the earliest.
+        for is_final in [false, true] {
+            let first_pass = moments.clone();
+            moments.retain(|moment| moment.at == at);
+            let when = if is_final { When::At(at) } else { when };
+            for name in names {
+                let moment = match moments.iter().find(|moment| contains(moment, name)) {
+                    Some(moment) => moment.clone(),
+                    None => {
+                        let wanted = Wanted::Table(name.keyspace.clone(), name.table.clone());
+                        let moment = Arc::new(repository.moment_of(&wanted, when, self.backup).await?);
+                        moments.push(moment.clone());
+                        moment
+                    }
+                };
+                at = at.min(moment.at);
+                if is_final {
+                    let mut source = Source::new(&repository, &moment, name)?;
+                    if let Some(first) = first_pass.iter().find(|first| contains(first, name)) {
+                        source.warnings.extend(first.left_out(at)?);
+                    }
+                    sources.push(source);
+                }
+            }
+        }
+        Ok((at, sources))
+    }
+}
+
+/// Whether the base backup of a point in time has all data of the table.
+fn contains(moment: &Moment, name: &TableName) -> bool {
+    moment.state.table_named(&name.keyspace, &name.table).is_some_and(|table| {
+        let is_covered = moment.manifest.scope.covers(Scope::Table(table.id), &moment.state);
+        is_covered && moment.is_about(table.keyspace) && moment.check_whole(table.id).is_ok()
+    })
+}
+
+impl Source {
+    fn new(repository: &Repository, moment: &Arc<Moment>, name: &TableName) -> Result<Source> {
+        let table = moment.state.table_named(&name.keyspace, &name.table).cloned();
+        let table = table.ok_or(Error::Missing { what: "table", name: name.to_string() })?;
+        moment.check_whole(table.id)?;
+        let data = Arc::new(TableAt::new(repository, moment, (table.keyspace, table.id), Handle::current()));
+        Ok(Source { name: name.clone(), table, data, warnings: moment.missing() })
+    }
+}
+
+fn warn(warnings: &[String]) {
+    warnings.iter().for_each(|warning| output::note(&format!("warning: {warning}")));
+}
+
+/// Runs what reads the bucket and waits for it, beside the runtime.
+async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
+    let done = tokio::task::spawn_blocking(work).await;
+    done.map_err(|error| Error::io("run", "the reading thread", std::io::Error::other(error)))?
+}
+
+fn encoded(values: &[Value], types: &[Type]) -> Result<Vec<Bytes>> {
+    Ok(values.iter().zip(types).map(|(value, ty)| value.encode(ty)).collect::<trefoil::Result<_>>()?)
+}
+
+/// The rows between two bounds of one partition.
+struct Only {
+    stream: FragmentStream,
+    partition: PartitionKey,
+    rows: (Bound, Bound),
+    is_inside: bool,
+}
+
+impl Stream<EncodedRow> for Only {
+    fn next(&mut self) -> trefoil::Result<Option<Fragment<EncodedRow>>> {
+        while let Some(fragment) = self.stream.next()? {
+            match &fragment {
+                Fragment::Partition(header) => {
+                    self.is_inside = header.key == self.partition;
+                    if self.is_inside {
+                        return Ok(Some(fragment));
+                    }
+                }
+                Fragment::Row(key, _) => {
+                    let (first, last) = (self.rows.0.bytes(), self.rows.1.bytes());
+                    if self.is_inside && (first..last).contains(&key.bytes()) {
+                        return Ok(Some(fragment));
+                    }
+                }
+                Fragment::Change(..) => {}
+            }
+        }
+        Ok(None)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+
+    use super::*;
+
+    /// A mark to the second or the millisecond takes in all of that millisecond, a finer one only what lies before it.
+    #[test]
+    fn b088_a_mark_means_all_of_its_millisecond() {
+        let at = |text| point_in_time::parse(text).unwrap().0;
+        assert_eq!(at("2026-01-01T00:00:00Z"), 1_767_225_600_000_999);
+        assert_eq!(at("2026-01-01T00:00:00.250Z"), 1_767_225_600_250_999);
+        assert_eq!(at("2026-01-01T01:00:00.250001+01:00"), 1_767_225_600_250_001);
+        assert_eq!(at("1767225600250000"), 1_767_225_600_250_000);
+        assert!(point_in_time::parse("yesterday").is_err());
+    }
+}

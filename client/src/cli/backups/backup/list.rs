@@ -1,0 +1,147 @@
+//! `trefoil backup list` and `show`.
+
+use clap::Args;
+use serde_json::{Value as Json, json};
+use trefoil::backup::{IndexEntry, Scope};
+use trefoil::metadata::ClusterState;
+use uuid::Uuid;
+
+use super::bucket::Bucket;
+use super::clusters;
+use crate::cli::args::point_in_time;
+use crate::cli::connection::global::Global;
+use crate::cli::terminal::error::Result;
+use crate::cli::terminal::output::{self, Align, bytes};
+
+/// Arguments of `trefoil backup list`.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+`cut` is the time as of which a backup is consistent; `absent` counts the nodes that it was made
+without.
+
+The search for clusters makes at most 200 LIST requests and warns if that does not cover the bucket;
+narrow it with --prefix. Finding a cluster's latest restorable time reads the header of every log
+chunk since its newest backup, for at most a minute.")]
+pub struct List {
+    #[command(flatten)]
+    bucket: Bucket,
+}
+
+/// Shows what a backup holds.
+#[derive(Debug, Args)]
+pub struct Show {
+    /// The backup ID
+    backup: Uuid,
+    #[command(flatten)]
+    bucket: Bucket,
+}
+
+impl List {
+    /// Runs the command.
+    pub async fn run(self, global: &Global) -> Result<()> {
+        if let Some(location) = self.bucket.without_cluster() {
+            return clusters::list(&location, global).await;
+        }
+        let repository = self.bucket.open(global).await?;
+        let index = repository.index().await?;
+        if global.json {
+            return index.entries.iter().try_for_each(|entry| output::line(&entry_json(entry).to_string()));
+        }
+        let columns = [
+            ("cut", Align::Left),
+            ("name", Align::Left),
+            ("tag", Align::Left),
+            ("scope", Align::Left),
+            ("objects", Align::Right),
+            ("size", Align::Right),
+            ("absent", Align::Right),
+            ("id", Align::Left),
+        ];
+        let rows = index.entries.iter().map(|entry| {
+            vec![
+                point_in_time::exact(entry.cut),
+                entry.name.clone(),
+                entry.tag.clone(),
+                of(&entry.scope).to_owned(),
+                entry.objects.to_string(),
+                bytes(entry.bytes),
+                entry.absent.to_string(),
+                entry.backup.to_string(),
+            ]
+        });
+        output::line(&output::table(&columns, rows.collect()))?;
+        if index.entries.is_empty() {
+            output::note(&format!("cluster {} has no complete backup in this bucket yet", index.cluster));
+        }
+        let restorable = match repository.overview().await {
+            Ok(overview) => clusters::restorable(&repository, &overview).await,
+            Err(error) => Err(error.to_string()),
+        };
+        match restorable {
+            Ok(found) => found.keyspaces.iter().for_each(|keyspace| output::note(&clusters::keyspace_line(keyspace))),
+            Err(reason) => output::note(&format!("warning: the latest restorable time is unknown: {reason}")),
+        }
+        Ok(())
+    }
+}
+
+impl Show {
+    /// Runs the command.
+    pub async fn run(self, global: &Global) -> Result<()> {
+        let repository = self.bucket.open(global).await?;
+        let manifest = repository.manifest(self.backup).await?;
+        let state = ClusterState::decode(manifest.state.clone())?;
+        let tables: Vec<String> = state
+            .tables()
+            .filter(|table| manifest.scope.covers(Scope::Table(table.id), &state))
+            .filter_map(|table| Some(format!("{}.{}", state.keyspace(table.keyspace)?.name, table.name)))
+            .collect();
+        // The manifest is shown even if the logs cannot be read.
+        let missing = repository.unloaded_tables(&manifest).await.ok();
+        let details = json!({
+            "backup": entry_json(&IndexEntry::of(&manifest)),
+            "began_at": manifest.began_at.to_string(),
+            "cluster": state.name(),
+            "cluster_id": repository.cluster().to_string(),
+            "vnodes": state.ring().vnode_bits().count(),
+            "tables": tables,
+            "tables_missing": missing,
+            "parts": manifest.parts.iter().map(|part| json!({
+                "node": part.node.0, "files": part.files, "bytes": part.file_bytes,
+            })).collect::<Vec<_>>(),
+            "pieces": manifest.pieces.len(),
+            "piece_bytes": manifest.pieces.iter().map(|piece| piece.object.bytes).sum::<u64>(),
+            "absent": manifest.absent.iter().map(|absent| json!({
+                "node": absent.node.0, "why": absent.reason,
+            })).collect::<Vec<_>>(),
+        });
+        if global.json {
+            return output::line(&details.to_string());
+        }
+        let text = serde_json::to_string_pretty(&details).unwrap_or_default();
+        output::line(&text)
+    }
+}
+
+/// A backup as `--json` prints it.
+pub fn entry_json(entry: &IndexEntry) -> Json {
+    json!({
+        "id": entry.backup.to_string(),
+        "name": entry.name,
+        "tag": entry.tag,
+        "of": of(&entry.scope),
+        "cut": entry.cut.to_string(),
+        "cut_us": entry.cut.0,
+        "objects": entry.objects,
+        "bytes": entry.bytes,
+        "absent": entry.absent,
+    })
+}
+
+fn of(scope: &Scope) -> &'static str {
+    match scope {
+        Scope::All => "all",
+        Scope::Keyspace(_) => "a keyspace",
+        Scope::Table(_) => "a table",
+    }
+}

@@ -1,0 +1,296 @@
+//! `trefoil backup verify`, `prune` and `mirror`: maintenance of the backups in a bucket.
+
+use std::sync::Arc;
+
+use clap::Args;
+use serde_json::json;
+use trefoil::backup::mark::Retention;
+use trefoil_proto::v1::BackupLocation;
+use trefoil_s3::repository::{Mirror, Prune, Pruned, Repository, Thoroughness};
+use trefoil_s3::{Encryption, Limits, Location, S3};
+use uuid::Uuid;
+
+use super::bucket::{Bucket, explain, now};
+use crate::cli::connection::global::Global;
+use crate::cli::terminal::error::{Error, Result};
+use crate::cli::terminal::output::{self, bytes, count};
+use crate::cli::terminal::progress::Progress;
+
+const HOUR_US: i64 = 3_600 * 1_000_000;
+
+/// Arguments of `trefoil backup verify`.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Checks the length and SHA-256 of every object, that the logs reach the cut without a gap, and that
+every vnode has a quorum. An object archived to Glacier counts as a problem, and so does a table that
+was being restored during the backup. The exit code is 1 if there are problems.")]
+pub struct VerifyBackup {
+    /// The backup ID
+    backup: Uuid,
+    /// Check only the lengths of SSTables, without downloading them
+    #[arg(long)]
+    quick: bool,
+    #[command(flatten)]
+    bucket: Bucket,
+}
+
+/// Arguments of `trefoil backup prune`.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+A backup is kept if any rule keeps it. Without --keep-days and --keep-count, the cluster's settings
+apply; with --bucket, all backups are then kept. The newest full backup is always kept, and so is
+the newest of a keyspace or table until a later full backup exists.
+
+An expired backup leaves the list at once. Its objects are marked for deletion, and deleted by a run
+at least 25 hours later, so run this daily. Objects that are not Trefoil's are never deleted. Only
+one prune runs at a time, and the next run finishes an interrupted one. --run fails if this
+machine's clock differs from the bucket's by more than 15 minutes.
+
+Examples:
+  export AWS_ACCESS_KEY_ID=trefoil AWS_SECRET_ACCESS_KEY=trefoil-dev
+  trefoil backup prune --keep-days 30 --keep-tag yearly
+  trefoil backup prune --keep-days 30 --keep-tag yearly --run")]
+pub struct PruneBackups {
+    /// Keep backups from the last N days
+    #[arg(long, value_name = "N")]
+    keep_days: Option<u32>,
+    /// Keep the newest N backups of each scope (full, each keyspace, each table)
+    #[arg(long, value_name = "N")]
+    keep_count: Option<u32>,
+    /// Keep backups with this tag, without their later logs; may be repeated
+    #[arg(long, value_name = "TAG")]
+    keep_tag: Vec<String>,
+    /// Keep every backup and object uploaded within this many hours, regardless of the other rules
+    #[arg(long, value_name = "HOURS", default_value_t = 48, value_parser = clap::value_parser!(u32).range(25..))]
+    grace_h: u32,
+    /// Server-side encryption of the objects that prune writes: bucket-default, sse-s3 or sse-kms [default: the
+    /// cluster's setting, unless --bucket is given]
+    #[arg(long, value_name = "MODE")]
+    encryption: Option<String>,
+    /// The KMS key for sse-kms
+    #[arg(long, value_name = "KEY", requires = "encryption")]
+    kms_key_id: Option<String>,
+    /// Apply the changes; without this, only show them
+    #[arg(long)]
+    run: bool,
+    #[command(flatten)]
+    bucket: Bucket,
+}
+
+/// Arguments of `trefoil backup mirror`.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Verifies hashes while copying, and skips objects that the target already has. The target is a
+complete backup on its own. If it has a different object under the same key, the command names the
+object and copies nothing. Like prune, it fails if this machine's clock is more than 15 minutes off.
+
+Examples:
+  export AWS_ACCESS_KEY_ID=trefoil AWS_SECRET_ACCESS_KEY=trefoil-dev
+  trefoil backup create --wait
+  trefoil backup mirror --to backups --to-prefix copy --to-endpoint http://127.0.0.1:9449 --to-path-style")]
+pub struct MirrorBackups {
+    /// The target bucket
+    #[arg(long, value_name = "BUCKET")]
+    to: String,
+    /// Key prefix in the target bucket
+    #[arg(long, default_value = "", hide_default_value = true, value_name = "PREFIX")]
+    to_prefix: String,
+    /// Endpoint of the target, if it is an S3-compatible store [default: AWS]
+    #[arg(long, value_name = "URL")]
+    to_endpoint: Option<String>,
+    /// AWS region of the target bucket
+    #[arg(long, default_value = "us-east-1", value_name = "NAME")]
+    to_region: String,
+    /// Server-side encryption of the copies: bucket-default, sse-s3 or sse-kms
+    #[arg(long, default_value = "bucket-default", value_name = "MODE")]
+    to_encryption: String,
+    /// The KMS key for sse-kms
+    #[arg(long, value_name = "KEY")]
+    to_kms_key_id: Option<String>,
+    /// Use path-style S3 URLs for the target
+    #[arg(long)]
+    to_path_style: bool,
+    /// AWS profile with the target's credentials [default: the source's credentials]
+    #[arg(long, value_name = "NAME")]
+    to_profile: Option<String>,
+    #[command(flatten)]
+    bucket: Bucket,
+}
+
+impl VerifyBackup {
+    /// Runs the command.
+    pub async fn run(self, global: &Global) -> Result<()> {
+        let repository = self.bucket.open(global).await?;
+        let how = if self.quick { Thoroughness::Lengths } else { Thoroughness::Bytes };
+        let progress = Progress::objects();
+        let found = repository.verify(self.backup, how, &|done, all| progress.objects_done(done, all)).await?;
+        progress.clear();
+        for (key, reason) in &found.faults {
+            output::line(&if global.json {
+                json!({ "object": key, "reason": reason }).to_string()
+            } else {
+                format!("{key}: {reason}")
+            })?;
+        }
+        if !global.json && found.faults.is_empty() && repository.manifest(self.backup).await?.is_partial() {
+            output::note("warning: this backup is partial; `trefoil backup show` lists the absent nodes");
+        }
+        let problems = count(found.faults.len(), "problem");
+        let text = format!("{}, {}: {problems}", count(found.objects, "object"), bytes(found.bytes));
+        let summary = json!({ "objects": found.objects, "bytes": found.bytes, "faults": found.faults.len() });
+        output::note(&if global.json { summary.to_string() } else { text });
+        if found.faults.is_empty() { Ok(()) } else { Err(Error::Faults(found.faults.len())) }
+    }
+}
+
+impl PruneBackups {
+    /// Runs the command.
+    pub async fn run(self, global: &Global) -> Result<()> {
+        let encryption = self.encryption.as_deref().map(|mode| encryption(mode, self.kms_key_id.as_deref()));
+        let (repository, settings) = self.bucket.open_with_settings(global, encryption.transpose()?).await?;
+        let retention = self.retention(settings.as_ref());
+        let prune = Prune { id: Uuid::now_v7(), retention, grace_us: i64::from(self.grace_h) * HOUR_US };
+        let found =
+            if self.run { repository.prune(&prune, &now).await? } else { repository.look(&prune, now()).await? };
+        print_pruned(&found, &prune.retention, self.grace_h, self.run, global)
+    }
+
+    /// What is kept: as it is said, else as the cluster's settings have it.
+    fn retention(&self, settings: Option<&BackupLocation>) -> Retention {
+        let (mut days, mut count) = (self.keep_days, self.keep_count);
+        if let Some(settings) = settings.filter(|_| days.is_none() && count.is_none()) {
+            let some = |number: u64| Some(u32::try_from(number).unwrap_or(u32::MAX)).filter(|number| *number > 0);
+            (days, count) = (some(settings.keep_days), some(settings.keep_count));
+        }
+        Retention { days, count, tags: self.keep_tag.clone() }
+    }
+}
+
+fn encryption(mode: &str, kms_key_id: Option<&str>) -> Result<Encryption> {
+    Encryption::parse(mode, kms_key_id).map_err(|error| Error::Arguments(error.to_string()))
+}
+
+/// Describes the retention rules.
+fn kept(retention: &Retention, grace_h: u32) -> String {
+    let Retention { days, count: newest, tags } = retention;
+    if days.is_none() && newest.is_none() {
+        return "keeping all backups".to_owned();
+    }
+    let days = days.map(|days| format!("from the last {}", count(days, "day")));
+    let newest = newest.map(|newest| format!("the newest {newest} of each scope"));
+    let tags = tags.iter().map(|tag| format!("tagged {tag}"));
+    let recent = format!("uploaded in the last {grace_h} hours (--grace-h)");
+    let rules: Vec<String> = days.into_iter().chain(newest).chain(tags).chain([recent]).collect();
+    format!("keeping backups: {}", rules.join("; "))
+}
+
+/// Prints the expired backups, then the totals.
+fn print_pruned(found: &Pruned, retention: &Retention, grace_h: u32, run: bool, global: &Global) -> Result<()> {
+    let sum =
+        |seen: &[trefoil::backup::mark::Seen]| (seen.len() as u64, seen.iter().map(|seen| seen.bytes).sum::<u64>());
+    let (unneeded, due) = (sum(&found.marks.unneeded), sum(&found.due));
+    if global.json {
+        let summary = json!({
+            "run": run,
+            "keep_days": retention.days,
+            "keep_count": retention.count,
+            "keep_tags": retention.tags,
+            "grace_h": grace_h,
+            "backups": found.backups.iter().map(Uuid::to_string).collect::<Vec<_>>(),
+            "needed": found.marks.needed,
+            "young": found.marks.young,
+            "unneeded": unneeded,
+            "waiting": found.waiting,
+            "due": due,
+            "removed": found.removed,
+            "unfinished_uploads": found.uploads.len(),
+            "strangers": found.marks.strangers,
+        });
+        return output::line(&summary.to_string());
+    }
+    output::line(&kept(retention, grace_h))?;
+    let fate = if run { "has expired and was unlisted" } else { "has expired and would be unlisted" };
+    found.backups.iter().try_for_each(|backup| output::line(&format!("backup {backup} {fate}")))?;
+    if found.backups.is_empty() {
+        output::line("no backup has expired")?;
+    }
+    let lines = [
+        ("needed", found.marks.needed),
+        ("within the grace period", found.marks.young),
+        ("unneeded", unneeded),
+        ("marked for deletion", found.waiting),
+        ("ready to delete", due),
+        ("deleted", found.removed),
+    ];
+    for (what, (objects, size)) in lines {
+        output::line(&format!("{what}: {}, {}", count(objects, "object"), bytes(size)))?;
+    }
+    output::line(&format!("unfinished uploads: {}", found.uploads.len()))?;
+    found.marks.strangers.iter().try_for_each(|key| output::line(&format!("not a Trefoil object, ignored: {key}")))?;
+    if !run {
+        output::note("dry run; pass --run to apply the changes");
+    }
+    Ok(())
+}
+
+impl MirrorBackups {
+    /// Runs the command.
+    pub async fn run(self, global: &Global) -> Result<()> {
+        let encryption = encryption(&self.to_encryption, self.to_kms_key_id.as_deref())?;
+        let from = self.bucket.open(global).await?;
+        let location = Location {
+            endpoint: self.to_endpoint,
+            region: self.to_region,
+            bucket: self.to,
+            prefix: self.to_prefix,
+            path_style: self.to_path_style,
+        };
+        let target = S3::connect_with_profile(location.clone(), Limits::default(), self.to_profile.as_deref()).await?;
+        let to = Repository::new(Arc::new(target.with_encryption(encryption)), from.cluster()).with_clock_check();
+        // An empty target is fine; a missing bucket is not.
+        to.exists().await.map_err(|error| explain(error, &location))?;
+        let progress = Progress::objects();
+        let report = |done, all| progress.objects_done(done, all);
+        let run = Mirror { id: Uuid::now_v7(), clock: &now, progress: &report };
+        let done = from.mirror(&to, &run).await?;
+        progress.clear();
+        let (copied, there) = (done.copied, done.there);
+        if global.json {
+            return output::line(&json!({ "copied": copied, "there": there, "backups": done.backups }).to_string());
+        }
+        let text =
+            format!("{}: {} copied, {}", count(done.backups, "backup"), count(copied.0, "object"), bytes(copied.1));
+        output::line(&format!("{text}; {} already present, {}", there.0, bytes(there.1)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+
+    use clap::Parser;
+
+    use super::*;
+
+    #[derive(Parser)]
+    struct Line {
+        #[command(flatten)]
+        prune: PruneBackups,
+    }
+
+    /// The settings said what a prune keeps, and no prune read them: it kept everything for ever.
+    #[test]
+    fn a_prune_keeps_what_the_settings_say_unless_it_is_told() {
+        let settings = BackupLocation { keep_days: 30, keep_count: 7, ..BackupLocation::default() };
+        let kept = |line: &str, settings| {
+            let words = std::iter::once("prune").chain(line.split_whitespace());
+            let Retention { days, count, tags } = Line::try_parse_from(words).unwrap().prune.retention(settings);
+            (days, count, tags.len())
+        };
+        assert_eq!(kept("", Some(&settings)), (Some(30), Some(7), 0));
+        assert_eq!(kept("--keep-tag yearly", Some(&settings)), (Some(30), Some(7), 1));
+        assert_eq!(kept("--keep-days 3", Some(&settings)), (Some(3), None, 0));
+        assert_eq!(kept("--keep-count 3", Some(&settings)), (None, Some(3), 0));
+        assert_eq!(kept("", None), (None, None, 0), "nobody was asked");
+    }
+}

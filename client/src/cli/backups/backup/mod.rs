@@ -1,0 +1,155 @@
+//! `trefoil backup`: creates, inspects and maintains backups.
+//!
+//! `create`, `status`, `pause`, `resume` and `cancel` control the cluster's backup jobs (`job`). The other subcommands
+//! access the bucket directly, work without a cluster, and need the `backup` feature.
+
+#[cfg(feature = "backup")]
+mod bucket;
+#[cfg(feature = "backup")]
+mod clusters;
+#[cfg(feature = "backup")]
+mod export;
+mod job;
+#[cfg(feature = "backup")]
+mod list;
+#[cfg(feature = "backup")]
+mod maintenance;
+
+use clap::{Args, Subcommand};
+use trefoil_client::SnapshotOf;
+use uuid::Uuid;
+
+use crate::cli::args::table_name::TableName;
+use crate::cli::connection::global::Global;
+use crate::cli::terminal::error::Result;
+
+/// Subcommands of `trefoil backup`.
+#[derive(Debug, Subcommand)]
+#[command(after_help = "\
+`create`, `status`, `pause`, `resume` and `cancel` control the cluster's backup jobs. The other
+commands access the bucket directly, with AWS credentials from the environment, a profile or the
+instance role; given --bucket and --cluster, they need no running cluster. See docs/backup.md.
+
+Examples:
+  trefoil backup create --name before-upgrade --tag keep --wait
+  trefoil backup status
+  export AWS_ACCESS_KEY_ID=trefoil AWS_SECRET_ACCESS_KEY=trefoil-dev
+  trefoil backup list
+  trefoil backup show BACKUP_ID
+  trefoil backup verify BACKUP_ID")]
+pub enum BackupCommand {
+    /// Start a backup; each node uploads the files that the bucket lacks
+    Create(Create),
+    /// Show running backups and those that ended in the last two weeks
+    Status(Status),
+    /// Pause a backup
+    Pause(Named),
+    /// Resume a paused backup
+    Resume(Named),
+    /// Cancel a backup; its uploaded files remain until they are pruned
+    Cancel(Named),
+    /// List a cluster's complete backups; with --bucket but no --cluster, list the clusters in the bucket
+    #[cfg(feature = "backup")]
+    List(list::List),
+    /// Show the tables, nodes and log chunks of a backup
+    #[cfg(feature = "backup")]
+    Show(list::Show),
+    /// Verify a backup's checksums, log continuity and quorum coverage
+    #[cfg(feature = "backup")]
+    Verify(maintenance::VerifyBackup),
+    /// Delete expired backups and the objects that only they need
+    #[cfg(feature = "backup")]
+    Prune(maintenance::PruneBackups),
+    /// Copy all backups and archived logs to a second bucket
+    #[cfg(feature = "backup")]
+    Mirror(maintenance::MirrorBackups),
+    /// Export tables as of one point in time, directly from the bucket
+    #[cfg(feature = "backup")]
+    Export(export::ExportBackup),
+    /// Read a row, or all rows with a key prefix, as of a point in time
+    #[cfg(feature = "backup")]
+    Get(export::GetBackup),
+}
+
+/// Begins a backup.
+#[derive(Debug, Args)]
+pub struct Create {
+    /// A name for the backup
+    #[arg(long, default_value = "", hide_default_value = true)]
+    name: String,
+    /// A tag, which `trefoil backup prune --keep-tag` can keep
+    #[arg(long, default_value = "", hide_default_value = true)]
+    tag: String,
+    /// Only the tables of this keyspace
+    #[arg(long, value_name = "KS", conflicts_with = "table")]
+    keyspace: Option<String>,
+    /// Only this table
+    #[arg(long, value_name = "KS.TABLE")]
+    table: Option<TableName>,
+    /// Wait for the backup to complete; exit with 1 if it fails or is cancelled
+    #[arg(long)]
+    wait: bool,
+}
+
+/// Shows backups.
+#[derive(Debug, Args)]
+pub struct Status {
+    /// Only the backup with this ID
+    backup: Option<Uuid>,
+}
+
+/// Names a backup.
+#[derive(Debug, Args)]
+pub struct Named {
+    /// The backup ID
+    backup: Uuid,
+}
+
+impl BackupCommand {
+    /// Runs the command.
+    pub async fn run(self, global: &Global) -> Result<()> {
+        match self {
+            BackupCommand::Create(create) => create.run(global).await,
+            BackupCommand::Status(Status { backup }) => {
+                job::status(&global.connect_for_status().await?, backup, global).await
+            }
+            BackupCommand::Pause(Named { backup }) => {
+                job::show(&[global.connect().await?.pause_backup(backup).await?], global)
+            }
+            BackupCommand::Resume(Named { backup }) => {
+                job::show(&[global.connect().await?.resume_backup(backup).await?], global)
+            }
+            BackupCommand::Cancel(Named { backup }) => {
+                job::show(&[global.connect().await?.cancel_backup(backup).await?], global)
+            }
+            #[cfg(feature = "backup")]
+            BackupCommand::List(list) => list.run(global).await,
+            #[cfg(feature = "backup")]
+            BackupCommand::Show(show) => show.run(global).await,
+            #[cfg(feature = "backup")]
+            BackupCommand::Verify(verify) => verify.run(global).await,
+            #[cfg(feature = "backup")]
+            BackupCommand::Prune(prune) => prune.run(global).await,
+            #[cfg(feature = "backup")]
+            BackupCommand::Mirror(mirror) => mirror.run(global).await,
+            #[cfg(feature = "backup")]
+            BackupCommand::Export(export) => export.run(global).await,
+            #[cfg(feature = "backup")]
+            BackupCommand::Get(get) => get.run(global).await,
+        }
+    }
+}
+
+impl Create {
+    async fn run(self, global: &Global) -> Result<()> {
+        let table = self.table.map(|table| table.to_string());
+        let of = match (&self.keyspace, &table) {
+            (Some(keyspace), _) => SnapshotOf::Keyspace(keyspace),
+            (None, Some(table)) => SnapshotOf::Table(table),
+            (None, None) => SnapshotOf::All,
+        };
+        let client = global.connect().await?;
+        let begun = client.create_backup(&self.name, &self.tag, of).await?;
+        if self.wait { job::wait(&client, &begun, global).await } else { job::show(&[begun], global) }
+    }
+}

@@ -1,0 +1,5 @@
+//! The commands for snapshots, backups and restores.
+
+pub(crate) mod backup;
+pub(crate) mod restore;
+pub(crate) mod snapshot;

@@ -1,0 +1,549 @@
+//! `trefoil restore`: restores tables from a backup.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::time::Duration;
+
+use clap::{ArgGroup, Args, Subcommand};
+use serde_json::{Value as Json, json};
+use tokio::time::Instant;
+use trefoil::model::Stamp;
+use trefoil_client::{Client, Schema};
+use trefoil_proto::v1::restore_request::{What, When};
+use trefoil_proto::v1::{
+    BackupPlace, NodeRestore, RestorePlan, RestoreProgress, RestoreRegion, RestoreRequest, RestoreShareState,
+    RestoreStatusResponse, TableRef,
+};
+use uuid::Uuid;
+
+use crate::cli::args::point_in_time;
+use crate::cli::args::table_name::TableName;
+use crate::cli::connection::global::Global;
+use crate::cli::connection::polling::PollRetry;
+use crate::cli::terminal::error::{Error, Result};
+use crate::cli::terminal::output::{self, Align, bytes, count, nodes};
+use crate::cli::terminal::progress::Progress;
+
+/// The polling interval.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Consecutive polls that must miss the restore before it counts as ended. Each asks another node, and one node may not
+/// know of the restore yet.
+const POLLS_WITHOUT_RESTORE: usize = 3;
+
+/// Every live node has applied a metadata change within this time.
+const PROPAGATION_MAX: Duration = Duration::from_secs(10);
+
+/// Subcommands of `trefoil restore`.
+#[derive(Debug, Subcommand)]
+#[command(after_help = "\
+A restore never overwrites a table. The restored tables open once every live node, and at least a
+quorum, has loaded them. The nodes read the bucket with their own credentials, and continue if this
+command is interrupted. See docs/backup.md.
+
+Examples:
+  trefoil backup create --wait
+  trefoil restore plan --table demo.flights --as flights_copy
+  trefoil restore run --table demo.flights --as flights_copy --yes
+  trefoil restore status")]
+pub enum RestoreCommand {
+    /// Show what a restore would do, without changing anything
+    Plan(RestoreOptions),
+    /// Start a restore and wait for it to finish
+    Run(Run),
+    /// Show the progress of restores
+    Status(Status),
+    /// Cancel a restore and drop the tables that it created
+    Cancel(Cancel),
+}
+
+/// What is to be restored.
+#[derive(Debug, Args)]
+#[command(group = ArgGroup::new("what").required(true), group = ArgGroup::new("when"))]
+pub struct RestoreOptions {
+    /// Restore all keyspaces; the cluster must have none
+    #[arg(long, group = "what")]
+    all: bool,
+    /// Restore one keyspace; if it exists, it keeps its replication and must have none of the tables
+    #[arg(long, group = "what", value_name = "KEYSPACE")]
+    keyspace: Option<String>,
+    /// Restore one table
+    #[arg(long, group = "what", value_name = "KEYSPACE.TABLE")]
+    table: Option<TableName>,
+    /// Restore the table under this name, in the same keyspace
+    #[arg(long = "as", requires = "table", value_name = "NAME")]
+    table_as: Option<String>,
+    /// Restore to this time, inclusive: RFC 3339 (2026-03-01T12:00:00.250Z) or microseconds since 1970
+    #[arg(long, group = "when", value_name = "TIME", value_parser = parse_time)]
+    at: Option<i64>,
+    /// Restore to the latest time that the archived commit logs cover; refused if an outage stranded later writes
+    #[arg(long, group = "when")]
+    latest: bool,
+    /// Require only these regions of the backup to reach that time; writes acknowledged elsewhere may be missing
+    #[arg(long, value_name = "REGION,...", value_delimiter = ',')]
+    from_regions: Vec<String>,
+    /// The base backup [default: the newest suitable one]; without --at or --latest, restore to its cut
+    #[arg(long, value_name = "ID")]
+    backup: Option<Uuid>,
+    /// ID of the cluster that was backed up [default: this cluster]
+    #[arg(long, env = "TREFOIL_BACKUP_CLUSTER", value_name = "ID")]
+    cluster: Option<Uuid>,
+    /// Rename a region, and optionally change its replication factor; may be repeated
+    #[arg(long, value_name = "OLD=NEW[:COPIES]", value_parser = parse_region)]
+    region: Vec<RestoreRegion>,
+    /// Download limit per node
+    #[arg(long, value_name = "MIB_PER_SECOND", value_parser = clap::value_parser!(u32).range(1..))]
+    rate: Option<u32>,
+    #[command(flatten)]
+    place: Place,
+}
+
+/// A bucket, where it is not the one that the cluster backs up to.
+#[derive(Debug, Args)]
+struct Place {
+    /// The bucket to restore from [default: this cluster's backup bucket]
+    #[arg(long, env = "TREFOIL_BACKUP_BUCKET")]
+    bucket: Option<String>,
+    /// Key prefix in the bucket
+    #[arg(long, requires = "bucket", env = "TREFOIL_BACKUP_PREFIX", default_value = "", hide_default_value = true)]
+    prefix: String,
+    /// Endpoint of an S3-compatible store [default: AWS]
+    #[arg(long, requires = "bucket", env = "TREFOIL_BACKUP_ENDPOINT", value_name = "URL", id = "s3_endpoint")]
+    s3_endpoint: Option<String>,
+    /// AWS region of the bucket
+    #[arg(long, requires = "bucket", env = "TREFOIL_BACKUP_REGION", default_value = "us-east-1", value_name = "NAME")]
+    s3_region: String,
+    /// Use path-style S3 URLs instead of virtual-hosted ones
+    #[arg(long, requires = "bucket", env = "TREFOIL_BACKUP_PATH_STYLE")]
+    path_style: bool,
+}
+
+/// What is to be restored, and whether anybody is asked.
+#[derive(Debug, Args)]
+pub struct Run {
+    #[command(flatten)]
+    options: RestoreOptions,
+    /// Do not ask for confirmation
+    #[arg(long, short)]
+    yes: bool,
+    /// Print the restore ID and exit without waiting
+    #[arg(long)]
+    no_wait: bool,
+}
+
+/// Which restore.
+#[derive(Debug, Args)]
+pub struct Status {
+    /// Only the restore with this ID
+    restore: Option<Uuid>,
+}
+
+/// Which restore.
+#[derive(Debug, Args)]
+pub struct Cancel {
+    /// The restore ID
+    restore: Uuid,
+}
+
+impl RestoreCommand {
+    /// Runs the command.
+    pub async fn run(self, global: &Global) -> Result<()> {
+        match self {
+            RestoreCommand::Plan(options) => {
+                let plan = options.plan(&global.connect().await?).await?;
+                if global.json { output::line(&plan_json(&plan).to_string()) } else { show_plan(&plan) }
+            }
+            RestoreCommand::Run(run) => run.run(global).await,
+            RestoreCommand::Status(status) => {
+                show(&global.connect_for_status().await?.restore_report(status.restore).await?, global)
+            }
+            RestoreCommand::Cancel(cancel) => {
+                global.connect().await?.cancel_restore(cancel.restore).await?;
+                output::line(&if global.json {
+                    json!({ "restore": cancel.restore.to_string(), "state": "given up" }).to_string()
+                } else {
+                    format!("restore {} cancelled; its tables are being dropped", cancel.restore)
+                })
+            }
+        }
+    }
+}
+
+impl RestoreOptions {
+    /// Fails if the node ignored `--from-regions`: it would restore an earlier time without a warning.
+    async fn plan(&self, client: &Client) -> Result<RestorePlan> {
+        let plan = client.plan_restore(self.request()).await?;
+        if plan.from_regions != self.from_regions {
+            return Err(Error::Usage("the node is too old for --from-regions; upgrade the cluster first"));
+        }
+        Ok(plan)
+    }
+
+    fn request(&self) -> RestoreRequest {
+        let what = match (&self.keyspace, &self.table) {
+            (Some(keyspace), _) => What::Keyspace(keyspace.clone()),
+            (None, Some(table)) => {
+                let (keyspace, name) = (table.keyspace.clone(), table.table.clone());
+                What::Table(TableRef { keyspace, name, ..TableRef::default() })
+            }
+            (None, None) => What::All(true),
+        };
+        let when = match (self.at, self.latest) {
+            (Some(at), _) => When::AtUs(at),
+            (None, true) => When::Latest(true),
+            (None, false) => When::Cut(true),
+        };
+        let id = |id: Option<Uuid>| id.map(|id| id.as_bytes().to_vec().into()).unwrap_or_default();
+        RestoreRequest {
+            place: self.place.to_proto(),
+            cluster: id(self.cluster),
+            backup: id(self.backup),
+            when: Some(when),
+            what: Some(what),
+            table_as: self.table_as.clone().unwrap_or_default(),
+            regions: self.region.clone(),
+            from_regions: self.from_regions.clone(),
+            bytes_per_s: u64::from(self.rate.unwrap_or(0)) << 20,
+        }
+    }
+}
+
+impl Place {
+    fn to_proto(&self) -> Option<BackupPlace> {
+        Some(BackupPlace {
+            bucket: self.bucket.clone()?,
+            prefix: self.prefix.clone(),
+            endpoint: self.s3_endpoint.clone().unwrap_or_default(),
+            region: self.s3_region.clone(),
+            path_style: self.path_style,
+        })
+    }
+}
+
+impl Run {
+    async fn run(self, global: &Global) -> Result<()> {
+        let client = global.connect().await?;
+        if !self.yes {
+            show_plan(&self.options.plan(&client).await?)?;
+            output::confirm("Restore?", "trefoil restore plan")?;
+        } else if !self.options.from_regions.is_empty() {
+            self.options.plan(&client).await?;
+        }
+        let began = client.run_restore(self.options.request()).await?;
+        let restore = Uuid::from_slice(&began.restore).unwrap_or_default();
+        let plan = began.plan.unwrap_or_default();
+        if self.yes {
+            plan.warnings.iter().for_each(|warning| output::note(&format!("warning: {warning}")));
+        }
+        if self.no_wait {
+            return output::line(&if global.json {
+                json!({ "restore": restore.to_string(), "state": "running" }).to_string()
+            } else {
+                format!("restore {restore} started; follow it with `trefoil restore status {restore}`")
+            });
+        }
+        wait(restore, async || look(&client, restore, &plan).await).await?;
+        let tables = plan.tables.len();
+        // The restore is done whether or not this is answered.
+        let open = client.restore_report(Some(restore)).await.unwrap_or_default().catching_up;
+        let pending: Vec<u32> = open.iter().flat_map(|open| &open.nodes).map(|node| node.node).collect();
+        if !pending.is_empty() {
+            output::note(&format!("{} will load the tables later; see `trefoil restore status`", nodes(&pending)));
+        }
+        output::line(&if global.json {
+            json!({
+                "restore": restore.to_string(), "state": "done", "tables": tables, "catching_up": pending,
+                "at_us": plan.at_us, "warnings": plan.warnings,
+            })
+            .to_string()
+        } else {
+            format!("restore {restore} is complete: {} restored", count(tables, "table"))
+        })
+    }
+}
+
+/// What a look at a restore finds.
+#[derive(Debug)]
+enum Found {
+    /// It is under way.
+    UnderWay(RestoreProgress),
+    /// It is not, and what it was to make is there.
+    Made,
+    /// It is not, and this is not there.
+    Missing(String),
+}
+
+async fn look(client: &Client, restore: Uuid, plan: &RestorePlan) -> trefoil_client::Result<Found> {
+    for _ in 0..POLLS_WITHOUT_RESTORE {
+        if let Some(found) = client.restores(Some(restore)).await?.pop() {
+            return Ok(Found::UnderWay(found));
+        }
+    }
+    Ok(missing(plan, &client.schema().await?).map_or(Found::Made, Found::Missing))
+}
+
+/// The first thing that a plan makes and the schema does not have.
+fn missing(plan: &RestorePlan, schema: &Schema) -> Option<String> {
+    let keyspaces: BTreeSet<&str> = schema.keyspaces.iter().map(|keyspace| keyspace.name.as_str()).collect();
+    let tables: BTreeSet<(&str, &str)> =
+        schema.tables.iter().map(|(keyspace, table)| (keyspace.as_str(), table.name.as_str())).collect();
+    let keyspace = plan.keyspaces.iter().find(|name| !keyspaces.contains(name.as_str()));
+    let table = plan.tables.iter().find(|table| !tables.contains(&(table.keyspace.as_str(), table.name_here.as_str())));
+    let table = table.map(|table| format!("table {}.{}", table.keyspace, table.name_here));
+    keyspace.map(|name| format!("keyspace {name}")).or(table)
+}
+
+/// Until all that it makes is there. A restore that was given up is an error: it is not under way any more either.
+async fn wait(restore: Uuid, mut look: impl AsyncFnMut() -> trefoil_client::Result<Found>) -> Result<()> {
+    let progress = Progress::steps();
+    let (mut retry, mut printed) = (PollRetry::default(), String::new());
+    let mut missing_since: Option<Instant> = None;
+    let ended = loop {
+        let looked = look().await;
+        let note = |reason: &str| progress.note(&format!("cannot get the restore's progress, retrying: {reason}"));
+        match retry.answer(looked, note) {
+            Ok(Some(Found::UnderWay(found))) => {
+                missing_since = None;
+                let (done, all) = steps(&found);
+                progress.steps_done(done, all);
+                let stopped = obstacles(&found).join("\n");
+                if !stopped.is_empty() && stopped != printed {
+                    progress.note(&stopped);
+                    printed = stopped;
+                }
+            }
+            Ok(Some(Found::Made)) => break Ok(()),
+            Ok(Some(Found::Missing(what))) => {
+                if missing_since.get_or_insert_with(Instant::now).elapsed() >= PROPAGATION_MAX {
+                    let reason = format!("restore {restore} was cancelled, or its tables were dropped");
+                    break Err(Error::io("restore", what, io::Error::other(reason)));
+                }
+            }
+            Ok(None) => {}
+            Err(error) => {
+                break Err(Error::io("get the progress of", format!("restore {restore}"), io::Error::other(error)));
+            }
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    };
+    progress.clear();
+    ended
+}
+
+fn show_plan(plan: &RestorePlan) -> Result<()> {
+    output::line(&format!("backup     {}, cut at {}", id(&plan.backup), Stamp(plan.cut_us)))?;
+    output::line(&format!("as of      {}", Stamp(plan.at_us)))?;
+    output::line(&format!("cluster    {}", id(&plan.cluster)))?;
+    let made = if plan.keyspaces.is_empty() { "none".to_owned() } else { plan.keyspaces.join(", ") };
+    output::line(&format!("keyspaces  to create: {made}"))?;
+    for absent in &plan.absent {
+        output::line(&format!("left out   {absent}"))?;
+    }
+    for warning in &plan.warnings {
+        output::line(&format!("warning    {warning}"))?;
+    }
+    let columns =
+        [("table", Align::Left), ("restored as", Align::Left), ("files", Align::Right), ("size", Align::Right)];
+    let rows = plan.tables.iter().map(|table| {
+        vec![
+            format!("{}.{}", table.keyspace, table.name),
+            format!("{}.{}", table.keyspace, table.name_here),
+            table.files.to_string(),
+            bytes(table.bytes),
+        ]
+    });
+    output::line(&output::table(&columns, rows.collect()))?;
+    output::line(&format!(
+        "download   about {} to {} ({}, {}); one replica suffices for {} of {}; about {} s",
+        bytes(plan.fetched_bytes),
+        count(plan.nodes, "node"),
+        count(plan.objects, "object"),
+        count(plan.requests, "request"),
+        plan.vnodes_by_one_copy,
+        count(plan.vnodes, "vnode"),
+        plan.estimated_s
+    ))?;
+    output::line("no existing table will be overwritten")
+}
+
+fn plan_json(plan: &RestorePlan) -> Json {
+    let tables = plan.tables.iter().map(|table| {
+        json!({
+            "keyspace": table.keyspace, "table": table.name, "as": table.name_here,
+            "files": table.files, "bytes": table.bytes,
+        })
+    });
+    json!({
+        "backup": id(&plan.backup), "cut_us": plan.cut_us, "at_us": plan.at_us, "cluster": id(&plan.cluster),
+        "tables": tables.collect::<Vec<_>>(), "keyspaces": plan.keyspaces, "absent": plan.absent,
+        "fetched_bytes": plan.fetched_bytes, "requests": plan.requests, "objects": plan.objects,
+        "vnodes": plan.vnodes, "vnodes_by_one_copy": plan.vnodes_by_one_copy,
+        "nodes": plan.nodes, "estimated_s": plan.estimated_s, "warnings": plan.warnings,
+    })
+}
+
+fn show(report: &RestoreStatusResponse, global: &Global) -> Result<()> {
+    let loading = report.restores.iter().map(|restore| (restore, "loading"));
+    let mut restores = loading.chain(report.catching_up.iter().map(|restore| (restore, "catching up")));
+    if global.json {
+        return restores.try_for_each(|(restore, state)| output::line(&progress_json(restore, state).to_string()));
+    }
+    if report.restores.is_empty() {
+        output::line("no restore is in progress")?;
+    }
+    if !report.catching_up.is_empty() {
+        output::line("catching up: the tables are open, but the listed nodes have not loaded them yet")?;
+    }
+    for (restore, state) in restores {
+        let (done, all) = steps(restore);
+        let began = Stamp(restore.began_us).to_string();
+        output::line(&format!("restore {}, started {began}, {done}/{all} steps, {state}", id(&restore.restore)))?;
+        output::line(&format!("tables  {}", restore.tables.join(", ")))?;
+        let columns = [
+            ("node", Align::Right),
+            ("state", Align::Left),
+            ("steps", Align::Right),
+            ("fetched", Align::Right),
+            ("loaded", Align::Right),
+            ("records", Align::Right),
+        ];
+        output::line(&output::table(&columns, restore.nodes.iter().map(cells).collect()))?;
+        obstacles(restore).iter().try_for_each(|line| output::line(line))?;
+    }
+    Ok(())
+}
+
+fn cells(node: &NodeRestore) -> Vec<String> {
+    let share = node.share.clone().unwrap_or_default();
+    vec![
+        node.node.to_string(),
+        state(node).to_owned(),
+        format!("{}/{}", share.steps_done, share.steps),
+        bytes(share.bytes_fetched),
+        bytes(share.bytes_loaded),
+        share.records.to_string(),
+    ]
+}
+
+fn progress_json(restore: &RestoreProgress, phase: &str) -> Json {
+    let nodes = restore.nodes.iter().map(|node| {
+        let share = node.share.clone().unwrap_or_default();
+        json!({
+            "node": node.node, "state": state(node), "steps": share.steps, "steps_done": share.steps_done,
+            "bytes_fetched": share.bytes_fetched, "requests": share.requests, "bytes_loaded": share.bytes_loaded,
+            "records": share.records, "error": stopped(node),
+        })
+    });
+    json!({
+        "restore": id(&restore.restore), "tables": restore.tables, "began_us": restore.began_us,
+        "nodes": nodes.collect::<Vec<_>>(), "state": phase, "waits_for": restore.waits_for,
+    })
+}
+
+fn steps(restore: &RestoreProgress) -> (u64, u64) {
+    let shares = restore.nodes.iter().filter_map(|node| node.share.as_ref());
+    shares.fold((0, 0), |(done, all), share| (done + share.steps_done, all + share.steps))
+}
+
+fn state(node: &NodeRestore) -> &'static str {
+    match node.share.as_ref().map(|share| share.state()) {
+        None => "silent",
+        Some(RestoreShareState::Unspecified) => "waiting",
+        Some(RestoreShareState::Running) => "loading",
+        Some(RestoreShareState::Done) => "done",
+        Some(RestoreShareState::Stopped) => "stopped",
+    }
+}
+
+/// A line for each node that does not load, and one for those that the restore cannot finish without.
+fn obstacles(restore: &RestoreProgress) -> Vec<String> {
+    let mut lines: Vec<String> = restore.nodes.iter().filter_map(stopped).collect();
+    if !restore.waits_for.is_empty() {
+        lines.push(format!(
+            "waiting for {}: the restore cannot finish otherwise; to stop waiting, run `trefoil restore cancel {}`",
+            nodes(&restore.waits_for),
+            id(&restore.restore)
+        ));
+    }
+    lines
+}
+
+/// What keeps a node from going on.
+fn stopped(node: &NodeRestore) -> Option<String> {
+    let error = node.share.as_ref().map_or(&node.error, |share| &share.error);
+    (!error.is_empty()).then(|| format!("node {}: {error}", node.node))
+}
+
+fn id(bytes: &[u8]) -> String {
+    Uuid::from_slice(bytes).map_or_else(|_| "unknown".to_owned(), |id| id.to_string())
+}
+
+fn parse_time(text: &str) -> std::result::Result<i64, String> {
+    point_in_time::parse(text).map(|at| at.0)
+}
+
+fn parse_region(text: &str) -> std::result::Result<RestoreRegion, String> {
+    let wrong = || "expected OLD=NEW or OLD=NEW:COPIES".to_owned();
+    let (old, new) = text.split_once('=').ok_or_else(wrong)?;
+    let (new, copies) = match new.split_once(':') {
+        Some((new, copies)) => (new, copies.parse().map_err(|_| wrong())?),
+        None => (new, 0),
+    };
+    if old.is_empty() || new.is_empty() {
+        return Err(wrong());
+    }
+    Ok(RestoreRegion { old: old.to_owned(), new: new.to_owned(), copies })
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+
+    use trefoil::model::{Keyspace, KeyspaceId, Table};
+    use trefoil_client::Error as ClientError;
+    use trefoil_proto::v1::PlannedTable;
+
+    use super::*;
+    use crate::cli::values::json::tests::table;
+
+    const RESTORE: Uuid = Uuid::from_u128(0xe5);
+
+    fn nothing() -> trefoil_client::Result<Found> {
+        Ok(Found::Missing("table app.before".to_owned()))
+    }
+
+    /// A restore that somebody gave up was said to be done, with 0.
+    #[tokio::test(start_paused = true)]
+    async fn a_restore_is_done_once_its_tables_are_there_and_not_where_it_was_given_up() {
+        let under_way = || Ok(Found::UnderWay(RestoreProgress::default()));
+        let silence = Err(ClientError::Unreachable { tried: "a:1".to_owned(), reason: "it restarts".to_owned() });
+        // The first node that is asked has yet to hear of it.
+        let mut looks = [nothing(), under_way(), silence, under_way(), nothing(), Ok(Found::Made)].into_iter();
+        wait(RESTORE, async || looks.next().unwrap()).await.unwrap();
+        assert_eq!(looks.len(), 0);
+
+        let mut looks = [under_way(), under_way()].into_iter();
+        let error = wait(RESTORE, async || looks.next().unwrap_or_else(nothing)).await.unwrap_err();
+        assert_eq!(error.exit_code(), 1);
+        assert!(error.to_string().starts_with("cannot restore table app.before: restore "), "{error}");
+    }
+
+    #[test]
+    fn what_a_plan_makes_is_sought_under_the_names_that_it_gets() {
+        let there = |keyspace: &str, name: &str| (keyspace.to_owned(), Table { name: name.to_owned(), ..table() });
+        let keyspace = Keyspace { id: KeyspaceId(1), name: "app".to_owned(), replication: Default::default() };
+        let tables = vec![there("app", "kv"), there("other", "before")];
+        let schema = Schema { keyspaces: vec![keyspace], tables, types: Default::default() };
+        let planned = |name_here: &str| {
+            let (keyspace, name) = ("app".to_owned(), "kv".to_owned());
+            vec![PlannedTable { keyspace, name, name_here: name_here.to_owned(), ..PlannedTable::default() }]
+        };
+        let plan = |keyspace: &str, tables| {
+            let keyspaces = vec![keyspace.to_owned()];
+            RestorePlan { keyspaces, tables, ..RestorePlan::default() }
+        };
+        assert_eq!(missing(&plan("app", planned("kv")), &schema), None);
+        assert_eq!(missing(&plan("app", planned("before")), &schema), Some("table app.before".to_owned()));
+        assert_eq!(missing(&plan("idle", Vec::new()), &schema), Some("keyspace idle".to_owned()));
+    }
+}

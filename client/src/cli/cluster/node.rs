@@ -1,0 +1,152 @@
+//! `trefoil node`: lists the members of the cluster, and replaces, removes and decommissions them.
+
+use clap::{Args, Subcommand};
+use serde_json::{Value as Json, json};
+use trefoil_proto::v1::ring_goal::Change;
+use trefoil_proto::v1::{Membership, RemoveNode, ReplaceNode, ResizeRing, RingGoal, RingMember};
+
+use super::ring::change::{self, Confirmation};
+use crate::cli::connection::global::Global;
+use crate::cli::terminal::error::Result;
+use crate::cli::terminal::output::{self, Align, bytes};
+
+/// The subcommands of `trefoil node`.
+#[derive(Debug, Subcommand)]
+pub enum NodeCommand {
+    /// List the nodes with their zones, states and sizes
+    #[command(after_help = "\
+A node is a `spare` (it owns nothing), `joining`, `serving`, `leaving`, `down` (declared lost; it
+cannot return), or the `witness`. `alive` says whether its heartbeats arrive. Retired nodes are not
+listed.
+
+Examples:
+  trefoil node list
+  trefoil node list --json")]
+    List,
+    /// Give a node's vnodes to a spare of its zone, and retire the node
+    #[command(after_help = "\
+A live node hands its data over. A dead node is declared lost, which cannot be undone, and the spare
+rebuilds its data from the other replicas. See docs/topology.md.")]
+    Replace {
+        /// The node to replace
+        node: u32,
+        /// The spare that takes its place [default: any live spare in its zone]
+        #[arg(long, value_name = "SPARE", value_parser = clap::value_parser!(u32).range(1..))]
+        with: Option<u32>,
+        #[command(flatten)]
+        options: Options,
+    },
+    /// Declare a dead node lost, and rebuild its vnodes on the other nodes of its zone
+    #[command(after_help = "This cannot be undone. For a live node, use `trefoil node decommission`.")]
+    Remove {
+        /// The dead node
+        node: u32,
+        #[command(flatten)]
+        options: Options,
+    },
+    /// Move all vnodes of live nodes to the other nodes of their zones, and retire them
+    Decommission {
+        /// The nodes, separated by commas or spaces
+        #[arg(value_name = "NODE", required = true, value_delimiter = ',')]
+        nodes: Vec<u32>,
+        /// Keep them as spares instead of retiring them
+        #[arg(long)]
+        keep_as_spares: bool,
+        #[command(flatten)]
+        options: Options,
+    },
+}
+
+/// The options of the subcommands that change the ring.
+#[derive(Debug, Args)]
+pub struct Options {
+    /// Only show the plan
+    #[arg(long, conflicts_with_all = ["yes", "wait"])]
+    dry_run: bool,
+    #[command(flatten)]
+    confirmation: Confirmation,
+}
+
+impl NodeCommand {
+    /// Runs the command.
+    pub async fn run(self, global: &Global) -> Result<()> {
+        let (change, options) = match self {
+            NodeCommand::List => return list(global).await,
+            NodeCommand::Replace { node, with, options } => {
+                (Change::Replace(ReplaceNode { node, spare: with.unwrap_or(0) }), options)
+            }
+            NodeCommand::Remove { node, options } => (Change::Remove(RemoveNode { node }), options),
+            NodeCommand::Decommission { nodes, keep_as_spares, options } => {
+                (Change::Resize(ResizeRing { remove: nodes, keep_as_spares, ..ResizeRing::default() }), options)
+            }
+        };
+        let goal = RingGoal { change: Some(change), skip_backup: false };
+        match options.dry_run {
+            true => change::preview(global, goal).await,
+            false => change::apply(global, goal, None, &options.confirmation, "--dry-run").await,
+        }
+    }
+}
+
+async fn list(global: &Global) -> Result<()> {
+    let nodes = global.connect_for_status().await?.nodes().await?;
+    if global.json {
+        return nodes.iter().try_for_each(|node| output::line(&as_json(node).to_string()));
+    }
+    let columns = [
+        ("node", Align::Right),
+        ("zone", Align::Left),
+        ("address", Align::Left),
+        ("state", Align::Left),
+        ("alive", Align::Left),
+        ("voter", Align::Left),
+        ("vnodes", Align::Right),
+        ("size", Align::Right),
+        ("disk free", Align::Right),
+    ];
+    output::line(&output::table(&columns, nodes.iter().map(cells).collect()))
+}
+
+fn cells(node: &RingMember) -> Vec<String> {
+    let size = |size: Option<u64>| size.map_or_else(|| "-".to_owned(), bytes);
+    let yes_or_no = |is_so| if is_so { "yes" } else { "no" }.to_owned();
+    vec![
+        node.id.to_string(),
+        format!("{}/{}", node.region, node.zone),
+        node.client_address.clone(),
+        membership_name(node.membership()).to_owned(),
+        yes_or_no(node.alive),
+        yes_or_no(node.voter),
+        node.vnodes.to_string(),
+        size(node.bytes),
+        size(node.disk_free_bytes),
+    ]
+}
+
+fn as_json(node: &RingMember) -> Json {
+    json!({
+        "node": node.id,
+        "region": node.region,
+        "zone": node.zone,
+        "client_address": node.client_address,
+        "state": membership_name(node.membership()),
+        "alive": node.alive,
+        "voter": node.voter,
+        "vnodes": node.vnodes,
+        "bytes": node.bytes,
+        "disk_free_bytes": node.disk_free_bytes,
+    })
+}
+
+/// A node's part in the ring, as tables and JSON show it.
+pub fn membership_name(membership: Membership) -> &'static str {
+    match membership {
+        Membership::Spare => "spare",
+        Membership::Joining => "joining",
+        Membership::Serving => "serving",
+        Membership::Leaving => "leaving",
+        Membership::Down => "down",
+        Membership::Witness => "witness",
+        Membership::Unspecified => "unknown",
+    }
+}

@@ -1,0 +1,45 @@
+//! The part of `trefoil status` that shows when each table was last proven equal.
+
+use serde_json::{Value as Json, json};
+use trefoil::model::Stamp;
+use trefoil_proto::v1::TableVerification;
+
+use crate::cli::terminal::error::Result;
+use crate::cli::terminal::output::{self, Align};
+
+/// The most tables in the text; JSON has all.
+const SHOWN_MAX: usize = 20;
+
+/// Prints the tables, least recently verified first. Prints nothing before the first proof or alarm.
+pub fn show(tables: &[TableVerification]) -> Result<()> {
+    if !tables.iter().any(|table| table.overdue || table.verified_at_us.or(table.reconciled_at_us).is_some()) {
+        return Ok(());
+    }
+    let mut tables: Vec<&TableVerification> = tables.iter().collect();
+    tables.sort_by_key(|table| (!table.overdue, table.verified_at_us));
+    let time = |at_us: Option<i64>| at_us.map_or("never".to_owned(), |at_us| Stamp(at_us).to_string());
+    let cells = |table: &&TableVerification| {
+        let verified = time(table.verified_at_us) + if table.overdue { " (overdue)" } else { "" };
+        vec![format!("{}.{}", table.keyspace, table.table), verified, time(table.reconciled_at_us)]
+    };
+    let columns = ["table", "verified at", "reconciled at"].map(|name| (name, Align::Left));
+    output::line(&format!("\n{}", output::table(&columns, tables.iter().take(SHOWN_MAX).map(cells).collect())))?;
+    match tables.len().saturating_sub(SHOWN_MAX) {
+        0 => Ok(()),
+        more => output::line(&format!("and {more} more; --json lists all")),
+    }
+}
+
+/// All tables.
+pub fn as_json(tables: &[TableVerification]) -> Json {
+    let one = |TableVerification { keyspace, table, verified_at_us, reconciled_at_us, overdue }: &TableVerification| {
+        json!({
+            "keyspace": keyspace,
+            "table": table,
+            "verified_at_us": verified_at_us,
+            "reconciled_at_us": reconciled_at_us,
+            "overdue": overdue,
+        })
+    };
+    tables.iter().map(one).collect()
+}

@@ -1,0 +1,103 @@
+//! Connecting to the cluster, and what happens when no node is listening.
+//!
+//! The client library retries a refused connection until its timeout. That suits a script that has just started a node,
+//! but not an operator who asks whether the cluster is up, so commands that only show status fail at once.
+
+use std::io::ErrorKind;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use tokio::net::TcpStream;
+use tokio::time::{Instant, sleep, timeout};
+use tonic::transport::Uri;
+use trefoil_client::Client;
+
+use super::credentials::Credentials;
+use super::global::Global;
+use crate::cli::terminal::error::{Error, Result};
+use crate::cli::terminal::output;
+
+/// The timeout of one request, including its retries.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
+/// Operations in flight to one node, at most; the library's default.
+const IN_FLIGHT_MAX: usize = 1_024;
+/// How long commands other than status commands wait for a listener, unless `--connect-wait` is given.
+const CONNECT_WAIT_S: u32 = 15;
+/// An endpoint that neither accepts nor refuses a connection within this time is left to the client library.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+/// The pause between probes.
+const PROBE_INTERVAL: Duration = Duration::from_millis(100);
+
+impl Global {
+    /// Connects, waiting for a node that is still starting.
+    pub async fn connect(&self) -> Result<Client> {
+        self.connect_with(REQUEST_TIMEOUT, IN_FLIGHT_MAX).await
+    }
+
+    /// Like [`Global::connect`], with other request limits.
+    pub async fn connect_with(&self, timeout: Duration, in_flight_max: usize) -> Result<Client> {
+        self.connect_as(&self.credentials, timeout, in_flight_max).await
+    }
+
+    /// Like [`Global::connect_with`], with another identity.
+    pub async fn connect_as(&self, who: &Credentials, timeout: Duration, in_flight_max: usize) -> Result<Client> {
+        self.wait_for_listener(CONNECT_WAIT_S).await?;
+        self.client(who, timeout, in_flight_max).await
+    }
+
+    /// Connects for a command that only shows status: by default it fails at once if no node is listening.
+    pub async fn connect_for_status(&self) -> Result<Client> {
+        self.wait_for_listener(0).await?;
+        self.client(&self.credentials, REQUEST_TIMEOUT, IN_FLIGHT_MAX).await
+    }
+
+    pub fn endpoints(&self) -> impl Iterator<Item = &str> {
+        self.endpoint.iter().map(|endpoint| endpoint.trim()).filter(|endpoint| !endpoint.is_empty())
+    }
+
+    async fn client(&self, who: &Credentials, timeout: Duration, in_flight_max: usize) -> Result<Client> {
+        let builder = Client::builder(self.endpoints()).consistency(self.consistency).timeout(timeout);
+        let builder = if let Some(node) = self.coordinator { builder.coordinator(node) } else { builder };
+        let builder = who.apply(self.locality.apply(builder).in_flight_max(in_flight_max))?;
+        let client = builder.connect().await.map_err(|error| who.explain(error))?;
+        self.locality.check(&client).await?;
+        // With --json, scripts parse stderr.
+        if let Some(region) = client.local_region().filter(|_| client.is_local_region_assumed() && !self.json) {
+            output::note(&format!("using region {region}, whose node answered; pass --local-region to choose one"));
+        }
+        Ok(client)
+    }
+
+    /// Fails if all endpoints refuse connections for the whole wait.
+    async fn wait_for_listener(&self, default_wait_s: u32) -> Result<()> {
+        let wait_s = self.connect_wait.unwrap_or(default_wait_s);
+        let deadline = Instant::now() + Duration::from_secs(wait_s.into());
+        let endpoints = self.endpoints().collect::<Vec<_>>().join(", ");
+        // With --json, scripts parse stderr.
+        let mut is_quiet = self.json;
+        while self.all_endpoints_refuse().await {
+            if Instant::now() >= deadline {
+                return Err(Error::NotListening { endpoints });
+            }
+            if !std::mem::replace(&mut is_quiet, true) {
+                output::note(&format!("no node is listening at {endpoints} yet; waiting up to {wait_s} s"));
+            }
+            sleep(PROBE_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    async fn all_endpoints_refuse(&self) -> bool {
+        let probes: FuturesUnordered<_> = self.endpoints().map(refuses).collect();
+        !probes.is_empty() && probes.all(async |is_refused| is_refused).await
+    }
+}
+
+/// Whether the endpoint refuses a TCP connection. The client library retries and reports all other failures.
+async fn refuses(endpoint: &str) -> bool {
+    let Ok(uri) = endpoint.parse::<Uri>() else { return false };
+    let (Some(host), Some(port)) = (uri.host(), uri.port_u16()) else { return false };
+    let connected = timeout(PROBE_TIMEOUT, TcpStream::connect(format!("{host}:{port}"))).await;
+    matches!(connected, Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused)
+}

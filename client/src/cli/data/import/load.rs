@@ -1,0 +1,350 @@
+//! Writes the rows of an import with many concurrent requests. Nearby rows of one partition share a request.
+
+use std::cell::Cell;
+use std::collections::VecDeque;
+use std::future::Future;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use tokio::sync::mpsc;
+use tonic::Code;
+use trefoil::model::Value;
+use trefoil_client::{Batch, Client, Error as ClientError, TableView};
+
+use super::source::{Chunk, NumberedRow, Position};
+use crate::cli::data::put::insert;
+use crate::cli::terminal::error::Result;
+use crate::cli::terminal::fault::Stopped;
+use crate::cli::terminal::output;
+use crate::cli::terminal::progress::Progress;
+
+/// How long one request may take, with the attempts of the client.
+pub const TIMEOUT: Duration = Duration::from_secs(15);
+/// How long a row is retried before the import stops; long enough for a node to restart.
+pub const RETRY_TIME_MAX: Duration = Duration::from_secs(60);
+/// Pause before a request that the client has given up is begun anew.
+pub const PAUSE: Duration = Duration::from_millis(200);
+/// Rows in one request, at most.
+const GROUP_ROWS_MAX: usize = 64;
+/// Rows in flight for each request that may be, at most. A small row takes 2 kB of memory until it is acknowledged.
+const ROWS_PER_REQUEST: usize = 32;
+/// Writes in one request of rows with write times, at most.
+const BATCH_WRITES_MAX: usize = 512;
+/// Bytes of lines in flight, at most (one request is always let through).
+const IN_FLIGHT_BYTES_MAX: usize = 32 << 20;
+
+/// What a load has done.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Loaded {
+    /// Rows that are in the table.
+    pub rows: u64,
+    /// Rows that were left out because all of their data has expired.
+    pub expired: u64,
+    /// Requests made.
+    pub requests: u64,
+    /// Requests sent again, by the client or by the load.
+    pub retries: u64,
+}
+
+/// Rows of one partition.
+type Group = Vec<NumberedRow>;
+
+/// What is written, and where.
+#[derive(Debug, Clone)]
+pub struct Target<'a> {
+    /// The cluster.
+    pub client: &'a Client,
+    /// The table's name with its keyspace.
+    pub name: String,
+    /// The table.
+    pub view: Arc<TableView>,
+    /// Whether a warning about a row with write times has been printed. Only the first is.
+    pub has_warned: Cell<bool>,
+}
+
+/// The outcome of writing a group.
+struct Written {
+    rows: usize,
+    /// The group's rows and their bytes, written or not.
+    size: (usize, usize),
+    again: u64,
+    refusal: Option<Refusal>,
+}
+
+/// Why a row is not in the table.
+struct Refusal {
+    /// The first line that is not, of the group or of all.
+    undone: u64,
+    /// The line that is at fault.
+    line: u64,
+    error: ClientError,
+}
+
+/// A load.
+pub struct Load<'a> {
+    target: Target<'a>,
+    in_flight: usize,
+    progress: Progress,
+    position: Position,
+    /// Groups that wait for room.
+    ready: VecDeque<Group>,
+    pending: FuturesUnordered<Pin<Box<dyn Future<Output = Written> + 'a>>>,
+    pending_rows: usize,
+    pending_bytes: usize,
+    /// Tells the requests of this load from those of others.
+    id: u64,
+    /// The last line that was taken.
+    last_line: u64,
+    loaded: Loaded,
+    refusal: Option<Refusal>,
+}
+
+impl<'a> Load<'a> {
+    /// A load of what comes behind `last_line`.
+    pub fn new(
+        target: Target<'a>,
+        in_flight: usize,
+        last_line: u64,
+        progress: Progress,
+        position: Position,
+    ) -> Load<'a> {
+        Load {
+            target,
+            in_flight,
+            progress,
+            position,
+            ready: VecDeque::new(),
+            pending: FuturesUnordered::new(),
+            pending_rows: 0,
+            pending_bytes: 0,
+            id: rand::random(),
+            last_line,
+            loaded: Loaded::default(),
+            refusal: None,
+        }
+    }
+
+    /// Writes what comes, until there is no more, a row is refused, or the user interrupts. What is in flight is waited
+    /// for in any case.
+    pub async fn run(mut self, mut chunks: mpsc::Receiver<Chunk>) -> Result<Loaded, Stopped> {
+        let mut bad = None;
+        let mut ended = false;
+        let mut interrupted = false;
+        let mut interrupt = std::pin::pin!(tokio::signal::ctrl_c());
+        while self.refusal.is_none() && !interrupted {
+            self.start_requests();
+            if ended && self.pending.is_empty() {
+                break;
+            }
+            tokio::select! {
+                Some(written) = self.pending.next() => self.record(written),
+                chunk = chunks.recv(), if self.ready.is_empty() && !ended => match chunk {
+                    Some(Chunk::Rows(rows)) => self.queue(rows),
+                    Some(Chunk::Bad(line, reason)) => {
+                        bad = Some((line, reason));
+                        ended = true;
+                    }
+                    None => ended = true,
+                },
+                _ = &mut interrupt => interrupted = true,
+            }
+        }
+        drop(chunks);
+        while let Some(written) = self.pending.next().await {
+            self.record(written);
+        }
+        self.loaded.retries += self.target.client.retries();
+        self.finish(bad, interrupted)
+    }
+
+    fn finish(self, bad: Option<(Option<u64>, String)>, interrupted: bool) -> Result<Loaded, Stopped> {
+        let rows = self.loaded.rows;
+        // Groups that were never begun are left only behind a refusal or an interrupt.
+        let not_begun = self.ready.iter().flatten().map(|row| row.line).min();
+        let done = |undone: u64| undone.min(not_begun.unwrap_or(u64::MAX)).saturating_sub(1);
+        let all_taken = done(self.last_line + 1);
+        if let Some(Refusal { undone, line, error }) = self.refusal {
+            return Err(Stopped { line: Some(line), reason: error.to_string(), done_through: done(undone), rows });
+        }
+        if interrupted {
+            return Err(Stopped { line: None, reason: "interrupted".to_owned(), done_through: all_taken, rows });
+        }
+        match bad {
+            Some((line, reason)) => {
+                let done_through = line.map_or(all_taken, |line| line - 1);
+                Err(Stopped { line, reason, done_through, rows })
+            }
+            None => Ok(self.loaded),
+        }
+    }
+
+    /// Sorts rows by partition. A row keeps its place behind others of its partition, which does not matter but reads well
+    /// in logs.
+    fn queue(&mut self, rows: Vec<NumberedRow>) {
+        self.last_line = rows.last().map_or(self.last_line, |row| row.line);
+        let mut groups: Vec<Group> = Vec::new();
+        for row in rows {
+            if row.plan.as_ref().is_some_and(|plan| plan.has_expired(now_s())) {
+                self.loaded.expired += 1;
+                continue;
+            }
+            let same = |group: &&mut Group| {
+                group.len() < GROUP_ROWS_MAX
+                    && partition(group) == Some(&row.row.partition)
+                    && group[0].plan.is_some() == row.plan.is_some()
+            };
+            match groups.iter_mut().rev().find(same) {
+                Some(group) => group.push(row),
+                None => groups.push(vec![row]),
+            }
+        }
+        self.ready.extend(groups);
+    }
+
+    /// Begins as many requests as there is room for.
+    fn start_requests(&mut self) {
+        while self.pending.len() < self.in_flight {
+            let Some(group) = self.ready.front() else { return };
+            let bytes: usize = group.iter().map(|row| row.bytes).sum();
+            let is_full = self.pending_bytes + bytes > IN_FLIGHT_BYTES_MAX
+                || self.pending_rows >= self.in_flight * ROWS_PER_REQUEST;
+            if !self.pending.is_empty() && is_full {
+                return;
+            }
+            let Some(group) = self.ready.pop_front() else { return };
+            self.pending_rows += group.len();
+            self.pending_bytes += bytes;
+            self.loaded.requests += 1;
+            self.pending.push(Box::pin(write(self.target.clone(), self.id, group, bytes)));
+        }
+    }
+
+    fn record(&mut self, written: Written) {
+        let (rows, bytes) = written.size;
+        self.pending_rows -= rows;
+        self.pending_bytes -= bytes;
+        self.loaded.retries += written.again;
+        self.loaded.rows += written.rows as u64;
+        self.progress.at(self.position.packed(), self.loaded.rows);
+        if let Some(refusal) = written.refusal {
+            self.refusal = Some(match self.refusal.take() {
+                Some(other) => other.with(refusal),
+                None => refusal,
+            });
+        }
+    }
+}
+
+impl Refusal {
+    /// Of two, the one of the earlier line; nothing from the first undone line on counts as done.
+    fn with(self, other: Refusal) -> Refusal {
+        let undone = self.undone.min(other.undone);
+        let first = if other.line < self.line { other } else { self };
+        Refusal { undone, ..first }
+    }
+}
+
+fn partition(group: &Group) -> Option<&Vec<Value>> {
+    group.first().map(|row| &row.row.partition)
+}
+
+/// Writes a group, again and again where that may help.
+async fn write(target: Target<'_>, load: u64, group: Group, bytes: usize) -> Written {
+    let until = Instant::now() + RETRY_TIME_MAX;
+    let rows = group.len();
+    let size = (rows, bytes);
+    let mut left = group;
+    let mut together = rows > 1;
+    let mut again = 0;
+    loop {
+        let failed = send(&target, load, left, &mut together).await;
+        let Some((first, _)) = failed.first() else { return Written { rows, size, again, refusal: None } };
+        let undone = first.line;
+        let has_time = Instant::now() < until;
+        if let Some((row, error)) = failed.iter().find(|(_, error)| !has_time || !is_retryable(error)) {
+            let refusal = Refusal { undone, line: row.line, error: error.clone() };
+            return Written { rows: rows - failed.len(), size, again, refusal: Some(refusal) };
+        }
+        left = failed.into_iter().map(|(row, _)| row).collect();
+        again += 1;
+        tokio::time::sleep(PAUSE).await;
+    }
+}
+
+/// Sends rows once, `together` or each by itself; those that failed, in the order of their lines. They are the same writes each time,
+/// of lists too, as the same rows go together with the same id.
+async fn send(target: &Target<'_>, load: u64, group: Group, together: &mut bool) -> Vec<(NumberedRow, ClientError)> {
+    if group[0].plan.is_some() {
+        return send_plans(target, group, together).await;
+    }
+    let id = |row: &NumberedRow| u128::from(load) << 64 | u128::from(row.line);
+    let write = |row: &NumberedRow| {
+        insert(target.client, &target.name, &target.view.table, &row.row).timestamp_us(row.timestamp_us)
+    };
+    if *together {
+        let batch = group.iter().fold(target.client.batch(), |batch, row| batch.with(write(row)));
+        match batch.request_id(id(&group[0])).send().await {
+            Ok(results) => {
+                let failed = group.into_iter().zip(results);
+                return failed.filter_map(|(row, result)| result.err().map(|error| (row, error))).collect();
+            }
+            Err(error) if is_retryable(&error) => return group.into_iter().map(|row| (row, error.clone())).collect(),
+            // One row is at fault; alone each of them says which.
+            Err(_) => *together = false,
+        }
+    }
+    let mut failed = Vec::new();
+    for row in group {
+        if let Err(error) = write(&row).request_id(id(&row)).send().await {
+            failed.push((row, error));
+        }
+    }
+    failed
+}
+
+/// The same for rows with write times. Each may need several writes, which are idempotent under any request ID.
+async fn send_plans(target: &Target<'_>, group: Group, together: &mut bool) -> Vec<(NumberedRow, ClientError)> {
+    if *together {
+        match send_batches(target, &group).await {
+            Ok(()) => return Vec::new(),
+            Err(error) if is_retryable(&error) => return group.into_iter().map(|row| (row, error.clone())).collect(),
+            Err(_) => *together = false,
+        }
+    }
+    let mut failed = Vec::new();
+    for row in group {
+        if let Err(error) = send_batches(target, std::slice::from_ref(&row)).await {
+            failed.push((row, error));
+        }
+    }
+    failed
+}
+
+async fn send_batches(target: &Target<'_>, rows: &[NumberedRow]) -> Result<(), ClientError> {
+    let Target { client, name, view, has_warned } = target;
+    let plans = rows.iter().filter_map(|row| Some((row.plan.as_ref()?, &row.row)));
+    let mut writes = plans.flat_map(|(plan, row)| plan.writes(client, name, &view.table, row, now_s)).peekable();
+    while writes.peek().is_some() {
+        let batch = writes.by_ref().take(BATCH_WRITES_MAX).fold(client.batch(), Batch::with);
+        for result in batch.send().await? {
+            if let Some(warning) = result?.warnings.first().filter(|_| !has_warned.replace(true)) {
+                output::note(&format!("warning: {warning}"));
+            }
+        }
+    }
+    Ok(())
+}
+
+fn now_s() -> i64 {
+    jiff::Timestamp::now().as_second()
+}
+
+/// Whether the same request may succeed later.
+pub fn is_retryable(error: &ClientError) -> bool {
+    matches!(
+        error.code(),
+        Code::Unavailable | Code::DeadlineExceeded | Code::Aborted | Code::ResourceExhausted | Code::Cancelled
+    )
+}

@@ -1,0 +1,102 @@
+//! Finds the Parquet files of a directory that Spark, Hive, pandas or `backup export` has written.
+
+use std::ffi::OsStr;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+
+use crate::cli::formats::parquet::Datum;
+use crate::cli::formats::rows::Format;
+use crate::cli::terminal::error::{Error, Result};
+use crate::cli::terminal::fault::Fault;
+
+/// The most files and directories of one import, and how deeply they may be nested. Links can form loops.
+const ENTRIES_MAX: usize = 1_000_000;
+const DEPTH_MAX: usize = 16;
+
+/// The value of a partition column that is null.
+const NULL: &str = "__HIVE_DEFAULT_PARTITION__";
+
+/// The files below `root` with their sizes, sorted by path, so that every run numbers their rows alike.
+pub fn files(root: &Path) -> Result<Vec<(PathBuf, u64)>> {
+    let refused = |path: &Path, why: &str| Error::from(Fault::new(format!("{} {why}", path.display())));
+    let (mut files, mut pending, mut entries) = (Vec::new(), vec![(root.to_owned(), 0)], 0);
+    while let Some((directory, depth)) = pending.pop() {
+        let failed = |source| Error::file("read", &directory, source);
+        for entry in fs::read_dir(&directory).map_err(failed)? {
+            let path = entry.map_err(failed)?.path();
+            entries += 1;
+            if entries > ENTRIES_MAX || depth > DEPTH_MAX {
+                let why = format!("has over {ENTRIES_MAX} entries or {DEPTH_MAX} levels; import it in parts");
+                return Err(refused(root, &why));
+            }
+            if !is_data(&path.file_name().unwrap_or_default().to_string_lossy()).map_err(|why| refused(&path, why))? {
+                continue;
+            }
+            let metadata = fs::metadata(&path).map_err(|source| Error::file("read", &path, source))?;
+            // Hive's files have no extension.
+            let is_parquet = path.extension().is_none() || Format::of_file(&path) == Some(Format::Parquet);
+            if metadata.is_dir() {
+                pending.push((path, depth + 1));
+            } else if metadata.is_file() && is_parquet {
+                files.push((path, metadata.len()));
+            } else {
+                return Err(refused(&path, "is not a Parquet file; move it away, or import the files one by one"));
+            }
+        }
+    }
+    files.sort();
+    if !files.windows(2).all(|pair| data_set(&pair[0].0).eq(data_set(&pair[1].0))) {
+        return Err(refused(root, "holds several data sets; import its subdirectories one by one"));
+    }
+    Ok(files)
+}
+
+/// The directories above a file, apart from those like `year=2013`.
+fn data_set(file: &Path) -> impl Iterator<Item = &OsStr> {
+    file.parent().into_iter().flatten().filter(|name| !name.as_encoded_bytes().contains(&b'='))
+}
+
+/// Writers hide their markers and checksums. Some hidden names show that the files are not the table's rows.
+fn is_data(name: &str) -> Result<bool, &'static str> {
+    match name {
+        _ if name == "_temporary" || name.starts_with(".spark-staging") => {
+            Err("shows that a job is still writing there, or has failed; wait for the job, or run it again")
+        }
+        "_delta_log" | ".hoodie" | "_spark_metadata" => {
+            Err("is a table's log, so the files may hold deleted or uncommitted rows; write the table as plain Parquet")
+        }
+        _ => Ok(!name.starts_with('.') && (!name.starts_with('_') || name.contains('='))),
+    }
+}
+
+/// The columns and values of the directories like `year=2013` between `root` and one of its files.
+pub fn partition_values(root: &Path, file: &Path) -> Vec<(String, Datum)> {
+    let between = file.strip_prefix(root).ok().and_then(Path::parent).unwrap_or(Path::new(""));
+    let pair = |name: &[u8]| {
+        let at = name.iter().position(|byte| *byte == b'=')?;
+        let (column, value) = (&name[..at], &name[at + 1..]);
+        let datum = if value == NULL.as_bytes() { Datum::Null } else { Datum::Text(unescaped(value)) };
+        Some((String::from_utf8_lossy(&unescaped(column)).into_owned(), datum))
+    };
+    between.iter().filter_map(|name| pair(name.as_encoded_bytes())).collect()
+}
+
+/// Decodes escapes like `%2F`.
+fn unescaped(mut rest: &[u8]) -> Bytes {
+    let digit = |byte: &u8| char::from(*byte).to_digit(16);
+    let mut bytes = Vec::new();
+    while let [first, tail @ ..] = rest {
+        if let [b'%', high, low, tail @ ..] = rest
+            && let Some((high, low)) = digit(high).zip(digit(low))
+        {
+            bytes.push((high * 16 + low) as u8);
+            rest = tail;
+        } else {
+            bytes.push(*first);
+            rest = tail;
+        }
+    }
+    bytes.into()
+}

@@ -1,0 +1,279 @@
+//! The file of an import: read, unpacked and parsed on a thread of its own, a few chunks ahead of the load.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::thread::JoinHandle;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use tokio::sync::mpsc;
+use trefoil::model::Table;
+
+use super::counters::StaticOnce;
+use super::csv_file::{CsvFile, CsvOptions};
+use super::input;
+pub use super::input::Position;
+use super::json_file::JsonFile;
+use super::rejects::RejectFile;
+use crate::cli::formats::rows::Format;
+use crate::cli::formats::write_times::{Plan, Times};
+use crate::cli::terminal::error::Result;
+use crate::cli::terminal::fault::{Fault, needs_restart};
+use crate::cli::terminal::progress::Progress;
+use crate::cli::values::row::RowInput;
+
+/// Lines handed on together, at most: among them rows of one partition find each other.
+const CHUNK_LINES_MAX: usize = 256;
+/// Bytes of lines handed on together, about.
+const CHUNK_BYTES_FULL: usize = 1 << 20;
+/// Chunks that wait for the load.
+const CHUNKS_AHEAD: usize = 2;
+
+/// A row with what it needs to be written any number of times.
+#[derive(Debug, Clone)]
+pub struct NumberedRow {
+    /// Its line in the file, counted from 1.
+    pub line: u64,
+    /// Rises with the line.
+    pub timestamp_us: i64,
+    /// The length of its line.
+    pub bytes: usize,
+    /// The row.
+    pub row: RowInput,
+    /// Its writes, if the file has write times or TTLs; they take the place of the cells of `row`.
+    pub plan: Option<Box<Plan>>,
+}
+
+/// What the thread hands on.
+#[derive(Debug)]
+pub enum Chunk {
+    /// Some rows, in the order of their lines.
+    Rows(Vec<NumberedRow>),
+    /// There will be no more: a line is bad (its number and the fault), or the file is (no number).
+    Bad(Option<u64>, String),
+}
+
+/// Bad lines: how many are forgiven, and where they go.
+pub struct Rejects {
+    left: u64,
+    count: u64,
+    file: Option<RejectFile>,
+}
+
+impl Rejects {
+    /// Forgives so many lines; they are written to a file, if there is one.
+    pub fn new(max: u64, file: Option<RejectFile>) -> Rejects {
+        Rejects { left: max, count: 0, file }
+    }
+
+    /// Whether one more is forgiven; it is then written.
+    fn take(&mut self, line: u64, records: &dyn Records) -> io::Result<bool> {
+        if self.left == 0 {
+            return Ok(false);
+        }
+        self.left -= 1;
+        self.count += 1;
+        if let Some(file) = &self.file {
+            file.write(line, records.header(), records.raw())?;
+        }
+        Ok(true)
+    }
+}
+
+/// The records of a file in one format. A format without lines numbers its rows instead.
+pub trait Records: Send {
+    /// The next record after line `skip_lines`: the line where it starts, and its row or why it has none. After an
+    /// error, nothing more can be read.
+    fn next(&mut self, skip_lines: u64) -> io::Result<Option<(u64, Result<RowInput, Fault>)>>;
+
+    /// The last record as the reject file should hold it.
+    fn raw(&self) -> &[u8];
+
+    /// The size of the last record, which bounds the memory of the rows in flight.
+    fn bytes(&self) -> usize {
+        self.raw().len()
+    }
+
+    /// What the reject file must start with, so that it can be imported.
+    fn header(&self) -> &[u8] {
+        &[]
+    }
+
+    /// The write times and TTLs of the last record.
+    fn times(&mut self) -> Option<&mut Times> {
+        None
+    }
+
+    /// A message for the user about how the file is being read, if there is a new one.
+    fn notice(&mut self) -> Option<String> {
+        None
+    }
+}
+
+/// Numbers and timestamps the rows of a file.
+pub struct Source {
+    records: Box<dyn Records>,
+    skip_lines: u64,
+    file_bytes: u64,
+    position: Position,
+    last_timestamp_us: i64,
+}
+
+impl Source {
+    /// Opens a file and reads its header.
+    pub fn open(
+        path: &Path,
+        format: Format,
+        table: Arc<Table>,
+        options: &CsvOptions,
+        skip_lines: u64,
+    ) -> Result<Source> {
+        let position = Position::default();
+        let (file_bytes, records): (u64, Box<dyn Records>) = match format {
+            #[cfg(feature = "parquet")]
+            Format::Parquet => {
+                let files = super::parquet_file::ParquetFiles::open(path, table.clone(), options, &position)?;
+                (files.total_bytes, Box::new(files))
+            }
+            #[cfg(not(feature = "parquet"))]
+            Format::Parquet => return Err(crate::cli::formats::sink::NO_PARQUET),
+            Format::Jsonl => {
+                let (input, bytes) = input::open(path, &position)?;
+                (bytes, Box::new(JsonFile::open(input, path, table.clone(), options)?))
+            }
+            Format::Csv => {
+                let (input, bytes) = input::open(path, &position)?;
+                (bytes, Box::new(CsvFile::open(input, path, table.clone(), options, skip_lines)?))
+            }
+        };
+        Ok(Source::new(StaticOnce::wrap(records, table), file_bytes, position, skip_lines))
+    }
+
+    /// A source of any records. Their reader advances `position` towards `file_bytes`.
+    pub fn new(records: Box<dyn Records>, file_bytes: u64, position: Position, skip_lines: u64) -> Source {
+        Source { records, skip_lines, file_bytes, position, last_timestamp_us: 0 }
+    }
+
+    /// The size of the file; 0 if it is not known.
+    pub fn file_bytes(&self) -> u64 {
+        self.file_bytes
+    }
+
+    /// How far the file has been read, from now on.
+    pub fn position(&self) -> Position {
+        self.position.clone()
+    }
+
+    /// Reads on a thread; it ends with the number of rejected lines. Wait for it with [`ended`].
+    pub fn start(mut self, mut rejects: Rejects, progress: Progress) -> (mpsc::Receiver<Chunk>, JoinHandle<u64>) {
+        let (sender, receiver) = mpsc::channel(CHUNKS_AHEAD);
+        let thread = std::thread::spawn(move || {
+            loop {
+                let mut rows = Vec::with_capacity(CHUNK_LINES_MAX);
+                let end = self.fill(&mut rows, &mut rejects, &progress);
+                // The load takes no more once it has failed.
+                let taken = rows.is_empty() || sender.blocking_send(Chunk::Rows(rows)).is_ok();
+                match end {
+                    End::More if taken => {}
+                    End::Bad(line, reason) if taken => {
+                        let _ = sender.blocking_send(Chunk::Bad(line, reason));
+                        return rejects.count;
+                    }
+                    _ => return rejects.count,
+                }
+            }
+        });
+        (receiver, thread)
+    }
+
+    /// Fills a chunk.
+    fn fill(&mut self, rows: &mut Vec<NumberedRow>, rejects: &mut Rejects, progress: &Progress) -> End {
+        let mut bytes = 0;
+        while rows.len() < CHUNK_LINES_MAX && bytes < CHUNK_BYTES_FULL {
+            let next = self.records.next(self.skip_lines);
+            while let Some(notice) = self.records.notice() {
+                progress.note(&notice);
+            }
+            let (line, row) = match next {
+                Ok(Some(next)) => next,
+                Ok(None) => return End::File,
+                Err(error) => return End::Bad(None, format!("cannot read the file: {error}")),
+            };
+            let length = self.records.bytes();
+            bytes += length;
+            self.position.add_unpacked(length as u64);
+            match row.and_then(|row| self.numbered(line, length, row, progress)) {
+                Ok(row) => rows.push(row),
+                Err(fault) if needs_restart(&fault.reason) => return End::Bad(Some(line), fault.to_string()),
+                Err(fault) => match rejects.take(line, self.records.as_ref()) {
+                    Ok(true) => progress.note(&format!("skipped line {line}: {fault}")),
+                    Ok(false) => return End::Bad(Some(line), fault.to_string()),
+                    Err(error) => return End::Bad(None, format!("cannot write the --reject file: {error}")),
+                },
+            }
+        }
+        End::More
+    }
+
+    fn numbered(
+        &mut self,
+        line: u64,
+        bytes: usize,
+        mut row: RowInput,
+        progress: &Progress,
+    ) -> Result<NumberedRow, Fault> {
+        self.last_timestamp_us = now_us().max(self.last_timestamp_us + 1);
+        let mut plan = None;
+        if let Some(times) = self.records.times().filter(|times| !times.is_empty() && !times.is_of_counters()) {
+            if let Some(notice) = times.take_notice() {
+                progress.note(&notice);
+            }
+            plan = Some(Box::new(Plan::new(&mut row, times, self.last_timestamp_us)?));
+        }
+        Ok(NumberedRow { line, timestamp_us: self.last_timestamp_us, bytes, row, plan })
+    }
+}
+
+/// What a load has done, and how many lines the thread rejected. The thread is waited for only where the load succeeded:
+/// it is at its end then. After a failure it may be reading a standard input on which nothing more ever comes.
+pub fn ended<T, E>(loaded: Result<T, E>, thread: JoinHandle<u64>) -> Result<(T, u64), E> {
+    loaded.map(|loaded| (loaded, thread.join().unwrap_or_default()))
+}
+
+/// Why a chunk ends.
+enum End {
+    /// It is full.
+    More,
+    /// So does the file.
+    File,
+    /// A line is bad, or the file is.
+    Bad(Option<u64>, String),
+}
+
+fn now_us() -> i64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_micros() as i64)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc::channel;
+    use std::time::Duration;
+
+    use super::*;
+
+    /// An import from a pipe that stayed open did not end after ctrl-C or a refused row.
+    #[test]
+    fn nobody_waits_for_a_thread_that_waits_for_input() {
+        let (input, coming) = channel::<u64>();
+        let (ends, end) = channel();
+        let thread = std::thread::spawn(move || {
+            let read = coming.recv_timeout(Duration::from_secs(5)).unwrap_or_default();
+            let _ = ends.send(());
+            read
+        });
+        assert_eq!(ended(Err::<(), _>("interrupted"), thread), Err("interrupted"));
+        assert!(end.try_recv().is_err(), "it was waited for");
+        drop(input);
+        assert_eq!(ended(Ok::<_, ()>("all"), std::thread::spawn(|| 3)), Ok(("all", 3)));
+    }
+}

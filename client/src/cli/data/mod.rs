@@ -1,0 +1,13 @@
+//! The commands that read and write schemas and rows.
+
+pub(crate) mod cql;
+pub(crate) mod delete;
+pub(crate) mod element;
+pub(crate) mod export;
+pub(crate) mod get;
+pub(crate) mod import;
+pub(crate) mod increment;
+pub(crate) mod object;
+pub(crate) mod put;
+pub(crate) mod scan;
+pub(crate) mod schema;

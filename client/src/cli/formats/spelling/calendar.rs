@@ -1,0 +1,203 @@
+//! Dates, times and timestamps in their usual spellings. Each function returns `None` for a text of another shape.
+
+use clap::ValueEnum;
+use jiff::civil::{Date, Time};
+use jiff::tz::{Offset, TimeZone};
+use trefoil::model::Value;
+
+use super::epoch::milliseconds;
+use super::notice::Notice;
+use crate::cli::values::text::shown;
+
+const MONTHS: [&str; 12] = [
+    "january",
+    "february",
+    "march",
+    "april",
+    "may",
+    "june",
+    "july",
+    "august",
+    "september",
+    "october",
+    "november",
+    "december",
+];
+
+/// The order of a date that ends with its year.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum DateOrder {
+    /// Day, month, year
+    Dmy,
+    /// Month, day, year
+    Mdy,
+}
+
+/// Reads the dates of one file.
+pub struct Calendar {
+    zone: Option<TimeZone>,
+    order: Option<DateOrder>,
+    round: bool,
+    assumed_utc: Notice,
+    day_count: Notice,
+}
+
+/// Parses the argument of `--time-zone`.
+pub fn time_zone(text: &str) -> Result<TimeZone, String> {
+    let zone = offset(text).map(TimeZone::fixed).or_else(|| TimeZone::get(text).ok());
+    zone.ok_or_else(|| "not in this system's time zone database; expected a name like Europe/Berlin, or +02:00".into())
+}
+
+/// A time of day like `8:09` or `8:09:10 PM`.
+pub fn time_of_day(text: &str) -> Option<Value> {
+    let (time, "") = leading_time(text)? else { return None };
+    i64::try_from(time.duration_since(Time::midnight()).as_nanos()).ok().map(Value::Integer)
+}
+
+impl Calendar {
+    /// Without a `zone`, timestamps that name none are in UTC.
+    pub fn new(zone: Option<TimeZone>, order: Option<DateOrder>, round: bool) -> Calendar {
+        Calendar { zone, order, round, assumed_utc: Notice::default(), day_count: Notice::default() }
+    }
+
+    /// Reports each assumption once.
+    pub fn notice(&self) -> Option<String> {
+        let days = "warning: a date like 20210617 is read as days since 1970; for a calendar date, write 2021-06-17";
+        let utc = "note: timestamps without a time zone are read as UTC; --time-zone changes that";
+        self.day_count.take(days).or_else(|| self.assumed_utc.take(utc))
+    }
+
+    /// The zone of a timestamp that names none.
+    pub fn zone(&self) -> TimeZone {
+        self.zone.clone().unwrap_or_else(|| {
+            self.assumed_utc.raise();
+            TimeZone::UTC
+        })
+    }
+
+    /// Notes a date field that is a number of days, the standard form of distant dates, but looks like YYYYMMDD.
+    pub fn check_day_count(&self, text: &str) {
+        if text.len() == 8 && text.bytes().all(|byte| byte.is_ascii_digit()) && text.parse::<Date>().is_ok() {
+            self.day_count.raise();
+        }
+    }
+
+    /// A date, possibly followed by the midnight that spreadsheets add.
+    pub fn date(&self, text: &str) -> Result<Option<Value>, String> {
+        let Some((date, time, "")) = self.date_and_time(text)? else { return Ok(None) };
+        let days = date.duration_since(Date::constant(1970, 1, 1)).as_hours() / 24;
+        Ok((time == Time::midnight()).then_some(Value::Integer(days)))
+    }
+
+    /// A date with an optional time and an optional offset.
+    pub fn timestamp(&self, text: &str) -> Result<Option<Value>, String> {
+        let Some((date, time, rest)) = self.date_and_time(text)? else { return Ok(None) };
+        let local = date.to_datetime(time);
+        let offset = match rest {
+            "" => match self.zone().to_ambiguous_timestamp(local).offset() {
+                jiff::tz::AmbiguousOffset::Unambiguous { offset } => Some(offset),
+                _ => {
+                    return Err(format!(
+                        "the clocks skip or repeat {} in this --time-zone; add an offset",
+                        shown(text)
+                    ));
+                }
+            },
+            _ => offset(rest),
+        };
+        // Unlike jiff's timestamps, this reaches the end of the year 9999.
+        let ns = local.duration_since(Date::constant(1970, 1, 1).at(0, 0, 0, 0)).as_nanos();
+        let ms = milliseconds(ns, self.round, || shown(text))?;
+        Ok(offset.map(|offset| Value::Integer(ms - i64::from(offset.seconds()) * 1_000)))
+    }
+
+    fn date_and_time<'a>(&self, text: &'a str) -> Result<Option<(Date, Time, &'a str)>, String> {
+        let Some((date, rest)) = self.leading_date(text)? else { return Ok(None) };
+        let time = leading_time(rest.trim_start_matches(['T', 't', ' ', ',']));
+        let (time, rest) = time.unwrap_or((Time::midnight(), rest.trim_start()));
+        Ok(Some((date, time, rest)))
+    }
+
+    fn leading_date<'a>(&self, text: &'a str) -> Result<Option<(Date, &'a str)>, String> {
+        let (first, rest) = word(text);
+        let has_points = rest.starts_with('.');
+        let (second, rest) = word(rest.trim_start_matches(['-', '/', '.', ' ']));
+        let (third, rest) = digits(rest.trim_start_matches(['-', '/', '.', ' ', ',']));
+        let (year, month, day) = match (small(first), small(second)) {
+            _ if first.len() == 4 && third.len() < 4 => (first, small(second).or(month(second)), small(third)),
+            _ if third.len() != 4 => return Ok(None),
+            (Some(day), None) => (third, month(second), Some(day)),
+            (None, day) => (third, month(first), day),
+            (Some(one), Some(other)) => match self.order {
+                Some(DateOrder::Dmy) => (third, Some(other), Some(one)),
+                Some(DateOrder::Mdy) => (third, Some(one), Some(other)),
+                // Dates with points start with the day wherever they are used.
+                None if has_points || one > 12 || one == other => (third, Some(other), Some(one)),
+                None if other > 12 => (third, Some(one), Some(other)),
+                None => return Err(format!("{} is ambiguous; pass --date-order dmy or --date-order mdy", shown(text))),
+            },
+        };
+        let (Ok(year), Some(month), Some(day)) = (year.parse(), month, day) else { return Ok(None) };
+        let written = &text[..text.len() - rest.len()];
+        let date = Date::new(year, month, day).map_err(|_| format!("{written:.40} is not a calendar date"))?;
+        Ok(Some((date, rest)))
+    }
+}
+
+fn leading_time(text: &str) -> Option<(Time, &str)> {
+    let (hour, rest) = digits(text);
+    let (minute, rest) = digits(rest.strip_prefix(':')?);
+    let (second, fraction, rest) = match rest.strip_prefix(':').map(digits) {
+        Some((second, rest)) => {
+            let (fraction, rest) = rest.strip_prefix(['.', ',']).map_or(("0", rest), digits);
+            (second, fraction, rest)
+        }
+        None => ("00", "0", rest),
+    };
+    if minute.len() != 2 || second.len() != 2 || fraction.len() > 9 {
+        return None;
+    }
+    let nanos = fraction.parse::<i32>().ok()? * 10i32.pow(9 - fraction.len() as u32);
+    let (hour, rest) = match (small(hour)?, word(rest.trim_start())) {
+        (hour @ 1..=12, (half, rest)) if half.eq_ignore_ascii_case("am") => (hour % 12, rest),
+        (hour @ 1..=12, (half, rest)) if half.eq_ignore_ascii_case("pm") => (hour % 12 + 12, rest),
+        (hour, _) => (hour, rest),
+    };
+    Some((Time::new(hour, small(minute)?, small(second)?, nanos).ok()?, rest.trim_start()))
+}
+
+/// `Z`, `UTC`, `+02`, `+0200` or `+02:00`. Abbreviations like CST name several zones.
+fn offset(text: &str) -> Option<Offset> {
+    if ["Z", "UTC", "GMT"].iter().any(|name| name.eq_ignore_ascii_case(text)) {
+        return Some(Offset::UTC);
+    }
+    let sign = if text.starts_with('-') { -1 } else { 1 };
+    let (hours, minutes) = text.strip_prefix(['+', '-'])?.split_at_checked(2)?;
+    let minutes = if minutes.is_empty() { "00" } else { minutes.strip_prefix(':').unwrap_or(minutes) };
+    let minutes = small(minutes).filter(|number| *number < 60 && minutes.len() == 2)?;
+    Offset::from_seconds(sign * (i32::from(small(hours)?) * 3_600 + i32::from(minutes) * 60)).ok()
+}
+
+/// Splits off the leading digits.
+fn digits(text: &str) -> (&str, &str) {
+    text.split_at(text.bytes().take_while(u8::is_ascii_digit).count())
+}
+
+/// Splits off the leading letters, or else the leading digits.
+fn word(text: &str) -> (&str, &str) {
+    match text.bytes().take_while(u8::is_ascii_alphabetic).count() {
+        0 => digits(text),
+        letters => text.split_at(letters),
+    }
+}
+
+/// A number of one or two digits.
+fn small(text: &str) -> Option<i8> {
+    text.parse().ok().filter(|_| text.len() <= 2 && digits(text).1.is_empty())
+}
+
+fn month(name: &str) -> Option<i8> {
+    let fits =
+        |month: &&str| name.len() >= 3 && month.get(..name.len()).is_some_and(|it| it.eq_ignore_ascii_case(name));
+    MONTHS.iter().position(fits).map(|at| at as i8 + 1)
+}

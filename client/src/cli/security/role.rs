@@ -1,0 +1,271 @@
+//! `trefoil role`: creates, changes, lists and drops roles. A password is never an argument.
+
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, IsTerminal, Read};
+use std::path::{Path, PathBuf};
+
+use clap::{Args, Subcommand};
+use serde_json::{Value as Json, json};
+use trefoil_client::{BucketPath, Grant, Right, Scope};
+use trefoil_proto::convert::role::grant_to_model;
+use trefoil_proto::v1::{ListRolesResponse, Role, RoleChanged};
+
+use crate::cli::args::table_name::TableName;
+use crate::cli::connection::global::Global;
+use crate::cli::terminal::error::{Error, Result};
+use crate::cli::terminal::output::{self, Align};
+
+/// Most bytes that are read for a password; more than the cluster accepts.
+const PASSWORD_LINE_BYTES_MAX: u64 = 4_096;
+
+/// Subcommands of `trefoil role`.
+#[derive(Debug, Subcommand)]
+#[command(after_help = "\
+A role is identified by its password or by a client certificate with its name. Rights are enforced
+only where auth.required is true; see docs/roles.md.
+
+Examples:
+  echo 'correct horse battery' | trefoil role create reports --with-password
+  trefoil role grant reports read,write --on demo.flights
+  trefoil role grant reports monitor
+  trefoil role revoke reports write --on demo.flights
+  trefoil role list
+  echo 'another long phrase' | trefoil role password reports
+  trefoil role drop reports")]
+pub enum RoleCommand {
+    /// Create a role without rights
+    Create {
+        /// Its name: up to 64 letters, digits and _-.@
+        role: String,
+        /// Give it a password, from a prompt or the first line of stdin; otherwise only a certificate identifies it
+        #[arg(long)]
+        with_password: bool,
+        /// Give it the password in the first line of this file
+        #[arg(long, value_name = "FILE")]
+        new_password_file: Option<PathBuf>,
+        /// Leave an existing role unchanged instead of failing
+        #[arg(long)]
+        if_not_exists: bool,
+    },
+    /// Give a role rights
+    Grant(Rights),
+    /// Take back rights exactly as they were granted
+    Revoke(Rights),
+    /// Change a role's password, from a prompt or the first line of stdin
+    Password {
+        /// The role
+        role: String,
+        /// Read the password from the first line of this file
+        #[arg(long, value_name = "FILE")]
+        new_password_file: Option<PathBuf>,
+        /// Remove the password, so that only a certificate identifies the role
+        #[arg(long, conflicts_with = "new_password_file")]
+        remove: bool,
+    },
+    /// List the roles and their rights; without the admin right, only your own
+    List,
+    /// Drop a role and end its open streams
+    Drop {
+        /// The role
+        role: String,
+        /// Succeed if there is no such role
+        #[arg(long)]
+        if_exists: bool,
+    },
+}
+
+/// Arguments of `trefoil role grant` and `trefoil role revoke`.
+#[derive(Debug, Args)]
+pub struct Rights {
+    /// The role
+    role: String,
+    /// Separated by commas: read, write, schema, monitor, backup, restore, repair, admin
+    #[arg(required = true, value_delimiter = ',', value_parser = parse_right)]
+    rights: Vec<Right>,
+    /// For read, write and schema: KEYSPACE, KEYSPACE.TABLE, or '*' for all. For restore: s3://BUCKET[/PREFIX]
+    #[arg(long, value_name = "OBJECT", value_parser = parse_scope)]
+    on: Option<Scope>,
+    /// The object store of that bucket, as restores name it [default: that of the nodes' AWS environment]
+    #[arg(long, value_name = "URL")]
+    s3_endpoint: Option<String>,
+}
+
+impl RoleCommand {
+    /// Runs the command.
+    pub async fn run(self, global: &Global) -> Result<()> {
+        let (role, changed, verb) = match &self {
+            RoleCommand::List => {
+                return list(global, &global.connect_for_status().await?.roles_and_superusers().await?);
+            }
+            RoleCommand::Create { role, with_password, new_password_file: file, if_not_exists } => {
+                let password = (*with_password || file.is_some()).then(|| new_password(file.as_deref())).transpose()?;
+                (role, global.connect().await?.create_role(role, password.as_deref(), *if_not_exists).await?, "created")
+            }
+            RoleCommand::Password { role, new_password_file, remove } => {
+                let password = (!remove).then(|| new_password(new_password_file.as_deref())).transpose()?;
+                let verb = if *remove { "removed the password of" } else { "changed the password of" };
+                (role, global.connect().await?.set_password(role, password.as_deref()).await?, verb)
+            }
+            RoleCommand::Grant(rights) => {
+                let grants = rights.grants()?;
+                (&rights.role, global.connect().await?.grant(&rights.role, &grants).await?, "changed")
+            }
+            RoleCommand::Revoke(rights) => {
+                let grants = rights.grants()?;
+                (&rights.role, global.connect().await?.revoke(&rights.role, &grants).await?, "changed")
+            }
+            RoleCommand::Drop { role, if_exists } => {
+                (role, global.connect().await?.drop_role(role, *if_exists).await?, "dropped")
+            }
+        };
+        report(global, role, &changed, verb)
+    }
+}
+
+impl Rights {
+    fn grants(&self) -> Result<Vec<Grant>> {
+        let is_on_data = |right: &Right| matches!(right, Right::Read | Right::Write | Right::Schema);
+        let scope = match (self.on.clone(), self.s3_endpoint.clone()) {
+            (Some(Scope::Bucket(path)), Some(endpoint)) => Scope::Bucket(BucketPath { endpoint, ..path }),
+            (_, Some(_)) => return Err(Error::Usage("--s3-endpoint needs --on s3://BUCKET")),
+            (Some(scope), None) => scope,
+            (None, None) if self.rights.iter().any(is_on_data) => {
+                return Err(Error::Usage("read, write and schema need --on KEYSPACE, --on KEYSPACE.TABLE or --on '*'"));
+            }
+            (None, None) => Scope::Everything,
+        };
+        Ok(self.rights.iter().map(|right| Grant { right: *right, scope: scope.clone() }).collect())
+    }
+}
+
+fn parse_right(text: &str) -> Result<Right, String> {
+    let found = Right::ALL.into_iter().find(|right| right.name().eq_ignore_ascii_case(text.trim()));
+    found.ok_or_else(|| format!("expected one of {}", Right::ALL.map(Right::name).join(", ")))
+}
+
+fn parse_scope(text: &str) -> Result<Scope, String> {
+    if let Some(path) = text.strip_prefix("s3://") {
+        let (bucket, prefix) = path.split_once('/').unwrap_or((path, ""));
+        return Ok(Scope::Bucket(BucketPath::new("", bucket, prefix)));
+    }
+    match text {
+        "*" => Ok(Scope::Everything),
+        _ if text.contains('.') => text.parse().map(|name: TableName| Scope::Table(name.keyspace, name.table)),
+        _ => Ok(Scope::Keyspace(text.to_owned())),
+    }
+}
+
+/// The first line of `file` or of stdin, or what is typed twice at the terminal.
+fn new_password(file: Option<&Path>) -> Result<String> {
+    if let Some(file) = file {
+        return File::open(file).and_then(first_line).map_err(|source| Error::file("read", file, source));
+    }
+    if !io::stdin().is_terminal() {
+        return first_line(io::stdin()).map_err(|source| Error::io("read from", "the standard input", source));
+    }
+    let ask =
+        |prompt| rpassword::prompt_password(prompt).map_err(|source| Error::io("read from", "the terminal", source));
+    let password = ask("New password: ")?;
+    if ask("Repeat it: ")? != password {
+        return Err(Error::Usage("the two passwords differ; nothing was changed"));
+    }
+    Ok(password)
+}
+
+fn first_line(input: impl Read) -> io::Result<String> {
+    let line = BufReader::new(input.take(PASSWORD_LINE_BYTES_MAX)).lines().next().transpose()?;
+    Ok(line.unwrap_or_default().trim_start_matches('\u{feff}').to_owned())
+}
+
+fn report(global: &Global, name: &str, changed: &RoleChanged, verb: &str) -> Result<()> {
+    let RoleChanged { applied, role, nodes_behind, is_superuser } = changed;
+    if *is_superuser {
+        output::note(&format!("warning: the certificate {name} has all rights, because auth.superusers names it"));
+    }
+    if global.json {
+        let role = role.as_ref().map(as_json).transpose()?;
+        return output::line(&json!({ "applied": applied, "role": role, "nodes_behind": nodes_behind }).to_string());
+    }
+    let done = if *applied { format!("{verb} role {name}") } else { format!("nothing to change for role {name}") };
+    output::line(&match role {
+        Some(role) => format!("{done}; its rights: {}", rights_text(role)?),
+        None => done,
+    })?;
+    if !nodes_behind.is_empty() {
+        let nodes = output::nodes(nodes_behind);
+        output::note(&format!(
+            "warning: not confirmed by {nodes}; a node that runs but is cut off applies the previous roles until it \
+             reconnects"
+        ));
+    }
+    Ok(())
+}
+
+fn list(global: &Global, ListRolesResponse { roles, superusers }: &ListRolesResponse) -> Result<()> {
+    let mut roles = roles.clone();
+    for name in superusers {
+        if let Err(at) = roles.binary_search_by(|role| role.name.cmp(name)) {
+            roles.insert(at, Role { name: name.clone(), ..Role::default() });
+        }
+    }
+    if global.json {
+        return roles.iter().try_for_each(|role| {
+            let mut fields = as_json(role)?;
+            if superusers.contains(&role.name) {
+                fields["superuser"] = true.into();
+            }
+            output::line(&fields.to_string())
+        });
+    }
+    if roles.is_empty() {
+        return output::line("no roles");
+    }
+    let row = |role: &Role| {
+        let login = if role.has_password { "password or certificate" } else { "certificate" };
+        let rights = match (superusers.contains(&role.name), role.has_password) {
+            (false, _) => rights_text(role)?,
+            (true, false) => "all (auth.superusers)".to_owned(),
+            (true, true) => format!("all (auth.superusers); with the password: {}", rights_text(role)?),
+        };
+        Ok(vec![role.name.clone(), login.to_owned(), rights])
+    };
+    let rows = roles.iter().map(row).collect::<Result<_>>()?;
+    output::line(&output::table(&[("role", Align::Left), ("login", Align::Left), ("rights", Align::Left)], rows))
+}
+
+fn grants(role: &Role) -> Result<Vec<Grant>> {
+    role.grants.iter().map(|grant| grant_to_model(grant.clone()).map_err(|error| Error::Client(error.into()))).collect()
+}
+
+/// The value of `--on` for a scope, and that of `--s3-endpoint` if it needs one.
+fn arguments(scope: &Scope) -> (String, Option<&str>) {
+    match scope {
+        Scope::Everything => ("*".to_owned(), None),
+        Scope::Keyspace(name) => (name.clone(), None),
+        Scope::Table(keyspace, table) => (format!("{keyspace}.{table}"), None),
+        Scope::Bucket(BucketPath { endpoint, bucket, prefix }) => {
+            let url = format!("s3://{bucket}/{prefix}").trim_end_matches('/').to_owned();
+            (url, Some(endpoint.as_str()).filter(|endpoint| !endpoint.is_empty()))
+        }
+    }
+}
+
+fn rights_text(role: &Role) -> Result<String> {
+    let text = |Grant { right, scope }: &Grant| match (right, arguments(scope)) {
+        (_, (on, Some(endpoint))) => format!("{} on {on} at {endpoint}", right.name()),
+        (Right::Read | Right::Write | Right::Schema, (on, None)) => format!("{} on {on}", right.name()),
+        _ if *scope == Scope::Everything => right.name().to_owned(),
+        (_, (on, None)) => format!("{} on {on}", right.name()),
+    };
+    let texts: Vec<String> = grants(role)?.iter().map(text).collect();
+    Ok(if texts.is_empty() { "none".to_owned() } else { texts.join(", ") })
+}
+
+fn as_json(role: &Role) -> Result<Json> {
+    let grant = |Grant { right, scope }: &Grant| {
+        let (on, endpoint) = arguments(scope);
+        json!({ "right": right.name(), "on": on, "s3_endpoint": endpoint })
+    };
+    let grants: Vec<Json> = grants(role)?.iter().map(grant).collect();
+    Ok(json!({ "name": role.name, "has_password": role.has_password, "grants": grants }))
+}

@@ -1,0 +1,118 @@
+//! `trefoil token`: creates, lists and revokes the tokens with which nodes join.
+
+use clap::{Subcommand, value_parser};
+use serde_json::{Value as Json, json};
+use trefoil_client::certs::format_time;
+use trefoil_proto::v1::{CreateJoinTokenResponse, JoinTokenInfo};
+
+use crate::cli::args::time_span;
+use crate::cli::connection::global::Global;
+use crate::cli::terminal::error::Result;
+use crate::cli::terminal::output::{self, Align};
+
+/// The subcommands of `trefoil token`.
+#[derive(Debug, Subcommand)]
+#[command(after_help = "\
+A node that joins can read and change all data, so keep tokens secret. docs/topology.md describes
+how to add a node.
+
+Examples:
+  trefoil token create --uses 3 --valid-for 30m
+  trefoil token list")]
+pub enum TokenCommand {
+    /// Create a token and print it; the cluster keeps only its hash
+    Create {
+        /// How many nodes it admits
+        #[arg(long, default_value_t = 1, value_name = "N", value_parser = value_parser!(u32).range(1..))]
+        uses: u32,
+        /// How long it is valid, such as 30m or 7d
+        #[arg(long, default_value = "1h", value_name = "DURATION", value_parser = time_span::seconds)]
+        valid_for: u32,
+    },
+    /// List the tokens, without their secrets
+    List,
+    /// Revoke a token; the nodes that it has admitted stay
+    Revoke {
+        /// Its ID, as `trefoil token list` shows it
+        id: String,
+    },
+}
+
+impl TokenCommand {
+    /// Runs the command.
+    pub async fn run(self, global: &Global) -> Result<()> {
+        let client = global.connect().await?;
+        let text = match self {
+            TokenCommand::Create { uses, valid_for } => {
+                created(client.create_join_token(valid_for, uses).await?, global)
+            }
+            TokenCommand::List => match client.join_tokens().await? {
+                tokens if global.json => {
+                    json!({ "tokens": tokens.iter().map(as_json).collect::<Vec<_>>() }).to_string()
+                }
+                tokens if tokens.is_empty() => "no join tokens".to_owned(),
+                tokens => table(&tokens),
+            },
+            TokenCommand::Revoke { id } => match client.revoke_join_token(&id).await? {
+                token if global.json => as_json(&token).to_string(),
+                token => format!("revoked token {}, which admitted {}", token.id, output::count(token.used, "node")),
+            },
+        };
+        output::line(&text)
+    }
+}
+
+/// Only the token goes to standard output, so that it can be redirected to a file.
+fn created(CreateJoinTokenResponse { token, info, address }: CreateJoinTokenResponse, global: &Global) -> String {
+    let info = info.unwrap_or_default();
+    if global.json {
+        let mut fields = as_json(&info);
+        fields["token"] = token.into();
+        fields["address"] = address.into();
+        return fields.to_string();
+    }
+    output::note(&format!(
+        "Token {} admits {} until {}. Save it in a file, and run on a new host:\n  \
+         trefoild serve --join {address} --token-file FILE --zone ZONE --data-dir DIR\n\
+         With the Debian package, put these lines into /etc/trefoil/environment instead, and start the unit:\n  \
+         TREFOIL_JOIN={address}\n  TREFOIL_JOIN_TOKEN=TOKEN\n  TREFOIL_NODE_ZONE=ZONE",
+        info.id,
+        output::count(info.uses, "node"),
+        time(info.expires_us)
+    ));
+    token
+}
+
+fn time(us: i64) -> String {
+    format_time(us.div_euclid(1_000_000))
+}
+
+fn state(token: &JoinTokenInfo) -> &'static str {
+    match token.valid {
+        true => "valid",
+        false if token.used >= token.uses => "used up",
+        false if token.orphaned => "orphaned",
+        false => "expired",
+    }
+}
+
+fn table(tokens: &[JoinTokenInfo]) -> String {
+    let columns = ["id", "state", "used", "expires", "created by"].map(|name| (name, Align::Left));
+    let row = |token: &JoinTokenInfo| {
+        let used = format!("{} of {}", token.used, token.uses);
+        vec![token.id.clone(), state(token).to_owned(), used, time(token.expires_us), token.created_by.clone()]
+    };
+    output::table(&columns, tokens.iter().map(row).collect())
+}
+
+fn as_json(token: &JoinTokenInfo) -> Json {
+    json!({
+        "id": token.id,
+        "state": state(token),
+        "uses": token.uses,
+        "used": token.used,
+        "created": time(token.created_us),
+        "created_by": token.created_by,
+        "expires": time(token.expires_us),
+    })
+}

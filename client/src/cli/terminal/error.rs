@@ -1,0 +1,295 @@
+//! Why a command failed.
+
+use std::io;
+use std::path::Path;
+
+use trefoil_client::recipes::RecipeError;
+
+use super::fault::{Fault, Stopped};
+use super::wording::count;
+
+/// The result of everything in a command that can fail.
+pub type Result<T, E = Error> = std::result::Result<T, E>;
+
+/// Why a command failed.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The cluster, or the client by itself, refused a request.
+    #[error(transparent)]
+    Client(#[from] trefoil_client::Error),
+
+    /// An operation on an object failed.
+    #[error(transparent)]
+    Recipe(#[from] RecipeError),
+
+    /// An object does not exist.
+    #[error("there is no object {name:?} in keyspace {keyspace}")]
+    NoObject {
+        /// The keyspace.
+        keyspace: String,
+        /// The object's name.
+        name: String,
+    },
+
+    /// Every endpoint refused the connection.
+    #[error(
+        "no node is listening at {endpoints}; start one (`trefoild dev`), set --endpoint, or wait with --connect-wait"
+    )]
+    NotListening {
+        /// The endpoints, separated by commas.
+        endpoints: String,
+    },
+
+    /// The input does not match the table.
+    #[error(transparent)]
+    Input(#[from] Fault),
+
+    /// A keyspace or table does not exist.
+    #[error("{what} {name} does not exist; see `trefoil schema show`")]
+    Missing {
+        /// "keyspace" or "table".
+        what: &'static str,
+        /// Its name.
+        name: String,
+    },
+
+    /// A CQL file has a syntax error.
+    #[error("{file}: {error}; no statement was applied")]
+    Statements {
+        /// The file.
+        file: String,
+        /// Where and why.
+        error: trefoil::Error,
+    },
+
+    /// A CQL file has several mistakes, which have already been printed.
+    #[error("{file}: found {}; no statement was applied", count(problems, "problem"))]
+    Mistakes {
+        /// The file.
+        file: String,
+        /// How many.
+        problems: usize,
+    },
+
+    /// The call that applies a CQL file ended without a result.
+    #[error("{0}; some statements may have been applied, see `trefoil schema show`")]
+    Interrupted(Box<trefoil_client::Error>),
+
+    /// A statement was refused; earlier ones were applied.
+    #[error("statement {number} ({statement}): {error}; {} applied before it", count(number - 1, "statement"))]
+    Statement {
+        /// Counted from 1.
+        number: usize,
+        /// What it is.
+        statement: String,
+        /// Why.
+        error: Box<trefoil_client::Error>,
+    },
+
+    /// A statement of `trefoil cql` or `trefoil shell` failed.
+    #[error("{0}")]
+    Cql(String),
+
+    /// A file, or the standard input or output.
+    #[error("cannot {operation} {what}: {source}")]
+    Io {
+        /// A verb.
+        operation: &'static str,
+        /// The file.
+        what: String,
+        /// What the system said.
+        source: io::Error,
+    },
+
+    /// Conflicting or missing options.
+    #[error("{0}")]
+    Usage(&'static str),
+
+    /// The same, where the message names a value.
+    #[error("{0}")]
+    Arguments(String),
+
+    /// A store's files, read without a cluster.
+    #[error(transparent)]
+    Store(#[from] trefoil::Error),
+
+    /// A certificate cannot be issued or read.
+    #[error(transparent)]
+    Certificates(#[from] trefoil_client::certs::Error),
+
+    /// An object store request failed, or an object is damaged.
+    #[cfg(feature = "backup")]
+    #[error(transparent)]
+    Bucket(#[from] trefoil_s3::Error),
+
+    /// A directory contains no SSTables.
+    #[error("there is no .sst file in {directory}")]
+    NoSstables {
+        /// The directory.
+        directory: String,
+    },
+
+    /// No node has the snapshot.
+    #[error("no node has a snapshot named {name:?}; see `trefoil snapshot list`")]
+    NoSnapshot {
+        /// What was named.
+        name: String,
+    },
+
+    /// A backup that did not become complete.
+    #[error("backup {backup}: {reason}")]
+    Backup {
+        /// Its id.
+        backup: uuid::Uuid,
+        /// How it is.
+        reason: String,
+    },
+
+    /// A directory is not a snapshot.
+    #[error("{directory} is not a snapshot (no SNAPSHOT file); use store/snapshots/ID in a node's data directory")]
+    NotASnapshot {
+        /// The directory.
+        directory: String,
+    },
+
+    /// A snapshot without the table.
+    #[error("the snapshot in {directory} does not contain table {table}")]
+    NotInSnapshot {
+        /// The table.
+        table: String,
+        /// The directory.
+        directory: String,
+    },
+
+    /// Snapshots of different tables of one name.
+    #[error(
+        "the snapshots contain two different tables named {table} (IDs {} and {}); export them separately",
+        ids[0],
+        ids[1]
+    )]
+    TwoTables {
+        /// Their name.
+        table: String,
+        /// Their ids.
+        ids: [String; 2],
+    },
+
+    /// A check found problems, which have already been printed.
+    #[error("found {}", count(.0, "problem"))]
+    Faults(usize),
+
+    /// An import stopped; everything up to a line is in the table.
+    #[error(transparent)]
+    Import(#[from] Stopped),
+
+    /// Some nodes failed; their errors have already been printed.
+    #[error("the command failed on {failed} of {}", count(asked, "node"))]
+    Nodes {
+        /// How many failed.
+        failed: usize,
+        /// How many were asked.
+        asked: usize,
+    },
+
+    /// A repair job has not proven everything equal.
+    #[error("repair job {job}: {reason}")]
+    Repair {
+        /// Its ID.
+        job: u64,
+        /// Its state.
+        reason: String,
+    },
+
+    /// A new region lacks nodes. The text says how to start them.
+    #[error("{0}")]
+    Region(String),
+
+    /// A ring plan has not reached its goal.
+    #[error("plan {plan} {reason}; see `trefoil node list`")]
+    Plan {
+        /// Its ID.
+        plan: String,
+        /// How it ended.
+        reason: &'static str,
+    },
+
+    /// Replicas differ.
+    #[error("replicas differ in {}", count(partitions, "partition"))]
+    Differing {
+        /// How many.
+        partitions: u64,
+    },
+
+    /// Some vnodes could not be compared.
+    #[error("{vnodes} of {} could not be compared on all replicas", count(all, "vnode"))]
+    NotCompared {
+        /// How many.
+        vnodes: u32,
+        /// Of so many.
+        all: u32,
+    },
+
+    /// A benchmark could not write its initial rows.
+    #[error("cannot write {errors} of {} before the benchmark; last error: {last}", count(keys, "key"))]
+    Fill {
+        /// How many failed.
+        errors: u64,
+        /// How many there were.
+        keys: u64,
+        /// Why.
+        last: String,
+    },
+
+    /// A benchmark read wrong rows.
+    #[error("verification failed for {}; the first: {first}", count(violations, "read"))]
+    Verification {
+        /// How many.
+        violations: u64,
+        /// The first row, and what was wrong with it.
+        first: String,
+    },
+
+    /// A fault could not be caused or healed, or the demo failed.
+    #[error("{0}")]
+    Chaos(String),
+
+    /// No operation of a benchmark succeeded.
+    #[error("no operation succeeded ({errors} attempted); last error: {last}")]
+    Bench {
+        /// How many failed.
+        errors: u64,
+        /// Why.
+        last: String,
+    },
+}
+
+impl Error {
+    /// A failure of a file, or of something like one.
+    pub fn io(operation: &'static str, what: impl Into<String>, source: io::Error) -> Error {
+        Error::Io { operation, what: what.into(), source }
+    }
+
+    /// A failure of a file.
+    pub fn file(operation: &'static str, path: &Path, source: io::Error) -> Error {
+        Error::io(operation, path.display().to_string(), source)
+    }
+
+    /// A failure to write to the standard output.
+    pub fn stdout(source: io::Error) -> Error {
+        Error::io("write to", "the standard output", source)
+    }
+
+    /// Whether the reader of the standard output has gone.
+    pub fn is_broken_pipe(&self) -> bool {
+        matches!(self, Error::Io { operation: "write to", source, .. } if source.kind() == io::ErrorKind::BrokenPipe)
+    }
+
+    /// The exit code: 2 for a usage error, otherwise 1.
+    pub fn exit_code(&self) -> u8 {
+        if matches!(self, Error::Usage(_) | Error::Arguments(_) | Error::Recipe(RecipeError::Invalid(_))) {
+            2
+        } else {
+            1
+        }
+    }
+}

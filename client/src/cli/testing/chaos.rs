@@ -1,0 +1,232 @@
+//! `trefoil chaos`: kills, pauses, delays and cuts off nodes and zones of a `trefoild dev` cluster.
+
+pub mod control;
+mod random;
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use serde_json::json;
+use tokio::time::sleep;
+
+use crate::cli::args::time_span::duration;
+use crate::cli::connection::global::{DEFAULT_ENDPOINT, Global};
+use crate::cli::terminal::error::{Error, Result};
+use crate::cli::terminal::interrupt::Interrupt;
+use crate::cli::terminal::output;
+use crate::cli::terminal::output::Align::{Left, Right};
+use control::{DevCluster, Node, Target, Verb, View};
+use random::Fault;
+
+const DELAY_MS_MAX: u16 = 10_000;
+
+/// Arguments of `trefoil chaos`.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Works only on the `trefoild dev` cluster that runs in --dir on this machine. Delays and cuts need
+`trefoild dev --chaos`. Every fault is recorded in `trefoil events`. docs/load-testing.md has more.
+
+Examples:
+  trefoil chaos status
+  trefoil chaos pause --zone b --for 100ms
+  trefoil chaos random --seed 7 --rounds 3 --dry-run")]
+pub struct Chaos {
+    /// The directory of the cluster
+    #[arg(long, global = true, value_name = "DIR", default_value = "trefoil-dev")]
+    dir: PathBuf,
+    #[command(subcommand)]
+    command: ChaosCommand,
+}
+
+#[derive(Debug, Subcommand)]
+enum ChaosCommand {
+    /// Show the nodes and their faults
+    Status,
+    /// Kill nodes with SIGKILL
+    Kill(Injection),
+    /// Freeze nodes with SIGSTOP
+    Pause(Injection),
+    /// Delay the traffic between these nodes and any other node
+    Delay {
+        /// The delay in each direction, from 1ms to 10s
+        #[arg(long, value_name = "TIME", value_parser = delay_ms)]
+        by: u16,
+        #[command(flatten)]
+        injection: Injection,
+    },
+    /// Cut nodes off from all other nodes. Clients still reach them
+    Cut(Injection),
+    /// End the faults of these nodes, or of all, and wait until they serve
+    Heal(Target),
+    /// Cause and heal one random fault after the other, each within one zone
+    Random(Random),
+}
+
+#[derive(Debug, Args)]
+struct Injection {
+    #[command(flatten)]
+    target: Target,
+    /// Heal these nodes after this time, or at Ctrl-C [default: leave the fault in place]
+    #[arg(long = "for", value_name = "TIME", value_parser = duration)]
+    length: Option<Duration>,
+}
+
+#[derive(Debug, Args)]
+struct Random {
+    /// The same seed and options give the same faults on a cluster of the same layout [default: a new one]
+    #[arg(long)]
+    seed: Option<u64>,
+    /// Number of faults
+    #[arg(long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..))]
+    rounds: u32,
+    /// Mean length of a fault, and the pause between two faults
+    #[arg(long = "for", value_name = "TIME", default_value = "5s", value_parser = duration)]
+    length: Duration,
+    /// Kinds of faults, separated by commas [default: all that the cluster supports]
+    #[arg(long, value_delimiter = ',')]
+    faults: Vec<Fault>,
+    /// Only print the faults
+    #[arg(long)]
+    dry_run: bool,
+}
+
+fn delay_ms(text: &str) -> Result<u16, String> {
+    let ms = u16::try_from(duration(text)?.as_millis()).ok().filter(|ms| (1..=DELAY_MS_MAX).contains(ms));
+    ms.ok_or_else(|| "must be from 1ms to 10s".to_owned())
+}
+
+impl Chaos {
+    /// Runs the command.
+    pub async fn run(self, global: &Global) -> Result<()> {
+        let cluster = DevCluster::new(&self.dir, "trefoil chaos");
+        let view = cluster.status().await?;
+        check_endpoints(global, &view, &self.dir)?;
+        let view = match self.command {
+            ChaosCommand::Status => view,
+            ChaosCommand::Kill(injection) => injection.run(&cluster, Verb::Kill).await?,
+            ChaosCommand::Pause(injection) => injection.run(&cluster, Verb::Pause).await?,
+            ChaosCommand::Delay { by, injection } => injection.run(&cluster, Verb::Delay(by)).await?,
+            ChaosCommand::Cut(injection) => injection.run(&cluster, Verb::Cut).await?,
+            ChaosCommand::Heal(target) => {
+                cluster.send(Verb::Heal, &target).await?;
+                cluster.until_serving(&target).await?
+            }
+            ChaosCommand::Random(random) => return random.run(&self.dir, &view, global.json).await,
+        };
+        show(&view, global.json)
+    }
+}
+
+/// A user who names another cluster does not expect faults in this one.
+fn check_endpoints(global: &Global, view: &View, directory: &Path) -> Result<()> {
+    let is_ours = |endpoint: &str| {
+        let address = endpoint.rsplit("://").next().unwrap_or(endpoint).trim_end_matches('/');
+        let address = address.replace("localhost:", "127.0.0.1:");
+        endpoint == DEFAULT_ENDPOINT || view.nodes.iter().any(|node| node.endpoint == address)
+    };
+    let Some(foreign) = global.endpoints().find(|endpoint| !is_ours(endpoint)) else { return Ok(()) };
+    Err(Error::Arguments(format!(
+        "chaos works only on the `trefoild dev` cluster in {}, and {foreign} is not one of its nodes; change --dir, or \
+         omit --endpoint and TREFOIL_ENDPOINT",
+        directory.display()
+    )))
+}
+
+impl Injection {
+    async fn run(self, cluster: &DevCluster, verb: Verb) -> Result<View> {
+        if self.target.is_empty() {
+            return Err(Error::Usage("name the nodes with --node or --zone"));
+        }
+        let Some(length) = self.length else { return cluster.send(verb, &self.target).await };
+        hold(cluster, verb, &self.target, length, &mut Interrupt::catch()?).await.map(|(view, _)| view)
+    }
+}
+
+/// Causes a fault and heals it. Also returns whether a signal cut it short.
+async fn hold(
+    cluster: &DevCluster,
+    verb: Verb,
+    target: &Target,
+    length: Duration,
+    interrupt: &mut Interrupt,
+) -> Result<(View, bool)> {
+    cluster.send(verb, target).await?;
+    let is_interrupted = interrupt.unless_raised(sleep(length)).await.is_none();
+    // A further signal ends the wait for the nodes, but not the healing.
+    cluster.send(Verb::Heal, target).await?;
+    match interrupt.unless_raised(cluster.until_serving(target)).await {
+        Some(view) => Ok((view?, is_interrupted)),
+        None => Ok((cluster.status().await?, true)),
+    }
+}
+
+impl Random {
+    async fn run(self, directory: &Path, view: &View, as_json: bool) -> Result<()> {
+        let faults: &[Fault] = match &self.faults[..] {
+            [] if view.has_proxies => &[Fault::Kill, Fault::Pause, Fault::Delay, Fault::Cut],
+            [] => &[Fault::Kill, Fault::Pause],
+            named => named,
+        };
+        if !view.has_proxies && faults.iter().any(|fault| matches!(fault, Fault::Delay | Fault::Cut)) {
+            return Err(Error::Usage("the faults delay and cut need a cluster that was started with --chaos"));
+        }
+        if view.nodes.is_empty() {
+            return Err(Error::Chaos("the cluster has no nodes".to_owned()));
+        }
+        let seed = self.seed.unwrap_or_else(|| rand::random::<u32>().into());
+        if !as_json {
+            output::note(&format!("seed {seed}"));
+        }
+        let cluster = DevCluster::new(directory, &format!("trefoil chaos random --seed {seed}"));
+        let mut interrupt = if self.dry_run { None } else { Some(Interrupt::catch()?) };
+        for (number, round) in (1..=self.rounds).zip(random::rounds(seed, faults, &view.nodes, self.length)) {
+            let line =
+                if as_json { round.json(seed, number).to_string() } else { format!("{number}: {}", round.text()) };
+            let Some(interrupt) = &mut interrupt else {
+                output::line(&line)?;
+                continue;
+            };
+            if number > 1 && interrupt.unless_raised(sleep(self.length)).await.is_none() {
+                return Ok(());
+            }
+            require_health(&cluster.status().await?)?;
+            output::line(&line)?;
+            if let (_, true) = hold(&cluster, round.verb, &round.target, round.length, interrupt).await? {
+                return Ok(());
+            }
+        }
+        if self.dry_run { Ok(()) } else { require_health(&cluster.status().await?) }
+    }
+}
+
+/// A second fault could cost the quorum, and a restart would hide that a node has crashed.
+fn require_health(view: &View) -> Result<()> {
+    let is_faulty = |node: &&Node| !matches!(&*node.state, "up" | "unready") || node.cut || node.delay_ms > 0;
+    let Some(node) = view.nodes.iter().find(is_faulty) else { return Ok(()) };
+    let (number, condition) = (node.node, if node.state == "up" { links(node) } else { node.condition() });
+    Err(Error::Chaos(format!(
+        "random faults need a healthy cluster, but node {number} is not ({condition}); run `trefoil chaos heal --node \
+         {number}`"
+    )))
+}
+
+fn links(node: &Node) -> String {
+    match (node.cut, node.delay_ms) {
+        (true, _) => "cut".to_owned(),
+        (false, 0) => "normal".to_owned(),
+        (false, ms) => format!("delayed by {ms} ms"),
+    }
+}
+
+fn show(view: &View, as_json: bool) -> Result<()> {
+    if as_json {
+        return output::line(&json!({ "nodes": view.nodes }).to_string());
+    }
+    let row = |node: &Node| {
+        let pid = node.pid.map(|pid| pid.to_string()).unwrap_or_default();
+        vec![node.node.to_string(), node.zone_name(), pid, links(node), node.condition()]
+    };
+    let columns = [("node", Right), ("zone", Left), ("pid", Right), ("links", Left), ("state", Left)];
+    output::line(&output::table(&columns, view.nodes.iter().map(row).collect()))
+}

@@ -1,0 +1,180 @@
+//! Sends commands to a running `trefoild dev`; `server/src/dev/chaos.rs` receives them.
+//!
+//! The port and the token come from a file in the cluster's directory, and the address is always loopback. This side
+//! sends no signal and calls no node, so it cannot affect a cluster that `trefoild dev` has not started.
+
+use std::io::{self, ErrorKind};
+use std::net::Ipv4Addr;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::Args;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::cli::terminal::error::{Error, Result};
+use crate::cli::terminal::output;
+
+const FILE: &str = "chaos-control.json";
+
+/// The size limit of a response.
+const RESPONSE_BYTES_MAX: u64 = 1 << 20;
+
+/// The time limit of an exchange; longer than the cluster's own.
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+/// How long healed nodes may take until they serve.
+const HEAL_TIMEOUT: Duration = Duration::from_secs(120);
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// What a command does.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Verb {
+    Status,
+    Kill,
+    Pause,
+    /// Milliseconds in each direction.
+    Delay(u16),
+    Cut,
+    Heal,
+}
+
+/// The nodes that a command affects.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Args)]
+pub struct Target {
+    /// These nodes, separated by commas
+    #[arg(long = "node", value_name = "NODE", value_delimiter = ',')]
+    pub nodes: Vec<u32>,
+    /// All nodes of these zones, separated by commas
+    #[arg(long = "zone", value_name = "[REGION/]ZONE", value_delimiter = ',')]
+    pub zones: Vec<String>,
+}
+
+/// The cluster after a command.
+#[derive(Debug, Deserialize)]
+pub struct View {
+    /// Whether links can be delayed and cut.
+    pub has_proxies: bool,
+    pub nodes: Vec<Node>,
+}
+
+/// One node. The field names are JSON keys.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Node {
+    pub node: u32,
+    pub region: String,
+    pub zone: String,
+    pub endpoint: String,
+    pub pid: Option<u32>,
+    /// `up`, `unready`, `paused`, `killed` or `exited`.
+    pub state: String,
+    pub reason: Option<String>,
+    pub delay_ms: u16,
+    pub cut: bool,
+}
+
+impl Node {
+    /// `REGION/ZONE`.
+    pub fn zone_name(&self) -> String {
+        format!("{}/{}", self.region, self.zone)
+    }
+
+    /// The state, with its reason.
+    pub fn condition(&self) -> String {
+        self.reason.as_ref().map_or_else(|| self.state.clone(), |reason| format!("{}: {reason}", self.state))
+    }
+}
+
+impl Target {
+    /// Whether it names nothing.
+    pub fn is_empty(&self) -> bool {
+        self.nodes.is_empty() && self.zones.is_empty()
+    }
+
+    fn contains(&self, node: &Node) -> bool {
+        self.nodes.contains(&node.node) || self.zones.contains(&node.zone) || self.zones.contains(&node.zone_name())
+    }
+
+    /// For people: "zone b", "nodes 1, 2".
+    pub fn text(&self) -> String {
+        let nodes = (!self.nodes.is_empty()).then(|| output::nodes(&self.nodes));
+        self.zones.iter().map(|zone| format!("zone {zone}")).chain(nodes).collect::<Vec<_>>().join(", ")
+    }
+}
+
+#[derive(Deserialize)]
+struct Contact {
+    port: u16,
+    token: String,
+}
+
+/// The development cluster in a directory.
+pub struct DevCluster {
+    directory: PathBuf,
+    /// Names the command in the event log.
+    cause: String,
+}
+
+impl DevCluster {
+    pub fn new(directory: &Path, cause: &str) -> DevCluster {
+        DevCluster { directory: directory.to_owned(), cause: cause.to_owned() }
+    }
+
+    /// Sends one command, and returns once the cluster has carried it out.
+    pub async fn send(&self, verb: Verb, target: &Target) -> Result<View> {
+        let directory = self.directory.display();
+        let not_running = || {
+            format!("no `trefoild dev` cluster is running in {directory}; start one, or pass its directory as --dir")
+        };
+        let exchanged = timeout(TIMEOUT, self.exchange(verb, target)).await;
+        let response = match exchanged.unwrap_or_else(|_| Err(ErrorKind::TimedOut.into())) {
+            Ok(response) => response.unwrap_or_else(|| Err(not_running())),
+            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::ConnectionRefused) => {
+                Err(not_running())
+            }
+            Err(error) => Err(format!("cannot control the cluster in {directory} through its {FILE}: {error}")),
+        };
+        response.map_err(Error::Chaos)
+    }
+
+    /// `None` if another cluster answers.
+    async fn exchange(&self, verb: Verb, Target { nodes, zones }: &Target) -> io::Result<Option<Result<View, String>>> {
+        let directory = self.directory.canonicalize()?;
+        let Contact { port, token } = serde_json::from_reader(std::fs::File::open(directory.join(FILE))?)?;
+        let action = json!({ "verb": verb, "nodes": nodes, "zones": zones, "cause": self.cause });
+        let request = json!({ "token": token, "directory": directory.to_string_lossy(), "action": action });
+        let mut socket = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await?;
+        socket.write_all(request.to_string().as_bytes()).await?;
+        socket.shutdown().await?;
+        let mut bytes = Vec::new();
+        if socket.take(RESPONSE_BYTES_MAX).read_to_end(&mut bytes).await? == 0 {
+            return Err(io::Error::other("no response; it may still be starting"));
+        }
+        Ok(serde_json::from_slice(&bytes)?)
+    }
+
+    /// The state of all nodes.
+    pub async fn status(&self) -> Result<View> {
+        self.send(Verb::Status, &Target::default()).await
+    }
+
+    /// Waits until the target's nodes serve, or all running nodes if it is empty.
+    pub async fn until_serving(&self, target: &Target) -> Result<View> {
+        let (mut view, deadline) = (self.status().await?, Instant::now() + HEAL_TIMEOUT);
+        let is_healed = |node: &&Node| target.contains(node) || (target.is_empty() && node.pid.is_some());
+        let healed: Vec<u32> = view.nodes.iter().filter(is_healed).map(|node| node.node).collect();
+        while let Some(late) = view.nodes.iter().find(|node| healed.contains(&node.node) && node.state != "up") {
+            if late.state != "unready" || Instant::now() >= deadline {
+                return Err(Error::Chaos(format!("node {} has not recovered ({})", late.node, late.condition())));
+            }
+            sleep(POLL_INTERVAL).await;
+            view = self.status().await?;
+        }
+        Ok(view)
+    }
+}
