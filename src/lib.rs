@@ -39,6 +39,8 @@ pub mod snapshot;
 pub mod sstable;
 pub mod store;
 pub mod topology;
+#[doc(hidden)]
+pub mod unstable;
 pub mod vfs;
 
 pub use error::{Class, Corrupt, Error, Result};

@@ -62,6 +62,7 @@ const ARROWS: &[(&str, &[&str], &str)] = &[
         &["model", "codec", "received", "ring", "metadata", "coordinator", "hints", "store", "overload"],
         "runs requests on a node; uses the store only to screen records before an append and to find open batches",
     ),
+    ("unstable", &["cql"], "re-exports internals for the other crates of the workspace"),
     ("coordinator", &["model", "codec"], "counts responses; replicas are only indices here"),
     (
         "hints",

@@ -1,12 +1,12 @@
 //! Parses ALTER TABLE (ADD, DROP, RENAME or WITH) and ALTER TYPE (ADD or RENAME).
 
-use super::lexer::Kind;
 use super::mask::mask;
 use super::options::{TableChanges, each_option};
 use super::parser::Parser;
 use super::problem::Parsed;
 use super::statement::Statement;
 use super::table::column;
+use super::tokens::Kind;
 use super::types::field;
 use crate::model::{AlterTable, AlterType};
 

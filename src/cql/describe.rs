@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use super::lexer::{is_plain_name, number_length};
+use super::constants::number_length;
+use super::lexer::is_plain_name;
 use super::types::is_type_word;
 use crate::model::inert::COMPACTION;
 use crate::model::{

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use super::lexer::Kind;
 use super::options::{class_name, each_entry, each_option, inert_option};
 use super::parser::Parser;
 use super::problem::{Parsed, Place};
 use super::statement::{Replication, Statement};
+use super::tokens::Kind;
 use crate::model::InertOptions;
 use crate::model::inert::check_keyspace_option;
 

@@ -1,279 +1,216 @@
-//! Splits text into tokens with their line and column, one at a time.
+//! Splits CQL text into tokens that borrow from it, for statements, schema scripts and the shell.
 //!
-//! ```text
-//! word      letter, then letters, digits, _          kept as written; the parser lowercases it if it is a name
-//! quoted    "..."   with "" for a quote              a case-sensitive name
-//! text      '...'   with '' for a quote, or $$...$$
-//! number    -, digits
-//! constant  any other literal: 0.01, 1e-4, 0xcafe, 5s, a UUID
-//! comment   -- or // to the end of the line, /* to */
-//! ```
-//!
-//! A line ends with LF, CR LF or CR. A byte order mark counts as white space.
+//! All three agree on where strings, quoted names and comments end. A [`Dialect`] selects what counts as white space,
+//! and how much is made of constants and operators.
 
-use std::fmt;
+use super::constants::{Constant, constant, unchecked_length, word_length};
 
-use super::problem::Place;
+pub(super) const BYTE_ORDER_MARK: char = '\u{feff}';
+const TWO_CHARACTER_SYMBOLS: [&str; 6] = ["<=", ">=", "!=", "+=", "-=", ".."];
 
-const BYTE_ORDER_MARK: char = '\u{feff}';
-
-/// A token and where it begins.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Token {
-    pub(super) kind: Kind,
-    pub(super) place: Place,
-    /// Whether no other token ends on its line before it.
-    pub(super) starts_line: bool,
+/// The kind of text that is read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Dialect {
+    /// A statement, as Cassandra reads it: the longest match wins, and a minus sign belongs to the number that follows
+    /// it, so `a-1` is two tokens.
+    Statement,
+    /// A schema script. Any Unicode white space or byte order mark separates tokens, and every symbol is one character.
+    Schema {
+        /// Whether CR ends a line comment, as LF does.
+        cr_ends_comment: bool,
+    },
+    /// The shell's input, which may be incomplete. Comments and line ends are tokens, and digits are part of words.
+    Shell,
 }
 
-/// What a token is.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Kind {
-    Word(String),
-    Quoted(String),
-    Text(String),
-    Number(String),
-    Constant(String),
-    Symbol(char),
-    /// Not a token, for this reason.
-    Invalid(String),
+/// A token and where it is.
+#[derive(Debug, Clone, Copy)]
+pub struct Token<'a> {
+    /// Its class.
+    pub kind: Kind,
+    /// As written, with its quotes.
+    pub text: &'a str,
+    /// The offset of its first byte.
+    pub at: usize,
+}
+
+/// The classes of tokens.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Kind {
+    /// A keyword, or a name without quotes.
+    Word,
+    /// A name in double quotes.
+    Quoted,
+    /// A constant. Outside [`Dialect::Statement`], only a string.
+    Literal(Constant),
+    /// In [`Dialect::Schema`], a UUID or a number with any suffix: `12`, `1e-4`, `0xcafe`, `5s`.
+    Numeric,
+    /// An operator, or any other character.
+    Symbol,
+    /// In [`Dialect::Shell`], a comment without the end of its line.
+    Comment,
+    /// In [`Dialect::Shell`], CR or LF.
+    LineEnd,
+    /// A string, name or comment that lacks this closing mark. It extends to the end of the text.
+    Unclosed(&'static str),
+    /// In [`Dialect::Statement`], not a token, for this reason.
+    Invalid(&'static str),
+    /// The end of the text.
     End,
 }
 
-/// As it is named in an error.
-impl fmt::Display for Kind {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Kind::Word(text) | Kind::Number(text) | Kind::Constant(text) => write!(f, "{}", shortened(text)),
-            Kind::Quoted(name) => write!(f, "\"{}\"", shortened(name)),
-            Kind::Text(text) => write!(f, "the string '{}'", shortened(text)),
-            Kind::Symbol(symbol) => write!(f, "'{symbol}'"),
-            Kind::Invalid(reason) => f.write_str(reason),
-            Kind::End => write!(f, "the end of the input"),
+impl Token<'_> {
+    /// Whether it is this symbol, or this keyword in any case.
+    pub fn is(&self, expected: &str) -> bool {
+        matches!(self.kind, Kind::Word | Kind::Symbol) && self.text.eq_ignore_ascii_case(expected)
+    }
+
+    /// Whether it is one of these keywords, which are separated by spaces.
+    pub fn is_any(&self, keywords: &str) -> bool {
+        keywords.split(' ').any(|keyword| self.is(keyword))
+    }
+
+    /// Whether it can be the name of a column, a table or the like.
+    pub fn is_name(&self) -> bool {
+        self.kind == Kind::Quoted || (self.kind == Kind::Word && !is_reserved(&self.text.to_ascii_lowercase()))
+    }
+
+    /// Whether it is a comment or a line end.
+    pub fn is_layout(&self) -> bool {
+        matches!(self.kind, Kind::Comment | Kind::LineEnd)
+    }
+
+    /// The offset after its last byte.
+    pub fn end(&self) -> usize {
+        self.at + self.text.len()
+    }
+
+    /// The content of a word, even a reserved one, or of a quoted name.
+    pub fn name(&self) -> Option<String> {
+        matches!(self.kind, Kind::Word | Kind::Quoted).then(|| self.content())
+    }
+
+    /// What it stands for: without quotes and escapes, or in lower case if it is a word.
+    pub fn content(&self) -> String {
+        let inside = |quotes: usize| &self.text[quotes..self.text.len() - quotes];
+        match self.kind {
+            Kind::Word => self.text.to_ascii_lowercase(),
+            Kind::Quoted => inside(1).replace("\"\"", "\""),
+            Kind::Literal(Constant::String) if self.text.starts_with('$') => inside(2).to_owned(),
+            Kind::Literal(Constant::String) => inside(1).replace("''", "'"),
+            Kind::Literal(Constant::Float) => match self.text.to_ascii_lowercase().as_str() {
+                "nan" | "-nan" => "NaN".to_owned(),
+                "infinity" => "Infinity".to_owned(),
+                "-infinity" => "-Infinity".to_owned(),
+                _ => self.text.to_owned(),
+            },
+            _ => self.text.to_owned(),
         }
     }
 }
 
-/// An error must not repeat a whole file.
-fn shortened(text: &str) -> String {
-    const SHOWN_CHARS: usize = 60;
-    match text.char_indices().nth(SHOWN_CHARS) {
-        Some((at, _)) => format!("{}...", &text[..at]),
-        None => text.to_owned(),
-    }
+/// All tokens of the shell's input.
+pub fn tokens(text: &str) -> impl Iterator<Item = Token<'_>> {
+    let next = move |at| Some(Dialect::Shell.token_at(text, at)).filter(|token| token.kind != Kind::End);
+    std::iter::successors(next(0), move |token| next(token.end()))
 }
 
-pub(super) struct Lexer<'a> {
-    rest: &'a str,
-    place: Place,
-    cr_ends_comment: bool,
+/// The tokens of the shell's input without comments and line ends.
+pub fn words(text: &str) -> impl Iterator<Item = Token<'_>> {
+    tokens(text).filter(|token| !token.is_layout())
 }
 
-impl<'a> Lexer<'a> {
-    pub(super) fn new(text: &'a str, cr_ends_comment: bool) -> Lexer<'a> {
-        Lexer { rest: text.strip_prefix(BYTE_ORDER_MARK).unwrap_or(text), place: Place::START, cr_ends_comment }
-    }
-
-    /// The next token; [`Kind::End`] from the end of the text on.
-    pub(super) fn next_token(&mut self) -> Token {
-        let before = self.place;
-        let (place, kind) = match self.skip_blanks() {
-            Ok(()) => (self.place, self.kind()),
-            Err(comment) => (comment, Kind::Invalid("the comment that begins here has no closing */".to_owned())),
-        };
-        Token { kind, place, starts_line: place.line > before.line }
-    }
-
-    fn kind(&mut self) -> Kind {
-        let Some(first) = self.rest.chars().next() else { return Kind::End };
-        if starts_with_uuid(self.rest) {
-            return Kind::Constant(self.take(UUID_BYTES).to_owned());
-        }
-        if let Some(length) = number_length(self.rest) {
-            let literal = self.take(length).to_owned() + self.run(is_word_char);
-            let is_integer = literal.bytes().skip(1).all(|digit| digit.is_ascii_digit());
-            return if is_integer { Kind::Number(literal) } else { Kind::Constant(literal) };
-        }
-        let unclosed = |what, end| Kind::Invalid(format!("the {what} that begins here has no closing {end}"));
-        match first {
-            '\'' => self.enclosed('\'').map_or_else(|| unclosed("text", "'"), Kind::Text),
-            '"' => self.enclosed('"').map_or_else(|| unclosed("name", "\""), Kind::Quoted),
-            '$' if self.accept("$$") => {
-                self.until("$$").map_or_else(|| unclosed("text", "$$"), |text| Kind::Text(text.to_owned()))
-            }
-            'A'..='Z' | 'a'..='z' => Kind::Word(self.run(is_word_char).to_owned()),
-            _ => {
-                self.take(first.len_utf8());
-                Kind::Symbol(first)
-            }
-        }
-    }
-
-    /// The text between two quotes, in which a doubled quote stands for one. `None` without a closing quote.
-    fn enclosed(&mut self, quote: char) -> Option<String> {
-        let mut bytes = [0; 4];
-        let quote = &*quote.encode_utf8(&mut bytes);
-        self.accept(quote);
-        let mut content = self.until(quote)?.to_owned();
-        while self.accept(quote) {
-            content += quote;
-            content += self.until(quote)?;
-        }
-        Some(content)
-    }
-
-    /// Skips white space and comments. The error is the position of a comment that never ends.
-    fn skip_blanks(&mut self) -> Result<(), Place> {
-        let cr_ends_comment = self.cr_ends_comment;
+impl Dialect {
+    /// The first token of `text` at or after the offset `at`, which is 0 or the end of a token.
+    pub fn token_at(self, text: &str, mut at: usize) -> Token<'_> {
         loop {
-            self.run(|c| c.is_whitespace() || c == BYTE_ORDER_MARK);
-            let place = self.place;
-            if self.accept("--") || self.accept("//") {
-                self.run(|c| c != '\n' && !(c == '\r' && cr_ends_comment));
-            } else if self.accept("/*") {
-                self.until("*/").ok_or(place)?;
-            } else {
-                return Ok(());
+            let rest = text[at..].trim_start_matches(|c| self.is_blank(c));
+            at = text.len() - rest.len();
+            let (kind, length) = self.scan(rest);
+            if kind != Kind::Comment || self == Dialect::Shell {
+                return Token { kind, text: &rest[..length], at };
             }
+            at += length;
         }
     }
 
-    /// Takes the text before `end`, and `end`. Without one it takes everything and returns `None`.
-    fn until(&mut self, end: &str) -> Option<&'a str> {
-        let text = self.take(self.rest.find(end).unwrap_or(self.rest.len()));
-        self.accept(end).then_some(text)
-    }
-
-    fn run(&mut self, belongs: impl Fn(char) -> bool) -> &'a str {
-        self.take(self.rest.find(|c| !belongs(c)).unwrap_or(self.rest.len()))
-    }
-
-    fn accept(&mut self, symbols: &str) -> bool {
-        let found = self.rest.starts_with(symbols);
-        if found {
-            self.take(symbols.len());
+    fn is_blank(self, c: char) -> bool {
+        match self {
+            Dialect::Statement => matches!(c, ' ' | '\t' | '\n' | '\r'),
+            Dialect::Shell if matches!(c, '\n' | '\r') => false,
+            // Concatenated files have byte order marks between their statements.
+            Dialect::Schema { .. } | Dialect::Shell => c.is_whitespace() || c == BYTE_ORDER_MARK,
         }
-        found
     }
 
-    fn take(&mut self, bytes: usize) -> &'a str {
-        let (taken, rest) = self.rest.split_at(bytes);
-        for (at, c) in taken.char_indices() {
-            if c == '\n' || (c == '\r' && !self.rest[at + 1..].starts_with('\n')) {
-                self.place = Place { line: self.place.line.saturating_add(1), column: 1 };
-            } else {
-                self.place.column = self.place.column.saturating_add(1);
+    /// The kind and length of the token with which `text` begins.
+    fn scan(self, text: &str) -> (Kind, usize) {
+        const STRING: Kind = Kind::Literal(Constant::String);
+        let Some(first) = text.chars().next() else { return (Kind::End, 0) };
+        let enclosed =
+            |kind, mark, length: Option<usize>| length.map_or((Kind::Unclosed(mark), text.len()), |n| (kind, n));
+        let until = |mark| text[2..].find(mark).map(|end| end + 4);
+        match first {
+            ',' | '(' | ')' | '?' | '=' | ';' => (Kind::Symbol, 1),
+            '\n' | '\r' => (Kind::LineEnd, 1),
+            '\'' => enclosed(STRING, "'", quoted_length(text, '\'')),
+            '"' => match quoted_length(text, '"') {
+                Some(2) if self == Dialect::Statement => (Kind::Invalid("a name cannot be empty"), 2),
+                length => enclosed(Kind::Quoted, "\"", length),
+            },
+            '$' if text.starts_with("$$") => enclosed(STRING, "$$", until("$$")),
+            '/' if text.starts_with("/*") => enclosed(Kind::Comment, "*/", until("*/")),
+            '-' | '/' if text[1..].starts_with(first) => {
+                let cr_ends_comment = self != Dialect::Schema { cr_ends_comment: false };
+                (Kind::Comment, text.find(|c| c == '\n' || (c == '\r' && cr_ends_comment)).unwrap_or(text.len()))
             }
+            _ => match self.own_token(text) {
+                Some(token) => token,
+                None if first.is_ascii_alphabetic() => (Kind::Word, word_length(text)),
+                None => (Kind::Symbol, first.len_utf8()),
+            },
         }
-        self.rest = rest;
-        taken
+    }
+
+    /// The constant, operator or word at the start of `text` that only this dialect knows.
+    fn own_token(self, text: &str) -> Option<(Kind, usize)> {
+        match self {
+            Dialect::Statement => constant(text).map(|(form, length)| (Kind::Literal(form), length)).or_else(|| {
+                TWO_CHARACTER_SYMBOLS.iter().any(|symbol| text.starts_with(symbol)).then_some((Kind::Symbol, 2))
+            }),
+            Dialect::Schema { .. } => unchecked_length(text).map(|length| (Kind::Numeric, length)),
+            Dialect::Shell => Some((Kind::Word, word_length(text))).filter(|(_, length)| *length > 0),
+        }
     }
 }
 
-const UUID_BYTES: usize = 36;
-
-pub(super) fn starts_with_uuid(text: &str) -> bool {
-    let fits = |(at, byte): (usize, &u8)| match at {
-        8 | 13 | 18 | 23 => *byte == b'-',
-        _ => byte.is_ascii_hexdigit(),
-    };
-    text.as_bytes().get(..UUID_BYTES).is_some_and(|bytes| bytes.iter().enumerate().all(fits))
-}
-
-/// The length of the number at the start of `text`: `-12`, `0.5`, `1.0E-4`.
-pub(super) fn number_length(text: &str) -> Option<usize> {
-    let bytes = text.as_bytes();
-    let digits_from = |at: usize| {
-        let digits = bytes.iter().skip(at).take_while(|byte| byte.is_ascii_digit()).count();
-        (digits > 0).then_some(at + digits)
-    };
-    let mut end = digits_from(usize::from(text.starts_with('-')))?;
-    if bytes.get(end) == Some(&b'.') {
-        end = digits_from(end + 1).unwrap_or(end + 1);
-    }
-    if matches!(bytes.get(end), Some(b'e' | b'E')) {
-        let sign = usize::from(matches!(bytes.get(end + 1), Some(b'+' | b'-')));
-        end = digits_from(end + 1 + sign).unwrap_or(end);
+/// Up to and including the closing quote. A doubled quote does not close.
+fn quoted_length(text: &str, quote: char) -> Option<usize> {
+    let mut end = 0;
+    while text[end..].starts_with(quote) {
+        end += text[end + 1..].find(quote)? + 2;
     }
     Some(end)
 }
 
-/// Whether a word may go on with `c`.
-fn is_word_char(c: char) -> bool {
-    c.is_ascii_alphanumeric() || c == '_'
-}
-
-/// Whether `name`, written without quotes, is read as itself: a lower-case word that CQL does not keep for itself.
+/// Whether `name`, written without quotes, is read as itself: a lower-case word that is not reserved.
 pub(super) fn is_plain_name(name: &str) -> bool {
-    let plain = name.chars().all(|c| is_word_char(c) && !c.is_ascii_uppercase());
+    // Cassandra 3 reserved these. They are accepted as names, and printed in quotes.
+    const ONCE_RESERVED: [&str; 5] = ["default", "mbean", "mbeans", "replace", "unset"];
+    let plain = word_length(name) == name.len() && !name.contains(|c: char| c.is_ascii_uppercase());
     plain && name.starts_with(|c: char| c.is_ascii_lowercase()) && !is_reserved(name) && !ONCE_RESERVED.contains(&name)
 }
 
-/// Whether CQL keeps `word` (in lower case) for itself.
+/// Whether a word, in lower case, needs quotes to be a name.
+#[rustfmt::skip]
 pub(super) fn is_reserved(word: &str) -> bool {
-    RESERVED.contains(&word)
+    matches!(
+        word,
+        "add" | "allow" | "alter" | "and" | "apply" | "asc" | "authorize" | "batch" | "begin" | "by" | "columnfamily"
+            | "create" | "delete" | "desc" | "describe" | "drop" | "entries" | "execute" | "from" | "full" | "grant"
+            | "if" | "in" | "index" | "infinity" | "insert" | "into" | "is" | "keyspace" | "limit" | "materialized"
+            | "modify" | "nan" | "norecursive" | "not" | "null" | "of" | "on" | "or" | "order" | "primary"
+            | "rename" | "revoke" | "schema" | "select" | "set" | "table" | "to" | "token" | "truncate" | "unlogged"
+            | "update" | "use" | "using" | "view" | "where" | "with"
+    )
 }
-
-/// Words that Cassandra 3 reserved. They are accepted as names, and printed in quotes.
-const ONCE_RESERVED: [&str; 5] = ["default", "mbean", "mbeans", "replace", "unset"];
-
-/// The words that CQL does not take as names unless they are quoted.
-const RESERVED: [&str; 57] = [
-    "add",
-    "allow",
-    "alter",
-    "and",
-    "apply",
-    "asc",
-    "authorize",
-    "batch",
-    "begin",
-    "by",
-    "columnfamily",
-    "create",
-    "delete",
-    "desc",
-    "describe",
-    "drop",
-    "entries",
-    "execute",
-    "from",
-    "full",
-    "grant",
-    "if",
-    "in",
-    "index",
-    "infinity",
-    "insert",
-    "into",
-    "is",
-    "keyspace",
-    "limit",
-    "materialized",
-    "modify",
-    "nan",
-    "norecursive",
-    "not",
-    "null",
-    "of",
-    "on",
-    "or",
-    "order",
-    "primary",
-    "rename",
-    "revoke",
-    "schema",
-    "select",
-    "set",
-    "table",
-    "to",
-    "token",
-    "truncate",
-    "unlogged",
-    "update",
-    "use",
-    "using",
-    "view",
-    "where",
-    "with",
-];

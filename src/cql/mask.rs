@@ -1,8 +1,8 @@
 //! Parses column masks. Reads never mask a value, so a mask is dropped only if the user has asked for that.
 
-use super::lexer::Kind;
 use super::parser::Parser;
 use super::problem::Parsed;
+use super::tokens::Kind;
 
 /// `[MASKED WITH DEFAULT | MASKED WITH function(argument, ...)]`
 pub(super) fn mask(parser: &mut Parser, column: &str) -> Parsed<()> {

@@ -11,10 +11,11 @@
 
 mod alter;
 mod compaction;
+pub(crate) mod constants;
 mod describe;
 mod index;
 mod keyspace;
-mod lexer;
+pub(crate) mod lexer;
 mod mask;
 mod options;
 mod parser;
@@ -22,6 +23,7 @@ mod problem;
 mod script;
 mod statement;
 mod table;
+mod tokens;
 mod types;
 
 pub use describe::{describe, describe_with_options, describe_with_types};

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::compaction;
-use super::lexer::Kind;
 use super::parser::Parser;
 use super::problem::{Parsed, Place};
+use super::tokens::Kind;
 use crate::model::inert::{COMPACTION, check_table_option, is_known};
 use crate::model::{Durability, InertOptions, InertValue, OptionChanges};
 

@@ -1,8 +1,9 @@
 //! A cursor over the tokens, with the parts that all statements share: words, names, strings and numbers.
 
-use super::lexer::{Kind, Lexer, Token, is_reserved};
+use super::lexer::is_reserved;
 use super::problem::{Parsed, Place, Problem, ProblemKind};
 use super::script::{PROBLEMS_MAX, Settings};
+use super::tokens::{Kind, Token, Tokens};
 
 /// Most tokens of one statement of a script.
 const STATEMENT_MAX_TOKENS: usize = 20_000;
@@ -31,7 +32,7 @@ pub(super) struct Findings {
 }
 
 pub(super) struct Parser<'a> {
-    lexer: Lexer<'a>,
+    tokens: Tokens<'a>,
     token: Token,
     mode: Mode,
     /// USE changes the keyspace in it.
@@ -42,9 +43,9 @@ pub(super) struct Parser<'a> {
 
 impl<'a> Parser<'a> {
     pub(super) fn new(text: &'a str, settings: Settings, mode: Mode) -> Parser<'a> {
-        let mut lexer = Lexer::new(text, mode == Mode::Script);
-        let token = lexer.next_token();
-        Parser { lexer, token, mode, settings, findings: Findings::default(), problems: Vec::new() }
+        let mut tokens = Tokens::new(text, mode == Mode::Script);
+        let token = tokens.next_token();
+        Parser { tokens, token, mode, settings, findings: Findings::default(), problems: Vec::new() }
     }
 
     /// Records a problem after which the statement can still be parsed.
@@ -55,7 +56,7 @@ impl<'a> Parser<'a> {
     }
 
     pub(super) fn advance(&mut self) {
-        self.token = self.lexer.next_token();
+        self.token = self.tokens.next_token();
         self.findings.tokens += 1;
         let is_last = matches!(self.token.kind, Kind::End | Kind::Symbol(';'));
         if self.mode == Mode::Script && self.findings.tokens >= STATEMENT_MAX_TOKENS && !is_last {
@@ -65,7 +66,7 @@ impl<'a> Parser<'a> {
 
     /// Passes a token that belongs to no statement, or to one that has failed.
     pub(super) fn skip(&mut self) {
-        self.token = self.lexer.next_token();
+        self.token = self.tokens.next_token();
     }
 
     pub(super) fn if_not_exists(&mut self) -> Parsed<bool> {

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use super::lexer::Kind;
 use super::parser::{Mode, Parser};
 use super::problem::{Parsed, Place, Problem};
 use super::statement::Statement;
+use super::tokens::Kind;
 use super::{alter, index, keyspace, table, types};
 use crate::Result;
 use crate::model::{DdlStatement, DropIndex, DropKeyspace, DropTable, DropType, Timestamps, TruncateTable};

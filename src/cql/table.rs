@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::lexer::starts_with_uuid;
+use super::constants::starts_with_uuid;
 use super::mask::mask;
 use super::options::{COMPACT_STORAGE, TableChanges, each_option, either};
 use super::parser::Parser;

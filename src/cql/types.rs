@@ -9,10 +9,11 @@
 
 use std::sync::Arc;
 
-use super::lexer::{Kind, is_reserved};
+use super::lexer::is_reserved;
 use super::options::class_name;
 use super::parser::Parser;
 use super::problem::Parsed;
+use super::tokens::Kind;
 use crate::model::types::TYPE_DEPTH_MAX;
 use crate::model::{CreateType, Field, Type, UserType};
 

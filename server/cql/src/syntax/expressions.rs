@@ -8,9 +8,9 @@
 //! ```
 
 use trefoil::model::Type;
+use trefoil::unstable::lexer::{Kind, Token};
 
 use super::expr::{Arithmetic, Attribute, Expr, Literal, LiteralKind, Name};
-use super::lexer::{Kind, Token};
 use super::parser::Parser;
 use super::types;
 use crate::Result;
@@ -138,7 +138,7 @@ fn element_or_slice(parser: &mut Parser, collection: Box<Expr>) -> Result<Expr> 
 }
 
 fn primary(parser: &mut Parser, mode: Mode) -> Result<Expr> {
-    if let Kind::Literal(kind) = parser.token.kind {
+    if let Some(kind) = parser.literal() {
         return Ok(Expr::Literal(Literal { kind, text: parser.advance().content() }));
     }
     if let Some(marker) = marker(parser)? {

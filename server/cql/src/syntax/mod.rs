@@ -9,7 +9,6 @@ mod describe;
 mod display;
 mod expr;
 mod expressions;
-mod lexer;
 mod parser;
 mod references;
 mod relations;
@@ -19,7 +18,8 @@ mod types;
 
 use std::collections::BTreeSet;
 
-use lexer::Kind;
+use trefoil::unstable::lexer::{Dialect, Kind};
+
 use parser::Parser;
 use references::Hinted;
 
@@ -52,11 +52,12 @@ pub fn parse(text: &str) -> Result<Parsed> {
     let statement = statement(&mut parser)?;
     if matches!(statement, Statement::Schema) {
         // The parser of schema statements reads whole scripts, and would accept a USE after this one.
-        while !parser.token.is(";") && !matches!(parser.token.kind, Kind::End | Kind::Invalid(_)) {
+        while !parser.token.is(";") && !matches!(parser.token.kind, Kind::End | Kind::Unclosed(_) | Kind::Invalid(_)) {
             parser.advance();
         }
     }
-    let is_left_to_core = matches!((&statement, parser.token.kind), (Statement::Schema, Kind::Invalid(_)));
+    let is_left_to_core =
+        matches!((&statement, parser.token.kind), (Statement::Schema, Kind::Unclosed(_) | Kind::Invalid(_)));
     while parser.accept(";") {}
     if parser.token.kind != Kind::End && !is_left_to_core {
         return Err(parser.unexpected("the end of the statement"));
@@ -68,7 +69,7 @@ pub fn parse(text: &str) -> Result<Parsed> {
 /// that has no marker.
 #[doc(hidden)]
 pub fn names_near_markers(text: &str) -> BTreeSet<String> {
-    let (mut names, mut has_marker, mut token) = (BTreeSet::new(), false, lexer::token_at(text, 0));
+    let (mut names, mut has_marker, mut token) = (BTreeSet::new(), false, Dialect::Statement.token_at(text, 0));
     while token.kind != Kind::End {
         has_marker |= token.is("?") || token.is(":");
         if token.is("FROM") && !has_marker {
@@ -76,7 +77,7 @@ pub fn names_near_markers(text: &str) -> BTreeSet<String> {
         } else if token.is_name() {
             names.insert(token.content());
         }
-        token = lexer::token_at(text, token.at + token.text.len());
+        token = Dialect::Statement.token_at(text, token.end());
     }
     names
 }

@@ -1,7 +1,8 @@
 //! A cursor over the tokens, with what all statements share: keywords, names, lists, errors and limits.
 
+use trefoil::unstable::lexer::{Constant, Dialect, Kind, Token};
+
 use super::expr::{LiteralKind, Name};
-use super::lexer::{Kind, Token, token_at};
 use super::{Hinted, MARKERS_MAX, NESTING_MAX, TOKENS_MAX};
 use crate::{Error, Result};
 
@@ -27,7 +28,7 @@ impl<'a> Parser<'a> {
     pub(super) fn new(text: &'a str) -> Parser<'a> {
         Parser {
             text,
-            token: token_at(text, 0),
+            token: Dialect::Statement.token_at(text, 0),
             tokens: 1,
             markers: Vec::new(),
             hinted: Vec::new(),
@@ -54,7 +55,7 @@ impl<'a> Parser<'a> {
 
     /// The token that lies `ahead` places after the next one.
     pub(super) fn peek(&self, ahead: usize) -> Token<'a> {
-        (0..ahead).fold(self.token, |token, _| token_at(self.text, token.at + token.text.len()))
+        (0..ahead).fold(self.token, |token, _| Dialect::Statement.token_at(self.text, token.end()))
     }
 
     /// Runs `parse`, and takes no token unless it yields something. It must read no marker.
@@ -153,8 +154,22 @@ impl<'a> Parser<'a> {
         })
     }
 
+    /// The form of the current token, if it is a constant.
+    pub(super) fn literal(&self) -> Option<LiteralKind> {
+        let Kind::Literal(form) = self.token.kind else { return None };
+        Some(match form {
+            Constant::String => LiteralKind::String,
+            Constant::Integer => LiteralKind::Integer,
+            Constant::Float => LiteralKind::Float,
+            Constant::Boolean => LiteralKind::Boolean,
+            Constant::Uuid => LiteralKind::Uuid,
+            Constant::Hex => LiteralKind::Hex,
+            Constant::Duration => LiteralKind::Duration,
+        })
+    }
+
     pub(super) fn is_literal(&self, kind: LiteralKind) -> bool {
-        self.token.kind == Kind::Literal(kind)
+        self.literal() == Some(kind)
     }
 
     /// Registers a bind marker and returns its position.
@@ -206,10 +221,13 @@ impl<'a> Parser<'a> {
             ));
         }
         let found = match self.token.kind {
+            Kind::Unclosed("*/") => return self.error("this comment has no closing */"),
+            Kind::Unclosed("\"") => return self.error("this name has no closing \""),
+            Kind::Unclosed(mark) => return self.error(&format!("this string has no closing {mark}")),
             Kind::Invalid(reason) => return self.error(reason),
             Kind::End => "the end of the statement".to_owned(),
             // It may be a password.
-            Kind::Literal(LiteralKind::String) => "a string".to_owned(),
+            Kind::Literal(Constant::String) => "a string".to_owned(),
             Kind::Symbol => format!("'{}'", self.token.text),
             _ => self.token.text.chars().take(SHOWN_MAX_CHARS).collect(),
         };

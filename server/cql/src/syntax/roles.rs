@@ -1,8 +1,9 @@
 //! Parses the statements about roles, users and permissions.
 
+use trefoil::unstable::lexer::{Constant, Kind};
+
 use super::admin::{Grant, Permission, Resource, RoleOptions, RoleStatement, Secret};
 use super::expr::LiteralKind;
-use super::lexer::Kind;
 use super::parser::Parser;
 use crate::{Error, Result};
 
@@ -172,7 +173,7 @@ fn resource(parser: &mut Parser) -> Result<Resource> {
     let keyspace = |parser: &mut Parser| parser.name("a keyspace name");
     let (first, second) = (parser.token, parser.peek(1));
     // A table may be called `all`, `role` or `function`.
-    let is_keyword = second.is_name() || second.kind == Kind::Literal(LiteralKind::String);
+    let is_keyword = second.is_name() || second.kind == Kind::Literal(Constant::String);
     let kind = if first.is("ALL") { second } else { first };
     if is_keyword && ["FUNCTION", "FUNCTIONS", "MBEAN", "MBEANS"].iter().any(|word| kind.is(word)) {
         return Err(Error::invalid("permissions on functions and MBeans are not supported"));

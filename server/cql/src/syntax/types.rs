@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use trefoil::model::types::TYPE_DEPTH_MAX;
 use trefoil::model::{Type, UserType};
+use trefoil::unstable::lexer::Kind;
 
-use super::lexer::Kind;
 use super::parser::Parser;
 use crate::Result;
 

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use trefoil::cql::spelling;
+use trefoil::unstable::lexer::{self, Kind, Token};
 
-use super::lexer::{self, Kind, Token};
 use super::split;
 use crate::cli::terminal::output;
 

@@ -1,8 +1,8 @@
 //! The commands that the shell runs itself, under the names that they have in cqlsh.
 
+use trefoil::unstable::lexer;
 use trefoil_client::{Consistency, SerialConsistency};
 
-use super::lexer;
 use crate::cli::args::consistency;
 use crate::cli::terminal::error::{Error, Result};
 

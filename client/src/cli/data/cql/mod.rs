@@ -9,7 +9,6 @@
 mod complete;
 mod directive;
 mod editor;
-mod lexer;
 mod render;
 mod script;
 mod session;

@@ -6,11 +6,11 @@ use std::time::Duration;
 use clap::Args;
 use tonic::Code;
 use trefoil::cql::spelling;
+use trefoil::unstable::lexer;
 use trefoil_client::{Client, Consistency, Outcome, Query, QueryPage, ResultKind, SerialConsistency};
 
 use super::directive::{self, Directive};
 use super::editor::{Editor, Input};
-use super::lexer;
 use super::render::Page;
 use super::split::Statement;
 use crate::cli::args::time_span;

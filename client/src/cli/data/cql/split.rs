@@ -3,8 +3,9 @@
 //! A semicolon ends a statement, except within a batch. As in cqlsh, the end of the line also ends DESCRIBE and the
 //! shell's own commands.
 
+use trefoil::unstable::lexer::{self, Kind, Token};
+
 use super::directive;
-use super::lexer::{self, Kind, Token};
 
 /// One statement or shell command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
