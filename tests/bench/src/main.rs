@@ -1,22 +1,20 @@
-//! `trefoil-bench`: what Trefoil costs, beside what this machine gives to a program that does the least possible.
+//! `trefoil-bench`: measures the storage engine and backups against baselines on the same machine.
 //!
 //! ```text
-//!   cargo run --release -p trefoil-bench -- report            all of it, into docs/performance.md
-//!   cargo run --release -p trefoil-bench -- report --short    two minutes of it, to see that it runs
+//!   cargo run --release -p trefoil-bench -- report            the log, the memtable and the store
 //!   cargo run --release -p trefoil-bench --features fjall,rocksdb -- engine   the store beside other engines
-//!   cargo run --release -p trefoil-bench -- backup            what backups cost, and how fast they are
+//!   cargo run --release -p trefoil-bench -- backup            the cost and speed of backups and restores
 //!   valgrind --tool=callgrind target/release/trefoil-bench fixed write     instructions, which repeat exactly
 //! ```
 //!
-//! Two things are compared only within one run, in alternating rounds, and as CPU for each operation of every process
-//! involved. The page `docs/performance.md` says what that means.
+//! Ratios compare alternating rounds of one run, and complete runs rewrite `tests/bench/results.md`. To measure a
+//! cluster's requests, use `trefoil bench` or `.ci/run benchmark`.
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a command for people")]
 
 use std::path::PathBuf;
 use std::process::ExitCode;
-use std::time::Duration;
 
-use clap::{Parser, Subcommand, ValueEnum};
+use clap::{Parser, Subcommand};
 use report::Marks;
 
 mod backup;
@@ -28,9 +26,9 @@ mod engines;
 mod fixed;
 mod machine;
 mod measure;
-mod plan;
 mod report;
 mod sample;
+mod train;
 mod yardstick;
 
 /// As in the binaries that are measured.
@@ -53,40 +51,22 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Measures, prints tables, and rewrites the measured part of docs/performance.md.
+    /// Measures the log, the memtable and the store, and rewrites their part of tests/bench/results.md.
     Report {
-        /// Two minutes instead of ten, for a look whether it runs; writes no file unless told to.
+        /// A short run that only checks the benchmark; writes no file unless asked to.
         #[arg(long)]
         short: bool,
         /// Also write everything as JSON into this file.
         #[arg(long)]
         json: Option<PathBuf>,
-        /// Rewrite the marked part of this file instead of tests/bench/results.md and docs/performance.md.
+        /// Rewrite the marked part of this file instead of tests/bench/results.md.
         #[arg(long)]
         docs: Option<PathBuf>,
-        /// Only the parts named.
-        #[arg(long, value_enum, value_delimiter = ',')]
-        only: Vec<Part>,
-    },
-    /// A cluster that is kept busy with one thing, for a profiler: the processes are printed when it begins.
-    Busy {
-        /// With what.
-        #[arg(value_enum)]
-        what: measure::Busy,
-        /// Callers.
-        #[arg(long, default_value_t = 256)]
-        in_flight: usize,
-        /// Nodes in each of the three zones.
-        #[arg(long, default_value_t = 1)]
-        nodes_per_zone: usize,
-        /// How long.
-        #[arg(long, default_value_t = 10)]
-        seconds: u64,
     },
     /// Runs the training workload of server/packaging/build-pgo, which takes a few minutes.
     #[command(hide = true)]
     Train,
-    /// Measures the store beside other storage engines, prints tables, and rewrites their part of docs/performance.md.
+    /// Measures the store beside other storage engines, and rewrites their part of tests/bench/results.md.
     Engine {
         /// How many rows.
         #[arg(long, default_value_t = 1_000_000)]
@@ -102,12 +82,12 @@ enum Command {
         #[arg(long)]
         json: Option<PathBuf>,
         /// Rewrite the marked part of this file. By default, three rounds of 1,000,000 or 10,000,000 rows with all
-        /// engines rewrite tests/bench/results.md; the smaller run also rewrites docs/performance.md.
+        /// engines rewrite tests/bench/results.md.
         #[arg(long)]
         docs: Option<PathBuf>,
     },
     /// Measures what backups cost and how fast they and restores are, prints tables, and rewrites their part of
-    /// docs/performance.md.
+    /// tests/bench/results.md.
     Backup {
         /// Half a minute instead of five, for a look whether it runs; writes no file unless told to.
         #[arg(long)]
@@ -115,7 +95,7 @@ enum Command {
         /// Also write everything as JSON into this file.
         #[arg(long)]
         json: Option<PathBuf>,
-        /// Rewrite the marked part of this file instead of tests/bench/results.md and docs/performance.md.
+        /// Rewrite the marked part of this file instead of tests/bench/results.md.
         #[arg(long)]
         docs: Option<PathBuf>,
         /// Only the parts named.
@@ -146,33 +126,10 @@ enum Command {
     },
 }
 
-/// A part of the report.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Part {
-    /// The ceiling of gRPC.
-    Grpc,
-    /// Log, memtable and store.
-    Engine,
-    /// Three zones and a client.
-    Cluster,
-    /// What callers wait for at half load.
-    Latency,
-    /// One node down, and back.
-    Loss,
-    /// One node without its files, which come anew from the others.
-    Rebuild,
-    /// Clusters of 3, 6 and 12 nodes.
-    Size,
-}
-
 fn main() -> ExitCode {
     let outcome = match Arguments::parse().command {
-        Command::Report { short, json, docs, only } => report(short, json, docs, &only),
-        Command::Busy { what, in_flight, nodes_per_zone, seconds } => {
-            let plan = plan::Plan { cluster_window: Duration::from_secs(seconds), ..plan::Plan::full() };
-            measure::keep_busy(&plan, what, in_flight, nodes_per_zone)
-        }
-        Command::Train => measure::train(),
+        Command::Report { short, json, docs } => report(short, json, docs),
+        Command::Train => train::run(),
         Command::Engine { rows, rounds, engines, json, docs } => {
             let options = engines::Options { rows, rounds, engines };
             engine(&options, json, docs)
@@ -191,17 +148,16 @@ fn main() -> ExitCode {
     }
 }
 
-fn report(short: bool, json: Option<PathBuf>, docs: Option<PathBuf>, only: &[Part]) -> Result<()> {
-    let plan = if short { plan::Plan::short() } else { plan::Plan::full() };
-    let whole_run = !short && only.is_empty();
-    let report = measure::run(&plan, only)?;
+fn report(short: bool, json: Option<PathBuf>, docs: Option<PathBuf>) -> Result<()> {
+    let plan = if short { measure::Plan::SHORT } else { measure::Plan::FULL };
+    let report = measure::run(&plan)?;
     println!("{}", report.markdown());
     if let Some(file) = json {
         std::fs::write(file, format!("{:#}\n", report.json()))?;
     }
     match docs {
         Some(file) => report.rewrite(&file, &Marks::of_report()),
-        None if whole_run => report.publish(&Marks::of_report()),
+        None if !short => report.publish(&Marks::of_report()),
         None => Ok(()),
     }
 }

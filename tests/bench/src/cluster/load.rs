@@ -47,14 +47,6 @@ impl Load {
         Ok(Load { series: Series::default(), client_share: Vec::new(), latency_us })
     }
 
-    /// Takes in the rounds of another one, behind its own.
-    pub fn join(&mut self, later: &Load) -> Result<()> {
-        self.series.0.extend_from_slice(&later.series.0);
-        self.client_share.extend_from_slice(&later.client_share);
-        self.latency_us.add(&later.latency_us)?;
-        Ok(())
-    }
-
     /// p50, p99 and p99.9.
     pub fn percentiles(&self) -> [u64; 3] {
         [0.5, 0.99, 0.999].map(|quantile| self.latency_us.value_at_quantile(quantile))
@@ -93,7 +85,7 @@ impl Load {
     }
 
     /// Takes in what was done between two readings.
-    pub(super) fn count(&mut self, before: &Reading, after: &Reading) {
+    fn count(&mut self, before: &Reading, after: &Reading) {
         let client = after.client - before.client;
         let cpu = client + (after.nodes - before.nodes);
         self.series.0.push(Sample { ops: after.done - before.done, wall: after.at - before.at, cpu });
@@ -134,12 +126,12 @@ where
     }
 }
 
-pub(super) fn locked<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
+fn locked<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Where everything stands at one instant.
-pub(super) struct Reading {
+struct Reading {
     at: Instant,
     done: u64,
     client: Duration,
@@ -147,7 +139,7 @@ pub(super) struct Reading {
 }
 
 impl Reading {
-    pub(super) fn take(done: &AtomicU64, nodes: &[u32]) -> Result<Reading> {
+    fn take(done: &AtomicU64, nodes: &[u32]) -> Result<Reading> {
         let client = cpu::of_process(std::process::id())?;
         let nodes = cpu::of_processes(nodes)?;
         Ok(Reading { at: Instant::now(), done: done.load(Ordering::Relaxed), client, nodes })

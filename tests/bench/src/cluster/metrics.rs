@@ -5,16 +5,13 @@ use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
 use super::Cluster;
-use crate::{Result, cpu};
+use crate::Result;
 
 /// How long whatever nodes still do may take, on a machine that is busy.
 const REST_PATIENCE: Duration = Duration::from_secs(120);
 
 /// How long to wait between two looks.
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
-
-/// How long the processors of nodes are looked at, and the share of one that a node uses which only says that it is there.
-const IDLE: (Duration, f64) = (Duration::from_millis(500), 0.04);
 
 /// What a node at rest has none of.
 const UNREST: [&str; 4] = [
@@ -28,23 +25,6 @@ impl Cluster {
     /// The sum of a metric over the nodes and its labels.
     pub fn metric(&self, name: &str) -> Result<f64> {
         self.http_addresses().map(|address| Ok(sum(&metrics(address)?, name))).sum()
-    }
-
-    /// Waits until the sum of a metric is as wanted; whether that was within `patience`. A node that is starting may
-    /// not tell it yet. To be awaited on the client's runtime, which keeps its connections up meanwhile.
-    pub async fn comes_to(&self, name: &str, patience: Duration, is_wanted: impl Fn(f64) -> bool) -> bool {
-        let give_up = Instant::now() + patience;
-        loop {
-            if let Ok(value) = self.metric(name)
-                && is_wanted(value)
-            {
-                return true;
-            }
-            if Instant::now() > give_up {
-                return false;
-            }
-            tokio::time::sleep(LOOK_AGAIN).await;
-        }
     }
 
     /// Waits until nothing is left to be flushed, compacted or uploaded, twice in a row; `ignored` may be left.
@@ -64,26 +44,6 @@ impl Cluster {
             std::thread::sleep(LOOK_AGAIN);
         }
         Ok(())
-    }
-
-    /// Waits until the nodes have hardly anything left to do, be it what no metric tells of.
-    pub fn await_idle(&self) -> Result<()> {
-        let (pids, (window, share)) = (self.pids(), IDLE);
-        let most = window.mul_f64(share) * pids.len() as u32;
-        let give_up = Instant::now() + REST_PATIENCE;
-        loop {
-            let before = cpu::of_processes(&pids)?;
-            std::thread::sleep(window);
-            let used = cpu::of_processes(&pids)? - before;
-            if used <= most {
-                return Ok(());
-            }
-            if Instant::now() > give_up {
-                return Err(
-                    format!("{} nodes without work use {used:?} in {window:?}\n{}", pids.len(), self.logs()).into()
-                );
-            }
-        }
     }
 }
 

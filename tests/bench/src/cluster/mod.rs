@@ -1,9 +1,7 @@
-//! A real cluster on this machine: three zones, every node a process of its own.
+//! A real cluster on this machine: one `trefoild` process in each of three zones.
 
-pub mod connections;
 pub mod load;
 pub mod metrics;
-pub mod pace;
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
@@ -58,7 +56,7 @@ struct Node {
     zone: &'static str,
     /// Of its directory, its settings and its log.
     name: String,
-    /// None while it is down.
+    /// None until it has started.
     process: Option<Child>,
     client_address: SocketAddr,
     peer_address: SocketAddr,
@@ -66,36 +64,25 @@ struct Node {
 }
 
 /// What the settings of nodes say beside who they are.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Settings {
-    /// Nodes in each of the three zones.
-    pub nodes_per_zone: usize,
     /// Memory of all memtables.
     pub memtable_mib: u64,
-    /// Memory of the cache of blocks, unless it is what nodes have by themselves.
-    pub cache_mib: Option<u64>,
     /// Sections of their own.
     pub sections: String,
     /// What their environment has beside that of this process.
     pub variables: Vec<(&'static str, String)>,
 }
 
-impl Default for Settings {
-    fn default() -> Settings {
-        Settings { nodes_per_zone: 1, memtable_mib: 0, cache_mib: None, sections: String::new(), variables: Vec::new() }
-    }
-}
-
 impl Node {
     fn settings(&self, members: &str, settings: &Settings) -> String {
         let Node { zone, name, client_address, peer_address, http_address, .. } = self;
-        let Settings { memtable_mib, cache_mib, sections, .. } = settings;
-        let cache = cache_mib.map(|mib| format!("cache_mib = {mib}\n")).unwrap_or_default();
+        let Settings { memtable_mib, sections, .. } = settings;
         format!(
             "[cluster]\nname = \"bench\"\ninitial_members = [{members}]\n[node]\ndata_dir = \"{name}\"\n\
              region = \"local\"\nzone = \"{zone}\"\nclient_address = \"{client_address}\"\n\
              peer_address = \"{peer_address}\"\nhttp_address = \"{http_address}\"\n\
-             [storage]\nmemtable_mib = {memtable_mib}\n{cache}[log]\nlevel = \"warn\"\n{sections}"
+             [storage]\nmemtable_mib = {memtable_mib}\n[log]\nlevel = \"warn\"\n{sections}"
         )
     }
 }
@@ -104,17 +91,16 @@ impl Cluster {
     /// Starts the nodes in a new directory.
     pub fn start(binary: &Path, settings: &Settings) -> Result<Cluster> {
         let directory = tempfile::tempdir()?;
-        let places = (0..settings.nodes_per_zone).flat_map(|number| ZONES.map(|zone| (zone, number)));
-        let addresses = free_addresses(3 * ZONES.len() * settings.nodes_per_zone)?;
-        let node = |((zone, number), of_node): ((&'static str, usize), &[SocketAddr])| Node {
+        let addresses = free_addresses(3 * ZONES.len())?;
+        let node = |(zone, of_node): (&'static str, &[SocketAddr])| Node {
             zone,
-            name: format!("{zone}{number}"),
+            name: format!("{zone}0"),
             process: None,
             client_address: of_node[0],
             peer_address: of_node[1],
             http_address: of_node[2],
         };
-        let nodes: Vec<Node> = places.zip(addresses.chunks(3)).map(node).collect();
+        let nodes: Vec<Node> = ZONES.into_iter().zip(addresses.chunks(3)).map(node).collect();
         let member = |node: &Node| {
             format!("{{ address = \"{}\", region = \"local\", zone = \"{}\" }}", node.peer_address, node.zone)
         };
@@ -131,8 +117,7 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Starts a node that is down.
-    pub fn start_node(&mut self, at: usize) -> Result<()> {
+    fn start_node(&mut self, at: usize) -> Result<()> {
         let node = &mut self.nodes[at];
         let data = self.directory.path().join(&node.name);
         let log = File::options().create(true).append(true).open(data.with_extension("log"))?;
@@ -147,24 +132,6 @@ impl Cluster {
             .stderr(log)
             .spawn()?;
         node.process = Some(process);
-        Ok(())
-    }
-
-    /// Ends a node as a crash would.
-    pub fn kill_node(&mut self, at: usize) -> Result<()> {
-        if let Some(mut process) = self.nodes[at].process.take() {
-            process.kill()?;
-            process.wait()?;
-        }
-        Ok(())
-    }
-
-    /// Removes all SSTables of a node that is down, as a disk might that has lost them.
-    pub fn remove_files(&self, at: usize) -> Result<()> {
-        let data = self.directory.path().join(&self.nodes[at].name).join("store/data");
-        for entry in fs::read_dir(data)? {
-            fs::remove_file(entry?.path())?;
-        }
         Ok(())
     }
 
@@ -194,19 +161,6 @@ impl Cluster {
             }
             tokio::time::sleep(LOOK_AGAIN).await;
         }
-    }
-
-    /// Waits until every node is seen alive.
-    pub async fn await_alive(&mut self, client: &Client) -> Result<()> {
-        let give_up = Instant::now() + START_PATIENCE;
-        while let Some(missing) = self.who_is_missing(client).await {
-            self.check()?;
-            if Instant::now() > give_up {
-                return Err(format!("{missing}\n{}", self.logs()).into());
-            }
-            tokio::time::sleep(LOOK_AGAIN).await;
-        }
-        Ok(())
     }
 
     async fn who_is_missing(&self, client: &Client) -> Option<String> {
@@ -254,7 +208,7 @@ impl Cluster {
         self.nodes.iter().map(|node| node.http_address)
     }
 
-    /// An error if a node has ended that was not killed.
+    /// An error if a node has exited.
     pub fn check(&mut self) -> Result<()> {
         for node in &mut self.nodes {
             if let Some(process) = &mut node.process

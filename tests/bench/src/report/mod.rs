@@ -33,8 +33,6 @@ pub struct Report {
 pub struct Table {
     title: String,
     rows: Vec<Row>,
-    /// Whether the manual shows it.
-    is_headline: bool,
 }
 
 #[derive(Debug)]
@@ -75,7 +73,7 @@ impl Report {
     /// The table of this title, begun if it is new.
     pub fn table(&mut self, title: &str) -> &mut Table {
         let at = self.tables.iter().position(|table| table.title == title).unwrap_or_else(|| {
-            self.tables.push(Table { title: title.to_owned(), rows: Vec::new(), is_headline: false });
+            self.tables.push(Table { title: title.to_owned(), rows: Vec::new() });
             self.tables.len() - 1
         });
         &mut self.tables[at]
@@ -135,11 +133,6 @@ impl Report {
 }
 
 impl Table {
-    /// Includes the table in the manual's summary.
-    pub fn make_headline(&mut self) {
-        self.is_headline = true;
-    }
-
     /// Adds what was measured.
     pub fn row(&mut self, what: String, series: &Series) {
         let (cpu_us, per_second) = (series.cpu_us(), series.per_second());

@@ -1,4 +1,4 @@
-//! The report as Markdown, and its place in the documentation.
+//! The report as Markdown, and its place in `results.md`.
 
 use std::fmt::Write;
 use std::path::Path;
@@ -12,8 +12,6 @@ use crate::sample::Spread;
 pub struct Marks {
     begin: String,
     end: String,
-    /// Whether the manual has a summary of this part.
-    is_in_manual: bool,
 }
 
 impl Marks {
@@ -24,7 +22,7 @@ impl Marks {
 
     /// Those of `engine` for so many rows.
     pub fn of_engines(rows: u64) -> Marks {
-        Marks { is_in_manual: rows == 1_000_000, ..Marks::of(&format!("engines, {rows} rows"), "engine") }
+        Marks::of(&format!("engines, {rows} rows"), "engine")
     }
 
     /// Those of `backup`.
@@ -34,7 +32,7 @@ impl Marks {
 
     fn of(what: &str, command: &str) -> Marks {
         let begin = format!("<!-- {what}: begin, written by trefoil-bench {command} -->");
-        Marks { begin, end: format!("<!-- {what}: end -->"), is_in_manual: true }
+        Marks { begin, end: format!("<!-- {what}: end -->") }
     }
 }
 
@@ -54,22 +52,6 @@ impl Report {
             self.rounds,
             self.took.as_secs(),
         )
-    }
-
-    /// The excerpt for the manual: the headline tables and the ratios that have a goal.
-    fn summary(&self) -> String {
-        let mut text = self.heading();
-        self.tables.iter().filter(|table| table.is_headline).for_each(|table| table.markdown(&mut text));
-        text += "\n| ratio | measured | goal | goal of 1.0 |\n|---|---|---|---|\n";
-        for ratio in self.ratios.iter().filter(|ratio| ratio.goal.is_some()) {
-            let [first, later] = [ratio.goal, ratio.later_goal].map(|goal| match goal {
-                Some(goal) if goal.is_reached_by(ratio.value.median) => goal.to_string(),
-                Some(goal) => format!("**{goal}**"),
-                None => String::new(),
-            });
-            let _ = writeln!(text, "| {} | {} | {first} | {later} |", ratio.what, spread(&ratio.value, two_digits));
-        }
-        text
     }
 
     /// The full report.
@@ -95,19 +77,14 @@ impl Report {
         text
     }
 
-    /// Replaces the marked part of `file` with the full report.
+    /// Replaces the marked part of `file` with the report.
     pub fn rewrite(&self, file: &Path, marks: &Marks) -> Result<()> {
         replace_marked(file, marks, &self.markdown())
     }
 
-    /// Writes the full report to `tests/bench/results.md` and its summary to `docs/performance.md`.
+    /// Writes the report to `tests/bench/results.md`.
     pub fn publish(&self, marks: &Marks) -> Result<()> {
-        let bench = Path::new(env!("CARGO_MANIFEST_DIR"));
-        self.rewrite(&bench.join("results.md"), marks)?;
-        if marks.is_in_manual {
-            replace_marked(&bench.join("../../docs/performance.md"), marks, &self.summary())?;
-        }
-        Ok(())
+        self.rewrite(&Path::new(env!("CARGO_MANIFEST_DIR")).join("results.md"), marks)
     }
 }
 
@@ -118,7 +95,7 @@ fn replace_marked(file: &Path, marks: &Marks, inside: &str) -> Result<()> {
     Ok(std::fs::write(file, rewritten)?)
 }
 
-fn between_marks(text: &str, Marks { begin, end, .. }: &Marks, inside: &str) -> Option<String> {
+fn between_marks(text: &str, Marks { begin, end }: &Marks, inside: &str) -> Option<String> {
     let (before, rest) = text.split_once(begin)?;
     let (_, behind) = rest.split_once(end)?;
     Some(format!("{before}{begin}\n{inside}\n{end}{behind}"))
@@ -172,36 +149,21 @@ pub(super) fn thousands(number: f64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::{Goal, Marks, Report, Spread, between_marks, thousands, two_digits};
-    use crate::machine::Machine;
+    use super::{Marks, between_marks, thousands, two_digits};
 
     #[test]
-    fn the_pages_have_the_marks_that_runs_rewrite() {
-        let (results, manual) = (include_str!("../../results.md"), include_str!("../../../../docs/performance.md"));
+    fn the_results_have_the_marks_that_runs_rewrite() {
+        let results = include_str!("../../results.md");
         let engines = [1_000_000, 10_000_000].map(Marks::of_engines);
         for marks in [Marks::of_report(), Marks::of_backup()].iter().chain(&engines) {
             assert!(between_marks(results, marks, "").is_some(), "{marks:?}");
-            assert_eq!(between_marks(manual, marks, "").is_some(), marks.is_in_manual, "{marks:?}");
         }
-    }
-
-    #[test]
-    fn the_summary_has_only_headline_tables_and_goals() {
-        let machine = Machine { cores: 2, processor: "cpu".into(), memory_gib: 1, kernel: "6".into() };
-        let mut report = Report::new(machine, 3);
-        report.table("shown").make_headline();
-        report.table("detail");
-        report.ratio("no goal".into(), Spread::of([1.0]));
-        report.goals("cost".into(), Spread::of([14.0, 18.0, 19.0]), [20.0, 12.0].map(Goal::AtMost));
-        let summary = report.summary();
-        assert!(summary.contains("| shown |") && summary.contains("| cost | 18 (14 to 19) | ≤ 20 | **≤ 12** |"));
-        assert!(!summary.contains("detail") && !summary.contains("no goal"), "{summary}");
     }
 
     #[test]
     fn only_what_is_between_the_marks_changes() {
         let marks = Marks::of_engines(1000);
-        let Marks { begin, end, .. } = &marks;
+        let Marks { begin, end } = &marks;
         let page = format!("# Title\n{begin}\nold\n{end}\nbehind\n");
         assert_eq!(between_marks(&page, &marks, "new"), Some(format!("# Title\n{begin}\nnew\n{end}\nbehind\n")));
         assert_eq!(between_marks(&page, &Marks::of_report(), "new"), None);

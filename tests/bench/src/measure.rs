@@ -1,6 +1,7 @@
 //! Log, memtable and store of one node, beside plain ones.
 
 use std::sync::Arc;
+use std::time::Instant;
 
 use trefoil::codec::mutation::{MutationParts, decode_mutation};
 use trefoil::codec::{CheckedRecord, Record};
@@ -9,17 +10,44 @@ use trefoil::memtable::Memtable;
 use trefoil::model::Slice;
 
 use crate::engine::{Durable, log, memory, store};
-use crate::plan::Plan;
 use crate::report::Report;
 use crate::sample::{Sample, Series};
 use crate::yardstick::{log as plain_log, memory as plain_memory};
-use crate::{Result, data};
+use crate::{Result, data, machine};
 
 /// Records of one write to the log: what gathers on a busy node.
 const GROUPS: [usize; 2] = [64, 256];
 
+/// The size of a run.
+#[derive(Debug, Clone, Copy)]
+pub struct Plan {
+    /// How often each subject and its baseline are measured, in turn.
+    rounds: usize,
+    /// Records of the log, and rows of the memtable and the store.
+    rows: u64,
+    /// Records of the log where each group is synced.
+    synced_records: usize,
+}
+
+impl Plan {
+    /// The run whose figures are published.
+    pub const FULL: Plan = Plan { rounds: 3, rows: 400_000, synced_records: 20_000 };
+    /// Enough to check that everything runs.
+    pub const SHORT: Plan = Plan { rounds: 1, rows: 40_000, synced_records: 3_000 };
+}
+
+/// Measures all three.
+pub fn run(plan: &Plan) -> Result<Report> {
+    let (machine, begun, load_before) = (machine::look()?, Instant::now(), machine::load_average()?);
+    let mut report = Report::new(machine, plan.rounds);
+    measure(plan, &mut report)?;
+    report.took = begun.elapsed();
+    report.load_average = (load_before, machine::load_average()?);
+    Ok(report)
+}
+
 /// Everything of one node.
-pub fn measure(plan: &Plan, report: &mut Report) -> Result<()> {
+fn measure(plan: &Plan, report: &mut Report) -> Result<()> {
     let records = data::records(plan.rows)?;
     log_beside_plain(plan, &records, report)?;
     memtable_beside_plain(plan, &records, report)?;
