@@ -59,7 +59,7 @@ const CLIENT: Layers = &[
 /// The modules of `client/src/cli`.
 #[rustfmt::skip]
 const COMMAND_LINE: Layers = &[
-    (&["completions"], "describe the commands"),
+    (&["completions", "help"], "describe the commands"),
     (&["testing::demo", "testing::chaos", "testing::bench"], "commands that load and disturb a cluster"),
     (&["backups::restore", "backups::backup", "backups::snapshot"], "commands for backups"),
     (&["security::role", "security::token", "security::certs"], "commands for access control"),

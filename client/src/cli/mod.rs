@@ -20,15 +20,17 @@ mod completions;
 mod connection;
 mod data;
 mod formats;
+mod help;
 mod inspect;
 mod security;
 mod terminal;
 mod testing;
 mod values;
 
+use std::ffi::OsString;
 use std::process::ExitCode;
 
-use clap::{CommandFactory, Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use backups::{backup, restore, snapshot};
 use cluster::{
@@ -168,7 +170,7 @@ enum Command {
 
 /// Runs the command of this process's arguments.
 pub fn run() -> ExitCode {
-    let CommandLine { global, command } = match CommandLine::try_parse() {
+    let CommandLine { global, command } = match parse(std::env::args_os()) {
         Ok(line) => line,
         // The message may quote an argument.
         Err(error) if error.use_stderr() && std::env::args_os().any(has_controls) => {
@@ -195,7 +197,13 @@ pub fn run() -> ExitCode {
     }
 }
 
-fn has_controls(argument: std::ffi::OsString) -> bool {
+fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<CommandLine, clap::Error> {
+    let mut definition = help::grouped(CommandLine::command());
+    let mut matches = definition.try_get_matches_from_mut(arguments)?;
+    CommandLine::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut definition))
+}
+
+fn has_controls(argument: OsString) -> bool {
     argument.to_string_lossy().contains(output::is_control)
 }
 

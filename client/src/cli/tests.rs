@@ -9,7 +9,7 @@ use trefoil_client::Consistency;
 use super::*;
 
 fn parse(arguments: &[&str]) -> Result<CommandLine, clap::Error> {
-    CommandLine::try_parse_from([&["trefoil"], arguments].concat())
+    super::parse(["trefoil"].iter().chain(arguments).map(OsString::from))
 }
 
 #[test]
@@ -56,4 +56,28 @@ fn help_and_version_are_no_failures() {
     for flag in ["--help", "--version"] {
         assert_eq!(parse(&[flag]).unwrap_err().exit_code(), 0);
     }
+}
+
+#[test]
+fn every_visible_command_is_in_exactly_one_group() {
+    let mut definition = CommandLine::command();
+    definition.build();
+    let visible = definition.get_subcommands().filter(|command| !command.is_hide_set());
+    let mut visible: Vec<&str> = visible.map(|command| command.get_name()).collect();
+    let mut grouped: Vec<&str> = help::GROUPS.iter().flat_map(|(_, names)| names.iter().copied()).collect();
+    visible.sort_unstable();
+    grouped.sort_unstable();
+    assert_eq!(grouped, visible);
+}
+
+#[test]
+fn only_the_top_level_help_is_grouped() {
+    let help = |arguments: &[&str]| parse(arguments).unwrap_err().to_string();
+    for arguments in [&["--help"][..], &["-h"], &["help"], &[]] {
+        let text = help(arguments);
+        assert!(text.contains("\n\nData commands:\n  put          Write one row\n"), "{text}");
+        assert!(text.contains("--endpoint <URL>") && text.contains("\n\nExamples:\n"), "{text}");
+    }
+    let text = help(&["help", "backup"]);
+    assert!(text.contains("\nCommands:\n") && !text.contains("Data commands:"), "{text}");
 }

@@ -1,0 +1,41 @@
+//! The list of commands in `trefoil --help`, grouped by task. clap can only list them under one heading.
+
+use std::fmt::Write;
+
+use clap::Command;
+
+/// The heading and the commands of each group. Every heading ends with "commands", by which scripts find the lists.
+#[rustfmt::skip]
+pub const GROUPS: &[(&str, &[&str])] = &[
+    ("Schema and query commands", &["cql", "shell", "schema"]),
+    ("Data commands", &["put", "get", "delete", "element", "increment", "scan", "import", "export", "object"]),
+    ("Monitoring commands", &["status", "events", "top", "doctor"]),
+    ("Cluster commands", &["ring", "node", "region", "upgrade", "limits"]),
+    ("Maintenance commands", &["repair", "verify", "rebuild", "hints", "flush", "compaction", "clock"]),
+    ("Backup commands", &["snapshot", "backup", "restore"]),
+    ("Security commands", &["role", "token", "certs"]),
+    ("Testing commands", &["bench", "chaos", "demo"]),
+    ("Offline commands", &["check", "sstable"]),
+    ("Other commands", &["completions", "help"]),
+];
+
+/// clap adds the command `help` only when it parses.
+const ABOUT_HELP: &str = "Print this message, or the help of a command";
+
+/// Makes the help of `definition` list its commands by [`GROUPS`].
+pub fn grouped(definition: Command) -> Command {
+    let (header, literal) = (definition.get_styles().get_header(), definition.get_styles().get_literal());
+    let width = definition.get_subcommands().map(|command| command.get_name().len()).max().unwrap_or(0);
+    let mut template = String::from("{about-with-newline}\n{usage-heading} {usage}\n");
+    // Writing to a String does not fail.
+    for (heading, names) in GROUPS {
+        let _ = writeln!(template, "\n{header}{heading}:{header:#}");
+        for name in *names {
+            let about = definition.find_subcommand(name).and_then(Command::get_about);
+            let about = about.map_or_else(|| ABOUT_HELP.to_owned(), ToString::to_string);
+            let _ = writeln!(template, "  {literal}{name:width$}{literal:#}  {about}");
+        }
+    }
+    let _ = write!(template, "\n{header}Global options:{header:#}\n{{options}}{{after-help}}");
+    definition.help_template(template)
+}
