@@ -24,6 +24,9 @@ const TREFOILD: &str = env!("CARGO_BIN_EXE_trefoild");
 /// The only commands that are not run: they build or test the workspace, which has built and is running this test.
 const NOT_RUN: [&str; 4] = ["cargo build", "cargo install", "cargo test", ".ci/run"];
 
+/// The quick start's first command, up to the arguments of `trefoild`.
+const BUILD_AND_RUN: &str = "cargo build --release && target/release/trefoild ";
+
 /// The comment that precedes examples for a stopped node.
 const STOP: &str = "# Stop the cluster first.";
 
@@ -54,8 +57,7 @@ impl Example {
     /// The arguments of `trefoild`, if this example starts a `dev` cluster.
     fn dev_arguments(&self) -> Option<Vec<&str>> {
         let command = self.command.split(" #").next()?;
-        let arguments =
-            command.strip_prefix("trefoild ").or_else(|| Some(command.split_once("--bin trefoild -- ")?.1))?;
+        let arguments = command.strip_prefix("trefoild ").or_else(|| command.strip_prefix(BUILD_AND_RUN))?;
         arguments.starts_with("dev").then(|| arguments.split_whitespace().collect())
     }
 }
