@@ -103,7 +103,10 @@ fn help_texts(program: &str) -> Vec<Script> {
         let output = process.args(command.split(' ').skip(1)).arg("--help").output().unwrap();
         assert!(output.status.success(), "{command} --help: {output:?}");
         let help = String::from_utf8(output.stdout).unwrap().replace("\\\n", "");
-        let names = section(&help, "commands:").filter_map(|line| line[2..].split(' ').next());
+        let headings = help.lines().map(str::to_lowercase).filter(|line| line.ends_with("commands:"));
+        let commands: Vec<&str> = headings.flat_map(|heading| section(&help, &heading).collect::<Vec<_>>()).collect();
+        assert!(command != program || commands.len() > 3, "{program} --help lists no commands");
+        let names = commands.iter().filter_map(|line| line[2..].split(' ').next());
         pending.extend(names.filter(|name| !["", "help"].contains(name)).map(|name| format!("{command} {name}")));
         let examples: Vec<Example> = section(&help, "example").map(Example::new).collect();
         let listed = help.lines().filter(|line| line.starts_with(&format!("  {program} "))).count();

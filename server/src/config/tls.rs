@@ -55,6 +55,6 @@ pub(super) fn text(config: &TlsConfig) -> String {
 pub(super) fn absent_text() -> String {
     let example = text(&TlsConfig::in_directory("tls"));
     let commented = |line: &str| if line.starts_with('#') { format!("{line}\n") } else { format!("#{line}\n") };
-    "# TLS on all three ports; required beyond loopback. `trefoil certs init` creates the files.\n".to_owned()
+    "# TLS on all ports; required beyond loopback. `trefoil certs init` creates the files.\n".to_owned()
         + &example.lines().map(commented).collect::<String>()
 }
