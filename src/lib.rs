@@ -14,8 +14,10 @@
 //! [`commitlog`], [`memtable`], [`sstable`] · [`compaction`], [`snapshot`] · [`store`], [`backup`] · [`hints`].
 //!
 //! Beside them, without file access: [`ring`], [`metadata`], [`liveness`], [`coordinator`], [`repair`], [`cql`],
-//! [`ddl`], [`topology`], [`overload`]. [`requests`] is on top: it handles reads and writes.
+//! [`ddl`], [`topology`], [`overload`]. [`requests`] is on top: it handles reads and writes. The internal modules
+//! `archive` and `restore` connect the store with the formats of [`backup`].
 
+mod archive;
 pub mod backup;
 pub mod codec;
 pub mod commitlog;
@@ -34,6 +36,7 @@ pub mod overload;
 pub mod received;
 pub mod repair;
 pub mod requests;
+mod restore;
 pub mod ring;
 pub mod snapshot;
 pub mod sstable;

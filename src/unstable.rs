@@ -1,4 +1,21 @@
-//! Internals that other crates of the workspace need. They may change in any release.
+//! Internals that other crates of this workspace need. They may change in any release.
+
+/// The decisions of archiving and of backups.
+pub mod archive {
+    pub use crate::archive::{
+        CHUNK_BYTES, Completeness, End, Judgement, NextChunk, PendingStates, earliest_cut, judge, part_of, precedes,
+    };
+}
+
+/// The decisions of a restore.
+pub mod restore {
+    pub use crate::restore::{
+        Action, CHOICE_VERSION, CatchUpAction, CatchUpTask, Checkpoint, CheckpointFile, Driver, Extract, Findings,
+        LogTail, Owned, PointInTime, Reached, Refusal, RegionMapping, Replay, Resolved, Selection, Source, Span, Step,
+        TableCopies, TableLoad, TaskProgress, TaskState, Undecodable, Wanted, both, chunks_to_replay,
+        has_records_through, replicas_to_copy, resume, vnodes_in,
+    };
+}
 
 /// The CQL lexer.
 pub mod lexer {

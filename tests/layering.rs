@@ -62,7 +62,6 @@ const ARROWS: &[(&str, &[&str], &str)] = &[
         &["model", "codec", "received", "ring", "metadata", "coordinator", "hints", "store", "overload"],
         "runs requests on a node; uses the store only to screen records before an append and to find open batches",
     ),
-    ("unstable", &["cql"], "re-exports internals for the other crates of the workspace"),
     ("coordinator", &["model", "codec"], "counts responses; replicas are only indices here"),
     (
         "hints",
@@ -79,6 +78,17 @@ const ARROWS: &[(&str, &[&str], &str)] = &[
         &["model", "codec", "commitlog", "received", "ring", "metadata", "sstable", "snapshot"],
         "the formats and rules of a backup bucket; requests to it are made elsewhere",
     ),
+    (
+        "archive",
+        &["model", "vfs", "commitlog", "received", "metadata", "sstable", "snapshot", "store", "backup"],
+        "turns the store's log and snapshots into objects of a backup; the caller uploads them",
+    ),
+    (
+        "restore",
+        &["model", "codec", "vfs", "commitlog", "memtable", "received", "metadata", "store", "backup"],
+        "decides what a restore loads into the store, and when tables open; the caller fetches the objects",
+    ),
+    ("unstable", &["archive", "cql", "restore"], "re-exports internals for the other crates"),
 ];
 
 /// Each package and the Trefoil packages it may depend on.

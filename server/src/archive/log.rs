@@ -4,44 +4,26 @@
 //!   start:  the last piece in the bucket ─► its end ─► go on from there          nothing local says how far it is
 //!   piece:  told := what is closed now ─► log from the last end on ─► create log/<node>/<number> ─► the log may go
 //! ```
-//!
-//! `told` is asked first and the log read after it, so everything stamped so or before is in what was read, unless that
-//! ended early for its size or at damage: then the piece says what the one before said.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use bytes::Bytes;
 use tokio::time::Instant;
-use trefoil::backup::{Piece, PieceHead, layout};
-use trefoil::commitlog::{LogRange, Logged, Position, Since};
-use trefoil::model::{NodeId, Stamp, VnodeBits};
-use trefoil::received::ReceivedSets;
+use trefoil::backup::{PieceHead, layout};
+use trefoil::model::{NodeId, Stamp};
 use trefoil::store::Store;
+pub use trefoil::unstable::archive::End;
+use trefoil::unstable::archive::{CHUNK_BYTES, NextChunk};
 use trefoil_s3::Creation;
 
 use super::{Archive, StepError, off_runtime};
 use crate::clock;
 
-/// Records of one piece, in bytes, about: so much log is not waited for any longer.
-const PIECE_BYTES: usize = 16 << 20;
-
 /// With more unarchived log than this, in bytes, SSTables are uploaded one at a time.
-const BACKLOG_BYTES: u64 = 4 * PIECE_BYTES as u64;
+const BACKLOG_BYTES: u64 = 4 * CHUNK_BYTES as u64;
 
 /// What goes to the bucket here, as it is told.
 pub(crate) const WHAT: &str = "archiving the commit log";
-
-/// Where the archived log of a node ends.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct End {
-    /// The number of the last piece; 0: there is none.
-    pub number: u64,
-    /// Where in the log it ends.
-    pub to: Position,
-    /// Up to which stamp it is closed.
-    pub told: Stamp,
-}
 
 impl Archive {
     /// The last piece, once the bucket has told.
@@ -111,38 +93,23 @@ impl Archive {
     pub(crate) async fn ship(&self, store: &Arc<Store>, end: End) -> Result<bool, StepError> {
         self.set_log_backlog(store.status().log_unarchived_bytes);
         let (reading, states) = (store.clone(), self.states.clone());
-        let found = off_runtime(move || Ok((read(&reading, end.to)?, states.next()))).await?;
-        let (Read { closed, range, is_behind_gap }, (states, until)) = found;
-        if is_behind_gap {
+        let chunk = off_runtime(move || NextChunk::read(&reading, &states.pending, end)).await?;
+        let NextChunk { end: next, is_after_gap, has_more, .. } = chunk;
+        if is_after_gap {
             *self.gap_at.lock() = Some(Stamp(clock::stamp_us()));
         }
         // Once, however often the piece behind it is tried.
-        if is_behind_gap && self.gap_before.swap(end.number + 1, Ordering::Relaxed) != end.number + 1 {
+        if is_after_gap && self.gap_before.swap(end.number + 1, Ordering::Relaxed) != end.number + 1 {
             self.counts.gaps.fetch_add(1, Ordering::Relaxed);
             tracing::error!(
-                archived = ?end.to, begins = ?range.from,
+                archived = ?end.to, begins = ?chunk.range.from,
                 "the commit log archive has a gap: segments were removed or damaged before their upload; a \
                  point in time within the gap cannot be restored"
             );
         }
-        let bytes: usize = range.records.iter().map(|logged| logged.record.bytes().len()).sum();
-        let is_cut = bytes >= PIECE_BYTES || range.ends_at_damage;
-        let told = if is_cut { end.told } else { closed.min(until).max(end.told) };
-        let head = PieceHead {
-            cluster: self.identity.cluster,
-            node: self.identity.node,
-            number: end.number + 1,
-            from: range.from,
-            to: range.to,
-            told,
-            made_at: Stamp(clock::wall_us()),
-            records: 0,
-            stamps: None,
-            names: ReceivedSets::new(),
-            states,
-        };
-        let (told_states, key, vnode_bits) = (head.states.len(), head.key(), self.identity.vnode_bits);
-        let body = off_runtime(move || Ok(encode(head, &range.records, vnode_bits))).await?;
+        let (told_states, identity, made_at) = (chunk.states.len(), self.identity, Stamp(clock::wall_us()));
+        let key = layout::piece(identity.node, next.number);
+        let body = off_runtime(move || Ok(chunk.into_piece(identity, made_at).encode())).await?;
         let length = body.len() as u64;
         if self.log_bucket.create(&key, body).await? == Creation::AlreadyThere {
             // An attempt of ours whose answer was lost, or one before a restart: either way it is what comes next.
@@ -153,14 +120,14 @@ impl Archive {
         }
         let states = self.states.clone();
         off_runtime(move || {
-            states.told(told_states);
+            states.pending.told(told_states);
             Ok(())
         })
         .await?;
         self.counts.pieces.fetch_add(1, Ordering::Relaxed);
         self.counts.piece_bytes.fetch_add(length, Ordering::Relaxed);
-        self.advance(store, End { number: end.number + 1, to: range.to, told }).await?;
-        Ok(is_cut || until < closed)
+        self.advance(store, next).await?;
+        Ok(has_more)
     }
 
     /// Whether a piece is due: it is time, much has come, or a backup waits for what it would say.
@@ -168,36 +135,7 @@ impl Archive {
         let told = self.end().map_or(Stamp::default(), |end| end.told);
         let wanted = Stamp(self.wanted.load(Ordering::Relaxed));
         Instant::now() >= next
-            || store.status().log_unarchived_bytes >= PIECE_BYTES as u64
+            || store.status().log_unarchived_bytes >= CHUNK_BYTES as u64
             || (wanted > told && store.close_through(Stamp::default()) >= wanted)
     }
-}
-
-/// What was read of the log.
-struct Read {
-    /// Through which stamp the log is closed with what was read, if that was all.
-    closed: Stamp,
-    range: LogRange,
-    /// Whether something is missing before it.
-    is_behind_gap: bool,
-}
-
-/// The log behind `from`, or what is there by now.
-fn read(store: &Store, mut from: Position) -> trefoil::Result<Read> {
-    // First what is closed, then the log.
-    let closed = store.close_through(Stamp::default());
-    let mut is_behind_gap = false;
-    loop {
-        match store.log_since(from, PIECE_BYTES)? {
-            Since::Records(range) => return Ok(Read { closed, range, is_behind_gap }),
-            Since::Gone { first } => from = first,
-            // The directory is of an earlier day than the archive: what it has now begins anew.
-            Since::Ahead { .. } => from = store.log_first(),
-        }
-        is_behind_gap = true;
-    }
-}
-
-fn encode(head: PieceHead, records: &[Logged], vnode_bits: VnodeBits) -> Bytes {
-    Piece::new(head, records, vnode_bits).encode()
 }

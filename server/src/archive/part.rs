@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use tokio::time::Instant;
-use trefoil::backup::{Part, StoredFile};
+use trefoil::backup::Part;
 use trefoil::commitlog::Position;
 use trefoil::metadata::ClusterState;
 use trefoil::model::Stamp;
 use trefoil::snapshot::Snapshot;
-use trefoil::sstable::SstableMeta;
+use trefoil::unstable::archive::{part_of, precedes};
 use uuid::Uuid;
 
 use super::files::CondemnedKeys;
@@ -74,14 +74,13 @@ impl Archive {
         }
     }
 
-    /// Where to begin in the archived log for what is not in files that were made then and hold everything before
-    /// `position`, and for what was so of the cluster since: with the first piece that was made later.
+    /// The number of the first chunk that a restore from a snapshot with this position and time needs.
     pub(crate) async fn first_piece(&self, end: End, position: Position, made_at: Stamp) -> Result<u64, StepError> {
         let mut number = end.number + 1;
         while number > 1 {
             // What is missing was pruned: nothing needs it.
             let Some(head) = self.piece_head(self.identity.node, number - 1).await? else { break };
-            if head.to <= position && head.made_at < made_at {
+            if precedes(&head, position, made_at) {
                 break;
             }
             number -= 1;
@@ -99,22 +98,8 @@ impl Archive {
         state: &ClusterState,
         now: Stamp,
     ) -> Result<Part, StepError> {
-        let made_at = now.max(Stamp(snapshot.made_at_us));
         let end = self.end().ok_or(StepError::LogUnknown)?;
-        let stored = |meta: &SstableMeta| StoredFile { meta: meta.clone(), suffix: condemned.suffix(&meta.hash) };
-        Ok(Part {
-            cluster: self.identity.cluster,
-            backup,
-            node: self.identity.node,
-            vnode_bits: self.identity.vnode_bits,
-            made_at,
-            position: snapshot.position,
-            first_piece: self.first_piece(end, snapshot.position, Stamp(snapshot.made_at_us)).await?,
-            highest: snapshot.last_stamp().unwrap_or_default(),
-            tables: snapshot.tables.clone(),
-            files: snapshot.files.iter().map(stored).collect(),
-            received: snapshot.received.clone(),
-            state: state.encode().into(),
-        })
+        let first_piece = self.first_piece(end, snapshot.position, Stamp(snapshot.made_at_us)).await?;
+        Ok(part_of((self.identity, backup), (snapshot, state), first_piece, |meta| condemned.suffix(&meta.hash), now))
     }
 }

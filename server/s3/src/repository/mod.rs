@@ -7,7 +7,6 @@
 //!     log_tail        one node's commit log after its part of the backup
 //!     follow          the ends of all logs, incrementally, for the recovery point
 //!     read, runs      a table at that time: merged SSTables, log records, or both
-//!     extract         the SSTables that need no merging
 //!     seed            one replica's copy, for loading a new region
 //!     verify          checks that a backup is intact
 //!     prune           deletes objects that no retained backup needs
@@ -20,7 +19,6 @@
 //! error names it.
 
 mod discovery;
-mod extract;
 mod follow;
 mod lease;
 mod log_tail;
@@ -42,15 +40,15 @@ use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use trefoil::backup::{Index, Manifest, Part, Piece, PieceHead, RequiredRegions, layout};
 use trefoil::model::NodeId;
+pub use trefoil::unstable::restore::{CHOICE_VERSION, Extract, Source, Wanted};
 use uuid::Uuid;
 
 pub use self::discovery::{Discovery, FoundCluster, Overview, Restorable, describe_clusters, discover};
-pub use self::extract::Extract;
 pub use self::mirror::{Mirror, Mirrored};
-pub use self::point_in_time::{CHOICE_VERSION, Moment, Source};
+pub use self::point_in_time::Moment;
 pub use self::prune::{CONDEMNED_US, Prune, Pruned};
 pub use self::read::{Contents, TableAt};
-pub use self::selection::{Wanted, When};
+pub use self::selection::When;
 pub use self::verify::{Thoroughness, Verified};
 use crate::{Below, Class, Error, ObjectStore, Result};
 

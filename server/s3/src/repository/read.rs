@@ -10,6 +10,7 @@
 //! while in use and is shared by concurrent readers.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
@@ -19,15 +20,15 @@ use tokio::runtime::Handle;
 use trefoil::backup::StoredFile;
 use trefoil::codec::{CheckedRecord, EncodedRow};
 use trefoil::model::{
-    Direction, Fragment, KeyspaceId, Merge, NodeId, ScanRange, Slice, Stream, TableId, Token, TokenRange, Vnode,
-    VnodeBits,
+    Direction, Fragment, KeyspaceId, Merge, NodeId, ScanRange, Slice, Stream, TableId, TokenRange, Vnode, VnodeBits,
 };
 use trefoil::sstable::{Access, BlockCache, FragmentStream, Sstable};
+use trefoil::unstable::restore::{Extract, TableCopies, both, has_records_through, vnodes_in};
 use trefoil::{Corrupt, Error, Result};
 use uuid::Uuid;
 
 use super::{AT_ONCE, Moment, Repository, core_error};
-use crate::{ObjectFiles, Whereabouts};
+use crate::{Ahead, ObjectFiles, Whereabouts};
 
 /// Open files hold as much as this together, in bytes of what was read ahead.
 const AHEAD_BYTES: u64 = 256 << 20;
@@ -45,10 +46,10 @@ pub struct TableAt {
     pub(super) moment: Arc<Moment>,
     pub(super) table: TableId,
     /// Whose copies suffice, by vnode.
-    pub(super) copies: Vec<Vec<NodeId>>,
+    copies: TableCopies,
     objects: ObjectFiles,
     /// The same for whoever copies them, a few at a time.
-    pub(super) copied: ObjectFiles,
+    copied: ObjectFiles,
     /// Those that somebody reads.
     open: Mutex<BTreeMap<Uuid, Weak<Sstable>>>,
     cache: Arc<BlockCache>,
@@ -71,8 +72,7 @@ impl TableAt {
         (keyspace, table): (KeyspaceId, TableId),
         runtime: Handle,
     ) -> TableAt {
-        let vnodes = (0..moment.vnode_bits().count()).map(Vnode);
-        let files: Vec<&StoredFile> = files_of(moment, table).map(|(_, file)| file).collect();
+        let files: Vec<&StoredFile> = moment.point().files_of(table).map(|(_, file)| file).collect();
         let window = (AHEAD_BYTES / files.len().max(1) as u64).min(WINDOW_BYTES_MAX);
         let whereabouts = |file: &&StoredFile| {
             let whereabouts = Whereabouts { key: file.key(), bytes: file.meta.bytes };
@@ -86,7 +86,7 @@ impl TableAt {
             runtime,
             moment: moment.clone(),
             table,
-            copies: vnodes.map(|vnode| moment.copies((keyspace, vnode))).collect(),
+            copies: TableCopies::new(moment.point(), (keyspace, table)),
             open: Mutex::default(),
             cache: Arc::new(BlockCache::new(CACHE_BYTES)),
         }
@@ -112,9 +112,11 @@ impl TableAt {
     /// What the files that are read for these ranges have there, or about there. Opens the files.
     pub fn contents(&self, ranges: &[TokenRange]) -> Result<Contents> {
         let wanted: BTreeSet<Vnode> = ranges.iter().flat_map(|range| vnodes_in(self.bits(), *range)).collect();
-        let is_read =
-            |node: &NodeId, vnode: &Vnode| self.copies.get(vnode.0 as usize).is_some_and(|nodes| nodes.contains(node));
-        let files: Vec<_> = files_of(&self.moment, self.table)
+        let is_read = |node: &NodeId, vnode: &Vnode| self.copies.of(*vnode).contains(node);
+        let files: Vec<_> = self
+            .moment
+            .point()
+            .files_of(self.table)
             .filter(|(node, _)| wanted.iter().any(|vnode| is_read(node, vnode)))
             .collect();
         let open = self.open_all(files.iter().map(|(_, file)| *file).collect())?;
@@ -122,7 +124,7 @@ impl TableAt {
         for (node, file) in files {
             let sstable = self.sstable(file)?;
             let spans = sstable.vnodes().spans.iter();
-            for span in spans.filter(|span| wanted.contains(&span.vnode) && is_read(node, &span.vnode)) {
+            for span in spans.filter(|span| wanted.contains(&span.vnode) && is_read(&node, &span.vnode)) {
                 (partitions, rows) = (partitions + span.partitions, rows + span.rows);
             }
         }
@@ -163,11 +165,10 @@ impl TableAt {
     /// Hands out every record of the logs that is of the table, in the range, not stamped later and not in files already. Once or several times:
     /// each copy that is read has its own. In no order.
     pub fn records(&self, range: TokenRange, mut take: impl FnMut(CheckedRecord) -> Result<()>) -> Result<()> {
-        let vnodes = vnodes_in(self.bits(), range).filter_map(|vnode| self.copies.get(vnode.0 as usize));
-        let nodes: BTreeSet<NodeId> = vnodes.flatten().copied().collect();
+        let nodes = self.copies.nodes(&[range]);
         let wanted = self.moment.sources.iter().filter(|(node, _)| nodes.contains(node));
-        for (source, head) in wanted.flat_map(|(_, source)| source.pieces.iter().map(move |head| (source, head))) {
-            if head.stamps.is_none_or(|(lowest, _)| lowest > self.moment.at) {
+        for head in wanted.flat_map(|(_, source)| &source.pieces) {
+            if !has_records_through(head, self.moment.at) {
                 continue;
             }
             let piece = self.runtime.block_on(self.repository.piece(head.node, head.number));
@@ -175,17 +176,40 @@ impl TableAt {
             piece
                 .for_each(|logged| {
                     let record = &logged.record;
-                    let vnode = self.bits().vnode(record.token());
                     let is_wanted = record.table() == self.table
-                        && record.stamp() <= self.moment.at
                         && range.contains(record.token())
-                        && self.copies.get(vnode.0 as usize).is_some_and(|nodes| nodes.contains(&head.node))
-                        && !source.is_in_files(&logged);
+                        && self.copies.includes(self.moment.point(), head.node, &logged);
                     if is_wanted { take(logged.record) } else { Ok(()) }
                 })
                 .map_err(|error| error.in_file(Path::new(&head.key()), 0))?;
         }
         Ok(())
+    }
+
+    /// Whether one copy suffices for each vnode of these tokens.
+    pub fn needs_no_merge(&self, tokens: TokenRange) -> bool {
+        self.copies.needs_no_merge(tokens)
+    }
+
+    /// The nodes whose copies of these tokens are read.
+    pub fn nodes(&self, tokens: &[TokenRange]) -> BTreeSet<NodeId> {
+        self.copies.nodes(tokens)
+    }
+
+    /// The parts of files that make up these tokens, which [need no merge](TableAt::needs_no_merge), ascend and do not
+    /// overlap. Some files may hold none of them.
+    pub fn extracts(&self, tokens: &[TokenRange]) -> Vec<Extract> {
+        self.copies.extracts(self.moment.point(), tokens)
+    }
+
+    /// Opens the file of an extract, for as long as it is held.
+    pub fn open(&self, extract: &Extract) -> Result<Arc<Sstable>> {
+        self.open_in(&self.copied, &extract.file).map(Arc::new)
+    }
+
+    /// Parts of its bytes, some of them fetched ahead.
+    pub fn fetch(&self, extract: &Extract, parts: Vec<Range<u64>>) -> Result<Ahead> {
+        self.copied.ahead(&PathBuf::from(extract.file.key()), parts)
     }
 
     pub(super) fn bits(&self) -> VnodeBits {
@@ -199,10 +223,9 @@ impl TableAt {
         range: TokenRange,
         open: &mut BTreeMap<Uuid, Arc<Sstable>>,
     ) -> Result<Merge<EncodedRow, FragmentStream>> {
-        let nodes = self.copies.get(vnode.0 as usize).map_or(&[][..], Vec::as_slice);
         let tokens = both(self.bits().range(vnode), range);
         let mut sources = Vec::new();
-        for (_, file) in files_of(&self.moment, self.table).filter(|(node, _)| nodes.contains(node)) {
+        for file in self.copies.files(self.moment.point(), vnode) {
             let sstable = self.sstable(file)?;
             let scan = ScanRange { after: None, tokens };
             sources.push(sstable.scan(scan, &[Slice::all()], Direction::Forward, Access::Disk)?);
@@ -231,7 +254,7 @@ impl TableAt {
         Ok(sstable)
     }
 
-    pub(super) fn open_in(&self, objects: &ObjectFiles, file: &StoredFile) -> Result<Sstable> {
+    fn open_in(&self, objects: &ObjectFiles, file: &StoredFile) -> Result<Sstable> {
         let path = PathBuf::from(file.key());
         let sstable = Sstable::open(objects, &path, self.cache.clone())?;
         if sstable.id() != file.meta.id || sstable.stats().table != self.table {
@@ -277,26 +300,4 @@ impl<V: Iterator<Item = Vnode>> Stream<EncodedRow> for ByVnode<V> {
         }
         self.step().inspect_err(|error| self.failed = Some(error.clone()))
     }
-}
-
-/// The files of a table, with the node whose they are.
-pub(super) fn files_of(moment: &Moment, table: TableId) -> impl Iterator<Item = (&NodeId, &StoredFile)> {
-    let all = moment.sources.iter().flat_map(|(node, source)| source.part.files.iter().map(move |file| (node, file)));
-    all.filter(move |(_, file)| file.meta.table == table)
-}
-
-/// The vnodes that a range touches.
-pub(super) fn vnodes_in(bits: VnodeBits, range: TokenRange) -> impl Iterator<Item = Vnode> + Send {
-    let first = range.after.map_or(0, |after| bits.vnode(Token(after.0.saturating_add(1))).0);
-    let last = range.up_to.map_or(bits.count() - 1, |up_to| bits.vnode(up_to).0);
-    (first..=last).map(Vnode)
-}
-
-/// The tokens that lie in both ranges.
-pub(super) fn both(one: TokenRange, other: TokenRange) -> TokenRange {
-    let up_to = match (one.up_to, other.up_to) {
-        (Some(one), Some(other)) => Some(one.min(other)),
-        (one, other) => one.or(other),
-    };
-    TokenRange { after: one.after.max(other.after), up_to }
 }

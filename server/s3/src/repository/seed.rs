@@ -20,6 +20,7 @@ impl Repository {
 impl Moment {
     /// Whether a learner that has applied `state` may load the slice from this copy of `node`.
     pub fn seeds(&self, node: NodeId, state: &ClusterState, slice: Slice) -> bool {
-        self.coverage.holding(node).is_some_and(|part| part.seeds(state, slice)) && self.copies(slice) == [node]
+        self.findings.coverage.holding(node).is_some_and(|part| part.seeds(state, slice))
+            && self.copies(slice) == [node]
     }
 }

@@ -10,26 +10,16 @@
 use trefoil::backup::{ArchivedWrites, IndexEntry, KeyspaceReach, Scope};
 use trefoil::metadata::ClusterState;
 use trefoil::model::{NodeId, Stamp};
+use trefoil::unstable::restore::{Reached, Wanted};
 use uuid::Uuid;
 
-use super::point_in_time::{ArchiveEnds, Reached, refused};
+use super::point_in_time::{ArchiveEnds, refused};
 use super::{Moment, Repository, decoded, layout};
 use crate::{Class, Error, Result};
 
 /// How many backups are examined that predate a move. Backups overlap, so the one that covers the move need not have
 /// the latest cut.
 const OUTDATED_MAX: usize = 4;
-
-/// What is asked for, as it was called at the time.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Wanted {
-    /// Everything.
-    All,
-    /// The keyspace of this name.
-    Keyspace(String),
-    /// A table, by the name of its keyspace and its own.
-    Table(String, String),
-}
 
 /// As of when it is asked for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,23 +32,21 @@ pub enum When {
     Latest,
 }
 
-impl Wanted {
-    /// What it was in that state, if there was such a thing.
-    fn scope(&self, state: &ClusterState) -> Option<Scope> {
-        match self {
-            Wanted::All => Some(Scope::All),
-            Wanted::Keyspace(name) => state.keyspace_named(name).map(|keyspace| Scope::Keyspace(keyspace.id)),
-            Wanted::Table(keyspace, name) => state.table_named(keyspace, name).map(|table| Scope::Table(table.id)),
-        }
+/// What it was in that state, if there was such a thing.
+fn scope_of(wanted: &Wanted, state: &ClusterState) -> Option<Scope> {
+    match wanted {
+        Wanted::All => Some(Scope::All),
+        Wanted::Keyspace(name) => state.keyspace_named(name).map(|keyspace| Scope::Keyspace(keyspace.id)),
+        Wanted::Table(keyspace, name) => state.table_named(keyspace, name).map(|table| Scope::Table(table.id)),
     }
+}
 
-    /// Whether a backup of that may hold it, whatever its id is.
-    fn may_be_in(&self, scope: Scope) -> bool {
-        match self {
-            Wanted::All => scope == Scope::All,
-            Wanted::Keyspace(_) => !matches!(scope, Scope::Table(_)),
-            Wanted::Table(..) => true,
-        }
+/// Whether a backup of that may hold it, whatever its id is.
+fn may_be_in(wanted: &Wanted, scope: Scope) -> bool {
+    match wanted {
+        Wanted::All => scope == Scope::All,
+        Wanted::Keyspace(_) => !matches!(scope, Scope::Table(_)),
+        Wanted::Table(..) => true,
     }
 }
 
@@ -121,7 +109,7 @@ impl Repository {
         let older = index.entries.iter().rev().filter(|entry| at.is_none_or(|at| entry.cut <= at));
         let (mut resolved, mut fallback): (Option<(Scope, ClusterState)>, Option<Reached>) = (None, None);
         let mut outdated: Vec<Reached> = Vec::new();
-        for entry in older.filter(|entry| wanted.may_be_in(entry.scope)) {
+        for entry in older.filter(|entry| may_be_in(wanted, entry.scope)) {
             if outdated.len() == OUTDATED_MAX {
                 break;
             }
@@ -150,7 +138,7 @@ impl Repository {
     /// A backup and its logs, narrowed to `wanted`. If its scope does not cover that: what the name stood for.
     async fn reach_for(&self, wanted: &Wanted, backup: Uuid, at: Option<Stamp>) -> Result<Result<Reached, Resolved>> {
         let mut reached = self.reach(backup, at).await?;
-        match wanted.scope(&reached.state) {
+        match scope_of(wanted, &reached.state) {
             Some(scope) if !reached.manifest.scope.covers(scope, &reached.state) => {
                 return Ok(Err(Box::new((scope, reached.state))));
             }
@@ -167,7 +155,7 @@ impl Repository {
         let manifest = self.manifest(entry.backup).await?;
         let state = decoded(&manifest.key(), ClusterState::decode(manifest.state.clone()))?;
         // Only the logs show the regions of data that was created later.
-        let Some(scope) = wanted.scope(&state) else { return Ok(Fit::RequiredRegions) };
+        let Some(scope) = scope_of(wanted, &state) else { return Ok(Fit::RequiredRegions) };
         let keyspaces: Vec<_> = scope.keyspaces(&state).map(|keyspace| manifest.reach(&state, keyspace)).collect();
         Ok(if keyspaces.iter().all(|keyspace| keyspace.through().is_some()) {
             Fit::AllRegions
@@ -205,7 +193,7 @@ fn better(whole: Reached, partial: Option<Reached>, when: When) -> Reached {
 }
 
 fn none_holds(wanted: &Wanted, at: Option<Stamp>, entries: &[IndexEntry]) -> Error {
-    let oldest = entries.iter().find(|entry| wanted.may_be_in(entry.scope)).map(|entry| entry.cut);
+    let oldest = entries.iter().find(|entry| may_be_in(wanted, entry.scope)).map(|entry| entry.cut);
     let reason = match (oldest, at) {
         (Some(cut), Some(at)) if cut > at => {
             format!("no backup was taken at or before {at}; the oldest is from {cut}")

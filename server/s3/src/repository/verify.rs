@@ -8,6 +8,7 @@ use trefoil::backup::{Listed, ListedPiece, Manifest, Part};
 use trefoil::codec::sha256::Sha256;
 use uuid::Uuid;
 
+use super::point_in_time::refused;
 use super::{AT_ONCE, Repository, decoded, layout};
 use crate::{Class, Result};
 
@@ -83,7 +84,9 @@ impl Repository {
         }
         // The logs and the quorums, by the same code that a restore goes by.
         let reached = self.reach(backup, None).await;
-        match reached.and_then(|reached| reached.check_cut().map(|()| reached.unloaded_tables())) {
+        match reached.and_then(|reached| {
+            reached.check_cut().map(|()| reached.unloaded_tables()).map_err(|reason| refused(backup, reason))
+        }) {
             Ok(unloaded) => {
                 for table in unloaded {
                     let reason =

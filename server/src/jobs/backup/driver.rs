@@ -19,13 +19,13 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 use trefoil::backup::{
-    Absent, Chain, Coverage, Holding, Incomplete, IndexEntry, Intent, Listed, ListedPart, ListedPiece, Manifest,
-    PARTIAL_TAG, Part, Phase, PieceHead, RequiredRegions, Scope, check_regions, completes_partially,
-    lacks_restored_data, layout,
+    Absent, Chain, Incomplete, IndexEntry, Intent, Listed, ListedPart, ListedPiece, Manifest, PARTIAL_TAG, Part, Phase,
+    PieceHead, Scope, layout,
 };
 use trefoil::events::Topic;
 use trefoil::metadata::ClusterState;
 use trefoil::model::{NodeId, Stamp};
+use trefoil::unstable::archive::{Completeness, Judgement, earliest_cut, judge};
 use trefoil_proto::convert::schema as convert;
 use trefoil_proto::v1;
 use trefoil_proto::v1::backup_call::Call;
@@ -189,13 +189,11 @@ impl Job {
             }));
         }
         self.read_parts().await?;
-        let stamps = self.parts.values().map(|read| read.part.highest.max(read.part.made_at));
-        let Some(latest) = stamps.max() else {
+        let Some(earliest) = earliest_cut(self.parts.values().map(|read| &read.part)) else {
             return Ok(self.short_of("no node has uploaded its snapshot".to_owned()));
         };
-        let Some(cut) = intent.cut.filter(|cut| *cut > latest) else {
-            let cut = Stamp(latest.0 + 1);
-            self.context.say(self.backup, |intent| intent.cut = Some(cut)).await?;
+        let Some(cut) = intent.cut.filter(|cut| *cut >= earliest) else {
+            self.context.say(self.backup, |intent| intent.cut = Some(earliest)).await?;
             return Ok(Step::Waits("waiting for all nodes to archive their commit logs".to_owned()));
         };
         let (mut chains, mut gaps) = (BTreeMap::new(), BTreeMap::new());
@@ -214,22 +212,18 @@ impl Job {
                 }
             }
         }
-        let state = self.state_at(cut)?;
-        for (node, Read { part, .. }) in &self.parts {
-            let heads = self.heads.get(node).map_or(&[][..], Vec::as_slice);
-            if lacks_restored_data(part, heads, &state, (intent.scope, intent.began_at))? {
-                chains.remove(node);
-                gaps.insert(*node, "it had not loaded a restored table yet".to_owned());
-            }
-        }
-        let (keyspaces, coverage) = (intent.scope.keyspaces(&state), self.coverage(cut, &chains)?);
-        let Err(incomplete) = check_regions(&state, keyspaces, (&chains, &coverage), &RequiredRegions::default())
-        else {
-            return self.finish(intent, cut, &state, &chains, &gaps).await;
+        let heads = |node| self.heads.get(node).map_or(&[][..], Vec::as_slice);
+        let logs: Vec<_> = self.parts.iter().map(|(node, read)| (&read.part, heads(node))).collect();
+        let Judgement { state, unloaded, completeness } =
+            judge(&logs, &mut chains, (intent.scope, &intent.tag, intent.began_at), cut)?.ok_or_else(|| {
+                StepError::Intent("no node's part of the backup contains the cluster metadata".to_owned())
+            })?;
+        gaps.extend(unloaded.into_iter().map(|node| (node, "it had not loaded a restored table yet".to_owned())));
+        let incomplete = match completeness {
+            Completeness::Full => return self.finish(intent, cut, &state, &chains, &gaps).await,
+            Completeness::Short(incomplete) => return Ok(self.short_of(incomplete.to_string())),
+            Completeness::Partial(incomplete) => incomplete,
         };
-        if !completes_partially(&state, (intent.scope, &intent.tag), &Vec::from_iter(chains.keys().copied())) {
-            return Ok(self.short_of(incomplete.to_string()));
-        }
         let partial = Intent { tag: PARTIAL_TAG.to_owned(), ..intent.clone() };
         Ok(match self.finish(&partial, cut, &state, &chains, &gaps).await? {
             Step::Complete(remark) if remark.is_empty() => Step::Complete(format!("partial: {incomplete}")),
@@ -334,35 +328,6 @@ impl Job {
             }
         }
         Ok(Chain::of(part, heads, cut))
-    }
-
-    /// The vnodes of which each of these nodes has a copy at the cut.
-    fn coverage(&self, cut: Stamp, chains: &BTreeMap<NodeId, Chain>) -> trefoil::Result<Coverage> {
-        let holding = |(node, read): (&NodeId, &Read)| {
-            let mut holding = Holding::of(*node, &ClusterState::decode(read.part.state.clone())?);
-            let states = self.heads.get(node).into_iter().flatten().flat_map(|head| &head.states);
-            for known in states.filter(|known| known.applied_at <= cut) {
-                holding.observe(&ClusterState::decode(known.state.clone())?);
-            }
-            Ok(holding)
-        };
-        self.parts.iter().filter(|(node, _)| chains.contains_key(node)).map(holding).collect()
-    }
-
-    /// The newest state of the cluster that some node came to know before the cut.
-    fn state_at(&self, cut: Stamp) -> Result<ClusterState, StepError> {
-        // Each was in force when its part was made, and the cut is later than that.
-        let in_parts = self.parts.values().map(|read| &read.part.state);
-        let in_pieces = self.heads.values().flatten().flat_map(|head| &head.states);
-        let in_pieces = in_pieces.filter(|known| known.applied_at <= cut).map(|known| &known.state);
-        let mut newest: Option<ClusterState> = None;
-        for bytes in in_parts.chain(in_pieces) {
-            let state = ClusterState::decode(bytes.clone())?;
-            if newest.as_ref().is_none_or(|newest| newest.epoch() < state.epoch()) {
-                newest = Some(state);
-            }
-        }
-        newest.ok_or_else(|| StepError::Intent("no node's part of the backup contains the cluster metadata".to_owned()))
     }
 
     /// Writes the manifest, once everything that it lists is seen to be there, and then lists it.

@@ -504,7 +504,7 @@ async fn a_state_that_no_piece_has_told_is_told_after_a_restart_as_of_its_time()
 fn a_state_is_learned_once_it_is_on_disk_and_damage_costs_that_one_alone() {
     let identity = Identity { cluster: cluster().cluster(), node: NODE, vnode_bits: VnodeBits::new(2).unwrap() };
     let open = |vfs: &MemoryVfs| States::open(Arc::new(vfs.clone()), Path::new("/node"), identity).unwrap();
-    let times = |states: &States| states.next().0.iter().map(|known| known.applied_at.0).collect::<Vec<_>>();
+    let times = |states: &States| states.pending.next().0.iter().map(|known| known.applied_at.0).collect::<Vec<_>>();
     let [before, after] = changes();
     let vfs = MemoryVfs::new();
     let states = open(&vfs);

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use prost::Message;
 use tonic::Status;
 use trefoil::model::NodeId;
+use trefoil::unstable::restore::{TaskProgress, TaskState};
 use trefoil_proto::v1;
 use uuid::Uuid;
 
@@ -51,6 +52,17 @@ impl RestoreContext {
         });
         answered.await.unwrap_or_else(|error| Err(error.to_string()))
     }
+}
+
+/// Converts a node's answer from its protobuf form.
+pub(super) fn progress(share: v1::RestoreShare) -> TaskProgress {
+    let state = match share.state() {
+        v1::RestoreShareState::Running => TaskState::Running,
+        v1::RestoreShareState::Done => TaskState::Done,
+        v1::RestoreShareState::Stopped => TaskState::Stopped { error: share.error, retry: share.retry },
+        _ => TaskState::Absent,
+    };
+    TaskProgress { state, bytes_loaded: share.bytes_loaded }
 }
 
 /// What a node is asked about its task.

@@ -13,12 +13,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use trefoil::metadata::{CatchUp, ClusterState, Entry};
-use trefoil::model::{Instant, KeyspaceId, NodeId, Vnode};
 use trefoil::received::Slice;
+use trefoil::unstable::restore::{CatchUpAction, CatchUpTask, replicas_to_copy};
 use trefoil_proto::v1;
-use trefoil_proto::v1::RestoreShareState as State;
 use uuid::Uuid;
 
+use super::calls::progress;
 use super::plan::order_in;
 use super::{RestoreContext, call};
 use crate::clock;
@@ -27,12 +27,6 @@ use crate::jobs::catch_up::compare;
 
 /// From one look at the metadata and the tasks to the next.
 const LOOK: Duration = Duration::from_millis(200);
-
-/// From one attempt at a task to the next.
-const AGAIN: Duration = Duration::from_secs(2);
-
-/// How long a task may fail without loading anything before the data is copied from other replicas, which is slower.
-const BUCKET_PATIENCE: Duration = Duration::from_secs(120);
 
 /// How long the metadata log may take.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -68,38 +62,30 @@ pub async fn run(context: Arc<RestoreContext>) {
 /// This node's task of one restore.
 struct Task {
     restore: Uuid,
-    /// No attempt before.
-    next: Instant,
-    /// When the task was noticed, or last loaded something from the bucket.
-    progressed: Instant,
+    decisions: CatchUpTask,
     /// The vnodes that were copied from other replicas.
     copied: BTreeSet<Slice>,
 }
 
 impl Task {
     fn new(restore: Uuid) -> Task {
-        Task { restore, next: Instant::default(), progressed: clock::now(), copied: BTreeSet::new() }
+        Task { restore, decisions: CatchUpTask::new(clock::now()), copied: BTreeSet::new() }
     }
 
     async fn step(&mut self, context: &RestoreContext, state: &ClusterState, catch_up: &CatchUp) -> Result<(), String> {
         let own = context.cluster.node();
         let share = context.call_task(own, call(self.restore, v1::RestoreAction::Look, None)).await?;
-        match share.state() {
-            State::Done => return self.finish(context).await,
-            State::Running => return Ok(()),
-            _ if clock::now() < self.next => return Ok(()),
-            _ => self.next = clock::after(AGAIN),
-        }
-        if share.bytes_loaded > 0 {
-            self.progressed = clock::now();
-        }
-        let is_stuck = !share.retry || clock::now().since_us(self.progressed) >= BUCKET_PATIENCE.as_micros() as u64;
-        if share.state() == State::Stopped && is_stuck {
-            tracing::warn!(restore = %self.restore, reason = share.error, "cannot load a restore from the bucket; copying from other replicas");
-            match self.copy(context, state, catch_up).await {
-                Ok(()) => return self.finish(context).await,
-                Err(error) => {
-                    tracing::warn!(restore = %self.restore, error, "cannot copy a restored table from other replicas")
+        match self.decisions.on_progress(progress(share), clock::now()) {
+            CatchUpAction::Finish => return self.finish(context).await,
+            CatchUpAction::Wait => return Ok(()),
+            CatchUpAction::Start => {}
+            CatchUpAction::CopyFromReplicas(reason) => {
+                tracing::warn!(restore = %self.restore, reason, "cannot load a restore from the bucket; copying from other replicas");
+                match self.copy(context, state, catch_up).await {
+                    Ok(()) => return self.finish(context).await,
+                    Err(error) => {
+                        tracing::warn!(restore = %self.restore, error, "cannot copy a restored table from other replicas")
+                    }
                 }
             }
         }
@@ -111,34 +97,23 @@ impl Task {
     /// here.
     async fn copy(&mut self, context: &RestoreContext, state: &ClusterState, catch_up: &CatchUp) -> Result<(), String> {
         let shared = &context.cluster.shared;
-        let keyspaces: BTreeSet<KeyspaceId> =
-            catch_up.tables.iter().filter_map(|id| Some(state.table(*id)?.keyspace)).collect();
-        for keyspace in keyspaces.into_iter().filter_map(|id| state.keyspace(id)) {
-            for vnode in (0..state.ring().vnode_bits().count()).map(Vnode) {
-                let (slice, replicas) = ((keyspace.id, vnode), state.ring().replicas_of(keyspace, vnode));
-                // A lost vnode is rebuilt in full once the tables count as loaded.
-                let is_lost = shared.replica.store().withdrawn().contains_key(&slice);
-                if !replicas.contains(shared.identity.node) || is_lost || self.copied.contains(&slice) {
-                    continue;
-                }
-                let is_source = |node: &NodeId| !catch_up.pending.contains(node) && shared.peers.alive().contains(node);
-                let region = state.ring().region_of(shared.identity.node);
-                let mut sources: Vec<NodeId> =
-                    replicas.nodes.iter().map(|replica| replica.node).filter(is_source).collect();
-                sources.sort_by_key(|node| state.ring().region_of(*node) != region);
-                let mut copied = Err(format!(
-                    "no live replica of vnode {} of keyspace {} has loaded the restore",
-                    vnode.0, keyspace.name
-                ));
-                for source in sources {
-                    copied = compare(&context.cluster, slice, source).await;
-                    if copied.is_ok() {
-                        break;
-                    }
-                }
-                copied?;
-                self.copied.insert(slice);
+        for (slice, mut sources) in replicas_to_copy(state, catch_up, shared.identity.node) {
+            // A lost vnode is rebuilt in full once the tables count as loaded.
+            if shared.replica.store().withdrawn().contains_key(&slice) || self.copied.contains(&slice) {
+                continue;
             }
+            sources.retain(|node| shared.peers.alive().contains(node));
+            let keyspace = state.keyspace(slice.0).map_or("", |keyspace| &keyspace.name);
+            let mut copied =
+                Err(format!("no live replica of vnode {} of keyspace {keyspace} has loaded the restore", slice.1.0));
+            for source in sources {
+                copied = compare(&context.cluster, slice, source).await;
+                if copied.is_ok() {
+                    break;
+                }
+            }
+            copied?;
+            self.copied.insert(slice);
         }
         Ok(())
     }

@@ -1,4 +1,5 @@
-//! Restores from a backup. The metadata log records each restore, so any node can take over driving it.
+//! Restores from a backup. The metadata log records each restore, so any node can take over driving it. The
+//! decisions are in the core (`src/restore`); this module does the I/O.
 //!
 //! ```text
 //!   plan       the node that got the request   picks the point in time, checks the objects ─► RestoreBegun

@@ -8,13 +8,14 @@ use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use prost::Message;
 use tonic::Code;
-use trefoil::backup::{RequiredRegions, StoredFile};
-use trefoil::metadata::{ClusterState, Entry, Level, RestoreBegun, RestoredTable};
-use trefoil::model::{InertOptions, Keyspace, KeyspaceId, Stamp, Table, TableId, Type, UserType, Vnode};
+use trefoil::backup::RequiredRegions;
+use trefoil::metadata::{ClusterState, Entry, Level, RestoreBegun};
+use trefoil::model::{InertOptions, Keyspace, KeyspaceId, Stamp, TableId, Vnode};
+use trefoil::unstable::restore::{Refusal, RegionMapping, Selection, Wanted};
 use trefoil_proto::convert::schema as convert;
 use trefoil_proto::v1;
 use trefoil_proto::v1::restore_request::{What, When};
-use trefoil_s3::repository::{Moment, Repository, Wanted as Asked, When as AsOf};
+use trefoil_s3::repository::{Moment, Repository, When as AsOf};
 use trefoil_s3::{Class, Location, ObjectStore};
 use uuid::Uuid;
 
@@ -93,7 +94,7 @@ pub async fn plan(
         return Err(PlanError::Nothing(format!("{source} had no keyspaces at {}", moment.at)));
     }
     check_level(&state, &moment)?;
-    let wanted = Wanted::of(&moment, &what, &request)?;
+    let wanted = select(&moment, &what, &request.table_as)?;
     let types = wanted.types(&moment.state, &state);
     if wanted.tables.is_empty() && !wanted.left_out.is_empty() {
         let text = format!("nothing to restore: {}; use a later backup", wanted.left_out.join("; "));
@@ -108,7 +109,7 @@ pub async fn plan(
     let order = order(place, cluster, &moment, &wanted, request.bytes_per_s);
     let logs = moment.logs().into_iter().map(|(node, last_piece)| v1::RestoreLog { node: node.0, last_piece });
     let record = v1::RestoreRecord { order: Some(order), began_us: clock::wall_us(), logs: logs.collect() };
-    let keyspaces = wanted.keyspaces(&request.regions);
+    let keyspaces = wanted.keyspaces(&Vec::from_iter(request.regions.iter().map(region_mapping)));
     let mut told = told(&moment, &wanted, &state, &request, &keyspaces);
     told.warnings = moment.missing().into_iter().chain(left_out).collect();
     let created = wanted.keyspaces.iter().filter(|keyspace| !exists(keyspace));
@@ -137,11 +138,7 @@ async fn moment(
     level: Level,
 ) -> Result<(Moment, Option<String>), v1::Error> {
     let backup = if request.backup.is_empty() { None } else { Some(id("backup", &request.backup)?) };
-    let asked = match what {
-        What::All(_) => Asked::All,
-        What::Keyspace(name) => Asked::Keyspace(name.clone()),
-        What::Table(table) => Asked::Table(table.keyspace.clone(), table.name.clone()),
-    };
+    let asked = asked(what);
     let when = match request.when {
         Some(When::AtUs(at)) => AsOf::At(Stamp(at)),
         Some(When::Latest(_)) => AsOf::Latest,
@@ -161,127 +158,37 @@ async fn moment(
     Ok((moment, left_out))
 }
 
-/// What comes back.
-struct Wanted {
-    /// The keyspaces, as they were; there may be tables in none of them.
-    keyspaces: Vec<Arc<Keyspace>>,
-    /// Whether they come back whole, and not for a table alone.
-    are_whole: bool,
-    /// Tables, as they will be here.
-    tables: Vec<RestoredTable>,
-    /// Their ids in the backup, and their keyspaces there; in the same order.
-    sources: Vec<(TableId, Arc<Keyspace>, String)>,
-    /// Those that do not come back though they were there, and why.
-    left_out: Vec<String>,
-}
-
-impl Wanted {
-    fn of(moment: &Moment, what: &What, request: &v1::RestoreRequest) -> Result<Wanted, v1::Error> {
-        let state = &moment.state;
-        let not_found = |keyspace: &str, table: &str, text: &str| {
-            v1::Error::not_found(v1::InvalidDetail::new(text).table(keyspace, table))
-        };
-        let of_keyspace = |keyspace: &Arc<Keyspace>| -> Vec<(Arc<Keyspace>, Arc<Table>)> {
-            state.tables_in(keyspace).map(|table| (keyspace.clone(), table.clone())).collect()
-        };
-        let mut found: Vec<(Arc<Keyspace>, Arc<Table>)> = match what {
-            What::All(_) => state.keyspaces().flat_map(of_keyspace).collect(),
-            What::Keyspace(name) => {
-                let keyspace = state.keyspace_named(name);
-                let text = "there was no such keyspace at that time";
-                keyspace.map(of_keyspace).ok_or_else(|| not_found(name, "", text))?
-            }
-            What::Table(v1::TableRef { keyspace, name, .. }) => {
-                let text = "there was no such table at that time";
-                let table = state.table_named(keyspace, name).ok_or_else(|| not_found(keyspace, name, text))?;
-                let keyspace = state.keyspace(table.keyspace).ok_or_else(|| not_found(keyspace, name, text))?;
-                vec![(keyspace.clone(), table.clone())]
-            }
-        };
-        if let (What::Table(_), Some((_, table))) = (what, found.first()) {
-            moment.check_whole(table.id).map_err(failed)?;
-        }
-        let keyspaces = match what {
-            What::All(_) => state.keyspaces().cloned().collect(),
-            What::Keyspace(name) => state.keyspace_named(name).cloned().into_iter().collect(),
-            What::Table(_) => found.iter().map(|(keyspace, _)| keyspace.clone()).collect(),
-        };
-        // What stands beside it is wanted all the same.
-        let is_part = |(_, table): &mut (Arc<Keyspace>, Arc<Table>)| moment.check_whole(table.id).is_err();
-        let left_out = found.extract_if(.., is_part);
-        let left_out = left_out.map(|(keyspace, table)| {
-            let reason = match moment.reaches(keyspace.id) {
-                true => "a restore loaded it after the backup was made",
-                false => "the backup has no copy of it",
-            };
-            format!("table {}.{} is left out: {reason}", keyspace.name, table.name)
-        });
-        let left_out: Vec<String> = left_out.collect();
-        if !request.table_as.is_empty() && !matches!(what, What::Table(_)) {
-            return Err(invalid("a new name can be given only when a single table is restored"));
-        }
-        let name = |table: &Table| {
-            if request.table_as.is_empty() { table.name.clone() } else { request.table_as.clone() }
-        };
-        let tables = found.iter().map(|(keyspace, table)| RestoredTable {
-            keyspace: keyspace.name.clone(),
-            table: Table { id: TableId(Uuid::new_v4()), name: name(table), ..Table::clone(table) },
-            next_column: state.next_column(table.id).map_or(0, |column| column.0),
-        });
-        let sources = found.iter().map(|(keyspace, table)| (table.id, keyspace.clone(), table.name.clone()));
-        let are_whole = !matches!(what, What::Table(_));
-        Ok(Wanted { keyspaces, are_whole, tables: tables.collect(), sources: sources.collect(), left_out })
-    }
-
-    /// The keyspaces, with copies in the regions as they are called here.
-    fn keyspaces(&self, regions: &[v1::RestoreRegion]) -> Vec<(String, BTreeMap<String, u32>)> {
-        let mut all: BTreeMap<String, BTreeMap<String, u32>> = BTreeMap::new();
-        for keyspace in &self.keyspaces {
-            let here = keyspace.replication.iter().map(|(region, copies)| {
-                let known = regions.iter().find(|known| known.old == *region);
-                let copies = known.map(|known| known.copies).filter(|copies| *copies > 0).unwrap_or(*copies);
-                (known.map_or_else(|| region.clone(), |known| known.new.clone()), copies)
-            });
-            all.insert(keyspace.name.clone(), here.collect());
-        }
-        all.into_iter().collect()
-    }
-
-    /// The types that the tables are made of, and those that these are made of. Where keyspaces come back whole their
-    /// other types do too, unless there is one of the name here: no table needs it to be as it was.
-    fn types(&self, state: &ClusterState, here: &ClusterState) -> Vec<UserType> {
-        let mut named = BTreeSet::new();
-        for column in self.tables.iter().flat_map(|table| &table.table.columns) {
-            name_types(&column.ty, &mut named);
-        }
-        if self.are_whole {
-            let of_keyspaces =
-                state.types().filter(|known| self.keyspaces.iter().any(|keyspace| keyspace.name == known.keyspace));
-            let names = |known: &Arc<UserType>| (known.keyspace.clone(), known.name.clone());
-            let taken: BTreeSet<_> = here.types().map(names).collect();
-            named.extend(of_keyspaces.map(names).filter(|name| !taken.contains(name)));
-        }
-        let types = state.types().filter(|known| named.contains(&(known.keyspace.clone(), known.name.clone())));
-        types.map(|known| UserType::clone(known)).collect()
-    }
-
-    /// The files of the tables, with the node whose copy each is.
-    fn files<'a>(&'a self, moment: &'a Moment) -> impl Iterator<Item = (trefoil::model::NodeId, &'a StoredFile)> {
-        let files = moment.sources.iter().flat_map(|(node, source)| source.part.files.iter().map(|file| (*node, file)));
-        files.filter(|(_, file)| self.sources.iter().any(|(id, ..)| *id == file.meta.table))
+fn asked(what: &What) -> Wanted {
+    match what {
+        What::All(_) => Wanted::All,
+        What::Keyspace(name) => Wanted::Keyspace(name.clone()),
+        What::Table(table) => Wanted::Table(table.keyspace.clone(), table.name.clone()),
     }
 }
 
-fn name_types(ty: &Type, named: &mut BTreeSet<(String, String)>) {
-    if let Type::User { definition, .. } = ty {
-        named.insert((definition.keyspace.clone(), definition.name.clone()));
+/// The tables to restore. A single table that the backup lacks is an error; among others it is left out.
+fn select(moment: &Moment, what: &What, table_as: &str) -> Result<Selection, v1::Error> {
+    if let What::Table(named) = what
+        && let Some(table) = moment.state.table_named(&named.keyspace, &named.name)
+    {
+        moment.check_whole(table.id).map_err(failed)?;
     }
-    ty.parts().into_iter().for_each(|part| name_types(part, named));
+    Selection::of(moment.point(), &asked(what), table_as, || TableId(Uuid::new_v4())).map_err(|refusal| match refusal {
+        Refusal::NotFound { keyspace, table, text } => {
+            v1::Error::not_found(v1::InvalidDetail::new(text).table(&keyspace, &table))
+        }
+        Refusal::RenamesSeveral => invalid("a new name can be given only when a single table is restored"),
+    })
+}
+
+fn region_mapping(region: &v1::RestoreRegion) -> RegionMapping {
+    RegionMapping { old: region.old.clone(), new: region.new.clone(), copies: region.copies }
 }
 
 /// Every file is there, not archived, as long as it should be: nothing is begun that cannot be finished.
-async fn check_objects(repository: &Repository, moment: &Moment, wanted: &Wanted) -> Result<(), v1::Error> {
-    let files: BTreeMap<String, u64> = wanted.files(moment).map(|(_, file)| (file.key(), file.meta.bytes)).collect();
+async fn check_objects(repository: &Repository, moment: &Moment, wanted: &Selection) -> Result<(), v1::Error> {
+    let files: BTreeMap<String, u64> =
+        wanted.files(moment.point()).map(|(_, file)| (file.key(), file.meta.bytes)).collect();
     let checks = files.into_iter().map(|(key, bytes)| check_object(repository.store().clone(), key, bytes));
     stream::iter(checks).buffer_unordered(AT_ONCE).try_collect::<()>().await
 }
@@ -299,7 +206,7 @@ fn order(
     place: v1::BackupPlace,
     cluster: Uuid,
     moment: &Moment,
-    wanted: &Wanted,
+    wanted: &Selection,
     bytes_per_s: u64,
 ) -> v1::RestoreOrder {
     let tables = wanted.sources.iter().zip(&wanted.tables).map(|((source, ..), restored)| v1::RestoreTable {
@@ -318,7 +225,7 @@ fn order(
 
 fn told(
     moment: &Moment,
-    wanted: &Wanted,
+    wanted: &Selection,
     state: &ClusterState,
     request: &v1::RestoreRequest,
     keyspaces: &[(String, BTreeMap<String, u32>)],
@@ -337,7 +244,7 @@ fn told(
     plan.absent = moment.manifest.absent.iter().map(|absent| format!("{}: {}", absent.node, absent.reason)).collect();
     plan.absent.extend(wanted.left_out.iter().cloned());
     for ((source, keyspace, name), restored) in wanted.sources.iter().zip(&wanted.tables) {
-        let files = wanted.files(moment).filter(|(_, file)| file.meta.table == *source);
+        let files = wanted.files(moment.point()).filter(|(_, file)| file.meta.table == *source);
         let (mut count, mut bytes) = (0, 0);
         files.for_each(|(_, file)| (count, bytes) = (count + 1, bytes + file.meta.bytes));
         plan.tables.push(v1::PlannedTable {
@@ -349,13 +256,13 @@ fn told(
         });
     }
     let logs = moment.sources.values().map(|source| source.pieces.len() as u64).sum::<u64>();
-    plan.objects = wanted.files(moment).count() as u64 + logs + moment.sources.len() as u64 + 2;
+    plan.objects = wanted.files(moment.point()).count() as u64 + logs + moment.sources.len() as u64 + 2;
     estimate(&mut plan, moment, wanted, state, request.bytes_per_s);
     plan
 }
 
 /// How much each copy here fetches: of every vnode one copy of the backup, where one suffices, else all.
-fn estimate(plan: &mut v1::RestorePlan, moment: &Moment, wanted: &Wanted, state: &ClusterState, bytes_per_s: u64) {
+fn estimate(plan: &mut v1::RestorePlan, moment: &Moment, wanted: &Selection, state: &ClusterState, bytes_per_s: u64) {
     let (mut copies_read, mut copies) = (0_u64, 0_u64);
     let keyspaces: BTreeMap<KeyspaceId, &Arc<Keyspace>> =
         wanted.sources.iter().map(|(_, keyspace, _)| (keyspace.id, keyspace)).collect();
@@ -369,7 +276,7 @@ fn estimate(plan: &mut v1::RestorePlan, moment: &Moment, wanted: &Wanted, state:
             copies += replicas;
         }
     }
-    let stored = wanted.files(moment).map(|(_, file)| file.meta.bytes).sum::<u64>();
+    let stored = wanted.files(moment.point()).map(|(_, file)| file.meta.bytes).sum::<u64>();
     let zones: BTreeSet<_> = state.ring().data_nodes().map(|node| node.zone.clone()).collect();
     let once = (stored as f64 * copies_read as f64 / copies.max(1) as f64) as u64;
     plan.fetched_bytes = once * zones.len() as u64;

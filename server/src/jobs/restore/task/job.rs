@@ -8,20 +8,20 @@
 //! Nothing waits for anything else: data merges to the same whatever comes first, since nothing of a table is purged
 //! while it is loaded.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
 use trefoil::Error;
 use trefoil::model::{Instant, NodeId};
-use trefoil_s3::repository::{Moment, Repository};
+use trefoil::unstable::restore::{Checkpoint, CheckpointFile, Owned, Step, TableLoad, chunks_to_replay};
+use trefoil_s3::repository::Repository;
 use trefoil_s3::{Class, Limits};
 
-use super::checkpoint::{Checkpoint, CheckpointFile};
-use super::files::{Files, Step};
+use super::files::Files;
 use super::logs::Logs;
-use super::order::{Order, Owned};
+use super::order::Order;
 use super::{Standing, Task, TaskContext};
 
 /// Steps that are carried out at once: some wait for the bucket or the disk while others work. Each holds some 16 MiB
@@ -100,13 +100,15 @@ impl Job {
             None => runtime.block_on(repository.moment(*through, *backup)),
         };
         let moment = Arc::new(moment?);
-        self.check_tables(&moment)?;
-        let tables = self.order.tables.iter().zip(&self.owned.vnodes);
-        let files = tables.filter_map(|(ids, vnodes)| Files::new(self, &repository, &moment, *ids, vnodes));
-        let files: Vec<Files<'_>> = files.collect();
-        let nodes: BTreeSet<NodeId> = files.iter().flat_map(Files::nodes).collect();
-        let logs = Logs::new(self, &repository, &moment, &nodes);
-        let pieces = logs.pieces();
+        let point = moment.point();
+        let loads = TableLoad::all(point, &self.order.tables, &self.owned).map_err(|source| Failure {
+            reason: format!("backup {backup} has no table with ID {source} at {through}"),
+            retry: false,
+        })?;
+        let files: Vec<Files<'_>> = loads.iter().map(|load| Files::new(self, &repository, &moment, load)).collect();
+        let wanted = chunks_to_replay(point, &loads, &self.notes.lock());
+        let pieces = wanted.len();
+        let logs = Logs { job: self, repository: &repository, point, loads: &loads, wanted };
         // They take longest where there is much of them: so they are begun first.
         let mut work = vec![Work::Logs(logs)];
         work.extend(files.iter().flat_map(|files| files.steps().into_iter().map(move |step| Work::Files(files, step))));
@@ -148,17 +150,6 @@ impl Job {
             go_on();
         });
         failure.into_inner().map_or(Ok(()), Err)
-    }
-
-    fn check_tables(&self, moment: &Moment) -> Result<(), Failure> {
-        match self.order.tables.iter().find(|(source, _)| moment.state.table(*source).is_none()) {
-            None => Ok(()),
-            Some((source, _)) => {
-                let (backup, at) = (self.order.backup, self.order.through);
-                let reason = format!("backup {backup} has no table with ID {source} at {at}");
-                Err(Failure { reason, retry: false })
-            }
-        }
     }
 
     /// Gives way to requests, for whoever has worked since `since`. An error if the share is to stop.

@@ -14,7 +14,6 @@
 //! included, and nothing is purged meanwhile. A damaged object stops the task, is named in the error, and is not
 //! loaded.
 
-mod checkpoint;
 mod files;
 mod job;
 mod logs;
@@ -34,6 +33,8 @@ use tokio::runtime::Handle;
 use trefoil::metadata::ClusterState;
 use trefoil::model::NodeId;
 use trefoil::store::Store;
+pub use trefoil::unstable::restore::Checkpoint;
+use trefoil::unstable::restore::{CheckpointFile, Owned, resume};
 use trefoil::vfs::Vfs;
 use trefoil_proto::v1;
 use trefoil_s3::{Limits, Location, ObjectStore, S3};
@@ -41,11 +42,9 @@ use uuid::Uuid;
 
 use crate::foreground::Foreground;
 
-pub use self::checkpoint::Checkpoint;
 pub use self::order::Order;
-use checkpoint::CheckpointFile;
 use job::{Failure, Job};
-use order::{Owned, planned_logs};
+use order::planned_logs;
 
 /// Connects restore tasks to buckets.
 pub trait Buckets: Send + Sync + 'static {
@@ -126,12 +125,12 @@ impl RestoreTasks {
     pub fn begin(&self, restore: Uuid, mut order: Order, state: &ClusterState) -> Result<v1::RestoreShare, String> {
         // Open tables can be dropped before a node has caught up.
         order.tables.retain(|(_, table)| !state.is_dropped(*table));
-        let owned = Owned::of(&order, state, self.context.node)?;
+        let owned = Owned::of(&order.tables, state, self.context.node)?;
         for (_, table) in &order.tables {
             self.context.store.loader(*table).map_err(|error| error.to_string())?;
         }
         let logs = planned_logs(restore, state)?;
-        let digest = owned.digest(&order, logs.as_ref());
+        let digest = order.digest(&owned, logs.as_ref());
         let mut all = self.all.lock();
         if let Some(task) = all.get(&restore) {
             let goes_on = matches!(*task.standing.lock(), Standing::Running | Standing::Done);
@@ -145,13 +144,7 @@ impl RestoreTasks {
             }
         }
         let file = CheckpointFile::new(self.context.vfs.clone(), self.context.directory.clone(), restore);
-        let notes = file.read().map_err(|error| error.to_string())?;
-        let mut notes =
-            if notes.order == digest { notes } else { Checkpoint { order: digest, ..Checkpoint::default() } };
-        if logs.is_none() {
-            // What was taken of them depended on what was in the bucket then. To read them again changes nothing.
-            notes.logs.clear();
-        }
+        let notes = resume(file.read().map_err(|error| error.to_string())?, digest, logs.is_some());
         let standing = if notes.is_done { Standing::Done } else { Standing::Running };
         let task = Arc::new(Task {
             restore,

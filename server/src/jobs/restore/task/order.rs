@@ -1,16 +1,15 @@
-//! The parameters of a restore, and the vnodes of it that this node owns.
+//! The parameters of a restore.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 
 use bytes::Bytes;
 use prost::Message;
-use trefoil::codec::sha256::Sha256;
 use trefoil::metadata::ClusterState;
-use trefoil::model::{NodeId, Stamp, TableId, Vnode, VnodeBits};
+use trefoil::model::{NodeId, Stamp, TableId};
+use trefoil::unstable::restore::Owned;
 use trefoil_proto::v1;
 use trefoil_s3::Location;
-use trefoil_s3::repository::CHOICE_VERSION;
 use uuid::Uuid;
 
 use crate::jobs::restore::{location, place};
@@ -49,6 +48,11 @@ impl Order {
         })
     }
 
+    /// Identifies the task of a node. The rate limit is not part of it.
+    pub(super) fn digest(&self, owned: &Owned, logs: Option<&BTreeMap<NodeId, u64>>) -> [u8; 32] {
+        owned.digest(&Order { bytes_per_s: None, ..self.clone() }.message().encode_to_vec(), logs)
+    }
+
     /// The message.
     pub fn message(&self) -> v1::RestoreOrder {
         let Order { location, cluster, backup, through, tables, bytes_per_s } = self;
@@ -82,51 +86,4 @@ pub(super) fn planned_logs(restore: Uuid, state: &ClusterState) -> Result<Option
     let record = record.map_err(|error| format!("cannot decode the plan of restore {restore}: {error}"))?;
     let logs: BTreeMap<NodeId, u64> = record.logs.iter().map(|log| (NodeId(log.node), log.last_piece)).collect();
     Ok(Some(logs).filter(|logs| !logs.is_empty()))
-}
-
-/// What is a node's own of the tables of an order.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Owned {
-    /// The number of vnodes of this cluster.
-    pub(super) bits: VnodeBits,
-    /// By table, in the order's order: the vnodes that it has a copy of, ascending.
-    pub(super) vnodes: Vec<Vec<Vnode>>,
-}
-
-impl Owned {
-    /// What `node` has of the order's tables; an error names the one that is not there.
-    pub(super) fn of(order: &Order, state: &ClusterState, node: NodeId) -> Result<Owned, String> {
-        let ring = state.ring();
-        let bits = ring.vnode_bits();
-        let vnodes = order.tables.iter().map(|(_, id)| {
-            let table = state.table(*id).ok_or_else(|| format!("this node's metadata does not have table {id} yet"))?;
-            let keyspace = state.keyspace(table.keyspace);
-            let keyspace =
-                keyspace.ok_or_else(|| format!("the keyspace of this node's metadata does not have table {id} yet"))?;
-            let all = (0..bits.count()).map(Vnode);
-            Ok(all.filter(|vnode| ring.is_replica(keyspace, *vnode, node)).collect())
-        });
-        Ok(Owned { bits, vnodes: vnodes.collect::<Result<_, String>>()? })
-    }
-
-    /// Tells an order, what is owned of it and what is read for it from all others.
-    pub(super) fn digest(&self, order: &Order, logs: Option<&BTreeMap<NodeId, u64>>) -> [u8; 32] {
-        // How fast is no part of what.
-        let order = Order { bytes_per_s: None, ..order.clone() };
-        let mut digest = Sha256::new();
-        digest.update(order.message().encode_to_vec());
-        digest.update([self.bits.bits()]);
-        for vnodes in &self.vnodes {
-            digest.update((vnodes.len() as u64).to_le_bytes());
-            vnodes.iter().for_each(|vnode| digest.update(vnode.0.to_le_bytes()));
-        }
-        if let Some(logs) = logs {
-            digest.update(CHOICE_VERSION.to_le_bytes());
-            for (node, last) in logs {
-                digest.update(node.0.to_le_bytes());
-                digest.update(last.to_le_bytes());
-            }
-        }
-        digest.finish()
-    }
 }

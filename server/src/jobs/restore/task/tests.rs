@@ -135,8 +135,8 @@ async fn every_attempt_reads_what_was_there_when_the_restore_was_planned() {
     }
     // What was noted by other logs means nothing.
     let order = target.order(at);
-    let owned = Owned::of(&order, &target.state, NodeId(1)).unwrap();
-    let digests = [None, Some(&logs), Some(&source.logs)].map(|logs| owned.digest(&order, logs));
+    let owned = Owned::of(&order.tables, &target.state, NodeId(1)).unwrap();
+    let digests = [None, Some(&logs), Some(&source.logs)].map(|logs| order.digest(&owned, logs));
     assert!(digests[0] != digests[1] && digests[1] != digests[2]);
 }
 
@@ -148,7 +148,7 @@ async fn a_share_that_an_earlier_build_has_planned_reads_its_logs_again() {
     let at = source.times()[1];
     let target = Target::planned(&source, Shape { vnode_bits: 3, zones: &[("eu", "a", 1)] }, &BTreeMap::new());
     let order = target.order(at);
-    let digest = Owned::of(&order, &target.state, NodeId(1)).unwrap().digest(&order, None);
+    let digest = order.digest(&Owned::of(&order.tables, &target.state, NodeId(1)).unwrap(), None);
     let logs = source.logs.keys().map(|node| (*node, u64::MAX)).collect();
     let file = CheckpointFile::new(Arc::new(target.nodes[0].vfs.clone()), "/node/restore".into(), RESTORE);
     file.write(&Checkpoint { order: digest, logs, ..Checkpoint::default() }).unwrap();

@@ -14,12 +14,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use crate::Result;
+use crate::codec::frame::{Framed, put_frame, read_frame};
+use crate::codec::varint::{Reader, put_varint};
+use crate::model::{NodeId, TableId, Vnode, VnodeBits};
+use crate::vfs::Vfs;
 use bytes::Bytes;
-use trefoil::Result;
-use trefoil::codec::frame::{Framed, put_frame, read_frame};
-use trefoil::codec::varint::{Reader, put_varint};
-use trefoil::model::{NodeId, TableId, Vnode, VnodeBits};
-use trefoil::vfs::Vfs;
 use uuid::Uuid;
 
 const MAGIC: &[u8; 8] = b"TRFLRST1";
@@ -48,8 +48,18 @@ pub struct Checkpoint {
     pub vnodes: BTreeMap<TableId, BTreeSet<Vnode>>,
     /// The last piece of each log whose records are, with all before it.
     pub logs: BTreeMap<NodeId, u64>,
-    /// What was copied of files that need no merging, by table ([`trefoil_s3::repository::Extract::id`]).
+    /// What was copied of files that need no merging, by table (`Extract::id`).
     pub copies: BTreeSet<(TableId, Uuid)>,
+}
+
+/// The checkpoint from which a task with the digest `order` starts. If the plan has not fixed the logs, their selection
+/// depended on what the bucket held at the time, so they are read again.
+pub fn resume(stored: Checkpoint, order: [u8; 32], has_planned_logs: bool) -> Checkpoint {
+    let mut checkpoint = if stored.order == order { stored } else { Checkpoint { order, ..Checkpoint::default() } };
+    if !has_planned_logs {
+        checkpoint.logs.clear();
+    }
+    checkpoint
 }
 
 impl Checkpoint {
@@ -166,14 +176,15 @@ pub(super) fn runs(vnodes: &BTreeSet<Vnode>) -> Vec<(u32, u32)> {
 }
 
 /// The notes of one restore in their file.
-pub(super) struct CheckpointFile {
+pub struct CheckpointFile {
     vfs: Arc<dyn Vfs>,
     directory: PathBuf,
     restore: Uuid,
 }
 
 impl CheckpointFile {
-    pub(super) fn new(vfs: Arc<dyn Vfs>, directory: PathBuf, restore: Uuid) -> CheckpointFile {
+    /// The file of `restore` in `directory`.
+    pub fn new(vfs: Arc<dyn Vfs>, directory: PathBuf, restore: Uuid) -> CheckpointFile {
         CheckpointFile { vfs, directory, restore }
     }
 
@@ -182,7 +193,7 @@ impl CheckpointFile {
     }
 
     /// What was noted; nothing if nothing was, or what was does not read.
-    pub(super) fn read(&self) -> Result<Checkpoint> {
+    pub fn read(&self) -> Result<Checkpoint> {
         let path = self.path();
         if !self.vfs.exists(&path)? {
             return Ok(Checkpoint::default());
@@ -195,7 +206,7 @@ impl CheckpointFile {
     }
 
     /// Makes notes durable.
-    pub(super) fn write(&self, notes: &Checkpoint) -> Result<()> {
+    pub fn write(&self, notes: &Checkpoint) -> Result<()> {
         self.vfs.create_dir(&self.directory)?;
         let temporary = self.directory.join(format!("{}.new", self.restore));
         if self.vfs.exists(&temporary)? {
@@ -209,7 +220,7 @@ impl CheckpointFile {
     }
 
     /// Forgets them.
-    pub(super) fn remove(&self) -> Result<()> {
+    pub fn remove(&self) -> Result<()> {
         let path = self.path();
         if self.vfs.exists(&path)? {
             self.vfs.remove(&path)?;

@@ -1,0 +1,81 @@
+//! Builds the next chunk of a node's archived commit log.
+//!
+//! The closed timestamp is read first and the log after it, so every record up to that timestamp is in what was read.
+//! If reading ended early, for its size or at damage, the chunk repeats the closed timestamp of the one before.
+
+use super::states::PendingStates;
+use crate::Result;
+use crate::backup::{Piece, PieceHead, StateAt};
+use crate::commitlog::{LogRange, Position, Since};
+use crate::model::{Identity, Stamp};
+use crate::received::ReceivedSets;
+use crate::store::Store;
+
+/// The approximate size limit of a chunk's records, in bytes.
+pub const CHUNK_BYTES: usize = 16 << 20;
+
+/// Where the archived log of a node ends.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct End {
+    /// The number of the last piece; 0: there is none.
+    pub number: u64,
+    /// Where in the log it ends.
+    pub to: Position,
+    /// Up to which stamp it is closed.
+    pub told: Stamp,
+}
+
+/// The contents of the chunk after an [`End`].
+pub struct NextChunk {
+    /// The end of the archive once this chunk is in it.
+    pub end: End,
+    /// The records.
+    pub range: LogRange,
+    /// The metadata versions. Pass their number to [`PendingStates::told`] after the upload.
+    pub states: Vec<StateAt>,
+    /// Whether part of the log before it is lost.
+    pub is_after_gap: bool,
+    /// Whether another chunk is due at once.
+    pub has_more: bool,
+}
+
+impl NextChunk {
+    /// Reads the log after `last`, or what is left of it.
+    pub fn read(store: &Store, states: &PendingStates, last: End) -> Result<NextChunk> {
+        let closed = store.close_through(Stamp::default());
+        let (mut from, mut is_after_gap) = (last.to, false);
+        let range = loop {
+            match store.log_since(from, CHUNK_BYTES)? {
+                Since::Records(range) => break range,
+                Since::Gone { first } => from = first,
+                // The directory is older than the archive, so its log starts anew.
+                Since::Ahead { .. } => from = store.log_first(),
+            }
+            is_after_gap = true;
+        };
+        let (states, until) = states.next();
+        let bytes: usize = range.records.iter().map(|logged| logged.record.bytes().len()).sum();
+        let is_cut = bytes >= CHUNK_BYTES || range.ends_at_damage;
+        let told = if is_cut { last.told } else { closed.min(until).max(last.told) };
+        let end = End { number: last.number + 1, to: range.to, told };
+        Ok(NextChunk { end, range, states, is_after_gap, has_more: is_cut || until < closed })
+    }
+
+    /// The object to upload.
+    pub fn into_piece(self, identity: Identity, made_at: Stamp) -> Piece {
+        let head = PieceHead {
+            cluster: identity.cluster,
+            node: identity.node,
+            number: self.end.number,
+            from: self.range.from,
+            to: self.end.to,
+            told: self.end.told,
+            made_at,
+            records: 0,
+            stamps: None,
+            names: ReceivedSets::new(),
+            states: self.states,
+        };
+        Piece::new(head, &self.range.records, identity.vnode_bits)
+    }
+}

@@ -1,0 +1,18 @@
+//! The decisions of a node that writes to a backup bucket. The server and the simulation upload the objects, whose
+//! formats are in [`crate::backup`].
+//!
+//! ```text
+//!   states   metadata versions ─┐
+//!   chunk    the commit log ────┴─► log chunks ─┐
+//!   part     a snapshot ─► the node's part ─────┴─► cut: is the backup complete?
+//! ```
+
+mod chunk;
+mod cut;
+mod part;
+mod states;
+
+pub use chunk::{CHUNK_BYTES, End, NextChunk};
+pub use cut::{Completeness, Judgement, earliest_cut, judge};
+pub use part::{part_of, precedes};
+pub use states::PendingStates;

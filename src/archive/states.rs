@@ -1,0 +1,188 @@
+//! Metadata versions that await archiving in a log chunk. A point-in-time restore uses the version that was current
+//! then.
+//!
+//! While the bucket is out of reach they are kept as they are: what two of them have in common, tables above all, is in
+//! memory once. Then each piece tells some of them, and is closed only up to where the next one begins.
+//!
+//! ```text
+//! untold/<number, 16 hex digits>    a piece of this number (src/backup/piece.rs), without records, which tells one state
+//! ```
+//!
+//! **Invariant:** a state is on disk before anything is coordinated by it, and until a piece has told it: else a node
+//! that starts again would say that another one had been in force.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use crate::backup::{Piece, PieceHead, StateAt, layout};
+use crate::commitlog::Position;
+use crate::metadata::ClusterState;
+use crate::model::{Identity, Stamp};
+use crate::received::ReceivedSets;
+use crate::vfs::Vfs;
+use crate::{Corrupt, Error, Result};
+use parking_lot::Mutex;
+
+/// States that one piece tells, in bytes, unless two are larger: one that was told before, and a new one.
+const PIECE_BYTES: usize = 4 << 20;
+
+/// The directory, beside the store's.
+const NAME: &str = "untold";
+
+/// A state that is being written.
+const NEW: &str = "new";
+
+/// States that no piece has told yet, the oldest first. One in which a restore is under way is told by every piece
+/// until another one is: what a restore loads is in no log, so whoever begins with a backup that was made meanwhile has
+/// to learn of it, and reads only the pieces behind that. The same holds while this node catches up on a restore.
+pub struct PendingStates {
+    vfs: Arc<dyn Vfs>,
+    directory: PathBuf,
+    identity: Identity,
+    memory: Mutex<Memory>,
+}
+
+#[derive(Default)]
+struct Memory {
+    known: Vec<Known>,
+    /// The number of the newest, told or not.
+    last: u64,
+}
+
+struct Known {
+    number: u64,
+    /// Everything coordinated in it is stamped later.
+    applied_at: Stamp,
+    state: ClusterState,
+}
+
+impl PendingStates {
+    /// Those that the runs before have left in a data directory. One that does not read is left out, and said to be:
+    /// other nodes tell the same states. Blocks.
+    pub fn open(vfs: Arc<dyn Vfs>, data_directory: &Path, identity: Identity) -> Result<PendingStates> {
+        let directory = data_directory.join(NAME);
+        vfs.create_dir(&directory)?;
+        let names = vfs.list(&directory)?;
+        let mut numbers: Vec<u64> = names.iter().filter_map(|name| u64::from_str_radix(name, 16).ok()).collect();
+        numbers.sort_unstable();
+        let states = PendingStates { vfs, directory, identity, memory: Mutex::default() };
+        let mut memory = Memory { known: Vec::new(), last: numbers.last().copied().unwrap_or(0) };
+        for number in numbers {
+            match states.read(number) {
+                Ok(known) => memory.known.push(known),
+                Err(error) => {
+                    tracing::error!(%error, "cannot read a metadata version that awaits archiving; restores will use other nodes' copies");
+                    if matches!(error, Error::Corrupt(_)) {
+                        states.remove(number);
+                    }
+                }
+            }
+        }
+        *states.memory.lock() = memory;
+        Ok(states)
+    }
+
+    fn path(&self, number: u64) -> PathBuf {
+        self.directory.join(format!("{number:016x}"))
+    }
+
+    fn read(&self, number: u64) -> Result<Known> {
+        let path = self.path(number);
+        let file = self.vfs.open(&path)?;
+        let mut bytes = vec![0; file.len()? as usize];
+        file.read_at(&mut bytes, 0)?;
+        let head = Piece::decode(&layout::piece(self.identity.node, number), &bytes.into())?.head;
+        match <[StateAt; 1]>::try_from(head.states) {
+            Ok([StateAt { applied_at, state }]) if head.cluster == self.identity.cluster => {
+                Ok(Known { number, applied_at, state: ClusterState::decode(state)? })
+            }
+            _ => Err(Corrupt::new(
+                "unarchived cluster state",
+                "it belongs to another cluster, or does not hold exactly one state",
+            )
+            .at(&path, 0)
+            .into()),
+        }
+    }
+
+    /// What is still there at the next start is told again, which changes nothing.
+    fn remove(&self, number: u64) {
+        if let Err(error) = self.vfs.remove(&self.path(number)) {
+            tracing::warn!(%error, "cannot remove the local copy of a metadata version that is no longer needed");
+        }
+    }
+
+    /// A state is about to be served by: everything coordinated in it is stamped after `applied_at`. It is on disk from
+    /// now on. Before that, `on_change` gets the previous state if it is still pending. Blocks.
+    pub fn learn(
+        &self,
+        state: &ClusterState,
+        applied_at: Stamp,
+        on_change: impl FnOnce(&ClusterState) -> Result<()>,
+    ) -> Result<()> {
+        let mut memory = self.memory.lock();
+        // The one that was in force when the node stopped is in force again.
+        if memory.known.last().is_some_and(|last| last.state.epoch() == state.epoch()) {
+            return Ok(());
+        }
+        // A state with a running restore is kept until the next one, also across a restart.
+        if let Some(before) = memory.known.last() {
+            on_change(&before.state)?;
+        }
+        let number = memory.last + 1;
+        self.write(number, applied_at, state)?;
+        memory.last = number;
+        memory.known.push(Known { number, applied_at, state: state.clone() });
+        Ok(())
+    }
+
+    fn write(&self, number: u64, applied_at: Stamp, state: &ClusterState) -> Result<()> {
+        let head = PieceHead {
+            cluster: self.identity.cluster,
+            node: self.identity.node,
+            number,
+            from: Position::default(),
+            to: Position::default(),
+            told: Stamp::default(),
+            made_at: applied_at,
+            records: 0,
+            stamps: None,
+            names: ReceivedSets::new(),
+            states: vec![StateAt { applied_at, state: state.encode().into() }],
+        };
+        let temporary = self.directory.join(NEW);
+        if self.vfs.exists(&temporary)? {
+            self.vfs.remove(&temporary)?;
+        }
+        let file = self.vfs.create(&temporary)?;
+        file.write_at(&Piece::new(head, &[], self.identity.vnode_bits).encode(), 0)?;
+        file.sync()?;
+        self.vfs.rename(&temporary, &self.path(number))?;
+        self.vfs.sync_dir(&self.directory)
+    }
+
+    /// What the next piece tells, and up to where it may be closed then: behind that another state is in force, which
+    /// it does not tell.
+    pub fn next(&self) -> (Vec<StateAt>, Stamp) {
+        let (mut told, mut bytes) = (Vec::new(), 0);
+        for Known { applied_at, state, .. } in &self.memory.lock().known {
+            let state = StateAt { applied_at: *applied_at, state: state.encode().into() };
+            bytes += state.state.len();
+            if bytes > PIECE_BYTES && told.len() >= 2 {
+                return (told, *applied_at);
+            }
+            told.push(state);
+        }
+        (told, Stamp(i64::MAX))
+    }
+
+    /// A piece has told the first `count`. Blocks.
+    pub fn told(&self, count: usize) {
+        let mut memory = self.memory.lock();
+        let last = count.checked_sub(1).and_then(|last| memory.known.get(last));
+        let is_kept = last.is_some_and(|Known { state, .. }| {
+            !state.restores().is_empty() || state.tables_to_catch_up(self.identity.node).next().is_some()
+        });
+        memory.known.drain(..count - usize::from(is_kept)).for_each(|known| self.remove(known.number));
+    }
+}

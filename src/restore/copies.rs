@@ -1,0 +1,120 @@
+//! Decides which SSTables and log records of a backup make up one table. If one node's copy of a vnode is sufficient,
+//! its files can be copied block by block, and the other replicas' files are not read.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use uuid::Uuid;
+
+use super::point_in_time::PointInTime;
+use crate::backup::StoredFile;
+use crate::codec::sha256::Sha256;
+use crate::commitlog::Logged;
+use crate::model::{KeyspaceId, NodeId, TableId, Token, TokenRange, Vnode, VnodeBits};
+
+/// A file, and what of it is taken.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Extract {
+    /// The file.
+    pub file: StoredFile,
+    /// Ascending, none touching another.
+    pub tokens: Vec<TokenRange>,
+}
+
+impl Extract {
+    /// Tells it from every other extract of any file.
+    pub fn id(&self) -> Uuid {
+        let mut digest = Sha256::new();
+        digest.update(self.file.meta.id.as_bytes());
+        for TokenRange { after, up_to } in &self.tokens {
+            digest.update(after.map_or(i64::MIN, |after| after.0).to_le_bytes());
+            digest.update(up_to.map_or(i64::MAX, |up_to| up_to.0).to_le_bytes());
+        }
+        let mut id = [0; 16];
+        id.copy_from_slice(&digest.finish()[..16]);
+        Uuid::from_bytes(id)
+    }
+}
+
+/// The replicas whose copies of a table are read.
+pub struct TableCopies {
+    table: TableId,
+    /// The vnodes of the cluster that was backed up.
+    bits: VnodeBits,
+    by_vnode: Vec<Vec<NodeId>>,
+}
+
+impl TableCopies {
+    /// Chooses the copies of every vnode.
+    pub fn new(point: PointInTime<'_>, (keyspace, table): (KeyspaceId, TableId)) -> TableCopies {
+        let bits = point.state.ring().vnode_bits();
+        let by_vnode = (0..bits.count()).map(|vnode| point.copies((keyspace, Vnode(vnode)))).collect();
+        TableCopies { table, bits, by_vnode }
+    }
+
+    /// The nodes whose copies of a vnode are read.
+    pub fn of(&self, vnode: Vnode) -> &[NodeId] {
+        self.by_vnode.get(vnode.0 as usize).map_or(&[], Vec::as_slice)
+    }
+
+    /// The SSTables that are merged for a vnode. Only their partitions in that vnode may be read.
+    pub fn files<'a>(&'a self, point: PointInTime<'a>, vnode: Vnode) -> impl Iterator<Item = &'a StoredFile> {
+        point.files_of(self.table).filter(move |(node, _)| self.of(vnode).contains(node)).map(|(_, file)| file)
+    }
+
+    /// Whether a record in the log of `node` is restored, if it is of this table.
+    pub fn includes(&self, point: PointInTime<'_>, node: NodeId, logged: &Logged) -> bool {
+        logged.record.stamp() <= point.at
+            && self.of(self.bits.vnode(logged.record.token())).contains(&node)
+            && point.sources.get(&node).is_some_and(|source| !source.is_in_files(logged))
+    }
+
+    /// Whether for all of these tokens one copy suffices: not the same one for all, perhaps.
+    pub fn needs_no_merge(&self, tokens: TokenRange) -> bool {
+        vnodes_in(self.bits, tokens).all(|vnode| self.of(vnode).len() == 1)
+    }
+
+    /// The nodes whose copies of these tokens are read.
+    pub fn nodes(&self, tokens: &[TokenRange]) -> BTreeSet<NodeId> {
+        let vnodes = tokens.iter().flat_map(|range| vnodes_in(self.bits, *range));
+        vnodes.flat_map(|vnode| self.of(vnode)).copied().collect()
+    }
+
+    /// What is to be taken of which files, so that it amounts to all copies of these tokens, which [need no
+    /// merge](TableCopies::needs_no_merge), ascend and do not overlap. Some files may hold nothing of theirs.
+    pub fn extracts(&self, point: PointInTime<'_>, tokens: &[TokenRange]) -> Vec<Extract> {
+        let mut of_node: BTreeMap<NodeId, Vec<TokenRange>> = BTreeMap::new();
+        for range in tokens {
+            for vnode in vnodes_in(self.bits, *range) {
+                let next = both(self.bits.range(vnode), *range);
+                for node in self.of(vnode) {
+                    let tokens = of_node.entry(*node).or_default();
+                    match tokens.last_mut() {
+                        Some(last) if last.up_to == next.after => last.up_to = next.up_to,
+                        _ => tokens.push(next),
+                    }
+                }
+            }
+        }
+        let files = point.files_of(self.table);
+        let extract = |(node, file): (NodeId, &StoredFile)| {
+            Some(Extract { file: file.clone(), tokens: of_node.get(&node)?.clone() })
+        };
+        files.filter_map(extract).collect()
+    }
+}
+
+/// The vnodes that a range touches.
+pub fn vnodes_in(bits: VnodeBits, range: TokenRange) -> impl Iterator<Item = Vnode> + Send {
+    let first = range.after.map_or(0, |after| bits.vnode(Token(after.0.saturating_add(1))).0);
+    let last = range.up_to.map_or(bits.count() - 1, |up_to| bits.vnode(up_to).0);
+    (first..=last).map(Vnode)
+}
+
+/// The tokens that lie in both ranges.
+pub fn both(one: TokenRange, other: TokenRange) -> TokenRange {
+    let up_to = match (one.up_to, other.up_to) {
+        (Some(one), Some(other)) => Some(one.min(other)),
+        (one, other) => one.or(other),
+    };
+    TokenRange { after: one.after.max(other.after), up_to }
+}

@@ -1,0 +1,34 @@
+//! The decisions of a restore. The server and the simulation fetch the objects, make the calls and pass in the time.
+//!
+//! ```text
+//!   log_tail, reached   do a backup and its logs reach the time? ─► point_in_time: the sources, and whose copies to read
+//!   plan                the keyspaces and tables to create ─► RestoreBegun in the metadata
+//!   driver              starts a task on every node, and opens the tables ─► Restored
+//!   task, copies        one node's steps: SSTables to copy or merge, and log chunks for replay ─► checkpoint
+//!   catch_up            a node that was down loads the open tables
+//! ```
+//!
+//! **Invariant:** a restored table holds the merge of the chosen copies and of their log records up to the point in
+//! time, tombstones included, however often its tasks are interrupted.
+
+mod catch_up;
+mod checkpoint;
+mod copies;
+mod driver;
+mod log_tail;
+mod plan;
+mod point_in_time;
+mod reached;
+mod replay;
+mod task;
+
+pub use catch_up::{CatchUpAction, CatchUpTask, replicas_to_copy};
+pub use checkpoint::{Checkpoint, CheckpointFile, resume};
+pub use copies::{Extract, TableCopies, both, vnodes_in};
+pub use driver::{Action, Driver, TaskProgress, TaskState};
+pub use log_tail::{LogTail, Span, Undecodable};
+pub use plan::{Refusal, RegionMapping, Selection, Wanted};
+pub use point_in_time::{CHOICE_VERSION, Findings, PointInTime, Resolved, Source};
+pub use reached::Reached;
+pub use replay::{Replay, has_records_through};
+pub use task::{Owned, Step, TableLoad, chunks_to_replay};

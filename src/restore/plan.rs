@@ -1,0 +1,169 @@
+//! Decides which keyspaces, types and tables a restore creates.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use super::point_in_time::PointInTime;
+use crate::backup::StoredFile;
+use crate::metadata::{ClusterState, RestoredTable};
+use crate::model::{Keyspace, NodeId, Table, TableId, Type, UserType};
+
+/// What is asked for, as it was called at the time.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Wanted {
+    /// Everything.
+    All,
+    /// The keyspace of this name.
+    Keyspace(String),
+    /// A table, by the name of its keyspace and its own.
+    Table(String, String),
+}
+
+/// Why nothing is selected.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Refusal {
+    /// The keyspace or table did not exist at the point in time.
+    NotFound {
+        /// The keyspace's name.
+        keyspace: String,
+        /// The table's name; empty if a keyspace was asked for.
+        table: String,
+        /// The message.
+        text: &'static str,
+    },
+    /// A new name was given for more than a single table.
+    RenamesSeveral,
+}
+
+/// Maps a region of the backup to one of this cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RegionMapping {
+    /// Its name in the backup.
+    pub old: String,
+    /// Its name here.
+    pub new: String,
+    /// The replication factor here; 0 keeps that of the backup.
+    pub copies: u32,
+}
+
+/// The keyspaces and tables that a restore creates.
+pub struct Selection {
+    /// The keyspaces, as they were; there may be tables in none of them.
+    pub keyspaces: Vec<Arc<Keyspace>>,
+    /// Whether they come back whole, and not for a table alone.
+    are_whole: bool,
+    /// Tables, as they will be here.
+    pub tables: Vec<RestoredTable>,
+    /// Their ids in the backup, and their keyspaces there; in the same order.
+    pub sources: Vec<(TableId, Arc<Keyspace>, String)>,
+    /// Those that do not come back though they were there, and why.
+    pub left_out: Vec<String>,
+}
+
+impl Selection {
+    /// Selects the tables. `table_as` is a new name for a single table, or empty; `new_id` draws the new table IDs.
+    pub fn of(
+        point: PointInTime<'_>,
+        what: &Wanted,
+        table_as: &str,
+        mut new_id: impl FnMut() -> TableId,
+    ) -> Result<Selection, Refusal> {
+        let state = point.state;
+        let not_found = |keyspace: &str, table: &str, text| Refusal::NotFound {
+            keyspace: keyspace.to_owned(),
+            table: table.to_owned(),
+            text,
+        };
+        let of_keyspace = |keyspace: &Arc<Keyspace>| -> Vec<(Arc<Keyspace>, Arc<Table>)> {
+            state.tables_in(keyspace).map(|table| (keyspace.clone(), table.clone())).collect()
+        };
+        let mut found: Vec<(Arc<Keyspace>, Arc<Table>)> = match what {
+            Wanted::All => state.keyspaces().flat_map(of_keyspace).collect(),
+            Wanted::Keyspace(name) => {
+                let keyspace = state.keyspace_named(name);
+                let text = "there was no such keyspace at that time";
+                keyspace.map(of_keyspace).ok_or_else(|| not_found(name, "", text))?
+            }
+            Wanted::Table(keyspace, name) => {
+                let text = "there was no such table at that time";
+                let table = state.table_named(keyspace, name).ok_or_else(|| not_found(keyspace, name, text))?;
+                let keyspace = state.keyspace(table.keyspace).ok_or_else(|| not_found(keyspace, name, text))?;
+                vec![(keyspace.clone(), table.clone())]
+            }
+        };
+        let keyspaces = match what {
+            Wanted::All => state.keyspaces().cloned().collect(),
+            Wanted::Keyspace(name) => state.keyspace_named(name).cloned().into_iter().collect(),
+            Wanted::Table(..) => found.iter().map(|(keyspace, _)| keyspace.clone()).collect(),
+        };
+        // What stands beside it is wanted all the same.
+        let is_part = |(_, table): &mut (Arc<Keyspace>, Arc<Table>)| point.check_whole(table.id).is_err();
+        let left_out = found.extract_if(.., is_part);
+        let left_out = left_out.map(|(keyspace, table)| {
+            let reason = match point.reaches(keyspace.id) {
+                true => "a restore loaded it after the backup was made",
+                false => "the backup has no copy of it",
+            };
+            format!("table {}.{} is left out: {reason}", keyspace.name, table.name)
+        });
+        let left_out: Vec<String> = left_out.collect();
+        if !table_as.is_empty() && !matches!(what, Wanted::Table(..)) {
+            return Err(Refusal::RenamesSeveral);
+        }
+        let name = |table: &Table| {
+            if table_as.is_empty() { table.name.clone() } else { table_as.to_owned() }
+        };
+        let tables = found.iter().map(|(keyspace, table)| RestoredTable {
+            keyspace: keyspace.name.clone(),
+            table: Table { id: new_id(), name: name(table), ..Table::clone(table) },
+            next_column: state.next_column(table.id).map_or(0, |column| column.0),
+        });
+        let sources = found.iter().map(|(keyspace, table)| (table.id, keyspace.clone(), table.name.clone()));
+        let are_whole = !matches!(what, Wanted::Table(..));
+        Ok(Selection { keyspaces, are_whole, tables: tables.collect(), sources: sources.collect(), left_out })
+    }
+
+    /// The keyspaces, with copies in the regions as they are called here.
+    pub fn keyspaces(&self, regions: &[RegionMapping]) -> Vec<(String, BTreeMap<String, u32>)> {
+        let mut all: BTreeMap<String, BTreeMap<String, u32>> = BTreeMap::new();
+        for keyspace in &self.keyspaces {
+            let here = keyspace.replication.iter().map(|(region, copies)| {
+                let known = regions.iter().find(|known| known.old == *region);
+                let copies = known.map(|known| known.copies).filter(|copies| *copies > 0).unwrap_or(*copies);
+                (known.map_or_else(|| region.clone(), |known| known.new.clone()), copies)
+            });
+            all.insert(keyspace.name.clone(), here.collect());
+        }
+        all.into_iter().collect()
+    }
+
+    /// The types that the tables are made of, and those that these are made of. Where keyspaces come back whole their
+    /// other types do too, unless there is one of the name here: no table needs it to be as it was.
+    pub fn types(&self, state: &ClusterState, here: &ClusterState) -> Vec<UserType> {
+        let mut named = BTreeSet::new();
+        for column in self.tables.iter().flat_map(|table| &table.table.columns) {
+            name_types(&column.ty, &mut named);
+        }
+        if self.are_whole {
+            let of_keyspaces =
+                state.types().filter(|known| self.keyspaces.iter().any(|keyspace| keyspace.name == known.keyspace));
+            let names = |known: &Arc<UserType>| (known.keyspace.clone(), known.name.clone());
+            let taken: BTreeSet<_> = here.types().map(names).collect();
+            named.extend(of_keyspaces.map(names).filter(|name| !taken.contains(name)));
+        }
+        let types = state.types().filter(|known| named.contains(&(known.keyspace.clone(), known.name.clone())));
+        types.map(|known| UserType::clone(known)).collect()
+    }
+
+    /// The files of the tables, with the node whose copy each is.
+    pub fn files<'a>(&'a self, point: PointInTime<'a>) -> impl Iterator<Item = (NodeId, &'a StoredFile)> {
+        point.files().filter(|(_, file)| self.sources.iter().any(|(id, ..)| *id == file.meta.table))
+    }
+}
+
+fn name_types(ty: &Type, named: &mut BTreeSet<(String, String)>) {
+    if let Type::User { definition, .. } = ty {
+        named.insert((definition.keyspace.clone(), definition.name.clone()));
+    }
+    ty.parts().into_iter().for_each(|part| name_types(part, named));
+}

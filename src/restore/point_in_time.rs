@@ -1,0 +1,152 @@
+//! The sources of a restore to a point in time, and the choice among the replicas' copies.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::backup::{Coverage, Covered, KeyspaceReach, Manifest, Part, PieceHead, StoredFile, covering};
+use crate::commitlog::Logged;
+use crate::metadata::ClusterState;
+use crate::model::{KeyspaceId, NodeId, Stamp, TableId};
+use crate::received::{ReceivedSet, ReceivedSets, Slice};
+
+/// The version of the choice that `PointInTime::copies` makes. A task must not resume under another one.
+pub const CHOICE_VERSION: u32 = 1;
+
+/// A point in time, resolved into objects of the bucket.
+pub struct Resolved {
+    /// Records up to this HLC timestamp are restored.
+    pub at: Stamp,
+    /// The base backup.
+    pub manifest: Manifest,
+    /// The metadata at that time.
+    pub state: ClusterState,
+    /// Each node's part and log.
+    pub sources: BTreeMap<NodeId, Source>,
+    /// What they suffice for.
+    pub findings: Findings,
+}
+
+/// What the sources of a point in time suffice for.
+pub struct Findings {
+    /// The vnodes of which each source is a copy.
+    pub coverage: Coverage,
+    /// Tables that a restore was loading at some moment between the backup and the time.
+    pub loading: BTreeSet<TableId>,
+    /// The reach of the keyspaces that were asked for.
+    pub wanted: Vec<KeyspaceReach>,
+    /// Keyspaces of the backup that have no copy in it, or that a required region has not archived up to the time.
+    pub unreached: BTreeSet<KeyspaceId>,
+    /// The latest time up to `at` that every keyspace of the backup reaches in every region.
+    pub common: Option<Stamp>,
+}
+
+/// A borrowed [`Resolved`], whose fields have the same meaning.
+#[derive(Clone, Copy)]
+pub struct PointInTime<'a> {
+    /// The time.
+    pub at: Stamp,
+    /// The metadata.
+    pub state: &'a ClusterState,
+    /// The parts and logs.
+    pub sources: &'a BTreeMap<NodeId, Source>,
+    /// What they suffice for.
+    pub findings: &'a Findings,
+}
+
+/// What there is of a node.
+pub struct Source {
+    /// Its files.
+    pub part: Part,
+    /// Its log from there on, as far as the time needs it, without a gap. Names and states of the pieces are left out.
+    pub pieces: Vec<PieceHead>,
+    /// The names that it has, of what is stamped at the time or before.
+    pub names: ReceivedSets,
+}
+
+impl Source {
+    /// Whether the node's files hold what a record of its log says: it stands before the part's position, or they were told
+    /// of it otherwise.
+    ///
+    /// Such a record must not be read beside the files: a deletion may have been purged there together with what it deleted,
+    /// which would come again without it. Names alone do not tell, since those that every replica had are forgotten.
+    pub fn is_in_files(&self, logged: &Logged) -> bool {
+        let Source { part, .. } = self;
+        // What the part does not list it has no files of.
+        if part.tables.binary_search_by_key(&logged.record.table(), |table| table.id).is_err() {
+            return false;
+        }
+        let is_told = |(slice, name)| part.received.get(&slice).is_some_and(|set| set.contains(name));
+        logged.end <= part.position || logged.record.name(part.vnode_bits).is_some_and(is_told)
+    }
+
+    /// Whether all that the node had by then is known. A piece holds whatever there was when it was made, unless it ended early: then
+    /// it tells no more than the one before.
+    fn is_known_at(&self, at: Stamp) -> bool {
+        let is_whole = |pieces: &[PieceHead]| matches!(pieces, [.., before, last] if last.told > before.told);
+        self.pieces.last().is_some_and(|head| head.told >= at || (head.made_at > at && is_whole(&self.pieces)))
+    }
+}
+
+impl<'a> PointInTime<'a> {
+    /// Refuses a table that cannot be read at this time: its keyspace lacks a quorum, or a restore was loading it after
+    /// the backup began. Restored data is in no log.
+    pub fn check_whole(&self, table: TableId) -> Result<(), String> {
+        let known = self.state.table(table);
+        let text = if known.is_some_and(|table| !self.reaches(table.keyspace)) {
+            "lacks a quorum of replicas in this backup and its logs; use another backup or an earlier time"
+        } else if self.findings.loading.contains(&table) {
+            "was restored after this backup was taken, so the backup lacks the restored data; use a later backup"
+        } else {
+            return Ok(());
+        };
+        let name = known.map_or_else(|| table.to_string(), |table| table.name.clone());
+        Err(format!("table {name} {text}"))
+    }
+
+    /// Whether the backup has a copy of the keyspace, and its required regions have archived up to the time.
+    pub fn reaches(&self, keyspace: KeyspaceId) -> bool {
+        !self.findings.unreached.contains(&keyspace)
+    }
+
+    /// The number of the last chunk of each log, or 0. A plan records these, so that all nodes read the same objects.
+    pub fn logs(&self) -> BTreeMap<NodeId, u64> {
+        self.sources.iter().map(|(node, source)| (*node, last_number(&source.pieces))).collect()
+    }
+
+    /// The SSTables of all parts, each with its node.
+    pub fn files(self) -> impl Iterator<Item = (NodeId, &'a StoredFile)> {
+        self.sources.iter().flat_map(|(node, source)| source.part.files.iter().map(|file| (*node, file)))
+    }
+
+    /// Those of one table.
+    pub fn files_of(self, table: TableId) -> impl Iterator<Item = (NodeId, &'a StoredFile)> {
+        self.files().filter(move |(_, file)| file.meta.table == table)
+    }
+
+    /// Whose copies of a slice amount to all of them: one node's if that is known to have every name, else those of all
+    /// replicas. A former holder's leftovers, and a part from before its node got the slice, are never read.
+    ///
+    /// All are read too where names do not tell: where a replica has lost something and they were not compared since
+    /// ([`ClusterState::names_tell`]), and where it is not known of each replica what it had. One that was gone by then
+    /// may have handed out before, without its name, what had reached nobody else. And all are read where purging is
+    /// suspended: a tombstone that hides a backdated write may be left on one replica only.
+    pub fn copies(&self, slice: Slice) -> Vec<NodeId> {
+        let Some(keyspace) = self.state.keyspace(slice.0) else { return Vec::new() };
+        let replicas = self.findings.coverage.replicas(self.state, keyspace, slice.1);
+        let copy = |(node, is_copy): &(NodeId, bool)| self.sources.get(node).filter(|_| *is_copy);
+        let set = |source: &Source| (source.part.node, source.names.get(&slice).cloned().unwrap_or_default());
+        let mut sets: Vec<(NodeId, ReceivedSet)> = replicas.iter().filter_map(copy).map(set).collect();
+        // All of a zone's nodes together have one whole copy.
+        sets.sort_by_key(|(node, _)| (self.state.ring().node(*node).map(|node| &node.zone), *node));
+        let are_known = replicas.iter().all(|replica| copy(replica).is_some_and(|source| source.is_known_at(self.at)));
+        let mut suspended = self.state.suspended_tables().filter_map(|suspended| self.state.table(suspended.table));
+        let is_suspended = suspended.any(|table| table.keyspace == slice.0);
+        match covering(&sets) {
+            Covered::ByOne(node) if are_known && !is_suspended && self.state.names_tell(slice) => vec![node],
+            Covered::ByOne(_) | Covered::ByAll => sets.into_iter().map(|(node, _)| node).collect(),
+        }
+    }
+}
+
+pub(super) fn last_number(pieces: &[PieceHead]) -> u64 {
+    pieces.last().map_or(0, |head| head.number)
+}

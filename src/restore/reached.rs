@@ -1,0 +1,163 @@
+//! Decides whether a backup and the logs after it reach a point in time. Errors are the reasons for a refusal.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::log_tail::{LogTail, Undecodable, decoded, under_restore};
+use super::point_in_time::{Findings, Resolved, Source, last_number};
+use crate::backup::{
+    Chain, Coverage, Incomplete, KeyspaceReach, Manifest, RequiredRegions, Scope, check_regions, has_moved,
+};
+use crate::metadata::ClusterState;
+use crate::model::{NodeId, Stamp, TableId};
+
+/// A backup and the logs behind it, as far as they are needed for a time: whether they suffice is not said yet.
+pub struct Reached {
+    at: Stamp,
+    /// The backup.
+    pub manifest: Manifest,
+    /// The cluster at the time, as far as the logs tell.
+    pub state: ClusterState,
+    /// The data that is asked for; at first, all that the backup has.
+    pub scope: Scope,
+    required: RequiredRegions,
+    coverage: Coverage,
+    loading: BTreeSet<TableId>,
+    /// The log after each part.
+    pub logs: Vec<LogTail>,
+}
+
+impl Reached {
+    /// Combines the logs that were read for the time `at`.
+    pub fn new(
+        manifest: Manifest,
+        at: Stamp,
+        mut logs: Vec<LogTail>,
+        required: RequiredRegions,
+    ) -> Result<Reached, Undecodable> {
+        // The latest state that any node had applied by then.
+        let mut state = decoded(&manifest.key(), ClusterState::decode(manifest.state.clone()))?;
+        let mut loading = under_restore(&state);
+        for LogTail { states, .. } in &mut logs {
+            loading.extend(states.loading());
+            if let Some(newest) = states.newest.take().filter(|newest| newest.epoch() > state.epoch()) {
+                state = newest;
+            }
+        }
+        let coverage = logs.iter().map(|log| log.holding.clone()).collect();
+        Ok(Reached { at, scope: manifest.scope, required, coverage, manifest, state, loading, logs })
+    }
+
+    /// The time for which the logs were read.
+    pub fn at(&self) -> Stamp {
+        self.at
+    }
+
+    /// Checks logs that were read again, up to the `last` chunks of a plan. The plan has judged those very chunks, for
+    /// its own keyspaces and regions, so only a difference needs a new judgement.
+    pub fn check_planned(&self, last: &BTreeMap<NodeId, u64>) -> Result<(), String> {
+        let is_as_planned = |log: &LogTail| last.get(&log.part.node) == Some(&last_number(&log.pieces));
+        if self.logs.iter().all(is_as_planned) { Ok(()) } else { self.check_complete() }
+    }
+
+    /// The result, after every log has got the mutation IDs of its [straddling](LogTail::straddling) chunks.
+    pub fn resolve(self) -> Resolved {
+        let (wanted, all) = (self.keyspaces(self.scope), self.keyspaces(self.manifest.scope));
+        let Reached { at, manifest, state, loading, required, coverage, logs, .. } = self;
+        let common = all.iter().map(KeyspaceReach::through).fold(Some(at), Ord::min);
+        let is_reached = |it: &KeyspaceReach| it.has_copy() && it.required(&required).all(|reach| reach >= Some(at));
+        let unreached = all.iter().filter(|keyspace| !is_reached(keyspace)).map(|keyspace| keyspace.id).collect();
+        let source = |LogTail { part, pieces, names, .. }| (part.node, Source { part, pieces, names });
+        let sources = logs.into_iter().map(source).collect();
+        Resolved { at, manifest, state, sources, findings: Findings { coverage, loading, wanted, unreached, common } }
+    }
+
+    /// How far the logs that were read reach for each keyspace of `scope`.
+    pub fn keyspaces(&self, scope: Scope) -> Vec<KeyspaceReach> {
+        let closed = self.logs.iter().filter_map(|log| Some((log.part.node, log.closed()?))).collect();
+        let reach = |keyspace| KeyspaceReach::covered(&self.state, keyspace, &closed, &self.coverage);
+        scope.keyspaces(&self.state).map(reach).collect()
+    }
+
+    /// Whether the backup lacks a quorum, and vnodes may have moved to nodes that it has no copy from.
+    pub fn is_outdated(&self) -> bool {
+        has_moved(&self.state) && !self.has_required_quorums()
+    }
+
+    /// Whether the backup has a quorum in every required region, however far its logs reach.
+    pub fn has_required_quorums(&self) -> bool {
+        let keyspaces = self.keyspaces(self.scope);
+        keyspaces.iter().flat_map(|keyspace| keyspace.required(&self.required)).all(|reach| reach.is_some())
+    }
+
+    /// Fails unless the backup reaches its cut. A partial backup must do so with every log that it has.
+    pub fn check_cut(&self) -> Result<(), String> {
+        if !self.manifest.is_partial() {
+            return self.check_complete();
+        }
+        let broken = self.logs.iter().find_map(|log| log.chain.as_ref().err());
+        broken.map_or(Ok(()), |incomplete| Err(incomplete.to_string()))
+    }
+
+    /// The names of the tables in scope whose data is missing, because a restore was loading them.
+    pub fn unloaded_tables(&self) -> Vec<String> {
+        let state = &self.state;
+        let ids = self.loading.iter().filter(|id| self.scope.covers(Scope::Table(**id), state));
+        let tables = ids.filter_map(|id| state.table(*id));
+        tables.filter_map(|table| Some(format!("{}.{}", state.keyspace(table.keyspace)?.name, table.name))).collect()
+    }
+
+    /// The latest time that every required quorum reaches; at least the cut.
+    pub fn latest(&self) -> Stamp {
+        let keyspaces = self.keyspaces(self.scope);
+        let lowest = keyspaces.iter().flat_map(|keyspace| keyspace.required(&self.required)).min();
+        let latest = lowest.unwrap_or_else(|| self.logs.iter().filter_map(LogTail::closed).max());
+        latest.unwrap_or_default().max(self.manifest.cut)
+    }
+
+    /// Fails unless the logs of a quorum of every vnode reach the point in time. The error says how far they do reach.
+    pub fn check_complete(&self) -> Result<(), String> {
+        self.check_required_regions()?;
+        let complete = self.logs.iter().filter_map(|log| Some((log.part.node, *log.chain.as_ref().ok()?)));
+        let mut present: BTreeMap<NodeId, Chain> = complete.collect();
+        let Err(no_quorum) = self.check_quorum(&present) else { return Ok(()) };
+        let (at, latest) = (self.at, self.latest());
+        // A backup that has lost log chunks does not even reach its own cut.
+        let reach = if latest < at { format!("reaches {latest}, not") } else { "does not reach".to_owned() };
+        // Would waiting help? Count the logs that only lag as if they had arrived.
+        let (lagging, others): (Vec<&LogTail>, Vec<&LogTail>) = self.logs.iter().partition(|log| log.is_open());
+        present.extend(lagging.iter().map(|log| (log.part.node, Chain { pieces: log.pieces.len() })));
+        let reason = if self.check_quorum(&present).is_ok() {
+            let nodes: Vec<String> = lagging.iter().map(|log| log.part.node.to_string()).collect();
+            let advice = "choose an earlier time or, if the cluster is running, try again in a minute";
+            format!("the archive {reach} {at} (waiting for {}); {advice}", nodes.join(", "))
+        } else {
+            let gaps = others.iter().filter_map(|log| log.chain.as_ref().err());
+            let mut causes: Vec<String> = [&no_quorum].into_iter().chain(gaps).map(Incomplete::to_string).collect();
+            if self.is_outdated() {
+                causes.push("replicas that received a vnode after the backup was taken do not count".to_owned());
+            }
+            format!("the archive {reach} {at}: {}; choose an earlier time or another backup", causes.join("; "))
+        };
+        Err(reason)
+    }
+
+    fn check_quorum(&self, present: &BTreeMap<NodeId, Chain>) -> Result<(), Incomplete> {
+        check_regions(&self.state, self.scope.keyspaces(&self.state), (present, &self.coverage), &self.required)
+    }
+
+    /// Fails if a region that was named does not exist, or if none of them has any of the data.
+    fn check_required_regions(&self) -> Result<(), String> {
+        let (named, ring) = (self.required.named(), self.state.ring());
+        if let Some(unknown) = named.iter().find(|name| ring.region(name).is_none()) {
+            let known: Vec<&str> = ring.region_names().collect();
+            return Err(format!("the cluster had no region {unknown:?}; its regions were {}", known.join(", ")));
+        }
+        let used: BTreeSet<String> =
+            self.keyspaces(self.scope).into_iter().flat_map(|it| it.regions.into_keys()).collect();
+        if !used.is_empty() && !used.iter().any(|region| self.required.includes(region)) {
+            let used = Vec::from_iter(used).join(", ");
+            return Err(format!("the requested data has no replicas in the chosen regions, only in {used}"));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,196 @@
+//! Divides one node's restore task into steps, which may run in any order and at the same time.
+//!
+//! ```text
+//!   vnodes for which one copy suffices ─► Step::Copy for each of its files ┐
+//!   all other vnodes, in groups ─► Step::Merge of all copies               ├─► new SSTables ─► checkpoint
+//!   log chunks ─► Replay                                                   ┘
+//! ```
+//!
+//! **Invariant:** the caller makes a step's SSTables live before it records the step in the checkpoint.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::checkpoint::{Checkpoint, runs};
+use super::copies::{Extract, TableCopies};
+use super::point_in_time::{CHOICE_VERSION, PointInTime};
+use crate::backup::PieceHead;
+use crate::codec::sha256::Sha256;
+use crate::metadata::ClusterState;
+use crate::model::{KeyspaceId, NodeId, Stamp, TableId, Token, TokenRange, Vnode, VnodeBits};
+use crate::store::Expected;
+
+/// What is a node's own of the restored tables.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Owned {
+    /// The number of vnodes of this cluster.
+    pub bits: VnodeBits,
+    /// By table, in the plan's order: the vnodes that it has a copy of, ascending.
+    pub vnodes: Vec<Vec<Vnode>>,
+}
+
+impl Owned {
+    /// What `node` has of `tables`; an error names the one that is not there.
+    pub fn of(tables: &[(TableId, TableId)], state: &ClusterState, node: NodeId) -> Result<Owned, String> {
+        let ring = state.ring();
+        let bits = ring.vnode_bits();
+        let vnodes = tables.iter().map(|(_, id)| {
+            let table = state.table(*id).ok_or_else(|| format!("this node's metadata does not have table {id} yet"))?;
+            let keyspace = state.keyspace(table.keyspace);
+            let keyspace =
+                keyspace.ok_or_else(|| format!("the keyspace of this node's metadata does not have table {id} yet"))?;
+            let all = (0..bits.count()).map(Vnode);
+            Ok(all.filter(|vnode| ring.is_replica(keyspace, *vnode, node)).collect())
+        });
+        Ok(Owned { bits, vnodes: vnodes.collect::<Result<_, String>>()? })
+    }
+
+    /// Identifies a task by its encoded `order`, these vnodes and the logs that it reads.
+    pub fn digest(&self, order: &[u8], logs: Option<&BTreeMap<NodeId, u64>>) -> [u8; 32] {
+        let mut digest = Sha256::new();
+        digest.update(order);
+        digest.update([self.bits.bits()]);
+        for vnodes in &self.vnodes {
+            digest.update((vnodes.len() as u64).to_le_bytes());
+            vnodes.iter().for_each(|vnode| digest.update(vnode.0.to_le_bytes()));
+        }
+        if let Some(logs) = logs {
+            digest.update(CHOICE_VERSION.to_le_bytes());
+            for (node, last) in logs {
+                digest.update(node.0.to_le_bytes());
+                digest.update(last.to_le_bytes());
+            }
+        }
+        digest.finish()
+    }
+}
+
+/// What a group has about, in bytes of the backup's files.
+const GROUP_BYTES: u64 = 64 << 20;
+
+/// What is known beforehand of a table's data.
+struct Facts {
+    /// Bytes of one copy of all of it.
+    copy_bytes: u64,
+    stamps: (Stamp, Stamp),
+}
+
+impl Facts {
+    /// `None` if there are no files.
+    fn of(point: PointInTime<'_>, table: TableId) -> Option<Facts> {
+        let metas = point.files_of(table).map(|(_, file)| &file.meta);
+        let (mut bytes, mut stamps) = (0_u64, None);
+        for meta in metas {
+            let (least, greatest) = stamps.unwrap_or(meta.stamps);
+            stamps = Some((meta.stamps.0.min(least), meta.stamps.1.max(greatest)));
+            bytes = bytes.saturating_add(meta.bytes);
+        }
+        let keyspace = point.state.table(table).and_then(|table| point.state.keyspace(table.keyspace));
+        let copies = keyspace.map_or(1, |keyspace| point.state.ring().replicas_of(keyspace, Vnode(0)).len().max(1));
+        Some(Facts { copy_bytes: bytes / copies as u64, stamps: stamps? })
+    }
+}
+
+/// A unit of loading a table's SSTables.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Step {
+    /// Copy these blocks of one file.
+    Copy(Extract),
+    /// Merge all copies of these vnodes.
+    Merge(Vec<Vnode>),
+}
+
+/// What a node loads of one table.
+pub struct TableLoad {
+    /// The table's ID in the backup.
+    pub source: TableId,
+    /// Its keyspace in the backup.
+    pub keyspace: KeyspaceId,
+    /// Its ID in this cluster.
+    pub table: TableId,
+    /// The copies that are read.
+    pub copies: TableCopies,
+    bits: VnodeBits,
+    vnodes: Vec<Vnode>,
+    /// `None` if there are no files.
+    facts: Option<Facts>,
+}
+
+impl TableLoad {
+    /// The loads of `tables`, each given by its ID in the backup and here. The error is a table that did not exist at
+    /// the point in time.
+    pub fn all(
+        point: PointInTime<'_>,
+        tables: &[(TableId, TableId)],
+        owned: &Owned,
+    ) -> Result<Vec<TableLoad>, TableId> {
+        let load = |(&(source, table), vnodes): (&(TableId, TableId), &Vec<Vnode>)| {
+            let keyspace = point.state.table(source).ok_or(source)?.keyspace;
+            let copies = TableCopies::new(point, (keyspace, source));
+            Ok(TableLoad {
+                source,
+                keyspace,
+                table,
+                copies,
+                bits: owned.bits,
+                vnodes: vnodes.clone(),
+                facts: Facts::of(point, source),
+            })
+        };
+        tables.iter().zip(&owned.vnodes).map(load).collect()
+    }
+
+    /// Whether this node owns the token.
+    pub(super) fn owns(&self, token: Token) -> bool {
+        self.vnodes.binary_search(&self.bits.vnode(token)).is_ok()
+    }
+
+    /// The steps that the checkpoint lacks, largest first.
+    pub fn steps(&self, point: PointInTime<'_>, checkpoint: &Checkpoint) -> Vec<Step> {
+        let Some(facts) = &self.facts else { return Vec::new() };
+        let bits = self.bits;
+        let is_merged = |vnode: &Vnode| checkpoint.vnodes.get(&self.table).is_some_and(|merged| merged.contains(vnode));
+        let left: Vec<Vnode> = self.vnodes.iter().filter(|vnode| !is_merged(vnode)).copied().collect();
+        let (alone, together): (Vec<Vnode>, Vec<Vnode>) =
+            left.into_iter().partition(|vnode| self.copies.needs_no_merge(bits.range(*vnode)));
+        let mut extracts = self.copies.extracts(point, &self.ranges(&alone));
+        extracts.retain(|extract| !checkpoint.copies.contains(&(self.table, extract.id())));
+        extracts.sort_by_key(|extract| std::cmp::Reverse(extract.file.meta.bytes));
+        let bytes = facts.copy_bytes as f64 * together.len() as f64 / f64::from(bits.count());
+        let groups = ((bytes / GROUP_BYTES as f64).ceil() as usize).clamp(1, together.len().max(1));
+        let groups = together.chunks(together.len().div_ceil(groups).max(1)).map(|group| Step::Merge(group.to_vec()));
+        groups.chain(extracts.into_iter().map(Step::Copy)).collect()
+    }
+
+    /// The tokens of ascending vnodes of this cluster.
+    pub fn ranges(&self, vnodes: &[Vnode]) -> Vec<TokenRange> {
+        let (bits, runs) = (self.bits, runs(&vnodes.iter().copied().collect()));
+        let range = |(first, last)| TokenRange { after: bits.range(Vnode(first)).after, ..bits.range(Vnode(last)) };
+        runs.into_iter().map(range).collect()
+    }
+
+    /// The size of a merge whose inputs have so many partitions and rows. `None` if the table has no files.
+    pub fn expected(&self, partitions: u64, rows: u64) -> Option<Expected> {
+        let facts = self.facts.as_ref()?;
+        Some(Expected { stamps: facts.stamps, density_bytes: facts.copy_bytes as f64, partitions, rows })
+    }
+
+    /// Records a step whose SSTables are live.
+    pub fn record(&self, step: &Step, checkpoint: &mut Checkpoint) {
+        match step {
+            Step::Copy(extract) => checkpoint.copies.extend([(self.table, extract.id())]),
+            Step::Merge(group) => checkpoint.vnodes.entry(self.table).or_default().extend(group),
+        }
+    }
+}
+
+/// The log chunks that the checkpoint lacks, node by node, in log order. Only the logs of the chosen copies are read.
+pub fn chunks_to_replay<'a>(
+    point: PointInTime<'a>,
+    loads: &[TableLoad],
+    checkpoint: &Checkpoint,
+) -> Vec<&'a PieceHead> {
+    let nodes: BTreeSet<NodeId> = loads.iter().flat_map(|load| load.copies.nodes(&load.ranges(&load.vnodes))).collect();
+    let sources = point.sources.iter().filter(|(node, _)| nodes.contains(node));
+    let is_left = |head: &&PieceHead| checkpoint.logs.get(&head.node).is_none_or(|number| head.number > *number);
+    sources.flat_map(|(_, source)| &source.pieces).filter(is_left).collect()
+}
