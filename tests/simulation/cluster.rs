@@ -16,7 +16,7 @@ use super::random::Random;
 use super::scheduler::{EPOCH_US, Sim, Tally};
 use super::schema::COUNTERS;
 use super::serial::SerialEvent;
-use super::shape::{Shape, is_moving, is_serial, node_id};
+use super::shape::{Shape, is_archiving, is_moving, is_serial, node_id};
 use super::workload::Workload;
 
 /// How long after the last fault replicas may take to become equal.
@@ -49,6 +49,7 @@ pub struct Report {
 pub fn run(seed: u64, is_traced: bool) -> Report {
     let mut random = Random::new(seed);
     let shape = match is_serial(seed) {
+        _ if is_archiving(seed) => Shape::draw_archiving(&mut random, is_moving(seed)),
         true => Shape::draw_serial(&mut random, is_moving(seed)),
         false => Shape::draw(&mut random, is_backdating(seed), is_moving(seed)),
     };
@@ -94,6 +95,9 @@ impl Cluster {
         }
         self.plan_fault();
         self.sim.at(self.sim.shape.turmoil_us, Event::Calm);
+        if self.sim.shape.is_archiving {
+            self.begin_backups();
+        }
         if self.sim.shape.is_backdating {
             self.begin_backdating();
         }
@@ -147,6 +151,7 @@ impl Cluster {
             Event::Timer { node, timer, .. } => self.nodes[node].on_timer(sim, timer),
             Event::Increment => self.send_increments(),
             Event::Serial(event) => self.on_serial(event),
+            Event::Backup(event) => self.on_backup(event),
             Event::Burst => self.burst(),
             Event::Purge { node, table } => self.nodes[node].purge(sim, table),
             Event::Audit(audit) => self.audit(audit),
@@ -246,6 +251,9 @@ impl Cluster {
         if self.sim.failure.is_none() {
             self.compare();
             self.inspect_former_holders();
+        }
+        if self.sim.shape.is_archiving && self.sim.failure.is_none() {
+            self.sim.inspect_backups();
         }
     }
 

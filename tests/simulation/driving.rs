@@ -60,11 +60,15 @@ impl Node {
 
     fn observe(&self, sim: &Sim) -> Observation {
         let Process { exchange, stamper, hints, copier, .. } = self.process.as_ref().unwrap();
-        Observation {
+        let mut observation = Observation {
             clock: stamper.seen().max(Stamp(self.wall_us(sim))),
             hints: hints.values().filter(|target| !target.is_drained()).count() as u64,
             ..Observation::of(&self.state, self.id(), exchange, &copier.merges, Instant(sim.now_us))
+        };
+        for vnode in sim.backups.awaited(self.id(), &self.state) {
+            observation.vnodes.entry(vnode).and_modify(|progress| progress.awaits_backup = true);
         }
+        observation
     }
 
     pub fn on_observe(&mut self, sim: &mut Sim, from: usize) {

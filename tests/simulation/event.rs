@@ -11,6 +11,7 @@ use trefoil::repair::{Found, PageAnswer};
 use trefoil::requests::{Reply, WriteRequest};
 
 use super::audit::Audit;
+use super::backups::BackupEvent;
 use super::faults::Fault;
 use super::operator::Operation;
 use super::serial::SerialEvent;
@@ -19,6 +20,7 @@ use super::serial::SerialEvent;
 /// earlier one is forgotten.
 #[derive(Debug)]
 pub enum Event {
+    Backup(BackupEvent),
     Deliver {
         from: usize,
         to: usize,
@@ -117,6 +119,8 @@ pub enum Event {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Timer {
+    /// Upload a log chunk, and a part if a backup waits for one.
+    Archive,
     /// The log thread takes what is queued.
     Append,
     /// A sync of the log is done.

@@ -23,7 +23,9 @@ use trefoil::model::{
 };
 
 use super::copies::{Copies, Demand};
+use super::faults::AHEAD_US;
 use super::floors::{Floors, Step, left};
+use super::scheduler::EPOCH_US;
 use super::schema::{PARTITIONS, ROWS, Schema};
 
 /// What one write asks for.
@@ -239,6 +241,55 @@ impl History {
     /// Whether what began then may have been lost by one node's power.
     fn is_forgotten(&self, table: usize, began_us: u64) -> bool {
         self.durabilities[table] == Durability::Periodic && began_us <= self.power_lost_us
+    }
+
+    /// Checks one partition of a restore to `at`. `durable` has the writes that a quorum has acknowledged, with their
+    /// HLC timestamps. They must be restored unless a disk has lost data since. No write after `latest` may be.
+    pub fn check_restored(
+        &self,
+        (table, partition): (usize, u8),
+        (at, latest): (Stamp, Stamp),
+        durable: &[(u64, Stamp)],
+        shown: &[(u8, u8, u64)],
+    ) -> Result<(), String> {
+        let is_due = |(id, stamp): &&(u64, Stamp)| {
+            let Write { change, first_stamp, .. } = &self.writes[*id as usize];
+            let began_us = (first_stamp.0 - EPOCH_US - AHEAD_US).max(0) as u64;
+            (change.table, change.partition) == (table, partition)
+                && *stamp <= at
+                && self.losses_since(began_us) == 0
+                && !self.is_forgotten(table, began_us)
+        };
+        let due: Vec<&Write> = durable.iter().filter(is_due).map(|(id, _)| &self.writes[*id as usize]).collect();
+        let timestamp = |write: &Write| write.stamped.map(|(timestamp, _)| timestamp);
+        // Compaction in the source may have removed what had expired by its clock.
+        let hides = |write: &Write| {
+            let expiry = write.stamped.and_then(|(_, expiry)| expiry);
+            write.change.is_deletion() || expiry.is_some_and(|(earliest, _)| earliest <= at.seconds() + 1)
+        };
+        for row in 0..ROWS {
+            let floor =
+                due.iter().filter(|write| write.change.rows.contains(&row)).filter_map(|write| timestamp(write)).max();
+            let may_decide = |write: &Write| {
+                write.first_stamp <= latest && write.outcome != Outcome::NotApplied && timestamp(write) >= floor
+            };
+            let value =
+                shown.iter().find(|(of, number, _)| (*of, *number) == (partition, row)).map(|(.., id)| *id as u32);
+            let writes = self.places[place(table, partition, row)].writes.iter();
+            let mut candidates =
+                writes.map(|id| (*id, &self.writes[*id as usize])).filter(|(_, write)| may_decide(write));
+            let is_explained = match value {
+                Some(value) => candidates.any(|(id, _)| id == value),
+                None => floor.is_none() || candidates.any(|(_, write)| hides(write)),
+            };
+            if !is_explained {
+                let value = value.map(|id| (id, &self.writes[id as usize]));
+                return Err(format!(
+                    "table {table} ({partition}, {row}) shows {value:?}; a quorum had timestamp {floor:?}"
+                ));
+            }
+        }
+        Ok(())
     }
 
     /// What a read of these rows must see.

@@ -399,6 +399,9 @@ impl Host for SimHost<'_> {
             let (state, demand) = (&self.node.state, self.sim.shape.demand(writer.level, self.node.at));
             let name = self.sim.oracle.name(self.node.id(), slice, result.stamp);
             self.sim.acknowledged(slice, name, demand);
+            if self.sim.shape.is_archiving {
+                self.sim.backups.acknowledged(writer.table, writer.number, writer.level, result.stamp);
+            }
             if state.ring().placement(slice.1) == placement {
                 self.sim.check_joint_write(state, slice, name, demand);
             }
@@ -470,6 +473,9 @@ impl Host for SimHost<'_> {
     }
 
     fn count(&mut self, metric: ReadMetric) {
+        if self.sim.shape.is_archiving && matches!(metric, ReadMetric::Repair) {
+            self.sim.backups.repaired(self.wall_us(), self.sim.now_us);
+        }
         self.sim.count(match metric {
             ReadMetric::DigestMismatch => "digest mismatches",
             ReadMetric::Repair => "read repairs",

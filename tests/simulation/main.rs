@@ -23,6 +23,8 @@
 //! In the seeds above two billion, clients send conditional writes, serial reads and logged batches for one minute
 //! (`serial/`).
 //!
+//! In the seeds above three billion, nodes archive their logs and take backups, which are restored (`backups/`).
+//!
 //! The invariants:
 //!
 //! - An acknowledged write is on as many replicas as its level requires, and every later overlapping read sees it.
@@ -46,6 +48,7 @@
 //! .ci/run soak simulation regions=true                  only the seeds with two regions
 //! .ci/run soak moves seeds=10000                        the seeds in which the ring changes
 //! .ci/run soak conditional                              20,000 histories of conditional writes
+//! .ci/run soak restores                                 the seeds with backups and restores
 //! ```
 #![allow(clippy::unwrap_used, reason = "tests")]
 #![allow(clippy::print_stdout, reason = "a soak tells how far it is")]
@@ -59,10 +62,11 @@ use std::time::{Duration, Instant};
 
 use cluster::Report;
 use scheduler::Tally;
-use shape::{MOVING_FROM, SERIAL_FROM};
+use shape::{ARCHIVING_FROM, MOVING_FROM, SERIAL_FROM};
 
 mod audit;
 mod backdated;
+mod backups;
 mod cluster;
 mod copies;
 mod copying;
@@ -214,6 +218,33 @@ const REACHED_BY_SERIAL: &[&str] = &[
     "moves ended",
 ];
 
+/// Seeds with backups in the ordinary suite.
+const ARCHIVING_SEEDS: u64 = 40;
+
+/// What these must have met.
+const REACHED_BY_ARCHIVING: &[&str] = &[
+    "backups",
+    "backups for moves",
+    "backups without some node",
+    "backups without a quorum",
+    "bucket outages",
+    "gaps in archived logs",
+    "archives without a hole",
+    "restores to a cut",
+    "restores to a later time",
+    "restores to a time within a move",
+    "restores refused",
+    "restored files copied",
+    "restored vnodes merged",
+    "restore tasks resumed",
+    "restores opened on a quorum",
+    "restores caught up",
+    "backups asked for by restores",
+    "losses of power",
+    "clocks set",
+    "moves ended",
+];
+
 /// Lines of the trace of a failure that are printed.
 const TRACE_LINES: usize = 80;
 
@@ -235,6 +266,12 @@ fn changing_ring() {
 fn conditional_writes() {
     let Range { start, end } = soak::seeds(SERIAL_SEEDS);
     run(SERIAL_FROM + start..SERIAL_FROM + end, REACHED_BY_SERIAL.iter());
+}
+
+#[test]
+fn backups_and_restores() {
+    let Range { start, end } = soak::seeds(ARCHIVING_SEEDS);
+    run(ARCHIVING_FROM + start..ARCHIVING_FROM + end, REACHED_BY_ARCHIVING.iter());
 }
 
 /// Runs seeds, which must together reach what is `expected`.
@@ -293,7 +330,7 @@ fn run<'a>(seeds: Range<u64>, expected: impl Iterator<Item = &'a &'a str>) {
 /// A history that cannot be repeated cannot be understood.
 #[test]
 fn a_seed_is_one_history() {
-    for seed in [1, MOVING_FROM + 1, SERIAL_FROM + 1] {
+    for seed in [1, MOVING_FROM + 1, SERIAL_FROM + 1, ARCHIVING_FROM + 1] {
         let (first, second) = (attempt(seed, false), attempt(seed, true));
         assert_eq!((first.events, first.hash), (second.events, second.hash));
     }

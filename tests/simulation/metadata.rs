@@ -103,7 +103,7 @@ impl Node {
             state = apply(&state, *epoch, &Entry::decode(entry.clone()).unwrap()).0;
         }
         assert!(is_stepping || state == sim.metadata.latest, "all nodes compute the same metadata");
-        if let Err(error) = self.take_up(sim, &state) {
+        if let Err(error) = self.take_up(sim, &state).and_then(|()| self.archive_state(sim, &state)) {
             sim.note(|| format!("n{} cannot follow the metadata: {error}", self.at));
             return sim.after(500_000, Event::Learn { node: self.at });
         }

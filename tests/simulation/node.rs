@@ -27,6 +27,7 @@ use trefoil::vfs::memory::MemoryVfs;
 use trefoil::{Class, Result};
 use uuid::Uuid;
 
+use super::backups::archiving::Archiver;
 use super::copying::Copier;
 use super::driving::Driving;
 use super::event::{Event, Message, Timer, Work};
@@ -99,6 +100,8 @@ pub struct Process {
     pub auditor: Auditor,
     pub streaming: Streaming,
     pub driving: Driving,
+    /// `None` in runs without backups.
+    pub archiver: Option<Archiver>,
 }
 
 impl Node {
@@ -191,6 +194,7 @@ impl Node {
 
     pub fn on_timer(&mut self, sim: &mut Sim, timer: Timer) {
         match timer {
+            Timer::Archive => self.archive(sim),
             Timer::Append => self.append(sim),
             Timer::Synced => self.on_synced(sim),
             Timer::SyncPeriodic => {

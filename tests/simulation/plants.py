@@ -545,16 +545,49 @@ PLANTS = [
         "src/requests/serial/proposer.rs",
         "match proposer.has_written(at) {",
         "match proposer.has_written(at) && !crate::planted(157) {")]),
+    (170, "a restore takes records after its point in time", [(
+        "src/restore/copies.rs",
+        "logged.record.stamp() <= point.at",
+        "(logged.record.stamp() <= point.at || crate::planted(170))")]),
+    (171, "a restore always reads the first copy alone", [(
+        "src/restore/point_in_time.rs",
+        "        match covering(&sets) {",
+        "        sets.truncate(if crate::planted(171) { 1 } else { usize::MAX });\n        match covering(&sets) {")]),
+    (172, "a resumed restore skips a log chunk", [(
+        "src/restore/task.rs", "head.number > *number", "head.number > *number + u64::from(crate::planted(172))")]),
+    (173, "tables open while a task is running", [(
+        "src/restore/driver.rs",
+        "Ok(TaskState::Running) => true,",
+        "Ok(TaskState::Running) if crate::planted(173) => continue,\nOk(TaskState::Running) => true,")]),
+    (174, "a log chunk claims a closed timestamp that is five seconds too late", [(
+        "src/archive/chunk.rs",
+        "store.close_through(Stamp::default());",
+        "Stamp(store.close_through(Stamp::default()).0 + 5_000_000 * i64::from(crate::planted(174)));")]),
+    (175, "the cut is chosen by the earliest part", [(
+        "src/archive/cut.rs",
+        "    parts.map(|part| Stamp(",
+        "    if crate::planted(175) {\n        return parts.map(|part| part.made_at).min();\n    }\n"
+        "    parts.map(|part| Stamp(")]),
+    (176, "every part of a present replica counts as a copy", [(
+        "src/backup/coverage.rs",
+        "holding.has(slice)).unwrap_or(true)",
+        "holding.has(slice)).is_none_or(|has| has || crate::planted(176))")]),
+    (177, "a move ends without a backup", [(
+        "src/topology/driver.rs",
+        "progress.awaits_backup && ",
+        "progress.awaits_backup && !crate::planted(177) && ")]),
 ]
 
 # The faults that need the damaged replicas of tests/simulation/divergence.
 AUDIT_PLANTS = range(80, 100)
 # The faults that tests/simulation/repair_job finds.
 JOB_PLANTS = range(100, 120)
-# The faults that need a changing ring. The simulation has no backups: src/backup/move_simulation.rs plants theirs.
+# The faults that need a changing ring.
 MOVE_PLANTS = range(120, 140)
 # The faults in conditional writes and logged batches.
 SERIAL_PLANTS = range(140, 170)
+# The faults in backups and restores.
+BACKUP_PLANTS = range(170, 190)
 
 
 def copy_tree():
@@ -595,7 +628,7 @@ def run(binary, number, what):
     soak = "\n".join(["seeds=300", *(pair for pair in sys.argv[1:] if "=" in pair)])
     env = {**os.environ, "TREFOIL_SOAK": soak, "PLANT": str(number), "RUST_BACKTRACE": "0"}
     suites = [(AUDIT_PLANTS, "divergence::"), (JOB_PLANTS, "repair_job::"), (MOVE_PLANTS, "changing_ring"),
-              (SERIAL_PLANTS, "conditional_writes")]
+              (SERIAL_PLANTS, "conditional_writes"), (BACKUP_PLANTS, "backups_and_restores")]
     tests = next((name for numbers, name in suites if number in numbers), "seeds")
     told = subprocess.run([binary, tests, "--nocapture"], env=env, cwd=COPY, capture_output=True, text=True, errors="replace")
     if number in SERIAL_PLANTS:

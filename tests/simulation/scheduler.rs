@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::audit::Suspensions;
 use super::backdated::Backdating;
+use super::backups::Backups;
 use super::event::{Answer, Event};
 use super::fences::Fences;
 use super::history::{History, Outcome};
@@ -32,6 +33,7 @@ pub struct Sim {
     /// The outcome of each counter increment.
     pub increments: Vec<Outcome>,
     pub serial: Serial,
+    pub backups: Backups,
     pub fences: Fences,
     pub metadata: MetadataLog,
     pub backdating: Backdating,
@@ -64,6 +66,7 @@ impl Sim {
             history,
             increments: Vec::new(),
             serial: Serial::default(),
+            backups: Backups::default(),
             fences: Fences::default(),
             metadata: MetadataLog::new(&shape.state),
             backdating: Backdating::default(),

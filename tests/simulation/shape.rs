@@ -22,6 +22,9 @@ pub const MOVING_FROM: u64 = 1_000_000_000;
 /// In the seeds above this number, clients send conditional writes and logged batches. The ring changes in a quarter.
 pub const SERIAL_FROM: u64 = 2_000_000_000;
 
+/// In the seeds above this number, nodes take backups, which are restored. The ring changes in half.
+pub const ARCHIVING_FROM: u64 = 3_000_000_000;
+
 /// How long clients send requests and faults occur, in microseconds.
 const TURMOIL_US: u64 = 9 * 60 * 1_000_000;
 
@@ -95,6 +98,8 @@ pub struct Shape {
     pub is_moving: bool,
     /// Whether clients send conditional writes, serial reads and logged batches.
     pub is_serial: bool,
+    /// Whether nodes archive their logs and take backups.
+    pub is_archiving: bool,
     /// Whether the run goes on until all proposals and batch entries can be purged.
     pub awaits_purge: bool,
     /// How many vnodes a node learns at a time.
@@ -154,6 +159,7 @@ impl Shape {
             is_backdating,
             is_moving,
             is_serial: false,
+            is_archiving: false,
             awaits_purge: false,
             turmoil_us: if is_short { SHORT_TURMOIL_US } else { TURMOIL_US },
             learning_max: if is_moving { *random.pick(&[1, 64, 64]) } else { 64 },
@@ -179,6 +185,19 @@ impl Shape {
             calm_us: shape.calm_us.map(|calm_us| calm_us / 2),
             is_losing: random.one_in(2),
             turmoil_us: SERIAL_TURMOIL_US,
+            ..shape
+        }
+    }
+
+    /// A short run with backups. The closed timestamp lags little, so that many backups complete.
+    pub fn draw_archiving(random: &mut Random, is_moving: bool) -> Shape {
+        let shape = Shape::draw(random, false, is_moving);
+        Shape {
+            is_archiving: true,
+            report_us: 1_000_000,
+            settling: HASTY,
+            log_kept_bytes: if random.one_in(6) { 0 } else { 1 << 20 },
+            turmoil_us: SHORT_TURMOIL_US,
             ..shape
         }
     }
@@ -218,11 +237,19 @@ impl Shape {
 
 /// Whether the ring of a seed changes.
 pub fn is_moving(seed: u64) -> bool {
-    if is_serial(seed) { seed.is_multiple_of(4) } else { seed > MOVING_FROM }
+    match seed {
+        _ if is_archiving(seed) => seed.is_multiple_of(2),
+        _ if is_serial(seed) => seed.is_multiple_of(4),
+        _ => seed > MOVING_FROM,
+    }
 }
 
 pub fn is_serial(seed: u64) -> bool {
-    seed > SERIAL_FROM
+    seed > SERIAL_FROM && !is_archiving(seed)
+}
+
+pub fn is_archiving(seed: u64) -> bool {
+    seed > ARCHIVING_FROM
 }
 
 /// The region and zone of each spare.
@@ -252,7 +279,7 @@ pub fn place_of(node: NodeId) -> usize {
     node.0 as usize - 1
 }
 
-fn member(at: usize, (region, zone): (u16, u16)) -> Member {
+pub fn member(at: usize, (region, zone): (u16, u16)) -> Member {
     Member {
         zone: Zone { region: REGIONS[usize::from(region)].to_owned(), name: zone.to_string() },
         peer_address: format!("n{at}:1"),

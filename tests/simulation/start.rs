@@ -131,6 +131,9 @@ impl Node {
         };
         let store = Store::open(vfs, options, self.identity(sim), &specs(&self.state))?;
         store.set_purge_gates(|table| self.state.purge_gate(table));
+        if sim.shape.is_archiving {
+            store.set_archived(Some(Default::default()))?;
+        }
         Ok(Starting { store, ceiling: self.read_ceiling()?, greeted: Vec::new() })
     }
 
@@ -238,6 +241,7 @@ impl Node {
             auditor: Default::default(),
             streaming: Streaming::default(),
             driving: Driving::default(),
+            archiver: self.open_archive(sim, start)?,
         })
     }
 
@@ -270,6 +274,9 @@ impl Node {
         }
         self.timer(sim, 5_000_000, Timer::SyncPeriodic);
         self.schedule_audit(sim);
+        if sim.shape.is_archiving {
+            self.timer(sim, 100_000, Timer::Archive);
+        }
         if sim.shape.is_serial {
             self.timer(sim, 1_000_000, Timer::ReplayBatches);
         }

@@ -1,0 +1,49 @@
+//! The simulated bucket: encoded objects that are created once and never change.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use trefoil::backup::{Part, Piece, PieceHead, StoredFile, layout};
+use trefoil::model::NodeId;
+use trefoil::sstable::{BlockCache, Sstable};
+use trefoil::vfs::Vfs;
+use trefoil::vfs::memory::MemoryVfs;
+use uuid::Uuid;
+
+#[derive(Default)]
+pub struct Bucket {
+    pub objects: BTreeMap<String, Bytes>,
+    /// By the place of a node: until when it cannot reach the bucket.
+    pub down_until_us: BTreeMap<usize, u64>,
+}
+
+impl Bucket {
+    pub fn create(&mut self, key: String, body: Bytes) {
+        self.objects.entry(key).or_insert(body);
+    }
+
+    pub fn part(&self, backup: Uuid, node: NodeId) -> Option<Part> {
+        let key = layout::part(backup, node);
+        Some(Part::decode(&key, self.objects.get(&key)?).unwrap())
+    }
+
+    pub fn piece(&self, node: NodeId, number: u64) -> Piece {
+        let key = layout::piece(node, number);
+        Piece::decode(&key, &self.objects[&key]).unwrap()
+    }
+
+    /// The headers of a node's chunks from number `first` on.
+    pub fn heads(&self, node: NodeId, first: u64) -> impl DoubleEndedIterator<Item = PieceHead> {
+        let chunks = self.objects.range(layout::piece(node, first)..=layout::piece(node, u64::MAX));
+        chunks.map(|(key, bytes)| PieceHead::read(key, bytes).unwrap().unwrap())
+    }
+
+    pub fn sstable(&self, file: &StoredFile) -> trefoil::Result<Arc<Sstable>> {
+        let (vfs, path) = (MemoryVfs::new(), PathBuf::from("/bucket/object"));
+        vfs.create_dir(Path::new("/bucket"))?;
+        vfs.create(&path)?.write_at(&self.objects[&file.key()], 0)?;
+        Sstable::open(&vfs, &path, Arc::new(BlockCache::new(0))).map(Arc::new)
+    }
+}
