@@ -2,6 +2,7 @@
 //! its files can be copied block by block, and the other replicas' files are not read.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use uuid::Uuid;
 
@@ -40,7 +41,7 @@ pub struct TableCopies {
     table: TableId,
     /// The vnodes of the cluster that was backed up.
     bits: VnodeBits,
-    by_vnode: Vec<Vec<NodeId>>,
+    by_vnode: Arc<[Vec<NodeId>]>,
 }
 
 impl TableCopies {
@@ -49,6 +50,11 @@ impl TableCopies {
         let bits = point.state.ring().vnode_bits();
         let by_vnode = (0..bits.count()).map(|vnode| point.copies((keyspace, Vnode(vnode)))).collect();
         TableCopies { table, bits, by_vnode }
+    }
+
+    /// The same choice for another table of the keyspace.
+    pub(super) fn for_table(&self, table: TableId) -> TableCopies {
+        TableCopies { table, bits: self.bits, by_vnode: self.by_vnode.clone() }
     }
 
     /// The nodes whose copies of a vnode are read.

@@ -67,8 +67,8 @@ pub enum Action {
     End(Uuid, Vec<NodeId>),
     /// Ask these nodes for their progress, then call [`Driver::on_progress`].
     Poll(Uuid, Vec<NodeId>),
-    /// Start or resume a node's task, which stopped with the given error if any. Report a failure to
-    /// [`Driver::on_start_failed`].
+    /// Start or resume a node's task, which stopped with the given error if any. Then call
+    /// [`Driver::on_started`].
     Start(Uuid, NodeId, Option<String>),
     /// Propose `Entry::Restored`.
     Open(Uuid),
@@ -189,9 +189,14 @@ impl Driver {
         actions
     }
 
-    /// Reports that an [`Action::Start`] has failed.
-    pub fn on_start_failed(&mut self, restore: Uuid, node: NodeId, error: String) {
-        self.errors.insert((restore, node), error);
+    /// Reports when an [`Action::Start`] was sent and answered, and its error. Starts are sent one after another, so
+    /// the time spent on slow ones must count neither as a node's pause nor against its patience.
+    pub fn on_started(&mut self, key: (Uuid, NodeId), (sent_at, now): (Instant, Instant), error: Option<String>) {
+        let decided_at = self.ordered.insert(key, sent_at);
+        if let Some(since) = self.failing.get_mut(&key).filter(|since| Some(**since) == decided_at) {
+            *since = now;
+        }
+        self.errors.extend(error.map(|error| (key, error)));
     }
 
     /// Records a node's error, or forgets it once the node makes progress.
@@ -233,5 +238,27 @@ impl Driver {
         }
         self.ordered.insert(key, now);
         Some(Action::Start(key.0, key.1, error))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Driver, FAILING_PATIENCE_US, Instant, NodeId, RETRY_US, TaskState, Uuid};
+
+    #[test]
+    fn a_slow_start_uses_up_neither_the_pause_nor_the_patience() {
+        let (mut driver, key, late) = (Driver::default(), (Uuid::nil(), NodeId(1)), 2 * FAILING_PATIENCE_US);
+        let stopped = || TaskState::Stopped { error: "the bucket is down".to_owned(), retry: true };
+        assert!(driver.start(key, TaskState::Absent, Instant(0)).is_some() && driver.may_recover(key, Instant(0)));
+        driver.on_started(key, (Instant(late), Instant(late)), None);
+        assert!(
+            driver.start(key, stopped(), Instant(late + 1)).is_none() && driver.may_recover(key, Instant(late + 1))
+        );
+
+        // A retry does not renew the patience.
+        let retried = Instant(late + RETRY_US);
+        assert!(driver.start(key, stopped(), retried).is_some());
+        driver.on_started(key, (retried, retried), None);
+        assert!(!driver.may_recover(key, Instant(late + FAILING_PATIENCE_US)));
     }
 }

@@ -123,9 +123,11 @@ impl TableLoad {
         tables: &[(TableId, TableId)],
         owned: &Owned,
     ) -> Result<Vec<TableLoad>, TableId> {
+        let mut by_keyspace = BTreeMap::new();
         let load = |(&(source, table), vnodes): (&(TableId, TableId), &Vec<Vnode>)| {
             let keyspace = point.state.table(source).ok_or(source)?.keyspace;
-            let copies = TableCopies::new(point, (keyspace, source));
+            let chosen = by_keyspace.entry(keyspace).or_insert_with(|| TableCopies::new(point, (keyspace, source)));
+            let copies = chosen.for_table(source);
             Ok(TableLoad {
                 source,
                 keyspace,

@@ -264,7 +264,7 @@ impl World<'_> {
                         .extend(driver.on_progress(&state, restore, answers, is_alive, self.now()).into_iter().rev());
                 }
                 Action::Start(restore, node, _) if self.is_unlucky(8) => {
-                    driver.on_start_failed(restore, node, "the call was lost".to_owned())
+                    driver.on_started((restore, node), (self.now(), self.now()), Some("the call was lost".to_owned()))
                 }
                 Action::Start(_, node, _) => self.start_task(place_of(node)),
                 Action::Open(restore) => drop(self.propose(&Entry::Restored(restore))),

@@ -120,10 +120,12 @@ impl Host {
             tracing::warn!(%restore, node = node.0, error, "resuming a restore task that stopped");
         }
         let begin = call(restore, v1::RestoreAction::Begin, order_of(state, restore));
-        if let Err(error) = self.context.call_task(node, begin).await {
+        let sent_at = clock::now();
+        let error = self.context.call_task(node, begin).await.err();
+        if let Some(error) = &error {
             tracing::warn!(%restore, node = node.0, error, "cannot start a node's restore task");
-            self.driver.on_start_failed(restore, node, error);
         }
+        self.driver.on_started((restore, node), (sent_at, clock::now()), error);
     }
 
     async fn finish(&mut self, restore: Uuid) {
