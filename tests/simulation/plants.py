@@ -139,8 +139,8 @@ PLANTS = [
         "            _ => None,\n        }\n    }\n\n    /// The value at `now_s` as CQL")]),
     (22, "names are saved ahead of the sync of their records", [(
         "src/store/flush.rs",
-        "        self.sync().inspect_err(|_| self.remove_file(&self.file_path(file.meta.id)))?;\n",
-        "        if !crate::planted(22) {\n            self.sync()?;\n        }\n"), (
+        "        self.sync()?;\n        let bytes",
+        "        if !crate::planted(22) {\n            self.sync()?;\n        }\n        let bytes"), (
         "src/store/names.rs",
         "        self.sets();\n        let unsaved",
         "        if crate::planted(22) {\n"
@@ -186,10 +186,9 @@ PLANTS = [
         "        self.last = self.last.max(stamp);\n        Ok(())",
         "        if !crate::planted(29) {\n            self.last = self.last.max(stamp);\n        }\n        Ok(())")]),
     (30, "a new file's directory is not synced before the manifest lists it", [(
-        "src/store/flush.rs",
-        "            self.vfs.sync_dir(&self.data_directory())?;\n            self.open_file(meta)",
-        "            if !crate::planted(30) {\n                self.vfs.sync_dir(&self.data_directory())?;\n            }\n"
-        "            self.open_file(meta)")]),
+        "src/store/files/mod.rs",
+        "        self.data.sync()?;\n",
+        "        if !crate::planted(30) {\n            self.data.sync()?;\n        }\n")]),
     (31, "whoever missed a write gets no hint, and does not ask for it", [(
         "src/coordinator/write.rs",
         "        let missed = (not_sent | failed | silent)",
