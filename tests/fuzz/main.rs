@@ -445,12 +445,13 @@ fn every_decoder_has_a_target() {
 }
 
 /// Sources that only call decoders of others, or are the reader itself that all of them use.
-const ELSEWHERE: [&str; 9] = [
+const ELSEWHERE: [&str; 10] = [
     "src/codec/varint.rs",
     "src/coordinator/assemble.rs",
     "proto/src/codec.rs",
     "proto/src/convert/answer.rs",
     "src/requests/counters.rs",
+    "src/restore/log_tail.rs",
     "server/src/api/cql/input.rs",
     "server/src/coordinate/grpc/outcome.rs",
     "server/src/coordinate/peer_wire.rs",

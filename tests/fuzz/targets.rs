@@ -129,7 +129,7 @@ pub const TARGETS: &[Decoder] = &[
     ("refusal", &["src/metadata/refusal.rs"], refusal),
     ("clock_ceiling", &["server/src/jobs/timekeeping/bound.rs"], clock_ceiling),
     ("heard_clocks", &["server/src/replication/heard.rs"], heard_clocks),
-    ("restore_notes", &["server/src/jobs/restore/task/checkpoint.rs"], restore_notes),
+    ("restore_notes", &["src/restore/checkpoint.rs"], restore_notes),
     ("restore_order", &["server/src/jobs/restore/task/order.rs"], restore_order),
     ("wanted", &["server/src/replication/wanted.rs"], wanted),
     (
