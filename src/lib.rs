@@ -16,6 +16,13 @@
 //! Beside them, without file access: [`ring`], [`metadata`], [`liveness`], [`coordinator`], [`repair`], [`cql`],
 //! [`ddl`], [`topology`], [`overload`]. [`requests`] is on top: it handles reads and writes. The internal modules
 //! `archive` and `restore` connect the store with the formats of [`backup`].
+//!
+//! # What applications need
+//!
+//! Applications depend on `trefoil-client`, which re-exports the values, types, tokens, grants and quotas of this
+//! crate. A program that inspects or changes schemas also uses [`model::schema`], [`model::ddl`], [`model::usertype`]
+//! and [`cql`]. The rest is public only for the other crates of the workspace. Released items stay compatible, but the
+//! hidden module `unstable` may change in any release.
 
 mod archive;
 pub mod backup;

@@ -3,6 +3,10 @@
 //! [`v1`] is generated from `trefoil/v1/*.proto`, which has one documented file per service. [`convert`] is the only
 //! place that converts between these types and the core's model. [`status`] maps errors to gRPC statuses, [`codec`]
 //! encodes messages, and [`sequence`] encodes the batched messages of a Pipe.
+//!
+//! Applications need only the messages of [`v1`] that `trefoil-client` takes and returns, and the limits at the crate
+//! root. The rest, including the messages between nodes, is public only for the other crates of the workspace.
+//! Released items stay compatible, but messages gain fields: build them with `..Default::default()`.
 
 pub mod codec;
 pub mod convert;

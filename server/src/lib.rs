@@ -16,6 +16,9 @@
 //!   memory                                           the memory of requests and connections
 //!   clock  runtime  metrics  allocator  ..           the process
 //! ```
+//!
+//! Applications need nothing from this crate: they run `trefoild` and depend on `trefoil-client`. Its modules are
+//! public only for that binary and for the tests of the workspace. Released items stay compatible.
 
 mod admin;
 pub mod allocator;

@@ -1,7 +1,8 @@
 //! CQL for the server: statements, their plans, the system tables, and the codec of Cassandra's native protocol.
 //!
-//! Like the core, this crate does no I/O, never awaits and reads no clock. It is internal to `trefoild`, and its API may
-//! change in any release.
+//! Like the core, this crate does no I/O, never awaits and reads no clock.
+//!
+//! Applications need nothing from it: it is public only for `trefoil-server`. Released items stay compatible.
 
 pub mod conditional;
 pub mod ddl;

@@ -21,6 +21,9 @@
 //! - A response has the requested length.
 //! - An error names the object, the operation and what to do.
 //! - Credentials never appear in any output.
+//!
+//! Applications need nothing from this crate: it is public only for the server and the command line. Released items
+//! stay compatible.
 
 mod encryption;
 mod error;
