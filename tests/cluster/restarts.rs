@@ -34,9 +34,6 @@ const STATEMENTS: [&str; 6] = [
 ];
 const KEYS: usize = 7;
 
-/// The documented exception: a conditional write that was proposed just before its leader's vnode moved away.
-const LEADER_MOVED: &str = "IF v != 2: the coordinator is not an intact replica";
-
 /// The pause before a caller connects again.
 const REDIAL: Duration = Duration::from_millis(5);
 
@@ -209,9 +206,7 @@ async fn a_rolling_restart_and_planned_removals_fail_no_request() {
         tally.next_phase(id);
         operate(&cluster, command).await;
         until("the node has ended", async || cluster.node(id).has_retired().then_some(()).ok_or("it runs")).await;
-        let mut found = tally.take_failures(&cluster).await;
-        found.retain(|failure| !(id == 1 && failure.contains(LEADER_MOVED)));
-        failures.push((command, found));
+        failures.push((command, tally.take_failures(&cluster).await));
     }
     println!("served by node: {:?}; the routing client retried {}", tally.served, client.retries());
     assert!(failures.iter().all(|(_, failures)| failures.is_empty()), "{failures:#?}");

@@ -172,6 +172,8 @@ impl<H: Host> Coordinator<'_, H> {
 
 impl<H: Host> Context<'_, H> {
     /// The live replicas that may lead the partition, in ring order. Fails if too few are alive for a quorum.
+    ///
+    /// During a move, those that keep the vnode come first: a leader that loses it cannot finish its proposal.
     fn leaders(&self, request: &SerialRequest, key: &PartitionKey) -> Result<Vec<NodeId>, Failure> {
         let (table, level) = (&request.read.table, request.serial.quorum());
         let route = table.route(key.token());
@@ -180,7 +182,15 @@ impl<H: Host> Context<'_, H> {
         let can_lead = |node: &NodeId| {
             *node != self.host.id() || (self.may_coordinate(table.keyspace.id, &route) && self.can_stamp())
         };
-        Ok(indices(eligible).map(|at| route.replicas.nodes[at].node).filter(can_lead).collect())
+        let mut leaders: Vec<NodeId> =
+            indices(eligible).map(|at| route.replicas.nodes[at].node).filter(can_lead).collect();
+        let (ring, vnode) = (table.state.ring(), route.replicas.vnode);
+        if ring.moving().is_some() {
+            let (old, new) =
+                (ring.old_replicas_of(&table.keyspace, vnode), ring.new_replicas_of(&table.keyspace, vnode));
+            leaders.sort_by_key(|node| !(old.contains(*node) && new.contains(*node)));
+        }
+        Ok(leaders)
     }
 }
 
