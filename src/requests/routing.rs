@@ -46,7 +46,12 @@ impl<'a, H: Host> Context<'a, H> {
     /// The current time, but not before any timestamp that a reader may have seen here. Timestamps that only a wrong
     /// clock can have issued are ignored.
     pub(super) fn now_or_seen(&self) -> Stamp {
-        let (now_us, seen) = (self.majority_stamp_us(), self.stamper.seen());
+        self.now_or(self.stamper.seen())
+    }
+
+    /// The current time, or `seen` if that is later and a correct clock can have issued it.
+    pub(super) fn now_or(&self, seen: Stamp) -> Stamp {
+        let now_us = self.majority_stamp_us();
         let is_credible = seen.0 <= now_us.saturating_add(AHEAD_MAX_US);
         if is_credible { seen.max(Stamp(now_us)) } else { Stamp(now_us) }
     }

@@ -43,6 +43,9 @@ pub(super) struct Round {
     /// The highest reconciled watermark that came with the pages. Like this node's own, each lags so far that it held
     /// before any of them was read. That of a new holder may be below the others' purge watermarks.
     reconciled: Stamp,
+    /// The latest timestamp that came with the pages. A read repair is not dated before it, even if this node's own clock
+    /// lags too far to take it in: a restore to an earlier time must not contain what the repair copies.
+    seen: Stamp,
     /// Replicas that did not count because they are catching up.
     pub(super) catching_up: ReplicaMask,
 }
@@ -101,6 +104,7 @@ impl Round {
             waiting,
             wake_at: None,
             reconciled: Stamp::default(),
+            seen: Stamp::default(),
             catching_up: 0,
         }
     }
@@ -230,7 +234,7 @@ impl<H: Host> Coordinator<'_, H> {
         mutations: Vec<Mutation>,
     ) -> Option<Event> {
         let (round, request) = (session.round.as_mut()?, &session.request);
-        let (own, node, made_at) = (self.node.host.id(), round.node(replica), self.node.now_or_seen());
+        let (own, node, made_at) = (self.node.host.id(), round.node(replica), self.node.now_or_seen().max(round.seen));
         let (ring, table) = (request.table.state.ring(), &request.table.table);
         let (mut mutations, mut sent_bytes, mut in_flight) = (mutations.into_iter(), 0, 0);
         while sent_bytes < REPAIR_WINDOW_BYTES
@@ -274,6 +278,7 @@ impl<H: Host> Coordinator<'_, H> {
             Reply::Page(page, cost, watermarks) => {
                 if let Some(watermarks) = watermarks {
                     round.reconciled = round.reconciled.max(watermarks.reconciled);
+                    round.seen = round.seen.max(self.node.now_or(watermarks.seen));
                     // A timestamp that is too far ahead comes from a wrong clock, as its owner will find out.
                     let _ = self.node.observe(watermarks.seen);
                 }
