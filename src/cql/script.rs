@@ -17,7 +17,7 @@ const STATEMENTS_MAX: usize = 10_000;
 /// Most problems that are reported for a script.
 pub(crate) const PROBLEMS_MAX: usize = 100;
 
-const ROLES: &str = "roles, users and permissions are not managed in CQL; use `trefoil role`";
+const ROLES: &str = "roles, users and permissions are not part of a schema; use `trefoil role` or `trefoil cql`";
 const SERVICE_LEVELS: &str = "service levels are not supported";
 
 /// The first words of statements that read or write rows.
