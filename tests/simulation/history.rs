@@ -244,11 +244,11 @@ impl History {
     }
 
     /// Checks one partition of a restore to `at`. `durable` has the writes that a quorum has acknowledged, with their
-    /// HLC timestamps. They must be restored unless a disk has lost data since. No write after `latest` may be.
+    /// HLC timestamps. They must be restored unless a disk has lost data since. No later write may be.
     pub fn check_restored(
         &self,
         (table, partition): (usize, u8),
-        (at, latest): (Stamp, Stamp),
+        at: Stamp,
         durable: &[(u64, Stamp)],
         shown: &[(u8, u8, u64)],
     ) -> Result<(), String> {
@@ -271,7 +271,7 @@ impl History {
             let floor =
                 due.iter().filter(|write| write.change.rows.contains(&row)).filter_map(|write| timestamp(write)).max();
             let may_decide = |write: &Write| {
-                write.first_stamp <= latest && write.outcome != Outcome::NotApplied && timestamp(write) >= floor
+                write.first_stamp <= at && write.outcome != Outcome::NotApplied && timestamp(write) >= floor
             };
             let value =
                 shown.iter().find(|(of, number, _)| (*of, *number) == (partition, row)).map(|(.., id)| *id as u32);

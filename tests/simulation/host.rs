@@ -474,9 +474,6 @@ impl Host for SimHost<'_> {
     }
 
     fn count(&mut self, metric: ReadMetric) {
-        if self.sim.shape.is_archiving && matches!(metric, ReadMetric::Repair) {
-            self.sim.backups.repaired(self.wall_us(), self.sim.now_us);
-        }
         self.sim.count(match metric {
             ReadMetric::DigestMismatch => "digest mismatches",
             ReadMetric::Repair => "read repairs",

@@ -10,7 +10,6 @@
 //!
 //! - A restore to T has every write that a quorum acknowledged with an HLC timestamp up to T, and no write with a later
 //!   one. As a dependent write has a later timestamp, no restore has it without the write that it depends on.
-//!   The exception in docs/backup.md applies: a node whose clock lags too far may date a read repair too early.
 //! - That holds for every backup that accepts T, and on every replica from the moment its tables open.
 //! - A complete backup can be restored to its cut. Without faults, so can every later time, also during moves.
 //! - Once faults end, backups complete and restores finish.
@@ -20,12 +19,10 @@ use std::collections::BTreeMap;
 use trefoil::backup::{BackedUp, Manifest, RequiredRegions};
 use trefoil::coordinator::Consistency;
 use trefoil::model::{NodeId, Stamp};
-use trefoil::received::namer::AHEAD_MAX_US;
 use trefoil::unstable::restore::{LogTail, Reached, Resolved, Span};
 
 use super::cluster::Cluster;
 use super::event::Event;
-use super::faults::AHEAD_US;
 use super::scheduler::{EPOCH_US, Sim};
 use super::schema::COUNTERS;
 use archiving::Running;
@@ -66,8 +63,6 @@ pub struct Backups {
     planned: Option<(usize, Stamp, BTreeMap<NodeId, u64>)>,
     /// The writes that a quorum has acknowledged, with their HLC timestamps.
     durable: Vec<(u64, Stamp)>,
-    /// Read repairs by a node whose clock lagged too far: its time, and that of the fastest possible clock.
-    lagging_repairs: Vec<(Stamp, Stamp)>,
 }
 
 impl Backups {
@@ -76,19 +71,6 @@ impl Backups {
         if table != COUNTERS && matches!(level, Quorum | LocalQuorum | EachQuorum | All) {
             self.durable.push((write, stamp));
         }
-    }
-
-    /// A coordinator whose clock reads `wall_us` sends a read repair.
-    pub fn repaired(&mut self, wall_us: i64, now_us: u64) {
-        let fastest_us = EPOCH_US + now_us as i64 + AHEAD_US;
-        if fastest_us - wall_us > AHEAD_MAX_US {
-            self.lagging_repairs.push((Stamp(wall_us), Stamp(fastest_us)));
-        }
-    }
-
-    /// The latest write that a restore to `at` may contain.
-    fn latest_restorable(&self, at: Stamp) -> Stamp {
-        self.lagging_repairs.iter().filter(|(stamp, _)| *stamp <= at).map(|(_, copied)| *copied).fold(at, Stamp::max)
     }
 
     /// Reads the logs after a backup up to `at`, and not beyond the `last` chunks of a plan.

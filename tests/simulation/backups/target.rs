@@ -306,7 +306,6 @@ impl World<'_> {
         *is_checked = true;
         store.set_tables(&specs).unwrap();
         let Sim { shape, history, backups, .. } = &*self.sim;
-        let times = (self.point.at, backups.latest_restorable(self.point.at));
         for load in *loads {
             let table = shape.schema.table_of(load.source).unwrap();
             let keyspace = self.state.keyspace(self.state.table(load.table).unwrap().keyspace).unwrap();
@@ -322,7 +321,7 @@ impl World<'_> {
                 let is_held =
                     |partition: &u8| is_replica && bits.vnode(shape.schema.partition(*partition).token()) == vnode;
                 for partition in (0..PARTITIONS).filter(is_held).filter(|_| table != COUNTERS) {
-                    history.check_restored((table, partition), times, &backups.durable, &rows)?;
+                    history.check_restored((table, partition), self.point.at, &backups.durable, &rows)?;
                 }
             }
         }
