@@ -61,7 +61,7 @@ pub async fn file_bytes(door: &Door) -> Vec<u64> {
     whole.map(|node| node.tables.iter().filter(|of| of.table == "kv").map(|of| of.bytes).sum()).collect()
 }
 
-/// Ten rows that are deleted again, all in files.
+/// Writes and deletes ten rows. Any one replica, even the coordinator, may still lack the last deletions afterwards.
 async fn write_and_delete(cluster: &Cluster) {
     let door = cluster.door(1);
     for key in 0..10 {
@@ -70,7 +70,6 @@ async fn write_and_delete(cluster: &Cluster) {
     for key in 0..10 {
         door.mutate(delete_request(key)).await.unwrap();
     }
-    answer(ClusterClient::new(door.channel()).flush(timed(FlushRequest::default())).await).unwrap();
 }
 
 /// Compacts again and again until no node has a file of the table left.
@@ -121,13 +120,15 @@ async fn deletions_go_from_every_replica_once_all_have_them() {
     }
 }
 
-/// One replica has purged its deletions, the others have not: what they hold is the same all the same.
+/// Node 1 purges its tombstones, and the others keep theirs in their memtables. The replicas still compare equal.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_deletion_that_is_gone_from_one_replica_is_no_difference() {
     let cluster = start().await;
     write_and_delete(&cluster).await;
     let door = cluster.door(1);
     until("node 1 has purged", async || {
+        // A compaction leaves out the memtable, where a deletion may have arrived since the last attempt.
+        door.flush(1).await;
         let asked = CompactRequest { table: table(), nodes: vec![1] };
         answer(ClusterClient::new(door.channel()).compact(timed(asked)).await).map_err(|error| error.message)?;
         match file_bytes(&door).await[0] {
