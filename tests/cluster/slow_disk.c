@@ -11,6 +11,8 @@
 #include <time.h>
 #include <unistd.h>
 
+#define STEP_MS_MAX 100
+
 static volatile const uint32_t *longer_ms;
 
 __attribute__((constructor)) static void find(void)
@@ -25,12 +27,17 @@ __attribute__((constructor)) static void find(void)
     close(file);
 }
 
+/* Sleeps in steps, so that a shorter delay also ends the calls that are waiting. */
 static void wait_for_the_disk(void)
 {
-    uint32_t ms = longer_ms ? *longer_ms : 0;
-    struct timespec left = {ms / 1000, (long)(ms % 1000) * 1000000};
-    while (ms && nanosleep(&left, &left) != 0)
-        ;
+    uint32_t waited_ms = 0, ms;
+    while (longer_ms && (ms = *longer_ms) > waited_ms) {
+        uint32_t step_ms = ms - waited_ms < STEP_MS_MAX ? ms - waited_ms : STEP_MS_MAX;
+        struct timespec left = {0, (long)step_ms * 1000000};
+        while (nanosleep(&left, &left) != 0)
+            ;
+        waited_ms += step_ms;
+    }
 }
 
 #define SLOW(result, name, types, arguments)                \

@@ -44,16 +44,21 @@ impl SlowDisk {
         [("LD_PRELOAD".to_owned(), text(&self.library)), ("TREFOIL_SLOW_DISK".to_owned(), text(&self.longer))]
     }
 
-    /// From now on each call takes so much longer, in whole milliseconds.
+    /// Sets the delay of each call, in whole milliseconds. It also applies to the calls that are waiting.
     pub fn takes(&self, longer: Duration) {
         let ms = longer.as_millis() as u32;
         OpenOptions::new().write(true).open(&self.longer).unwrap().write_all_at(&ms.to_ne_bytes(), 0).unwrap();
+    }
+
+    /// No call returns until the next [`SlowDisk::takes`]. Unlike a paused node, this one stays alive to its peers.
+    pub fn hang(&self) {
+        self.takes(Duration::from_millis(u32::MAX.into()));
     }
 }
 
 const LONGER: Duration = Duration::from_millis(200);
 
-/// Whoever needs its answer waits for it; nobody else does, and nobody takes it for dead.
+/// Requests at QUORUM succeed while its disk hangs. A write at ALL waits for it, so it is not taken for dead.
 #[tokio::test(flavor = "multi_thread")]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs LD_PRELOAD")]
 async fn a_node_with_a_slow_disk_is_waited_for_by_nobody_who_need_not() {
@@ -61,18 +66,14 @@ async fn a_node_with_a_slow_disk_is_waited_for_by_nobody_who_need_not() {
     cluster.node_mut(3).use_slow_disk();
     cluster.begin().await;
     cluster.door(1).write(0, 0, All).await.unwrap();
-    cluster.node(3).slow_disk().takes(LONGER);
-    let (mut at_quorum, rounds) = (Vec::new(), 40);
+    cluster.node(3).slow_disk().hang();
+    let rounds = 40_i64;
     for round in 1..=rounds {
         let by = cluster.door(1 + round as u32 % 2);
-        let begun = Instant::now();
         by.write(round, round, Quorum).await.unwrap();
         assert_eq!(by.read(round, Quorum).await.unwrap(), Some(round));
-        at_quorum.push(begun.elapsed());
     }
-    at_quorum.sort_unstable();
-    println!("a write and a read at QUORUM: {at_quorum:?}");
-    assert!(at_quorum[rounds as usize / 2] < LONGER, "half of them waited for no slow disk");
+    cluster.node(3).slow_disk().takes(LONGER);
     let begun = Instant::now();
     cluster.door(1).write(0, 1, All).await.unwrap();
     assert!(begun.elapsed() >= LONGER, "its disk is slow: {:?}", begun.elapsed());

@@ -1,5 +1,7 @@
 //! The fixed limits on the number and the bytes of requests in flight.
 
+use std::time::Duration;
+
 use futures_util::future::join_all;
 use tokio::task::JoinSet;
 use tonic::Code;
@@ -29,16 +31,23 @@ pub(super) async fn until_in_flight(cluster: &Cluster, node: u32, count: u64) {
     .await;
 }
 
+/// A cluster in which writes at ALL stay in flight while the disk of node 3 hangs. Pausing a node would hold them for
+/// only two seconds, until it is taken for dead.
+async fn start(limits: &str) -> Cluster {
+    let mut cluster = Cluster::prepare(1, Settings { limits: limits.to_owned(), ..Settings::default() });
+    cluster.node_mut(3).use_slow_disk();
+    cluster.begin().await;
+    cluster
+}
+
 /// B052: when full, the server stopped reading its socket; clients saw silence, took the node for dead and went elsewhere
 /// with the same load. Here whatever is beyond the limit is answered at once, with a delay, and health is still told.
 #[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs LD_PRELOAD")]
 async fn b052_what_is_too_much_is_refused_at_once() {
-    let settings = Settings { limits: "requests_in_flight = 16\n".to_owned(), ..Settings::default() };
-    let cluster = Cluster::start_with(1, settings).await;
+    let cluster = start("requests_in_flight = 16\n").await;
     let door = cluster.door(1);
-    // Writes at ALL wait for the others until these are taken for dead.
-    cluster.node(2).pause();
-    cluster.node(3).pause();
+    cluster.node(3).slow_disk().hang();
     let mut waiting = JoinSet::new();
     for key in 0..16 {
         let door = door.clone();
@@ -58,10 +67,9 @@ async fn b052_what_is_too_much_is_refused_at_once() {
     }
     assert!(get(cluster.node(1).place.http, "/healthz").await.unwrap().starts_with("HTTP/1.1 200"));
 
-    cluster.node(2).resume();
-    cluster.node(3).resume();
+    cluster.node(3).slow_disk().takes(Duration::ZERO);
     for written in waiting.join_all().await {
-        // Whether the others came back in time for it or not: an answer, and an honest one.
+        // The disk may have resumed after the deadline.
         assert!(written.map_or_else(|error| error.outcome() == Outcome::Unknown, |_| true));
     }
     cluster.settled().await;
@@ -74,9 +82,9 @@ async fn b052_what_is_too_much_is_refused_at_once() {
 
 /// The bytes of requests in flight have a limit of their own.
 #[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs LD_PRELOAD")]
 async fn large_requests_are_limited_by_their_bytes() {
-    let settings = Settings { limits: "request_mib_in_flight = 20\n".to_owned(), ..Settings::default() };
-    let cluster = Cluster::start_with(1, settings).await;
+    let cluster = start("request_mib_in_flight = 20\n").await;
     let door = cluster.door(1);
     door.apply("CREATE TABLE app.blobs (k bigint PRIMARY KEY, b blob)").await.unwrap();
     let large = |key: i64| {
@@ -87,8 +95,7 @@ async fn large_requests_are_limited_by_their_bytes() {
         mutation.changes[0].op = Some(Op::Insert(RowWrite { clustering: Vec::new(), cells }));
         request
     };
-    cluster.node(2).pause();
-    cluster.node(3).pause();
+    cluster.node(3).slow_disk().hang();
     let mut waiting = JoinSet::new();
     for key in 0..2 {
         let (door, request) = (door.clone(), large(key));
@@ -99,8 +106,7 @@ async fn large_requests_are_limited_by_their_bytes() {
     let Some(Detail::Overloaded(detail)) = refused.kind() else { panic!("{refused:?}") };
     assert_eq!((detail.stage.as_str(), refused.outcome()), ("bytes", Outcome::NotApplied));
     door.write(1, 1, Consistency::One).await.unwrap();
-    cluster.node(2).resume();
-    cluster.node(3).resume();
+    cluster.node(3).slow_disk().takes(Duration::ZERO);
     waiting.join_all().await;
     cluster.settled().await;
     door.mutate(large(3)).await.unwrap();
