@@ -8,7 +8,7 @@ use std::process::ExitStatus;
 use tempfile::TempDir;
 use trefoil_client::certs::{Directory, Validity};
 use trefoil_client::{Client, Tls};
-use trefoil_proto::v1::HintsAction;
+use trefoil_proto::v1::{Consistency, HintsAction};
 
 use crate::bucket::Bucket;
 use crate::door::Door;
@@ -262,15 +262,26 @@ impl Cluster {
     /// Waits until every node that runs has what the others held when it started, and reads all its vnodes.
     pub async fn whole(&self) {
         for id in self.running() {
-            until(&format!("node {id} reads all its vnodes"), async || {
-                let text = self.node(id).get("/metrics").await.map_err(|error| error.to_string())?;
-                let line = text.lines().find(|line| line.starts_with("trefoil_replication_vnodes_not_read "));
-                match line {
-                    Some("trefoil_replication_vnodes_not_read 0") => Ok(()),
-                    other => Err(format!("{other:?}")),
-                }
-            })
-            .await;
+            until(&format!("node {id} reads all its vnodes"), async || self.check_whole(id).await).await;
+        }
+    }
+
+    /// The same for one node of [`Cluster::start_taciturn`]. Between its reports, only a read of a vnode makes a node
+    /// notice that it has caught up, so this scans `app.kv`.
+    pub async fn whole_by_reads(&self, id: u32) {
+        let door = self.door(id);
+        until(&format!("node {id} reads all its vnodes"), async || {
+            door.scan(Consistency::All).await.map_err(|error| error.message)?;
+            self.check_whole(id).await
+        })
+        .await;
+    }
+
+    async fn check_whole(&self, id: u32) -> Result<(), String> {
+        let text = self.node(id).get("/metrics").await.map_err(|error| error.to_string())?;
+        match text.lines().find(|line| line.starts_with("trefoil_replication_vnodes_not_read ")) {
+            Some("trefoil_replication_vnodes_not_read 0") => Ok(()),
+            other => Err(format!("{other:?}")),
         }
     }
 

@@ -117,6 +117,7 @@ async fn collections_at_quorum_outlive_a_node_and_are_mended_on_another() {
     }
     cluster.start_one(3).await;
     assert_eq!(read(&cluster, 3, All).await, expected);
+    cluster.whole_by_reads(3).await;
     cluster.kill(1);
     cluster.kill(2);
     cluster.settled().await;

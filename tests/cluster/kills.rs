@@ -125,6 +125,7 @@ async fn a_node_that_dies_under_load_shows_to_nobody() {
     load.goes_on().await;
     let expected = load.end().await;
     assert_eq!(cluster.door(2).scan(All).await.unwrap(), expected, "reads at ALL find all and mend what a node missed");
+    cluster.whole().await;
     cluster.kill(1);
     cluster.kill(2);
     cluster.settled().await;

@@ -61,6 +61,7 @@ async fn a_scan_at_all_mends_a_replica_that_was_down() {
     }
     cluster.start_one(3).await;
     assert_eq!(cluster.door(2).scan(All).await.unwrap(), rows);
+    cluster.whole_by_reads(3).await;
     cluster.kill(1);
     cluster.kill(2);
     cluster.settled().await;
