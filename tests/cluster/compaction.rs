@@ -205,10 +205,13 @@ async fn rows_expire_by_the_default_of_their_table_and_leave_its_files() {
     door.flush(1).await;
     assert!(bytes().await > 4 * partition_bytes, "nothing has gone yet");
     let mut client = ClusterClient::new(door.channel());
-    answer(client.compact(timed(CompactRequest { table: big(), nodes: vec![1] })).await).unwrap();
-    until("what has expired leaves the files", async || match bytes().await {
-        left if left < 3 * partition_bytes => Ok(()),
-        left => Err(format!("{left} bytes")),
+    until("what has expired leaves the files", async || {
+        // Compactions use the trusted time, which may lag behind the time by which reads saw the rows expire.
+        answer(client.compact(timed(CompactRequest { table: big(), nodes: vec![1] })).await).unwrap();
+        match bytes().await {
+            left if left < 3 * partition_bytes => Ok(()),
+            left => Err(format!("{left} bytes")),
+        }
     })
     .await;
 }

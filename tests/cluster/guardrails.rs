@@ -197,8 +197,10 @@ async fn every_guardrail_holds_where_none_is_set() {
 async fn too_many_tombstones_fail_a_read() {
     let (_cluster, door) = with_guardrails("tombstones_warn = 10\ntombstones_max = 20\n").await;
     for (partition, dead) in [("few", 10), ("some", 15), ("many", 30)] {
-        door.mutate(mutate(partition, (0..dead).map(delete).collect())).await.unwrap();
-        door.mutate(mutate(partition, vec![blob(1_000, "a", 1)])).await.unwrap();
+        for ops in [(0..dead).map(delete).collect(), vec![blob(1_000, "a", 1)]] {
+            // At ALL, because the read at ONE may ask any replica.
+            door.mutate(MutateRequest { options: options(All), ..mutate(partition, ops) }).await.unwrap();
+        }
     }
     let page = door.read_page(slice("few", Vec::new())).await.unwrap();
     assert_eq!((page.rows.len(), page.warnings.len()), (1, 0), "{page:?}");

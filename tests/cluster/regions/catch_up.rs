@@ -13,7 +13,7 @@ use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus::{self, NotServing, Serving};
 use tonic_health::pb::health_client::HealthClient;
 use trefoil_client::Client;
-use trefoil_proto::v1::Consistency::{self, All, EachQuorum, LocalOne, LocalQuorum, One, Quorum};
+use trefoil_proto::v1::Consistency::{self, All, EachQuorum, LocalOne, LocalQuorum, One, Quorum, Three};
 use trefoil_proto::v1::change::Op;
 use trefoil_proto::v1::value::Kind;
 use trefoil_proto::v1::{CellWrite, Error, HintsAction, ReadRequest, RowWrite, TableRef, Value};
@@ -27,7 +27,7 @@ use crate::replication::metric;
 use crate::restore_refusals::trefoil;
 use crate::soak;
 use crate::verify::compare;
-use crate::wait::{SOAK_PATIENCE, until_within};
+use crate::wait::{SOAK_PATIENCE, until, until_within};
 
 const VALUE_BYTES: u64 = 2 << 10;
 
@@ -48,18 +48,19 @@ fn blob(key: i64) -> Value {
     value(Kind::Blob(bytes.into()))
 }
 
-/// Writes rows in `us`, and drops the hints for them.
+/// Writes rows to all three replicas in `us`, so that a flush leaves none in a log, and drops the hints for them.
 async fn load_without_hints(cluster: &Cluster, name: &str, rows: u64) {
     let client = Client::connect(cluster.endpoints().remove(0)).await.unwrap();
     client.hints(HintsAction::Pause, &US, 0).await.unwrap();
     let doors = US.map(|id| cluster.door(id));
     let write = async |key: i64| {
-        let mut request = write_request(key, 0, LocalQuorum);
+        let mut request = write_request(key, 0, Three);
         let mutation = request.mutation.as_mut().unwrap();
         let cells = vec![CellWrite::set("v", blob(key))];
         (mutation.table, mutation.changes[0].op) =
             (table(name), Some(Op::Insert(RowWrite { clustering: Vec::new(), cells })));
-        doors[key as usize % doors.len()].mutate(request).await.unwrap();
+        let door = &doors[key as usize % doors.len()];
+        until("a row is written", async || door.mutate(request.clone()).await.map_err(|error| error.message)).await;
     };
     stream::iter(0..rows as i64).for_each_concurrent(WRITERS, write).await;
     client.hints(HintsAction::Drop, &US, 0).await.unwrap();

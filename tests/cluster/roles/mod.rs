@@ -27,8 +27,9 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 use trefoil_client::{Client, Grant, Right, Scope, parse_cql};
-use trefoil_proto::v1::Consistency;
+use trefoil_proto::v1::cluster_client::ClusterClient;
 use trefoil_proto::v1::data_client::DataClient;
+use trefoil_proto::v1::{Consistency, RingRequest};
 
 use crate::cluster::Cluster;
 use crate::door::{Door, read_request, timed};
@@ -132,7 +133,22 @@ impl Secured {
         }
         let root = Client::builder(cluster.endpoints()).password("root", password("root")).connect().await.unwrap();
         until("the metadata log has a leader", async || root.drop_role("nobody", true).await).await;
-        Secured { cluster, root }
+        let secured = Secured { cluster, root };
+        secured.settled().await;
+        secured
+    }
+
+    /// Waits until each node sees all others alive. A change of roles waits only for the nodes that are seen.
+    async fn settled(&self) {
+        for id in self.cluster.ids() {
+            let client = ClusterClient::new(login(self.channel(id), "root", &password("root")));
+            until(&format!("node {id} sees all nodes alive"), async || {
+                let ring = client.clone().ring(timed(RingRequest {})).await.map_err(|status| status.to_string())?;
+                let nodes = ring.into_inner().nodes;
+                if nodes.iter().all(|node| node.alive) { Ok(()) } else { Err(format!("{nodes:?}")) }
+            })
+            .await;
+        }
     }
 
     async fn create(&self, role: &str, grants: &[Grant]) {
