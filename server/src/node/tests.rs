@@ -226,16 +226,24 @@ async fn a_node_stops_soon_while_its_clients_and_peers_go_on() {
     let refused = tokio::spawn(write_until_refused(address, own.clone()));
     let errors = tokio::spawn(write_on(nodes[0].1.clone(), others.clone(), end.clone()));
     eventually(|| own.load(Ordering::Relaxed) > 20 && others.load(Ordering::Relaxed) > 20).await;
-    let began = clock::now();
+    let (admission, port, lanes) = (stopping.shared.admission.clone(), stopping.port.clone(), stopping.lanes.clone());
     // A request in flight keeps the node from ending between two writes of the Pipe.
-    let in_flight = stopping.shared.admission.admit(0).unwrap();
-    let (stopped, refused) = tokio::join!(stopping.stop(), async {
-        let refused = refused.await.unwrap();
-        drop(in_flight);
-        refused
-    });
-    stopped.unwrap();
-    assert!(clock::now().since_us(began) < STOP_PATIENCE.as_micros() as u64 / 2);
+    let in_flight = admission.admit(0).unwrap();
+    // The stop is not polled during the waits below, so the node must become idle without its patience running out.
+    let (mut asks_peers, mut stop) = (port.stop.subscribe(), Box::pin(stopping.stop()));
+    let refused = tokio::select! {
+        refused = refused => refused.unwrap(),
+        stopped = &mut stop => panic!("it stopped without refusing the Pipe: {stopped:?}"),
+    };
+    drop(in_flight);
+    eventually(|| admission.requests() == 0).await;
+    tokio::select! {
+        biased;
+        asked = asks_peers.changed() => asked.unwrap(),
+        stopped = &mut stop => panic!("it stopped without asking its peers to end their links: {stopped:?}"),
+    }
+    eventually(|| port.links.is_closed() && lanes.iter().all(|lane| lane.serves_nobody())).await;
+    stop.await.unwrap();
     assert_eq!((refused.status_code(), refused.outcome()), (Code::Unavailable, v1::Outcome::NotApplied));
     let before = others.load(Ordering::Relaxed);
     eventually(|| others.load(Ordering::Relaxed) > before + 20).await;

@@ -1,7 +1,5 @@
 //! Changes of roles: through the command line, on open streams, and on a node that is cut off.
 
-use std::time::Duration;
-
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_stream::wrappers::UnboundedReceiverStream;
@@ -20,10 +18,7 @@ use crate::cluster::Cluster;
 use crate::door::{read_request, table, write_request};
 use crate::process::Settings;
 use crate::proxy::Proxies;
-use crate::wait::until;
-
-/// The time within which a change ends the streams that it concerns.
-const PROMISED: Duration = Duration::from_secs(2);
+use crate::wait::{PATIENCE, until};
 
 struct Pipe(mpsc::UnboundedSender<v1::PipeRequest>, Streaming<v1::PipeResponse>);
 
@@ -60,7 +55,7 @@ pub(super) async fn end<T>(stream: &mut Streaming<T>) -> Code {
         while stream.message().await?.is_some() {}
         Ok(())
     };
-    code(timeout(PROMISED, drained).await.expect("the stream is still open"))
+    code(timeout(PATIENCE, drained).await.expect("the stream is still open"))
 }
 
 #[tokio::test(flavor = "multi_thread")]

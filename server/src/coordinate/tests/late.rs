@@ -16,10 +16,8 @@ use trefoil_proto::v1::pipe_operation::Op as Operation;
 use super::site::{self, Site, multi_get};
 use crate::clock;
 
-const LONG: Duration = Duration::from_secs(20);
-
-/// Far less than that: it was not waited for to the deadline.
-const SOON_US: u64 = 8_000_000;
+/// Longer than [`Site::ask`] waits, so a read that waits for its deadline fails the test.
+const LONG: Duration = site::PATIENCE.saturating_mul(3);
 
 fn read(level: Consistency) -> Operation {
     Operation::Read(Box::new(multi_get("all", 1..2, level)))
@@ -40,13 +38,11 @@ async fn a_read_asks_one_more_when_a_replica_is_late() {
     for silent in [0, 1] {
         let site = Site::new().await;
         site.peers[1 - silent].does(|op| matches!(op, Op::Read(_)).then(nothing));
-        let began = clock::now();
         // Whichever of the two it asks first, over several partitions both are.
         for id in 0..4 {
             let read = Operation::Read(Box::new(multi_get("all", id..id + 1, Consistency::Quorum)));
             assert_eq!(value_of(&site.ask(read, LONG).await), None);
         }
-        assert!(clock::now().since_us(began) < SOON_US, "a silent replica was waited for");
     }
 }
 
@@ -60,10 +56,8 @@ async fn a_silent_replica_does_not_hold_up_a_read_that_differs() {
             Op::Read(_) => Some(PeerResult::Page(Box::new(page.clone()))),
             _ => Some(PeerResult::Acknowledged(v1::Acknowledged {})),
         });
-        let began = clock::now();
         let answer = site.ask(read(Consistency::Quorum), LONG).await;
         assert_eq!(value_of(&answer), Some(v1::value::Kind::Text("newer".into())));
-        assert!(clock::now().since_us(began) < SOON_US, "a silent replica was waited for");
         let own = site.ask(read(Consistency::LocalOne), LONG).await;
         assert_eq!(value_of(&own), value_of(&answer), "the own replica was repaired");
     }
@@ -170,5 +164,5 @@ async fn local_one_waits_100_ms_for_its_zone_and_then_asks_another() {
     let (site, _hung) = site_with_hung_disk().await;
     let began = clock::now();
     assert_eq!(value_of(&site.ask(read(Consistency::LocalOne), LONG).await), None, "a peer answered");
-    assert!((100_000..SOON_US).contains(&clock::now().since_us(began)));
+    assert!(clock::now().since_us(began) >= 100_000);
 }
