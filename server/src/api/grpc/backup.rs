@@ -8,11 +8,12 @@ use trefoil_proto::v1::backup_server::Backup;
 use uuid::Uuid;
 
 use super::guard;
+use super::service::{apply, service};
 use crate::admin::{Admin, access};
 
 pub(super) struct BackupService(pub(super) Arc<Admin>);
 
-#[tonic::async_trait]
+#[apply(service!)]
 impl Backup for BackupService {
     async fn create_backup(
         &self,

@@ -6,11 +6,12 @@ use tonic::{Request, Response, Status};
 use trefoil_proto::v1;
 use trefoil_proto::v1::clock_server::Clock;
 
+use super::service::{apply, service};
 use crate::admin::Admin;
 
 pub(super) struct ClockService(pub(super) Arc<Admin>);
 
-#[tonic::async_trait]
+#[apply(service!)]
 impl Clock for ClockService {
     async fn show(&self, _: Request<v1::ShowClockRequest>) -> Result<Response<v1::ClockStatus>, Status> {
         Ok(Response::new(self.0.clock_status().await))

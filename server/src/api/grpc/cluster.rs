@@ -10,15 +10,18 @@ use trefoil_proto::v1;
 use trefoil_proto::v1::cluster_server::Cluster;
 
 use super::guard;
+use super::service::{apply, service};
 use crate::admin::{Admin, access};
 use crate::clock;
 
+type Updates<T> = BoxStream<'static, Result<T, Status>>;
+
 pub(super) struct ClusterService(pub(super) Arc<Admin>);
 
-#[tonic::async_trait]
+#[apply(service!)]
 impl Cluster for ClusterService {
-    type WatchStream = BoxStream<'static, Result<v1::Topology, Status>>;
-    type VerifyStream = BoxStream<'static, Result<v1::VerifyProgress, Status>>;
+    type WatchStream = Updates<v1::Topology>;
+    type VerifyStream = Updates<v1::VerifyProgress>;
 
     async fn status(&self, request: Request<v1::StatusRequest>) -> Result<Response<v1::StatusResponse>, Status> {
         self.0.status(request.into_inner()).await.map(Response::new)
@@ -104,7 +107,7 @@ impl Cluster for ClusterService {
         self.0.remove_snapshot(request).await.map(Response::new)
     }
 
-    async fn watch(&self, request: Request<v1::WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
+    async fn watch(&self, request: Request<v1::WatchRequest>) -> Result<Response<Updates<v1::Topology>>, Status> {
         let (call, _) = guard::open(request)?;
         let catch_up_end_us = clock::catch_up().end_us;
         let visible = move |topology| Ok(access::hide_keyspaces(&call, topology));
@@ -113,7 +116,10 @@ impl Cluster for ClusterService {
         Ok(response)
     }
 
-    async fn verify(&self, request: Request<v1::VerifyRequest>) -> Result<Response<Self::VerifyStream>, Status> {
+    async fn verify(
+        &self,
+        request: Request<v1::VerifyRequest>,
+    ) -> Result<Response<Updates<v1::VerifyProgress>>, Status> {
         let (call, request) = guard::open(request)?;
         call.about(access::table_or_keyspace(request.table.as_ref(), ""));
         self.0.verify(request).map(Response::new)

@@ -14,6 +14,7 @@ use trefoil_proto::v1::pipe_answer::Result as Answer;
 
 use super::data::{answer_of, mixed_up};
 use super::execute::Executor;
+use super::service::{apply, service};
 use super::{deadline, guard};
 use crate::admin::Admin;
 use crate::api::statements::{Dispatcher, PreparedCache};
@@ -35,7 +36,7 @@ impl CqlService {
     }
 }
 
-#[tonic::async_trait]
+#[apply(service!)]
 impl Cql for CqlService {
     async fn execute(&self, request: Request<v1::ExecuteRequest>) -> Result<Response<v1::ExecuteResponse>, Status> {
         let timeout = deadline::timeout(request.metadata());

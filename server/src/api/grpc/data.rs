@@ -20,6 +20,7 @@ use trefoil_proto::v1::pipe_operation::Op as Operation;
 
 use super::cql::CqlService;
 use super::execute::Executor;
+use super::service::{apply, service};
 use super::{deadline, guard};
 use crate::auth::{Call, Denial};
 use crate::clock;
@@ -28,6 +29,8 @@ use crate::memory::Account;
 
 /// Operations of one message that are begun together, at most. Their answers gather whether or not the client takes them.
 const TOGETHER: usize = 64;
+
+type PageStream = Pin<Box<dyn Stream<Item = Result<v1::ReadPage, Status>> + Send>>;
 
 /// The service, for the connections of one lane.
 pub(super) struct DataService {
@@ -42,10 +45,10 @@ impl DataService {
     }
 }
 
-#[tonic::async_trait]
+#[apply(service!)]
 impl Data for DataService {
     type PipeStream = Answers;
-    type ReadStreamStream = Pin<Box<dyn Stream<Item = Result<v1::ReadPage, Status>> + Send>>;
+    type ReadStreamStream = PageStream;
 
     async fn pipe(&self, request: Request<Streaming<v1::PipeRequest>>) -> Result<Response<Answers>, Status> {
         let (call, requests) = guard::open(request)?;
@@ -61,7 +64,7 @@ impl Data for DataService {
         page(&self.lane, &call, request, timeout).await.map(Response::new)
     }
 
-    async fn read_stream(&self, request: Request<v1::ReadRequest>) -> Result<Response<Self::ReadStreamStream>, Status> {
+    async fn read_stream(&self, request: Request<v1::ReadRequest>) -> Result<Response<PageStream>, Status> {
         let deadline = deadline::timeout(request.metadata()).map(clock::after);
         let (call, request) = guard::open(request)?;
         let pages = Pages { lane: self.lane.clone(), call, request: Some(request), deadline };

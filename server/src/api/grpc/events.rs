@@ -6,11 +6,12 @@ use tonic::{Request, Response, Status};
 use trefoil_proto::v1;
 use trefoil_proto::v1::events_server::Events;
 
+use super::service::{apply, service};
 use crate::admin::Admin;
 
 pub(super) struct EventsService(pub(super) Arc<Admin>);
 
-#[tonic::async_trait]
+#[apply(service!)]
 impl Events for EventsService {
     async fn list_events(&self, request: Request<v1::ListEventsRequest>) -> Result<Response<v1::EventList>, Status> {
         self.0.list_events(request.into_inner()).await.map(Response::new)

@@ -8,6 +8,7 @@ use trefoil_proto::v1::join_server::{Join, JoinServer};
 use trefoil_proto::v1::join_tokens_server::JoinTokens;
 
 use super::guard;
+use super::service::{apply, service};
 use crate::admin::Admin;
 use crate::auth::Auth;
 use crate::net::remote::Remote;
@@ -26,7 +27,7 @@ pub(super) fn server(admin: Arc<Admin>, auth: Arc<Auth>) -> JoinServer<JoinServi
     JoinServer::new(JoinService { admin, auth }).max_decoding_message_size(REQUEST_BYTES_MAX)
 }
 
-#[tonic::async_trait]
+#[apply(service!)]
 impl JoinTokens for TokensService {
     async fn create(
         &self,
@@ -53,7 +54,7 @@ impl JoinTokens for TokensService {
     }
 }
 
-#[tonic::async_trait]
+#[apply(service!)]
 impl Join for JoinService {
     async fn join(&self, request: Request<v1::JoinRequest>) -> Result<Response<v1::JoinResponse>, Status> {
         let remote = Remote::of(&request);

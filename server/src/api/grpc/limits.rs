@@ -9,6 +9,7 @@ use trefoil_proto::v1;
 use trefoil_proto::v1::limits_server::Limits;
 
 use super::guard;
+use super::service::{apply, service};
 use crate::admin::Admin;
 use crate::auth::Call;
 
@@ -23,7 +24,7 @@ impl LimitsService {
     }
 }
 
-#[tonic::async_trait]
+#[apply(service!)]
 impl Limits for LimitsService {
     async fn get_limits(&self, _: Request<v1::GetLimitsRequest>) -> Result<Response<v1::TrafficLimits>, Status> {
         Ok(Response::new(self.0.traffic_limits()))

@@ -28,6 +28,7 @@ mod ring;
 mod roles;
 mod rules;
 mod schema;
+mod service;
 mod top;
 mod upgrade;
 

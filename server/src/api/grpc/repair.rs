@@ -8,10 +8,12 @@ use trefoil_proto::v1;
 use trefoil_proto::v1::repair_server::Repair;
 
 use super::guard;
+use super::service::{apply, service};
 use crate::admin::{Admin, access};
 
 pub(super) struct RepairService(pub(super) Arc<Admin>);
 
+type Updates = BoxStream<'static, Result<v1::RepairJob, Status>>;
 type Answer<T> = Result<Response<T>, Status>;
 
 /// The job that a request names, which is also noted for the audit log.
@@ -21,9 +23,9 @@ fn job(request: Request<v1::RepairRef>) -> Result<u64, Status> {
     Ok(id)
 }
 
-#[tonic::async_trait]
+#[apply(service!)]
 impl Repair for RepairService {
-    type WatchStream = BoxStream<'static, Result<v1::RepairJob, Status>>;
+    type WatchStream = Updates;
 
     async fn start(&self, request: Request<v1::StartRepairRequest>) -> Answer<v1::StartRepairResponse> {
         let (call, request) = guard::open(request)?;
@@ -39,7 +41,7 @@ impl Repair for RepairService {
         self.0.repair_status(job(request)?).await.map(Response::new)
     }
 
-    async fn watch(&self, request: Request<v1::RepairRef>) -> Answer<Self::WatchStream> {
+    async fn watch(&self, request: Request<v1::RepairRef>) -> Answer<Updates> {
         self.0.clone().watch_repair(job(request)?).await.map(Response::new)
     }
 

@@ -8,11 +8,12 @@ use trefoil_proto::v1::restore_server::Restore;
 use uuid::Uuid;
 
 use super::guard;
+use super::service::{apply, service};
 use crate::admin::Admin;
 
 pub(super) struct RestoreService(pub(super) Arc<Admin>);
 
-#[tonic::async_trait]
+#[apply(service!)]
 impl Restore for RestoreService {
     async fn plan_restore(&self, request: Request<v1::RestoreRequest>) -> Result<Response<v1::RestorePlan>, Status> {
         let (call, request) = guard::open(request)?;

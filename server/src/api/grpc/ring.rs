@@ -7,13 +7,14 @@ use trefoil_proto::v1;
 use trefoil_proto::v1::ring_server::Ring;
 
 use super::guard;
+use super::service::{apply, service};
 use crate::admin::Admin;
 
 pub(super) struct RingService(pub(super) Arc<Admin>);
 
 type Answer<T> = Result<Response<T>, Status>;
 
-#[tonic::async_trait]
+#[apply(service!)]
 impl Ring for RingService {
     async fn list_nodes(&self, _: Request<v1::ListNodesRequest>) -> Answer<v1::ListNodesResponse> {
         Ok(Response::new(self.0.list_nodes().await))

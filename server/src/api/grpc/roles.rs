@@ -7,13 +7,14 @@ use trefoil_proto::v1;
 use trefoil_proto::v1::roles_server::Roles;
 
 use super::guard;
+use super::service::{apply, service};
 use crate::admin::Admin;
 
 pub(super) struct RolesService(pub(super) Arc<Admin>);
 
 type Changed = Result<Response<v1::RoleChanged>, Status>;
 
-#[tonic::async_trait]
+#[apply(service!)]
 impl Roles for RolesService {
     async fn create_role(&self, request: Request<v1::CreateRoleRequest>) -> Changed {
         let (call, request) = guard::open(request)?;

@@ -7,12 +7,13 @@ use trefoil_proto::convert::schema::ddl_to_model;
 use trefoil_proto::v1;
 use trefoil_proto::v1::schema_server::Schema;
 
+use super::service::{apply, service};
 use super::{deadline, guard};
 use crate::admin::Admin;
 
 pub(super) struct SchemaService(pub(super) Arc<Admin>);
 
-#[tonic::async_trait]
+#[apply(service!)]
 impl Schema for SchemaService {
     async fn apply(&self, request: Request<v1::ApplyRequest>) -> Result<Response<v1::ApplyResponse>, Status> {
         let timeout = deadline::timeout(request.metadata());

@@ -6,11 +6,12 @@ use tonic::{Request, Response, Status};
 use trefoil_proto::v1;
 use trefoil_proto::v1::top_server::Top;
 
+use super::service::{apply, service};
 use crate::admin::Admin;
 
 pub(super) struct TopService(pub(super) Arc<Admin>);
 
-#[tonic::async_trait]
+#[apply(service!)]
 impl Top for TopService {
     async fn sample(&self, request: Request<v1::TopRequest>) -> Result<Response<v1::TopResponse>, Status> {
         self.0.top(request.into_inner()).await.map(Response::new)

@@ -6,11 +6,12 @@ use tonic::{Request, Response, Status};
 use trefoil_proto::v1;
 use trefoil_proto::v1::upgrade_server::Upgrade;
 
+use super::service::{apply, service};
 use crate::admin::Admin;
 
 pub(super) struct UpgradeService(pub(super) Arc<Admin>);
 
-#[tonic::async_trait]
+#[apply(service!)]
 impl Upgrade for UpgradeService {
     async fn status(&self, _: Request<v1::UpgradeStatusRequest>) -> Result<Response<v1::UpgradeStatus>, Status> {
         Ok(Response::new(self.0.upgrade_status().await))
