@@ -32,6 +32,7 @@ pub struct Description {
     /// Whom it identifies.
     pub holder: Holder,
     /// The bits of its public key, without the algorithm.
+    #[doc(hidden)]
     pub public_key: Vec<u8>,
 }
 

@@ -79,6 +79,7 @@ pub(super) fn start(
 
 impl Execution {
     /// The approximate memory of its changes and lists so far.
+    #[doc(hidden)]
     pub fn bytes(&self) -> usize {
         self.collector.bytes
     }

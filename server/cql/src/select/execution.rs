@@ -71,6 +71,7 @@ impl Execution {
     }
 
     /// The memory of its rows so far.
+    #[doc(hidden)]
     pub fn bytes(&self) -> usize {
         self.page.bytes
     }
