@@ -26,7 +26,7 @@ jobs:
     steps:
       - uses: actions/checkout@v4
         with:
-          fetch-depth: 0 # The upgrade soak builds the releases.
+          fetch-depth: 0 # The upgrade soak and the API check build the releases.
       # The rust-version of Cargo.toml. A newer clippy has new lints and could fail an unchanged tree.
       - name: Install Rust
         run: rustup toolchain install 1.95 --profile minimal --component clippy,rustfmt && rustup default 1.95
