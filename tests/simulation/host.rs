@@ -401,7 +401,8 @@ impl Host for SimHost<'_> {
             let name = self.sim.oracle.name(self.node.id(), slice, result.stamp);
             self.sim.acknowledged(slice, name, demand);
             if self.sim.shape.is_archiving {
-                self.sim.backups.acknowledged(writer.table, writer.number, writer.level, result.stamp);
+                let region = self.sim.shape.regions[self.node.at];
+                self.sim.backups.acknowledged(writer.table, (writer.number, result.stamp), writer.level, region);
             }
             if state.ring().placement(slice.1) == placement {
                 self.sim.check_joint_write(state, slice, name, demand);

@@ -219,7 +219,7 @@ const REACHED_BY_SERIAL: &[&str] = &[
 ];
 
 /// Seeds with backups in the ordinary suite.
-const ARCHIVING_SEEDS: u64 = 40;
+const ARCHIVING_SEEDS: u64 = 64;
 
 /// What these must have met.
 const REACHED_BY_ARCHIVING: &[&str] = &[
@@ -233,10 +233,14 @@ const REACHED_BY_ARCHIVING: &[&str] = &[
     "restores to a cut",
     "restores to a later time",
     "restores to a time within a move",
+    "restores to just after a move",
+    "restores from one region",
     "restores refused",
+    "recovery points past a node that is down",
     "restored files copied",
     "restored vnodes merged",
     "restore tasks resumed",
+    "restore tasks resumed within a log",
     "restores opened on a quorum",
     "restores caught up",
     "backups asked for by restores",

@@ -183,6 +183,9 @@ impl Sim {
         let after = self.metadata.latest().clone();
         match change {
             TopologyChange::Advance { phase, vnodes } => {
+                if self.shape.is_archiving && *phase == Phase::Done {
+                    self.check_move_ends(before, vnodes);
+                }
                 let keyspace = self.random.pick(&self.shape.schema.tables).keyspace;
                 let slice = (keyspace, *vnodes.keys().next().unwrap());
                 self.aim_at_phase(*phase, &holders(if *phase == Phase::Done { before } else { &after }, slice));

@@ -575,6 +575,21 @@ PLANTS = [
         "src/topology/driver.rs",
         "progress.awaits_backup && ",
         "progress.awaits_backup && !crate::planted(177) && ")]),
+    (178, "a restore reads the leftovers of former holders", [(
+        "src/restore/point_in_time.rs",
+        "        // All of a zone's nodes together",
+        "        if crate::planted(178) {\n            return self.sources.keys().copied().collect();\n        }\n"
+        "        // All of a zone's nodes together")]),
+    (179, "the recovery point ignores gaps in a log", [(
+        "src/backup/followed.rs", "from == head.from)", "from == head.from || crate::planted(179))")]),
+    (180, "the recovery point stays at the cut", [(
+        "src/backup/followed.rs",
+        "if self.next != Some(head.number) {",
+        "if self.next != Some(head.number) || crate::planted(180) {")]),
+    (181, "a restore from one region does not wait for its quorum", [(
+        "src/backup/complete.rs",
+        "present < needed && ",
+        "present < needed && (required.named().is_empty() || !crate::planted(181)) && ")]),
 ]
 
 # The faults that need the damaged replicas of tests/simulation/divergence.

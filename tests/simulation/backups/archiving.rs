@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use trefoil::Result;
 use trefoil::backup::{
-    BackedUp, Chain, Holding, Incomplete, Listed, ListedPart, Manifest, PARTIAL_TAG, Part, PieceHead, SCHEDULED_TAG,
-    Scope, layout,
+    BackedUp, Chain, Holding, Incomplete, Listed, ListedPart, ListedPiece, Manifest, PARTIAL_TAG, Part, PieceHead,
+    SCHEDULED_TAG, Scope, layout,
 };
 use trefoil::codec::sha256::Sha256;
 use trefoil::metadata::ClusterState;
@@ -233,6 +233,12 @@ impl Sim {
             let (object, files) = (Listed::of(&part.encode()), part.files.len() as u64);
             ListedPart { node: part.node, object, files, file_bytes: part.bytes() }
         };
+        let pieces = parts.iter().flat_map(|part| {
+            (part.first_piece..).take(chains[&part.node].pieces).map(|number| {
+                let object = Listed::of(&self.backups.bucket.objects[&layout::piece(part.node, number)]);
+                ListedPiece { node: part.node, number, object }
+            })
+        });
         let manifest = Manifest {
             cluster: state.cluster(),
             backup: running.backup,
@@ -243,7 +249,7 @@ impl Sim {
             cut,
             state: state.encode().into(),
             parts: parts.iter().map(listed).collect(),
-            pieces: Vec::new(),
+            pieces: pieces.collect(),
             absent: Vec::new(),
         };
         self.complete_backup(manifest, &parts, &state);

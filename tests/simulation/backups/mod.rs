@@ -11,7 +11,10 @@
 //! - A restore to T has every write that a quorum acknowledged with an HLC timestamp up to T, and no write with a later
 //!   one. As a dependent write has a later timestamp, no restore has it without the write that it depends on.
 //! - That holds for every backup that accepts T, and on every replica from the moment its tables open.
+//! - A restore that requires only one region has every such write that a quorum of that region acknowledged.
 //! - A complete backup can be restored to its cut. Without faults, so can every later time, also during moves.
+//! - The reported recovery point is the last time that a restore accepts (`recovery_point.rs`).
+//! - A move ends only after a backup of its old and new replicas (`moves.rs`).
 //! - Once faults end, backups complete and restores finish.
 
 use std::collections::BTreeMap;
@@ -25,11 +28,14 @@ use super::cluster::Cluster;
 use super::event::Event;
 use super::scheduler::{EPOCH_US, Sim};
 use super::schema::COUNTERS;
+use super::shape::REGIONS;
 use archiving::Running;
 use bucket::Bucket;
 
 pub mod archiving;
 mod bucket;
+mod moves;
+mod recovery_point;
 mod target;
 mod task;
 
@@ -59,22 +65,52 @@ pub struct Backups {
     complete: Vec<Manifest>,
     /// Each node's place in the newest full backup.
     backed_up: BTreeMap<NodeId, BackedUp>,
-    /// A restore that is planned: the index of its backup, its time, and the last chunk of each log.
-    planned: Option<(usize, Stamp, BTreeMap<NodeId, u64>)>,
+    planned: Option<Planned>,
     /// The writes that a quorum has acknowledged, with their HLC timestamps.
     durable: Vec<(u64, Stamp)>,
+    /// Those that a quorum of the first region has acknowledged.
+    durable_in_first: Vec<(u64, Stamp)>,
+    /// Times at which a replica was down or cut off, so that the copies differ.
+    degraded: Vec<Stamp>,
+    /// Times just after moves have ended.
+    after_moves: Vec<Stamp>,
+}
+
+/// A restore that is planned.
+struct Planned {
+    /// An index into `complete`.
+    backup: usize,
+    at: Stamp,
+    /// All regions, or the first.
+    required: RequiredRegions,
+    /// The last chunk of each log.
+    logs: BTreeMap<NodeId, u64>,
 }
 
 impl Backups {
-    pub fn acknowledged(&mut self, table: usize, write: u64, level: Consistency, stamp: Stamp) {
+    /// A coordinator in `region` acknowledges a write.
+    pub fn acknowledged(&mut self, table: usize, write: (u64, Stamp), level: Consistency, region: u16) {
         use Consistency::{All, EachQuorum, LocalQuorum, Quorum};
         if table != COUNTERS && matches!(level, Quorum | LocalQuorum | EachQuorum | All) {
-            self.durable.push((write, stamp));
+            self.durable.push(write);
+            if matches!((level, region), (LocalQuorum, 0) | (EachQuorum | All, _)) {
+                self.durable_in_first.push(write);
+            }
         }
     }
 
+    fn accepts(&self, backup: usize, at: Stamp) -> bool {
+        self.reach(backup, at, &RequiredRegions::default(), None).check_complete().is_ok()
+    }
+
     /// Reads the logs after a backup up to `at`, and not beyond the `last` chunks of a plan.
-    fn reach(&self, backup: usize, at: Stamp, last: Option<&BTreeMap<NodeId, u64>>) -> Reached {
+    fn reach(
+        &self,
+        backup: usize,
+        at: Stamp,
+        required: &RequiredRegions,
+        last: Option<&BTreeMap<NodeId, u64>>,
+    ) -> Reached {
         let manifest = self.complete[backup].clone();
         let log = |node: NodeId| {
             let mut log = LogTail::new(self.bucket.part(manifest.backup, node).unwrap()).unwrap();
@@ -90,7 +126,7 @@ impl Backups {
             log
         };
         let logs = manifest.parts.iter().map(|part| log(part.node)).collect();
-        Reached::new(manifest, at, logs, RequiredRegions::default()).unwrap()
+        Reached::new(manifest, at, logs, required.clone()).unwrap()
     }
 
     fn resolve(&self, mut reached: Reached) -> Resolved {
@@ -107,38 +143,52 @@ impl Backups {
 impl Sim {
     /// Picks a time at or after a backup's cut, and plans a restore if the archive reaches it.
     fn plan_restore(&mut self, backup: usize) {
-        let (cut, is_partial) = (self.backups.complete[backup].cut, self.backups.complete[backup].is_partial());
+        let cut = self.backups.complete[backup].cut;
+        // Only a plan can take a keyspace out of the first region.
+        let is_regional = self.shape.regions.contains(&1) && !self.shape.is_moving && self.random.one_in(2);
+        let required = RequiredRegions::only(is_regional.then(|| REGIONS[0].to_owned()));
         let later = self.backups.durable.iter().map(|(_, stamp)| *stamp).filter(|stamp| *stamp > cut);
         let later: Vec<Stamp> = later.take(*self.random.pick(&[20, 100, usize::MAX])).collect();
-        let at = match self.random.below(6) {
-            0 => self.backups.reach(backup, Stamp(i64::MAX), None).latest(),
+        let degraded: Vec<Stamp> = self.backups.degraded.iter().copied().filter(|at| *at > cut).take(40).collect();
+        let at = match self.random.below(7) {
+            0 => self.backups.reach(backup, Stamp(i64::MAX), &required, None).latest(),
+            2..=3 if !degraded.is_empty() => *self.random.pick(&degraded),
             // Exactly at a write, or just before it.
             2.. if !later.is_empty() => Stamp(self.random.pick(&later).0 - self.random.below(2) as i64),
             _ => cut,
         };
-        let reached = self.backups.reach(backup, at, None);
+        self.plan_restore_to(backup, at, required);
+    }
+
+    fn plan_restore_to(&mut self, backup: usize, at: Stamp, required: RequiredRegions) {
+        let reached = self.backups.reach(backup, at, &required, None);
+        let is_due = at == reached.manifest.cut && !reached.manifest.is_partial();
         match reached.check_complete() {
             Ok(()) => {
-                let resolved = self.backups.resolve(reached);
-                self.backups.planned = Some((backup, at, target::point(&resolved).logs()));
+                let logs = target::point(&self.backups.resolve(reached)).logs();
+                self.backups.planned = Some(Planned { backup, at, required, logs });
             }
-            Err(reason) if at == cut && !is_partial => self.fail(format!("backup {backup} lacks its cut: {reason}")),
+            Err(reason) if is_due => self.fail(format!("backup {backup} lacks its cut: {reason}")),
             Err(_) => self.count("restores refused"),
         }
     }
 
     /// Runs the planned restore. The bucket has grown since the plan.
     fn run_restore(&mut self) {
-        let Some((backup, at, logs)) = self.backups.planned.take() else { return };
-        self.note(|| format!("RESTORE backup {backup} to {}, logs {logs:?}", at.0));
-        let reached = self.backups.reach(backup, at, Some(&logs));
+        let Some(Planned { backup, at, required, logs }) = self.backups.planned.take() else { return };
+        self.note(|| format!("RESTORE backup {backup} to {}, {required:?}, logs {logs:?}", at.0));
+        let is_regional = !required.named().is_empty();
+        is_regional.then(|| self.count("restores from one region"));
+        let durable = if is_regional { &self.backups.durable_in_first } else { &self.backups.durable }.clone();
+        let reached = self.backups.reach(backup, at, &required, Some(&logs));
         let outcome = reached.check_planned(&logs).and_then(|()| {
             let resolved = self.backups.resolve(reached);
             self.count(if at == resolved.manifest.cut { "restores to a cut" } else { "restores to a later time" });
             if resolved.state.ring().vnodes().any(|vnode| resolved.state.ring().phase(vnode).is_moving()) {
                 self.count("restores to a time within a move");
             }
-            target::restore(self, &resolved)
+            target::restore(self, &resolved, &durable)?;
+            self.check_copies(target::point(&resolved))
         });
         if let Err(fault) = outcome {
             self.fail(format!("restore of backup {backup} to {}: {fault}", at.0));
@@ -157,6 +207,7 @@ impl Sim {
             self.plan_restore(backup as usize);
         }
         self.run_restore();
+        self.restore_after_moves();
         if self.shape.calm_us.is_none() && self.shape.log_kept_bytes > 0 {
             self.inspect_continuity();
         }
@@ -168,10 +219,10 @@ impl Sim {
         let (first, last) = (complete[0].cut.0, complete[complete.len() - 1].cut.0);
         let is_restorable = |at: &Stamp| {
             let mut bases = (0..complete.len()).rev().filter(|backup| complete[*backup].cut <= *at);
-            bases.any(|backup| self.backups.reach(backup, *at, None).check_complete().is_ok())
+            bases.any(|backup| self.backups.accepts(backup, *at))
         };
-        let mut times = (0..FAULTLESS_TIMES).map(|step| Stamp(first + (last - first) * step / FAULTLESS_TIMES));
-        match times.find(|at| !is_restorable(at)) {
+        let times = (0..FAULTLESS_TIMES).map(|step| Stamp(first + (last - first) * step / FAULTLESS_TIMES));
+        match times.chain(self.backups.after_moves.iter().copied()).find(|at| !is_restorable(at)) {
             Some(at) => self.fail(format!("{} cannot be restored, though nothing has failed", at.0)),
             None => self.count("archives without a hole"),
         }
@@ -187,11 +238,25 @@ impl Cluster {
         }
     }
 
+    /// Notes the times at which replicas miss writes, and checks the recovery point now and then.
+    fn watch_archive(&mut self) {
+        let (sim, nodes) = (&mut self.sim, || self.nodes.iter().filter(|node| !node.is_retired));
+        let down: Vec<NodeId> = nodes().filter(|node| node.process.is_none()).map(|node| node.id()).collect();
+        let is_cut_off = |at: usize| nodes().all(|peer| peer.at == at || !sim.network.is_passable(at, peer.at));
+        if !down.is_empty() || nodes().any(|node| is_cut_off(node.at)) {
+            sim.backups.degraded.push(Stamp(EPOCH_US + sim.now_us as i64));
+        }
+        if sim.random.one_in(if down.is_empty() { 40 } else { 8 }) {
+            sim.check_recovery_point(&down);
+        }
+    }
+
     pub fn on_backup(&mut self, event: BackupEvent) {
         let sim = &mut self.sim;
         let delay = match event {
             BackupEvent::Drive => {
                 self.drive_backup();
+                self.watch_archive();
                 500_000
             }
             _ if sim.now_us >= sim.shape.turmoil_us => return,

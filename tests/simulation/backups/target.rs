@@ -8,7 +8,7 @@ use trefoil::codec::EncodedRow;
 use trefoil::coordinator::read_repair;
 use trefoil::metadata::{Birth, ClusterState, Entry, Level, RestoreBegun, birth_at};
 use trefoil::model::{
-    Direction, Fragment, Identity, Instant, NodeId, ReadCommand, Slice, TableId, Target, Vnode, VnodeBits,
+    Direction, Fragment, Identity, Instant, NodeId, ReadCommand, Slice, Stamp, TableId, Target, Vnode, VnodeBits,
 };
 use trefoil::store::{Access, Content, Store, StoreOptions, TableSpec};
 use trefoil::unstable::restore::{
@@ -58,6 +58,8 @@ struct Process<'a> {
 struct World<'a> {
     sim: &'a mut Sim,
     point: PointInTime<'a>,
+    /// The acknowledged writes that the restore must have up to its time.
+    durable: &'a [(u64, Stamp)],
     state: ClusterState,
     nodes: Vec<Node<'a>>,
     round: u64,
@@ -71,7 +73,7 @@ pub fn point(resolved: &Resolved) -> PointInTime<'_> {
 }
 
 /// Restores everything into a new cluster, and checks each replica when its tables open.
-pub fn restore(sim: &mut Sim, resolved: &Resolved) -> Checked {
+pub fn restore(sim: &mut Sim, resolved: &Resolved, durable: &[(u64, Stamp)]) -> Checked {
     let point = point(resolved);
     let (state, tables) = plan(sim, point)?;
     let loads = |node| TableLoad::all(point, &tables, &Owned::of(&tables, &state, node).unwrap()).unwrap();
@@ -87,6 +89,7 @@ pub fn restore(sim: &mut Sim, resolved: &Resolved) -> Checked {
     let mut world = World {
         sim,
         point,
+        durable,
         state,
         nodes: nodes.collect(),
         round: 0,
@@ -210,6 +213,12 @@ impl World<'_> {
                     break;
                 }
                 return Err(format!("the task of target node {at} fails: {error}"));
+            } else if !crashes && task.is_replaying() && self.sim.random.one_in(3) {
+                // Crashes alone rarely hit the middle of a log.
+                self.sim.count("restore tasks resumed within a log");
+                let progress = task.progress.clone();
+                *task = Task::start(self.sim, self.point, node.loads, &file);
+                task.progress = progress;
             }
         }
         if crashes {
@@ -305,7 +314,7 @@ impl World<'_> {
         };
         *is_checked = true;
         store.set_tables(&specs).unwrap();
-        let Sim { shape, history, backups, .. } = &*self.sim;
+        let Sim { shape, history, .. } = &*self.sim;
         for load in *loads {
             let table = shape.schema.table_of(load.source).unwrap();
             let keyspace = self.state.keyspace(self.state.table(load.table).unwrap().keyspace).unwrap();
@@ -321,7 +330,7 @@ impl World<'_> {
                 let is_held =
                     |partition: &u8| is_replica && bits.vnode(shape.schema.partition(*partition).token()) == vnode;
                 for partition in (0..PARTITIONS).filter(is_held).filter(|_| table != COUNTERS) {
-                    history.check_restored((table, partition), self.point.at, &backups.durable, &rows)?;
+                    history.check_restored((table, partition), self.point.at, self.durable, &rows)?;
                 }
             }
         }

@@ -46,6 +46,11 @@ impl<'a> Task<'a> {
         }
     }
 
+    /// Whether the checkpoint is in the middle of some log.
+    pub fn is_replaying(&self) -> bool {
+        self.chunks.front().is_some_and(|next| self.checkpoint.logs.contains_key(&next.node))
+    }
+
     pub fn step(&mut self, sim: &mut Sim, store: &Store, file: &CheckpointFile) -> Result<()> {
         if !self.steps.is_empty() && (self.chunks.is_empty() || !sim.random.one_in(3)) {
             let (load, step) = self.steps.swap_remove(sim.random.below(self.steps.len() as u64) as usize);
@@ -55,7 +60,7 @@ impl<'a> Task<'a> {
             store.load(load.table, files)?;
             load.record(&step, &mut self.checkpoint);
         } else if !self.chunks.is_empty() {
-            let count = self.chunks.len().min(1 + sim.random.below(CHUNKS_PER_STEP) as usize);
+            let count = 1 + sim.random.below(CHUNKS_PER_STEP.min(self.chunks.len() as u64)) as usize;
             for head in self.chunks.drain(..count) {
                 if has_records_through(head, self.point.at) {
                     self.replay.apply(&sim.backups.bucket.piece(head.node, head.number), || ())?;
