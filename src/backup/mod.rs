@@ -30,18 +30,12 @@ pub mod layout;
 mod left_out;
 mod manifest;
 pub mod mark;
-#[cfg(test)]
-mod move_simulation;
 mod moves;
 mod object;
-#[cfg(test)]
-mod outage_simulation;
 mod part;
 mod partial;
 mod piece;
 mod reach;
-#[cfg(test)]
-mod simulation;
 mod source;
 #[cfg(test)]
 mod tests;

@@ -7,12 +7,18 @@ use uuid::Uuid;
 use super::*;
 use crate::codec::{CheckedRecord, RecordKind};
 use crate::commitlog::{Logged, Position};
+use crate::metadata::{Birth, ClusterState, Entry, Epoch, Level, Member, apply, birth_at};
 use crate::model::{
-    ColumnId, KeyspaceId, Mutation, MutationName, NodeId, PartitionKey, Stamp, TableId, Type, Vnode, VnodeBits,
+    ColumnId, CreateKeyspace, KeyspaceId, Mutation, MutationName, NodeId, PartitionKey, Stamp, TableId, Type, Vnode,
+    VnodeBits,
 };
 use crate::received::{ReceivedSet, ReceivedSets};
+use crate::ring::Zone;
 use crate::snapshot::{TableInfo, TableLabel};
 use crate::sstable::SstableMeta;
+
+mod moving;
+mod outages;
 
 const CLUSTER: Uuid = Uuid::from_u128(0x11);
 const BACKUP: Uuid = Uuid::from_u128(0x0190_0000_0000_7000_8000_0000_0000_0001);
@@ -20,6 +26,28 @@ const BITS: u8 = 3;
 
 fn bits() -> VnodeBits {
     VnodeBits::new(BITS).unwrap()
+}
+
+fn applied(state: &ClusterState, entry: &Entry) -> ClusterState {
+    let (next, verdict) = apply(state, Epoch { generation: 0, index: state.epoch().index + 1 }, entry);
+    verdict.unwrap();
+    next
+}
+
+/// Four vnodes and three nodes per region. A keyspace has three replicas in the region that it names, or in each.
+fn cluster(level: Level, regions: &[&str], keyspaces: &[(&str, Option<&str>)]) -> ClusterState {
+    let member = |region: &str, zone: &str| Member {
+        zone: Zone { region: region.to_owned(), name: zone.to_owned() },
+        peer_address: format!("{region}{zone}:1"),
+        client_address: format!("{region}{zone}:2"),
+    };
+    let members = regions.iter().flat_map(|region| ["a", "b", "c"].map(|zone| member(region, zone))).collect();
+    let birth = Birth { cluster: CLUSTER, name: "c".to_owned(), vnode_bits: VnodeBits::new(2).unwrap(), members };
+    keyspaces.iter().fold(birth_at(&birth, level).unwrap(), |state, (name, region)| {
+        let replication = region.iter().map(|region| ((*region).to_owned(), 3)).collect();
+        let keyspace = CreateKeyspace { name: (*name).to_owned(), replication, if_not_exists: false };
+        applied(&state, &Entry::CreateKeyspace(keyspace))
+    })
 }
 
 fn name(sequence: u64) -> MutationName {
