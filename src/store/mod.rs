@@ -27,6 +27,7 @@ pub use check::CheckReport;
 use compacting::Compacting;
 use files::Files;
 pub use load::{Expected, Loader};
+use log_status::LogStatus;
 use manifest::Manifest;
 use memory::Memory;
 pub use ownership::{Marks, VnodeEstimate};
@@ -57,6 +58,7 @@ mod identity;
 mod kway_merge;
 mod limits;
 mod load;
+mod log_status;
 mod manifest;
 mod memory;
 mod names;
@@ -198,6 +200,7 @@ pub struct Store {
     /// What the log's records became.
     memory: Memory,
     log: Mutex<CommitLog>,
+    last_log_status: Mutex<LogStatus>,
     manifest: Mutex<Manifest>,
     files: Files,
     /// Held by the one flush at a time.
@@ -233,6 +236,11 @@ impl Store {
 
     /// Numbers for people and metrics.
     pub fn status(&self) -> StoreStatus {
+        let log = LogStatus::of(&self.log.lock());
+        self.status_with(&log)
+    }
+
+    fn status_with(&self, log: &LogStatus) -> StoreStatus {
         let (cache_bytes, cache_hits, cache_misses) = self.files.cache.usage();
         let mut status = StoreStatus {
             cache_bytes,
@@ -243,10 +251,8 @@ impl Store {
             large_partitions: self.files.partitions.large(),
             ..StoreStatus::default()
         };
-        let log = self.log.lock();
-        (status.log_bytes, status.log_kept_bytes) = (log.bytes(), log.kept_bytes());
-        (status.log_unarchived_bytes, status.log_unarchived_lost) = (log.unarchived_bytes(), log.unarchived_lost());
-        drop(log);
+        (status.log_bytes, status.log_kept_bytes) = (log.bytes, log.kept_bytes);
+        (status.log_unarchived_bytes, status.log_unarchived_lost) = (log.unarchived_bytes, log.unarchived_lost);
         status.slices_withdrawn = self.memory.withdrawn.load().len() as u64;
         status.tables_leaving = self.memory.leaving.lock().len() as u64;
         let snapshots = self.snapshots.list();

@@ -73,6 +73,7 @@ impl Store {
             identity,
             memory,
             log: Mutex::new(log),
+            last_log_status: Mutex::default(),
             manifest: Mutex::new(manifest),
             files,
             flushing: Mutex::new(()),

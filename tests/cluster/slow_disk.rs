@@ -9,8 +9,11 @@ use std::time::{Duration, Instant};
 
 use trefoil_proto::v1::Consistency::{All, Quorum};
 
+use crate::backpressure::alarm;
 use crate::cluster::Cluster;
 use crate::process::Settings;
+use crate::topology::no_alarms;
+use crate::wait::until;
 
 const SOURCE: &str = include_str!("slow_disk.c");
 
@@ -82,4 +85,19 @@ async fn a_node_with_a_slow_disk_is_waited_for_by_nobody_who_need_not() {
     for round in 1..=rounds {
         assert_eq!(cluster.door(3).read(round, All).await.unwrap(), Some(round));
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs LD_PRELOAD")]
+async fn a_node_with_a_hung_disk_answers_and_names_the_cause() {
+    let mut cluster = Cluster::prepare(1, Settings::default());
+    cluster.node_mut(3).use_slow_disk();
+    cluster.begin().await;
+    cluster.node(3).slow_disk().hang();
+    cluster.door(1).write(0, 0, Quorum).await.unwrap();
+    let message = until("the alarm is raised", async || alarm(&cluster, 3, "storage_stalled").await).await;
+    assert!(message.contains("s for the disk; check the disk"), "{message}");
+    assert!(cluster.node(3).get("/metrics").await.unwrap().contains("\ntrefoil_log_bytes "));
+    cluster.node(3).slow_disk().takes(Duration::ZERO);
+    no_alarms(&cluster).await;
 }

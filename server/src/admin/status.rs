@@ -76,7 +76,7 @@ impl Admin {
     /// What this node tells of itself.
     pub(super) fn report(&self, asked_for: &v1::StatusRequest) -> v1::NodeReport {
         let state = self.state();
-        let store = self.shared().replica.store().status();
+        let store = self.shared().replica.store().recent_status();
         let mut report = v1::NodeReport {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             epoch: Some(epoch_to_proto(state.epoch())),
@@ -94,7 +94,7 @@ impl Admin {
             snapshot_only_bytes: store.snapshot_only_bytes,
             tables_leaving: store.tables_leaving,
             quarantined: self.shared().replica.store().quarantined().iter().map(quarantined).collect(),
-            log_failure: self.shared().replica.store().log_failure().unwrap_or_default(),
+            log_failure: self.shared().replica.store().recent_log_failure().unwrap_or_default(),
             storage_failure: self.shared().storage_failure().unwrap_or_default(),
             peers: self
                 .shared()

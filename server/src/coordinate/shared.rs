@@ -99,9 +99,9 @@ impl Shared {
         failure.map(text).or_else(|| self.dropped_out.get().cloned())
     }
 
-    /// Why this node's storage makes it refuse writes, if it does. The health checks fail meanwhile. May block.
+    /// Why this node's storage makes it refuse writes, if it does. The health checks fail meanwhile.
     pub(crate) fn write_failure(&self) -> Option<String> {
-        if let Some(cause) = self.replica.store().log_failure() {
+        if let Some(cause) = self.replica.store().recent_log_failure() {
             return Some(format!(
                 "the commit log accepts no more writes ({cause}); check the disk, then restart the node"
             ));

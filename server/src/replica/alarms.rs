@@ -11,6 +11,9 @@ use super::Replica;
 /// Writes that wait this long for one flush raise an alarm.
 const FLUSH_PATIENCE: Duration = Duration::from_secs(10);
 
+/// So does a sync of the commit log that takes this long. It also waits for any write to the log that hangs.
+const SYNC_PATIENCE: Duration = Duration::from_secs(10);
+
 impl Replica {
     pub(crate) fn compaction_behind_alarm(&self, state: &ClusterState) -> Option<String> {
         let (backpressure, behind) = (self.backpressure(), self.backpressure().behind());
@@ -36,7 +39,10 @@ impl Replica {
 
     pub(crate) fn stalled_alarm(&self) -> Option<String> {
         let threads = self.threads.lock();
-        stalled(threads.working.iter().chain(&threads.background), self.flushing.awaited_for())
+        stalled(threads.working.iter().chain(&threads.background), self.flushing.awaited_for()).or_else(|| {
+            let waited_s = self.syncing.busy_for().filter(|waited| *waited >= SYNC_PATIENCE)?.as_secs();
+            Some(format!("the commit log has waited {waited_s} s for the disk; check the disk, or replace the node"))
+        })
     }
 }
 

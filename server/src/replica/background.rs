@@ -45,6 +45,8 @@ struct State {
     failure: Option<Error>,
     /// Since when a caller has waited for the present attempt.
     awaited_since: Option<std::time::Instant>,
+    /// When the present attempt began.
+    busy_since: Option<std::time::Instant>,
 }
 
 impl Background {
@@ -91,6 +93,11 @@ impl Background {
         self.state.lock().awaited_since.map(|since| since.elapsed())
     }
 
+    /// For how long the thread has not returned from its work.
+    pub(super) fn busy_for(&self) -> Option<Duration> {
+        self.state.lock().busy_since.map(|since| since.elapsed())
+    }
+
     /// Waits at most `patience`, or until somebody wakes it, unless that is not to be heard; `false` once closed.
     pub(super) fn wait(&self, patience: Duration, hear: Hear) -> bool {
         let until = std::time::Instant::now() + patience;
@@ -120,7 +127,9 @@ pub(super) fn start(
         behind.into_iter().for_each(step_back);
         let mut pause = (IDLE, Hear::Calls);
         while background.wait(pause.0, pause.1) {
+            background.state.lock().busy_since = Some(std::time::Instant::now());
             let outcome = work(&background, &store, &trusted);
+            background.state.lock().busy_since = None;
             background.attempted(&outcome);
             pause = match outcome {
                 Ok(()) => (IDLE, Hear::Calls),

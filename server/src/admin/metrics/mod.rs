@@ -133,7 +133,7 @@ fn look_at(shared: &Shared) {
     gauge!(REQUEST_MEMORY_BYTES).set(shared.admission.memory().total.used() as f64);
     gauge!(READ_QUEUE).set(shared.replica.queued_reads() as f64);
     gauge!(LOG_QUEUE).set(shared.replica.queued_writes() as f64);
-    let store = shared.replica.store().status();
+    let store = shared.replica.store().recent_status();
     gauge!(LOG_BYTES).set(store.log_bytes as f64);
     gauge!(LOG_KEPT_BYTES).set(store.log_kept_bytes as f64);
     gauge!(LOG_UNARCHIVED_BYTES).set(store.log_unarchived_bytes as f64);
@@ -144,7 +144,7 @@ fn look_at(shared: &Shared) {
     gauge!(SSTABLE_BYTES).set(store.sstable_bytes as f64);
     gauge!(SSTABLE_INDEX_BYTES).set(shared.replica.store().index_bytes() as f64);
     gauge!(QUARANTINED).set(store.sstables_quarantined as f64);
-    gauge!(LOG_FAILED).set(if shared.replica.store().log_failure().is_some() { 1.0 } else { 0.0 });
+    gauge!(LOG_FAILED).set(if shared.replica.store().recent_log_failure().is_some() { 1.0 } else { 0.0 });
     gauge!(STORAGE_FAILED).set(if shared.storage_failure().is_some() { 1.0 } else { 0.0 });
     if let Some(space) = DiskSpace::of(shared.replica.store().directory()) {
         gauge!(STORAGE_FREE_BYTES).set(space.free_bytes as f64);

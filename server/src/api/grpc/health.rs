@@ -48,17 +48,12 @@ impl HealthService {
     /// Keeps the status in line with the node, until the task is dropped.
     pub(crate) async fn follow(self, shared: Arc<Shared>) {
         loop {
-            let shared = shared.clone();
-            // It takes the lock of the commit log, which a slow disk can hold for long.
-            let poll = move || match shared.write_failure() {
+            self.set(match shared.write_failure() {
                 Some(_) => State::Failed,
                 None if shared.replication.catching_up().is_some() => State::CatchingUp,
                 None if restart_obstacle(&shared).is_some() => State::CatchingUp,
                 None => State::Serving,
-            };
-            if let Ok(state) = tokio::task::spawn_blocking(poll).await {
-                self.set(state);
-            }
+            });
             tokio::time::sleep(POLL).await;
         }
     }
