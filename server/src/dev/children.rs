@@ -16,6 +16,7 @@ use super::child::{self, Child, Ended, Join};
 use super::shape::Place;
 use super::tls::Access;
 use super::{ASK_AGAIN, DevError, DevOptions, START_TIMEOUT, Wan, demo, io_error, next_steps, program, say, spares};
+use crate::admin::availability::WAITING;
 use crate::api::http;
 use crate::net::transport::Transport;
 use crate::signal::StopSignals;
@@ -23,6 +24,9 @@ use faults::Faults;
 
 /// How long the nodes may take to stop.
 pub(super) const STOP_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// How long the start waits for nodes that serve to connect to each other. Links may be cut on purpose.
+const LINK_PATIENCE: Duration = Duration::from_secs(10);
 
 /// The proxies between the nodes.
 pub(super) struct Links {
@@ -184,15 +188,23 @@ impl Cluster {
         }
     }
 
-    /// Waits until every node serves or has learned of its removal. Fails if one ends for another reason.
+    /// Waits until every node serves and reaches the others, or has learned of its removal. Fails if one ends
+    /// for another reason.
     async fn until_ready(&mut self) -> Result<(), DevError> {
         let deadline = Instant::now() + START_TIMEOUT;
         let transport = self.transport();
         let places: Vec<Place> = self.children.iter().map(|child| child.place.clone()).collect();
+        let mut linked_by = None;
         for place in &places {
             while self.running.contains(&place.number) {
                 let reason = match http::ask_health_on(&transport, place.http_address()).await {
-                    Ok((200, _)) => break,
+                    Ok((200, text)) => {
+                        let linked_by = *linked_by.get_or_insert_with(|| Instant::now() + LINK_PATIENCE);
+                        if !text.contains(&format!("warning: {WAITING}")) || Instant::now() >= linked_by.min(deadline) {
+                            break;
+                        }
+                        text
+                    }
                     Ok((_, reason)) => reason,
                     Err(error) => error.to_string(),
                 };
