@@ -229,8 +229,8 @@ async fn by_rebuild(regions: &mut Regions, rows: u64) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_region_catches_up_with_one_copy_and_serves_other_levels_meanwhile() {
     let mib: Option<u64> = soak::parameter("mib");
-    let settings = match mib {
-        Some(_) => Settings { vnodes: 1024, storage: String::new(), ..Settings::default() },
+    let settings = match soak::parameter("vnodes") {
+        Some(vnodes) => Settings { vnodes, storage: String::new(), ..Settings::default() },
         None => Regions::settings(),
     };
     let rows = (mib.unwrap_or(2) << 20) / VALUE_BYTES;
