@@ -74,11 +74,16 @@ impl Store {
         let running: u64 = running.iter().map(|running| running.bytes() - running.bytes_read()).sum();
         let tables = self.memory.tables.load_full();
         let busy = self.compacting.busy(now_s);
-        let waiting = tables.values().flat_map(|table| self.choices(table, &table.view(), now_s, &busy));
+        let waiting = tables.values().flat_map(|table| {
+            let facts: Vec<_> = table.view().files.iter().filter_map(|file| file.facts(false)).collect();
+            self.choose(table, &facts, now_s, &busy)
+        });
         running + waiting.map(|choice| choice.bytes).sum::<u64>()
     }
 
     /// What compaction is doing and what waits for it, at `now_s`.
+    ///
+    /// It never waits for the disk, and so does not find out which files can be dropped instead of merged.
     pub fn compaction_status(&self, now_s: i64) -> CompactionStatus {
         let running = self.compacting.running();
         let running = running.iter().map(|running| RunningCompaction {
@@ -92,7 +97,7 @@ impl Store {
         let tables = tables.iter().filter_map(|(id, table)| {
             let view = table.view();
             let facts: Vec<_> = view.files.iter().filter_map(|file| file.facts(false)).collect();
-            let waiting = self.choices(table, &view, now_s, &busy);
+            let waiting = self.choose(table, &facts, now_s, &busy);
             let waiting = || waiting.iter().filter(|choice| choice.action == Action::Merge);
             let bytes: u64 = facts.iter().map(|file| file.bytes).sum();
             let (flushed, compacted) = table.work.written();

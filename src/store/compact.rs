@@ -121,16 +121,25 @@ impl Store {
     }
 
     /// What the strategy wants of a table.
-    pub(super) fn choices(&self, table: &Table, view: &View, now_s: i64, busy: &Busy) -> Vec<compaction::Choice> {
+    fn choices(&self, table: &Table, view: &View, now_s: i64, busy: &Busy) -> Vec<compaction::Choice> {
         if view.files.is_empty() {
             return Vec::new();
         }
-        let spec = table.spec();
         let mut facts = self.facts(table, view, now_s);
         facts.iter_mut().for_each(|file| file.is_spent &= !busy.needed.contains(&file.id));
-        let (flush_bytes, bits) = (table.work.flush_bytes(), self.identity.vnode_bits);
+        self.choose(table, &facts, now_s, busy)
+    }
+
+    pub(super) fn choose(
+        &self,
+        table: &Table,
+        facts: &[FileFacts],
+        now_s: i64,
+        busy: &Busy,
+    ) -> Vec<compaction::Choice> {
+        let (spec, flush_bytes, bits) = (table.spec(), table.work.flush_bytes(), self.identity.vnode_bits);
         let terms = Terms { options: &spec.compaction, flush_bytes, bits, now_s };
-        compaction::choose(&facts, &terms, &busy.files)
+        compaction::choose(facts, &terms, &busy.files)
     }
 
     fn facts(&self, table: &Table, view: &View, now_s: i64) -> Vec<FileFacts> {

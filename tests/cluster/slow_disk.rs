@@ -8,10 +8,13 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use trefoil_proto::v1::Consistency::{All, Quorum};
+use trefoil_proto::v1::MutateRequest;
 
 use crate::backpressure::alarm;
 use crate::cluster::Cluster;
+use crate::door::options;
 use crate::process::Settings;
+use crate::replication::delete_request;
 use crate::topology::no_alarms;
 use crate::wait::until;
 
@@ -93,6 +96,9 @@ async fn a_node_with_a_hung_disk_answers_and_names_the_cause() {
     let mut cluster = Cluster::prepare(1, Settings::default());
     cluster.node_mut(3).use_slow_disk();
     cluster.begin().await;
+    // An SSTable with only a tombstone, for which compaction consults the log.
+    cluster.door(1).mutate(MutateRequest { options: options(All), ..delete_request(1) }).await.unwrap();
+    cluster.door(3).flush(3).await;
     cluster.node(3).slow_disk().hang();
     cluster.door(1).write(0, 0, Quorum).await.unwrap();
     let message = until("the alarm is raised", async || alarm(&cluster, 3, "storage_stalled").await).await;

@@ -25,7 +25,7 @@ use faults::Faults;
 /// How long the nodes may take to stop.
 pub(super) const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How long the start waits for nodes that serve to connect to each other. Links may be cut on purpose.
+/// How long the start waits for a node that serves to connect to the others. Links may be cut on purpose.
 const LINK_PATIENCE: Duration = Duration::from_secs(10);
 
 /// The proxies between the nodes.
@@ -194,8 +194,8 @@ impl Cluster {
         let deadline = Instant::now() + START_TIMEOUT;
         let transport = self.transport();
         let places: Vec<Place> = self.children.iter().map(|child| child.place.clone()).collect();
-        let mut linked_by = None;
         for place in &places {
+            let mut linked_by = None;
             while self.running.contains(&place.number) {
                 let reason = match http::ask_health_on(&transport, place.http_address()).await {
                     Ok((200, text)) => {

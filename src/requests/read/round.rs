@@ -43,8 +43,8 @@ pub(super) struct Round {
     /// The highest reconciled watermark that came with the pages. Like this node's own, each lags so far that it held
     /// before any of them was read. That of a new holder may be below the others' purge watermarks.
     reconciled: Stamp,
-    /// The latest timestamp that came with the pages. A read repair is not dated before it, even if this node's own clock
-    /// lags too far to take it in: a restore to an earlier time must not contain what the repair copies.
+    /// The latest timestamp that came with the pages. A read repair is not dated before it, even if this node's own
+    /// clock lags too far to take it in: a restore to an earlier time must not contain what the repair copies.
     seen: Stamp,
     /// Replicas that did not count because they are catching up.
     pub(super) catching_up: ReplicaMask,

@@ -171,9 +171,10 @@ impl<H: Host> Coordinator<'_, H> {
 }
 
 impl<H: Host> Context<'_, H> {
-    /// The live replicas that may lead the partition, in ring order. Fails if too few are alive for a quorum.
+    /// The live replicas that may lead the partition, best first. Fails if too few are alive for a quorum.
     ///
-    /// During a move, those that keep the vnode come first: a leader that loses it cannot finish its proposal.
+    /// That is ring order, but during a move those that keep the vnode come first: a leader that loses it cannot finish
+    /// its proposal.
     fn leaders(&self, request: &SerialRequest, key: &PartitionKey) -> Result<Vec<NodeId>, Failure> {
         let (table, level) = (&request.read.table, request.serial.quorum());
         let route = table.route(key.token());
