@@ -70,10 +70,9 @@ impl CompactionStatus {
 impl Store {
     /// [`CompactionStatus::backlog_bytes`], at less cost.
     pub fn compaction_backlog_bytes(&self, now_s: i64) -> u64 {
-        let running = self.compacting.running();
+        let (running, busy) = self.compacting.snapshot(now_s);
         let running: u64 = running.iter().map(|running| running.bytes() - running.bytes_read()).sum();
         let tables = self.memory.tables.load_full();
-        let busy = self.compacting.busy(now_s);
         let waiting = tables.values().flat_map(|table| {
             let facts: Vec<_> = table.view().files.iter().filter_map(|file| file.facts(false)).collect();
             self.choose(table, &facts, now_s, &busy)
@@ -85,14 +84,13 @@ impl Store {
     ///
     /// It never waits for the disk, and so does not find out which files can be dropped instead of merged.
     pub fn compaction_status(&self, now_s: i64) -> CompactionStatus {
-        let running = self.compacting.running();
+        let (running, busy) = self.compacting.snapshot(now_s);
         let running = running.iter().map(|running| RunningCompaction {
             table: running.table.spec().id,
             files: running.inputs.len() as u64,
             bytes: running.bytes(),
             bytes_read: running.bytes_read(),
         });
-        let (running, busy) = (running.collect(), self.compacting.busy(now_s));
         let tables = self.memory.tables.load_full();
         let tables = tables.iter().filter_map(|(id, table)| {
             let view = table.view();
@@ -114,7 +112,7 @@ impl Store {
                 space_amplification: ratio(bytes, compacted_bytes(&view, &facts, &table.spec().compaction)),
             })
         });
-        CompactionStatus { running, tables: tables.collect() }
+        CompactionStatus { running: running.collect(), tables: tables.collect() }
     }
 }
 

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use uuid::Uuid;
 
 use super::table::Table;
@@ -29,9 +29,10 @@ const FAILURE_REPORTED_S: i64 = 3_600;
 
 #[derive(Default)]
 pub(super) struct Compacting {
+    /// Held during a choice, which may wait for the disk. Locked before `state`.
+    choosing: Mutex<()>,
     state: Mutex<State>,
-    /// The latest error of each input, and the second until which it is reported. It has its own lock, because health
-    /// checks must not wait for a choice.
+    /// The latest error of each input, and the second until which it is reported. Health checks read it.
     failures: Mutex<BTreeMap<Uuid, (i64, Error)>>,
 }
 
@@ -96,16 +97,16 @@ pub(super) struct Claim<'a> {
 
 impl Drop for Claim<'_> {
     fn drop(&mut self) {
-        self.all.state.lock().running.remove(&self.running.number);
+        self.all.between_choices().running.remove(&self.running.number);
     }
 }
 
 impl Compacting {
     /// Claims what `choose` chooses; nothing is claimed or given back meanwhile.
     pub(super) fn claim(&self, now_s: i64, choose: impl FnOnce(&Busy) -> Option<Job>) -> Option<Claim<'_>> {
+        let _choosing = self.choosing.lock();
+        let (action, table, inputs) = choose(&self.snapshot(now_s).1)?;
         let mut state = self.state.lock();
-        state.forget(now_s);
-        let (action, table, inputs) = choose(&state.busy())?;
         state.next += 1;
         let (read, is_cancelled) = (Arc::default(), AtomicBool::new(false));
         let running = Arc::new(Running { number: state.next, action, table, inputs, read, is_cancelled });
@@ -113,32 +114,44 @@ impl Compacting {
         Some(Claim { all: self, running })
     }
 
+    fn between_choices(&self) -> MutexGuard<'_, State> {
+        let _choosing = self.choosing.lock();
+        self.state.lock()
+    }
+
+    /// [`Compacting::running`] and [`Compacting::busy`], without waiting for a choice.
+    pub(super) fn snapshot(&self, now_s: i64) -> (Vec<Arc<Running>>, Busy) {
+        let mut state = self.state.lock();
+        state.forget(now_s);
+        (state.running.values().cloned().collect(), state.busy())
+    }
+
     /// What a chooser would see.
     pub(super) fn busy(&self, now_s: i64) -> Busy {
-        let mut state = self.state.lock();
+        let mut state = self.between_choices();
         state.forget(now_s);
         state.busy()
     }
 
     /// What is being carried out, in the order in which it was begun.
     pub(super) fn running(&self) -> Vec<Arc<Running>> {
-        self.state.lock().running.values().cloned().collect()
+        self.between_choices().running.values().cloned().collect()
     }
 
     pub(super) fn set_aside(&self, files: impl IntoIterator<Item = Uuid>, now_s: i64) {
         let until = now_s.saturating_add(ASIDE_S);
-        self.state.lock().aside.extend(files.into_iter().map(|file| (file, until)));
+        self.between_choices().aside.extend(files.into_iter().map(|file| (file, until)));
     }
 
     /// These files are damaged: they are set aside for as long as they are there.
     pub(super) fn give_up(&self, file: Uuid) {
-        self.state.lock().aside.insert(file, i64::MAX);
+        self.between_choices().aside.insert(file, i64::MAX);
     }
 
     /// Stops a compaction, and keeps others off its inputs for a while.
     pub(super) fn cancel(&self, running: &Running, now_s: i64) {
         // A rebuild knows only the time of its start, which may be hours ago.
-        let now_s = now_s.max(self.state.lock().latest_s);
+        let now_s = now_s.max(self.between_choices().latest_s);
         self.set_aside(running.ids(), now_s);
         running.is_cancelled.store(true, Ordering::Relaxed);
     }
@@ -158,7 +171,7 @@ impl Compacting {
 
     pub(super) fn are_needed(&self, files: impl IntoIterator<Item = Uuid>, now_s: i64) {
         let until = now_s.saturating_add(NEEDED_S);
-        self.state.lock().needed.extend(files.into_iter().map(|file| (file, until)));
+        self.between_choices().needed.extend(files.into_iter().map(|file| (file, until)));
     }
 }
 
