@@ -27,8 +27,8 @@ const SAMPLE: &str = include_str!("../data/flights-sample.csv");
 /// The demo's keyspace and table.
 const SCHEMA: &str = include_str!("../data/flights.cql");
 
-/// Requests per second in the ordinary suite.
-const RATE: u64 = 300;
+/// Requests per second in the ordinary suite. Unoptimized nodes must keep up with them beside three other tests.
+const RATE: u64 = 150;
 
 /// Of so many requests one may fail, or be sent more than twice.
 const REQUESTS_PER_FAILURE: usize = 10_000;

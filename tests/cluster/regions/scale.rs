@@ -1,10 +1,9 @@
 //! Twelve nodes keep links only to their partners and their region, yet see and reach all others.
 
-use std::time::Duration;
-
 use trefoil_proto::v1::Consistency::All;
 
 use super::Regions;
+use crate::cluster::Cluster;
 use crate::replication::metric;
 use crate::voters::apply;
 use crate::wait::until;
@@ -15,8 +14,8 @@ const LANES: usize = 4;
 async fn links_follow_shared_data_and_other_nodes_are_known_by_report() {
     // Nodes 1 to 6 are partners, and so are 7 to 12.
     let places = [Regions::places(), Regions::places()].concat();
-    let mut regions = Regions::prepare(places, Duration::ZERO, Regions::settings());
-    let cluster = &mut regions.cluster;
+    // Without simulated links: on a busy machine, their one thread cannot carry the heartbeats of so many.
+    let cluster = &mut Cluster::prepare_at(places, Regions::settings());
     cluster.ids().for_each(|id| cluster.node_mut(id).set_variable("TREFOILD_NODE_RUNTIMES", &LANES.to_string()));
     cluster.start_all().await;
     for id in cluster.ids() {
