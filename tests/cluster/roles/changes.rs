@@ -3,8 +3,10 @@
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_stream::wrappers::UnboundedReceiverStream;
-use tonic::transport::Endpoint;
+use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Streaming};
+use tonic_health::pb::HealthCheckRequest;
+use tonic_health::pb::health_client::HealthClient;
 use trefoil_client::Right;
 use trefoil_proto::sequence::SequenceBuilder;
 use trefoil_proto::v1::cluster_client::ClusterClient;
@@ -58,6 +60,22 @@ pub(super) async fn end<T>(stream: &mut Streaming<T>) -> Code {
     code(timeout(PATIENCE, drained).await.expect("the stream is still open"))
 }
 
+/// Like [`end`], but the stream must end within 100 round trips on its own connection. A busy machine delays both
+/// alike, while a stream that ended on a timer would fall behind.
+async fn end_at_once<T>(stream: &mut Streaming<T>, connection: &Channel) -> Code {
+    let mut health = HealthClient::new(connection.clone());
+    let round_trips = async {
+        for _ in 0..100 {
+            health.check(HealthCheckRequest::default()).await.unwrap();
+        }
+    };
+    tokio::select! {
+        biased;
+        status = end(stream) => status,
+        () = round_trips => panic!("the stream outlived its role's change"),
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn changes_reach_open_streams_and_a_cut_off_node_is_reported() {
     let mut cluster = Cluster::prepare(1, Settings::default());
@@ -72,7 +90,8 @@ async fn changes_reach_open_streams_and_a_cut_off_node_is_reported() {
     for key in 0..50_i64 {
         secured.root.insert("app.kv").key("k", key).value("v", key).send().await.unwrap();
     }
-    let caller = |id, password: &str| login(secured.channel(id), "app", password);
+    let channels = [2, 3].map(|id| secured.channel(id));
+    let caller = |id: usize, password: &str| login(channels[id - 2].clone(), "app", password);
     let mut pipe = Pipe::open(caller(2, &password("app"))).await;
     let mut watch = ClusterClient::new(caller(3, &password("app"))).watch(v1::WatchRequest {}).await.unwrap();
     assert_eq!(pipe.read_and_write().await, [Code::Ok, Code::Ok]);
@@ -92,7 +111,8 @@ async fn changes_reach_open_streams_and_a_cut_off_node_is_reported() {
     assert_eq!([end(pages.get_mut()).await, end(progress.get_mut()).await], [Code::PermissionDenied; 2]);
 
     secured.root.set_password("app", Some("the second password")).await.unwrap();
-    assert_eq!([end(&mut pipe.1).await, end(watch.get_mut()).await], [Code::Unauthenticated; 2]);
+    assert_eq!(end_at_once(&mut pipe.1, &channels[0]).await, Code::Unauthenticated);
+    assert_eq!(end_at_once(watch.get_mut(), &channels[1]).await, Code::Unauthenticated);
     assert_eq!(code(read(&caller(2, &password("app"))).await), Code::Unauthenticated);
 
     let mut pipes =
@@ -102,13 +122,13 @@ async fn changes_reach_open_streams_and_a_cut_off_node_is_reported() {
     let roles = v1::roles_client::RolesClient::new(secured.caller("root"));
     let dropped = until("the role is dropped", async || roles.clone().drop_role(request.clone()).await).await;
     assert_eq!(dropped.into_inner().nodes_behind, [3]);
-    assert_eq!(end(&mut pipes[0].1).await, Code::Unauthenticated);
+    assert_eq!(end_at_once(&mut pipes[0].1, &channels[0]).await, Code::Unauthenticated);
     let on_node_3 = ClusterClient::new(caller(3, "the second password"));
     on_node_3.clone().ring(v1::RingRequest {}).await.expect("it applies the roles that it knows");
     proxies.mend();
     until("node 3 learns of it", async || on_node_3.clone().ring(v1::RingRequest {}).await.err().ok_or("not yet"))
         .await;
-    assert_eq!(end(&mut pipes[1].1).await, Code::Unauthenticated);
+    assert_eq!(end_at_once(&mut pipes[1].1, &channels[1]).await, Code::Unauthenticated);
 }
 
 #[tokio::test(flavor = "multi_thread")]
