@@ -17,8 +17,10 @@ impl Level {
     pub const ONE: Level = Level(1);
     /// Adds the entries and formats that `docs/formats.md` marks as level 2.
     pub const TWO: Level = Level(2);
+    /// Adds the entries and formats that `docs/formats.md` marks as level 3.
+    pub const THREE: Level = Level(3);
     /// The highest level that this build supports.
-    pub const NEWEST: Level = Level::TWO;
+    pub const NEWEST: Level = Level::THREE;
 
     /// The level in a protocol message. The first release sends none, which reads as 0.
     pub fn announced(number: u32) -> Level {

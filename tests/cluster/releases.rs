@@ -82,6 +82,17 @@ async fn check_level_2_table(fixture: &TempDir, endpoint: &str) {
     }
 }
 
+/// Raises the cluster level, and compacts the release's SSTables into the newest format.
+async fn finish_upgrade_and_rewrite(fixture: &TempDir, endpoint: &str) {
+    until("the upgrade is finished", async || trefoil(endpoint, &["upgrade", "finish"]).await).await;
+    trefoil(endpoint, &["flush"]).await.unwrap();
+    for table in ["events", "users"] {
+        let name = format!("app.{table}");
+        trefoil(endpoint, &["compaction", "run", &name]).await.unwrap();
+        assert_eq!(scan(endpoint, &name).await, expected(fixture, "live", table));
+    }
+}
+
 fn has_cql(fixture: &TempDir) -> bool {
     fixture.path().join("expected/cql").exists()
 }
@@ -146,6 +157,7 @@ async fn the_killed_cluster_of_each_release_starts_with_all_its_rows() {
         std::fs::write(&statement, "CREATE KEYSPACE IF NOT EXISTS upgraded;").unwrap();
         let apply = ["schema", "apply", statement.to_str().unwrap()];
         until("the schema changes", async || trefoil(&endpoint, &apply).await).await;
+        finish_upgrade_and_rewrite(&fixture, &endpoint).await;
         drop(dev);
         until("the ports are free for the next fixture", async || {
             (PORT..PORT + 23).try_for_each(|port| std::net::TcpListener::bind(("127.0.0.1", port)).map(drop))
