@@ -105,13 +105,18 @@ pub fn choose(files: &[FileFacts], terms: &Terms<'_>, busy: &BTreeSet<Uuid>) -> 
         choices.push(Choice::new(Action::Drop, &spent));
     }
     let newest = files.iter().map(|file| file.last_stamp).max().unwrap_or_default();
-    let is_at_rest = terms.now_s.saturating_sub(newest.0.div_euclid(1_000_000)) >= REST_S;
+    let is_at_rest = is_at_rest(newest, terms.now_s);
     choices.extend(windows(&left, terms.options).iter().flat_map(|window| window.choose(terms, is_at_rest)));
     choices.sort_by(|a, b| {
         let urgency = |choice: &Choice| (choice.action == Action::Drop, choice.overlap);
         urgency(b).cmp(&urgency(a)).then(a.bytes.cmp(&b.bytes)).then(a.inputs.cmp(&b.inputs))
     });
     choices
+}
+
+/// Whether a table whose newest file has this HLC timestamp is idle. [`choose`] depends on the time only through this.
+pub(crate) fn is_at_rest(newest: Stamp, now_s: i64) -> bool {
+    now_s.saturating_sub(newest.0.div_euclid(1_000_000)) >= REST_S
 }
 
 /// The most files of one time window that hold the same token and are due for a merge. Overlap that the strategy leaves

@@ -68,6 +68,26 @@ impl<R, S: Stream<R> + ?Sized> Stream<R> for Box<S> {
     }
 }
 
+/// Sources that join a [`Merge`] only when it reaches them. Each method returns one source that may hold anything at
+/// or before the given place, until there is none. `None` stands for the end.
+pub(crate) trait Reserve<S> {
+    /// Asked before a partition begins.
+    fn due_at_partition(&mut self, _key: Option<&PartitionKey>) -> Result<Option<S>> {
+        Ok(None)
+    }
+
+    /// Asked before each row or change. The source must hold only the current partition, with neither a deletion nor
+    /// a static row.
+    fn due_at_position(&mut self, _position: Option<&[u8]>) -> Result<Option<S>> {
+        Ok(None)
+    }
+}
+
+/// For a merge that has all its sources from the start.
+struct NoReserve;
+
+impl<S> Reserve<S> for NoReserve {}
+
 /// What a step of a [`Merge`] comes to.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Step<R> {
@@ -146,15 +166,20 @@ impl<R: Reconcile, S: Stream<R>> Merge<R, S> {
 
     /// The next fragment, the end, or that there was nothing for long; an error is repeated by every later call.
     pub fn step(&mut self) -> Result<Step<R>> {
+        self.step_with(&mut NoReserve)
+    }
+
+    /// The same, with further sources. Every step of a merge must get the same reserve.
+    pub(crate) fn step_with(&mut self, reserve: &mut impl Reserve<S>) -> Result<Step<R>> {
         if let Some(error) = &self.failed {
             return Err(error.clone());
         }
-        let answer = self.advance();
+        let answer = self.advance(reserve);
         self.failed = answer.as_ref().err().cloned();
         answer
     }
 
-    fn advance(&mut self) -> Result<Step<R>> {
+    fn advance(&mut self, reserve: &mut impl Reserve<S>) -> Result<Step<R>> {
         if let Some(fragment) = self.held.take() {
             return Ok(Step::Fragment(fragment));
         }
@@ -164,14 +189,14 @@ impl<R: Reconcile, S: Stream<R>> Merge<R, S> {
                 source.head = source.stream.next()?;
             }
         }
-        match self.next_within()? {
+        match self.next_within(reserve)? {
             Step::End => {}
             step => return Ok(step),
         }
-        while let Some(header) = self.next_partition()? {
+        while let Some(header) = self.next_partition(reserve)? {
             if header.deletion.is_none() && header.static_row.is_none() {
                 // Nothing is passed here: no row is covered before a deletion was yielded.
-                match self.next_within()? {
+                match self.next_within(reserve)? {
                     Step::Fragment(fragment) => self.held = Some(fragment),
                     _ if self.counts_passed(PARTITION_WEIGHT) => return Ok(Step::PassedPartition(header.key)),
                     _ => continue,
@@ -183,8 +208,8 @@ impl<R: Reconcile, S: Stream<R>> Merge<R, S> {
     }
 
     /// Begins the least partition that any source is at.
-    fn next_partition(&mut self) -> Result<Option<PartitionHeader<R>>> {
-        let Some(key) = self.gather_least()? else { return Ok(None) };
+    fn next_partition(&mut self, reserve: &mut impl Reserve<S>) -> Result<Option<PartitionHeader<R>>> {
+        let Some(key) = self.gather_due(reserve)? else { return Ok(None) };
         if self.key.as_ref().is_some_and(|last| *last >= key) {
             return Err(out_of_order("partitions are not in ascending order"));
         }
@@ -206,6 +231,55 @@ impl<R: Reconcile, S: Stream<R>> Merge<R, S> {
         self.key = Some(key.clone());
         self.deletion = deletion;
         Ok(Some(PartitionHeader { key, deletion, static_row }))
+    }
+
+    /// As [`Merge::gather_least`], after adding the reserve's sources that may hold the least partition.
+    fn gather_due(&mut self, reserve: &mut impl Reserve<S>) -> Result<Option<PartitionKey>> {
+        let (mut least, before) = (self.gather_least()?, self.sources.len());
+        while let Some(stream) = reserve.due_at_partition(least.as_ref())? {
+            let index = self.add(stream)?;
+            if let Some(Fragment::Partition(header)) = &self.sources[index].head
+                && least.as_ref().is_none_or(|least| header.key < *least)
+            {
+                least = Some(header.key.clone());
+            }
+        }
+        if self.sources.len() == before { Ok(least) } else { self.gather_least() }
+    }
+
+    /// Adds the reserve's sources that may hold the next row or change of the current partition.
+    fn join_due(&mut self, reserve: &mut impl Reserve<S>) -> Result<()> {
+        if self.key.is_none() {
+            return Ok(());
+        }
+        while let Some(stream) = reserve.due_at_position(self.next_position())? {
+            let index = self.add(stream)?;
+            match self.sources[index].take(self.direction)? {
+                Some(Fragment::Partition(header)) if !header.says_something() => {}
+                _ => {
+                    return Err(out_of_order("a deletion or static row is missing from its file's filter"));
+                }
+            }
+            self.order.insert(0, index);
+            self.sort_in(1)?;
+            let deleting = self.order.iter().copied().find(|index| self.sources[*index].in_force == self.in_force);
+            if let Some(by) = deleting {
+                self.pass_covered(by)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The position of the next row or change that the current sources have in this partition.
+    fn next_position(&self) -> Option<&[u8]> {
+        self.sources[*self.order.first()?].position()
+    }
+
+    /// Adds a source to a merge that has started, and returns its index.
+    fn add(&mut self, mut stream: S) -> Result<usize> {
+        let head = stream.next()?;
+        self.sources.push(Source { stream, head, in_force: None });
+        Ok(self.sources.len() - 1)
     }
 
     /// Leaves in `order` the sources that are at the least partition, which is returned.
@@ -231,8 +305,10 @@ impl<R: Reconcile, S: Stream<R>> Merge<R, S> {
     }
 
     /// The next row or change of the partition, or its end.
-    fn next_within(&mut self) -> Result<Step<R>> {
-        while let Some(&first) = self.order.first() {
+    fn next_within(&mut self, reserve: &mut impl Reserve<S>) -> Result<Step<R>> {
+        loop {
+            self.join_due(reserve)?;
+            let Some(&first) = self.order.first() else { return Ok(Step::End) };
             let ties = self.ties();
             let step = match self.sources[first].take(self.direction)? {
                 Some(Fragment::Row(key, row)) => {
@@ -263,7 +339,6 @@ impl<R: Reconcile, S: Stream<R>> Merge<R, S> {
                 return Ok(step);
             }
         }
-        Ok(Step::End)
     }
 
     /// Where the source that has opened the deletion in force says next that another one is, the others may go there.

@@ -54,6 +54,11 @@ impl Sstable {
         self.stats.timestamps.is_none_or(|(_, newest)| newest < deletion.timestamp)
     }
 
+    /// Whether it may have a deletion or a static row of the partition. The answer is the same at every call.
+    pub(crate) fn may_have_header(&self, key: &PartitionKey, _access: super::Access) -> Result<bool> {
+        Ok(self.stats.must_read && self.filter.may_know_more_than_rows(key.token()))
+    }
+
     /// Whether what this file has may change what was `seen` in other places of the one row that is sought.
     ///
     /// It does not where the file deletes nothing and has no static rows, all in it is older than everything of that row, and

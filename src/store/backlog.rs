@@ -1,12 +1,10 @@
 //! Compaction statistics for operators, metrics and throttling: running compactions, the backlog, and amplification.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 
 use super::Store;
-use super::view::View;
-use crate::compaction::{Action, FileFacts, overlap, windows};
-use crate::model::{CompactionOptions, TableId};
-use crate::sstable::distinct_bytes;
+use super::survey::{Survey, ratio};
+use crate::model::TableId;
 
 /// What compaction is doing and what waits for it.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -73,11 +71,17 @@ impl Store {
         let (running, busy) = self.compacting.snapshot(now_s);
         let running: u64 = running.iter().map(|running| running.bytes() - running.bytes_read()).sum();
         let tables = self.memory.tables.load_full();
-        let waiting = tables.values().flat_map(|table| {
-            let facts: Vec<_> = table.view().files.iter().filter_map(|file| file.facts(false)).collect();
-            self.choose(table, &facts, now_s, &busy)
+        let waiting = tables.values().map(|table| {
+            let choices = Survey::new(table, self.identity.vnode_bits, now_s).choices(&busy.files, BTreeSet::new());
+            choices.iter().map(|choice| choice.bytes).sum::<u64>()
         });
-        running + waiting.map(|choice| choice.bytes).sum::<u64>()
+        running + waiting.sum::<u64>()
+    }
+
+    /// The length of [`CompactionStatus::running`], at less cost.
+    #[doc(hidden)]
+    pub fn compactions_running(&self, now_s: i64) -> usize {
+        self.compacting.snapshot(now_s).0.len()
     }
 
     /// What compaction is doing and what waits for it, at `now_s`.
@@ -93,32 +97,21 @@ impl Store {
         });
         let tables = self.memory.tables.load_full();
         let tables = tables.iter().filter_map(|(id, table)| {
-            let view = table.view();
-            let facts: Vec<_> = view.files.iter().filter_map(|file| file.facts(false)).collect();
-            let waiting = self.choose(table, &facts, now_s, &busy);
-            let waiting = || waiting.iter().filter(|choice| choice.action == Action::Merge);
-            let bytes: u64 = facts.iter().map(|file| file.bytes).sum();
-            let (flushed, compacted) = table.work.written();
-            let ratio = |of: u64, to: u64| if to == 0 { 0.0 } else { of as f64 / to as f64 };
-            (!facts.is_empty()).then(|| TableFiles {
+            let survey = Survey::new(table, self.identity.vnode_bits, now_s);
+            let waiting = survey.choices(&busy.files, BTreeSet::new());
+            let ((files, bytes), (flushed, compacted)) = (survey.size(), table.work.written());
+            (files > 0).then(|| TableFiles {
                 table: *id,
-                files: facts.len() as u64,
+                files,
                 bytes,
-                waiting_files: waiting().map(|choice| choice.inputs.len() as u64).sum(),
-                waiting_bytes: waiting().map(|choice| choice.bytes).sum(),
-                aside_files: facts.iter().filter(|file| busy.aside.contains(&file.id)).count() as u64,
-                read_amplification: overlap(&facts) as u64,
+                waiting_files: waiting.iter().map(|choice| choice.inputs.len() as u64).sum(),
+                waiting_bytes: waiting.iter().map(|choice| choice.bytes).sum(),
+                aside_files: survey.own(&busy.aside).len() as u64,
+                read_amplification: survey.overlap() as u64,
                 write_amplification: ratio(flushed + compacted, flushed),
-                space_amplification: ratio(bytes, compacted_bytes(&view, &facts, &table.spec().compaction)),
+                space_amplification: survey.space_amplification(),
             })
         });
         CompactionStatus { running: running.collect(), tables: tables.collect() }
     }
-}
-
-/// The estimated size of a table after a major compaction, which merges each time window separately.
-fn compacted_bytes(view: &View, facts: &[FileFacts], options: &CompactionOptions) -> u64 {
-    let by_id: BTreeMap<_, _> = view.files.iter().map(|file| (file.meta.id, &*file.sstable)).collect();
-    let windows = windows(&facts.iter().collect::<Vec<_>>(), options);
-    windows.iter().map(|window| distinct_bytes(window.files.iter().map(|file| by_id[&file.id]))).sum()
 }

@@ -16,9 +16,10 @@ use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 
 use super::Store;
+use super::survey::Survey;
 use super::table::Table;
 use crate::Error;
-use crate::compaction::{INPUTS_MAX, Terms, backlog_depth};
+use crate::compaction::INPUTS_MAX;
 use crate::model::TableId;
 
 /// Compaction of a table is behind once more files than this hold one token and are due for a merge.
@@ -37,7 +38,7 @@ pub struct Backpressure {
 
 #[derive(Clone, Copy)]
 struct Backlog {
-    /// See [`backlog_depth`].
+    /// See [`Survey::backlog_depth`].
     depth: usize,
     /// The table is held above this depth.
     limit: usize,
@@ -101,15 +102,11 @@ impl Store {
 
     /// The depth of a table's backlog, if it exceeds [`URGENT_ABOVE`].
     fn urgent_depth(&self, table: &Table, now_s: i64) -> Option<usize> {
-        let (view, spec) = (table.view(), table.spec());
-        if view.files.len() <= URGENT_ABOVE {
+        if table.view().files.len() <= URGENT_ABOVE {
             return None;
         }
         let aside = self.compacting.busy(now_s).aside;
-        let facts: Vec<_> = view.files.iter().filter_map(|file| file.facts(false)).collect();
-        let usable: Vec<_> = facts.iter().filter(|file| !aside.contains(&file.id)).collect();
-        let (flush_bytes, bits) = (table.work.flush_bytes(), self.identity.vnode_bits);
-        let terms = Terms { options: &spec.compaction, flush_bytes, bits, now_s };
-        Some(backlog_depth(&usable, &terms)).filter(|depth| *depth > URGENT_ABOVE)
+        let depth = Survey::new(table, self.identity.vnode_bits, now_s).backlog_depth(&aside);
+        (depth > URGENT_ABOVE).then_some(depth)
     }
 }

@@ -298,6 +298,27 @@ impl State {
             .try_for_each(|change| if self.is_foreign(&change) { Ok(()) } else { self.apply_one(change) })
     }
 
+    /// Whether [`State::apply`] is certain to succeed. Decides only the frequent kinds of edit, at the cost of their
+    /// size.
+    pub(super) fn surely_accepts(&self, changes: &[Change]) -> bool {
+        let mut edited: BTreeMap<Uuid, bool> = BTreeMap::new();
+        let mut was_listed =
+            |id: Uuid, is_listed: bool| edited.insert(id, is_listed).unwrap_or_else(|| self.files.contains_key(&id));
+        changes.iter().all(|change| match change {
+            Change::FileAdded(meta) => !was_listed(meta.id, true),
+            Change::FileRemoved(id) => was_listed(*id, false),
+            Change::Flushed(..)
+            | Change::Received(..)
+            | Change::ReplayFrom(_)
+            | Change::Reconciled(..)
+            | Change::PurgedThrough(..)
+            | Change::Withdrawn(..)
+            | Change::Rebuilt(..)
+            | Change::TableKnown(_) => true,
+            _ => false,
+        })
+    }
+
     /// Whether a change is about a foreign vnode. It was prepared before the vnode was released, and is ignored.
     fn is_foreign(&self, change: &Change) -> bool {
         match change {

@@ -4,6 +4,7 @@
 //! the foreign vnodes, but not while vnodes are still moving, so that it is rewritten once per plan. No snapshot is
 //! kept: the new holders have the data. Nothing records the progress; the files themselves show what is left.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -12,9 +13,11 @@ use bytes::Bytes;
 use super::compacting::{Busy, Job, Running};
 use super::files::NewFiles;
 use super::load::Loader;
+use super::ownership::Marks;
 use super::stream::token_ranges;
 use super::table::Table;
 use super::view::LiveFile;
+use super::withdraw::holds_any;
 use super::{Content, Store, vnode_runs};
 use crate::compaction::{Action, Pace, Proceed};
 use crate::model::Vnode;
@@ -52,7 +55,7 @@ impl Store {
             let spec = table.spec();
             let foreign = marks.foreign.runs(spec.keyspace);
             // A restore lists the files that it has loaded.
-            if foreign.is_empty() || spec.content == Content::Loading {
+            if foreign.is_empty() || spec.content == Content::Loading || !self.needs_cleanup(table, &marks, is_moving) {
                 continue;
             }
             for file in table.view().files.iter().filter(|file| !busy.files.contains(&file.meta.id)) {
@@ -67,6 +70,17 @@ impl Store {
             }
         }
         mixed.filter(|_| !is_moving)
+    }
+
+    /// Whether the table has a file to delete or rewrite. Idle nodes ask this every second.
+    fn needs_cleanup(&self, table: &Table, marks: &Marks, is_moving: bool) -> bool {
+        let (view, keyspace) = (table.view(), table.spec().keyspace);
+        table.needs_cleanup.get((view.files.version(), marks.foreign.shared(keyspace), is_moving), |_| {
+            let vnodes = (0..self.identity.vnode_bits.count()).map(Vnode);
+            let (foreign, own): (BTreeSet<_>, BTreeSet<_>) =
+                vnodes.partition(|vnode| marks.is_foreign((keyspace, *vnode)));
+            view.files.iter().any(|file| holds_any(file, &foreign) && !(is_moving && holds_any(file, &own)))
+        })
     }
 
     /// Flushes the keyspaces whose memtables may have foreign data, which also releases their commit log.

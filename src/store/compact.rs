@@ -24,9 +24,10 @@ use super::change::Change;
 use super::compacting::{Busy, Claim, Job, Running};
 use super::files::NewFiles;
 use super::limits::Limits;
+use super::survey::Survey;
 use super::table::Table;
 use super::view::{LiveFile, View};
-use crate::compaction::{self, Action, Cut, FileFacts, Outputs, Pace, Proceed, Purged, Steps, Terms};
+use crate::compaction::{self, Action, Choice, Cut, FileFacts, Outputs, Pace, Proceed, Purged, Steps};
 use crate::model::{KeyspaceId, Stamp, TableId, Vnode};
 use crate::sstable::SstableMeta;
 use crate::{Corrupt, Error, Result};
@@ -105,49 +106,37 @@ impl Store {
         all.filter(|(slice, _)| !withdrawn.contains_key(slice)).map(|((_, vnode), stamp)| (*vnode, *stamp)).collect()
     }
 
+    /// Files to drop if any table has some, else the merge with the most overlap.
     fn most_urgent(&self, now_s: i64, busy: &Busy) -> Option<Job> {
         let tables = self.memory.tables.load_full();
-        let choices = tables.values().filter_map(|table| {
-            let view = table.view();
-            let choice = self.choices(table, &view, now_s, busy).into_iter().next()?;
-            Some((choice, table, view))
-        });
-        let (choice, table, view) = choices.reduce(|best, next| {
-            let urgency = |choice: &compaction::Choice| (choice.action == Action::Drop, choice.overlap);
-            if urgency(&next.0) > urgency(&best.0) { next } else { best }
-        })?;
+        let mut best: Option<(Choice, &Arc<Table>, Arc<View>)> = None;
+        for table in tables.values() {
+            let survey = Survey::new(table, self.identity.vnode_bits, now_s);
+            let choices = survey.choices(&busy.files, self.spent(table, &survey, now_s, busy));
+            let Some(choice) = choices.first() else { continue };
+            if choice.action == Action::Drop || best.as_ref().is_none_or(|(best, ..)| choice.overlap > best.overlap) {
+                best = Some((choice.clone(), table, survey.view));
+            }
+            if choice.action == Action::Drop {
+                break;
+            }
+        }
+        let (choice, table, view) = best?;
         let inputs = view.files.iter().filter(|file| choice.inputs.binary_search(&file.meta.id).is_ok());
         Some((choice.action, table.clone(), inputs.cloned().collect()))
     }
 
-    /// What the strategy wants of a table.
-    fn choices(&self, table: &Table, view: &View, now_s: i64, busy: &Busy) -> Vec<compaction::Choice> {
-        if view.files.is_empty() {
-            return Vec::new();
-        }
-        let mut facts = self.facts(table, view, now_s);
-        facts.iter_mut().for_each(|file| file.is_spent &= !busy.needed.contains(&file.id));
-        self.choose(table, &facts, now_s, busy)
-    }
-
-    pub(super) fn choose(
-        &self,
-        table: &Table,
-        facts: &[FileFacts],
-        now_s: i64,
-        busy: &Busy,
-    ) -> Vec<compaction::Choice> {
-        let (spec, flush_bytes, bits) = (table.spec(), table.work.flush_bytes(), self.identity.vnode_bits);
-        let terms = Terms { options: &spec.compaction, flush_bytes, bits, now_s };
-        compaction::choose(facts, &terms, &busy.files)
-    }
-
-    fn facts(&self, table: &Table, view: &View, now_s: i64) -> Vec<FileFacts> {
+    /// The files that may be dropped, unless other data needs them.
+    fn spent(&self, table: &Table, survey: &Survey<'_>, now_s: i64, busy: &Busy) -> BTreeSet<Uuid> {
         let mut limits: Option<Limits<'_>> = None;
         let mut is_spent = |file: &LiveFile| {
             file.may_be_spent(now_s) && limits.get_or_insert_with(|| Limits::new(self, table, &[])).is_below_time(file)
         };
-        view.files.iter().filter_map(|file| file.facts(is_spent(file))).collect()
+        survey
+            .expired()
+            .filter(|file| !busy.needed.contains(&file.meta.id) && is_spent(file))
+            .map(|file| file.meta.id)
+            .collect()
     }
 
     /// Whether it changed anything.

@@ -190,7 +190,7 @@ fn scan(view: &View, tokens: TokenRange, after: Option<&PartitionKey>) -> Result
     let range = ScanRange { after: after.map(|key| (key.token(), key.bytes().clone())), tokens };
     let (all, mut sources) = ([Slice::all()], Vec::new());
     sources.extend(view.memtables().map(|memtable| memtable.scan(range.clone(), &all, Direction::Forward)));
-    for file in view.files.iter().filter(|file| file.sstable.may_matter_to_scan(&range, &all)) {
+    for file in view.files.within(&range, &all).filter(|file| file.sstable.may_matter_to_scan(&range, &all)) {
         sources.push(file.sstable.scan(range.clone(), &all, Direction::Forward, Access::Disk)?);
     }
     Ok(sources)
@@ -202,7 +202,7 @@ fn partition(view: &View, key: &PartitionKey, slices: &[Slice]) -> Result<Vec<Fr
     for memtable in view.memtables() {
         sources.extend(memtable.partition(key, slices, Direction::Forward)?);
     }
-    for file in &view.files {
+    for file in view.files.holding(key.token()) {
         let found = file.sstable.partition(key, slices, &[], Direction::Forward, Access::Disk, &mut cost)?;
         sources.extend(found.map(|found| found.fragments));
     }

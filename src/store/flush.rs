@@ -8,6 +8,8 @@
 //! D is the position before which every record is in an SSTable: the earliest start of any remaining memtable or, if
 //! there is none, the inserted position. A table without unflushed data therefore never pins the log (tests `b044_*`,
 //! `b097_*`). The edit's sets contain every mutation ID before D, because the log was synced before they were taken.
+//! While other tables keep D in the same segment, an edit omits D and the sets, and replay recovers those IDs. Small
+//! flushes of many tables would otherwise each write the sets of all vnodes.
 //!
 //! **Invariant:** log segments are released only after a durable edit. If anything fails earlier, the memtable stays
 //! frozen, the log is kept, and the next flush starts with that memtable (tests `b028_*`, `b116_*`).
@@ -39,7 +41,12 @@ impl Store {
     /// Whether memtables hold more than half their budget, or the log pins too many segments: it is time to flush.
     pub fn wants_flush(&self) -> bool {
         self.memtable_bytes() > self.options.memtable_budget_bytes / 2
-            || (self.log_is_long() && self.memory.tables.load().values().any(|table| table.view().has_unflushed()))
+            || (self.log_is_long() && self.next_to_flush(true).is_some())
+    }
+
+    fn next_to_flush(&self, log_is_long: bool) -> Option<Arc<Table>> {
+        let tables = self.memory.tables.load();
+        self.memory.unflushed.next(log_is_long, |id| tables.get(&id).cloned())
     }
 
     fn log_is_long(&self) -> bool {
@@ -51,17 +58,7 @@ impl Store {
     /// flush that failed comes first; when the log is long, the table that holds its oldest segment.
     pub fn flush_next(&self) -> Result<bool> {
         let _one_at_a_time = self.flushing.lock();
-        let tables = self.memory.tables.load_full();
-        let waiting = tables.values().find(|table| !table.view().frozen.is_empty());
-        let next = waiting.or_else(|| {
-            let unflushed = tables.values().filter(|table| table.view().has_unflushed());
-            if self.log_is_long() {
-                unflushed.min_by_key(|table| table.unflushed_from(None))
-            } else {
-                unflushed.max_by_key(|table| table.view().memtable_bytes())
-            }
-        });
-        let Some(table) = next else { return Ok(false) };
+        let Some(table) = &self.next_to_flush(self.log_is_long()) else { return Ok(false) };
         if table.view().frozen.is_empty() {
             table.freeze();
         }
@@ -102,7 +99,7 @@ impl Store {
     fn flush_one(&self, table: &Arc<Table>, frozen: &Arc<Frozen>) -> Result<()> {
         let mut new = self.files.begin();
         let files = self.build(table, frozen, &mut new)?;
-        let replay_from = self.replay_from(Some(frozen));
+        let replay_from = self.replay_from(Some((table, frozen)));
         self.sync()?;
         let bytes = files.iter().map(|file| file.meta.bytes).sum();
         if !self.make_live(table, frozen, new, files, replay_from)? {
@@ -131,9 +128,13 @@ impl Store {
         replay_from: Position,
     ) -> Result<bool> {
         let mut manifest = self.manifest.lock();
-        if !self.memory.holders().iter().any(|holder| Arc::ptr_eq(holder, table)) {
+        if !self.memory.holds(table) {
             drop(new);
             return Ok(false);
+        }
+        let frees_no_segment = replay_from.segment <= manifest.state().replay_from.segment;
+        if frees_no_segment && self.memory.unflushed.begin(Some(table.spec().id)).is_some() {
+            return new.publish(&mut manifest, Edit::default().flush(table, frozen, files)).map(|()| true);
         }
         self.commit_release(&mut manifest, replay_from, |manifest, changes| {
             new.publish(manifest, Edit::default().record(changes).flush(table, frozen, files))
@@ -174,10 +175,11 @@ impl Store {
     }
 
     /// The position before which the log holds nothing that is not in a file, counting `flushed` as one.
-    fn replay_from(&self, flushed: Option<&Arc<Frozen>>) -> Position {
+    fn replay_from(&self, flushed: Option<(&Arc<Table>, &Arc<Frozen>)>) -> Position {
         // First this, then the tables: what is inserted meanwhile begins behind it.
         let inserted = self.memory.names.lock().inserted();
-        let holders = self.memory.holders();
-        holders.iter().filter_map(|table| table.unflushed_from(flushed)).fold(inserted, Position::min)
+        let others = self.memory.unflushed.begin(flushed.map(|(table, _)| table.spec().id));
+        let own = flushed.and_then(|(table, frozen)| table.unflushed_from(frozen));
+        others.into_iter().chain(own).fold(inserted, Position::min)
     }
 }

@@ -73,7 +73,8 @@ impl<'a> Limits<'a> {
                 limit = least_timestamp(&mut stream)?.map_or(limit, |least| least.min(limit));
             }
         }
-        for file in self.outside(&view).filter(|file| file.sstable.may_hold_partition(key)) {
+        let outside = view.files.holding(key.token()).filter(|file| !self.is_input(file));
+        for file in outside.filter(|file| file.sstable.may_hold_partition(key)) {
             limit = file.sstable.stats().timestamps.map_or(limit, |(least, _)| least.min(limit));
         }
         self.is_relied_on = true;

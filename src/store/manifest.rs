@@ -26,6 +26,7 @@ use uuid::Uuid;
 
 use super::change::{Change, State, decode_edit, encode_edit};
 use super::files::SstableDirectory;
+use super::steps;
 use crate::codec::frame::{FRAME_HEADER_BYTES, Framed, put_frame, read_frame};
 use crate::codec::varint::Reader;
 use crate::vfs::{File, Vfs};
@@ -120,19 +121,28 @@ impl Manifest {
     /// Makes one edit durable: all of `changes` or none. After an error it may or may not have happened, and what it
     /// added must be kept until that is known (see [`Manifest::remove_once_settled`]).
     pub(super) fn commit(&mut self, changes: Vec<Change>) -> Result<()> {
-        let mut next = self.state.clone();
         let mut payload = encode_edit(&changes);
         payload.extend(encode_edit(&[Change::NextFile(self.state.next_file)]));
+        if self.state.surely_accepts(&changes) && self.append(&payload)? {
+            return self.state.apply(changes);
+        }
+        // A rewrite, or a rare edit that may be refused halfway, works on a copy.
+        steps::count(self.state.files.len());
+        let mut next = self.state.clone();
         next.apply(changes)?;
-        match self.tail.take() {
-            Some(tail) if !tail.is_overgrown() => {
-                self.is_last_doubtful = true;
-                self.tail = Some(tail.append(&payload)?);
-            }
-            _ => self.rewrite(&next)?,
+        if !self.append(&payload)? {
+            self.rewrite(&next)?;
         }
         self.state = next;
         Ok(())
+    }
+
+    /// Appends an edit, or returns false if the file must be rewritten instead.
+    fn append(&mut self, payload: &[u8]) -> Result<bool> {
+        let Some(tail) = self.tail.take().filter(|tail| !tail.is_overgrown()) else { return Ok(false) };
+        self.is_last_doubtful = true;
+        self.tail = Some(tail.append(payload)?);
+        Ok(true)
     }
 
     /// Makes what was read durable, by writing the file anew: a process that was stopped after a failed sync may have left

@@ -11,7 +11,9 @@ use smallvec::SmallVec;
 
 use super::names::Names;
 use super::ownership::Marks;
+use super::steps;
 use super::table::{Span, Table};
+use super::unflushed::Unflushed;
 use crate::codec::CheckedRecord;
 use crate::commitlog::Position;
 use crate::memtable::PREFETCHED;
@@ -26,6 +28,7 @@ pub(super) struct Memory {
     pub(super) tables: ArcSwap<Tables>,
     /// Tables that are gone, whose data is to follow.
     pub(super) leaving: Mutex<Tables>,
+    pub(super) unflushed: Arc<Unflushed>,
     pub(super) names: Mutex<Names>,
     /// Slices that are not to be read here, each with the placement under which it was told. Changes with the manifest held.
     pub(super) withdrawn: ArcSwap<BTreeMap<Slice, u64>>,
@@ -37,10 +40,10 @@ pub(super) struct Memory {
 }
 
 impl Memory {
-    /// Bytes held by all memtables.
-    pub(super) fn memtable_bytes(&self) -> u64 {
-        let of = |tables: &Tables| tables.values().map(|table| table.view().memtable_bytes()).sum::<u64>();
-        of(&self.tables.load()) + of(&self.leaving.lock())
+    /// Whether the table is among the [`Memory::holders`]. The caller holds the manifest lock.
+    pub(super) fn holds(&self, table: &Arc<Table>) -> bool {
+        let is_among = |tables: &Tables| tables.get(&table.spec().id).is_some_and(|held| Arc::ptr_eq(held, table));
+        is_among(&self.tables.load()) || is_among(&self.leaving.lock())
     }
 
     /// All tables that hold anything, also those that leave.
@@ -48,6 +51,7 @@ impl Memory {
         // A table that goes stands among those that leave before it is missed here.
         let mut holders: Vec<_> = self.tables.load().values().cloned().collect();
         holders.extend(self.leaving.lock().values().cloned());
+        steps::count(holders.len());
         holders
     }
 
@@ -65,7 +69,7 @@ impl Memory {
         let of_one_table = records.chunk_by(|a, b| a.as_ref().table() == b.as_ref().table());
         for group in of_one_table.flat_map(|records| records.chunks(PREFETCHED)) {
             let tokens: SmallVec<[Token; PREFETCHED]> = group.iter().map(|record| record.as_ref().token()).collect();
-            let mut writer = tables.get(&group[0].as_ref().table()).map(|table| table.writer(&tokens));
+            let mut writer = tables.get(&group[0].as_ref().table()).map(|table| table.writer(&tokens, &self.unflushed));
             for (record, (at, end)) in group.iter().map(AsRef::as_ref).zip(&mut ends_left) {
                 match writer.as_mut().map_or(Ok(()), |writer| writer.insert(record, Span { begin, end: *end })) {
                     Ok(()) => last_stamp = last_stamp.max(record.stamp().0),

@@ -52,14 +52,18 @@ mod cleanup;
 mod compact;
 mod compacting;
 pub mod digest;
+mod file_set;
+mod file_tree;
 mod files;
 mod flush;
 mod identity;
 mod kway_merge;
+mod lazy_files;
 mod limits;
 mod load;
 mod log_status;
 mod manifest;
+mod memo;
 mod memory;
 mod names;
 mod ownership;
@@ -75,12 +79,15 @@ mod replication;
 mod row_scan;
 mod scrub;
 mod snapshots;
+mod steps;
 mod stopped;
 mod stream;
+mod survey;
 mod table;
 mod table_lifecycle;
 #[cfg(test)]
 mod tests;
+mod unflushed;
 mod view;
 mod vnode_runs;
 mod withdraw;
@@ -220,7 +227,7 @@ pub struct Store {
 impl Store {
     /// Bytes held by all memtables.
     fn memtable_bytes(&self) -> u64 {
-        self.memory.memtable_bytes()
+        self.memory.unflushed.bytes()
     }
 
     /// Sets the size above which a partition is reported, in the log and in [`StoreStatus`], when a flush or a
@@ -257,19 +264,15 @@ impl Store {
         status.tables_leaving = self.memory.leaving.lock().len() as u64;
         let snapshots = self.snapshots.list();
         status.snapshots = (snapshots.whole.len() + snapshots.damaged.len()) as u64;
-        let mut only_kept = snapshots.files();
-        for table in self.memory.holders() {
-            let view = table.view();
-            for file in &view.files {
-                only_kept.remove(&file.meta.id);
-            }
+        let views: Vec<_> = self.memory.holders().iter().map(|table| (table.spec().id, table.view())).collect();
+        for (_, view) in &views {
             status.memtable_bytes += view.memtable_bytes();
             status.memtables_frozen += view.frozen.len() as u64;
             status.sstables_quarantined += view.quarantined.len() as u64;
             status.sstables += view.files.len() as u64;
-            status.sstable_bytes += view.files.iter().map(|file| file.meta.bytes).sum::<u64>();
+            status.sstable_bytes += view.files.bytes();
         }
-        status.snapshot_only_bytes = only_kept.values().sum();
+        status.snapshot_only_bytes = self.snapshots.only_bytes(&snapshots, &views);
         status
     }
 }

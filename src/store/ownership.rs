@@ -15,6 +15,7 @@ use std::sync::Arc;
 
 use super::change::Change;
 use super::manifest::Manifest;
+use super::view::View;
 use super::{Store, vnode_runs};
 use crate::Result;
 use crate::model::{KeyspaceId, TableId, Vnode};
@@ -25,7 +26,17 @@ use crate::sstable::VnodeSpan;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Foreign(pub(super) BTreeMap<KeyspaceId, Arc<vnode_runs::Runs>>);
 
+/// The foreign vnodes of one keyspace, in a form that is cheap to keep.
+pub(super) type ForeignRuns = Option<Arc<vnode_runs::Runs>>;
+
+/// The estimates of a table are remembered if it has more files than this. They take memory for each vnode.
+const ESTIMATES_KEPT_ABOVE_FILES: usize = 32;
+
 impl Foreign {
+    pub(super) fn shared(&self, keyspace: KeyspaceId) -> ForeignRuns {
+        self.0.get(&keyspace).cloned()
+    }
+
     pub(super) fn runs(&self, keyspace: KeyspaceId) -> &vnode_runs::Runs {
         self.0.get(&keyspace).map_or(&[][..], |runs| &runs[..])
     }
@@ -131,10 +142,18 @@ impl Store {
     /// The data in the SSTables of one table, for each vnode that has any and is not foreign.
     pub fn vnode_estimates(&self, id: TableId) -> BTreeMap<Vnode, VnodeEstimate> {
         let (marks, tables) = (self.marks(), self.memory.tables.load());
+        let Some(table) = tables.get(&id) else { return BTreeMap::new() };
+        let (view, keyspace) = (table.view(), table.spec().keyspace);
+        if view.files.len() <= ESTIMATES_KEPT_ABOVE_FILES {
+            return Store::estimate_vnodes(&view, keyspace, &marks);
+        }
+        let key = (view.files.version(), marks.foreign.shared(keyspace));
+        table.estimates.get(key, |_| Store::estimate_vnodes(&view, keyspace, &marks))
+    }
+
+    fn estimate_vnodes(view: &View, keyspace: KeyspaceId, marks: &Marks) -> BTreeMap<Vnode, VnodeEstimate> {
         let mut estimates = BTreeMap::<Vnode, VnodeEstimate>::new();
-        let Some(table) = tables.get(&id) else { return estimates };
-        let keyspace = table.spec().keyspace;
-        for file in &table.view().files {
+        for file in &view.files {
             // Neighbouring vnodes share blocks, so the file's size is divided by rows.
             let spans = &file.sstable.vnodes().spans;
             let weight = |span: &VnodeSpan| u128::from(span.partitions) + u128::from(span.rows);

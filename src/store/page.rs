@@ -7,6 +7,7 @@ use super::kway_merge::KWayMerge;
 use crate::Result;
 use crate::codec::entry::{put_entry, put_header, put_row};
 use crate::codec::{EncodedRow, row};
+use crate::model::merge::Reserve;
 use crate::model::{
     Bound, ClusteringKey, Deletion, Fragment, LiveColumns, Lone, Merge, PagePosition, PartitionHeader, PartitionKey,
     ReadCommand, RowPosition, Step, Stream,
@@ -87,9 +88,10 @@ impl<'a> PageBuilder<'a> {
     pub(super) fn take<S: Stream<EncodedRow>>(
         &mut self,
         merged: &mut Merge<EncodedRow, S>,
+        reserve: &mut impl Reserve<S>,
     ) -> Result<Option<PagePosition>> {
         loop {
-            let cut = match merged.step()? {
+            let cut = match merged.step_with(reserve)? {
                 Step::Fragment(Fragment::Partition(header)) => self.begin_partition(header)?,
                 Step::Fragment(Fragment::Row(key, row)) => self.row(key, row)?,
                 Step::Fragment(Fragment::Change(bound, deletion)) => self.change(bound, deletion),

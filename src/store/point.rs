@@ -36,7 +36,7 @@ pub(super) fn rows_sought(key: &PartitionKey, slices: &[Slice], types: &[(Type, 
     slices.iter().map(row).collect::<Option<_>>().unwrap_or_default()
 }
 
-/// What the view holds at the point.
+/// What the view holds at the point. `cost` must be zero at first.
 pub(super) fn glance(
     view: &View,
     point: &Point<'_>,
@@ -51,11 +51,10 @@ pub(super) fn glance(
         }
     }
     cost.rows += glance.rows();
-    for (at, file) in view.files.iter().enumerate() {
+    for file in view.files.at(point) {
         if let Some(deletion) = glance.deletion()
             && file.sstable.is_older_than(deletion)
         {
-            cost.sstables_skipped += (view.files.len() - at) as u64;
             break;
         }
         let found = file.sstable.glance(point, &glance, access, cost)?;
@@ -64,5 +63,6 @@ pub(super) fn glance(
             break;
         }
     }
+    cost.sstables_skipped = view.files.len() as u64 - cost.sstables_read;
     Ok(glance)
 }

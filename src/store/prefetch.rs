@@ -10,6 +10,9 @@ use crate::model::{ReadCommand, Target};
 /// Something of each of the reads that are prepared together.
 type OfEach<T> = SmallVec<[T; PREFETCHED]>;
 
+/// The most files that are prefetched for one read. It rarely needs more than the newest few.
+const FILES_PER_READ_MAX: usize = 16;
+
 impl Store {
     /// Makes reads cheaper that this thread is about to do one after the other. Changes nothing and reads no block: see
     /// [`Memtable::prefetch`](crate::memtable::Memtable::prefetch) and [`Sstable::prefetch`](crate::sstable::Sstable::prefetch).
@@ -39,6 +42,12 @@ fn prefetch(table: &Table, commands: &[&ReadCommand]) {
         let spec = table.spec();
         let points: OfEach<_> =
             commands.iter().filter_map(|command| point::sought(command, &spec.clustering)).collect();
-        view.files.iter().for_each(|file| file.sstable.prefetch(&points));
+        if view.files.are_few() {
+            return view.files.iter().for_each(|file| file.sstable.prefetch(&points));
+        }
+        let mut files: Vec<_> = points.iter().flat_map(|point| view.files.at(point).take(FILES_PER_READ_MAX)).collect();
+        files.sort_unstable_by_key(|file| file.meta.id);
+        files.dedup_by_key(|file| file.meta.id);
+        files.iter().for_each(|file| file.sstable.prefetch(&points));
     }
 }

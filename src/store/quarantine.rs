@@ -181,8 +181,10 @@ impl Store {
             let state = manifest.state();
             let unsaved = view.quarantined.iter().filter(|file| !state.quarantined.contains_key(&file.meta.id));
             changes.extend(unsaved.map(|file| Change::FileQuarantined(file.meta.id, file.quarantine.clone())));
-            let back = view.files.iter().filter(|file| state.quarantined.contains_key(&file.meta.id));
-            changes.extend(back.flat_map(|file| Change::back_in_service(&file.meta)));
+            if !state.quarantined.is_empty() {
+                let back = view.files.iter().filter(|file| state.quarantined.contains_key(&file.meta.id));
+                changes.extend(back.flat_map(|file| Change::back_in_service(&file.meta)));
+            }
         }
         if changes.is_empty() { Ok(()) } else { manifest.commit(changes) }
     }

@@ -11,11 +11,13 @@
 
 use bytes::Bytes;
 
+use super::lazy_files::{PartitionFiles, ScanFiles};
 use super::page::PageBuilder;
 use super::point;
 use super::row_scan::RowScan;
 use super::view::View;
 use super::{Store, TableSpec};
+use crate::model::merge::Reserve;
 use crate::model::reconcile::merge_deletions;
 use crate::model::{
     Bound, Direction, Glance, Merge, Page, PageEnd, PagePosition, PartitionKey, ReadCommand, ReadCost, RowPosition,
@@ -170,22 +172,15 @@ impl Read<'_> {
         }
         let mut sources: Vec<FragmentStream> = Vec::new();
         let mut deletion = None;
-        let rows = point::rows_sought(key, slices, &self.spec.clustering);
         for memtable in self.view.memtables() {
             deletion = merge_deletions(deletion, memtable.deletion(key));
             sources.extend(memtable.partition(key, slices, direction)?);
         }
-        for (at, file) in self.view.files.iter().enumerate() {
-            if deletion.is_some_and(|deletion| file.sstable.is_older_than(deletion)) {
-                self.cost.sstables_skipped += (self.view.files.len() - at) as u64;
-                break;
-            }
-            if let Some(found) = file.sstable.partition(key, slices, &rows, direction, self.access, &mut self.cost)? {
-                deletion = merge_deletions(deletion, found.deletion);
-                sources.push(found.fragments);
-            }
-        }
-        self.take(sources, page)
+        let mut files = PartitionFiles::new(&self.view.files, self.spec, key, slices, direction, self.access);
+        files.begin_merge(&mut sources, deletion)?;
+        let cut = take(sources, &mut files, direction, page, &mut self.cost)?;
+        self.cost += files.cost();
+        Ok(cut)
     }
 
     /// Where nothing but rows is there; `None` where there is more, and nothing has been taken.
@@ -218,21 +213,23 @@ impl Read<'_> {
         for memtable in self.view.memtables() {
             sources.push(memtable.scan(range.clone(), &self.slices, direction));
         }
-        for file in &self.view.files {
-            if file.sstable.may_matter_to_scan(&range, &self.slices) {
-                sources.push(file.sstable.scan(range.clone(), &self.slices, direction, self.access)?);
-            }
-        }
-        let read = sources.len() - self.view.memtables().count();
-        self.cost.sstables_read += read as u64;
-        self.cost.sstables_skipped += (self.view.files.len() - read) as u64;
-        self.take(sources, page)
+        let mut files = ScanFiles::new(&self.view.files, &range, &self.slices, direction, self.access);
+        let cut = take(sources, &mut files, direction, page, &mut self.cost)?;
+        self.cost += files.cost();
+        Ok(cut)
     }
+}
 
-    fn take(&mut self, sources: Vec<FragmentStream>, page: &mut PageBuilder) -> Result<Option<PagePosition>> {
-        let mut merged = Merge::new(sources, self.command.direction);
-        let cut = page.take(&mut merged);
-        self.cost += merged.cost();
-        cut
-    }
+/// Fills the page from the merge of `sources` and of the `files` that it reaches.
+fn take(
+    sources: Vec<FragmentStream>,
+    files: &mut impl Reserve<FragmentStream>,
+    direction: Direction,
+    page: &mut PageBuilder,
+    cost: &mut ReadCost,
+) -> Result<Option<PagePosition>> {
+    let mut merged = Merge::new(sources, direction);
+    let cut = page.take(&mut merged, files);
+    *cost += merged.cost();
+    cut
 }

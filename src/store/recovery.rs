@@ -51,6 +51,7 @@ impl Store {
         let memory = Memory {
             tables: ArcSwap::from_pointee(open_tables(&files, manifest.state(), &all)?),
             leaving: Mutex::default(),
+            unflushed: Arc::default(),
             names: Mutex::new(Names::new(manifest.state())),
             withdrawn: ArcSwap::from_pointee(manifest.state().withdrawn.clone()),
             marks: ArcSwap::from_pointee(manifest.state().marks.clone()),

@@ -7,15 +7,15 @@
 //! ```
 //!
 //! The result equals that of [`crate::model::Merge`], which handles all kinds of fragment but creates one per row. If a
-//! source turns out to hold more than rows, the read restarts on that path. SSTables reveal this before any data is
-//! read, and a memtable when its partition is first examined, unless a deletion arrives later.
+//! source turns out to hold more than rows, the read restarts on that path. An SSTable reveals this when the read
+//! reaches it, and a memtable when its partition is first examined, unless a deletion arrives later.
 
 use std::cmp::Reverse;
 
 use super::TableSpec;
 use super::kway_merge::KWayMerge;
+use super::lazy_files::PartitionFiles;
 use super::page::PageBuilder;
-use super::point::rows_sought;
 use super::view::View;
 use crate::Result;
 use crate::codec::EncodedRow;
@@ -25,8 +25,9 @@ use crate::model::{
 use crate::sstable::{Access, FragmentStream, Plain, PlainRows, Progress};
 
 /// The sources of such a read, each with a row at hand; sorted by these rows while the page is filled.
-pub(super) struct RowScan {
+pub(super) struct RowScan<'a> {
     sources: Vec<Source>,
+    files: PartitionFiles<'a>,
     direction: Direction,
     cost: ReadCost,
 }
@@ -39,18 +40,19 @@ enum Source {
 /// Where the page ends, if it is full, and what was touched.
 pub(super) type Ran = (Option<PagePosition>, ReadCost);
 
-impl RowScan {
+impl<'a> RowScan<'a> {
     /// The rows of the partition within the slice; `None`: some source has more than rows.
     pub(super) fn open(
-        view: &View,
+        view: &'a View,
         spec: &TableSpec,
         direction: Direction,
-        key: &PartitionKey,
-        slice: &Slice,
+        key: &'a PartitionKey,
+        slice: &'a Slice,
         access: Access,
-    ) -> Result<Option<RowScan>> {
+    ) -> Result<Option<RowScan<'a>>> {
         let slices = std::slice::from_ref(slice);
-        let mut found = RowScan { sources: Vec::new(), direction, cost: ReadCost::default() };
+        let files = PartitionFiles::new(&view.files, spec, key, slices, direction, access);
+        let mut found = RowScan { sources: Vec::new(), files, direction, cost: ReadCost::default() };
         for memtable in view.memtables() {
             let Some(mut stream) = memtable.partition(key, slices, direction)? else { continue };
             match stream.next()? {
@@ -63,42 +65,52 @@ impl RowScan {
                 None => {}
             }
         }
-        let rows = rows_sought(key, slices, &spec.clustering);
-        for file in &view.files {
-            match file.sstable.plain_rows(key, slice, &rows, direction, access, &mut found.cost)? {
+        found.sort();
+        let has_only_rows = !found.files.has_header()? && found.open_due()?;
+        Ok(has_only_rows.then_some(found))
+    }
+
+    /// Opens the files that may hold the next row. Returns whether they have only rows.
+    fn open_due(&mut self) -> Result<bool> {
+        let direction = self.direction;
+        while let Some(opened) = self.files.rows_due_at(self.sources.first().map(Source::key))? {
+            match opened {
                 Plain::Absent => {}
-                Plain::Rows(rows) => found.sources.push(Source::File(rows)),
-                Plain::More => return Ok(None),
+                Plain::Rows(rows) => {
+                    let precedes = |source: &Source| direction.order(source.key().cmp(rows.key())).is_lt();
+                    let at = self.sources.partition_point(precedes);
+                    self.sources.insert(at, Source::File(rows));
+                }
+                Plain::More => return Ok(false),
             }
         }
-        Ok(Some(found))
+        Ok(true)
     }
 
     /// Fills the page; `None`: a source has turned out to have more than rows, and what is on the page means nothing.
     pub(super) fn run(mut self, key: &PartitionKey, page: &mut PageBuilder) -> Result<Option<Ran>> {
         if self.sources.is_empty() {
-            return Ok(Some((None, self.cost)));
+            return Ok(Some((None, self.spent())));
         }
         if let Some(cut) =
             page.begin_partition(PartitionHeader { key: key.clone(), deletion: None, static_row: None })?
         {
-            return Ok(Some((Some(cut), self.cost)));
+            return Ok(Some((Some(cut), self.spent())));
         }
         let reach = self.sources.iter().map(Source::within_reach);
         let (rows, bytes) = reach.fold((0, 0), |(rows, bytes), (more, longer)| (rows + more, bytes + longer));
         page.expect(rows, bytes);
-        self.sort();
         while !self.sources.is_empty() {
             let (cut, progress) = if self.ties() > 1 { self.merge(page)? } else { self.copy(page)? };
             if cut.is_some() {
                 return Ok(Some((cut, self.spent())));
             }
-            if progress == Progress::More {
+            if progress == Progress::More || !self.open_due()? {
                 return Ok(None);
             }
         }
         let cut = page.end_partition()?;
-        Ok(Some((cut, self.cost)))
+        Ok(Some((cut, self.spent())))
     }
 
     /// Sorts the sources by the rows they are at, in the direction of the read.
@@ -129,11 +141,15 @@ impl RowScan {
         Ok((cut, progress))
     }
 
-    /// Takes rows of all files by the least key: until one is in several sources, or a memtable's comes before it, or a
-    /// block has ended.
+    /// Takes rows of all files by the least key: until one is in several sources, or a memtable's or an unopened
+    /// file's may come before it, or a block has ended.
     fn merge_files(&mut self, page: &mut PageBuilder) -> Result<(Option<PagePosition>, Progress)> {
         let files = self.sources.iter().enumerate().filter_map(|(at, source)| Some((at, source.file()?)));
-        let until = self.sources.iter().find(|source| source.file().is_none()).map(Source::key);
+        let in_memory = self.sources.iter().find(|source| source.file().is_none()).map(Source::key);
+        let until = match (in_memory, self.files.fence()) {
+            (Some(row), Some(fence)) if self.direction.order(row.cmp(fence)).is_lt() => Some(row),
+            (row, fence) => fence.or(row),
+        };
         let mut merge = KWayMerge::new(files, until, self.direction);
         let cut = page.entries(&mut merge)?;
         self.cost.rows += merge.rows();
@@ -185,6 +201,7 @@ impl RowScan {
     /// What was touched, by those sources too that are still there.
     fn spent(&self) -> ReadCost {
         let mut cost = self.cost;
+        cost += self.files.cost();
         self.sources.iter().for_each(|source| cost += source.cost());
         cost
     }

@@ -23,8 +23,9 @@ use parking_lot::Mutex;
 use uuid::Uuid;
 
 use super::Store;
+use super::memo::Memo;
 use super::table::Table;
-use super::view::LiveFile;
+use super::view::{LiveFile, View};
 use crate::codec::sha256::Sha256;
 use crate::commitlog::Position;
 use crate::model::{KeyspaceId, TableId, Vnode};
@@ -120,7 +121,13 @@ pub(super) struct Snapshots {
     list: ArcSwap<SnapshotList>,
     /// Held while one is made or removed, and while a table goes.
     pub(super) changing: Mutex<()>,
+    /// [`SnapshotList::files`], by the IDs of the snapshots.
+    files: Memo<Vec<Uuid>, Arc<BTreeMap<Uuid, u64>>>,
+    only_bytes: Memo<(Vec<Uuid>, FileVersions), u64>,
 }
+
+/// The version of each table's set of files.
+type FileVersions = Vec<(TableId, u64)>;
 
 impl Snapshots {
     /// What is in the directory; what was cut short goes.
@@ -134,7 +141,7 @@ impl Snapshots {
         }
         let whole = whole.into_iter().map(|snapshot| (snapshot.id, Arc::new(snapshot))).collect();
         let list = ArcSwap::from_pointee(SnapshotList { whole, damaged });
-        Ok(Snapshots { directory, list, changing: Mutex::new(()) })
+        Ok(Snapshots { directory, list, changing: Mutex::new(()), files: Memo::default(), only_bytes: Memo::default() })
     }
 
     pub(super) fn path(&self, id: Uuid) -> PathBuf {
@@ -143,6 +150,21 @@ impl Snapshots {
 
     pub(super) fn list(&self) -> Arc<SnapshotList> {
         self.list.load_full()
+    }
+
+    /// The size of the files that are in `list` but in none of `views`.
+    pub(super) fn only_bytes(&self, list: &SnapshotList, views: &[(TableId, Arc<View>)]) -> u64 {
+        if list.whole.is_empty() {
+            return 0;
+        }
+        let ids: Vec<Uuid> = list.whole.keys().copied().collect();
+        let versions: FileVersions = views.iter().map(|(table, view)| (*table, view.files.version())).collect();
+        self.only_bytes.get((ids, versions), |(ids, _)| {
+            let kept = self.files.get(ids.clone(), |_| Arc::new(list.files()));
+            let live = views.iter().flat_map(|(_, view)| view.files.iter());
+            let live: BTreeSet<Uuid> = live.map(|file| file.meta.id).collect();
+            kept.iter().filter(|(id, _)| !live.contains(*id)).map(|(_, bytes)| *bytes).sum()
+        })
     }
 
     /// The caller holds `changing`.

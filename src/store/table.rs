@@ -4,19 +4,24 @@
 //! order, so a frozen memtable and its predecessors hold all of the table's records up to one position and none after
 //! it (tests `b020_*`).
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, Guard};
 use parking_lot::{Mutex, MutexGuard};
 
-use super::TableSpec;
+use super::memo::Memo;
+use super::ownership::ForeignRuns;
+use super::survey::Surveyed;
+use super::unflushed::{Account, Unflushed};
 use super::view::{Frozen, LiveFile, View};
+use super::{TableSpec, VnodeEstimate, steps};
 use crate::Result;
 use crate::codec::CheckedRecord;
 use crate::commitlog::Position;
-use crate::memtable::{Intent, Memtable};
-use crate::model::{Stamp, Token};
+use crate::memtable::Intent;
+use crate::model::{Stamp, Token, Vnode};
 
 pub(super) struct Table {
     spec: ArcSwap<TableSpec>,
@@ -25,6 +30,11 @@ pub(super) struct Table {
     purge_gate: AtomicI64,
     /// What flushes and compactions have written.
     pub(super) work: Work,
+    pub(super) surveyed: Surveyed,
+    /// See [`super::Store::vnode_estimates`]. By the version of the files.
+    pub(super) estimates: Memo<(u64, ForeignRuns), BTreeMap<Vnode, VnodeEstimate>>,
+    /// Whether foreign data can be dropped. By the version of the files, and whether vnodes are moving.
+    pub(super) needs_cleanup: Memo<(u64, ForeignRuns, bool), bool>,
     /// Held while records are inserted and while the view is changed.
     active: Mutex<Active>,
 }
@@ -39,6 +49,18 @@ struct Active {
     stamps: (Stamp, Stamp),
     /// The table is gone: what comes has no effect.
     is_closed: bool,
+    /// From the first write until the table's data is removed.
+    account: Option<Account>,
+}
+
+impl Active {
+    /// Must follow every change of the memtables, under the same lock.
+    fn update_account(&mut self, view: &View) {
+        let begin = view.frozen.iter().map(|frozen| frozen.begin).chain(self.begin).min();
+        if let Some(account) = &mut self.account {
+            account.update(view.memtable_bytes(), begin, !view.frozen.is_empty());
+        }
+    }
 }
 
 /// What flushes and compactions of a table have written since the start, in bytes.
@@ -91,14 +113,20 @@ pub(super) struct Span {
 /// Inserts records into the active memtable.
 pub(super) struct Writer<'a> {
     active: MutexGuard<'a, Active>,
-    memtable: Arc<Memtable>,
+    view: Guard<Arc<View>>,
+}
+
+impl Drop for Writer<'_> {
+    fn drop(&mut self) {
+        self.active.update_account(&self.view);
+    }
 }
 
 impl Writer<'_> {
     /// Inserts a record, in log order. What ends at the last position or before is in already: replay meets records that
     /// were flushed.
     pub(super) fn insert(&mut self, record: &CheckedRecord, span: Span) -> Result<()> {
-        let Writer { active, memtable } = self;
+        let (active, memtable) = (&mut *self.active, &self.view.active);
         if span.end <= active.last || active.is_closed {
             return Ok(());
         }
@@ -125,7 +153,8 @@ impl Table {
         let active = Mutex::new(Active { last: flushed, ..Active::default() });
         let work = Work::new(&files);
         let (spec, view) = (ArcSwap::from_pointee(spec), ArcSwap::from_pointee(View::new(files)));
-        Table { spec, view, purge_gate: AtomicI64::new(0), work, active }
+        let (surveyed, estimates, needs_cleanup) = (Surveyed::default(), Memo::default(), Memo::default());
+        Table { spec, view, purge_gate: AtomicI64::new(0), work, surveyed, estimates, needs_cleanup, active }
     }
 
     pub(super) fn purge_gate(&self) -> Stamp {
@@ -145,15 +174,24 @@ impl Table {
     }
 
     pub(super) fn view(&self) -> Arc<View> {
+        steps::count(1);
         self.view.load_full()
     }
 
     /// The right to insert, with the memtable prepared for these tokens. Until it is dropped the view stays as it is.
-    pub(super) fn writer(&self, tokens: &[Token]) -> Writer<'_> {
-        let active = self.active.lock();
-        let memtable = self.view.load().active.clone();
-        memtable.prefetch(tokens, Intent::Write);
-        Writer { active, memtable }
+    pub(super) fn writer(&self, tokens: &[Token], unflushed: &Arc<Unflushed>) -> Writer<'_> {
+        let mut active = self.active.lock();
+        if active.account.is_none() && !active.is_closed {
+            active.account = Some(Account::new(unflushed.clone(), self.spec().id));
+        }
+        let view = self.view.load();
+        view.active.prefetch(tokens, Intent::Write);
+        Writer { active, view }
+    }
+
+    /// The data of a closed table is gone: its memtables no longer count against the budget or hold the log.
+    pub(super) fn abandon_memtables(&self) {
+        self.active.lock().account = None;
     }
 
     /// The table takes no more writes: whoever is about to insert one inserts it before, or without effect.
@@ -171,20 +209,22 @@ impl Table {
         let mut active = self.active.lock();
         if let Some(begin) = active.begin.take() {
             self.view.store(Arc::new(self.view.load().with_frozen(begin, active.last, active.stamps)));
+            active.update_account(&self.view.load());
         }
     }
 
     /// Swaps the view for one that is made of it.
     pub(super) fn change_view(&self, change: impl FnOnce(&View) -> View) {
-        let _held = self.active.lock();
+        let mut active = self.active.lock();
         self.view.store(Arc::new(change(&self.view.load())));
+        active.update_account(&self.view.load());
     }
 
     /// Where the log begins that holds what is not in files, counting `flushed` as one; `None` if there is nothing.
-    pub(super) fn unflushed_from(&self, flushed: Option<&Arc<Frozen>>) -> Option<Position> {
+    pub(super) fn unflushed_from(&self, flushed: &Arc<Frozen>) -> Option<Position> {
         let active = self.active.lock();
         let view = self.view.load();
-        let left = view.frozen.iter().filter(|frozen| !flushed.is_some_and(|flushed| Arc::ptr_eq(flushed, frozen)));
+        let left = view.frozen.iter().filter(|frozen| !Arc::ptr_eq(flushed, frozen));
         left.map(|frozen| frozen.begin).chain(active.begin).min()
     }
 }

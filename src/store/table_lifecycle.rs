@@ -137,6 +137,7 @@ impl Store {
             manifest.commit(changes)?;
         }
         self.memory.leaving.lock().remove(&id);
+        table.abandon_memtables();
         // The view is not swapped: a reader that still holds the table must not find it empty.
         let view = table.view();
         let files = view.files.iter().map(|file| file.meta.id);

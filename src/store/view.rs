@@ -1,11 +1,12 @@
 //! A table's view: the immutable set of memtables and SSTables that a read uses. It is swapped atomically.
 
-use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 
 use uuid::Uuid;
 
+use super::file_set::FileSet;
 use super::quarantine::QuarantinedMeta;
 use crate::commitlog::Position;
 use crate::compaction::FileFacts;
@@ -14,15 +15,13 @@ use crate::model::Stamp;
 use crate::sstable::{Sstable, SstableMeta};
 
 /// Everything a table holds at one moment. A reader keeps it for as long as it reads.
-#[derive(Clone)]
 pub(super) struct View {
     /// Takes writes.
     pub(super) active: Arc<Memtable>,
     /// Wait for their flush, oldest first.
     pub(super) frozen: Vec<Arc<Frozen>>,
-    /// Live files, those with the newest timestamps first: a read that comes upon a deletion of its partition need not go on
-    /// to older ones.
-    pub(super) files: Vec<Arc<LiveFile>>,
+    /// Live files.
+    pub(super) files: FileSet,
     /// Listed files that answer nothing.
     pub(super) quarantined: Vec<Arc<QuarantinedMeta>>,
 }
@@ -83,17 +82,17 @@ impl LiveFile {
 
 impl View {
     pub(super) fn new(files: Vec<Arc<LiveFile>>) -> View {
-        View { active: Arc::new(Memtable::new()), frozen: Vec::new(), files, quarantined: Vec::new() }.sorted()
+        let files = FileSet::default().changed(&BTreeSet::new(), files);
+        View { active: Arc::new(Memtable::new()), frozen: Vec::new(), files, quarantined: Vec::new() }
     }
 
-    fn sorted(mut self) -> View {
-        self.files.sort_by_key(|file| Reverse(file.sstable.stats().timestamps.map(|(_, newest)| newest)));
-        self
+    fn with_files(&self, files: FileSet) -> View {
+        View { active: self.active.clone(), frozen: self.frozen.clone(), files, quarantined: self.quarantined.clone() }
     }
 
     /// The active memtable is frozen, an empty one takes its place.
     pub(super) fn with_frozen(&self, begin: Position, up_to: Position, stamps: (Stamp, Stamp)) -> View {
-        let mut next = self.clone();
+        let mut next = self.with_files(self.files.shared());
         let memtable = std::mem::replace(&mut next.active, Arc::new(Memtable::new()));
         next.frozen.push(Arc::new(Frozen { memtable, begin, up_to, stamps }));
         next
@@ -106,19 +105,17 @@ impl View {
         retired: &[Uuid],
         added: Vec<Arc<LiveFile>>,
     ) -> View {
-        let mut next = self.clone();
+        let retired: BTreeSet<Uuid> = retired.iter().copied().collect();
+        let mut next = self.with_files(self.files.changed(&retired, added));
         next.frozen.retain(|frozen| flushed.is_none_or(|flushed| !Arc::ptr_eq(frozen, flushed)));
-        next.files.retain(|file| !retired.contains(&file.meta.id));
-        next.files.extend(added);
         // This includes a compaction's input that was quarantined after the compaction had read it.
         next.quarantined.retain(|file| !retired.contains(&file.meta.id));
-        next.sorted()
+        next
     }
 
     /// A file answers nothing from now on, whether it did before or not.
     pub(super) fn with_quarantined(&self, file: Arc<QuarantinedMeta>) -> View {
-        let mut next = self.clone();
-        next.files.retain(|other| other.meta.id != file.meta.id);
+        let mut next = self.with_files(self.files.changed(&BTreeSet::from([file.meta.id]), Vec::new()));
         next.quarantined.push(file);
         next
     }

@@ -54,9 +54,9 @@ PLANTS = [
         "        })?;")]),
     (5, "the log is released up to what is inserted, not to what is flushed", [(
         "src/store/flush.rs",
-        "        let holders = self.memory.holders();\n",
+        "        let others = self.memory.unflushed.begin(",
         "        if crate::planted(5) {\n            return inserted;\n        }\n"
-        "        let holders = self.memory.holders();\n")]),
+        "        let others = self.memory.unflushed.begin(")]),
     (6, "a deletion is purged by its age, 30 seconds", [(
         "src/compaction/purge.rs",
         "        let Some((key, limit)) = &mut self.partition else { return Ok(false) };\n",

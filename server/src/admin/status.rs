@@ -127,14 +127,14 @@ impl Admin {
 
     fn activity(&self, store: &StoreStatus) -> v1::NodeActivity {
         let replica = &self.shared().replica;
-        let compaction = replica.store().compaction_status(replica.trusted_clock().now_s());
+        let now_s = replica.trusted_clock().now_s();
         v1::NodeActivity {
             uptime_us: clock::now().0,
             cpu_us: cpu_time().as_micros() as u64,
             cache_hits: store.cache_hits,
             cache_misses: store.cache_misses,
-            compactions_running: compaction.running.len() as u32,
-            compaction_backlog_bytes: compaction.backlog_bytes(),
+            compactions_running: replica.store().compactions_running(now_s) as u32,
+            compaction_backlog_bytes: replica.store().compaction_backlog_bytes(now_s),
             ..metrics::request_activity()
         }
     }

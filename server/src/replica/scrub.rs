@@ -15,6 +15,9 @@ use crate::priority::{Behind, step_back};
 /// How often it is looked whether a file's turn has come, and the lengths of all files are checked.
 const LOOK: Duration = Duration::from_secs(5);
 
+/// Both visit every file, so the interval grows by [`LOOK`] for each so many files.
+const FILES_PER_LOOK: u64 = 1_000;
+
 /// How often files are read, and how fast.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ScrubSettings {
@@ -56,6 +59,10 @@ impl Scrubber {
         }
     }
 
+    fn interval(&self) -> Duration {
+        LOOK * (1 + self.store.recent_status().sstables / FILES_PER_LOOK) as u32
+    }
+
     fn run(&self) {
         step_back(Behind::Long);
         let (mut pause, mut lengths_due) = (Duration::ZERO, clock::after(LOOK));
@@ -64,11 +71,11 @@ impl Scrubber {
                 if let Err(error) = self.store.check_file_lengths() {
                     tracing::warn!(%error, "cannot check the length of an SSTable; will retry");
                 }
-                lengths_due = clock::after(LOOK);
+                lengths_due = clock::after(self.interval());
             }
             pause = match self.store.scrub_next(now_s(), self.settings.period_s, self) {
                 Ok(true) => Duration::ZERO,
-                Ok(false) | Err(Error::Stopped) => LOOK,
+                Ok(false) | Err(Error::Stopped) => self.interval(),
                 Err(error) => {
                     tracing::error!(%error, "cannot scrub an SSTable; will retry");
                     AFTER_FAILURE

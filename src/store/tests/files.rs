@@ -246,6 +246,20 @@ fn contradictions_are_corruption() {
 }
 
 #[test]
+fn an_edit_that_contradicts_the_state_is_neither_written_nor_applied() {
+    let vfs: Arc<dyn Vfs> = Arc::new(MemoryVfs::new());
+    let mut manifest = manifest(&vfs);
+    manifest.commit(vec![Change::FileAdded(meta(1))]).unwrap();
+    let before = manifest.state().clone();
+    let (add, remove) = (|id| Change::FileAdded(meta(id)), |id| Change::FileRemoved(Uuid::from_u128(id)));
+    for wrong in [[add(2), add(1)], [add(2), add(2)], [remove(1), remove(1)], [add(2), Change::TableGone(TABLE)]] {
+        assert_eq!(manifest.commit(wrong.to_vec()).unwrap_err().class(), Class::Corrupt);
+        assert_eq!(*manifest.state(), before);
+    }
+    assert_eq!(*Manifest::open(vfs, Path::new("/m")).unwrap().state(), before);
+}
+
+#[test]
 fn an_unknown_optional_change_survives_a_rewrite() {
     let vfs: Arc<dyn Vfs> = Arc::new(MemoryVfs::new());
     let mut manifest = manifest(&vfs);

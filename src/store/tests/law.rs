@@ -72,7 +72,8 @@ fn any_step() -> impl Strategy<Value = Step> {
     ]
 }
 
-fn check(node: &Node, naive: &Naive, shape: &Shape) {
+/// Returns the pages of the read.
+fn check(node: &Node, naive: &Naive, shape: &Shape) -> Vec<Vec<Fragment<Row>>> {
     let tokens = TokenRange {
         after: shape.tokens.0.map(|number| partition_key(number).token()),
         up_to: shape.tokens.1.map(|number| partition_key(number).token()),
@@ -102,7 +103,8 @@ fn check(node: &Node, naive: &Naive, shape: &Shape) {
         let visible = page.iter().filter(|one| matches!(one, Fragment::Row(_, row) if row.is_visible_at(100))).count();
         assert!(visible <= shape.limit_rows as usize, "{visible} rows on a page of {}", shape.limit_rows);
     }
-    assert_eq!(joined(pages), expected, "{shape:?}");
+    assert_eq!(joined(pages.clone()), expected, "{shape:?}");
+    pages
 }
 
 /// Reads of one row answer the bytes of the general path, which a second slice, though empty, makes a read take.
@@ -155,7 +157,7 @@ proptest! {
                 Step::Flush => node.flush(),
                 Step::Compact => drop(node.store.compact_next(0, &Unpaced).unwrap()),
                 Step::Restart => node = node.restart(),
-                Step::Read(shape) => check(&node, &naive, &shape),
+                Step::Read(shape) => drop(check(&node, &naive, &shape)),
             }
         }
         for number in 0..PARTITIONS {
@@ -164,6 +166,58 @@ proptest! {
         node = node.checked();
         let everything = decode(node.store.read(&scan(), Access::Disk).unwrap().entries);
         prop_assert_eq!(everything, naive.scan(&[Slice::all()], Direction::Forward));
+    }
+}
+
+/// The row keys of one file of a time series.
+const WINDOW_KEYS: i32 = 3;
+
+/// Moves a mutation's rows and range tombstones up by `by` keys, and makes the tombstones `reach` keys longer.
+fn shifted(mut mutation: Mutation, by: i32, reach: i32) -> Mutation {
+    for (key, _) in &mut mutation.rows {
+        let number = (0..WINDOW_KEYS).find(|number| row_key(*number) == *key).unwrap();
+        *key = row_key(number + by);
+    }
+    for range in &mut mutation.ranges {
+        let first = (0..WINDOW_KEYS).find(|number| row_key(*number).before() == range.start).unwrap();
+        let last = (0..WINDOW_KEYS).find(|number| row_key(*number).after() == range.end).unwrap();
+        (range.start, range.end) = (row_key(first + by).before(), row_key(last + by + reach).after());
+    }
+    mutation
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(300))]
+
+    /// Replicas compare digests of pages, so pages must not depend on when a read opens which file.
+    #[test]
+    fn files_that_are_opened_late_give_the_pages_of_one_memtable(
+        windows in proptest::collection::vec((any_mutation(2, WINDOW_KEYS), 0..KEYS, 0..6i32), 1..16),
+        shapes in proptest::collection::vec(any_shape(), 4),
+        rows_alone in any::<bool>(),
+        is_last_flushed in any::<bool>(),
+    ) {
+        let (mut in_files, mut in_memory, mut naive) = (Node::new(), Node::new(), Naive::default());
+        for (mutation, by, reach) in windows {
+            let mut mutation = shifted(mutation, by, reach);
+            if rows_alone {
+                (mutation.deletion, mutation.static_row, mutation.ranges) = (None, None, Vec::new());
+            }
+            in_files.flush();
+            in_files.write(&mutation);
+            in_memory.write(&mutation);
+            naive.apply(&mutation);
+        }
+        if is_last_flushed {
+            in_files.flush();
+        }
+        for shape in shapes {
+            for partition in [None, Some(0), Some(1)] {
+                let shape = Shape { partition, ..shape.clone() };
+                prop_assert_eq!(check(&in_files, &naive, &shape), check(&in_memory, &naive, &shape));
+            }
+        }
+        check_lone_rows(&in_files, &naive, 0, 100);
     }
 }
 

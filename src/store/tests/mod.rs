@@ -31,6 +31,7 @@ mod faults;
 mod files;
 mod gone;
 mod groups;
+mod growth;
 mod law;
 mod load;
 mod ownership;
