@@ -6,11 +6,12 @@
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::config::Config;
+use crate::replica::reader_threads_max;
 
 /// The soft limit is not raised beyond this. macOS reports no hard limit, but guarantees no more than `OPEN_MAX`.
 const RAISED_MAX: u64 = if cfg!(target_vendor = "apple") { 10_240 } else { 1 << 20 };
 
-/// Descriptors for uses that no setting scales: logs, manifest, flushes, reads in progress, uploads, restores.
+/// Descriptors for uses that no setting scales: logs, manifest, flushes, uploads, restores.
 const RESERVED_BASE: u64 = 128;
 
 /// Descriptors of one tokio runtime.
@@ -38,7 +39,7 @@ pub(crate) struct Budget {
 struct Demand {
     lanes: u64,
     members: u64,
-    /// Compaction threads and concurrent S3 requests.
+    /// Reader and compaction threads, and concurrent S3 requests.
     workers: u64,
 }
 
@@ -46,10 +47,11 @@ impl Budget {
     /// Raises the soft limit of this process and divides it.
     pub(crate) fn claim(config: &Config) -> Budget {
         let limit = raise_limit();
+        let threads = reader_threads_max(config.node.runtimes + 1) as u64 + config.compaction.threads;
         let demand = Demand {
             lanes: config.node.runtimes as u64,
             members: config.cluster.initial_members.len() as u64,
-            workers: config.compaction.threads + config.backup.as_ref().map_or(0, |backup| backup.requests_at_once),
+            workers: threads + config.backup.as_ref().map_or(0, |backup| backup.requests_at_once),
         };
         let budget = Budget::divide(limit, demand);
         let Budget { sstables, client_connections, peer_connections, http_connections, .. } = budget;
@@ -111,6 +113,11 @@ mod tests {
             assert!(budget.peer_connections >= 2 * demand.members * demand.lanes, "{limit}: {budget:?}");
         }
         assert_eq!(Budget::divide(1_024, small).sstables, 370);
+    }
+
+    #[test]
+    fn the_recommended_limit_keeps_the_files_of_a_large_node_open() {
+        assert!(Budget::divide(65_536, Demand { lanes: 32, members: 100, workers: 288 }).sstables >= 16_000);
     }
 
     #[test]

@@ -29,7 +29,7 @@
 //! - In the last segment, each group starts with a mark that records the synced position. A broken frame below the
 //!   position recorded by *any* mark, including a later one, is corruption: that data was durable before the mark was
 //!   written. So is a broken frame below the position at which replay starts.
-//! - That leaves damage to the last group of a log that was not closed, since nothing was written after its sync.
+//! - That leaves damage to the last groups of a log that was not closed, if nothing was written after their sync.
 //!   [`CommitLog::close`] seals the segment, so a cleanly shut down log has no such group.
 //! - A last file that has no mark, and has an unreadable header or is shorter than its preallocated size, counts as
 //!   never used. This log does not leave such files, but other programs and file systems do.

@@ -1,8 +1,8 @@
 //! Appends to the commit log, with group commit.
 //!
-//! The server drives it: one thread drains its queue into [`CommitLog::append`], syncs once and acknowledges the
-//! writes, while the next group accumulates. Groups thus grow with the disk's latency, without a timer. If no write
-//! waits for the sync, another thread syncs while the first keeps appending ([`CommitLog::unsynced`]).
+//! The server drives it: it drains its queue into [`CommitLog::append`], syncs once and acknowledges the writes, while
+//! the next records accumulate. Each sync thus covers more as the disk's latency grows, without a timer. One thread may
+//! sync while another appends ([`CommitLog::unsynced`]).
 //!
 //! The records of one append use one buffer and one write per segment. Switching segments syncs the old one before and
 //! after sealing it, so at most one segment holds unsynced data. That costs two syncs per segment, and lets replay
@@ -221,7 +221,7 @@ impl CommitLog {
 
     /// Bytes in the segments that replay may need.
     pub fn bytes(&self) -> u64 {
-        let needed = self.sealed.iter().filter(|sealed| sealed.number >= self.released.segment);
+        let needed = self.sealed.iter().rev().take_while(|sealed| sealed.number >= self.released.segment);
         needed.map(|sealed| sealed.bytes).sum::<u64>() + self.active.end.offset
     }
 

@@ -1,7 +1,7 @@
 //! One node's storage engine: an LSM tree per table, over one shared commit log.
 //!
-//! The store is passive: it owns files and memory, while the caller owns threads and time. One thread appends, syncs
-//! and inserts in log order. Any number of threads read or compact, and one at a time flushes.
+//! The store is passive: it owns files and memory, while the caller owns threads and time. One thread at a time
+//! appends, one inserts in log order, and one flushes. Any number of threads sync, read or compact.
 //!
 //! ```text
 //!   append(records) ─► sync() ─► insert(positions)         read(command) ─► one View per table, swapped atomically

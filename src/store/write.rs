@@ -55,7 +55,7 @@ impl Store {
         Ok(unsynced.end())
     }
 
-    /// Makes a logged record visible; in log order, by the thread that appended. A record of an unknown table is received
+    /// Makes a logged record visible; in log order, by one thread at a time. A record of an unknown table is received
     /// without effect.
     pub fn insert(&self, record: &CheckedRecord, end: Position) -> Result<()> {
         self.memory.insert(record, end)

@@ -1,4 +1,4 @@
-//! The log thread of a node, as the server's works: everything queued is one group; append, sync if any of its tables wants
+//! A node's log, without the server's overlap: everything queued is one group; append, sync if any of its tables wants
 //! that before the acknowledgement, insert, acknowledge. Between append and insert time passes, and power may go.
 
 use trefoil::Error;

@@ -38,6 +38,9 @@ impl Replica {
     }
 
     pub(crate) fn stalled_alarm(&self) -> Option<String> {
+        if self.readers.has_crashed() {
+            return Some(crashed("reader"));
+        }
         let threads = self.threads.lock();
         stalled(threads.working.iter().chain(&threads.background), self.flushing.awaited_for()).or_else(|| {
             let waited_s = self.syncing.busy_for().filter(|waited| *waited >= SYNC_PATIENCE)?.as_secs();
@@ -48,11 +51,14 @@ impl Replica {
 
 fn stalled<'a>(mut threads: impl Iterator<Item = &'a JoinHandle<()>>, flush_wait: Option<Duration>) -> Option<String> {
     if let Some(ended) = threads.find(|thread| thread.is_finished()) {
-        let name = ended.thread().name().unwrap_or("storage");
-        return Some(format!("the {name} thread has crashed; keep the node's log, and restart the node"));
+        return Some(crashed(ended.thread().name().unwrap_or("storage")));
     }
     let waited_s = flush_wait.filter(|waited| *waited >= FLUSH_PATIENCE)?.as_secs();
     Some(format!("the memtables are full, and writes have waited {waited_s} s for a flush; check the disk"))
+}
+
+fn crashed(name: &str) -> String {
+    format!("the {name} thread has crashed; keep the node's log, and restart the node")
 }
 
 /// Names one of `count` affected tables.

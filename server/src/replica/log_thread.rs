@@ -1,145 +1,335 @@
-//! The queue of records for the commit log, and the thread that drains it.
+//! The queue of records for the commit log, and the two threads that take them through its three stages.
 //!
-//! Waking a thread costs more than a small append. So if the log thread is idle and an append needs no disk I/O, the
-//! lane that queued the records writes them itself.
+//! ```text
+//!   queued ──append──► logged ──sync, if a record needs one──► insert and acknowledge
+//! ```
+//!
+//! Each stage runs on one thread at a time, and a thread takes whichever stage is free. So one group is synced while the
+//! next is appended and the previous one is inserted. Waking a thread costs more than a small group, though: under a
+//! light load one thread runs all stages in turn, and a lane itself writes a small group that needs no disk I/O.
+//!
+//! **Invariants:**
+//!
+//! - Groups are inserted in log order, so a `periodic` record waits for the sync of a `commit` record before it.
+//! - After a failed sync, no group beyond the synced position is inserted. It would carry the inserted position, and
+//!   with it the closed timestamp, past refused records that a restart may replay.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use parking_lot::{Condvar, Mutex};
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use tokio::runtime::Handle;
 use trefoil::Error;
+use trefoil::commitlog::Position;
 use trefoil::coordinator::FailureReason;
 use trefoil::model::Instant;
+use trefoil::store::Store;
 
-use super::log_writer::LogWriter;
+use super::inserter::Inserter;
+use super::log_writer::{Group, LastRefusal, LogWriter};
 use super::{Refusal, WriteJob};
 use crate::runtime;
 
-/// Bytes of records that may wait for the log thread: what it writes in some tenths of a second. While it waits for a
-/// flush, the writes of all coordinators gather here, and those that were given up are only dropped when it goes on.
-const QUEUE_BYTES_MAX: usize = 64 << 20;
+/// The memory of all unanswered records: what the log takes in some tenths of a second. While it waits for a flush, the
+/// writes of all coordinators gather here, and those that were given up are only dropped when it goes on.
+pub(crate) const LOG_QUEUE_BYTES_MAX: usize = 64 << 20;
 
-/// How often the idle log thread checks the queue without being woken.
+/// No append starts while this much has left the queue and is unanswered. Such records no longer expire, and the
+/// memtables' budget does not count them yet.
+const STARTED_BYTES_MAX: usize = 16 << 20;
+
+/// A group ends once it has this size. The log keeps a buffer as large as its largest group.
+const GROUP_BYTES: usize = 4 << 20;
+
+/// A small group has at most this many records and bytes. For larger ones, another thread pays for its wake-up.
+const SMALL_RECORDS_MAX: usize = 16;
+const SMALL_BYTES_MAX: usize = 32 << 10;
+
+/// Room for so many records is kept in the empty queue.
+const KEPT_RECORDS_MAX: usize = 4_096;
+
+/// An append is several times faster than a sync or an insert, so it needs no thread of its own.
+const THREADS: usize = 2;
+
+/// How often an idle log thread checks the queue without being woken. That covers a runtime which stopped before it ran
+/// the task that dispatches the queue.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Records that wait for the log thread.
-#[derive(Default)]
+/// The records between their submission and their answer.
 pub(super) struct LogQueue {
     state: Mutex<State>,
-    ready: Condvar,
-    /// Locked before `state`, and held from taking a group until it is written, so groups keep their order.
-    writer: Mutex<Option<LogWriter>>,
-    len: AtomicUsize,
-    refusal: Mutex<Option<(Instant, Error)>>,
+    /// One for each thread.
+    ready: [Condvar; THREADS],
+    refusal: LastRefusal,
 }
 
 #[derive(Default)]
 struct State {
-    jobs: Vec<WriteJob>,
-    bytes: usize,
+    queued: Vec<WriteJob>,
+    queued_bytes: usize,
+    /// The groups that have left the queue and are unanswered, in whichever stage.
+    started_bytes: usize,
+    /// Appended and not inserted, in log order. Each has its part of `started_bytes`.
+    logged: VecDeque<(Group, usize)>,
+    /// The end of the last group that needs a sync.
+    wanted: Position,
+    synced: Position,
+    is_syncing: bool,
+    /// Why a sync failed. The log accepts nothing afterwards.
+    failure: Option<Error>,
+    /// These two are taken out while a thread uses them.
+    writer: Option<LogWriter>,
+    inserter: Option<Inserter>,
     closed: bool,
+    /// Whether the threads must exit, because the closed queue is drained or a stage has panicked.
+    is_ended: bool,
+}
+
+impl State {
+    fn is_idle(&self) -> bool {
+        self.started_bytes == 0
+    }
+
+    fn is_queue_small(&self) -> bool {
+        self.queued.len() <= SMALL_RECORDS_MAX && self.queued_bytes <= SMALL_BYTES_MAX
+    }
+
+    fn can_append(&self) -> bool {
+        self.writer.is_some() && !self.queued.is_empty() && self.started_bytes < STARTED_BYTES_MAX
+    }
+
+    fn can_sync(&self) -> bool {
+        !self.is_syncing && self.failure.is_none() && self.wanted > self.synced
+    }
+
+    fn can_insert(&self) -> bool {
+        let is_due = |group: &Group| !group.needs_sync || group.end() <= self.synced || self.failure.is_some();
+        self.inserter.is_some() && self.logged.front().is_some_and(|(group, _)| is_due(group))
+    }
+
+    /// Whether to wake a thread. A few queued records wait for the one that is at work.
+    fn needs_thread(&self) -> bool {
+        match self.is_idle() {
+            true => self.closed || !self.queued.is_empty(),
+            false => self.can_sync() || (self.can_append() && !self.is_queue_small()),
+        }
+    }
+
+    /// Takes the next group from the queue, and returns it with its size.
+    fn take_group(&mut self) -> (Vec<WriteJob>, usize) {
+        let (mut count, mut bytes) = (0, 0);
+        while count < self.queued.len() && bytes < GROUP_BYTES {
+            bytes += memory_of(&self.queued[count]);
+            count += 1;
+        }
+        let jobs = self.queued.drain(..count).collect();
+        if self.queued.is_empty() {
+            self.queued.shrink_to(KEPT_RECORDS_MAX);
+        }
+        self.queued_bytes -= bytes;
+        self.started_bytes += bytes;
+        (jobs, bytes)
+    }
+}
+
+fn memory_of(job: &WriteJob) -> usize {
+    job.record.bytes().len() + size_of::<WriteJob>()
 }
 
 impl LogQueue {
+    pub(super) fn new(writer: LogWriter, inserter: Inserter) -> Arc<LogQueue> {
+        let state = Mutex::new(State { writer: Some(writer), inserter: Some(inserter), ..State::default() });
+        Arc::new(LogQueue { state, ready: Default::default(), refusal: LastRefusal::default() })
+    }
+
+    /// Starts the threads. They drop the writer and the inserter when they end.
+    pub(super) fn start(self: &Arc<Self>, store: &Arc<Store>) -> std::io::Result<Vec<JoinHandle<()>>> {
+        let thread = |number: usize| {
+            let (queue, store) = (self.clone(), store.clone());
+            std::thread::Builder::new().name("log".to_owned()).spawn(move || queue.run(number, &store))
+        };
+        (0..THREADS).map(thread).collect()
+    }
+
     pub(super) fn push(self: &Arc<Self>, job: WriteJob) -> Result<(), Refusal> {
         let mut state = self.state.lock();
         if state.closed {
             return Err((FailureReason::Storage, "the node is stopping".to_owned()));
         }
-        if state.bytes >= QUEUE_BYTES_MAX {
+        if state.queued_bytes + state.started_bytes >= LOG_QUEUE_BYTES_MAX {
             return Err((
                 FailureReason::Overloaded,
-                format!("the commit log queue is full (records: {})", state.jobs.len()),
+                format!("the commit log queue is full (records: {})", state.queued.len()),
             ));
         }
-        state.bytes += job.record.bytes().len();
-        state.jobs.push(job);
-        self.len.store(state.jobs.len(), Ordering::Relaxed);
-        if state.jobs.len() == 1 {
-            self.dispatch_after_current_task();
+        let was_small = state.is_queue_small();
+        state.queued_bytes += memory_of(&job);
+        state.queued.push(job);
+        if state.queued.len() == 1 || (was_small && !state.is_queue_small() && !state.is_idle()) {
+            self.dispatch_after_current_task(&state);
         }
         Ok(())
     }
 
     /// Has the queue drained once the current task yields, so that the records of one message form one group.
-    fn dispatch_after_current_task(self: &Arc<Self>) {
+    fn dispatch_after_current_task(self: &Arc<Self>, state: &State) {
         let Ok(handle) = Handle::try_current() else {
-            self.ready.notify_one();
+            self.wake_if_needed(state);
             return;
         };
         let queue = self.clone();
         handle.spawn(async move {
             // Other runtimes have a lower priority, and must not hold the writer while they are preempted.
-            if !(runtime::is_lane() && queue.write_if_quick()) {
-                queue.ready.notify_one();
+            if runtime::is_lane() {
+                queue.write_if_quick();
             }
+            queue.wake_if_needed(&queue.state.lock());
         });
+    }
+
+    /// Prefers the first thread, whose caches are warm under a light load.
+    fn wake_if_needed(&self, state: &State) {
+        if state.needs_thread() && !self.ready[0].notify_one() {
+            self.ready[1].notify_one();
+        }
     }
 
     /// Writes the queued records on this thread, unless that could block. Returns whether it did.
     fn write_if_quick(&self) -> bool {
-        let Some(mut slot) = self.writer.try_lock() else { return false };
-        // Taken out, so that no further group is written after a panic between the append and the insert.
-        let Some(mut writer) = slot.take() else { return false };
-        let is_written = self.write_if(&mut writer, LogWriter::is_quick);
-        *slot = Some(writer);
-        is_written
-    }
-
-    /// Writes the queued records as one group if they meet `condition`. Returns whether they did.
-    fn write_if(&self, writer: &mut LogWriter, condition: impl FnOnce(&LogWriter, &[WriteJob]) -> bool) -> bool {
+        let _guard = EndOnPanic(self);
         let mut state = self.state.lock();
-        if !condition(writer, &state.jobs) {
+        let is_candidate = state.is_idle() && state.can_append() && state.is_queue_small();
+        if !(is_candidate && state.writer.as_ref().is_some_and(|writer| writer.is_quick(&state.queued))) {
             return false;
         }
-        writer.take_group(&mut state.jobs);
-        state.bytes = 0;
-        self.len.store(0, Ordering::Relaxed);
-        drop(state);
-        writer.write_group(&self.refusal);
+        // The writer stays out during the insert too, which would else wait for a log thread that switches segments.
+        let (Some(mut writer), Some(mut inserter)) = (state.writer.take(), state.inserter.take()) else { return false };
+        let (jobs, bytes) = state.take_group();
+        MutexGuard::unlocked(&mut state, || {
+            if let Some(group) = writer.write(jobs, &self.refusal) {
+                inserter.insert(group);
+            }
+        });
+        state.writer = Some(writer);
+        state.inserter = Some(inserter);
+        state.started_bytes -= bytes;
         true
     }
 
+    fn run(&self, number: usize, store: &Store) {
+        let _guard = EndOnPanic(self);
+        let mut state = self.state.lock();
+        while !state.is_ended {
+            if self.insert(&mut state) {
+                continue;
+            }
+            // A sync follows the append at once, so that a steady stream of records cannot postpone it.
+            let has_appended = self.append(&mut state);
+            if self.sync(&mut state, store) || has_appended {
+                continue;
+            }
+            if state.closed && state.is_idle() {
+                break;
+            }
+            self.ready[number].wait_for(&mut state, RECHECK_INTERVAL);
+        }
+        self.end(&mut state);
+    }
+
+    /// Runs the slow part of a stage without the lock. Another thread takes the stages that are due meanwhile.
+    fn unlocked<T>(&self, state: &mut MutexGuard<'_, State>, work: impl FnOnce() -> T) -> T {
+        self.wake_if_needed(state);
+        MutexGuard::unlocked(state, work)
+    }
+
+    /// Like the other two stages, returns whether it was due.
+    fn append(&self, state: &mut MutexGuard<'_, State>) -> bool {
+        let is_due = state.can_append();
+        let Some(mut writer) = state.writer.take_if(|_| is_due) else { return false };
+        let (jobs, bytes) = state.take_group();
+        match self.unlocked(state, || writer.write(jobs, &self.refusal)) {
+            Some(group) => {
+                if group.needs_sync {
+                    state.wanted = group.end();
+                }
+                state.logged.push_back((group, bytes));
+            }
+            None => state.started_bytes -= bytes,
+        }
+        state.writer = Some(writer);
+        true
+    }
+
+    fn sync(&self, state: &mut MutexGuard<'_, State>, store: &Store) -> bool {
+        if !state.can_sync() {
+            return false;
+        }
+        state.is_syncing = true;
+        match self.unlocked(state, || store.sync()) {
+            Ok(synced) => state.synced = synced,
+            Err(error) => {
+                self.refusal.set(Some(&error));
+                state.failure = Some(error);
+            }
+        }
+        state.is_syncing = false;
+        true
+    }
+
+    fn insert(&self, state: &mut MutexGuard<'_, State>) -> bool {
+        if !state.can_insert() {
+            return false;
+        }
+        let (Some(mut inserter), Some((group, bytes))) = (state.inserter.take(), state.logged.pop_front()) else {
+            return false;
+        };
+        let failure = state.failure.clone().filter(|_| group.end() > state.synced);
+        self.unlocked(state, || match failure {
+            None => inserter.insert(group),
+            Some(error) => inserter.refuse(group, &error),
+        });
+        state.inserter = Some(inserter);
+        state.started_bytes -= bytes;
+        true
+    }
+
+    fn end(&self, state: &mut State) {
+        (state.is_ended, state.writer, state.inserter) = (true, None, None);
+        for ready in &self.ready {
+            ready.notify_one();
+        }
+    }
+
+    /// The records that wait behind the oldest unanswered group.
     pub(super) fn len(&self) -> usize {
-        self.len.load(Ordering::Relaxed)
+        let state = self.state.lock();
+        state.queued.len() + state.logged.iter().skip(1).map(|(group, _)| group.jobs.len()).sum::<usize>()
     }
 
     /// The I/O error that the last group was refused with, and until when it counts.
     pub(super) fn refusal(&self) -> Option<(Instant, Error)> {
-        self.refusal.lock().clone()
+        self.refusal.get()
     }
 
     pub(super) fn close(&self) {
-        self.state.lock().closed = true;
-        self.ready.notify_one();
-    }
-
-    /// Waits for records. Returns false once the queue is closed and empty.
-    fn wait(&self) -> bool {
         let mut state = self.state.lock();
-        while state.jobs.is_empty() && !state.closed {
-            // The timeout covers a runtime that stopped before it ran the task which dispatches the queue.
-            self.ready.wait_for(&mut state, RECHECK_INTERVAL);
-        }
-        !state.jobs.is_empty()
+        state.closed = true;
+        self.wake_if_needed(&state);
     }
 }
 
-/// Starts the log thread. It drops the writer when it ends.
-pub(super) fn start(queue: Arc<LogQueue>, writer: LogWriter) -> std::io::Result<JoinHandle<()>> {
-    *queue.writer.lock() = Some(writer);
-    std::thread::Builder::new().name("log".to_owned()).spawn(move || {
-        while queue.wait() {
-            let mut slot = queue.writer.lock();
-            let Some(mut writer) = slot.take() else { return };
-            queue.write_if(&mut writer, |_, _| true);
-            *slot = Some(writer);
+/// Ends the threads after a panic in a stage, so that nothing is written behind a group that was never inserted. It
+/// must be dropped after the lock's guard.
+struct EndOnPanic<'a>(&'a LogQueue);
+
+impl Drop for EndOnPanic<'_> {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            self.0.end(&mut self.0.state.lock());
         }
-        queue.writer.lock().take();
-    })
+    }
 }
 
 #[cfg(test)]

@@ -1,15 +1,15 @@
 //! The node's role as a replica: the threads around its [`Store`].
 //!
 //! ```text
-//!   any runtime ──submit──► log queue ──► log thread: append ─ sync ─ insert ──► completions, one message per runtime
+//!   any runtime ──submit──► log queue ──► log threads: append ─ sync ─ insert ──► completions, one message per runtime
 //!   any runtime ──read────► from memory, at once │ cache miss: a reader thread ──► completion
 //!                                                └ background threads: sync, flush, compaction, cleanup, scrub
 //! ```
 //!
-//! One thread writes the commit log, with group commit: the next group collects in the queue while an fsync runs, and
-//! there is no timer or added delay. Acknowledgements leave in the same groups, so they are batched on the streams too.
-//! Writes whose acknowledgement does not wait for an fsync are synced by a separate thread, and a lane appends small
-//! groups of them itself while the log thread is idle.
+//! Two threads write the commit log, with group commit: the next records collect while an fsync runs, and there is no
+//! timer or added delay. Acknowledgements leave in groups, so they are batched on the streams too. Writes whose
+//! acknowledgement does not wait for an fsync are synced by a separate thread, and a lane appends small groups of them
+//! itself while the log threads are idle.
 //!
 //! **Invariant:** a record is inserted (and so visible) and acknowledged only after it is as durable as its table's
 //! mode requires. The records of one table are inserted in log order.
@@ -20,6 +20,9 @@ mod background;
 mod compaction;
 #[cfg(test)]
 pub(crate) mod empty_store;
+#[cfg(test)]
+mod gated_store;
+mod inserter;
 mod log_thread;
 mod log_writer;
 mod readers;
@@ -44,8 +47,11 @@ pub use arrivals::{Arrivals, Judgement, NOT_WHOLE, TOO_LATE, judge};
 use background::Background;
 pub use compaction::CompactionSettings;
 use compaction::Pool;
+use inserter::Inserter;
+pub(crate) use log_thread::LOG_QUEUE_BYTES_MAX;
 use log_thread::LogQueue;
 use log_writer::LogWriter;
+pub(crate) use readers::reader_threads_max;
 use readers::{ReadJob, ReaderQueue};
 pub use scrub::ScrubSettings;
 use scrub::Scrubber;
@@ -128,7 +134,7 @@ pub struct Replica {
 struct Threads {
     /// They end once what is queued for them is done.
     working: Vec<JoinHandle<()>>,
-    /// The log thread may be waiting for room that only the flushing one makes: that one ends after it.
+    /// A log thread may be waiting for room that only the flushing one makes: that one ends after it.
     background: Vec<JoinHandle<()>>,
 }
 
@@ -153,14 +159,14 @@ impl Replica {
         arrivals: Arc<dyn Arrivals>,
         clock: TrustedClock,
     ) -> std::io::Result<Replica> {
-        let log = Arc::new(LogQueue::default());
-        let readers = Arc::new(ReaderQueue::default());
+        let readers = Arc::new(ReaderQueue::new(reader_threads_max(lanes.len())));
         let [syncing, flushing, tending] = std::array::from_fn(|_| Arc::new(Background::default()));
         let compacting = Pool::new(compaction, store.clone(), clock.clone());
         let scrubbing = Scrubber::new(scrub, store.clone());
         let writer = LogWriter::new(store.clone(), flushing.clone(), lanes.clone(), arrivals.clone());
-        let mut working = vec![log_thread::start(log.clone(), writer)?];
-        working.extend(readers::start(&readers, &store, &lanes)?);
+        let log = LogQueue::new(writer, Inserter::new(store.clone(), flushing.clone(), lanes.clone()));
+        let mut working = log.start(&store)?;
+        working.push(readers::start(readers.clone(), store.clone(), lanes)?);
         let start = |name, background: &Arc<Background>, behind, work: background::Work| {
             background::start(name, background.clone(), store.clone(), clock.clone(), behind, work)
         };
@@ -335,6 +341,13 @@ impl Outbox {
 
     fn push(&mut self, ticket: Ticket, outcome: Outcome) {
         self.pending[ticket.lane].push(Completion { id: ticket.id, outcome });
+    }
+
+    fn refuse(&mut self, jobs: &[WriteJob], error: &Error) {
+        let (reason, text) = refusal(error);
+        for job in jobs {
+            self.push(job.ticket, Outcome::Failed(reason, text.clone()));
+        }
     }
 
     /// A lane that is gone has no use for its completions.

@@ -1,8 +1,16 @@
 //! Threads for reads that need the disk, and for what reads have made durable.
+//!
+//! A disk delivers its throughput only with many reads in flight, so the pool grows on demand and shrinks when idle.
+//! Only one thread is being woken or started at a time, and it wakes the next if work remains. Reads that wait for the
+//! disk thus spread over many threads, while those from the page cache are drained by a few.
+//!
+//! The thread that went idle last is woken first, so that the others reach their timeout. A thread holds on to the
+//! memory of its largest read until it exits.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::thread::JoinHandle;
+use std::thread::{Builder, JoinHandle, Scope};
+use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
 use trefoil::coordinator::FailureReason;
@@ -13,8 +21,24 @@ use trefoil::store::{Access, Store};
 use super::{Completions, Outbox, Outcome, Refusal, Ticket, refusal};
 use crate::clock;
 
-/// Reads that may wait for the disk at the same time.
-const READERS: usize = 4;
+/// Point reads, and separately scans, that may wait for a thread. More would wait longer than their callers do.
+const WAITING_MAX: usize = 4_096;
+
+/// No read starts while this many bytes of large pages wait for a busy lane, which has yet to count them.
+const UNDELIVERED_BYTES_MAX: usize = 16 << 20;
+
+/// While recent pages are larger than this, proportionally fewer threads read at once, down to [`READS_MIN`].
+const PAGE_BYTES_PER_THREAD: usize = 128 << 10;
+const READS_MIN: usize = 4;
+
+/// A thread exits after this long without work, unless it is the only idle one.
+const IDLE_MAX: Duration = Duration::from_secs(10);
+
+/// The most reader threads for this many receivers of completions. With 1 ms of latency, each thread serves 1,000 reads
+/// a second.
+pub(crate) fn reader_threads_max(receivers: usize) -> usize {
+    (16 * receivers).clamp(32, 256)
+}
 
 /// A read that found a block missing.
 pub(super) struct ReadJob {
@@ -23,142 +47,49 @@ pub(super) struct ReadJob {
     pub(super) ticket: Ticket,
 }
 
-/// Point reads, and separately scans, that may wait for a thread. More would wait longer than their callers do.
-const WAITING_MAX: usize = 4_096;
-
-/// No read starts while this many bytes of large pages wait for a busy lane, which has yet to count them.
-const UNDELIVERED_BYTES_MAX: usize = 16 << 20;
+impl ReadJob {
+    fn is_scan(&self) -> bool {
+        matches!(self.command.target, Target::Scan(_))
+    }
+}
 
 /// What waits for a thread, and threads that wait for it.
 ///
 /// Whoever wants durable what can be read waits for a sync that is begun later. One thread at a time does that, for all who
 /// wait by then: so there are never more than two syncs to wait for, however many reads meet writes that are under way.
-///
-/// The thread that went idle last is woken first: each thread holds on to memory for the largest read it has done, so a
-/// node with little to read should do it on one.
-#[derive(Default)]
 pub(super) struct ReaderQueue {
     state: Mutex<State>,
-    ready: [Condvar; READERS],
+    idle_max: Duration,
 }
 
 #[derive(Default)]
 struct State {
     points: VecDeque<ReadJob>,
     scans: VecDeque<ReadJob>,
-    is_scanning: [bool; READERS],
+    /// The running reads, and the scans among them.
+    reading: usize,
+    scanning: usize,
+    /// The size of the largest recent page. It decays with each read.
+    page_bytes: usize,
     /// Who waits for the next sync.
     syncs: Vec<Ticket>,
     is_syncing: bool,
-    /// Threads by number; the one that went idle last is last.
-    idle: Vec<usize>,
+    threads: usize,
+    threads_max: usize,
+    /// The thread that went idle last is last.
+    idle: Vec<Arc<Condvar>>,
+    /// Whether a thread has been woken or started, and has not looked for work yet.
+    is_waking: bool,
+    has_crashed: bool,
     closed: bool,
     /// The large pages that no lane has received yet, if lanes report that.
     undelivered_bytes: Option<usize>,
 }
 
-impl State {
-    /// Point reads come first, and one thread never scans. But one scan always runs, so that scans cannot starve.
-    fn next_read(&mut self, reader: usize) -> Option<ReadJob> {
-        if self.undelivered_bytes >= Some(UNDELIVERED_BYTES_MAX) && !self.closed {
-            return None;
-        }
-        let scanning = self.is_scanning.iter().filter(|is_scanning| **is_scanning).count();
-        let scans_max = if self.points.is_empty() { READERS - 1 } else { 1 };
-        self.is_scanning[reader] = scanning < scans_max && !self.scans.is_empty();
-        if self.is_scanning[reader] { self.scans.pop_front() } else { self.points.pop_front() }
-    }
-}
-
-impl ReaderQueue {
-    pub(super) fn push(&self, job: ReadJob) -> Result<(), Refusal> {
-        let mut state = self.state.lock();
-        let jobs = if matches!(job.command.target, Target::Scan(_)) { &mut state.scans } else { &mut state.points };
-        if jobs.len() >= WAITING_MAX {
-            return Err((FailureReason::Overloaded, format!("{WAITING_MAX} reads are waiting for the disk")));
-        }
-        jobs.push_back(job);
-        self.wake_one(&mut state);
-        Ok(())
-    }
-
-    /// Has everything that can be read by now made durable.
-    pub(super) fn push_sync(&self, ticket: Ticket) {
-        let mut state = self.state.lock();
-        state.syncs.push(ticket);
-        if !state.is_syncing {
-            self.wake_one(&mut state);
-        }
-    }
-
-    pub(super) fn limit_undelivered(&self) {
-        self.state.lock().undelivered_bytes.get_or_insert(0);
-    }
-
-    fn produced(&self, outcome: Outcome) -> Outcome {
-        if let Outcome::Read(page, _) = &outcome
-            && page.entries.len() >= SMALL_BYTES
-            && let Some(bytes) = &mut self.state.lock().undelivered_bytes
-        {
-            *bytes += page.entries.len();
-        }
-        outcome
-    }
-
-    pub(super) fn delivered(&self, page: &Page) {
-        if page.entries.len() >= SMALL_BYTES {
-            let mut state = self.state.lock();
-            state.undelivered_bytes = state.undelivered_bytes.map(|bytes| bytes.saturating_sub(page.entries.len()));
-            for _ in 0..READERS.min(state.points.len() + state.scans.len()) {
-                self.wake_one(&mut state);
-            }
-        }
-    }
-
-    fn wake_one(&self, state: &mut State) {
-        if let Some(reader) = state.idle.pop() {
-            self.ready[reader].notify_one();
-        }
-    }
-
-    /// The thread that took those who wait for a sync is done with them.
-    fn synced(&self) {
-        self.state.lock().is_syncing = false;
-    }
-
-    pub(super) fn len(&self) -> usize {
-        let state = self.state.lock();
-        state.points.len() + state.scans.len()
-    }
-
-    pub(super) fn close(&self) {
-        self.state.lock().closed = true;
-        for ready in &self.ready {
-            ready.notify_one();
-        }
-    }
-
-    /// What a thread is to do next; `None` once the queue is closed and empty.
-    fn take(&self, reader: usize) -> Option<Next> {
-        let mut state = self.state.lock();
-        state.is_scanning[reader] = false;
-        loop {
-            if !state.is_syncing && !state.syncs.is_empty() {
-                state.is_syncing = true;
-                return Some(Next::Sync(std::mem::take(&mut state.syncs)));
-            }
-            if let Some(job) = state.next_read(reader) {
-                return Some(Next::Read(job));
-            }
-            if state.closed {
-                return None;
-            }
-            state.idle.push(reader);
-            self.ready[reader].wait(&mut state);
-            // Woken for a job this is done already; else another thread may have come first, or nothing is the matter.
-            state.idle.retain(|other| *other != reader);
-        }
-    }
+enum Kind {
+    Sync,
+    Scan,
+    Point,
 }
 
 enum Next {
@@ -167,29 +98,213 @@ enum Next {
     Sync(Vec<Ticket>),
 }
 
-pub(super) fn start(
-    queue: &Arc<ReaderQueue>,
-    store: &Arc<Store>,
-    lanes: &[Completions],
-) -> std::io::Result<Vec<JoinHandle<()>>> {
-    (0..READERS)
-        .map(|number| {
-            let (queue, store, mut outbox) = (queue.clone(), store.clone(), Outbox::new(lanes.to_vec()));
-            std::thread::Builder::new().name(format!("reader-{number}")).spawn(move || {
-                while let Some(next) = queue.take(number) {
-                    match next {
-                        Next::Read(job) => outbox.push(job.ticket, queue.produced(read(&store, &job))),
-                        Next::Sync(tickets) => {
-                            let synced = store.sync().map(|_| ());
-                            queue.synced();
-                            tickets.into_iter().for_each(|ticket| outbox.push(ticket, outcome_of_sync(&synced)));
-                        }
-                    }
-                    outbox.send();
+impl State {
+    /// Point reads come first, and scans get only a few threads. But one scan always runs, so that scans cannot starve.
+    fn due(&self) -> Option<Kind> {
+        if !self.is_syncing && !self.syncs.is_empty() {
+            return Some(Kind::Sync);
+        }
+        let lacks_memory = self.undelivered_bytes >= Some(UNDELIVERED_BYTES_MAX)
+            || (self.reading >= READS_MIN
+                && self.reading * self.page_bytes >= self.threads_max * PAGE_BYTES_PER_THREAD);
+        if lacks_memory && !self.closed {
+            return None;
+        }
+        let scans_max = if self.points.is_empty() { (self.threads_max / 16).max(READS_MIN - 1) } else { 1 };
+        if self.scanning < scans_max && !self.scans.is_empty() {
+            return Some(Kind::Scan);
+        }
+        (!self.points.is_empty()).then_some(Kind::Point)
+    }
+
+    fn take_due(&mut self) -> Option<Next> {
+        let job = match self.due()? {
+            Kind::Sync => {
+                self.is_syncing = true;
+                return Some(Next::Sync(std::mem::take(&mut self.syncs)));
+            }
+            Kind::Scan => self.scans.pop_front()?,
+            Kind::Point => self.points.pop_front()?,
+        };
+        self.reading += 1;
+        self.scanning += usize::from(job.is_scan());
+        Some(Next::Read(job))
+    }
+
+    /// Counts the end of a read whose page has `bytes`.
+    fn finish(&mut self, job: &ReadJob, bytes: usize) {
+        self.reading -= 1;
+        self.scanning -= usize::from(job.is_scan());
+        self.page_bytes = bytes.max(self.page_bytes - self.page_bytes / 8);
+        if bytes >= SMALL_BYTES {
+            self.undelivered_bytes = self.undelivered_bytes.map(|undelivered| undelivered + bytes);
+        }
+    }
+
+    fn wake_if_due(&mut self) {
+        if !self.is_waking
+            && self.due().is_some()
+            && let Some(thread) = self.idle.pop()
+        {
+            self.is_waking = true;
+            thread.notify_one();
+        }
+    }
+
+    /// Whether the caller must start a thread. One is kept in reserve, so that a lane never has to start any.
+    fn reserve_spare(&mut self) -> bool {
+        let is_needed = self.idle.is_empty() && !self.is_waking && self.threads < self.threads_max && !self.closed;
+        if is_needed {
+            self.threads += 1;
+            self.is_waking = true;
+        }
+        is_needed
+    }
+}
+
+impl ReaderQueue {
+    pub(super) fn new(threads_max: usize) -> ReaderQueue {
+        let state = State { threads: 1, threads_max, ..State::default() };
+        ReaderQueue { state: Mutex::new(state), idle_max: IDLE_MAX }
+    }
+
+    pub(super) fn push(&self, job: ReadJob) -> Result<(), Refusal> {
+        let mut state = self.state.lock();
+        let jobs = if job.is_scan() { &mut state.scans } else { &mut state.points };
+        if jobs.len() >= WAITING_MAX {
+            return Err((FailureReason::Overloaded, format!("{WAITING_MAX} reads are waiting for the disk")));
+        }
+        jobs.push_back(job);
+        state.wake_if_due();
+        Ok(())
+    }
+
+    /// Has everything that can be read by now made durable.
+    pub(super) fn push_sync(&self, ticket: Ticket) {
+        let mut state = self.state.lock();
+        state.syncs.push(ticket);
+        state.wake_if_due();
+    }
+
+    pub(super) fn limit_undelivered(&self) {
+        self.state.lock().undelivered_bytes.get_or_insert(0);
+    }
+
+    pub(super) fn delivered(&self, page: &Page) {
+        if page.entries.len() >= SMALL_BYTES {
+            let mut state = self.state.lock();
+            state.undelivered_bytes = state.undelivered_bytes.map(|bytes| bytes.saturating_sub(page.entries.len()));
+            state.wake_if_due();
+        }
+    }
+
+    pub(super) fn len(&self) -> usize {
+        let state = self.state.lock();
+        state.points.len() + state.scans.len()
+    }
+
+    /// Whether any of the threads has panicked.
+    pub(super) fn has_crashed(&self) -> bool {
+        self.state.lock().has_crashed
+    }
+
+    pub(super) fn close(&self) {
+        let mut state = self.state.lock();
+        state.closed = true;
+        for thread in &state.idle {
+            thread.notify_one();
+        }
+    }
+
+    /// What a thread is to do next, and whether it must first start another. `None` if it is to exit.
+    fn take(&self, woken: &Arc<Condvar>) -> Option<(Next, bool)> {
+        let mut state = self.state.lock();
+        let mut is_surplus = false;
+        loop {
+            if let Some(next) = state.take_due() {
+                state.wake_if_due();
+                return Some((next, state.reserve_spare()));
+            }
+            if state.closed || is_surplus {
+                state.threads -= 1;
+                return None;
+            }
+            state.idle.push(woken.clone());
+            woken.wait_for(&mut state, self.idle_max);
+            // A thread that is woken for work is no longer listed.
+            let listed_at = state.idle.iter().position(|thread| Arc::ptr_eq(thread, woken));
+            match listed_at {
+                Some(at) => {
+                    state.idle.remove(at);
+                    is_surplus = !state.idle.is_empty();
                 }
-            })
-        })
-        .collect()
+                None => state.is_waking = false,
+            }
+        }
+    }
+}
+
+/// Starts the first thread. It starts the others, and ends only after all of them.
+pub(super) fn start(
+    queue: Arc<ReaderQueue>,
+    store: Arc<Store>,
+    lanes: Vec<Completions>,
+) -> std::io::Result<JoinHandle<()>> {
+    let readers = Readers { queue, store, lanes };
+    builder().spawn(move || std::thread::scope(|scope| readers.run(scope)))
+}
+
+fn builder() -> Builder {
+    Builder::new().name("reader".to_owned())
+}
+
+/// What the threads share.
+struct Readers {
+    queue: Arc<ReaderQueue>,
+    store: Arc<Store>,
+    lanes: Vec<Completions>,
+}
+
+impl Readers {
+    fn run<'scope>(&'scope self, scope: &'scope Scope<'scope, '_>) {
+        let _guard = ReportPanic(&self.queue);
+        let (woken, mut outbox) = (Arc::new(Condvar::new()), Outbox::new(self.lanes.clone()));
+        self.queue.state.lock().is_waking = false;
+        while let Some((next, needs_spare)) = self.queue.take(&woken) {
+            if needs_spare && let Err(error) = builder().spawn_scoped(scope, move || self.run(scope)) {
+                tracing::debug!(%error, "cannot start another reader thread; retrying with the next read");
+                let mut state = self.queue.state.lock();
+                state.threads -= 1;
+                state.is_waking = false;
+                state.wake_if_due();
+            }
+            match next {
+                Next::Read(job) => {
+                    let outcome = read(&self.store, &job);
+                    let bytes = if let Outcome::Read(page, _) = &outcome { page.entries.len() } else { 0 };
+                    self.queue.state.lock().finish(&job, bytes);
+                    outbox.push(job.ticket, outcome);
+                }
+                Next::Sync(tickets) => {
+                    let synced = self.store.sync().map(|_| ());
+                    self.queue.state.lock().is_syncing = false;
+                    tickets.into_iter().for_each(|ticket| outbox.push(ticket, outcome_of_sync(&synced)));
+                }
+            }
+            outbox.send();
+        }
+    }
+}
+
+/// Threads also exit when they are idle, so the alarm cannot tell a crash from their handles.
+struct ReportPanic<'a>(&'a ReaderQueue);
+
+impl Drop for ReportPanic<'_> {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            self.0.state.lock().has_crashed = true;
+        }
+    }
 }
 
 fn outcome_of_sync(synced: &trefoil::Result<()>) -> Outcome {
@@ -212,64 +327,4 @@ fn read(store: &Store, job: &ReadJob) -> Outcome {
 }
 
 #[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used, reason = "tests")]
-
-    use tokio::sync::mpsc;
-    use trefoil::model::{Direction, TableId, Target, TokenRange};
-    use uuid::Uuid;
-
-    use super::*;
-    use crate::replica::empty_store::store;
-
-    /// A read of a table that is not there, which is an answer too.
-    fn job(id: u64) -> ReadJob {
-        let command = ReadCommand {
-            table: TableId(Uuid::from_u128(1)),
-            target: Target::Scan(TokenRange::ALL),
-            slices: Vec::new(),
-            direction: Direction::Forward,
-            after: None,
-            now_s: 0,
-            limit_rows: 1,
-            limit_bytes: 1,
-        };
-        ReadJob { command: Arc::new(command), deadline: Instant(u64::MAX), ticket: Ticket { lane: 0, id } }
-    }
-
-    #[test]
-    fn scans_leave_a_thread_to_point_reads_and_do_not_starve() {
-        let mut state = State { scans: (0..9).map(job).collect(), ..State::default() };
-        let take_all = |state: &mut State| {
-            state.is_scanning = [false; READERS];
-            std::array::from_fn(|reader| state.next_read(reader).map(|job| job.ticket.id))
-        };
-        assert_eq!(take_all(&mut state), [Some(0), Some(1), Some(2), None]);
-        state.points = (10..19).map(job).collect();
-        assert_eq!(take_all(&mut state), [3, 10, 11, 12].map(Some));
-    }
-
-    #[test]
-    fn one_read_too_many_is_refused_until_a_thread_has_taken_one() {
-        let queue = Arc::new(ReaderQueue::default());
-        let most = WAITING_MAX as u64;
-        (0..most).for_each(|id| queue.push(job(id)).unwrap());
-        let (reason, text) = queue.push(job(most)).unwrap_err();
-        assert_eq!((reason, queue.len()), (FailureReason::Overloaded, WAITING_MAX), "{text}");
-
-        let (lane, mut done) = mpsc::unbounded_channel();
-        let threads = start(&queue, &store(), &[lane]).unwrap();
-        assert_eq!(threads.len(), READERS);
-        let mut answered = done.blocking_recv().unwrap();
-        queue.push(job(most)).unwrap();
-        queue.close();
-        threads.into_iter().for_each(|thread| thread.join().unwrap());
-        // Each one that was taken is answered, once.
-        while let Ok(more) = done.try_recv() {
-            answered.extend(more);
-        }
-        let mut answered: Vec<u64> = answered.iter().map(|completion| completion.id).collect();
-        answered.sort_unstable();
-        assert!(answered.into_iter().eq(0..=most));
-    }
-}
+mod tests;

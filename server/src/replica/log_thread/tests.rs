@@ -1,27 +1,29 @@
-//! The bounds of the queue, and which groups a lane may write itself.
+//! The bounds of the queue, which groups a lane may write itself, and what holds while the stages overlap.
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use tokio::sync::mpsc;
-use trefoil::codec::{CheckedRecord, RecordKind};
-use trefoil::model::{Durability, KeyspaceId, Mutation, NodeId, PartitionKey, ReadCommand, Stamp, TableId};
-use uuid::Uuid;
+use trefoil::codec::CheckedRecord;
+use trefoil::model::Durability::{Commit, Periodic};
+use trefoil::model::{Durability, ReadCommand, Stamp, Target};
+use trefoil::store::Access;
+use trefoil::vfs::memory::MemoryVfs;
 
 use super::super::{Arrivals, Completion, Judgement, Outcome, Ticket};
 use super::*;
 use crate::clock;
-use crate::replica::empty_store::store;
+use crate::replica::empty_store::identity;
+use crate::replica::gated_store::{GatedVfs, command, key, record, table, until};
 
-fn job(bytes: usize, durability: Durability) -> WriteJob {
-    let ticket = Ticket { lane: 0, id: 1 };
-    let key = PartitionKey::from_bytes(vec![0; bytes].into());
-    let mutation = Mutation::new(TableId(Uuid::from_u128(1)), key);
-    let kind = RecordKind::Nameless { composer: NodeId(1), known_through: Stamp(0) };
-    let record = CheckedRecord::encode(kind, KeyspaceId(1), Stamp(1), &mutation);
-    WriteJob { record, durability, deadline: clock::after(Duration::from_secs(3_600)), ticket }
+/// A record with this much padding is not a small group.
+const LARGE: usize = 40_000;
+
+fn job(id: u64, padding: usize, durability: Durability) -> WriteJob {
+    let (record, deadline) = (record(table(1), key(id, padding), id), clock::after(Duration::from_secs(3_600)));
+    WriteJob { record, durability, deadline, ticket: Ticket { lane: 0, id } }
 }
 
-/// Accepts every record, and makes its append take this long.
+/// Accepts every record, and makes the append of one at or below the closed timestamp take this long.
 struct Delay(Duration);
 
 impl Arrivals for Delay {
@@ -43,71 +45,224 @@ impl Arrivals for Delay {
     }
 }
 
-fn writer(delay: Duration) -> (LogWriter, mpsc::UnboundedReceiver<Vec<Completion>>) {
-    let (lane, completions) = mpsc::unbounded_channel();
-    (LogWriter::new(store(), Arc::default(), vec![lane], Arc::new(Delay(delay))), completions)
+/// A queue whose threads have not been started.
+struct Log {
+    disk: GatedVfs,
+    store: Arc<Store>,
+    queue: Arc<LogQueue>,
+    completions: mpsc::UnboundedReceiver<Vec<Completion>>,
 }
 
-/// A queue with a writer but without a log thread.
-fn queue_of(writer: LogWriter, jobs: impl IntoIterator<Item = WriteJob>) -> Arc<LogQueue> {
-    let queue = Arc::new(LogQueue { writer: Mutex::new(Some(writer)), ..LogQueue::default() });
-    jobs.into_iter().for_each(|job| queue.push(job).unwrap());
-    queue
+impl Log {
+    fn new(delay: Duration) -> Log {
+        let disk = GatedVfs::on(MemoryVfs::new());
+        let (store, (lane, completions)) = (disk.store(1), mpsc::unbounded_channel());
+        let writer = LogWriter::new(store.clone(), Arc::default(), vec![lane.clone()], Arc::new(Delay(delay)));
+        let queue = LogQueue::new(writer, Inserter::new(store.clone(), Arc::default(), vec![lane]));
+        Log { disk, store, queue, completions }
+    }
+
+    fn push(&self, id: u64, padding: usize, durability: Durability) {
+        self.queue.push(job(id, padding, durability)).unwrap();
+    }
+
+    /// Starts the threads, and waits until the sync of record 1 blocks.
+    fn start_and_block(&self) -> Vec<JoinHandle<()>> {
+        self.disk.syncs.hold();
+        let threads = self.queue.start(&self.store).unwrap();
+        self.push(1, LARGE, Commit);
+        until("the first sync begins", || self.disk.syncs.callers().len() == 1);
+        threads
+    }
+
+    /// Queues a large record, and waits until it is in the log.
+    fn append(&self, id: u64, durability: Durability) {
+        self.push(id, LARGE, durability);
+        let is_last = |state: &State| state.logged.back().is_some_and(|(group, _)| group.jobs[0].ticket.id == id);
+        until("the record is appended", || is_last(&self.queue.state.lock()));
+    }
+
+    /// Waits for `count` answers or more: the ID of each record, and whether it was written.
+    fn answers(&mut self, count: usize) -> Vec<(u64, bool)> {
+        let mut answers = Vec::new();
+        until("the records are answered", || {
+            while let Ok(group) = self.completions.try_recv() {
+                answers.extend(group.iter().map(|done| (done.id, matches!(done.outcome, Outcome::Written))));
+            }
+            answers.len() >= count
+        });
+        answers
+    }
+
+    /// Which of the first three large records can be read, how many IDs are reported, and the closed timestamp.
+    fn progress(&self) -> (Vec<u64>, u64, Stamp) {
+        let is_visible = |id: &u64| {
+            let command = command(table(1), Target::Partition(key(*id, LARGE)));
+            !self.store.read(&command, Access::Disk).unwrap().entries.is_empty()
+        };
+        let reported: u64 = self.store.received().values().map(|set| set.count()).sum();
+        ((1..=3).filter(is_visible).collect(), reported, self.store.close_through(Stamp(100)))
+    }
+
+    fn stop(&self, threads: Vec<JoinHandle<()>>) {
+        self.queue.close();
+        threads.into_iter().for_each(|thread| thread.join().unwrap());
+    }
 }
 
 #[test]
-fn records_that_nobody_takes_are_refused_at_last() {
-    let (mut writer, queue) = (writer(Duration::ZERO).0, Arc::new(LogQueue::default()));
-    let taken = (0..1_000).take_while(|_| queue.push(job(1 << 20, Durability::Commit)).is_ok()).count();
-    assert_eq!((taken, queue.len()), (QUEUE_BYTES_MAX >> 20, taken));
-    assert_eq!(queue.push(job(1, Durability::Commit)).unwrap_err().0, FailureReason::Overloaded);
-    assert!(queue.write_if(&mut writer, |_, _| true));
-    assert!(queue.push(job(1, Durability::Commit)).is_ok());
+fn records_that_nobody_answers_are_refused_at_last() {
+    let Log { queue, .. } = Log::new(Duration::ZERO);
+    let large = job(1, 1 << 20, Commit).record;
+    let push = || queue.push(WriteJob { record: large.clone(), ..job(1, 0, Commit) });
+    let taken = (0..1_000).take_while(|_| push().is_ok()).count();
+    assert_eq!((taken, queue.len()), (LOG_QUEUE_BYTES_MAX >> 20, taken));
+    // Groups and the records in progress are bounded, and those still count.
+    let mut groups = Vec::new();
+    while queue.state.lock().can_append() {
+        groups.push(queue.state.lock().take_group().0.len());
+    }
+    assert_eq!(groups, [4; 4]);
+    assert_eq!(push().unwrap_err().0, FailureReason::Overloaded);
 }
 
 /// A record that was queued after the last group would never be answered.
 #[test]
 fn a_closed_queue_is_drained_and_takes_nothing() {
-    let ((writer, mut completions), queue) = (writer(Duration::ZERO), Arc::new(LogQueue::default()));
-    queue.push(job(1, Durability::Commit)).unwrap();
-    queue.close();
-    assert!(queue.push(job(1, Durability::Commit)).is_err());
-    start(queue.clone(), writer).unwrap().join().unwrap();
-    assert!(matches!(completions.try_recv().unwrap()[..], [Completion { outcome: Outcome::Written, .. }]));
-    assert!(completions.is_closed(), "the writer is dropped, and with it the store");
+    let mut log = Log::new(Duration::ZERO);
+    log.push(1, 0, Commit);
+    log.queue.close();
+    assert!(log.queue.push(job(2, 0, Commit)).is_err());
+    log.stop(log.queue.start(&log.store).unwrap());
+    assert_eq!(log.answers(0), [(1, true)]);
+    assert!(log.completions.is_closed(), "the writer and the inserter are dropped, and with them the store");
 }
 
 #[test]
 fn only_a_small_group_without_a_sync_is_quick() {
-    let periodic = |bytes| job(bytes, Durability::Periodic);
     for (jobs, is_quick) in [
-        (vec![periodic(1), periodic(1)], true),
-        (vec![periodic(1), job(1, Durability::Commit)], false),
-        (vec![periodic(20_000), periodic(20_000)], false),
-        ((0..17).map(|_| periodic(1)).collect(), false),
+        (vec![(1, Periodic); 2], true),
+        (vec![(1, Periodic), (1, Commit)], false),
+        (vec![(20_000, Periodic); 2], false),
+        (vec![(1, Periodic); 17], false),
     ] {
-        let ((writer, mut completions), count) = (writer(Duration::ZERO), jobs.len());
-        let queue = queue_of(writer, jobs);
-        assert_eq!(queue.write_if_quick(), is_quick);
-        let written = completions.try_recv().map_or(0, |group| group.len());
-        assert_eq!((written, queue.len()), if is_quick { (count, 0) } else { (0, count) });
+        let (mut log, count) = (Log::new(Duration::ZERO), jobs.len());
+        (1..).zip(jobs).for_each(|(id, (padding, durability))| log.push(id, padding, durability));
+        assert_eq!(log.queue.write_if_quick(), is_quick);
+        assert_eq!((log.answers(0).len(), log.queue.len()), if is_quick { (count, 0) } else { (0, count) });
     }
 }
 
 #[test]
-fn nothing_is_quick_while_another_thread_writes() {
-    let queue = queue_of(writer(Duration::ZERO).0, [job(1, Durability::Periodic)]);
-    let writing = queue.writer.lock();
-    assert!(!queue.write_if_quick());
-    drop(writing);
-    assert!(queue.write_if_quick());
+fn nothing_is_quick_before_the_earlier_groups_are_inserted() {
+    let mut log = Log::new(Duration::ZERO);
+    log.push(1, 0, Commit);
+    assert!(log.queue.append(&mut log.queue.state.lock()));
+    log.push(2, 0, Periodic);
+    assert!(!log.queue.write_if_quick());
+    assert!(!log.queue.insert(&mut log.queue.state.lock()), "the first record is not durable");
+    assert!(log.queue.sync(&mut log.queue.state.lock(), &log.store));
+    assert!(!log.queue.write_if_quick());
+    assert!(log.queue.insert(&mut log.queue.state.lock()));
+    // A busy machine may have made the first append slow.
+    until("the second record is quick", || log.queue.write_if_quick());
+    assert_eq!(log.answers(0), [(1, true), (2, true)]);
 }
 
 #[test]
 fn nothing_is_quick_after_a_slow_append() {
-    let queue = queue_of(writer(Duration::from_millis(60)).0, [job(1, Durability::Periodic)]);
+    let log = Log::new(Duration::from_millis(60));
+    log.store.close_through(Stamp(1));
+    log.push(1, 0, Periodic);
     let pause_end = clock::after(Duration::from_secs(2));
-    assert!(queue.write_if_quick());
-    queue.push(job(1, Durability::Periodic)).unwrap();
-    assert!(!queue.write_if_quick() || clock::now() > pause_end);
+    assert!(log.queue.write_if_quick());
+    log.push(2, 0, Periodic);
+    assert!(!log.queue.write_if_quick() || clock::now() > pause_end);
+}
+
+#[test]
+fn a_lone_write_is_appended_and_synced_by_one_thread() {
+    let mut log = Log::new(Duration::ZERO);
+    log.disk.writes.hold();
+    log.disk.writes.allow(None);
+    let threads = log.start_and_block();
+    assert_eq!(log.disk.writes.callers(), log.disk.syncs.callers());
+    log.disk.syncs.allow(None);
+    assert_eq!(log.answers(1), [(1, true)]);
+    log.stop(threads);
+}
+
+#[test]
+fn a_sync_overlaps_the_next_append_and_the_previous_insert() {
+    let mut log = Log::new(Duration::ZERO);
+    let threads = log.start_and_block();
+    log.append(2, Commit);
+    log.append(3, Periodic);
+    assert_eq!((log.answers(0), log.queue.len()), (vec![], 2));
+    assert_eq!(log.progress(), (vec![], 0, Stamp(0)));
+
+    // Stands for an insert that takes long: the second sync does not wait for it, nor it for the second sync.
+    let inserter = log.queue.state.lock().inserter.take();
+    log.disk.syncs.allow(Some(1));
+    until("the second sync begins", || log.disk.syncs.callers().len() == 2);
+    log.queue.state.lock().inserter = inserter;
+    assert_eq!(log.answers(1), [(1, true)]);
+    assert_eq!(log.progress(), (vec![1], 1, Stamp(1)));
+
+    // A stop waits for the records in progress.
+    log.queue.close();
+    log.disk.syncs.allow(None);
+    log.stop(threads);
+    assert_eq!(log.answers(0), [(2, true), (3, true)]);
+    assert_eq!(log.progress(), (vec![1, 2, 3], 3, Stamp(100)));
+    assert_eq!(log.disk.syncs.callers().len(), 2, "one sync covers both groups");
+}
+
+#[test]
+fn a_failed_sync_refuses_the_groups_that_were_appended_meanwhile() {
+    let mut log = Log::new(Duration::ZERO);
+    log.disk.memory.fail_next_sync(1);
+    let threads = log.start_and_block();
+    log.append(2, Periodic);
+    log.disk.syncs.allow(None);
+    assert_eq!(log.answers(2), [(1, false), (2, false)]);
+    assert!(log.queue.refusal().is_some());
+    log.push(3, LARGE, Periodic);
+    assert_eq!(log.answers(1), [(3, false)]);
+    assert_eq!(log.progress(), (vec![], 0, Stamp(0)));
+    log.stop(threads);
+}
+
+/// The records fill several segments, with 40 of them in flight.
+#[test]
+fn mixed_writes_are_acknowledged_in_order_and_survive_a_power_loss() {
+    const RECORDS: u64 = 400;
+    let numbered = |id: u64| {
+        let padding = if id.is_multiple_of(13) { LARGE } else { 0 };
+        job(id, padding, if id.is_multiple_of(5) { Commit } else { Periodic })
+    };
+    let mut log = Log::new(Duration::ZERO);
+    let threads = log.queue.start(&log.store).unwrap();
+    let (mut submitted, mut acknowledged, mut images) = (0_u64, 0_u64, Vec::new());
+    while acknowledged < RECORDS {
+        while submitted < RECORDS.min(acknowledged + 40) {
+            submitted += 1;
+            log.queue.push(numbered(submitted)).unwrap();
+        }
+        for answer in log.answers(1) {
+            acknowledged += 1;
+            assert_eq!(answer, (acknowledged, true));
+            if acknowledged.is_multiple_of(50) {
+                images.push((acknowledged, log.disk.memory.image()));
+            }
+        }
+    }
+    log.stop(threads);
+    for (last, image) in images {
+        let store = GatedVfs::on(image).store(1);
+        for id in 1..=last {
+            let (slice, name) = numbered(id).record.name(identity().vnode_bits).unwrap();
+            assert!(store.has_name(slice, name), "record {id} is lost, although {last} was acknowledged");
+        }
+    }
 }
