@@ -104,6 +104,7 @@ pub fn serve_with(options: &ServeOptions, stop_when: StopWhen) -> Result<(), Ser
     if !variables.is_empty() {
         tracing::info!(variables = variables.join(", "), "using settings from the environment");
     }
+    config.log_sizes();
     huge_pages::choose(&config.storage);
     let handle =
         metrics::install().map_err(|source| ServeError::Process { what: "install the metrics recorder", source })?;

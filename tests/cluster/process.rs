@@ -159,6 +159,9 @@ pub fn settings_text(place: &Place, members: &[Place], settings: &Settings) -> S
     let members: String = members.iter().map(member).collect();
     let Place { zone, client, peer, http, .. } = place;
     let region = place.region(settings);
+    // The default would follow this machine's memory. Earlier releases do not know the budget.
+    let is_sized = limits.contains("request_mib_in_flight") || storage.contains("memory_mib");
+    let limits = if is_sized { limits.clone() } else { format!("request_mib_in_flight = 256\n{limits}") };
     format!(
         "[cluster]\nname = \"{cluster_name}\"\nvnodes = {vnodes}\ninitial_members = [\n{members}]\n\
          [node]\ndata_dir = \"data\"\nregion = \"{region}\"\nzone = \"{zone}\"\nruntimes = 1\n\

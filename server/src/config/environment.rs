@@ -5,6 +5,10 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
+use std::path::Path;
+use std::sync::Arc;
+
+use super::host::Host;
 
 /// Variables of the `trefoil` command that have the names of settings, without their prefix. A shell that has them set for a
 /// restore must not redirect the backups of a node that it starts.
@@ -21,19 +25,32 @@ pub(super) struct Variable {
     pub(super) value: OsString,
 }
 
-/// The variables that may be settings.
+/// Measures the host, given the data directory.
+type Measure = Arc<dyn Fn(&Path) -> Host + Send + Sync>;
+
+/// The variables that may be settings, and the host that sizes follow.
 #[derive(Clone, Default)]
 pub(crate) struct Environment {
     /// By name without the prefix.
     variables: BTreeMap<String, Variable>,
     /// The backup variables of the `trefoil` command that are set, without their prefix.
     ignored: Vec<String>,
+    /// `None` for settings that are not those of a whole process.
+    host: Option<Measure>,
 }
 
 impl Environment {
-    /// The variables of this process.
+    /// The variables and the host of this process.
     pub(crate) fn of_process() -> Environment {
-        Environment::new(std::env::vars_os())
+        Environment::new(std::env::vars_os()).on_host(Host::measure)
+    }
+
+    pub(super) fn on_host(self, measure: impl Fn(&Path) -> Host + Send + Sync + 'static) -> Environment {
+        Environment { host: Some(Arc::new(measure)), ..self }
+    }
+
+    pub(super) fn host(&self, data_dir: &Path) -> Option<Host> {
+        self.host.as_ref().map(|measure| measure(data_dir))
     }
 
     pub(super) fn new(all: impl IntoIterator<Item = (OsString, OsString)>) -> Environment {

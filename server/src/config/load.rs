@@ -19,6 +19,7 @@ use super::settings::{
     PAGE_ROWS_DEFAULT, REQUEST_MIB_IN_FLIGHT, REQUESTS_IN_FLIGHT, SEGMENT_MIB, TIMEOUT_DEFAULT_MS, TIMEOUT_MAX_MS,
     runtimes,
 };
+use super::sizing::{self, Sizing};
 use super::tls;
 use super::{
     ClusterConfig, CompactionConfig, Config, ConfigError, GuardrailsConfig, HintsConfig, LimitsConfig, LogConfig,
@@ -36,8 +37,8 @@ const MEMBERS: &str = "a list of { address = \"127.0.0.1:9441\", region = \"loca
 pub(super) const NO_FILE: &str = "the environment (no --config was given)";
 
 impl Config {
-    /// Reads and checks a file, ignoring the environment. A relative `node.data_dir` is taken from the directory of
-    /// the file.
+    /// Reads and checks a file, ignoring the environment and the host's memory: sizes that are not set follow
+    /// `storage.memory_mib` or have fixed defaults. A relative `node.data_dir` is taken from the directory of the file.
     pub fn load(file: &Path) -> Result<Config, ConfigError> {
         Sources::read(Some(file), Environment::default())?.load().map(|(config, _)| config)
     }
@@ -62,16 +63,18 @@ impl Config {
         environment: &Environment,
         has_joined: bool,
     ) -> Result<(Config, Vec<String>), Problem> {
+        let (unset, mut memory_mib) = (sizing::unset(&table, environment), None);
         let mut root = Section::root(table, environment.clone());
         let mut network = NetworkConfig::default();
         let cluster = cluster(root.section("cluster")?, &mut network, has_joined)?;
         let node = node(root.section("node")?, base, &mut network)?;
-        let config = Config {
+        let mut config = Config {
             cluster,
             node,
             network,
             tls: root.has("tls").then(|| tls::load(root.section("tls")?, base)).transpose()?,
-            storage: storage(root.section("storage")?)?,
+            storage: storage(root.section("storage")?, &mut memory_mib)?,
+            sizing: Sizing::default(),
             compaction: compaction(root.section("compaction")?)?,
             scrub: scrub(root.section("scrub")?)?,
             replication: replication(root.section("replication")?)?,
@@ -89,6 +92,8 @@ impl Config {
         let used = environment.taken(root.unused_environment());
         root.end()?;
         auth::check(&config)?;
+        let host = environment.host(&config.node.data_dir);
+        config.fit(memory_mib, host, &unset)?;
         Ok((config, used))
     }
 }
@@ -158,7 +163,8 @@ fn node(mut section: Section, base: &Path, network: &mut NetworkConfig) -> Resul
     Ok(NodeConfig { data_dir, zone, client_address, peer_address, http_address, runtimes })
 }
 
-fn storage(mut section: Section) -> Result<StorageConfig, Problem> {
+fn storage(mut section: Section, memory_mib: &mut Option<u64>) -> Result<StorageConfig, Problem> {
+    *memory_mib = Some(section.number(&settings::MEMORY_MIB)?).filter(|mib| *mib > 0);
     let config = StorageConfig {
         segment_mib: section.number(&SEGMENT_MIB)?,
         log_kept_mib: section.number(&LOG_KEPT_MIB)?,

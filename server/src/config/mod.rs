@@ -3,7 +3,7 @@
 //! ```text
 //!  node.toml ──load.rs, section.rs──► Config ──► options of the store, limits, listeners, log
 //!  environment  (ranges and defaults:   └──write.rs──► commented TOML that parses to the same Config
-//!                settings.rs, backup.rs)
+//!  host          settings.rs, sizing.rs)
 //! ```
 //!
 //! An unknown, missing or out-of-range setting is an error that names the file, the setting, the value and the valid
@@ -12,12 +12,14 @@
 mod auth;
 mod backup;
 mod environment;
+mod host;
 mod joined;
 mod load;
 mod network;
 mod repair;
 mod section;
 mod settings;
+mod sizing;
 mod streaming;
 #[cfg(test)]
 mod tests;
@@ -34,6 +36,7 @@ pub(crate) use joined::{JOINED_FILE, Joined, Sources};
 pub(crate) use network::NO_CQL;
 pub use network::{CqlAddresses, NetworkConfig};
 pub use repair::RepairConfig;
+pub use sizing::Sizing;
 pub use streaming::StreamingConfig;
 pub use topology::TopologyConfig;
 
@@ -65,6 +68,8 @@ pub struct Config {
     pub network: NetworkConfig,
     /// Sizes of its store.
     pub storage: StorageConfig,
+    /// The memory budget, and the sizes that follow it or the host.
+    pub sizing: Sizing,
     /// How its files are compacted.
     pub compaction: CompactionConfig,
     /// How they are looked after.

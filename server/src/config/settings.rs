@@ -27,6 +27,15 @@ pub(super) const fn number(key: &'static str, min: u64, max: u64, default: u64, 
     Number { key, min, max, default, about }
 }
 
+/// Its default of 0 stands for a setting that is left out.
+pub(super) const MEMORY_MIB: Number = number(
+    "memory_mib",
+    512,
+    1 << 22,
+    0,
+    "Memory budget of the process, which the sizes that are not set follow. The default is half the memory of the \
+     host or its cgroup",
+);
 // More than twice the largest message of 20 MiB, so that no record needs more than half a segment.
 pub(super) const SEGMENT_MIB: Number =
     number("segment_mib", 48, 1_024, 64, "Size of a commit log segment; each node adds up to 25 %");
@@ -35,24 +44,32 @@ pub(super) const LOG_KEPT_MIB: Number = number(
     0,
     1 << 24,
     10 << 10,
-    "Commit log retained for lagging replicas and the backup archive; beyond it the oldest is removed",
+    "Commit log retained for lagging replicas and the backup archive; beyond it the oldest is removed. The default \
+     follows the disk, from 10 to 64 GiB",
 );
 pub(super) const MEMTABLE_MIB: Number = number(
     "memtable_mib",
     8,
     1 << 20,
     256,
-    "Memory for all memtables; flushing starts at half of it, and writes wait above it",
+    "Memory for all memtables; flushing starts at half of it, and writes wait above it. The default follows the \
+     memory budget",
 );
-pub(super) const CACHE_MIB: Number =
-    number("cache_mib", 8, 1 << 20, 256, "Memory for the cache of decoded SSTable blocks");
+pub(super) const CACHE_MIB: Number = number(
+    "cache_mib",
+    8,
+    1 << 20,
+    256,
+    "Memory for the cache of decoded SSTable blocks. The default follows the memory budget",
+);
 
 pub(super) const MIB_PER_S: Number = number(
     "mib_per_s",
     1,
     1 << 20,
     64,
-    "Read throughput; rises up to fourfold while the backlog exceeds a minute's work",
+    "Read throughput; rises up to fourfold while the backlog exceeds a minute's work. The default is 32 for each \
+     default thread",
 );
 
 pub(super) const REPORT_MS: Number =
@@ -75,7 +92,7 @@ pub(super) const PURGE_AFTER_S: Number = number(
 pub(super) const FETCH_MIB_PER_S: Number =
     number("fetch_mib_per_s", 1, 1 << 20, 16, "Throughput limit for fetching missing data from other replicas");
 
-/// How many threads compact: half of the cores, but two, since one can be at a large compaction for long.
+/// How many threads compact. This default applies only without a memory budget: see `sizing.rs`.
 pub(super) fn threads() -> Number {
     let cores = available_parallelism().map_or(1, usize::from);
     let default = (cores / 2).clamp(2, 8) as u64;
@@ -85,7 +102,7 @@ pub(super) fn threads() -> Number {
         64,
         default,
         "Maximum concurrent compactions; several run only with a large backlog. The default is half the cores, from 2 \
-         to 8",
+         to 16",
     )
 }
 
@@ -105,8 +122,13 @@ pub(super) const DROPPED_KEPT_MOST: Number =
 
 pub(super) const REQUESTS_IN_FLIGHT: Number =
     number("requests_in_flight", 16, 1_000_000, 16_384, "Concurrent client requests; more are refused");
-pub(super) const REQUEST_MIB_IN_FLIGHT: Number =
-    number("request_mib_in_flight", 20, 1 << 16, 256, "Memory for requests, their results and unsent answers");
+pub(super) const REQUEST_MIB_IN_FLIGHT: Number = number(
+    "request_mib_in_flight",
+    20,
+    1 << 16,
+    256,
+    "Memory for requests, their results and unsent answers. The default follows the memory budget",
+);
 pub(super) const TIMEOUT_DEFAULT_MS: Number =
     number("timeout_default_ms", 10, 600_000, 5_000, "Timeout of a request that sets no deadline");
 pub(super) const TIMEOUT_MAX_MS: Number =
@@ -182,6 +204,7 @@ impl Config {
             node,
             network: NetworkConfig::default(),
             storage: StorageConfig::default(),
+            sizing: super::Sizing::default(),
             compaction: CompactionConfig::default(),
             scrub: ScrubConfig::default(),
             replication: ReplicationConfig::default(),

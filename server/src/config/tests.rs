@@ -4,6 +4,7 @@
 mod auth;
 mod environment;
 mod network;
+mod sizing;
 
 use super::*;
 use std::path::Path;
@@ -129,8 +130,8 @@ fn a_wrong_setting_is_named() {
         (
             "storage",
             "memtables_mib = 64",
-            "storage.memtables_mib is not a setting; storage accepts segment_mib, log_kept_mib, memtable_mib, \
-             cache_mib, huge_pages",
+            "storage.memtables_mib is not a setting; storage accepts memory_mib, segment_mib, log_kept_mib, \
+             memtable_mib, cache_mib, huge_pages",
         ),
         ("snapshots", "before_drop = 1", "snapshots.before_drop = 1: must be true or false"),
         (
@@ -246,8 +247,9 @@ fn the_settings_page_is_up_to_date() {
         runtimes: 1,
     };
     let mut config = Config::of_member(cluster, node);
-    // Its default depends on the machine.
-    config.compaction.threads = 2;
+    let machine = host::Host { memory: Some((4 << 10, "machine")), cores: 2, disk_mib: None };
+    let unset = super::sizing::unset(&toml::Table::new(), &Environment::default());
+    config.fit(None, Some(machine), &unset).unwrap();
     let text = config.to_toml();
     let block = |section: &str| {
         let header = section.lines().find_map(|line| line.trim_start_matches('#').strip_prefix('[')).unwrap();

@@ -1,4 +1,5 @@
-//! Writes a [`Config`] as TOML with a comment on every setting. Parsing the text gives the same [`Config`].
+//! Writes a [`Config`] as TOML with a comment on every setting. Parsing the text on the same host gives the same
+//! [`Config`].
 
 use toml::Value;
 
@@ -10,13 +11,16 @@ use super::settings::{
 };
 use super::tls;
 use super::{
-    CompactionConfig, Config, GuardrailsConfig, HintsConfig, LimitsConfig, ReplicationConfig, ScrubConfig,
+    CompactionConfig, Config, GuardrailsConfig, HintsConfig, LimitsConfig, ReplicationConfig, ScrubConfig, Sizing,
     SnapshotsConfig,
 };
 use super::{backup, network};
 
 /// Comments are wrapped at this width.
 const COMMENT_CHARS_MAX: usize = 120;
+
+/// Shown in a comment if the budget is not set.
+const EXAMPLE_MEMORY_MIB: u64 = 2_048;
 
 impl Config {
     /// The text of a file that says this.
@@ -26,7 +30,7 @@ impl Config {
             self.node_text(),
             self.tls.as_ref().map_or_else(tls::absent_text, tls::text),
             self.storage_text(),
-            compaction_text(&self.compaction),
+            compaction_text(&self.compaction, &self.sizing),
             scrub_text(&self.scrub),
             replication_text(&self.replication),
             super::repair::text(&self.repair),
@@ -35,7 +39,7 @@ impl Config {
             snapshots_text(&self.snapshots),
             hints_text(&self.hints),
             self.backup.as_ref().map_or_else(backup::absent_text, backup::text),
-            limits_text(&self.limits),
+            limits_text(&self.limits, &self.sizing),
             guardrails_text(&self.guardrails),
             auth::text(&self.auth),
             self.log_text(),
@@ -45,7 +49,8 @@ impl Config {
 
     /// The sections that a node which joins does not get from its cluster, except `[tls]`.
     pub(crate) fn to_local_toml(&self) -> String {
-        [self.node_text(), self.storage_text(), compaction_text(&self.compaction), self.log_text()].join("\n")
+        let compaction = compaction_text(&self.compaction, &self.sizing);
+        [self.node_text(), self.storage_text(), compaction, self.log_text()].join("\n")
     }
 
     fn cluster_text(&self) -> String {
@@ -94,17 +99,22 @@ impl Config {
             quoted(&node.zone.region),
             quoted(&node.zone.name),
             network::text(node, &self.network),
-            line(&Number { default: 0, ..runtimes() }, node.runtimes as u64),
+            self.sizing.line(&runtimes(), node.runtimes as u64),
         )
     }
 
     fn storage_text(&self) -> String {
-        let storage = &self.storage;
+        let (storage, sizing) = (&self.storage, &self.sizing);
+        let budget = match sizing.memory_mib {
+            Some(mib) => line(&settings::MEMORY_MIB, mib),
+            None => commented_line(&settings::MEMORY_MIB, EXAMPLE_MEMORY_MIB),
+        };
         "[storage]\n".to_owned()
+            + &budget
             + &line(&SEGMENT_MIB, storage.segment_mib)
-            + &line(&LOG_KEPT_MIB, storage.log_kept_mib)
-            + &line(&MEMTABLE_MIB, storage.memtable_mib)
-            + &line(&CACHE_MIB, storage.cache_mib)
+            + &sizing.line(&LOG_KEPT_MIB, storage.log_kept_mib)
+            + &sizing.line(&MEMTABLE_MIB, storage.memtable_mib)
+            + &sizing.line(&CACHE_MIB, storage.cache_mib)
             + "# Allow transparent huge pages (default false).\n"
             + &format!("huge_pages = {}\n", storage.huge_pages)
     }
@@ -132,10 +142,10 @@ fn replication_text(replication: &ReplicationConfig) -> String {
         + &format!("start_alone = {}\n", replication.start_alone)
 }
 
-fn compaction_text(compaction: &CompactionConfig) -> String {
+fn compaction_text(compaction: &CompactionConfig, sizing: &Sizing) -> String {
     "[compaction]\n".to_owned()
-        + &line(&Number { default: 0, ..settings::threads() }, compaction.threads)
-        + &line(&settings::MIB_PER_S, compaction.mib_per_s)
+        + &sizing.line(&settings::threads(), compaction.threads)
+        + &sizing.line(&settings::MIB_PER_S, compaction.mib_per_s)
 }
 
 fn scrub_text(scrub: &ScrubConfig) -> String {
@@ -163,10 +173,10 @@ fn hints_text(hints: &HintsConfig) -> String {
         + &line(&settings::HINT_QUEUE_MIB, hints.queue_mib)
 }
 
-fn limits_text(limits: &LimitsConfig) -> String {
+fn limits_text(limits: &LimitsConfig, sizing: &Sizing) -> String {
     "[limits]\n".to_owned()
         + &line(&REQUESTS_IN_FLIGHT, limits.requests_in_flight)
-        + &line(&REQUEST_MIB_IN_FLIGHT, limits.request_mib_in_flight)
+        + &sizing.line(&REQUEST_MIB_IN_FLIGHT, limits.request_mib_in_flight)
         + &line(&TIMEOUT_DEFAULT_MS, limits.timeout_default_ms)
         + &line(&TIMEOUT_MAX_MS, limits.timeout_max_ms)
         + &line(&PAGE_ROWS_DEFAULT, limits.page_rows_default)
@@ -208,6 +218,11 @@ pub(super) fn line(number: &Number, value: u64) -> String {
         }
     }
     format!("{}\n{key} = {value}\n", lines.join("\n"))
+}
+
+/// The same with the setting commented out.
+pub(super) fn commented_line(number: &Number, value: u64) -> String {
+    line(number, value).replace(&format!("\n{} = ", number.key), &format!("\n#{} = ", number.key))
 }
 
 pub(super) fn quoted(text: &str) -> String {

@@ -265,6 +265,7 @@ impl Place {
             http_address: self.address(2),
             runtimes,
         };
+        // Its fixed sizes are written as settings: the nodes share this machine's memory too.
         let mut config = Config::of_member(cluster, node);
         config.network.cql = self.cql.saved.map(|at| CqlAddresses { is_optional: true, ..CqlAddresses::new(at) });
         config.storage.log_kept_mib = LOG_KEPT_MIB;

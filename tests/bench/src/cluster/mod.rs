@@ -82,7 +82,7 @@ impl Node {
             "[cluster]\nname = \"bench\"\ninitial_members = [{members}]\n[node]\ndata_dir = \"{name}\"\n\
              region = \"local\"\nzone = \"{zone}\"\nclient_address = \"{client_address}\"\n\
              peer_address = \"{peer_address}\"\nhttp_address = \"{http_address}\"\n\
-             [storage]\nmemtable_mib = {memtable_mib}\n[log]\nlevel = \"warn\"\n{sections}"
+             [storage]\nmemtable_mib = {memtable_mib}\ncache_mib = 256\n[log]\nlevel = \"warn\"\n{sections}"
         )
     }
 }
