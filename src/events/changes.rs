@@ -110,11 +110,13 @@ fn repairs(before: &ClusterState, after: &ClusterState, found: &mut Vec<Change>)
         let counts = end.as_ref().map(|(_, summary)| summary.counts).unwrap_or_default();
         let result =
             || format!("{} compared, {} differing, {} healed", counts.compared, counts.differing, counts.healed);
+        let is_partial = end.as_ref().is_some_and(|(_, summary)| after.deferred_vnodes(summary) > 0);
         match state {
             _ if *state == was.unwrap_or(RepairState::Active) => {}
             RepairState::Active => add("resumed", command()),
             RepairState::Paused => add("paused", command()),
             RepairState::Cancelled => add("was cancelled", command()),
+            RepairState::Proven if is_partial => add("proved the vnodes that fit into its window", result()),
             RepairState::Proven => add("proved all copies equal", result()),
             RepairState::Differing => add("found differences", result()),
             RepairState::NotProven => add("ended without a proof", result()),

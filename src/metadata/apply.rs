@@ -66,6 +66,7 @@ pub fn birth_at(birth: &Birth, level: Level) -> Result<ClusterState, Refusal> {
         compared: BTreeSet::new(),
         suspensions: BTreeMap::new(),
         repairs: Arc::default(),
+        audit_cycle: Arc::default(),
         next_keyspace: 1,
         joins: Arc::default(),
         roles: Arc::default(),

@@ -8,7 +8,7 @@
 //!       13 create keyspace with options   14 alter keyspace   15 alter table with options
 //!       50 create index   51 drop index   52 restore begun with options
 //!       16 node started   17 node addressed   32 withdrawn   33 compared   34 purge suspended   35 replicas merged
-//!       28 voters   36-44 topology   48 level raised   53-55 traffic limits   64-68 roles   81-85 repair jobs
+//!       28 voters   36-44 topology   48 level raised   53-55 traffic limits   64-68 roles   81-87 repair jobs
 //!  reserved: 18-31 nodes and their states, 45-47 topology, 49 and 56-63 settings, 69-79 roles,
 //!            80 generation
 //! ```

@@ -67,7 +67,8 @@ impl Entry {
             | Entry::NodeStarted(_)
             | Entry::Withdrawn { .. }
             | Entry::Compared { .. } => Level::ONE,
-            Entry::Role(_) | Entry::Limits(_) | Entry::Repair(_) | Entry::Topology(_) => Level::TWO,
+            Entry::Repair(change) => change.level(),
+            Entry::Role(_) | Entry::Limits(_) | Entry::Topology(_) => Level::TWO,
             Entry::PurgeSuspended { .. } | Entry::ReplicasMerged(_) => Level::TWO,
             Entry::Voters(_) => Level::TWO,
             Entry::NodeAddressed(_) | Entry::Join(_) => Level::TWO,

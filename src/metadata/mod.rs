@@ -70,8 +70,8 @@ pub use limits::{AdaptiveLimit, LimitChange, Quota, Subject, TrafficLimits};
 pub use recovery::{ForcedRecovery, Survivor};
 pub use refusal::{Reason, Refusal};
 pub use repairs::{
-    OPEN_REPAIRS_MAX, REPAIR_HISTORY_MAX, RepairChange, RepairCounts, RepairFinding, RepairJob, RepairMode,
-    RepairSchedule, RepairScope, RepairSpec, RepairState, RepairSummary, Verification,
+    AuditCoverage, OPEN_REPAIRS_MAX, REPAIR_HISTORY_MAX, RepairChange, RepairCounts, RepairFinding, RepairJob,
+    RepairMode, RepairSchedule, RepairScope, RepairSpec, RepairState, RepairSummary, Verification,
 };
 pub use restore::{Restore, RestoreBegun, RestoredTable};
 pub use roles::{BucketPath, Grant, Object, PasswordHash, Right, Role, RoleAction, RoleChange, Scope};
@@ -130,6 +130,7 @@ pub struct ClusterState {
     roles: roles::Roles,
     limits: Arc<TrafficLimits>,
     repairs: Arc<repairs::Repairs>,
+    audit_cycle: Arc<repairs::cycle::Cycle>,
     topology: Arc<topology::Topology>,
     next_node: u32,
     /// Derived from `keyspaces` and `tables`.

@@ -33,6 +33,7 @@ const SECTIONS: &[Section] = &[
     Section { tag: 11, put: join::put_section, read: join::read_section },
     Section { tag: 12, put: voters::put_section, read: voters::read_section },
     Section { tag: 13, put: limits::put_section, read: limits::read_section },
+    Section { tag: 14, put: repairs::cycle::put_section, read: repairs::cycle::read_section },
 ];
 
 pub(super) fn put(out: &mut Vec<u8>, state: &ClusterState) {

@@ -141,6 +141,7 @@ impl ClusterState {
             compared: BTreeSet::new(),
             suspensions: BTreeMap::new(),
             repairs: Arc::default(),
+            audit_cycle: Arc::default(),
             topology: Arc::default(),
             names: BTreeMap::new(),
             internal: BTreeMap::new(),

@@ -56,6 +56,7 @@ fn audit(state: &ClusterState, plan: &Plan, regions: &BTreeSet<String>, at: Stam
         own.first().is_some_and(|first| first.id <= job.id)
             && (job.state, scope, *mode) == (RepairState::Proven, &RepairScope::All, RepairMode::Audit)
             && (audited.is_empty() || audited == regions)
+            && job.end.as_ref().is_some_and(|(_, summary)| state.deferred_vnodes(summary) == 0)
     };
     if state.repair_jobs().iter().any(proves) {
         Audits::Proven

@@ -9,29 +9,32 @@
 //!
 //! - Every change can be repeated without effect, so a proposer may retry after an unknown outcome.
 //! - A result counts only under the placement versions that it was reached under.
-//! - A table's `verified_at` is the start of an audit that covered all its vnodes in all its regions.
+//! - Each vnode of a table was proven in all its regions by an audit that started at or after its `verified_at`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use super::apply::no_keyspace;
-use super::{Applied, ClusterState, Reason, Refusal, Verdict};
+use super::{Applied, ClusterState, Level, Reason, Refusal, Verdict};
 use crate::Result;
 use crate::codec::varint::Reader;
 use crate::codec::wire::{Wire, wire_enum, wire_struct};
 use crate::model::{Stamp, TableId};
 
+pub use coverage::AuditCoverage;
 pub use job::{
     RepairCounts, RepairFinding, RepairJob, RepairMode, RepairScope, RepairSpec, RepairState, RepairSummary,
 };
 pub use schedule::{RepairSchedule, Verification};
 
+mod coverage;
+pub(super) mod cycle;
 mod job;
 mod schedule;
 
 /// The entry kinds of [`RepairChange`].
-pub(super) const KINDS: RangeInclusive<u8> = 81..=85;
+pub(super) const KINDS: RangeInclusive<u8> = 81..=87;
 
 /// The most jobs that are active or paused at once.
 pub const OPEN_REPAIRS_MAX: usize = 16;
@@ -51,7 +54,8 @@ pub enum RepairChange {
         key: String,
         /// The parameters.
         spec: RepairSpec,
-        /// Whether the schedule asks for it. Then it starts only if it is due.
+        /// Whether the schedule asks for it. Then it starts only if it is due, and from level 3 a reconcile job starts
+        /// together with an audit.
         scheduled: bool,
         /// The proposer's time.
         at: Stamp,
@@ -90,6 +94,42 @@ pub enum RepairChange {
         /// The proposer's time.
         at: Stamp,
     },
+    /// Replaces the schedule and the window of the nightly audit. Level 3.
+    ScheduleWithWindow {
+        /// The new schedule.
+        schedule: RepairSchedule,
+        /// The new [`ClusterState::audit_window_s`].
+        window_s: u32,
+        /// The proposer's time.
+        at: Stamp,
+    },
+    /// Ends a nightly audit, which may have covered only some vnodes. Level 3.
+    EndNight {
+        /// The job.
+        job: u64,
+        /// Its final state.
+        state: RepairState,
+        /// The proposer's time.
+        at: Stamp,
+        /// [`ClusterState::placement_sum`] when the result was reached.
+        placement_sum: u64,
+        /// The job's tables that had a failure or a remaining difference.
+        unproven: BTreeSet<TableId>,
+        /// The results, without the vnodes that are left for later nights.
+        summary: RepairSummary,
+        /// The results by table and vnode.
+        coverage: AuditCoverage,
+    },
+}
+
+impl RepairChange {
+    /// The lowest cluster level at which it is allowed.
+    pub(super) fn level(&self) -> Level {
+        match self {
+            RepairChange::ScheduleWithWindow { .. } | RepairChange::EndNight { .. } => Level::THREE,
+            _ => Level::TWO,
+        }
+    }
 }
 
 /// The part of the cluster state about repair.
@@ -110,6 +150,8 @@ wire_enum!(RepairChange {
     83 => End { job, state, at, placement_sum, unproven, summary },
     84 => Schedule { schedule, at },
     85 => Observe { at },
+    86 => ScheduleWithWindow { schedule, window_s, at },
+    87 => EndNight { job, state, at, placement_sum, unproven, summary, coverage },
 });
 wire_struct!(Repairs { schedule, served_through, last_id, jobs, tables });
 
@@ -170,6 +212,16 @@ impl ClusterState {
             }
             RepairChange::Schedule { schedule, at } => self.set_repair_schedule(*schedule, *at),
             RepairChange::Observe { at } => self.observe_tables(*at),
+            RepairChange::ScheduleWithWindow { schedule, window_s, at } => {
+                self.set_audit_window(*schedule, *window_s, *at)
+            }
+            RepairChange::EndNight { job, state, at, placement_sum, unproven, summary, coverage } => {
+                let counts = !state.is_open() && *placement_sum == self.placement_sum();
+                let Some(position) = self.open_position(*job).filter(|_| counts) else { return Ok(Applied::AlreadySo) };
+                self.record_night(position, unproven, coverage, *at)?;
+                Arc::make_mut(&mut self.repairs).end(position, *state, *at, summary.clone());
+                Ok(Applied::Changed)
+            }
         }
     }
 
@@ -194,7 +246,12 @@ impl ClusterState {
             None => {}
         }
         let tables = self.tables_to_repair(spec)?;
-        if self.open_repairs().count() >= OPEN_REPAIRS_MAX {
+        let mut jobs = vec![(key.to_owned(), spec.clone())];
+        if scheduled && spec.mode == RepairMode::Audit && self.level >= Level::THREE {
+            // The audit may not reach every vnode tonight. It stays the newest job, which commands show by default.
+            jobs.insert(0, (format!("{key} reconcile"), RepairSpec { mode: RepairMode::Reconcile, ..spec.clone() }));
+        }
+        if self.open_repairs().count() + jobs.len() > OPEN_REPAIRS_MAX {
             let explanation = format!("{OPEN_REPAIRS_MAX} jobs are open, which is the limit; wait, or cancel one");
             return refuse(Reason::TooMany, explanation);
         }
@@ -205,9 +262,11 @@ impl ClusterState {
         if scheduled {
             repairs.served_through = Some(at);
         }
-        repairs.last_id = repairs.last_id.saturating_add(1);
-        let (id, key, spec, state) = (repairs.last_id, key.to_owned(), spec.clone(), RepairState::Active);
-        repairs.jobs.push(RepairJob { id, key, spec, scheduled, started_at: at, state, tables, end: None });
+        for (key, spec) in jobs {
+            repairs.last_id = repairs.last_id.saturating_add(1);
+            let (id, state, tables) = (repairs.last_id, RepairState::Active, tables.clone());
+            repairs.jobs.push(RepairJob { id, key, spec, scheduled, started_at: at, state, tables, end: None });
+        }
         Ok(Applied::Changed)
     }
 
@@ -259,13 +318,7 @@ impl ClusterState {
         let (mode, started_at) = (job.spec.mode, job.started_at);
         let repairs = Arc::make_mut(&mut self.repairs);
         for table in proven {
-            let record = repairs.tables.entry(table).or_insert(Verification::new(started_at));
-            let time = match mode {
-                RepairMode::Audit => &mut record.verified_at,
-                RepairMode::Reconcile => &mut record.reconciled_at,
-            };
-            // A later job may have ended first. A time in the future was recorded by a wrong clock.
-            *time = time.filter(|time| *time <= ended_at).max(Some(started_at));
+            repairs.record_proof(table, mode, started_at, ended_at);
         }
     }
 
@@ -278,6 +331,17 @@ impl ClusterState {
 }
 
 impl Repairs {
+    /// Notes that a table was proven as of `proven_at`, by a job that ended at `ended_at`.
+    fn record_proof(&mut self, table: TableId, mode: RepairMode, proven_at: Stamp, ended_at: Stamp) {
+        let record = self.tables.entry(table).or_insert(Verification::new(proven_at));
+        let time = match mode {
+            RepairMode::Audit => &mut record.verified_at,
+            RepairMode::Reconcile => &mut record.reconciled_at,
+        };
+        // A later job may have ended first. A time in the future was recorded by a wrong clock.
+        *time = time.filter(|time| *time <= ended_at).max(Some(proven_at));
+    }
+
     /// Ends a job, and removes the oldest other one if the history is full.
     fn end(&mut self, position: usize, state: RepairState, at: Stamp, mut summary: RepairSummary) {
         summary.differences.truncate(RepairSummary::LISTED_MAX);

@@ -11,7 +11,7 @@ use crate::codec::wire::wire_struct;
 use crate::metadata::{Applied, ClusterState, Entry, Level, Reason, Refusal, Verdict};
 use crate::model::{Stamp, TableId};
 
-const DAY_S: u32 = 86_400;
+pub(super) const DAY_S: u32 = 86_400;
 const DAY_US: i64 = DAY_S as i64 * 1_000_000;
 
 /// The first scheduled job of a cluster starts at least this long after its first table was observed.
@@ -19,6 +19,9 @@ const FIRST_JOB_DELAY_US: i64 = DAY_US / 2;
 
 /// How long a scheduled job waits for a replica, in seconds: long enough for a reboot.
 const SCHEDULED_GIVE_UP_AFTER_S: u32 = 900;
+
+/// How long an advancing cycle of nightly audits can postpone a table's alarm. A slower cycle raises it.
+const CYCLE_US_MAX: i64 = 30 * DAY_US;
 
 /// When jobs start by themselves, and when their absence raises an alarm.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -53,7 +56,7 @@ impl RepairSchedule {
 pub struct Verification {
     /// A time at which the table already existed.
     pub observed_at: Stamp,
-    /// The start of the last audit that proved it.
+    /// The start of the last audit that proved it, or of the nightly audit that last proved its oldest vnode.
     pub verified_at: Option<Stamp>,
     /// The start of the last reconcile job that proved it.
     pub reconciled_at: Option<Stamp>,
@@ -79,11 +82,15 @@ impl ClusterState {
         self.repairs.tables.get(&table).copied()
     }
 
-    /// Whether a table has gone without an audit for longer than the schedule allows.
+    /// Whether a table has gone without an audit for longer than the schedule allows. A nightly audit that covers only
+    /// a part of it counts, if it renewed some of the table's oldest proofs and no failure persists.
     pub fn is_verification_overdue(&self, table: TableId, now: Stamp) -> bool {
         let limit_us = i64::from(self.repairs.schedule.alarm_after_s) * 1_000_000;
-        let since = self.verification(table).map(|record| record.verified_at.unwrap_or(record.observed_at));
-        limit_us > 0 && since.is_some_and(|since| now.0.saturating_sub(since.0) > limit_us)
+        let Some(record) = self.verification(table) else { return false };
+        let oldest = record.verified_at.unwrap_or(record.observed_at).0;
+        let advanced_at = self.audit_cycle.advanced_at(table).map_or(oldest, |at| at.0);
+        let since = advanced_at.clamp(oldest, oldest.saturating_add(CYCLE_US_MAX));
+        limit_us > 0 && now.0.saturating_sub(since) > limit_us
     }
 
     /// When the next scheduled job is due; in the past if one is overdue. `None` while the schedule is off or has not

@@ -5,11 +5,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::checked::Checked;
 use super::queue::Queue;
+use super::rotation::{Absent, Rotation, Situation, obstacle};
 use super::tally::Tally;
 use super::{Answer, CALL_US_MAX, DOWN, Ledger, Request, SECOND_US, View, VnodeSet, patience_us, plan};
-use crate::metadata::{RepairCounts, RepairJob};
-use crate::model::{Instant, KeyspaceId, NodeId, TableId};
+use crate::metadata::{AuditCoverage, RepairCounts, RepairJob};
+use crate::model::{Instant, KeyspaceId, NodeId, TableId, Vnode};
 
 /// The longest that a batch may run. Workers have deadlines on progress; this one only covers a worker that hangs.
 const BATCH_US_MAX: u64 = 6 * 3_600 * SECOND_US;
@@ -47,7 +49,10 @@ pub(super) struct Audit {
     /// The placements for which `queues` was planned.
     planned_for: Option<u64>,
     queues: Vec<Queue>,
+    /// Feeds the queues of a nightly audit. Those of other audits begin with all their vnodes.
+    rotation: Option<Rotation>,
     workers: BTreeMap<NodeId, Worker>,
+    checked: Checked,
     /// Rotates the workers.
     batches: usize,
 }
@@ -74,6 +79,7 @@ impl Audit {
             }
         }
         if is_running {
+            self.rotate(view, job);
             self.start_batches(view, job, &mut calls);
         }
         calls
@@ -83,15 +89,21 @@ impl Audit {
     fn plan(&mut self, view: &View, job: &RepairJob) {
         self.planned_for = Some(view.state.placement_sum());
         self.queues.clear();
-        for (keyspace, _) in plan::keyspaces(view.state, job) {
-            let sets = plan::replica_sets(view.state, job, keyspace).into_iter();
-            self.queues.extend(sets.map(|(replicas, vnodes)| Queue::new(keyspace.id, replicas, vnodes)));
+        if view.state.is_part_of_cycle(job) {
+            self.rotation = Some(Rotation::new(view.state, job, &mut self.queues));
+        } else {
+            for (keyspace, _) in plan::keyspaces(view.state, job) {
+                let sets = plan::replica_sets(view.state, job, keyspace).into_iter();
+                self.queues.extend(sets.map(|(replicas, vnodes)| Queue::new(keyspace.id, replicas, vnodes)));
+            }
         }
         for node in self.queues.iter().flat_map(|queue| &queue.replicas) {
             self.workers.entry(*node).or_default();
         }
+        self.checked = Checked::default();
         for worker in self.workers.values_mut() {
             worker.ledger.follow(view.state.ring());
+            self.checked.add(&worker.ledger);
             worker.is_collected &= worker.pending.take().is_none();
         }
     }
@@ -116,25 +128,65 @@ impl Audit {
         self.on_answer(view, job, node, Err(reason));
     }
 
-    fn start_batches(&mut self, view: &View, job: &RepairJob, calls: &mut Vec<(NodeId, Request)>) {
-        let running = self.workers.values().filter_map(|worker| worker.pending.as_ref()?.batch.as_ref());
-        let mut busy: BTreeSet<NodeId> = running.flat_map(|(at, _)| self.queues[*at].replicas.clone()).collect();
-        for at in 0..self.queues.len() {
-            let queue = &self.queues[at];
-            let is_free = |node: &NodeId| !busy.contains(node) && self.workers[node].is_collected;
-            let is_ready = !queue.is_finished(patience_us(job), view.now) && !queue.is_waiting(view.now);
-            if !is_ready || !queue.replicas.iter().all(is_free) {
-                continue;
-            }
-            let unchecked = self.unchecked(view, job, queue.keyspace);
-            let Some(batch) = self.queues[at].take(&unchecked) else { continue };
-            let Some(node) = self.choose_worker(view, &self.queues[at].replicas) else { continue };
-            busy.extend(&self.queues[at].replicas);
-            self.batches += 1;
-            let pending = Pending { since: view.now, batch: Some((at, batch.vnodes.clone())) };
-            self.workers.entry(node).or_default().pending = Some(pending);
-            calls.push((node, Request::Audit { driver: view.own, batch }));
+    /// The indices of the queues that are running a batch.
+    fn running(&self) -> BTreeSet<usize> {
+        self.workers.values().filter_map(|worker| worker.pending.as_ref()?.batch.as_ref()).map(|(at, _)| *at).collect()
+    }
+
+    /// The nodes whose trouble has outlasted the job's patience.
+    fn absent(&self, view: &View, job: &RepairJob) -> Absent {
+        let troubles = self.workers.iter().filter_map(|(node, worker)| Some((*node, worker.trouble.as_ref()?)));
+        let lasting = troubles.filter(|(_, (since, _))| view.now.since_us(*since) >= patience_us(job));
+        lasting.map(|(node, (_, reason))| (node, reason.clone())).collect()
+    }
+
+    fn rotate(&mut self, view: &View, job: &RepairJob) {
+        let (absent, running, has_begun) = (self.absent(view, job), self.running(), self.batches > 0);
+        if let Some(rotation) = &mut self.rotation {
+            let situation = Situation { checked: &self.checked, absent: &absent, running: &running, has_begun };
+            rotation.advance(view, job, &mut self.queues, &situation);
         }
+    }
+
+    fn start_batches(&mut self, view: &View, job: &RepairJob, calls: &mut Vec<(NodeId, Request)>) {
+        let mut busy: BTreeSet<NodeId> =
+            self.running().into_iter().flat_map(|at| self.queues[at].replicas.clone()).collect();
+        // A group that waits for busy nodes keeps its other nodes from later groups, which could otherwise starve it.
+        let mut reserved: BTreeSet<NodeId> = BTreeSet::new();
+        let groups = self.rotation.as_ref().map_or_else(|| vec![(0..self.queues.len(), true)], Rotation::order);
+        for (queues, may_retry) in groups {
+            let mut first_waiting = None;
+            for at in queues {
+                let queue = &self.queues[at];
+                let has_work = queue.has_new_work() || (may_retry && !queue.is_finished(patience_us(job), view.now));
+                let is_usable = |node: &NodeId| !reserved.contains(node) && self.workers[node].is_collected;
+                if !has_work || queue.is_waiting(view.now) || !queue.replicas.iter().all(is_usable) {
+                    continue;
+                }
+                if queue.replicas.iter().any(|node| busy.contains(node)) {
+                    first_waiting = first_waiting.or(Some(at));
+                } else if let Some(call) = self.start_batch(view, job, at, may_retry) {
+                    busy.extend(&self.queues[at].replicas);
+                    calls.push(call);
+                }
+            }
+            if let Some(at) = first_waiting {
+                reserved.extend(&self.queues[at].replicas);
+            }
+        }
+    }
+
+    fn start_batch(&mut self, view: &View, job: &RepairJob, at: usize, may_retry: bool) -> Option<(NodeId, Request)> {
+        let unchecked = self.checked.unchecked(view.state, job, self.queues[at].keyspace);
+        let batch = self.queues[at].take(&unchecked, may_retry)?;
+        let node = self.choose_worker(view, &self.queues[at].replicas)?;
+        self.batches += 1;
+        if let Some(rotation) = &mut self.rotation {
+            rotation.on_start(at, view.now);
+        }
+        let pending = Pending { since: view.now, batch: Some((at, batch.vnodes.clone())) };
+        self.workers.entry(node).or_default().pending = Some(pending);
+        Some((node, Request::Audit { driver: view.own, batch }))
     }
 
     /// Takes turns among the replicas in the driver's region, so that the job's own calls stay off the WAN.
@@ -143,19 +195,6 @@ impl Audit {
         let near: Vec<NodeId> = replicas.iter().copied().filter(|node| region(*node) == region(view.own)).collect();
         let candidates = if near.is_empty() { replicas } else { &near[..] };
         candidates.get(self.batches % candidates.len().max(1)).copied()
-    }
-
-    /// The vnodes of each table of a keyspace that are in no ledger.
-    fn unchecked(&self, view: &View, job: &RepairJob, keyspace: KeyspaceId) -> Vec<(TableId, VnodeSet)> {
-        let all = plan::all_vnodes(view.state);
-        let unchecked = |table: TableId| {
-            let mut vnodes = all.clone();
-            let results = self.workers.values().filter_map(|worker| worker.ledger.tables.get(&table));
-            results.for_each(|(checked, _)| vnodes.remove(checked));
-            (table, vnodes)
-        };
-        let tables = view.state.keyspace(keyspace).map(|keyspace| plan::tables(view.state, job, keyspace));
-        tables.into_iter().flatten().map(unchecked).collect()
     }
 
     pub(super) fn is_awaited(&self, node: NodeId) -> bool {
@@ -172,6 +211,7 @@ impl Audit {
                     // The worker has lost results that the queues no longer list.
                     self.planned_for = None;
                 }
+                self.checked.add(&ledger);
                 (worker.ledger, worker.is_collected, worker.trouble) = (ledger, true, None);
                 (gaps, "the replicas changed during the comparison".to_owned())
             }
@@ -187,7 +227,7 @@ impl Audit {
         };
         let Some((at, batch)) = pending.batch else { return };
         let mut failed = VnodeSet::default();
-        for (_, vnodes) in self.unchecked(view, job, self.queues[at].keyspace) {
+        for (_, vnodes) in self.checked.unchecked(view.state, job, self.queues[at].keyspace) {
             failed.add(&vnodes.intersection(&batch));
         }
         let queue = &mut self.queues[at];
@@ -209,11 +249,16 @@ impl Audit {
 
     /// Whether all work is done or given up.
     pub(super) fn is_finished(&self, view: &View, job: &RepairJob) -> bool {
-        let is_blocked = |(since, _): &(Instant, String)| view.now.since_us(*since) >= patience_us(job);
-        let is_finished = |queue: &Queue| {
-            queue.is_finished(patience_us(job), view.now) || self.trouble(queue).is_some_and(is_blocked)
-        };
-        self.planned_for.is_some() && self.workers().is_empty() && self.queues.iter().all(is_finished)
+        if self.planned_for.is_none() || !self.running().is_empty() {
+            return false;
+        }
+        let absent = self.absent(view, job);
+        let is_settled =
+            |queue: &Queue| queue.is_finished(patience_us(job), view.now) || obstacle(&absent, queue).is_some();
+        match &self.rotation {
+            Some(rotation) => rotation.is_finished(&self.queues, &absent, is_settled),
+            None => self.queues.iter().all(is_settled),
+        }
     }
 
     /// The nodes that are running a batch.
@@ -222,27 +267,59 @@ impl Audit {
         self.workers.iter().filter(|(_, worker)| is_busy(worker)).map(|(node, _)| *node).collect()
     }
 
-    pub(super) fn tally(&self, view: &View, job: &RepairJob) -> Tally {
-        let mut tally = Tally::default();
-        let ledgers = || self.workers.values().map(|worker| &worker.ledger);
-        for (keyspace, _) in plan::keyspaces(view.state, job) {
-            let with_counts = |(table, unchecked)| {
-                let mut sum = RepairCounts::default();
-                ledgers().filter_map(|ledger| ledger.tables.get(&table)).for_each(|(_, counts)| sum.add(*counts));
-                (table, unchecked, sum)
-            };
-            let tables: Vec<_> = self.unchecked(view, job, keyspace.id).into_iter().map(with_counts).collect();
-            let mut reasons: BTreeMap<String, VnodeSet> = BTreeMap::new();
-            for queue in self.queues.iter().filter(|queue| queue.keyspace == keyspace.id) {
-                match self.trouble(queue) {
-                    Some((_, reason)) => reasons.entry(reason.clone()).or_default().add(&queue.vnodes),
-                    None => queue
-                        .reasons
-                        .iter()
-                        .for_each(|(vnode, why)| reasons.entry(why.clone()).or_default().insert(*vnode)),
+    /// What a nightly audit has tried and proven.
+    pub(super) fn coverage(&self, view: &View, job: &RepairJob) -> Option<AuditCoverage> {
+        let untried = self.rotation.as_ref()?.untried(&self.checked.incomplete(view.state, job));
+        let tables = self.checked.all_unchecked(view.state, job).into_iter();
+        let tables = tables.map(|(table, unchecked)| (table, move |vnode: Vnode| !unchecked.contains(vnode)));
+        Some(AuditCoverage::new(view.state, |vnode| !untried.contains(vnode), tables))
+    }
+
+    /// The vnodes of one keyspace's queues that have failed or cannot run, by their reason.
+    fn reasons(&self, queues: &[&Queue]) -> BTreeMap<String, VnodeSet> {
+        let mut reasons: BTreeMap<String, VnodeSet> = BTreeMap::new();
+        for queue in queues {
+            match self.trouble(queue) {
+                Some((_, reason)) => reasons.entry(reason.clone()).or_default().add(&queue.vnodes),
+                None => {
+                    queue.reasons.iter().for_each(|(vnode, why)| reasons.entry(why.clone()).or_default().insert(*vnode))
                 }
             }
+        }
+        reasons
+    }
+
+    pub(super) fn tally(&self, view: &View, job: &RepairJob) -> Tally {
+        let ledgers = || self.workers.values().map(|worker| &worker.ledger);
+        let mut counts: BTreeMap<TableId, RepairCounts> = BTreeMap::new();
+        for (table, (_, part)) in ledgers().flat_map(|ledger| &ledger.tables) {
+            counts.entry(*table).or_default().add(*part);
+        }
+        let mut queues: BTreeMap<KeyspaceId, Vec<&Queue>> = BTreeMap::new();
+        self.queues.iter().for_each(|queue| queues.entry(queue.keyspace).or_default().push(queue));
+        let deferred = match &self.rotation {
+            Some(rotation) => rotation.deferred(view.state, &self.checked.incomplete(view.state, job)),
+            None => Ok(VnodeSet::default()),
+        };
+        let (mut tally, absent) = (Tally::default(), self.absent(view, job));
+        for (keyspace, _) in plan::keyspaces(view.state, job) {
+            let queues = queues.remove(&keyspace.id).unwrap_or_default();
+            let mut reasons = self.reasons(&queues);
+            if let Err(reason) = deferred {
+                reasons.insert(reason.to_owned(), plan::all_vnodes(view.state));
+            }
+            // The vnodes of an absent replica are a failure, whether or not the window would have reached them.
+            let mut deferred = deferred.clone().unwrap_or_default();
+            for queue in queues.iter().filter(|queue| obstacle(&absent, queue).is_some()) {
+                deferred.remove(&queue.vnodes);
+            }
+            let with_counts = |(table, unchecked): (TableId, VnodeSet)| {
+                (table, unchecked.without(&deferred), counts.get(&table).copied().unwrap_or_default())
+            };
+            let tables: Vec<_> =
+                self.checked.unchecked(view.state, job, keyspace.id).into_iter().map(with_counts).collect();
             tally.add_keyspace(view.state, keyspace, &tables, reasons);
+            tally.defer(tables.len(), &deferred);
         }
         let summary = &mut tally.summary;
         for ledger in ledgers() {

@@ -64,10 +64,13 @@ impl Ledger {
     }
 
     /// Adds the result for one table and vnode, and returns why it does not count, if so.
-    fn add(&mut self, finding: &Finding) -> Option<Unproven> {
+    fn add(&mut self, finding: &Finding, heals: bool) -> Option<Unproven> {
         let Finding { table, vnode, placement, compared, differing, healed, .. } = *finding;
         let has_moved = placement != self.placement(vnode);
         let unproven = finding.unproven.clone().or(has_moved.then_some(Unproven::PlacementChanged));
+        // A nightly audit records every checked vnode as proven.
+        let is_unhealed = heals && healed < differing;
+        let unproven = unproven.or_else(|| is_unhealed.then(|| Unproven::Invalid("rows were not healed".to_owned())));
         let (checked, counts) = self.tables.entry(table).or_default();
         if unproven.is_none() {
             checked.insert(vnode);
@@ -105,7 +108,7 @@ impl Ledgers {
         ledger.follow(state.ring());
         let mut failed: BTreeMap<Unproven, VnodeSet> = BTreeMap::new();
         for finding in &outcome.findings {
-            if let Some(unproven) = ledger.add(finding) {
+            if let Some(unproven) = ledger.add(finding, !job.spec.dry_run) {
                 failed.entry(unproven).or_default().insert(finding.vnode);
             }
         }

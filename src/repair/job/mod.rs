@@ -9,6 +9,7 @@
 //! ```
 //!
 //! The [`Driver`] stores nothing. A node that takes over collects the workers' ledgers and continues from them.
+//! From level 3 the nightly audit covers only the vnodes that fit into its window (`rotation.rs`).
 //!
 //! **Invariants:**
 //!
@@ -30,11 +31,13 @@ pub use reconcile::Confirmation;
 pub use vnode_set::VnodeSet;
 
 mod audit;
+mod checked;
 mod ledger;
 mod messages;
 mod plan;
 mod queue;
 mod reconcile;
+mod rotation;
 mod tally;
 mod vnode_set;
 
@@ -221,7 +224,12 @@ impl Run {
         let tally = self.tally(view, job);
         let (state, at, placement_sum) = (tally.verdict(), view.time, view.state.placement_sum());
         let Tally { summary, unproven } = tally;
-        let entry = Entry::Repair(RepairChange::End { job: job.id, state, at, placement_sum, unproven, summary });
+        let coverage = if let Mode::Audit(audit) = &self.mode { audit.coverage(view, job) } else { None };
+        let job = job.id;
+        let entry = Entry::Repair(match coverage {
+            Some(coverage) => RepairChange::EndNight { job, state, at, placement_sum, unproven, summary, coverage },
+            None => RepairChange::End { job, state, at, placement_sum, unproven, summary },
+        });
         Conclusion {
             alive: view.alive.clone(),
             placement_sum,

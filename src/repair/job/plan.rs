@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::VnodeSet;
 use crate::metadata::{ClusterState, RepairJob};
-use crate::model::{Keyspace, NodeId, TableId, Vnode};
+use crate::model::{Keyspace, KeyspaceId, NodeId, TableId, Vnode};
 
 /// The job's tables in a keyspace that still exist.
 pub(super) fn tables(state: &ClusterState, job: &RepairJob, keyspace: &Keyspace) -> Vec<TableId> {
@@ -31,14 +31,32 @@ pub(super) fn replica_sets(
     job: &RepairJob,
     keyspace: &Keyspace,
 ) -> BTreeMap<Vec<NodeId>, VnodeSet> {
-    let ring = state.ring();
-    let takes_part = |node: &NodeId| ring.node(*node).is_some_and(|node| job.spec.includes(&node.zone.region));
     let mut sets: BTreeMap<Vec<NodeId>, VnodeSet> = BTreeMap::new();
-    for vnode in (0..ring.vnode_bits().count()).map(Vnode) {
-        let replicas = state.compared_replicas(keyspace, vnode).nodes.into_iter().map(|replica| replica.node);
-        let mut replicas: Vec<NodeId> = replicas.filter(takes_part).collect();
-        replicas.sort_unstable();
-        sets.entry(replicas).or_default().insert(vnode);
+    for vnode in state.ring().vnodes() {
+        sets.entry(replicas(state, job, keyspace, vnode)).or_default().insert(vnode);
     }
     sets
+}
+
+/// The replicas of a vnode in each of the job's keyspaces.
+pub(super) type Placement = Vec<(KeyspaceId, Vec<NodeId>)>;
+
+/// All vnodes, grouped by their replicas in every keyspace.
+pub(super) fn groups(state: &ClusterState, job: &RepairJob) -> BTreeMap<Placement, VnodeSet> {
+    let all: Vec<&Keyspace> = keyspaces(state, job).map(|(keyspace, _)| keyspace).collect();
+    let mut groups: BTreeMap<Placement, VnodeSet> = BTreeMap::new();
+    for vnode in state.ring().vnodes() {
+        let placement = all.iter().map(|keyspace| (keyspace.id, replicas(state, job, keyspace, vnode))).collect();
+        groups.entry(placement).or_default().insert(vnode);
+    }
+    groups
+}
+
+/// The replicas of a vnode in the job's regions, ascending.
+fn replicas(state: &ClusterState, job: &RepairJob, keyspace: &Keyspace, vnode: Vnode) -> Vec<NodeId> {
+    let takes_part = |node: &NodeId| state.ring().node(*node).is_some_and(|node| job.spec.includes(&node.zone.region));
+    let replicas = state.compared_replicas(keyspace, vnode).nodes.into_iter().map(|replica| replica.node);
+    let mut replicas: Vec<NodeId> = replicas.filter(takes_part).collect();
+    replicas.sort_unstable();
+    replicas
 }

@@ -37,7 +37,10 @@ pub(super) struct Queue {
     pub(super) vnodes: VnodeSet,
     /// The latest failure of each vnode that has had one.
     pub(super) reasons: BTreeMap<Vnode, String>,
+    /// New work comes before retries.
     work: VecDeque<Work>,
+    /// The vnodes that [`Queue::admit`] has given a second attempt.
+    repeated: VnodeSet,
     batch_vnodes: u32,
     /// Since when batches have proven nothing, and how many.
     failing: Option<(Instant, u32)>,
@@ -48,8 +51,42 @@ impl Queue {
     pub(super) fn new(keyspace: KeyspaceId, replicas: Vec<NodeId>, vnodes: VnodeSet) -> Queue {
         let batch_vnodes = vnodes.len().div_ceil(FIRST_BATCH_DIVISOR);
         let work = VecDeque::from([Work { vnodes: vnodes.clone(), is_retry: false }]);
-        let (reasons, not_before) = (BTreeMap::new(), Instant(0));
-        Queue { keyspace, replicas, vnodes, reasons, work, batch_vnodes, failing: None, not_before }
+        let (reasons, repeated, not_before) = (BTreeMap::new(), VnodeSet::default(), Instant(0));
+        Queue { keyspace, replicas, vnodes, reasons, work, repeated, batch_vnodes, failing: None, not_before }
+    }
+
+    /// A queue that gets its work from [`Queue::admit`].
+    pub(super) fn empty(keyspace: KeyspaceId, replicas: Vec<NodeId>, vnodes: VnodeSet) -> Queue {
+        Queue { work: VecDeque::new(), ..Queue::new(keyspace, replicas, vnodes) }
+    }
+
+    /// Adds new vnodes. Those that have failed get a second attempt after them, since a nightly audit may never reach
+    /// its retries.
+    pub(super) fn admit(&mut self, vnodes: VnodeSet, now: Instant) {
+        for work in std::mem::take(&mut self.work) {
+            if work.vnodes.intersection(&self.repeated).is_empty() {
+                self.repeated.add(&work.vnodes);
+                self.work.push_front(Work { is_retry: false, ..work });
+            } else {
+                self.work.push_back(Work { is_retry: true, ..work });
+            }
+        }
+        self.work.push_front(Work { vnodes, is_retry: false });
+        self.not_before = self.not_before.min(now.plus_us(SECOND_US));
+    }
+
+    pub(super) fn has_new_work(&self) -> bool {
+        self.work.front().is_some_and(|work| !work.is_retry)
+    }
+
+    /// Treats all new work as failed.
+    pub(super) fn shelve(&mut self, reason: &str) {
+        for work in self.work.iter_mut().filter(|work| !work.is_retry) {
+            work.is_retry = true;
+            for vnode in work.vnodes.iter() {
+                self.reasons.entry(vnode).or_insert_with(|| reason.to_owned());
+            }
+        }
     }
 
     /// Whether no batch will follow: the queue is empty, or every vnode was tried and retries keep failing.
@@ -63,10 +100,11 @@ impl Queue {
     }
 
     /// Takes the next batch, given the unchecked vnodes of each table. No table is audited twice in a vnode.
-    pub(super) fn take(&mut self, unchecked: &[(TableId, VnodeSet)]) -> Option<Batch> {
+    pub(super) fn take(&mut self, unchecked: &[(TableId, VnodeSet)], may_retry: bool) -> Option<Batch> {
         let mut any = VnodeSet::default();
         unchecked.iter().for_each(|(_, vnodes)| any.add(vnodes));
-        while let Some(Work { vnodes, is_retry }) = self.work.pop_front() {
+        while may_retry || self.has_new_work() {
+            let Work { vnodes, is_retry } = self.work.pop_front()?;
             let wanted = vnodes.intersection(&any);
             let Some(first) = wanted.iter().next() else { continue };
             let (mut alike, mut tables) = (wanted.clone(), Vec::new());

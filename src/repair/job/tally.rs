@@ -57,6 +57,13 @@ impl Tally {
         }
     }
 
+    /// Removes vnodes that were added as checked, but are left for later nights, from the units of work.
+    pub(super) fn defer(&mut self, tables: usize, vnodes: &VnodeSet) {
+        let units = tables as u64 * u64::from(vnodes.len());
+        self.summary.vnodes -= units;
+        self.summary.vnodes_checked -= units;
+    }
+
     /// Keeps the largest differences and findings, and explains a job that has no table left.
     pub(super) fn bounded(mut self) -> Tally {
         let RepairSummary { tables, differences, findings, .. } = &mut self.summary;
