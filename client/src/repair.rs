@@ -58,9 +58,17 @@ impl Client {
         answer(self.repairs().await?.get_schedule(request(GetRepairScheduleRequest {})).await)
     }
 
-    /// Changes the schedule of the nightly repair job, and returns the result.
+    /// Changes the schedule of the nightly repair job, and returns the result. `window_s` needs cluster level 3.
     pub async fn set_repair_schedule(&self, changes: SetRepairScheduleRequest) -> Result<RepairSchedule> {
-        answer(self.repairs().await?.set_schedule(request(changes)).await)
+        let sets_window = changes.window_s.is_some();
+        let schedule = answer(self.repairs().await?.set_schedule(request(changes)).await)?;
+        // A node of an earlier release ignores the field.
+        if sets_window && schedule.window_s.is_none() {
+            return Err(Error::from_status(&Status::failed_precondition(
+                "the window needs cluster level 3; upgrade all nodes, then run `trefoil upgrade finish`",
+            )));
+        }
+        Ok(schedule)
     }
 
     async fn repairs(&self) -> Result<RepairClient<Channel>> {

@@ -129,8 +129,15 @@ impl Admin {
     pub(crate) fn repair_schedule(&self) -> v1::RepairSchedule {
         let state = self.log().state();
         let RepairSchedule { enabled, mode, time_of_day_s, alarm_after_s } = state.repair_schedule();
-        let next_at_us = state.next_scheduled_repair().map(|next| next.0);
-        v1::RepairSchedule { enabled, mode: mode_message(mode).into(), time_of_day_s, alarm_after_s, next_at_us }
+        v1::RepairSchedule {
+            enabled,
+            mode: mode_message(mode).into(),
+            time_of_day_s,
+            alarm_after_s,
+            next_at_us: state.next_scheduled_repair().map(|next| next.0),
+            window_s: state.audit_window_s(),
+            cycle_nights: state.audit_cycle_nights(),
+        }
     }
 
     pub(crate) async fn set_repair_schedule(
@@ -144,14 +151,23 @@ impl Admin {
             time_of_day_s: request.time_of_day_s.unwrap_or(old.time_of_day_s),
             alarm_after_s: request.alarm_after_s.unwrap_or(old.alarm_after_s),
         };
-        self.change_repairs(RepairChange::Schedule { schedule, at: time(self.shared()) }).await?;
+        let at = time(self.shared());
+        let change = match request.window_s {
+            Some(window_s) => RepairChange::ScheduleWithWindow { schedule, window_s, at },
+            None => RepairChange::Schedule { schedule, at },
+        };
+        self.change_repairs(change).await?;
         Ok(self.repair_schedule())
     }
 
     /// Proposes a change, and returns its effect and the state after it.
     async fn change_repairs(&self, change: RepairChange) -> Result<(Applied, Arc<ClusterState>), Status> {
         let failed = |error| failure(error, Default::default(), &self.log().state()).into_status();
-        self.log().state().require_level(Level::TWO, "repair jobs").map_err(|refusal| failed(refusal.into()))?;
+        let (level, feature) = match change {
+            RepairChange::ScheduleWithWindow { .. } => (Level::THREE, "the window of the nightly audit"),
+            _ => (Level::TWO, "repair jobs"),
+        };
+        self.log().state().require_level(level, feature).map_err(|refusal| failed(refusal.into()))?;
         let proposed = self.log().propose(Entry::Repair(change), PROPOSE_TIMEOUT).await.map_err(failed)?;
         self.applied_everywhere(proposed.epoch, APPLY_TIMEOUT).await;
         let state = self.log().state();

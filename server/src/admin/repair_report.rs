@@ -47,6 +47,7 @@ pub(super) fn job_message(state: &ClusterState, job: &RepairJob, progress: &Prog
         tables: summary.tables,
         vnodes: summary.vnodes,
         vnodes_checked: summary.vnodes_checked,
+        vnodes_deferred: state.deferred_vnodes(summary),
         rows: rows(summary.counts),
         streamed_bytes: summary.streamed_bytes,
         links: summary.links.iter().map(link).collect(),

@@ -65,6 +65,7 @@ impl Admin {
             ring: Some(self.ring_status().await),
             membership: members(&state).map(|node| (node.id.0, membership(state.ring(), node).into())).collect(),
             verifications: self.verifications(),
+            audit_cycle_nights: state.audit_cycle_nights(),
         })
     }
 

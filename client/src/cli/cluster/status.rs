@@ -54,10 +54,14 @@ impl Status {
         if global.json {
             return output::line(&as_json(&status, client.local_region()).to_string());
         }
+        let is_overview = self.vnodes.is_none() && !self.replication;
         match self.vnodes {
             Some(keyspace) => replication::show_vnodes(&status.nodes, &keyspace)?,
             None if self.replication => replication::show(&status.nodes)?,
             None => show(&status, client.local_region()).and_then(|()| verifications::show(&status.verifications))?,
+        }
+        if let Some(nights) = status.audit_cycle_nights.filter(|_| is_overview) {
+            output::line(&verifications::cycle_line(nights))?;
         }
         let lines = status.nodes.iter().flat_map(troubles).chain(overdue(&status.nodes));
         let lines = lines.chain(recovery_point::missed(&status.nodes)).chain(restoring(&status.nodes));
@@ -294,6 +298,7 @@ fn as_json(status: &StatusResponse, local_region: Option<&str>) -> Json {
         "purge_suspended": suspended_tables(status).iter().map(suspended_json).collect::<Vec<_>>(),
         "ring": status.ring.as_ref().map(ring::report::status_json),
         "tables": verifications::as_json(&status.verifications),
+        "audit_cycle_nights": status.audit_cycle_nights,
         "nodes": status.nodes.iter().map(|node| node_json(node, status)).collect::<Vec<_>>(),
     })
 }

@@ -79,9 +79,18 @@ async fn propose(cluster: Arc<Cluster>, entry: Entry) {
         (Ok(Applied::Changed), Entry::Repair(RepairChange::Start { .. })) => {
             tracing::info!("started the scheduled repair job");
         }
-        (Ok(Applied::Changed), Entry::Repair(RepairChange::End { job, state, summary, .. })) => {
+        (
+            Ok(Applied::Changed),
+            Entry::Repair(
+                RepairChange::End { job, state, summary, .. } | RepairChange::EndNight { job, state, summary, .. },
+            ),
+        ) => {
             let (rows, unchecked) = (summary.counts, summary.vnodes - summary.vnodes_checked);
-            if rows.differing == 0 && unchecked == 0 {
+            let (is_equal, deferred) =
+                (rows.differing == 0 && unchecked == 0, cluster.state().deferred_vnodes(&summary));
+            if is_equal && deferred > 0 {
+                tracing::info!(job, compared = rows.compared, deferred, "the nightly audit has ended at its window");
+            } else if is_equal {
                 tracing::info!(job, compared = rows.compared, "a repair job has proven all replicas equal");
             } else {
                 let (differing, healed) = (rows.differing, rows.healed);

@@ -47,6 +47,14 @@ pub(super) fn verdict(job: &RepairJob) -> String {
         RepairState::Proven if parameters.mode() == RepairMode::Reconcile => {
             "proven: every replica has every write".to_owned()
         }
+        RepairState::Proven if job.vnodes_deferred > 0 => {
+            let healing =
+                if rows.healed == 0 { String::new() } else { format!(" after healing {}", count(rows.healed, "row")) };
+            format!(
+                "proven: the replicas are equal{healing} in the {} that fit into the window",
+                count(job.vnodes, "vnode")
+            )
+        }
         RepairState::Proven if rows.healed == 0 => "proven: all replicas are equal".to_owned(),
         RepairState::Proven => format!("proven: all replicas are equal after healing {}", count(rows.healed, "row")),
         RepairState::Differing => {
@@ -122,6 +130,9 @@ pub(super) fn as_text(job: &RepairJob) -> String {
             format!("{} of {} in {}", job.vnodes_checked, count(job.vnodes, "vnode"), count(job.tables, "table")),
         ),
     ];
+    if job.vnodes_deferred > 0 {
+        fields.push(("deferred", format!("{} to later nights", count(job.vnodes_deferred, "vnode"))));
+    }
     if parameters.mode() == RepairMode::Audit {
         fields.extend([("rows", rows_text(job.rows)), ("streamed", bytes(job.streamed_bytes))]);
     }
@@ -163,7 +174,7 @@ pub(super) fn list(jobs: &[RepairJob]) -> String {
             scope(&parameters),
             state_name(job).replace('_', " "),
             elapsed(job),
-            format!("{}/{}", job.vnodes_checked, job.vnodes),
+            format!("{}/{}", job.vnodes_checked, job.vnodes + job.vnodes_deferred),
             rows.differing.to_string(),
             rows.healed.to_string(),
         ]
@@ -199,6 +210,7 @@ pub(super) fn as_json(job: &RepairJob) -> Json {
         "tables": job.tables,
         "vnodes": job.vnodes,
         "vnodes_checked": job.vnodes_checked,
+        "vnodes_deferred": job.vnodes_deferred,
         "compared": rows.compared,
         "differing": rows.differing,
         "healed": rows.healed,

@@ -5,10 +5,11 @@ use jiff::SignedDuration;
 use jiff::civil::Time;
 use serde_json::json;
 use trefoil::model::Stamp;
-use trefoil_proto::v1::{RepairSchedule, SetRepairScheduleRequest};
+use trefoil_proto::v1::{RepairMode, RepairSchedule, SetRepairScheduleRequest};
 
 use super::Mode;
 use super::report::mode_name;
+use super::verifications::cycle_line;
 use crate::cli::args::time_span::seconds;
 use crate::cli::connection::global::Global;
 use crate::cli::terminal::error::Result;
@@ -17,13 +18,13 @@ use crate::cli::terminal::output;
 /// Arguments of `trefoil repair schedule`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Without options, shows the schedule. By default all tables are audited at 02:00 UTC, and an alarm is
-raised for a table that no audit has verified for three days. The alarm also applies while the
-nightly job is off or in reconcile mode.
+Without options, shows the schedule. By default all tables are reconciled at 02:00 UTC, and the vnodes
+with the oldest proofs are audited for four hours. An alarm is raised for a table whose audits have
+failed or stalled for three days. It also applies while the nightly job is off or in reconcile mode.
 
 Examples:
   trefoil repair schedule
-  trefoil repair schedule --at 23:30 --alarm-after 8d")]
+  trefoil repair schedule --at 23:30 --window 6h --alarm-after 8d")]
 pub struct Schedule {
     /// Turn the nightly job on
     #[arg(long, conflicts_with = "off")]
@@ -37,6 +38,9 @@ pub struct Schedule {
     /// Its mode
     #[arg(long, value_enum)]
     mode: Option<Mode>,
+    /// For how long the nightly audit begins new vnodes: at most 24h, or `none` for no limit
+    #[arg(long, value_name = "DURATION", value_parser = window)]
+    window: Option<u32>,
     /// Raise the alarm when a table's last audit is this old, or `never`
     #[arg(long, value_name = "DURATION", value_parser = alarm_limit)]
     alarm_after: Option<u32>,
@@ -50,6 +54,10 @@ fn time_of_day(text: &str) -> Result<u32, String> {
     Ok(time.duration_since(Time::midnight()).as_secs() as u32)
 }
 
+fn window(text: &str) -> Result<u32, String> {
+    if text == "none" { Ok(0) } else { seconds(text) }
+}
+
 fn alarm_limit(text: &str) -> Result<u32, String> {
     if text == "never" { Ok(0) } else { seconds(text) }
 }
@@ -61,19 +69,22 @@ impl Schedule {
             mode: self.mode.map_or(0, Mode::number),
             time_of_day_s: self.at,
             alarm_after_s: self.alarm_after,
+            window_s: self.window,
         };
         let schedule = if changes == SetRepairScheduleRequest::default() {
             global.connect_for_status().await?.repair_schedule().await?
         } else {
             global.connect().await?.set_repair_schedule(changes).await?
         };
-        let RepairSchedule { enabled, time_of_day_s, alarm_after_s, next_at_us, .. } = schedule;
+        let RepairSchedule { enabled, time_of_day_s, alarm_after_s, next_at_us, cycle_nights, .. } = schedule;
+        let window_s = schedule.window_s.filter(|window_s| *window_s > 0);
         let mode = mode_name(schedule.mode());
         let at = Time::midnight().wrapping_add(SignedDuration::from_secs(i64::from(time_of_day_s))).to_string();
         if global.json {
             let alarm_after_s = (alarm_after_s > 0).then_some(alarm_after_s);
             let all = json!({
                 "enabled": enabled, "mode": mode, "at": at, "alarm_after_s": alarm_after_s, "next_at_us": next_at_us,
+                "window_s": window_s, "cycle_nights": cycle_nights,
             });
             return output::line(&all.to_string());
         }
@@ -86,6 +97,14 @@ impl Schedule {
             0 => "never".to_owned(),
             limit => format!("after {:#} without an audit", SignedDuration::from_secs(i64::from(limit))),
         };
-        output::line(&format!("nightly job: {mode} of all tables at {at} UTC\nnext job: {next}\nalarm: {alarm}"))
+        output::line(&format!("nightly job: {mode} of all tables at {at} UTC\nnext job: {next}\nalarm: {alarm}"))?;
+        if schedule.mode() != RepairMode::Audit {
+            return Ok(());
+        }
+        output::line(&match window_s {
+            Some(limit) => format!("window: {:#}", SignedDuration::from_secs(i64::from(limit))),
+            None => "window: none".to_owned(),
+        })?;
+        cycle_nights.map_or(Ok(()), |nights| output::line(&cycle_line(nights)))
     }
 }

@@ -5,7 +5,7 @@ use trefoil::model::Stamp;
 use trefoil_proto::v1::TableVerification;
 
 use crate::cli::terminal::error::Result;
-use crate::cli::terminal::output::{self, Align};
+use crate::cli::terminal::output::{self, Align, count};
 
 /// The most tables in the text; JSON has all.
 const SHOWN_MAX: usize = 20;
@@ -28,6 +28,11 @@ pub fn show(tables: &[TableVerification]) -> Result<()> {
         0 => Ok(()),
         more => output::line(&format!("and {more} more; --json lists all")),
     }
+}
+
+/// The length of the cycle of nightly audits.
+pub fn cycle_line(nights: u32) -> String {
+    format!("audit cycle: {} to cover all vnodes", count(nights, "night"))
 }
 
 /// All tables.

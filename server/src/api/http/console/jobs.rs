@@ -59,7 +59,8 @@ fn repair(job: v1::RepairJob) -> Value {
     json!({
         "id": job.id, "state": state, "mode": label(parameters.mode().as_str_name(), "REPAIR_MODE_"),
         "keyspace": parameters.keyspace, "table": parameters.table, "started_at_us": job.started_at_us,
-        "vnodes": job.vnodes, "vnodes_checked": job.vnodes_checked, "differing": rows.differing, "healed": rows.healed,
+        "vnodes": job.vnodes + job.vnodes_deferred, "vnodes_checked": job.vnodes_checked,
+        "differing": rows.differing, "healed": rows.healed,
         "reason": job.not_proven.first().map_or(&job.note, |finding| &finding.reason),
     })
 }
