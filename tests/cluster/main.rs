@@ -79,6 +79,7 @@ mod liveness;
 mod loss;
 mod migration;
 mod monitoring;
+mod nightly_audit;
 mod observed;
 mod overload;
 mod own;

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use trefoil::metadata::{
-    Applied, ClusterState, Entry, Epoch, RepairChange, RepairCounts, RepairFinding, RepairMode, RepairSchedule,
-    RepairScope, RepairSpec, RepairState, RepairSummary, apply,
+    Applied, AuditCoverage, ClusterState, Entry, Epoch, Level, Reason, RepairChange, RepairCounts, RepairFinding,
+    RepairMode, RepairSchedule, RepairScope, RepairSpec, RepairState, RepairSummary, apply,
 };
 use trefoil::model::{NodeId, Stamp, Vnode};
 use trefoil::repair::job::{Answer, Batch, Call, Ledgers, Progress, Request};
@@ -113,5 +113,58 @@ fn repair_jobs_are_kept() {
     for (number, answer) in (1..).zip(answers) {
         let bytes = golden(&format!("v2/repair-job-answer-{number}"), &answer.encode());
         assert_eq!(Answer::decode(bytes).expect("an answer"), answer);
+    }
+}
+
+fn after(state: &ClusterState, entry: &Entry) -> (ClusterState, Result<Applied, Reason>) {
+    let (next, verdict) = apply(state, Epoch { generation: 0, index: state.epoch().index + 1 }, entry);
+    (next, verdict.map_err(|refusal| refusal.reason))
+}
+
+/// The entries of level 3, each with its name, and the state after them. `shop.imported` has failed in vnode 1.
+pub fn audit_cycle() -> ([(&'static str, Entry); 2], ClusterState) {
+    let changed = |state: ClusterState, entry: &Entry| {
+        let (next, verdict) = after(&state, entry);
+        assert_eq!(verdict, Ok(Applied::Changed), "{entry:?}");
+        next
+    };
+    let schedule = RepairSchedule::default();
+    let window = Entry::Repair(RepairChange::ScheduleWithWindow { schedule, window_s: 7_200, at: AT });
+    let state = changed(changed(state(), &Entry::LevelRaised(Level::THREE)), &window);
+    let at = Stamp(AT.0 + 86_400_000_000);
+    let start = state.scheduled_repair(at).expect("a job that is due");
+    let state = changed(state, &start);
+    let failed = state.table_named("shop", "imported").expect("a table").id;
+    let tables = state.tables().map(|table| (table.id, move |vnode: Vnode| table.id != failed || vnode != Vnode(1)));
+    let end = Entry::Repair(RepairChange::EndNight {
+        job: state.repair_jobs().last().expect("a job").id,
+        state: RepairState::NotProven,
+        at: Stamp(at.0 + 1),
+        placement_sum: state.placement_sum(),
+        unproven: BTreeSet::from([failed]),
+        summary: summary(),
+        coverage: AuditCoverage::new(&state, |vnode| vnode.0 < 3, tables),
+    });
+    let state = changed(state, &end);
+    ([("v3/metadata-repair-window", window), ("v3/metadata-repair-end-night", end)], state)
+}
+
+#[test]
+fn the_audit_cycle_is_kept() {
+    let (entries, cycle) = audit_cycle();
+    for (name, entry) in entries {
+        let bytes = golden(name, &entry.encode());
+        assert!((0..bytes.len()).all(|length| Entry::decode(bytes.slice(..length)).is_err()), "{name}");
+        assert_eq!(Entry::decode(bytes).expect("an entry"), entry, "{name}");
+        assert_eq!(after(&state(), &entry).1, Err(Reason::Level), "{name}");
+    }
+    let bytes = golden("v3/cluster-state-audit-cycle", &cycle.encode());
+    assert_eq!(ClusterState::decode(bytes.clone()).expect("a state"), cycle);
+    // The section is the last. Checksums are the job of the files and messages that carry a state.
+    for at in bytes.len() - 64..bytes.len() {
+        let mut flipped = bytes.to_vec();
+        flipped[at] ^= 1;
+        assert!(ClusterState::decode(Bytes::from(flipped)).ok().is_none_or(|other| other != cycle), "{at}");
+        assert!(ClusterState::decode(bytes.slice(..at)).ok().is_none_or(|other| other != cycle), "{at}");
     }
 }

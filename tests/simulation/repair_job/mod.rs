@@ -2,6 +2,7 @@
 //!
 //! In every history, `world.rs` checks that a table counts as proven only if it is, and that no node is in two batches.
 
+mod nights;
 mod schedule;
 mod world;
 

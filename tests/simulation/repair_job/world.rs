@@ -71,6 +71,10 @@ pub struct World {
     pub is_lossy: bool,
     /// Differing rows.
     pub damage: BTreeMap<(TableId, Vnode), u64>,
+    /// The time that a batch takes for each of its vnodes.
+    pub vnode_us: u64,
+    /// Differences that no audit may heal.
+    pub undecidable: BTreeSet<(TableId, Vnode)>,
     /// Vnodes that make their whole batch fail.
     pub bad: BTreeSet<Vnode>,
     /// Whether such a batch never ends.
@@ -79,22 +83,34 @@ pub struct World {
     pub stuck: Option<NodeId>,
     /// Each completed comparison since the last job was started, with its placement version.
     pub audits: Vec<(TableId, Vnode, u64)>,
+    /// When a comparison last left the replicas equal.
+    pub proofs: BTreeMap<(TableId, Vnode), Stamp>,
     /// The acknowledged writes, each with the number of the jobs that had been started before.
     writes: Vec<(Slice, MutationName, u64)>,
     started: u64,
 }
 
-fn first_state(level: Level) -> ClusterState {
+pub fn first_state(level: Level, vnodes: u32) -> ClusterState {
     let member = |(region, zone): (&str, &str)| Member {
         zone: Zone { region: region.to_owned(), name: zone.to_owned() },
         peer_address: format!("{region}-{zone}:1"),
         client_address: format!("{region}-{zone}:2"),
     };
     let zones = ["us", "eu"].into_iter().flat_map(|region| ["a", "b", "c"].map(|zone| (region, zone)));
-    let vnode_bits = VnodeBits::new(VNODES.ilog2() as u8).unwrap();
+    let vnode_bits = VnodeBits::new(vnodes.ilog2() as u8).unwrap();
     let birth =
         Birth { cluster: Uuid::from_u128(1), name: "test".into(), vnode_bits, members: zones.map(member).collect() };
     birth_at(&birth, level).unwrap()
+}
+
+/// The entry that creates the table with [`table_id`] of `index`.
+pub fn create_table(index: usize, (keyspace, name): (&str, &str), level: Level) -> Entry {
+    let key = ColumnDefinition { name: "k".into(), ty: Type::Int, kind: ColumnKind::PartitionKey };
+    let timestamps = if level == Level::ONE { Timestamps::Bounded } else { Timestamps::Any };
+    let options = TableOptions { timestamps, ..TableOptions::default() };
+    let table =
+        CreateTable { keyspace: keyspace.into(), name: name.into(), columns: vec![key], options, if_not_exists: false };
+    Entry::CreateTable { id: table_id(index), table }
 }
 
 impl World {
@@ -103,15 +119,18 @@ impl World {
             random: Random::new(seed),
             now: Instant(0),
             tick_us: SECOND,
-            state: Arc::new(first_state(level)),
+            state: Arc::new(first_state(level, VNODES)),
             nodes: BTreeMap::new(),
             has_quorum: true,
             is_lossy: false,
             damage: BTreeMap::new(),
+            vnode_us: 3 * SECOND,
+            undecidable: BTreeSet::new(),
             bad: BTreeSet::new(),
             hangs: false,
             stuck: None,
             audits: Vec::new(),
+            proofs: BTreeMap::new(),
             writes: Vec::new(),
             started: 0,
         };
@@ -120,18 +139,8 @@ impl World {
             let keyspace = CreateKeyspace { name: name.into(), replication, if_not_exists: false };
             world.commit(Entry::CreateKeyspace(keyspace)).unwrap();
         }
-        for (index, (keyspace, name)) in TABLES.into_iter().enumerate() {
-            let key = ColumnDefinition { name: "k".into(), ty: Type::Int, kind: ColumnKind::PartitionKey };
-            let timestamps = if level == Level::ONE { Timestamps::Bounded } else { Timestamps::Any };
-            let options = TableOptions { timestamps, ..TableOptions::default() };
-            let table = CreateTable {
-                keyspace: keyspace.into(),
-                name: name.into(),
-                columns: vec![key],
-                options,
-                if_not_exists: false,
-            };
-            world.commit(Entry::CreateTable { id: table_id(index), table }).unwrap();
+        for (index, table) in TABLES.into_iter().enumerate() {
+            world.commit(create_table(index, table, level)).unwrap();
         }
         (1..=6).for_each(|id| world.start_node(NodeId(id)));
         let up = world.up();
@@ -184,14 +193,26 @@ impl World {
         self.state = Arc::new(next);
         match entry {
             _ if verdict != Ok(Applied::Changed) => {}
-            Entry::Repair(RepairChange::Start { .. }) => self.started += 1,
+            Entry::Repair(RepairChange::Start { .. }) => self.started = self.state.repair_jobs().last().unwrap().id,
             Entry::Repair(RepairChange::End { job, state, .. }) => {
                 assert_eq!(ClusterState::decode(self.state.encode().into()).unwrap(), *self.state);
                 self.check_end(&before, before.repair_job(job).unwrap(), state);
             }
+            Entry::Repair(RepairChange::EndNight { .. }) => {
+                assert_eq!(ClusterState::decode(self.state.encode().into()).unwrap(), *self.state);
+                for table in self.state.tables() {
+                    let verified_at = self.state.verification(table.id).and_then(|record| record.verified_at);
+                    assert!(verified_at <= self.oldest_proof(table.id), "{} counts as verified too early", table.name);
+                }
+            }
             _ => {}
         }
         verdict
+    }
+
+    /// `None` while one of the table's vnodes has never been proven.
+    pub fn oldest_proof(&self, table: TableId) -> Option<Stamp> {
+        (0..VNODES).map(|vnode| self.proofs.get(&(table, Vnode(vnode))).copied()).min().flatten()
     }
 
     pub fn start_job(&mut self, spec: RepairSpec) -> u64 {
@@ -366,7 +387,7 @@ impl World {
             return Err("the batch was stopped".to_owned());
         }
         let began_under = flight.began_under.get_or_insert_with(|| {
-            flight.due = self.now.plus_us(3 * SECOND * batch.vnodes.iter().count() as u64);
+            flight.due = self.now.plus_us(self.vnode_us * batch.vnodes.iter().count() as u64);
             state.clone()
         });
         if self.now < flight.due || self.hangs && batch.vnodes.iter().any(|vnode| self.bad.contains(&vnode)) {
@@ -387,12 +408,15 @@ impl World {
             assert!(replicas.contains(&worker));
             let absent = replicas.into_iter().find(|node| !self.nodes[node].is_up).or(is_bad.then_some(worker));
             let unproven = absent.map(|node| Unproven::Replica { node, reason: "cannot read".to_owned() });
+            let unproven = unproven.or(self.undecidable.contains(&(table, vnode)).then_some(Unproven::MaybeDeleted));
             let placement = state.ring().placement(vnode);
             let (mut differing, mut healed) = (0, 0);
             if unproven.is_none() {
                 self.audits.push((table, vnode, placement));
                 differing = self.damage.get(&(table, vnode)).copied().unwrap_or(0);
                 healed = if job.spec.dry_run { 0 } else { self.damage.remove(&(table, vnode)).unwrap_or(0) };
+                let proof = (differing == healed).then_some(((table, vnode), self.time()));
+                self.proofs.extend(proof);
             }
             let (partitions, compared, differing_partitions) = (10, 10, differing);
             let finding = Finding {
