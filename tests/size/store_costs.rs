@@ -1,0 +1,248 @@
+//! Each cost of a store, at a tenth of the counts and at the full counts. All are measured and printed once; then one
+//! test per cost checks its growth.
+
+use std::sync::LazyLock;
+use std::time::Instant;
+
+use trefoil::compaction::Unpaced;
+use trefoil::model::{Page, ReadCommand, Slice, Table, Target, VnodeBits};
+use trefoil::store::{Access, Backpressure, SnapshotScope, Store};
+use trefoil::vfs::memory::MemoryVfs;
+use uuid::Uuid;
+
+use crate::dataset::{Counts, KV, NEWEST_ROWS, SENSORS, SERIES, SMALL, begin_loading, insert, load, plant, value_of};
+use crate::meter::{self, MeteredVfs};
+use crate::replica::{Node, Replica, read_command, rows_of};
+use crate::report::Growth::{self, Flat, Linear, Logarithmic, Unchecked};
+use crate::report::{Readings, Report};
+use crate::tables::{DAY_US, SECOND_US, START_US, clustering_key, create_keyspace, create_table, named, partition_key};
+
+const NOW_S: i64 = START_US / SECOND_US;
+
+/// The writes that are measured together, and the rows of a flush.
+const WRITES: i64 = 128;
+
+/// The rows of the large file. Its indexes and filter must stay on the disk.
+const LARGE_FILE_ROWS: i64 = 100_000;
+const LARGE_FILE_PARTITION_ROWS: i64 = 100;
+
+const SCRUB_PERIOD_S: i64 = 30 * 86_400;
+
+static MANY_FILES: LazyLock<Report> = LazyLock::new(|| {
+    let full = Counts::full();
+    Report::print(&format!("one store in memory: {full}"), with_many_files(full.tenth()), with_many_files(full))
+});
+
+static LARGE_FILE: LazyLock<Report> = LazyLock::new(|| {
+    let caption = format!("one store in memory: one SSTable of {LARGE_FILE_ROWS} rows");
+    Report::print(&caption, with_a_large_file(LARGE_FILE_ROWS / 10), with_a_large_file(LARGE_FILE_ROWS))
+});
+
+/// How a cost may grow in file system calls and bytes, and in allocations.
+#[derive(Clone, Copy)]
+struct Limits {
+    disk: Growth,
+    heap: Growth,
+}
+
+const FLAT: Limits = Limits { disk: Flat, heap: Flat };
+const LINEAR: Limits = Limits { disk: Linear, heap: Linear };
+
+/// For a job that goes through a list of files in memory, but reads and writes none of them.
+const LISTS_FILES: Limits = Limits { disk: Flat, heap: Linear };
+
+/// Runs `job`, which consists of `operations` alike, and records the work of one.
+fn count<T>(
+    readings: &mut Readings,
+    cost: &'static str,
+    limits: Limits,
+    operations: usize,
+    job: impl FnOnce() -> T,
+) -> T {
+    let began = Instant::now();
+    let (result, work) = meter::measure(job);
+    for (unit, growth, total) in [
+        ("µs", Unchecked, began.elapsed().as_micros() as u64),
+        ("file system calls", limits.disk, work.vfs_calls),
+        ("bytes read", limits.disk, work.read_bytes),
+        ("bytes written", limits.disk, work.written_bytes),
+        ("allocations", limits.heap, work.allocations),
+        ("bytes allocated", limits.heap, work.allocated_bytes),
+    ] {
+        readings.push(cost, unit, growth, total as f64 / operations as f64);
+    }
+    result
+}
+
+fn with_many_files(counts: Counts) -> Readings {
+    let node = Node::new(MeteredVfs(MemoryVfs::new()), VnodeBits::DEFAULT, &counts.schema());
+    plant(node.open(), &node.tables, counts, START_US);
+    let mut readings = Readings::default();
+    start_up(&mut readings, &node, LINEAR);
+    let mut replica = Replica::start(&node);
+    point_reads(&mut readings, &replica.store, named(&node.tables, KV), counts);
+    newest_rows(&mut readings, &replica.store, named(&node.tables, SERIES), counts);
+    periodic_jobs(&mut readings, &mut replica, counts);
+    writes(&mut readings, &mut replica, &node.tables);
+    let snapshot = count(&mut readings, "backup snapshot", LINEAR, 1, || {
+        replica.store.create_backup_snapshot(Uuid::from_u128(1), SnapshotScope::All, START_US).unwrap()
+    });
+    assert!(snapshot.files.len() as u64 >= counts.files);
+    readings
+}
+
+fn with_a_large_file(rows: i64) -> Readings {
+    let node =
+        Node::new(MeteredVfs(MemoryVfs::new()), VnodeBits::new(0).unwrap(), &[create_keyspace(), create_table(KV, "")]);
+    let (store, table, at_us) = (node.open(), named(&node.tables, KV), START_US - DAY_US);
+    begin_loading(&store, &node.tables);
+    let partition = |p: i64| insert(table, p, 0..LARGE_FILE_PARTITION_ROWS, at_us);
+    load(&store, table, [(at_us, (0..rows / LARGE_FILE_PARTITION_ROWS).map(partition).collect::<Vec<_>>())]);
+    drop(store);
+    let mut readings = Readings::default();
+    start_up(&mut readings, &node, FLAT);
+    readings
+}
+
+/// The memory of a store is what dropping it frees.
+fn start_up(readings: &mut Readings, node: &Node, limits: Limits) {
+    let store = count(readings, "start-up", limits, 1, || node.open());
+    let ((), work) = meter::measure(|| drop(store));
+    readings.push("memory", "bytes held", limits.heap, (work.freed_bytes - work.allocated_bytes) as f64);
+}
+
+fn reads(readings: &mut Readings, cost: &'static str, store: &Store, commands: &[ReadCommand]) -> Vec<Page> {
+    let answers: Vec<_> = count(readings, cost, FLAT, commands.len(), || {
+        commands.iter().map(|command| store.read_with_cost(command, Access::Disk).unwrap()).collect()
+    });
+    let sstables: u64 = answers.iter().map(|(_, read)| read.sstables_read).sum();
+    readings.push(cost, "SSTables read", Flat, sstables as f64 / commands.len() as f64);
+    answers.into_iter().map(|(page, _)| page).collect()
+}
+
+fn point_reads(readings: &mut Readings, store: &Store, table: &Table, counts: Counts) {
+    let keys = counts.sampled_keys();
+    let command = |p: &i64| ReadCommand {
+        slices: vec![Slice::one(&clustering_key(table, 0))],
+        ..read_command(table, Target::Partition(partition_key(*p)), START_US)
+    };
+    let commands: Vec<ReadCommand> = keys.iter().map(command).collect();
+    for cost in ["point read, first", "point read, cached"] {
+        for (p, page) in keys.iter().zip(reads(readings, cost, store, &commands)) {
+            assert_eq!(rows_of(table, &page, START_US), [(*p, 0, Some(value_of(*p, 0)))]);
+        }
+    }
+}
+
+fn newest_rows(readings: &mut Readings, store: &Store, table: &Table, counts: Counts) {
+    let command = |sensor: i64| ReadCommand {
+        limit_rows: NEWEST_ROWS,
+        ..read_command(table, Target::Partition(partition_key(sensor)), START_US)
+    };
+    let commands: Vec<ReadCommand> = SENSORS.map(command).collect();
+    for cost in ["newest rows, first", "newest rows, cached"] {
+        for (sensor, page) in SENSORS.zip(reads(readings, cost, store, &commands)) {
+            let expected: Vec<_> = counts.newest_rows(sensor).into_iter().map(|(c, v)| (sensor, c, Some(v))).collect();
+            assert_eq!(rows_of(table, &page, START_US), expected);
+        }
+    }
+}
+
+/// What the server's threads do on an idle node, and for a status request or a scrape of the metrics.
+fn periodic_jobs(readings: &mut Readings, replica: &mut Replica, counts: Counts) {
+    let store = &replica.store;
+    let has_compacted = count(readings, "compaction planning", LISTS_FILES, 1, || {
+        Backpressure::default().update(store, NOW_S);
+        store.compaction_backlog_bytes(NOW_S) > 0 || store.compact_next(NOW_S, &Unpaced).unwrap()
+    });
+    assert!(!has_compacted, "compaction must leave the planted files alone");
+    let (status, compaction, _) = count(readings, "status", LISTS_FILES, 1, || {
+        (store.recent_status(), store.compaction_status(NOW_S), store.scrub_status(NOW_S, SCRUB_PERIOD_S))
+    });
+    assert_eq!((status.sstables, compaction.tables.len() as u64), (counts.files, counts.tables));
+    count(readings, "watermark save", FLAT, 1, || replica.save_watermarks(START_US));
+}
+
+fn writes(readings: &mut Readings, replica: &mut Replica, tables: &[Table]) {
+    let (small, kv) = (named(tables, SMALL), named(tables, KV));
+    let mutations = |table: &Table| (0..WRITES).map(|p| insert(table, p, 1..2, START_US)).collect::<Vec<_>>();
+    let to_small = mutations(small);
+    count(readings, "write", FLAT, to_small.len(), || {
+        for mutation in &to_small {
+            replica.write(mutation, START_US);
+            assert!(!replica.store.wants_flush());
+        }
+    });
+    assert!(count(readings, "flush of a small table", FLAT, 1, || replica.store.flush_next().unwrap()));
+    count(readings, "compaction of a small table", FLAT, 1, || {
+        replica.store.compact_table(small.id, NOW_S, &Unpaced).unwrap();
+    });
+    mutations(kv).iter().for_each(|mutation| replica.write(mutation, START_US));
+    let limits = Limits { disk: Flat, heap: Logarithmic };
+    assert!(count(readings, "flush of the largest table", limits, 1, || replica.store.flush_next().unwrap()));
+}
+
+#[test]
+fn a_point_read_costs_the_same() {
+    MANY_FILES.assert_within_limits("point read");
+}
+
+#[test]
+fn a_read_of_the_newest_rows_costs_the_same() {
+    MANY_FILES.assert_within_limits("newest rows");
+}
+
+#[test]
+fn a_write_costs_the_same() {
+    MANY_FILES.assert_within_limits("write");
+}
+
+#[test]
+fn a_flush_does_not_depend_on_other_files() {
+    MANY_FILES.assert_within_limits("flush");
+}
+
+#[test]
+fn a_compaction_does_not_depend_on_other_tables() {
+    MANY_FILES.assert_within_limits("compaction of");
+}
+
+#[test]
+fn saving_the_watermarks_costs_the_same() {
+    MANY_FILES.assert_within_limits("watermark save");
+}
+
+#[test]
+fn compaction_planning_grows_no_faster_than_the_files() {
+    MANY_FILES.assert_within_limits("compaction planning");
+}
+
+#[test]
+fn status_grows_no_faster_than_the_files() {
+    MANY_FILES.assert_within_limits("status");
+}
+
+#[test]
+fn a_backup_snapshot_grows_no_faster_than_the_files() {
+    MANY_FILES.assert_within_limits("backup snapshot");
+}
+
+#[test]
+fn start_up_grows_no_faster_than_the_files() {
+    MANY_FILES.assert_within_limits("start-up");
+}
+
+#[test]
+fn start_up_does_not_depend_on_the_rows() {
+    LARGE_FILE.assert_within_limits("start-up");
+}
+
+#[test]
+fn memory_grows_no_faster_than_the_files() {
+    MANY_FILES.assert_within_limits("memory");
+}
+
+#[test]
+fn memory_does_not_depend_on_the_rows() {
+    LARGE_FILE.assert_within_limits("memory");
+}
