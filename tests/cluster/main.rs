@@ -10,6 +10,7 @@
 //!   identity.rs    TLS connections with any certificate
 //!   regions/       clusters in several regions, and their tests
 //!   topology/      rings that change under a checked load, and their tests
+//!   size/          nodes with thousands of files and tables, and their costs
 //!   own.rs         what a stopped node has in its own files
 //! ```
 //!
@@ -100,6 +101,7 @@ mod restore_refusals;
 mod roles;
 mod s3_stores;
 mod schema;
+mod size;
 mod slow_disk;
 mod small_disk;
 mod snapshots;
