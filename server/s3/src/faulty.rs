@@ -124,6 +124,11 @@ impl ObjectStore for Faulty {
         Box::pin(self.run(Call::Delete, key, self.store.delete(key)))
     }
 
+    /// A batch is one call, under its first key.
+    fn delete_many<'a>(&'a self, keys: &'a [String]) -> BoxFuture<'a, Result<()>> {
+        Box::pin(self.run(Call::Delete, keys.first().map_or("", String::as_str), self.store.delete_many(keys)))
+    }
+
     fn unfinished_uploads<'a>(&'a self, prefix: &'a str) -> BoxFuture<'a, Result<Vec<UnfinishedUpload>>> {
         Box::pin(self.run(Call::List, prefix, self.store.unfinished_uploads(prefix)))
     }

@@ -25,6 +25,7 @@
 //! Applications need nothing from this crate: it is public only for the server and the command line. Released items
 //! stay compatible.
 
+mod concurrent;
 mod encryption;
 mod error;
 mod faulty;

@@ -70,6 +70,11 @@ impl ObjectStore for Below {
         Box::pin(async move { self.store.delete(&self.key(key)).await })
     }
 
+    fn delete_many<'a>(&'a self, keys: &'a [String]) -> BoxFuture<'a, Result<()>> {
+        let keys: Vec<String> = keys.iter().map(|key| self.key(key)).collect();
+        Box::pin(async move { self.store.delete_many(&keys).await })
+    }
+
     fn unfinished_uploads<'a>(&'a self, prefix: &'a str) -> BoxFuture<'a, Result<Vec<UnfinishedUpload>>> {
         Box::pin(async move {
             let mut uploads = self.store.unfinished_uploads(&self.key(prefix)).await?;

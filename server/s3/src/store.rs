@@ -9,10 +9,17 @@ use futures_util::future::BoxFuture;
 use trefoil::Corrupt;
 use trefoil::codec::sha256::Sha256;
 
+use crate::concurrent::try_all;
 use crate::{Class, Error, Result};
 
 /// Keys of one page of a listing, at most.
 pub const KEYS_PER_PAGE: usize = 1_000;
+
+/// Keys of one DeleteObjects request, at most.
+pub(crate) const KEYS_PER_DELETE: usize = 1_000;
+
+/// Concurrent requests of a batch that is deleted key by key.
+const DELETES_AT_ONCE: usize = 16;
 
 /// Objects by key. All calls are safe to repeat; each is answered within the limits of whoever made the door, or fails.
 ///
@@ -51,11 +58,23 @@ pub trait ObjectStore: Send + Sync + 'static {
     /// Removes the object; that there is none is fine.
     fn delete<'a>(&'a self, key: &'a str) -> BoxFuture<'a, Result<()>>;
 
+    /// Removes the objects, in any order and in as few requests as the store allows. After an error, any of them may
+    /// remain.
+    fn delete_many<'a>(&'a self, keys: &'a [String]) -> BoxFuture<'a, Result<()>> {
+        Box::pin(delete_each(self, keys))
+    }
+
     /// Uploads below `prefix` that were begun and neither finished nor given up. A store that cannot tell says none.
     fn unfinished_uploads<'a>(&'a self, prefix: &'a str) -> BoxFuture<'a, Result<Vec<UnfinishedUpload>>>;
 
     /// Gives such an upload up and frees what it holds.
     fn give_up_upload<'a>(&'a self, upload: &'a UnfinishedUpload) -> BoxFuture<'a, Result<()>>;
+}
+
+/// Removes the objects with one request each.
+pub(crate) async fn delete_each<S: ObjectStore + ?Sized>(store: &S, keys: &[String]) -> Result<()> {
+    let deletes = try_all(DELETES_AT_ONCE, keys.iter().map(|key| store.delete(key)));
+    deletes.await.map(drop)
 }
 
 /// Every key below `prefix`, page by page.

@@ -1,6 +1,7 @@
 //! One suite for every store, and what only a store behind a network can do wrong.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
+mod deleting;
 mod emulated;
 mod environment;
 mod responses;
@@ -126,6 +127,10 @@ async fn lists(store: &dyn ObjectStore) {
     store.delete("log/10/x").await.unwrap();
     store.delete("log/10/x").await.unwrap();
     assert_eq!(keys("log/10/", None).await, ["log/10/y"]);
+    let batch = ["log/10/x", "log/101/x", "log/102/y"].map(str::to_owned);
+    store.delete_many(&batch).await.unwrap();
+    store.delete_many(&[]).await.unwrap();
+    assert_eq!(keys("log/", None).await, ["log/10/y", "log/101/y", "log/102/x"]);
 }
 
 #[tokio::test]

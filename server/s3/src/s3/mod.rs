@@ -14,6 +14,7 @@ mod attempt;
 mod call;
 mod conditional;
 mod credentials;
+mod delete;
 mod environment;
 mod list;
 mod put;
@@ -66,6 +67,8 @@ pub struct S3 {
     unquotes_tags: AtomicBool,
     /// Whether the store has rejected `x-amz-checksum-sha256` and accepted `Content-MD5` instead.
     needs_md5: AtomicBool,
+    /// Whether the store has refused DeleteObjects.
+    refuses_batches: AtomicBool,
 }
 
 impl S3 {
@@ -133,7 +136,7 @@ impl S3 {
         if let Some(endpoint) = &location.endpoint {
             config = config.endpoint_url(endpoint);
         }
-        let gate = Gate::new(&limits);
+        let (gate, budget) = (Gate::new(&limits), Budget::full(limits.requests_at_once));
         let client = Client::from_conf(config.build());
         Ok(S3 {
             client,
@@ -141,12 +144,13 @@ impl S3 {
             limits,
             gate,
             credentials,
-            budget: Budget::full(),
+            budget,
             traffic: Arc::default(),
             encryption: Encryption::default(),
             probe: None,
             unquotes_tags: AtomicBool::new(false),
             needs_md5: AtomicBool::new(false),
+            refuses_batches: AtomicBool::new(false),
         })
     }
 
@@ -243,6 +247,10 @@ impl ObjectStore for S3 {
                 _ => Ok(()),
             }
         })
+    }
+
+    fn delete_many<'a>(&'a self, keys: &'a [String]) -> BoxFuture<'a, Result<()>> {
+        Box::pin(self.delete_in_batches(keys))
     }
 
     fn unfinished_uploads<'a>(&'a self, prefix: &'a str) -> BoxFuture<'a, Result<Vec<UnfinishedUpload>>> {

@@ -74,7 +74,7 @@ impl Traffic {
     }
 }
 
-/// So many retries may follow each other at once.
+/// So many retries may follow each other at once, or one for each concurrent request if those are more.
 const BURST: f64 = 20.0;
 
 /// So many retries each request earns.
@@ -82,22 +82,26 @@ const PER_REQUEST: f64 = 0.2;
 
 /// Retries that are left to all requests of a door together: a store that is in trouble is not asked several times as much
 /// for it.
-pub(super) struct Budget(Mutex<f64>);
+pub(super) struct Budget {
+    left: Mutex<f64>,
+    burst: f64,
+}
 
 impl Budget {
-    pub(super) fn full() -> Budget {
-        Budget(Mutex::new(BURST))
+    pub(super) fn full(requests_at_once: usize) -> Budget {
+        let burst = BURST.max(requests_at_once as f64);
+        Budget { left: Mutex::new(burst), burst }
     }
 
     /// A request is made for the first time.
     pub(super) fn earn(&self) {
-        let mut left = self.0.lock();
-        *left = (*left + PER_REQUEST).min(BURST);
+        let mut left = self.left.lock();
+        *left = (*left + PER_REQUEST).min(self.burst);
     }
 
     /// Whether one more may be tried again; then it counts.
     pub(super) fn spend(&self) -> bool {
-        let mut left = self.0.lock();
+        let mut left = self.left.lock();
         let may = *left >= 1.0;
         *left -= f64::from(u8::from(may));
         may
