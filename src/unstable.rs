@@ -7,6 +7,12 @@ pub mod archive {
     };
 }
 
+/// The decisions of a prune.
+pub mod prune {
+    pub use crate::backup::list_id::{ListId, Partition};
+    pub use crate::backup::needed::{FILE_PARTITIONS, Needed, Verdict};
+}
+
 /// The decisions of a restore.
 pub mod restore {
     pub use crate::restore::{

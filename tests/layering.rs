@@ -88,7 +88,7 @@ const ARROWS: &[(&str, &[&str], &str)] = &[
         &["model", "codec", "vfs", "commitlog", "memtable", "received", "metadata", "store", "backup"],
         "decides what a restore loads into the store, and when tables open; the caller fetches the objects",
     ),
-    ("unstable", &["archive", "cql", "restore"], "re-exports internals for the other crates"),
+    ("unstable", &["archive", "backup", "cql", "restore"], "re-exports internals for the other crates"),
 ];
 
 /// Each package and the Trefoil packages it may depend on.

@@ -11,7 +11,7 @@ use super::reach::KeyspaceReach;
 use crate::model::{KeyspaceId, Stamp};
 
 /// The last chunks of a log from which its upload interval and closing lag are estimated.
-const SAMPLE_CHUNKS: usize = 10;
+pub(crate) const SAMPLE_CHUNKS: usize = 10;
 
 /// The writes in the archived logs after a backup.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -20,12 +20,11 @@ use uuid::Uuid;
 
 use super::condemned::Hold;
 use super::intent::Intent;
-use super::layout::{self, Key};
+use super::layout;
 use super::manifest::{Manifest, Scope};
+use super::needed::{Needed, Verdict};
 use super::part::Part;
-use crate::metadata::ClusterState;
-use crate::model::{NodeId, Stamp};
-use crate::ring::NodeState;
+use crate::model::Stamp;
 
 const DAY_US: i64 = 24 * 3_600 * 1_000_000;
 
@@ -172,96 +171,23 @@ pub fn parts_of(facts: &Facts, retention: &Retention, now: Stamp) -> BTreeSet<Uu
 
 /// Tells what is needed. `grace_us`: nothing younger than that goes.
 pub fn mark(facts: &Facts, retention: &Retention, now: Stamp, grace_us: i64) -> Marks {
-    let needed = Needed::of(facts, retention, now, grace_us);
+    let mut needed = Needed::new(facts, retention, now, grace_us, usize::MAX);
+    facts.manifests.iter().for_each(|manifest| needed.add_manifest(manifest));
+    facts.parts.iter().for_each(|part| needed.add_part(part));
+    for (node, number) in facts.objects.iter().filter_map(|object| layout::parse_piece(&object.key)) {
+        needed.add_chunk(node, number);
+    }
     let mut marks = Marks::default();
+    let count = |(objects, bytes): (u64, u64), object: &Seen| (objects + 1, bytes.saturating_add(object.bytes));
     for object in &facts.objects {
-        let Some(key) = Key::parse(&object.key) else {
-            marks.strangers.push(object.key.clone());
-            continue;
-        };
-        let count = if needed.needs(&object.key, &key) {
-            &mut marks.needed
-        } else if now.0.saturating_sub(object.modified_at.0) < grace_us {
-            &mut marks.young
-        } else {
-            marks.unneeded.push(object.clone());
-            continue;
-        };
-        count.0 += 1;
-        count.1 = count.1.saturating_add(object.bytes);
+        match needed.judge(object) {
+            Verdict::Stranger => marks.strangers.push(object.key.clone()),
+            Verdict::Needed => marks.needed = count(marks.needed, object),
+            Verdict::Young => marks.young = count(marks.young, object),
+            Verdict::Unneeded => marks.unneeded.push(object.clone()),
+        }
     }
     marks
-}
-
-/// What is needed.
-struct Needed {
-    /// Single objects.
-    keys: BTreeSet<String>,
-    /// Backups under way, whose parts may come at any time.
-    under_way: BTreeSet<Uuid>,
-    /// Per node, the first piece of the logs that may be restored from. A node of which none is known keeps its whole log.
-    logs: BTreeMap<NodeId, u64>,
-}
-
-impl Needed {
-    fn of(facts: &Facts, retention: &Retention, now: Stamp, grace_us: i64) -> Needed {
-        let kept = facts.kept_with_grace(retention, now, grace_us);
-        let running = facts.intents.iter().filter(|intent| intent.may_complete(now));
-        let under_way: BTreeSet<Uuid> = running.map(|intent| intent.backup).collect();
-        let mut keys = BTreeSet::new();
-        for manifest in facts.manifests.iter().filter(|manifest| kept.contains_key(&manifest.backup)) {
-            keys.insert(manifest.key());
-            keys.insert(layout::intent(manifest.backup));
-            keys.extend(manifest.parts.iter().map(|part| layout::part(manifest.backup, part.node)));
-            keys.extend(manifest.pieces.iter().map(|piece| layout::piece(piece.node, piece.number)));
-        }
-        keys.extend(under_way.iter().map(|backup| layout::intent(*backup)));
-        keys.extend(facts.holds.iter().filter(|hold| hold.until > now).map(Hold::key));
-        let mut logs: BTreeMap<NodeId, u64> = BTreeMap::new();
-        for part in &facts.parts {
-            let how = kept.get(&part.backup);
-            let is_under_way = under_way.contains(&part.backup);
-            if how.is_some() || is_under_way {
-                keys.extend(part.files.iter().map(|file| file.key()));
-            }
-            if is_under_way || how == Some(&Kept::Whole) {
-                let first = logs.entry(part.node).or_insert(part.first_piece);
-                *first = (*first).min(part.first_piece);
-            }
-        }
-        for (node, first) in logs_without_data(facts) {
-            logs.entry(node).or_insert(first);
-        }
-        Needed { keys, under_way, logs }
-    }
-
-    fn needs(&self, text: &str, key: &Key) -> bool {
-        let by_kind = match key {
-            Key::Index | Key::Lease | Key::Condemned(_) => true,
-            Key::Part(backup, _) => self.under_way.contains(backup),
-            Key::Piece(node, number) => self.logs.get(node).is_none_or(|first| number >= first),
-            Key::File(..) | Key::Manifest(_) | Key::Intent(_) | Key::Hold(_) => false,
-        };
-        by_kind || self.keys.contains(text)
-    }
-}
-
-/// The nodes that held no vnodes at the newest backup, each with its first chunk that is needed without a part. A spare
-/// keeps its last one, from which it continues the numbering, and a retired node keeps none.
-fn logs_without_data(facts: &Facts) -> BTreeMap<NodeId, u64> {
-    let newest = facts.manifests.iter().max_by_key(|manifest| manifest.cut);
-    let Some(state) = newest.and_then(|manifest| ClusterState::decode(manifest.state.clone()).ok()) else {
-        return BTreeMap::new();
-    };
-    let with_data: BTreeSet<NodeId> = state.ring().data_nodes().map(|node| node.id).collect();
-    let mut logs = BTreeMap::new();
-    for (id, number) in facts.objects.iter().filter_map(|object| layout::parse_piece(&object.key)) {
-        if let Some(node) = state.ring().node(id).filter(|_| !with_data.contains(&id)) {
-            let first = if node.state == NodeState::Gone { u64::MAX } else { number };
-            logs.entry(id).and_modify(|known| *known = first.max(*known)).or_insert(first);
-        }
-    }
-    logs
 }
 
 #[cfg(test)]

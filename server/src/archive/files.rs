@@ -17,6 +17,7 @@ use trefoil::backup::{Condemned, layout};
 use trefoil::model::Instant;
 use trefoil::sstable::SstableMeta;
 use trefoil::store::Store;
+use trefoil::unstable::prune::{ListId, Partition};
 use trefoil::vfs::File;
 use trefoil_s3::{Class, Creation, Source};
 use uuid::Uuid;
@@ -164,17 +165,30 @@ impl CondemnedKeys {
 }
 
 impl Archive {
-    /// What is about to be deleted now.
-    pub(crate) async fn condemned(&self) -> Result<CondemnedKeys, StepError> {
+    /// The keys of `files` that are marked for deletion now.
+    pub(crate) async fn condemned(&self, files: &[SstableMeta]) -> Result<CondemnedKeys, StepError> {
+        let own: Arc<BTreeSet<String>> = Arc::new(files.iter().map(|meta| layout::file(&meta.hash, None)).collect());
         let mut keys = BTreeMap::new();
         for listed in self.bucket.list_all(layout::CONDEMNED).await? {
+            let id = layout::parse_backup(layout::CONDEMNED, &listed.key).and_then(ListId::parse);
+            if matches!(id, Some(ListId { partition: Partition::Log(_), .. })) {
+                continue;
+            }
             // Gone meanwhile: then all of it is deleted, which asking for each file finds out.
             let Some(found) = self.bucket.find(&listed.key).await? else { continue };
-            let condemned = Condemned::decode(&listed.key, &found.bytes)?;
-            keys.extend(condemned.keys.into_iter().map(|key| (key, condemned.prune)));
+            let own = own.clone();
+            let marked = off_runtime(move || Ok(marks_of(&own, Condemned::decode(&listed.key, &found.bytes)?))).await?;
+            keys.extend(marked);
         }
         Ok(CondemnedKeys(keys))
     }
+}
+
+/// The keys of a list that are among the `own` ones, with or without a suffix, each with the list's ID.
+fn marks_of(own: &BTreeSet<String>, list: Condemned) -> Vec<(String, Uuid)> {
+    let Condemned { prune, keys, .. } = list;
+    let is_own = |key: &String| own.contains(key.split_once('-').map_or(key.as_str(), |(plain, _)| plain));
+    keys.into_iter().filter(is_own).map(|key| (key, prune)).collect()
 }
 
 /// Looks at all files of the node, and uploads what the bucket lacks. `known` are those that the bucket was seen to

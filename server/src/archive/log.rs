@@ -36,23 +36,9 @@ impl Archive {
         self.wanted.fetch_max(cut.0, Ordering::Relaxed);
     }
 
-    /// The last piece of a node in the bucket. Numbers have no gaps at their end, so that a few listings find it,
-    /// whatever was pruned at the beginning.
+    /// The last piece of a node in the bucket.
     pub(crate) async fn last_piece(&self, node: NodeId) -> Result<Option<u64>, StepError> {
-        let prefix = layout::log_of(node);
-        // There is one numbered `low`, unless it is 0, and none above `high`.
-        let (mut low, mut high, mut jump) = (0_u64, u64::MAX, 0_u64);
-        while low < high {
-            let probe = low + jump.min((high - low) / 2);
-            let page = self.bucket.list(&prefix, Some(&layout::piece(node, probe))).await?;
-            let last = page.objects.iter().rev().find_map(|listed| layout::parse_piece(&listed.key));
-            match last {
-                None => (high, jump) = (probe, (probe - low) / 2),
-                Some((_, last)) if page.more => (low, jump) = (last, jump.saturating_mul(2).max(1_000)),
-                Some((_, last)) => (low, high) = (last, last),
-            }
-        }
-        Ok(Some(low).filter(|number| *number > 0))
+        Ok(self.repository.last_piece(node, 0).await?)
     }
 
     /// The head of a piece in the bucket; `None` if there is no such piece.

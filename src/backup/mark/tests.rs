@@ -9,7 +9,7 @@ use super::*;
 use crate::backup::{Hold, LASTS_MAX_US, Listed, ListedPart, ListedPiece, Phase, Scope, StoredFile};
 use crate::commitlog::Position;
 use crate::metadata::{Birth, Entry, Epoch, Level, Member, TopologyChange, apply, birth_at};
-use crate::model::{KeyspaceId, TableId, VnodeBits};
+use crate::model::{KeyspaceId, NodeId, TableId, VnodeBits};
 use crate::ring::Zone;
 use crate::sstable::SstableMeta;
 

@@ -10,6 +10,7 @@
 //!     seed            one replica's copy, for loading a new region
 //!     verify          checks that a backup is intact
 //!     prune           deletes objects that no retained backup needs
+//!     sweep           its walk over the listing; prune_report collects the result
 //!     mirror          copies all backups to another bucket
 //!     lease           allows one prune or mirror run at a time
 //!     discovery       finds the clusters that have backups in a bucket
@@ -25,10 +26,12 @@ mod log_tail;
 mod mirror;
 mod point_in_time;
 mod prune;
+mod prune_report;
 mod read;
 mod runs;
 mod seed;
 mod selection;
+mod sweep;
 #[cfg(test)]
 mod tests;
 mod verify;
@@ -47,6 +50,7 @@ pub use self::discovery::{Discovery, FoundCluster, Overview, Restorable, describ
 pub use self::mirror::{Mirror, Mirrored};
 pub use self::point_in_time::Moment;
 pub use self::prune::{CONDEMNED_US, Prune, Pruned};
+pub use self::prune_report::PruneCounts;
 pub use self::read::{Contents, TableAt};
 pub use self::selection::When;
 pub use self::verify::{Thoroughness, Verified};
@@ -57,6 +61,11 @@ const HEAD_BYTES: u64 = 64 << 10;
 
 /// Requests of one listing or check that are under way at once.
 pub(crate) const AT_ONCE: usize = 16;
+
+/// The [limit](crate::Limits::requests_at_once) that suits plans and prunes. At 25 ms each, these are about as many
+/// requests as S3 serves for one prefix.
+#[doc(hidden)]
+pub const REQUESTS_AT_ONCE: usize = 128;
 
 /// The objects of one cluster.
 #[derive(Clone)]
@@ -147,6 +156,25 @@ impl Repository {
                 return Ok(numbers);
             }
         }
+    }
+
+    /// The highest number above `after` in a node's log. It takes a logarithmic number of listings.
+    #[doc(hidden)]
+    pub async fn last_piece(&self, node: NodeId, after: u64) -> Result<Option<u64>> {
+        let prefix = layout::log_of(node);
+        // There is a chunk numbered `low`, unless that is `after`, and none above `high`.
+        let (mut low, mut high, mut jump) = (after, u64::MAX, 0_u64);
+        while low < high {
+            let probe = low + jump.min((high - low) / 2);
+            let page = self.store.list(&prefix, Some(&layout::piece(node, probe))).await?;
+            let last = page.objects.iter().rev().find_map(|listed| layout::parse_piece(&listed.key));
+            match last {
+                None => (high, jump) = (probe, (probe - low) / 2),
+                Some((_, last)) if page.more => (low, jump) = (last, jump.saturating_mul(2).max(1_000)),
+                Some((_, last)) => (low, high) = (last, last),
+            }
+        }
+        Ok(Some(low).filter(|number| *number > after))
     }
 
     /// What a piece says of itself.

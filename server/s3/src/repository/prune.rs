@@ -1,31 +1,33 @@
 //! Deletes objects that no retained backup needs. One run marks them for deletion, and a later run deletes them.
 //!
 //! ```text
-//!   dry run    list, read, mark: report the objects to delete                                    the default
-//!   run        take the lease ─► remove expired backups from the index ─► write condemned/<run>  immediately
-//!              for each list older than a backup may last: delete the objects that are still     a day later
-//!              unneeded (manifests, parts, log chunks, SSTables, in that order) ─► the list
+//!   take the lease ─► read intents, holds, manifests and parts ─► remove expired backups from the index
+//!     ─► sweep: manifests and parts, then log chunks, then SSTables ─► delete the lists that were due
 //! ```
 //!
-//! A run may stop after any step, and the next one continues. Objects are checked again before deletion, so a
-//! concurrent backup either is complete or has failed (tests `b080_*`). Nothing is deleted after the lease has expired;
-//! a run that was suspended for that long starts over.
+//! A dry run reads the same and writes nothing. A run may stop after any step, and the next one continues. Objects are
+//! checked again before deletion, so a concurrent backup either is complete or has failed (tests `b080_*`). Nothing is
+//! deleted after the lease has expired; a run that was suspended for that long starts over.
 
-use std::collections::BTreeSet;
 use std::future::{Future, poll_fn};
 use std::pin::pin;
 use std::task::Poll;
 
-use futures_util::{StreamExt, TryStreamExt, stream};
-use trefoil::backup::mark::{Facts, Marks, Retention, Seen, mark, parts_of};
-use trefoil::backup::{Condemned, Hold, IndexEntry, Intent, LASTS_MAX_US, Manifest, Part};
+use bytes::Bytes;
+use futures_util::StreamExt;
+use trefoil::backup::mark::{Facts, Marks, Retention, Seen};
+use trefoil::backup::{Hold, IndexEntry, Intent, LASTS_MAX_US, Manifest, Part};
 use trefoil::model::Stamp;
+use trefoil::unstable::prune::Needed;
 use uuid::Uuid;
 
 use super::layout::{self, Key};
-use super::lease::LeaseGuard;
+use super::lease::{Clock, LeaseGuard};
+use super::prune_report::{PruneCounts, Report};
+use super::sweep::{Sweep, seen};
 use super::{AT_ONCE, Repository, decoded};
-use crate::{Class, Creation, Error, Result, UnfinishedUpload};
+use crate::concurrent::{concurrently, try_all};
+use crate::{Class, Error, Result, UnfinishedUpload};
 
 /// How long what is condemned stays: longer than a backup may last, by an hour for clocks that differ.
 pub const CONDEMNED_US: i64 = LASTS_MAX_US + 3_600 * 1_000_000;
@@ -58,20 +60,49 @@ pub struct Pruned {
     pub uploads: Vec<UnfinishedUpload>,
 }
 
+/// What a run holds in memory.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Bounds {
+    /// Whether it reports every unneeded object, which has no bound.
+    pub(super) lists_objects: bool,
+    /// Needed SSTables of one pass. Each takes about 16 bytes.
+    pub(super) files_max: usize,
+    /// Keys of one list of log chunks or SSTables.
+    pub(super) list_keys_max: usize,
+}
+
+const COUNTING: Bounds = Bounds { lists_objects: false, files_max: 1 << 24, list_keys_max: 10_000 };
+const LISTING: Bounds = Bounds { lists_objects: true, ..COUNTING };
+
+/// Decodes the object at a key.
+type Decode<T> = fn(&str, &Bytes) -> trefoil::Result<T>;
+
 impl Repository {
     /// Looks what a run would do; changes nothing.
     pub async fn look(&self, prune: &Prune, now: Stamp) -> Result<Pruned> {
-        let facts = self.facts(prune, now).await?;
-        let lists = self.condemned().await?;
-        self.found(prune, &facts, &lists, now).await
+        self.run_prune(None, prune, now, LISTING).await.map(Report::into_pruned)
     }
 
     /// Does what is to be done now; `clock` tells the time. The same call again goes on with it. With a wall clock,
     /// call this on a repository [with the clock check](Repository::with_clock_check).
     pub async fn prune(&self, prune: &Prune, clock: &(dyn Fn() -> Stamp + Sync)) -> Result<Pruned> {
+        self.prune_within(prune, clock, LISTING).await.map(Report::into_pruned)
+    }
+
+    /// As [`Repository::look`], but counts the unneeded objects instead of listing them, so its memory is bounded.
+    pub async fn look_counting(&self, prune: &Prune, now: Stamp) -> Result<PruneCounts> {
+        Ok(self.run_prune(None, prune, now, COUNTING).await?.counts)
+    }
+
+    /// As [`Repository::prune`], but counts the unneeded objects instead of listing them, so its memory is bounded.
+    pub async fn prune_counting(&self, prune: &Prune, clock: &(dyn Fn() -> Stamp + Sync)) -> Result<PruneCounts> {
+        Ok(self.prune_within(prune, clock, COUNTING).await?.counts)
+    }
+
+    pub(super) async fn prune_within(&self, prune: &Prune, clock: Clock<'_>, bounds: Bounds) -> Result<Report> {
         let right = self.right_to_prune(prune.id, clock).await?;
         let outcome = {
-            let mut pruning = pin!(self.prune_by(&right, prune));
+            let mut pruning = pin!(self.run_prune(Some(&right), prune, right.since, bounds));
             // Whenever it goes on: a request is made again, too, by a run that was held up in its midst.
             let checked = poll_fn(|context| match right.check() {
                 Ok(()) => pruning.as_mut().poll(context),
@@ -83,120 +114,140 @@ impl Repository {
             }
         };
         let back = right.end().await;
-        outcome.and_then(|pruned| back.map(|()| pruned))
+        outcome.and_then(|report| back.map(|()| report))
     }
 
-    async fn prune_by(&self, right: &LeaseGuard<'_>, prune: &Prune) -> Result<Pruned> {
-        let now = right.since;
-        let facts = self.facts(prune, now).await?;
-        let lists = self.condemned().await?;
-        let mut pruned = self.found(prune, &facts, &lists, now).await?;
-        right.check()?;
-        self.drop_from_index(&facts.manifests, &pruned.backups).await?;
-        let listed: BTreeSet<&String> = lists.iter().flat_map(|list| &list.keys).collect();
-        let fresh = pruned.marks.unneeded.iter().filter(|seen| !listed.contains(&seen.key));
-        let keys: BTreeSet<String> = fresh.map(|seen| seen.key.clone()).collect();
-        if !keys.is_empty() {
-            let bytes: u64 =
-                pruned.marks.unneeded.iter().filter(|seen| keys.contains(&seen.key)).map(|seen| seen.bytes).sum();
-            pruned.waiting = (pruned.waiting.0 + keys.len() as u64, pruned.waiting.1 + bytes);
-            let list = Condemned { cluster: self.cluster, prune: prune.id, published_at: now, keys };
-            if self.store.create(&list.key(), list.encode()).await? == Creation::AlreadyThere {
-                return Err(Error::new(Class::Conflict, "PUT", list.key(), "another prune run has the same ID"));
+    /// Without a lease, a dry run. An unreadable manifest or part ends it before any change, because nobody can tell
+    /// what that needs.
+    async fn run_prune(
+        &self,
+        lease: Option<&LeaseGuard<'_>>,
+        prune: &Prune,
+        now: Stamp,
+        bounds: Bounds,
+    ) -> Result<Report> {
+        let mut report = Report::new(bounds.lists_objects);
+        let facts = self.facts(&mut report).await?;
+        let mut needed = Needed::new(&facts, &prune.retention, now, prune.grace_us, bounds.files_max);
+        let kept = needed.kept();
+        let mut expired: Vec<Uuid> =
+            facts.manifests.iter().map(|manifest| manifest.backup).filter(|backup| !kept.contains(backup)).collect();
+        expired.sort_unstable();
+        let entries = self.add_manifests(&mut needed).await?;
+        self.add_parts(&mut needed).await?;
+        for spare in needed.spares() {
+            let last = self.last_piece(spare, 0).await?;
+            needed.add_chunk(spare, last.unwrap_or(0));
+        }
+        let mut uploads = self.store.unfinished_uploads("").await?;
+        let age_min_us = prune.grace_us.max(LASTS_MAX_US);
+        uploads.retain(|upload| now.0.saturating_sub(upload.begun_at_s.saturating_mul(1_000_000)) >= age_min_us);
+        let mut sweep = Sweep::new(self, lease, (prune.id, now), bounds.list_keys_max, report);
+        sweep.find_lists(&facts.objects).await?;
+        if let Some(lease) = lease {
+            lease.check()?;
+            self.update_index(&entries, &expired).await?;
+        }
+        sweep.metadata(&needed, facts.objects).await?;
+        sweep.logs(&needed).await?;
+        sweep.files(&needed).await?;
+        while needed.next_pass() {
+            self.add_parts(&mut needed).await?;
+            sweep.files(&needed).await?;
+        }
+        let mut report = sweep.finish().await?;
+        if lease.is_some() {
+            for upload in &uploads {
+                self.store.give_up_upload(upload).await?;
             }
         }
-        for seen in &pruned.due {
-            right.check()?;
-            self.store.delete(&seen.key).await?;
-            pruned.removed = (pruned.removed.0 + 1, pruned.removed.1.saturating_add(seen.bytes));
-        }
-        // What is needed again is no longer condemned either.
-        for list in lists.iter().filter(|list| is_due(list, &facts, now)) {
-            right.check()?;
-            self.store.delete(&list.key()).await?;
-        }
-        for upload in &pruned.uploads {
-            self.store.give_up_upload(upload).await?;
-        }
-        Ok(pruned)
+        (report.counts.backups, report.counts.uploads) = (expired, uploads);
+        Ok(report)
     }
 
-    async fn found(&self, prune: &Prune, facts: &Facts, lists: &[Condemned], now: Stamp) -> Result<Pruned> {
-        let marks = mark(facts, &prune.retention, now, prune.grace_us);
-        let kept = facts.kept_with_grace(&prune.retention, now, prune.grace_us);
-        let backups =
-            facts.manifests.iter().map(|manifest| manifest.backup).filter(|id| !kept.contains_key(id)).collect();
-        let due_keys: BTreeSet<&String> =
-            lists.iter().filter(|list| is_due(list, facts, now)).flat_map(|list| &list.keys).collect();
-        let waiting_keys: BTreeSet<&String> = lists.iter().flat_map(|list| &list.keys).collect();
-        let mut due: Vec<Seen> = marks.unneeded.iter().filter(|seen| due_keys.contains(&seen.key)).cloned().collect();
-        due.sort_by_key(|seen| (order(&seen.key), seen.key.clone()));
-        let still =
-            marks.unneeded.iter().filter(|seen| waiting_keys.contains(&seen.key) && !due_keys.contains(&seen.key));
-        let waiting = still.fold((0, 0), |(count, bytes), seen| (count + 1, bytes + seen.bytes));
-        let uploads = self.store.unfinished_uploads("").await?;
-        let old = |upload: &UnfinishedUpload| {
-            now.0.saturating_sub(upload.begun_at_s.saturating_mul(1_000_000)) >= prune.grace_us.max(LASTS_MAX_US)
-        };
-        let uploads = uploads.into_iter().filter(old).collect();
-        Ok(Pruned { backups, marks, waiting, due, removed: (0, 0), uploads })
-    }
-
-    /// All that marking looks at. An object that cannot be read ends it: nobody can tell what it needs.
-    async fn facts(&self, prune: &Prune, now: Stamp) -> Result<Facts> {
-        let objects = self.store.list_all("").await?.into_iter().map(|listed| Seen {
-            key: listed.key,
-            bytes: listed.bytes,
-            modified_at: Stamp(listed.modified_at_s.saturating_mul(1_000_000)),
-        });
-        let mut facts = Facts { objects: objects.collect(), ..Facts::default() };
+    /// What decides which backups are kept. The objects are all but log chunks and SSTables.
+    async fn facts(&self, report: &mut Report) -> Result<Facts> {
+        let (mut objects, mut after) = (Vec::new(), None::<String>);
+        loop {
+            let page = self.store.list("", after.as_deref()).await?;
+            // `0` follows `/`, so this skips the rest of the directory.
+            after = page.objects.last().map(|last| match swept_directory(&last.key) {
+                Some(directory) => directory.replace('/', "0"),
+                None => last.key.clone(),
+            });
+            for listed in page.objects {
+                match (swept_directory(&listed.key), Key::parse(&listed.key)) {
+                    (Some(_), _) => {}
+                    (None, Some(_)) => objects.push(seen(listed)),
+                    (None, None) => report.add_stranger(&listed.key),
+                }
+            }
+            if !page.more {
+                break;
+            }
+        }
         // Intents before manifests: one that has become complete meanwhile is known by its manifest.
-        facts.intents = self.all(layout::INTENTS, Intent::decode).await?;
-        facts.holds = self.all(layout::HOLDS, Hold::decode).await?;
-        facts.manifests = self.all(layout::BACKUPS, Manifest::decode).await?;
-        let kept = facts.kept_with_grace(&prune.retention, now, prune.grace_us);
-        let mut needed = parts_of(&facts, &prune.retention, now);
-        needed.extend(kept.keys());
-        for backup in needed {
-            let parts: Vec<Part> = self.all(&format!("{}{backup}/", layout::PARTS), Part::decode).await?;
-            facts.parts.extend(parts);
+        let intents = self.read_all(layout::INTENTS, Intent::decode).await?;
+        let holds = self.read_all(layout::HOLDS, Hold::decode).await?;
+        let manifests = self.read_all(layout::BACKUPS, manifest_outline).await?;
+        Ok(Facts { objects, manifests, intents, holds, parts: Vec::new() })
+    }
+
+    /// Reads the kept manifests in full. Returns their entries for the index.
+    async fn add_manifests(&self, needed: &mut Needed) -> Result<Vec<IndexEntry>> {
+        let mut manifests = concurrently(AT_ONCE, needed.kept().into_iter().map(|backup| self.manifest(backup)));
+        let mut entries = Vec::new();
+        while let Some(manifest) = manifests.next().await {
+            let manifest = manifest?;
+            needed.add_manifest(&manifest);
+            entries.push(IndexEntry::of(&manifest));
         }
-        let missing =
-            facts.manifests.iter().flat_map(|manifest| manifest.parts.iter().map(|part| (manifest.backup, part.node)));
-        for (backup, node) in missing.filter(|(backup, _)| kept.contains_key(backup)) {
-            if !facts.parts.iter().any(|part| (part.backup, part.node) == (backup, node)) {
+        Ok(entries)
+    }
+
+    /// Reads the parts of all kept and running backups.
+    async fn add_parts(&self, needed: &mut Needed) -> Result<()> {
+        for backup in needed.kept_or_running() {
+            let prefix = format!("{}{backup}/", layout::PARTS);
+            let keys = self.keys_below(&prefix).await?;
+            let mut parts = concurrently(AT_ONCE, keys.into_iter().map(|key| self.read_if_present(key, Part::decode)));
+            let mut missing = needed.listed_nodes(backup);
+            while let Some(part) = parts.next().await {
+                let Some(part) = part? else { continue };
+                needed.add_part(&part);
+                missing.remove(&part.node);
+            }
+            if let Some(node) = missing.first() {
                 let reason =
                     "the object is missing, although a retained backup lists it; verify the backup before pruning";
-                return Err(Error::new(Class::Damaged, "read", layout::part(backup, node), reason));
+                return Err(Error::new(Class::Damaged, "read", layout::part(backup, *node), reason));
             }
         }
-        Ok(facts)
+        Ok(())
     }
 
-    async fn condemned(&self) -> Result<Vec<Condemned>> {
-        self.all(layout::CONDEMNED, Condemned::decode).await
+    /// Every object of a kind, in any order.
+    async fn read_all<T: Send + 'static>(&self, prefix: &str, decode: Decode<T>) -> Result<Vec<T>> {
+        let keys = self.keys_below(prefix).await?;
+        let reads = try_all(AT_ONCE, keys.into_iter().map(|key| self.read_if_present(key, decode)));
+        Ok(reads.await?.into_iter().flatten().collect())
     }
 
-    /// Every object of a kind.
-    async fn all<T>(&self, prefix: &str, decode: impl Fn(&str, &bytes::Bytes) -> trefoil::Result<T>) -> Result<Vec<T>> {
-        let keys: Vec<String> = self.store.list_all(prefix).await?.into_iter().map(|listed| listed.key).collect();
-        let ours = keys.into_iter().filter(|key| Key::parse(key).is_some());
-        let reads = ours.map(|key| async move {
-            let found = self.store.find(&key).await?;
-            Ok::<_, Error>((key, found))
-        });
-        let read: Vec<_> = stream::iter(reads).buffered(AT_ONCE).try_collect().await?;
-        let there = read.into_iter().filter_map(|(key, found)| Some((key, found?)));
-        there.map(|(key, object)| decoded(&key, decode(&key, &object.bytes))).collect()
+    async fn keys_below(&self, prefix: &str) -> Result<Vec<String>> {
+        let listed = self.store.list_all(prefix).await?;
+        Ok(listed.into_iter().map(|listed| listed.key).filter(|key| Key::parse(key).is_some()).collect())
     }
 
-    /// Takes backups that go out of the index, and puts those in that stay and are not there.
-    async fn drop_from_index(&self, manifests: &[Manifest], gone: &[Uuid]) -> Result<()> {
-        let stay = manifests.iter().filter(|manifest| !gone.contains(&manifest.backup));
-        let entries: Vec<IndexEntry> = stay.map(IndexEntry::of).collect();
+    pub(super) async fn read_if_present<T>(&self, key: String, decode: Decode<T>) -> Result<Option<T>> {
+        let Some(object) = self.store.find(&key).await? else { return Ok(None) };
+        decoded(&key, decode(&key, &object.bytes)).map(Some)
+    }
+
+    /// Takes expired backups out of the index, and adds kept ones that it lacks.
+    async fn update_index(&self, kept: &[IndexEntry], expired: &[Uuid]) -> Result<()> {
         self.change_index(|index| {
-            index.entries.retain(|entry| !gone.contains(&entry.backup));
-            entries.iter().for_each(|entry| index.add(entry.clone()));
+            index.entries.retain(|entry| !expired.contains(&entry.backup));
+            kept.iter().for_each(|entry| index.add(entry.clone()));
         })
         .await
     }
@@ -209,19 +260,12 @@ impl Repository {
     }
 }
 
-/// Whether the list has waited long enough, both by the clock of the run that published it and by the bucket's.
-fn is_due(list: &Condemned, facts: &Facts, now: Stamp) -> bool {
-    let key = list.key();
-    let uploaded_at = facts.objects.iter().find(|seen| seen.key == key).map_or(now, |seen| seen.modified_at);
-    now.0.saturating_sub(list.published_at.max(uploaded_at).0) >= CONDEMNED_US
+/// The directory of a key, if it is one of the two that are too large to hold.
+fn swept_directory(key: &str) -> Option<&'static str> {
+    [layout::LOGS, layout::OBJECTS].into_iter().find(|directory| key.starts_with(directory))
 }
 
-/// Manifests go first, then what they list, so that none is ever there without what it lists.
-fn order(key: &str) -> u8 {
-    match Key::parse(key) {
-        Some(Key::Manifest(_)) => 0,
-        Some(Key::Intent(_) | Key::Part(..)) => 1,
-        Some(Key::Piece(..)) => 2,
-        _ => 3,
-    }
+/// A manifest without its state and chunks, which are most of its size.
+fn manifest_outline(key: &str, bytes: &Bytes) -> trefoil::Result<Manifest> {
+    Ok(Manifest { state: Bytes::new(), pieces: Vec::new(), ..Manifest::decode(key, bytes)? })
 }

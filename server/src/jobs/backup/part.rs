@@ -87,7 +87,7 @@ async fn make_once(
         (progress.files, progress.bytes) = (snapshot.files.len() as u64, snapshot.bytes());
         (progress.files_done, progress.bytes_done) = (0, 0);
     });
-    let condemned = archive.condemned().await?;
+    let condemned = archive.condemned(&snapshot.files).await?;
     upload(archive, shared, backup, &snapshot, &condemned).await?;
     // A stamp like those of mutations: no earlier than the one since which the state is in force.
     let now = shared.naming.turn(Stamp::default()).map(|turn| turn.stamp).unwrap_or(Stamp(clock::stamp_us()));

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use clap::Args;
 use trefoil::model::Stamp;
 use trefoil_proto::v1::BackupLocation;
-use trefoil_s3::repository::{Discovery, Repository, describe_clusters, discover};
+use trefoil_s3::repository::{Discovery, REQUESTS_AT_ONCE, Repository, describe_clusters, discover};
 use trefoil_s3::{Class, Encryption, Limits, Location, ObjectStore, S3};
 use uuid::Uuid;
 
@@ -55,7 +55,7 @@ impl Bucket {
             }
             (encryption, _) => encryption.unwrap_or_default(),
         };
-        let store = S3::connect(location.clone(), Limits::default()).await?.with_encryption(encryption);
+        let store = S3::connect(location.clone(), limits()).await?.with_encryption(encryption);
         let repository = Repository::new(Arc::new(store), cluster).with_clock_check();
         // A running cluster may not have uploaded anything yet.
         let is_running = settings.as_ref().is_some_and(|settings| settings.cluster_id[..] == cluster.as_bytes()[..]);
@@ -105,9 +105,13 @@ impl Bucket {
     }
 }
 
+fn limits() -> Limits {
+    Limits { requests_at_once: REQUESTS_AT_ONCE, ..Limits::default() }
+}
+
 /// A bucket.
 async fn connect(location: Location) -> Result<Arc<dyn ObjectStore>> {
-    Ok(Arc::new(S3::connect(location, Limits::default()).await?))
+    Ok(Arc::new(S3::connect(location, limits()).await?))
 }
 
 /// The whole bucket of `location`, without its prefix.

@@ -6,7 +6,7 @@ use clap::Args;
 use serde_json::json;
 use trefoil::backup::mark::Retention;
 use trefoil_proto::v1::BackupLocation;
-use trefoil_s3::repository::{Mirror, Prune, Pruned, Repository, Thoroughness};
+use trefoil_s3::repository::{Mirror, Prune, PruneCounts, Repository, Thoroughness};
 use trefoil_s3::{Encryption, Limits, Location, S3};
 use uuid::Uuid;
 
@@ -150,8 +150,10 @@ impl PruneBackups {
         let (repository, settings) = self.bucket.open_with_settings(global, encryption.transpose()?).await?;
         let retention = self.retention(settings.as_ref());
         let prune = Prune { id: Uuid::now_v7(), retention, grace_us: i64::from(self.grace_h) * HOUR_US };
-        let found =
-            if self.run { repository.prune(&prune, &now).await? } else { repository.look(&prune, now()).await? };
+        let found = match self.run {
+            true => repository.prune_counting(&prune, &now).await?,
+            false => repository.look_counting(&prune, now()).await?,
+        };
         print_pruned(&found, &prune.retention, self.grace_h, self.run, global)
     }
 
@@ -185,10 +187,8 @@ fn kept(retention: &Retention, grace_h: u32) -> String {
 }
 
 /// Prints the expired backups, then the totals.
-fn print_pruned(found: &Pruned, retention: &Retention, grace_h: u32, run: bool, global: &Global) -> Result<()> {
-    let sum =
-        |seen: &[trefoil::backup::mark::Seen]| (seen.len() as u64, seen.iter().map(|seen| seen.bytes).sum::<u64>());
-    let (unneeded, due) = (sum(&found.marks.unneeded), sum(&found.due));
+fn print_pruned(found: &PruneCounts, retention: &Retention, grace_h: u32, run: bool, global: &Global) -> Result<()> {
+    let (unneeded, due) = (found.unneeded, found.due);
     if global.json {
         let summary = json!({
             "run": run,
@@ -197,14 +197,15 @@ fn print_pruned(found: &Pruned, retention: &Retention, grace_h: u32, run: bool, 
             "keep_tags": retention.tags,
             "grace_h": grace_h,
             "backups": found.backups.iter().map(Uuid::to_string).collect::<Vec<_>>(),
-            "needed": found.marks.needed,
-            "young": found.marks.young,
+            "needed": found.needed,
+            "young": found.young,
             "unneeded": unneeded,
             "waiting": found.waiting,
             "due": due,
             "removed": found.removed,
             "unfinished_uploads": found.uploads.len(),
-            "strangers": found.marks.strangers,
+            "strangers": found.strangers,
+            "strangers_omitted": found.strangers_omitted,
         });
         return output::line(&summary.to_string());
     }
@@ -215,8 +216,8 @@ fn print_pruned(found: &Pruned, retention: &Retention, grace_h: u32, run: bool, 
         output::line("no backup has expired")?;
     }
     let lines = [
-        ("needed", found.marks.needed),
-        ("within the grace period", found.marks.young),
+        ("needed", found.needed),
+        ("within the grace period", found.young),
         ("unneeded", unneeded),
         ("marked for deletion", found.waiting),
         ("ready to delete", due),
@@ -226,7 +227,10 @@ fn print_pruned(found: &Pruned, retention: &Retention, grace_h: u32, run: bool, 
         output::line(&format!("{what}: {}, {}", count(objects, "object"), bytes(size)))?;
     }
     output::line(&format!("unfinished uploads: {}", found.uploads.len()))?;
-    found.marks.strangers.iter().try_for_each(|key| output::line(&format!("not a Trefoil object, ignored: {key}")))?;
+    found.strangers.iter().try_for_each(|key| output::line(&format!("not a Trefoil object, ignored: {key}")))?;
+    if found.strangers_omitted > 0 {
+        output::line(&format!("and {} more", found.strangers_omitted))?;
+    }
     if !run {
         output::note("dry run; pass --run to apply the changes");
     }

@@ -1,0 +1,209 @@
+//! The objects that a prune must keep, accumulated from one manifest and one part at a time.
+//!
+//! Log chunks are held as ranges. An SSTable is held as 64 bits of its hash, so a collision can only keep an object too
+//! long. If there are too many SSTables, the last partitions are deferred to another pass over the parts.
+//!
+//! **Invariant:** an SSTable outside the partitions of the current pass counts as needed.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::{Range, RangeInclusive};
+
+use uuid::Uuid;
+
+use super::layout::Key;
+use super::manifest::Manifest;
+use super::mark::{Facts, Kept, Retention, Seen};
+use super::part::Part;
+use crate::metadata::ClusterState;
+use crate::model::{NodeId, Stamp};
+use crate::ring::NodeState;
+
+/// SSTables are partitioned by the first hex digit of their hash.
+pub const FILE_PARTITIONS: u8 = 16;
+
+/// The verdict on one object.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Verdict {
+    /// It is not a Trefoil object.
+    Stranger,
+    /// A backup or a restore needs it.
+    Needed,
+    /// It is within the grace period.
+    Young,
+    /// It may be marked for deletion.
+    Unneeded,
+}
+
+/// The needed objects.
+pub struct Needed {
+    now: Stamp,
+    grace_us: i64,
+    kept: BTreeMap<Uuid, Kept>,
+    /// The backup with the latest cut, which is always kept.
+    newest: Option<Uuid>,
+    /// Running backups, whose parts may appear at any time.
+    under_way: BTreeSet<Uuid>,
+    holds: BTreeSet<Uuid>,
+    /// The parts that kept manifests list.
+    parts: BTreeSet<(Uuid, NodeId)>,
+    /// The chunks that kept manifests list.
+    chunks: BTreeMap<NodeId, Vec<RangeInclusive<u64>>>,
+    /// The first chunk of each log that may be restored from. A node that is not listed keeps its whole log.
+    logs: BTreeMap<NodeId, u64>,
+    /// The same for nodes that held no vnodes at the newest backup, unless `logs` has them. A spare keeps its last
+    /// chunk, from which it continues the numbering, and a retired node keeps none.
+    logs_without_data: BTreeMap<NodeId, u64>,
+    /// The fingerprints of the needed SSTables in `pass`.
+    files: BTreeSet<u64>,
+    files_max: usize,
+    pass: Range<u8>,
+}
+
+impl Needed {
+    /// Decides which backups are kept. It needs neither the parts of `facts`, nor its logs and SSTables, nor the states
+    /// and chunks of its manifests. A pass holds at most `files_max` SSTables, or one partition.
+    pub fn new(facts: &Facts, retention: &Retention, now: Stamp, grace_us: i64, files_max: usize) -> Needed {
+        let running = facts.intents.iter().filter(|intent| intent.may_complete(now));
+        let newest = facts.manifests.iter().map(|manifest| (manifest.cut, manifest.backup)).max();
+        Needed {
+            now,
+            grace_us,
+            kept: facts.kept_with_grace(retention, now, grace_us),
+            newest: newest.map(|(_, backup)| backup),
+            under_way: running.map(|intent| intent.backup).collect(),
+            holds: facts.holds.iter().filter(|hold| hold.until > now).map(|hold| hold.restore).collect(),
+            parts: BTreeSet::new(),
+            chunks: BTreeMap::new(),
+            logs: BTreeMap::new(),
+            logs_without_data: BTreeMap::new(),
+            files: BTreeSet::new(),
+            files_max,
+            pass: 0..FILE_PARTITIONS,
+        }
+    }
+
+    /// The backups whose manifests must be [added](Needed::add_manifest).
+    pub fn kept(&self) -> BTreeSet<Uuid> {
+        self.kept.keys().copied().collect()
+    }
+
+    /// The backups whose parts must be [added](Needed::add_part), in every pass.
+    pub fn kept_or_running(&self) -> BTreeSet<Uuid> {
+        self.kept.keys().chain(&self.under_way).copied().collect()
+    }
+
+    /// Adds the parts and chunks of a manifest, if it is kept.
+    pub fn add_manifest(&mut self, manifest: &Manifest) {
+        if !self.kept.contains_key(&manifest.backup) {
+            return;
+        }
+        self.parts.extend(manifest.parts.iter().map(|part| (manifest.backup, part.node)));
+        for piece in &manifest.pieces {
+            let ranges = self.chunks.entry(piece.node).or_default();
+            match ranges.last_mut() {
+                Some(last) if last.end().checked_add(1) == Some(piece.number) => *last = *last.start()..=piece.number,
+                _ => ranges.push(piece.number..=piece.number),
+            }
+        }
+        if self.newest == Some(manifest.backup)
+            && let Ok(state) = ClusterState::decode(manifest.state.clone())
+        {
+            let with_data: BTreeSet<NodeId> = state.ring().data_nodes().map(|node| node.id).collect();
+            for node in state.ring().nodes().filter(|node| !with_data.contains(&node.id)) {
+                self.logs_without_data.insert(node.id, if node.state == NodeState::Gone { u64::MAX } else { 0 });
+            }
+        }
+    }
+
+    /// The nodes whose parts the manifest of a kept backup lists.
+    pub fn listed_nodes(&self, backup: Uuid) -> BTreeSet<NodeId> {
+        self.parts.range((backup, NodeId(0))..=(backup, NodeId(u32::MAX))).map(|(_, node)| *node).collect()
+    }
+
+    /// Adds the SSTables and the log of a part, if its backup is kept or running.
+    pub fn add_part(&mut self, part: &Part) {
+        let (how, is_under_way) = (self.kept.get(&part.backup).copied(), self.under_way.contains(&part.backup));
+        if is_under_way || how == Some(Kept::Whole) {
+            let first = self.logs.entry(part.node).or_insert(part.first_piece);
+            *first = part.first_piece.min(*first);
+        }
+        if !is_under_way && how.is_none() {
+            return;
+        }
+        for file in part.files.iter().filter(|file| self.pass.contains(&(file.meta.hash[0] >> 4))) {
+            self.files.insert(fingerprint(&file.meta.hash, file.suffix));
+        }
+        while self.files.len() > self.files_max && self.pass.len() > 1 {
+            self.pass.end -= 1;
+            drop(self.files.split_off(&(u64::from(self.pass.end) << 60)));
+        }
+    }
+
+    /// The nodes without vnodes whose last chunk must be [added](Needed::add_chunk).
+    pub fn spares(&self) -> BTreeSet<NodeId> {
+        self.logs_without_data.iter().filter(|(_, first)| **first < u64::MAX).map(|(node, _)| *node).collect()
+    }
+
+    /// Records that a chunk exists. A spare needs no earlier one.
+    pub fn add_chunk(&mut self, node: NodeId, number: u64) {
+        if let Some(first) = self.logs_without_data.get_mut(&node) {
+            *first = number.max(*first);
+        }
+    }
+
+    /// The nodes whose logs may have unneeded chunks.
+    pub fn nodes(&self) -> BTreeSet<NodeId> {
+        self.logs.keys().chain(self.logs_without_data.keys()).copied().collect()
+    }
+
+    /// The partitions of SSTables that can be judged once all parts are added.
+    pub fn pass(&self) -> Range<u8> {
+        self.pass.clone()
+    }
+
+    /// The number of SSTables that are held.
+    pub fn files_held(&self) -> usize {
+        self.files.len()
+    }
+
+    /// Moves on to the deferred partitions. Returns whether there are any; all parts must then be added again.
+    pub fn next_pass(&mut self) -> bool {
+        self.files.clear();
+        self.pass = self.pass.end..FILE_PARTITIONS;
+        self.pass.start < FILE_PARTITIONS
+    }
+
+    /// Judges an object.
+    pub fn judge(&self, object: &Seen) -> Verdict {
+        match Key::parse(&object.key) {
+            None => Verdict::Stranger,
+            Some(key) if self.needs(key) => Verdict::Needed,
+            Some(_) if self.now.0.saturating_sub(object.modified_at.0) < self.grace_us => Verdict::Young,
+            Some(_) => Verdict::Unneeded,
+        }
+    }
+
+    fn needs(&self, key: Key) -> bool {
+        match key {
+            Key::Index | Key::Lease | Key::Condemned(_) => true,
+            Key::Manifest(backup) => self.kept.contains_key(&backup),
+            Key::Intent(backup) => self.kept.contains_key(&backup) || self.under_way.contains(&backup),
+            Key::Hold(restore) => self.holds.contains(&restore),
+            Key::Part(backup, node) => self.under_way.contains(&backup) || self.parts.contains(&(backup, node)),
+            Key::Piece(node, number) => {
+                let first = self.logs.get(&node).or_else(|| self.logs_without_data.get(&node));
+                first.is_none_or(|first| number >= *first)
+                    || self.chunks.get(&node).is_some_and(|ranges| ranges.iter().any(|range| range.contains(&number)))
+            }
+            Key::File(hash, suffix) => {
+                !self.pass.contains(&(hash[0] >> 4)) || self.files.contains(&fingerprint(&hash, suffix))
+            }
+        }
+    }
+}
+
+/// Its first four bits are those of the hash.
+fn fingerprint(hash: &[u8; 32], suffix: Option<u32>) -> u64 {
+    let start = hash[..8].iter().fold(0_u64, |start, byte| (start << 8) | u64::from(*byte));
+    start ^ u64::from(suffix.unwrap_or(0))
+}
