@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
-use trefoil::backup::{FollowedBackup, LogCursor, Scope};
+use trefoil::backup::{FollowedBackup, IndexEntry, LogCursor, Scope};
 use trefoil::metadata::ClusterState;
 use trefoil::model::{Keyspace, NodeId};
 
@@ -41,7 +41,8 @@ impl Repository {
     async fn bases(&self, known: &[FollowedBackup], state: &ClusterState) -> Result<Vec<FollowedBackup>> {
         let mut lacking: Vec<&Keyspace> = state.keyspaces().map(|keyspace| &**keyspace).collect();
         let (mut bases, mut partial) = (Vec::new(), 0);
-        for entry in self.index().await?.entries.into_iter().rev() {
+        let entries = self.index().await?.entries;
+        for (place, entry) in entries.iter().enumerate().rev() {
             partial += usize::from(entry.is_partial());
             let is_needed = lacking.iter().any(|keyspace| entry.scope.covers(Scope::Keyspace(keyspace.id), state));
             if !is_needed || (entry.is_partial() && partial > PARTIAL_BACKUPS_MAX) {
@@ -49,7 +50,10 @@ impl Repository {
             }
             let base = match known.iter().find(|base| base.backup == entry.backup) {
                 Some(base) => base.clone(),
-                None => FollowedBackup::of(&self.manifest(entry.backup).await?),
+                None => {
+                    let new = FollowedBackup::of(&self.manifest(entry.backup).await?);
+                    continued(new, known, &entries[..place])
+                }
             };
             lacking.retain(|keyspace| base.reach(state, keyspace).is_none());
             bases.push(base);
@@ -83,4 +87,16 @@ impl Repository {
         }
         Ok(false)
     }
+}
+
+/// Moves the cursors of a `new` backup up to those of the `known` ones that are `older`, which have passed its chunks
+/// without a gap. Reading again all that was archived while it was being completed would stall the recovery point.
+fn continued(mut new: FollowedBackup, known: &[FollowedBackup], older: &[IndexEntry]) -> FollowedBackup {
+    let older = known.iter().filter(|base| older.iter().any(|entry| entry.backup == base.backup));
+    for (node, ahead) in older.flat_map(|base| &base.logs) {
+        if let Some(cursor) = new.logs.get_mut(node).filter(|cursor| ahead.from.is_some() && ahead.next > cursor.next) {
+            *cursor = LogCursor { closed: ahead.closed.max(cursor.closed), ..*ahead };
+        }
+    }
+    new
 }

@@ -1,9 +1,10 @@
 //! The recovery point agrees with restores, at a bounded cost in requests.
 
-use trefoil::backup::{Absent, FollowedBackup, RequiredRegions, restorable};
+use trefoil::backup::{Absent, FollowedBackup, IndexEntry, RequiredRegions, Scope, restorable};
 
 use super::{
-    Arc, CLUSTER, Call, Faulty, NodeId, Piece, Position, Repository, Stamp, Wanted, When, World, layout, state, world,
+    Arc, CLUSTER, Call, Faulty, NodeId, Piece, Position, Repository, Stamp, Wanted, When, World, again, layout, state,
+    world,
 };
 
 /// Follows the logs to their ends, and returns the restorable time.
@@ -26,6 +27,12 @@ fn following_reads_each_chunk_once_and_then_costs_one_request_per_log() {
 
     assert_eq!(follow(&world, &repository, &mut followed), latest);
     assert_eq!(store.take_calls().len(), 1 + 3, "the index, and the next chunk of each log");
+
+    let newer = again(&world, 0xb2, Stamp(world.manifest.cut.0 + 1), Scope::All);
+    world.runtime.block_on(world.repository.change_index(|index| index.add(IndexEntry::of(&newer)))).unwrap();
+    assert_eq!(follow(&world, &repository, &mut followed), latest);
+    assert_eq!((followed.len(), followed[0].backup), (1, newer.backup));
+    assert_eq!(store.take_calls().len(), 2 + 3, "a new backup adds only its manifest");
 }
 
 #[test]
