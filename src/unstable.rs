@@ -19,7 +19,7 @@ pub mod restore {
         Action, CHOICE_VERSION, CatchUpAction, CatchUpTask, Checkpoint, CheckpointFile, Driver, Extract, Findings,
         LogTail, Owned, PointInTime, Reached, Refusal, RegionMapping, Replay, Resolved, Selection, Source, Span, Step,
         TableCopies, TableLoad, TaskProgress, TaskState, Undecodable, Wanted, both, chunks_to_replay,
-        has_records_through, replicas_to_copy, resume, vnodes_in,
+        has_records_through, newest_state, replicas_to_copy, resume, vnodes_in,
     };
 }
 

@@ -15,23 +15,21 @@ use crate::client::Client;
 use crate::error::{Error, Result};
 use crate::transport::Channel;
 
-/// Planning checks every object of a backup.
-const PLAN_TIMEOUT: Duration = Duration::from_secs(600);
-
-/// The other calls wait only for a reply from each node.
+/// For calls that wait only for a reply from each node. A plan takes as long as its backup is large, so it has no
+/// deadline: the node fails it when a request to the bucket runs out of attempts, and pings detect a dead node.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Client {
-    /// Plans a restore without changing anything (a dry run).
+    /// Plans a restore without changing anything (a dry run). It has no deadline; drop the future to end it.
     pub async fn plan_restore(&self, asked: RestoreRequest) -> Result<RestorePlan> {
-        let response = self.restorer().await?.plan_restore(request(asked, PLAN_TIMEOUT)).await;
+        let response = self.restorer().await?.plan_restore(Request::new(asked)).await;
         response.map(tonic::Response::into_inner).map_err(|status| Error::from_status(&status))
     }
 
     /// Starts a restore, which continues in the background. The call is never retried: after an unknown outcome, check
     /// [`Client::restores`].
     pub async fn run_restore(&self, asked: RestoreRequest) -> Result<RestoreBegan> {
-        let response = self.restorer().await?.run_restore(request(asked, PLAN_TIMEOUT)).await;
+        let response = self.restorer().await?.run_restore(Request::new(asked)).await;
         response.map(tonic::Response::into_inner).map_err(|status| Error::from_status(&status))
     }
 

@@ -35,14 +35,14 @@ pub struct ListId {
     pub partition: Partition,
     /// Its place among the run's lists of the partition.
     pub sequence: u32,
-    /// From [`ListId::run`].
+    /// From [`ListId::run_of`].
     pub run: u64,
 }
 
 impl ListId {
     /// Identifies a run that began at `now` and found so many lists. An interrupted run that is repeated under the same
     /// ID finds more lists, and so collides with none of its own.
-    pub fn run(prune: Uuid, now: Stamp, lists: usize) -> u64 {
+    pub fn run_of(prune: Uuid, now: Stamp, lists: usize) -> u64 {
         let mut digest = Sha256::new();
         digest.update(prune.as_bytes());
         digest.update(now.0.to_le_bytes());

@@ -5,13 +5,20 @@
 //! ```
 //!
 //! An old backup is followed by thousands of chunks, each with mutation IDs for every vnode. Only the union of the IDs
-//! is kept, and for each chunk only enough to find and read it.
+//! is kept, and for each chunk only enough to find and read it. A *summarized* tail, which suffices for a plan, keeps only
+//! its last chunks and none of the part's files, so its size does not depend on either.
 //!
 //! **Invariant:** the mutation IDs and states come from the retained chunks and no others.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use crate::backup::{ArchivedWrites, Chain, Holding, Incomplete, Manifest, Part, Piece, PieceHead, StateAt};
+use bytes::Bytes;
+
+use super::replay::has_records_through;
+use crate::backup::{
+    ArchivedWrites, Chain, Holding, Incomplete, Manifest, Part, Piece, PieceHead, SAMPLE_CHUNKS, StateAt,
+};
 use crate::commitlog::Logged;
 use crate::metadata::ClusterState;
 use crate::model::{Stamp, TableId};
@@ -54,7 +61,7 @@ impl Span {
 pub struct LogTail {
     /// The part.
     pub part: Part,
-    /// Its pieces, without a gap. Their names and states are not in them any more.
+    /// Its pieces, without a gap; if it is summarized, the last few. Their names and states are not in them any more.
     pub pieces: Vec<PieceHead>,
     /// The names in the part, and in those pieces that hold nothing later than the time.
     pub names: ReceivedSets,
@@ -65,21 +72,42 @@ pub struct LogTail {
     pub chain: Result<Chain, Incomplete>,
     /// The writes in all chunks that were read.
     pub writes: ArchivedWrites,
+    is_summarized: bool,
+    /// The number of chunks that were taken.
+    taken: usize,
+    /// Their highest closed timestamp, and whether a chunk that reaches the part's position has it.
+    highest_closed: Option<(Stamp, bool)>,
+    straddling: Vec<u64>,
 }
 
 impl LogTail {
     /// A tail without chunks.
     pub fn new(part: Part) -> Result<LogTail, Undecodable> {
-        let holding = Holding::of(part.node, &decoded(&part.key(), ClusterState::decode(part.state.clone()))?);
-        let (names, chain) = (part.received.clone(), Err(Incomplete::NotClosed { node: part.node, told: None }));
-        let (states, writes) = (States::default(), ArchivedWrites::default());
-        Ok(LogTail { part, pieces: Vec::new(), names, states, holding, chain, writes })
+        Ok(LogTail {
+            pieces: Vec::new(),
+            names: part.received.clone(),
+            states: States::default(),
+            holding: Holding::of(part.node, &decoded(&part.key(), ClusterState::decode(part.state.clone()))?),
+            chain: Err(Incomplete::NotClosed { node: part.node, told: None }),
+            writes: ArchivedWrites::default(),
+            is_summarized: false,
+            taken: 0,
+            highest_closed: None,
+            straddling: Vec::new(),
+            part,
+        })
+    }
+
+    /// Drops all that only loading needs, now and from later chunks. Every judgement stays the same.
+    pub fn summarize(&mut self) {
+        self.is_summarized = true;
+        (self.part.tables, self.part.files) = (Vec::new(), Vec::new());
+        (self.part.received, self.part.state) = (ReceivedSets::new(), Bytes::new());
     }
 
     /// The latest time that the chunks are complete for, if they continue the part.
     pub fn closed(&self) -> Option<Stamp> {
-        let told = self.pieces.iter().map(|head| head.told).max()?;
-        Chain::of(&self.part, &self.pieces, told).is_ok().then_some(told)
+        self.highest_closed.and_then(|(closed, reaches_part)| reaches_part.then_some(closed))
     }
 
     /// Whether later pieces may close the time.
@@ -89,38 +117,65 @@ impl LogTail {
 
     /// The number of the piece behind the last one.
     pub fn next(&self) -> u64 {
-        self.part.first_piece.saturating_add(self.pieces.len() as u64)
+        self.part.first_piece.saturating_add(self.taken as u64)
     }
 
-    /// Takes in the next pieces, as far as they follow and are needed.
+    /// Takes in the next pieces, as far as they follow and are needed. The verdict is that of [`Chain::of`] on all.
     pub fn take(&mut self, heads: Vec<PieceHead>, span: Span) -> Result<(), Undecodable> {
-        let known = self.pieces.len();
-        let mut told = Vec::with_capacity(heads.len());
-        for mut head in heads {
+        for head in heads {
             self.writes.add_chunk(&head);
-            told.push((std::mem::take(&mut head.names), std::mem::take(&mut head.states)));
-            self.pieces.push(head);
-        }
-        self.chain = Chain::of(&self.part, &self.pieces, span.at);
-        let needed = match &self.chain {
-            Ok(chain) => chain.pieces,
-            Err(Incomplete::NotClosed { .. }) => self.pieces.len(),
-            Err(_) => whole_prefix(&self.part, &self.pieces),
-        };
-        self.pieces.truncate(needed);
-        for (head, (names, states)) in self.pieces.iter().skip(known).zip(told) {
-            if !has_later(head, span.at) {
-                names.iter().for_each(|(slice, set)| self.names.entry(*slice).or_default().union(set));
+            if self.is_open() {
+                self.take_next(head, span)?;
             }
-            states.into_iter().try_for_each(|state| self.states.take(&head.key(), state, span, &mut self.holding))?;
+        }
+        if self.is_summarized {
+            let surplus = self.pieces.len().saturating_sub(SAMPLE_CHUNKS);
+            self.pieces.drain(..surplus);
         }
         Ok(())
     }
 
-    /// The numbers of the chunks that also hold records after `at`. Their headers do not say which mutation IDs count,
-    /// so each must be passed to [`LogTail::add_names`].
-    pub fn straddling(&self, at: Stamp) -> Vec<u64> {
-        self.pieces.iter().filter(|head| has_later(head, at)).map(|head| head.number).collect()
+    fn take_next(&mut self, mut head: PieceHead, span: Span) -> Result<(), Undecodable> {
+        let (node, position) = (self.part.node, self.part.position);
+        let follows = self.pieces.last().map_or(head.from <= position, |last| last.to == head.from);
+        if head.number != self.next() || !follows {
+            self.chain = Err(Incomplete::Gap { node, piece: self.next() });
+            return Ok(());
+        }
+        self.taken += 1;
+        self.highest_closed = self.highest_closed.max(Some((head.told, head.to >= position)));
+        self.chain = match head.told >= span.at && head.to >= position {
+            true => Ok(Chain { pieces: self.taken }),
+            false => Err(Incomplete::NotClosed { node, told: Some(head.told) }),
+        };
+        let names = std::mem::take(&mut head.names);
+        if !has_later(&head, span.at) {
+            names.iter().for_each(|(slice, set)| self.names.entry(*slice).or_default().union(set));
+        } else if has_records_through(&head, span.at) {
+            self.straddling.push(head.number);
+        }
+        for known in std::mem::take(&mut head.states) {
+            self.states.take(&head, known, span, &mut self.holding)?;
+        }
+        self.pieces.push(head);
+        Ok(())
+    }
+
+    /// Drops the older of two finished tails' cluster states. Only the newest of all is used.
+    pub fn drop_older_state(&mut self, other: &mut LogTail) {
+        let rank =
+            |tail: &LogTail| tail.states.newest.as_ref().map(|(state, _)| (state.epoch(), Reverse(tail.part.node)));
+        if rank(&*self) < rank(&*other) {
+            self.states.newest = None;
+        } else {
+            other.states.newest = None;
+        }
+    }
+
+    /// The numbers of the chunks that hold records both up to the time and after it. Their headers do not say which
+    /// mutation IDs count, so each must be passed to [`LogTail::add_names`].
+    pub fn straddling(&self) -> Vec<u64> {
+        self.straddling.clone()
     }
 
     /// Adds the mutation IDs of a chunk's records up to `at`.
@@ -140,22 +195,23 @@ fn has_later(head: &PieceHead, at: Stamp) -> bool {
     head.stamps.is_some_and(|(_, highest)| highest > at)
 }
 
-/// How many of these pieces follow the part and each other.
-fn whole_prefix(part: &Part, heads: &[PieceHead]) -> usize {
-    let (mut number, mut end) = (part.first_piece, None);
-    let follow = heads.iter().take_while(|head| {
-        let follows = head.number == number && end.map_or(head.from <= part.position, |end| end == head.from);
-        (number, end) = (number.saturating_add(1), Some(head.to));
-        follows
-    });
-    follow.count()
+/// The newest cluster state that a chunk records up to `at`.
+pub fn newest_state(head: &PieceHead, at: Stamp) -> Result<Option<ClusterState>, Undecodable> {
+    let mut newest: Option<ClusterState> = None;
+    for known in head.states.iter().filter(|known| known.applied_at <= at) {
+        let state = decoded(&head.key(), ClusterState::decode(known.state.clone()))?;
+        if newest.as_ref().is_none_or(|newest| state.epoch() > newest.epoch()) {
+            newest = Some(state);
+        }
+    }
+    Ok(newest)
 }
 
 /// What one log tells of the cluster, up to the time.
 #[derive(Default)]
 pub(super) struct States {
-    /// The latest state, if there is one.
-    pub newest: Option<ClusterState>,
+    /// The latest state, if there is one, and the number of the chunk that records it.
+    pub newest: Option<(ClusterState, u64)>,
     /// Tables that were under restore in a state that was in force after the backup had begun.
     loading: BTreeSet<TableId>,
     /// Those of the state that came last: until when that was in force the next one tells.
@@ -165,18 +221,18 @@ pub(super) struct States {
 impl States {
     /// The first piece behind a part tells of states before it, too: what had come to its end when the backup was begun
     /// is in its files.
-    fn take(&mut self, key: &str, known: StateAt, span: Span, holding: &mut Holding) -> Result<(), Undecodable> {
+    fn take(&mut self, head: &PieceHead, known: StateAt, span: Span, holding: &mut Holding) -> Result<(), Undecodable> {
         if known.applied_at > span.at {
             return Ok(());
         }
         if known.applied_at.0.saturating_add(CLOCKS_APART_US) > span.began_at.0 {
             self.loading.append(&mut self.last);
         }
-        let state = decoded(key, ClusterState::decode(known.state))?;
+        let state = decoded(&head.key(), ClusterState::decode(known.state))?;
         holding.observe(&state);
         self.last = under_restore(&state);
-        if self.newest.as_ref().is_none_or(|newest| state.epoch() > newest.epoch()) {
-            self.newest = Some(state);
+        if self.newest.as_ref().is_none_or(|(newest, _)| state.epoch() > newest.epoch()) {
+            self.newest = Some((state, head.number));
         }
         Ok(())
     }

@@ -26,7 +26,7 @@ pub use catch_up::{CatchUpAction, CatchUpTask, replicas_to_copy};
 pub use checkpoint::{Checkpoint, CheckpointFile, resume};
 pub use copies::{Extract, TableCopies, both, vnodes_in};
 pub use driver::{Action, Driver, TaskProgress, TaskState};
-pub use log_tail::{LogTail, Span, Undecodable};
+pub use log_tail::{LogTail, Span, Undecodable, newest_state};
 pub use plan::{Refusal, RegionMapping, Selection, Wanted};
 pub use point_in_time::{CHOICE_VERSION, Findings, PointInTime, Resolved, Source};
 pub use reached::Reached;

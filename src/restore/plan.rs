@@ -4,9 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::point_in_time::PointInTime;
-use crate::backup::StoredFile;
 use crate::metadata::{ClusterState, RestoredTable};
-use crate::model::{Keyspace, NodeId, Table, TableId, Type, UserType};
+use crate::model::{Keyspace, Table, TableId, Type, UserType};
 
 /// What is asked for, as it was called at the time.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -153,11 +152,6 @@ impl Selection {
         }
         let types = state.types().filter(|known| named.contains(&(known.keyspace.clone(), known.name.clone())));
         types.map(|known| UserType::clone(known)).collect()
-    }
-
-    /// The files of the tables, with the node whose copy each is.
-    pub fn files<'a>(&'a self, point: PointInTime<'a>) -> impl Iterator<Item = (NodeId, &'a StoredFile)> {
-        point.files().filter(|(_, file)| self.sources.iter().any(|(id, ..)| *id == file.meta.table))
     }
 }
 

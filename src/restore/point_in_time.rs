@@ -37,6 +37,8 @@ pub struct Findings {
     pub unreached: BTreeSet<KeyspaceId>,
     /// The latest time up to `at` that every keyspace of the backup reaches in every region.
     pub common: Option<Stamp>,
+    /// The node and number of the log chunk that records the metadata at that time; `None` if the manifest does.
+    pub state_chunk: Option<(NodeId, u64)>,
 }
 
 /// A borrowed [`Resolved`], whose fields have the same meaning.

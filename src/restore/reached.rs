@@ -19,6 +19,7 @@ pub struct Reached {
     pub state: ClusterState,
     /// The data that is asked for; at first, all that the backup has.
     pub scope: Scope,
+    state_chunk: Option<(NodeId, u64)>,
     required: RequiredRegions,
     coverage: Coverage,
     loading: BTreeSet<TableId>,
@@ -36,15 +37,15 @@ impl Reached {
     ) -> Result<Reached, Undecodable> {
         // The latest state that any node had applied by then.
         let mut state = decoded(&manifest.key(), ClusterState::decode(manifest.state.clone()))?;
-        let mut loading = under_restore(&state);
-        for LogTail { states, .. } in &mut logs {
+        let (mut loading, mut state_chunk) = (under_restore(&state), None);
+        for LogTail { part, states, .. } in &mut logs {
             loading.extend(states.loading());
-            if let Some(newest) = states.newest.take().filter(|newest| newest.epoch() > state.epoch()) {
-                state = newest;
+            if let Some((newest, number)) = states.newest.take().filter(|(newest, _)| newest.epoch() > state.epoch()) {
+                (state, state_chunk) = (newest, Some((part.node, number)));
             }
         }
         let coverage = logs.iter().map(|log| log.holding.clone()).collect();
-        Ok(Reached { at, scope: manifest.scope, required, coverage, manifest, state, loading, logs })
+        Ok(Reached { at, scope: manifest.scope, state_chunk, required, coverage, manifest, state, loading, logs })
     }
 
     /// The time for which the logs were read.
@@ -55,20 +56,25 @@ impl Reached {
     /// Checks logs that were read again, up to the `last` chunks of a plan. The plan has judged those very chunks, for
     /// its own keyspaces and regions, so only a difference needs a new judgement.
     pub fn check_planned(&self, last: &BTreeMap<NodeId, u64>) -> Result<(), String> {
-        let is_as_planned = |log: &LogTail| last.get(&log.part.node) == Some(&last_number(&log.pieces));
-        if self.logs.iter().all(is_as_planned) { Ok(()) } else { self.check_complete() }
+        if self.is_as_planned(last) { Ok(()) } else { self.check_complete() }
+    }
+
+    /// Whether every log that was read ends at its `last` chunk.
+    pub fn is_as_planned(&self, last: &BTreeMap<NodeId, u64>) -> bool {
+        self.logs.iter().all(|log| last.get(&log.part.node) == Some(&last_number(&log.pieces)))
     }
 
     /// The result, after every log has got the mutation IDs of its [straddling](LogTail::straddling) chunks.
     pub fn resolve(self) -> Resolved {
         let (wanted, all) = (self.keyspaces(self.scope), self.keyspaces(self.manifest.scope));
-        let Reached { at, manifest, state, loading, required, coverage, logs, .. } = self;
+        let Reached { at, manifest, state, state_chunk, loading, required, coverage, logs, .. } = self;
         let common = all.iter().map(KeyspaceReach::through).fold(Some(at), Ord::min);
         let is_reached = |it: &KeyspaceReach| it.has_copy() && it.required(&required).all(|reach| reach >= Some(at));
         let unreached = all.iter().filter(|keyspace| !is_reached(keyspace)).map(|keyspace| keyspace.id).collect();
         let source = |LogTail { part, pieces, names, .. }| (part.node, Source { part, pieces, names });
         let sources = logs.into_iter().map(source).collect();
-        Resolved { at, manifest, state, sources, findings: Findings { coverage, loading, wanted, unreached, common } }
+        let findings = Findings { coverage, loading, wanted, unreached, common, state_chunk };
+        Resolved { at, manifest, state, sources, findings }
     }
 
     /// How far the logs that were read reach for each keyspace of `scope`.

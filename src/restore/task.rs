@@ -11,9 +11,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::checkpoint::{Checkpoint, runs};
-use super::copies::{Extract, TableCopies};
+use super::copies::{Extract, TableCopies, vnodes_in};
 use super::point_in_time::{CHOICE_VERSION, PointInTime};
-use crate::backup::PieceHead;
+use crate::backup::{Coverage, PieceHead};
 use crate::codec::sha256::Sha256;
 use crate::metadata::ClusterState;
 use crate::model::{KeyspaceId, NodeId, Stamp, TableId, Token, TokenRange, Vnode, VnodeBits};
@@ -42,6 +42,22 @@ impl Owned {
             Ok(all.filter(|vnode| ring.is_replica(keyspace, *vnode, node)).collect())
         });
         Ok(Owned { bits, vnodes: vnodes.collect::<Result<_, String>>()? })
+    }
+
+    /// The nodes of the backed-up cluster whose copies of these vnodes may be read, by its `state` at the point in time.
+    pub fn sources(&self, tables: &[(TableId, TableId)], state: &ClusterState) -> BTreeSet<NodeId> {
+        let by_keyspace = tables.iter().zip(&self.vnodes).filter_map(|((source, _), vnodes)| {
+            let table = state.table(*source)?;
+            Some((table.keyspace, vnodes))
+        });
+        let (mut nodes, coverage) = (BTreeSet::new(), Coverage::default());
+        for (keyspace, vnodes) in by_keyspace.collect::<BTreeSet<_>>() {
+            let Some(keyspace) = state.keyspace(keyspace) else { continue };
+            for vnode in vnodes.iter().flat_map(|vnode| vnodes_in(state.ring().vnode_bits(), self.bits.range(*vnode))) {
+                nodes.extend(coverage.replicas(state, keyspace, vnode).into_iter().map(|(node, _)| node));
+            }
+        }
+        nodes
     }
 
     /// Identifies a task by its encoded `order`, these vnodes and the logs that it reads.
@@ -84,9 +100,16 @@ impl Facts {
             stamps = Some((meta.stamps.0.min(least), meta.stamps.1.max(greatest)));
             bytes = bytes.saturating_add(meta.bytes);
         }
+        // The sources may be only some of the nodes, so the vnodes of which they are replicas stand for all.
+        let ring = point.state.ring();
         let keyspace = point.state.table(table).and_then(|table| point.state.keyspace(table.keyspace));
-        let copies = keyspace.map_or(1, |keyspace| point.state.ring().replicas_of(keyspace, Vnode(0)).len().max(1));
-        Some(Facts { copy_bytes: bytes / copies as u64, stamps: stamps? })
+        let held = |vnode: Vnode| {
+            let Some(keyspace) = keyspace else { return 1 };
+            let replicas = ring.replicas_of(keyspace, vnode);
+            replicas.nodes.iter().filter(|replica| point.sources.contains_key(&replica.node)).count()
+        };
+        let copies = ring.vnodes().map(held).sum::<usize>().max(1) as f64 / f64::from(ring.vnode_bits().count());
+        Some(Facts { copy_bytes: (bytes as f64 / copies) as u64, stamps: stamps? })
     }
 }
 

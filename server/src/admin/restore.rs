@@ -7,13 +7,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use prost::Message;
+use rustix::process::{Resource, getrlimit};
 use tokio::runtime::Handle;
+use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
 use tonic::{Code, Status};
 use trefoil::metadata::{ClusterState, Entry, Level, Refusal, apply};
 use trefoil::model::{NodeId, TableId};
 use trefoil_proto::v1;
-use trefoil_s3::repository::describe_clusters;
+use trefoil_s3::repository::{REQUESTS_AT_ONCE, describe_clusters};
 use trefoil_s3::{Limits, Location, ObjectStore, S3};
 use uuid::Uuid;
 
@@ -28,6 +30,16 @@ const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the nodes seen alive may take to apply what was decided.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// A plan opens at most one connection for this many file descriptors that the process may have.
+const DESCRIPTORS_PER_REQUEST: u64 = 64;
+
+fn plan_limits() -> Limits {
+    let affordable = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX) / DESCRIPTORS_PER_REQUEST;
+    let limits = Limits::default();
+    let requests_at_once = (affordable.min(REQUESTS_AT_ONCE as u64) as usize).max(limits.requests_at_once);
+    Limits { requests_at_once, ..limits }
+}
+
 impl Admin {
     async fn plan(&self, caller: &Call, request: v1::RestoreRequest) -> Result<Plan, v1::Error> {
         let own = self.backups.as_ref().and_then(|backups| backups.archive().location()).map(place);
@@ -38,10 +50,20 @@ impl Admin {
             .ok_or_else(|| invalid("this cluster has no [backup] settings; name the bucket to restore from"))?;
         let may_search_bucket = access::check_restore(caller, &request, &place, own.as_ref())?;
         let bucket: Arc<dyn ObjectStore> =
-            Arc::new(S3::connect(location(&place), Limits::default()).await.map_err(failed)?);
+            Arc::new(S3::connect(location(&place), plan_limits()).await.map_err(failed)?);
         // States of the cluster are decoded, and thousands of names compared: not on a thread that serves.
         let (state, runtime, from) = (self.state(), Handle::current(), place.clone());
-        let planned = spawn_blocking(move || runtime.block_on(plan(bucket, from, request, state))).await;
+        // A plan has no deadline, so it must end when the caller has left and this future is dropped.
+        let (_is_wanted, abandoned) = oneshot::channel::<()>();
+        let planning = move || {
+            runtime.block_on(async move {
+                tokio::select! {
+                    planned = plan(bucket, from, request, state) => planned,
+                    _ = abandoned => Err(PlanError::Failed(invalid("the caller has left"))),
+                }
+            })
+        };
+        let planned = spawn_blocking(planning).await;
         let mut planned = match planned {
             Ok(Ok(planned)) => planned,
             Ok(Err(PlanError::Nothing(reason))) => {

@@ -132,7 +132,7 @@ impl Backups {
     fn resolve(&self, mut reached: Reached) -> Resolved {
         let at = reached.at();
         for log in &mut reached.logs {
-            for number in log.straddling(at) {
+            for number in log.straddling() {
                 log.add_names(&self.bucket.piece(log.part.node, number), at).unwrap();
             }
         }

@@ -34,6 +34,9 @@ const POLLS_WITHOUT_RESTORE: usize = 3;
 /// Every live node has applied a metadata change within this time.
 const PROPAGATION_MAX: Duration = Duration::from_secs(10);
 
+/// The interval between notes that a plan is still being made.
+const PLANNING_NOTE_INTERVAL: Duration = Duration::from_secs(120);
+
 /// Subcommands of `trefoil restore`.
 #[derive(Debug, Subcommand)]
 #[command(after_help = "\
@@ -172,7 +175,7 @@ impl RestoreCommand {
 impl RestoreOptions {
     /// Fails if the node ignored `--from-regions`: it would restore an earlier time without a warning.
     async fn plan(&self, client: &Client) -> Result<RestorePlan> {
-        let plan = client.plan_restore(self.request()).await?;
+        let plan = planning(client.plan_restore(self.request())).await?;
         if plan.from_regions != self.from_regions {
             return Err(Error::Usage("the node is too old for --from-regions; upgrade the cluster first"));
         }
@@ -208,6 +211,17 @@ impl RestoreOptions {
     }
 }
 
+/// Waits for a call that plans, which can take an hour for a large cluster.
+async fn planning<T>(call: impl Future<Output = T>) -> T {
+    let mut call = std::pin::pin!(call);
+    loop {
+        match tokio::time::timeout(PLANNING_NOTE_INTERVAL, call.as_mut()).await {
+            Ok(answer) => return answer,
+            Err(_) => output::note("still planning: the node is checking the backup's log chunks and SSTables"),
+        }
+    }
+}
+
 impl Place {
     fn to_proto(&self) -> Option<BackupPlace> {
         Some(BackupPlace {
@@ -229,7 +243,7 @@ impl Run {
         } else if !self.options.from_regions.is_empty() {
             self.options.plan(&client).await?;
         }
-        let began = client.run_restore(self.options.request()).await?;
+        let began = planning(client.run_restore(self.options.request())).await?;
         let restore = Uuid::from_slice(&began.restore).unwrap_or_default();
         let plan = began.plan.unwrap_or_default();
         if self.yes {

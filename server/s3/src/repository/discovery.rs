@@ -209,7 +209,7 @@ impl Repository {
             if is_table && !gives_latest {
                 continue;
             }
-            let reached = self.reach(entry.backup, Some(Stamp(i64::MAX))).await?;
+            let reached = self.summarizing().reach(entry.backup, Some(Stamp(i64::MAX))).await?;
             latest = if gives_latest { Some(reached.latest()) } else { latest };
             for reach in reached.keyspaces(entry.scope).into_iter().filter(|_| !is_table) {
                 if keyspaces.get(&reach.id).is_none_or(|known| known.through() < reach.through()) {

@@ -1,64 +1,148 @@
-//! Fetches the chunk headers that make up a [`LogTail`].
+//! Fetches the chunk headers that make up the [`LogTail`]s of a backup.
+//!
+//! Only its own header shows that a chunk continues the one before, and which metadata it records, so every header
+//! between the part and the time is read. They are fetched by number: a log is listed only where one is missing.
 
+use std::collections::BTreeMap;
+
+use futures_util::StreamExt;
 use futures_util::future::join_all;
-use futures_util::{StreamExt, TryStreamExt, stream};
-use trefoil::backup::{Part, PieceHead};
-use trefoil::model::Stamp;
+use trefoil::backup::{ListedPart, Manifest};
+use trefoil::model::{NodeId, Stamp};
 use trefoil::unstable::restore::{LogTail, Span, Undecodable};
+use uuid::Uuid;
 
-use super::{AT_ONCE, Repository, damaged};
+use super::{AT_ONCE, Repository, damaged, layout};
+use crate::concurrent::{concurrently, try_all};
 use crate::{Error, Result};
 
-/// Pieces behind a part that are asked for before anybody knows which there are: a backup's own cut needs no more, so
-/// that no keys are listed for it.
-const NEXT_PIECES: u64 = 4;
+/// Headers of a log that are fetched first. The cut of a backup seldom needs more.
+const FIRST_HEADS: u64 = 4;
+
+/// Headers of one log that are fetched concurrently after that. [`AT_ONCE`] logs are read at a time.
+const HEADS_AT_ONCE: u64 = 16;
+
+/// The bytes of a chunk that are fetched for its header. They double while many headers of the log are longer.
+const HEAD_BYTES_MIN: u64 = 8 << 10;
+const HEAD_BYTES_MAX: u64 = 256 << 10;
+
+/// Whole chunks that are fetched concurrently.
+const CHUNKS_AT_ONCE: usize = 8;
+
+/// Above the number of every chunk.
+const NO_END: u64 = u64::MAX - 1;
+
+/// The last chunk of a log that may be read.
+#[derive(Clone, Copy)]
+struct End {
+    number: u64,
+    /// Whether a plan has seen the chunks up to it, so that a missing one is an error.
+    is_planned: bool,
+}
 
 pub(super) fn undecodable(Undecodable { key, error }: Undecodable) -> Error {
     damaged(&key, error.to_string())
 }
 
 impl Repository {
-    /// The pieces behind a part, without a gap, up to the one that closes the time, if one does.
-    pub(super) async fn log_tail(&self, part: Part, span: Span) -> Result<LogTail> {
-        let mut tail = LogTail::new(part).map_err(undecodable)?;
-        let (node, first) = (tail.part.node, tail.part.first_piece);
-        let next = first..first.saturating_add(NEXT_PIECES);
-        let next = join_all(next.map(|number| self.head(node, number))).await;
-        // What became of the others does not matter if these suffice, and shows below if they do not.
-        tail.take(next.into_iter().map_while(Result::ok).collect(), span).map_err(undecodable)?;
-        if tail.is_open() {
-            let numbers = self.pieces(node, tail.next()).await?;
-            self.take_heads(&mut tail, numbers.into_iter(), span).await?;
+    /// The parts of a manifest and the log after each, by node, up to the time or to the `planned` chunks.
+    pub(super) async fn log_tails(
+        &self,
+        manifest: &Manifest,
+        at: Stamp,
+        planned: Option<&BTreeMap<NodeId, u64>>,
+    ) -> Result<Vec<LogTail>> {
+        let ends = match planned {
+            Some(planned) => Some(planned.clone()),
+            None if at == Stamp(i64::MAX) => Some(self.log_ends(manifest).await?),
+            None => None,
+        };
+        let span = Span::new(manifest, at);
+        let reads = manifest.parts.iter().map(|listed| {
+            let number = ends.as_ref().map_or(NO_END, |ends| ends.get(&listed.node).copied().unwrap_or(0));
+            let end = End { number: number.min(NO_END), is_planned: planned.is_some() };
+            self.log_tail(manifest.backup, listed, span, end)
+        });
+        let mut reads = concurrently(AT_ONCE, reads);
+        let mut tails: Vec<LogTail> = Vec::new();
+        while let Some(tail) = reads.next().await {
+            let mut tail = tail?;
+            tails.iter_mut().for_each(|other| tail.drop_older_state(other));
+            tails.push(tail);
         }
-        Ok(tail)
+        tails.sort_by_key(|tail| tail.part.node);
+        Ok(tails)
     }
 
-    /// The same pieces again as when `last` was the last of them, whatever has come since.
-    pub(super) async fn log_tail_up_to(&self, part: Part, last: u64, span: Span) -> Result<LogTail> {
-        let numbers = part.first_piece..=last;
-        let mut tail = LogTail::new(part).map_err(undecodable)?;
-        self.take_heads(&mut tail, numbers, span).await?;
-        Ok(tail)
+    /// The last chunk of each log. They are found before any log is read: in a running cluster, logs that are read
+    /// later would reach further, as if the others had stopped.
+    async fn log_ends(&self, manifest: &Manifest) -> Result<BTreeMap<NodeId, u64>> {
+        let ends = try_all(AT_ONCE, manifest.parts.iter().map(|listed| self.log_end(manifest, listed.node)));
+        Ok(ends.await?.into_iter().collect())
     }
 
-    /// Takes in pieces by their numbers, until the time is closed or some are missing.
-    async fn take_heads(&self, tail: &mut LogTail, mut numbers: impl Iterator<Item = u64>, span: Span) -> Result<()> {
-        let node = tail.part.node;
-        while tail.is_open() {
-            let some: Vec<u64> = numbers.by_ref().take(AT_ONCE).collect();
-            if some.is_empty() {
-                break;
+    async fn log_end(&self, manifest: &Manifest, node: NodeId) -> Result<(NodeId, u64)> {
+        let first = manifest.pieces.iter().find(|piece| piece.node == node).map_or(0, |piece| piece.number);
+        Ok((node, self.last_piece(node, first.saturating_sub(1)).await?.unwrap_or(0)))
+    }
+
+    /// A part and the chunks after it, without a gap, up to the one that closes the time, if one does.
+    async fn log_tail(&self, backup: Uuid, listed: &ListedPart, span: Span, end: End) -> Result<LogTail> {
+        let mut tail = LogTail::new(self.part(backup, listed).await?).map_err(undecodable)?;
+        if self.summarizes {
+            tail.summarize();
+        }
+        let (node, mut batch, mut bytes) = (listed.node, FIRST_HEADS, HEAD_BYTES_MIN);
+        while tail.is_open() && tail.next() <= end.number {
+            let numbers = tail.next()..=end.number.min(tail.next().saturating_add(batch - 1));
+            let reads: Vec<_> = numbers.map(|number| self.head_within(node, number, bytes)).collect();
+            let (mut heads, mut longer, mut failure) = (Vec::new(), 0, None);
+            for answer in join_all(reads).await {
+                match answer {
+                    Ok((head, has_fitted)) => {
+                        heads.push(head);
+                        longer += u64::from(!has_fitted);
+                    }
+                    Err(error) => {
+                        failure = Some(error);
+                        break;
+                    }
+                }
             }
-            let asked = some.into_iter().map(|number| self.head(node, number));
-            let heads: Vec<PieceHead> = stream::iter(asked).buffered(AT_ONCE).try_collect().await?;
             tail.take(heads, span).map_err(undecodable)?;
+            if longer * 4 > batch {
+                bytes = HEAD_BYTES_MAX.min(bytes * 2);
+            }
+            batch = HEADS_AT_ONCE;
+            // A failure after the chunk that closes the time does not matter.
+            let Some(error) = failure.filter(|_| tail.is_open()) else { continue };
+            if end.is_planned || !error.is_not_found() {
+                return Err(error);
+            }
+            // The log ends here, has a gap, or has just grown.
+            let next = self.piece_from(node, tail.next()).await?;
+            let Some(number) = next.filter(|number| *number <= end.number) else { break };
+            let head = self.head(node, number).await?;
+            tail.take(vec![head], span).map_err(undecodable)?;
         }
-        Ok(())
+        Ok(tail)
     }
 
-    /// Adds the names of those pieces that hold something later too: only their records tell which are of the time.
-    pub(super) async fn all_names(&self, tail: &mut LogTail, at: Stamp) -> Result<()> {
-        for number in tail.straddling(at) {
+    /// The lowest number in a node's log from `first` on.
+    async fn piece_from(&self, node: NodeId, first: u64) -> Result<Option<u64>> {
+        let (prefix, after) = (layout::log_of(node), first.checked_sub(1).map(|before| layout::piece(node, before)));
+        let page = self.store.list(&prefix, after.as_deref()).await?;
+        Ok(page.objects.iter().find_map(|listed| layout::parse_piece(&listed.key)).map(|(_, number)| number))
+    }
+
+    /// Adds the mutation IDs of the chunks that straddle the time: only their records tell which are up to it.
+    pub(super) async fn add_straddling(&self, tails: &mut [LogTail], at: Stamp) -> Result<()> {
+        let reads = try_all(CHUNKS_AT_ONCE, tails.iter_mut().map(|tail| self.add_straddling_of(tail, at)));
+        reads.await.map(drop)
+    }
+
+    async fn add_straddling_of(&self, tail: &mut LogTail, at: Stamp) -> Result<()> {
+        for number in tail.straddling() {
             let piece = self.piece(tail.part.node, number).await?;
             tail.add_names(&piece, at).map_err(undecodable)?;
         }

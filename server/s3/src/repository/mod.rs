@@ -5,6 +5,7 @@
 //!     selection       chooses the base backup
 //!     point_in_time   the backup, logs and replica copies that make up a point in time
 //!     log_tail        one node's commit log after its part of the backup
+//!     file_check      whether the SSTables of a backup exist, for a plan and before a manifest is written
 //!     follow          the ends of all logs, incrementally, for the recovery point
 //!     read, runs      a table at that time: merged SSTables, log records, or both
 //!     seed            one replica's copy, for loading a new region
@@ -20,6 +21,7 @@
 //! error names it.
 
 mod discovery;
+mod file_check;
 mod follow;
 mod lease;
 mod log_tail;
@@ -41,12 +43,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use trefoil::backup::{Index, Manifest, Part, Piece, PieceHead, RequiredRegions, layout};
+use trefoil::backup::{Index, ListedPart, Manifest, Part, Piece, PieceHead, RequiredRegions, layout};
 use trefoil::model::NodeId;
 pub use trefoil::unstable::restore::{CHOICE_VERSION, Extract, Source, Wanted};
 use uuid::Uuid;
 
 pub use self::discovery::{Discovery, FoundCluster, Overview, Restorable, describe_clusters, discover};
+pub use self::file_check::{BadFile, FileCounts};
 pub use self::mirror::{Mirror, Mirrored};
 pub use self::point_in_time::Moment;
 pub use self::prune::{CONDEMNED_US, Prune, Pruned};
@@ -73,6 +76,7 @@ pub struct Repository {
     store: Arc<dyn ObjectStore>,
     cluster: Uuid,
     checks_clock: bool,
+    summarizes: bool,
     required: RequiredRegions,
 }
 
@@ -80,7 +84,7 @@ impl Repository {
     /// The objects of `cluster` in `bucket`.
     pub fn new(bucket: Arc<dyn ObjectStore>, cluster: Uuid) -> Repository {
         let store = Arc::new(Below::new(bucket, &layout::cluster_prefix(cluster)));
-        Repository { store, cluster, checks_clock: false, required: RequiredRegions::default() }
+        Repository { store, cluster, checks_clock: false, summarizes: false, required: RequiredRegions::default() }
     }
 
     /// Makes [`Repository::prune`], and [`Repository::mirror`] into this repository, refuse a clock that disagrees with the
@@ -95,6 +99,14 @@ impl Repository {
     #[must_use]
     pub fn with_required_regions(self, required: RequiredRegions) -> Repository {
         Repository { required, ..self }
+    }
+
+    /// The same objects, for plans. Its moments are judged alike, but list no SSTables and only the last chunks of each
+    /// log, so their size depends on neither. **No table can be read from them.**
+    #[doc(hidden)]
+    #[must_use]
+    pub fn summarizing(&self) -> Repository {
+        Repository { summarizes: true, ..self.clone() }
     }
 
     /// The cluster.
@@ -129,17 +141,19 @@ impl Repository {
 
     /// The parts of a backup, each compared with what the manifest says of it.
     pub async fn parts(&self, manifest: &Manifest) -> Result<Vec<Part>> {
-        let parts = manifest.parts.iter().map(|listed| async move {
-            let key = layout::part(manifest.backup, listed.node);
-            let bytes = self.get(&key).await?;
-            if trefoil::backup::Listed::of(&bytes) != listed.object {
-                return Err(damaged(&key, "the part does not match the manifest"));
-            }
-            let part = decoded(&key, Part::decode(&key, &bytes))?;
-            self.own(&key, part.cluster)?;
-            Ok(part)
-        });
+        let parts: Vec<_> = manifest.parts.iter().map(|listed| self.part(manifest.backup, listed)).collect();
         stream::iter(parts).buffered(AT_ONCE).try_collect().await
+    }
+
+    async fn part(&self, backup: Uuid, listed: &ListedPart) -> Result<Part> {
+        let key = layout::part(backup, listed.node);
+        let bytes = self.get(&key).await?;
+        if trefoil::backup::Listed::of(&bytes) != listed.object {
+            return Err(damaged(&key, "the part does not match the manifest"));
+        }
+        let part = decoded(&key, Part::decode(&key, &bytes))?;
+        self.own(&key, part.cluster)?;
+        Ok(part)
     }
 
     /// The numbers of the pieces of a node's log, from `first` on, ascending.
@@ -179,14 +193,19 @@ impl Repository {
 
     /// What a piece says of itself.
     pub async fn head(&self, node: NodeId, number: u64) -> Result<PieceHead> {
+        Ok(self.head_within(node, number, HEAD_BYTES).await?.0)
+    }
+
+    /// The same, and whether it lay within the first `bytes`. If not, it took another request.
+    async fn head_within(&self, node: NodeId, number: u64, bytes: u64) -> Result<(PieceHead, bool)> {
         let key = layout::piece(node, number);
-        let mut wanted = HEAD_BYTES;
+        let mut wanted = bytes;
         loop {
             let object = self.store.first(&key, wanted).await?;
             match decoded(&key, PieceHead::read(&key, &object.bytes))? {
                 Ok(head) => {
                     self.own(&key, head.cluster)?;
-                    return Ok(head);
+                    return Ok((head, wanted == bytes));
                 }
                 Err(needed) if needed > wanted && needed <= object.whole_bytes => wanted = needed,
                 Err(_) => return Err(damaged(&key, "the object is shorter than its header")),

@@ -4,18 +4,17 @@
 //! A time that the logs do not reach, or that lies after a gap in them, is rejected here, before any table data is
 //! read. Only the keyspaces that are asked for are judged, and only in the required regions.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use futures_util::future::try_join_all;
 use trefoil::backup::{ArchivedWrites, KeyspaceReach, Manifest};
 use trefoil::metadata::ClusterState;
 use trefoil::model::{KeyspaceId, NodeId, Stamp, TableId, VnodeBits};
 use trefoil::received::Slice;
-use trefoil::unstable::restore::{Findings, PointInTime, Reached, Resolved, Source, Span};
+use trefoil::unstable::restore::{Findings, PointInTime, Reached, Resolved, Source, newest_state};
 use uuid::Uuid;
 
 use super::log_tail::undecodable;
-use super::{Repository, layout};
+use super::{Repository, decoded, layout};
 use crate::{Class, Error, Result};
 
 /// A time, and what a cluster is brought back from as of then.
@@ -55,10 +54,41 @@ impl Repository {
         self.load_moment(reached).await
     }
 
+    /// As [`Repository::moment_again`], but reads only the parts and logs of the nodes that `sources` selects by the
+    /// metadata at that time. The result has the same copies of a vnode if it has all of that vnode's replicas, and must
+    /// not be asked about others. `state_chunk` is from the [`Findings`] of the plan.
+    #[doc(hidden)]
+    pub async fn moment_again_of(
+        &self,
+        (at, backup): (Stamp, Uuid),
+        logs: &BTreeMap<NodeId, u64>,
+        state_chunk: Option<(NodeId, u64)>,
+        sources: impl FnOnce(&ClusterState) -> BTreeSet<NodeId>,
+    ) -> Result<Moment> {
+        let mut manifest = self.manifest(backup).await?;
+        let state = match state_chunk {
+            Some((node, number)) => newest_state(&self.head(node, number).await?, at).map_err(undecodable)?,
+            None => Some(decoded(&manifest.key(), ClusterState::decode(manifest.state.clone()))?),
+        };
+        if let Some(state) = state {
+            let nodes = sources(&state);
+            manifest.parts.retain(|part| nodes.contains(&part.node));
+            let mut reached = self.follow_logs(manifest, at, Some(logs)).await?;
+            if reached.is_as_planned(logs) && reached.state.epoch() <= state.epoch() {
+                reached.state = state;
+                return self.load_moment(reached).await;
+            }
+        }
+        // The bucket differs from what was planned, which only all logs together can judge.
+        self.moment_again(at, backup, logs).await
+    }
+
     /// The names of the tables that cannot be read from a backup, because a restore was loading them meanwhile.
     #[doc(hidden)]
     pub async fn unloaded_tables(&self, manifest: &Manifest) -> Result<Vec<String>> {
-        Ok(self.follow_logs(manifest.clone(), manifest.cut, None).await?.unloaded_tables())
+        let repository = self.summarizing();
+        let reached = repository.follow_logs(manifest.clone(), manifest.cut, None).await?;
+        Ok(reached.unloaded_tables())
     }
 
     /// The logs behind a backup up to a time, or else up to its cut.
@@ -89,13 +119,7 @@ impl Repository {
         at: Stamp,
         last: Option<&BTreeMap<NodeId, u64>>,
     ) -> Result<Reached> {
-        let (parts, span) = (self.parts(&manifest).await?, Span::new(&manifest, at));
-        let logs = parts.into_iter().map(|part| async move {
-            let Some(last) = last else { return self.log_tail(part, span).await };
-            let last = last.get(&part.node).copied().unwrap_or(0);
-            self.log_tail_up_to(part, last, span).await
-        });
-        let logs = try_join_all(logs).await?;
+        let logs = self.log_tails(&manifest, at, last).await?;
         Reached::new(manifest, at, logs, self.required.clone()).map_err(undecodable)
     }
 
@@ -107,7 +131,7 @@ impl Repository {
 
     pub(super) async fn load_moment(&self, mut reached: Reached) -> Result<Moment> {
         let at = reached.at();
-        try_join_all(reached.logs.iter_mut().map(|log| self.all_names(log, at))).await?;
+        self.add_straddling(&mut reached.logs, at).await?;
         let Resolved { at, manifest, state, sources, findings } = reached.resolve();
         Ok(Moment { at, manifest, state, sources, findings, ends: None })
     }

@@ -54,10 +54,10 @@ impl Repository {
     /// Resolves `wanted` and `when`, starting from `backup` or else from the newest suitable one. If the data did not
     /// exist at that time, the state of the result lacks it. [`When::Latest`] fails as [`Moment::left_out`] does.
     pub async fn moment_of(&self, wanted: &Wanted, when: When, backup: Option<Uuid>) -> Result<Moment> {
-        let base = self.base(wanted, when, backup).await?;
         if when != When::Latest {
-            return self.complete_moment(base).await;
+            return self.complete_moment(self.base(wanted, when, backup).await?).await;
         }
+        let base = self.summarizing().base(wanted, when, backup).await?;
         let keyspaces = base.keyspaces(base.scope);
         let writes = self.archived_writes(&base, &keyspaces).await?;
         // Names may have meant something else then.
@@ -87,7 +87,7 @@ impl Repository {
             region.is_some_and(|region| keyspaces.iter().any(|keyspace| keyspace.regions.contains_key(region)))
         });
         for (node, first) in unread {
-            if let Some(last) = self.pieces(node, first).await?.pop() {
+            if let Some(last) = self.last_piece(node, first.saturating_sub(1)).await? {
                 writes.add_after_gap(&self.head(node, last).await?);
             }
         }

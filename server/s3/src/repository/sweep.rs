@@ -121,7 +121,7 @@ impl<'a> Sweep<'a> {
                 self.general.push(list);
             }
         }
-        self.run = ListId::run(self.prune, self.now, lists);
+        self.run = ListId::run_of(self.prune, self.now, lists);
         Ok(())
     }
 

@@ -83,7 +83,7 @@ impl Repository {
             progress(found.objects, all);
         }
         // The logs and the quorums, by the same code that a restore goes by.
-        let reached = self.reach(backup, None).await;
+        let reached = self.summarizing().reach(backup, None).await;
         match reached.and_then(|reached| {
             reached.check_cut().map(|()| reached.unloaded_tables()).map_err(|reason| refused(backup, reason))
         }) {

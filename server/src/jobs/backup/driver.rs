@@ -15,7 +15,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use futures_util::{StreamExt, TryStreamExt, stream};
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 use trefoil::backup::{
@@ -30,6 +29,7 @@ use trefoil_proto::convert::schema as convert;
 use trefoil_proto::v1;
 use trefoil_proto::v1::backup_call::Call;
 use trefoil_s3::Creation;
+use trefoil_s3::repository::BadFile;
 use uuid::Uuid;
 
 use super::BackupContext;
@@ -49,9 +49,6 @@ const STEP_MAX: Duration = Duration::from_secs(1);
 /// How often the driver says that it is there, at least.
 const DRIVEN_EVERY: Duration = Duration::from_secs(15);
 
-/// Objects that are asked for at once before a manifest is written.
-const HEADS_AT_ONCE: usize = 16;
-
 /// What came of a look at a job.
 enum Step {
     /// It is not complete: it waits for this.
@@ -70,10 +67,11 @@ struct Seen {
     silent_since: Option<Instant>,
 }
 
-/// A part as the bucket has it.
+/// A part of the bucket.
 struct Read {
+    /// Without its tables, files and received sets, which take gigabytes in a large cluster.
     part: Part,
-    object: Listed,
+    listed: ListedPart,
 }
 
 struct Job {
@@ -301,7 +299,13 @@ impl Job {
             let key = layout::part(self.backup, *node);
             if let Some(found) = self.context.archive.bucket.find(&key).await? {
                 let part = Part::decode(&key, &found.bytes)?;
-                self.parts.insert(*node, Read { part, object: Listed::of(&found.bytes) });
+                let (files, file_bytes) = (part.files.len() as u64, part.bytes());
+                let listed = ListedPart { node: *node, object: Listed::of(&found.bytes), files, file_bytes };
+                // Most parts have the same state. A slice would keep the whole object in memory.
+                let same = self.parts.values().map(|read| &read.part.state).find(|state| **state == part.state);
+                let state = same.cloned().unwrap_or_else(|| Bytes::copy_from_slice(&part.state));
+                let part = Part { tables: Vec::new(), files: Vec::new(), received: BTreeMap::new(), state, ..part };
+                self.parts.insert(*node, Read { part, listed });
             }
         }
         Ok(())
@@ -322,7 +326,7 @@ impl Job {
                 let next = part.first_piece + heads.len() as u64;
                 let head = if done { None } else { self.context.archive.piece_head(node, next).await? };
                 match head {
-                    Some(head) => heads.push(head),
+                    Some(head) => heads.push(PieceHead { names: BTreeMap::new(), ..head }),
                     None => break,
                 }
             }
@@ -353,18 +357,15 @@ impl Job {
             pieces: Vec::new(),
             absent: self.absent(chains, gaps),
         };
-        let mut files = BTreeMap::new();
         for (node, chain) in chains {
-            let Some(Read { part, object }) = self.parts.get(node) else { continue };
-            files.extend(part.files.iter().map(|file| (file.key(), file.meta.bytes)));
-            let (count, file_bytes) = (part.files.len() as u64, part.bytes());
-            manifest.parts.push(ListedPart { node: *node, object: *object, files: count, file_bytes });
+            let Some(Read { part, listed }) = self.parts.get(node) else { continue };
+            manifest.parts.push(listed.clone());
             for number in (part.first_piece..).take(chain.pieces) {
                 let object = archive.bucket.get(&layout::piece(*node, number), None).await?;
                 manifest.pieces.push(ListedPiece { node: *node, number, object: Listed::of(&object.bytes) });
             }
         }
-        if let Some(key) = self.first_missing(files).await? {
+        if let Some(key) = self.first_missing(&manifest).await? {
             // A node does not look at the files of a finished part again, so waiting would not help.
             return Ok(Step::Fails(format!(
                 "object {key} is missing from the bucket; the next backup uploads it again"
@@ -422,16 +423,23 @@ impl Job {
         Ok(found.is_some_and(|intent| is_own(&intent) && intent.may_complete(Stamp(clock::wall_us()))))
     }
 
-    /// The key of one of `files` that the bucket lacks. An object of another length is an error.
-    async fn first_missing(&self, files: BTreeMap<String, u64>) -> Result<Option<String>, StepError> {
-        let bucket = &self.context.archive.bucket;
-        let all = stream::iter(files).map(async |(key, bytes)| match bucket.head(&key).await? {
-            Some(found) if found.bytes == bytes => Ok(None),
-            Some(found) => Err(StepError::OtherLength(key, found.bytes, bytes)),
-            None => Ok(Some(key)),
-        });
-        let missing: Vec<Option<String>> = all.buffer_unordered(HEADS_AT_ONCE).try_collect().await?;
-        Ok(missing.into_iter().flatten().next())
+    /// The key of an SSTable that the bucket lacks. An object of another length is an error. The files of the newest
+    /// full backup are skipped: their nodes have just found them, and no prune removes them.
+    async fn first_missing(&self, manifest: &Manifest) -> Result<Option<String>, StepError> {
+        let repository = &self.context.archive.repository;
+        let index = repository.index().await?;
+        let newest = index.entries.iter().rev().find(|entry| entry.is_full()).map(|entry| entry.backup);
+        let previous = match newest {
+            // Without it, all files are checked.
+            Some(backup) => repository.manifest(backup).await.ok(),
+            None => None,
+        };
+        let checked = repository.check_files(manifest, None, previous.as_ref()).await?;
+        match checked {
+            Ok(_) => Ok(None),
+            Err(BadFile { key, found: None, .. }) => Ok(Some(key)),
+            Err(BadFile { key, expected, found: Some(found) }) => Err(StepError::OtherLength(key, found, expected)),
+        }
     }
 
     fn absent(&self, chains: &BTreeMap<NodeId, Chain>, gaps: &BTreeMap<NodeId, String>) -> Vec<Absent> {

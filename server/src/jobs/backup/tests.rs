@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::Instant;
-use trefoil::backup::{Index, IndexEntry, Piece, Scope, layout};
+use trefoil::backup::{Condemned, Index, IndexEntry, Piece, Scope, layout};
 use trefoil::codec::{CheckedRecord, Record, RecordKind};
 use trefoil::compaction::Unpaced;
 use trefoil::metadata::{Birth, ClusterState, Entry, Epoch, Member, RestoreBegun, apply, birth};
@@ -20,6 +20,7 @@ use trefoil::model::{
 };
 use trefoil::ring::Zone;
 use trefoil::store::{Store, StoreOptions};
+use trefoil::unstable::prune::{ListId, Partition};
 use trefoil::vfs::Vfs;
 use trefoil::vfs::memory::MemoryVfs;
 use trefoil_s3::{Call, Fault, Faulty, Memory};
@@ -341,6 +342,29 @@ async fn a_file_that_two_want_at_once_is_sent_once() {
     let calls = alone.bucket.take_calls();
     assert_eq!(calls.iter().filter(|(call, _)| *call == Call::Create).count(), 1, "{calls:?}");
     alone.check_files().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_part_reads_no_list_of_log_chunks_and_keeps_only_the_marks_of_its_files() {
+    let mut alone = Alone::start(64 << 20, HOUR).await;
+    alone.write();
+    alone.flush();
+    let (own, other) = (alone.store.live_files().remove(0).0, [7; 32]);
+    let id = |partition, run| ListId { partition, sequence: 0, run }.uuid();
+    let lists = [
+        (Uuid::from_u128(5), vec![layout::file(&own.hash, None), layout::file(&other, None)]),
+        (id(Partition::Files(own.hash[0] >> 4), 6), vec![layout::file(&own.hash, Some(5))]),
+        (id(Partition::Log(NODE), 7), vec![layout::piece(NODE, 1)]),
+    ];
+    for (prune, keys) in lists {
+        let (cluster, keys) = (alone.archive.identity.cluster, keys.into_iter().collect());
+        let list = Condemned { cluster, prune, published_at: Stamp(1), keys };
+        alone.archive.bucket.create(&list.key(), list.encode()).await.unwrap();
+    }
+    alone.bucket.take_calls();
+    let marked = alone.archive.condemned(std::slice::from_ref(&own)).await.unwrap();
+    assert_eq!((marked.suffix(&own.hash), marked.suffix(&other)), (Some(6), None));
+    assert_eq!(alone.bucket.take_calls().len(), 1 + 2, "the listing, and two lists");
 }
 
 /// B056 (SlateDB): a new writer took a place that the old one had written and let go, and both took the log for theirs. Here a

@@ -5,24 +5,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures_util::{StreamExt, TryStreamExt, stream};
 use prost::Message;
 use tonic::Code;
 use trefoil::backup::RequiredRegions;
 use trefoil::metadata::{ClusterState, Entry, Level, RestoreBegun};
-use trefoil::model::{InertOptions, Keyspace, KeyspaceId, Stamp, TableId, Vnode};
-use trefoil::unstable::restore::{Refusal, RegionMapping, Selection, Wanted};
+use trefoil::model::{InertOptions, Keyspace, KeyspaceId, NodeId, Stamp, TableId, Vnode};
+use trefoil::unstable::restore::{Refusal, RegionMapping, Selection, Source, Wanted};
 use trefoil_proto::convert::schema as convert;
 use trefoil_proto::v1;
 use trefoil_proto::v1::restore_request::{What, When};
-use trefoil_s3::repository::{Moment, Repository, When as AsOf};
+use trefoil_s3::repository::{BadFile, FileCounts, Moment, Repository, When as AsOf};
 use trefoil_s3::{Class, Location, ObjectStore};
 use uuid::Uuid;
 
 use crate::clock;
-
-/// Requests for objects' lengths that are under way at once.
-const AT_ONCE: usize = 32;
 
 /// What a node is taken to fetch in a second unless it is told to fetch less.
 const BYTES_PER_S: u64 = 50_000_000;
@@ -84,7 +80,7 @@ pub async fn plan(
     }
     let cluster = if request.cluster.is_empty() { state.cluster() } else { id("cluster", &request.cluster)? };
     let required = RequiredRegions::only(request.from_regions.iter().cloned());
-    let repository = Repository::new(bucket, cluster).with_required_regions(required);
+    let repository = Repository::new(bucket, cluster).with_required_regions(required).summarizing();
     let source = format!("cluster {cluster}{}", if cluster == state.cluster() { " (this one)" } else { "" });
     if request.backup.is_empty() && repository.index().await.map_err(failed)?.entries.is_empty() {
         return Err(PlanError::Nothing(format!("{source} has no complete backup in its index")));
@@ -104,13 +100,12 @@ pub async fn plan(
     if wanted.tables.is_empty() && types.is_empty() && wanted.keyspaces.iter().all(exists) {
         return Err(PlanError::Nothing(format!("the keyspace had no tables in {source} at {}", moment.at)));
     }
-    check_objects(&repository, &moment, &wanted).await?;
+    let files = check_objects(&repository, &moment, &wanted).await?;
     let restore = Uuid::new_v4();
     let order = order(place, cluster, &moment, &wanted, request.bytes_per_s);
-    let logs = moment.logs().into_iter().map(|(node, last_piece)| v1::RestoreLog { node: node.0, last_piece });
-    let record = v1::RestoreRecord { order: Some(order), began_us: clock::wall_us(), logs: logs.collect() };
+    let record = record(order, &moment, state.level());
     let keyspaces = wanted.keyspaces(&Vec::from_iter(request.regions.iter().map(region_mapping)));
-    let mut told = told(&moment, &wanted, &state, &request, &keyspaces);
+    let mut told = told(&moment, &wanted, &files, &state, &request, &keyspaces);
     told.warnings = moment.missing().into_iter().chain(left_out).collect();
     let created = wanted.keyspaces.iter().filter(|keyspace| !exists(keyspace));
     let options = created.filter_map(|it| Some((it.name.clone(), moment.state.keyspace_options(it.id)?.clone())));
@@ -186,20 +181,28 @@ fn region_mapping(region: &v1::RestoreRegion) -> RegionMapping {
 }
 
 /// Every file is there, not archived, as long as it should be: nothing is begun that cannot be finished.
-async fn check_objects(repository: &Repository, moment: &Moment, wanted: &Selection) -> Result<(), v1::Error> {
-    let files: BTreeMap<String, u64> =
-        wanted.files(moment.point()).map(|(_, file)| (file.key(), file.meta.bytes)).collect();
-    let checks = files.into_iter().map(|(key, bytes)| check_object(repository.store().clone(), key, bytes));
-    stream::iter(checks).buffer_unordered(AT_ONCE).try_collect::<()>().await
+async fn check_objects(repository: &Repository, moment: &Moment, wanted: &Selection) -> Result<FileCounts, v1::Error> {
+    let tables: BTreeSet<TableId> = wanted.sources.iter().map(|(table, ..)| *table).collect();
+    let checked = repository.check_files(&moment.manifest, Some(&tables), None).await.map_err(failed)?;
+    checked.map_err(|BadFile { key, expected, found }| {
+        let text = match found {
+            Some(bytes) => format!("object {key} is damaged: it has {bytes} bytes; expected {expected}"),
+            None => format!("object {key} is missing, though the backup lists it"),
+        };
+        v1::Error::new(Code::DataLoss, text, v1::Outcome::NotApplied)
+    })
 }
 
-async fn check_object(store: Arc<dyn ObjectStore>, key: String, bytes: u64) -> Result<(), v1::Error> {
-    let text = match store.head_readable(&key).await.map_err(failed)? {
-        Some(meta) if meta.bytes == bytes => return Ok(()),
-        Some(meta) => format!("object {key} is damaged: it has {} bytes; expected {bytes}", meta.bytes),
-        None => format!("object {key} is missing, though the backup lists it"),
-    };
-    Err(v1::Error::new(Code::DataLoss, text, v1::Outcome::NotApplied))
+/// What the metadata log of a cluster at `level` stores of the plan.
+fn record(order: v1::RestoreOrder, moment: &Moment, level: Level) -> v1::RestoreRecord {
+    let chunk = |(node, last_piece): (NodeId, u64)| v1::RestoreLog { node: node.0, last_piece };
+    let metadata_chunk = moment.point().findings.state_chunk.map(chunk).unwrap_or_default();
+    v1::RestoreRecord {
+        order: Some(order),
+        began_us: clock::wall_us(),
+        logs: moment.logs().into_iter().map(chunk).collect(),
+        metadata_chunk: (level >= Level::THREE).then_some(metadata_chunk),
+    }
 }
 
 fn order(
@@ -226,6 +229,7 @@ fn order(
 fn told(
     moment: &Moment,
     wanted: &Selection,
+    files: &FileCounts,
     state: &ClusterState,
     request: &v1::RestoreRequest,
     keyspaces: &[(String, BTreeMap<String, u32>)],
@@ -244,9 +248,7 @@ fn told(
     plan.absent = moment.manifest.absent.iter().map(|absent| format!("{}: {}", absent.node, absent.reason)).collect();
     plan.absent.extend(wanted.left_out.iter().cloned());
     for ((source, keyspace, name), restored) in wanted.sources.iter().zip(&wanted.tables) {
-        let files = wanted.files(moment.point()).filter(|(_, file)| file.meta.table == *source);
-        let (mut count, mut bytes) = (0, 0);
-        files.for_each(|(_, file)| (count, bytes) = (count + 1, bytes + file.meta.bytes));
+        let (count, bytes) = files.get(source).copied().unwrap_or_default();
         plan.tables.push(v1::PlannedTable {
             keyspace: keyspace.name.clone(),
             name: name.clone(),
@@ -255,8 +257,9 @@ fn told(
             bytes,
         });
     }
-    let logs = moment.sources.values().map(|source| source.pieces.len() as u64).sum::<u64>();
-    plan.objects = wanted.files(moment.point()).count() as u64 + logs + moment.sources.len() as u64 + 2;
+    let chunks = |source: &Source| source.pieces.last().map_or(0, |last| last.number - source.part.first_piece + 1);
+    let logs = moment.sources.values().map(chunks).sum::<u64>();
+    plan.objects = plan.tables.iter().map(|table| table.files).sum::<u64>() + logs + moment.sources.len() as u64 + 2;
     estimate(&mut plan, moment, wanted, state, request.bytes_per_s);
     plan
 }
@@ -276,7 +279,7 @@ fn estimate(plan: &mut v1::RestorePlan, moment: &Moment, wanted: &Selection, sta
             copies += replicas;
         }
     }
-    let stored = wanted.files(moment.point()).map(|(_, file)| file.meta.bytes).sum::<u64>();
+    let stored = plan.tables.iter().map(|table| table.bytes).sum::<u64>();
     let zones: BTreeSet<_> = state.ring().data_nodes().map(|node| node.zone.clone()).collect();
     let once = (stored as f64 * copies_read as f64 / copies.max(1) as f64) as u64;
     plan.fetched_bytes = once * zones.len() as u64;

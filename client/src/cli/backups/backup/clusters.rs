@@ -22,6 +22,9 @@ const CLUSTERS_AT_ONCE: usize = 4;
 /// How long the archived logs of one cluster are followed to find its latest restorable time.
 const LATEST_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// The reason after that. It is no fault: a large cluster has that many log chunks.
+const TIMED_OUT: &str = "reading its logs timed out after 60 s; use `trefoil restore plan --latest`";
+
 /// One cluster, as far as it could be read.
 struct Summary {
     found: FoundCluster,
@@ -53,7 +56,7 @@ pub async fn list(location: &Location, global: &Global) -> Result<()> {
         }
         output::note("add --cluster ID, and the cluster's --prefix, to list its backups");
     }
-    match summaries.iter().filter(|summary| summary.error.is_some()).count() {
+    match summaries.iter().filter(|summary| summary.error.as_deref().is_some_and(|error| error != TIMED_OUT)).count() {
         0 => Ok(()),
         faults => Err(Error::Faults(faults)),
     }
@@ -70,10 +73,8 @@ pub(super) async fn restorable(
     repository: &Repository,
     overview: &Overview,
 ) -> std::result::Result<Restorable, String> {
-    let found = tokio::time::timeout(LATEST_TIMEOUT, repository.latest_restorable(overview)).await.map_err(|_| {
-        format!("reading its logs timed out after {} s; use `trefoil restore plan --latest`", LATEST_TIMEOUT.as_secs())
-    });
-    found?.map_err(|error| error.to_string())
+    let found = tokio::time::timeout(LATEST_TIMEOUT, repository.latest_restorable(overview)).await;
+    found.map_err(|_| TIMED_OUT.to_owned())?.map_err(|error| error.to_string())
 }
 
 /// Whether the keyspace, or one of its regions, reaches another time than the cluster.

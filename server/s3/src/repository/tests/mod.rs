@@ -3,10 +3,13 @@
 
 mod clocks;
 mod discovering;
+mod fleet;
 mod following;
 mod mirroring;
 mod moments;
 mod pruning;
+mod scaling;
+mod slow;
 mod verifying;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -8,20 +8,20 @@
 //! Nothing waits for anything else: data merges to the same whatever comes first, since nothing of a table is purged
 //! while it is loaded.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
 use trefoil::Error;
-use trefoil::model::{Instant, NodeId};
+use trefoil::metadata::ClusterState;
+use trefoil::model::Instant;
 use trefoil::unstable::restore::{Checkpoint, CheckpointFile, Owned, Step, TableLoad, chunks_to_replay};
 use trefoil_s3::repository::Repository;
 use trefoil_s3::{Class, Limits};
 
 use super::files::Files;
 use super::logs::Logs;
-use super::order::Order;
+use super::order::{Order, PlannedLogs};
 use super::{Standing, Task, TaskContext};
 
 /// Steps that are carried out at once: some wait for the bucket or the disk while others work. Each holds some 16 MiB
@@ -58,7 +58,7 @@ pub(super) struct Job {
     pub(super) task: Arc<Task>,
     pub(super) order: Order,
     /// How far each log is read, if that was planned.
-    pub(super) logs: Option<BTreeMap<NodeId, u64>>,
+    pub(super) logs: Option<PlannedLogs>,
     pub(super) owned: Owned,
     pub(super) notes: Mutex<Checkpoint>,
     pub(super) file: CheckpointFile,
@@ -96,7 +96,11 @@ impl Job {
         let bucket = runtime.block_on(self.context.buckets.open(location.clone(), limits))?;
         let repository = Repository::new(bucket, *cluster);
         let moment = match &self.logs {
-            Some(logs) => runtime.block_on(repository.moment_again(*through, *backup, logs)),
+            Some(PlannedLogs { ends, knows_state: true, state_chunk }) => {
+                let sources = |state: &ClusterState| self.owned.sources(&self.order.tables, state);
+                runtime.block_on(repository.moment_again_of((*through, *backup), ends, *state_chunk, sources))
+            }
+            Some(PlannedLogs { ends, .. }) => runtime.block_on(repository.moment_again(*through, *backup, ends)),
             None => runtime.block_on(repository.moment(*through, *backup)),
         };
         let moment = Arc::new(moment?);

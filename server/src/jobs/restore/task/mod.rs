@@ -130,7 +130,7 @@ impl RestoreTasks {
             self.context.store.loader(*table).map_err(|error| error.to_string())?;
         }
         let logs = planned_logs(restore, state)?;
-        let digest = order.digest(&owned, logs.as_ref());
+        let digest = order.digest(&owned, logs.as_ref().map(|logs| &logs.ends));
         let mut all = self.all.lock();
         if let Some(task) = all.get(&restore) {
             let goes_on = matches!(*task.standing.lock(), Standing::Running | Standing::Done);

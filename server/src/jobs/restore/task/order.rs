@@ -75,15 +75,28 @@ pub(super) fn uuid(bytes: &Bytes) -> Result<Uuid, String> {
     Uuid::from_slice(bytes).map_err(|_| format!("an ID must have 16 bytes, not {}", bytes.len()))
 }
 
-/// How far the log of each node of the backup is read: the last piece, or 0. It was fixed when the restore was planned,
-/// for all nodes and whatever comes to the bucket meanwhile. `None`: an earlier build has planned it, which fixed
-/// nothing.
-pub(super) fn planned_logs(restore: Uuid, state: &ClusterState) -> Result<Option<BTreeMap<NodeId, u64>>, String> {
+/// What was fixed when the restore was planned, for all nodes and whatever comes to the bucket meanwhile.
+pub(super) struct PlannedLogs {
+    /// How far the log of each node of the backup is read: the last piece, or 0.
+    pub(super) ends: BTreeMap<NodeId, u64>,
+    /// Whether the plan says where the metadata of its time is, which it does from cluster level 3.
+    pub(super) knows_state: bool,
+    /// The chunk that records that metadata; `None` if the manifest does.
+    pub(super) state_chunk: Option<(NodeId, u64)>,
+}
+
+/// `None`: an earlier build has planned the restore, which fixed nothing.
+pub(super) fn planned_logs(restore: Uuid, state: &ClusterState) -> Result<Option<PlannedLogs>, String> {
     let plan = state.restores().get(&restore).map(|known| &known.plan);
     let plan = plan.or_else(|| state.catch_up(restore).map(|catch_up| &catch_up.plan));
     let plan = plan.ok_or_else(|| format!("restore {restore} is not known to this node yet"))?;
     let record = v1::RestoreRecord::decode(plan.clone());
     let record = record.map_err(|error| format!("cannot decode the plan of restore {restore}: {error}"))?;
-    let logs: BTreeMap<NodeId, u64> = record.logs.iter().map(|log| (NodeId(log.node), log.last_piece)).collect();
-    Ok(Some(logs).filter(|logs| !logs.is_empty()))
+    let chunk = |log: &v1::RestoreLog| (NodeId(log.node), log.last_piece);
+    let planned = PlannedLogs {
+        ends: record.logs.iter().map(chunk).collect(),
+        knows_state: record.metadata_chunk.is_some(),
+        state_chunk: record.metadata_chunk.as_ref().filter(|log| log.node != 0).map(chunk),
+    };
+    Ok(Some(planned).filter(|planned| !planned.ends.is_empty()))
 }

@@ -85,6 +85,22 @@ async fn b077_a_restore_brings_data_and_no_state_of_the_cluster_that_was() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_reads_only_the_parts_and_logs_of_the_replicas_of_its_vnodes() {
+    let shape = Shape { vnode_bits: 3, zones: &[("us", "x", 2), ("us", "y", 2), ("us", "z", 2)] };
+    let source = Source::new(shape, 31).await;
+    // The time for which `source.logs` were planned.
+    let at = source.times()[2];
+    for (target, parts) in [(Target::new(&source, shape), 3), (Target::planned(&source, shape, &source.logs), 6)] {
+        let watched = Arc::new(Faulty::new(source.bucket.clone(), |_, _| None));
+        target.load_all(watched.clone(), at).await;
+        assert_eq!(watched.take_calls().iter().filter(|(_, key)| key.contains("/part/")).count(), 6 * parts);
+        for copy in target.copies() {
+            assert_eq!(copy, source.rows(at));
+        }
+    }
+}
+
 /// A task whose bucket fails now and then stops and goes on where it was, with or without a restart of its node.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_share_that_stopped_goes_on() {

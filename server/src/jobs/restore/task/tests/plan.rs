@@ -3,9 +3,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use prost::Message;
 use trefoil::backup::layout;
-use trefoil::metadata::{ClusterState, Entry};
-use trefoil::model::{CreateKeyspace, CreateType, DropKeyspace, Field, NodeId, Stamp, Type, UserType};
+use trefoil::metadata::{Birth, ClusterState, Entry, Level, Member, birth_at};
+use trefoil::model::{CreateKeyspace, CreateType, DropKeyspace, Field, NodeId, Stamp, Type, UserType, VnodeBits};
+use trefoil::ring::Zone;
 use trefoil_proto::v1;
 use trefoil_proto::v1::restore_request::{What, When};
 use trefoil_s3::repository::Repository;
@@ -98,4 +100,22 @@ async fn at_level_1_the_latest_time_is_the_one_that_all_keyspaces_reach() {
         refusal.contains("needs cluster level 2") && refusal.contains(&format!("--at {}", latest.at_us)),
         "{refusal}"
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_plan_records_where_its_metadata_is_only_from_level_3() {
+    let source = Source::new(THREE, 24).await;
+    let member = |name: &str| Member {
+        zone: Zone { region: "eu".into(), name: name.into() },
+        peer_address: format!("{name}:1"),
+        client_address: format!("{name}:2"),
+    };
+    let (vnode_bits, members) = (VnodeBits::new(4).unwrap(), ["a", "b", "c"].map(member).into());
+    let birth = Birth { cluster: Uuid::from_u128(0xdd), name: "demo".into(), vnode_bits, members };
+    for level in [Level::TWO, Level::THREE] {
+        let state = begun(&source, What::Keyspace("ks".into()), &birth_at(&birth, level).unwrap()).await;
+        let stored = state.restores().values().next().unwrap().plan.clone();
+        let record = v1::RestoreRecord::decode(stored).unwrap();
+        assert_eq!(record.metadata_chunk.is_some(), level == Level::THREE);
+    }
 }

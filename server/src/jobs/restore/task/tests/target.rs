@@ -64,16 +64,25 @@ pub struct Target {
 impl Target {
     /// One with the source's table under restore, planned with all that is in the bucket.
     pub fn new(source: &Source, shape: Shape) -> Target {
-        Target::planned(source, shape, &source.logs)
+        Target::recorded(source, shape, &source.logs, Some(v1::RestoreLog::default()))
     }
 
-    /// The same, planned when there were pieces of logs up to these.
+    /// The same, planned below cluster level 3 when there were pieces of logs up to these.
     pub fn planned(source: &Source, shape: Shape, logs: &BTreeMap<NodeId, u64>) -> Target {
+        Target::recorded(source, shape, logs, None)
+    }
+
+    fn recorded(
+        source: &Source,
+        shape: Shape,
+        logs: &BTreeMap<NodeId, u64>,
+        metadata_chunk: Option<v1::RestoreLog>,
+    ) -> Target {
         let mut table = trefoil::model::Table::clone(source.state.table(TABLE).unwrap());
         table.id = RESTORED;
         let next_column = source.state.next_column(TABLE).unwrap().0;
         let logs = logs.iter().map(|(node, last_piece)| v1::RestoreLog { node: node.0, last_piece: *last_piece });
-        let record = v1::RestoreRecord { logs: logs.collect(), ..v1::RestoreRecord::default() };
+        let record = v1::RestoreRecord { logs: logs.collect(), metadata_chunk, ..v1::RestoreRecord::default() };
         let begun = RestoreBegun {
             restore: RESTORE,
             plan: record.encode_to_vec().into(),
