@@ -104,13 +104,14 @@ impl State {
         if !self.is_syncing && !self.syncs.is_empty() {
             return Some(Kind::Sync);
         }
-        let lacks_memory = self.undelivered_bytes >= Some(UNDELIVERED_BYTES_MAX)
-            || (self.reading >= READS_MIN
-                && self.reading * self.page_bytes >= self.threads_max * PAGE_BYTES_PER_THREAD);
+        let reads_max = (self.threads_max * PAGE_BYTES_PER_THREAD).div_ceil(self.page_bytes.max(1)).max(READS_MIN);
+        let lacks_memory = self.undelivered_bytes >= Some(UNDELIVERED_BYTES_MAX) || self.reading >= reads_max;
         if lacks_memory && !self.closed {
             return None;
         }
-        let scans_max = if self.points.is_empty() { (self.threads_max / 16).max(READS_MIN - 1) } else { 1 };
+        // Even while pages are large, scans leave room for a point read.
+        let share = (self.threads_max / 16).clamp(READS_MIN - 1, reads_max - 1);
+        let scans_max = if self.points.is_empty() { share } else { 1 };
         if self.scanning < scans_max && !self.scans.is_empty() {
             return Some(Kind::Scan);
         }

@@ -42,6 +42,15 @@ fn scans_leave_most_threads_to_point_reads_and_do_not_starve() {
 }
 
 #[test]
+fn scans_of_large_pages_leave_room_for_a_point_read() {
+    let scans = (0..20).map(scan).collect();
+    let mut state = State { scans, page_bytes: 4 << 20, threads_max: 256, ..State::default() };
+    assert_eq!(start_all(&mut state).len(), 7);
+    state.points.push_back(point(30));
+    assert_eq!(start_all(&mut state), [30]);
+}
+
+#[test]
 fn fewer_reads_run_at_once_while_pages_are_large() {
     for (page_bytes, at_once) in [(200, 100), (256 << 10, 16), (20 << 20, READS_MIN)] {
         let mut state = State { points: (0..101).map(point).collect(), threads_max: 32, ..State::default() };
