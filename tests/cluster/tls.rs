@@ -132,7 +132,7 @@ async fn stall(address: SocketAddr, count: usize) -> Vec<TcpStream> {
 async fn unfinished_handshakes_starve_nobody() {
     let mut cluster = Cluster::prepare_in(&["a"], Settings::default());
     let certs = cluster.use_tls();
-    // The ports then admit 16 to 44 connections each.
+    // The ports then admit 16 to 25 connections each.
     cluster.node_mut(1).set_ulimit("-n 256");
     cluster.begin().await;
     let node = cluster.node(1);
