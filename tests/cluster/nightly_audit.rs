@@ -83,6 +83,7 @@ async fn a_night_that_ends_at_its_window_succeeds_and_status_shows_the_cycle() {
         ["vnodes", "vnodes_checked", "vnodes_deferred"].map(|key| audit[key].as_u64().unwrap());
     assert!(audit["proven"] == true && checked == vnodes && vnodes + deferred == UNITS, "{audit}");
     assert!(vnodes > 0 && deferred > 0, "{audit}");
+    assert!(audit["note"].as_str().is_some_and(|note| note.contains("only the vnodes that fit")), "{audit}");
     expect(cluster, "repair watch 2", 0, &["that fit into the window", "to later nights"]).await;
 
     let (nights, status) = (UNITS.div_ceil(vnodes), json(cluster, "status").await);

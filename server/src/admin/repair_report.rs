@@ -7,6 +7,9 @@ use trefoil_proto::v1;
 
 const UNRECORDED: &str = "this result is provisional: the metadata log cannot record it, probably for lack of a quorum";
 
+/// Clients of earlier releases and the console show no `vnodes_deferred`, and would report a complete proof.
+const DEFERRED: &str = "this result covers only the vnodes that fit into the window of the nightly audit";
+
 /// A job. `progress` is used only while it is open.
 pub(super) fn job_message(state: &ClusterState, job: &RepairJob, progress: &Progress, now: Stamp) -> v1::RepairJob {
     let summary = job.end.as_ref().map_or(&progress.summary, |(_, summary)| summary);
@@ -36,6 +39,8 @@ pub(super) fn job_message(state: &ClusterState, job: &RepairJob, progress: &Prog
         first_vnode: first.0,
         reason,
     };
+    let vnodes_deferred = state.deferred_vnodes(summary);
+    let caveat = if vnodes_deferred > 0 { DEFERRED } else { "" };
     v1::RepairJob {
         id: job.id,
         parameters: Some(parameters(job)),
@@ -47,7 +52,7 @@ pub(super) fn job_message(state: &ClusterState, job: &RepairJob, progress: &Prog
         tables: summary.tables,
         vnodes: summary.vnodes,
         vnodes_checked: summary.vnodes_checked,
-        vnodes_deferred: state.deferred_vnodes(summary),
+        vnodes_deferred,
         rows: rows(summary.counts),
         streamed_bytes: summary.streamed_bytes,
         links: summary.links.iter().map(link).collect(),
@@ -55,7 +60,7 @@ pub(super) fn job_message(state: &ClusterState, job: &RepairJob, progress: &Prog
         not_proven: summary.findings.iter().cloned().map(finding).collect(),
         driver: 0,
         workers: progress.workers.iter().map(|node| node.0).collect(),
-        note: progress.unrecorded_end.map_or("", |_| UNRECORDED).to_owned(),
+        note: progress.unrecorded_end.map_or(caveat, |_| UNRECORDED).to_owned(),
     }
 }
 
