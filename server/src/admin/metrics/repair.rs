@@ -41,7 +41,7 @@ pub(super) fn look_at(shared: &Shared) {
 }
 
 pub(super) fn describe() {
-    describe_gauge!(VERIFIED, Unit::Seconds, "Unix time of the last audit that proved a `table`; 0 if none");
+    describe_gauge!(VERIFIED, Unit::Seconds, "Unix time since which audits have proven all of a `table`; 0 if none");
     describe_gauge!(RECONCILED, Unit::Seconds, "Unix time of the last reconcile job that proved a `table`; 0 if none");
     describe_gauge!(OVERDUE, "Tables that have gone without an audit for longer than the schedule allows");
     describe_gauge!(CYCLE, "Nights that the nightly audits take to cover all vnodes; 0 if unknown");
