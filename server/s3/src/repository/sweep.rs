@@ -44,8 +44,10 @@ pub(super) struct Sweep<'a> {
     general: Vec<MarkList>,
     /// The other lists, by partition and run, in the order of their keys.
     partitioned: BTreeMap<Partition, BTreeMap<u64, VecDeque<Seen>>>,
-    /// The keys of the due lists that have been read.
-    due_lists: Mutex<Vec<String>>,
+    /// The keys of the due lists that have been read, each with the start of the run that published it.
+    due_lists: Mutex<Vec<(Stamp, String)>>,
+    /// The starts of the runs that have a list that is not due.
+    waiting_runs: Mutex<BTreeSet<Stamp>>,
     report: Mutex<Report>,
 }
 
@@ -104,6 +106,7 @@ impl<'a> Sweep<'a> {
             general: Vec::new(),
             partitioned: BTreeMap::new(),
             due_lists: Mutex::default(),
+            waiting_runs: Mutex::default(),
             report: Mutex::new(report),
         }
     }
@@ -170,8 +173,13 @@ impl<'a> Sweep<'a> {
     }
 
     /// The last step: deletes the due lists. Objects on them that are needed again thereby lose their mark.
+    ///
+    /// A run's lists stay until all are due, and its list of manifests goes last. A manifest that lost its mark before its
+    /// objects did would outlive them if it expired again.
     pub(super) async fn finish(self) -> Result<Report> {
-        let lists = take(&mut *self.due_lists.lock());
+        let (mut due, waiting) = (take(&mut *self.due_lists.lock()), take(&mut *self.waiting_runs.lock()));
+        due.retain(|(run, _)| !waiting.contains(run));
+        let lists: Vec<String> = due.into_iter().rev().map(|(_, key)| key).collect();
         if let Some(lease) = self.lease {
             for keys in lists.chunks(KEYS_PER_DELETE) {
                 lease.check()?;
@@ -267,7 +275,9 @@ impl<'a> Sweep<'a> {
         let Some(list) = found else { return Ok(MarkList::default()) };
         let is_due = self.now.0.saturating_sub(list.published_at.max(object.modified_at).0) >= CONDEMNED_US;
         if is_due {
-            self.due_lists.lock().push(object.key.clone());
+            self.due_lists.lock().push((list.published_at, object.key.clone()));
+        } else {
+            self.waiting_runs.lock().insert(list.published_at);
         }
         Ok(MarkList { keys: list.keys, is_due })
     }

@@ -219,6 +219,23 @@ async fn marking_that_stops_anywhere_has_marked_manifests_first_and_continues_un
     }
 }
 
+#[tokio::test]
+async fn a_manifest_keeps_its_mark_as_long_as_the_objects_that_it_lists() {
+    let (fleet, now) = (Fleet::new(3, 3), day(3));
+    let repository = direct(&fleet);
+    repository.prune_counting(&keeping(1, 1), &move || now).await.unwrap();
+    // The run has reached the logs and SSTables ten minutes after the manifests.
+    let late = Stamp(now.0 + 600_000_000);
+    fleet.bucket.set_now_s(late.0 / 1_000_000);
+    for list in lists(&fleet).await.iter().filter(|list| list.prune != Uuid::from_u128(1)) {
+        fleet.put(&list.key(), list.encode());
+    }
+    let all_kept = repository.prune_counting(&keeping(2, 30), &move || when_due(now)).await.unwrap();
+    assert_eq!(all_kept.removed.0, 0);
+    let expired = repository.prune_counting(&keeping(3, 1), &move || when_due(late)).await.unwrap();
+    assert_eq!((expired.removed.0, lists(&fleet).await.len()), (expired_objects(3, 2), 0));
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_prune_that_outlasts_its_lease_renews_it() {
     let fleet = Fleet::new(3, 3);
