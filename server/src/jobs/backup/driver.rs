@@ -28,8 +28,8 @@ use trefoil::unstable::archive::{Completeness, Judgement, earliest_cut, judge};
 use trefoil_proto::convert::schema as convert;
 use trefoil_proto::v1;
 use trefoil_proto::v1::backup_call::Call;
-use trefoil_s3::Creation;
 use trefoil_s3::repository::BadFile;
+use trefoil_s3::{Class, Creation};
 use uuid::Uuid;
 
 use super::BackupContext;
@@ -365,8 +365,12 @@ impl Job {
                 manifest.pieces.push(ListedPiece { node: *node, number, object: Listed::of(&object.bytes) });
             }
         }
-        if let Some(key) = self.first_missing(&manifest).await? {
-            // A node does not look at the files of a finished part again, so waiting would not help.
+        // A node does not look at the files of a finished part again, so waiting would not help.
+        let missing = match self.first_missing(&manifest).await {
+            Err(StepError::Bucket(error)) if error.is_archived() => return Ok(Step::Fails(error.to_string())),
+            missing => missing?,
+        };
+        if let Some(key) = missing {
             return Ok(Step::Fails(format!(
                 "object {key} is missing from the bucket; the next backup uploads it again"
             )));
@@ -427,8 +431,13 @@ impl Job {
     /// full backup are skipped: their nodes have just found them, and no prune removes them.
     async fn first_missing(&self, manifest: &Manifest) -> Result<Option<String>, StepError> {
         let repository = &self.context.archive.repository;
-        let index = repository.index().await?;
-        let newest = index.entries.iter().rev().find(|entry| entry.is_full()).map(|entry| entry.backup);
+        let entries = match repository.index().await {
+            Ok(index) => index.entries,
+            // The manifest is still written, so that the backup can be restored by its ID.
+            Err(error) if error.class == Class::Damaged => Vec::new(),
+            Err(error) => return Err(error.into()),
+        };
+        let newest = entries.iter().rev().find(|entry| entry.is_full()).map(|entry| entry.backup);
         let previous = match newest {
             // Without it, all files are checked.
             Some(backup) => repository.manifest(backup).await.ok(),
