@@ -18,6 +18,7 @@ use std::collections::BTreeSet;
 use uuid::Uuid;
 
 pub use self::density::{density, overlap, settled_bytes};
+pub(crate) use self::major::next_major_step;
 pub use self::merge::merge;
 pub use self::outputs::{Cut, Outputs, write};
 pub use self::pace::{Pace, Proceed, Steps, Unpaced};
@@ -26,6 +27,7 @@ pub use self::time_window::{Window, gone, windows};
 use crate::model::{CompactionOptions, Stamp, Timestamp, Token, Vnode, VnodeBits};
 
 mod density;
+mod major;
 mod merge;
 mod outputs;
 mod pace;

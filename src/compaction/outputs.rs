@@ -40,6 +40,11 @@ impl Cut {
         Cut { bits, shard_bits: bits.bits() - shards, target_bytes }
     }
 
+    /// One file, of any size, for each aligned run of 2^`shard_bits` vnodes.
+    pub(super) fn aligned(bits: VnodeBits, shard_bits: u8) -> Cut {
+        Cut { bits, shard_bits, target_bytes: u64::MAX }
+    }
+
     /// The vnodes that a file which begins with `first` can reach.
     pub fn shard(&self, first: Vnode) -> Range<u32> {
         let begin = first.0 >> self.shard_bits << self.shard_bits;

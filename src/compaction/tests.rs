@@ -407,3 +407,38 @@ fn no_set_waits_for_ever() {
         }
     }
 }
+
+/// 4 TB in one file per vnode, under three levels of wider files and a backlog of flushes.
+#[test]
+fn a_major_compaction_of_terabytes_takes_small_steps_and_rewrites_most_data_once() {
+    const STEP_BYTES: u64 = 2 << 30;
+    let mut files: Vec<FileFacts> = Vec::new();
+    let mut numbers = 0u128..;
+    for (width, bytes, layers) in [(1, 4 << 30, 1), (4, 256 << 20, 2), (64, 256 << 20, 3), (VNODES, 64 << 20, 100)] {
+        for first in (0..layers).flat_map(|_| (0..VNODES).step_by(width as usize)) {
+            files.push(file(numbers.next().unwrap(), bytes, first, first + width - 1));
+        }
+    }
+    let total: u64 = files.iter().map(|file| file.bytes).sum();
+    let (mut rewritten, mut done_before) = (0, 0);
+    while let Some(step) = next_major_step(&files, bits(), STEP_BYTES) {
+        let inputs: Vec<FileFacts> = files.extract_if(.., |file| step.inputs.contains(&file.id)).collect();
+        let bytes: u64 = inputs.iter().map(|file| file.bytes).sum();
+        let first = inputs.iter().map(|file| file.vnodes.0.0).min().unwrap();
+        let last = inputs.iter().map(|file| file.vnodes.1.0).max().unwrap();
+        assert!(inputs.len() <= INPUTS_MAX && (bytes <= STEP_BYTES || first == last), "{step:?}");
+        assert!(first >= done_before, "vnode {first} was merged without this file");
+        rewritten += bytes;
+        assert!(rewritten < total + total / 10);
+        let Some(cut) = step.intermediate else {
+            done_before = last + 1;
+            continue;
+        };
+        let reaches = |vnode: u32| inputs.iter().any(|file| (file.vnodes.0.0..=file.vnodes.1.0).contains(&vnode));
+        let width = cut.shard(Vnode(0)).end;
+        let shards: Vec<u32> = (first..=last).step_by(width as usize).filter(|vnode| reaches(*vnode)).collect();
+        let each = bytes / shards.len() as u64;
+        files.extend(shards.iter().map(|first| file(numbers.next().unwrap(), each, *first, first + width - 1)));
+    }
+    assert_eq!((files.len(), done_before), (0, VNODES));
+}

@@ -72,8 +72,9 @@ impl Store {
         let running: u64 = running.iter().map(|running| running.bytes() - running.bytes_read()).sum();
         let tables = self.memory.tables.load_full();
         let waiting = tables.values().map(|table| {
-            let choices = Survey::new(table, self.identity.vnode_bits, now_s).choices(&busy.files, BTreeSet::new());
-            choices.iter().map(|choice| choice.bytes).sum::<u64>()
+            let survey = Survey::new(table, self.identity.vnode_bits, now_s);
+            let choices = survey.choices(&busy.files, BTreeSet::new());
+            survey.size_of(&busy.reserved).1 + choices.iter().map(|choice| choice.bytes).sum::<u64>()
         });
         running + waiting.sum::<u64>()
     }
@@ -99,13 +100,14 @@ impl Store {
         let tables = tables.iter().filter_map(|(id, table)| {
             let survey = Survey::new(table, self.identity.vnode_bits, now_s);
             let waiting = survey.choices(&busy.files, BTreeSet::new());
+            let (reserved_files, reserved_bytes) = survey.size_of(&busy.reserved);
             let ((files, bytes), (flushed, compacted)) = (survey.size(), table.work.written());
             (files > 0).then(|| TableFiles {
                 table: *id,
                 files,
                 bytes,
-                waiting_files: waiting.iter().map(|choice| choice.inputs.len() as u64).sum(),
-                waiting_bytes: waiting.iter().map(|choice| choice.bytes).sum(),
+                waiting_files: reserved_files + waiting.iter().map(|choice| choice.inputs.len() as u64).sum::<u64>(),
+                waiting_bytes: reserved_bytes + waiting.iter().map(|choice| choice.bytes).sum::<u64>(),
                 aside_files: survey.own(&busy.aside).len() as u64,
                 read_amplification: survey.overlap() as u64,
                 write_amplification: ratio(flushed + compacted, flushed),

@@ -52,27 +52,6 @@ impl Store {
         self.drop_foreign(now_s, pace)
     }
 
-    /// Makes as few files of a table as there can be, whatever its options want; those that are being compacted, or are set
-    /// aside, are left out. Memtables are not flushed.
-    ///
-    /// # Errors
-    /// As [`Store::compact_next`], and [`Error::UnknownTable`].
-    pub fn compact_table(&self, id: TableId, now_s: i64, pace: &dyn Pace) -> Result<()> {
-        let table = self.memory.tables.load().get(&id).cloned().ok_or(Error::UnknownTable { table: id })?;
-        let (view, spec) = (table.view(), table.spec());
-        let facts: Vec<FileFacts> = view.files.iter().filter_map(|file| file.facts(false)).collect();
-        // A view keeps its files on the disk.
-        drop(view);
-        for window in compaction::windows(&facts.iter().collect::<Vec<_>>(), &spec.compaction) {
-            let mut left: BTreeSet<Uuid> = window.files.iter().map(|file| file.id).collect();
-            while let Some(claim) = self.compacting.claim(now_s, |busy| merge_of(&table, busy, &left)) {
-                left = &left - &claim.running.ids().collect::<BTreeSet<Uuid>>();
-                self.carry_out(&claim, now_s, pace)?;
-            }
-        }
-        Ok(())
-    }
-
     /// Raises up to where all replicas are known to hold everything of a vnode, and have for long enough: deletions that
     /// lie before that by more than the lateness of their table may be purged. It never falls. Durable when this returns.
     pub fn raise_purged_through(&self, raised: &[(KeyspaceId, Vnode, Stamp)]) -> Result<()> {
@@ -140,7 +119,7 @@ impl Store {
     }
 
     /// Whether it changed anything.
-    fn carry_out(&self, claim: &Claim<'_>, now_s: i64, pace: &dyn Pace) -> Result<bool> {
+    pub(super) fn carry_out(&self, claim: &Claim<'_>, now_s: i64, pace: &dyn Pace) -> Result<bool> {
         let running = &claim.running;
         let outcome = match running.action {
             Action::Merge => {
@@ -212,7 +191,14 @@ impl Store {
         let facts: Vec<FileFacts> = inputs.iter().filter_map(|file| file.facts(false)).collect();
         let bits = self.identity.vnode_bits;
         let cut = Cut::new(bits, compaction::density(&facts, bits), spec.compaction.target_bytes());
-        let mut begin = |first: Vnode| new.create(&self.manifest, &spec, stamps, expected(inputs, &cut.shard(first)));
+        let cut = running.intermediate.get().map_or(cut, |(cut, _)| *cut);
+        let mut begin = |first: Vnode| {
+            let builder = new.create(&self.manifest, &spec, stamps, expected(inputs, &cut.shard(first)));
+            if let Some((_, reservation)) = running.intermediate.get() {
+                reservation.lock().extend(new.ids());
+            }
+            builder
+        };
         let sources = inputs.iter().map(|file| file.sstable.clone()).collect();
         let mut steps = Steps::new(read.clone(), pace);
         let mut outputs = Outputs::new(cut, &mut begin);
@@ -294,7 +280,7 @@ fn expected(files: &[Arc<LiveFile>], vnodes: &Range<u32>) -> (u64, u64) {
 }
 
 /// A merge of those of `files` that are live and idle.
-fn merge_of(table: &Arc<Table>, busy: &Busy, files: &BTreeSet<Uuid>) -> Option<Job> {
+pub(super) fn merge_of(table: &Arc<Table>, busy: &Busy, files: &BTreeSet<Uuid>) -> Option<Job> {
     let is_input = |file: &&Arc<LiveFile>| files.contains(&file.meta.id) && !busy.files.contains(&file.meta.id);
     let inputs: Vec<_> = table.view().files.iter().filter(is_input).cloned().collect();
     (!inputs.is_empty()).then(|| (Action::Merge, table.clone(), inputs))

@@ -7,8 +7,8 @@
 //! compactions nor retries in a loop.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
 
 use parking_lot::{Mutex, MutexGuard};
 use uuid::Uuid;
@@ -16,7 +16,7 @@ use uuid::Uuid;
 use super::table::Table;
 use super::view::LiveFile;
 use crate::Error;
-use crate::compaction::Action;
+use crate::compaction::{Action, Cut};
 
 /// So long, in seconds, nothing is tried with files whose compaction failed.
 const ASIDE_S: i64 = 30;
@@ -46,7 +46,12 @@ struct State {
     aside: BTreeMap<Uuid, i64>,
     /// Not to be dropped before this second.
     needed: BTreeMap<Uuid, i64>,
+    reserved: Vec<Weak<Mutex<BTreeSet<Uuid>>>>,
 }
+
+/// The files that a major compaction has yet to merge. Other compactions skip them until it is dropped; a rebuild does
+/// not. No other lock is taken while it is locked.
+pub(super) type Reservation = Arc<Mutex<BTreeSet<Uuid>>>;
 
 /// A compaction that is being carried out.
 pub(super) struct Running {
@@ -58,6 +63,8 @@ pub(super) struct Running {
     pub(super) read: Arc<AtomicU64>,
     /// Set when a rebuild needs the inputs.
     pub(super) is_cancelled: AtomicBool,
+    /// Set if a major compaction will merge the outputs again: where to split them, and the reservation that they join.
+    pub(super) intermediate: OnceLock<(Cut, Reservation)>,
 }
 
 impl Running {
@@ -76,7 +83,7 @@ impl Running {
 
 /// What a chooser sees.
 pub(super) struct Busy {
-    /// Claimed, or set aside.
+    /// Claimed, set aside, or reserved.
     pub(super) files: BTreeSet<Uuid>,
     /// Claimed.
     pub(super) claimed: BTreeSet<Uuid>,
@@ -84,6 +91,16 @@ pub(super) struct Busy {
     pub(super) needed: BTreeSet<Uuid>,
     /// Set aside.
     pub(super) aside: BTreeSet<Uuid>,
+    /// In a [`Reservation`].
+    pub(super) reserved: BTreeSet<Uuid>,
+}
+
+impl Busy {
+    /// What the holder of a [`Reservation`] sees.
+    pub(super) fn without_reserved(&self) -> Busy {
+        let (claimed, aside) = (self.claimed.clone(), self.aside.clone());
+        Busy { files: &claimed | &aside, claimed, needed: self.needed.clone(), aside, reserved: BTreeSet::new() }
+    }
 }
 
 /// What is to be done with which files of a table.
@@ -108,10 +125,20 @@ impl Compacting {
         let (action, table, inputs) = choose(&self.snapshot(now_s).1)?;
         let mut state = self.state.lock();
         state.next += 1;
-        let (read, is_cancelled) = (Arc::default(), AtomicBool::new(false));
-        let running = Arc::new(Running { number: state.next, action, table, inputs, read, is_cancelled });
+        let (read, is_cancelled, intermediate) = (Arc::default(), AtomicBool::new(false), OnceLock::new());
+        let running = Arc::new(Running { number: state.next, action, table, inputs, read, is_cancelled, intermediate });
         state.running.insert(running.number, running.clone());
         Some(Claim { all: self, running })
+    }
+
+    /// Reserves those of `files` that are not reserved already.
+    pub(super) fn reserve(&self, files: impl Iterator<Item = Uuid>) -> Reservation {
+        let mut state = self.between_choices();
+        state.reserved.retain(|reservation| reservation.strong_count() > 0);
+        let taken = state.reserved_files();
+        let reservation: Reservation = Arc::new(Mutex::new(files.filter(|id| !taken.contains(id)).collect()));
+        state.reserved.push(Arc::downgrade(&reservation));
+        reservation
     }
 
     fn between_choices(&self) -> MutexGuard<'_, State> {
@@ -182,13 +209,23 @@ impl State {
         self.needed.retain(|_, until| *until > now_s);
     }
 
+    fn reserved_files(&self) -> BTreeSet<Uuid> {
+        let mut files = BTreeSet::new();
+        for reservation in self.reserved.iter().filter_map(Weak::upgrade) {
+            files.append(&mut reservation.lock().clone());
+        }
+        files
+    }
+
     fn busy(&self) -> Busy {
         let claimed: BTreeSet<Uuid> = self.running.values().flat_map(|running| running.ids()).collect();
+        let reserved = self.reserved_files();
         Busy {
-            files: claimed.iter().chain(self.aside.keys()).copied().collect(),
+            files: claimed.iter().chain(self.aside.keys()).chain(&reserved).copied().collect(),
             claimed,
             needed: self.needed.keys().copied().collect(),
             aside: self.aside.keys().copied().collect(),
+            reserved,
         }
     }
 }

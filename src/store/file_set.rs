@@ -25,6 +25,7 @@ pub(super) struct FileSet {
     len: usize,
     bytes: u64,
     version: u64,
+    changed_bytes: u64,
     list: Arc<OnceLock<Vec<Arc<LiveFile>>>>,
 }
 
@@ -42,12 +43,14 @@ impl FileSet {
                 if retired.contains(&file.meta.id) {
                     (next.len, next.bytes, next.version) =
                         (next.len - 1, next.bytes - file.meta.bytes, next.version + 1);
+                    next.changed_bytes += file.meta.bytes;
                     next.tree = next.tree.without(file.clone());
                 }
             });
         }
         for file in added {
             (next.len, next.bytes, next.version) = (next.len + 1, next.bytes + file.meta.bytes, next.version + 1);
+            next.changed_bytes += file.meta.bytes;
             next.tree = next.tree.with(file);
         }
         next
@@ -69,6 +72,11 @@ impl FileSet {
     /// How many files were added or removed since the table was opened. It identifies a set among those of its table.
     pub(super) fn version(&self) -> u64 {
         self.version
+    }
+
+    /// The size of the files that [`FileSet::version`] counts.
+    pub(super) fn changed_bytes(&self) -> u64 {
+        self.changed_bytes
     }
 
     pub(super) fn search<'a>(&'a self, query: Query<'a>, order: SearchOrder) -> Search<'a> {

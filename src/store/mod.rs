@@ -62,6 +62,7 @@ mod lazy_files;
 mod limits;
 mod load;
 mod log_status;
+mod major;
 mod manifest;
 mod memo;
 mod memory;

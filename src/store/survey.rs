@@ -18,8 +18,9 @@ use crate::compaction::{self, Choice, FileFacts, Terms};
 use crate::model::{CompactionOptions, Stamp, VnodeBits};
 use crate::sstable::distinct_bytes;
 
-/// Space amplification is costly to estimate. It is renewed once this share of a table's files has changed.
-const SPACE_RENEWED_PER_FILES: u64 = 128;
+/// Space amplification is costly to estimate. It is renewed once about one in this many of a table's files, or of its
+/// bytes, has changed.
+const SPACE_RENEWED_PER: u64 = 128;
 
 /// The results of a table's last surveys.
 #[derive(Default)]
@@ -27,7 +28,7 @@ pub(super) struct Surveyed {
     outline: Memo<u64, Arc<Outline>>,
     choices: Memo<Inputs, Arc<Vec<Choice>>>,
     depth: Memo<Inputs, usize>,
-    space: Memo<(u64, u64, Option<NonZeroU32>), f64>,
+    space: Memo<([u64; 4], Option<NonZeroU32>), f64>,
 }
 
 /// What depends on the files alone.
@@ -74,6 +75,15 @@ impl<'a> Survey<'a> {
         (self.outline.facts.len() as u64, self.outline.bytes)
     }
 
+    /// The number and size of those of `ids` that are files of this table.
+    pub(super) fn size_of(&self, ids: &BTreeSet<Uuid>) -> (u64, u64) {
+        let own = self.own(ids);
+        if own.is_empty() {
+            return (0, 0);
+        }
+        (own.len() as u64, self.outline.facts().filter(|file| own.contains(&file.id)).map(|file| file.bytes).sum())
+    }
+
     /// Those of `ids` that are files of this table.
     pub(super) fn own(&self, ids: &BTreeSet<Uuid>) -> BTreeSet<Uuid> {
         self.outline.ids.intersection(ids).copied().collect()
@@ -111,8 +121,10 @@ impl<'a> Survey<'a> {
     /// separately.
     pub(super) fn space_amplification(&self) -> f64 {
         let (files, options) = (&self.view.files, &self.spec.compaction);
-        let step = 1 + files.len() as u64 / SPACE_RENEWED_PER_FILES;
-        self.table.surveyed.space.get((step, files.version() / step, options.window_s()), |_| {
+        let step = 1 + files.len() as u64 / SPACE_RENEWED_PER;
+        let step_bytes = (files.bytes() / SPACE_RENEWED_PER).next_power_of_two();
+        let changes = [step, files.version() / step, step_bytes, files.changed_bytes() / step_bytes];
+        self.table.surveyed.space.get((changes, options.window_s()), |_| {
             let by_id: BTreeMap<_, _> = files.iter().map(|file| (file.meta.id, &*file.sstable)).collect();
             let windows = compaction::windows(&self.outline.facts().collect::<Vec<_>>(), options);
             let sizes = windows.iter().map(|window| distinct_bytes(window.files.iter().map(|file| by_id[&file.id])));

@@ -91,6 +91,11 @@ impl NewFiles {
         self.ids.extend(ids);
     }
 
+    /// The files created so far.
+    pub(in crate::store) fn ids(&self) -> impl Iterator<Item = Uuid> {
+        self.ids.iter().copied()
+    }
+
     /// Leaves the files on disk, for the caller to publish or remove later.
     pub(in crate::store) fn keep(mut self) {
         self.ids.clear();

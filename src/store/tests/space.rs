@@ -1,10 +1,11 @@
 //! The space amplification that a store reports.
 
+use std::num::NonZeroU32;
 use std::ops::Range;
 
 use super::*;
-use crate::model::PartitionKey;
 use crate::model::naive::{rows, value};
+use crate::model::{PartitionKey, Scaling, Token};
 
 /// The figure after one flush per range of row numbers. `mutation` makes a row from its number and a timestamp.
 fn amplification(flushes: &[Range<i32>], mutation: impl Fn(i32, i64) -> Mutation) -> f64 {
@@ -36,4 +37,30 @@ fn space_amplification_counts_only_rows_that_are_in_several_files() {
             assert!(expected.contains(&found), "{shape} partitions, flushes {flushes:?}: {found}");
         }
     }
+}
+
+/// About `len` bytes of text that hardly compresses.
+pub(super) fn noise(seed: i32, len: usize) -> String {
+    let word = |at: usize| format!("{:016x}", Token::of(format!("{seed} {at}").as_bytes()).0);
+    (0..len / 16).map(word).collect()
+}
+
+#[test]
+fn space_amplification_is_renewed_when_two_large_files_among_many_merge() {
+    let mut table = spec(TABLE);
+    table.compaction = CompactionOptions::new(vec![Scaling::Tiered(4)], 64, NonZeroU32::new(1)).unwrap();
+    let mut node = Node::opened(Arc::new(MemoryVfs::new()), vec![table], identity());
+    for timestamp in 1..3 {
+        (0..100).for_each(|row| node.write(&rows(0, [(row, value(&noise(row, 2_000), timestamp))])));
+        node.flush();
+    }
+    // With 400 files, the three that the merge changes are too few to renew the figure.
+    for window in 1..399 {
+        node.write(&rows(1, [(0, value("v", window * 1_000_000))]));
+        node.flush();
+    }
+    let amplification = || node.store.compaction_status(0).tables[0].space_amplification;
+    assert!(amplification() > 1.1, "{}", amplification());
+    assert!(node.store.compact_next(0, &Unpaced).unwrap());
+    assert!(amplification() < 1.01, "{}", amplification());
 }

@@ -1,0 +1,81 @@
+//! Runs a major compaction as a series of merges, which `compaction/major.rs` chooses. Each is committed and frees its
+//! inputs before the next begins, so an interruption keeps the work done so far.
+//!
+//! The files still to be merged, including intermediate outputs, are reserved. An ordinary compaction would mix them
+//! with new flushes, and their tombstones would miss the data that they delete.
+
+use std::sync::Arc;
+
+use super::Store;
+use super::compact::merge_of;
+use super::compacting::{Claim, Compacting, Reservation};
+use super::table::Table;
+use crate::compaction::{self, FileFacts, Pace};
+use crate::model::{TableId, VnodeBits};
+use crate::{Error, Result};
+
+/// One merge reads at most this many times the table's target file size,
+const STEP_TARGETS_MAX: u64 = 8;
+
+/// and at most the free disk space divided by this,
+const FREE_SPACE_DIVISOR: u64 = 4;
+
+/// but is not divided below this many bytes.
+const STEP_BYTES_MIN: u64 = 64 << 10;
+
+impl Store {
+    /// Rewrites all files of a table so that none overlap within a time window, whatever its scaling options are. Files
+    /// that are being compacted, or are set aside, are left out. Memtables are not flushed. A large table is merged one
+    /// token range after another, in bounded memory and disk space.
+    ///
+    /// # Errors
+    /// As [`Store::compact_next`], and [`Error::UnknownTable`]. The merges before the error stay in effect.
+    pub fn compact_table(&self, id: TableId, now_s: i64, pace: &dyn Pace) -> Result<()> {
+        let table = self.memory.tables.load().get(&id).cloned().ok_or(Error::UnknownTable { table: id })?;
+        let (view, spec) = (table.view(), table.spec());
+        let facts: Vec<FileFacts> = view.files.iter().filter_map(|file| file.facts(false)).collect();
+        // A view keeps its files on the disk.
+        drop(view);
+        let wanted_bytes = spec.compaction.target_bytes().saturating_mul(STEP_TARGETS_MAX);
+        for window in compaction::windows(&facts.iter().collect::<Vec<_>>(), &spec.compaction) {
+            let major = Major {
+                table: &table,
+                bits: self.identity.vnode_bits,
+                step_bytes: wanted_bytes.min(pace.free_bytes() / FREE_SPACE_DIVISOR).max(STEP_BYTES_MIN),
+                left: self.compacting.reserve(window.files.iter().map(|file| file.id)),
+            };
+            while let Some(claim) = major.claim_next(&self.compacting, now_s) {
+                self.carry_out(&claim, now_s, pace)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The major compaction of one time window.
+struct Major<'a> {
+    table: &'a Arc<Table>,
+    bits: VnodeBits,
+    step_bytes: u64,
+    left: Reservation,
+}
+
+impl Major<'_> {
+    fn claim_next<'c>(&self, compacting: &'c Compacting, now_s: i64) -> Option<Claim<'c>> {
+        let mut intermediate = None;
+        let claim = compacting.claim(now_s, |busy| {
+            let left = self.left.lock().clone();
+            let (action, table, mut inputs) = merge_of(self.table, &busy.without_reserved(), &left)?;
+            let facts: Vec<FileFacts> = inputs.iter().filter_map(|file| file.facts(false)).collect();
+            let step = compaction::next_major_step(&facts, self.bits, self.step_bytes)?;
+            inputs.retain(|file| step.inputs.contains(&file.meta.id));
+            self.left.lock().retain(|id| !step.inputs.contains(id));
+            intermediate = step.intermediate;
+            Some((action, table, inputs))
+        })?;
+        if let Some(cut) = intermediate {
+            claim.running.intermediate.get_or_init(|| (cut, self.left.clone()));
+        }
+        Some(claim)
+    }
+}
