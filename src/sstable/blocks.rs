@@ -2,29 +2,55 @@
 
 use std::sync::Arc;
 
-use super::Access;
 use super::block::Block;
-use super::index::Index;
+use super::cursor::IndexCursor;
+use super::index::IndexEntry;
 use super::reader::Sstable;
-use crate::model::{Bound, Deletion, PartitionKey, ReadCost};
+use crate::model::{Bound, Deletion, PartitionKey, ReadCost, Token};
 use crate::{Error, Result};
 
 /// See the module. The block used last is held.
 pub(super) struct Blocks {
     file: Arc<Sstable>,
-    access: Access,
+    index: IndexCursor,
     held: Option<(u32, Arc<Block>)>,
     cost: ReadCost,
 }
 
+impl Sstable {
+    /// Whether block `number` exists and begins within the partition `key`, and below `end` if that is given.
+    pub(super) fn continues(
+        &self,
+        index: &mut IndexCursor,
+        number: u32,
+        key: &PartitionKey,
+        end: Option<&Bound>,
+    ) -> Result<bool> {
+        if number >= self.blocks() {
+            return Ok(false);
+        }
+        let (token, first, place) = index.start(self, number)?;
+        Ok(token == key.token() && first == &key.bytes()[..] && end.is_none_or(|end| place < &end.bytes()[..]))
+    }
+}
+
 impl Blocks {
     /// Through the cache.
-    pub(super) fn cached(file: &Arc<Sstable>, access: Access) -> Blocks {
-        Blocks { file: Arc::clone(file), access, held: None, cost: ReadCost::default() }
+    pub(super) fn cached(file: &Arc<Sstable>, index: IndexCursor) -> Blocks {
+        Blocks { file: Arc::clone(file), index, held: None, cost: ReadCost::default() }
     }
 
-    pub(super) fn index(&self) -> &Index {
-        &self.file.index
+    /// See [`IndexCursor::seek`].
+    pub(super) fn seek(&mut self, token: Token, is_before: impl Fn(&IndexEntry<'_>) -> bool) -> Result<Option<u32>> {
+        self.index.seek(&self.file, token, is_before)
+    }
+
+    /// The token at which block `number` begins; `None` if there is no such block.
+    pub(super) fn first_token(&mut self, number: u32) -> Result<Option<Token>> {
+        if number >= self.file.blocks() {
+            return Ok(None);
+        }
+        Ok(Some(self.index.start(&self.file, number)?.0))
     }
 
     /// The blocks that were asked for.
@@ -44,32 +70,24 @@ impl Blocks {
         {
             return Ok(Arc::clone(block));
         }
-        let block = self.file.block(number, self.access, &mut self.cost)?;
+        let block = self.file.block(number, &mut self.index, &mut self.cost)?;
         self.held = Some((number, Arc::clone(&block)));
         Ok(block)
     }
 
     /// A block out of turn; what is held stays.
     pub(super) fn get_aside(&mut self, number: u32) -> Result<Arc<Block>> {
-        self.file.block(number, self.access, &mut self.cost)
+        self.file.block(number, &mut self.index, &mut self.cost)
     }
 
     /// Whether block `number` exists and begins within the partition `key`.
-    pub(super) fn continues(&self, number: u32, key: &PartitionKey) -> Result<bool> {
-        self.continues_if(number, key, |_| true)
+    pub(super) fn continues(&mut self, number: u32, key: &PartitionKey) -> Result<bool> {
+        self.file.continues(&mut self.index, number, key, None)
     }
 
     /// Whether block `number` exists and begins within the partition `key`, below `end`.
-    pub(super) fn continues_below(&self, number: u32, key: &PartitionKey, end: &Bound) -> Result<bool> {
-        self.continues_if(number, key, |place| place < end.bytes().as_ref())
-    }
-
-    fn continues_if(&self, number: u32, key: &PartitionKey, place: impl Fn(&[u8]) -> bool) -> Result<bool> {
-        if number >= self.index().count() {
-            return Ok(false);
-        }
-        let entry = self.index().entry(number)?;
-        Ok((entry.token, entry.key) == (key.token(), key.bytes()) && place(entry.place))
+    pub(super) fn continues_below(&mut self, number: u32, key: &PartitionKey, end: &Bound) -> Result<bool> {
+        self.file.continues(&mut self.index, number, key, Some(end))
     }
 
     /// A finding about the file.
@@ -79,7 +97,6 @@ impl Blocks {
 
     /// The error, placed at the block's beginning.
     pub(super) fn placed(&self, error: Error, number: u32) -> Error {
-        let offset = self.index().entry(number).map_or(0, |entry| entry.offset);
-        self.file.placed(error, offset)
+        self.index.placed(&self.file, error, number)
     }
 }

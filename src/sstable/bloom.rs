@@ -95,6 +95,11 @@ impl BloomBuilder {
     }
 }
 
+/// The approximate size of a filter for so many keys, in bytes.
+pub(super) fn bytes_for(keys: usize) -> usize {
+    keys * BITS_PER_KEY as usize / 8
+}
+
 fn lines_for(keys: u64) -> u64 {
     keys.saturating_mul(BITS_PER_KEY).div_ceil(LINE_BITS).clamp(1, LINES_MAX)
 }

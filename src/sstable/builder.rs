@@ -7,11 +7,12 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use uuid::Uuid;
 
+use self::indexer::{Indexer, Start};
 use super::block::{BlockBuilder, Continued, StaticRow};
-use super::filter::FilterBuilder;
 use super::format::{self, SECTIONS, Section};
-use super::index::IndexBuilder;
+use super::leaf::Paging;
 use super::order::Order;
 use super::partitions::{PartitionWatch, Size};
 use super::stats::Stats;
@@ -22,11 +23,12 @@ use crate::codec::compress::put_block;
 use crate::codec::entry::{put_change, put_header, row_len};
 use crate::codec::sha256::Sha256;
 use crate::codec::sink::Sink;
-use crate::model::{Bound, Deletion, Fragment, PartitionHeader, PartitionKey};
+use crate::model::{Bound, Deletion, Fragment, PartitionHeader};
 use crate::vfs::{File, TRICKLE_BYTES, Vfs};
 use crate::{Error, Result};
 
 mod adopt;
+mod indexer;
 
 pub(super) use self::adopt::Fit;
 
@@ -48,12 +50,11 @@ pub struct Builder {
     entry: Vec<u8>,
     /// The compressed block at hand.
     stored: Vec<u8>,
-    index: IndexBuilder,
-    filter: FilterBuilder,
+    indexer: Indexer,
     stats: Stats,
     vnodes: VnodeBuilder,
     /// Partition and place of the first entry of the block being filled, for the index; `None`: it is empty.
-    first: Option<(PartitionKey, Bytes)>,
+    first: Option<Start>,
     failed: Option<Error>,
     watch: Option<Arc<PartitionWatch>>,
     /// Of the partition being written.
@@ -61,20 +62,22 @@ pub struct Builder {
 }
 
 impl Builder {
-    /// Begins a file.
+    /// Begins a file of format 3.
     pub fn create(vfs: &dyn Vfs, options: BuilderOptions) -> Result<Builder> {
-        let file = vfs.create(&options.directory.join(file_name(options.id)))?;
-        let mut output = Output::new(file);
-        output.put(&format::header(options.id))?;
+        Builder::create_with(vfs, options, None)
+    }
+
+    /// The same, but of format 4 if `paging` is given. That format needs no expected counts.
+    #[doc(hidden)]
+    pub fn create_with(vfs: &dyn Vfs, options: BuilderOptions, paging: Option<Paging>) -> Result<Builder> {
         Ok(Builder {
-            output,
+            output: Output::create(vfs, &options, paging)?,
             order: Order::default(),
             block: BlockBuilder::default(),
             partition: None,
             entry: Vec::new(),
             stored: Vec::new(),
-            index: IndexBuilder::default(),
-            filter: FilterBuilder::new(options.expected_partitions.saturating_add(options.expected_rows)),
+            indexer: Indexer::new(&options, paging),
             stats: Stats::new(options.table, options.stamps, options.columns.clone()),
             vnodes: VnodeBuilder::new(options.vnode_bits),
             first: None,
@@ -109,7 +112,8 @@ impl Builder {
         self.order.end().map_err(|reason| out_of_order(&self.options, reason))?;
         self.leave_partition();
         self.cut_block()?;
-        let parts = [self.index.finish(), self.filter.finish(), self.stats.encode(), self.vnodes.finish().encode()];
+        let [first, second] = self.indexer.finish(&mut self.output)?;
+        let parts = [first, second, self.stats.encode(), self.vnodes.finish().encode()];
         self.output.finish(&self.options, parts.each_ref().map(Vec::as_slice))
     }
 
@@ -145,7 +149,11 @@ impl Builder {
     #[inline]
     fn enter(&mut self, place: &[u8]) {
         if let (None, Some(partition)) = (&self.first, &self.partition) {
-            self.block.begin((!place.is_empty()).then_some(partition));
+            let continued = (!place.is_empty()).then_some(partition);
+            self.block.begin(continued);
+            if let Some(continued) = continued {
+                self.indexer.continued(continued);
+            }
             self.first = Some((partition.key.clone(), Bytes::copy_from_slice(place)));
         }
     }
@@ -163,7 +171,7 @@ impl Builder {
         let static_row = |row: &EncodedRow| match row.bytes().len() <= self.options.block_bytes / STATIC_ROWS_IN_A_BLOCK
         {
             true => StaticRow::Here(row.clone()),
-            false => StaticRow::InBlock(self.index.count()),
+            false => StaticRow::InBlock(self.indexer.block_number()),
         };
         self.partition = Some(Continued {
             key: header.key.clone(),
@@ -182,15 +190,11 @@ impl Builder {
     }
 
     /// Writes the compressed block at hand, whose first entry stands at this place.
-    fn put_stored(&mut self, (key, place): (PartitionKey, Bytes)) -> Result<()> {
-        let offset = self.output.offset;
-        let crc = format::block_crc(self.options.id, offset, &self.stored);
-        self.stored.extend_from_slice(&crc.to_le_bytes());
-        self.output.put(&self.stored)?;
-        self.index.push(&key, &place, offset, self.stored.len() as u32)?;
+    fn put_stored(&mut self, start: Start) -> Result<()> {
+        let (offset, len) = self.output.put_checked(&mut self.stored)?;
         self.vnodes.block_written(self.output.offset);
         self.block.clear();
-        Ok(())
+        self.indexer.block_written(start, offset, len, &mut self.output)
     }
 }
 
@@ -200,30 +204,25 @@ impl Builder {
     fn see_partition(&mut self, header: &PartitionHeader<EncodedRow>) -> Result<()> {
         let ordered = self.order.partition(header.key.token(), header.key.bytes());
         ordered.map_err(|reason| out_of_order(&self.options, reason))?;
-        self.stats.partition(header)?;
-        self.filter.partition(header);
-        Ok(())
+        self.stats.partition(header)
     }
 
     #[inline]
     fn see_row(&mut self, key: &[u8], row: &[u8]) -> Result<()> {
         self.order.row(key).map_err(|reason| out_of_order(&self.options, reason))?;
-        self.stats.row(key, row)?;
-        self.filter.row(key);
-        Ok(())
+        self.stats.row(key, row)
     }
 
     fn see_change(&mut self, bound: &Bound, deletion: Option<Deletion>) -> Result<()> {
         let ordered = self.order.change(bound.bytes(), deletion);
         ordered.map_err(|reason| out_of_order(&self.options, reason))?;
-        self.stats.change(bound, deletion)?;
-        self.filter.change();
-        Ok(())
+        self.stats.change(bound, deletion)
     }
 
     fn place_partition(&mut self, header: &PartitionHeader<EncodedRow>) {
         self.enter_partition(header);
         self.enter(&[]);
+        self.indexer.partition(header);
     }
 
     #[inline]
@@ -231,11 +230,13 @@ impl Builder {
         self.vnodes.row();
         self.size.rows += 1;
         self.enter(key);
+        self.indexer.row(key);
     }
 
     fn place_change(&mut self, bound: &Bound, deletion: Option<Deletion>) {
         self.vnodes.touch();
         self.enter(bound.bytes());
+        self.indexer.change();
         self.partition.iter_mut().for_each(|partition| partition.in_force = deletion);
     }
 }
@@ -287,6 +288,8 @@ fn out_of_order(options: &BuilderOptions, reason: &str) -> Error {
 /// The file at its end: buffered, hashed, counted.
 pub(super) struct Output {
     file: Arc<dyn File>,
+    id: Uuid,
+    version: u32,
     buffer: Vec<u8>,
     /// Everything put so far, the buffer included.
     offset: u64,
@@ -296,8 +299,27 @@ pub(super) struct Output {
 }
 
 impl Output {
-    pub(super) fn new(file: Arc<dyn File>) -> Output {
-        Output { file, buffer: Vec::with_capacity(WRITE_BYTES), offset: 0, synced: 0, hasher: Sha256::new() }
+    /// Creates the file and puts its header: that of the paged format if `paging` is given.
+    pub(super) fn create(vfs: &dyn Vfs, options: &BuilderOptions, paging: Option<Paging>) -> Result<Output> {
+        let (id, version) = (options.id, if paging.is_some() { format::VERSION } else { format::RESIDENT_VERSION });
+        let (file, buffer) = (vfs.create(&options.directory.join(file_name(id)))?, Vec::with_capacity(WRITE_BYTES));
+        let mut output = Output { file, id, version, buffer, offset: 0, synced: 0, hasher: Sha256::new() };
+        output.put(&format::header(id, version))?;
+        Ok(output)
+    }
+
+    /// The length of everything put so far.
+    pub(super) fn offset(&self) -> u64 {
+        self.offset
+    }
+
+    /// Appends the checksum to the body of a block or leaf, and puts it. Returns its offset and length.
+    fn put_checked(&mut self, body: &mut Vec<u8>) -> Result<(u64, u32)> {
+        let offset = self.offset;
+        let crc = format::block_crc(self.id, offset, body);
+        body.extend_from_slice(&crc.to_le_bytes());
+        self.put(body)?;
+        Ok((offset, body.len() as u32))
     }
 
     pub(super) fn put(&mut self, bytes: &[u8]) -> Result<()> {
@@ -328,8 +350,7 @@ impl Output {
         Ok(())
     }
 
-    /// Writes what stands behind the blocks (index, filter, statistics, vnode directory, in this order) and makes everything
-    /// durable.
+    /// Writes the sections and the footer, and makes everything durable.
     pub(super) fn finish(mut self, options: &BuilderOptions, parts: [&[u8]; SECTIONS]) -> Result<SstableMeta> {
         let BuilderOptions { id, table, stamps, .. } = *options;
         let mut sections = [Section { offset: 0, len: 0, crc: 0 }; SECTIONS];
@@ -337,7 +358,7 @@ impl Output {
             *section = Section { offset: self.offset, len: bytes.len() as u64, crc: format::section_crc(id, bytes) };
             self.put(bytes)?;
         }
-        self.put(&format::footer(id, &sections))?;
+        self.put(&format::footer(id, self.version, &sections))?;
         self.flush()?;
         self.file.sync()?;
         Ok(SstableMeta { id, table, bytes: self.offset, hash: self.hasher.finish(), stamps })

@@ -1,22 +1,40 @@
-//! The cache of decoded blocks.
+//! The cache of decoded blocks, and of the roots and leaves of paged files.
 //!
 //! All SSTables share one budget. Blocks read once are evicted before blocks read repeatedly, so a full scan does not
 //! evict the working set; compaction bypasses the cache. A block's checksum is verified and its entries are indexed on
 //! insertion, not on each access. Blocks of removed files are never requested again and age out.
+//!
+//! Roots and leaves, together called *pages*, have a share of up to half the budget, from which blocks never evict
+//! them. Blocks use whatever part of that share pages have not needed yet. A file's pages are removed when it is
+//! closed.
 
 use std::hash::{BuildHasherDefault, Hasher};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 
-use quick_cache::Weighter;
 use quick_cache::sync::{Cache, DefaultLifecycle};
+use quick_cache::{OptionsBuilder, Weighter};
 use uuid::Uuid;
 
 use super::block::Block;
 use super::bloom::mix;
+use super::leaf::{Leaf, Root};
 
 /// Which block: the file and its number in it.
 pub(super) type BlockId = (Uuid, u32);
+
+/// Which page: the file, and the number of a leaf or [`ROOT_PAGE`].
+pub(super) type PageId = (Uuid, u32);
+
+/// The page number of a file's root.
+pub(super) const ROOT_PAGE: u32 = u32::MAX;
+
+/// Blocks give up their budget in steps of this fraction of the whole.
+const STEPS: u64 = 32;
+
+/// Pages have one shard for so many bytes, because a root that is larger than its shard is never cached.
+const PAGE_SHARD_BYTES: u64 = 16 << 20;
+const PAGE_SHARDS_MAX: u64 = 256;
 
 /// A guess at the size of a block, only to size the cache's own tables.
 const BLOCK_BYTES_TYPICAL: u64 = 16 * 1024;
@@ -25,8 +43,25 @@ const BLOCK_BYTES_TYPICAL: u64 = 16 * 1024;
 /// it leaves, and what the allocator rounds up.
 pub(super) const CACHED_BLOCK_OVERHEAD_BYTES: u64 = 160;
 
+/// A cached part of a file's index.
+#[derive(Clone)]
+pub(super) enum Page {
+    Root(Arc<Root>),
+    Leaf(Arc<Leaf>),
+}
+
 #[derive(Clone)]
 struct Bytes;
+
+impl Weighter<PageId, Page> for Bytes {
+    fn weight(&self, _id: &PageId, page: &Page) -> u64 {
+        let bytes = match page {
+            Page::Root(root) => root.weight_bytes(),
+            Page::Leaf(leaf) => leaf.weight_bytes(),
+        };
+        bytes + CACHED_BLOCK_OVERHEAD_BYTES
+    }
+}
 
 impl Weighter<BlockId, Arc<Block>> for Bytes {
     fn weight(&self, _id: &BlockId, block: &Arc<Block>) -> u64 {
@@ -65,27 +100,48 @@ impl Hasher for BlockHasher {
 
 type Hash = BuildHasherDefault<BlockHasher>;
 
-/// Decoded blocks of all files, within a byte budget.
+/// Decoded blocks and index pages of all files, within a byte budget.
 pub struct BlockCache {
     blocks: Cache<BlockId, Arc<Block>, Bytes, Hash>,
+    pages: Cache<PageId, Page, Bytes, Hash>,
+    bytes: u64,
+    /// The part of the budget that blocks have given up. It never shrinks.
+    reserved_bytes: Mutex<u64>,
     hits: AtomicU64,
     misses: AtomicU64,
+    pages_read: AtomicU64,
 }
 
 impl BlockCache {
     /// A cache of about `bytes`.
     pub fn new(bytes: u64) -> BlockCache {
         let items = usize::try_from(bytes / BLOCK_BYTES_TYPICAL).unwrap_or(usize::MAX);
+        let page_options = OptionsBuilder::new()
+            .shards((bytes / 2 / PAGE_SHARD_BYTES).clamp(1, PAGE_SHARDS_MAX) as usize)
+            .estimated_items_capacity(items / 2)
+            .weight_capacity(bytes / 2)
+            .build()
+            .expect("both capacities are set");
         BlockCache {
             blocks: Cache::with(items, bytes, Bytes, Hash::default(), DefaultLifecycle::default()),
+            pages: Cache::with_options(page_options, Bytes, Hash::default(), DefaultLifecycle::default()),
+            bytes,
+            reserved_bytes: Mutex::new(0),
             hits: AtomicU64::new(0),
             misses: AtomicU64::new(0),
+            pages_read: AtomicU64::new(0),
         }
     }
 
-    /// (bytes held, hits, misses)
+    /// (bytes held, hits, misses). The bytes include index pages; hits and misses count only blocks.
     pub fn usage(&self) -> (u64, u64, u64) {
-        (self.blocks.weight(), self.hits.load(Ordering::Relaxed), self.misses.load(Ordering::Relaxed))
+        let bytes = self.blocks.weight() + self.pages.weight();
+        (bytes, self.hits.load(Ordering::Relaxed), self.misses.load(Ordering::Relaxed))
+    }
+
+    /// (bytes of the pages held, pages read into the cache)
+    pub(crate) fn page_usage(&self) -> (u64, u64) {
+        (self.pages.weight(), self.pages_read.load(Ordering::Relaxed))
     }
 
     pub(super) fn get(&self, id: &BlockId) -> Option<Arc<Block>> {
@@ -102,5 +158,33 @@ impl BlockCache {
 
     pub(super) fn insert(&self, id: BlockId, block: Arc<Block>) {
         self.blocks.insert(id, block);
+    }
+
+    pub(super) fn page(&self, id: &PageId) -> Option<Page> {
+        self.pages.get(id)
+    }
+
+    /// As [`BlockCache::page`], but it does not count as a use of the page.
+    pub(super) fn peek_page(&self, id: &PageId) -> Option<Page> {
+        self.pages.peek(id)
+    }
+
+    /// Adds a page, and takes the room for it from the blocks.
+    pub(super) fn insert_page(&self, id: PageId, page: Page) {
+        self.pages_read.fetch_add(1, Ordering::Relaxed);
+        self.pages.insert(id, page);
+        let needed = self.pages.weight().next_multiple_of((self.bytes / STEPS).max(1)).min(self.bytes / 2);
+        let mut reserved = self.reserved_bytes.lock().unwrap_or_else(PoisonError::into_inner);
+        if needed > *reserved {
+            *reserved = needed;
+            self.blocks.set_capacity(self.bytes - needed);
+        }
+    }
+
+    /// Removes the pages of a file with so many leaves.
+    pub(super) fn remove_pages(&self, file: Uuid, leaves: u32) {
+        for number in (0..leaves).chain([ROOT_PAGE]) {
+            self.pages.remove(&(file, number));
+        }
     }
 }

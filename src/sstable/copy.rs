@@ -5,7 +5,7 @@
 //!
 //! a block with only wanted tokens     the same bytes, with a new checksum
 //! a block with other tokens too       its wanted entries, re-encoded
-//! the whole file is wanted            no block is decoded; the index, filter and vnode directory are reused
+//! the whole file, in the same format  no block is decoded; the index, filter and vnode directory are reused
 //! ```
 //!
 //! SSTables are sorted by token, so the wanted data is in runs of blocks, and only the blocks at their ends contain
@@ -25,10 +25,12 @@ use bytes::{Bytes, BytesMut};
 
 use super::block::Block;
 use super::builder::{Builder, Fit, Output};
-use super::format::{self, BLOCK_CRC_BYTES, HEADER_BYTES};
+use super::cursor::{Fetch, IndexCursor};
+use super::format::{self, BLOCK_CRC_BYTES};
+use super::leaf::Paging;
 use super::reader::Sstable;
 use super::stats::Stats;
-use super::{BuilderOptions, SstableMeta, file_name};
+use super::{BuilderOptions, SstableMeta};
 use crate::model::{Fragment, Token, TokenRange};
 use crate::vfs::Vfs;
 use crate::{Corrupt, Error, Result};
@@ -40,9 +42,12 @@ const PIECE_BYTES: (u64, u64) = (512 << 10, 4 << 20);
 /// What lies between two wanted blocks is fetched with them if it is no more than this: another request would take longer.
 const GAP_BYTES: u64 = 128 << 10;
 
+const NOT_CONTIGUOUS: &str = "blocks are not contiguous";
+
 /// A copy that is being made.
 pub struct BlockCopy {
     source: Arc<Sstable>,
+    index: IndexCursor,
     wanted: Wanted,
     pieces: VecDeque<Piece>,
     way: Mode,
@@ -53,43 +58,67 @@ enum Mode {
     Part(Box<Builder>),
 }
 
+/// A copy in which every block and leaf has the offset that it has in the source.
 struct Whole {
     output: Output,
     options: BuilderOptions,
+    /// The leaves copied so far.
+    leaves: u32,
 }
 
 /// Blocks that follow each other, and where they stand.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Piece {
-    blocks: Range<u32>,
-    bytes: Range<u64>,
+pub(super) struct Piece {
+    pub(super) blocks: Range<u32>,
+    pub(super) bytes: Range<u64>,
+}
+
+impl Piece {
+    /// The offset of one of its blocks in the file, and the block's range within the piece.
+    pub(super) fn locate(&self, source: &Sstable, index: &mut IndexCursor, block: u32) -> Result<(u64, Range<usize>)> {
+        let Range { start, end } = index.entry(source, block)?.extent();
+        if start < self.bytes.start || end > self.bytes.end {
+            return Err(source.corrupt(NOT_CONTIGUOUS));
+        }
+        Ok((start, (start - self.bytes.start) as usize..(end - self.bytes.start) as usize))
+    }
 }
 
 impl BlockCopy {
-    /// Begins a copy of what `source` holds of `tokens`, which ascend and do not overlap; `None` if that is nothing. How much
-    /// is to be expected is known here, and need not be said in `options`.
+    /// Begins a copy in format 3 of what `source` holds of `tokens`, which ascend and do not overlap; `None` if that is
+    /// nothing. The expected counts in `options` are ignored.
     pub fn create(
         vfs: &dyn Vfs,
         source: &Arc<Sstable>,
         tokens: &[TokenRange],
         options: BuilderOptions,
     ) -> Result<Option<BlockCopy>> {
-        let wanted = Wanted(tokens.to_vec());
-        let pieces = wanted.pieces(source)?;
+        BlockCopy::create_with(vfs, source, tokens, options, None)
+    }
+
+    /// The same, but in format 4 if `paging` is given.
+    #[doc(hidden)]
+    pub fn create_with(
+        vfs: &dyn Vfs,
+        source: &Arc<Sstable>,
+        tokens: &[TokenRange],
+        options: BuilderOptions,
+        paging: Option<Paging>,
+    ) -> Result<Option<BlockCopy>> {
+        let (wanted, mut index) = (Wanted(tokens.to_vec()), IndexCursor::new(Fetch::Bypass));
+        let is_whole = paging.is_some() == source.resident().is_none() && wanted.are_all(source, &options);
+        let pieces = wanted.pieces(source, &mut index, if is_whole { 0 } else { GAP_BYTES })?;
         if pieces.is_empty() {
             return Ok(None);
         }
-        let way = if wanted.are_all(source, &options) {
-            check_contiguous(source, &pieces)?;
-            let mut output = Output::new(vfs.create(&options.directory.join(file_name(options.id)))?);
-            output.put(&format::header(options.id))?;
-            Mode::Whole(Box::new(Whole { output, options }))
+        let way = if is_whole {
+            Mode::Whole(Box::new(Whole { output: Output::create(vfs, &options, paging)?, options, leaves: 0 }))
         } else {
             let (expected_partitions, expected_rows) = wanted.contents(source);
             let options = BuilderOptions { expected_partitions, expected_rows, ..options };
-            Mode::Part(Box::new(Builder::create(vfs, options)?))
+            Mode::Part(Box::new(Builder::create_with(vfs, options, paging)?))
         };
-        Ok(Some(BlockCopy { source: source.clone(), wanted, pieces: pieces.into(), way }))
+        Ok(Some(BlockCopy { source: source.clone(), index, wanted, pieces: pieces.into(), way }))
     }
 
     /// Which bytes of the source are needed, in the order in which [`BlockCopy::add`] takes them.
@@ -106,26 +135,25 @@ impl BlockCopy {
         let Some(piece) = piece.filter(|piece| piece.bytes.end - piece.bytes.start == bytes.len() as u64) else {
             return Err(Error::invalid("SSTable copy", "the supplied bytes are not the requested range"));
         };
+        let (source, index) = (&*self.source, &mut self.index);
         match &mut self.way {
             Mode::Whole(whole) => {
+                whole.copy_leaves(source, index, piece.bytes.start)?;
                 let mut bytes = BytesMut::from(bytes);
-                for number in piece.blocks {
-                    let entry = self.source.index.entry(number)?;
-                    let at = (entry.offset - piece.bytes.start) as usize;
-                    self.source.rename_block(&mut bytes[at..at + entry.len as usize], entry.offset, &whole.options)?;
+                for number in piece.blocks.clone() {
+                    let (offset, within) = piece.locate(source, index, number)?;
+                    source.rename_block(&mut bytes[within], offset, &whole.options)?;
                 }
                 whole.output.put(&bytes)
             }
             Mode::Part(builder) => {
-                for number in piece.blocks {
-                    let share = self.wanted.share(&self.source, number)?;
+                for number in piece.blocks.clone() {
+                    let share = self.wanted.share(source, index, number)?;
                     if share == Share::Nothing {
                         continue; // It fills a gap, and nobody has looked whether it stands there.
                     }
-                    let entry = self.source.index.entry(number)?;
-                    let at = (entry.offset - piece.bytes.start) as usize;
-                    let stored = bytes.slice(at..at + entry.len as usize);
-                    self.wanted.copy_block(&self.source, (number, share), stored, builder)?;
+                    let (offset, within) = piece.locate(source, index, number)?;
+                    self.wanted.copy_block(source, (number, share), offset, bytes.slice(within), builder)?;
                 }
                 Ok(())
             }
@@ -134,24 +162,43 @@ impl BlockCopy {
 
     /// Ends the file and makes it durable, once all pieces were added.
     pub fn finish(self) -> Result<SstableMeta> {
-        if !self.pieces.is_empty() {
+        let BlockCopy { source, mut index, pieces, way, .. } = self;
+        if !pieces.is_empty() {
             return Err(Error::invalid("SSTable copy", "some of the requested ranges are missing"));
         }
-        match self.way {
+        match way {
             Mode::Part(builder) => builder.finish(),
-            Mode::Whole(whole) => {
-                let Whole { output, options } = *whole;
-                let Sstable { index, filter, stats, vnodes, .. } = &*self.source;
-                let (table, stamps, columns) = (options.table, options.stamps, options.columns.clone());
-                let stats = Stats { table, stamps, columns, ..stats.clone() }.encode();
-                output.finish(&options, [index.bytes(), filter.bytes(), &stats, &vnodes.clone().encode()])
-            }
+            Mode::Whole(whole) => whole.finish(&source, &mut index),
         }
     }
 }
 
+impl Whole {
+    /// Copies the leaves that lie between the blocks copied so far and the offset `end`. Nothing else may be there.
+    fn copy_leaves(&mut self, source: &Sstable, index: &mut IndexCursor, end: u64) -> Result<()> {
+        while self.output.offset() != end {
+            let next = index.leaf_extent(source, self.leaves)?.filter(|leaf| leaf.start == self.output.offset());
+            let leaf = next.ok_or_else(|| source.corrupt(NOT_CONTIGUOUS))?;
+            let mut stored = source.file.map(leaf.start, (leaf.end - leaf.start) as usize)?.to_vec();
+            source.rename_block(&mut stored, leaf.start, &self.options)?;
+            self.output.put(&stored)?;
+            self.leaves += 1;
+        }
+        Ok(())
+    }
+
+    fn finish(mut self, source: &Sstable, index: &mut IndexCursor) -> Result<SstableMeta> {
+        self.copy_leaves(source, index, source.blocks_end)?;
+        let Whole { output, options, .. } = self;
+        let (table, stamps, columns) = (options.table, options.stamps, options.columns.clone());
+        let stats = Stats { table, stamps, columns, ..source.stats.clone() }.encode();
+        let ([first, second], vnodes) = (source.index_sections()?, source.read_vnodes()?.encode());
+        output.finish(&options, [&first[..], &second[..], &stats[..], &vnodes[..]])
+    }
+}
+
 impl Sstable {
-    /// Gives a block the checksum that it has at the same place of another file.
+    /// Gives a block or leaf the checksum that it has at the same place of another file.
     fn rename_block(&self, stored: &mut [u8], offset: u64, options: &BuilderOptions) -> Result<()> {
         let body = self.checked_block(stored, offset).map_err(|error| self.placed(error, offset))?;
         let (crc_at, crc) = (body.len(), format::block_crc(options.id, offset, body));
@@ -160,31 +207,15 @@ impl Sstable {
     }
 
     /// The tokens of the first and of the last partition that a block may hold something of.
-    fn tokens_of(&self, block: u32) -> Result<(Token, Token)> {
-        let first = self.index.entry(block)?.token;
-        let last = if block + 1 < self.index.count() {
-            self.index.entry(block + 1)?.token
+    fn tokens_of(&self, index: &mut IndexCursor, block: u32) -> Result<(Token, Token)> {
+        let first = index.start(self, block)?.0;
+        let last = if block + 1 < self.blocks() {
+            index.start(self, block + 1)?.0
         } else {
             self.stats.keys.as_ref().map_or(first, |(_, last)| last.token())
         };
         Ok((first, last))
     }
-}
-
-/// A file that is copied whole consists of its blocks alone, up to its index.
-fn check_contiguous(source: &Sstable, pieces: &[Piece]) -> Result<()> {
-    let mut end = HEADER_BYTES as u64;
-    for block in pieces.iter().flat_map(|piece| piece.blocks.clone()) {
-        let entry = source.index.entry(block)?;
-        if entry.offset != end {
-            return Err(source.corrupt("blocks are not contiguous"));
-        }
-        end += u64::from(entry.len);
-    }
-    if end != source.index.blocks_end() {
-        return Err(source.corrupt("trailing bytes after the last indexed block"));
-    }
-    Ok(())
 }
 
 /// Tokens, as ranges that ascend and do not overlap.
@@ -209,8 +240,8 @@ impl Wanted {
         self.range_from(token).is_some_and(|range| range.contains(token))
     }
 
-    pub(super) fn share(&self, source: &Sstable, block: u32) -> Result<Share> {
-        let (first, last) = source.tokens_of(block)?;
+    pub(super) fn share(&self, source: &Sstable, index: &mut IndexCursor, block: u32) -> Result<Share> {
+        let (first, last) = source.tokens_of(index, block)?;
         Ok(match self.range_from(first) {
             Some(range) if range.contains(first) && range.contains(last) => Share::All,
             Some(range) if range.after.is_none_or(|after| after < last) => Share::Some,
@@ -218,25 +249,34 @@ impl Wanted {
         })
     }
 
-    fn pieces(&self, source: &Sstable) -> Result<Vec<Piece>> {
-        let mut pieces: Vec<Piece> = Vec::new();
-        let mut most = PIECE_BYTES.0;
-        for number in 0..source.index.count() {
-            if self.share(source, number)? == Share::Nothing {
-                continue;
+    /// The first block from `number` on that may hold anything wanted. Leaves between two ranges are not read.
+    pub(super) fn next_block(&self, source: &Sstable, index: &mut IndexCursor, mut number: u32) -> Result<Option<u32>> {
+        while number < source.blocks() {
+            if self.share(source, index, number)? != Share::Nothing {
+                return Ok(Some(number));
             }
-            let entry = source.index.entry(number)?;
-            let end = entry.offset + u64::from(entry.len);
+            let Some(range) = self.range_from(index.start(source, number)?.0) else { break };
+            let before_range = index.seek(source, range.after.unwrap_or(Token(i64::MIN)), |_| true)?;
+            number = before_range.unwrap_or(0).max(number + 1);
+        }
+        Ok(None)
+    }
+
+    /// The pieces with all wanted blocks. A piece includes gaps of up to `gap_bytes` between them.
+    fn pieces(&self, source: &Sstable, index: &mut IndexCursor, gap_bytes: u64) -> Result<Vec<Piece>> {
+        let mut pieces: Vec<Piece> = Vec::new();
+        let (mut most, mut from) = (PIECE_BYTES.0, 0);
+        while let Some(number) = self.next_block(source, index, from)? {
+            from = number + 1;
+            let Range { start, end } = index.entry(source, number)?.extent();
             match pieces.last_mut() {
-                Some(piece) if entry.offset < piece.bytes.end => {
-                    return Err(source.corrupt("blocks are not contiguous"));
-                }
-                Some(Piece { blocks, bytes }) if entry.offset - bytes.end <= GAP_BYTES && end - bytes.start <= most => {
+                Some(piece) if start < piece.bytes.end => return Err(source.corrupt(NOT_CONTIGUOUS)),
+                Some(Piece { blocks, bytes }) if start - bytes.end <= gap_bytes && end - bytes.start <= most => {
                     (blocks.end, bytes.end) = (number + 1, end);
                 }
                 last => {
                     most = last.map_or(most, |_| (2 * most).min(PIECE_BYTES.1));
-                    pieces.push(Piece { blocks: number..number + 1, bytes: entry.offset..end });
+                    pieces.push(Piece { blocks: number..number + 1, bytes: start..end });
                 }
             }
         }
@@ -245,26 +285,24 @@ impl Wanted {
 
     /// Whether all that is known of `source` beside its blocks is true of the copy too.
     fn are_all(&self, source: &Sstable, options: &BuilderOptions) -> bool {
-        let bits = source.vnodes.bits;
+        let bits = source.held.bits;
         let is_within = |vnode| {
             let TokenRange { after, up_to } = bits.range(vnode);
             let first = after.map_or(i64::MIN, |after| after.0 + 1);
             let range = self.range_from(Token(first)).filter(|range| range.contains(Token(first)));
             range.is_some_and(|range| range.contains(up_to.unwrap_or(Token(i64::MAX))))
         };
-        source.version >= format::SECTIONS_SINCE
-            && bits == options.vnode_bits
-            && source.vnodes.spans.iter().all(|span| is_within(span.vnode))
+        source.version >= format::SECTIONS_SINCE && bits == options.vnode_bits && source.held.iter().all(is_within)
     }
 
     /// How many partitions and rows there are, or some more.
     fn contents(&self, source: &Sstable) -> (u64, u64) {
         let is_touched = |vnode| {
-            let TokenRange { after, up_to } = source.vnodes.bits.range(vnode);
+            let TokenRange { after, up_to } = source.held.bits.range(vnode);
             let range = self.range_from(Token(after.map_or(i64::MIN, |after| after.0 + 1)));
             range.is_some_and(|range| range.after < Some(up_to.unwrap_or(Token(i64::MAX))))
         };
-        let spans = source.vnodes.spans.iter().filter(|span| is_touched(span.vnode));
+        let spans = source.held.contents().filter(|span| is_touched(span.vnode));
         spans.fold((0, 0), |(partitions, rows), span| (partitions + span.partitions, rows + span.rows))
     }
 
@@ -273,10 +311,10 @@ impl Wanted {
         &self,
         source: &Sstable,
         (number, share): (u32, Share),
+        offset: u64,
         stored: Bytes,
         builder: &mut Builder,
     ) -> Result<()> {
-        let offset = source.index.entry(number)?.offset;
         let body = stored.slice(..stored.len().saturating_sub(BLOCK_CRC_BYTES));
         let block = source.decode_block(stored, offset)?;
         let is_continued = block.continued().is_some_and(|continued| self.contain(continued.key.token()));

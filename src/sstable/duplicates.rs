@@ -1,21 +1,103 @@
 //! An estimate of how much of a table's SSTables is rows that another of its SSTables also holds.
 //!
-//! The first key of each block is a sample of a file's rows, weighted by size. It is looked up in the bloom filters of the
-//! larger files, so no block is read.
+//! Nothing is read from the disk. Where indexes are resident, the first key of each block is a sample of a file's rows,
+//! weighted by size, and is looked up in the bloom filters of the larger files. A paged file instead keeps its lowest
+//! row hashes in memory: below a common limit, these are the same sample of rows in every file. Rows that are in files
+//! of both kinds count as distinct.
 
 use std::cmp::Reverse;
 
+use super::bloom::mix;
 use super::filter::RowHash;
 use super::index::IndexEntry;
-use super::reader::Sstable;
+use super::reader::{FileIndex, Sstable};
+use crate::Result;
+use crate::codec::varint::{Reader, put_varint};
+
+/// The row hashes that a paged file keeps, at most.
+const FILE_HASHES_MAX: usize = 64;
+
+/// About so many hashes of all paged files together are compared for one estimate, at most.
+const COMPARED_HASHES: u64 = 1_024;
 
 /// Keys sampled for one estimate, shared among the files by size. Of more files than this, only so many are
 /// examined, and each stands for its neighbours in size.
 const SAMPLES: u64 = 256;
 
+/// The lowest hashes of a file's rows, ascending.
+#[derive(Default)]
+pub(super) struct Sample(Vec<u64>);
+
+impl Sample {
+    /// Takes account of a row.
+    #[inline]
+    pub(super) fn add(&mut self, row: u64) {
+        let hash = mix(row);
+        if hash < self.limit()
+            && let Err(at) = self.0.binary_search(&hash)
+        {
+            self.0.insert(at, hash);
+            self.0.truncate(FILE_HASHES_MAX);
+        }
+    }
+
+    /// The sample has every hash of the file up to this one.
+    fn limit(&self) -> u64 {
+        self.0.get(FILE_HASHES_MAX - 1).copied().unwrap_or(u64::MAX)
+    }
+
+    /// Appends the count and the hashes.
+    pub(super) fn put(&self, out: &mut Vec<u8>) {
+        put_varint(out, self.0.len() as u64);
+        out.extend(self.0.iter().flat_map(|hash| hash.to_le_bytes()));
+    }
+
+    /// Reads what [`Sample::put`] wrote.
+    pub(super) fn read(reader: &mut Reader) -> Result<Sample> {
+        let count = reader.count(size_of::<u64>())?;
+        let hashes = (0..count).map(|_| reader.u64()).collect::<Result<Vec<u64>>>()?;
+        if count > FILE_HASHES_MAX || !hashes.is_sorted_by(|a, b| a < b) {
+            return Err(reader.corrupt("the sample of rows is too long, or not in ascending order").into());
+        }
+        Ok(Sample(hashes))
+    }
+
+    /// The memory that it takes, in bytes.
+    pub(super) fn weight_bytes(&self) -> u64 {
+        size_of_val(&*self.0) as u64
+    }
+}
+
 /// The estimated size in bytes of `files` if every row were in only one of them.
 pub(crate) fn distinct_bytes<'a>(files: impl IntoIterator<Item = &'a Sstable>) -> u64 {
-    let mut files: Vec<&Sstable> = files.into_iter().collect();
+    let (mut resident, mut paged) = (Vec::new(), Vec::new());
+    for file in files {
+        match &file.index {
+            FileIndex::Resident(_) => resident.push(file),
+            FileIndex::Paged(sections) => paged.push((file, &sections.summary.sample)),
+        }
+    }
+    by_filters(resident) + by_samples(&paged)
+}
+
+fn by_samples(files: &[(&Sstable, &Sample)]) -> u64 {
+    let total_bytes: u64 = files.iter().map(|(file, _)| file.bytes).sum();
+    let rows = files.iter().map(|(file, _)| file.stats.rows).fold(1, u64::saturating_add);
+    let limits = files.iter().map(|(_, sample)| sample.limit());
+    let limit = limits.fold((u64::MAX / rows).saturating_mul(COMPARED_HASHES), u64::min);
+    // Each hash with the size of 1,024 average rows of its file. Of equal rows, the largest stays.
+    let mut sampled: Vec<(u64, u128)> = Vec::new();
+    for (file, sample) in files {
+        let weight = (u128::from(file.bytes) << 10) / u128::from(file.stats.rows.max(1));
+        sampled.extend(sample.0.iter().take_while(|hash| **hash <= limit).map(|hash| (*hash, weight)));
+    }
+    sampled.sort_unstable();
+    let all: u128 = sampled.iter().map(|(_, weight)| *weight).sum();
+    let duplicates: u128 = sampled.windows(2).filter(|pair| pair[0].0 == pair[1].0).map(|pair| pair[0].1).sum();
+    total_bytes - (u128::from(total_bytes) * duplicates / all.max(1)) as u64
+}
+
+fn by_filters(mut files: Vec<&Sstable>) -> u64 {
     files.sort_by_key(|file| (Reverse(file.bytes), file.id));
     let total_bytes = files.iter().map(|file| file.bytes).sum::<u64>().max(1);
     let step = files.len().div_ceil(SAMPLES as usize).max(1);
@@ -27,7 +109,7 @@ pub(crate) fn distinct_bytes<'a>(files: impl IntoIterator<Item = &'a Sstable>) -
         if larger.is_empty() || samples == 0 {
             return bytes;
         }
-        let entries = (0..samples).filter_map(|sample| file.index.entry((sample * blocks / samples) as u32).ok());
+        let entries = (0..samples).filter_map(|sample| file.resident()?.entry((sample * blocks / samples) as u32).ok());
         let duplicates = entries.filter(|entry| larger.iter().any(|other| may_hold(other, entry))).count() as u64;
         bytes - bytes.saturating_mul(duplicates) / samples
     });
@@ -46,5 +128,5 @@ fn may_share_rows(one: &Sstable, other: &Sstable) -> bool {
 /// Whether `file` may hold the row that a block starts with; for a block that starts with a partition, that partition.
 fn may_hold(file: &Sstable, entry: &IndexEntry<'_>) -> bool {
     let components = entry.place.split_last().map_or(&[][..], |(_, components)| components);
-    file.filter.may_hold_row(entry.token, RowHash::new(entry.token, components))
+    file.resident().is_some_and(|leaf| leaf.filter.may_hold_row(entry.token, RowHash::new(entry.token, components)))
 }

@@ -11,12 +11,16 @@
 //! So even if a partition is in every SSTable, a lookup reads only those that have the row, unless there are wider
 //! deletions.
 //!
-//! Each key takes ten bits of memory: 1.25 bytes per row, or 0.7 % of a 190-byte row. Files of format 1 have no row
-//! keys.
+//! Each key takes ten bits: 1.25 bytes per row, or 0.7 % of a 190-byte row. Files of format 1 have no row keys.
+//!
+//! In a paged file each leaf has a filter for its own blocks. A leaf that begins inside a partition repeats the
+//! partition's key, and its "beyond rows" key if it has a deletion, a static row or an open range deletion. So the
+//! leaf in which a row would be is enough to rule it out.
 
 use bytes::Bytes;
 
-use super::bloom::{Bloom, BloomBuilder, mix};
+use super::block::Continued;
+use super::bloom::{Bloom, mix};
 use crate::Result;
 use crate::model::{Fragment, PartitionHeader, PartitionKey, Token};
 
@@ -111,9 +115,23 @@ pub(super) struct Known {
 impl Known {
     /// What the filter must know of a partition that begins.
     pub(super) fn partition<R>(&mut self, header: &PartitionHeader<R>) -> [Option<u64>; 2] {
-        let token = header.key.token();
-        *self = Known { beyond: beyond_rows(token), is_beyond_rows: header.says_something() };
-        [Some(token.0 as u64), self.is_beyond_rows.then_some(self.beyond)]
+        self.begin(header.key.token(), header.says_something())
+    }
+
+    /// What the filter of a leaf must know of the partition in which the leaf begins.
+    pub(super) fn resume(&mut self, continued: &Continued) -> [Option<u64>; 2] {
+        let Continued { key, deletion, static_row, in_force } = continued;
+        self.begin(key.token(), deletion.is_some() || static_row.is_some() || in_force.is_some())
+    }
+
+    fn begin(&mut self, token: Token, is_beyond_rows: bool) -> [Option<u64>; 2] {
+        *self = Known { beyond: beyond_rows(token), is_beyond_rows };
+        [Some(token.0 as u64), is_beyond_rows.then_some(self.beyond)]
+    }
+
+    /// A hash of the present partition.
+    pub(super) fn partition_hash(&self) -> u64 {
+        self.beyond
     }
 
     /// What it must know of a row of the partition, whose clustering key this is.
@@ -139,38 +157,12 @@ impl Known {
     }
 }
 
-/// A filter that is being filled, by fragments in order.
-pub(super) struct FilterBuilder {
-    bloom: BloomBuilder,
-    known: Known,
-}
-
-impl FilterBuilder {
-    /// An empty filter, sized for so many partitions and rows together; see [`BloomBuilder::new`].
-    pub(super) fn new(expected: u64) -> FilterBuilder {
-        FilterBuilder { bloom: BloomBuilder::new(expected), known: Known::default() }
-    }
-
-    pub(super) fn partition<R>(&mut self, header: &PartitionHeader<R>) {
-        self.known.partition(header).into_iter().flatten().for_each(|hash| self.bloom.add(hash));
-    }
-
-    #[inline]
-    pub(super) fn row(&mut self, key: &[u8]) {
-        self.known.row(key).into_iter().for_each(|hash| self.bloom.add(hash));
-    }
-
-    pub(super) fn change(&mut self) {
-        self.known.change().into_iter().for_each(|hash| self.bloom.add(hash));
-    }
-
-    /// The section's bytes.
-    pub(super) fn finish(self) -> Vec<u8> {
-        self.bloom.finish()
-    }
-}
-
 impl Filter {
+    /// Whether it admits what a leaf's filter must know of the partition in which the leaf begins.
+    pub(super) fn admits_continued(&self, known: &mut Known, continued: &Continued) -> bool {
+        known.resume(continued).into_iter().flatten().all(|hash| self.bloom.may_contain(hash))
+    }
+
     /// Whether it admits what a filter must know of a fragment.
     pub(super) fn admits<R>(&self, known: &mut Known, fragment: &Fragment<R>) -> bool {
         let is_partition = matches!(fragment, Fragment::Partition(_));

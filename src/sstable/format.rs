@@ -2,13 +2,15 @@
 //!
 //! ```text
 //! header   magic "TRFLSST1" | version u32 | file uuid 16 bytes | crc32 u32 over all before it
-//! footer   section * 4: index, bloom filter, statistics, vnode directory | file uuid 16 bytes | version u32
-//!          | crc32 u32 over all before it | magic "TRFLSST1"
+//! footer   section * 4 | file uuid 16 bytes | version u32 | crc32 u32 over all before it | magic "TRFLSST1"
 //! section  offset u64 | length u64 | crc32 u32 over the file's uuid and the section's bytes
 //! ```
 //!
-//! Blocks and sections fill the space between the header and the footer without gaps, so every byte is covered by a
-//! checksum. Each checksum starts with the file's UUID, so data from another file never validates.
+//! The sections are the index, the bloom filter, the statistics and the vnode directory. In version 4 the first two are
+//! the root and the summary instead (`leaf.rs`).
+//!
+//! Blocks, leaves and sections fill the space between the header and the footer without gaps, so every byte is covered
+//! by a checksum. Each checksum starts with the file's UUID, so data from another file never validates.
 
 use std::path::Path;
 
@@ -18,8 +20,11 @@ use uuid::Uuid;
 use crate::codec::varint::Reader;
 use crate::{Corrupt, Error, Result};
 
-/// The version this build writes. It reads older ones too.
-pub(super) const VERSION: u32 = 3;
+/// The newest version, whose index and filter are paged. It needs cluster level 3.
+pub(super) const VERSION: u32 = 4;
+
+/// The version written below cluster level 3. Its index and filter stay in memory, like those of older versions.
+pub(super) const RESIDENT_VERSION: u32 = 3;
 
 /// The first version, whose filters know partitions only.
 pub(super) const OLDEST_VERSION: u32 = 1;
@@ -48,10 +53,10 @@ pub(super) struct Section {
 }
 
 /// The header's bytes.
-pub(super) fn header(id: Uuid) -> Vec<u8> {
+pub(super) fn header(id: Uuid, version: u32) -> Vec<u8> {
     let mut out = Vec::with_capacity(HEADER_BYTES);
     out.extend_from_slice(&MAGIC);
-    out.extend_from_slice(&VERSION.to_le_bytes());
+    out.extend_from_slice(&version.to_le_bytes());
     out.extend_from_slice(id.as_bytes());
     let crc = crc32fast::hash(&out);
     out.extend_from_slice(&crc.to_le_bytes());
@@ -70,7 +75,7 @@ pub(super) fn read_header(bytes: Bytes, path: &Path) -> Result<(Uuid, u32)> {
 }
 
 /// The footer's bytes.
-pub(super) fn footer(id: Uuid, sections: &[Section; SECTIONS]) -> Vec<u8> {
+pub(super) fn footer(id: Uuid, version: u32, sections: &[Section; SECTIONS]) -> Vec<u8> {
     let mut out = Vec::with_capacity(FOOTER_BYTES);
     for section in sections {
         out.extend_from_slice(&section.offset.to_le_bytes());
@@ -78,7 +83,7 @@ pub(super) fn footer(id: Uuid, sections: &[Section; SECTIONS]) -> Vec<u8> {
         out.extend_from_slice(&section.crc.to_le_bytes());
     }
     out.extend_from_slice(id.as_bytes());
-    out.extend_from_slice(&VERSION.to_le_bytes());
+    out.extend_from_slice(&version.to_le_bytes());
     let crc = crc32fast::hash(&out);
     out.extend_from_slice(&crc.to_le_bytes());
     out.extend_from_slice(&MAGIC);
@@ -154,7 +159,7 @@ pub(super) fn section_hasher(id: Uuid) -> crc32fast::Hasher {
     hasher
 }
 
-/// The checksum of a block's body that stands at `offset` of file `id`: a block of another file or place does not fit.
+/// The checksum of the body of a block or leaf at `offset` of file `id`. It is invalid for any other file or offset.
 pub(super) fn block_crc(id: Uuid, offset: u64, body: &[u8]) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(id.as_bytes());

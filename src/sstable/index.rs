@@ -8,6 +8,10 @@
 //!
 //! Entries ascend by (token, key, place), with the empty place first, so one binary search finds both the block of a
 //! partition and the block of a row in a wide partition. The index is searched in its encoded form.
+//!
+//! A paged file has one such index in each leaf, and one over its leaves in the root (`leaf.rs`).
+
+use std::ops::Range;
 
 use bytes::Bytes;
 
@@ -46,6 +50,11 @@ impl IndexBuilder {
         self.offsets.len() as u32
     }
 
+    /// The size of the entries so far, in bytes.
+    pub(super) fn entry_bytes(&self) -> usize {
+        self.bytes.len() + self.offsets.len() * OFFSET_BYTES
+    }
+
     /// The section's bytes.
     pub(super) fn finish(mut self) -> Vec<u8> {
         let count = self.count();
@@ -77,10 +86,18 @@ pub(super) struct IndexEntry<'a> {
     pub(super) len: u32,
 }
 
-impl IndexEntry<'_> {
-    /// What entries ascend by.
-    pub(super) fn order(&self) -> (Token, &[u8], &[u8]) {
+/// What entries ascend by: token, partition key and place.
+pub(super) type Position<'a> = (Token, &'a [u8], &'a [u8]);
+
+impl<'a> IndexEntry<'a> {
+    /// The position of the block's first entry.
+    pub(super) fn position(&self) -> Position<'a> {
         (self.token, self.key, self.place)
+    }
+
+    /// The block's bytes in the file.
+    pub(super) fn extent(&self) -> Range<u64> {
+        self.offset..self.offset + u64::from(self.len)
     }
 }
 
@@ -122,13 +139,8 @@ impl Index {
         }
     }
 
-    /// Where the blocks end in the file.
-    pub(super) fn blocks_end(&self) -> u64 {
-        self.blocks_end
-    }
-
-    /// As [`Index::leading`], where every block that begins before `token` is wanted and none behind it: only those that
-    /// begin at the token are decoded and asked about.
+    /// The number of blocks that begin before `token`, or at it and satisfy `wanted`. Among those that begin at the
+    /// token, `wanted` must hold for a leading run only.
     pub(super) fn leading_interpolated(&self, token: Token, wanted: impl Fn(&IndexEntry<'_>) -> bool) -> Result<u32> {
         self.tokens.leading(token, |block| self.token(block), |block| Ok(wanted(&self.entry(block)?)))
     }
@@ -145,20 +157,6 @@ impl Index {
         let slots = &self.bytes[self.offsets_at..self.bytes.len() - COUNT_BYTES];
         let at = u32::from_le_bytes(*slots.as_chunks::<OFFSET_BYTES>().0.get(block as usize)?);
         self.bytes.get(at as usize..self.offsets_at)
-    }
-
-    /// How many blocks from the first on satisfy `wanted`, which must hold for a leading run of them only.
-    pub(super) fn leading(&self, wanted: impl Fn(&IndexEntry<'_>) -> bool) -> Result<u32> {
-        let (mut low, mut high) = (0, self.count());
-        while low < high {
-            let middle = low + (high - low) / 2;
-            if wanted(&self.entry(middle)?) {
-                low = middle + 1;
-            } else {
-                high = middle;
-            }
-        }
-        Ok(low)
     }
 }
 
@@ -197,7 +195,9 @@ mod tests {
             for token in [sought, near, near.saturating_add(1), near.saturating_sub(1)].map(Token) {
                 for place in [0, nth % 64, u16::MAX] {
                     let is_wanted = |entry: &IndexEntry<'_>| (entry.token, entry.place) <= (token, &place.to_be_bytes()[..]);
-                    prop_assert_eq!(index.leading_interpolated(token, is_wanted).unwrap(), index.leading(is_wanted).unwrap());
+                    let entries = (0..index.count()).map(|block| index.entry(block).unwrap());
+                    let expected = entries.take_while(is_wanted).count();
+                    prop_assert_eq!(index.leading_interpolated(token, is_wanted).unwrap() as usize, expected);
                 }
             }
         }

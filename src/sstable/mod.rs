@@ -11,6 +11,9 @@
 //! footer      offset, length and crc of each section, crc, magic                            format.rs
 //! ```
 //!
+//! That is format 3, whose index and filter stay in memory. Format 4 divides both into leaves under a root (`leaf.rs`),
+//! which are paged through the block cache. `cursor.rs` hides the difference from readers.
+//!
 //! ```text
 //! partition, scan ──► rows ──► blocks ──► block cache ──► file ◄── read_ahead ◄── sequential    (bypasses the cache)
 //! ```
@@ -29,16 +32,20 @@ mod bloom;
 mod builder;
 mod cache;
 mod copy;
+mod cursor;
 mod duplicates;
 mod filter;
 mod format;
+mod held;
 mod index;
 mod interpolation;
+mod leaf;
 mod order;
 mod partitions;
 mod plain;
 mod point;
 mod prefetch;
+mod probes;
 mod read_ahead;
 mod reader;
 mod rows;
@@ -62,9 +69,13 @@ pub use self::cache::BlockCache;
 pub use self::copy::BlockCopy;
 pub(crate) use self::duplicates::distinct_bytes;
 pub use self::filter::RowHash;
+pub(crate) use self::held::VnodeContents;
+#[doc(hidden)]
+pub use self::leaf::Paging;
 pub use self::partitions::PartitionWatch;
 pub use self::plain::{Plain, PlainRows, Progress, Reached, RowsAhead};
 pub use self::point::Point;
+pub(crate) use self::probes::PartitionProbes;
 pub use self::reader::Sstable;
 pub use self::scan::PartitionStream;
 pub use self::sequential::Through;
@@ -156,7 +167,7 @@ pub struct BuilderOptions {
 pub enum Access {
     /// Answer from memory, or [`crate::Error::NotCached`]: for threads that must not block.
     CachedOnly,
-    /// Read missing blocks from their files.
+    /// Read missing blocks, and missing parts of indexes and filters, from their files.
     Disk,
 }
 

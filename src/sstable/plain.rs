@@ -2,16 +2,17 @@
 //!
 //! This covers most multi-row reads. A block entry is also a page entry, so rows are copied to the page without
 //! creating fragments or decoding. Partitions with anything else, especially tombstones, are left to the streams of
-//! `scan.rs`; the filter identifies them in advance.
+//! `scan.rs`; the filter identifies them in advance, except for range tombstones in later leaves.
 
 use std::sync::Arc;
 
 use super::Access;
 use super::block::Block;
 use super::blocks::Blocks;
+use super::cursor::{Fetch, IndexCursor};
 use super::filter::RowHash;
 use super::reader::Sstable;
-use super::rows::{Spot, Whereabouts, seek, seek_block};
+use super::rows::{Spot, Whereabouts, begins_before, seek};
 use crate::Result;
 use crate::codec::EncodedRow;
 use crate::codec::entry::row_behind_key;
@@ -60,19 +61,20 @@ impl Sstable {
         access: Access,
         cost: &mut ReadCost,
     ) -> Result<Plain> {
-        let first = match self.may_matter(key, std::slice::from_ref(slice), rows) {
-            true => seek_block(&self.index, key, slice, direction)?,
+        let mut index = IndexCursor::new(Fetch::Cached(access));
+        let first = match self.may_matter(&mut index, key, std::slice::from_ref(slice), rows, direction)? {
+            true => index.seek(self, key.token(), begins_before(key, Some(slice), direction))?,
             false => None,
         };
         let Some(number) = first else {
             cost.sstables_skipped += 1;
             return Ok(Plain::Absent);
         };
-        if self.may_have_more_than_rows(key) {
+        if self.may_have_more_than_rows(&mut index, number, key)? {
             return Ok(Plain::More);
         }
         cost.sstables_read += 1;
-        let mut blocks = Blocks::cached(self, access);
+        let mut blocks = Blocks::cached(self, index);
         if blocks.get(number)?.span(key).is_none() {
             *cost += blocks.cost();
             return Ok(Plain::Absent);

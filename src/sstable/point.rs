@@ -5,9 +5,10 @@
 
 use super::Access;
 use super::block::{Block, Span, StaticRow};
+use super::cursor::{Fetch, IndexCursor};
 use super::filter::RowHash;
 use super::reader::Sstable;
-use super::rows::seek_block;
+use super::rows::begins_before;
 use crate::Result;
 use crate::codec::EncodedRow;
 use crate::model::{Deletion, Direction, Glance, Lone, PartitionKey, ReadCost, Slice};
@@ -35,49 +36,46 @@ impl Sstable {
     ) -> Result<Glance<EncodedRow>> {
         let Point { key, slice, row } = point;
         let is_seen = || Ok::<_, crate::Error>(row.is_some() && !self.may_change(seen)?);
-        let first = if self.may_matter_to(point) && !is_seen()? { self.block_of(point)? } else { None };
+        let index = &mut IndexCursor::new(Fetch::Cached(access));
+        // A resident filter is the cheaper test, but a paged one may cost a read.
+        let matters = match self.resident() {
+            Some(_) => self.may_matter_to(index, point)? && !is_seen()?,
+            None => self.spans(key) && !is_seen()? && self.may_matter_to(index, point)?,
+        };
+        let first = if matters { self.block_of(index, point)? } else { None };
         let Some(number) = first else {
             cost.sstables_skipped += 1;
             return Ok(Glance::Absent);
         };
         cost.sstables_read += 1;
-        let block = self.block(number, access, cost)?;
+        let block = self.block(number, index, cost)?;
         let Some(span) = block.span(key) else { return Ok(Glance::Absent) };
         let from = block.seek(span, |place| place <= slice.start.bytes().as_ref());
         if block.in_force_before(from, span).is_some() {
             return Ok(Glance::More);
         }
         let to = block.seek(Span { start: from, ..span }, |place| place < slice.end.bytes().as_ref());
-        if to > from + 1 || (to == block.len() && self.goes_on_within(number + 1, key, slice)?) {
+        if to > from + 1 || (to == block.len() && self.continues(index, number + 1, key, Some(&slice.end))?) {
             return Ok(Glance::More);
         }
         if block.has_changes(Span { start: from, end: to, ..span }) {
             return Ok(Glance::More);
         }
         let row = (to > from).then(|| block.lone_row(from)).transpose();
-        let row = row.map_err(|error| self.placed_in_block(error, number))?;
+        let row = row.map_err(|error| index.placed(self, error, number))?;
         cost.rows += u64::from(row.is_some());
-        let (deletion, static_row) = self.header(number, &block, span, access, cost)?;
+        let (deletion, static_row) = self.header(number, &block, span, index, cost)?;
         Lone { deletion, static_row, row }.shadowed().map(Glance::Lone)
     }
 
     /// Whether a lookup can see anything of this file, by its statistics and its filter.
-    pub(super) fn may_matter_to(&self, point: &Point<'_>) -> bool {
-        self.may_matter(point.key, std::slice::from_ref(&point.slice), point.row.as_slice())
+    pub(super) fn may_matter_to(&self, index: &mut IndexCursor, point: &Point<'_>) -> Result<bool> {
+        self.may_matter(index, point.key, std::slice::from_ref(&point.slice), point.row.as_slice(), Direction::Forward)
     }
 
     /// The block in which a lookup begins; none if the point lies before the first.
-    pub(super) fn block_of(&self, point: &Point<'_>) -> Result<Option<u32>> {
-        seek_block(&self.index, point.key, &point.slice, Direction::Forward)
-    }
-
-    /// Whether the next block begins within the partition, and within the slice.
-    fn goes_on_within(&self, number: u32, key: &PartitionKey, slice: &Slice) -> Result<bool> {
-        if number >= self.index.count() {
-            return Ok(false);
-        }
-        let entry = self.index.entry(number)?;
-        Ok((entry.token, entry.key) == (key.token(), key.bytes()) && entry.place < slice.end.bytes().as_ref())
+    pub(super) fn block_of(&self, index: &mut IndexCursor, point: &Point<'_>) -> Result<Option<u32>> {
+        index.seek(self, point.key.token(), begins_before(point.key, Some(&point.slice), Direction::Forward))
     }
 
     /// The partition's deletion and static row. Only the latter may be in another block, if it is large.
@@ -86,11 +84,11 @@ impl Sstable {
         number: u32,
         block: &Block,
         span: Span,
-        access: Access,
+        index: &mut IndexCursor,
         cost: &mut ReadCost,
     ) -> Result<(Option<Deletion>, Option<EncodedRow>)> {
         if let Some(entry) = span.header {
-            return block.header(entry).map_err(|error| self.placed_in_block(error, number));
+            return block.header(entry).map_err(|error| index.placed(self, error, number));
         }
         let lost = || self.corrupt(format!("block {number} continues a partition that has no header"));
         let continued = block.continued().ok_or_else(lost)?;
@@ -102,13 +100,9 @@ impl Sstable {
         if beginning >= number {
             return Err(lost());
         }
-        let first = self.block(beginning, access, cost)?;
+        let first = self.block(beginning, index, cost)?;
         let entry = first.span(&continued.key).and_then(|span| span.header).ok_or_else(lost)?;
-        let (_, static_row) = first.header(entry).map_err(|error| self.placed_in_block(error, beginning))?;
+        let (_, static_row) = first.header(entry).map_err(|error| index.placed(self, error, beginning))?;
         Ok((continued.deletion, static_row))
-    }
-
-    fn placed_in_block(&self, error: crate::Error, number: u32) -> crate::Error {
-        self.placed(error, self.index.entry(number).map_or(0, |entry| entry.offset))
     }
 }

@@ -7,17 +7,19 @@
 //! With a large block cache, each of these steps misses the CPU caches and depends on the previous one. Here each step
 //! is taken for all lookups before the next, as in [`crate::memtable::Memtable::prefetch`].
 //!
-//! **Invariant:** prefetching has no side effects. It reads no block, marks none as used, and leaves damage for the
-//! lookup to report.
+//! **Invariant:** prefetching has no side effects. It reads no block or leaf, marks none as used, and leaves damage
+//! for the lookup to report.
 
 use std::sync::Arc;
 
 use smallvec::SmallVec;
 
 use super::block::Block;
+use super::cursor::{Fetch, IndexCursor};
 use super::point::Point;
 use super::reader::Sstable;
-use crate::model::Token;
+use super::rows::begins_before;
+use crate::model::{Direction, Token};
 
 /// Something of each lookup; so many take no memory of their own.
 type OfEach<T> = SmallVec<[T; 16]>;
@@ -34,10 +36,20 @@ impl Sstable {
 
     /// The blocks in which these points will be looked for, each with the point's token.
     pub(super) fn cached_blocks(&self, points: &[Point<'_>]) -> OfEach<(Arc<Block>, Token)> {
-        let within: OfEach<&Point<'_>> = points.iter().filter(|point| self.spans(point.key)).collect();
-        within.iter().for_each(|point| self.filter.prefetch(point.key.token(), point.row));
-        let known = within.into_iter().filter(|point| self.may_matter_to(point));
-        let numbers = known.filter_map(|point| Some((self.block_of(point).ok()??, point.key.token())));
+        let within = points.iter().filter(|point| self.spans(point.key));
+        let mut within: OfEach<_> = within.map(|point| (point, IndexCursor::new(Fetch::Peek))).collect();
+        for (point, index) in &mut within {
+            let is_before = begins_before(point.key, Some(&point.slice), Direction::Forward);
+            if let Ok(Some(leaf)) = index.leaf_at(self, point.key.token(), is_before) {
+                leaf.filter.prefetch(point.key.token(), point.row);
+            }
+        }
+        let numbers = within.into_iter().filter_map(|(point, mut index)| {
+            if !self.may_matter_to(&mut index, point).ok()? {
+                return None;
+            }
+            Some((self.block_of(&mut index, point).ok()??, point.key.token()))
+        });
         // All numbers first: the cache's lock waits for every load before it.
         let numbers: OfEach<_> = numbers.collect();
         numbers.into_iter().filter_map(|(number, token)| Some((self.cache.peek(&(self.id, number))?, token))).collect()

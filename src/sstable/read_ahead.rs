@@ -9,6 +9,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::BytesMut;
 
 use super::block::Block;
+use super::cursor::{Fetch, IndexCursor};
+use super::index::IndexEntry;
 use super::reader::Sstable;
 use super::{BLOCK_BYTES_MAX, READ_AHEAD_BYTES};
 use crate::Result;
@@ -17,6 +19,8 @@ use crate::codec::compress::read_block_into;
 /// See the module.
 pub(super) struct ReadAhead {
     file: Arc<Sstable>,
+    /// It holds the leaf of the block that was read last.
+    pub(super) index: IndexCursor,
     buffer: Vec<u8>,
     /// Where the buffer begins in the file, and how much of it is the file's.
     begin: u64,
@@ -29,8 +33,8 @@ pub(super) struct ReadAhead {
 impl ReadAhead {
     /// Nothing is read yet; what will be is added to `read`.
     pub(super) fn new(file: &Arc<Sstable>, read: Arc<AtomicU64>) -> ReadAhead {
-        let (buffer, body) = (Vec::new(), BytesMut::new());
-        ReadAhead { file: Arc::clone(file), buffer, begin: 0, filled: 0, read, body }
+        let (index, buffer, body) = (IndexCursor::new(Fetch::Bypass), Vec::new(), BytesMut::new());
+        ReadAhead { file: Arc::clone(file), index, buffer, begin: 0, filled: 0, read, body }
     }
 
     /// A block, where that of `before` was.
@@ -39,13 +43,13 @@ impl ReadAhead {
             self.body = body;
         }
         let (file, mut body) = (Arc::clone(&self.file), std::mem::take(&mut self.body));
-        let entry = file.index.entry(number)?;
-        let stored = self.bytes(entry.offset, entry.len as usize)?;
-        let decoded = file.checked_block(stored, entry.offset).and_then(|stored| {
+        let IndexEntry { offset, len, .. } = self.index.entry(&file, number)?;
+        let stored = self.bytes(offset, len as usize)?;
+        let decoded = file.checked_block(stored, offset).and_then(|stored| {
             read_block_into(stored, BLOCK_BYTES_MAX, &mut body)?;
             Block::decode(body.freeze())
         });
-        decoded.map_err(|error| file.placed(error, entry.offset))
+        decoded.map_err(|error| file.placed(error, offset))
     }
 
     /// So many bytes of the file from `offset` on. What follows them is read along, as far as there are blocks.
@@ -54,7 +58,7 @@ impl ReadAhead {
         if let Some(at) = at.filter(|at| at.checked_add(len).is_some_and(|end| end <= self.filled)) {
             return Ok(&self.buffer[at..at + len]);
         }
-        let left = self.file.index.blocks_end().saturating_sub(offset);
+        let left = self.file.blocks_end.saturating_sub(offset);
         let wanted = usize::try_from(left).unwrap_or(usize::MAX).min(READ_AHEAD_BYTES).max(len);
         // After an error nobody knows what it holds.
         self.filled = 0;

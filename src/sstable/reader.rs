@@ -1,16 +1,20 @@
-//! An open SSTable, and access to its blocks.
+//! An open SSTable, and access to its blocks and leaves.
 
+use std::borrow::Cow;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use uuid::Uuid;
 
 use super::block::Block;
 use super::cache::BlockCache;
+use super::cursor::{Fetch, IndexCursor};
 use super::filter::{Filter, Granularity};
 use super::format::{self, BLOCK_CRC_BYTES, FOOTER_BYTES, HEADER_BYTES, Section};
+use super::held::HeldVnodes;
 use super::index::Index;
+use super::leaf::{Leaf, Root, Summary};
 use super::stats::Stats;
 use super::vnodes::VnodeDirectory;
 use super::{Access, BLOCK_BYTES_MAX};
@@ -19,22 +23,43 @@ use crate::model::{PartitionKey, ReadCost};
 use crate::vfs::{File, Vfs};
 use crate::{Corrupt, Error, Result};
 
-/// An open file. Everything but its blocks is held in memory.
+/// A paged file keeps the counts of at most so many groups of vnodes in memory.
+const VNODE_GROUPS_MAX: usize = 32;
+
+/// An open file. Up to format 3, everything but its blocks is held in memory. Of format 4, only the statistics and two
+/// small summaries are; the index and the filter are paged through the cache.
 pub struct Sstable {
     pub(super) id: Uuid,
     pub(super) version: u32,
     pub(super) path: PathBuf,
     pub(super) file: Arc<dyn File>,
     pub(super) bytes: u64,
-    pub(super) index: Index,
-    pub(super) filter: Filter,
+    /// Where the blocks and leaves end, and the sections begin.
+    pub(super) blocks_end: u64,
+    pub(super) index: FileIndex,
     pub(super) stats: Stats,
-    pub(super) vnodes: VnodeDirectory,
+    pub(super) held: HeldVnodes,
+    /// In a paged file, empty until [`Sstable::vnodes`] is called.
+    pub(super) vnodes: OnceLock<VnodeDirectory>,
     pub(super) cache: Arc<BlockCache>,
 }
 
+/// A file's index and filter. Use them through an [`IndexCursor`].
+pub(super) enum FileIndex {
+    Resident(Leaf),
+    Paged(Paged),
+}
+
+/// The sections of a paged file that are read on demand, and its summary.
+pub(super) struct Paged {
+    root: Section,
+    vnodes: Section,
+    pub(super) summary: Summary,
+}
+
 impl Sstable {
-    /// Opens a file and checks header, footer, index, filter and statistics against their checksums.
+    /// Opens a file and checks its header, its footer and the sections that it reads against their checksums. Damage to
+    /// a paged index or filter is found when that part is used.
     pub fn open(vfs: &dyn Vfs, path: &Path, cache: Arc<BlockCache>) -> Result<Sstable> {
         let file = vfs.open_immutable(path)?;
         let bytes = file.len()?;
@@ -54,14 +79,28 @@ impl Sstable {
         };
         let sections =
             format::read_footer(footer, (id, version), bytes).map_err(|error| error.in_file(path, footer_at))?;
-        let [index, filter, stats, vnodes] = sections;
-        let blocks_end = index.offset;
-        let index = section(&*file, path, id, index, |bytes| Index::open(bytes, blocks_end))?;
-        let knows = if version > format::OLDEST_VERSION { Granularity::Rows } else { Granularity::Partitions };
-        let filter = section(&*file, path, id, filter, |bytes| Filter::open(bytes, knows))?;
+        let [first, second, stats, vnodes] = sections;
+        let (blocks_end, is_paged) = (first.offset, version > format::RESIDENT_VERSION);
+        let index = if is_paged {
+            let summary = section(&*file, path, id, second, |bytes| Summary::decode(bytes, first.len))?;
+            FileIndex::Paged(Paged { root: first, vnodes, summary })
+        } else {
+            let index = section(&*file, path, id, first, |bytes| Index::open(bytes, blocks_end))?;
+            let knows = if version > format::OLDEST_VERSION { Granularity::Rows } else { Granularity::Partitions };
+            let filter = section(&*file, path, id, second, |bytes| Filter::open(bytes, knows))?;
+            FileIndex::Resident(Leaf { first: 0, index, filter })
+        };
         let stats = section(&*file, path, id, stats, |bytes| Stats::decode(bytes, version))?;
-        let vnodes = section(&*file, path, id, vnodes, VnodeDirectory::decode)?;
-        Ok(Sstable { id, version, path: path.to_owned(), file, bytes, index, filter, stats, vnodes, cache })
+        let directory = section(&*file, path, id, vnodes, VnodeDirectory::decode)?;
+        let held = HeldVnodes::of(&directory, if is_paged { VNODE_GROUPS_MAX } else { usize::MAX });
+        let vnodes = if is_paged { OnceLock::new() } else { OnceLock::from(directory) };
+        Ok(Sstable { id, version, path: path.to_owned(), file, bytes, blocks_end, index, stats, held, vnodes, cache })
+    }
+
+    /// Frees the column list of the statistics, for a user that knows the table's schema.
+    pub(crate) fn without_columns(mut self) -> Sstable {
+        self.stats.forget_columns();
+        self
     }
 
     /// Which file this is.
@@ -74,9 +113,22 @@ impl Sstable {
         self.bytes
     }
 
-    /// The memory held for its index and filter, in bytes.
+    /// The memory held outside the cache for its index, filter and vnode directory, in bytes.
     pub(crate) fn index_bytes(&self) -> u64 {
-        (self.index.bytes().len() + self.filter.bytes().len()) as u64
+        let index = match &self.index {
+            FileIndex::Resident(leaf) => leaf.weight_bytes(),
+            FileIndex::Paged(paged) => paged.summary.sample.weight_bytes(),
+        };
+        let directory = self.vnodes.get().map_or(0, |directory| size_of_val(&*directory.spans));
+        index + directory as u64 + self.held.weight_bytes()
+    }
+
+    /// Its whole index and filter, unless they are paged.
+    pub(super) fn resident(&self) -> Option<&Leaf> {
+        match &self.index {
+            FileIndex::Resident(leaf) => Some(leaf),
+            FileIndex::Paged(_) => None,
+        }
     }
 
     /// Checks that the file still has the length it was opened with.
@@ -89,12 +141,18 @@ impl Sstable {
 
     /// How many blocks it has.
     pub fn blocks(&self) -> u32 {
-        self.index.count()
+        match &self.index {
+            FileIndex::Resident(leaf) => leaf.index.count(),
+            FileIndex::Paged(paged) => paged.summary.blocks,
+        }
     }
 
     /// The length of all its blocks, as they are stored.
     pub fn block_bytes(&self) -> u64 {
-        self.index.blocks_end() - HEADER_BYTES as u64
+        match &self.index {
+            FileIndex::Resident(_) => self.blocks_end - HEADER_BYTES as u64,
+            FileIndex::Paged(paged) => paged.summary.block_bytes,
+        }
     }
 
     /// What it says about its contents.
@@ -102,9 +160,11 @@ impl Sstable {
         &self.stats
     }
 
-    /// Whether the file may hold anything of the partition: surely not if this says no.
+    /// Whether the file may hold anything of the partition: surely not if this says no. A paged filter may have to be
+    /// read from the disk; if that fails, the answer is yes.
     pub fn may_hold_partition(&self, key: &PartitionKey) -> bool {
-        self.spans(key) && self.filter.may_hold_partition(key.token())
+        let mut index = IndexCursor::new(Fetch::Cached(Access::Disk));
+        self.spans(key) && self.filter_admits_partition(&mut index, key).unwrap_or(true)
     }
 
     /// Whether the partition lies between its first and its last one.
@@ -113,8 +173,57 @@ impl Sstable {
     }
 
     /// Where each vnode stands in it.
+    ///
+    /// A paged file reads its directory again at the first call, and keeps it from then on. If that read fails, the
+    /// vnodes are still exact, but their counts are estimates and each has the range of all blocks.
     pub fn vnodes(&self) -> &VnodeDirectory {
-        &self.vnodes
+        self.vnodes.get_or_init(|| match self.read_vnodes() {
+            Ok(directory) => directory.into_owned(),
+            Err(_) => self.held.estimated_directory(HEADER_BYTES as u64..self.blocks_end),
+        })
+    }
+
+    /// The vnodes that it holds. A store uses this instead of [`Sstable::vnodes`]: it reads nothing and is small.
+    pub(crate) fn held_vnodes(&self) -> &HeldVnodes {
+        &self.held
+    }
+
+    /// The vnode directory as it was written.
+    pub(super) fn read_vnodes(&self) -> Result<Cow<'_, VnodeDirectory>> {
+        match &self.index {
+            FileIndex::Resident(_) => Ok(Cow::Borrowed(self.vnodes())),
+            FileIndex::Paged(paged) => self.read_section(paged.vnodes, VnodeDirectory::decode).map(Cow::Owned),
+        }
+    }
+
+    /// The bytes of the first two sections: the index and the filter, or the root and the summary.
+    pub(super) fn index_sections(&self) -> Result<[Cow<'_, [u8]>; 2]> {
+        Ok(match &self.index {
+            FileIndex::Resident(leaf) => [Cow::Borrowed(leaf.index.bytes()), Cow::Borrowed(leaf.filter.bytes())],
+            FileIndex::Paged(paged) => {
+                let root = self.read_section(paged.root, |bytes| Ok(bytes.to_vec()))?;
+                [Cow::Owned(root), Cow::Owned(paged.summary.encode())]
+            }
+        })
+    }
+
+    /// Reads the root from the file.
+    pub(super) fn read_root(&self, paged: &Paged) -> Result<Root> {
+        self.read_section(paged.root, |bytes| Root::decode(bytes, &paged.summary, self.blocks_end))
+    }
+
+    /// Reads a leaf from the file.
+    pub(super) fn read_leaf(&self, root: &Root, number: u32) -> Result<Leaf> {
+        let entry = root.index.entry(number).map_err(|error| self.placed_in_index(error))?;
+        // Not `read_at`: a file in a bucket keeps separate read-ahead windows for the two.
+        let stored = self.file.map(entry.offset, entry.len as usize)?;
+        let body = self.checked("SSTable leaf", &stored, entry.offset);
+        let leaf = body.and_then(|body| Leaf::decode(stored.slice_ref(body), root, number, self.blocks_end));
+        leaf.map_err(|error| self.placed(error, entry.offset))
+    }
+
+    fn read_section<T>(&self, place: Section, decode: impl FnOnce(Bytes) -> Result<T>) -> Result<T> {
+        section(&*self.file, &self.path, self.id, place, decode)
     }
 
     /// The stored bytes of a range that a [`super::BlockCopy`] of this file asks for.
@@ -123,16 +232,16 @@ impl Sstable {
     }
 
     /// A block, from the cache or into it; counted in `cost`.
-    pub(super) fn block(&self, number: u32, access: Access, cost: &mut ReadCost) -> Result<Arc<Block>> {
+    pub(super) fn block(&self, number: u32, index: &mut IndexCursor, cost: &mut ReadCost) -> Result<Arc<Block>> {
         let id = (self.id, number);
         if let Some(block) = self.cache.get(&id) {
             cost.blocks_cached += 1;
             return Ok(block);
         }
-        if access == Access::CachedOnly {
+        if !index.may_block() {
             return Err(Error::NotCached);
         }
-        let entry = self.index.entry(number).map_err(|error| self.placed(error, self.bytes))?;
+        let entry = index.entry(self, number)?;
         let stored = read_at(&*self.file, entry.offset, entry.len as usize)?;
         cost.blocks_read += 1;
         cost.bytes_read += stored.len() as u64;
@@ -153,13 +262,17 @@ impl Sstable {
 
     /// What stands before the checksum of a block that stands at `offset`, if that is right.
     pub(super) fn checked_block<'a>(&self, stored: &'a [u8], offset: u64) -> Result<&'a [u8]> {
+        self.checked("SSTable block", stored, offset)
+    }
+
+    fn checked<'a>(&self, what: &'static str, stored: &'a [u8], offset: u64) -> Result<&'a [u8]> {
         let Some((body, crc)) = stored.split_last_chunk::<BLOCK_CRC_BYTES>() else {
-            return Err(Corrupt::new("SSTable block", "the checksum is missing").into());
+            return Err(Corrupt::new(what, "the checksum is missing").into());
         };
         let computed = format::block_crc(self.id, offset, body).to_le_bytes();
         if *crc != computed {
             let reason = format!("checksum mismatch: stored {crc:02x?}, computed {computed:02x?}");
-            return Err(Corrupt::new("SSTable block", reason).into());
+            return Err(Corrupt::new(what, reason).into());
         }
         Ok(body)
     }
@@ -169,14 +282,27 @@ impl Sstable {
         error.in_file(&self.path, offset)
     }
 
+    /// The error, placed at the section with the index or the root.
+    pub(super) fn placed_in_index(&self, error: Error) -> Error {
+        self.placed(error, self.blocks_end)
+    }
+
     /// A finding about this file as a whole.
     pub(super) fn corrupt(&self, reason: impl Into<String>) -> Error {
         Corrupt { file: Some(self.path.clone()), ..Corrupt::new("SSTable", reason) }.into()
     }
 }
 
+impl Drop for Sstable {
+    fn drop(&mut self) {
+        if let FileIndex::Paged(paged) = &self.index {
+            self.cache.remove_pages(self.id, paged.summary.leaves);
+        }
+    }
+}
+
 /// Reads bytes that are known to lie within the file.
-pub(super) fn read_at(file: &dyn File, offset: u64, len: usize) -> Result<Bytes> {
+fn read_at(file: &dyn File, offset: u64, len: usize) -> Result<Bytes> {
     let mut buffer = vec![0; len];
     file.read_at(&mut buffer, offset)?;
     Ok(buffer.into())

@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use super::block::{Block, Span};
 use super::blocks::Blocks;
-use super::index::Index;
+use super::index::IndexEntry;
 use crate::codec::EncodedRow;
 use crate::model::{Bound, Deletion, Direction, Fragment, PartitionKey, Slice};
 use crate::{Error, Result};
@@ -88,14 +88,8 @@ impl Selection {
 
     /// The block in which reading `key` begins; it is that of the partition's header if nothing of its rows is wanted.
     /// `None`: the partition is not in the file.
-    pub(super) fn first_block(&self, blocks: &Blocks, key: &PartitionKey) -> Result<Option<u32>> {
-        match self.slice(0) {
-            Some(slice) => seek_block(blocks.index(), key, slice, self.direction),
-            None => {
-                let header = (key.token(), key.bytes().as_ref(), [].as_slice());
-                Ok(blocks.index().leading(|entry| entry.order() <= header)?.checked_sub(1))
-            }
-        }
+    pub(super) fn first_block(&self, blocks: &mut Blocks, key: &PartitionKey) -> Result<Option<u32>> {
+        blocks.seek(key.token(), begins_before(key, self.slice(0), self.direction))
     }
 }
 
@@ -183,7 +177,7 @@ impl Spot {
     ) -> Result<Spot> {
         let number = match whereabouts {
             Whereabouts::Whole(number) | Whereabouts::FirstSlice(number) => Some(number),
-            Whereabouts::Unknown => seek_block(blocks.index(), key, slice, direction)?,
+            Whereabouts::Unknown => blocks.seek(key.token(), begins_before(key, Some(slice), direction))?,
         };
         let number = number.ok_or_else(|| blocks.corrupt("a partition is missing from the index"))?;
         let (block, span) = block_with(blocks, number, key)?;
@@ -228,7 +222,7 @@ impl Spot {
         Ok(true)
     }
 
-    fn check_partition_end(&self, blocks: &Blocks, key: &PartitionKey) -> Result<bool> {
+    fn check_partition_end(&self, blocks: &mut Blocks, key: &PartitionKey) -> Result<bool> {
         let ends = self.span.end < self.block.len() || !blocks.continues(self.number + 1, key)?;
         if ends && self.in_force.is_some() {
             return Err(blocks.corrupt("a range tombstone is not closed in its partition"));
@@ -299,26 +293,25 @@ fn disagreement(blocks: &Blocks, number: u32) -> Error {
     blocks.corrupt(format!("block {number} does not match the index or its neighbour"))
 }
 
-/// The block in which a slice of a partition begins, in the direction of the read; `None`: before the first block.
-pub(super) fn seek_block(
-    index: &Index,
+/// Whether a block with the partition's token begins no later than the reading of `slice` in `direction`, or without a
+/// slice, than the partition's header. The read starts in the last such block.
+pub(super) fn begins_before(
     key: &PartitionKey,
-    slice: &Slice,
+    slice: Option<&Slice>,
     direction: Direction,
-) -> Result<Option<u32>> {
-    let (token, key) = (key.token(), key.bytes().as_ref());
-    let begun = index.leading_interpolated(token, |entry| {
-        let by_place = || match direction {
+) -> impl Fn(&IndexEntry<'_>) -> bool {
+    let key: &[u8] = key.bytes();
+    move |entry: &IndexEntry<'_>| {
+        let by_place = |slice: &Slice| match direction {
             Direction::Forward => compare_with_first_behind(entry.place, &slice.start).is_le(),
             Direction::Reverse => entry.place < slice.end.bytes().as_ref(),
         };
         match entry.key.cmp(key) {
             Ordering::Less => true,
-            Ordering::Equal => entry.place.is_empty() || by_place(),
+            Ordering::Equal => entry.place.is_empty() || slice.is_some_and(by_place),
             Ordering::Greater => false,
         }
-    })?;
-    Ok(begun.checked_sub(1))
+    }
 }
 
 /// Compares a place with the first place that can hold something behind `bound`.

@@ -7,6 +7,7 @@ use bytes::Bytes;
 
 use super::block::{Block, Span, StaticRow};
 use super::blocks::Blocks;
+use super::cursor::{Fetch, IndexCursor};
 use super::filter::RowHash;
 use super::reader::Sstable;
 use super::rows::{Rows, Selection, Whereabouts};
@@ -33,11 +34,10 @@ impl Sstable {
         cost: &mut ReadCost,
     ) -> Result<Option<PartitionStream>> {
         let selection = Selection::new(slices, direction)?;
-        let mut blocks = Blocks::cached(self, access);
-        let first = match self.may_matter(key, slices, rows) {
-            true => selection.first_block(&blocks, key)?,
-            false => None,
-        };
+        let mut index = IndexCursor::new(Fetch::Cached(access));
+        let matters = self.may_matter(&mut index, key, slices, rows, direction)?;
+        let mut blocks = Blocks::cached(self, index);
+        let first = if matters { selection.first_block(&mut blocks, key)? } else { None };
         let Some(number) = first else {
             cost.sstables_skipped += 1;
             return Ok(None);
@@ -69,7 +69,8 @@ impl Sstable {
         access: Access,
     ) -> Result<FragmentStream> {
         let selection = Selection::new(slices, direction)?;
-        Ok(ended(Scan::new(Blocks::cached(self, access), range, selection)))
+        let blocks = Blocks::cached(self, IndexCursor::new(Fetch::Cached(access)));
+        Ok(ended(Scan::new(blocks, range, selection)))
     }
 
     /// All of it, forward, read in large pieces without going through the cache.
@@ -214,16 +215,10 @@ impl Scan {
             Next::First => 0,
             Next::Here(number, _) => *number,
             Next::Behind(token, key) => {
-                let index = self.blocks.index();
-                let begun = index.leading(|entry| {
-                    entry.token < *token
-                        || (entry.token == *token && key.as_ref().is_none_or(|key| entry.key <= key.as_ref()))
-                })?;
-                begun.saturating_sub(1)
+                self.blocks.seek(*token, |entry| key.as_deref().is_none_or(|key| entry.key <= key))?.unwrap_or(0)
             }
         };
-        while number < self.blocks.index().count() {
-            let first = self.blocks.index().entry(number)?.token;
+        while let Some(first) = self.blocks.first_token(number)? {
             if self.up_to.is_some_and(|up_to| first > up_to) {
                 return Ok(None);
             }

@@ -47,7 +47,7 @@ impl Sstable {
     /// All of it. What is read is added to `read` as it goes, in bytes.
     pub fn through(self: &Arc<Self>, read: Arc<AtomicU64>) -> Result<Through> {
         let mut ahead = ReadAhead::new(self, read);
-        let block = if self.index.count() > 0 { Some(ahead.block(0, None)?) } else { None };
+        let block = if self.blocks() > 0 { Some(ahead.block(0, None)?) } else { None };
         if block.as_ref().is_some_and(|block| block.continued().is_some()) {
             return Err(self.corrupt("the first block continues a partition"));
         }
@@ -145,7 +145,7 @@ impl Through {
     fn enter_next_block(&mut self) -> Result<bool> {
         let Some(left) = self.block.take() else { return Ok(false) };
         (self.number, self.begun) = (self.number + 1, 0);
-        if self.number == self.file.index.count() {
+        if self.number == self.file.blocks() {
             return Ok(false);
         }
         // None, if all that it had of the partition was the header.
@@ -173,8 +173,7 @@ impl Through {
 
     /// The error, placed at the beginning of the block at hand.
     fn placed(&self, error: Error) -> Error {
-        let offset = self.file.index.entry(self.number).map_or(0, |entry| entry.offset);
-        self.file.placed(error, offset)
+        self.ahead.index.placed(&self.file, error, self.number)
     }
 
     /// Stands at an entry of the partition in `block`.

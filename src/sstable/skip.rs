@@ -14,28 +14,66 @@
 //! `b023_*`). Only data *strictly* older than a deletion is skipped, because of two deletions with the same timestamp,
 //! the one with the later local deletion time must be returned.
 
+use super::Access;
+use super::cursor::{Fetch, IndexCursor};
 use super::filter::RowHash;
 use super::reader::Sstable;
+use super::rows::begins_before;
 use crate::Result;
 use crate::codec::EncodedRow;
 use crate::codec::row::view::{KindView, Part, RowView};
-use crate::model::{Deletion, Glance, Lone, PartitionKey, ScanRange, Slice};
+use crate::model::{Deletion, Direction, Glance, Lone, PartitionKey, ScanRange, Slice};
 
 impl Sstable {
     /// Whether a read of these slices of the partition can see anything of this file. `rows`: which rows the slices are, if
     /// each of them is one.
-    pub(super) fn may_matter(&self, key: &PartitionKey, slices: &[Slice], rows: &[RowHash]) -> bool {
-        let is_known = || match rows {
-            [] => self.filter.may_hold_partition(key.token()),
-            rows => self.filter.may_concern_rows(key.token(), rows),
-        };
-        self.spans(key) && is_known() && self.may_hold(slices)
+    pub(super) fn may_matter(
+        &self,
+        index: &mut IndexCursor,
+        key: &PartitionKey,
+        slices: &[Slice],
+        rows: &[RowHash],
+        direction: Direction,
+    ) -> Result<bool> {
+        if !self.spans(key) || !self.may_hold(slices) {
+            return Ok(false);
+        }
+        let token = key.token();
+        if rows.is_empty() || slices.is_empty() {
+            // Every leaf with a part of the partition knows it. Ask the one in which the read starts.
+            let first = if direction == Direction::Forward { slices.first() } else { slices.last() };
+            let leaf = index.leaf_at(self, token, begins_before(key, first, direction))?;
+            return Ok(leaf.is_some_and(|leaf| leaf.filter.may_hold_partition(token)));
+        }
+        // Each row can be in one leaf only.
+        let mut asked = None;
+        for slice in slices {
+            if let Some(leaf) = index.leaf_at(self, token, begins_before(key, Some(slice), Direction::Forward))?
+                && asked.replace(leaf.first) != Some(leaf.first)
+                && leaf.filter.may_concern_rows(token, rows)
+            {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
-    /// Whether it may have anything of the partition but rows. Most files have nothing but rows of any, which their
-    /// statistics know; only of the others is the filter asked.
-    pub(super) fn may_have_more_than_rows(&self, key: &PartitionKey) -> bool {
-        (self.stats.must_read || self.stats.tombstones > 0) && self.filter.may_know_more_than_rows(key.token())
+    /// Whether the filter admits the partition.
+    pub(super) fn filter_admits_partition(&self, index: &mut IndexCursor, key: &PartitionKey) -> Result<bool> {
+        let leaf = index.leaf_at(self, key.token(), begins_before(key, None, Direction::Forward))?;
+        Ok(leaf.is_some_and(|leaf| leaf.filter.may_hold_partition(key.token())))
+    }
+
+    /// Whether the partition may have anything but rows in the leaf of `block`. Most files have only rows, which their
+    /// statistics show; only for the others is the filter asked.
+    pub(super) fn may_have_more_than_rows(
+        &self,
+        index: &mut IndexCursor,
+        block: u32,
+        key: &PartitionKey,
+    ) -> Result<bool> {
+        let has_more = self.stats.must_read || self.stats.tombstones > 0;
+        Ok(has_more && index.leaf_of(self, block)?.filter.may_know_more_than_rows(key.token()))
     }
 
     /// Whether a read of these slices of the partitions in the range can see anything of this file.
@@ -55,8 +93,13 @@ impl Sstable {
     }
 
     /// Whether it may have a deletion or a static row of the partition. The answer is the same at every call.
-    pub(crate) fn may_have_header(&self, key: &PartitionKey, _access: super::Access) -> Result<bool> {
-        Ok(self.stats.must_read && self.filter.may_know_more_than_rows(key.token()))
+    pub(crate) fn may_have_header(&self, key: &PartitionKey, access: Access) -> Result<bool> {
+        if !self.stats.must_read {
+            return Ok(false);
+        }
+        let mut index = IndexCursor::new(Fetch::Cached(access));
+        let leaf = index.leaf_at(self, key.token(), begins_before(key, None, Direction::Forward))?;
+        Ok(leaf.is_some_and(|leaf| leaf.filter.may_know_more_than_rows(key.token())))
     }
 
     /// Whether what this file has may change what was `seen` in other places of the one row that is sought.

@@ -102,6 +102,17 @@ impl Stats {
         }
     }
 
+    /// Empties the column list. The bounds are copied, because they share their memory with its encoded form.
+    pub(super) fn forget_columns(&mut self) {
+        self.columns = Vec::new();
+        if let Some((first, last)) = &mut self.keys {
+            (*first, *last) = (detached(first), detached(last));
+        }
+        if let Some((least, greatest)) = &mut self.clustering {
+            (*least, *greatest) = (Bytes::copy_from_slice(least), Bytes::copy_from_slice(greatest));
+        }
+    }
+
     #[inline]
     fn place(&mut self, place: &[u8]) {
         match &mut self.clustering {
@@ -272,6 +283,11 @@ impl Sink for Stats {
         deletion.iter().for_each(|deletion| self.deletion(deletion));
         Ok(())
     }
+}
+
+/// A copy of a key that shares no memory with it.
+pub(super) fn detached(key: &PartitionKey) -> PartitionKey {
+    PartitionKey::with_token(key.token(), Bytes::copy_from_slice(key.bytes()))
 }
 
 fn read_ids(reader: &mut Reader) -> Result<Vec<ColumnId>> {

@@ -20,8 +20,9 @@ use bytes::Bytes;
 
 use super::block::{Block, BlockBuilder};
 use super::builder::{Builder, Fit};
-use super::copy::{Share, Wanted};
-use super::reader::{Sstable, read_at};
+use super::copy::{Piece, Share, Wanted};
+use super::cursor::{Fetch, IndexCursor};
+use super::reader::Sstable;
 use super::{BLOCK_BYTES, BLOCK_BYTES_MAX, SstableMeta};
 use crate::codec::compress::{put_block, read_block};
 use crate::codec::varint::{Reader, put_bytes};
@@ -37,32 +38,31 @@ const COMPRESSION_MAX: usize = 256;
 pub(crate) struct Export {
     source: Arc<Sstable>,
     wanted: Wanted,
-    /// The runs of wanted blocks in each piece.
-    pieces: Vec<Vec<Range<u32>>>,
+    /// The runs of adjacent wanted blocks in each piece.
+    pieces: Vec<Vec<Piece>>,
     bytes: u64,
 }
 
 impl Export {
     /// Divides the blocks with `tokens`, which ascend and do not overlap, into pieces of about `piece_bytes`.
     pub(crate) fn new(source: &Arc<Sstable>, tokens: &[TokenRange], piece_bytes: u64) -> Result<Export> {
-        let wanted = Wanted(tokens.to_vec());
-        let (mut pieces, mut bytes, mut in_piece) = (Vec::<Vec<Range<u32>>>::new(), 0, 0);
-        for number in 0..source.index.count() {
-            if wanted.share(source, number)? == Share::Nothing {
-                continue;
-            }
+        let (wanted, mut index) = (Wanted(tokens.to_vec()), IndexCursor::new(Fetch::Bypass));
+        let (mut pieces, mut bytes, mut in_piece, mut from) = (Vec::<Vec<Piece>>::new(), 0, 0, 0);
+        while let Some(number) = wanted.next_block(source, &mut index, from)? {
+            from = number + 1;
+            let Range { start, end } = index.entry(source, number)?.extent();
+            let block = Piece { blocks: number..number + 1, bytes: start..end };
             match pieces.last_mut().filter(|_| in_piece < piece_bytes) {
-                Some(runs) => match runs.last_mut().filter(|run| run.end == number) {
-                    Some(run) => run.end += 1,
-                    None => runs.push(number..number + 1),
+                Some(runs) => match runs.last_mut().filter(|run| (run.blocks.end, run.bytes.end) == (number, start)) {
+                    Some(run) => (run.blocks.end, run.bytes.end) = (number + 1, end),
+                    None => runs.push(block),
                 },
                 None => {
-                    pieces.push(std::iter::once(number..number + 1).collect());
+                    pieces.push(vec![block]);
                     in_piece = 0;
                 }
             }
-            let len = u64::from(source.index.entry(number)?.len);
-            (bytes, in_piece) = (bytes + len, in_piece + len);
+            (bytes, in_piece) = (bytes + (end - start), in_piece + (end - start));
         }
         Ok(Export { source: source.clone(), wanted, pieces, bytes })
     }
@@ -80,25 +80,19 @@ impl Export {
     /// Reads a piece; `None` if there is no such piece. Pieces may be read in any order, and repeatedly.
     pub(crate) fn read(&self, piece: u32) -> Result<Option<Bytes>> {
         let Some(runs) = self.pieces.get(piece as usize) else { return Ok(None) };
-        let (source, mut packer) = (&*self.source, Packer::default());
+        let (source, mut index, mut packer) = (&*self.source, IndexCursor::new(Fetch::Bypass), Packer::default());
         for run in runs {
-            let (begin, last) = (source.index.entry(run.start)?.offset, source.index.entry(run.end - 1)?);
-            let gap = || source.corrupt("blocks are not contiguous");
-            let len = (last.offset + u64::from(last.len)).checked_sub(begin).ok_or_else(gap)?;
-            let mut rest = read_at(&*source.file, begin, len as usize)?;
-            packer.piece.reserve(rest.len() + 4 * run.len() + 4);
-            for number in run.clone() {
-                let entry = source.index.entry(number)?;
-                if entry.len as usize > rest.len() {
-                    return Err(gap());
-                }
-                let stored = rest.split_to(entry.len as usize);
-                if self.wanted.share(source, number)? == Share::All {
-                    let body = source.checked_block(&stored, entry.offset);
-                    packer.add_stored(body.map_err(|error| source.placed(error, entry.offset))?);
+            let bytes = source.read_stored(run.bytes.clone())?;
+            packer.piece.reserve(bytes.len() + 4 * run.blocks.len() + 4);
+            for number in run.blocks.clone() {
+                let (offset, within) = run.locate(source, &mut index, number)?;
+                let stored = bytes.slice(within);
+                if self.wanted.share(source, &mut index, number)? == Share::All {
+                    let body = source.checked_block(&stored, offset);
+                    packer.add_stored(body.map_err(|error| source.placed(error, offset))?);
                 } else {
-                    let added = packer.add_wanted(&source.decode_block(stored, entry.offset)?, &self.wanted);
-                    added.map_err(|error| source.placed(error, entry.offset))?;
+                    let added = packer.add_wanted(&source.decode_block(stored, offset)?, &self.wanted);
+                    added.map_err(|error| source.placed(error, offset))?;
                 }
             }
         }

@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use super::READ_AHEAD_BYTES;
 use super::block::{Block, Continued, StaticRow};
-use super::filter::Known;
+use super::cursor::IndexCursor;
+use super::filter::{Filter, Known};
 use super::format::HEADER_BYTES;
 use super::order::Order;
 use super::read_ahead::ReadAhead;
@@ -54,12 +55,14 @@ impl Sstable {
 
     fn verify_index(self: &Arc<Self>) -> Result<()> {
         let mut ahead = ReadAhead::new(self, Arc::default());
-        let mut vnodes = VnodeBuilder::new(self.vnodes.bits);
-        let mut end = HEADER_BYTES as u64;
+        let (mut vnodes, mut known) = (VnodeBuilder::new(self.held.bits), Known::default());
+        let (mut end, mut leaves, mut block_bytes) = (HEADER_BYTES as u64, 0, 0);
         let mut last_header = None;
-        for number in 0..self.index.count() {
-            let entry = self.index.entry(number)?;
+        for number in 0..self.blocks() {
+            self.pass_leaves(&mut ahead.index, &mut leaves, &mut end)?;
             let block = ahead.block(number, None)?;
+            let leaf = ahead.index.leaf_of(self, number)?;
+            let entry = leaf.entry(number)?;
             let begins = match block.continued() {
                 Some(continued) => entry.key == continued.key.bytes() && entry.place == block.key(0),
                 None => entry.key == block.key(0) && entry.place.is_empty(),
@@ -72,28 +75,43 @@ impl Sstable {
             }
             let header = note_vnodes(&mut vnodes, &block, end).map_err(|error| self.placed(error, entry.offset))?;
             last_header = header.map(|header| (number, header)).or(last_header);
+            if !admits(&leaf.filter, &mut known, &block, number == leaf.first)? {
+                return Err(self.corrupt("the bloom filter rejects a partition or row that is in the file"));
+            }
             end += u64::from(entry.len);
+            block_bytes += u64::from(entry.len);
             vnodes.block_written(end);
         }
-        if vnodes.finish() != self.vnodes {
+        self.pass_leaves(&mut ahead.index, &mut leaves, &mut end)?;
+        if vnodes.finish() != *self.read_vnodes()? {
             return Err(self.corrupt("the vnode directory does not match the data"));
         }
-        if end != self.index.blocks_end() {
+        if end != self.blocks_end {
             return Err(self.corrupt("trailing bytes after the last indexed block"));
+        }
+        if block_bytes != self.block_bytes() {
+            return Err(self.corrupt("the summary does not match the blocks"));
+        }
+        Ok(())
+    }
+
+    /// Moves the offset `end` past the leaves that are there. `passed` counts the leaves before it.
+    fn pass_leaves(&self, index: &mut IndexCursor, passed: &mut u32, end: &mut u64) -> Result<()> {
+        while let Some(leaf) = index.leaf_extent(self, *passed)?
+            && leaf.start == *end
+        {
+            *passed += 1;
+            *end = leaf.end;
         }
         Ok(())
     }
 
     fn verify_contents(self: &Arc<Self>) -> Result<()> {
         let mut order = Order::default();
-        let mut known = Known::default();
         let mut stats = Stats::new(self.stats.table, self.stats.stamps, self.stats.columns.clone());
         let mut stream = self.read_through()?;
         while let Some(fragment) = stream.next()? {
             stats.fragment(&fragment)?;
-            if !self.filter.admits(&mut known, &fragment) {
-                return Err(self.corrupt("the bloom filter rejects a partition or row that is in the file"));
-            }
             self.verify_order(&mut order, &fragment)?;
         }
         order.end().map_err(|reason| self.corrupt(reason))?;
@@ -127,6 +145,16 @@ fn repeats(continued: &Continued, header: Option<&(u32, PartitionHeader<EncodedR
         _ => false,
     };
     is_static_row && continued.deletion == header.deletion
+}
+
+/// Whether the filter of a block's leaf admits everything in the block.
+fn admits(filter: &Filter, known: &mut Known, block: &Block, begins_leaf: bool) -> Result<bool> {
+    let resumed = block.continued().filter(|_| begins_leaf);
+    let mut is_admitted = resumed.is_none_or(|continued| filter.admits_continued(known, continued));
+    for entry in 0..block.len() {
+        is_admitted &= filter.admits(known, &block.fragment(entry)?);
+    }
+    Ok(is_admitted)
 }
 
 /// Notes what a block that stands at `offset` holds of which vnodes, as the builder did; answers its last header.

@@ -93,7 +93,7 @@ impl VnodeBuilder {
 
 impl VnodeDirectory {
     /// The section's bytes.
-    pub(super) fn encode(self) -> Vec<u8> {
+    pub(super) fn encode(&self) -> Vec<u8> {
         let VnodeDirectory { bits, spans } = self;
         let mut out = vec![bits.bits()];
         put_varint(&mut out, spans.len() as u64);

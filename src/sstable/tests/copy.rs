@@ -4,13 +4,14 @@
 use proptest::collection::btree_set;
 use proptest::prelude::*;
 
-use super::damage::{bytes_of, sample, with_bytes};
-use super::law::data;
+use super::damage::{bytes_of, sample_files, with_bytes};
+use super::law::{any_paging, data};
 use super::*;
 use crate::Class;
 use crate::model::{TokenRange, Vnode};
 use crate::sstable::BlockCopy;
 use crate::sstable::index::{Index, IndexBuilder, IndexEntry};
+use crate::sstable::reader::FileIndex;
 
 /// What the copies are called, unlike [`options`].
 pub(super) fn named_anew(vnode_bits: u8) -> BuilderOptions {
@@ -28,10 +29,11 @@ fn copied(
     source: &Arc<Sstable>,
     tokens: &[TokenRange],
     options: BuilderOptions,
+    paging: Option<Paging>,
 ) -> Result<Option<(Arc<Sstable>, usize)>> {
     let vfs = disk();
     let path = directory().join(file_name(options.id));
-    let Some(mut copy) = BlockCopy::create(&vfs, source, tokens, options)? else { return Ok(None) };
+    let Some(mut copy) = BlockCopy::create_with(&vfs, source, tokens, options, paging)? else { return Ok(None) };
     let pieces = copy.pieces();
     for piece in &pieces {
         copy.add(source.file.map(piece.start, (piece.end - piece.start) as usize)?)?;
@@ -39,6 +41,7 @@ fn copied(
     let meta = copy.finish()?;
     let copy = open_with(&vfs, &path, Arc::new(BlockCache::new(1 << 20)))?;
     copy.verify(&meta.hash)?;
+    assert_eq!(copy.resident().is_none(), paging.is_some());
     let stats = copy.stats();
     assert_eq!((copy.id(), stats.table, copy.bytes(), stats.stamps), (meta.id, meta.table, meta.bytes, meta.stamps));
     assert_eq!(stats.columns, [(ColumnId(3), Type::Blob)]);
@@ -69,6 +72,7 @@ proptest! {
     #[test]
     fn a_copy_of_any_vnodes_is_what_a_merge_of_them_would_be(
         data in data(), block in 1..400usize, cut in 0..6u8, here in 2..5u8, some in btree_set(0..32u32, 0..32), all in any::<bool>(),
+        paging in any_paging(),
     ) {
         let source = data.file(block);
         let bits = VnodeBits::new(cut).unwrap();
@@ -77,7 +81,7 @@ proptest! {
             data.scan(&ScanRange { after: None, tokens: *tokens }, &[Slice::all()], Direction::Forward)
         };
         let expected: Vec<_> = tokens.iter().flat_map(within).collect();
-        match copied(&source, &tokens, named_anew(here)).unwrap() {
+        match copied(&source, &tokens, named_anew(here), paging).unwrap() {
             Some((copy, _)) => prop_assert_eq!(all_of(&copy).unwrap(), expected),
             None => prop_assert_eq!(expected, vec![]),
         }
@@ -87,46 +91,51 @@ proptest! {
 /// What is copied whole differs from its source in names and checksums alone; and a copy of a copy is the first again.
 #[test]
 fn a_whole_file_is_copied_without_a_look_into_its_blocks() {
-    let vfs = disk();
-    let meta = sample().build(&vfs, 200);
-    let source = open(&vfs).unwrap();
-    let (copy, _) = copied(&source, &[TokenRange::ALL], named_anew(3)).unwrap().unwrap();
-    assert_eq!(copy.index.bytes(), source.index.bytes());
-    assert_eq!(copy.filter.bytes(), source.filter.bytes());
-    let back = disk();
-    let mut again = BlockCopy::create(&back, &copy, &[TokenRange::ALL], options(200)).unwrap().unwrap();
-    for piece in again.pieces() {
-        again.add(copy.file.map(piece.start, (piece.end - piece.start) as usize).unwrap()).unwrap();
+    // A copy that built leaves of its own would have only one.
+    for ((bytes, meta), paging) in sample_files().into_iter().zip([None, Some(Paging::DEFAULT)]) {
+        let source = open(&with_bytes(&bytes)).unwrap();
+        let (copy, _) = copied(&source, &[TokenRange::ALL], named_anew(3), paging).unwrap().unwrap();
+        assert_eq!(copy.index_sections().unwrap(), source.index_sections().unwrap());
+        let back = disk();
+        let mut again =
+            BlockCopy::create_with(&back, &copy, &[TokenRange::ALL], options(200), paging).unwrap().unwrap();
+        for piece in again.pieces() {
+            again.add(copy.read_stored(piece).unwrap()).unwrap();
+        }
+        assert_eq!(again.finish().unwrap(), meta);
+        assert_eq!(bytes_of(&back), bytes);
     }
-    assert_eq!(again.finish().unwrap(), meta);
-    assert_eq!(bytes_of(&back), bytes_of(&vfs));
 }
 
 /// Every byte of a file, flipped: its copy is refused, naming the file, or is what it would have been.
 #[test]
 fn damage_is_never_copied() {
-    let vfs = disk();
-    sample().build(&vfs, 200);
-    let bytes = bytes_of(&vfs);
     let some = tokens_of(VnodeBits::new(3).unwrap(), [0, 1, 4, 6]);
+    let [(resident, _), (paged, _)] = sample_files();
     for tokens in [vec![TokenRange::ALL], some] {
-        let whole = all_of(&copied(&open(&vfs).unwrap(), &tokens, named_anew(3)).unwrap().unwrap().0).unwrap();
-        let mut refused = 0;
-        for at in 0..bytes.len() {
-            let mut damaged = bytes.clone();
-            damaged[at] ^= 0x10;
-            let outcome = open(&with_bytes(&damaged)).and_then(|file| copied(&file, &tokens, named_anew(3)));
-            match outcome {
-                Ok(copy) => assert_eq!(all_of(&copy.unwrap().0).unwrap(), whole, "byte {at}"),
-                Err(error) => {
-                    refused += 1;
-                    assert_eq!(error.class(), Class::Corrupt, "byte {at}: {error}");
-                    assert!(error.to_string().contains(&path().display().to_string()), "byte {at}: {error}");
-                }
+        assert!(refused_flips(&resident, &tokens, None) > resident.len() / 2);
+        assert!(refused_flips(&paged, &tokens, Some(Paging::TINY)) > paged.len() / 4);
+    }
+}
+
+/// The number of bytes of a file whose damage stops a copy.
+fn refused_flips(bytes: &[u8], tokens: &[TokenRange], paging: Option<Paging>) -> usize {
+    let copy = |bytes: &[u8]| open(&with_bytes(bytes)).and_then(|file| copied(&file, tokens, named_anew(3), paging));
+    let whole = all_of(&copy(bytes).unwrap().unwrap().0).unwrap();
+    let mut refused = 0;
+    for at in 0..bytes.len() {
+        let mut damaged = bytes.to_vec();
+        damaged[at] ^= 0x10;
+        match copy(&damaged) {
+            Ok(copy) => assert_eq!(all_of(&copy.unwrap().0).unwrap(), whole, "byte {at}"),
+            Err(error) => {
+                refused += 1;
+                assert_eq!(error.class(), Class::Corrupt, "byte {at}: {error}");
+                assert!(error.to_string().contains(&path().display().to_string()), "byte {at}: {error}");
             }
         }
-        assert!(refused > bytes.len() / 2, "{refused}");
     }
+    refused
 }
 
 /// Neither more nor less than the blocks that are wanted, in pieces that can be fetched beside each other.
@@ -165,19 +174,20 @@ fn an_index_that_misplaces_what_is_not_wanted_does_no_harm() {
     let mut data = Data::default();
     (0..60).for_each(|key| data.at(key).put(0, 0, 20));
     let outer = tokens_of(VnodeBits::new(2).unwrap(), [0, 3]);
-    let whole = all_of(&copied(&data.file(1), &outer, named_anew(3)).unwrap().unwrap().0).unwrap();
+    let whole = all_of(&copied(&data.file(1), &outer, named_anew(3), None).unwrap().unwrap().0).unwrap();
     let mut file = data.file(1);
     let mut index = IndexBuilder::default();
-    for number in 0..file.index.count() {
-        let IndexEntry { token, key, place, offset, len } = file.index.entry(number).unwrap();
-        let next = file.index.entry(number + 1).map_or(token, |next| next.token);
+    let end = file.blocks_end;
+    let FileIndex::Resident(leaf) = &mut Arc::get_mut(&mut file).unwrap().index else { panic!("it is paged") };
+    for number in 0..leaf.index.count() {
+        let IndexEntry { token, key, place, offset, len } = leaf.entry(number).unwrap();
+        let next = leaf.entry(number + 1).map_or(token, |next| next.token);
         let is_wanted = outer.iter().any(|range| range.contains(token) || range.contains(next));
         let offset = if is_wanted { offset } else { 0 };
         index.push(&PartitionKey::with_token(token, Bytes::copy_from_slice(key)), place, offset, len).unwrap();
     }
-    let end = file.index.blocks_end();
-    Arc::get_mut(&mut file).unwrap().index = Index::open(index.finish().into(), end).unwrap();
-    let (copy, pieces) = copied(&file, &outer, named_anew(3)).unwrap().unwrap();
+    leaf.index = Index::open(index.finish().into(), end).unwrap();
+    let (copy, pieces) = copied(&file, &outer, named_anew(3), None).unwrap().unwrap();
     assert_eq!(pieces, 1);
     assert_eq!(all_of(&copy).unwrap(), whole);
 }

@@ -20,6 +20,15 @@ pub(super) fn sample() -> Data {
     data
 }
 
+/// The bytes of the sample in each format, and what the builder has said of them.
+pub(super) fn sample_files() -> [(Vec<u8>, SstableMeta); 2] {
+    FORMATS.map(|paging| {
+        let vfs = disk();
+        let meta = Data { paging, ..sample() }.build(&vfs, 200);
+        (bytes_of(&vfs), meta)
+    })
+}
+
 pub(super) fn bytes_of(vfs: &MemoryVfs) -> Vec<u8> {
     let file = vfs.open(&path()).unwrap();
     let mut bytes = vec![0; file.len().unwrap() as usize];
@@ -48,36 +57,34 @@ fn use_all(vfs: &MemoryVfs) -> Result<Vec<Fragment<EncodedRow>>> {
 
 #[test]
 fn every_flipped_byte_is_an_error() {
-    let vfs = disk();
-    let meta = sample().build(&vfs, 200);
-    let bytes = bytes_of(&vfs);
-    assert!(bytes.len() <= 8192);
-    assert!(use_all(&vfs).unwrap() == sample().all());
-    for at in 0..bytes.len() {
-        for flip in [0x01, 0x80, 0xff] {
-            let mut damaged = bytes.clone();
-            damaged[at] ^= flip;
-            let vfs = with_bytes(&damaged);
-            match use_all(&vfs) {
-                Ok(_) => panic!("byte {at} ^ {flip:02x} was not noticed"),
-                Err(error) => assert_eq!(error.class(), Class::Corrupt, "byte {at} ^ {flip:02x}: {error}"),
+    for (bytes, meta) in sample_files() {
+        assert!(bytes.len() <= 8192);
+        assert!(use_all(&with_bytes(&bytes)).unwrap() == sample().all());
+        for at in 0..bytes.len() {
+            for flip in [0x01, 0x80, 0xff] {
+                let mut damaged = bytes.clone();
+                damaged[at] ^= flip;
+                let vfs = with_bytes(&damaged);
+                match use_all(&vfs) {
+                    Ok(_) => panic!("byte {at} ^ {flip:02x} was not noticed"),
+                    Err(error) => assert_eq!(error.class(), Class::Corrupt, "byte {at} ^ {flip:02x}: {error}"),
+                }
+                assert!(open(&vfs).and_then(|file| file.verify(&meta.hash)).is_err(), "verified");
             }
-            assert!(open(&vfs).and_then(|file| file.verify(&meta.hash)).is_err(), "verified");
         }
     }
 }
 
 #[test]
 fn every_truncation_is_an_error_at_open() {
-    let vfs = disk();
-    sample().build(&vfs, 200);
-    let bytes = bytes_of(&vfs);
-    for len in 0..bytes.len() {
-        let error = open(&with_bytes(&bytes[..len])).map(drop).unwrap_err();
-        assert_eq!(error.class(), Class::Corrupt, "{len} bytes: {error}");
+    for (bytes, _) in sample_files() {
+        for len in 0..bytes.len() {
+            let error = open(&with_bytes(&bytes[..len])).map(drop).unwrap_err();
+            assert_eq!(error.class(), Class::Corrupt, "{len} bytes: {error}");
+        }
+        let longer = [&bytes[..], &[0]].concat();
+        assert_eq!(open(&with_bytes(&longer)).map(drop).unwrap_err().class(), Class::Corrupt);
     }
-    let longer = [&bytes[..], &[0]].concat();
-    assert_eq!(open(&with_bytes(&longer)).map(drop).unwrap_err().class(), Class::Corrupt);
 }
 
 /// A block that stands in the wrong file or at the wrong place has a right checksum of its own.
@@ -88,7 +95,8 @@ fn a_block_of_another_place_is_an_error() {
     let vfs = disk();
     data.build(&vfs, 1);
     let file = open(&vfs).unwrap();
-    let blocks: Vec<_> = (0..file.index.count()).map(|number| file.index.entry(number).unwrap()).collect();
+    let index = &file.resident().unwrap().index;
+    let blocks: Vec<_> = (0..index.count()).map(|number| index.entry(number).unwrap()).collect();
     let (a, b) = blocks.windows(2).map(|pair| (pair[0], pair[1])).find(|(a, b)| a.len == b.len).unwrap();
     let mut bytes = bytes_of(&vfs);
     let (from, to, len) = (a.offset as usize, b.offset as usize, a.len as usize);
@@ -123,10 +131,10 @@ fn a_file_that_says_what_is_not_true_of_it_is_found() {
     type Lie = (&'static str, fn(&mut Sstable));
     let lies: [Lie; 5] = [
         ("statistics", |file| file.stats.tombstones -= 1),
-        ("vnode directory", |file| file.vnodes.spans[0].rows += 1),
-        ("vnode directory", |file| file.vnodes.spans[0].partitions -= 1),
-        ("vnode directory", |file| file.vnodes.spans[0].blocks.end -= 1),
-        ("vnode directory", |file| file.vnodes.spans.truncate(1)),
+        ("vnode directory", |file| file.vnodes.get_mut().unwrap().spans[0].rows += 1),
+        ("vnode directory", |file| file.vnodes.get_mut().unwrap().spans[0].partitions -= 1),
+        ("vnode directory", |file| file.vnodes.get_mut().unwrap().spans[0].blocks.end -= 1),
+        ("vnode directory", |file| file.vnodes.get_mut().unwrap().spans.truncate(1)),
     ];
     for (what, lie) in lies {
         let mut file = open(&vfs).unwrap();
@@ -145,7 +153,7 @@ fn a_block_that_contradicts_the_header_of_its_partition_is_found() {
         (data.at(0).deletion, data.at(0).static_row) = (Some(deletion(deleted)), Some(row(static_at, 8)));
         data.build(&vfs, 300);
         let file = open(&vfs).unwrap();
-        let second = file.index.entry(1).unwrap();
+        let second = file.resident().unwrap().entry(1).unwrap();
         (bytes_of(&vfs), second.offset as usize..second.offset as usize + second.len as usize)
     };
     for (other, there) in [block_of(71, 90), block_of(70, 91)] {
@@ -185,11 +193,16 @@ fn decoders_do_not_panic_on_damage_that_no_checksum_has_seen() {
 /// ends, with an error or without, and the hash in the manifest tells.
 #[test]
 fn no_reader_panics_on_wrong_bytes_under_right_checksums() {
-    let vfs = disk();
-    let meta = sample().build(&vfs, 200);
-    let bytes = bytes_of(&vfs);
+    let [resident, paged] = sample_files();
+    // More of a paged file is filter and sample, of which most changes are harmless to reads.
+    refuses_wrong_bytes(resident, 4);
+    refuses_wrong_bytes(paged, 8);
+}
+
+/// Reads refuse more than one in `one_in` of the changes.
+fn refuses_wrong_bytes((bytes, meta): (Vec<u8>, SstableMeta), one_in: usize) {
     let id = Uuid::from_u128(7);
-    let file = open(&vfs).unwrap();
+    let file = open(&with_bytes(&bytes)).unwrap();
     let (mut refused, mut tried) = (0, 0);
     let mut attempt = |damaged: &[u8]| {
         let vfs = with_bytes(damaged);
@@ -197,13 +210,12 @@ fn no_reader_panics_on_wrong_bytes_under_right_checksums() {
         refused += usize::from(use_all(&vfs).is_err());
         assert!(open(&vfs).and_then(|file| file.verify(&meta.hash)).is_err());
     };
-    for number in 0..file.index.count() {
-        let entry = file.index.entry(number).unwrap();
-        let (from, crc) = (entry.offset as usize, entry.offset as usize + entry.len as usize - 4);
+    for Range { start, end } in file.block_extents().into_iter().chain(file.leaf_extents()) {
+        let (from, crc) = (start as usize, end as usize - 4);
         for at in from..crc {
             let mut damaged = bytes.clone();
             damaged[at] ^= 1 << (at % 8);
-            let right = format::block_crc(id, entry.offset, &damaged[from..crc]);
+            let right = format::block_crc(id, start, &damaged[from..crc]);
             damaged[crc..crc + 4].copy_from_slice(&right.to_le_bytes());
             attempt(&damaged);
         }
@@ -222,7 +234,7 @@ fn no_reader_panics_on_wrong_bytes_under_right_checksums() {
             attempt(&damaged);
         }
     }
-    assert!(tried > 500 && refused > tried / 4, "{refused} of {tried} were refused");
+    assert!(tried > 500 && refused > tried / one_in, "{refused} of {tried} were refused");
 }
 
 fn damaged(bytes: &[u8], decode: impl Fn(Bytes) -> Result<()>) -> usize {
@@ -239,11 +251,9 @@ fn damaged(bytes: &[u8], decode: impl Fn(Bytes) -> Result<()>) -> usize {
 }
 
 fn block_bodies(file: &Sstable) -> Vec<Bytes> {
-    let entries = (0..file.index.count()).map(|number| file.index.entry(number).unwrap());
-    let bodies = entries.map(|entry| {
-        let mut stored = vec![0; entry.len as usize - 4];
-        file.file.read_at(&mut stored, entry.offset).unwrap();
-        crate::codec::compress::read_block(stored.into(), 1 << 20).unwrap()
+    let bodies = file.block_extents().into_iter().map(|extent| {
+        let stored = file.read_stored(extent.start..extent.end - 4).unwrap();
+        crate::codec::compress::read_block(stored, 1 << 20).unwrap()
     });
     bodies.collect()
 }
@@ -255,7 +265,7 @@ fn section(vfs: &MemoryVfs, number: usize) -> Bytes {
 }
 
 /// Where a section begins and ends, by the footer.
-fn extent(bytes: &[u8], number: usize) -> (usize, usize) {
+pub(super) fn extent(bytes: &[u8], number: usize) -> (usize, usize) {
     let footer = bytes.len() - format::FOOTER_BYTES;
     let field = |at: usize| {
         let at = footer + number * 20 + at;

@@ -59,7 +59,7 @@ fn b023_clustering_bounds_hold_the_ends_of_range_deletions() {
         Contents { deletion: Some(deletion(1)), ..Contents::default() },
         Contents { static_row: Some(row(1, 1)), ..Contents::default() },
     ] {
-        let file = Data { partitions: [(partition_key(0), contents)].into() }.file(100);
+        let file = Data { partitions: [(partition_key(0), contents)].into(), paging: None }.file(100);
         assert!(file.stats().must_read);
     }
 }
@@ -96,7 +96,7 @@ fn b100_a_descending_slice_beside_range_deletions_answers_none_of_them() {
         data.at(0).delete(before(&[2018, day]), after(&[2018, day]), i64::from(day));
     }
     let file = data.file(100);
-    assert!(file.index.count() > 5);
+    assert!(file.blocks() > 5);
     let earlier = [Slice { start: Bound::bottom(), end: before(&[2018]) }];
     let later = [Slice { start: after(&[2018]), end: Bound::top() }];
     for direction in BOTH {
@@ -190,10 +190,10 @@ fn a_builder_whose_disk_fails_does_not_finish() {
     let mut data = Data::default();
     (0..200).for_each(|a| data.at(0).put(a, 0, 3000));
     // The third write and the sync are those of `finish`.
-    for (operation, nth) in [(Operation::Write, 1), (Operation::Write, 2), (Operation::Write, 3), (Operation::Sync, 1)]
-    {
+    let faults = [(Operation::Write, 1), (Operation::Write, 2), (Operation::Write, 3), (Operation::Sync, 1)];
+    for (paging, (operation, nth)) in FORMATS.into_iter().flat_map(|paging| faults.map(|fault| (paging, fault))) {
         let vfs = FaultyVfs::new(Arc::new(disk()));
-        let mut builder = Builder::create(&vfs, options(4096)).unwrap();
+        let mut builder = Builder::create_with(&vfs, options(4096), paging).unwrap();
         vfs.fail(operation, nth, Fault::Full);
         let added: Result<()> = data.all().iter().try_for_each(|fragment| builder.add(fragment));
         let finished = builder.finish();
@@ -208,6 +208,7 @@ fn a_finished_file_survives_a_power_loss() {
     let mut data = Data::default();
     (0..50).for_each(|a| data.at(0).put(a, 0, 100));
     for seed in 0..20 {
+        data.paging = FORMATS[seed as usize % 2];
         let vfs = disk();
         let meta = data.build(&vfs, 1000);
         vfs.sync_dir(&directory()).unwrap();

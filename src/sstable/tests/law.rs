@@ -1,7 +1,5 @@
 //! Whatever is written is read back, in every shape of read, exactly as the naive table says.
 
-use std::ops::Range;
-
 use proptest::collection::vec;
 use proptest::option;
 use proptest::prelude::*;
@@ -37,10 +35,15 @@ fn contents() -> impl Strategy<Value = Contents> {
     })
 }
 
+/// Either format. Leaves have from one block to about ten, and runs from one leaf to all.
+pub(super) fn any_paging() -> impl Strategy<Value = Option<Paging>> {
+    option::of((1..300usize, 1..2_000usize).prop_map(|(leaf_bytes, run_bytes)| Paging { leaf_bytes, run_bytes }))
+}
+
 pub(super) fn data() -> impl Strategy<Value = Data> {
-    vec(contents(), 0..9).prop_map(|all| {
+    (vec(contents(), 0..9), any_paging()).prop_map(|(all, paging)| {
         let keys = (0..).map(partition_key);
-        Data { partitions: keys.zip(all).collect() }
+        Data { partitions: keys.zip(all).collect(), paging }
     })
 }
 
@@ -60,17 +63,17 @@ fn slices() -> impl Strategy<Value = Vec<Slice>> {
 /// The bytes of the blocks that hold anything of each vnode, found by looking into all of them.
 fn block_ranges(file: &Sstable) -> BTreeMap<Vnode, Range<u64>> {
     let mut ranges: BTreeMap<Vnode, Range<u64>> = BTreeMap::new();
-    for number in 0..file.index.count() {
-        let entry = file.index.entry(number).unwrap();
-        let block = file.block(number, Access::Disk, &mut ReadCost::default()).unwrap();
+    let mut index = IndexCursor::new(Fetch::Bypass);
+    for (number, extent) in (0..).zip(file.block_extents()) {
+        let block = file.block(number, &mut index, &mut ReadCost::default()).unwrap();
         let begun = (0..block.len()).filter_map(|entry| match block.fragment(entry).unwrap() {
             Fragment::Partition(header) => Some(header.key.token()),
             _ => None,
         });
         let continued = block.continued().map(|continued| continued.key.token());
         for token in begun.chain(continued) {
-            let range = ranges.entry(file.vnodes().bits.vnode(token)).or_insert(entry.offset..0);
-            range.end = entry.offset + u64::from(entry.len);
+            let range = ranges.entry(file.vnodes().bits.vnode(token)).or_insert(extent.start..0);
+            range.end = extent.end;
         }
     }
     ranges
@@ -81,7 +84,7 @@ fn vnode_ranges(file: &Sstable) -> BTreeMap<Vnode, Range<u64>> {
 }
 
 /// A header alone that says no more than its key is as good as nothing: a file may be passed over for either.
-fn telling(fragments: Vec<Fragment<EncodedRow>>) -> Vec<Fragment<EncodedRow>> {
+pub(super) fn telling(fragments: Vec<Fragment<EncodedRow>>) -> Vec<Fragment<EncodedRow>> {
     match &fragments[..] {
         [Fragment::Partition(header)] if header.deletion.is_none() && header.static_row.is_none() => Vec::new(),
         _ => fragments,

@@ -6,10 +6,12 @@ mod copy;
 mod damage;
 mod faults;
 mod law;
+mod paged;
 mod point;
 mod transfer;
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -17,7 +19,10 @@ use bytes::Bytes;
 use uuid::Uuid;
 
 use super::cache::CACHED_BLOCK_OVERHEAD_BYTES;
-use super::{Access, BlockCache, Builder, BuilderOptions, PartitionStream, RowHash, Sstable, SstableMeta, file_name};
+use super::cursor::{Fetch, IndexCursor};
+use super::{
+    Access, BlockCache, Builder, BuilderOptions, Paging, PartitionStream, RowHash, Sstable, SstableMeta, file_name,
+};
 use crate::Result;
 use crate::codec::EncodedRow;
 use crate::model::mutation::RangeDeletion;
@@ -30,12 +35,16 @@ use crate::vfs::Vfs;
 use crate::vfs::memory::MemoryVfs;
 
 const BOTH: [Direction; 2] = [Direction::Forward, Direction::Reverse];
+/// Format 3, and format 4 with many leaves.
+const FORMATS: [Option<Paging>; 2] = [None, Some(Paging::TINY)];
 const TYPES: [(Type, Order); 2] = [(Type::Int, Order::Ascending), (Type::Int, Order::Ascending)];
 
 /// What a file should say, row by row.
 #[derive(Debug, Clone, Default)]
 struct Data {
     partitions: BTreeMap<PartitionKey, Contents>,
+    /// How its file is paged; `None`: format 3.
+    paging: Option<Paging>,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -66,7 +75,7 @@ impl Data {
     }
 
     fn build(&self, vfs: &MemoryVfs, block_bytes: usize) -> SstableMeta {
-        let mut builder = Builder::create(vfs, options(block_bytes)).unwrap();
+        let mut builder = Builder::create_with(vfs, options(block_bytes), self.paging).unwrap();
         for fragment in self.all() {
             builder.add(&fragment).unwrap();
         }
@@ -244,5 +253,17 @@ fn ranges(fragments: &[Fragment<EncodedRow>]) -> Vec<RangeDeletion> {
 impl Sstable {
     fn cache_usage(&self) -> (u64, u64, u64) {
         self.cache.usage()
+    }
+
+    /// The bytes of each block, with its checksum.
+    fn block_extents(&self) -> Vec<Range<u64>> {
+        let mut index = IndexCursor::new(Fetch::Bypass);
+        (0..self.blocks()).map(|number| index.entry(self, number).unwrap().extent()).collect()
+    }
+
+    /// The same of each leaf.
+    fn leaf_extents(&self) -> Vec<Range<u64>> {
+        let mut index = IndexCursor::new(Fetch::Bypass);
+        (0..u32::MAX).map_while(|number| index.leaf_extent(self, number).unwrap()).collect()
     }
 }

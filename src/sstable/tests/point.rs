@@ -18,7 +18,7 @@ fn wide() -> Data {
 /// Blocks that reading `slices` fetches from the disk.
 fn fetched(data: &Data, slices: &[Slice], direction: Direction) -> u64 {
     let file = data.file(300);
-    assert!(file.index.count() > 15, "the partition is not wide");
+    assert!(file.blocks() > 15, "the partition is not wide");
     read(&file, &partition_key(0), slices, direction, Access::Disk).unwrap();
     file.cache_usage().2
 }
@@ -46,7 +46,8 @@ fn partition(file: &Arc<Sstable>, key: &PartitionKey, slices: &[Slice]) -> Optio
 fn a_partition_that_is_not_there_costs_nothing() {
     let data = wide();
     let file = data.file(300);
-    let absent = (1..1000).map(partition_key).filter(|key| !file.filter.may_hold_partition(key.token()));
+    let filter = &file.resident().unwrap().filter;
+    let absent = (1..1000).map(partition_key).filter(|key| !filter.may_hold_partition(key.token()));
     let mut asked = 0;
     for key in absent {
         assert!(partition(&file, &key, &[Slice::all()]).is_none());
