@@ -20,6 +20,7 @@ mod incarnation;
 mod links;
 mod peer_port;
 mod readiness;
+mod sstables;
 mod tasks;
 #[cfg(test)]
 mod tests;
@@ -498,10 +499,12 @@ async fn open_store(
     let segment_bytes = segment_bytes(settings.store.segment_bytes, identity.node);
     let (options, specs) =
         (StoreOptions { segment_bytes, ..settings.store.clone() }, own_table_specs(state, identity.node));
-    let opened = tokio::task::spawn_blocking(move || Store::open(vfs, options, identity, &specs)).await;
+    let open = move || Store::open_in_parallel(vfs, options, identity, &specs, sstables::open_on_threads);
+    let opened = tokio::task::spawn_blocking(open).await;
     match opened {
         Ok(store) => {
             let store = store?;
+            sstables::follow_level(&store, state);
             store.set_purge_gates(|table| state.purge_gate(table));
             let guardrails = &settings.guardrails;
             if settings.backup.is_some() {

@@ -87,7 +87,7 @@ impl Store {
         metas.map(|meta| (meta.clone(), self.files.path(meta.id))).collect()
     }
 
-    /// The memory held for the indexes and filters of the files in use, in bytes.
+    /// The memory held outside the cache for the indexes, filters and vnode directories of the files in use, in bytes.
     pub fn index_bytes(&self) -> u64 {
         let views: Vec<_> = self.memory.holders().iter().map(|table| table.view()).collect();
         views.iter().flat_map(|view| &view.files).map(|file| file.sstable.index_bytes()).sum()

@@ -59,12 +59,12 @@ impl Store {
                 continue;
             }
             for file in table.view().files.iter().filter(|file| !busy.files.contains(&file.meta.id)) {
-                let spans = &file.sstable.vnodes().spans;
-                let count = spans.iter().filter(|span| vnode_runs::covers(foreign, span.vnode, span.vnode)).count();
+                let held = file.sstable.held_vnodes();
+                let count = held.iter().filter(|vnode| vnode_runs::covers(foreign, *vnode, *vnode)).count();
                 let job = || (Action::Merge, table.clone(), vec![file.clone()]);
                 match count {
                     0 => {}
-                    all if all == spans.len() => return Some(job()),
+                    all if all == held.count() => return Some(job()),
                     _ => mixed = mixed.or_else(|| Some(job())),
                 }
             }
@@ -134,7 +134,7 @@ impl Store {
         pace: &dyn Pace,
     ) -> Result<(NewFiles, Vec<Arc<LiveFile>>)> {
         let mut new = self.files.begin();
-        if file.sstable.vnodes().spans.iter().all(|span| is_left_out(span.vnode)) {
+        if file.sstable.held_vnodes().iter().all(&is_left_out) {
             return Ok((new, Vec::new()));
         }
         let bits = self.identity.vnode_bits;

@@ -20,6 +20,7 @@
 //! replay would bring back the older one after its tombstone had been purged. The log is therefore synced after the
 //! check and before the manifest edit that purges anything.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -30,6 +31,7 @@ use crate::Result;
 use crate::commitlog::Position;
 use crate::compaction::least_timestamp;
 use crate::model::{Direction, PartitionKey, ScanRange, Slice, Stamp, Timestamp, Token, TokenRange, Type, Vnode};
+use crate::sstable::PartitionProbes;
 
 const MICROS_PER_SECOND: i64 = 1_000_000;
 
@@ -46,6 +48,9 @@ pub(super) struct Limits<'a> {
     appended: Position,
     /// Whether a limit was given for any partition.
     pub(super) is_relied_on: bool,
+    /// The lowest timestamp in the inputs.
+    oldest: Option<Timestamp>,
+    probes: RefCell<PartitionProbes>,
 }
 
 impl<'a> Limits<'a> {
@@ -61,7 +66,19 @@ impl<'a> Limits<'a> {
         let appended = store.memory.names.lock().appended();
         drop(log);
         let lateness_us = i64::from(spec.lateness_s) * MICROS_PER_SECOND;
-        Limits { store, table, inputs, purged_through, lateness_us, gate, appended, is_relied_on: false }
+        let oldest = inputs.iter().filter_map(|file| file.sstable.stats().timestamps).map(|(least, _)| least).min();
+        Limits {
+            store,
+            table,
+            inputs,
+            purged_through,
+            lateness_us,
+            gate,
+            appended,
+            is_relied_on: false,
+            oldest,
+            probes: RefCell::default(),
+        }
     }
 
     /// The limit of a partition.
@@ -73,12 +90,28 @@ impl<'a> Limits<'a> {
                 limit = least_timestamp(&mut stream)?.map_or(limit, |least| least.min(limit));
             }
         }
-        let outside = view.files.holding(key.token()).filter(|file| !self.is_input(file));
-        for file in outside.filter(|file| file.sstable.may_hold_partition(key)) {
-            limit = file.sstable.stats().timestamps.map_or(limit, |(least, _)| least.min(limit));
+        for file in view.files.holding(key.token()).filter(|file| !self.is_input(file)) {
+            limit = self.lowered_by(file, key, limit)?;
         }
         self.is_relied_on = true;
         Ok(Some(limit))
+    }
+
+    /// `limit`, or the lowest timestamp of `file` if that is lower and the file may hold the partition.
+    ///
+    /// Asking a paged filter can cost a read, so it is not asked if no input has anything below `limit`: nothing is
+    /// purged then anyway. A file whose filter is damaged is quarantined, and counts as holding the partition.
+    fn lowered_by(&self, file: &LiveFile, key: &PartitionKey, limit: Timestamp) -> Result<Timestamp> {
+        let Some((least, _)) = file.sstable.stats().timestamps else { return Ok(limit) };
+        if least >= limit || self.oldest.is_some_and(|oldest| oldest >= limit) {
+            return Ok(limit);
+        }
+        let may_hold = self.probes.borrow_mut().may_hold(&file.sstable, key);
+        match may_hold {
+            Ok(false) => Ok(limit),
+            Err(error) if !self.store.quarantine_for(self.table, &error) => Err(error),
+            Ok(true) | Err(_) => Ok(least),
+        }
     }
 
     /// The limit of everything in a file, as far as times and the memtables of `view` go.
@@ -113,8 +146,7 @@ impl<'a> Limits<'a> {
     }
 
     fn of_times(&self, file: &LiveFile) -> Option<Timestamp> {
-        let spans = &file.sstable.vnodes().spans;
-        spans.iter().map(|span| self.of_time(span.vnode)).reduce(|a, b| Some(a?.min(b?))).flatten()
+        file.sstable.held_vnodes().iter().map(|vnode| self.of_time(vnode)).reduce(|a, b| Some(a?.min(b?))).flatten()
     }
 
     fn of_time(&self, vnode: Vnode) -> Option<Timestamp> {

@@ -20,7 +20,7 @@ use super::{Store, vnode_runs};
 use crate::Result;
 use crate::model::{KeyspaceId, TableId, Vnode};
 use crate::received::Slice;
-use crate::sstable::VnodeSpan;
+use crate::sstable::VnodeContents;
 
 /// The vnodes of each keyspace that a store does not hold, as runs.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -155,10 +155,10 @@ impl Store {
         let mut estimates = BTreeMap::<Vnode, VnodeEstimate>::new();
         for file in &view.files {
             // Neighbouring vnodes share blocks, so the file's size is divided by rows.
-            let spans = &file.sstable.vnodes().spans;
-            let weight = |span: &VnodeSpan| u128::from(span.partitions) + u128::from(span.rows);
-            let total = spans.iter().map(weight).sum::<u128>().max(1);
-            for span in spans.iter().filter(|span| !marks.is_foreign((keyspace, span.vnode))) {
+            let held = file.sstable.held_vnodes();
+            let weight = |span: VnodeContents| u128::from(span.partitions) + u128::from(span.rows);
+            let total = held.contents().map(weight).sum::<u128>().max(1);
+            for span in held.contents().filter(|span| !marks.is_foreign((keyspace, span.vnode))) {
                 let estimate = estimates.entry(span.vnode).or_default();
                 estimate.bytes += (u128::from(file.meta.bytes).saturating_mul(weight(span)) / total) as u64;
                 estimate.partitions = estimate.partitions.saturating_add(span.partitions);

@@ -72,7 +72,7 @@ impl Quarantine {
 
     /// Of a file whose directory of vnodes was read and checked.
     fn of(sstable: &Sstable, reason: &str) -> Quarantine {
-        Quarantine::new(vnode_runs::collect(sstable.vnodes().spans.iter().map(|span| span.vnode)), reason)
+        Quarantine::new(vnode_runs::collect(sstable.held_vnodes().iter()), reason)
     }
 
     fn new(vnodes: Vec<(Vnode, Vnode)>, reason: &str) -> Quarantine {
@@ -150,14 +150,14 @@ impl Store {
     }
 
     /// Takes the file that an error tells damage of out of use; whether it tells of any.
-    pub(super) fn quarantine_for(&self, table: &Arc<Table>, error: &Error) -> bool {
+    pub(super) fn quarantine_for(&self, table: &Table, error: &Error) -> bool {
         let damage = error.damage();
         damage.iter().for_each(|damage| self.quarantine(table, damage));
         damage.is_some()
     }
 
     /// Quarantines the file that `corrupt` names, if it is a live file of the table.
-    fn quarantine(&self, table: &Arc<Table>, corrupt: &Corrupt) {
+    fn quarantine(&self, table: &Table, corrupt: &Corrupt) {
         let is_it = |id: Uuid| corrupt.file.as_deref() == Some(self.files.path(id).as_path());
         let manifest = self.manifest.lock();
         let view = table.view();

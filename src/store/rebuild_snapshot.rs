@@ -24,8 +24,8 @@ pub(crate) struct Redundant(pub(crate) BTreeMap<Vnode, Stamp>);
 impl Redundant {
     /// Whether clearing the vnodes removes nothing from `file` that exists only here.
     fn covers(&self, file: &LiveFile) -> bool {
-        let spans = file.sstable.vnodes().spans.iter();
-        spans.filter_map(|span| self.0.get(&span.vnode)).all(|through| file.meta.stamps.1 <= *through)
+        let vnodes = file.sstable.held_vnodes().iter();
+        vnodes.filter_map(|vnode| self.0.get(&vnode)).all(|through| file.meta.stamps.1 <= *through)
     }
 }
 

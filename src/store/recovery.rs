@@ -12,6 +12,7 @@
 //! is replayed from the start (tests `b098_*`). Received sets are reported only after the fsync, because a replayed
 //! record may so far exist only in the page cache.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64};
@@ -21,15 +22,16 @@ use parking_lot::Mutex;
 
 use super::change::State;
 use super::compacting::Compacting;
-use super::files::Files;
+use super::files::{Files, Opened};
 use super::manifest::Manifest;
 use super::memory::{Memory, Tables};
 use super::names::Names;
-use super::quarantine::{self, QuarantinedMeta};
 use super::scrub::Scrub;
 use super::snapshots::Snapshots;
 use super::table::Table;
-use super::{LOG_DIRECTORY, SNAPSHOTS_DIRECTORY, Store, StoreOptions, TableSpec, identity, table_lifecycle};
+use super::{
+    LOG_DIRECTORY, SNAPSHOTS_DIRECTORY, Store, StoreOptions, TableSpec, identity, quarantine, table_lifecycle,
+};
 use crate::commitlog::{CommitLog, LogOptions};
 use crate::model::{Identity, TableId};
 use crate::snapshot::Directory;
@@ -41,6 +43,19 @@ impl Store {
     /// manifest, removes files that nothing lists, replays the log and fsyncs it. Records of tables not in `tables` are
     /// passed over, unless the manifest knows them: they were dropped meanwhile, and leave as [`Store::set_tables`] says.
     pub fn open(vfs: Arc<dyn Vfs>, options: StoreOptions, identity: Identity, tables: &[TableSpec]) -> Result<Store> {
+        Store::open_in_parallel(vfs, options, identity, tables, |_, _| {})
+    }
+
+    /// As [`Store::open`], but other threads may open the SSTables. `helpers` gets the number of files and a function.
+    /// It may run that function on any number of threads at once, and returns when all of them have finished.
+    #[doc(hidden)]
+    pub fn open_in_parallel(
+        vfs: Arc<dyn Vfs>,
+        options: StoreOptions,
+        identity: Identity,
+        tables: &[TableSpec],
+        helpers: impl FnOnce(usize, &(dyn Fn() + Sync)),
+    ) -> Result<Store> {
         let files = Files::new(vfs.clone(), &options.directory, identity, options.cache_bytes);
         vfs.create_dir(files.directory())?;
         let lock = vfs.lock(&identity::lock_path(&options.directory))?;
@@ -48,8 +63,9 @@ impl Store {
         let dropped = table_lifecycle::dropped(manifest.state(), tables);
         let all: Vec<TableSpec> = tables.iter().cloned().chain(dropped).collect();
         let are_all_present = files.are_all_present(&manifest)?;
+        let opened = files.open_all(manifest.state(), helpers)?;
         let memory = Memory {
-            tables: ArcSwap::from_pointee(open_tables(&files, manifest.state(), &all)?),
+            tables: ArcSwap::from_pointee(open_tables(&files, manifest.state(), &all, opened)),
             leaving: Mutex::default(),
             unflushed: Arc::default(),
             names: Mutex::new(Names::new(manifest.state())),
@@ -121,22 +137,16 @@ fn missing(what: &'static str, reason: &str, path: &Path) -> Error {
     Corrupt { file: Some(path.to_owned()), ..Corrupt::new(what, reason) }.into()
 }
 
-fn open_tables(files: &Files, state: &State, specs: &[TableSpec]) -> Result<Tables> {
-    let open = |spec: &TableSpec| -> Result<(TableId, Arc<Table>)> {
+fn open_tables(files: &Files, state: &State, specs: &[TableSpec], opened: BTreeMap<TableId, Opened>) -> Tables {
+    let open = |spec: &TableSpec| {
         let flushed = state.flushed.get(&spec.id).copied().unwrap_or_default();
-        let (mut intact, mut quarantined) = (Vec::new(), Vec::new());
-        for meta in state.files.values().filter(|meta| meta.table == spec.id) {
-            match files.open_listed(meta, state.quarantined.get(&meta.id))? {
-                Ok(file) => intact.push(file),
-                Err(quarantine) => quarantined.push(Arc::new(QuarantinedMeta { meta: meta.clone(), quarantine })),
-            }
-        }
+        let Opened { intact, quarantined } = opened.get(&spec.id).cloned().unwrap_or_default();
         let table = Table::new(spec.clone(), intact, flushed);
         for file in quarantined {
             quarantine::tell(&files.path(file.meta.id), &table, &file.quarantine);
             table.change_view(|view| view.with_quarantined(file));
         }
-        Ok((spec.id, Arc::new(table)))
+        (spec.id, Arc::new(table))
     };
     specs.iter().map(open).collect()
 }

@@ -141,9 +141,9 @@ impl Store {
         for file in self.files.open_new(wanted.cloned())? {
             let table = &tables[&file.meta.table];
             let keyspace = table.spec().keyspace;
-            let spans = &file.sstable.vnodes().spans;
-            if let Some(other) = spans.iter().find(|span| !refill.marks.contains_key(&(keyspace, span.vnode))) {
-                return Err(not_awaited(other.vnode));
+            let other = file.sstable.held_vnodes().iter().find(|vnode| !refill.marks.contains_key(&(keyspace, *vnode)));
+            if let Some(other) = other {
+                return Err(not_awaited(other));
             }
             by_table.entry(file.meta.table).or_insert_with(|| (table.clone(), Vec::new())).1.push(file);
         }

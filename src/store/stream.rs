@@ -20,7 +20,7 @@ pub(crate) struct StreamedFile {
     pub(crate) table: TableId,
     /// The timestamp bounds of its records.
     pub(crate) stamps: (Stamp, Stamp),
-    /// Its partitions and rows in the requested vnodes.
+    /// Its partitions and rows in the requested vnodes, or about so many.
     pub(crate) partitions: u64,
     pub(crate) rows: u64,
     /// The stored size of the blocks with these.
@@ -89,7 +89,7 @@ fn pin_file(
     tokens: &[TokenRange],
     piece_bytes: u64,
 ) -> Result<Option<PinnedFile>> {
-    let spans = || file.sstable.vnodes().spans.iter().filter(|span| vnodes.contains(&span.vnode));
+    let spans = || file.sstable.held_vnodes().contents().filter(|span| vnodes.contains(&span.vnode));
     if spans().next().is_none() {
         return Ok(None);
     }

@@ -48,12 +48,11 @@ impl LiveFile {
     pub(super) fn facts(&self, is_spent: bool) -> Option<FileFacts> {
         let stats = self.sstable.stats();
         let (first, last) = stats.keys.as_ref()?;
-        let spans = &self.sstable.vnodes().spans;
         Some(FileFacts {
             id: self.meta.id,
             bytes: self.meta.bytes,
             tokens: (first.token(), last.token()),
-            vnodes: (spans.first()?.vnode, spans.last()?.vnode),
+            vnodes: self.sstable.held_vnodes().bounds()?,
             timestamps: stats.timestamps?,
             last_stamp: self.meta.stamps.1,
             is_spent,
@@ -72,9 +71,9 @@ impl LiveFile {
         stats.tombstones > 0 || stats.expiries_s.is_some_and(|(first, _)| first <= now_s)
     }
 
-    /// How many partitions and rows it has in these vnodes.
+    /// About how many partitions and rows it has in these vnodes.
     pub(super) fn contents_of(&self, vnodes: &Range<u32>) -> (u64, u64) {
-        let spans = self.sstable.vnodes().spans.iter();
+        let spans = self.sstable.held_vnodes().contents();
         let within = spans.filter(|span| vnodes.contains(&span.vnode.0));
         within.fold((0, 0), |(partitions, rows), span| (partitions + span.partitions, rows + span.rows))
     }

@@ -226,7 +226,7 @@ impl Store {
 }
 
 pub(super) fn holds_any(file: &LiveFile, vnodes: &BTreeSet<Vnode>) -> bool {
-    file.sstable.vnodes().spans.iter().any(|span| vnodes.contains(&span.vnode))
+    file.sstable.held_vnodes().iter().any(|vnode| vnodes.contains(&vnode))
 }
 
 pub(super) fn touches_any(runs: &[(Vnode, Vnode)], vnodes: &BTreeSet<Vnode>) -> bool {

@@ -83,6 +83,7 @@ impl Follower {
         let (next, replication) = (state.clone(), self.shared.replication.clone());
         let set = tokio::task::spawn_blocking(move || {
             let store = replica.store();
+            super::sstables::follow_level(store, &next);
             store.set_tables(&specs)?;
             store.set_purge_gates(|table| next.purge_gate(table));
             replication.take_up(&next)

@@ -10,7 +10,7 @@ use super::Files;
 use crate::Result;
 use crate::codec::sha256::Sha256;
 use crate::model::{Stamp, TokenRange};
-use crate::sstable::{BLOCK_BYTES, BlockCopy, Builder, BuilderOptions, Import, Sstable};
+use crate::sstable::{BlockCopy, Builder, BuilderOptions, Import, Paging, Sstable};
 use crate::store::TableSpec;
 use crate::store::manifest::Manifest;
 
@@ -27,6 +27,10 @@ impl Files {
     /// Begins an empty set of new files.
     pub(in crate::store) fn begin(&self) -> NewFiles {
         NewFiles { files: self.clone(), ids: BTreeSet::new() }
+    }
+
+    fn paging(&self) -> Option<Paging> {
+        self.layout.lock().paging
     }
 
     /// Derives an ID that no other file of any cluster has.
@@ -53,7 +57,8 @@ impl NewFiles {
         keys: (u64, u64),
     ) -> Result<Builder> {
         let options = self.allocate(manifest, table, stamps, keys);
-        Ok(Builder::create(&*self.files.data.vfs, options)?.watched(self.files.partitions.clone()))
+        let builder = Builder::create_with(&*self.files.data.vfs, options, self.files.paging())?;
+        Ok(builder.watched(self.files.partitions.clone()))
     }
 
     /// Creates an SSTable for the blocks that a peer streams of `tokens`.
@@ -66,7 +71,7 @@ impl NewFiles {
         tokens: &[TokenRange],
     ) -> Result<Import> {
         let options = self.allocate(manifest, table, stamps, keys);
-        Ok(Import::new(Builder::create(&*self.files.data.vfs, options)?, tokens))
+        Ok(Import::new(Builder::create_with(&*self.files.data.vfs, options, self.files.paging())?, tokens))
     }
 
     /// Creates an SSTable for the data of `source` in `tokens`. `None` if there is no such data.
@@ -79,7 +84,7 @@ impl NewFiles {
     ) -> Result<Option<BlockCopy>> {
         let options = self.allocate(manifest, table, source.stats().stamps, (0, 0));
         let id = options.id;
-        let copy = BlockCopy::create(&*self.files.data.vfs, source, tokens, options)?;
+        let copy = BlockCopy::create_with(&*self.files.data.vfs, source, tokens, options, self.files.paging())?;
         if copy.is_none() {
             self.ids.remove(&id);
         }
@@ -121,7 +126,7 @@ impl NewFiles {
             stamps,
             expected_partitions,
             expected_rows,
-            block_bytes: BLOCK_BYTES,
+            block_bytes: self.files.layout.lock().block_bytes,
         }
     }
 }

@@ -47,16 +47,17 @@ impl SstableDirectory {
         self.vfs.sync_dir(&self.root)
     }
 
+    /// Opens an SSTable without its column list, which a store does not need.
     pub(super) fn open(&self, id: Uuid, cache: &Arc<BlockCache>) -> Result<Arc<Sstable>> {
-        Sstable::open(&*self.vfs, &self.path(id), cache.clone()).map(Arc::new)
+        Sstable::open(&*self.vfs, &self.path(id), cache.clone()).map(|file| Arc::new(file.without_columns()))
     }
 
     /// Opens an SSTable that a manifest lists, so that its absence is corruption.
     pub(in crate::store) fn open_listed(&self, id: Uuid, cache: &Arc<BlockCache>) -> Result<Arc<Sstable>> {
-        if !self.exists(id)? {
-            return Err(self.missing(id, "an SSTable listed in the manifest is missing"));
+        match self.open(id, cache) {
+            Err(_) if !self.exists(id)? => Err(self.missing(id, "an SSTable listed in the manifest is missing")),
+            opened => opened,
         }
-        self.open(id, cache)
     }
 
     pub(super) fn missing(&self, id: Uuid, reason: &str) -> Error {
@@ -70,6 +71,12 @@ impl SstableDirectory {
             Some(Err(error)) if self.exists(id)? => Err(error),
             _ => Ok(None),
         }
+    }
+
+    /// Those of `ids` that have no file.
+    pub(super) fn absent(&self, ids: impl Iterator<Item = Uuid>) -> Result<Vec<Uuid>> {
+        let names: BTreeSet<String> = self.vfs.list(&self.root)?.into_iter().collect();
+        Ok(ids.filter(|id| !names.contains(&file_name(*id))).collect())
     }
 
     /// The paths of all SSTables other than `listed`.

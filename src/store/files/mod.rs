@@ -12,6 +12,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use parking_lot::Mutex;
 use uuid::Uuid;
 
 use super::view::LiveFile;
@@ -22,10 +23,13 @@ use crate::sstable::{BlockCache, PartitionWatch, SstableMeta};
 use crate::vfs::{File, Vfs};
 pub(super) use create::NewFiles;
 pub(super) use directory::{SSTABLE_SUFFIX, SstableDirectory};
+use layout::Layout;
 pub(super) use publish::Edit;
+pub(super) use recovery::Opened;
 
 mod create;
 mod directory;
+mod layout;
 mod publish;
 mod recovery;
 
@@ -34,6 +38,7 @@ mod recovery;
 pub(super) struct Files {
     data: SstableDirectory,
     identity: Identity,
+    layout: Arc<Mutex<Layout>>,
     pub(super) cache: Arc<BlockCache>,
     pub(super) partitions: Arc<PartitionWatch>,
 }
@@ -41,8 +46,8 @@ pub(super) struct Files {
 impl Files {
     /// For the store in `directory`. Does no I/O.
     pub(super) fn new(vfs: Arc<dyn Vfs>, directory: &Path, identity: Identity, cache_bytes: u64) -> Files {
-        let cache = Arc::new(BlockCache::new(cache_bytes));
-        Files { data: SstableDirectory::of_store(vfs, directory), identity, cache, partitions: Arc::default() }
+        let (layout, cache) = (Arc::new(Mutex::new(Layout::RESIDENT)), Arc::new(BlockCache::new(cache_bytes)));
+        Files { data: SstableDirectory::of_store(vfs, directory), identity, layout, cache, partitions: Arc::default() }
     }
 
     /// The directory of the SSTables, for messages.

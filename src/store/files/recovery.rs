@@ -1,14 +1,25 @@
 //! Reconciles the directory with the manifest at startup: opens the listed SSTables and removes the others.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use parking_lot::Mutex;
+
 use super::Files;
+use crate::model::TableId;
 use crate::sstable::{Sstable, SstableMeta};
 use crate::store::change::State;
 use crate::store::manifest::Manifest;
-use crate::store::quarantine::Quarantine;
+use crate::store::quarantine::{Quarantine, QuarantinedMeta};
 use crate::store::view::LiveFile;
 use crate::{Corrupt, Result};
+
+/// The listed SSTables of one table, by ID.
+#[derive(Clone, Default)]
+pub(in crate::store) struct Opened {
+    pub(in crate::store) intact: Vec<Arc<LiveFile>>,
+    pub(in crate::store) quarantined: Vec<Arc<QuarantinedMeta>>,
+}
 
 impl Files {
     /// Whether every listed SSTable exists.
@@ -17,12 +28,8 @@ impl Files {
     /// If one is newly missing and the manifest may also have lost its last edit: it is then unknown which files should
     /// exist.
     pub(in crate::store) fn are_all_present(&self, manifest: &Manifest) -> Result<bool> {
-        let (state, mut missing) = (manifest.state(), Vec::new());
-        for id in state.files.keys() {
-            if !self.data.exists(*id)? {
-                missing.push(*id);
-            }
-        }
+        let state = manifest.state();
+        let missing = self.data.absent(state.files.keys().copied())?;
         match missing.iter().find(|id| manifest.was_torn() && !state.quarantined.contains_key(id)) {
             Some(id) => {
                 let reason = "an SSTable listed in the manifest is missing, and the end of the manifest is damaged";
@@ -32,9 +39,43 @@ impl Files {
         }
     }
 
+    /// Opens all listed SSTables, on the threads of `helpers` (see `Store::open_in_parallel`) and then on this
+    /// one. The result does not depend on the order in which they finish.
+    pub(in crate::store) fn open_all(
+        &self,
+        state: &State,
+        helpers: impl FnOnce(usize, &(dyn Fn() + Sync)),
+    ) -> Result<BTreeMap<TableId, Opened>> {
+        let (waiting, done) = (Mutex::new(state.files.values()), Mutex::new(Vec::new()));
+        let next = || waiting.lock().next();
+        let work = || {
+            while let Some(meta) = next() {
+                let file = self.open_listed(meta, state.quarantined.get(&meta.id));
+                if file.is_err() {
+                    // The start fails, so the other files are not needed.
+                    waiting.lock().by_ref().for_each(drop);
+                }
+                done.lock().push((meta, file));
+            }
+        };
+        helpers(state.files.len(), &work);
+        work();
+        let mut done = done.into_inner();
+        done.sort_by_key(|(meta, _)| meta.id);
+        let mut tables = BTreeMap::<TableId, Opened>::new();
+        for (meta, file) in done {
+            let table = tables.entry(meta.table).or_default();
+            match file? {
+                Ok(file) => table.intact.push(file),
+                Err(quarantine) => table.quarantined.push(Arc::new(QuarantinedMeta { meta: meta.clone(), quarantine })),
+            }
+        }
+        Ok(tables)
+    }
+
     /// Opens a listed SSTable, or returns its quarantine if it is damaged. One that was quarantined `before` returns to
     /// service only if its hash matches, which means that an operator has restored it.
-    pub(in crate::store) fn open_listed(
+    fn open_listed(
         &self,
         meta: &SstableMeta,
         before: Option<&Quarantine>,

@@ -2,6 +2,7 @@
 
 mod backpressure;
 mod major;
+mod probes;
 mod purge;
 
 use std::ops::Range;

@@ -35,6 +35,7 @@ mod growth;
 mod law;
 mod load;
 mod ownership;
+mod paged;
 mod paging;
 mod publish;
 mod quarantine;

@@ -83,6 +83,8 @@ const HINTS_ENDED: &str = "trefoil_hints_ended_total";
 const HINTS_REFUSED: &str = "trefoil_hints_refused_total";
 const CACHE_BYTES: &str = "trefoil_cache_bytes";
 const CACHE_HITS: &str = "trefoil_cache_hits_total";
+const CACHE_INDEX_BYTES: &str = "trefoil_cache_index_bytes";
+const CACHE_INDEX_MISSES: &str = "trefoil_cache_index_misses_total";
 const CACHE_MISSES: &str = "trefoil_cache_misses_total";
 const NODES: &str = "trefoil_nodes";
 const NODES_ALIVE: &str = "trefoil_nodes_alive";
@@ -161,6 +163,9 @@ fn look_at(shared: &Shared) {
     gauge!(CACHE_BYTES).set(store.cache_bytes as f64);
     counter!(CACHE_HITS).absolute(store.cache_hits);
     counter!(CACHE_MISSES).absolute(store.cache_misses);
+    let (index_bytes, index_misses) = shared.replica.store().index_cache_usage();
+    gauge!(CACHE_INDEX_BYTES).set(index_bytes as f64);
+    counter!(CACHE_INDEX_MISSES).absolute(index_misses);
     counter!(FLUSHES).absolute(store.flushes);
     counter!(COMPACTIONS).absolute(store.compactions);
     counter!(LARGE_PARTITIONS).absolute(store.large_partitions);
@@ -329,7 +334,7 @@ fn describe() {
     describe_counter!(COMPACTIONS, "Compactions finished");
     describe_gauge!(SSTABLES, "Live SSTables");
     describe_gauge!(SSTABLE_BYTES, Unit::Bytes, "Size of live SSTables");
-    describe_gauge!(SSTABLE_INDEX_BYTES, Unit::Bytes, "Memory held by SSTable indexes and filters");
+    describe_gauge!(SSTABLE_INDEX_BYTES, Unit::Bytes, "Memory held by SSTable indexes and filters outside the cache");
     describe_gauge!(QUARANTINED, "SSTables quarantined as damaged or missing");
     describe_gauge!(LOG_FAILED, "1 if the commit log has failed and refuses writes until a restart");
     describe_gauge!(
@@ -344,9 +349,7 @@ fn describe() {
     describe_gauge!(SNAPSHOTS, "Snapshots, including damaged ones");
     describe_gauge!(SNAPSHOT_ONLY_BYTES, Unit::Bytes, "Disk space held only by snapshots");
     describe_gauge!(TABLES_LEAVING, "Dropped or truncated tables whose data is not yet removed");
-    describe_gauge!(CACHE_BYTES, Unit::Bytes, "Memory held by the block cache");
-    describe_counter!(CACHE_HITS, "Block cache hits");
-    describe_counter!(CACHE_MISSES, "Block cache misses");
+    describe_cache();
     describe_gauge!(NODES, "Nodes in the cluster");
     describe_gauge!(NODES_ALIVE, "Nodes that this node sees as alive, including itself");
     describe_gauge!(PEER_ALIVE, "1 if this node sees the peer as alive, by `node`");
@@ -367,4 +370,12 @@ fn describe() {
     describe_gauge!(GENERATION, "Generation of the metadata log; a forced recovery raises it");
     describe_gauge!(UPTIME_SECONDS, Unit::Seconds, "Time since the process started");
     describe_gauge!(BUILD, "Always 1, with the release in `version`");
+}
+
+fn describe_cache() {
+    describe_gauge!(CACHE_BYTES, Unit::Bytes, "Memory held by the block cache");
+    describe_counter!(CACHE_HITS, "Block cache hits");
+    describe_gauge!(CACHE_INDEX_BYTES, Unit::Bytes, "Part of the block cache held by SSTable indexes and filters");
+    describe_counter!(CACHE_INDEX_MISSES, "Pages of SSTable indexes and filters read into the block cache");
+    describe_counter!(CACHE_MISSES, "Block cache misses");
 }

@@ -1,0 +1,30 @@
+//! What the node decides for its store's SSTables: the threads that open them at the start, and the format of new ones.
+
+use trefoil::metadata::{ClusterState, Level};
+use trefoil::store::Store;
+
+/// Opening a file waits for a few small reads, so more threads than cores are useful.
+const OPENING_THREADS_MAX: usize = 32;
+
+/// One thread is started for so many files.
+const FILES_PER_THREAD: usize = 16;
+
+/// Runs `open` on threads for a store with so many files, and waits for them.
+pub(super) fn open_on_threads(files: usize, open: &(dyn Fn() + Sync)) {
+    std::thread::scope(|scope| {
+        for _ in 0..(files / FILES_PER_THREAD).min(OPENING_THREADS_MAX) {
+            // The store opens whatever is left by itself.
+            if let Err(error) = std::thread::Builder::new().name("open".to_owned()).spawn_scoped(scope, open) {
+                tracing::warn!(%error, "cannot start another thread to open SSTables; the start may take longer");
+                break;
+            }
+        }
+    });
+}
+
+/// Lets the store write the newest format that the cluster level allows.
+pub(super) fn follow_level(store: &Store, state: &ClusterState) {
+    if state.level() >= Level::THREE {
+        store.use_paged_sstables();
+    }
+}

@@ -1,0 +1,42 @@
+//! The format in which a store writes new SSTables, and what paged ones take of the cache.
+//!
+//! The format is not stored. A store opens with format 3, which every release reads, and reads all formats regardless.
+
+use crate::sstable::{BLOCK_BYTES, Paging};
+use crate::store::Store;
+
+/// The block size of [`Store::use_tiny_paged_sstables`], in bytes.
+const TINY_BLOCK_BYTES: usize = 128;
+
+/// How new SSTables are laid out.
+#[derive(Clone, Copy)]
+pub(super) struct Layout {
+    pub(super) block_bytes: usize,
+    /// Format 4 if set, else format 3.
+    pub(super) paging: Option<Paging>,
+}
+
+impl Layout {
+    pub(super) const RESIDENT: Layout = Layout { block_bytes: BLOCK_BYTES, paging: None };
+}
+
+impl Store {
+    /// From now on, writes SSTables whose index and filter are paged through the cache. Call it after each start, and
+    /// only from cluster level 3: earlier builds cannot read these files.
+    #[doc(hidden)]
+    pub fn use_paged_sstables(&self) {
+        *self.files.layout.lock() = Layout { block_bytes: BLOCK_BYTES, paging: Some(Paging::DEFAULT) };
+    }
+
+    /// The same for tests, with blocks and leaves so small that a file of a few rows has several of each.
+    #[doc(hidden)]
+    pub fn use_tiny_paged_sstables(&self) {
+        *self.files.layout.lock() = Layout { block_bytes: TINY_BLOCK_BYTES, paging: Some(Paging::TINY) };
+    }
+
+    /// The bytes of the cache that index pages take, and how many pages have been read into it.
+    #[doc(hidden)]
+    pub fn index_cache_usage(&self) -> (u64, u64) {
+        self.files.cache.page_usage()
+    }
+}
