@@ -9,6 +9,9 @@
 //! holds its index and other sections, is fetched at once, and so is all of a small file. A caller that knows its
 //! ranges in advance can prefetch them with [`Ahead`].
 //!
+//! The leaves of a paged index lie apart from their blocks, and are read with [`File::map`]. That has a window of its
+//! own, so a scan fetches many leaves at once and does not lose its place among the blocks.
+//!
 //! **Invariant:** an object whose length differs from the expected one is damaged and is never read.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -37,6 +40,9 @@ const WINDOW_BYTES_MAX: u64 = 4 << 20;
 
 /// A file up to this size is read whole at once, if a window may be so large.
 const SMALL_BYTES: u64 = 1 << 20;
+
+/// What is read at once where a short range is mapped, if a window may be so large: about 64 leaves.
+const MAPPED_BYTES: u64 = 1 << 20;
 
 /// Parts of one object that are fetched while one is used.
 const AHEAD: usize = 3;
@@ -81,7 +87,7 @@ impl ObjectFiles {
         ObjectFiles { store, runtime, objects, fetched, window_bytes_max: WINDOW_BYTES_MAX, open }
     }
 
-    /// The same, with windows of at most so many bytes: an open file holds one.
+    /// The same, with windows of at most so many bytes: an open file holds two.
     pub fn with_window(mut self, bytes_max: u64) -> ObjectFiles {
         self.window_bytes_max = bytes_max.max(WINDOW_BYTES_MIN);
         self
@@ -117,6 +123,7 @@ impl ObjectFiles {
             object: object.clone(),
             fetched: self.fetched.clone(),
             window: Mutex::default(),
+            mapped: Mutex::default(),
             window_bytes_max: self.window_bytes_max,
         });
         open.insert(path.to_owned(), Arc::downgrade(&file));
@@ -183,6 +190,8 @@ struct ObjectFile {
     object: Whereabouts,
     fetched: Arc<Fetched>,
     window: Mutex<Window>,
+    /// The window of [`File::map`].
+    mapped: Mutex<Window>,
     window_bytes_max: u64,
 }
 
@@ -202,6 +211,10 @@ impl Window {
         let is_inside = self.begin <= range.start && range.end <= self.end();
         is_inside.then(|| self.bytes.slice((range.start - self.begin) as usize..(range.end - self.begin) as usize))
     }
+}
+
+fn too_short() -> Error {
+    Corrupt::new("object", "the store returned fewer bytes than requested").into()
 }
 
 impl ObjectFile {
@@ -234,9 +247,7 @@ impl ObjectFile {
         let begin = wanted.start;
         let bytes = self.fetch(wanted)?;
         *window = Window { begin, bytes };
-        window
-            .slice(&range)
-            .ok_or_else(|| Corrupt::new("object", "the store returned fewer bytes than requested").into())
+        window.slice(&range).ok_or_else(too_short)
     }
 
     fn fetch(&self, range: Range<u64>) -> Result<Bytes> {
@@ -358,6 +369,14 @@ impl File for ObjectFile {
         if let Some(found) = self.window.lock().slice(&range) {
             return Ok(Bytes::copy_from_slice(&found));
         }
-        self.fetch(range)
+        if len as u64 > WINDOW_BYTES_MIN {
+            return self.fetch(range);
+        }
+        let mut mapped = self.mapped.lock();
+        if mapped.slice(&range).is_none() {
+            let end = (offset + MAPPED_BYTES.min(self.window_bytes_max)).min(self.object.bytes);
+            *mapped = Window { begin: offset, bytes: self.fetch(offset..end)? };
+        }
+        Ok(Bytes::copy_from_slice(&mapped.slice(&range).ok_or_else(too_short)?))
     }
 }

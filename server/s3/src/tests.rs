@@ -4,6 +4,7 @@
 mod deleting;
 mod emulated;
 mod environment;
+mod leaves;
 mod responses;
 mod stores;
 

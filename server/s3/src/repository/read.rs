@@ -6,8 +6,8 @@
 //! ```
 //!
 //! Use it only from threads that may block, outside any async runtime. Only the SSTable blocks in the range are read;
-//! logs are read in full on each call. An open SSTable holds its index and filter in memory, so it stays open only
-//! while in use and is shared by concurrent readers.
+//! logs are read in full on each call. An open SSTable holds read-ahead windows, and up to format 3 its index and
+//! filter, so it stays open only while in use and is shared by concurrent readers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -36,8 +36,8 @@ const AHEAD_BYTES: u64 = 256 << 20;
 /// The largest window of one file, in bytes.
 const WINDOW_BYTES_MAX: u64 = 8 << 20;
 
-/// Every block is read once, so there is little to keep.
-const CACHE_BYTES: u64 = 8 << 20;
+/// Every block is read once, but each vnode needs the root and a leaf of its files again: room for about 600 files.
+const CACHE_BYTES: u64 = 32 << 20;
 
 /// A table at a time.
 pub struct TableAt {
@@ -228,7 +228,9 @@ impl TableAt {
         for file in self.copies.files(self.moment.point(), vnode) {
             let sstable = self.sstable(file)?;
             let scan = ScanRange { after: None, tokens };
-            sources.push(sstable.scan(scan, &[Slice::all()], Direction::Forward, Access::Disk)?);
+            if sstable.may_matter_to_scan(&scan, &[Slice::all()]) {
+                sources.push(sstable.scan(scan, &[Slice::all()], Direction::Forward, Access::Disk)?);
+            }
             open.insert(file.meta.id, sstable);
         }
         Ok(Merge::new(sources, Direction::Forward))

@@ -38,7 +38,7 @@ use trefoil::model::{
 use trefoil::received::ReceivedSets;
 use trefoil::ring::Zone;
 use trefoil::snapshot::{TableInfo, TableLabel};
-use trefoil::sstable::{BLOCK_BYTES, Builder, BuilderOptions, file_name};
+use trefoil::sstable::{BLOCK_BYTES, Builder, BuilderOptions, Paging, file_name};
 use trefoil::vfs::Vfs;
 use trefoil::vfs::memory::MemoryVfs;
 use uuid::Uuid;
@@ -242,7 +242,8 @@ fn part_of(
             expected_rows: 40,
             block_bytes: BLOCK_BYTES.min(200),
         };
-        let mut builder = Builder::create(&vfs, options).unwrap();
+        // One file of each format.
+        let mut builder = Builder::create_with(&vfs, options, (at == 1).then_some(Paging::TINY)).unwrap();
         let mut rows = memtable(half).scan(ScanRange::default(), &[Slice::all()], Direction::Forward);
         while let Some(fragment) = rows.next().unwrap() {
             builder.add(&fragment).unwrap();
