@@ -166,6 +166,7 @@ async fn an_sstable_truncated_while_in_use_is_quarantined_and_rebuilt() {
         cluster.door(id).flush(id).await;
         assert!(metric(&cluster, id, "trefoil_sstables").await > 0.0);
         let path = file_of(&cluster, id);
+        assert_eq!(std::fs::read(&path).unwrap()[8], 4, "the format version in a new cluster");
         OpenOptions::new().write(true).open(&path).unwrap().set_len(0).unwrap();
         for key in (0..KEYS).filter(|_| is_read) {
             assert_eq!(cluster.door(id).read(key, One).await.unwrap(), Some(key));

@@ -56,7 +56,9 @@ fn has_only_level_1_files(cluster: &Cluster, bucket: &Bucket) -> bool {
         let data = cluster.node(id).data_directory();
         state_versions(&data, &mut versions);
         let is_unpinned = std::fs::read(data.join("metadata/state")).unwrap()[8] == 1;
-        is_unpinned && !data.join("closed").exists() && !data.join("clock-catch-up").exists()
+        let mut sstables = std::fs::read_dir(data.join("store/data")).unwrap().flatten();
+        let is_paged = sstables.any(|file| std::fs::read(file.path()).unwrap_or_default().get(8) > Some(&3));
+        is_unpinned && !is_paged && !data.join("closed").exists() && !data.join("clock-catch-up").exists()
     };
     cluster.ids().all(is_level_1) && versions.last().unwrap() <= &STATE_VERSION_MAX
 }

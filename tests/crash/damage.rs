@@ -38,13 +38,14 @@ enum Ending {
     Killed,
 }
 
-/// Files of two flushes, a snapshot of them, and a log behind them.
+/// Files of both formats from several flushes, a snapshot of them, and a log behind them.
 fn sample(ending: Ending) -> Sample {
     let vfs = MemoryVfs::new();
     let store = open(&vfs).unwrap();
     let (mut random, mut history) = (Random(1), History::default());
     write_more(&store, &mut random, &mut history, 10);
     store.flush(None).unwrap();
+    store.use_tiny_paged_sstables();
     write_more(&store, &mut random, &mut history, 6);
     store.flush(Some(TABLES[0])).unwrap();
     write_more(&store, &mut random, &mut history, 4);

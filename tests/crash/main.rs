@@ -120,6 +120,14 @@ fn open(vfs: &MemoryVfs) -> Result<Store> {
     open_on(Arc::new(vfs.clone()), TABLES)
 }
 
+/// Makes a store write format 4, with many leaves, for the odd seeds.
+fn in_format_of(seed: u64, store: Store) -> Store {
+    if !seed.is_multiple_of(2) {
+        store.use_tiny_paged_sstables();
+    }
+    store
+}
+
 fn open_on(vfs: Arc<dyn Vfs>, tables: [TableId; 2]) -> Result<Store> {
     let options = StoreOptions {
         directory: PathBuf::from("/node"),
@@ -294,7 +302,7 @@ fn recover(vfs: &MemoryVfs, history: &mut History) -> Store {
 /// Calls that a history makes when nothing stops it.
 fn calls(seed: u64) -> u64 {
     let vfs = MemoryVfs::new();
-    let store = open(&vfs).unwrap();
+    let store = in_format_of(seed, open(&vfs).unwrap());
     work(&store, &vfs, Disk::Good, &mut Random(seed), &mut History::default(), STEPS).unwrap();
     vfs.operations()
 }
@@ -309,7 +317,8 @@ fn crash(seed: u64) {
         vfs.power_off_at(1 + random.below(calls(seed)));
     }
     let mut history = History::default();
-    let _stopped = open(&vfs).and_then(|store| work(&store, &vfs, disk, &mut Random(seed), &mut history, STEPS));
+    let opened = open(&vfs).map(|store| in_format_of(seed, store));
+    let _stopped = opened.and_then(|store| work(&store, &vfs, disk, &mut Random(seed), &mut history, STEPS));
     if keeps_power {
         // Only the process is restarted: what it reads may be in the page cache alone, and yet it answers by it.
         let store = recover(&vfs, &mut history);
@@ -321,7 +330,7 @@ fn crash(seed: u64) {
         drop(open(&vfs));
         vfs.crash(random.below(u64::MAX));
     }
-    let store = recover(&vfs, &mut history);
+    let store = in_format_of(seed / 2, recover(&vfs, &mut history));
     vfs.power_off_at(1 + random.below(200));
     let _stopped = work(&store, &vfs, disk, &mut random, &mut history, STEPS / 2);
     drop(store);

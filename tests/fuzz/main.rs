@@ -65,6 +65,7 @@ fn samples(target: &str) -> Vec<Vec<u8>> {
         "log_segment" => kept(&["log-segment"]),
         "sstable" => kept(&["sstable"]),
         "sstable_sections" => sections(),
+        "sstable_paged" => targets::sstables::paged_samples(),
         "sstable_block" => {
             kept(&["sstable"]).iter().map(|file| file[34..34 + usize::from(file[33])].to_vec()).collect()
         }

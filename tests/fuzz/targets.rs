@@ -23,12 +23,11 @@ use trefoil::hints::HintLog;
 use trefoil::metadata::{self, ClusterState, Entry, Refusal};
 use trefoil::model::{
     Bound, ClusteringKey, Column, ColumnId, ColumnKind, Direction, Identity, NodeId, Order, Page, PageEnd,
-    PartitionKey, ReadCommand, ScanRange, Slice, Stream, Table, TableId, Target, TokenRange, Type, Value, VnodeBits,
+    PartitionKey, ReadCommand, Slice, Table, TableId, Target, TokenRange, Type, Value, VnodeBits,
 };
 use trefoil::received::ReceivedSet;
 use trefoil::received::report::Report;
 use trefoil::received::told::Reconciled;
-use trefoil::sstable::{Access, BlockCache, Sstable};
 use trefoil::store::Stopped;
 use trefoil::vfs::Vfs;
 use trefoil::vfs::memory::MemoryVfs;
@@ -54,6 +53,10 @@ pub use repair_job::repair_job;
 #[path = "topology.rs"]
 mod topology;
 pub use topology::topology;
+
+#[path = "sstable.rs"]
+pub mod sstables;
+pub use sstables::{sstable, sstable_block, sstable_paged, sstable_sections};
 
 #[path = "stream.rs"]
 pub mod stream;
@@ -93,6 +96,7 @@ pub const TARGETS: &[Decoder] = &[
         sstable_sections,
     ),
     ("sstable_block", &["src/sstable/block.rs"], sstable_block),
+    ("sstable_paged", &["src/sstable/leaf.rs", "src/sstable/duplicates.rs"], sstable_paged),
     ("identity", &["src/store/identity.rs"], identity),
     ("manifest", &["src/store/manifest.rs"], manifest),
     ("manifest_edit", &["src/store/change.rs"], manifest_edit),
@@ -196,7 +200,6 @@ pub fn sample(hex: &str) -> Vec<u8> {
     digits.chunks(2).map(|pair| digit(pair[0]) << 4 | digit(pair[1])).collect()
 }
 
-static SSTABLE: LazyLock<Vec<u8>> = LazyLock::new(|| sample(include_str!("../golden/data/v1/sstable.hex")));
 static MANIFEST: LazyLock<Vec<u8>> = LazyLock::new(|| sample(include_str!("../golden/data/v1/manifest.hex")));
 static SNAPSHOT: LazyLock<Vec<u8>> = LazyLock::new(|| sample(include_str!("../golden/data/v1/snapshot.hex")));
 static PIECE: LazyLock<Vec<u8>> = LazyLock::new(|| sample(include_str!("../golden/data/v1/backup-piece.hex")));
@@ -364,75 +367,6 @@ pub fn hint_segment(data: &[u8]) {
         from = loaded.next;
     }
     let _ = log.acknowledge(from);
-}
-
-/// Everything that a store does with a file.
-pub fn sstable(data: &[u8]) {
-    let vfs = files(&[("/data/file.sst", data)]);
-    let cache = Arc::new(BlockCache::new(1 << 16));
-    let Ok(file) = Sstable::open(&*vfs, Path::new("/data/file.sst"), cache).map(Arc::new) else { return };
-    let _ = file.verify_unlisted();
-    let read = |mut stream: trefoil::sstable::FragmentStream| while let Ok(Some(_)) = stream.next() {};
-    for direction in [Direction::Forward, Direction::Reverse] {
-        let _ = file.scan(ScanRange::default(), &[Slice::all()], direction, Access::Disk).map(read);
-        let key = PartitionKey::from_bytes(Bytes::from_static(b"EWR"));
-        let mut cost = Default::default();
-        let stream = file.partition(&key, &[Slice::all()], &[], direction, Access::Disk, &mut cost);
-        let _ = stream.map(|stream| stream.map(|stream| read(stream.fragments)));
-    }
-    let _ = file.read_through().map(read);
-}
-
-const HEADER_BYTES: usize = 32;
-const FOOTER_BYTES: usize = 112;
-const SECTION_BYTES: usize = 20;
-const FILE_ID: std::ops::Range<usize> = 12..28;
-
-fn word(bytes: &[u8], at: usize) -> usize {
-    u64::from_le_bytes(bytes[at..at + 8].try_into().expect("eight bytes")) as usize
-}
-
-/// The first byte names a section of the sample; the rest takes its place, under right checksums.
-pub fn sstable_sections(data: &[u8]) {
-    let Some((which, contents)) = data.split_first() else { return };
-    let file = &*SSTABLE;
-    let footer = &file[file.len() - FOOTER_BYTES..];
-    let blocks_end = word(footer, 0);
-    let mut made = file[..blocks_end].to_vec();
-    let mut new_footer = Vec::new();
-    for number in 0..4 {
-        let (offset, len) = (word(footer, number * SECTION_BYTES), word(footer, number * SECTION_BYTES + 8));
-        let section = if number == usize::from(which % 4) { contents } else { &file[offset..offset + len] };
-        new_footer.extend((made.len() as u64).to_le_bytes());
-        new_footer.extend((section.len() as u64).to_le_bytes());
-        new_footer.extend(crc32fast::hash(&[&file[FILE_ID], section].concat()).to_le_bytes());
-        made.extend(section);
-    }
-    new_footer.extend(&footer[4 * SECTION_BYTES..FOOTER_BYTES - 12]);
-    let crc = crc32fast::hash(&new_footer);
-    new_footer.extend(crc.to_le_bytes());
-    new_footer.extend(&footer[FOOTER_BYTES - 8..]);
-    made.extend(new_footer);
-    sstable(&made);
-}
-
-/// The first of the sample's blocks, stored without compression, is made of these bytes; index and the rest stay.
-pub fn sstable_block(data: &[u8]) {
-    let mut made = SSTABLE.clone();
-    let footer = made.len() - FOOTER_BYTES;
-    // Kind, length, body, checksum; the sample's blocks are short, so that the length takes one byte.
-    let body_len = usize::from(made[HEADER_BYTES + 1]);
-    let body = HEADER_BYTES..HEADER_BYTES + 2 + body_len;
-    if body.end + 4 > word(&made, footer) {
-        return;
-    }
-    for (to, from) in made[HEADER_BYTES + 2..body.end].iter_mut().zip(data) {
-        *to = *from;
-    }
-    let covered = [&made[FILE_ID], &(HEADER_BYTES as u64).to_le_bytes(), &made[body.clone()]].concat();
-    let crc = crc32fast::hash(&covered);
-    made[body.end..body.end + 4].copy_from_slice(&crc.to_le_bytes());
-    sstable(&made);
 }
 
 fn check_directory(identity: &[u8], manifest: &[u8]) {

@@ -29,6 +29,7 @@ pub fn kept(name: &str, bytes: &[u8]) -> Bytes {
     let path = data().join(if name.contains('/') { "" } else { "v1" }).join(name).with_extension("hex");
     if !path.exists() {
         assert!(crate::soak::is_set("write"), "{} is missing; write it with: .ci/run soak golden", path.display());
+        fs::create_dir_all(path.parent().expect("a directory")).expect("the directory of the level");
         let mut file = File::create_new(&path).expect("a new file");
         file.write_all(hex(bytes).as_bytes()).expect("written");
     }

@@ -10,7 +10,7 @@ use trefoil::model::{
     Bound, Cell, CellKind, ClusteringKey, ColumnId, Deletion, Fragment, Order, PartitionHeader, PartitionKey, Row,
     Stamp, Stream, TableId, Timestamp, Type, VnodeBits,
 };
-use trefoil::sstable::{BlockCache, Builder, BuilderOptions, Sstable, file_name};
+use trefoil::sstable::{BlockCache, Builder, BuilderOptions, Paging, Sstable, file_name};
 use trefoil::vfs::Vfs;
 use trefoil::vfs::memory::MemoryVfs;
 use uuid::Uuid;
@@ -77,7 +77,14 @@ fn read(vfs: &dyn Vfs, path: &Path) -> Vec<u8> {
 
 #[test]
 fn an_sstable_is_written_and_read_as_it_always_was() {
-    reads(&golden("sstable-3", &written(options(), &fragments())), &fragments());
+    reads(&golden("sstable-3", &written(options(), None, &fragments())), &fragments());
+}
+
+/// Each entry is a block, so that the deleted partition spans two leaves.
+#[test]
+fn a_paged_sstable_is_written_and_read_as_it_always_was() {
+    let written = written(BuilderOptions { block_bytes: 1, ..options() }, Some(Paging::TINY), &fragments());
+    reads(&golden("v3/sstable-4", &written), &fragments());
 }
 
 /// Blocks so large that the second one repeats the static row. That one compresses, so it may be written in many ways.
@@ -86,15 +93,15 @@ fn an_sstable_that_repeats_a_static_row_is_read() {
     static LONG: LazyLock<Vec<u8>> = LazyLock::new(|| (100..200).collect());
     let mut fragments = fragments();
     fragments[2] = Fragment::Row(ClusteringKey::encode(&day(3), &TYPES).expect("an int"), row(3, 2, &LONG));
-    let written = written(BuilderOptions { block_bytes: 160, ..options() }, &fragments);
+    let written = written(BuilderOptions { block_bytes: 160, ..options() }, None, &fragments);
     reads(&kept("sstable-3-static", &written), &fragments);
 }
 
-fn written(options: BuilderOptions, fragments: &[Fragment<EncodedRow>]) -> Vec<u8> {
+fn written(options: BuilderOptions, paging: Option<Paging>, fragments: &[Fragment<EncodedRow>]) -> Vec<u8> {
     let vfs = MemoryVfs::new();
     vfs.create_dir(Path::new("data")).expect("a directory");
     let path = Path::new("data").join(file_name(options.id));
-    let mut builder = Builder::create(&vfs, options).expect("a new file");
+    let mut builder = Builder::create_with(&vfs, options, paging).expect("a new file");
     fragments.iter().for_each(|fragment| builder.add(fragment).expect("in order"));
     let meta = builder.finish().expect("finished");
     let bytes = read(&vfs, &path);

@@ -395,7 +395,11 @@ impl Run {
         };
         let vnode_bits = VnodeBits::new(VNODES.ilog2() as u8).unwrap();
         let identity = Identity { cluster: Uuid::from_u128(1), node: NODE, vnode_bits };
-        Store::open(Arc::new(self.disk.clone()), options, identity, &self.specs())
+        let store = Store::open(Arc::new(self.disk.clone()), options, identity, &self.specs())?;
+        if self.width.is_paged != (self.incarnation % 3 == 2) {
+            store.use_tiny_paged_sstables();
+        }
+        Ok(store)
     }
 
     /// Opens what is there, and takes what survived of what was sent.

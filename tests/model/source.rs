@@ -19,6 +19,7 @@ const NARROW: Width = Width {
     counts: false,
     lateness_s: 8,
     compaction: 0,
+    is_paged: false,
 };
 /// Partitions over several blocks, and memtables that sort their rows otherwise.
 const WIDE: Width = Width {
@@ -30,6 +31,7 @@ const WIDE: Width = Width {
     counts: false,
     lateness_s: 8,
     compaction: 0,
+    is_paged: false,
 };
 
 /// Steps of a history, at least and at most: the model looks at all that was written for each point of an answer.
@@ -44,7 +46,8 @@ pub fn history(seed: u64) -> History {
     let (width, (least, most)) = if is_wide { (WIDE, WIDE_STEPS) } else { (NARROW, STEPS) };
     let counts = random.one_in(3);
     let lateness_s = if random.one_in(4) { 3_600 } else { width.lateness_s };
-    let width = Width { counts, lateness_s, compaction: random.below(4) as usize, ..width };
+    let width =
+        Width { counts, lateness_s, compaction: random.below(4) as usize, is_paged: seed.is_multiple_of(2), ..width };
     let steps = random.between(least, most);
     let mut source = Source {
         width,

@@ -141,6 +141,8 @@ pub struct Width {
     pub lateness_s: i64,
     /// One of the ways in which files are compacted.
     pub compaction: usize,
+    /// Whether new files have format 4. Every third run of the process writes the other format, so both are merged.
+    pub is_paged: bool,
 }
 
 /// One history.

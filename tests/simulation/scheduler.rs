@@ -30,6 +30,8 @@ pub struct Sim {
     pub network: Network,
     pub history: History,
     pub shape: Shape,
+    /// Whether stores write SSTables of format 4, with many leaves: in a third of the seeds, at any level.
+    pub is_paged: bool,
     /// The outcome of each counter increment.
     pub increments: Vec<Outcome>,
     pub serial: Serial,
@@ -72,6 +74,7 @@ impl Sim {
             backdating: Backdating::default(),
             suspensions: Suspensions::new(),
             damaged: None,
+            is_paged: seed.is_multiple_of(3),
             shape,
             oracle: Oracle::default(),
             operator: Operator::default(),

@@ -130,6 +130,9 @@ impl Node {
             snapshots: Default::default(),
         };
         let store = Store::open(vfs, options, self.identity(sim), &specs(&self.state))?;
+        if sim.is_paged {
+            store.use_tiny_paged_sstables();
+        }
         store.set_purge_gates(|table| self.state.purge_gate(table));
         if sim.shape.is_archiving {
             store.set_archived(Some(Default::default()))?;

@@ -43,10 +43,10 @@ fn assert_recovers(world: &mut World, id: u32) {
 
 #[test]
 fn a_power_loss_at_any_call_leaves_each_batch_complete_or_absent() {
-    for (id, is_rebuild) in [(SPARE, false), (3, true)] {
+    for (id, is_rebuild, seed) in [(SPARE, false, 8), (3, true, 7)] {
         let mut partly_filled = 0;
         for operation in 1.. {
-            let mut world = World::new(7);
+            let mut world = World::new(seed);
             world.write_randomly(60, 40, &[1, 2, 3]);
             if is_rebuild {
                 world.lose(3, &some_vnodes())

@@ -56,7 +56,7 @@ pub struct Node {
 }
 
 impl Node {
-    fn open(id: u32, disk: MemoryVfs, state: &ClusterState, incarnation: u64) -> Node {
+    fn open(id: u32, disk: MemoryVfs, state: &ClusterState, incarnation: u64, is_paged: bool) -> Node {
         let options = StoreOptions {
             directory: "/node".into(),
             segment_bytes: 1 << 20,
@@ -68,6 +68,9 @@ impl Node {
         let (id, faults) = (NodeId(id), FaultyVfs::new(Arc::new(disk.clone())));
         let identity = Identity { cluster: state.cluster(), node: id, vnode_bits: state.ring().vnode_bits() };
         let store = Store::open(Arc::new(faults.clone()), options, identity, &specs(state)).unwrap();
+        if is_paged {
+            store.use_tiny_paged_sstables();
+        }
         let mut exchange = Exchange::new(id, incarnation, Stamp(0), 0);
         store.withdrawn().keys().for_each(|slice| exchange.withdraw(*slice, Instant(0)));
         Node { id, disk, faults, store, exchange, sessions: Sessions::default(), is_down: false, free_bytes: u64::MAX }
@@ -153,6 +156,8 @@ pub struct World {
     /// The IDs that were assigned in each vnode.
     sequences: BTreeMap<Vnode, u64>,
     clock: Stamp,
+    /// Whether the nodes write format 4, with many leaves: in the even seeds.
+    is_paged: bool,
 }
 
 impl World {
@@ -164,11 +169,13 @@ impl World {
         let birth = Birth { cluster: Uuid::from_u128(1), name: "streaming".to_owned(), vnode_bits, members };
         let mut state = data::create_tables(birth_at(&birth, Level::TWO).unwrap());
         state.add_node(zone(1), "spare:1".to_owned(), "spare:2".to_owned());
-        let mut nodes: Vec<Node> = (1..=SPARE).map(|id| Node::open(id, MemoryVfs::new(), &state, 1)).collect();
+        let is_paged = seed.is_multiple_of(2);
+        let mut nodes: Vec<Node> =
+            (1..=SPARE).map(|id| Node::open(id, MemoryVfs::new(), &state, 1, is_paged)).collect();
         nodes.iter_mut().for_each(|node| node.follow(&state));
         World {
             random: Random::new(seed),
-            model: Node::open(99, MemoryVfs::new(), &state, 1),
+            model: Node::open(99, MemoryVfs::new(), &state, 1, false),
             state: Arc::new(state),
             keyspace: KEYSPACE,
             limits: Limits { piece_bytes: 1, ..Limits::default() },
@@ -180,6 +187,7 @@ impl World {
             nodes,
             sequences: BTreeMap::new(),
             clock: START,
+            is_paged,
         }
     }
 
@@ -202,7 +210,7 @@ impl World {
         let disk = self.nodes.remove(id as usize - 1).disk;
         disk.crash(self.random.next());
         self.clock.0 += 1;
-        let mut node = Node::open(id, disk, &self.state, self.clock.0 as u64);
+        let mut node = Node::open(id, disk, &self.state, self.clock.0 as u64, self.is_paged);
         node.follow(&self.state);
         self.nodes.insert(id as usize - 1, node);
     }

@@ -35,6 +35,8 @@ pub(super) struct Run {
     store: Option<Store>,
     tables: [TableId; 2],
     writes: Vec<(Write, Fate)>,
+    /// Selects the format of new files, and changes at each start.
+    format_seed: u64,
     random: Random,
     fault: Option<(Operation, u64, Failure)>,
     then: Then,
@@ -68,6 +70,7 @@ impl Run {
             store,
             tables,
             writes,
+            format_seed: seed,
             random,
             fault,
             then,
@@ -346,7 +349,8 @@ impl Run {
 
     fn try_open(&mut self) -> Result<()> {
         self.store = None;
-        let store = open_on(Arc::new(self.vfs.clone()), self.tables)?;
+        let store = in_format_of(self.format_seed, open_on(Arc::new(self.vfs.clone()), self.tables)?);
+        self.format_seed += 1;
         self.resolve(&store);
         self.store = Some(store);
         Ok(())

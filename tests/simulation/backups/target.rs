@@ -181,7 +181,12 @@ impl World<'_> {
         };
         let identity =
             Identity { cluster: self.state.cluster(), node: node_id(at), vnode_bits: self.state.ring().vnode_bits() };
-        Store::open(Arc::new(self.nodes[at].disk.clone()), options, identity, &self.specs(at))
+        let store = Store::open(Arc::new(self.nodes[at].disk.clone()), options, identity, &self.specs(at))?;
+        // Each format of a backup is restored into both.
+        if at.is_multiple_of(2) {
+            store.use_tiny_paged_sstables();
+        }
+        Ok(store)
     }
 
     /// One node's share of a round: it starts, is checked, loads, or crashes.
