@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -40,9 +41,15 @@ pub struct Net {
     desks: Mutex<BTreeMap<String, Arc<BootstrapHandler>>>,
     cut: Mutex<BTreeSet<String>>,
     way: Mutex<Duration>,
+    largest_request: AtomicUsize,
 }
 
 impl Net {
+    /// The size of the largest request so far, in bytes.
+    pub fn largest_request(&self) -> usize {
+        self.largest_request.load(Ordering::Relaxed)
+    }
+
     async fn travel(&self) {
         let way = *self.way.lock();
         if !way.is_zero() {
@@ -77,6 +84,7 @@ impl PeerRpc for Line {
         time: Duration,
     ) -> BoxFuture<'a, Result<Bytes, CallError>> {
         async move {
+            self.net.largest_request.fetch_max(body.len(), Ordering::Relaxed);
             let cut = [self.own.as_str(), address].into_iter().find(|at| self.net.cut.lock().contains(*at));
             if let Some(at) = cut {
                 return Err(CallError::NotSent(format!("{at} is cut off")));

@@ -13,11 +13,15 @@ use trefoil::metadata::{ClusterState, Entry, Epoch, Level, Verdict, apply};
 use trefoil::model::NodeId;
 use trefoil::{Error, Result};
 
+use super::ENTRY_BYTES_MAX;
 use super::files::{Files, Position, Saved};
 use super::retired::{self, Facts, RetiredTypes};
 
 /// Most entries kept for peers that are a little behind; who is further behind gets the whole state.
 const TAIL_ENTRIES_MAX: usize = 64;
+
+/// The most bytes of those entries, and so of an answer with entries.
+const TAIL_BYTES_MAX: usize = 2 * ENTRY_BYTES_MAX;
 
 /// The state and its bytes on disk. Both Raft and the puller advance it, with committed entries; the later state wins.
 pub(super) struct Held {
@@ -206,10 +210,11 @@ impl Held {
 impl Tail {
     fn extend(&mut self, entries: Vec<(u64, Bytes)>, after: u64) {
         self.entries.extend(entries.into_iter().filter(|(index, _)| *index > after));
-        while self.entries.len() > TAIL_ENTRIES_MAX {
-            if let Some((index, _)) = self.entries.pop_front() {
-                self.from.index = index;
-            }
+        let mut bytes: usize = self.entries.iter().map(|(_, entry)| entry.len()).sum();
+        while self.entries.len() > TAIL_ENTRIES_MAX || bytes > TAIL_BYTES_MAX {
+            let Some((index, entry)) = self.entries.pop_front() else { break };
+            self.from.index = index;
+            bytes -= entry.len();
         }
     }
 }

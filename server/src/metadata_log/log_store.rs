@@ -5,11 +5,17 @@ use std::ops::RangeBounds;
 use std::sync::Arc;
 
 use openraft::storage::{LogFlushed, RaftLogStorage};
-use openraft::{AnyError, ErrorSubject, ErrorVerb, LogState, OptionalSend, RaftLogReader, StorageIOError};
+use openraft::{
+    AnyError, EntryPayload, ErrorSubject, ErrorVerb, LogState, OptionalSend, RaftLogReader, StorageIOError,
+};
 use parking_lot::{Mutex, RwLock};
 
 use super::files::{Files, LogFile, Logged};
-use super::types::{Entry, LogId, StorageError, Types, Vote, VoterId};
+use super::types::{Entry, LogId, Proposal, StorageError, Types, Vote, VoterId};
+
+/// The most bytes of entries in one message to a voter, unless it is a single entry. The voter must receive and sync them
+/// within one heartbeat interval, or the leader sends them again.
+const APPEND_BYTES_MAX: usize = 256 << 10;
 
 /// The log, the vote, and a view of the log that readers hold without waiting for the disk.
 #[derive(Clone)]
@@ -55,6 +61,22 @@ impl RaftLogReader<Types> for LogStore {
         range: R,
     ) -> Result<Vec<Entry>, StorageError> {
         Ok(self.logged.read().entries.range(range).map(|(_, entry)| entry.clone()).collect())
+    }
+
+    /// The entries of one message. Raft sends the rest of the range as soon as they are acknowledged.
+    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, StorageError> {
+        let (mut entries, mut bytes) = (Vec::new(), 0);
+        let logged = self.logged.read();
+        for (_, entry) in logged.entries.range(start..end) {
+            if let EntryPayload::Normal(Proposal(proposal)) = &entry.payload {
+                bytes += proposal.len();
+            }
+            if bytes > APPEND_BYTES_MAX && !entries.is_empty() {
+                break;
+            }
+            entries.push(entry.clone());
+        }
+        Ok(entries)
     }
 }
 

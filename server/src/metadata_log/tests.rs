@@ -30,6 +30,7 @@ mod formats;
 mod levels;
 mod restored;
 mod retired_types;
+mod sizes;
 mod trouble;
 
 const WAIT: Duration = Duration::from_secs(10);
