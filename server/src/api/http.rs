@@ -179,7 +179,11 @@ async fn healthz(State(page): State<Page>, uri: Uri) -> (StatusCode, String) {
 }
 
 async fn metrics(State(page): State<Page>) -> impl IntoResponse {
-    ([(CONTENT_TYPE, "text/plain; version=0.0.4")], (page.render)())
+    // A scrape visits every table, SSTable and keyspace vnode, and this runtime also runs Raft.
+    let render = page.render;
+    let text = tokio::task::spawn_blocking(move || render()).await;
+    text.map(|text| ([(CONTENT_TYPE, "text/plain; version=0.0.4")], text))
+        .map_err(|_| StatusCode::INTERNAL_SERVER_ERROR)
 }
 
 /// Asks a node for its health: the HTTP status and what it says.

@@ -1,10 +1,8 @@
 //! Metrics of backups and commit log archiving.
 
-use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use metrics::{Unit, counter, describe_counter, describe_gauge, gauge};
-use parking_lot::Mutex;
 
 use crate::archive::Archive;
 
@@ -27,9 +25,6 @@ const REQUEST_RETRIES: &str = "trefoil_backup_request_retries_total";
 const REQUEST_BYTES: &str = "trefoil_backup_request_bytes_total";
 const JOBS: &str = "trefoil_backup_jobs_total";
 
-/// The keyspaces of the last scrape. A gauge keeps its value, so those of dropped keyspaces are set to 0.
-static KEYSPACES_SHOWN: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
-
 /// Shows what is so now; of a node without backups, nothing.
 pub(super) fn look_at(archive: Option<&Archive>) {
     let Some(archive) = archive else { return };
@@ -37,11 +32,10 @@ pub(super) fn look_at(archive: Option<&Archive>) {
     let points = archive.recovery_points();
     gauge!(RPO_SECONDS).set(points.iter().map(|point| point.age).max().unwrap_or(standing.rpo).as_secs_f64());
     gauge!(LOG_LAG_SECONDS).set(standing.rpo.as_secs_f64());
-    let set = |keyspace: &String, age_s: f64| gauge!(KEYSPACE_RPO_SECONDS, "keyspace" => keyspace.clone()).set(age_s);
-    points.iter().for_each(|point| set(&point.keyspace, point.age.as_secs_f64()));
-    let present: BTreeSet<String> = points.into_iter().map(|point| point.keyspace).collect();
-    let before = std::mem::replace(&mut *KEYSPACES_SHOWN.lock(), present.clone());
-    before.difference(&present).for_each(|dropped| set(dropped, 0.0));
+    for point in points {
+        let age_s = point.age.as_secs_f64();
+        gauge!(KEYSPACE_RPO_SECONDS, "keyspace" => point.keyspace).set(age_s);
+    }
     gauge!(NEWEST_SECONDS).set(standing.newest_age.unwrap_or(standing.up).as_secs_f64());
     if let Some(most) = standing.newest_age_max {
         gauge!(NEWEST_MAX_SECONDS).set(most.as_secs_f64());

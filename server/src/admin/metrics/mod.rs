@@ -3,13 +3,11 @@
 //! Events on the request path are recorded where they happen, through [`crate::metrics`]. `docs/metrics.md` is
 //! generated from the help of all metrics, which names each label in backticks.
 
-use std::collections::BTreeSet;
 use std::io;
 use std::sync::{Arc, OnceLock};
 
 use metrics::{Unit, counter, describe_counter, describe_gauge, gauge};
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
-use parking_lot::Mutex;
 use trefoil::liveness::State;
 use trefoil::metadata::ClusterState;
 use trefoil::store::{CompactionStatus, ScrubStatus};
@@ -114,21 +112,41 @@ pub fn install() -> io::Result<PrometheusHandle> {
 /// The text of `/metrics`: what was counted, and what `node`, once it stands, is.
 pub fn render(handle: &PrometheusHandle, node: &OnceLock<Arc<Shared>>) -> String {
     gauge!(UPTIME_SECONDS).set(clock::now().0 as f64 / 1e6);
+    let mut of_objects = String::new();
     if let Some(shared) = node.get() {
         look_at(shared);
+        of_objects = render_once(|| look_at_objects(shared));
     }
     process::look_at_connections();
     let mut text = handle.render();
+    text.push_str(&of_objects);
     process::show(&mut text);
     crate::metrics::show_histograms(&mut text);
     text
 }
 
-fn look_at(shared: &Shared) {
-    replication::look_at(&shared.replication, &shared.cluster.load());
+/// Renders the metrics that `collect` sets, with a recorder of their own. The process's recorder never forgets a series.
+fn render_once(collect: impl FnOnce()) -> String {
+    let recorder = PrometheusBuilder::new().build_recorder();
+    metrics::with_local_recorder(&recorder, || {
+        describe();
+        collect();
+    });
+    recorder.handle().render()
+}
+
+/// Collects the groups of metrics that have series per table, keyspace, node or region. No other code may set them.
+fn look_at_objects(shared: &Shared) {
+    let (state, replica) = (shared.cluster.load_full(), &shared.replica);
+    replication::look_at(&shared.replication, &state);
     repair::look_at(shared);
-    ring::look_at(&shared.cluster.load());
     backup::look_at(shared.archive.as_deref());
+    look_at_compaction(&state, &replica.store().compaction_status(replica.trusted_clock().now_s()));
+    look_at_peers(shared);
+}
+
+fn look_at(shared: &Shared) {
+    ring::look_at(&shared.cluster.load());
     gauge!(REQUESTS_IN_FLIGHT).set(shared.admission.requests() as f64);
     gauge!(REQUESTS_QUEUED).set(shared.admission.queued() as f64);
     gauge!(REQUEST_BYTES_IN_FLIGHT).set(shared.admission.bytes() as f64);
@@ -171,12 +189,10 @@ fn look_at(shared: &Shared) {
     counter!(LARGE_PARTITIONS).absolute(store.large_partitions);
     look_at_hints(&shared.hints);
     let state = shared.cluster.load();
-    look_at_compaction(&state, &shared.replica.store().compaction_status(shared.replica.trusted_clock().now_s()));
     look_at_scrub(&shared.replica.scrub_status());
     gauge!(NODES).set(state.ring().members().count() as f64);
     gauge!(NODES_ALIVE).set(shared.peers.alive().len() as f64);
     gauge!(CLOCK_OFF_SECONDS).set(shared.peers.system_clock_off().unwrap_or(0) as f64 / 1e6);
-    look_at_peers(shared);
     gauge!(EPOCH).set(state.epoch().index as f64);
     gauge!(GENERATION).set(f64::from(state.epoch().generation));
 }
@@ -218,18 +234,10 @@ fn describe_hints() {
 }
 
 fn look_at_peers(shared: &Shared) {
-    /// The peers that have been exported. A gauge cannot be removed, so those of a former member become NaN.
-    static EXPORTED: Mutex<BTreeSet<u32>> = Mutex::new(BTreeSet::new());
     gauge!(PEER_LINKS).set(shared.peers.links() as f64);
-    let (state, mut exported) = (shared.cluster.load(), EXPORTED.lock());
+    let state = shared.cluster.load();
     let mut views = shared.peers.views();
     views.retain(|view| state.ring().is_member(view.node));
-    let before = std::mem::replace(&mut *exported, views.iter().map(|view| view.node.0).collect());
-    for node in before.difference(&exported) {
-        for name in [PEER_ALIVE, PEER_PHI, PEER_ROUND_TRIP_SECONDS, PEER_CLOCK_AHEAD_SECONDS] {
-            gauge!(name, "node" => node.to_string()).set(f64::NAN);
-        }
-    }
     for view in views {
         let labels = [("node", view.node.0.to_string())];
         gauge!(PEER_ALIVE, &labels).set(if view.state == State::Alive { 1.0 } else { 0.0 });
@@ -247,38 +255,21 @@ fn look_at_scrub(status: &ScrubStatus) {
     gauge!(SCRUB_WAITING_BYTES).set(status.waiting_bytes as f64);
 }
 
-/// The tables that were shown last: those that are gone are shown as 0, since a gauge stays until it is set.
-static TABLES_SHOWN: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
-
 fn look_at_compaction(state: &ClusterState, status: &CompactionStatus) {
     gauge!(COMPACTIONS_RUNNING).set(status.running.len() as f64);
     gauge!(COMPACTION_BACKLOG_BYTES).set(status.backlog_bytes() as f64);
     gauge!(COMPACTION_BACKLOG_FILES).set(status.backlog_files() as f64);
     gauge!(COMPACTION_BYTES).set(status.running.iter().map(|running| running.bytes).sum::<u64>() as f64);
     gauge!(COMPACTION_BYTES_READ).set(status.running.iter().map(|running| running.bytes_read).sum::<u64>() as f64);
-    let set = |table: &str, numbers: [f64; 5]| {
-        let names = [
-            TABLE_SSTABLES,
-            TABLE_SSTABLE_BYTES,
-            TABLE_READ_AMPLIFICATION,
-            TABLE_WRITE_AMPLIFICATION,
-            TABLE_SPACE_AMPLIFICATION,
-        ];
-        for (name, number) in names.into_iter().zip(numbers) {
-            gauge!(name, "table" => table.to_owned()).set(number);
-        }
-    };
-    let mut shown = TABLES_SHOWN.lock();
-    let mut present = BTreeSet::new();
     for files in &status.tables {
         let Some((keyspace, table)) = table_name(state, files.table) else { continue };
-        let name = format!("{keyspace}.{table}");
-        let counts = [files.files as f64, files.bytes as f64, files.read_amplification as f64];
-        set(&name, [counts[0], counts[1], counts[2], files.write_amplification, files.space_amplification]);
-        present.insert(name);
+        let labels = [("table", format!("{keyspace}.{table}"))];
+        gauge!(TABLE_SSTABLES, &labels).set(files.files as f64);
+        gauge!(TABLE_SSTABLE_BYTES, &labels).set(files.bytes as f64);
+        gauge!(TABLE_READ_AMPLIFICATION, &labels).set(files.read_amplification as f64);
+        gauge!(TABLE_WRITE_AMPLIFICATION, &labels).set(files.write_amplification);
+        gauge!(TABLE_SPACE_AMPLIFICATION, &labels).set(files.space_amplification);
     }
-    shown.difference(&present).for_each(|gone| set(gone, [0.0; 5]));
-    *shown = present;
 }
 
 fn describe_compaction() {

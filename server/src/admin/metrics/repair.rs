@@ -1,9 +1,6 @@
 //! Metrics of repair jobs. They come from the metadata, so all nodes report the same.
 
-use std::collections::BTreeSet;
-
 use metrics::{Unit, describe_gauge, gauge};
-use parking_lot::Mutex;
 
 use crate::admin::repair_report::verifications;
 use crate::coordinate::Shared;
@@ -15,29 +12,18 @@ const OVERDUE: &str = "trefoil_repair_tables_overdue";
 const CYCLE: &str = "trefoil_repair_cycle_nights";
 const OPEN_JOBS: &str = "trefoil_repair_jobs_open";
 
-/// The tables that have been exported. A gauge cannot be removed, so that of a dropped table becomes NaN.
-static EXPORTED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
-
 pub(super) fn look_at(shared: &Shared) {
     let state = shared.cluster.load();
     let tables = verifications(&state, time(shared));
     gauge!(CYCLE).set(f64::from(state.audit_cycle_nights().unwrap_or(0)));
     gauge!(OPEN_JOBS).set(state.open_repairs().count() as f64);
     gauge!(OVERDUE).set(tables.iter().filter(|table| table.overdue).count() as f64);
-    let set = |table: &str, verified: f64, reconciled: f64| {
-        let labels = [("table", table.to_owned())];
-        gauge!(VERIFIED, &labels).set(verified);
-        gauge!(RECONCILED, &labels).set(reconciled);
-    };
     let seconds = |at_us: Option<i64>| (at_us.unwrap_or(0) / 1_000_000) as f64;
-    let mut exported = EXPORTED.lock();
-    let before = std::mem::take(&mut *exported);
     for table in tables {
-        let name = format!("{}.{}", table.keyspace, table.table);
-        set(&name, seconds(table.verified_at_us), seconds(table.reconciled_at_us));
-        exported.insert(name);
+        let labels = [("table", format!("{}.{}", table.keyspace, table.table))];
+        gauge!(VERIFIED, &labels).set(seconds(table.verified_at_us));
+        gauge!(RECONCILED, &labels).set(seconds(table.reconciled_at_us));
     }
-    before.difference(&exported).for_each(|name| set(name, f64::NAN, f64::NAN));
 }
 
 pub(super) fn describe() {

@@ -1,10 +1,8 @@
 //! Metrics of replication reports, repair and rebuilds.
 
-use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use metrics::{Unit, counter, describe_counter, describe_gauge, gauge};
-use parking_lot::Mutex;
 use trefoil::metadata::ClusterState;
 
 use crate::replication::{Replication, Summary};
@@ -33,9 +31,6 @@ const PURGE_SUSPENDED: &str = "trefoil_replication_purge_suspended_tables";
 const KEYSPACE_HOLES: &str = "trefoil_keyspace_replication_holes";
 const KEYSPACE_LAG_SECONDS: &str = "trefoil_keyspace_replication_lag_seconds";
 const KEYSPACE_PURGE_LAG_SECONDS: &str = "trefoil_keyspace_replication_purge_lag_seconds";
-
-/// The keyspaces that were shown last: those that are gone are shown as 0, since a gauge stays until it is set.
-static KEYSPACES_SHOWN: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
 
 /// Shows what is so now.
 pub(super) fn look_at(replication: &Replication, state: &ClusterState) {
@@ -74,21 +69,12 @@ pub(super) fn look_at(replication: &Replication, state: &ClusterState) {
 }
 
 fn look_at_keyspaces<'a>(summaries: impl Iterator<Item = (&'a str, &'a Summary)>) {
-    let set = |keyspace: &str, numbers: [f64; 3]| {
-        for (name, number) in
-            [KEYSPACE_HOLES, KEYSPACE_LAG_SECONDS, KEYSPACE_PURGE_LAG_SECONDS].into_iter().zip(numbers)
-        {
-            gauge!(name, "keyspace" => keyspace.to_owned()).set(number);
-        }
-    };
-    let mut shown = KEYSPACES_SHOWN.lock();
-    let mut present = BTreeSet::new();
     for (keyspace, summary) in summaries {
-        set(keyspace, [summary.holes as f64, summary.lag_s, summary.purge_lag_s]);
-        present.insert(keyspace.to_owned());
+        let labels = [("keyspace", keyspace.to_owned())];
+        gauge!(KEYSPACE_HOLES, &labels).set(summary.holes as f64);
+        gauge!(KEYSPACE_LAG_SECONDS, &labels).set(summary.lag_s);
+        gauge!(KEYSPACE_PURGE_LAG_SECONDS, &labels).set(summary.purge_lag_s);
     }
-    shown.difference(&present).for_each(|gone| set(gone, [0.0; 3]));
-    *shown = present;
 }
 
 /// What they mean.
@@ -129,4 +115,21 @@ pub(super) fn describe() {
         Unit::Seconds,
         "Age that a tombstone needs to be purged, by `keyspace`"
     );
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Summary, look_at_keyspaces};
+    use crate::admin::metrics::render_once;
+
+    #[test]
+    fn a_dropped_keyspace_leaves_no_series() {
+        let summary = Summary { holes: 3, ..Summary::default() };
+        let scrape = |names: &[&str]| render_once(|| look_at_keyspaces(names.iter().map(|name| (*name, &summary))));
+        assert_eq!(scrape(&["kept", "dropped"]).matches("{keyspace=\"dropped\"}").count(), 3);
+        let text = scrape(&["kept"]);
+        assert!(!text.contains("dropped"), "{text}");
+        assert!(text.contains("# HELP trefoil_keyspace_replication_holes Missing mutations"), "{text}");
+        assert!(text.contains("trefoil_keyspace_replication_holes{keyspace=\"kept\"} 3\n"), "{text}");
+    }
 }
