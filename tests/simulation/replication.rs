@@ -53,7 +53,11 @@ impl Node {
         process.exchange.close(through);
         for peer in sim.network.peers(at) {
             if sim.network.is_open(at, peer) {
-                let report = self.running().exchange.report_for(node_id(peer)).encode();
+                let (ring, to) = (self.state.ring(), node_id(peer));
+                let is_remote = ring.region_of(to) != ring.region_of(node_id(at));
+                let Some((report, _)) = self.running().exchange.due_report(to, is_remote, REPORT_US, now) else {
+                    continue;
+                };
                 let _ = self.send(sim, peer, Message::Report { report: report.into() });
             }
         }

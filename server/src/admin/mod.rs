@@ -111,7 +111,7 @@ impl Admin {
     /// Answers an administrative call from another node. `body` is the encoded request of that kind of call.
     pub async fn answer(&self, kind: CallKind, body: Bytes) -> Result<Bytes, Status> {
         match kind {
-            CallKind::Report => self.answer_report(body),
+            CallKind::Report => self.answer_report(body).await,
             CallKind::Flush => self.answer_flush(body).await,
             CallKind::Snapshot => self.answer_snapshots(body).await,
             CallKind::Compaction => self.answer_compaction(body).await,

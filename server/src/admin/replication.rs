@@ -19,12 +19,15 @@ use crate::replication::{Other, Summary, age_s, off_runtime};
 
 impl Admin {
     /// What a report says of replicas; of the keyspace called `vnodes_of` each vnode by itself.
-    pub(super) fn report_replication(&self, report: &mut v1::NodeReport, vnodes_of: &str) {
+    pub(super) async fn report_replication(&self, report: &mut v1::NodeReport, vnodes_of: &str) {
         let state = self.state();
         report.purge_suspended = state.suspended_tables().filter_map(|table| suspended_table(&state, table)).collect();
         report.catching_up = self.shared().replication.catching_up();
         let whole = state.keyspace_named(vnodes_of).map(|keyspace| keyspace.id);
-        for (keyspace, summary) in self.shared().replication.summaries(whole) {
+        // This visits every keyspace vnode, which takes too long for a request thread.
+        let replication = self.shared().replication.clone();
+        let summaries = off_runtime(move || replication.summaries(whole)).await.unwrap_or_default();
+        for (keyspace, summary) in summaries {
             if let Some(keyspace) = state.keyspace(keyspace) {
                 let loss_audited = summary.vnodes_from_less > 0 && self.accepted_losses.is_audited(&state, keyspace);
                 report.replication.push(told(keyspace.name.clone(), &summary, loss_audited));

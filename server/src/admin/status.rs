@@ -75,7 +75,7 @@ impl Admin {
     }
 
     /// What this node tells of itself.
-    pub(super) fn report(&self, asked_for: &v1::StatusRequest) -> v1::NodeReport {
+    pub(super) async fn report(&self, asked_for: &v1::StatusRequest) -> v1::NodeReport {
         let state = self.state();
         let store = self.shared().replica.store().recent_status();
         let mut report = v1::NodeReport {
@@ -121,7 +121,7 @@ impl Admin {
         };
         report_host(&mut report, self.shared().replica.store().directory());
         self.report_hints(&mut report);
-        self.report_replication(&mut report, &asked_for.vnodes_of);
+        self.report_replication(&mut report, &asked_for.vnodes_of).await;
         self.report_backup(&mut report);
         report
     }
@@ -141,9 +141,9 @@ impl Admin {
     }
 
     /// Answers another node's [`v1::StatusRequest`] with a [`v1::NodeReport`].
-    pub(super) fn answer_report(&self, body: Bytes) -> Result<Bytes, Status> {
+    pub(super) async fn answer_report(&self, body: Bytes) -> Result<Bytes, Status> {
         let request = v1::StatusRequest::decode(body).map_err(|error| Status::invalid_argument(error.to_string()))?;
-        Ok(self.report(&request).encode_to_vec().into())
+        Ok(self.report(&request).await.encode_to_vec().into())
     }
 
     /// What each of these nodes tells of itself, in their order; `None` where no answer came.
@@ -151,7 +151,7 @@ impl Admin {
         let body = Bytes::from(asked_for.encode_to_vec());
         let ask = |node: NodeId, body: Bytes| async move {
             if node == self.shared().identity.node {
-                return Some(self.report(asked_for));
+                return Some(self.report(asked_for).await);
             }
             let answer = self.rpc().call(node, v1::CallKind::Report, body, REPORT_TIMEOUT).await;
             // A node that is starting reports its clock alone.

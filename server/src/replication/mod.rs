@@ -38,7 +38,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use trefoil::codec::{CheckedRecord, RecordKind};
 use trefoil::metadata::{ClusterState, Epoch};
 use trefoil::model::{Identity, Instant, NodeId, ReadCommand, Stamp};
@@ -65,6 +65,9 @@ pub(crate) use transfer::{ANSWER_BYTES_MAX, wait_for_epoch};
 
 /// What a report says of vnodes must fit in a message, with some bytes about the report itself.
 const REPORT_SLICES_BYTES_MAX: usize = ITEM_BYTES_MAX - (1 << 10);
+
+/// The keyspace vnodes whose status is computed while the exchange stays locked. The log thread may need that lock.
+const STATUS_BATCH_VNODES: usize = 512;
 
 /// How replicas keep each other informed.
 #[derive(Debug, Clone)]
@@ -231,7 +234,16 @@ impl Replication {
 
     /// How every slice of this node stands.
     pub fn status(&self) -> Vec<SliceStatus> {
-        self.exchange.lock().status().collect()
+        let mut all: Vec<SliceStatus> = Vec::new();
+        loop {
+            let (before, after) = (all.len(), all.last().map(|status| status.slice));
+            let exchange = self.exchange.lock();
+            all.extend(exchange.status_after(after).take(STATUS_BATCH_VNODES));
+            MutexGuard::unlock_fair(exchange);
+            if all.len() < before + STATUS_BATCH_VNODES {
+                return all;
+            }
+        }
     }
 
     /// A report came from a peer, over a connection that has proved it to be `from`. Of those that wait for their turn

@@ -78,6 +78,7 @@ impl Exchange {
         let clock = self.clock_of(from).unwrap_or_default().max(heard);
         let known = self.peers.entry(from).or_default();
         known.acked = 0;
+        known.pace.open_part = None;
         let report = |number, acked, closed_through, slices| Report { number, base: 0, acked, closed_through, slices };
         let heard = known.taken.zip(known.closed);
         Greeted {
@@ -163,17 +164,18 @@ impl Exchange {
 
     /// The greeted peer's report has been taken in: what it holds of the slices and is missing here is wanted.
     pub(super) fn want(&mut self, greeted: NodeId) {
-        for state in self.slices.values_mut() {
+        for (slice, state) in &mut self.slices {
             if let Some(told) = state.counted(greeted) {
                 let lacking = state.own.lacks(told);
                 state.wanted.union(&lacking);
+                self.incomplete.extend(state.is_incomplete().then_some(*slice));
             }
         }
     }
 
     /// The slices whose reads may not be answered yet.
     pub fn withheld(&self) -> Vec<Slice> {
-        self.slices.keys().filter(|slice| !self.may_answer(**slice)).copied().collect()
+        self.incomplete.iter().filter(|slice| !self.may_answer(**slice)).copied().collect()
     }
 
     /// What is settled of a slice, as it is told.

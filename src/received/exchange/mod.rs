@@ -32,6 +32,7 @@ use crate::model::{Instant, KeyspaceId, MutationName, NodeId, Stamp, Vnode};
 use draining::Draining;
 pub use handshake::Greeted;
 use ownership::Separation;
+use pace::Pace;
 pub use region_lag::{NodeRegions, RegionLag};
 use slice::SliceState;
 pub use slice::Standing;
@@ -41,6 +42,7 @@ mod confirm;
 mod draining;
 mod handshake;
 mod ownership;
+mod pace;
 mod region_lag;
 mod slice;
 #[cfg(test)]
@@ -65,6 +67,8 @@ pub struct Exchange {
     slices: BTreeMap<Slice, Box<SliceState>>,
     /// The slices by the first report that lists their present state.
     changes: BTreeSet<Change>,
+    /// Includes every slice that lacks mutations or awaits a rebuild, so that frequent checks need not visit the others.
+    incomplete: BTreeSet<Slice>,
     peers: BTreeMap<NodeId, Peer>,
     /// Who shares a slice with this node, or has in this run: few, however large the cluster. No change concerns the others.
     partners: BTreeSet<NodeId>,
@@ -95,6 +99,7 @@ struct Peer {
     /// By number, those of my reports from `acked` on that did not list all, each with the last change that it lists.
     parts: BTreeMap<u64, Change>,
     closed: Option<Stamp>,
+    pace: Pace,
 }
 
 /// The number of the first report that lists a state of a slice, and the slice.
@@ -161,6 +166,7 @@ impl Exchange {
             closed,
             slices: BTreeMap::new(),
             changes: BTreeSet::new(),
+            incomplete: BTreeSet::new(),
             peers: BTreeMap::new(),
             partners: BTreeSet::new(),
             part_bytes: usize::MAX,
@@ -209,6 +215,7 @@ impl Exchange {
         if let Some(state) = self.slices.remove(&slice) {
             self.changes.remove(&(state.changed, slice));
         }
+        self.incomplete.remove(&slice);
         self.pinned.remove(&slice);
     }
 
@@ -250,11 +257,17 @@ impl Exchange {
 
     /// The next report to a peer.
     pub fn report_for(&mut self, peer: NodeId) -> Report {
+        self.report_after(peer, None)
+    }
+
+    /// The report that builds on `part`, the previous one to this peer, or else on the last acknowledged one.
+    fn report_after(&mut self, peer: NodeId, part: Option<u64>) -> Report {
         self.number += 1;
         let known = self.peers.get(&peer);
         let base = known.map_or(0, |known| known.acked);
-        let listed = known.and_then(|known| known.parts.get(&base)).copied().unwrap_or((base, LAST));
         let mut slices = Separation::unacknowledged(self.separations.get_mut(&peer), base);
+        let base = part.unwrap_or(base);
+        let listed = known.and_then(|known| known.parts.get(&base)).copied().unwrap_or((base, LAST));
         let mut bytes: usize = slices.iter().map(|(slice, told)| told.size(*slice)).sum();
         let (mut is_whole, mut last) = (true, None);
         let is_partner = self.partners.contains(&peer);
@@ -453,7 +466,11 @@ impl Exchange {
             let lacks = state.behind_since().is_some_and(|since| now.since_us(since) >= age_us);
             state.placement > 0 && state.standing == Standing::Whole && (lacks || !state.has_what_it_wanted())
         };
-        self.slices.iter().filter(|(_, state)| old(state)).map(|(slice, _)| *slice).collect()
+        self.incomplete_slices().filter(|(_, state)| old(state)).map(|(slice, _)| slice).collect()
+    }
+
+    fn incomplete_slices(&self) -> impl Iterator<Item = (Slice, &SliceState)> {
+        self.incomplete.iter().filter_map(|slice| Some((*slice, &**self.slices.get(slice)?)))
     }
 
     /// Every slice of which anything is known, also those that are not placed: others have told of them, and their keyspace is yet to
@@ -469,12 +486,19 @@ impl Exchange {
 
     /// How many of them await a rebuild.
     pub fn awaiting_rebuild(&self) -> usize {
-        self.slices.values().filter(|state| state.placement > 0 && state.standing != Standing::Whole).count()
+        self.withdrawn().count()
     }
 
     /// How every placed slice stands.
     pub fn status(&self) -> impl Iterator<Item = SliceStatus> {
-        self.slices.iter().filter(|(_, state)| state.placement > 0).map(|(slice, state)| SliceStatus {
+        self.status_after(None)
+    }
+
+    /// The same for the slices after this one, in ascending order.
+    #[doc(hidden)]
+    pub fn status_after(&self, after: Option<Slice>) -> impl Iterator<Item = SliceStatus> {
+        let slices = self.slices.range((after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
+        slices.filter(|(_, state)| state.placement > 0).map(|(slice, state)| SliceStatus {
             slice: *slice,
             placement: state.placement,
             standing: state.standing,
@@ -524,6 +548,11 @@ impl Exchange {
         let low = self.low(slice);
         if let Some(state) = self.slices.get_mut(&slice) {
             state.evaluate(low, now);
+            if state.is_incomplete() {
+                self.incomplete.insert(slice);
+            } else {
+                self.incomplete.remove(&slice);
+            }
         }
     }
 

@@ -50,6 +50,7 @@ impl Exchange {
         self.separate(slice, placement, &[]);
         let Some(state) = self.slices.remove(&slice) else { return };
         self.changes.remove(&(state.changed, slice));
+        self.incomplete.remove(&slice);
         self.pinned.remove(&slice);
         self.aging.iter_mut().for_each(|(_, batch)| batch.retain(|(aging, _)| *aging != slice));
         self.slices.extend(state.released(placement).map(|state| (slice, Box::new(state))));
@@ -88,8 +89,8 @@ impl Exchange {
 
     /// The keyspace vnodes that this node holds and that await a rebuild.
     pub fn withdrawn(&self) -> impl Iterator<Item = Slice> {
-        let held = self.slices.iter().filter(|(_, state)| state.placement > 0);
-        held.filter(|(_, state)| state.standing != Standing::Whole).map(|(slice, _)| *slice)
+        let held = self.incomplete_slices().filter(|(_, state)| state.placement > 0);
+        held.filter(|(_, state)| state.standing != Standing::Whole).map(|(slice, _)| slice)
     }
 
     /// Whether this node holds the keyspace vnode and is not rebuilding it. An unknown one is not intact.

@@ -40,6 +40,7 @@ impl RegionLag {
     /// Records the changes since the previous call. Call it after each round of reports.
     pub fn record(&mut self, exchange: &Exchange, regions: &NodeRegions, now: Instant) {
         let previous = std::mem::replace(&mut self.report_number, exchange.number);
+        self.unconfirmed.retain(|region, _| regions.values().any(|name| name == region));
         for region in regions.values().filter(|region| regions.get(&exchange.own).is_some_and(|own| own != *region)) {
             self.unconfirmed.entry(region.clone()).or_default();
         }
@@ -159,6 +160,15 @@ mod tests {
         assert_eq!(world.round(), 18, "the age of the newest checkpoint");
         world.receive(3, 1, 20);
         assert_eq!(world.round(), 0);
+    }
+
+    #[test]
+    fn a_removed_region_is_forgotten() {
+        let mut world = World::new();
+        world.round();
+        world.regions.retain(|_, region| region.as_str() == "us");
+        world.lag.record(&world.nodes[0], &world.regions, world.now);
+        assert!(world.lag.measure(&world.nodes[0], &world.regions, world.now).is_empty());
     }
 
     #[test]

@@ -270,6 +270,11 @@ impl SliceState {
         self.wanted.is_empty() || self.own.lacks(&Told::new(self.wanted.clone(), Floors::default())).is_empty()
     }
 
+    /// Whether this replica may lack mutations, or awaits a rebuild.
+    pub(super) fn is_incomplete(&self) -> bool {
+        self.standing != Standing::Whole || self.missing.is_some() || !self.wanted.is_empty()
+    }
+
     /// Since when this replica has lacked something that others have told.
     pub(super) fn behind_since(&self) -> Option<Instant> {
         self.missing.as_ref().map(|(_, since)| *since)

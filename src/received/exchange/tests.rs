@@ -425,3 +425,26 @@ fn a_greeting_is_answered_in_parts_that_make_a_whole() {
     assert!(greeted.join(peer.answer_greeting(NodeId(1), Stamp(7), greeted.rest)));
     assert_eq!(greeted, whole);
 }
+
+#[test]
+fn frequent_checks_visit_only_incomplete_vnodes() {
+    for vnodes in [100, 1_000] {
+        let mut all = three();
+        let slices = || (0..vnodes).map(|vnode| (KeyspaceId(2), Vnode(vnode)));
+        for exchange in &mut all {
+            slices().for_each(|slice| exchange.place(slice, 1, &[1, 2, 3].map(NodeId), START));
+        }
+        let (written, lost) = (set(&[(2, 2, 1)]), (KeyspaceId(2), Vnode(5)));
+        all[1].own_changed(SLICE, &written, START);
+        all[0].withdraw(lost, START);
+        tell_all(&mut all);
+        let own = &mut all[0];
+        assert_eq!(own.incomplete.len(), 2);
+        assert_eq!((own.behind(0, START), own.withheld(), own.awaiting_rebuild()), (vec![SLICE], vec![lost], 1));
+        own.own_changed(SLICE, &written, START);
+        own.remove(lost);
+        assert!(own.incomplete.is_empty());
+        let rest: Vec<Slice> = own.status_after(Some(lost)).map(|status| status.slice).collect();
+        assert_eq!(rest, slices().skip(6).collect::<Vec<_>>());
+    }
+}

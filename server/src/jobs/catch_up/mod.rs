@@ -17,7 +17,6 @@ mod copy;
 mod fetch;
 mod purging;
 mod rebuild;
-mod report_pace;
 mod seed;
 mod stream;
 
@@ -36,7 +35,6 @@ use crate::peers::ITEM_BYTES_MAX;
 use crate::replication::{Replication, off_runtime};
 use fetch::Fetching;
 use rebuild::Rebuilding;
-use report_pace::ReportPace;
 
 pub(crate) use compare::compare;
 pub(crate) use copy::{accept_records, serve_page};
@@ -58,7 +56,6 @@ pub async fn run(cluster: Arc<Cluster>) {
         released: None,
         raising: Vec::new(),
         rebuilding: Rebuilding::default(),
-        report_pace: ReportPace::default(),
     };
     // More often where what is purged is looked at sooner.
     let per_purge = (settings.purge_after.as_millis() / settings.report.as_millis().max(1) / 4) as u64;
@@ -89,7 +86,6 @@ struct Rounds {
     raising: Vec<(Slice, Stamp)>,
     fetching: Fetching,
     rebuilding: Rebuilding,
-    report_pace: ReportPace,
 }
 
 impl Rounds {
@@ -121,25 +117,20 @@ impl Rounds {
         };
         // The store's lock of the log is not for a runtime to wait for.
         off_runtime(move || replication.close(closable)).await;
-        let (state, interval) = (self.cluster.state(), self.replication().settings.report);
+        let state = self.cluster.state();
         for peer in self.cluster.lane.connected() {
-            if !self.report_pace.is_due(peer, clock::now()) {
-                continue;
-            }
-            let bytes = self.replication().pacer.run(|| self.report_to(peer)).await;
-            if state.ring().region_of(peer) != state.ring().region_of(self.cluster.node()) {
-                self.report_pace.sent(peer, bytes, interval, clock::now());
-            }
+            let is_remote = state.ring().region_of(peer) != state.ring().region_of(self.cluster.node());
+            self.replication().pacer.run(|| self.report_to(peer, is_remote)).await;
         }
         self.replication().record_region_lag(&state);
     }
 
-    /// Returns the size of the report in bytes.
-    fn report_to(&self, peer: NodeId) -> usize {
+    fn report_to(&self, peer: NodeId, is_remote: bool) {
         let replication = self.replication();
-        let report = replication.exchange.lock().report_for(peer);
-        let slices = report.slices.len();
-        let report = Bytes::from(report.encode());
+        let interval_us = replication.settings.report.as_micros() as u64;
+        let due = replication.exchange.lock().due_report(peer, is_remote, interval_us, clock::now());
+        let Some((report, slices)) = due else { return };
+        let report = Bytes::from(report);
         let bytes = report.len();
         if bytes > ITEM_BYTES_MAX {
             tracing::error!(
@@ -154,7 +145,6 @@ impl Rounds {
             counts.report_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
             counts.slices_told.fetch_add(slices as u64, Ordering::Relaxed);
         }
-        bytes
     }
 
     /// Begins to fetch what has been missing for long, and to rebuild what was lost.
