@@ -30,7 +30,7 @@ pub(super) fn alter_table(parser: &mut Parser) -> Parsed<Statement> {
             alter.rename = renames(parser)?;
         }
         Some("with") => each_option(parser, |parser, name, place| match name {
-            "lateness" | "timestamps" | "clustering" | "id" => {
+            "clustering" | "id" => {
                 Err(place.error(format!("the option {name} cannot be changed after the table is created")))
             }
             _ => changes.option(parser, name, place),

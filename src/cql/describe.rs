@@ -8,7 +8,7 @@ use super::types::is_type_word;
 use crate::model::inert::COMPACTION;
 use crate::model::{
     Column, ColumnKind, CompactionOptions, Durability, Index, IndexKind, InertOptions, InertValue, Keyspace, Order,
-    Table, Timestamps, Type, UserType,
+    PurgeBy, Table, Timestamps, Type, UserType,
 };
 
 /// The statements that make `keyspace`, and `types` and `tables`, which live in it.
@@ -145,6 +145,9 @@ fn options_of(table: &Table, clustering: &[(&Column, Order)]) -> Vec<String> {
     options.push(format!("lateness = {}", table.options.lateness_s));
     if table.options.timestamps == Timestamps::Any {
         options.push("timestamps = 'any'".to_owned());
+    }
+    if table.options.purge_by != PurgeBy::default() {
+        options.push(format!("purge_by = {}", quoted(table.options.purge_by.word())));
     }
     let durability = match table.options.durability {
         Durability::Commit => "commit",

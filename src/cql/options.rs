@@ -7,7 +7,7 @@ use super::parser::Parser;
 use super::problem::{Parsed, Place};
 use super::tokens::Kind;
 use crate::model::inert::{COMPACTION, check_table_option, is_known};
-use crate::model::{Durability, InertOptions, InertValue, OptionChanges};
+use crate::model::{Durability, InertOptions, InertValue, OptionChanges, PurgeBy, Timestamps};
 
 pub(super) const COMPACT_STORAGE: &str = "COMPACT STORAGE is not supported; remove it";
 
@@ -101,6 +101,15 @@ impl TableChanges {
                 let words = [("commit", Durability::Commit), ("periodic", Durability::Periodic)];
                 self.set.durability = Some(either(parser, words)?);
             }
+            "lateness" => self.set.lateness_s = Some(parser.number("a number of seconds")?),
+            "timestamps" => {
+                let words = [("bounded", Timestamps::Bounded), ("any", Timestamps::Any)];
+                self.set.timestamps = Some(either(parser, words)?);
+            }
+            "purge_by" => {
+                let words = [PurgeBy::Timestamp, PurgeBy::DeletionTime].map(|rule| (rule.word(), rule));
+                self.set.purge_by = Some(either(parser, words)?);
+            }
             COMPACTION => {
                 let place = parser.place();
                 let words = map(parser)?;
@@ -128,7 +137,7 @@ impl TableChanges {
 }
 
 /// The value that belongs to one of two strings.
-pub(super) fn either<T: Copy>(parser: &mut Parser, words: [(&str, T); 2]) -> Parsed<T> {
+fn either<T: Copy>(parser: &mut Parser, words: [(&str, T); 2]) -> Parsed<T> {
     let found = words.iter().find(|(word, _)| matches!(&parser.token().kind, Kind::Text(text) if text == word));
     let (_, value) = found.ok_or_else(|| parser.unexpected(&format!("'{}' or '{}'", words[0].0, words[1].0)))?;
     parser.advance();

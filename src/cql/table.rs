@@ -4,13 +4,12 @@ use std::collections::BTreeSet;
 
 use super::constants::starts_with_uuid;
 use super::mask::mask;
-use super::options::{COMPACT_STORAGE, TableChanges, each_option, either};
+use super::options::{COMPACT_STORAGE, TableChanges, each_option};
 use super::parser::Parser;
 use super::problem::{Parsed, Place};
 use super::types::column_type;
-use crate::model::{ColumnDefinition, ColumnKind, CreateTable, InertValue, Order, TableOptions, Timestamps};
-
-const GC_GRACE: &str = "gc_grace_seconds";
+use crate::model::inert::{GC_GRACE, gc_grace_s};
+use crate::model::{ColumnDefinition, ColumnKind, CreateTable, Order, TableOptions, Timestamps};
 
 /// Cassandra's default for `gc_grace_seconds`: ten days.
 const GC_GRACE_DEFAULT_S: u32 = 864_000;
@@ -165,21 +164,12 @@ fn named(parser: &mut Parser) -> Parsed<Named> {
 /// `[WITH ... AND ...]`: the options, and CLUSTERING ORDER BY.
 fn with(parser: &mut Parser) -> Parsed<(TableOptions, Orders)> {
     let (mut changes, mut orders) = (TableChanges::default(), Orders::new());
-    let (mut lateness_s, mut timestamps) = (None, parser.settings.default_timestamps);
     if parser.accept_word("with") {
         each_option(parser, |parser, name, place| {
             match name {
                 "clustering" => orders = clustering_order(parser)?,
                 "compact" if parser.accept_word("storage") => parser.report(place.error(COMPACT_STORAGE)),
                 "id" => table_id(parser)?,
-                "lateness" => {
-                    parser.expect_symbol('=')?;
-                    lateness_s = Some(parser.number("a number of seconds")?);
-                }
-                "timestamps" => {
-                    parser.expect_symbol('=')?;
-                    timestamps = either(parser, [("bounded", Timestamps::Bounded), ("any", Timestamps::Any)])?;
-                }
                 _ => changes.option(parser, name, place)?,
             }
             Ok(())
@@ -187,22 +177,14 @@ fn with(parser: &mut Parser) -> Parsed<(TableOptions, Orders)> {
     }
     let mut options = changes.set.apply_to(&TableOptions::default());
     options.inert = changes.inert;
+    let timestamps = changes.set.timestamps.unwrap_or(parser.settings.default_timestamps);
     options.timestamps = if parser.settings.any_timestamps { Timestamps::Any } else { timestamps };
-    if let Some(lateness_s) = lateness_s {
-        options.lateness_s = lateness_s;
-    } else if options.timestamps == Timestamps::Any {
+    if changes.set.lateness_s.is_none() && options.timestamps == Timestamps::Any {
         // Tombstones then cover late writes for as long as they did in Cassandra.
-        options.lateness_s = options.lateness_s.max(gc_grace_s(&options));
+        options.lateness_s = options.lateness_s.max(gc_grace_s(&options.inert).unwrap_or(GC_GRACE_DEFAULT_S));
         parser.findings.inert.retain(|name| name != GC_GRACE);
     }
     Ok((options, orders))
-}
-
-fn gc_grace_s(options: &TableOptions) -> u32 {
-    match options.inert.get(GC_GRACE) {
-        Some(InertValue::Scalar(text)) => text.parse().unwrap_or(GC_GRACE_DEFAULT_S),
-        _ => GC_GRACE_DEFAULT_S,
-    }
 }
 
 /// What follows `ID`. An ID is never used twice, so the cluster chooses it.

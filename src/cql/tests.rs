@@ -119,7 +119,7 @@ fn tables_are_altered_and_truncated() {
     let rename = vec![("a".to_owned(), "b".to_owned()), ("b".to_owned(), "a".to_owned())];
     let (comment, durability) = (Some("x".to_owned()), Some(Durability::Periodic));
     let compaction = Some(CompactionOptions::default());
-    let set = OptionChanges { default_ttl_s: Some(5), durability, comment, compaction };
+    let set = OptionChanges { default_ttl_s: Some(5), durability, comment, compaction, ..OptionChanges::default() };
     let truncate = |keyspace: &str| TruncateTable { keyspace: keyspace.into(), name: "t".into() };
     let expected = [
         DdlStatement::AlterTable(AlterTable { add: vec![a, b], if_exists: true, ..of("k") }),
@@ -199,9 +199,9 @@ const REFUSED: &[(&str, &str, &str)] = &[
     ("ALTER TABLE k.t ADD v int DROP w", "line 1, column 27", "found DROP, expected ';'"),
     ("ALTER TABLE k.t DROP", "line 1, column 21", "expected a column name"),
     ("ALTER TABLE k.t RENAME a b", "line 1, column 26", "found b, expected TO"),
-    ("ALTER TABLE k.t WITH timestamps = 'any'", "line 1, column 22", "cannot be changed after the table is created"),
+    ("ALTER TABLE k.t WITH purge_by = 'age'", "line 1, column 33", "'timestamp' or 'deletion_time'"),
     ("CREATE TABLE k.t (a int PRIMARY KEY) WITH timestamps = 'old'", "line 1, column 56", "'bounded' or 'any'"),
-    ("ALTER TABLE k.t WITH lateness = 1", "line 1, column 22", "cannot be changed after the table is created"),
+    ("ALTER TABLE k.t WITH id = 1", "line 1, column 22", "cannot be changed after the table is created"),
     (
         "ALTER TABLE k.t WITH CLUSTERING ORDER BY (a)",
         "line 1, column 22",

@@ -90,7 +90,7 @@ impl Run<'_> {
         // The user must learn why an ALTER does nothing: a factor was lowered, a mask dropped or a CDC log skipped.
         let is_alter = matches!(item.statement, Statement::AlterKeyspace { .. } | Statement::AlterTable { .. });
         if applied == Applied::Changed || is_alter {
-            self.inert.extend(item.inert.iter().filter(|_| plan.entry.is_some()).cloned());
+            self.inert.extend(plan.inert_options(item).into_iter().filter(|_| plan.entry.is_some()));
             for notice in plan.notice.iter().chain(&item.notices) {
                 if !self.found.notices.contains(notice) {
                     self.found.notices.push(notice.clone());

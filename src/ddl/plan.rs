@@ -1,14 +1,18 @@
 //! Resolves one statement against a cluster state.
 
 use super::replication::{RegionMap, Resolver};
-use crate::cql::{Replication, Statement};
+use crate::cql::{Item, Replication, Statement};
 use crate::metadata::{self, ClusterState, Entry, Level, Reason, Refusal};
+use crate::model::inert::{GC_GRACE, gc_grace_s};
 use crate::model::{
-    AlterTable, AlterType, CreateIndex, CreateKeyspace, DdlStatement, Field, InertOptions, Keyspace, TableId,
+    AlterTable, AlterType, CreateIndex, CreateKeyspace, DdlStatement, Field, InertOptions, Keyspace, PurgeBy, TableId,
     Timestamps, Type,
 };
 use crate::ring::Factors;
 use crate::topology::{self, Goal, Limits, Observations};
+
+/// The lowest lateness that `gc_grace_seconds` sets in ALTER TABLE. Retries, slow clocks and logged batches need that.
+const GRACE_LATENESS_MIN_S: u32 = 60;
 
 /// What a statement does to a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -30,6 +34,20 @@ pub struct RingPlan {
     pub goal: Goal,
     /// The entry that starts it, without its author and start time.
     pub start: Entry,
+}
+
+impl Plan {
+    /// The options of `item`, whose plan this is, that are stored without effect.
+    #[doc(hidden)]
+    pub fn inert_options(&self, item: &Item) -> Vec<String> {
+        let has_grace_effect = match (&item.statement, &self.entry) {
+            (Statement::AlterTable { alter: asked, .. }, Some(Entry::AlterTableWith { alter, .. })) => {
+                alter.set.lateness_s != asked.set.lateness_s
+            }
+            _ => false,
+        };
+        item.inert.iter().filter(|name| !has_grace_effect || name.as_str() != GC_GRACE).cloned().collect()
+    }
 }
 
 impl From<Entry> for Plan {
@@ -91,6 +109,12 @@ pub fn entry(statement: DdlStatement, id: TableId) -> Entry {
 /// The part of an entry that may need a higher level.
 fn feature(entry: &Entry) -> String {
     let inert = match entry {
+        Entry::AlterTable(alter) | Entry::AlterTableWith { alter, .. } if alter.set.affects_purging() => {
+            return "changing lateness, timestamps or purge_by".to_owned();
+        }
+        Entry::CreateTable { table, .. } if table.options.purge_by == PurgeBy::DeletionTime => {
+            return "purge_by = 'deletion_time'".to_owned();
+        }
         Entry::CreateTable { table, .. } if table.options.timestamps == Timestamps::Any => {
             return "timestamps = 'any'".to_owned();
         }
@@ -174,9 +198,23 @@ fn alter_table(state: &ClusterState, mut alter: AlterTable, inert: &InertOptions
         alter.drop.retain(|name| table.column(name).is_some());
         alter.rename.retain(|(old, _)| table.column(old).is_some());
     }
+    let grace_s = gc_grace_s(inert).filter(|_| alter.set.lateness_s.is_none() && state.level() >= Level::THREE);
+    let notice = grace_s.and_then(|grace_s| set_lateness(state, &mut alter, grace_s));
     match inert.is_empty() {
         true => Entry::AlterTable(alter).into(),
-        false => Entry::AlterTableWith { alter, inert: inert.clone() }.into(),
+        false => Plan { notice, ..Entry::AlterTableWith { alter, inert: inert.clone() }.into() },
+    }
+}
+
+/// Sets the lateness from `gc_grace_seconds`. Returns a notice if the effect differs from Cassandra's.
+fn set_lateness(state: &ClusterState, alter: &mut AlterTable, grace_s: u32) -> Option<String> {
+    let lateness_s = grace_s.max(GRACE_LATENESS_MIN_S);
+    alter.set.lateness_s = Some(lateness_s);
+    let present = state.table_named(&alter.keyspace, &alter.name)?.options.timestamps;
+    let effect = format!("gc_grace_seconds sets the lateness of {}.{} to {lateness_s} s", alter.keyspace, alter.name);
+    match alter.set.timestamps.unwrap_or(present) {
+        Timestamps::Bounded => Some(format!("{effect}; older writes are refused unless timestamps = 'any'")),
+        Timestamps::Any => (lateness_s > grace_s).then(|| format!("{effect}; set `lateness` for less")),
     }
 }
 

@@ -208,6 +208,34 @@ fn alter_table_keeps_inert_options_but_replaces_all_of_compaction() {
 }
 
 #[test]
+fn altering_gc_grace_seconds_sets_the_lateness_from_level_3_on() {
+    let setup = "CREATE KEYSPACE k; CREATE TABLE k.t (a int PRIMARY KEY) WITH timestamps = 'any'";
+    let state_at = |level| applied(&cluster_at(level, &["local/a"]), setup).state;
+    for (level, options, lateness_s, notice) in [
+        (Level::THREE, "gc_grace_seconds = 60", 60, None),
+        (Level::THREE, "gc_grace_seconds = 0", 60, Some("to 60 s; set `lateness` for less")),
+        (Level::THREE, "gc_grace_seconds = 90 AND timestamps = 'bounded'", 90, Some("older writes are refused")),
+        (Level::THREE, "gc_grace_seconds = 90 AND lateness = 5", 5, Some("no effect: gc_grace_seconds")),
+        (Level::THREE, "purge_by = 'deletion_time'", 864_000, None),
+        (Level::TWO, "gc_grace_seconds = 60", 864_000, Some("no effect: gc_grace_seconds")),
+    ] {
+        let run = applied(&state_at(level), &format!("ALTER TABLE k.t WITH {options}"));
+        assert_eq!(table(&run.state, "k.t").options.lateness_s, lateness_s, "{options}");
+        assert_eq!((run.changes[0], run.notices.len()), (true, usize::from(notice.is_some())), "{options}");
+        assert!(notice.is_none_or(|words| run.notices[0].contains(words)), "{:?}", run.notices);
+        let again = applied(&cluster_at(level, &["local/a"]), &shown(&run.state)).state;
+        assert_eq!(table(&again, "k.t").options, table(&run.state, "k.t").options);
+    }
+    for text in [
+        "ALTER TABLE k.t WITH lateness = 60",
+        "ALTER TABLE k.t WITH timestamps = 'bounded' AND cdc = true",
+        "CREATE TABLE k.u (a int PRIMARY KEY) WITH purge_by = 'deletion_time'",
+    ] {
+        assert_refused(&state_at(Level::TWO), text, "needs cluster level 3");
+    }
+}
+
+#[test]
 fn any_timestamps_take_their_lateness_from_gc_grace_seconds() {
     let state = applied(&cluster(), "CREATE KEYSPACE k").state;
     for (any_timestamps, options, lateness_s, is_inert) in [

@@ -3,9 +3,9 @@
 //! ```text
 //! body     keyspace text | name text | expected version varint (0: any) | renames varint | (old text | new text) ...
 //!          | drops varint | text ... | columns varint | column ... | set u8 | [default ttl] [durability] [comment]
-//!          [compaction]
-//!          | if exists u8
+//!          [compaction] [lateness] [timestamps] [purge by] | if exists u8
 //! set      01 default ttl varint (s)   02 durability u8 (1 commit, 2 periodic)   04 comment text   08 compaction
+//!          level 3:  10 lateness varint (s)   20 timestamps u8 (1: any)   40 purge by u8 (1: deletion time)
 //! ```
 
 use std::collections::BTreeMap;
@@ -18,14 +18,17 @@ use super::{ClusterState, KnownTable, entry, parts, validate};
 use crate::Result;
 use crate::codec::varint::{Reader, put_varint};
 use crate::model::{
-    AlterTable, Column, ColumnDefinition, ColumnId, ColumnKind, Durability, InertOptions, OptionChanges, Table, Type,
-    UserTypes,
+    AlterTable, Column, ColumnDefinition, ColumnId, ColumnKind, Durability, InertOptions, OptionChanges, PurgeBy,
+    Table, Timestamps, Type, UserTypes,
 };
 
 const DEFAULT_TTL: u8 = 0x01;
 const DURABILITY: u8 = 0x02;
 const COMMENT: u8 = 0x04;
 const COMPACTION: u8 = 0x08;
+const LATENESS: u8 = 0x10;
+const TIMESTAMPS: u8 = 0x20;
+const PURGE_BY: u8 = 0x40;
 
 /// Appends the body of the entry.
 pub(super) fn put(out: &mut Vec<u8>, ask: &AlterTable) {
@@ -60,13 +63,16 @@ pub(super) fn read(reader: &mut Reader) -> Result<AlterTable> {
 }
 
 fn put_option_changes(out: &mut Vec<u8>, set: &OptionChanges) {
-    let OptionChanges { default_ttl_s, durability, comment, compaction } = set;
+    let OptionChanges { default_ttl_s, durability, comment, compaction, lateness_s, timestamps, purge_by } = set;
     let flag = |is_set: bool, flag: u8| if is_set { flag } else { 0 };
     out.push(
         flag(default_ttl_s.is_some(), DEFAULT_TTL)
             | flag(durability.is_some(), DURABILITY)
             | flag(comment.is_some(), COMMENT)
-            | flag(compaction.is_some(), COMPACTION),
+            | flag(compaction.is_some(), COMPACTION)
+            | flag(lateness_s.is_some(), LATENESS)
+            | flag(timestamps.is_some(), TIMESTAMPS)
+            | flag(purge_by.is_some(), PURGE_BY),
     );
     if let Some(ttl_s) = default_ttl_s {
         put_varint(out, u64::from(*ttl_s));
@@ -83,18 +89,33 @@ fn put_option_changes(out: &mut Vec<u8>, set: &OptionChanges) {
     if let Some(compaction) = compaction {
         parts::put_compaction(out, compaction);
     }
+    if let Some(lateness_s) = lateness_s {
+        put_varint(out, u64::from(*lateness_s));
+    }
+    out.extend(timestamps.map(|timestamps| u8::from(timestamps == Timestamps::Any)));
+    out.extend(purge_by.map(|rule| u8::from(rule == PurgeBy::DeletionTime)));
 }
 
 fn option_changes(reader: &mut Reader) -> Result<OptionChanges> {
     let flags = reader.u8()?;
-    if flags & !(DEFAULT_TTL | DURABILITY | COMMENT | COMPACTION) != 0 {
+    if flags & !(DEFAULT_TTL | DURABILITY | COMMENT | COMPACTION | LATENESS | TIMESTAMPS | PURGE_BY) != 0 {
         return Err(reader.corrupt(format!("unknown table options ({flags:02x}); a newer build is required")).into());
     }
     let default_ttl_s = if flags & DEFAULT_TTL != 0 { Some(reader.varint_u32()?) } else { None };
     let durability = if flags & DURABILITY != 0 { Some(durability(reader)?) } else { None };
     let comment = if flags & COMMENT != 0 { Some(reader.text()?) } else { None };
     let compaction = if flags & COMPACTION != 0 { Some(parts::compaction(reader)?) } else { None };
-    Ok(OptionChanges { default_ttl_s, durability, comment, compaction })
+    let lateness_s = if flags & LATENESS != 0 { Some(reader.varint_u32()?) } else { None };
+    let timestamps =
+        if flags & TIMESTAMPS != 0 { Some(either(reader, Timestamps::Bounded, Timestamps::Any)?) } else { None };
+    let purge_by =
+        if flags & PURGE_BY != 0 { Some(either(reader, PurgeBy::Timestamp, PurgeBy::DeletionTime)?) } else { None };
+    Ok(OptionChanges { default_ttl_s, durability, comment, compaction, lateness_s, timestamps, purge_by })
+}
+
+/// Reads 0 or 1 as one of two values.
+fn either<T>(reader: &mut Reader, zero: T, one: T) -> Result<T> {
+    Ok(if parts::flag(reader)? { one } else { zero })
 }
 
 fn durability(reader: &mut Reader) -> Result<Durability> {
@@ -119,7 +140,9 @@ impl ClusterState {
         if altered.table.columns == known.table.columns && altered.table.options == known.table.options {
             return Ok(Applied::AlreadySo);
         }
-        *known = altered;
+        let after = altered.table.clone();
+        let before = std::mem::replace(known, altered).table;
+        self.change_purge_rule(id, &before.options, &after.options);
         Ok(Applied::Changed)
     }
 }

@@ -65,6 +65,7 @@ pub fn birth_at(birth: &Birth, level: Level) -> Result<ClusterState, Refusal> {
         address_versions: BTreeMap::new(),
         compared: BTreeSet::new(),
         suspensions: BTreeMap::new(),
+        rule_changes: BTreeMap::new(),
         repairs: Arc::default(),
         audit_cycle: Arc::default(),
         next_keyspace: 1,
@@ -115,6 +116,7 @@ pub fn apply(state: &ClusterState, epoch: Epoch, entry: &Entry) -> (ClusterState
         Entry::Compared { keyspace, vnodes } => next.compared(*keyspace, vnodes),
         Entry::PurgeSuspended { table, until } => next.suspend_purging(*table, *until),
         Entry::ReplicasMerged(merged) => next.replicas_merged(merged),
+        Entry::PurgeRuleConfirmed { node, epoch, at } => next.confirm_purge_rules(*node, *epoch, *at),
         Entry::LevelRaised(level) => next.raise_level(*level),
     };
     if verdict == Ok(Applied::Changed) {
@@ -123,6 +125,7 @@ pub fn apply(state: &ClusterState, epoch: Epoch, entry: &Entry) -> (ClusterState
         next.forget_orphaned_grants();
         next.forget_orphaned_quotas();
         next.forget_dropped_suspensions();
+        next.update_rule_changes();
         next.forget_dropped_verifications();
         next.forget_dropped_moves();
         let ClusterState { compared, keyspaces, keyspace_options, .. } = &mut next;

@@ -9,6 +9,7 @@
 //!       50 create index   51 drop index   52 restore begun with options
 //!       16 node started   17 node addressed   32 withdrawn   33 compared   34 purge suspended   35 replicas merged
 //!       28 voters   36-44 topology   48 level raised   53-55 traffic limits   64-68 roles   81-87 repair jobs
+//!       96 purge rule confirmed
 //!  reserved: 18-31 nodes and their states, 45-47 topology, 49 and 56-63 settings, 69-79 roles,
 //!            80 generation
 //! ```
@@ -30,7 +31,7 @@ use super::roles::{self, RoleChange};
 use super::suspension::{self, ReplicasMerged};
 use super::topology::{self, TopologyChange};
 use super::voters::{self, Voters};
-use super::{Level, alter, indexes, inert, parts, sections, types};
+use super::{Epoch, Level, alter, indexes, inert, parts, purge_rule, sections, types};
 use crate::Result;
 use crate::codec::varint::{Reader, put_varint};
 use crate::codec::wire::Wire;
@@ -159,6 +160,15 @@ pub enum Entry {
     ReplicasMerged(ReplicasMerged),
     /// Every node supports this level, and none can be rolled back to a build that does not.
     LevelRaised(Level),
+    /// A node has applied every change of a table's `lateness` or `purge_by` up to an epoch.
+    PurgeRuleConfirmed {
+        /// The node.
+        node: NodeId,
+        /// The metadata that it serves by.
+        epoch: Epoch,
+        /// It has used the former options for no later HLC timestamp or purge watermark.
+        at: Stamp,
+    },
 }
 
 /// How a cluster begins. Not an entry: whoever decides it hands the first state itself to the others.
@@ -251,6 +261,7 @@ impl Entry {
             }
             Entry::PurgeSuspended { table, until } => suspension::put_suspended(&mut out, *table, *until),
             Entry::ReplicasMerged(merged) => suspension::put_merged(&mut out, merged),
+            Entry::PurgeRuleConfirmed { node, epoch, at } => purge_rule::put_confirmed(&mut out, *node, *epoch, *at),
             Entry::LevelRaised(level) => put_varint(begin(&mut out, 48), u64::from(level.0)),
         }
         out
@@ -302,6 +313,7 @@ impl Entry {
             33 => Entry::Compared { keyspace: KeyspaceId(reader.varint_u32()?), vnodes: placements(&mut reader)? },
             34 => suspension::suspended(&mut reader)?,
             35 => Entry::ReplicasMerged(suspension::merged(&mut reader)?),
+            purge_rule::KIND => purge_rule::confirmed(&mut reader)?,
             48 => Entry::LevelRaised(sections::level(&mut reader)?),
             kind if repairs::KINDS.contains(&kind) => Entry::Repair(repairs::read_change(kind, &mut reader)?),
             kind if topology::KINDS.contains(&kind) => Entry::Topology(topology::read_change(kind, &mut reader)?),

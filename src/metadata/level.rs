@@ -5,8 +5,8 @@
 
 use std::fmt;
 
-use super::{Applied, ClusterState, Entry, Reason, Refusal, Verdict};
-use crate::model::{TableOptions, Timestamps};
+use super::{Applied, ClusterState, Entry, Reason, Refusal, RestoreBegun, Verdict};
+use crate::model::{PurgeBy, TableOptions, Timestamps};
 
 /// A set of metadata entries and stored formats. Each level includes those below it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -36,8 +36,15 @@ impl fmt::Display for Level {
 
 /// The lowest cluster level at which a table may have these options.
 pub(super) fn of_options(options: &TableOptions) -> Level {
+    if options.purge_by != PurgeBy::Timestamp {
+        return Level::THREE;
+    }
     let is_plain = options.timestamps == Timestamps::Bounded && options.inert.is_empty() && options.indexes.is_empty();
     if is_plain { Level::ONE } else { Level::TWO }
+}
+
+fn of_restore(begun: &RestoreBegun) -> Level {
+    begun.tables.iter().map(|restored| of_options(&restored.table.options)).max().unwrap_or(Level::ONE)
 }
 
 impl Entry {
@@ -45,15 +52,17 @@ impl Entry {
     pub fn level(&self) -> Level {
         match self {
             Entry::CreateTable { table, .. } => of_options(&table.options),
-            Entry::RestoreBegun(begun) => {
-                begun.tables.iter().map(|restored| of_options(&restored.table.options)).max().unwrap_or(Level::ONE)
+            Entry::AlterTable(alter) | Entry::AlterTableWith { alter, .. } if alter.set.affects_purging() => {
+                Level::THREE
             }
+            Entry::PurgeRuleConfirmed { .. } => Level::THREE,
+            Entry::RestoreBegun(begun) => of_restore(begun),
+            Entry::RestoreBegunWith { begun, .. } => of_restore(begun).max(Level::TWO),
             Entry::CreateKeyspaceWith { .. }
             | Entry::AlterKeyspace { .. }
             | Entry::AlterTableWith { .. }
             | Entry::CreateIndex(_)
-            | Entry::DropIndex(_)
-            | Entry::RestoreBegunWith { .. } => Level::TWO,
+            | Entry::DropIndex(_) => Level::TWO,
             Entry::CreateKeyspace(_)
             | Entry::DropKeyspace(_)
             | Entry::DropTable(_)

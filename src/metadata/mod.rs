@@ -42,6 +42,7 @@ mod join;
 mod level;
 mod limits;
 mod parts;
+mod purge_rule;
 mod recovery;
 mod refusal;
 mod repairs;
@@ -123,6 +124,7 @@ pub struct ClusterState {
     /// Of vnodes whose placements were renumbered: the keyspaces of which all replicas have been found to hold the same since.
     compared: BTreeSet<(KeyspaceId, Vnode)>,
     suspensions: BTreeMap<TableId, suspension::Suspension>,
+    rule_changes: BTreeMap<TableId, purge_rule::RuleChange>,
     voters: Voters,
     recoveries: recovery::History,
     next_keyspace: u32,

@@ -9,7 +9,7 @@ use super::{indexes, inert};
 use crate::codec::types::{UserTypes, put_type, take_type};
 use crate::codec::varint::{Reader, put_bytes, put_varint};
 use crate::model::{
-    ColumnKind, CompactionOptions, Durability, Order, Scaling, TableOptions, Timestamps, Type, VnodeBits,
+    ColumnKind, CompactionOptions, Durability, Order, PurgeBy, Scaling, TableOptions, Timestamps, Type, VnodeBits,
 };
 use crate::ring::Zone;
 use crate::{Error, Result};
@@ -22,6 +22,8 @@ const ANY_TIMESTAMPS: u8 = 0x40;
 const HAS_INERT: u8 = 0x20;
 /// Beside the durability of a table: indexes follow. Level 2.
 const HAS_INDEXES: u8 = 0x10;
+/// Beside the durability of a table: it purges by deletion time. Level 3.
+const BY_DELETION_TIME: u8 = 0x08;
 /// Scaling of a level: N.
 const NEUTRAL: u8 = 0;
 /// Beside the fan of a level's scaling: L rather than T.
@@ -127,8 +129,17 @@ pub(super) fn column_nature(reader: &mut Reader) -> Result<(Type, ColumnKind)> {
 }
 
 pub(super) fn put_options(out: &mut Vec<u8>, options: &TableOptions) {
-    let TableOptions { default_ttl_s, lateness_s, durability, comment, compaction, timestamps, inert, indexes } =
-        options;
+    let TableOptions {
+        default_ttl_s,
+        lateness_s,
+        durability,
+        comment,
+        compaction,
+        timestamps,
+        inert,
+        indexes,
+        purge_by,
+    } = options;
     put_varint(out, u64::from(*default_ttl_s));
     put_varint(out, u64::from(*lateness_s));
     let own_compaction = *compaction != CompactionOptions::default();
@@ -137,6 +148,7 @@ pub(super) fn put_options(out: &mut Vec<u8>, options: &TableOptions) {
             | if *timestamps == Timestamps::Any { ANY_TIMESTAMPS } else { 0 }
             | if inert.is_empty() { 0 } else { HAS_INERT }
             | if indexes.is_empty() { 0 } else { HAS_INDEXES }
+            | if *purge_by == PurgeBy::DeletionTime { BY_DELETION_TIME } else { 0 }
             | match durability {
                 Durability::Commit => 1,
                 Durability::Periodic => 2,
@@ -185,7 +197,7 @@ pub(super) fn options(reader: &mut Reader) -> Result<TableOptions> {
     let default_ttl_s = reader.varint_u32()?;
     let lateness_s = reader.varint_u32()?;
     let code = reader.u8()?;
-    let durability = match code & !(HAS_COMPACTION | ANY_TIMESTAMPS | HAS_INERT | HAS_INDEXES) {
+    let durability = match code & !(HAS_COMPACTION | ANY_TIMESTAMPS | HAS_INERT | HAS_INDEXES | BY_DELETION_TIME) {
         1 => Durability::Commit,
         2 => Durability::Periodic,
         other => return Err(reader.corrupt(format!("unknown durability {other}")).into()),
@@ -201,5 +213,16 @@ pub(super) fn options(reader: &mut Reader) -> Result<TableOptions> {
     if (code & HAS_INERT != 0 && inert.is_empty()) || (code & HAS_INDEXES != 0 && indexes.is_empty()) {
         return Err(reader.corrupt("an empty list of options or indexes is encoded explicitly").into());
     }
-    Ok(TableOptions { default_ttl_s, lateness_s, durability, comment, compaction, timestamps, inert, indexes })
+    let purge_by = if code & BY_DELETION_TIME != 0 { PurgeBy::DeletionTime } else { PurgeBy::Timestamp };
+    Ok(TableOptions {
+        default_ttl_s,
+        lateness_s,
+        durability,
+        comment,
+        compaction,
+        timestamps,
+        inert,
+        indexes,
+        purge_by,
+    })
 }

@@ -105,17 +105,7 @@ impl ClusterState {
     /// What [`ClusterState::encode`] made, with its invariants checked.
     pub fn decode(bytes: Bytes) -> Result<ClusterState> {
         let mut reader = Reader::new("cluster state", bytes);
-        if reader.take(MAGIC.len())?.as_ref() != MAGIC {
-            return Err(reader.corrupt("bad magic number, expected TRFLMET1").into());
-        }
-        let version = reader.u8()?;
-        if !(FORMAT_VERSION..=FORMAT_VERSION_WITH_LEVEL).contains(&version) {
-            let reason = format!(
-                "format version {version} is not supported; this build reads {FORMAT_VERSION} to \
-                 {FORMAT_VERSION_WITH_LEVEL}"
-            );
-            return Err(reader.corrupt(reason).into());
-        }
+        let version = header(&mut reader)?;
         let mut state = ClusterState {
             epoch: Epoch { generation: reader.varint_u32()?, index: reader.varint()? },
             cluster: parts::uuid(&mut reader)?,
@@ -140,6 +130,7 @@ impl ClusterState {
             catch_ups: BTreeMap::new(),
             compared: BTreeSet::new(),
             suspensions: BTreeMap::new(),
+            rule_changes: BTreeMap::new(),
             repairs: Arc::default(),
             audit_cycle: Arc::default(),
             topology: Arc::default(),
@@ -195,6 +186,22 @@ pub fn decode_table(bytes: Bytes) -> Result<Table> {
     let (_, KnownTable { table, .. }) = table(&mut reader)?;
     reader.end()?;
     Ok(Arc::unwrap_or_clone(table))
+}
+
+/// Checks the magic number, and returns the format version.
+fn header(reader: &mut Reader) -> Result<u8> {
+    if reader.take(MAGIC.len())?.as_ref() != MAGIC {
+        return Err(reader.corrupt("bad magic number, expected TRFLMET1").into());
+    }
+    let version = reader.u8()?;
+    if !(FORMAT_VERSION..=FORMAT_VERSION_WITH_LEVEL).contains(&version) {
+        let reason = format!(
+            "format version {version} is not supported; this build reads {FORMAT_VERSION} to \
+             {FORMAT_VERSION_WITH_LEVEL}"
+        );
+        return Err(reader.corrupt(reason).into());
+    }
+    Ok(version)
 }
 
 /// An invariant that bytes break is a corruption, not somebody's wrong request.

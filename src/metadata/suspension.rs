@@ -74,11 +74,12 @@ impl ClusterState {
 
     /// The *purge gate*: tombstones of the table may be purged, or left out of digests, only by a watermark above it.
     pub fn purge_gate(&self, table: TableId) -> Stamp {
-        match self.suspensions.get(&table) {
+        let gate = match self.suspensions.get(&table) {
             None => Stamp::default(),
             Some(Suspension { merged: Some(_), .. }) => Stamp(i64::MAX),
             Some(Suspension { merged_at, .. }) => *merged_at,
-        }
+        };
+        gate.max(self.rule_gate(table))
     }
 
     /// How often the table's purging has been suspended. Nodes exchange its data only if they agree on this number.
@@ -89,12 +90,16 @@ impl ClusterState {
     /// The entry to propose, if any, so that backdated writes can continue from `now`. A suspension lasts `lease_us`,
     /// and is extended when half of that is left.
     pub fn suspension_needed(&self, table: TableId, now: Stamp, lease_us: i64) -> Option<Entry> {
-        let is_covered = self.allows_backdated(table, Stamp(now.0.saturating_add(lease_us / 2)));
+        let is_covered = self.is_suspended_at(table, Stamp(now.0.saturating_add(lease_us / 2)));
         (!is_covered).then(|| Entry::PurgeSuspended { table, until: Stamp(now.0.saturating_add(lease_us)) })
     }
 
     /// Whether a backdated mutation may be given this HLC timestamp.
     pub(crate) fn allows_backdated(&self, table: TableId, stamp: Stamp) -> bool {
+        self.is_suspended_at(table, stamp) && !self.precedes_purge_rule(table, stamp)
+    }
+
+    fn is_suspended_at(&self, table: TableId, stamp: Stamp) -> bool {
         self.suspended(table).is_some_and(|suspended| stamp <= suspended.until)
     }
 
@@ -120,7 +125,7 @@ impl ClusterState {
 
     pub(super) fn suspend_purging(&mut self, table: TableId, until: Stamp) -> Verdict {
         let takes_any = self.table(table).is_some_and(|table| table.options.timestamps == Timestamps::Any);
-        if !takes_any || self.knows_backdated(table, until) {
+        if !(takes_any || self.rule_changes.contains_key(&table)) || self.knows_backdated(table, until) {
             return Ok(Applied::AlreadySo);
         }
         let suspension = self.suspensions.entry(table).or_default();

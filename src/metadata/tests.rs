@@ -22,6 +22,7 @@ mod alter;
 mod catch_up;
 mod level;
 mod limits;
+mod purge_rule;
 mod restore;
 mod restored_types;
 mod roles;
@@ -166,6 +167,7 @@ fn any_alter() -> impl Strategy<Value = AlterTable> {
             durability: durability.then_some(options.durability),
             comment: comment.then_some(options.comment),
             compaction: compaction.then_some(options.compaction),
+            ..OptionChanges::default()
         }
     });
     let set = prop_oneof![3 => Just(OptionChanges::default()), 1 => set];

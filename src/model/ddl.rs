@@ -6,7 +6,8 @@ use std::num::NonZeroU64;
 
 use super::compaction::CompactionOptions;
 use super::inert::COMPACTION;
-use super::schema::{ColumnKind, Durability, TableOptions};
+use super::purge::PurgeBy;
+use super::schema::{ColumnKind, Durability, TableOptions, Timestamps};
 use super::types::Type;
 use super::usertype::{Field, UserType};
 
@@ -113,8 +114,7 @@ pub struct AlterTable {
     pub if_exists: bool,
 }
 
-/// Options of a table that are set anew; what is `None` stays. `lateness` is fixed when the table is made: what was
-/// reconciled or purged by it cannot be taken back.
+/// Options of a table that are set anew; what is `None` stays.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct OptionChanges {
     /// See [`TableOptions::default_ttl_s`]; what was written before keeps its own.
@@ -125,12 +125,18 @@ pub struct OptionChanges {
     pub comment: Option<String>,
     /// See [`TableOptions::compaction`].
     pub compaction: Option<CompactionOptions>,
+    /// See [`TableOptions::lateness_s`]. Needs cluster level 3.
+    pub lateness_s: Option<u32>,
+    /// See [`TableOptions::timestamps`]. Needs cluster level 3.
+    pub timestamps: Option<Timestamps>,
+    /// See [`TableOptions::purge_by`]. Needs cluster level 3.
+    pub purge_by: Option<PurgeBy>,
 }
 
 impl OptionChanges {
     /// The options after the change.
     pub fn apply_to(&self, options: &TableOptions) -> TableOptions {
-        let OptionChanges { default_ttl_s, durability, comment, compaction } = self;
+        let OptionChanges { default_ttl_s, durability, comment, compaction, lateness_s, timestamps, purge_by } = self;
         let mut inert = options.inert.clone();
         if compaction.is_some() {
             inert.remove(COMPACTION);
@@ -140,11 +146,18 @@ impl OptionChanges {
             durability: durability.unwrap_or(options.durability),
             comment: comment.as_ref().unwrap_or(&options.comment).clone(),
             compaction: compaction.as_ref().unwrap_or(&options.compaction).clone(),
-            lateness_s: options.lateness_s,
-            timestamps: options.timestamps,
+            lateness_s: lateness_s.unwrap_or(options.lateness_s),
+            timestamps: timestamps.unwrap_or(options.timestamps),
             inert,
             indexes: options.indexes.clone(),
+            purge_by: purge_by.unwrap_or(options.purge_by),
         }
+    }
+
+    /// Whether it sets `lateness`, `timestamps` or `purge_by`.
+    #[doc(hidden)]
+    pub fn affects_purging(&self) -> bool {
+        self.lateness_s.is_some() || self.timestamps.is_some() || self.purge_by.is_some()
     }
 }
 

@@ -20,6 +20,17 @@ pub enum InertValue {
 /// The table option that holds the inert keys of `compaction`.
 pub(crate) const COMPACTION: &str = "compaction";
 
+/// The one option that is stored as inert although it can set the table's lateness.
+pub(crate) const GC_GRACE: &str = "gc_grace_seconds";
+
+/// The value of [`GC_GRACE`], if it is given.
+pub(crate) fn gc_grace_s(inert: &InertOptions) -> Option<u32> {
+    match inert.get(GC_GRACE)? {
+        InertValue::Scalar(text) => text.parse().ok(),
+        InertValue::Map(_) => None,
+    }
+}
+
 /// The values that an option takes.
 #[derive(Debug, Clone, Copy)]
 enum Shape {
@@ -47,7 +58,7 @@ const TABLE_OPTIONS: &[(&str, Shape)] = &[
     ("crc_check_chance", Shape::Fraction),
     ("dclocal_read_repair_chance", Shape::Fraction),
     ("extensions", Shape::Map(&[])),
-    ("gc_grace_seconds", Shape::Count),
+    (GC_GRACE, Shape::Count),
     ("incremental_backups", Shape::Boolean),
     ("index_interval", Shape::Count),
     ("max_index_interval", Shape::Count),
@@ -119,7 +130,8 @@ const COMPACTION_KEYS: &[&str] = &[
 
 /// Checks the name and value of an inert table option. The error says what is expected.
 pub fn check_table_option(name: &str, value: &InertValue) -> Result<(), String> {
-    let effective = "comment, compaction, default_time_to_live, durability, lateness, timestamps, CLUSTERING ORDER BY";
+    let effective =
+        "comment, compaction, default_time_to_live, durability, lateness, purge_by, timestamps, CLUSTERING ORDER BY";
     check(TABLE_OPTIONS, effective, name, value)
 }
 

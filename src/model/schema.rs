@@ -8,6 +8,7 @@ use uuid::Uuid;
 use super::compaction::CompactionOptions;
 use super::index::Index;
 use super::inert::InertOptions;
+use super::purge::PurgeBy;
 use super::types::Type;
 
 /// A keyspace's number, given by the metadata log and never reused: a name may come back, its number does not.
@@ -178,7 +179,7 @@ pub enum Timestamps {
 pub struct TableOptions {
     /// Time to live of writes that name none, in seconds; 0: none.
     pub default_ttl_s: u32,
-    /// How far behind its stamp a write's timestamp may lie, in seconds. Fixed when the table is made.
+    /// How far behind its stamp a write's timestamp may lie, in seconds.
     pub lateness_s: u32,
     /// When a write is acknowledged.
     pub durability: Durability,
@@ -186,12 +187,14 @@ pub struct TableOptions {
     pub comment: String,
     /// How its files are compacted.
     pub compaction: CompactionOptions,
-    /// Which write timestamps it accepts. Fixed when the table is created.
+    /// Which write timestamps it accepts.
     pub timestamps: Timestamps,
     /// Options that are stored but have no effect.
     pub inert: InertOptions,
     /// Its declared indexes, by ascending name. Empty when a table is created.
     pub indexes: Vec<Index>,
+    /// What the age of its tombstones is measured by.
+    pub purge_by: PurgeBy,
 }
 
 impl Default for TableOptions {
@@ -205,6 +208,7 @@ impl Default for TableOptions {
             timestamps: Timestamps::Bounded,
             inert: InertOptions::new(),
             indexes: Vec::new(),
+            purge_by: PurgeBy::Timestamp,
         }
     }
 }

@@ -28,7 +28,7 @@ use crate::ring::Phase;
 /// A merge counts once the vnode is reconciled this many microseconds past its end. Copied rows have no mutation IDs, so
 /// only the clock reveals a data directory that is rolled back to before the merge: by then each replica has reported a
 /// closed timestamp above the clock bound in any such directory.
-const ROLLBACK_MARGIN_US: i64 = CEILING_STEP_US_MAX + 2 * AHEAD_MAX_US;
+pub(super) const ROLLBACK_MARGIN_US: i64 = CEILING_STEP_US_MAX + 2 * AHEAD_MAX_US;
 
 /// The merge of one vnode of one table, and the facts that it relies on.
 #[derive(Debug, Clone, PartialEq, Eq)]

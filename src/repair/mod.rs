@@ -30,6 +30,8 @@ use crate::model::{
 use crate::received::told::Told;
 use crate::ring::Replicas;
 
+#[doc(hidden)]
+pub use confirmation::Confirmation;
 pub use fetcher::{COPIES_MAX, FetchOutcome, FetchTask, FetchTiming, Fetcher};
 pub use lacking::Lacking;
 pub use losses::{Demand, Failure, Losses, Setback, Waiting};
@@ -38,6 +40,7 @@ pub use pages::{PageAnswer, PageRound};
 pub use sources::{Found, Sources, to_renumber};
 
 pub mod audit;
+mod confirmation;
 mod fetcher;
 mod importers;
 pub mod job;

@@ -99,7 +99,9 @@ pub enum Unproven {
     #[error("the table is being restored")]
     Restoring,
     /// Replicas differ, and the merge that ends the suspension will make them equal.
-    #[error("replicas differ while purging is suspended for backdated writes; they are merged before it resumes")]
+    #[error(
+        "replicas differ while purging is suspended for backdated writes or by ALTER TABLE; audit them once it resumes"
+    )]
     Suspended,
     /// Old data is on too few replicas to rule out that the others have deleted it and purged the tombstone.
     #[error(

@@ -12,13 +12,14 @@
 use bytes::Bytes;
 
 use super::Context;
+use super::backdated::may_be_suspended;
 use super::host::{Host, Refusal};
 use super::messages::Reply;
 use super::schema_wait::placement_deadline;
 use super::serial::Proposed;
 use crate::codec::{CheckedRecord, RecordKind};
 use crate::coordinator::FailureReason;
-use crate::model::{ColumnId, Durability, Instant, ReadCommand, Stamp, TableId, Timestamps, Vnode};
+use crate::model::{ColumnId, Durability, Instant, ReadCommand, Stamp, TableId, Vnode};
 use crate::received::Slice;
 use crate::received::exchange::Arrival;
 use crate::store::Store;
@@ -273,10 +274,9 @@ impl<H: Host> Context<'_, H> {
             None => return Err(Obstacle::SchemaBehind),
         };
         self.check_version(table.id, version, own)?;
-        let may_be_suspended = table.options.timestamps == Timestamps::Any;
         Ok(AdmittedRead {
             reconciled: self.reconciled(table.keyspace, &command.target),
-            suspensions: may_be_suspended.then(|| (table.id, self.state.suspension_count(table.id))),
+            suspensions: may_be_suspended(self.state, table).then(|| (table.id, self.state.suspension_count(table.id))),
             is_catching_up: self.is_catching_up(command),
         })
     }

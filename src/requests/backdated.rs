@@ -7,6 +7,7 @@ use super::failure::{Cause, Failure};
 use super::host::Host;
 use super::operation::TableView;
 use crate::codec::CheckedRecord;
+use crate::metadata::{ClusterState, Level};
 use crate::model::{Stamp, Table, TableId, Timestamp, Timestamps};
 
 impl<H: Host> Context<'_, H> {
@@ -19,13 +20,13 @@ impl<H: Host> Context<'_, H> {
         default_timestamp: Option<Timestamp>,
         stamp: Stamp,
     ) -> bool {
-        if table.options.timestamps == Timestamps::Bounded {
-            return false;
-        }
-        // Inclusive, because replacing a collection deletes it one microsecond earlier.
-        let limit = Timestamp(stamp.0.saturating_sub(i64::from(table.options.lateness_s) * 1_000_000));
+        let Some(limit) = self.state.backdated_below(table, stamp) else { return false };
         let timestamp = |change: &Change| change.timestamp.or(default_timestamp).unwrap_or(stamp.timestamp());
-        if changes.iter().all(|change| timestamp(change) > limit) {
+        // Inclusive, because replacing a collection deletes it one microsecond earlier.
+        let Some(oldest) = changes.iter().map(timestamp).min().filter(|oldest| *oldest <= limit) else { return false };
+        // A bounded table takes backdated writes only within a lateness that was raised. Older ones are refused.
+        let accepted = lateness_limit(table, stamp);
+        if table.options.timestamps == Timestamps::Bounded && (limit == accepted || oldest < accepted) {
             return false;
         }
         self.host.on_backdated(table.id, stamp);
@@ -34,18 +35,34 @@ impl<H: Host> Context<'_, H> {
 
     /// Whether a record is backdated under a suspension that this node has not learned of.
     pub(super) fn is_backdated_unknown(&self, record: &CheckedRecord) -> bool {
-        self.state.table(record.table()).is_some_and(|table| {
-            table.options.timestamps == Timestamps::Any
-                && record.paxos_tag().is_none()
-                && !self.state.knows_backdated(table.id, record.stamp())
-                && !record.may_be_named_at(record.stamp(), table.options.lateness_s).unwrap_or(false)
-        })
+        let (state, stamp) = (self.state, record.stamp());
+        let Some(table) = state.table(record.table()).filter(|table| may_be_suspended(state, table)) else {
+            return false;
+        };
+        let is_known = state.knows_backdated(table.id, stamp) || state.precedes_purge_rule(table.id, stamp);
+        let Some(limit) = state.backdated_below(table, stamp).filter(|_| !is_known && record.paxos_tag().is_none())
+        else {
+            return false;
+        };
+        // A write at the limit may delete a collection one microsecond earlier.
+        let is_ordinary = |oldest: Option<Timestamp>| oldest.is_none_or(|oldest| oldest.0.saturating_add(1) >= limit.0);
+        !record.mutation().and_then(|mutation| mutation.oldest()).is_ok_and(is_ordinary)
     }
 
     /// Whether a suspension has begun since a read was admitted under `count`. Its page may then hold backdated data.
     pub(super) fn is_suspended_since(&self, table: TableId, count: u32) -> bool {
         self.host.latest_suspension_count(table).unwrap_or_else(|| self.state.suspension_count(table)) != count
     }
+}
+
+/// Whether the table can have a suspension that `state` lacks. From level 3 on, any table can be altered to allow one.
+pub(super) fn may_be_suspended(state: &ClusterState, table: &Table) -> bool {
+    table.options.timestamps == Timestamps::Any || (state.level() >= Level::THREE && !table.id.is_internal())
+}
+
+/// The oldest cell timestamp that a bounded table accepts at this HLC timestamp.
+pub(super) fn lateness_limit(table: &Table, stamp: Stamp) -> Timestamp {
+    Timestamp(stamp.0.saturating_sub(i64::from(table.options.lateness_s) * 1_000_000))
 }
 
 /// The failure of a backdated write whose suspension did not come in time.

@@ -121,7 +121,7 @@ impl<H: Host> Coordinator<'_, H> {
         let whereabouts = host.whereabouts(&hint.record, hint.node);
         let remedy_at = |wall_us: i64| {
             let stamp = Stamp(host.catch_up().stamp_us(wall_us));
-            remedy(whereabouts, &hint.record, stamp, table.options.lateness_s).map_err(|_| Outcome::Unacceptable)
+            remedy(whereabouts, &hint.record, stamp, state.lateness_at(table, stamp)).map_err(|_| Outcome::Unacceptable)
         };
         match remedy_at(host.wall_us())? {
             Remedy::Leave => Err(Outcome::TooLate),
@@ -146,7 +146,7 @@ impl<H: Host> Coordinator<'_, H> {
         }
         let mut guard = self.node.next_stamp(Stamp::default()).map_err(|_| Outcome::NotNow)?;
         // The decision was based on the wall clock, and the timestamp is a little later.
-        if !hint.record.may_be_named_at(guard.stamp, table.options.lateness_s).unwrap_or(false) {
+        if !hint.record.may_be_named_at(guard.stamp, self.node.state.lateness_at(table, guard.stamp)).unwrap_or(false) {
             return Err(Outcome::NotNow);
         }
         let record = hint.record.named_anew(guard.name(table.keyspace, hint.vnode), guard.stamp);

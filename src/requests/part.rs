@@ -4,7 +4,7 @@
 use bytes::Bytes;
 
 use super::Coordinator;
-use super::backdated::not_suspended;
+use super::backdated::{lateness_limit, not_suspended};
 use super::failure::{Failure, Invalid};
 use super::handoff::Subject;
 use super::host::{Callers, Host};
@@ -109,11 +109,12 @@ impl<H: Host> Coordinator<'_, H> {
             Err(no_stamp) => return node.conclude(caller, Err(no_stamp.into())),
         };
         let stamp = guard.stamp;
-        if part.oldest.is_some_and(|oldest| oldest < lateness_limit(&table.table, stamp)) {
-            if options.timestamps == Timestamps::Bounded {
-                let reason = "a part of the batch is older than the table's lateness, and might undo a purged deletion";
-                return node.conclude(caller, Err(table.refuse(Invalid::new(reason))));
-            }
+        let oldest = part.oldest.unwrap_or(stamp.timestamp());
+        if options.timestamps == Timestamps::Bounded && oldest < lateness_limit(&table.table, stamp) {
+            let reason = "a part of the batch is older than the table's lateness, and might undo a purged deletion";
+            return node.conclude(caller, Err(table.refuse(Invalid::new(reason))));
+        }
+        if state.backdated_below(&table.table, stamp).is_some_and(|limit| oldest < limit) {
             node.host.on_backdated(part.table, stamp);
             if !state.allows_backdated(part.table, stamp) {
                 return self.wait_with_part(part, caller, not_suspended(&table));
@@ -144,9 +145,4 @@ impl<H: Host> Coordinator<'_, H> {
     pub(super) fn retry_part(&mut self, WaitingPart { part, caller }: WaitingPart<H::Callers>) {
         self.write_part_here(part, caller);
     }
-}
-
-/// The oldest cell timestamp that an ordinary mutation with this HLC timestamp may have.
-fn lateness_limit(table: &Table, stamp: Stamp) -> Timestamp {
-    Timestamp(stamp.0.saturating_sub(i64::from(table.options.lateness_s) * 1_000_000))
 }

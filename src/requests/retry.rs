@@ -104,7 +104,7 @@ impl<'a, H: Host> Coordinator<'a, H> {
         let (_, result) = write.caller.as_mut()?;
         let guard = if needs_new_id {
             let mut guard = self.node.next_stamp(Stamp::default()).ok()?;
-            if !write.record.may_be_named_at(guard.stamp, options.lateness_s).ok()? {
+            if !write.record.may_be_named_at(guard.stamp, table.state.lateness_at(&table.table, guard.stamp)).ok()? {
                 return None;
             }
             let name = guard.name(table.keyspace.id, route.replicas.vnode);

@@ -24,7 +24,7 @@ use super::stamps::{NoStamp, StampGuard};
 use super::{Context, Coordinator};
 use crate::codec::{CheckedRecord, RecordKind};
 use crate::coordinator::{Consistency, FailureReason, WriteError, WriteOp, bit, indices};
-use crate::model::{Durability, Instant, Mutation, NodeId, PartitionKey, Stamp, Table, Timestamps};
+use crate::model::{Durability, Instant, Mutation, NodeId, PartitionKey, PurgeBy, Stamp, Table, Timestamps};
 use crate::received::catch_up::CatchUp;
 use crate::ring::Replicas;
 
@@ -421,7 +421,8 @@ fn check_catch_up(catch_up: CatchUp, context: &WriteContext<'_>, changes: &[Chan
 
 /// Warns of a timestamp so far ahead that only a table with `timestamps = 'any'` accepts it.
 fn far_ahead_warning(context: &WriteContext<'_>, changes: &[Change]) -> Option<String> {
-    if context.table.options.timestamps == Timestamps::Bounded {
+    let options = &context.table.options;
+    if options.timestamps == Timestamps::Bounded || options.purge_by == PurgeBy::DeletionTime {
         return None;
     }
     let latest = changes.iter().map(|change| change.timestamp.unwrap_or(context.timestamp())).max()?;

@@ -12,6 +12,7 @@ mod limits;
 mod log;
 mod merge;
 mod metadata;
+mod purge_rules;
 mod received;
 mod repairs;
 mod roles;

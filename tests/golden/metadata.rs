@@ -55,6 +55,7 @@ fn alter_table() -> AlterTable {
             durability: Some(Durability::Commit),
             comment: Some("what was paid".into()),
             compaction: Some(CompactionOptions::default()),
+            ..OptionChanges::default()
         },
         if_exists: true,
     }
@@ -159,6 +160,7 @@ fn there_is_an_entry_of_every_kind() {
         Err(error) => !error.to_string().contains("unknown entry kind"),
     };
     let known: BTreeSet<u8> = (0..=u8::MAX).filter(is_known).collect();
+    kept.insert(crate::purge_rules::kept_confirmation().encode()[1]);
     assert_eq!(kept, known);
 }
 

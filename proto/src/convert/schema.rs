@@ -13,7 +13,7 @@ use trefoil::model::types::UnknownType;
 use trefoil::model::usertype::UserTypes;
 use trefoil::model::{
     Column as ModelColumn, ColumnId, ColumnKind as ModelKind, CompactionOptions, Durability as ModelDurability,
-    Keyspace as ModelKeyspace, KeyspaceId, Order, Table as ModelTable, TableId, TableOptions as ModelOptions,
+    Keyspace as ModelKeyspace, KeyspaceId, Order, PurgeBy, Table as ModelTable, TableId, TableOptions as ModelOptions,
     Timestamps,
 };
 use uuid::Uuid;
@@ -133,10 +133,35 @@ fn options(options: &ModelOptions) -> TableOptions {
         compaction: options.compaction.to_map(),
         inert: inert(&options.inert),
         indexes: options.indexes.iter().map(index).collect(),
-        timestamps: match options.timestamps {
-            Timestamps::Bounded => v1::Timestamps::Bounded.into(),
-            Timestamps::Any => v1::Timestamps::Any.into(),
-        },
+        timestamps: timestamps_to_proto(options.timestamps),
+        purge_by: purge_by_to_proto(options.purge_by),
+    }
+}
+
+fn timestamps_to_proto(timestamps: Timestamps) -> i32 {
+    match timestamps {
+        Timestamps::Bounded => v1::Timestamps::Bounded.into(),
+        Timestamps::Any => v1::Timestamps::Any.into(),
+    }
+}
+
+fn timestamps_to_model(timestamps: i32) -> Result<Timestamps> {
+    match v1::Timestamps::try_from(timestamps) {
+        Ok(v1::Timestamps::Bounded) => Ok(Timestamps::Bounded),
+        Ok(v1::Timestamps::Any) => Ok(Timestamps::Any),
+        Err(_) => Err(InvalidDetail::new(format!("timestamps option {timestamps} is not known"))),
+    }
+}
+
+fn purge_by_to_proto(rule: PurgeBy) -> i32 {
+    if rule == PurgeBy::DeletionTime { v1::PurgeBy::DeletionTime.into() } else { v1::PurgeBy::Timestamp.into() }
+}
+
+fn purge_by_to_model(rule: i32) -> Result<PurgeBy> {
+    match v1::PurgeBy::try_from(rule) {
+        Ok(v1::PurgeBy::Timestamp) => Ok(PurgeBy::Timestamp),
+        Ok(v1::PurgeBy::DeletionTime) => Ok(PurgeBy::DeletionTime),
+        Err(_) => Err(InvalidDetail::new(format!("purge_by option {rule} is not known"))),
     }
 }
 
@@ -166,18 +191,14 @@ fn options_to_model(options: TableOptions) -> Result<ModelOptions> {
     let defaults = ModelOptions::default();
     let durability = durability_to_model(options.durability)?.unwrap_or(defaults.durability);
     let compaction = compaction_to_model(&options.compaction)?;
-    let timestamps = match v1::Timestamps::try_from(options.timestamps) {
-        Ok(v1::Timestamps::Bounded) => Timestamps::Bounded,
-        Ok(v1::Timestamps::Any) => Timestamps::Any,
-        Err(_) => return Err(InvalidDetail::new(format!("timestamps option {} is not known", options.timestamps))),
-    };
     Ok(ModelOptions {
         default_ttl_s: options.default_ttl_s,
         lateness_s: options.lateness_s.unwrap_or(defaults.lateness_s),
         durability,
         comment: options.comment,
         compaction,
-        timestamps,
+        timestamps: timestamps_to_model(options.timestamps)?,
+        purge_by: purge_by_to_model(options.purge_by)?,
         inert: inert_to_model(options.inert),
         indexes: options.indexes.into_iter().map(index_to_model).collect::<Result<_>>()?,
     })
@@ -254,12 +275,15 @@ fn renames_to_model(renames: Vec<v1::RenameColumn>) -> Vec<(String, String)> {
 }
 
 fn option_changes(set: &OptionChanges) -> v1::OptionChanges {
-    let OptionChanges { default_ttl_s, durability, comment, compaction } = set;
+    let OptionChanges { default_ttl_s, durability, comment, compaction, lateness_s, timestamps, purge_by } = set;
     v1::OptionChanges {
         default_ttl_s: *default_ttl_s,
         comment: comment.clone(),
         durability: durability.map_or(Durability::Unspecified, durability_to_proto).into(),
         compaction: compaction.as_ref().map(|compaction| v1::CompactionWords { words: compaction.to_map() }),
+        lateness_s: *lateness_s,
+        timestamps: timestamps.map(timestamps_to_proto),
+        purge_by: purge_by.map(purge_by_to_proto),
     }
 }
 
@@ -341,6 +365,9 @@ fn option_changes_to_model(set: v1::OptionChanges) -> Result<OptionChanges> {
         durability: durability_to_model(set.durability)?,
         comment: set.comment,
         compaction: set.compaction.map(|compaction| compaction_to_model(&compaction.words)).transpose()?,
+        lateness_s: set.lateness_s,
+        timestamps: set.timestamps.map(timestamps_to_model).transpose()?,
+        purge_by: set.purge_by.map(purge_by_to_model).transpose()?,
     })
 }
 

@@ -86,8 +86,9 @@ pub fn warnings(item: &Item, plan: &Plan, after: &ClusterState) -> Vec<String> {
         _ => false,
     };
     let mut warnings: Vec<String> = plan.notice.iter().filter(|_| !is_expected).chain(&item.notices).cloned().collect();
-    if !item.inert.is_empty() {
-        warnings.push(format!("these options are stored but have no effect: {}", item.inert.join(", ")));
+    let inert = plan.inert_options(item);
+    if !inert.is_empty() {
+        warnings.push(format!("these options are stored but have no effect: {}", inert.join(", ")));
     }
     warnings
 }

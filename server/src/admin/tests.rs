@@ -85,6 +85,7 @@ fn a_table_without_any_lateness_is_not_made() {
     let refused = check("CREATE TABLE a.t (k int PRIMARY KEY) WITH lateness = 0").unwrap_err();
     assert!(refused.starts_with("a.t: ") && refused.contains("at least 1"), "{refused}");
     assert_eq!(check("CREATE TABLE a.t (k int PRIMARY KEY) WITH lateness = 1"), Ok(()));
+    assert!(check("ALTER TABLE b.t WITH lateness = 0").unwrap_err().contains("at least 1"));
     let again = check("CREATE TABLE IF NOT EXISTS b.t (k int PRIMARY KEY) WITH lateness = 0");
     assert_eq!(again, Ok(()), "one that is there is as good as it was");
 }

@@ -24,6 +24,9 @@ use crate::metrics::labels::Guardrail;
 /// Most bytes of a partition key in an error. A gRPC status travels in HTTP headers, which clients limit to 8 KiB.
 pub(super) const KEY_SHOWN_BYTES_MAX: usize = 256;
 
+const NO_LATENESS: &str = "lateness = 0 would refuse every write that carries a client's timestamp. Choose at least 1, \
+                           and more than the seconds for which clients retry writes; 3600 is usual";
+
 /// The limits, in bytes and counts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Guardrails {
@@ -185,6 +188,9 @@ impl Guardrails {
         let create = match statement {
             DdlStatement::CreateKeyspace(create) => return self.check_keyspace(&create.name, state),
             DdlStatement::CreateTable(create) => create,
+            DdlStatement::AlterTable(AlterTable { keyspace, name, set, .. }) if set.lateness_s == Some(0) => {
+                return Err(v1::InvalidDetail::new(NO_LATENESS).table(keyspace, name));
+            }
             DdlStatement::AlterTable(AlterTable { keyspace, name, add, drop, .. }) if !add.is_empty() => {
                 let present = state.table_named(keyspace, name).map_or(0, |table| table.columns.len());
                 let checked = self.check_columns((present + add.len()).saturating_sub(drop.len()));
@@ -198,9 +204,7 @@ impl Guardrails {
             return Ok(());
         }
         if create.options.lateness_s == 0 {
-            let reason = "lateness = 0 would refuse every write that carries a client's timestamp. Choose at least 1, \
-                          and more than the seconds for which clients retry writes; 3600 is usual";
-            return Err(of_table(Invalid::new(reason)));
+            return Err(of_table(Invalid::new(NO_LATENESS)));
         }
         let keyspace = state.keyspace_named(&create.keyspace);
         let in_keyspace = keyspace.map_or(0, |keyspace| state.tables_in(keyspace).count() as u64);

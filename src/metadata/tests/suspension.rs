@@ -13,7 +13,7 @@ use crate::ring::Zone;
 const TABLE: TableId = TableId(Uuid::from_u128(1));
 
 /// Applies an entry, and checks that the entry and the next state survive their encodings.
-fn after(state: &mut ClusterState, entry: &Entry) -> Result<Applied, Reason> {
+pub(super) fn after(state: &mut ClusterState, entry: &Entry) -> Result<Applied, Reason> {
     assert_eq!(Entry::decode(entry.encode().into()).unwrap(), *entry);
     let (next, verdict) = apply(state, Epoch { generation: 0, index: state.epoch().index + 1 }, entry);
     assert_eq!(ClusterState::decode(Bytes::from(next.encode())).unwrap(), next);

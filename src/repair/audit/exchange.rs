@@ -199,7 +199,7 @@ impl Receiving {
         let scope = session.scope_at(local, item.unit, Some(&item.position))?;
         // The vnode is pinned, so nothing above this limit is purged before the write.
         let standing = (local.standing)(scope.slice);
-        let purge_limit = scope.purge_limit(standing.purged).filter(|_| !scope.is_gated);
+        let purge_limit = scope.purge_limit(local.state, standing.purged).filter(|_| !scope.is_gated);
         // Either node's compaction may have dropped a value that had expired by its clock.
         let now_s = local.wall.seconds().max(self.senders_now_s).max(scope.unseen.now_s);
         let unseen = Unseen { now_s, below: scope.unseen.below.max(purge_limit) };

@@ -41,13 +41,13 @@ pub(super) struct Scope {
     pub(super) unseen: Unseen,
     /// Whether the purge gate is closed. All tombstones count then, and nothing is healed.
     pub(super) is_gated: bool,
-    lateness_us: i64,
 }
 
 impl Scope {
-    /// The timestamp below which this watermark lets tombstones be purged.
-    pub(super) fn purge_limit(&self, watermark: Stamp) -> Option<Timestamp> {
-        (watermark.0 > 0).then(|| Timestamp(watermark.0.saturating_sub(self.lateness_us)))
+    /// The bound below which this watermark lets tombstones be purged. In a table that purges by deletion time, no
+    /// write timestamp is below it: the age of live data is unknown there.
+    pub(super) fn purge_limit(&self, state: &ClusterState, watermark: Stamp) -> Option<Timestamp> {
+        state.table(self.table).filter(|_| watermark.0 > 0).map(|table| state.digest_bound(table, watermark))
     }
 }
 
@@ -84,9 +84,8 @@ impl Plan {
             reconciled,
             unseen: Unseen { now_s: self.now_s, below: None },
             is_gated: gate.0 > 0 && reconciled <= gate,
-            lateness_us: i64::from(table.options.lateness_s) * 1_000_000,
         };
-        scope.unseen.below = scope.purge_limit(reconciled).filter(|_| !scope.is_gated);
+        scope.unseen.below = scope.purge_limit(state, reconciled).filter(|_| !scope.is_gated);
         Ok(scope)
     }
 }

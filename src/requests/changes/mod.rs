@@ -276,7 +276,7 @@ impl Builder<'_> {
         if timestamp.0 < stamp.saturating_sub(i64::from(lateness_s) * 1_000_000) {
             return Err(Invalid::new(format!(
                 "timestamp {} µs is more than the table's lateness of {lateness_s} s behind the clock ({stamp} µs); \
-                 older writes need a table created WITH timestamps = 'any'",
+                 older writes need a table WITH timestamps = 'any'",
                 timestamp.0
             )));
         }

@@ -161,10 +161,7 @@ impl<H: Host> Coordinator<'_, H> {
     /// Tombstones below this timestamp may be purged on some replicas and not on others, so digests ignore them.
     /// While purging is suspended, all tombstones count: they may hide backdated writes.
     fn purged_below(&self, table: &TableView, target: &Target) -> Option<Timestamp> {
-        let reconciled = self.node.reconciled(table.keyspace.id, target);
-        let lateness_us = i64::from(table.table.options.lateness_s) * 1_000_000;
-        (reconciled > table.state.purge_gate(table.table.id))
-            .then(|| Timestamp(reconciled.0.saturating_sub(lateness_us)))
+        table.state.purged_below(&table.table, self.node.reconciled(table.keyspace.id, target))
     }
 
     /// Handles the end of a command. Returns the session if it needs another command.

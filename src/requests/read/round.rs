@@ -9,8 +9,9 @@ use crate::codec::{CheckedRecord, RecordKind};
 use crate::coordinator::{
     Digest, FailureReason, ReadAction, ReadAnswer, ReadError, ReadOp, ReplicaMask, Waiting, Want, bit, indices,
 };
-use crate::model::{Instant, Mutation, NodeId, Page, ReadCommand, ReadCost, Stamp, Timestamps};
+use crate::model::{Instant, Mutation, NodeId, Page, ReadCommand, ReadCost, Stamp};
 use crate::requests::Coordinator;
+use crate::requests::backdated::may_be_suspended;
 use crate::requests::host::{Callers, Host, ReadMetric};
 use crate::requests::in_flight::Op;
 use crate::requests::messages::{Reply, ToPeer};
@@ -278,6 +279,8 @@ impl<H: Host> Coordinator<'_, H> {
             Reply::Page(page, cost, watermarks) => {
                 if let Some(watermarks) = watermarks {
                     round.reconciled = round.reconciled.max(watermarks.reconciled);
+                    let TableView { state, table, .. } = &session.request.table;
+                    round.op.repair_only_above(state.purged_below(table, round.reconciled));
                     round.seen = round.seen.max(self.node.now_or(watermarks.seen));
                     // A timestamp that is too far ahead comes from a wrong clock, as its owner will find out.
                     let _ = self.node.observe(watermarks.seen);
@@ -370,8 +373,7 @@ impl<H: Host> Coordinator<'_, H> {
 
     /// Whether purging was suspended after the read had taken its metadata.
     fn is_outdated(&self, TableView { state, table, .. }: &TableView) -> bool {
-        table.options.timestamps == Timestamps::Any
-            && self.node.is_suspended_since(table.id, state.suspension_count(table.id))
+        may_be_suspended(state, table) && self.node.is_suspended_since(table.id, state.suspension_count(table.id))
     }
 
     fn on_late(&mut self, round: &mut Round, actions: &mut Vec<ReadAction>) {

@@ -147,7 +147,8 @@ impl<H: Host> Coordinator<'_, H> {
         };
         let (table, stamp) = (proposer.request.read.table.clone(), guard.stamp);
         // Within the lateness too: a later conditional deletion must not be purged while this commit can still arrive.
-        let window_us = COMMIT_WINDOW_US.min(i64::from(table.table.options.lateness_s.max(1)) * 1_000_000);
+        let lateness_s = self.node.state.lateness_at(&table.table, stamp);
+        let window_us = COMMIT_WINDOW_US.min(i64::from(lateness_s.max(1)) * 1_000_000);
         if route.replicas.placement != proposer.ballot.placement || stamp.0 - proposer.ballot.stamp.0 > window_us {
             drop(guard);
             let message = "the replicas have changed, or a step of the conditional write took too long".to_owned();

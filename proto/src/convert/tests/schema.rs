@@ -9,8 +9,8 @@ use trefoil::model::ddl::{
 };
 use trefoil::model::usertype::UserTypes;
 use trefoil::model::{
-    Column, ColumnId, ColumnKind, CompactionOptions, Durability, Field, KeyspaceId, Order, Scaling, Table, TableId,
-    TableOptions, Timestamps, Type, UserType,
+    Column, ColumnId, ColumnKind, CompactionOptions, Durability, Field, KeyspaceId, Order, PurgeBy, Scaling, Table,
+    TableId, TableOptions, Timestamps, Type, UserType,
 };
 use uuid::Uuid;
 
@@ -45,6 +45,7 @@ fn options() -> impl Strategy<Value = TableOptions> {
     (any::<u32>(), any::<u32>(), durability, ".{0,9}", compactions(), timestamps).prop_map(
         |(default_ttl_s, lateness_s, durability, comment, compaction, timestamps)| TableOptions {
             timestamps,
+            purge_by: if lateness_s.is_multiple_of(2) { PurgeBy::Timestamp } else { PurgeBy::DeletionTime },
             default_ttl_s,
             lateness_s,
             durability,
@@ -63,8 +64,13 @@ fn alterations() -> impl Strategy<Value = AlterTable> {
             durability,
             comment,
             compaction,
+            ..OptionChanges::default()
         },
     );
+    let timestamps = prop::sample::select(vec![None, Some(Timestamps::Bounded), Some(Timestamps::Any)]);
+    let purge_by = prop::sample::select(vec![None, Some(PurgeBy::Timestamp), Some(PurgeBy::DeletionTime)]);
+    let set = (set, any::<Option<u32>>(), timestamps, purge_by)
+        .prop_map(|(set, lateness_s, timestamps, purge_by)| OptionChanges { lateness_s, timestamps, purge_by, ..set });
     let name = "[a-z]{1,9}";
     let rename = prop::collection::vec((name, name), 0..3);
     (name, name, any::<u64>(), rename, prop::collection::vec(name, 1..3), definitions(), set, any::<bool>()).prop_map(

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use trefoil::cql::spelling::{inert_option, map, name, quoted, type_name};
 use trefoil::metadata::ClusterState;
 use trefoil::model::{
-    Column, ColumnKind, Durability, Index, IndexKind, Order, Table, TableOptions, Timestamps, UserType,
+    Column, ColumnKind, Durability, Index, IndexKind, Order, PurgeBy, Table, TableOptions, Timestamps, UserType,
 };
 
 use crate::system::options::{self, type_text};
@@ -109,6 +109,7 @@ fn table_options(own: &TableOptions, stores_data: bool) -> Vec<String> {
         values.extend((own.durability == Durability::Periodic).then(|| ("durability", quoted("periodic"))));
         values.extend((own.timestamps == Timestamps::Bounded).then(|| ("timestamps", quoted("bounded"))));
         values.extend((own.lateness_s != implied_lateness_s(own)).then(|| ("lateness", own.lateness_s.to_string())));
+        values.extend((own.purge_by != PurgeBy::default()).then(|| ("purge_by", quoted(own.purge_by.word()))));
     }
     let mut options: BTreeMap<&str, String> =
         own.inert.iter().map(|option| (option.0.as_str(), inert_option(option))).collect();

@@ -6,7 +6,7 @@ use clap::Args;
 use serde_json::json;
 use tonic::Code;
 use trefoil::cql::{Place, Problem, ProblemKind, SCRIPT_MAX_BYTES, Script, Settings};
-use trefoil::model::{DdlStatement, Timestamps};
+use trefoil::model::{DdlStatement, PurgeBy, Timestamps};
 use trefoil_client::Client;
 use trefoil_proto::v1::{ApplySchemaRequest, ApplySchemaResponse};
 
@@ -152,8 +152,11 @@ impl Apply {
         // The node would ignore the options that it does not know.
         let is_known = |plain: &DdlStatement| match plain {
             DdlStatement::CreateTable(create) => {
-                create.options.inert.is_empty() && create.options.timestamps == Timestamps::Bounded
+                let options = &create.options;
+                options.inert.is_empty()
+                    && (options.timestamps, options.purge_by) == (Timestamps::Bounded, PurgeBy::Timestamp)
             }
+            DdlStatement::AlterTable(alter) => !alter.set.affects_purging(),
             _ => true,
         };
         let (mut statements, mut problems) = (Vec::new(), Vec::new());

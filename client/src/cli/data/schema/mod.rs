@@ -137,6 +137,7 @@ fn table_json(table: &Table) -> Json {
         "default_ttl_s": table.options.default_ttl_s,
         "lateness_s": table.options.lateness_s,
         "timestamps": if table.options.timestamps == Timestamps::Any { "any" } else { "bounded" },
+        "purge_by": table.options.purge_by.word(),
         "durability": durability,
         "comment": table.options.comment,
         "compaction": table.options.compaction.to_map(),

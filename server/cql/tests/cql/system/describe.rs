@@ -17,6 +17,7 @@ const SCHEMA: &str = r#"
     CREATE INDEX near ON "Odd" ((a, "select"), s);
     CREATE INDEX words ON "Odd" (v) USING 'sai' WITH OPTIONS = {'case_sensitive': 'false'};
     CREATE TABLE own (k int PRIMARY KEY) WITH timestamps = 'bounded' AND lateness = 60 AND durability = 'periodic'
+        AND purge_by = 'deletion_time'
         AND compaction = {'window_s': '90', 'scaling': 'L8', 'target_size_mib': '7'};
     CREATE TABLE series (k int, at timestamp, PRIMARY KEY (k, at)) WITH default_time_to_live = 600
         AND caching = {'keys': 'NONE'} AND compaction = {'class': 'TimeWindowCompactionStrategy',
