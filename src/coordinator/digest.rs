@@ -17,6 +17,7 @@ use crate::codec::entry::view::{EntryView, EntryViews};
 use crate::codec::entry::{Entries, Trust, put_entry};
 use crate::codec::position::put_position;
 use crate::codec::row::view::{KindView, Part, RowView};
+use crate::model::purge::{is_below_bound, written_s};
 use crate::model::reconcile::expire_row;
 use crate::model::{
     Cell, CellKind, Deletion, Fragment, LivenessKind, Page, PageEnd, PartitionHeader, Row, Stream, Timestamp,
@@ -32,7 +33,8 @@ pub struct Digest(pub [u8; 16]);
 pub struct Unseen {
     /// The coordinator's clock, seconds since 1970: values that have expired by then.
     pub now_s: i64,
-    /// Deletions, and what is left of expired values, with a lower timestamp; `None`: all show.
+    /// Deletions, and what is left of expired values, with a lower timestamp; `None`: all show. The lowest 2^32 values
+    /// stand for deletion times instead (`docs/formats.md`).
     pub below: Option<Timestamp>,
 }
 
@@ -57,10 +59,12 @@ fn is_normal(entries: &[u8], unseen: Unseen) -> Result<bool> {
             EntryView::Partition { .. } if is_bare => false,
             EntryView::Partition { deletion, static_row, .. } => {
                 let static_row = static_row.map_or(Ok(true), |row| unseen.is_normal_row(row))?;
-                static_row && !deletion.is_some_and(|deletion| unseen.hides(deletion.timestamp))
+                static_row && !deletion.is_some_and(|deletion| unseen.hides(deletion.timestamp, deletion.ldt_s))
             }
             EntryView::Row(_, row) => unseen.is_normal_row(row)?,
-            EntryView::Change(_, deletion) => !deletion.is_some_and(|deletion| unseen.hides(deletion.timestamp)),
+            EntryView::Change(_, deletion) => {
+                !deletion.is_some_and(|deletion| unseen.hides(deletion.timestamp, deletion.ldt_s))
+            }
         };
         if !is_normal {
             return Ok(false);
@@ -109,34 +113,41 @@ fn normalised(page: &Page, unseen: Unseen) -> Result<Bytes> {
 }
 
 impl Unseen {
-    fn hides(&self, timestamp: Timestamp) -> bool {
-        self.below.is_some_and(|below| timestamp < below)
+    fn hides(&self, timestamp: Timestamp, deleted_s: i64) -> bool {
+        self.below.is_some_and(|below| is_below_bound(below, timestamp, deleted_s))
+    }
+
+    /// Whether the remains of an expiring value show.
+    fn shows_expired(&self, timestamp: Timestamp, ttl_s: u32, expiry_s: i64) -> bool {
+        self.now_s < expiry_s || !self.hides(timestamp, written_s(ttl_s, expiry_s))
     }
 
     pub(crate) fn deletion(&self, deletion: Option<Deletion>) -> Option<Deletion> {
-        deletion.filter(|deletion| !self.hides(deletion.timestamp))
+        deletion.filter(|deletion| !self.hides(deletion.timestamp, deletion.ldt_s))
     }
 
     /// Whether everything in the row shows as it stands.
     fn is_normal_row(&self, row: &[u8]) -> Result<bool> {
         let row = RowView::new(row)?;
-        let deletion_shows = !row.deletion.is_some_and(|deletion| self.hides(deletion.timestamp));
+        let deletion_shows = !row.deletion.is_some_and(|deletion| self.hides(deletion.timestamp, deletion.ldt_s));
         let marker_shows = row.marker.is_none_or(|marker| match marker.kind {
             LivenessKind::Live => true,
             LivenessKind::Expiring { expiry_s, .. } => self.now_s < expiry_s,
-            LivenessKind::Expired { expiry_s, .. } => self.now_s < expiry_s || !self.hides(marker.timestamp),
+            LivenessKind::Expired { ttl_s, expiry_s } => self.shows_expired(marker.timestamp, ttl_s, expiry_s),
         });
         if !(deletion_shows && marker_shows) {
             return Ok(false);
         }
         for part in row.parts {
             let shows = match part? {
-                Part::Complex { deletion, .. } => !deletion.is_some_and(|deletion| self.hides(deletion.timestamp)),
+                Part::Complex { deletion, .. } => {
+                    !deletion.is_some_and(|deletion| self.hides(deletion.timestamp, deletion.ldt_s))
+                }
                 Part::Cell(cell) | Part::Element(_, cell) => match cell.kind {
                     KindView::Live(_) | KindView::Counter(_) => true,
-                    KindView::Tombstone { .. } => !self.hides(cell.timestamp),
+                    KindView::Tombstone { ldt_s } => !self.hides(cell.timestamp, ldt_s),
                     KindView::Expiring { expiry_s, .. } => self.now_s < expiry_s,
-                    KindView::Expired { expiry_s, .. } => self.now_s < expiry_s || !self.hides(cell.timestamp),
+                    KindView::Expired { ttl_s, expiry_s } => self.shows_expired(cell.timestamp, ttl_s, expiry_s),
                 },
             };
             if !shows {
@@ -153,7 +164,7 @@ impl Unseen {
         }
         let Row { marker, deletion, cells, complex } = expire_row(row.decode()?, self.now_s);
         let marker = marker.filter(|marker| match marker.kind {
-            LivenessKind::Expired { expiry_s, .. } => self.now_s < expiry_s || !self.hides(marker.timestamp),
+            LivenessKind::Expired { ttl_s, expiry_s } => self.shows_expired(marker.timestamp, ttl_s, expiry_s),
             LivenessKind::Live | LivenessKind::Expiring { .. } => true,
         });
         let mut shown = Row { marker, deletion: self.deletion(deletion), cells, complex };
@@ -168,8 +179,8 @@ impl Unseen {
 
     fn shows(&self, cell: &Cell) -> bool {
         match cell.kind {
-            CellKind::Tombstone { .. } => !self.hides(cell.timestamp),
-            CellKind::Expired { expiry_s, .. } => self.now_s < expiry_s || !self.hides(cell.timestamp),
+            CellKind::Tombstone { ldt_s } => !self.hides(cell.timestamp, ldt_s),
+            CellKind::Expired { ttl_s, expiry_s } => self.shows_expired(cell.timestamp, ttl_s, expiry_s),
             CellKind::Live(_) | CellKind::Expiring { .. } | CellKind::Counter(_) => true,
         }
     }

@@ -106,6 +106,8 @@ pub struct ReadOp {
     command: Arc<ReadCommand>,
     requirement: Requirement,
     unseen: Unseen,
+    /// Tombstones below this bound are written back only where they cover data.
+    repair_below: Option<Timestamp>,
     durability: Durability,
     /// The live replicas in the level's scope, best first.
     order: Order,
@@ -169,6 +171,7 @@ impl ReadOp {
             command,
             requirement,
             unseen,
+            repair_below: below,
             durability,
             order,
             asked: 0,
@@ -196,6 +199,11 @@ impl ReadOp {
     /// What does not show in the digests that replicas are asked for.
     pub fn unseen(&self) -> Unseen {
         self.unseen
+    }
+
+    /// Takes note of a digest bound that a replica's watermark gives. A coordinator that is no replica has no other.
+    pub(crate) fn repair_only_above(&mut self, below: Option<Timestamp>) {
+        self.repair_below = self.repair_below.max(below);
     }
 
     /// What the read waits for.
@@ -473,7 +481,8 @@ impl ReadOp {
 
     /// Pages differ: merge them, and write back what each replica lacks, once it is durable somewhere.
     fn merge(&mut self, out: &mut Vec<ReadAction>) {
-        match read_repair::merge(&self.command, &self.pages) {
+        let purgeable = self.repair_below.map(|below| Unseen { below: Some(below), ..self.unseen });
+        match read_repair::merge_sparing(&self.command, &self.pages, purgeable) {
             Ok(merged) => {
                 if self.durability == Durability::Periodic && merged.lacking() != 0 {
                     let asked = self.owe_sync | self.secured;

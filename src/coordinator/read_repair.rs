@@ -6,6 +6,7 @@
 //! bytes mean nothing: it would send a read round in circles.
 
 use super::consistency::{ReplicaMask, bit};
+use super::digest::Unseen;
 use super::split::{PIECE_BYTES_MAX, split};
 use crate::Result;
 use crate::codec::EncodedRow;
@@ -45,6 +46,16 @@ pub struct Difference {
 
 /// Merges pages of `command`. `Err`: this replica's page is not what a replica may send.
 pub fn merge(command: &ReadCommand, pages: &[(usize, Page)]) -> Result<Merged, usize> {
+    merge_sparing(command, pages, None)
+}
+
+/// The same, but a replica lacks a `purgeable` tombstone only if it has data under it. Otherwise replicas that purge at
+/// different times would give the tombstones of a busy partition back to each other for ever.
+pub(super) fn merge_sparing(
+    command: &ReadCommand,
+    pages: &[(usize, Page)],
+    purgeable: Option<Unseen>,
+) -> Result<Merged, usize> {
     let direction = command.direction;
     let end = shortest(pages, direction);
     let mut answers = Vec::with_capacity(pages.len());
@@ -61,7 +72,8 @@ pub fn merge(command: &ReadCommand, pages: &[(usize, Page)]) -> Result<Merged, u
     let whole = partitions(&fragments, direction);
     let mut differences = Vec::new();
     for (replica, answer) in &answers {
-        let mutations = lacking(command.table, &whole, &partitions(answer, direction)).map_err(|_| *replica)?;
+        let mutations =
+            lacking(command.table, &whole, &partitions(answer, direction), purgeable).map_err(|_| *replica)?;
         if !mutations.is_empty() {
             differences.push(Difference { replica: *replica, mutations });
         }
@@ -208,6 +220,15 @@ struct Partition<'a> {
     ranges: Vec<RangeDeletion>,
 }
 
+impl Partition<'_> {
+    /// Whether the merge `whole` has all its rows unchanged, so that no partition or range tombstone covers any of them.
+    fn survives_in(&self, whole: &Partition<'_>) -> bool {
+        let mut merged = whole.rows.iter();
+        let has_rows = self.rows.iter().all(|row| merged.find(|other| other.0 == row.0) == Some(row));
+        has_rows && (self.header.static_row.is_none() || self.header.static_row == whole.header.static_row)
+    }
+}
+
 fn partitions(fragments: &[Fragment<EncodedRow>], direction: Direction) -> Vec<Partition<'_>> {
     let mut all: Vec<Partition<'_>> = Vec::new();
     let mut open: Option<(&Bound, Deletion)> = None;
@@ -238,13 +259,18 @@ fn partitions(fragments: &[Fragment<EncodedRow>], direction: Direction) -> Vec<P
 }
 
 /// What `answer` lacks of `whole`, as mutations that each fit one log record.
-fn lacking(table: TableId, whole: &[Partition<'_>], answer: &[Partition<'_>]) -> Result<Vec<Mutation>> {
+fn lacking(
+    table: TableId,
+    whole: &[Partition<'_>],
+    answer: &[Partition<'_>],
+    purgeable: Option<Unseen>,
+) -> Result<Vec<Mutation>> {
     let mut mutations = Vec::new();
     let mut answer = answer.iter().peekable();
     for partition in whole {
         while answer.next_if(|other| other.header.key < partition.header.key).is_some() {}
         let own = answer.next_if(|other| other.header.key == partition.header.key);
-        let mutation = lacking_in_partition(table, partition, own)?;
+        let mutation = lacking_in_partition(table, partition, own, purgeable)?;
         if !mutation.is_empty() {
             mutations.extend(pieces(mutation));
         }
@@ -257,31 +283,46 @@ pub(crate) fn pieces(mutation: Mutation) -> Vec<Mutation> {
     split(mutation, PIECE_BYTES_MAX)
 }
 
-fn lacking_in_partition(table: TableId, whole: &Partition<'_>, own: Option<&Partition<'_>>) -> Result<Mutation> {
+fn lacking_in_partition(
+    table: TableId,
+    whole: &Partition<'_>,
+    own: Option<&Partition<'_>>,
+    purgeable: Option<Unseen>,
+) -> Result<Mutation> {
     let mut mutation = Mutation::new(table, whole.header.key.clone());
     let own_header = own.map(|own| own.header);
+    let spared = purgeable.filter(|_| own.is_none_or(|own| own.survives_in(whole)));
+    let counts = |deletion: Deletion| spared.is_none_or(|spared| spared.deletion(Some(deletion)).is_some());
     if whole.header.deletion != own_header.and_then(|header| header.deletion) {
-        mutation.deletion = whole.header.deletion;
+        mutation.deletion = whole.header.deletion.filter(|deletion| counts(*deletion));
     }
     let own_static = own_header.and_then(|header| header.static_row.as_ref());
     if let Some(row) = &whole.header.static_row {
-        mutation.static_row = lacking_in_row(row, own_static)?;
+        mutation.static_row = lacking_in_row(row, own_static, purgeable)?;
     }
     let no_rows = Vec::new();
     let mut own_rows = own.map_or(&no_rows, |own| &own.rows).iter().peekable();
     for (key, row) in &whole.rows {
         while own_rows.next_if(|(other, _)| other < key).is_some() {}
         let own = own_rows.next_if(|(other, _)| other == key).map(|(_, own)| *own);
-        mutation.rows.extend(lacking_in_row(row, own)?.map(|row| ((*key).clone(), row)));
+        mutation.rows.extend(lacking_in_row(row, own, purgeable)?.map(|row| ((*key).clone(), row)));
     }
-    if own.map_or(&[][..], |own| &own.ranges) != whole.ranges.as_slice() {
-        mutation.ranges.clone_from(&whole.ranges);
+    let ranges = whole.ranges.iter().filter(|range| counts(range.deletion));
+    let own_ranges = own.into_iter().flat_map(|own| &own.ranges).filter(|range| counts(range.deletion));
+    if !ranges.clone().eq(own_ranges) {
+        mutation.ranges = ranges.cloned().collect();
     }
     Ok(mutation)
 }
 
 /// Only the cells and elements that differ: a replica that lacks one element of a large collection is sent that one.
-fn lacking_in_row(whole: &EncodedRow, own: Option<&EncodedRow>) -> Result<Option<Row>> {
+fn lacking_in_row(whole: &EncodedRow, own: Option<&EncodedRow>, purgeable: Option<Unseen>) -> Result<Option<Row>> {
+    if let Some(purgeable) = purgeable.filter(|_| own != Some(whole)) {
+        let own = own.map(|own| purgeable.row(own.clone())).transpose()?.flatten();
+        if own == purgeable.row(whole.clone())? {
+            return Ok(None);
+        }
+    }
     match own {
         None => whole.decode().map(Some),
         Some(own) if own == whole => Ok(None),

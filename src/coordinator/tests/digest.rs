@@ -129,3 +129,26 @@ fn b017_what_one_replica_has_purged_is_no_difference() {
     assert!(cluster.execute(whole_table(), Consistency::All).unwrap().unwrap().repaired);
     assert!(cluster.holds_the_same_everywhere());
 }
+
+/// Replicas purge at different times. If a real difference brought their tombstones back, these would never go.
+#[test]
+fn read_repair_writes_a_purgeable_tombstone_back_only_where_it_covers_data() {
+    let deleted = || Row { deletion: Some(deletion(2)), ..Row::default() };
+    let by_deletion_time = crate::model::PurgeBy::DeletionTime.digest_bound(Timestamp(1_000_000));
+    for below in [Timestamp(3), by_deletion_time] {
+        for covering in [rows(1, [(0, deleted())]), crate::model::naive::delete_rows(1, 0, 0, 2)] {
+            for has_data in [false, true] {
+                let mut cluster = Cluster::of_three();
+                cluster.write(if has_data { 0b111 } else { 0b101 }, &rows(1, [(0, value("old", 1))]));
+                cluster.write(0b101, &covering);
+                cluster.write(0b001, &rows(1, [(1, value("new", 5))]));
+                cluster.below = Some(below);
+                for is_repaired in [true, false] {
+                    let answer = cluster.execute(whole_table(), Consistency::All).unwrap().unwrap();
+                    assert_eq!(answer.repaired, is_repaired);
+                }
+                assert_eq!(cluster.holds_the_same_everywhere(), has_data, "{covering:?}");
+            }
+        }
+    }
+}
