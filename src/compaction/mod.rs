@@ -22,6 +22,7 @@ pub(crate) use self::major::next_major_step;
 pub use self::merge::merge;
 pub use self::outputs::{Cut, Outputs, write};
 pub use self::pace::{Pace, Proceed, Steps, Unpaced};
+pub(crate) use self::purge::{Judge, Purging, Savings, Scope, Tombstone, least_timestamp_of_row};
 pub use self::purge::{Purge, Purged, least_timestamp};
 pub use self::time_window::{Window, gone, windows};
 use crate::model::{CompactionOptions, Stamp, Timestamp, Token, Vnode, VnodeBits};

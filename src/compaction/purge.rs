@@ -9,9 +9,9 @@
 //!             records that are logged but not yet inserted
 //! ```
 //!
-//! The caller combines both into one number per partition, the *limit*. Without a reconciled watermark there is no
-//! limit and nothing is purged. Time alone never purges (tests `b002_*`): it only turns an expiring cell that is past
-//! its expiry into an expired cell without a value, which reads and merges treat identically.
+//! The caller combines both into one number per partition, the *limit*, or decides for each tombstone as a `Judge`.
+//! Without a reconciled watermark nothing is purged. Time alone never purges (tests `b002_*`): it only turns an expiring
+//! cell that is past its expiry into an expired cell without a value, which reads and merges treat identically.
 
 use bytes::Bytes;
 
@@ -19,20 +19,64 @@ use crate::Result;
 use crate::codec::EncodedRow;
 use crate::codec::row::view::{KindView, Part, RowView};
 use crate::codec::sink::Sink;
+use crate::model::purge::written_s;
 use crate::model::{
     Bound, Cell, CellKind, Complex, Deletion, Fragment, LiveColumns, Liveness, LivenessKind, PartitionHeader,
     PartitionKey, Row, Stream, Timestamp,
 };
 
-/// What may go, decided one fragment after the other.
-struct Purger<L> {
+/// A tombstone, or an expired cell or row marker.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Tombstone<'a> {
+    pub(crate) scope: Scope<'a>,
+    pub(crate) timestamp: Timestamp,
+    /// The second in which it was written.
+    pub(crate) deleted_s: i64,
+}
+
+/// What a tombstone can shadow.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Scope<'a> {
+    /// The whole partition.
+    Partition,
+    /// A range of rows, or the static row.
+    Part,
+    /// The row with this clustering key.
+    Row(&'a [u8]),
+}
+
+/// Decides which tombstones are purged. It is asked in the order of the stream.
+pub(crate) trait Judge {
+    /// A partition begins.
+    fn begin(&mut self, key: &PartitionKey);
+
+    fn may_purge(&mut self, tombstone: Tombstone<'_>) -> Result<bool>;
+}
+
+impl<J: Judge> Judge for &mut J {
+    fn begin(&mut self, key: &PartitionKey) {
+        J::begin(self, key);
+    }
+
+    fn may_purge(&mut self, tombstone: Tombstone<'_>) -> Result<bool> {
+        J::may_purge(self, tombstone)
+    }
+}
+
+/// Judges by one limit per partition.
+struct ByLimit<L> {
     limit: L,
+    partition: Option<(PartitionKey, Limit)>,
+}
+
+/// What may go, decided one fragment after the other.
+struct Purger<J> {
+    judge: J,
     now_s: i64,
     /// Whether an expired cell keeps its value until it is purged.
     keeps_values: bool,
     /// `None`: no column was ever dropped.
     live: Option<LiveColumns>,
-    partition: Option<(PartitionKey, Limit)>,
     /// The range deletion that was let through last.
     in_force: Option<Deletion>,
 }
@@ -54,33 +98,43 @@ enum Limit {
     Known(Option<Timestamp>),
 }
 
-impl<L: FnMut(&PartitionKey) -> Result<Option<Timestamp>>> Purger<L> {
-    fn new(now_s: i64, live: Option<LiveColumns>, limit: L) -> Purger<L> {
-        Purger { limit, now_s, keeps_values: false, live, partition: None, in_force: None }
+impl<L: FnMut(&PartitionKey) -> Result<Option<Timestamp>>> Judge for ByLimit<L> {
+    fn begin(&mut self, key: &PartitionKey) {
+        self.partition = Some((key.clone(), Limit::Unasked));
     }
 
-    fn may_go(&mut self, timestamp: Timestamp) -> Result<bool> {
+    fn may_purge(&mut self, tombstone: Tombstone<'_>) -> Result<bool> {
         let Some((key, limit)) = &mut self.partition else { return Ok(false) };
         if let Limit::Unasked = limit {
             *limit = Limit::Known((self.limit)(key)?);
         }
-        Ok(matches!(limit, Limit::Known(Some(limit)) if timestamp < *limit))
+        Ok(matches!(limit, Limit::Known(Some(limit)) if tombstone.timestamp < *limit))
+    }
+}
+
+impl<J: Judge> Purger<J> {
+    fn new(now_s: i64, live: Option<LiveColumns>, judge: J) -> Purger<J> {
+        Purger { judge, now_s, keeps_values: false, live, in_force: None }
     }
 
-    fn deletion(&mut self, deletion: Option<Deletion>) -> Result<Option<Deletion>> {
+    fn may_go(&mut self, scope: Scope<'_>, timestamp: Timestamp, deleted_s: i64) -> Result<bool> {
+        self.judge.may_purge(Tombstone { scope, timestamp, deleted_s })
+    }
+
+    fn deletion(&mut self, scope: Scope<'_>, deletion: Option<Deletion>) -> Result<Option<Deletion>> {
         match deletion {
-            Some(deletion) if self.may_go(deletion.timestamp)? => Ok(None),
+            Some(deletion) if self.may_go(scope, deletion.timestamp, deletion.ldt_s)? => Ok(None),
             kept => Ok(kept),
         }
     }
 
     /// What stays of the header of a partition that begins.
     fn header(&mut self, header: &PartitionHeader<EncodedRow>) -> Result<PartitionHeader<EncodedRow>> {
-        self.partition = Some((header.key.clone(), Limit::Unasked));
+        self.judge.begin(&header.key);
         self.in_force = None;
-        let deletion = self.deletion(header.deletion)?;
+        let deletion = self.deletion(Scope::Partition, header.deletion)?;
         let static_row = match &header.static_row {
-            Some(row) => match self.row(row.bytes())? {
+            Some(row) => match self.row(Scope::Part, row.bytes())? {
                 Kept::Whole => Some(row.clone()),
                 Kept::Part(left) => Some(left),
                 Kept::Nothing => None,
@@ -92,18 +146,18 @@ impl<L: FnMut(&PartitionKey) -> Result<Option<Timestamp>>> Purger<L> {
 
     /// What is in force from here on, if that is something else than before.
     fn change(&mut self, deletion: Option<Deletion>) -> Result<Option<Option<Deletion>>> {
-        let deletion = self.deletion(deletion)?;
+        let deletion = self.deletion(Scope::Part, deletion)?;
         let changes = deletion != self.in_force;
         self.in_force = deletion;
         Ok(changes.then_some(deletion))
     }
 
-    fn row(&mut self, row: &[u8]) -> Result<Kept> {
+    fn row(&mut self, scope: Scope<'_>, row: &[u8]) -> Result<Kept> {
         if !self.has_candidate(RowView::new(row)?)? {
             return Ok(Kept::Whole);
         }
         let mut row = EncodedRow::trusted(Bytes::copy_from_slice(row)).decode()?;
-        self.purge(&mut row)?;
+        self.purge(scope, &mut row)?;
         Ok(if row.is_empty() { Kept::Nothing } else { Kept::Part(EncodedRow::encode(&row)) })
     }
 
@@ -136,50 +190,54 @@ impl<L: FnMut(&PartitionKey) -> Result<Option<Timestamp>>> Purger<L> {
         Ok(false)
     }
 
-    fn purge(&mut self, row: &mut Row) -> Result<()> {
+    fn purge(&mut self, scope: Scope<'_>, row: &mut Row) -> Result<()> {
         if let Some(live) = &self.live {
             row.retain_columns(live);
         }
-        row.deletion = self.deletion(row.deletion)?;
+        row.deletion = self.deletion(scope, row.deletion)?;
         if let Some(marker) = row.marker {
-            row.marker = self.marker(marker)?;
+            row.marker = self.marker(scope, marker)?;
         }
         let mut cells = Vec::with_capacity(row.cells.len());
         for (column, cell) in std::mem::take(&mut row.cells) {
-            cells.extend(self.cell(cell)?.map(|cell| (column, cell)));
+            cells.extend(self.cell(scope, cell)?.map(|cell| (column, cell)));
         }
         row.cells = cells;
         let mut columns = Vec::with_capacity(row.complex.len());
         for (column, complex) in std::mem::take(&mut row.complex) {
-            let complex = self.complex(complex)?;
+            let complex = self.complex(scope, complex)?;
             columns.extend((!complex.is_empty()).then_some((column, complex)));
         }
         row.complex = columns;
         Ok(())
     }
 
-    fn complex(&mut self, complex: Complex) -> Result<Complex> {
-        let deletion = self.deletion(complex.deletion)?;
+    fn complex(&mut self, scope: Scope<'_>, complex: Complex) -> Result<Complex> {
+        let deletion = self.deletion(scope, complex.deletion)?;
         let mut cells = Vec::with_capacity(complex.cells.len());
         for (path, cell) in complex.cells {
-            cells.extend(self.cell(cell)?.map(|cell| (path, cell)));
+            cells.extend(self.cell(scope, cell)?.map(|cell| (path, cell)));
         }
         Ok(Complex { deletion, cells })
     }
 
-    fn marker(&mut self, marker: Liveness) -> Result<Option<Liveness>> {
+    fn marker(&mut self, scope: Scope<'_>, marker: Liveness) -> Result<Option<Liveness>> {
         let kind = match marker.kind {
             LivenessKind::Expiring { ttl_s, expiry_s } if expiry_s <= self.now_s => {
                 LivenessKind::Expired { ttl_s, expiry_s }
             }
             kind => kind,
         };
-        let has_expired = matches!(kind, LivenessKind::Expired { expiry_s, .. } if expiry_s <= self.now_s);
-        let goes = has_expired && self.may_go(marker.timestamp)?;
+        let goes = match kind {
+            LivenessKind::Expired { ttl_s, expiry_s } if expiry_s <= self.now_s => {
+                self.may_go(scope, marker.timestamp, written_s(ttl_s, expiry_s))?
+            }
+            _ => false,
+        };
         Ok((!goes).then_some(Liveness { kind, ..marker }))
     }
 
-    fn cell(&mut self, cell: Cell) -> Result<Option<Cell>> {
+    fn cell(&mut self, scope: Scope<'_>, cell: Cell) -> Result<Option<Cell>> {
         let timestamp = cell.timestamp;
         let kind = match cell.kind {
             CellKind::Expiring { ttl_s, expiry_s, .. } if expiry_s <= self.now_s && !self.keeps_values => {
@@ -187,27 +245,49 @@ impl<L: FnMut(&PartitionKey) -> Result<Option<Timestamp>>> Purger<L> {
             }
             kind => kind,
         };
-        let is_candidate = match kind {
-            CellKind::Tombstone { .. } => true,
-            CellKind::Expiring { expiry_s, .. } | CellKind::Expired { expiry_s, .. } => expiry_s <= self.now_s,
-            _ => false,
+        let (is_candidate, deleted_s) = match kind {
+            CellKind::Tombstone { ldt_s } => (true, ldt_s),
+            CellKind::Expiring { ttl_s, expiry_s, .. } | CellKind::Expired { ttl_s, expiry_s } => {
+                (expiry_s <= self.now_s, written_s(ttl_s, expiry_s))
+            }
+            _ => (false, 0),
         };
-        let goes = is_candidate && self.may_go(timestamp)?;
+        let goes = is_candidate && self.may_go(scope, timestamp, deleted_s)?;
         Ok((!goes).then_some(Cell { timestamp, kind }))
     }
 }
 
-/// Passes on, to another sink, what may not go. `limit` is asked at most once for each partition that holds a candidate:
-/// deletions and expired data below its answer go. What was written to columns that were dropped goes in any case.
-pub struct Purged<'s, S, L> {
-    sink: &'s mut S,
-    purger: Purger<L>,
+/// What purging has removed from a stream.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Savings {
+    /// The rows, range tombstones and non-empty partition headers that it had.
+    pub(crate) entries: u64,
+    /// Those of them that became smaller or were removed.
+    pub(crate) shrunk: u64,
+    /// The size of the rows with their keys.
+    pub(crate) bytes: u64,
+    /// The part of that size which was removed.
+    pub(crate) freed_bytes: u64,
 }
 
-impl<'s, S: Sink, L: FnMut(&PartitionKey) -> Result<Option<Timestamp>>> Purged<'s, S, L> {
-    /// Purges, as of `now_s`, what goes to `sink`. `live`: the columns that are not dropped; `None` if none ever was.
-    pub fn new(sink: &'s mut S, now_s: i64, live: Option<LiveColumns>, limit: L) -> Purged<'s, S, L> {
-        Purged { sink, purger: Purger::new(now_s, live, limit) }
+impl Savings {
+    fn count(&mut self, is_entry: bool, has_shrunk: bool) {
+        self.entries += u64::from(is_entry);
+        self.shrunk += u64::from(is_entry && has_shrunk);
+    }
+}
+
+/// Passes on, to another sink, what a [`Judge`] does not let go.
+pub(crate) struct Purging<'s, S, J> {
+    sink: &'s mut S,
+    purger: Purger<J>,
+    pub(crate) savings: Savings,
+}
+
+impl<'s, S: Sink, J: Judge> Purging<'s, S, J> {
+    /// As [`Purged::new`].
+    pub(crate) fn new(sink: &'s mut S, now_s: i64, live: Option<LiveColumns>, judge: J) -> Purging<'s, S, J> {
+        Purging { sink, purger: Purger::new(now_s, live, judge), savings: Savings::default() }
     }
 
     /// If `keeps_values`, an expired cell stays as it is until it is purged. Paxos proposals must not be lost by time alone.
@@ -217,32 +297,65 @@ impl<'s, S: Sink, L: FnMut(&PartitionKey) -> Result<Option<Timestamp>>> Purged<'
     }
 }
 
-impl<S: Sink, L: FnMut(&PartitionKey) -> Result<Option<Timestamp>>> Sink for Purged<'_, S, L> {
+impl<S: Sink, J: Judge> Sink for Purging<'_, S, J> {
     fn partition(&mut self, header: &PartitionHeader<EncodedRow>) -> Result<()> {
-        self.sink.partition(&self.purger.header(header)?)
+        let left = self.purger.header(header)?;
+        self.savings.count(header.says_something(), left != *header);
+        self.sink.partition(&left)
     }
 
     #[inline]
     fn row(&mut self, key: &[u8], row: &[u8]) -> Result<()> {
-        match self.purger.row(row)? {
-            Kept::Whole => self.sink.row(key, row),
-            Kept::Part(left) => self.sink.row(key, left.bytes()),
-            Kept::Nothing => Ok(()),
-        }
+        let bytes = key.len() + row.len();
+        let left_bytes = match self.purger.row(Scope::Row(key), row)? {
+            Kept::Whole => self.sink.row(key, row).map(|()| bytes)?,
+            Kept::Part(left) => self.sink.row(key, left.bytes()).map(|()| key.len() + left.bytes().len())?,
+            Kept::Nothing => 0,
+        };
+        self.savings.count(true, left_bytes < bytes);
+        self.savings.bytes += bytes as u64;
+        self.savings.freed_bytes += bytes.saturating_sub(left_bytes) as u64;
+        Ok(())
     }
 
     fn change(&mut self, bound: &Bound, deletion: Option<Deletion>) -> Result<()> {
-        match self.purger.change(deletion)? {
-            Some(deletion) => self.sink.change(bound, deletion),
-            None => Ok(()),
-        }
+        let changed = self.purger.change(deletion)?;
+        self.savings.count(deletion.is_some(), self.purger.in_force.is_none());
+        changed.map_or(Ok(()), |deletion| self.sink.change(bound, deletion))
+    }
+}
+
+/// Passes on, to another sink, what may not go. `limit` is asked at most once for each partition that holds a candidate:
+/// deletions and expired data below its answer go. What was written to columns that were dropped goes in any case.
+pub struct Purged<'s, S, L> {
+    purging: Purging<'s, S, ByLimit<L>>,
+}
+
+impl<'s, S: Sink, L: FnMut(&PartitionKey) -> Result<Option<Timestamp>>> Purged<'s, S, L> {
+    /// Purges, as of `now_s`, what goes to `sink`. `live`: the columns that are not dropped; `None` if none ever was.
+    pub fn new(sink: &'s mut S, now_s: i64, live: Option<LiveColumns>, limit: L) -> Purged<'s, S, L> {
+        Purged { purging: Purging::new(sink, now_s, live, ByLimit { limit, partition: None }) }
+    }
+}
+
+impl<S: Sink, L: FnMut(&PartitionKey) -> Result<Option<Timestamp>>> Sink for Purged<'_, S, L> {
+    fn partition(&mut self, header: &PartitionHeader<EncodedRow>) -> Result<()> {
+        self.purging.partition(header)
+    }
+
+    fn row(&mut self, key: &[u8], row: &[u8]) -> Result<()> {
+        self.purging.row(key, row)
+    }
+
+    fn change(&mut self, bound: &Bound, deletion: Option<Deletion>) -> Result<()> {
+        self.purging.change(bound, deletion)
     }
 }
 
 /// The same of a stream, forward, for those who compare what would be left. A partition of which nothing is left is left out.
 pub struct Purge<S, L> {
     source: S,
-    purger: Purger<L>,
+    purger: Purger<ByLimit<L>>,
     /// A header that says no more than the key.
     waiting: Option<PartitionHeader<EncodedRow>>,
     /// What follows a header that waited.
@@ -256,7 +369,8 @@ where
 {
     /// As [`Purged::new`].
     pub fn new(source: S, now_s: i64, live: Option<LiveColumns>, limit: L) -> Purge<S, L> {
-        Purge { source, purger: Purger::new(now_s, live, limit), waiting: None, held: None }
+        let purger = Purger::new(now_s, live, ByLimit { limit, partition: None });
+        Purge { source, purger, waiting: None, held: None }
     }
 }
 
@@ -280,7 +394,7 @@ where
                     self.waiting = Some(header);
                     continue;
                 }
-                Fragment::Row(key, row) => match self.purger.row(row.bytes())? {
+                Fragment::Row(key, row) => match self.purger.row(Scope::Row(key.bytes()), row.bytes())? {
                     Kept::Whole => Some(Fragment::Row(key, row)),
                     Kept::Part(left) => Some(Fragment::Row(key, left)),
                     Kept::Nothing => None,
@@ -312,6 +426,13 @@ pub fn least_timestamp(stream: &mut impl Stream<EncodedRow>) -> Result<Option<Ti
             Fragment::Change(_, deletion) => least.deletion(deletion),
         }
     }
+    Ok(least.0)
+}
+
+/// The same of one row.
+pub(crate) fn least_timestamp_of_row(row: &EncodedRow) -> Result<Option<Timestamp>> {
+    let mut least = Least(None);
+    least.row(row)?;
     Ok(least.0)
 }
 

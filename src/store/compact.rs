@@ -24,10 +24,11 @@ use super::change::Change;
 use super::compacting::{Busy, Claim, Job, Running};
 use super::files::NewFiles;
 use super::limits::Limits;
+use super::purge_check::{Precision, PurgeCheck};
 use super::survey::Survey;
 use super::table::Table;
 use super::view::{LiveFile, View};
-use crate::compaction::{self, Action, Choice, Cut, FileFacts, Outputs, Pace, Proceed, Purged, Steps};
+use crate::compaction::{self, Action, Choice, Cut, FileFacts, Outputs, Pace, Proceed, Purging, Steps};
 use crate::model::{KeyspaceId, Stamp, TableId, Vnode};
 use crate::sstable::SstableMeta;
 use crate::{Corrupt, Error, Result};
@@ -49,7 +50,7 @@ impl Store {
                 return Ok(true);
             }
         }
-        self.drop_foreign(now_s, pace)
+        Ok(self.drop_foreign(now_s, pace)? || self.reclaimer.step(self, now_s, pace)?)
     }
 
     /// Raises up to where all replicas are known to hold everything of a vnode, and have for long enough: deletions that
@@ -124,7 +125,9 @@ impl Store {
         let outcome = match running.action {
             Action::Merge => {
                 let supervisor = Supervisor::new(self, running, pace);
-                self.merge_files(running, now_s, &supervisor).map(|()| true).map_err(|error| supervisor.explain(error))
+                self.merge_files(running, now_s, &supervisor, Precision::Partitions)
+                    .map(|_| true)
+                    .map_err(|error| supervisor.explain(error))
             }
             Action::Drop => self.drop_files(running, now_s),
         };
@@ -157,21 +160,27 @@ impl Store {
         self.compacting.set_aside(failed, now_s);
     }
 
-    fn merge_files(&self, running: &Running, now_s: i64, pace: &dyn Pace) -> Result<()> {
+    /// Returns the outputs.
+    pub(super) fn merge_files(
+        &self,
+        running: &Running,
+        now_s: i64,
+        pace: &dyn Pace,
+        precision: Precision,
+    ) -> Result<Vec<Arc<LiveFile>>> {
         let (table, inputs) = (&running.table, &running.inputs);
         // Starts over if the purge gate has changed, which happens twice per suspension.
-        let bytes = loop {
+        let outputs = loop {
             let mut new = self.files.begin();
-            let (metas, gate) = self.write_merged(running, now_s, pace, &mut new)?;
+            let (metas, gate) = self.write_merged(running, now_s, pace, precision, &mut new)?;
             let outputs = self.files.open_new(metas)?;
-            let bytes = outputs.iter().map(|file| file.meta.bytes).sum();
-            if self.replace_files(table, inputs, new, outputs, gate)? {
-                break bytes;
+            if self.replace_files(table, inputs, new, outputs.clone(), gate)? {
+                break outputs;
             }
         };
-        table.work.compacted(bytes);
+        table.work.compacted(outputs.iter().map(|file| file.meta.bytes).sum());
         self.compactions.fetch_add(1, Ordering::Relaxed);
-        Ok(())
+        Ok(outputs)
     }
 
     /// Writes the outputs as files of `new`. Also returns the purge gate if anything may have been purged.
@@ -180,6 +189,7 @@ impl Store {
         running: &Running,
         now_s: i64,
         pace: &dyn Pace,
+        precision: Precision,
         new: &mut NewFiles,
     ) -> Result<(Vec<SstableMeta>, Option<Stamp>)> {
         let Running { table, inputs, read, .. } = running;
@@ -206,11 +216,11 @@ impl Store {
             compaction::merge(sources, &mut steps, &mut outputs)?;
             return Ok((outputs.finish()?, None));
         }
-        let mut limits = Limits::new(self, table, inputs);
-        let purged = Purged::new(&mut outputs, now_s, spec.live.clone(), |key| limits.of(key));
+        let mut check = PurgeCheck::new(self, running, now_s, precision);
+        let purged = Purging::new(&mut outputs, now_s, spec.live.clone(), &mut check);
         let mut purged = purged.keeping_values(spec.id.is_internal());
         compaction::merge(sources, &mut steps, &mut purged)?;
-        let outputs = outputs.finish()?;
+        let (outputs, limits) = (outputs.finish()?, &check.limits);
         if limits.is_relied_on {
             self.sync()?;
         }
@@ -287,7 +297,7 @@ pub(super) fn merge_of(table: &Arc<Table>, busy: &Busy, files: &BTreeSet<Uuid>) 
 }
 
 /// Stops a compaction that was cancelled, whose table was dropped, or that is about to fill the disk.
-struct Supervisor<'a> {
+pub(super) struct Supervisor<'a> {
     store: &'a Store,
     running: &'a Running,
     pace: &'a dyn Pace,
@@ -297,13 +307,13 @@ struct Supervisor<'a> {
 }
 
 impl<'a> Supervisor<'a> {
-    fn new(store: &'a Store, running: &'a Running, pace: &'a dyn Pace) -> Supervisor<'a> {
+    pub(super) fn new(store: &'a Store, running: &'a Running, pace: &'a dyn Pace) -> Supervisor<'a> {
         let reserve_bytes = RESERVE_BYTES_MAX.min(pace.free_bytes() / 4);
         Supervisor { store, running, pace, reserve_bytes, lacks_space: AtomicBool::new(false) }
     }
 
     /// Turns a stop for lack of space into a failure.
-    fn explain(&self, error: Error) -> Error {
+    pub(super) fn explain(&self, error: Error) -> Error {
         if !self.lacks_space.load(Ordering::Relaxed) {
             return error;
         }

@@ -2,14 +2,11 @@
 //! the compaction's actual inputs (tests `b010_*`).
 //!
 //! ```text
-//! limit = min of   purged_through(keyspace, vnode) - lateness
+//! limit = min of   the horizon of the vnode (`horizon.rs`), unless the table purges by deletion time
 //!                  the lowest timestamp, by its statistics, of every other SSTable that may hold the partition
 //!                  the partition's lowest timestamp in every memtable, including the active one
-//! no limit if      there is no reconciled watermark, or records logged before the purge began are not yet inserted, or
-//!                  an SSTable of the table is quarantined, since it may return with any data, or
-//!                  the table is being loaded, since older data may still arrive, or
-//!                  purged_through has not passed the table's purge gate, since backdated writes may still arrive, or
-//!                  the table has counters, whose deletions apply regardless of timestamps
+//! no limit if      there is no horizon, or records logged before the purge began are not yet inserted, or
+//!                  an SSTable of the table is quarantined, since it may return with any data
 //! ```
 //!
 //! Any later write has an HLC timestamp after `purged_through`, and hence write timestamps above the first line. One
@@ -21,27 +18,26 @@
 //! check and before the manifest edit that purges anything.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use super::Store;
+use super::horizon::Horizon;
 use super::table::Table;
 use super::view::{LiveFile, View};
-use super::{Content, Store};
 use crate::Result;
 use crate::commitlog::Position;
 use crate::compaction::least_timestamp;
-use crate::model::{Direction, PartitionKey, ScanRange, Slice, Stamp, Timestamp, Token, TokenRange, Type, Vnode};
+use crate::model::{Direction, PartitionKey, ScanRange, Slice, Stamp, Timestamp, Token, TokenRange, Vnode};
 use crate::sstable::PartitionProbes;
-
-const MICROS_PER_SECOND: i64 = 1_000_000;
 
 pub(super) struct Limits<'a> {
     store: &'a Store,
     table: &'a Table,
     /// What the compaction reads.
     inputs: &'a [Arc<LiveFile>],
-    purged_through: BTreeMap<Vnode, Stamp>,
-    lateness_us: i64,
+    /// The latest HLC timestamp in the inputs.
+    newest: Stamp,
+    pub(super) horizon: Horizon,
     /// The table's purge gate when this was made.
     pub(super) gate: Stamp,
     /// Up to here the log was written when this was made, later than `purged_through` was read.
@@ -55,30 +51,15 @@ pub(super) struct Limits<'a> {
 
 impl<'a> Limits<'a> {
     pub(super) fn new(store: &'a Store, table: &'a Table, inputs: &'a [Arc<LiveFile>]) -> Limits<'a> {
-        let (spec, gate) = (table.spec(), table.purge_gate());
-        // One that does not count never will: the schema gives it no counters later.
-        let counts = spec.columns.iter().any(|(_, ty)| *ty == Type::Counter);
-        // Without the log nothing can be relied on until the next start; files become fewer all the same.
-        let may_purge = !counts && spec.content == Content::Whole && store.log_failure().is_none();
-        let purged_through = if may_purge { store.purged_through(spec.keyspace) } else { BTreeMap::new() };
+        let horizon = Horizon::of(store, table);
         // With the log held nothing is half appended.
         let log = store.log.lock();
         let appended = store.memory.names.lock().appended();
         drop(log);
-        let lateness_us = i64::from(spec.lateness_s) * MICROS_PER_SECOND;
+        let newest = inputs.iter().map(|file| file.meta.stamps.1).max().unwrap_or_default();
         let oldest = inputs.iter().filter_map(|file| file.sstable.stats().timestamps).map(|(least, _)| least).min();
-        Limits {
-            store,
-            table,
-            inputs,
-            purged_through,
-            lateness_us,
-            gate,
-            appended,
-            is_relied_on: false,
-            oldest,
-            probes: RefCell::default(),
-        }
+        let (gate, probes) = (horizon.gate, RefCell::default());
+        Limits { store, table, inputs, newest, gate, horizon, appended, is_relied_on: false, oldest, probes }
     }
 
     /// The limit of a partition.
@@ -145,14 +126,17 @@ impl<'a> Limits<'a> {
         self.is_inserted().then(|| self.table.view()).filter(|view| view.quarantined.is_empty())
     }
 
+    /// The horizon of a partition of the inputs.
+    pub(super) fn horizon_of(&self, key: &PartitionKey) -> Option<Timestamp> {
+        self.horizon.of_vnode(self.store.identity.vnode_bits.vnode(key.token()), self.newest)
+    }
+
     fn of_times(&self, file: &LiveFile) -> Option<Timestamp> {
-        file.sstable.held_vnodes().iter().map(|vnode| self.of_time(vnode)).reduce(|a, b| Some(a?.min(b?))).flatten()
+        self.horizon.limit_of_file(file)
     }
 
     fn of_time(&self, vnode: Vnode) -> Option<Timestamp> {
-        let through =
-            self.purged_through.get(&vnode).filter(|through| self.gate == Stamp::default() || **through > self.gate)?;
-        Some(Timestamp(through.0.saturating_sub(self.lateness_us)))
+        self.horizon.of_vnode(vnode, self.newest).map(|horizon| self.horizon.timestamp_limit(horizon))
     }
 
     /// Whether everything that was logged before is in a memtable or a file.

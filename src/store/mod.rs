@@ -33,6 +33,7 @@ use memory::Memory;
 pub use ownership::{Marks, VnodeEstimate};
 pub use quarantine::QuarantinedFile;
 pub(crate) use rebuild_snapshot::Redundant;
+use reclaim::Reclaimer;
 pub use refill::{Adoption, Refill};
 use scrub::Scrub;
 pub use scrub::ScrubStatus;
@@ -56,6 +57,7 @@ mod file_set;
 mod file_tree;
 mod files;
 mod flush;
+mod horizon;
 mod identity;
 mod kway_merge;
 mod lazy_files;
@@ -71,12 +73,15 @@ mod ownership;
 mod page;
 mod point;
 mod prefetch;
+mod purge_check;
 mod quarantine;
 mod read;
 mod rebuild_snapshot;
+mod reclaim;
 mod recovery;
 mod refill;
 mod replication;
+mod ripeness;
 mod row_scan;
 mod scrub;
 mod snapshots;
@@ -214,6 +219,7 @@ pub struct Store {
     /// Held by the one flush at a time.
     flushing: Mutex<()>,
     compacting: Compacting,
+    reclaimer: Reclaimer,
     /// Whether rewrites that drop foreign data must wait.
     is_moving: AtomicBool,
     flushes: AtomicU64,

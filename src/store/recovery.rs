@@ -95,6 +95,7 @@ impl Store {
             files,
             flushing: Mutex::new(()),
             compacting: Compacting::default(),
+            reclaimer: Default::default(),
             is_moving: AtomicBool::new(true),
             flushes: AtomicU64::new(0),
             compactions: AtomicU64::new(0),

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
 use arc_swap::{ArcSwap, Guard};
 use parking_lot::{Mutex, MutexGuard};
@@ -21,13 +21,15 @@ use crate::Result;
 use crate::codec::CheckedRecord;
 use crate::commitlog::Position;
 use crate::memtable::Intent;
-use crate::model::{Stamp, Token, Vnode};
+use crate::model::{PurgeBy, Stamp, Token, Vnode};
 
 pub(super) struct Table {
     spec: ArcSwap<TableSpec>,
     view: ArcSwap<View>,
     /// See [`super::Store::set_purge_gates`]. Changed only with the manifest locked.
     purge_gate: AtomicI64,
+    /// See [`super::Store::set_purge_rules`].
+    purges_by_deletion_time: AtomicBool,
     /// What flushes and compactions have written.
     pub(super) work: Work,
     pub(super) surveyed: Surveyed,
@@ -153,8 +155,17 @@ impl Table {
         let active = Mutex::new(Active { last: flushed, ..Active::default() });
         let work = Work::new(&files);
         let (spec, view) = (ArcSwap::from_pointee(spec), ArcSwap::from_pointee(View::new(files)));
-        let (surveyed, estimates, needs_cleanup) = (Surveyed::default(), Memo::default(), Memo::default());
-        Table { spec, view, purge_gate: AtomicI64::new(0), work, surveyed, estimates, needs_cleanup, active }
+        Table {
+            spec,
+            view,
+            purge_gate: AtomicI64::new(0),
+            purges_by_deletion_time: AtomicBool::new(false),
+            work,
+            surveyed: Surveyed::default(),
+            estimates: Memo::default(),
+            needs_cleanup: Memo::default(),
+            active,
+        }
     }
 
     pub(super) fn purge_gate(&self) -> Stamp {
@@ -163,6 +174,20 @@ impl Table {
 
     pub(super) fn set_purge_gate(&self, gate: Stamp) {
         self.purge_gate.store(gate.0, Ordering::SeqCst);
+    }
+
+    pub(super) fn purge_by(&self) -> PurgeBy {
+        if self.purges_by_deletion_time.load(Ordering::SeqCst) { PurgeBy::DeletionTime } else { PurgeBy::Timestamp }
+    }
+
+    pub(super) fn set_purge_by(&self, rule: PurgeBy) {
+        self.purges_by_deletion_time.store(rule == PurgeBy::DeletionTime, Ordering::SeqCst);
+    }
+
+    /// The earliest HLC timestamp in the active memtable, unless that is empty.
+    pub(super) fn oldest_active(&self) -> Option<Stamp> {
+        let active = self.active.lock();
+        active.begin.map(|_| active.stamps.0)
     }
 
     pub(super) fn spec(&self) -> Arc<TableSpec> {

@@ -4,6 +4,7 @@ mod backpressure;
 mod major;
 mod probes;
 mod purge;
+mod reclaim;
 
 use std::ops::Range;
 use std::sync::LazyLock;
@@ -216,20 +217,20 @@ fn the_power_may_go_at_every_call_of_a_compaction() {
 /// B121: what has expired goes in one compaction; a live value or a newer deletion beside it keeps the file.
 #[test]
 fn b121_a_spent_file_goes_whole_and_only_a_spent_one() {
-    let cases: [(&[Mutation], usize, &str); 4] = [
-        (&[expiring(1, 1, 10, 50), expiring(1, 2, 11, 60)], 0, ""),
-        (&[expiring(1, 1, 10, 50), put(1, 2, 11)], 1, "p1 -1 2"),
+    let cases: [(&[Mutation], bool, usize, &str); 4] = [
+        (&[expiring(1, 1, 10, 50), expiring(1, 2, 11, 60)], true, 0, ""),
+        (&[expiring(1, 1, 10, 50), put(1, 2, 11)], true, 1, "p1 2"),
         // Newer than the limit.
-        (&[expiring(1, 1, 10, 50), delete_row(1, 2, 2_000)], 1, "p1 -1 -2"),
-        (&[expiring(1, 1, 10, 50), expiring(1, 2, 11, 61)], 1, "p1 -1 -2"),
+        (&[expiring(1, 1, 10, 50), delete_row(1, 2, 2_000)], true, 1, "p1 -2"),
+        (&[expiring(1, 1, 10, 50), expiring(1, 2, 11, 61)], false, 1, "p1 -1 -2"),
     ];
-    for (written, files, left) in cases {
+    for (written, is_due, files, left) in cases {
         let mut node = late_node();
         node.write_all(written);
         node.flush();
         reconcile(&node, 1_000 + LATENESS);
-        // Its one file is nothing to merge.
-        assert_eq!(node.store.compact_next(60, &Unpaced).unwrap(), files == 0);
+        // Once everything that expires has expired, the file is dropped or rewritten.
+        assert_eq!(node.store.compact_next(60, &Unpaced).unwrap(), is_due);
         assert_eq!((node.files().len(), node.scan(TABLE).as_str()), (files, left));
         assert_eq!(node.checked().scan(TABLE), left);
     }
@@ -242,11 +243,14 @@ fn a_spent_file_stays_while_something_beside_it_is_as_old() {
     node.flushed(&expiring(1, 1, 10, 50));
     node.write(&expiring(1, 1, 9, 5_000));
     reconcile(&node, 1_000 + LATENESS);
-    assert!(!node.store.compact_next(60, &Unpaced).unwrap());
-    assert_eq!(node.files().len(), 1);
+    while node.store.compact_next(60, &Unpaced).unwrap() {}
+    assert_eq!((node.files().len(), node.scan(TABLE).as_str()), (1, "p1 -1"));
     node.flush();
-    assert!(!node.store.compact_next(200, &Unpaced).unwrap());
-    assert_eq!(node.files().len(), 2);
+    // Or the two would be merged.
+    let older = node.files().iter().find(|file| file.sstable.stats().tombstones == 0).unwrap().meta.id;
+    node.store.compacting.set_aside([older], 200);
+    while node.store.compact_next(200, &Unpaced).unwrap() {}
+    assert_eq!((node.files().len(), node.scan(TABLE).as_str()), (2, "p1 -1"));
     node.compact_at(300);
     assert_eq!(node.files().len(), 0);
 }

@@ -1,0 +1,92 @@
+//! The purge horizon: how old a table's tombstones must be, as far as the other replicas and late writes go.
+//!
+//! ```text
+//! horizon = purged_through(keyspace, vnode) - lateness
+//! none if   there is no reconciled watermark, or
+//!           the table is being loaded, since older data may still arrive, or
+//!           purged_through has not passed the table's purge gate, since backdated writes may still arrive, or
+//!           the table has counters, whose deletions apply regardless of timestamps, or
+//!           the table purges by deletion time, and the data has a record after purged_through
+//! ```
+//!
+//! The last line makes sure that every replica has a tombstone, whatever clock its deletion time came from.
+
+use std::collections::BTreeMap;
+
+use super::table::Table;
+use super::view::LiveFile;
+use super::{Content, Store};
+use crate::model::{PurgeBy, Stamp, TableId, Timestamp, Type, Vnode};
+
+const MICROS_PER_SECOND: i64 = 1_000_000;
+
+/// The horizons of one table at one moment.
+pub(super) struct Horizon {
+    purged_through: BTreeMap<Vnode, Stamp>,
+    lateness_us: i64,
+    pub(super) purge_by: PurgeBy,
+    pub(super) gate: Stamp,
+}
+
+impl Store {
+    /// Sets each table's purge gate, like [`Store::set_purge_gates`], and what its tombstones are purged by. Neither is
+    /// stored. Call it before [`Store::set_tables`], so that no new lateness is used under an old gate, and after it for
+    /// new tables.
+    #[doc(hidden)]
+    pub fn set_purge_rules(&self, rule_of: impl Fn(TableId) -> (Stamp, PurgeBy)) {
+        let _manifest = self.manifest.lock();
+        for (id, table) in self.memory.tables.load().iter() {
+            let (gate, purge_by) = rule_of(*id);
+            table.set_purge_gate(gate);
+            table.set_purge_by(purge_by);
+        }
+    }
+}
+
+impl Horizon {
+    pub(super) fn of(store: &Store, table: &Table) -> Horizon {
+        // The gate first: if the options change after this, so has the gate, and the compaction is discarded.
+        let gate = table.purge_gate();
+        let (spec, purge_by) = (table.spec(), table.purge_by());
+        // One that does not count never will: the schema gives it no counters later.
+        let counts = spec.columns.iter().any(|(_, ty)| *ty == Type::Counter);
+        // Without the log nothing can be relied on until the next start; files become fewer all the same.
+        let may_purge = !counts && spec.content == Content::Whole && store.log_failure().is_none();
+        let purged_through = if may_purge { store.purged_through(spec.keyspace) } else { BTreeMap::new() };
+        let lateness_us = i64::from(spec.lateness_s) * MICROS_PER_SECOND;
+        Horizon { purged_through, lateness_us, purge_by, gate }
+    }
+
+    /// The horizon of a vnode, for data whose latest record has the HLC timestamp `newest`.
+    pub(super) fn of_vnode(&self, vnode: Vnode, newest: Stamp) -> Option<Timestamp> {
+        let through =
+            self.purged_through.get(&vnode).filter(|through| self.gate == Stamp::default() || **through > self.gate)?;
+        let is_everywhere = self.purge_by == PurgeBy::Timestamp || newest <= *through;
+        is_everywhere.then(|| Timestamp(through.0.saturating_sub(self.lateness_us)))
+    }
+
+    /// The lowest horizon of a file's vnodes.
+    pub(super) fn of_file(&self, file: &LiveFile) -> Option<Timestamp> {
+        let horizons = file.sstable.held_vnodes().iter().map(|vnode| self.of_vnode(vnode, file.meta.stamps.1));
+        horizons.min().flatten()
+    }
+
+    /// Whether the horizon of any vnode has passed an HLC timestamp.
+    pub(super) fn has_passed(&self, stamp: Stamp) -> bool {
+        self.purged_through.keys().any(|vnode| self.of_vnode(*vnode, stamp) > Some(stamp.timestamp()))
+    }
+
+    /// The write timestamp below which a horizon lets tombstones go.
+    pub(super) fn timestamp_limit(&self, horizon: Timestamp) -> Timestamp {
+        if self.purge_by == PurgeBy::Timestamp { horizon } else { Timestamp(i64::MAX) }
+    }
+
+    /// The same for a whole file. By deletion time, there is none unless all its tombstones are old enough.
+    pub(super) fn limit_of_file(&self, file: &LiveFile) -> Option<Timestamp> {
+        let (horizon, stats) = (self.of_file(file)?, file.sstable.stats());
+        let written_s = stats.expiries_s.map(|_| file.meta.stamps.1.seconds());
+        let deleted_s = stats.ldts_s.map(|(_, last_s)| last_s).max(written_s);
+        let is_old = self.purge_by == PurgeBy::Timestamp || deleted_s < Some(horizon.0.div_euclid(MICROS_PER_SECOND));
+        is_old.then(|| self.timestamp_limit(horizon))
+    }
+}
