@@ -321,6 +321,7 @@ impl Node {
         self.tasks.push(tokio::spawn(keep_raised(ceiling, self.shared.clone())));
         self.tasks.push(self.runtimes[0].handle().spawn(jobs::batches::replay(self.lanes[0].clone())));
         self.tasks.push(tokio::spawn(jobs::catch_up::suspend_purging(cluster.clone())));
+        self.tasks.push(self.replicating.handle().spawn(jobs::catch_up::watch_purging(cluster.clone())));
         self.tasks.push(self.replicating.handle().spawn(jobs::catch_up::resume_purging(cluster.clone())));
         self.tasks.push(self.replicating.handle().spawn(jobs::catch_up::run(cluster)));
     }
@@ -505,7 +506,7 @@ async fn open_store(
         Ok(store) => {
             let store = store?;
             sstables::follow_level(&store, state);
-            store.set_purge_gates(|table| state.purge_gate(table));
+            store.set_purge_rules(|table| state.purge_rule(table));
             let guardrails = &settings.guardrails;
             if settings.backup.is_some() {
                 // Nothing of the log goes before the bucket has told what it has.

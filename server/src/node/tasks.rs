@@ -84,8 +84,9 @@ impl Follower {
         let set = tokio::task::spawn_blocking(move || {
             let store = replica.store();
             super::sstables::follow_level(store, &next);
+            store.set_purge_rules(|table| next.purge_rule(table));
             store.set_tables(&specs)?;
-            store.set_purge_gates(|table| next.purge_gate(table));
+            store.set_purge_rules(|table| next.purge_rule(table));
             replication.take_up(&next)
         });
         let set = set.await;

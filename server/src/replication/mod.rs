@@ -20,6 +20,7 @@ mod intake;
 mod losses;
 mod ownership;
 mod pacer;
+mod purge_stalls;
 mod region_lag;
 mod save;
 mod status;
@@ -153,6 +154,7 @@ pub struct Replication {
     pub(crate) stalled_restore: Mutex<Option<String>>,
     /// Locked before `exchange`.
     pub(crate) merges: Mutex<Merges>,
+    pub(crate) purge_stalls: Mutex<purge_stalls::PurgeStalls>,
     pub(crate) fetch_failures: Mutex<fetch_failures::FetchFailures>,
     pub(crate) counts: Counts,
     pub(crate) pacer: Pacer,
@@ -214,6 +216,7 @@ impl Replication {
             losses: Mutex::default(),
             stalled_restore: Mutex::default(),
             merges: Mutex::default(),
+            purge_stalls: Mutex::default(),
             counts: Counts::default(),
             pacer: Pacer::default(),
             fetch_failures: Mutex::default(),

@@ -38,7 +38,7 @@ use rebuild::Rebuilding;
 
 pub(crate) use compare::compare;
 pub(crate) use copy::{accept_records, serve_page};
-pub(crate) use purging::{resume_purging, suspend_purging};
+pub(crate) use purging::{resume_purging, suspend_purging, watch_purging};
 pub(crate) use stream::serve_stream;
 
 /// Reports between two looks at what the manifest and the log should know: a minute, by default.

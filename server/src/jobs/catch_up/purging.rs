@@ -1,6 +1,7 @@
-//! Suspends tombstone purging for backdated writes, and merges the replicas afterwards so that it resumes.
+//! Suspends tombstone purging for backdated writes, and merges the replicas afterwards so that it resumes. Also
+//! confirms changes of `lateness` and `purge_by`, and watches for stalled purging.
 //!
-//! [`trefoil::repair::Merges`] decides; this file asks peers, copies pages and proposes entries.
+//! [`trefoil::repair::Merges`] and [`Confirmation`] decide; this file asks peers, copies pages and proposes entries.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,7 +9,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use trefoil::metadata::Entry;
 use trefoil::model::{NodeId, Stamp};
-use trefoil::repair::MergeTask;
+use trefoil::repair::{Confirmation, MergeTask};
 
 use super::compare::found;
 use super::copy::{copy, table_name};
@@ -23,6 +24,31 @@ const RETRY_PAUSE: Duration = Duration::from_secs(3);
 
 /// After merging for this long, progress is recorded and the remaining merges are determined again.
 const ROUND_MAX: Duration = Duration::from_secs(30);
+
+/// From one search for stalled purging to the next. It visits every table and vnode.
+const STALL_CHECK_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Confirms the changes of purge rules that this node has applied, and updates the alarm `purge_stalled`. Runs until it
+/// is dropped.
+pub(crate) async fn watch_purging(cluster: Arc<Cluster>) {
+    let replication = &cluster.shared.replication;
+    let (mut confirmation, mut check_at) = (Confirmation::default(), clock::now());
+    loop {
+        tokio::time::sleep(replication.settings.report).await;
+        let state = cluster.state();
+        if clock::now() >= check_at {
+            check_at = clock::after(STALL_CHECK_INTERVAL);
+            replication.find_purge_stalls(&state);
+        }
+        let now = cluster.shared.naming.seen().max(Stamp(clock::stamp_us()));
+        let closed = replication.exchange.lock().published();
+        let Some(entry) = confirmation.due(cluster.node(), &state, now, closed) else { continue };
+        if let Err(error) = cluster.log.propose(entry, PROPOSE_TIMEOUT).await {
+            tracing::warn!(%error, "cannot confirm a change of lateness or purge_by in the metadata log; retrying");
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+    }
+}
 
 /// Proposes the suspensions that this node's backdated writes need. Runs until it is dropped.
 pub(crate) async fn suspend_purging(cluster: Arc<Cluster>) {
