@@ -1,4 +1,6 @@
-//! Which reads the tombstone guardrail limits, and which reads get a warning.
+//! Which reads the tombstone guardrail limits, which reads get a warning, and how a refused partition recovers.
+
+use std::time::Duration;
 
 use futures_util::TryStreamExt;
 use tonic::Code;
@@ -8,14 +10,15 @@ use trefoil_proto::v1::error_detail::Kind as Detail;
 use trefoil_proto::v1::read_request::Target;
 use trefoil_proto::v1::value::Kind;
 use trefoil_proto::v1::{
-    CellWrite, Change, ClusteringRange, MutateRequest, Mutation, ReadRequest, RowWrite, Slice, TableRef, TokenScan,
-    change::Op,
+    CellWrite, Change, ClusteringRange, MutateRequest, Mutation, ReadRequest, RowRef, RowWrite, Slice, TableRef,
+    TokenScan, change::Op,
 };
 
 use crate::cluster::Cluster;
-use crate::door::{options, value};
+use crate::door::{options, statement, value};
 use crate::process::Settings;
-use crate::wait::{PATIENCE, until};
+use crate::replication::fast;
+use crate::wait::{PATIENCE, until, until_within};
 
 const TABLE: &str = "CREATE TABLE app.t (p text, c int, s int static, a int, b int, PRIMARY KEY (p, c))";
 
@@ -92,6 +95,44 @@ async fn null_columns_are_no_reason_to_warn_or_refuse() {
         let tombstones: u64 = pages.iter().map(|page| page.cost.unwrap().tombstones).sum();
         assert!(tombstones >= 2 * rows as u64, "the trace still counts them: {tombstones}");
     }
+}
+
+/// The tombstones stay in the memtables, nobody compacts, and a client keeps reading while the replicas purge.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_queue_becomes_readable_after_its_lateness_is_lowered() {
+    const ROWS: i64 = 6_000;
+    let guardrails = "tombstones_warn = 100\ntombstones_max = 500\n".to_owned();
+    let cluster = Cluster::start_with(1, Settings { guardrails, ..fast() }).await;
+    let door = cluster.door(1);
+    door.execute(statement(TABLE, Quorum)).await.unwrap();
+    let clustering = |row| vec![value(Kind::Integer(row))];
+    let inserts = (0..=ROWS).map(|row| Op::Insert(RowWrite { clustering: clustering(row), cells: Vec::new() }));
+    let deletions = (0..ROWS).map(|row| Op::DeleteRow(RowRef { clustering: clustering(row) }));
+    for ops in [inserts.collect::<Vec<_>>(), deletions.collect()] {
+        let changes = ops.into_iter().map(|op| Change { op: Some(op), ..Change::default() }).collect();
+        let mutation = Mutation { table: table(), partition: vec![value(Kind::Text("q".to_owned()))], changes };
+        door.mutate(MutateRequest { options: options(Quorum), mutation: Some(mutation) }).await.unwrap();
+    }
+    let head = || read(slice("q", Vec::new()));
+    assert_eq!(door.read_page(head()).await.unwrap_err().status_code(), Code::FailedPrecondition);
+
+    let altered = door.execute(statement("ALTER TABLE app.t WITH gc_grace_seconds = 60", Quorum)).await.unwrap();
+    assert!(altered.warnings.iter().all(|warning| !warning.contains("no effect")), "{altered:?}");
+    let described = door.describe().await.unwrap().tables.into_iter().find(|table| table.name == "t").unwrap();
+    assert_eq!(described.options.unwrap().lateness_s, Some(60));
+    door.apply("ALTER TABLE app.t WITH lateness = 1 AND timestamps = 'bounded'").await.unwrap();
+    let mut polls = tokio::time::interval(Duration::from_secs(1));
+    let page = until_within(3 * PATIENCE, "the partition is readable", async || {
+        polls.tick().await;
+        door.read_page(head()).await.map_err(|error| error.message)
+    })
+    .await;
+    assert_eq!(page.rows.len(), 1);
+
+    let old = || statement("INSERT INTO app.t (p, c) VALUES ('old', 1) USING TIMESTAMP 1700000000000000", Quorum);
+    assert!(door.execute(old()).await.unwrap_err().message.contains("lateness of 1 s"));
+    door.apply("ALTER TABLE app.t WITH lateness = 2000000000").await.unwrap();
+    until("the old write is accepted", async || door.execute(old()).await.map_err(|error| error.message)).await;
 }
 
 /// A gRPC status travels in HTTP headers, which hold far less than the longest key.

@@ -50,15 +50,15 @@ pub enum Audit {
 }
 
 impl Sim {
-    /// A mutation has got its ID. If it is backdated, a suspension must cover it.
-    pub fn audit_stamped(&mut self, record: &CheckedRecord) {
+    /// A node with the metadata `state` has given a mutation its ID. If it is backdated, a suspension must cover it.
+    pub fn audit_stamped(&mut self, state: &ClusterState, record: &CheckedRecord) {
         let (latest, table) = (self.metadata.latest(), record.table());
         // The commit of a conditional write keeps its timestamp, however late it comes.
         if self.shape.schema.table_of(table).is_none() {
             return;
         }
-        if record.may_be_named_at(record.stamp(), latest.table(table).unwrap().options.lateness_s).unwrap() {
-            return;
+        if is_ordinary(state, record) {
+            return self.audit_ordinary(record);
         }
         let is_covered = latest.suspended(table).is_some_and(|suspended| record.stamp() <= suspended.until);
         let (name, count) = (record.name(self.shape.schema.bits).unwrap(), latest.suspension_count(table));
@@ -68,10 +68,12 @@ impl Sim {
         }
     }
 
-    /// A node logs a record. If that is backdated, the node must know its suspension.
+    /// A node logs a record. If that is backdated, also by the node's own lateness, the node must know its suspension.
     pub fn audit_logged(&mut self, node: usize, state: &ClusterState, record: &CheckedRecord) {
         let Some(name) = record.name(self.shape.schema.bits) else { return };
-        if self.suspensions.get(&name).is_some_and(|count| *count > state.suspension_count(record.table())) {
+        if self.suspensions.get(&name).is_some_and(|count| *count > state.suspension_count(record.table()))
+            && !is_ordinary(state, record)
+        {
             self.fail(format!("n{node} logs backdated {name:?}, and may still purge"));
         }
     }
@@ -213,6 +215,12 @@ impl Node {
         }
         Some(held)
     }
+}
+
+/// Whether a record is within its table's lateness, as far as `state` knows.
+fn is_ordinary(state: &ClusterState, record: &CheckedRecord) -> bool {
+    let lateness_s = state.lateness_at(state.table(record.table()).unwrap(), record.stamp());
+    record.may_be_named_at(record.stamp(), lateness_s).unwrap()
 }
 
 pub fn lacks(held: &Held, place: (u8, u8), timestamp: i64) -> bool {

@@ -141,6 +141,10 @@ impl Cluster {
             let delay = sim.delay(100_000, most_us);
             sim.after(delay, Event::Purge { node, table });
         }
+        if sim.altering.is_some() && sim.random.one_in(2) {
+            let delay = sim.delay(0, 8_000_000);
+            sim.at(sim.shape.turmoil_us.min(sim.now_us + delay), Event::Alter { table });
+        }
         let delay = sim.delay(8_000_000, 45_000_000);
         if sim.now_us + delay < sim.shape.turmoil_us {
             sim.after(delay, Event::Burst);

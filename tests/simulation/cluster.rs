@@ -7,6 +7,7 @@ use trefoil::model::{Direction, Fragment, ReadCommand, Slice, Stamp, TableId, Ta
 use trefoil::store::Access;
 use trefoil::store::digest::{DigestRange, compare};
 
+use super::altering::is_altering;
 use super::backdated::is_backdating;
 use super::event::{Answer, Event, Request};
 use super::faults::AHEAD_US;
@@ -54,6 +55,9 @@ pub fn run(seed: u64, is_traced: bool) -> Report {
         false => Shape::draw(&mut random, is_backdating(seed), is_moving(seed)),
     };
     let mut cluster = Cluster::new(seed, shape, random, is_traced);
+    if is_altering(seed) {
+        cluster.sim.begin_altering();
+    }
     cluster.run();
     let sim = &mut cluster.sim;
     for node in &cluster.nodes {
@@ -153,6 +157,7 @@ impl Cluster {
             Event::Serial(event) => self.on_serial(event),
             Event::Backup(event) => self.on_backup(event),
             Event::Burst => self.burst(),
+            Event::Alter { table } => sim.alter(table),
             Event::Purge { node, table } => self.nodes[node].purge(sim, table),
             Event::Audit(audit) => self.audit(audit),
             Event::AddColumn => sim.add_column(),
@@ -248,6 +253,10 @@ impl Cluster {
         if let Some(suspended) = suspended {
             self.sim.fail(format!("purging has not resumed: {suspended}"));
         }
+        let unconfirmed = self.sim.metadata.latest().unconfirmed_rules().next().map(|rule| format!("{rule:?}"));
+        if let Some(unconfirmed) = unconfirmed {
+            self.sim.fail(format!("a change of a purge rule is not confirmed: {unconfirmed}"));
+        }
         if self.sim.failure.is_none() {
             self.compare();
             self.inspect_former_holders();
@@ -331,12 +340,13 @@ impl Cluster {
         let processes = self.nodes.iter().filter(|node| replicas.contains(&node.id()));
         let processes: Vec<_> = processes.map(|node| (node.at, node.process.as_ref().unwrap())).collect();
         let purged = processes.iter().map(|(_, process)| process.exchange.purged(slice)).max().unwrap_or_default();
+        let horizon = Timestamp(purged.0 - i64::from(table.options.lateness_s) * 1_000_000);
         let range = DigestRange {
             table: command.table,
             tokens: schema.bits.range(vnode),
             after: None,
             now_s,
-            purged_before: Some(Timestamp(purged.0 - i64::from(table.options.lateness_s) * 1_000_000)),
+            purged_before: Some(horizon.max(self.sim.metadata.latest().digest_bound(&table, purged))),
         };
         let mut digests = Vec::new();
         for (at, Process { store, .. }) in &processes {

@@ -96,6 +96,10 @@ pub enum Event {
     AwaitRest,
     /// Clients begin to backdate their writes to a table.
     Burst,
+    /// The options by which a table is purged change.
+    Alter {
+        table: usize,
+    },
     /// A node compacts a whole table.
     Purge {
         node: usize,

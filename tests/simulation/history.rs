@@ -76,9 +76,10 @@ struct Write {
     outcome: Outcome,
     /// Its timestamp and its earliest and latest expiry, once a node has stamped it.
     stamped: Option<(i64, Option<(i64, i64)>)>,
-    /// The first HLC timestamp that it got, and the last under which it was backdated.
+    /// The first HLC timestamp that it got.
     first_stamp: Stamp,
-    backdated_at: Option<Stamp>,
+    /// The last under which it was backdated, and the oldest timestamp that would not have been.
+    backdated_at: Option<(Stamp, i64)>,
 }
 
 /// On how many replicas a backdated value is known to have arrived, and to be hidden.
@@ -113,7 +114,6 @@ pub struct History {
     writes: Vec<Write>,
     places: Vec<Place>,
     durabilities: Vec<Durability>,
-    lateness_us: Vec<i64>,
     /// Backdated writes that a read has seen hidden.
     pub seen_hidden: u64,
     /// When a node lost power last: what a periodic table had acknowledged before may be gone from it.
@@ -133,7 +133,6 @@ impl History {
             writes: Vec::new(),
             places: copies.into_iter().flat_map(places).collect(),
             durabilities: schema.tables.iter().map(|table| table.durability).collect(),
-            lateness_us: schema.tables.iter().map(|table| table.lateness_us).collect(),
             seen_hidden: 0,
             power_lost_us: 0,
             losses_us: Vec::new(),
@@ -156,11 +155,13 @@ impl History {
     }
 
     /// A node has stamped the write. A forwarded write may be stamped by two nodes, but must keep its timestamp.
-    pub fn stamped(&mut self, id: u64, stamp: Stamp, timestamp: i64) -> Result<(), String> {
+    pub fn stamped(&mut self, id: u64, stamp: Stamp, timestamp: i64, lateness_s: u32) -> Result<(), String> {
         let write = &mut self.writes[id as usize];
         write.first_stamp = write.first_stamp.min(stamp);
-        if timestamp < stamp.0 - self.lateness_us[write.change.table] {
-            write.backdated_at = write.backdated_at.max(Some(stamp));
+        let limit = stamp.0 - i64::from(lateness_s) * 1_000_000;
+        if timestamp < limit {
+            let before = write.backdated_at.unwrap_or((stamp, limit));
+            write.backdated_at = Some((before.0.max(stamp), before.1.max(limit)));
         }
         let expiry = write.change.expiry_s(stamp).map(|expiry| (expiry, expiry));
         let (first, expiries) = write.stamped.get_or_insert((write.change.timestamp_us.unwrap_or(timestamp), expiry));
@@ -353,8 +354,8 @@ impl History {
 
     /// Whether `write` is backdated, and a deletion or expiry at `floor` or later may have been purged before it came.
     fn may_outlive(&self, write: &Write, at: usize, floor: i64) -> bool {
-        let Some(stamp) = write.backdated_at else { return false };
-        let purgeable = floor..stamp.0 - self.lateness_us[write.change.table];
+        let Some((stamp, limit)) = write.backdated_at else { return false };
+        let purgeable = floor..limit;
         self.places[at].writes.iter().map(|id| &self.writes[*id as usize]).any(|other| {
             let Some((timestamp, expiry)) = other.stamped else { return false };
             (other.change.is_deletion() || expiry.is_some())

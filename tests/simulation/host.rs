@@ -505,7 +505,7 @@ impl Host for SimHost<'_> {
         self.node.gave(self.sim, stamp);
         self.sim.named(slice, name, stamp);
         self.sim.check_origin(&self.node.state, slice, name);
-        self.sim.audit_stamped(record);
+        self.sim.audit_stamped(&self.node.state, record);
         let number = write.map(|(writer, _)| (writer.table, writer.number));
         self.sim.note(|| format!("n{} gives {name:?} at {} to (table, write) {number:?}", self.node.at, stamp.0));
         let Some((writer, timestamp)) = write else {
@@ -522,9 +522,10 @@ impl Host for SimHost<'_> {
         }
         let stamped = Stamped { number: writer.number, name, stamp, timestamp };
         self.sim.oracle.writes.entry((writer.table, slice.1)).or_default().push(stamped);
+        let lateness_s = self.node.state.lateness_at(self.node.state.table(record.table()).unwrap(), stamp);
         if writer.table == COUNTERS {
             self.sim.check_shard(slice, record);
-        } else if let Err(fault) = self.sim.history.stamped(writer.number, stamp, timestamp.0) {
+        } else if let Err(fault) = self.sim.history.stamped(writer.number, stamp, timestamp.0, lateness_s) {
             self.sim.fail(fault);
         }
     }

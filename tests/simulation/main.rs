@@ -14,7 +14,7 @@
 //! partitions in one or both directions, lost, duplicated and late messages, slow nodes, clock steps, full disks and
 //! hanging syncs. In half of the seeds the closed timestamp lags by three seconds instead of sixty, so that late
 //! messages exceed every bound. In a third, one disk at a time is corrupted or reverts to an older image. In a
-//! quarter, tables take backdated writes (`backdated.rs`).
+//! quarter, tables take backdated writes (`backdated.rs`), and in some of these their lateness changes (`altering.rs`).
 //!
 //! In the seeds above a billion the ring changes as well (`operator.rs`): plans add and remove nodes, zones, a region and
 //! copies, or are aborted, and dead nodes are replaced or removed. `moves.rs` and `fences.rs` have their invariants.
@@ -64,6 +64,7 @@ use cluster::Report;
 use scheduler::Tally;
 use shape::{ARCHIVING_FROM, MOVING_FROM, SERIAL_FROM};
 
+mod altering;
 mod audit;
 mod backdated;
 mod backups;
@@ -162,6 +163,11 @@ const REACHED: &[&str] = &[
     "rows copied by merges",
     "rollbacks aimed at merges",
     "backdated writes seen hidden",
+    "lateness raised",
+    "lateness lowered",
+    "timestamps altered",
+    "purge_by altered",
+    "purge rules confirmed",
 ];
 
 /// Seeds with a changing ring in the ordinary suite.

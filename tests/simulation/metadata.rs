@@ -122,8 +122,9 @@ impl Node {
     fn take_up(&mut self, sim: &mut Sim, state: &ClusterState) -> trefoil::Result<()> {
         let (own, at, time, before) = (self.id(), self.at, Stamp(self.wall_us(sim)), self.state.clone());
         let Process { store, exchange, .. } = self.running();
+        store.set_purge_rules(|table| state.purge_rule(table));
         store.set_tables(&specs(state))?;
-        store.set_purge_gates(|table| state.purge_gate(table));
+        store.set_purge_rules(|table| state.purge_rule(table));
         let duties = Duties::of(state, own, &store.marks());
         duties.take_up(store, || &mut *exchange, Instant(sim.now_us), time)?;
         // A new placement version brings the exchange's set up to date.

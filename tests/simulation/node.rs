@@ -18,7 +18,7 @@ use trefoil::model::{Identity, Instant, NodeId, Stamp, VnodeBits};
 use trefoil::received::Slice;
 use trefoil::received::exchange::Exchange;
 use trefoil::received::lagged::LaggedWatermarks;
-use trefoil::repair::FetchOutcome;
+use trefoil::repair::{Confirmation, FetchOutcome};
 use trefoil::requests::Stamper;
 use trefoil::store::Store;
 use trefoil::vfs::Vfs;
@@ -98,6 +98,7 @@ pub struct Process {
     pub copier: Copier,
     pub fetching: Fetching,
     pub auditor: Auditor,
+    pub confirmation: Confirmation,
     pub streaming: Streaming,
     pub driving: Driving,
     /// `None` in runs without backups.
@@ -204,7 +205,10 @@ impl Node {
             Timer::Sweep => self.sweep(sim),
             Timer::Pending => self.run_pending(sim),
             Timer::Ping => self.ping(sim),
-            Timer::Report => self.report(sim),
+            Timer::Report => {
+                self.report(sim);
+                self.follow_purge_rules(sim);
+            }
             Timer::Hints => self.deliver_hints(sim),
             Timer::Save => self.save_reconciled(sim),
             Timer::Copy => self.look_after_losses(sim),

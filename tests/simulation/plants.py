@@ -59,11 +59,11 @@ PLANTS = [
         "        let others = self.memory.unflushed.begin(")]),
     (6, "a deletion is purged by its age, 30 seconds", [(
         "src/compaction/purge.rs",
-        "        let Some((key, limit)) = &mut self.partition else { return Ok(false) };\n",
+        "        self.judge.may_purge(",
         "        if crate::planted(6) {\n            return Ok(timestamp.0 < (self.now_s - 30) * 1_000_000);\n        }\n"
-        "        let Some((key, limit)) = &mut self.partition else { return Ok(false) };\n")]),
+        "        self.judge.may_purge(")]),
     (7, "a purge forgets the lateness of the table", [(
-        "src/store/limits.rs",
+        "src/store/horizon.rs",
         "let lateness_us = i64::from(spec.lateness_s)",
         "let lateness_us = i64::from(if crate::planted(7) { 0 } else { spec.lateness_s })")]),
     (8, "a replica that has told nothing does not hold back what is reconciled", [(
@@ -155,8 +155,8 @@ PLANTS = [
         "        self.acknowledged |= bit(replica) & self.targets;\n")]),
     (24, "digests leave deletions out", [(
         "src/coordinator/digest.rs",
-        "        self.below.is_some_and(|below| timestamp < below)",
-        "        crate::planted(24) || self.below.is_some_and(|below| timestamp < below)")]),
+        "        self.below.is_some_and(|below| is_below_bound(",
+        "        crate::planted(24) || self.below.is_some_and(|below| is_below_bound(")]),
     (25, "the promise is not kept over a restart, and nobody greeted reminds of it", [(
         "src/received/exchange/handshake.rs",
         "let promised = remembered.map(|report| report.closed_through);",
@@ -234,7 +234,7 @@ PLANTS = [
         "!self.state.allows_backdated(table.id, stamp)",
         "!self.state.allows_backdated(table.id, stamp) && !crate::planted(40)")]),
     (41, "compaction ignores the purge gate", [(
-        "src/store/limits.rs",
+        "src/store/horizon.rs",
         "self.gate == Stamp::default() ||",
         "crate::planted(41) || self.gate == Stamp::default() ||")]),
     (42, "requests do not carry the suspension count", [(
@@ -246,9 +246,39 @@ PLANTS = [
         "if self.is_backdated_unknown(&record) {",
         "if self.is_backdated_unknown(&record) && !crate::planted(43) {")]),
     (44, "digests leave old tombstones out during a suspension", [(
-        "src/requests/read/mod.rs",
-        "(reconciled > table.state.purge_gate(table.table.id))",
-        "(crate::planted(44) || reconciled > table.state.purge_gate(table.table.id))")]),
+        "src/metadata/purge_rule.rs",
+        "(watermark > self.purge_gate(table.id))",
+        "(crate::planted(44) || watermark > self.purge_gate(table.id))")]),
+    (200, "a lowered lateness is used before the nodes have confirmed it", [(
+        "src/metadata/purge_rule.rs",
+        "pending: Some(_), .. }) => Stamp(i64::MAX),",
+        "pending: Some(_), .. }) => Stamp(if crate::planted(200) { 0 } else { i64::MAX }),")]),
+    (201, "a raised lateness reaches below what may be purged", [(
+        "src/metadata/purge_rule.rs",
+        "lateness_s.min(u32::try_from(above_floor_s).unwrap_or(u32::MAX))",
+        "lateness_s.min(u32::try_from(above_floor_s).ok().filter(|_| !crate::planted(201)).unwrap_or(u32::MAX))")]),
+    (202, "a raised lateness is used before the nodes have confirmed it", [(
+        "src/metadata/purge_rule.rs",
+        "|pending| pending.lowest_s)",
+        "|pending| if crate::planted(202) { table.options.lateness_s } else { pending.lowest_s })")]),
+    (203, "one confirmation is enough", [(
+        "src/metadata/purge_rule.rs",
+        "            if pending.awaited.is_empty() {",
+        "            if pending.awaited.is_empty() || crate::planted(203) {")]),
+    (204, "the exact check of a tombstone ignores data in the same row", [(
+        "src/store/purge_check.rs",
+        "Scope::Row(row) => self",
+        "Scope::Row(_) if crate::planted(204) => None,\n            Scope::Row(row) => self")]),
+    (205, "deletion times are compared without the lateness, and before all replicas have the tombstone", [(
+        "src/store/horizon.rs",
+        "        let is_everywhere =",
+        "        if crate::planted(205) && self.purge_by != PurgeBy::Timestamp {\n"
+        "            return Some(Timestamp(i64::MAX));\n        }\n"
+        "        let is_everywhere =")]),
+    (206, "reads of a bounded table are not checked for a suspension, nor are fetched mutations", [(
+        "src/requests/backdated.rs",
+        "state.level() >= Level::THREE &&",
+        "state.level() >= Level::THREE && !crate::planted(206) &&")]),
     (45, "a merge gives nothing to the other replicas", [(
         "src/repair/mod.rs",
         "self.purpose != Purpose::Fill || *node",

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::altering::Altering;
 use super::audit::Suspensions;
 use super::backdated::Backdating;
 use super::backups::Backups;
@@ -40,6 +41,8 @@ pub struct Sim {
     pub metadata: MetadataLog,
     pub backdating: Backdating,
     pub suspensions: Suspensions,
+    /// `None` in runs whose tables keep their options.
+    pub altering: Option<Altering>,
     /// The node whose disk has lost something: one at a time, as what two of three have lost nobody can give back.
     pub damaged: Option<usize>,
     pub oracle: Oracle,
@@ -73,6 +76,7 @@ impl Sim {
             metadata: MetadataLog::new(&shape.state),
             backdating: Backdating::default(),
             suspensions: Suspensions::new(),
+            altering: None,
             damaged: None,
             is_paged: seed.is_multiple_of(3),
             shape,

@@ -45,6 +45,7 @@ pub struct Table {
     pub id: TableId,
     pub keyspace: KeyspaceId,
     pub durability: Durability,
+    /// The greatest that it ever has.
     pub lateness_us: i64,
 }
 

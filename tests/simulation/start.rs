@@ -133,7 +133,7 @@ impl Node {
         if sim.is_paged {
             store.use_tiny_paged_sstables();
         }
-        store.set_purge_gates(|table| self.state.purge_gate(table));
+        store.set_purge_rules(|table| self.state.purge_rule(table));
         if sim.shape.is_archiving {
             store.set_archived(Some(Default::default()))?;
         }
@@ -242,6 +242,7 @@ impl Node {
             copier: Copier::default(),
             fetching: Fetching::new(self.id()),
             auditor: Default::default(),
+            confirmation: Default::default(),
             streaming: Streaming::default(),
             driving: Driving::default(),
             archiver: self.open_archive(sim, start)?,
