@@ -4,6 +4,7 @@
 //! ```text
 //!   fill      missing mutations are in no log. Source: one replica that has their IDs.
 //!             Merge its pages with ours ─► log the data that is missing here
+//!             (below cluster level 3, and for restores; otherwise only differences are sent: see stream/fill.rs)
 //!   rebuild   this node lost data. Sources: at least a quorum of the others, or fewer if an operator accepts the loss.
 //!             Merge their pages ─► log all of it here, and send each source the data that it lacks
 //!             (at cluster level 1; from level 2 on, rebuilds copy SSTable blocks: see stream/mod.rs)

@@ -12,14 +12,15 @@
 use std::collections::BTreeMap;
 
 use super::Store;
-use super::view::View;
+use super::missed::NO_FLOOR;
+use super::view::{LiveFile, View};
 use crate::codec::EncodedRow;
 use crate::codec::entry::put_entry;
 use crate::codec::sha256::Sha256;
 use crate::compaction::Purge;
 use crate::model::{
     Direction, Fragment, Merge, PartitionKey, ReadCommand, ReadCost, ScanRange, Slice, Stream, TableId, Target,
-    Timestamp, TokenRange,
+    Timestamp, TokenRange, Type,
 };
 use crate::sstable::{Access, FragmentStream};
 use crate::{Error, Result};
@@ -147,7 +148,7 @@ impl Store {
         let (view, spec) = (table.view(), table.spec());
         self.admit(spec.keyspace, &view, &whole_rows(range.table, range.tokens))?;
         let digests = || {
-            let merged = Merge::new(scan(&view, range.tokens, range.after.as_ref())?, Direction::Forward);
+            let merged = Merge::new(scan(&view, range.tokens, range.after.as_ref(), &|_| true)?, Direction::Forward);
             take(Purge::new(merged, range.now_s, spec.live.clone(), |_| Ok(range.purged_before)), limit)
         };
         digests().map_err(|error| self.on_failed_read(table, error, Access::Disk))
@@ -155,15 +156,27 @@ impl Store {
 
     /// Passes merged fragments to `visit` while it returns true, with all tombstones but without dropped columns. Reads
     /// files.
-    pub(crate) fn walk(
+    pub(crate) fn walk(&self, walk: &Walk<'_>, visit: impl FnMut(Fragment<EncodedRow>) -> Result<bool>) -> Result<()> {
+        self.walk_from_floor(walk, NO_FLOOR, visit)
+    }
+
+    /// The same without reading files whose timestamps are all below `floor`. Only data at or above it is then complete.
+    pub(crate) fn walk_from_floor(
         &self,
         walk: &Walk<'_>,
+        floor: Timestamp,
         mut visit: impl FnMut(Fragment<EncodedRow>) -> Result<bool>,
     ) -> Result<()> {
         let tables = self.memory.tables.load();
         let table = tables.get(&walk.table).ok_or(Error::UnknownTable { table: walk.table })?;
         let (view, spec) = (table.view(), table.spec());
         self.admit(spec.keyspace, &view, &whole_rows(walk.table, walk.tokens))?;
+        // A tombstone covers counters whatever their timestamps.
+        let has_counters = spec.columns.iter().any(|(_, ty)| matches!(ty, Type::Counter));
+        let is_read = |file: &LiveFile| {
+            let stats = file.sstable.stats();
+            stats.timestamps.is_none_or(|(_, newest)| newest >= floor) || (has_counters && stats.tombstones > 0)
+        };
         let mut drain = |sources: Vec<FragmentStream>| -> Result<bool> {
             let merged = Merge::new(sources, Direction::Forward);
             let mut fragments = Purge::new(merged, walk.now_s, spec.live.clone(), |_| Ok(None));
@@ -175,9 +188,10 @@ impl Store {
             Ok(true)
         };
         let mut run = || -> Result<()> {
-            let wants_more = walk.first.map_or(Ok(true), |(key, slices)| drain(partition(&view, key, slices)?))?;
+            let wants_more =
+                walk.first.map_or(Ok(true), |(key, slices)| drain(partition(&view, key, slices, &is_read)?))?;
             if wants_more && walk.continues {
-                drain(scan(&view, walk.tokens, walk.first.map(|(key, _)| key))?)?;
+                drain(scan(&view, walk.tokens, walk.first.map(|(key, _)| key), &is_read)?)?;
             }
             Ok(())
         };
@@ -185,24 +199,32 @@ impl Store {
     }
 }
 
+/// Selects the files that a scan reads.
+type IsRead<'a> = &'a dyn Fn(&LiveFile) -> bool;
+
 /// The sources of the partitions within `tokens` that follow `after`.
-fn scan(view: &View, tokens: TokenRange, after: Option<&PartitionKey>) -> Result<Vec<FragmentStream>> {
+fn scan(
+    view: &View,
+    tokens: TokenRange,
+    after: Option<&PartitionKey>,
+    is_read: IsRead<'_>,
+) -> Result<Vec<FragmentStream>> {
     let range = ScanRange { after: after.map(|key| (key.token(), key.bytes().clone())), tokens };
     let (all, mut sources) = ([Slice::all()], Vec::new());
     sources.extend(view.memtables().map(|memtable| memtable.scan(range.clone(), &all, Direction::Forward)));
-    for file in view.files.within(&range, &all).filter(|file| file.sstable.may_matter_to_scan(&range, &all)) {
+    for file in view.files.within(&range, &all).filter(|file| is_read(file) && file.sstable.may_matter_to_scan(&range, &all)) {
         sources.push(file.sstable.scan(range.clone(), &all, Direction::Forward, Access::Disk)?);
     }
     Ok(sources)
 }
 
 /// The sources of some slices of one partition.
-fn partition(view: &View, key: &PartitionKey, slices: &[Slice]) -> Result<Vec<FragmentStream>> {
+fn partition(view: &View, key: &PartitionKey, slices: &[Slice], is_read: IsRead<'_>) -> Result<Vec<FragmentStream>> {
     let (mut sources, mut cost) = (Vec::new(), ReadCost::default());
     for memtable in view.memtables() {
         sources.extend(memtable.partition(key, slices, Direction::Forward)?);
     }
-    for file in view.files.holding(key.token()) {
+    for file in view.files.holding(key.token()).filter(|file| is_read(file)) {
         let found = file.sstable.partition(key, slices, &[], Direction::Forward, Access::Disk, &mut cost)?;
         sources.extend(found.map(|found| found.fragments));
     }
@@ -210,7 +232,7 @@ fn partition(view: &View, key: &PartitionKey, slices: &[Slice]) -> Result<Vec<Fr
 }
 
 /// The tokens as a read, which a quarantined file may forbid.
-fn whole_rows(table: TableId, tokens: TokenRange) -> ReadCommand {
+pub(super) fn whole_rows(table: TableId, tokens: TokenRange) -> ReadCommand {
     ReadCommand {
         table,
         target: Target::Scan(tokens),

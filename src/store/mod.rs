@@ -68,6 +68,7 @@ mod major;
 mod manifest;
 mod memo;
 mod memory;
+mod missed;
 mod names;
 mod ownership;
 mod page;

@@ -15,9 +15,10 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::change::{Change, State};
+use super::missed::NO_FLOOR;
 use super::ownership::Foreign;
 use crate::commitlog::Position;
-use crate::model::{KeyspaceId, MutationName, Stamp, Vnode};
+use crate::model::{KeyspaceId, MutationName, Stamp, Timestamp, Vnode};
 use crate::received::gathered::Gathered;
 use crate::received::told::{Floors, Told};
 use crate::received::{ReceivedSet, ReceivedSets, Slice};
@@ -55,6 +56,9 @@ pub(super) struct Names {
     pub(super) withdrawals: BTreeMap<Slice, u64>,
     /// The IDs that each slice had when it lost data in this run, until it is rebuilt.
     pub(super) before_loss: ReceivedSets,
+    /// The slices that got IDs without their records in this run: the closed timestamp when that last happened, and a
+    /// floor of the write timestamps of all these mutations.
+    pub(super) adoptions: BTreeMap<Slice, (Stamp, Timestamp)>,
     /// Groups of records that are about to be logged, or are logged and not all told yet; in log order.
     unsettled: VecDeque<Unsettled>,
 }
@@ -158,10 +162,16 @@ impl Names {
     }
 
     /// Names that the manifest has, with the data that they stand for.
-    pub(super) fn adopted(&mut self, slice: Slice, names: &ReceivedSet) {
+    pub(super) fn adopted(&mut self, slice: Slice, names: &ReceivedSet, floor: Timestamp) {
         self.sets();
         self.sets.entry(slice).or_default().union(names);
         self.grown.insert(slice);
+        self.note_adoption(slice, floor);
+    }
+
+    fn note_adoption(&mut self, slice: Slice, floor: Timestamp) {
+        let floor = self.adoptions.get(&slice).map_or(floor, |(_, earlier)| floor.min(*earlier));
+        self.adoptions.insert(slice, (self.closed_through, floor));
     }
 
     /// Leaves out the runs that are settled: nothing is left to be said of them.
@@ -277,6 +287,7 @@ impl Names {
     pub(super) fn forget_keyspaces(&mut self, gone: &BTreeSet<KeyspaceId>) {
         self.sets.retain(|(keyspace, _), _| !gone.contains(keyspace));
         self.named_from.retain(|(keyspace, _), _| !gone.contains(keyspace));
+        self.adoptions.retain(|(keyspace, _), _| !gone.contains(keyspace));
         for slices in [&mut self.unsaved, &mut self.grown, &mut self.withdrawn] {
             slices.retain(|(keyspace, _)| !gone.contains(keyspace));
         }
@@ -289,6 +300,7 @@ impl Names {
         self.named_from.insert(slice, from);
         self.sets.insert(slice, names.clone());
         self.grown.insert(slice);
+        self.note_adoption(slice, NO_FLOOR);
     }
 
     /// A sync begins that makes everything durable that was logged, which is up to `end`.

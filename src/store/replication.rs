@@ -16,8 +16,9 @@ use parking_lot::MutexGuard;
 
 use super::Store;
 use super::change::Change;
+use super::missed::NO_FLOOR;
 use crate::commitlog::{Everywhere, Named, Reading};
-use crate::model::{MutationName, Stamp};
+use crate::model::{MutationName, Stamp, Timestamp};
 use crate::received::told::Reconciled;
 use crate::received::{ReceivedSet, ReceivedSets, Slice};
 use crate::{Error, Result};
@@ -65,6 +66,11 @@ impl Store {
     /// # Errors
     /// [`Error::Invalid`] if the slice was withdrawn meanwhile: its data goes, that of these names too.
     pub fn adopt(&self, slice: Slice, names: &ReceivedSet) -> Result<()> {
+        self.adopt_from_floor(slice, names, NO_FLOOR)
+    }
+
+    /// The same if the mutations that are new here have no write timestamp below `floor`.
+    pub(crate) fn adopt_from_floor(&self, slice: Slice, names: &ReceivedSet, floor: Timestamp) -> Result<()> {
         self.sync()?;
         let mut manifest = self.manifest.lock();
         if self.memory.withdrawn.load().contains_key(&slice) || self.marks().is_foreign(slice) {
@@ -76,7 +82,7 @@ impl Store {
         let mut set = self.memory.names.lock().of(slice);
         set.union(names);
         manifest.commit(vec![Change::Received(slice.0, slice.1, set)])?;
-        self.memory.names.lock().adopted(slice, names);
+        self.memory.names.lock().adopted(slice, names, floor);
         Ok(())
     }
 

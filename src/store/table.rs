@@ -203,6 +203,14 @@ impl Table {
         self.view.load_full()
     }
 
+    /// The view, and the highest HLC timestamp of the records in its memtables.
+    pub(super) fn view_with_unflushed_stamp(&self) -> (Arc<View>, Option<Stamp>) {
+        let active = self.active.lock();
+        let view = self.view();
+        let last = view.frozen.iter().map(|frozen| frozen.stamps.1).chain(active.begin.map(|_| active.stamps.1)).max();
+        (view, last)
+    }
+
     /// The right to insert, with the memtable prepared for these tokens. Until it is dropped the view stays as it is.
     pub(super) fn writer(&self, tokens: &[Token], unflushed: &Arc<Unflushed>) -> Writer<'_> {
         let mut active = self.active.lock();

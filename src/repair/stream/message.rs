@@ -4,14 +4,20 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
+use super::sketch::{Summary, Tally};
 use crate::Result;
+use crate::codec::compress::{put_block, read_block};
+use crate::codec::mutation::{MutationParts, decode_mutation, encode_mutation};
 use crate::codec::position::{put_position, read_position};
 use crate::codec::wire::{Wire, wire_as, wire_enum, wire_struct};
 use crate::coordinator::Digest;
 use crate::metadata::Epoch;
-use crate::model::{KeyspaceId, NodeId, PagePosition, Stamp, TableId, Vnode};
+use crate::model::{Bound, KeyspaceId, Mutation, NodeId, PagePosition, PartitionKey, Stamp, TableId, Vnode};
 use crate::received::told::Told;
 use crate::store::StreamedFile;
+
+/// lz4 shrinks data at most this many times.
+const COMPRESSION_RATIO_MAX: usize = 256;
 
 /// A receiver's call to a source.
 #[derive(Debug, Clone, PartialEq)]
@@ -36,6 +42,12 @@ pub(super) enum Question {
     Piece { session: SessionId, file: u32, piece: u32 },
     /// Answered with no bytes.
     Close { session: SessionId },
+    /// Begins a fill. Answered with a [`Survey`]. This and the following questions need cluster level 3.
+    Survey { vnode: Vnode, placement: u64, watermark: Stamp },
+    /// Answered with a [`Measure`].
+    Measure { chunk: Chunk, watermark: Stamp },
+    /// Answered with [`Missing`].
+    Compare { chunk: Chunk, summary: Summary },
 }
 
 /// One table in one vnode, and the versions under which a source may read or write it.
@@ -103,6 +115,65 @@ pub(super) struct Offer {
     pub(super) files: Vec<StreamedFile>,
 }
 
+/// A source's mutation IDs of one vnode, and where the data of those above the receiver's watermark is.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub(super) struct Survey {
+    /// Metadata of this epoch have every table that the IDs refer to.
+    pub(super) epoch: Epoch,
+    pub(super) incarnation: u64,
+    pub(super) told: Told,
+    /// The tables in which the receiver may lack something.
+    pub(super) tables: BTreeMap<TableId, Filter>,
+}
+
+/// Selects the data of a table that a fill compares.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Filter {
+    /// Data with a lower timestamp is left out.
+    pub(super) floor_us: i64,
+    /// So are tombstones and expired cells below this one.
+    pub(super) purgeable_us: Option<i64>,
+    /// Values that have expired by then are not hashed.
+    pub(super) now_s: i64,
+}
+
+/// A place between the rows of a table. A partition's header follows its lowest bound.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Position {
+    pub(super) partition: PartitionKey,
+    pub(super) bound: Bound,
+}
+
+/// The data of one table in one vnode between two positions. An absent side is open.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Chunk {
+    pub(super) scope: Scope,
+    pub(super) filter: Filter,
+    pub(super) from: Option<Position>,
+    pub(super) to: Option<Position>,
+    /// Reading stops early after this many bytes.
+    pub(super) limit_bytes: u64,
+}
+
+/// A source's items of a chunk, up to `cut` if it has stopped early.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Measure {
+    pub(super) cut: Option<Position>,
+    pub(super) tally: Tally,
+    /// Their size.
+    pub(super) bytes: u64,
+    /// The partition and range tombstones among them that are above the watermark; see [`pack`].
+    pub(super) deletions: Bytes,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Missing {
+    /// The summary is too small for the differences.
+    TooMany,
+    /// The items that the summary lacks, up to `cut` if the source has stopped early; see [`pack`].
+    Items { cut: Option<Position>, mutations: Bytes },
+}
+
 wire_struct!(Request { from, epoch, keyspace, question });
 wire_enum!(Question {
     0 => Status { vnodes },
@@ -111,6 +182,9 @@ wire_enum!(Question {
     3 => Open { incarnation, placements, piece_bytes },
     4 => Piece { session, file, piece },
     5 => Close { session },
+    6 => Survey { vnode, placement, watermark },
+    7 => Measure { chunk, watermark },
+    8 => Compare { chunk, summary },
 });
 wire_struct!(Scope { table, vnode, placement, incarnation, suspensions });
 wire_struct!(Status { epoch, incarnation, closed, vnodes });
@@ -121,6 +195,12 @@ wire_enum!(PageReply {
     2 => Page { entries, end },
 });
 wire_struct!(Offer { session, epoch, vnodes, suspensions, files });
+wire_struct!(Survey { epoch, incarnation, told, tables });
+wire_struct!(Filter { floor_us, purgeable_us, now_s });
+wire_struct!(Position { partition, bound });
+wire_struct!(Chunk { scope, filter, from, to, limit_bytes });
+wire_struct!(Measure { cut, tally, bytes, deletions });
+wire_enum!(Missing { 0 => TooMany {}, 1 => Items { cut, mutations } });
 wire_struct!(Digest { 0 });
 wire_as!(PagePosition, |position, out| put_position(out, position), |reader| read_position(reader));
 wire_as!(Told, |told, out| told.encode(out), |reader| Told::decode(reader));
@@ -145,8 +225,41 @@ impl Request {
 
     /// Whether it reads table data. A receiver makes many such calls at once, and the source should run only a few.
     pub fn is_read(&self) -> bool {
-        matches!(self.question, Question::Page { .. } | Question::Piece { .. })
+        matches!(self.question, Question::Page { .. } | Question::Piece { .. }) || self.is_fill()
     }
+
+    /// Whether it belongs to a [`super::Fill`].
+    #[doc(hidden)]
+    pub fn is_fill(&self) -> bool {
+        matches!(self.question, Question::Survey { .. } | Question::Measure { .. } | Question::Compare { .. })
+    }
+}
+
+/// A list of mutations as one compressed block.
+pub(super) fn pack(mutations: &[Mutation]) -> Bytes {
+    let encode = |mutation: &Mutation| {
+        let mut bytes = Vec::new();
+        encode_mutation(mutation, &mut bytes);
+        Bytes::from(bytes)
+    };
+    let (encoded, mut block): (Vec<Bytes>, Vec<u8>) = (mutations.iter().map(encode).collect(), Vec::new());
+    put_block(&mut block, &encoded.to_wire());
+    block.into()
+}
+
+/// Reads what [`pack`] wrote.
+pub(super) fn unpack(block: Bytes) -> Result<Vec<Mutation>> {
+    let bytes_max = block.len().saturating_mul(COMPRESSION_RATIO_MAX);
+    let mut mutations = Vec::new();
+    for encoded in Vec::<Bytes>::from_wire(WHAT, read_block(block, bytes_max)?)? {
+        let MutationParts { table, key, deletion, static_row, rows: encoded_rows, ranges } = decode_mutation(encoded)?;
+        let (static_row, mut rows) = (static_row.map(|row| row.decode()).transpose()?, Vec::new());
+        for (clustering, row) in encoded_rows {
+            rows.push((clustering, row.decode()?));
+        }
+        mutations.push(Mutation { table, key, deletion, static_row, rows, ranges });
+    }
+    Ok(mutations)
 }
 
 /// Decodes `bytes` as a request and as each kind of answer, and encodes again whichever succeed. For fuzzing.
@@ -155,8 +268,14 @@ pub fn reencode(bytes: &Bytes) -> Vec<Vec<u8>> {
     fn again<T: Wire>(bytes: &Bytes) -> Option<Vec<u8>> {
         T::from_wire(WHAT, bytes.clone()).ok().map(|message| message.to_wire())
     }
-    [again::<Request>, again::<Status>, again::<PageReply>, again::<Offer>]
-        .iter()
-        .filter_map(|again| again(bytes))
-        .collect()
+    // These parts are opaque in their messages, and have no canonical encoding.
+    if let Ok(Missing::Items { mutations, .. }) = Missing::from_wire(WHAT, bytes.clone()) {
+        drop(unpack(mutations));
+    }
+    if let Ok(Request { question: Question::Compare { summary, .. }, .. }) = Request::decode(bytes.clone()) {
+        drop(summary.missing(&BTreeSet::from([1])));
+    }
+    let streaming = [again::<Request>, again::<Status>, again::<PageReply>, again::<Offer>];
+    let filling = [again::<Survey>, again::<Measure>, again::<Missing>];
+    streaming.iter().chain(&filling).filter_map(|again| again(bytes)).collect()
 }

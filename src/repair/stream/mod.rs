@@ -18,6 +18,8 @@
 //! [`Receiver`] is the receiving side and [`answer`] the sending side. Both block on the disk. No progress is saved
 //! within a batch: after an error, the next attempt starts with the vnodes that are left.
 //!
+//! From cluster level 3 on, the fill of an intact vnode uses the same calls and checks (`fill.rs`).
+//!
 //! **Invariants:**
 //!
 //! - IDs are adopted only if their source reported them before its data was read, and without a restart in between.
@@ -39,6 +41,8 @@ use crate::received::exchange::Exchange;
 use crate::received::told::Floors;
 use crate::store::{Adoption, Refill, Store};
 
+#[doc(hidden)]
+pub use fill::{Fill, FillAction};
 pub use message::{Request, reencode};
 pub use receiver::Receiver;
 pub use source::{Reply, SESSION_IDLE_US, Sessions, answer};
@@ -46,10 +50,14 @@ pub use source::{Reply, SESSION_IDLE_US, Sessions, answer};
 mod batch;
 mod calls;
 mod equalize;
+mod fill;
+mod fill_source;
+mod items;
 mod message;
 mod pull;
 mod receiver;
 mod room;
+mod sketch;
 mod source;
 
 /// One node, as both sides of the protocol see it. The functions return current values on every call.

@@ -116,12 +116,15 @@ pub fn answer(local: &Local<'_>, sessions: &Sessions, request: Request) -> Resul
             sessions.close(from, session);
             Ok(Reply::default())
         }
+        Question::Survey { vnode, placement, watermark } => Ok(Reply::of(&source.survey(vnode, placement, watermark)?)),
+        Question::Measure { chunk, watermark } => Ok(Reply::of(&source.measure(chunk, watermark)?)),
+        Question::Compare { chunk, summary } => Ok(Reply::of(&source.compare(chunk, &summary)?)),
     }
 }
 
-struct Source<'a> {
-    local: &'a Local<'a>,
-    keyspace: KeyspaceId,
+pub(super) struct Source<'a> {
+    pub(super) local: &'a Local<'a>,
+    pub(super) keyspace: KeyspaceId,
 }
 
 impl Source<'_> {
@@ -221,7 +224,7 @@ impl Source<'_> {
     }
 
     /// Backdated data must reach only nodes that have stopped purging its table.
-    fn check(&self, scope: &Scope) -> Result<(), String> {
+    pub(super) fn check(&self, scope: &Scope) -> Result<(), String> {
         self.intact(scope.vnode, scope.placement, scope.incarnation)?;
         match (self.local.state)().suspension_count(scope.table) == scope.suspensions {
             true => Ok(()),
@@ -230,7 +233,7 @@ impl Source<'_> {
     }
 
     /// This node's standing, if it can be a source of the vnode under these versions.
-    fn intact(&self, vnode: Vnode, placement: u64, incarnation: u64) -> Result<Standing, String> {
+    pub(super) fn intact(&self, vnode: Vnode, placement: u64, incarnation: u64) -> Result<Standing, String> {
         let standing = (self.local.standing)(self.slice(vnode));
         if standing.incarnation != incarnation {
             Err("it has restarted".to_owned())

@@ -1,0 +1,73 @@
+//! The sending side of a fill (`fill.rs`). Every answer comes from one reading, and nothing is kept between calls.
+
+use bytes::Bytes;
+
+use super::Fill;
+use super::items::{Item, Scanned, scan};
+use super::message::{Chunk, Filter, Measure, Missing, Survey, pack};
+use super::sketch::{Summary, Tally};
+use super::source::Source;
+use crate::metadata::ClusterState;
+use crate::model::{Stamp, TableId, Timestamp, Vnode};
+use crate::received::told::Told;
+
+/// The most that a receiver may ask this node to read for one answer, in bytes.
+const CHUNK_BYTES_MAX: u64 = 2 * Fill::CHUNK_BYTES;
+
+impl Source<'_> {
+    /// `watermark` is the receiver's.
+    pub(super) fn survey(&self, vnode: Vnode, placement: u64, watermark: Stamp) -> Result<Survey, String> {
+        let (local, slice) = (self.local, (self.keyspace, vnode));
+        let incarnation = (local.standing)(slice).incarnation;
+        let floors = self.intact(vnode, placement, incarnation)?.floors.unwrap_or_default();
+        let told = Told::new(local.store.received_of(slice), floors);
+        let started = Stamp(i64::try_from(incarnation).unwrap_or(i64::MAX));
+        let tables = local.store.missed_floors(slice, watermark, started).map_err(|error| error.to_string())?;
+        // After the IDs, so that the metadata have every table and every suspension of their mutations.
+        let (purged, state) = (self.intact(vnode, placement, incarnation)?.purged, (local.state)());
+        let filter = |(table, floor): (TableId, Timestamp)| {
+            let purgeable_us = purgeable_below(&state, table, purged);
+            (table, Filter { floor_us: floor.0, purgeable_us, now_s: local.wall.seconds() })
+        };
+        Ok(Survey { epoch: state.epoch(), incarnation, told, tables: tables.into_iter().map(filter).collect() })
+    }
+
+    pub(super) fn measure(&self, chunk: Chunk, watermark: Stamp) -> Result<Measure, String> {
+        let (table, mut scanned) = (chunk.scope.table, self.read_chunk(chunk)?);
+        let (cut, tally, bytes) = (scanned.cut.take(), Tally::of(&scanned.hashes()), scanned.bytes);
+        let deletions = self.export(table, scanned, |item| item.deletes_rows_after(watermark.timestamp()))?;
+        Ok(Measure { cut, tally, bytes, deletions })
+    }
+
+    pub(super) fn compare(&self, chunk: Chunk, summary: &Summary) -> Result<Missing, String> {
+        let (table, mut scanned) = (chunk.scope.table, self.read_chunk(chunk)?);
+        let Some(missing) = summary.missing(&scanned.hashes()) else { return Ok(Missing::TooMany) };
+        let cut = scanned.cut.take();
+        Ok(Missing::Items { cut, mutations: self.export(table, scanned, |item| missing.contains(&item.hash))? })
+    }
+
+    fn read_chunk(&self, mut chunk: Chunk) -> Result<Scanned, String> {
+        self.check(&chunk.scope)?;
+        chunk.limit_bytes = chunk.limit_bytes.min(CHUNK_BYTES_MAX);
+        let scanned = scan(self.local, &chunk).map_err(|error| error.to_string())?;
+        // Again, because the vnode may have been lost, or a suspension may have begun, during the read.
+        self.check(&chunk.scope)?;
+        Ok(scanned)
+    }
+
+    /// The receiver must not get a write that this node can still lose.
+    fn export(&self, table: TableId, scanned: Scanned, is_chosen: impl Fn(&Item) -> bool) -> Result<Bytes, String> {
+        let mutations = scanned.into_mutations(table, is_chosen);
+        if !mutations.is_empty() {
+            self.local.store.sync().map_err(|error| error.to_string())?;
+        }
+        Ok(pack(&mutations))
+    }
+}
+
+/// The timestamp below which compaction may drop a table's tombstones, given this node's purge watermark. A fill leaves
+/// them out, as if they were gone: otherwise each one that only one side has purged would be a difference.
+fn purgeable_below(state: &ClusterState, table: TableId, purged: Stamp) -> Option<i64> {
+    let lateness_us = i64::from(state.table(table)?.options.lateness_s) * 1_000_000;
+    (purged > state.purge_gate(table)).then(|| purged.0.saturating_sub(lateness_us))
+}
