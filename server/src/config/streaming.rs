@@ -10,7 +10,7 @@ const MIB_PER_S: Number = number(
     1,
     1 << 20,
     128,
-    "Limit on the data that moves and rebuilds read from this node, and send to it",
+    "Limit on data that moves and rebuilds read here, and that they or fills send here",
 );
 
 /// The limit of moves and rebuilds on this node.

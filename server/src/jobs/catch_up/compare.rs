@@ -1,4 +1,4 @@
-//! Repairs a whole vnode from a peer when no commit log has the missing mutations.
+//! Repairs a whole vnode from a peer: for a restore, and below cluster level 3 if no commit log has the missing mutations.
 //!
 //! ```text
 //!   their set, and what they knew to be everywhere before      ─► refused here if deletions were purged since then
@@ -22,7 +22,14 @@ use crate::peers::epoch_from_proto;
 use crate::replication::{Replication, off_runtime, wait_for_epoch};
 
 /// Keeps deletions from being purged while data is on its way that may be older.
-struct Pin<'a>(&'a Replication, Slice);
+pub(super) struct Pin<'a>(&'a Replication, Slice);
+
+impl<'a> Pin<'a> {
+    pub(super) fn new(replication: &'a Replication, slice: Slice) -> Pin<'a> {
+        replication.exchange.lock().pin(slice);
+        Pin(replication, slice)
+    }
+}
 
 impl Drop for Pin<'_> {
     fn drop(&mut self) {
@@ -35,8 +42,7 @@ pub(crate) async fn compare(cluster: &Cluster, slice: Slice, node: NodeId) -> Re
     let replication = &cluster.shared.replication;
     let present = || ground(&cluster.shared.cluster.load(), slice).ok_or("the keyspace was dropped");
     let ground = present()?;
-    replication.exchange.lock().pin(slice);
-    let _pin = Pin(replication, slice);
+    let _pin = Pin::new(replication, slice);
     let found = found(cluster, node, slice).await?;
     let purged = replication.exchange.lock().purged(slice);
     let source = Sources::to_fill(&ground.replicas, purged, node, found).map_err(|obstacle| obstacle.to_string())?;

@@ -159,7 +159,7 @@ async fn send(cluster: &Cluster, node: NodeId, call: v1::ReplicationCall) -> Res
 }
 
 /// Logs records here, and waits until they are there for good.
-async fn log_all(cluster: &Cluster, records: Vec<CheckedRecord>) -> Result<(), String> {
+pub(super) async fn log_all(cluster: &Cluster, records: Vec<CheckedRecord>) -> Result<(), String> {
     cluster.intake.log_all(records, |job| cluster.shared.replica.submit(job)).await
 }
 

@@ -17,6 +17,7 @@ use trefoil_proto::v1::replication_call::Call;
 
 use super::compare::compare;
 use super::copy::{ask, count_import};
+use super::fill::fill_differences;
 use crate::clock;
 use crate::cluster::Cluster;
 use crate::replication::{ANSWER_BYTES_MAX, wanted};
@@ -62,7 +63,7 @@ impl Fetching {
         while let Some(task) = self.fetcher.next_task() {
             let is_fill = |task: &FetchTask| matches!(task, FetchTask::Fill(..));
             if is_fill(&task) && !self.tasks.values().any(is_fill) {
-                tracing::warn!("no commit log has some missing mutations; repairing whole vnodes from peers");
+                tracing::warn!("no commit log has some missing mutations; comparing their vnodes with peers");
             }
             self.tasks.insert(self.running.spawn(execute(cluster.clone(), task.clone())).id(), task);
         }
@@ -139,14 +140,19 @@ async fn fetch(cluster: &Cluster, node: NodeId, wanted: &ReceivedSets) -> Result
     Ok(found)
 }
 
-async fn fill(cluster: &Cluster, node: NodeId, slice: Slice) -> FetchOutcome {
+async fn fill(cluster: &Arc<Cluster>, node: NodeId, slice: Slice) -> FetchOutcome {
     let (keyspace, vnode) = (cluster.keyspace_name(slice.0), slice.1.0);
-    if let Err(reason) = compare(cluster, slice, node).await {
+    let is_by_pages = cluster.state().level() < Level::THREE;
+    let filled = match is_by_pages {
+        true => compare(cluster, slice, node).await,
+        false => fill_differences(cluster, slice, node).await,
+    };
+    if let Err(reason) = filled {
         tracing::warn!(peer = node.0, keyspace, vnode, reason, "cannot repair the vnode from the peer; retrying");
         note_failure(cluster, node, slice, &reason);
         return FetchOutcome::Failed;
     }
-    tracing::debug!(peer = node.0, keyspace, vnode, "repaired a whole vnode from a peer");
+    tracing::debug!(peer = node.0, keyspace, vnode, "repaired a vnode from a peer");
     cluster.shared.replication.counts.adopted.fetch_add(1, Ordering::Relaxed);
     cluster.shared.replication.fetch_failures.lock().progressed(slice);
     FetchOutcome::Filled

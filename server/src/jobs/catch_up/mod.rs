@@ -3,7 +3,8 @@
 //!
 //! ```text
 //!   fetch     missing mutations, by ID, from a peer's commit log
-//!   compare   a whole vnode, if no commit log has them
+//!   fill      the rows that differ, if no commit log has them
+//!   compare   the same by whole pages, below cluster level 3 and for restores
 //!   rebuild   a vnode that this node lost, or that is new here
 //!   stream    the block transfer of rebuilds and moves, from cluster level 2 on
 //!   purging   suspended for backdated writes, and resumed once the replicas are merged
@@ -15,6 +16,7 @@
 mod compare;
 mod copy;
 mod fetch;
+mod fill;
 mod purging;
 mod rebuild;
 mod seed;

@@ -27,7 +27,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(180);
 const PIECE_RETRIES: u32 = 3;
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-const ABORTED: &str = "the task was aborted";
+pub(super) const ABORTED: &str = "the task was aborted";
 
 /// Runs one attempt at the vnodes of `task`. The error is the reason why the last vnode failed.
 pub(super) async fn receive(cluster: &Arc<Cluster>, task: Task) -> Result<(), String> {
@@ -145,7 +145,7 @@ pub(crate) async fn serve_stream(cluster: &Arc<Cluster>, body: Bytes) -> Result<
     let (replication, received_bytes) = (&cluster.shared.replication, body.len());
     let request = Request::decode(body).map_err(|error| error.to_string())?;
     wait_for_epoch(&cluster.shared.cluster, request.epoch()).await?;
-    let (node, is_read) = (cluster.clone(), request.is_read());
+    let (node, is_read, is_fill) = (cluster.clone(), request.is_read(), request.is_fill());
     let answer = move || {
         let mut since = clock::now();
         let reply =
@@ -158,12 +158,15 @@ pub(crate) async fn serve_stream(cluster: &Arc<Cluster>, body: Bytes) -> Result<
     if !reply.records.is_empty() {
         cluster.intake.log_all(reply.records, |job| cluster.shared.replica.submit(job)).await?;
     }
-    replication.streaming().reading.pass(reply.read_bytes).await;
-    replication.streaming().count(received_bytes, reply.body.len());
+    // A fill is throttled and counted by its receiver.
+    if !is_fill {
+        replication.streaming().reading.pass(reply.read_bytes).await;
+        replication.streaming().count(received_bytes, reply.body.len());
+    }
     Ok(reply.body)
 }
 
-fn with_local<T>(cluster: &Cluster, work: impl FnOnce(&Local<'_>) -> T) -> T {
+pub(super) fn with_local<T>(cluster: &Cluster, work: impl FnOnce(&Local<'_>) -> T) -> T {
     let replication = &cluster.shared.replication;
     let free_bytes = || DiskSpace::of(replication.store.directory()).map_or(u64::MAX, |space| space.free_bytes);
     work(&Local {

@@ -1,0 +1,75 @@
+//! Runs a [`Fill`], the repair of a vnode whose missing mutations are in no commit log, from cluster level 3 on.
+//!
+//! Only messages are charged against a throughput limit. It is the limit of rebuilds, which would move more.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::Bytes;
+use trefoil::model::NodeId;
+use trefoil::received::Slice;
+use trefoil::repair::record_batches;
+use trefoil::repair::stream::{Fill, FillAction};
+use trefoil_proto::v1;
+
+use super::compare::Pin;
+use super::copy::{count_import, log_all};
+use super::stream::{ABORTED, with_local};
+use crate::clock;
+use crate::cluster::Cluster;
+use crate::replication::wait_for_epoch;
+
+/// How long the source may take to answer.
+const CALL_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Copies the data of a vnode that only `source` has, and adopts its mutation IDs.
+pub(super) async fn fill_differences(cluster: &Arc<Cluster>, slice: Slice, source: NodeId) -> Result<(), String> {
+    let replication = &cluster.shared.replication;
+    let _pin = Pin::new(replication, slice);
+    let (mut fill, mut answer, mut room) = (Fill::new(slice, source, Fill::CHUNK_BYTES), Bytes::new(), None);
+    loop {
+        let (node, input) = (cluster.clone(), std::mem::take(&mut answer));
+        let stepped = replication.throttle.read(move || {
+            let mut since = clock::now();
+            let action = with_local(&node, |local| fill.step(local, input));
+            node.foreground.give_way(&mut since);
+            (fill, action)
+        });
+        let action;
+        (fill, action) = stepped.await.ok_or(ABORTED)?;
+        match action? {
+            FillAction::Call(request) => {
+                // Room for an answer is kept until its rows are logged.
+                drop(room.take());
+                room = replication.throttle.reserve().await;
+                answer = call(cluster, source, request).await?;
+            }
+            FillAction::AwaitMetadata(epoch) => {
+                cluster.log.heard(source, epoch);
+                wait_for_epoch(&cluster.shared.cluster, epoch).await?;
+            }
+            FillAction::Log(records) if records.is_empty() => {}
+            FillAction::Log(records) => {
+                replication.throttle.observe(records.iter().map(|record| record.bytes().len() as u64).sum());
+                for batch in record_batches(records.into_iter()) {
+                    let logged = log_all(cluster, batch).await;
+                    logged.map_err(|reason| format!("cannot write the copied rows: {reason}"))?;
+                }
+            }
+            FillAction::Done => return Ok(()),
+        }
+    }
+}
+
+async fn call(cluster: &Cluster, source: NodeId, request: Bytes) -> Result<Bytes, String> {
+    let (replication, sent_bytes) = (&cluster.shared.replication, request.len() as u64);
+    let answer = cluster.rpc.call(source, v1::CallKind::Stream, request, CALL_TIMEOUT).await;
+    let answer = answer.map_err(|error| error.to_string())?;
+    count_import(cluster, source);
+    let bytes = sent_bytes + answer.len() as u64;
+    replication.counts.compared_bytes.fetch_add(bytes, Ordering::Relaxed);
+    replication.throttle.observe(answer.len() as u64);
+    replication.streaming().receiving.pass(bytes).await;
+    Ok(answer)
+}
