@@ -212,7 +212,9 @@ fn scan(
     let range = ScanRange { after: after.map(|key| (key.token(), key.bytes().clone())), tokens };
     let (all, mut sources) = ([Slice::all()], Vec::new());
     sources.extend(view.memtables().map(|memtable| memtable.scan(range.clone(), &all, Direction::Forward)));
-    for file in view.files.within(&range, &all).filter(|file| is_read(file) && file.sstable.may_matter_to_scan(&range, &all)) {
+    for file in
+        view.files.within(&range, &all).filter(|file| is_read(file) && file.sstable.may_matter_to_scan(&range, &all))
+    {
         sources.push(file.sstable.scan(range.clone(), &all, Direction::Forward, Access::Disk)?);
     }
     Ok(sources)

@@ -65,6 +65,7 @@ mod disk_full;
 mod door;
 mod events;
 mod examples;
+mod fill;
 mod flights;
 mod guardrails;
 mod health;

@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 
 use trefoil::codec::CheckedRecord;
-use trefoil::metadata::{Entry, Level};
+use trefoil::metadata::Entry;
 use trefoil::model::{AlterTable, OptionChanges, PurgeBy, Stamp, TableId, Timestamp, Timestamps, Vnode};
 
 use super::backdated::is_backdating;

@@ -1,8 +1,10 @@
 //! A whole cluster and its clients: the loop that lets things happen, and what must hold in the end.
 
+use std::sync::Arc;
+
 use trefoil::codec::EncodedRow;
 use trefoil::coordinator::read_repair;
-use trefoil::metadata::Level;
+use trefoil::metadata::{Entry, Level};
 use trefoil::model::{Direction, Fragment, ReadCommand, Slice, Stamp, TableId, Target, Timestamp, Vnode};
 use trefoil::store::Access;
 use trefoil::store::digest::{DigestRange, compare};
@@ -11,6 +13,7 @@ use super::altering::is_altering;
 use super::backdated::is_backdating;
 use super::event::{Answer, Event, Request};
 use super::faults::AHEAD_US;
+use super::metadata::applied;
 use super::node::{Node, Process};
 use super::operator::Operation;
 use super::random::Random;
@@ -49,11 +52,14 @@ pub struct Report {
 /// Runs one seed to its end.
 pub fn run(seed: u64, is_traced: bool) -> Report {
     let mut random = Random::new(seed);
-    let shape = match is_serial(seed) {
+    let mut shape = match is_serial(seed) {
         _ if is_archiving(seed) => Shape::draw_archiving(&mut random, is_moving(seed)),
         true => Shape::draw_serial(&mut random, is_moving(seed)),
         false => Shape::draw(&mut random, is_backdating(seed), is_moving(seed)),
     };
+    if seed.is_multiple_of(3) {
+        shape.state = Arc::new(applied(&shape.state, &Entry::LevelRaised(Level::THREE)).0);
+    }
     let mut cluster = Cluster::new(seed, shape, random, is_traced);
     if is_altering(seed) {
         cluster.sim.begin_altering();

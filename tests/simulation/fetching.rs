@@ -3,11 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use trefoil::metadata::Level;
 use trefoil::model::{Instant, NodeId};
 use trefoil::received::ReceivedSets;
 use trefoil::repair::{FetchOutcome, FetchTask, FetchTiming, Fetcher, Lacking};
 
 use super::event::Message;
+use super::filling::Filling;
 use super::node::{Node, Process};
 use super::scheduler::Sim;
 use super::shape::place_of;
@@ -25,8 +27,10 @@ pub struct Fetching {
     fetcher: Fetcher,
     /// Requests that were sent, by number, with their deadlines.
     sent: BTreeMap<u64, (FetchTask, u64)>,
-    /// The one fill, and whether `copying.rs` has started it.
+    /// The one fill, and whether it has started.
     fill: Option<(FetchTask, bool)>,
+    /// Its state at level 3. Below that, `copying.rs` runs it.
+    pub filling: Option<Filling>,
     /// Answers with records or pages from the other region.
     imports: u64,
     /// Replicas with which a task has failed in this run.
@@ -38,7 +42,7 @@ impl Fetching {
         let mut timing = FetchTiming::default();
         (timing.patience_us, timing.stall_us, timing.again_us) = (PATIENCE_US, 4 * PATIENCE_US, 5 * PATIENCE_US);
         let fetcher = Fetcher::new(own, timing, 1);
-        Fetching { fetcher, sent: BTreeMap::new(), fill: None, imports: 0, failed: BTreeSet::new() }
+        Fetching { fetcher, sent: BTreeMap::new(), fill: None, filling: None, imports: 0, failed: BTreeSet::new() }
     }
 
     fn finish(&mut self, sim: &Sim, task: FetchTask, outcome: FetchOutcome) {
@@ -52,11 +56,13 @@ impl Fetching {
 impl Node {
     /// Ends the tasks that have failed, plans by the latest reports, and starts new tasks.
     pub fn fetch(&mut self, sim: &mut Sim) {
+        self.expire_fill(sim);
         let (own, state, now) = (self.id(), self.state.clone(), Instant(sim.now_us));
         let Process { fetching, copier, exchange, liveness, .. } = self.running();
         let late = fetching.sent.extract_if(.., |_, (_, deadline_us)| *deadline_us <= now.0);
         let mut failed: Vec<FetchTask> = late.map(|(_, (task, _))| task).collect();
-        failed.extend(fetching.fill.take_if(|(_, is_started)| *is_started && copier.is_idle()).map(|(task, _)| task));
+        let is_idle = copier.is_idle() && fetching.filling.is_none();
+        failed.extend(fetching.fill.take_if(|(_, is_started)| *is_started && is_idle).map(|(task, _)| task));
         failed.into_iter().for_each(|task| fetching.finish(sim, task, FetchOutcome::Failed));
         let behind = Lacking::all(own, exchange, &state, |node| liveness.is_alive(node, now), PATIENCE_US, now);
         fetching.fetcher.plan(behind, now);
@@ -93,7 +99,10 @@ impl Node {
         {
             *is_started = true;
             let (slice, node) = (*slice, *node);
-            self.fill_by_comparing(sim, slice, node);
+            match self.state.level() >= Level::THREE {
+                true => self.start_fill(sim, slice, node),
+                false => self.fill_by_comparing(sim, slice, node),
+            }
         }
         fetches
     }

@@ -34,6 +34,8 @@ pub enum Ticket {
     Request(u64),
     /// Data that this node copies.
     Copied(u64),
+    /// Data that a fill of level 3 copies.
+    Filled(u64),
     /// Data that an audit heals.
     Healed(u64),
     /// Data that the receiver of a stream gives this source.
@@ -207,6 +209,10 @@ impl Node {
             }
             Ticket::Copied(id) => self.on_written(sim, id, outcome.map_err(|reason| format!("{reason:?}"))),
             Ticket::Streamed(id) => self.on_stream_logged(sim, id, outcome.map_err(|reason| format!("{reason:?}"))),
+            Ticket::Filled(id) => {
+                let result = outcome.map(|()| Default::default()).map_err(|reason| format!("{reason:?}"));
+                self.on_fill_result(sim, id, result);
+            }
             Ticket::Healed(id) => {
                 self.on_audit_result(
                     sim,

@@ -15,6 +15,7 @@
 //! hanging syncs. In half of the seeds the closed timestamp lags by three seconds instead of sixty, so that late
 //! messages exceed every bound. In a third, one disk at a time is corrupted or reverts to an older image. In a
 //! quarter, tables take backdated writes (`backdated.rs`), and in some of these their lateness changes (`altering.rs`).
+//! Every third seed runs at cluster level 3.
 //!
 //! In the seeds above a billion the ring changes as well (`operator.rs`): plans add and remove nodes, zones, a region and
 //! copies, or are aborted, and dead nodes are replaced or removed. `moves.rs` and `fences.rs` have their invariants.
@@ -78,6 +79,7 @@ mod event;
 mod faults;
 mod fences;
 mod fetching;
+mod filling;
 mod floors;
 mod hints;
 mod history;
@@ -137,6 +139,8 @@ const REACHED: &[&str] = &[
     "hints delivered",
     "records fetched",
     "slices compared",
+    "slices filled at level 3",
+    "rows copied by fills at level 3",
     "importers awaited",
     "pages known by digest",
     "reads of replicas that catch up",

@@ -381,7 +381,10 @@ impl Node {
             Message::CopyPage { id, answer } => self.on_copy_page(sim, node_id(from), id, answer),
             Message::Give { id, version, record } => self.on_given(sim, from, id, version, record),
             Message::StreamCall { id, body } => self.on_stream_call(sim, from, id, body),
-            Message::StreamAnswer { id, answer } => self.on_stream_answer(sim, id, answer),
+            Message::StreamAnswer { id, answer } => {
+                self.on_fill_result(sim, id, answer.clone());
+                self.on_stream_answer(sim, id, answer);
+            }
             Message::Observe => self.on_observe(sim, from),
             Message::Observed { observation } => self.on_observed(node_id(from), observation),
             Message::AuditCall { id, body } => self.on_audit_call(sim, from, id, body),

@@ -364,6 +364,14 @@ PLANTS = [
         "        own.filter(|own| known.contains(own))",
         "        let own = if crate::planted(54) { known.first().copied() } else { own };\n"
         "        own.filter(|own| known.contains(own))")]),
+    (75, "a fill skips files in which compaction has mixed missed rows with older ones", [(
+        "src/store/missed.rs",
+        "(file.meta.stamps.1 > watermark)",
+        "(if crate::planted(75) { file.meta.stamps.0 } else { file.meta.stamps.1 } > watermark)")]),
+    (76, "a fill skips the rows with timestamps up to three seconds above the watermark", [(
+        "src/repair/stream/fill_source.rs",
+        "floor_us: floor.0,",
+        "floor_us: if crate::planted(76) { floor.0.max(watermark.0 + 3_000_000) } else { floor.0 },")]),
     (80, "an audit copies old data from a minority", [(
         "src/repair/audit/cases.rs",
         "let is_attested = 2",

@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use trefoil::model::{Durability, Instant, Stamp};
-use trefoil::received::Slice;
 use trefoil::received::told::Told;
+use trefoil::received::{ReceivedSet, Slice};
 use trefoil::repair::Demand;
 use trefoil::repair::stream::{
     Action, Call, Copied, Limits, Local, Receiver, Request, Sessions, Standing, Task, answer,
@@ -90,7 +90,7 @@ impl Node {
     }
 
     /// `meanwhile` runs whenever the protocol looks at the exchange, as another thread might.
-    fn with_local<T>(&self, sim: &Sim, meanwhile: &dyn Fn(), call: impl FnOnce(&Local<'_>) -> T) -> T {
+    pub fn with_local<T>(&self, sim: &Sim, meanwhile: &dyn Fn(), call: impl FnOnce(&Local<'_>) -> T) -> T {
         let Process { store, exchange, .. } = self.process.as_ref().unwrap();
         call(&Local {
             node: self.id(),
@@ -189,7 +189,7 @@ impl Node {
             sim.rebuilt(self.at, slice, self.state.ring().placement(slice.1), &told);
             // A backdated write may outlive a later deletion.
             if !sim.shape.is_backdating && sim.oracle.is_intact(self.id(), slice) {
-                self.check_copy(sim, slice, purged);
+                self.check_copy(sim, slice, purged, None);
             }
         }
         Ok(())
@@ -206,12 +206,16 @@ impl Node {
     }
 
     /// A copy has the effect of every write whose ID it has adopted, and no value that one of them has superseded.
-    fn check_copy(&self, sim: &mut Sim, slice: Slice, purged: Stamp) {
+    /// Without `ids`, these are all that the node holds.
+    pub fn check_copy(&self, sim: &mut Sim, slice: Slice, purged: Stamp, ids: Option<&ReceivedSet>) {
         for table in 0..COUNTERS {
             let is_copied = sim.shape.schema.tables[table].keyspace == slice.0;
             let Some(held) = self.stored(sim, table, slice.1).filter(|_| is_copied) else { continue };
             let writes = sim.oracle.writes.get(&(table, slice.1)).into_iter().flatten();
-            let mut adopted = writes.filter(|write| sim.oracle.held(self.id(), slice, write.name));
+            let mut adopted = writes.filter(|write| match ids {
+                Some(ids) => ids.contains(write.name),
+                None => sim.oracle.held(self.id(), slice, write.name),
+            });
             let fault = adopted.find_map(|write| {
                 let (change, may_be_purged) = (sim.history.change(write.number), write.stamp <= purged);
                 let lacks = |row: &u8| match held.get(&(change.partition, *row)) {

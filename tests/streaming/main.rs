@@ -4,6 +4,7 @@
 //!
 //! - A filled vnode holds exactly the data of its sources, tombstones included, and claims only IDs whose data it has.
 //! - After a fault, a vnode is either filled or still awaits its rebuild, and the next attempt fills it.
+//! - The fill of an intact replica moves at most three times what it missed.
 //! - No file and no pin outlives its attempt.
 //!
 //! `.ci/run soak streaming-faults` runs more seeds.
@@ -14,6 +15,7 @@ mod copies;
 #[allow(dead_code, reason = "shared with the simulation")]
 mod data;
 mod faults;
+mod fills;
 #[path = "../golden/kept.rs"]
 #[allow(dead_code, reason = "shared with the golden tests")]
 mod kept;

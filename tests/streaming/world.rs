@@ -12,7 +12,10 @@ use trefoil::metadata::{
 };
 use trefoil::model::{Identity, Instant, KeyspaceId, Mutation, MutationName, NodeId, Stamp, Table, Vnode, VnodeBits};
 use trefoil::received::exchange::Exchange;
-use trefoil::repair::stream::{Action, Call, Limits, Local, Receiver, Request, Sessions, Standing, Task, answer};
+use trefoil::received::told::Reconciled;
+use trefoil::repair::stream::{
+    Action, Call, Fill, FillAction, Limits, Local, Receiver, Request, Sessions, Standing, Task, answer,
+};
 use trefoil::repair::{Demand, to_renumber};
 use trefoil::ring::{Phase, Zone};
 use trefoil::store::digest::{DigestRange, PartitionDigest};
@@ -38,6 +41,9 @@ pub const PAGE: u8 = 1;
 pub const GIVE: u8 = 2;
 pub const OPEN: u8 = 3;
 pub const PIECE: u8 = 4;
+pub const SURVEY: u8 = 6;
+pub const MEASURE: u8 = 7;
+pub const COMPARE: u8 = 8;
 
 pub fn applied(state: &ClusterState, entry: &Entry) -> (ClusterState, Applied) {
     let (next, verdict) = apply(state, Epoch { index: state.epoch().index + 1, ..state.epoch() }, entry);
@@ -53,6 +59,7 @@ pub struct Node {
     pub sessions: Sessions,
     pub is_down: bool,
     pub free_bytes: u64,
+    wall: Stamp,
 }
 
 impl Node {
@@ -73,7 +80,8 @@ impl Node {
         }
         let mut exchange = Exchange::new(id, incarnation, Stamp(0), 0);
         store.withdrawn().keys().for_each(|slice| exchange.withdraw(*slice, Instant(0)));
-        Node { id, disk, faults, store, exchange, sessions: Sessions::default(), is_down: false, free_bytes: u64::MAX }
+        let sessions = Sessions::default();
+        Node { id, disk, faults, store, exchange, sessions, is_down: false, free_bytes: u64::MAX, wall: START }
     }
 
     fn follow(&mut self, state: &ClusterState) {
@@ -98,7 +106,7 @@ impl Node {
             standing: &|slice| Standing::of(&self.exchange, slice),
             free_bytes: &|| self.free_bytes,
             now,
-            wall: START,
+            wall: self.wall,
         })
     }
 
@@ -269,6 +277,51 @@ impl World {
             if self.random.one_in(count / 4 + 1) {
                 let id = *self.random.pick(nodes);
                 self.node(id).store.flush(None).unwrap();
+            }
+        }
+    }
+
+    /// Gives the founders a watermark that covers all writes so far.
+    pub fn reconcile(&mut self) {
+        for node in &mut self.nodes[..SPARE as usize - 1] {
+            node.store.close_through(self.clock);
+            for vnode in all_vnodes() {
+                let (slice, set) = ((KEYSPACE, vnode), node.store.received_of((KEYSPACE, vnode)));
+                let reconciled = Reconciled { through: self.clock, ..Reconciled::default() };
+                node.exchange.restore(slice, set, reconciled, Stamp(0), Instant(0));
+            }
+            node.follow(&self.state);
+        }
+    }
+
+    /// Advances the nodes' wall clocks, which otherwise stand still. Returns their time in seconds.
+    pub fn pass_seconds(&mut self, seconds: i64) -> i64 {
+        self.clock.0 += seconds * 1_000_000;
+        self.nodes.iter_mut().for_each(|node| node.wall = self.clock);
+        self.clock.seconds()
+    }
+
+    /// Fills one vnode of a node, and appends to `calls`. `hook` gets the kind of each call before it arrives.
+    pub fn fill(
+        &mut self,
+        id: u32,
+        source: u32,
+        vnode: Vnode,
+        chunk_bytes: u64,
+        mut hook: impl FnMut(&mut World, u8),
+    ) -> Result<(), String> {
+        let (mut fill, mut reply) = (Fill::new((KEYSPACE, vnode), NodeId(source), chunk_bytes), Bytes::new());
+        loop {
+            let input = std::mem::take(&mut reply);
+            match self.node(id).with_local(&self.state, self.now, |local| fill.step(local, input))? {
+                FillAction::Call(body) => {
+                    let call = Call { id: 0, to: NodeId(source), body };
+                    hook(self, kind(&call));
+                    reply = self.deliver(&call)?;
+                }
+                FillAction::AwaitMetadata(epoch) => assert_eq!(epoch, self.state.epoch()),
+                FillAction::Log(records) => records.iter().for_each(|record| self.node(id).log(record).unwrap()),
+                FillAction::Done => return Ok(()),
             }
         }
     }
