@@ -41,7 +41,6 @@ impl Sim {
         for table in &mut self.shape.schema.tables {
             table.lateness_us = i64::from(LATENESS_S[2]) * 1_000_000;
         }
-        self.propose(&Entry::LevelRaised(Level::THREE));
     }
 
     /// Changes one option of a table.

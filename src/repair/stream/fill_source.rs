@@ -68,6 +68,5 @@ impl Source<'_> {
 /// The timestamp below which compaction may drop a table's tombstones, given this node's purge watermark. A fill leaves
 /// them out, as if they were gone: otherwise each one that only one side has purged would be a difference.
 fn purgeable_below(state: &ClusterState, table: TableId, purged: Stamp) -> Option<i64> {
-    let lateness_us = i64::from(state.table(table)?.options.lateness_s) * 1_000_000;
-    (purged > state.purge_gate(table)).then(|| purged.0.saturating_sub(lateness_us))
+    state.purged_below(state.table(table)?, purged).map(|bound| bound.0)
 }
