@@ -14,6 +14,10 @@ use crate::model::{Instant, NodeId};
 /// The average limit per peer and round, before compression.
 const BYTES_PER_ROUND: usize = 128 << 10;
 
+/// The most rounds that are skipped in a row. Two intervals must fit in the 120 s after which a reconcile job gives up,
+/// and one in the 60 s after which a mutation is accepted only if a replica has reported it.
+const SKIPS_MAX: usize = 30;
+
 /// Pauses count a longer interval as this long, in microseconds.
 const ROUND_US_MAX: u64 = 1_000_000;
 
@@ -55,8 +59,9 @@ impl Pace {
     }
 }
 
-/// The pause that skips `rounds`. It ends between two rounds, so that their jitter does not matter.
+/// The pause that skips `rounds`, up to the limit. It ends between two rounds, so that their jitter does not matter.
 fn skip_us(rounds: usize, round_us: u64) -> u64 {
+    let rounds = rounds.min(SKIPS_MAX);
     if rounds == 0 { 0 } else { round_us.saturating_mul(rounds as u64).saturating_add(round_us / 2) }
 }
 
@@ -108,10 +113,10 @@ mod tests {
     }
 
     #[test]
-    fn small_reports_are_prompt_and_large_ones_keep_the_rate() {
+    fn small_reports_are_prompt_and_large_ones_keep_the_rate_up_to_the_longest_pause() {
         assert_eq!([40, 60_000, BYTES_PER_ROUND - 1].map(|bytes| next_round(bytes, false)), [1, 1, 1]);
         assert_eq!([40, 4_095, 4_096, 10_000, 60_000].map(|bytes| next_round(bytes, true)), [1, 1, 2, 3, 5]);
-        for (bytes, round) in [(600_000, 5), (6_000_000, 46), (20 << 20, 161)] {
+        for (bytes, round) in [(600_000, 5), (3_000_000, 23), (6_000_000, 31), (20 << 20, 31)] {
             assert_eq!([next_round(bytes, false), next_round(bytes, true)], [round; 2]);
         }
     }
@@ -123,8 +128,8 @@ mod tests {
             pace.sent(20 << 20, Some(part), false, SECOND_US, Instant(0));
             assert_eq!((pace.open_part, pace.due), (Some(part), Instant(4_500_000)));
         }
-        pace.sent(20 << 20, Some(8), false, SECOND_US, Instant(0));
-        assert_eq!((pace.open_part, pace.due), (None, Instant(1_280_500_000)));
+        pace.sent(40, Some(8), false, SECOND_US, Instant(0));
+        assert_eq!((pace.open_part, pace.due), (None, Instant(30_500_000)));
     }
 
     /// Two replicas of a keyspace whose reports are split into a few parts.
@@ -155,10 +160,11 @@ mod tests {
             }
         }
 
-        /// Sends a burst to the other node, without the part `lost`. Returns how many parts that node has rejected.
+        /// Sends the rest of a burst to the other node, without the part `lost`. Returns how many parts it rejects.
         fn burst(&mut self, from: usize, lost: Option<usize>) -> usize {
             let (to, mut gaps) = (1 - from, 0);
-            for part in 0..BURST_PARTS_MAX {
+            let sent = self.nodes[from].peers.get(&NODES[to]).map_or(0, |peer| peer.pace.burst_parts);
+            for part in sent..BURST_PARTS_MAX {
                 let (report, _) = self.nodes[from].due_report(NODES[to], false, SECOND_US, Instant(0)).unwrap();
                 let report = Report::decode(report.into()).unwrap();
                 let is_last = report.closed_through > Stamp::default();
@@ -194,6 +200,20 @@ mod tests {
         let mut pair = Pair::new();
         pair.write(1);
         assert!(pair.burst(0, Some(1)) > 0);
+        assert_eq!(pair.reconciled(1), [Stamp(0); 20]);
+        assert_eq!(pair.burst(0, None), 0);
+        assert_eq!(pair.reconciled(1), [Stamp(1); 20]);
+    }
+
+    #[test]
+    fn a_receiver_that_restarts_within_a_burst_rejects_the_rest() {
+        let mut pair = Pair::new();
+        pair.write(1);
+        let restarted = pair.nodes[1].clone();
+        let (first, _) = pair.nodes[0].due_report(NODES[1], false, SECOND_US, Instant(0)).unwrap();
+        pair.nodes[1].on_report(NODES[0], Report::decode(first.into()).unwrap(), Instant(0));
+        pair.nodes[1] = restarted;
+        assert_eq!(pair.burst(0, None), 2);
         assert_eq!(pair.reconciled(1), [Stamp(0); 20]);
         assert_eq!(pair.burst(0, None), 0);
         assert_eq!(pair.reconciled(1), [Stamp(1); 20]);
