@@ -9,7 +9,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use tokio::runtime::Builder;
-use tokio::sync::oneshot;
+use tokio::sync::{Semaphore, oneshot};
 
 pub use crate::compat::runtime::{Sockets, accept};
 use crate::priority::{Behind, step_back};
@@ -21,6 +21,23 @@ thread_local! {
 /// Whether the current thread is a lane.
 pub(crate) fn is_lane() -> bool {
     IS_LANE.get()
+}
+
+/// Runs `work` on a new thread, once `threads` has a permit. It is for what must answer while a hung disk fills the
+/// runtime's blocking pool. `None` if the thread could not start, or panicked.
+pub(crate) async fn on_own_thread<T: Send + 'static>(
+    threads: &'static Semaphore,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Option<T> {
+    let permit = threads.acquire().await.ok()?;
+    let (sender, receiver) = oneshot::channel();
+    let run = move || {
+        // An error says that the caller has stopped waiting.
+        let _ = sender.send(work());
+        drop(permit);
+    };
+    std::thread::Builder::new().name("status".to_owned()).spawn(run).ok()?;
+    receiver.await.ok()
 }
 
 /// A thread with a runtime on which tasks can be started from anywhere.
@@ -87,6 +104,18 @@ mod tests {
     use rustix::process::getpriority_process;
 
     use super::*;
+
+    #[test]
+    fn work_on_its_own_thread_passes_a_full_blocking_pool() {
+        static THREADS: Semaphore = Semaphore::const_new(1);
+        let runtime = Builder::new_current_thread().max_blocking_threads(1).build().unwrap();
+        let (release, released) = std::sync::mpsc::channel::<()>();
+        let _stuck = runtime.spawn_blocking(move || released.recv());
+        for _ in 0..2 {
+            assert_eq!(runtime.block_on(on_own_thread(&THREADS, || THREADS.available_permits())), Some(0));
+        }
+        drop(release);
+    }
 
     /// Tasks of a thread that steps back, and what they wait for off it, do not come before a lane.
     #[test]

@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use prost::Message;
+use tokio::sync::Semaphore;
 use tonic::Status;
 use trefoil::metadata::{ClusterState, SuspendedTable};
 use trefoil::model::{NodeId, Stamp, Vnode};
@@ -16,6 +17,10 @@ use super::Admin;
 use crate::clock;
 use crate::jobs::catch_up;
 use crate::replication::{Other, Summary, age_s, off_runtime};
+use crate::runtime::on_own_thread;
+
+/// Limits the summaries that are computed at once. Each holds the status of every keyspace vnode.
+static SUMMARIES: Semaphore = Semaphore::const_new(4);
 
 impl Admin {
     /// What a report says of replicas; of the keyspace called `vnodes_of` each vnode by itself.
@@ -26,7 +31,9 @@ impl Admin {
         let whole = state.keyspace_named(vnodes_of).map(|keyspace| keyspace.id);
         // This visits every keyspace vnode, which takes too long for a request thread.
         let replication = self.shared().replication.clone();
-        let summaries = off_runtime(move || replication.summaries(whole)).await.unwrap_or_default();
+        let summaries = on_own_thread(&SUMMARIES, move || replication.summaries(whole)).await;
+        // An empty list would look like a node that lacks nothing.
+        let summaries = summaries.unwrap_or_else(|| self.shared().replication.summaries(whole));
         for (keyspace, summary) in summaries {
             if let Some(keyspace) = state.keyspace(keyspace) {
                 let loss_audited = summary.vnodes_from_less > 0 && self.accepted_losses.is_audited(&state, keyspace);

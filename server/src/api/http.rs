@@ -23,6 +23,7 @@ use axum::routing::get;
 use axum::serve::{IncomingStream, Listener};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
+use tokio::sync::Semaphore;
 
 use crate::admin::availability::WAITING;
 use crate::auth::Auth;
@@ -32,12 +33,16 @@ use crate::net::dial;
 use crate::net::remote::Remote;
 use crate::net::transport::Transport;
 use crate::replication::CATCHING_UP;
+use crate::runtime::on_own_thread;
 
 /// How long a node may take to say how it is.
 const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// More than any node says of its health.
 const ANSWER_BYTES_MAX: u64 = 64 << 10;
+
+/// Limits the scrapes that are rendered at once. Each holds the status of every keyspace vnode.
+static SCRAPES: Semaphore = Semaphore::const_new(2);
 
 /// What the node is doing, as `/healthz` tells it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -181,9 +186,8 @@ async fn healthz(State(page): State<Page>, uri: Uri) -> (StatusCode, String) {
 async fn metrics(State(page): State<Page>) -> impl IntoResponse {
     // A scrape visits every table, SSTable and keyspace vnode, and this runtime also runs Raft.
     let render = page.render;
-    let text = tokio::task::spawn_blocking(move || render()).await;
-    text.map(|text| ([(CONTENT_TYPE, "text/plain; version=0.0.4")], text))
-        .map_err(|_| StatusCode::INTERNAL_SERVER_ERROR)
+    let text = on_own_thread(&SCRAPES, move || render()).await;
+    text.map(|text| ([(CONTENT_TYPE, "text/plain; version=0.0.4")], text)).ok_or(StatusCode::INTERNAL_SERVER_ERROR)
 }
 
 /// Asks a node for its health: the HTTP status and what it says.
