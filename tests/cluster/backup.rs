@@ -33,7 +33,9 @@ impl Store {
         let deletes = Arc::<AtomicU64>::default();
         let counted = deletes.clone();
         let hook = move |request: &Request| {
-            let is_delete = request.method.as_str() == "DELETE";
+            // DeleteObjects is a POST with `?delete`.
+            let names_delete = request.query.split('&').any(|pair| pair.split('=').next() == Some("delete"));
+            let is_delete = request.method.as_str() == "DELETE" || (request.method.as_str() == "POST" && names_delete);
             is_delete.then(|| {
                 counted.fetch_add(1, Ordering::Relaxed);
                 HttpFault::Answers(403, "AccessDenied")
