@@ -19,6 +19,9 @@ use crate::store::StreamedFile;
 /// lz4 shrinks data at most this many times.
 const COMPRESSION_RATIO_MAX: usize = 256;
 
+/// The most that the mutations of one answer may unpack to, in bytes: as much as an uncompressed answer can have.
+const UNPACKED_BYTES_MAX: usize = 2 << 30;
+
 /// A receiver's call to a source.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Request {
@@ -249,7 +252,7 @@ pub(super) fn pack(mutations: &[Mutation]) -> Bytes {
 
 /// Reads what [`pack`] wrote.
 pub(super) fn unpack(block: Bytes) -> Result<Vec<Mutation>> {
-    let bytes_max = block.len().saturating_mul(COMPRESSION_RATIO_MAX);
+    let bytes_max = block.len().saturating_mul(COMPRESSION_RATIO_MAX).min(UNPACKED_BYTES_MAX);
     let mut mutations = Vec::new();
     for encoded in Vec::<Bytes>::from_wire(WHAT, read_block(block, bytes_max)?)? {
         let MutationParts { table, key, deletion, static_row, rows: encoded_rows, ranges } = decode_mutation(encoded)?;
