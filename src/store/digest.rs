@@ -9,6 +9,7 @@
 //! columns are ignored, and so are tombstones below a bound, which may be purged on one replica but not yet on another.
 //! Live data is always included.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 
 use super::Store;
@@ -19,8 +20,8 @@ use crate::codec::entry::put_entry;
 use crate::codec::sha256::Sha256;
 use crate::compaction::Purge;
 use crate::model::{
-    Direction, Fragment, Merge, PartitionKey, ReadCommand, ReadCost, ScanRange, Slice, Stream, TableId, Target,
-    Timestamp, TokenRange, Type,
+    Bound, Direction, Fragment, Merge, PartitionKey, ReadCommand, ReadCost, ScanRange, Slice, Step, Stream, TableId,
+    Target, Timestamp, TokenRange, Type,
 };
 use crate::sstable::{Access, FragmentStream};
 use crate::{Error, Result};
@@ -156,16 +157,24 @@ impl Store {
 
     /// Passes merged fragments to `visit` while it returns true, with all tombstones but without dropped columns. Reads
     /// files.
-    pub(crate) fn walk(&self, walk: &Walk<'_>, visit: impl FnMut(Fragment<EncodedRow>) -> Result<bool>) -> Result<()> {
-        self.walk_from_floor(walk, NO_FLOOR, visit)
+    pub(crate) fn walk(
+        &self,
+        walk: &Walk<'_>,
+        mut visit: impl FnMut(Fragment<EncodedRow>) -> Result<bool>,
+    ) -> Result<()> {
+        self.walk_from_floor(walk, NO_FLOOR, |step| match step {
+            Step::Fragment(fragment) => visit(fragment),
+            _ => Ok(true),
+        })
     }
 
     /// The same without reading files whose timestamps are all below `floor`. Only data at or above it is then complete.
+    /// `visit` also gets each [`Step::Passed`], so that it can stop within a long run of deleted rows.
     pub(crate) fn walk_from_floor(
         &self,
         walk: &Walk<'_>,
         floor: Timestamp,
-        mut visit: impl FnMut(Fragment<EncodedRow>) -> Result<bool>,
+        mut visit: impl FnMut(Step<EncodedRow>) -> Result<bool>,
     ) -> Result<()> {
         let tables = self.memory.tables.load();
         let table = tables.get(&walk.table).ok_or(Error::UnknownTable { table: walk.table })?;
@@ -178,10 +187,11 @@ impl Store {
             stats.timestamps.is_none_or(|(_, newest)| newest >= floor) || (has_counters && stats.tombstones > 0)
         };
         let mut drain = |sources: Vec<FragmentStream>| -> Result<bool> {
-            let merged = Merge::new(sources, Direction::Forward);
+            let passed = Cell::new(None);
+            let merged = Pausing { merge: Merge::new(sources, Direction::Forward), passed: &passed };
             let mut fragments = Purge::new(merged, walk.now_s, spec.live.clone(), |_| Ok(None));
-            while let Some(fragment) = fragments.next()? {
-                if !visit(fragment)? {
+            while let Some(step) = fragments.next()?.map(Step::Fragment).or_else(|| passed.take().map(Step::Passed)) {
+                if !visit(step)? {
                     return Ok(false);
                 }
             }
@@ -196,6 +206,28 @@ impl Store {
             Ok(())
         };
         run().map_err(|error| self.on_failed_read(table, error, Access::Disk))
+    }
+}
+
+/// A merge that also returns `None` after a long run of deleted rows. It then sets `passed`, and can be continued.
+struct Pausing<'a> {
+    merge: Merge<EncodedRow, FragmentStream>,
+    passed: &'a Cell<Option<Bound>>,
+}
+
+impl Stream<EncodedRow> for Pausing<'_> {
+    fn next(&mut self) -> Result<Option<Fragment<EncodedRow>>> {
+        loop {
+            match self.merge.step()? {
+                Step::Fragment(fragment) => return Ok(Some(fragment)),
+                Step::Passed(bound) => {
+                    self.passed.set(Some(bound));
+                    return Ok(None);
+                }
+                Step::PassedPartition(_) => {}
+                Step::End => return Ok(None),
+            }
+        }
     }
 }
 

@@ -221,6 +221,33 @@ fn a_partition_that_is_deleted_during_the_fill_is_deleted_at_the_receiver() {
     world.assert_data(3, &[vnode].into());
 }
 
+/// Otherwise one call would read a deleted partition of any size, and time out in every attempt.
+#[test]
+fn a_chunk_ends_within_a_long_run_of_deleted_rows() {
+    let mut world = new_world(1);
+    for first in (0..5_000).step_by(500) {
+        let mut mutation = world.mutation(Kind::Put, 1, first);
+        for row in first + 1..first + 500 {
+            mutation.rows.extend(world.mutation(Kind::Put, 1, row).rows);
+        }
+        world.write(&mutation, &[1], true);
+    }
+    flush(&world, &[1]);
+    let deletion = world.mutation(Kind::DeletePartition, 1, 0);
+    world.write(&deletion, &[1], true);
+    let last = world.mutation(Kind::Put, 1, 5_000);
+    world.write(&last, &[1], true);
+    let vnode = vnode_of(&world, 1);
+    let mut chunks = |id: u32, chunk_bytes: u64| {
+        world.calls.clear();
+        assert_eq!(world.fill(id, 1, vnode, chunk_bytes, |_, _| ()), Ok(()));
+        world.assert_data(id, &[vnode].into());
+        world.calls.iter().filter(|call| call.kind == MEASURE).count()
+    };
+    assert_eq!(chunks(2, 1), 2);
+    assert_eq!(chunks(3, 10_000), 2, "the deleted rows count against the limit");
+}
+
 /// The largest call and answer of each kind, for a partition in two chunks.
 #[test]
 fn fill_messages_have_their_golden_bytes() {

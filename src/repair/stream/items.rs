@@ -17,13 +17,16 @@ use crate::codec::entry::put_deletion;
 use crate::coordinator::Unseen;
 use crate::model::{
     Bound, Cell, ClusteringKey, ColumnId, Complex, Deletion, Fragment, Mutation, MutationBuilder, PartitionKey,
-    RangeDeletion, Row, Slice, TableId, Timestamp, fingerprint,
+    RangeDeletion, Row, Slice, Step, TableId, Timestamp, fingerprint,
 };
 use crate::store::digest::Walk;
 use crate::{Error, Result};
 
 /// A value of this many bytes is an item by itself. That is more than it costs to find an overwritten item.
 const LARGE_VALUE_BYTES: usize = 48;
+
+/// A [`Step::Passed`], which stands for some thousand deleted rows, counts as this many bytes of a chunk.
+const PASSED_BYTES: usize = 256 << 10;
 
 pub(super) struct Item {
     pub(super) hash: u64,
@@ -92,8 +95,8 @@ pub(super) fn scan(local: &Local<'_>, chunk: &Chunk) -> Result<Scanned> {
     let walk = Walk { table: chunk.scope.table, tokens, first, continues: true, now_s: 0 };
     let mut scanner = Scanner::new(chunk.filter);
     let (mut last, mut read_bytes) = (chunk.from.clone(), 0_u64);
-    local.store.walk_from_floor(&walk, scanner.floor, |fragment| {
-        let Some((position, bytes)) = locate(&fragment, last.as_ref()) else { return Ok(true) };
+    local.store.walk_from_floor(&walk, scanner.floor, |step| {
+        let Some((position, bytes)) = locate(&step, last.as_ref()) else { return Ok(true) };
         if let Some(to) = chunk.to.as_ref().filter(|to| position >= **to) {
             scanner.change(&position.partition, &to.bound, None);
             return Ok(false);
@@ -105,10 +108,12 @@ pub(super) fn scan(local: &Local<'_>, chunk: &Chunk) -> Result<Scanned> {
             return Ok(false);
         }
         // A repeated header is free. Otherwise a large static row would leave room for only one row per chunk.
-        if is_further || !matches!(fragment, Fragment::Partition(_)) {
+        if is_further || !matches!(step, Step::Fragment(Fragment::Partition(_))) {
             read_bytes += bytes as u64;
         }
-        scanner.take(&position.partition, fragment)?;
+        if let Step::Fragment(fragment) = step {
+            scanner.take(&position.partition, fragment)?;
+        }
         if is_further {
             last = Some(position);
         }
@@ -117,15 +122,17 @@ pub(super) fn scan(local: &Local<'_>, chunk: &Chunk) -> Result<Scanned> {
     Ok(scanner.scanned)
 }
 
-/// The position just before a fragment, and its size. `last` is a position in the current partition.
-fn locate(fragment: &Fragment<EncodedRow>, last: Option<&Position>) -> Option<(Position, usize)> {
-    let (partition, bound, bytes) = match fragment {
-        Fragment::Partition(header) => {
+/// The position just before a step, and its size. `last` is a position in the current partition.
+fn locate(step: &Step<EncodedRow>, last: Option<&Position>) -> Option<(Position, usize)> {
+    let (partition, bound, bytes) = match step {
+        Step::Fragment(Fragment::Partition(header)) => {
             let static_bytes = header.static_row.as_ref().map_or(0, |row| row.bytes().len());
             (&header.key, Bound::bottom(), header.key.bytes().len() + static_bytes)
         }
-        Fragment::Row(key, row) => (&last?.partition, key.before(), row.bytes().len()),
-        Fragment::Change(bound, _) => (&last?.partition, bound.clone(), size_of::<Deletion>()),
+        Step::Fragment(Fragment::Row(key, row)) => (&last?.partition, key.before(), row.bytes().len()),
+        Step::Fragment(Fragment::Change(bound, _)) => (&last?.partition, bound.clone(), size_of::<Deletion>()),
+        Step::Passed(bound) => (&last?.partition, bound.clone(), PASSED_BYTES),
+        Step::PassedPartition(_) | Step::End => return None,
     };
     let bytes = bytes + bound.bytes().len();
     Some((Position { partition: partition.clone(), bound }, bytes))
