@@ -45,6 +45,11 @@ impl IndexCursor {
         IndexCursor { fetch, root: None, leaf: None }
     }
 
+    /// Another cursor of the same file, which shares the root and holds no leaf.
+    pub(super) fn fork(&self) -> IndexCursor {
+        IndexCursor { fetch: self.fetch, root: self.root.clone(), leaf: None }
+    }
+
     /// Whether its user may wait for the disk.
     pub(super) fn may_block(&self) -> bool {
         matches!(self.fetch, Fetch::Cached(Access::Disk) | Fetch::Bypass)

@@ -38,6 +38,8 @@ const COMPRESSION_MAX: usize = 256;
 pub(crate) struct Export {
     source: Arc<Sstable>,
     wanted: Wanted,
+    /// Holds the root, which can be larger than a piece.
+    index: IndexCursor,
     /// The runs of adjacent wanted blocks in each piece.
     pieces: Vec<Vec<Piece>>,
     bytes: u64,
@@ -64,7 +66,7 @@ impl Export {
             }
             (bytes, in_piece) = (bytes + (end - start), in_piece + (end - start));
         }
-        Ok(Export { source: source.clone(), wanted, pieces, bytes })
+        Ok(Export { source: source.clone(), wanted, index: index.fork(), pieces, bytes })
     }
 
     /// The number of pieces.
@@ -80,7 +82,7 @@ impl Export {
     /// Reads a piece; `None` if there is no such piece. Pieces may be read in any order, and repeatedly.
     pub(crate) fn read(&self, piece: u32) -> Result<Option<Bytes>> {
         let Some(runs) = self.pieces.get(piece as usize) else { return Ok(None) };
-        let (source, mut index, mut packer) = (&*self.source, IndexCursor::new(Fetch::Bypass), Packer::default());
+        let (source, mut index, mut packer) = (&*self.source, self.index.fork(), Packer::default());
         for run in runs {
             let bytes = source.read_stored(run.bytes.clone())?;
             packer.piece.reserve(bytes.len() + 4 * run.blocks.len() + 4);

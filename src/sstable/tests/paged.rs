@@ -239,6 +239,8 @@ fn background_work_reads_each_leaf_once_and_leaves_the_cache_alone() {
 
     let tokens = [VnodeBits::new(3).unwrap().range(Vnode(5))];
     assert!(pages_read_by(&|| assert!(Export::new(&file, &tokens, 1).unwrap().pieces() > 0)) < pages / 3);
+    let export = Export::new(&file, &tokens, 1).unwrap();
+    assert_eq!(pages_read_by(&|| assert!(export.read(0).unwrap().is_some())), 1, "a piece reads only its leaf");
     let copy = || assert!(BlockCopy::create(&disk(), &file, &tokens, options(BLOCK)).unwrap().is_some());
     assert!(pages_read_by(&copy) < pages / 3);
     assert_eq!((file.cache_usage(), file.cache.page_usage()), ((0, 0, 0), (0, 0)));
