@@ -21,6 +21,10 @@ use super::reader::{FileIndex, Paged, Sstable};
 use crate::model::Token;
 use crate::{Error, Result};
 
+/// A root above this size stays with its file, in bytes. It may not fit into a shard of the cache, and every lookup
+/// would then read it again. Only files of gigabytes with long keys have such a root.
+const CACHED_ROOT_BYTES_MAX: u64 = 4 << 20;
+
 /// Where a cursor gets roots and leaves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Fetch {
@@ -157,10 +161,16 @@ impl IndexCursor {
 
 impl Fetch {
     fn root(self, file: &Sstable, paged: &Paged) -> Result<Arc<Root>> {
+        if let Some(root) = paged.large_root.get().filter(|_| self != Fetch::Bypass) {
+            return Ok(Arc::clone(root));
+        }
         if let Some(Page::Root(root)) = self.look_up(file, ROOT_PAGE)? {
             return Ok(root);
         }
         let root = Arc::new(file.read_root(paged)?);
+        if self != Fetch::Bypass && root.weight_bytes() > CACHED_ROOT_BYTES_MAX {
+            return Ok(Arc::clone(paged.large_root.get_or_init(|| root)));
+        }
         self.keep(file, ROOT_PAGE, Page::Root(Arc::clone(&root)));
         Ok(root)
     }

@@ -55,6 +55,8 @@ pub(super) struct Paged {
     root: Section,
     vnodes: Section,
     pub(super) summary: Summary,
+    /// The root, once a lookup has found it too large for the cache.
+    pub(super) large_root: OnceLock<Arc<Root>>,
 }
 
 impl Sstable {
@@ -83,7 +85,7 @@ impl Sstable {
         let (blocks_end, is_paged) = (first.offset, version > format::RESIDENT_VERSION);
         let index = if is_paged {
             let summary = section(&*file, path, id, second, |bytes| Summary::decode(bytes, first.len))?;
-            FileIndex::Paged(Paged { root: first, vnodes, summary })
+            FileIndex::Paged(Paged { root: first, vnodes, summary, large_root: OnceLock::new() })
         } else {
             let index = section(&*file, path, id, first, |bytes| Index::open(bytes, blocks_end))?;
             let knows = if version > format::OLDEST_VERSION { Granularity::Rows } else { Granularity::Partitions };
@@ -117,7 +119,9 @@ impl Sstable {
     pub(crate) fn index_bytes(&self) -> u64 {
         let index = match &self.index {
             FileIndex::Resident(leaf) => leaf.weight_bytes(),
-            FileIndex::Paged(paged) => paged.summary.sample.weight_bytes(),
+            FileIndex::Paged(paged) => {
+                paged.summary.sample.weight_bytes() + paged.large_root.get().map_or(0, |root| root.weight_bytes())
+            }
         };
         let directory = self.vnodes.get().map_or(0, |directory| size_of_val(&*directory.spans));
         index + directory as u64 + self.held.weight_bytes()

@@ -218,6 +218,20 @@ fn pages_and_blocks_share_the_budget_and_blocks_do_not_evict_pages() {
 }
 
 #[test]
+fn a_root_that_is_too_large_for_the_cache_is_read_only_once() {
+    let mut data = Data { paging: Some(Paging::TINY), ..Data::default() };
+    let keys: Vec<_> = (0..72).map(|byte| PartitionKey::from_bytes(vec![byte; 60_000].into())).collect();
+    keys.iter().for_each(|key| data.partitions.entry(key.clone()).or_default().deletion = Some(deletion(1)));
+    let (vfs, file) = counted(&data, 4 << 20);
+    let opened = reads(&vfs);
+    for access in [Access::Disk, Access::CachedOnly] {
+        assert!(file.may_have_header(&keys[0], access).unwrap());
+    }
+    assert_eq!(reads(&vfs) - opened, 2, "the root and one leaf");
+    assert!(file.index_bytes() > 4 << 20);
+}
+
+#[test]
 fn background_work_reads_each_leaf_once_and_leaves_the_cache_alone() {
     let (vfs, file) = counted(&narrow(300), 1 << 20);
     let pages = file.leaf_extents().len() as u64 + 1;
