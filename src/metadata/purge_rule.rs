@@ -69,6 +69,7 @@ impl ClusterState {
     /// After the table's lateness was raised, this grows with the clock until it reaches the new value.
     #[doc(hidden)]
     pub fn lateness_at(&self, table: &Table, stamp: Stamp) -> u32 {
+        let table = self.with_present_rule(table);
         let Some(change) = self.rule_changes.get(&table.id) else { return table.options.lateness_s };
         let lateness_s = change.pending.as_ref().map_or(table.options.lateness_s, |pending| pending.lowest_s);
         let above_floor_s = (stamp.0.saturating_sub(change.floor.0) / 1_000_000).max(0);
@@ -78,6 +79,7 @@ impl ClusterState {
     /// A mutation at `stamp` is backdated if it has a timestamp below this. `None` if all nodes purge the table by
     /// deletion time.
     pub(crate) fn backdated_below(&self, table: &Table, stamp: Stamp) -> Option<Timestamp> {
+        let table = self.with_present_rule(table);
         let pending = self.rule_changes.get(&table.id).and_then(|change| change.pending.as_ref());
         let is_by_timestamp = pending.map_or(table.options.purge_by == PurgeBy::Timestamp, |it| it.is_by_timestamp);
         is_by_timestamp.then(|| behind(stamp, self.lateness_at(table, stamp)))
@@ -87,6 +89,7 @@ impl ClusterState {
     /// they were purged there.
     #[doc(hidden)]
     pub fn digest_bound(&self, table: &Table, watermark: Stamp) -> Timestamp {
+        let table = self.with_present_rule(table);
         let horizon = behind(watermark, table.options.lateness_s);
         let floor = self.rule_changes.get(&table.id).map_or(horizon, |change| change.floor);
         table.options.purge_by.digest_bound(horizon.max(floor))
@@ -95,6 +98,14 @@ impl ClusterState {
     /// The same, or `None` unless the watermark is above the purge gate.
     pub(crate) fn purged_below(&self, table: &Table, watermark: Stamp) -> Option<Timestamp> {
         (watermark > self.purge_gate(table.id)).then(|| self.digest_bound(table, watermark))
+    }
+
+    /// A request keeps the definition of its table while it waits, and may outlast the confirmation of a change.
+    fn with_present_rule<'a>(&'a self, table: &'a Table) -> &'a Table {
+        match self.rule_changes.get(&table.id).and_then(|_| self.table(table.id)) {
+            Some(present) => present,
+            None => table,
+        }
     }
 
     /// Whether a mutation at `stamp` may have been admitted under a former rule. No backdated mutation whose suspension

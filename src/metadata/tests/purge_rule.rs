@@ -115,3 +115,13 @@ fn writes_are_backdated_while_any_node_may_purge_by_timestamp() {
         assert_eq!(backdated_below(&state, 10_000).is_some(), afterwards);
     }
 }
+
+#[test]
+fn a_request_that_outlasts_a_change_goes_by_the_new_rule() {
+    let mut state = cluster(Level::THREE);
+    let former = state.table(TABLE).unwrap().clone();
+    alter(&mut state, lateness(60)).unwrap();
+    [1, 2].into_iter().for_each(|node| confirm(&mut state, node, 10_000));
+    let (now, limit) = (Stamp(10_100 * SECOND), Some(Timestamp(10_040 * SECOND)));
+    assert_eq!((state.backdated_below(&former, now), state.purged_below(&former, now)), (limit, limit));
+}
