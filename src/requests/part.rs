@@ -18,7 +18,7 @@ use crate::codec::CheckedRecord;
 use crate::codec::mutation::for_table;
 use crate::codec::mutation::view::MutationView;
 use crate::coordinator::{Consistency, Unavailable};
-use crate::model::{ColumnId, Instant, Stamp, Table, TableId, Timestamp, Timestamps, Token};
+use crate::model::{ColumnId, Instant, Stamp, TableId, Timestamp, Timestamps, Token};
 
 /// One encoded mutation to write.
 #[derive(Debug, Clone)]
@@ -53,9 +53,12 @@ impl Part {
     }
 
     /// Whether a part of a batch from `logged_at` can no longer be written at `now`: it might undo a purged deletion.
-    pub(super) fn is_too_late(&self, table: &Table, logged_at: Stamp, now: Stamp) -> bool {
+    /// Raising the lateness does not give a batch more time than the tombstones had.
+    pub(super) fn is_too_late(&self, view: &TableView, logged_at: Stamp, now: Stamp) -> bool {
+        let TableView { state, table, .. } = view;
+        let purged_below = now.0.saturating_sub(i64::from(state.lateness_at(table, now)) * 1_000_000);
         let oldest = self.oldest.filter(|_| table.options.timestamps == Timestamps::Bounded);
-        oldest.map_or(logged_at.timestamp(), |oldest| oldest.min(logged_at.timestamp())) < lateness_limit(table, now)
+        logged_at.0 < purged_below || oldest.is_some_and(|oldest| oldest < lateness_limit(table, now))
     }
 }
 
@@ -144,5 +147,68 @@ impl<H: Host> Coordinator<'_, H> {
 
     pub(super) fn retry_part(&mut self, WaitingPart { part, caller }: WaitingPart<H::Callers>) {
         self.write_part_here(part, caller);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+
+    use std::sync::Arc;
+
+    use uuid::Uuid;
+
+    use super::*;
+    use crate::metadata::{Birth, Entry, Epoch, Level, Member, apply, birth_at};
+    use crate::model::{
+        AlterTable, ColumnDefinition, ColumnKind, CreateKeyspace, CreateTable, NodeId, OptionChanges, TableOptions,
+        Type, VnodeBits,
+    };
+    use crate::ring::Zone;
+
+    const TABLE: TableId = TableId(Uuid::from_u128(1));
+    const SECOND: i64 = 1_000_000;
+
+    /// A table whose lateness was raised from an hour to a day at second 10,000.
+    fn raised() -> TableView {
+        let zone = Zone { region: "r".into(), name: "a".into() };
+        let members = vec![Member { zone, peer_address: "n:1".into(), client_address: "n:2".into() }];
+        let birth = Birth { cluster: Uuid::nil(), name: "c".into(), vnode_bits: VnodeBits::new(0).unwrap(), members };
+        let table = CreateTable {
+            keyspace: "ks".into(),
+            name: "t".into(),
+            columns: vec![ColumnDefinition { name: "k".into(), ty: Type::Int, kind: ColumnKind::PartitionKey }],
+            options: TableOptions::default(),
+            if_not_exists: false,
+        };
+        let set = OptionChanges { lateness_s: Some(86_400), ..OptionChanges::default() };
+        let entries = [
+            Entry::CreateKeyspace(CreateKeyspace { name: "ks".into(), replication: [].into(), if_not_exists: false }),
+            Entry::CreateTable { id: TABLE, table },
+            Entry::AlterTable(AlterTable { keyspace: "ks".into(), name: "t".into(), set, ..AlterTable::default() }),
+            Entry::PurgeRuleConfirmed { node: NodeId(1), epoch: Epoch::default(), at: Stamp(10_000 * SECOND) },
+        ];
+        let first = birth_at(&birth, Level::THREE).unwrap();
+        let state = entries.iter().fold(first, |state, entry| apply(&state, Epoch::default(), entry).0);
+        TableView::of(&Arc::new(state), TABLE).unwrap()
+    }
+
+    #[test]
+    fn a_raised_lateness_replays_no_batch_from_before_purged_deletions() {
+        let table = raised();
+        for (logged_s, is_too_late) in [(6_399, true), (6_400, false)] {
+            let logged_at = Stamp(logged_s * SECOND);
+            let part = Part {
+                mutation: Bytes::new(),
+                table: TABLE,
+                token: Token(0),
+                last_column: None,
+                oldest: Some(logged_at.timestamp()),
+                level: Consistency::Quorum,
+                observed: logged_at,
+                deadline: Instant(0),
+            };
+            assert_eq!(part.is_too_late(&table, logged_at, Stamp(20_000 * SECOND)), is_too_late);
+        }
     }
 }

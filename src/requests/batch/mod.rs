@@ -202,7 +202,7 @@ impl<H: Host> Context<'_, H> {
         let mut out = Vec::new();
         encode_mutation(&mutation, &mut out);
         let part = Part::check(out.into(), level, stamp, deadline).map_err(|error| table.refuse(error.into()))?;
-        if part.is_too_late(&table.table, stamp, Stamp(stamp.0.saturating_add(REPLAY_MARGIN_US))) {
+        if part.is_too_late(&table, stamp, Stamp(stamp.0.saturating_add(REPLAY_MARGIN_US))) {
             let reason = "a logged batch needs 50 s of the table's lateness to be replayed in; use a later timestamp, \
                           or an unlogged batch";
             return Err(table.refuse(Invalid::new(reason)));
@@ -240,7 +240,7 @@ impl<H: Host> Context<'_, H> {
                 continue;
             }
             let table = TableView::of(self.state, part.table)?;
-            if part.is_too_late(&table.table, logged_at, trusted) {
+            if part.is_too_late(&table, logged_at, trusted) {
                 tracing::error!(
                     table = table.name(),
                     %logged_at,
