@@ -39,6 +39,9 @@ const PAUSE_S: u64 = 10;
 /// A smaller memtable has too few tombstones to slow a read, and is not flushed for them.
 const MEMTABLE_MIN_BYTES: u64 = 128 << 10;
 
+/// Nor is a table flushed for them twice in this many seconds. While a node catches up, each new memtable has old records.
+const FLUSH_PAUSE_S: u64 = 60;
+
 /// A table with this many files is visited at most once a second, one with twice as many half as often, and so on.
 const FILES_PER_S: usize = 100;
 
@@ -56,6 +59,19 @@ struct Notes {
     /// While the table has this view, its files need no visit before `quiet_until_s`.
     view: Weak<View>,
     quiet_until_s: i64,
+    /// The second at which its memtable was last flushed for its tombstones, or that failed.
+    flushed_at_s: Option<i64>,
+}
+
+impl Notes {
+    /// Whether the last flush is long enough ago. If so, the next is taken to begin now.
+    fn may_flush(&mut self, now_s: i64) -> bool {
+        let is_due = self.flushed_at_s.is_none_or(|at_s| at_s.abs_diff(now_s) >= FLUSH_PAUSE_S);
+        if is_due {
+            self.flushed_at_s = Some(now_s);
+        }
+        is_due
+    }
 }
 
 /// What is remembered of a file's latest inspection.
@@ -103,12 +119,8 @@ impl Reclaimer {
         let (tables, busy) = (store.memory.tables.load_full(), store.compacting.busy(now_s));
         // Paxos proposals of different rows supersede each other, so internal tables purge only by whole partitions.
         for table in tables.values().filter(|table| !table.spec().id.is_internal()) {
-            if has_ripe_memtable(store, table) {
-                // Also after a failure, so that a full disk is not tried again at once.
-                *self.idle_at_s.lock() = Some(now_s);
-                store.flush_table(table).and_then(|()| store.release_log())?;
-                *self.idle_at_s.lock() = None;
-                return Ok(true);
+            if has_ripe_memtable(store, table) && self.with_notes(table, |notes| notes.may_flush(now_s)) {
+                return store.flush_table(table).and_then(|()| store.release_log()).map(|()| true);
             }
             if let Some((file, inspection)) = self.next_file(store, table, &busy, now_s) {
                 return self.reclaim(store, (table, file), inspection, now_s, pace).map(|()| true);

@@ -77,6 +77,18 @@ fn a_queue_loses_its_tombstones_once_the_lateness_is_lowered() {
     assert_eq!(node.checked().stored_rows(), [value("v", SECOND)]);
 }
 
+/// Records that a node has missed are old when they arrive, and other vnodes may be purged far beyond them.
+#[test]
+fn a_stream_of_old_records_is_not_flushed_in_small_pieces() {
+    let mut node = late_node();
+    for (now_s, flushes) in [(1_000, 1), (1_020, 1), (1_060, 2)] {
+        write_rows(&mut node, 1, 1, 0..QUEUED, &value("v", now_s));
+        node.store.raise_purged_through(&[(KEYSPACE, Vnode(0), Stamp(900 * SECOND))]).unwrap();
+        node.settle(now_s);
+        assert_eq!(node.store.status().flushes, flushes, "at {now_s}");
+    }
+}
+
 #[test]
 fn a_large_file_is_not_rewritten_for_a_few_tombstones() {
     let mut node = late_node();
