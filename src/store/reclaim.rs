@@ -39,7 +39,7 @@ const PAUSE_S: u64 = 10;
 /// A smaller memtable has too few tombstones to slow a read, and is not flushed for them.
 const MEMTABLE_MIN_BYTES: u64 = 128 << 10;
 
-/// Nor is a table flushed for them twice in this many seconds. While a node catches up, each new memtable has old records.
+/// The least pause between two such flushes of a table, in seconds. During catch-up, every memtable has old records.
 const FLUSH_PAUSE_S: u64 = 60;
 
 /// A table with this many files is visited at most once a second, one with twice as many half as often, and so on.
