@@ -1,11 +1,11 @@
 //! The state of a cluster with a witness.
 
-use trefoil::metadata::{Birth, ClusterState, Member, birth_with_witness};
+use trefoil::metadata::{Birth, ClusterState, Level, Member, birth_with_witness};
 use trefoil::model::{NodeId, VnodeBits};
 use trefoil::ring::Zone;
 use uuid::Uuid;
 
-use crate::kept::golden;
+use crate::kept::{golden, kept};
 
 fn birth(regions: &[&str]) -> Birth {
     let member = |(at, region): (usize, &&str)| Member {
@@ -22,8 +22,11 @@ fn a_witness_owns_nothing_and_the_state_keeps_its_bytes() {
     let state = birth_with_witness(&birth(&["us", "eu", "third"]), NodeId(3)).expect("valid members");
     assert_eq!(state.ring().region_names().collect::<Vec<_>>(), ["eu", "us"]);
     assert_eq!(state.ring().data_nodes().map(|node| node.id.0).collect::<Vec<_>>(), [1, 2]);
-    let decoded = ClusterState::decode(golden("v2/cluster-state-witness", &state.encode())).expect("decoded");
-    assert_eq!((decoded.ring().witness(), decoded), (Some(NodeId(3)), state));
+    let decoded = ClusterState::decode(golden("v3/cluster-state-witness", &state.encode())).expect("decoded");
+    assert_eq!((decoded.ring().witness(), &decoded), (Some(NodeId(3)), &state));
+    let released = ClusterState::decode(kept("v2/cluster-state-witness", &[])).expect("decoded");
+    assert_eq!((released.level(), released.ring()), (Level::TWO, state.ring()));
+    golden("v2/cluster-state-witness", &released.encode());
 }
 
 #[test]
