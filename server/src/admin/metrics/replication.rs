@@ -84,7 +84,11 @@ pub(super) fn describe() {
     describe_counter!(VNODES_TOLD, "Changed vnodes included in replication reports");
     describe_counter!(TOO_LATE, "Mutations refused as older than the closed timestamp");
     describe_counter!(FETCHED, "Missing mutations fetched from another replica's commit log");
-    describe_counter!(COMPARED_BYTES, Unit::Bytes, "Bytes read to compare vnodes with another replica");
+    describe_counter!(
+        COMPARED_BYTES,
+        Unit::Bytes,
+        "Bytes of the messages of this node's fills, and of the pages that it has compared with other replicas"
+    );
     describe_counter!(ADOPTED, "Vnodes repaired row by row because no commit log had the missing mutations");
     describe_counter!(REBUILT, "Vnodes rebuilt from other replicas after local data loss");
     describe_counter!(STREAM_RECEIVED, Unit::Bytes, "Bytes received for moves and rebuilds");
