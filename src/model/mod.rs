@@ -71,6 +71,7 @@ pub use schema::{
     Column, ColumnId, ColumnKind, Durability, InternalTable, Keyspace, KeyspaceId, LiveColumns, Order, Table, TableId,
     TableOptions, Timestamps,
 };
+pub(crate) use time::COMMIT_WINDOW_US;
 pub use time::{Instant, Stamp, Timestamp};
 pub use token::{Token, TokenRange, Vnode, VnodeBits, fingerprint};
 pub use types::Type;

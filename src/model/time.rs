@@ -18,6 +18,10 @@ impl Timestamp {
     pub const MIN: Timestamp = Timestamp(i64::MIN + 2);
 }
 
+/// A Paxos commit may get its mutation ID until this long after its ballot, in microseconds. Once that time is
+/// reconciled, the commit is on all replicas or will never be.
+pub(crate) const COMMIT_WINDOW_US: i64 = 10_000_000;
+
 /// Microseconds of an origin's hybrid logical clock, strictly rising with the sequence of the mutations it names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Stamp(pub i64);

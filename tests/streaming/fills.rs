@@ -183,6 +183,21 @@ fn a_counter_under_an_old_tombstone_is_not_copied() {
     assert_eq!(partitions, [partition(2)]);
 }
 
+/// An adopted conditional deletion keeps its timestamp, here 10 s below the watermark. The lateness is 1 s.
+#[test]
+fn a_deletion_that_is_committed_below_the_horizon_is_copied() {
+    let mut world = new_world(1);
+    let row = world.mutation(Kind::Put, 1, 0);
+    world.write(&row, ALL, true);
+    let deletion = world.mutation(Kind::DeleteRow, 1, 0);
+    world.pass_seconds(10);
+    world.reconcile_for_purging();
+    world.pass_seconds(1);
+    world.write(&deletion, &[1, 2], true);
+    fill_all(&mut world, 3, 1, Fill::CHUNK_BYTES);
+    world.assert_filled(3, &all_vnodes());
+}
+
 /// Each fault comes just before the last rows are read.
 #[test]
 fn no_id_is_adopted_after_a_restart_or_a_new_placement_version() {

@@ -283,12 +283,21 @@ impl World {
 
     /// Gives the founders a watermark that covers all writes so far.
     pub fn reconcile(&mut self) {
+        self.set_watermarks(Stamp(0));
+    }
+
+    /// The same, and it is also their purge watermark.
+    pub fn reconcile_for_purging(&mut self) {
+        self.set_watermarks(self.clock);
+    }
+
+    fn set_watermarks(&mut self, purged: Stamp) {
         for node in &mut self.nodes[..SPARE as usize - 1] {
             node.store.close_through(self.clock);
             for vnode in all_vnodes() {
                 let (slice, set) = ((KEYSPACE, vnode), node.store.received_of((KEYSPACE, vnode)));
                 let reconciled = Reconciled { through: self.clock, ..Reconciled::default() };
-                node.exchange.restore(slice, set, reconciled, Stamp(0), Instant(0));
+                node.exchange.restore(slice, set, reconciled, purged, Instant(0));
             }
             node.follow(&self.state);
         }

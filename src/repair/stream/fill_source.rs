@@ -8,7 +8,7 @@ use super::message::{Chunk, Filter, Measure, Missing, Survey, pack};
 use super::sketch::{Summary, Tally};
 use super::source::Source;
 use crate::metadata::ClusterState;
-use crate::model::{Stamp, TableId, Timestamp, Vnode};
+use crate::model::{COMMIT_WINDOW_US, Stamp, TableId, Timestamp, Vnode};
 use crate::received::told::Told;
 
 /// The most that a receiver may ask this node to read for one answer, in bytes.
@@ -65,8 +65,10 @@ impl Source<'_> {
     }
 }
 
-/// The timestamp below which compaction may drop a table's tombstones, given this node's purge watermark. A fill leaves
-/// them out, as if they were gone: otherwise each one that only one side has purged would be a difference.
+/// The timestamp below which a fill leaves a table's tombstones out, given this node's purge watermark. Otherwise each
+/// one that only one side has purged would be a difference. It trails the horizon, because a conditional deletion from
+/// [`COMMIT_WINDOW_US`] below the watermark can still be adopted, and is then committed with its old timestamp.
 fn purgeable_below(state: &ClusterState, table: TableId, purged: Stamp) -> Option<i64> {
-    state.purged_below(state.table(table)?, purged).map(|bound| bound.0)
+    let settled = Stamp(purged.0.saturating_sub(COMMIT_WINDOW_US));
+    state.purged_below(state.table(table)?, settled).map(|bound| bound.0)
 }

@@ -1,9 +1,9 @@
 //! The first phase of a ballot: collects promises, and decides what follows from the highest proposal among them.
 
-use super::proposal::{Ballot, COMMIT_WINDOW_US, Proposal, ProposalRows};
+use super::proposal::{Ballot, Proposal, ProposalRows};
 use super::proposer::{Phase, Running};
 use crate::coordinator::{Consistency, FailureReason, ReplicaMask, Requirement, bit, indices};
-use crate::model::{NodeId, Stamp};
+use crate::model::{COMMIT_WINDOW_US, NodeId, Stamp};
 use crate::requests::Coordinator;
 use crate::requests::failure::{Cause, Failure};
 use crate::requests::host::{Host, SerialMetric};

@@ -24,10 +24,6 @@ use crate::{Error, Result};
 
 const VERSION: u8 = 1;
 
-/// A commit may get its mutation ID until this long after its ballot, in microseconds. Once that time is reconciled, the
-/// commit is on all replicas or will never be.
-pub(super) const COMMIT_WINDOW_US: i64 = 10_000_000;
-
 /// Orders proposals. Two proposers never win the same ballot, because a promise needs a strictly higher timestamp.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub(super) struct Ballot {

@@ -2,11 +2,11 @@
 
 use super::SerialResult;
 use super::combine::Outcome;
-use super::proposal::{COMMIT_WINDOW_US, Proposal, ProposalRows};
+use super::proposal::{Proposal, ProposalRows};
 use super::proposer::{Phase, Running};
 use crate::codec::{CheckedRecord, PaxosTag};
 use crate::coordinator::WriteOp;
-use crate::model::{Durability, InternalTable, TableId};
+use crate::model::{COMMIT_WINDOW_US, Durability, InternalTable, TableId};
 use crate::requests::Coordinator;
 use crate::requests::failure::{Cause, Failure};
 use crate::requests::host::Host;
