@@ -29,9 +29,14 @@ pub enum Remedy {
 /// What is to be done about a record that came too late for a node. `next`: how a new name would be stamped; `lateness_s`: that of
 /// its table.
 pub fn remedy(whereabouts: Whereabouts, record: &CheckedRecord, next: Stamp, lateness_s: u32) -> Result<Remedy> {
+    remedy_by(whereabouts, || record.may_be_named_at(next, lateness_s))
+}
+
+/// [`remedy`] for any rule of when a record may get a new mutation ID.
+pub(crate) fn remedy_by(whereabouts: Whereabouts, allows_new_id: impl Fn() -> Result<bool>) -> Result<Remedy> {
     Ok(match whereabouts {
         Whereabouts::There | Whereabouts::Elsewhere => Remedy::Leave,
-        Whereabouts::Nowhere if record.may_be_named_at(next, lateness_s)? => Remedy::NameAnew,
+        Whereabouts::Nowhere if allows_new_id()? => Remedy::NameAnew,
         Whereabouts::Nowhere => Remedy::GiveUp,
     })
 }

@@ -16,8 +16,9 @@ use std::collections::BTreeSet;
 
 use super::{Applied, ClusterState, Entry, Epoch, Level, Verdict, parts};
 use crate::Result;
+use crate::codec::CheckedRecord;
 use crate::codec::varint::{Reader, put_varint, put_zigzag};
-use crate::model::{NodeId, PurgeBy, Stamp, Table, TableId, TableOptions, Timestamp};
+use crate::model::{NodeId, PurgeBy, Stamp, Table, TableId, TableOptions, Timestamp, Timestamps};
 
 /// The kind of [`Entry::PurgeRuleConfirmed`].
 pub(super) const KIND: u8 = 96;
@@ -83,6 +84,17 @@ impl ClusterState {
         let pending = self.rule_changes.get(&table.id).and_then(|change| change.pending.as_ref());
         let is_by_timestamp = pending.map_or(table.options.purge_by == PurgeBy::Timestamp, |it| it.is_by_timestamp);
         is_by_timestamp.then(|| behind(stamp, self.lateness_at(table, stamp)))
+    }
+
+    /// Whether a record may get a new mutation ID at `stamp`: no tombstone that covers it can have been purged. By
+    /// deletion time, its age is that of its HLC timestamp, because its cell timestamps may have any unit.
+    pub(crate) fn allows_new_id(&self, table: &Table, record: &CheckedRecord, stamp: Stamp) -> Result<bool> {
+        let (options, lateness_s) = (&self.with_present_rule(table).options, self.lateness_at(table, stamp));
+        if options.purge_by == PurgeBy::DeletionTime && record.stamp().timestamp() < behind(stamp, lateness_s) {
+            return Ok(false);
+        }
+        let limits_cells = options.timestamps == Timestamps::Bounded || self.backdated_below(table, stamp).is_some();
+        Ok(!limits_cells || record.may_be_named_at(stamp, lateness_s)?)
     }
 
     /// The bound of digests for a watermark above the purge gate. Tombstones below it are on every replica, unless

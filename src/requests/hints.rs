@@ -16,7 +16,7 @@ use super::{Context, Coordinator};
 use crate::codec::CheckedRecord;
 use crate::coordinator::FailureReason;
 use crate::hints::delivery::Outcome;
-use crate::hints::late::{Remedy, remedy};
+use crate::hints::late::{Remedy, remedy_by};
 use crate::hints::{Hint, Place, route};
 use crate::model::{Instant, NodeId, Stamp, Table, Vnode};
 use crate::received::exchange::Whereabouts;
@@ -121,7 +121,8 @@ impl<H: Host> Coordinator<'_, H> {
         let whereabouts = host.whereabouts(&hint.record, hint.node);
         let remedy_at = |wall_us: i64| {
             let stamp = Stamp(host.catch_up().stamp_us(wall_us));
-            remedy(whereabouts, &hint.record, stamp, state.lateness_at(table, stamp)).map_err(|_| Outcome::Unacceptable)
+            remedy_by(whereabouts, || state.allows_new_id(table, &hint.record, stamp))
+                .map_err(|_| Outcome::Unacceptable)
         };
         match remedy_at(host.wall_us())? {
             Remedy::Leave => Err(Outcome::TooLate),
@@ -146,7 +147,7 @@ impl<H: Host> Coordinator<'_, H> {
         }
         let mut guard = self.node.next_stamp(Stamp::default()).map_err(|_| Outcome::NotNow)?;
         // The decision was based on the wall clock, and the timestamp is a little later.
-        if !hint.record.may_be_named_at(guard.stamp, self.node.state.lateness_at(table, guard.stamp)).unwrap_or(false) {
+        if !self.node.state.allows_new_id(table, &hint.record, guard.stamp).unwrap_or(false) {
             return Err(Outcome::NotNow);
         }
         let record = hint.record.named_anew(guard.name(table.keyspace, hint.vnode), guard.stamp);

@@ -5,7 +5,7 @@
 //! | stale: other placement version, or unknown table | the same record, routed by the metadata of that moment |
 //! | stale, and the table was truncated | on its [successor](super::truncation) |
 //! | a storage failure in Joint: the holder may just have given up the vnode | likewise |
-//! | too late: below its closed timestamp | the same mutation under a new ID, once, if its timestamps allow it |
+//! | too late: below its closed timestamp | the same mutation under a new ID, once, if the table's lateness allows it |
 //! | anything else, or no time is left | none; the outcome is unknown |
 //!
 //! **Invariants:** each attempt is a new operation and counts acknowledgements from zero, because those given under
@@ -104,7 +104,7 @@ impl<'a, H: Host> Coordinator<'a, H> {
         let (_, result) = write.caller.as_mut()?;
         let guard = if needs_new_id {
             let mut guard = self.node.next_stamp(Stamp::default()).ok()?;
-            if !write.record.may_be_named_at(guard.stamp, table.state.lateness_at(&table.table, guard.stamp)).ok()? {
+            if !table.state.allows_new_id(&table.table, &write.record, guard.stamp).ok()? {
                 return None;
             }
             let name = guard.name(table.keyspace.id, route.replicas.vnode);

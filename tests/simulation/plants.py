@@ -223,8 +223,8 @@ PLANTS = [
         "Reply::Acknowledged => Ok(()),\n            Reply::Stale(_) if crate::planted(37) => Ok(()),")]),
     (38, "a late write gets a new ID whatever its timestamps are", [(
         "src/requests/retry.rs",
-        "if !write.record.may_be_named_at(",
-        "if !crate::planted(38) && !write.record.may_be_named_at(")]),
+        "if !table.state.allows_new_id(",
+        "if !crate::planted(38) && !table.state.allows_new_id(")]),
     (39, "the log does not check records against the closed timestamp", [(
         "src/requests/admission.rs",
         "if !any_without_id && lowest > closed_through {",

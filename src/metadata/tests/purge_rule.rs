@@ -1,12 +1,15 @@
 //! Changes of `lateness`, `timestamps` and `purge_by`.
 
+use bytes::Bytes;
 use uuid::Uuid;
 
 use super::simple_table;
 use super::suspension::after;
+use crate::codec::{CheckedRecord, RecordKind};
 use crate::metadata::{Applied, Birth, ClusterState, Entry, Level, Member, Reason, birth_at};
 use crate::model::{
-    AlterTable, CreateKeyspace, NodeId, OptionChanges, PurgeBy, Stamp, TableId, Timestamp, Timestamps, VnodeBits,
+    AlterTable, CreateKeyspace, Deletion, KeyspaceId, Mutation, MutationName, NodeId, OptionChanges, PartitionKey,
+    PurgeBy, Stamp, TableId, Timestamp, Timestamps, VnodeBits,
 };
 use crate::ring::Zone;
 
@@ -124,4 +127,26 @@ fn a_request_that_outlasts_a_change_goes_by_the_new_rule() {
     [1, 2].into_iter().for_each(|node| confirm(&mut state, node, 10_000));
     let (now, limit) = (Stamp(10_100 * SECOND), Some(Timestamp(10_040 * SECOND)));
     assert_eq!((state.backdated_below(&former, now), state.purged_below(&former, now)), (limit, limit));
+}
+
+#[test]
+fn by_deletion_time_a_new_id_depends_on_the_age_of_the_record() {
+    // For a write at 10,000 s in milli-, micro- and nanoseconds.
+    let allowed = |state: &ClusterState, at_s: i64| {
+        [1_000, SECOND, 1_000 * SECOND].map(|per_second| {
+            let mut mutation = Mutation::new(TABLE, PartitionKey::from_bytes(Bytes::from_static(b"p")));
+            mutation.deletion = Some(Deletion { timestamp: Timestamp(10_000 * per_second), ldt_s: 10_000 });
+            let kind = RecordKind::Named(MutationName { origin: NodeId(1), incarnation: 1, sequence: 1 });
+            let record = CheckedRecord::encode(kind, KeyspaceId(1), Stamp(10_000 * SECOND), &mutation);
+            state.allows_new_id(state.table(TABLE).unwrap(), &record, Stamp(at_s * SECOND)).unwrap()
+        })
+    };
+    let mut state = cluster(Level::THREE);
+    assert_eq!(allowed(&state, 13_601), [false, false, true]);
+    alter(&mut state, OptionChanges { timestamps: Some(Timestamps::Any), ..purge_by(PurgeBy::DeletionTime) }).unwrap();
+    assert_eq!(allowed(&state, 13_600), [false, true, true], "a node may still purge by timestamp");
+    [1, 2].into_iter().for_each(|node| confirm(&mut state, node, 9_000));
+    assert_eq!([13_600, 13_601].map(|at_s| allowed(&state, at_s)), [[true; 3], [false; 3]]);
+    alter(&mut state, OptionChanges { timestamps: Some(Timestamps::Bounded), ..OptionChanges::default() }).unwrap();
+    assert_eq!(allowed(&state, 13_600), [false, true, true]);
 }
