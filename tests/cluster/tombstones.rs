@@ -18,7 +18,8 @@ use crate::cluster::Cluster;
 use crate::door::{options, statement, value};
 use crate::process::Settings;
 use crate::replication::fast;
-use crate::wait::{PATIENCE, until, until_within};
+use crate::soak;
+use crate::wait::{PATIENCE, SOAK_PATIENCE, until, until_within};
 
 const TABLE: &str = "CREATE TABLE app.t (p text, c int, s int static, a int, b int, PRIMARY KEY (p, c))";
 
@@ -97,19 +98,24 @@ async fn null_columns_are_no_reason_to_warn_or_refuse() {
     }
 }
 
-/// The tombstones stay in the memtables, nobody compacts, and a client keeps reading while the replicas purge.
+/// The tombstones stay in the memtables, nobody compacts, and a client keeps reading while the replicas purge. With
+/// the soak key `full`, they exceed the default guardrail, and the test waits out `gc_grace_seconds = 60`.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_queue_becomes_readable_after_its_lateness_is_lowered() {
-    const ROWS: i64 = 6_000;
-    let guardrails = "tombstones_warn = 100\ntombstones_max = 500\n".to_owned();
-    let cluster = Cluster::start_with(1, Settings { guardrails, ..fast() }).await;
+    let is_full = soak::is_set("full");
+    let (rows, guardrails, patience) = match is_full {
+        true => (101_000, "", SOAK_PATIENCE),
+        false => (6_000, "tombstones_warn = 100\ntombstones_max = 500\n", 3 * PATIENCE),
+    };
+    let cluster = Cluster::start_with(1, Settings { guardrails: guardrails.to_owned(), ..fast() }).await;
     let door = cluster.door(1);
     door.execute(statement(TABLE, Quorum)).await.unwrap();
     let clustering = |row| vec![value(Kind::Integer(row))];
-    let inserts = (0..=ROWS).map(|row| Op::Insert(RowWrite { clustering: clustering(row), cells: Vec::new() }));
-    let deletions = (0..ROWS).map(|row| Op::DeleteRow(RowRef { clustering: clustering(row) }));
-    for ops in [inserts.collect::<Vec<_>>(), deletions.collect()] {
-        let changes = ops.into_iter().map(|op| Change { op: Some(op), ..Change::default() }).collect();
+    let inserts = (0..=rows).map(|row| Op::Insert(RowWrite { clustering: clustering(row), cells: Vec::new() }));
+    let deletions = (0..rows).map(|row| Op::DeleteRow(RowRef { clustering: clustering(row) }));
+    let (inserts, deletions): (Vec<Op>, Vec<Op>) = (inserts.collect(), deletions.collect());
+    for ops in inserts.chunks(10_000).chain(deletions.chunks(10_000)) {
+        let changes = ops.iter().cloned().map(|op| Change { op: Some(op), ..Change::default() }).collect();
         let mutation = Mutation { table: table(), partition: vec![value(Kind::Text("q".to_owned()))], changes };
         door.mutate(MutateRequest { options: options(Quorum), mutation: Some(mutation) }).await.unwrap();
     }
@@ -120,14 +126,19 @@ async fn a_queue_becomes_readable_after_its_lateness_is_lowered() {
     assert!(altered.warnings.iter().all(|warning| !warning.contains("no effect")), "{altered:?}");
     let described = door.describe().await.unwrap().tables.into_iter().find(|table| table.name == "t").unwrap();
     assert_eq!(described.options.unwrap().lateness_s, Some(60));
-    door.apply("ALTER TABLE app.t WITH lateness = 1 AND timestamps = 'bounded'").await.unwrap();
+    if !is_full {
+        door.apply("ALTER TABLE app.t WITH lateness = 1 AND timestamps = 'bounded'").await.unwrap();
+    }
     let mut polls = tokio::time::interval(Duration::from_secs(1));
-    let page = until_within(3 * PATIENCE, "the partition is readable", async || {
+    let page = until_within(patience, "the partition is readable", async || {
         polls.tick().await;
         door.read_page(head()).await.map_err(|error| error.message)
     })
     .await;
     assert_eq!(page.rows.len(), 1);
+    if is_full {
+        return;
+    }
 
     let old = || statement("INSERT INTO app.t (p, c) VALUES ('old', 1) USING TIMESTAMP 1700000000000000", Quorum);
     assert!(door.execute(old()).await.unwrap_err().message.contains("lateness of 1 s"));
