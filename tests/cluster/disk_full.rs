@@ -180,10 +180,13 @@ async fn a_rebuild_finishes_where_a_second_copy_does_not_fit() {
     std::fs::write(disk.join("ballast"), vec![0; (free_bytes - (10 << 20)) as usize]).unwrap();
     let (_, smallest) = sizes("store/data").into_iter().min().unwrap();
 
+    // A major compaction takes small steps, so it fails only if not even one SSTable can be rewritten.
+    std::fs::write(disk.join("more-ballast"), vec![0; 7 << 20]).unwrap();
     let request = timed(CompactRequest { table: big(), nodes: vec![2] });
     answer(ClusterClient::new(door.channel()).compact(request).await).unwrap();
     let message = until("the compaction fails", async || alarm(&cluster, 2, "compaction_failing").await).await;
     assert!(message.contains("app.big") && message.contains("too full to merge"), "{message}");
+    std::fs::remove_file(disk.join("more-ballast")).unwrap();
 
     std::fs::write(&smallest, "damage").unwrap();
     until("the file is replaced", async || match cluster.door(1).scan(All).await {
