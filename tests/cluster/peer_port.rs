@@ -2,13 +2,16 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use bytes::{Bytes, BytesMut};
+use prost::Message;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status, Streaming};
 use trefoil::metadata::Level;
+use trefoil_proto::convert::link_frames::{END, Frame, PREAMBLE, put_frame, take_frame};
 use trefoil_proto::v1::Consistency::All;
 use trefoil_proto::v1::peer_client::PeerClient;
 use trefoil_proto::v1::{
@@ -17,6 +20,7 @@ use trefoil_proto::v1::{
 };
 
 use crate::cluster::Cluster;
+use crate::tls::logs;
 use crate::wait::PATIENCE;
 
 /// A link to node 1, and what node 1 said first.
@@ -29,6 +33,25 @@ pub async fn link(
     let mut replies = stub(cluster).await.link(ReceiverStream::new(messages)).await?.into_inner();
     replies.message().await?.and_then(|first| first.hello).ok_or_else(|| Status::internal("no greeting came back"))?;
     Ok((send, replies))
+}
+
+/// Sends a whole framed link, and returns the node's messages up to its end.
+pub async fn framed(mut socket: impl AsyncRead + AsyncWrite + Unpin, messages: &[PeerMessage]) -> Vec<PeerMessage> {
+    let mut bytes = PREAMBLE.to_vec();
+    messages.iter().for_each(|message| put_frame(&mut bytes, message));
+    bytes.extend(END);
+    socket.write_all(&bytes).await.unwrap();
+    socket.flush().await.unwrap();
+    let (mut preamble, mut buffer, mut answers) = ([0_u8; 8], BytesMut::new(), Vec::new());
+    socket.read_exact(&mut preamble).await.unwrap();
+    assert_eq!(&preamble[..], PREAMBLE);
+    loop {
+        match take_frame(&mut buffer, 1 << 20).unwrap() {
+            Frame::Message(bytes) => answers.push(PeerMessage::decode(bytes).unwrap()),
+            Frame::Incomplete(_) => assert!(socket.read_buf(&mut buffer).await.unwrap() > 0, "closed without an end"),
+            Frame::End => return answers,
+        }
+    }
 }
 
 async fn stub(cluster: &Cluster) -> PeerClient<Channel> {
@@ -59,6 +82,15 @@ async fn a_link_of_a_stranger_is_refused() {
     let cluster = Cluster::start(1).await;
     let good = greeting(&cluster).await;
     link(&cluster, Some(good.clone())).await.unwrap();
+    logs(cluster.node(1), &["peer connection established", "framed=true"]).await;
+    let connect = async || TcpStream::connect(cluster.node(1).place.peer).await.unwrap();
+    let first = |hello| PeerMessage { hello, ..PeerMessage::default() };
+    // An operation that arrives with the handshake is answered, although the link has ended by then.
+    let operations = vec![PeerOperation { id: 7, ..PeerOperation::default() }];
+    let asked = [first(Some(good.clone())), PeerMessage { operations, ..PeerMessage::default() }];
+    let answers = framed(connect().await, &asked).await;
+    assert_eq!(answers[0].hello.as_ref().map(|hello| hello.node_id), Some(1));
+    assert!(answers.iter().flat_map(|message| &message.replies).map(|reply| reply.id).eq([7_u64]), "{answers:?}");
     let cases = [
         (None, Code::InvalidArgument, "handshake"),
         (Some(Hello { cluster_id: Bytes::from_static(&[9; 16]), ..good.clone() }), Code::FailedPrecondition, "cluster"),
@@ -71,6 +103,8 @@ async fn a_link_of_a_stranger_is_refused() {
         (Some(Hello { level_max: 9, level: 9, ..good.clone() }), Code::FailedPrecondition, "is at level 9"),
     ];
     for (hello, code, names) in cases {
+        let answers = framed(connect().await, &[first(hello.clone())]).await;
+        assert!(answers.len() == 1 && answers[0].refusal.contains(names), "{names}: {answers:?}");
         let refused = link(&cluster, hello).await.expect_err(names);
         assert_eq!(refused.code(), code, "{names}: {refused:?}");
         assert!(refused.message().contains(names), "{names}: {refused:?}");
@@ -165,7 +199,7 @@ async fn garbage_on_the_peer_port_hurts_nobody_else() {
     let cluster = Cluster::start(1).await;
     let garbage: Vec<u8> = (0..4_096_u32).map(|at| (at.wrapping_mul(2_654_435_761) >> 24) as u8).collect();
     for id in cluster.ids() {
-        let mut stream = tokio::net::TcpStream::connect(cluster.node(id).place.peer).await.unwrap();
+        let mut stream = TcpStream::connect(cluster.node(id).place.peer).await.unwrap();
         // The node may hang up before it has read all.
         let _ = stream.write_all(&garbage).await;
         let mut rest = Vec::new();

@@ -99,6 +99,9 @@ async fn the_peer_port_admits_only_nodes_of_the_cluster_and_logs_why() {
     assert!(plain.starts_with("HTTP/1.1 400") && plain.contains("requires TLS"), "{plain}");
 
     cannot_claim_another_id(as_node_2.channel(node.place.peer)).await;
+    let hello = PeerMessage { hello: Some(Hello { node_id: 3, ..Hello::default() }), ..PeerMessage::default() };
+    let answers = crate::peer_port::framed(as_node_2.connect(node.place.peer).await.unwrap(), &[hello]).await;
+    assert!(answers[0].refusal.contains("its certificate is that of node 2"), "{answers:?}");
     cluster.door(2).write(1, 1, All).await.unwrap();
 }
 

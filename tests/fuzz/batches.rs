@@ -1,10 +1,11 @@
-//! The messages of links between regions (level 2): their golden bytes, and the bounds of decompression.
+//! The messages of links between regions (level 2) and the frames of links (level 3): golden bytes, and bounds.
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use prost::Message;
 use trefoil::codec::compress::put_block;
 use trefoil_proto::MESSAGE_BYTES_MAX;
 use trefoil_proto::convert::batch::{compress, decompress};
+use trefoil_proto::convert::link_frames::{END, Frame, PREAMBLE, put_frame, take_frame};
 use trefoil_proto::v1::{self, peer_operation, peer_reply};
 
 use super::targets::sample;
@@ -15,6 +16,9 @@ const PLAIN: &str = "121d0907000000000000001088131802a20b0c0a0461626364120205061
 
 /// A report of 100 bytes `a`, compressed.
 const COMPRESSED: &str = "a20b10 0166 3f2a6461 0100 4a 60616161616161";
+
+/// One direction of a framed link: the preamble, the refusal "no", and the end.
+const FRAMED: &str = "5452464c494e4b31 05000000 e23a026e6f ffffffff";
 
 fn message() -> v1::PeerMessage {
     let relay = v1::RelayedWrite { record: "abcd".into(), others: vec![5, 6], awaited: true };
@@ -43,7 +47,8 @@ fn report(report: impl Into<Bytes>) -> v1::PeerMessage {
 
 pub fn samples() -> Vec<Vec<u8>> {
     let batch = v1::PeerMessage::decode(sample(PLAIN).repeat(8).as_slice()).unwrap();
-    vec![sample(PLAIN), sample(COMPRESSED), compress(batch).encode_to_vec()]
+    let frames = sample(FRAMED).split_off(PREAMBLE.len());
+    vec![sample(PLAIN), sample(COMPRESSED), compress(batch).encode_to_vec(), frames]
 }
 
 #[test]
@@ -52,6 +57,24 @@ fn golden_bytes_keep_their_meaning() {
     assert_eq!(message().encode_to_vec(), sample(PLAIN));
     assert_eq!(read(PLAIN), Ok(message()));
     assert_eq!(read(COMPRESSED), Ok(report(vec![b'a'; 100])));
+}
+
+#[test]
+fn golden_frames_keep_their_meaning_and_no_part_of_one_is_taken() {
+    let (refusal, mut written) =
+        (v1::PeerMessage { refusal: "no".to_owned(), ..Default::default() }, PREAMBLE.to_vec());
+    put_frame(&mut written, &refusal);
+    written.extend(END);
+    assert_eq!(written, sample(FRAMED));
+    let frames = &written[PREAMBLE.len()..];
+    for length in 0..9 {
+        let wanted = if length < 4 { 4 } else { 9 };
+        assert_eq!(take_frame(&mut BytesMut::from(&frames[..length]), 5), Ok(Frame::Incomplete(wanted)));
+    }
+    let mut buffer = BytesMut::from(frames);
+    assert!(take_frame(&mut buffer, 4).unwrap_err().contains("the limit is 4"));
+    assert_eq!(take_frame(&mut buffer, 5), Ok(Frame::Message(refusal.encode_to_vec().into())));
+    assert_eq!(take_frame(&mut buffer, 5), Ok(Frame::End));
 }
 
 #[test]

@@ -178,7 +178,7 @@ pub const TARGETS: &[Decoder] = &[
     ("schema_request", &["proto/src/convert/schema.rs"], schema_request),
     ("peer_read", &["proto/src/convert/peer.rs"], peer_read),
     ("peer_answer", &["proto/src/convert/replication.rs"], peer_answer),
-    ("peer_batch", &["proto/src/convert/batch.rs"], peer_batch),
+    ("peer_batch", &["proto/src/convert/batch.rs", "proto/src/convert/link_frames.rs"], peer_batch),
     ("audit_message", &["src/repair/audit/wire.rs", "src/repair/audit/message.rs"], audit_message),
     ("increment_request", &["proto/src/convert/counter.rs"], increment_request),
     ("index_addresses", &["src/index/addresses.rs"], index_addresses),
@@ -202,6 +202,11 @@ pub fn serial_message(data: &[u8]) {
 }
 
 pub fn peer_batch(data: &[u8]) {
+    use convert::link_frames::{Frame, take_frame};
+    let mut framed = bytes::BytesMut::from(data);
+    while let Ok(Frame::Message(message)) = take_frame(&mut framed, 1 << 10) {
+        assert!(message.len() <= 1 << 10 && data[..data.len() - framed.len()].ends_with(&message));
+    }
     let as_block = v1::PeerMessage { compressed: bytes(data), ..Default::default() };
     for message in v1::PeerMessage::decode(data).into_iter().chain([as_block]) {
         if let Ok(content) = convert::batch::decompress(message) {

@@ -25,6 +25,8 @@ pub mod forward;
 pub mod key;
 pub mod level;
 pub mod limits;
+#[doc(hidden)]
+pub mod link_frames;
 pub mod mutation;
 pub mod options;
 pub mod peer;

@@ -11,7 +11,7 @@ use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
 use tonic::transport::server::Connected;
@@ -184,6 +184,18 @@ impl Connection {
             }
         };
         Ok(Connection { stream, ..self })
+    }
+
+    /// Waits for the first byte, and leaves it to be read. `None` if the connection ends without one.
+    pub(crate) async fn peek(&mut self) -> io::Result<Option<u8>> {
+        match &mut self.stream {
+            Stream::Plain(socket) => {
+                let mut first = [0];
+                let length = socket.peek(&mut first).await?;
+                Ok((length > 0).then_some(first[0]))
+            }
+            Stream::Tls(stream) => Ok(stream.fill_buf().await?.first().copied()),
+        }
     }
 
     pub(crate) fn remote(&self) -> &Remote {

@@ -1,5 +1,6 @@
 //! The peer port: opens first, and routes each message from another node to the part of this node that handles it.
 
+use std::io;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
@@ -11,6 +12,7 @@ use tonic::Status;
 use tonic::service::Routes;
 use trefoil::metadata::{ClusterState, Epoch, Level};
 use trefoil::model::NodeId;
+use trefoil_proto::convert::link_frames::PREAMBLE;
 use trefoil_proto::v1;
 use trefoil_proto::v1::CallKind as K;
 
@@ -20,6 +22,7 @@ use crate::bootstrap::{BootstrapHandler, certificate};
 use crate::coordinate::Lane;
 use crate::metadata_log::MetadataLog;
 use crate::net::accept::Acceptor;
+use crate::net::connections::Connection;
 use crate::net::listen;
 use crate::peers::{PeerEvents, PeerService, ReplyQueue};
 use crate::replication::{HeardClocks, handshake};
@@ -77,9 +80,10 @@ pub(super) struct LanePort {
 pub(super) fn serve_peers(acceptor: Acceptor, runtimes: &[ThreadRuntime], port: &Arc<PeerPort>) -> JoinHandle<()> {
     let (mut sockets, stop) = (Vec::new(), &port.stop);
     for (lane, runtime) in runtimes.iter().enumerate() {
-        let (sender, receiver) = mpsc::unbounded_channel();
+        let ((sender, accepted), (grpc, receiver)) = (mpsc::unbounded_channel(), mpsc::unbounded_channel());
         let events = Arc::new(LanePort { lane, port: port.clone() });
         let peers = Arc::new(PeerService::new(events, stop.subscribe()).counted_by(port.links.clone()));
+        runtime.handle().spawn(route_connections(accepted, peers.clone(), grpc));
         let transfer = v1::peer_transfer_server::PeerTransferServer::from_arc(peers.clone());
         let service = v1::peer_server::PeerServer::from_arc(peers)
             .max_decoding_message_size(trefoil_proto::MESSAGE_BYTES_MAX)
@@ -88,6 +92,39 @@ pub(super) fn serve_peers(acceptor: Acceptor, runtimes: &[ThreadRuntime], port: 
         sockets.push(sender);
     }
     tokio::spawn(listen::distribute_until(acceptor, sockets, stop.subscribe()))
+}
+
+/// Runs on a lane, for the connections that it is given.
+async fn route_connections(
+    mut accepted: mpsc::UnboundedReceiver<Connection>,
+    peers: Arc<PeerService<LanePort>>,
+    grpc: mpsc::UnboundedSender<Connection>,
+) {
+    while let Some(connection) = accepted.recv().await {
+        let routed = route(connection, peers.clone(), grpc.clone());
+        tokio::spawn(async move {
+            if let Err(error) = routed.await {
+                tracing::debug!(%error, "a connection to the peer port failed before it was served");
+            }
+        });
+    }
+}
+
+/// Serves a framed link, and passes any other connection to the gRPC server.
+async fn route(
+    mut connection: Connection,
+    peers: Arc<PeerService<LanePort>>,
+    grpc: mpsc::UnboundedSender<Connection>,
+) -> io::Result<()> {
+    let Some(first) = connection.peek().await? else { return Ok(()) };
+    if first == PREAMBLE[0] {
+        let (remote, connection) = (connection.remote().clone(), connection.adopt()?);
+        peers.serve_frames(remote, connection).await;
+    } else {
+        // An error means that the node is stopping.
+        let _ = grpc.send(connection);
+    }
+    Ok(())
 }
 
 #[tonic::async_trait]

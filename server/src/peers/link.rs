@@ -12,25 +12,21 @@ use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::Notify;
 use tokio::time::timeout;
-use tonic::Streaming;
-use tonic::transport::Channel;
 use trefoil::coordinator::FailureReason;
 use trefoil::liveness::LinkId;
-use trefoil::metadata::ClusterState;
+use trefoil::metadata::{ClusterState, Level};
 use trefoil::model::NodeId;
-use trefoil_proto::convert::batch;
 use trefoil_proto::v1;
-use trefoil_proto::v1::peer_client::PeerClient as Stub;
 use trefoil_proto::v1::peer_operation::Op;
 
 use super::heartbeat::{Heartbeats, in_step};
 use super::parts::Reassembly;
 use super::queue::{Outbox, Outgoing, Refused, is_last};
-use super::{Peers, epoch_from_proto, level, rpc, serve};
-use crate::net::dial;
+use super::wire::{Dialled, Incoming};
+use super::{Peers, epoch_from_proto, level, serve};
 
-/// Time from the call to the other side's hello.
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time from the connection to the other side's hello.
+pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Waits between attempts to connect, doubling from the first to the last.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
@@ -82,7 +78,7 @@ struct Receiving {
     /// As in the peer's handshake.
     level_max: u32,
     heartbeats: Arc<Heartbeats>,
-    replies: Streaming<v1::PeerMessage>,
+    replies: Incoming,
 }
 
 /// What a lane does with what comes over a link.
@@ -244,7 +240,8 @@ pub async fn run_link(link: Arc<Link>, peers: Arc<Peers>, events: Arc<dyn LinkEv
         match connected {
             Ok(receiving) => {
                 backoff = BACKOFF.0;
-                tracing::info!(peer = link.node.0, "peer connection established");
+                let framed = matches!(receiving.replies, Incoming::Frames(_));
+                tracing::info!(peer = link.node.0, framed, "peer connection established");
                 let id = receiving.id;
                 let Err(reason) = receive(&link, &peers, events.as_ref(), receiving).await else {
                     peers.disconnected(link.node, id, "no node of its region hears it".to_owned());
@@ -272,25 +269,16 @@ pub async fn run_link(link: Arc<Link>, peers: Arc<Peers>, events: Arc<dyn LinkEv
 
 async fn connect(link: &Link, peers: &Peers, events: &dyn LinkEvents) -> Result<Receiving, String> {
     let address = peers.addresses().of(link.node).map_or_else(|| link.address.clone(), |newest| newest.peer_address);
-    let (endpoint, connector) = (dial::endpoint(&address)?, dial::connector(peers.transport(), Some(link.node)));
-    let channel: Channel = endpoint.connect_with_connector(connector).await.map_err(|error| chain(&error))?;
+    // Every build that supports this level accepts frames, even before it has learned of the level.
+    let is_framed = Level::announced(events.hello().level) >= Level::THREE;
+    let dialled = Dialled::open(peers.transport(), &address, link.node, is_framed).await?;
     link.locate(peers.own, events);
     let outbox = link.open.lock().as_ref().map(|queued| queued.outbox.clone()).unwrap_or_default();
     let hello = v1::Hello { target_id: link.node.0, address: peers.addresses().own_message(), ..events.hello() };
     let hello = v1::PeerMessage { hello: Some(hello), accepts_reply_parts: true, ..v1::PeerMessage::default() };
-    let outgoing = Outgoing::new(hello, outbox.clone());
-    let greeted = timeout(HANDSHAKE_TIMEOUT, async {
-        let mut stub = rpc::stub(Stub::new(channel));
-        let mut replies = stub.link(outgoing).await?.into_inner();
-        let first = replies.message().await?;
-        Ok::<_, tonic::Status>((replies, first))
-    });
-    let (replies, first) = match greeted.await {
-        Ok(Ok(greeted)) => greeted,
-        Ok(Err(status)) => return Err(status.message().to_owned()),
-        Err(_) => return Err("the handshake timed out".to_owned()),
-    };
-    let hello = first.and_then(|message| message.hello).ok_or("the peer's first message is not a handshake")?;
+    let greeted = timeout(HANDSHAKE_TIMEOUT, dialled.start(Outgoing::new(hello, outbox.clone()))).await;
+    let (replies, first) = greeted.map_err(|_| "the handshake timed out".to_owned())??;
+    let hello = first.hello.ok_or("the peer's first message is not a handshake")?;
     serve::check_hello(&hello, &events.hello())?;
     if hello.node_id != link.node.0 {
         return Err(format!("{address} is node {}, not {}", hello.node_id, link.node.0));
@@ -327,7 +315,7 @@ async fn receive(
     link.ping(events.hello().epoch);
     loop {
         let message = tokio::select! {
-            // What comes all the time is looked at first; there is always a moment when nothing more has come.
+            // What comes all the time is looked at first; even a busy link pauses between its reads.
             biased;
             message = replies.message() => message,
             _ = pings.tick() => {
@@ -345,8 +333,7 @@ async fn receive(
                 None => continue,
             },
         };
-        let message = message.map_err(|status| status.message().to_owned())?;
-        let mut message = batch::decompress(message.ok_or("the peer closed the stream")?)?;
+        let mut message = message?.ok_or("the peer closed the stream")?;
         peers.heard(link.node, id);
         if let Some(part) = message.reply_part {
             message.replies.extend(add_reply_part(&mut large_reply, part)?);
@@ -379,15 +366,4 @@ async fn receive(
 fn add_reply_part(reply: &mut Reassembly, part: v1::MessagePart) -> Result<Option<v1::PeerReply>, String> {
     let decode = |bytes| v1::PeerReply::decode(bytes).map_err(|error| format!("a reply is malformed: {error}"));
     reply.add(part)?.map(decode).transpose()
-}
-
-/// An error with its causes, since tonic's own text is "transport error".
-pub(super) fn chain(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut cause = error.source();
-    while let Some(error) = cause {
-        text = format!("{text}: {error}");
-        cause = error.source();
-    }
-    text
 }

@@ -12,6 +12,7 @@ mod addresses;
 mod agreement;
 mod clocks;
 mod expulsion;
+mod frames;
 mod hearsay;
 mod heartbeat;
 mod level;
@@ -25,6 +26,7 @@ mod target;
 pub(crate) mod trace;
 mod transfer;
 mod wan;
+mod wire;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

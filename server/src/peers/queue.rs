@@ -312,7 +312,7 @@ impl Outgoing {
         Outgoing { first: Some(first), outbox }
     }
 
-    fn poll_message(&mut self, context: &Context<'_>) -> Poll<Option<PeerMessage>> {
+    pub(super) fn poll_message(&mut self, context: &Context<'_>) -> Poll<Option<PeerMessage>> {
         if let Some(first) = self.first.take() {
             return Poll::Ready(Some(first));
         }
@@ -342,6 +342,12 @@ impl Stream for Outgoing {
 
 /// What drains an outbox, as the answering side's stream, which may not fail.
 pub struct OutgoingReplies(Outgoing);
+
+impl OutgoingReplies {
+    pub(super) fn messages(&mut self) -> &mut Outgoing {
+        &mut self.0
+    }
+}
 
 impl Stream for OutgoingReplies {
     type Item = Result<PeerMessage, tonic::Status>;

@@ -7,19 +7,21 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
 use tokio::sync::watch;
+use tokio::time::timeout;
 use tonic::{Request, Response, Status, Streaming};
 use trefoil::metadata::{ClusterState, Epoch, Level};
 use trefoil::model::{Instant, NodeId};
-use trefoil_proto::convert::batch;
 use trefoil_proto::v1;
 use trefoil_proto::v1::peer_server::Peer;
 use uuid::Uuid;
 
 use super::heartbeat::{Heartbeats, in_step};
-use super::queue::{Outbox, ReplyQueue};
+use super::queue::{Outbox, OutgoingReplies, ReplyQueue};
 use super::wan::count_call;
-use super::{PROTOCOL_MAX, PROTOCOL_MIN, epoch_from_proto, expulsion, level, link, target};
+use super::wire::Incoming;
+use super::{PROTOCOL_MAX, PROTOCOL_MIN, epoch_from_proto, expulsion, frames, level, link, target};
 use crate::clock;
+use crate::net::connections::Io;
 use crate::net::remote::Remote;
 
 /// How long a stopping node waits for a peer to end its link. Older builds never do.
@@ -117,18 +119,43 @@ impl<E: PeerEvents> PeerService<E> {
     pub(crate) fn counted_by(self, links: watch::Sender<()>) -> PeerService<E> {
         PeerService { links, ..self }
     }
-}
 
-type MessageStream = Pin<Box<dyn Stream<Item = Result<v1::PeerMessage, Status>> + Send>>;
+    /// Serves a connection that carries a link as frames, until it ends.
+    pub(crate) async fn serve_frames(self: Arc<Self>, remote: Remote, connection: impl Io + 'static) {
+        let (mut reader, writer) = frames::split(Box::new(connection));
+        let first = timeout(link::HANDSHAKE_TIMEOUT, reader.first()).await;
+        let first = match first.unwrap_or_else(|_| Err("the handshake timed out".to_owned())) {
+            Ok(first) => first,
+            Err(reason) => {
+                tracing::debug!(reason, "closing a connection that has sent no handshake");
+                return;
+            }
+        };
+        match self.accept(&remote, first) {
+            Ok((theirs, replies, mut outgoing)) => {
+                let counted = self.links.subscribe();
+                reader.spawn_writer(async move {
+                    writer.send(outgoing.messages()).await;
+                    drop(counted);
+                });
+                serve(self.events.clone(), theirs, Incoming::Frames(reader), replies, self.stop.clone()).await;
+            }
+            Err(status) => {
+                let refusal = v1::PeerMessage { refusal: status.message().to_owned(), ..v1::PeerMessage::default() };
+                let (replies, mut outgoing) = ReplyQueue::open(refusal);
+                replies.0.end();
+                reader.spawn_writer(async move { writer.send(outgoing.messages()).await });
+                reader.linger().await;
+            }
+        }
+    }
 
-#[tonic::async_trait]
-impl<E: PeerEvents> Peer for PeerService<E> {
-    type LinkStream = MessageStream;
-
-    async fn link(&self, request: Request<Streaming<v1::PeerMessage>>) -> Result<Response<MessageStream>, Status> {
-        let remote = Remote::of(&request);
-        let mut messages = request.into_inner();
-        let first = messages.message().await?.unwrap_or_default();
+    /// Checks the first message of a link. Returns the peer's handshake, and the queue of replies with its stream.
+    fn accept(
+        &self,
+        remote: &Remote,
+        first: v1::PeerMessage,
+    ) -> Result<(v1::Hello, ReplyQueue, OutgoingReplies), Status> {
         let mut theirs =
             first.hello.ok_or_else(|| Status::invalid_argument("the first message of a link must be a handshake"))?;
         remote.check_claim(theirs.node_id)?;
@@ -149,6 +176,22 @@ impl<E: PeerEvents> Peer for PeerService<E> {
         if first.accepts_reply_parts {
             replies.0.allow_reply_parts();
         }
+        Ok((theirs, replies, outgoing))
+    }
+}
+
+type MessageStream = Pin<Box<dyn Stream<Item = Result<v1::PeerMessage, Status>> + Send>>;
+
+#[tonic::async_trait]
+impl<E: PeerEvents> Peer for PeerService<E> {
+    type LinkStream = MessageStream;
+
+    async fn link(&self, request: Request<Streaming<v1::PeerMessage>>) -> Result<Response<MessageStream>, Status> {
+        let remote = Remote::of(&request);
+        let mut messages = request.into_inner();
+        let first = messages.message().await?.unwrap_or_default();
+        let (theirs, replies, outgoing) = self.accept(&remote, first)?;
+        let messages = Incoming::Grpc(Box::new(messages));
         tokio::spawn(serve(self.events.clone(), theirs, messages, replies, self.stop.clone()));
         let counted = self.links.subscribe();
         Ok(Response::new(Box::pin(outgoing.inspect(move |_| {
@@ -191,12 +234,24 @@ impl<E: PeerEvents> Peer for PeerService<E> {
     }
 }
 
-/// Serves one peer's operations until its stream ends. A stopping node asks the peer to end it, because operations that
-/// are on their way when this side ends it have an unknown outcome.
+/// Serves a link until its last reply is sent.
 async fn serve<E: PeerEvents>(
     events: Arc<E>,
     theirs: v1::Hello,
-    mut messages: Streaming<v1::PeerMessage>,
+    mut messages: Incoming,
+    replies: ReplyQueue,
+    stop: watch::Receiver<bool>,
+) {
+    serve_operations(events, theirs, &mut messages, replies, stop).await;
+    messages.finish().await;
+}
+
+/// Serves one peer's operations until its stream ends. A stopping node asks the peer to end it, because operations that
+/// are on their way when this side ends it have an unknown outcome.
+async fn serve_operations<E: PeerEvents>(
+    events: Arc<E>,
+    theirs: v1::Hello,
+    messages: &mut Incoming,
     replies: ReplyQueue,
     mut stop: watch::Receiver<bool>,
 ) {
@@ -213,9 +268,9 @@ async fn serve<E: PeerEvents>(
     let mut stopped = pin!(stop.wait_for(|stop| *stop));
     loop {
         tokio::select! {
-            // What comes all the time is looked at first; there is always a moment when nothing more has come.
+            // What comes all the time is looked at first; even a busy link pauses between its reads.
             biased;
-            message = next_message(&mut messages, outbox) => match message {
+            message = next_message(messages, outbox) => match message {
                 Ok(Some(message)) => {
                     if let Some(ping) = message.ping {
                         let is_first = !heartbeats.has_heard();
@@ -235,8 +290,8 @@ async fn serve<E: PeerEvents>(
                     events.operations(peer, message.operations, &replies);
                 }
                 Ok(None) => return outbox.end(),
-                Err(status) => {
-                    tracing::debug!(peer = peer.0, reason = status.message(), "closing a peer's link");
+                Err(reason) => {
+                    tracing::debug!(peer = peer.0, reason, "closing a peer's link");
                     return outbox.close();
                 }
             },
@@ -294,12 +349,9 @@ fn check_not_expelled(events: &impl PeerEvents, theirs: &v1::Hello) -> Result<()
 }
 
 /// What a peer asks next. One that does not take its replies is not read from either.
-async fn next_message(
-    messages: &mut Streaming<v1::PeerMessage>,
-    outbox: &Outbox,
-) -> Result<Option<v1::PeerMessage>, Status> {
+async fn next_message(messages: &mut Incoming, outbox: &Outbox) -> Result<Option<v1::PeerMessage>, String> {
     outbox.room().await;
-    messages.message().await?.map(batch::decompress).transpose().map_err(Status::invalid_argument)
+    messages.message().await
 }
 
 /// Whether two nodes can talk: one cluster, a common protocol and level, two different nodes.

@@ -1,0 +1,173 @@
+//! A link as plain frames on its socket, without HTTP/2 (level 3).
+//!
+//! The task that handles a link's messages also reads them. A second task writes whatever is queued when it gets its
+//! turn, so requests that are ready together share a system call, and a lone one waits for nothing. TCP provides the
+//! flow control: a side that stops reading leaves the messages in the other side's bounded queue.
+
+use std::future::poll_fn;
+use std::io;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::{Buf, BytesMut};
+use prost::Message;
+use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
+use tokio::task::{JoinSet, yield_now};
+use trefoil_proto::MESSAGE_BYTES_MAX;
+use trefoil_proto::convert::link_frames::{END, Frame, PREAMBLE, put_frame, take_frame};
+use trefoil_proto::v1::PeerMessage;
+
+use super::queue::Outgoing;
+use crate::net::connections::Io;
+
+/// The usual size of the read buffer, in bytes. A record that is kept keeps its buffer in memory.
+const BUFFER_BYTES: usize = 16 << 10;
+
+/// Room beyond the awaited frame, in bytes. A read that leaves room shows that the socket is empty, and saves another.
+const SPARE_BYTES: usize = 2 << 10;
+
+/// After reading this many bytes, a link lets the lane's other sockets and its own timers have a turn.
+const TURN_BYTES: usize = 256 << 10;
+
+/// The largest first message, in bytes.
+const HANDSHAKE_BYTES_MAX: usize = 64 << 10;
+
+/// A write takes no further message once it has this many bytes.
+const WRITE_BYTES: usize = 64 << 10;
+
+/// How long the other side has to read the last frame and close the connection.
+const LINGER: Duration = Duration::from_secs(5);
+
+/// The reading half of a link. Dropping it also ends the writer, and closes the connection.
+pub(super) struct FrameReader {
+    socket: ReadHalf<Box<dyn Io>>,
+    buffer: BytesMut,
+    /// Bytes that were read since the last yield.
+    turn_bytes: usize,
+    writer: JoinSet<()>,
+}
+
+/// The writing half.
+pub(super) struct FrameWriter(WriteHalf<Box<dyn Io>>);
+
+pub(super) fn split(connection: Box<dyn Io>) -> (FrameReader, FrameWriter) {
+    let (socket, writer) = tokio::io::split(connection);
+    (FrameReader { socket, buffer: BytesMut::new(), turn_bytes: 0, writer: JoinSet::new() }, FrameWriter(writer))
+}
+
+impl FrameReader {
+    /// Starts the task that runs [`FrameWriter::send`].
+    pub(super) fn spawn_writer(&mut self, sending: impl Future<Output = ()> + Send + 'static) {
+        self.writer.spawn(sending);
+    }
+
+    /// Reads the preamble and the first message.
+    pub(super) async fn first(&mut self) -> Result<PeerMessage, String> {
+        while self.buffer.len() < PREAMBLE.len() && PREAMBLE.starts_with(&self.buffer[..]) {
+            self.fill(PREAMBLE.len()).await?;
+        }
+        if !self.buffer.starts_with(PREAMBLE) {
+            return Err("the peer does not speak the protocol of cluster level 3; check its build and its [tls] \
+                        settings"
+                .to_owned());
+        }
+        self.buffer.advance(PREAMBLE.len());
+        Ok(self.read(HANDSHAKE_BYTES_MAX).await?.unwrap_or_default())
+    }
+
+    /// The next message; `None` once the other side has finished. Cancelling this loses nothing.
+    pub(super) async fn message(&mut self) -> Result<Option<PeerMessage>, String> {
+        self.read(MESSAGE_BYTES_MAX).await
+    }
+
+    /// Discards input while the writer finishes, until the other side closes the connection. Closing it with unread
+    /// input would reset it, and the last replies might never arrive.
+    pub(super) async fn linger(self) {
+        let (FrameReader { mut socket, mut writer, .. }, mut discarded) = (self, tokio::io::sink());
+        let written = async {
+            writer.join_next().await;
+            tokio::time::sleep(LINGER).await;
+        };
+        tokio::select! {
+            _ = tokio::io::copy(&mut socket, &mut discarded) => {}
+            () = written => {}
+        }
+    }
+
+    async fn read(&mut self, bytes_max: usize) -> Result<Option<PeerMessage>, String> {
+        let bytes = loop {
+            match take_frame(&mut self.buffer, bytes_max)? {
+                Frame::Message(bytes) => break bytes,
+                Frame::End => return Ok(None),
+                Frame::Incomplete(wanted) => self.fill(wanted).await?,
+            }
+        };
+        // The rest of the buffer would keep a large message in memory.
+        if bytes.len() > BUFFER_BYTES {
+            self.buffer = BytesMut::from(&self.buffer[..]);
+        }
+        PeerMessage::decode(bytes).map(Some).map_err(|error| format!("a message of a link is malformed: {error}"))
+    }
+
+    /// Reads once, into a buffer that can hold `wanted` bytes.
+    async fn fill(&mut self, wanted: usize) -> Result<(), String> {
+        if self.turn_bytes >= TURN_BYTES {
+            self.turn_bytes = 0;
+            yield_now().await;
+        }
+        if self.buffer.is_empty() {
+            // Returns to the start, which is still in the processor's cache, unless a message there is in use.
+            let _ = self.buffer.try_reclaim(BUFFER_BYTES);
+        }
+        if self.buffer.capacity() < wanted + SPARE_BYTES {
+            let mut buffer = BytesMut::with_capacity(BUFFER_BYTES.max(wanted + SPARE_BYTES));
+            buffer.extend_from_slice(&self.buffer);
+            self.buffer = buffer;
+        }
+        let bytes = self.socket.read_buf(&mut self.buffer).await.map_err(|error| error.to_string())?;
+        self.turn_bytes += bytes;
+        if bytes == 0 { Err("the peer closed the connection".to_owned()) } else { Ok(()) }
+    }
+}
+
+impl FrameWriter {
+    /// Writes until `outgoing` ends. If the connection fails, the reader fails too, and ends the link.
+    pub(super) async fn send(mut self, outgoing: &mut Outgoing) {
+        if let Err(error) = self.write_frames(outgoing).await {
+            tracing::debug!(%error, "cannot write to a peer");
+        }
+    }
+
+    async fn write_frames(&mut self, outgoing: &mut Outgoing) -> io::Result<()> {
+        let mut buffer = PREAMBLE.to_vec();
+        loop {
+            let has_ended = poll_fn(|context| poll_frames(outgoing, &mut buffer, context)).await;
+            self.0.write_all(&buffer).await?;
+            self.0.flush().await?;
+            if has_ended {
+                return Ok(());
+            }
+            buffer.clear();
+            buffer.shrink_to(2 * WRITE_BYTES);
+        }
+    }
+}
+
+/// Adds the queued messages to `buffer`, and is ready if that has any bytes. Returns whether the stream has ended.
+fn poll_frames(outgoing: &mut Outgoing, buffer: &mut Vec<u8>, context: &Context<'_>) -> Poll<bool> {
+    while buffer.len() < WRITE_BYTES {
+        match outgoing.poll_message(context) {
+            Poll::Ready(Some(message)) => put_frame(buffer, &message),
+            Poll::Ready(None) => {
+                buffer.extend_from_slice(&END);
+                return Poll::Ready(true);
+            }
+            Poll::Pending if buffer.is_empty() => return Poll::Pending,
+            Poll::Pending => break,
+        }
+    }
+    Poll::Ready(false)
+}
+
+#[cfg(test)]
+mod tests;
