@@ -169,15 +169,16 @@ impl LogQueue {
         state.queued_bytes += memory_of(&job);
         state.queued.push(job);
         if state.queued.len() == 1 || (was_small && !state.is_queue_small() && !state.is_idle()) {
-            self.dispatch_after_current_task(&state);
+            drop(state);
+            self.dispatch_after_current_task();
         }
         Ok(())
     }
 
     /// Has the queue drained once the current task yields, so that the records of one message form one group.
-    fn dispatch_after_current_task(self: &Arc<Self>, state: &State) {
+    fn dispatch_after_current_task(self: &Arc<Self>) {
         let Ok(handle) = Handle::try_current() else {
-            self.wake_if_needed(state);
+            self.wake_if_needed();
             return;
         };
         let queue = self.clone();
@@ -186,13 +187,23 @@ impl LogQueue {
             if runtime::is_lane() {
                 queue.write_if_quick();
             }
-            queue.wake_if_needed(&queue.state.lock());
+            queue.wake_if_needed();
         });
     }
 
+    fn wake_if_needed(&self) {
+        let is_needed = self.state.lock().needs_thread();
+        if is_needed {
+            self.wake();
+        }
+    }
+
     /// Prefers the first thread, whose caches are warm under a light load.
-    fn wake_if_needed(&self, state: &State) {
-        if state.needs_thread() && !self.ready[0].notify_one() {
+    ///
+    /// The lock must not be held. Its release would hand it to the woken thread, which is not running yet, and a lane
+    /// with another record would spin and sleep until it is.
+    fn wake(&self) {
+        if !self.ready[0].notify_one() {
             self.ready[1].notify_one();
         }
     }
@@ -241,8 +252,13 @@ impl LogQueue {
 
     /// Runs the slow part of a stage without the lock. Another thread takes the stages that are due meanwhile.
     fn unlocked<T>(&self, state: &mut MutexGuard<'_, State>, work: impl FnOnce() -> T) -> T {
-        self.wake_if_needed(state);
-        MutexGuard::unlocked(state, work)
+        let needs_thread = state.needs_thread();
+        MutexGuard::unlocked(state, || {
+            if needs_thread {
+                self.wake();
+            }
+            work()
+        })
     }
 
     /// Like the other two stages, returns whether it was due.
@@ -315,9 +331,8 @@ impl LogQueue {
     }
 
     pub(super) fn close(&self) {
-        let mut state = self.state.lock();
-        state.closed = true;
-        self.wake_if_needed(&state);
+        self.state.lock().closed = true;
+        self.wake_if_needed();
     }
 }
 
