@@ -3,6 +3,8 @@
 //! A socket is handed to one lane's runtime when it is accepted and stays there: a request never crosses threads but for the
 //! log and for cold reads.
 
+pub(crate) mod eager;
+
 use std::cell::Cell;
 use std::io;
 use std::thread::JoinHandle;

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
+use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tokio::time::MissedTickBehavior;
 use trefoil::metadata::ClusterState;
@@ -20,7 +21,8 @@ use super::shared::Shared;
 use super::workload::Ledger;
 use crate::clock;
 use crate::peers::{self, Link, LinkEvents, ReplyQueue};
-use crate::replica::{Completion, Outcome};
+use crate::replica::{Completer, Completion, Outcome};
+use crate::runtime::eager;
 
 /// One sweep of all deadlines at this interval replaces a timer per operation.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(10);
@@ -46,6 +48,9 @@ pub struct Lane {
 /// A lane as its links see it.
 pub struct LaneHandle(pub Arc<Lane>);
 
+/// A lane and its runtime, as the threads that insert its writes see them.
+struct LaneCompleter(Arc<Lane>, Handle);
+
 impl Lane {
     /// A lane without operations or links.
     pub fn new(number: usize, shared: Arc<Shared>) -> Arc<Lane> {
@@ -69,10 +74,17 @@ impl Lane {
 
     /// Calls into the core with the lane's operations.
     pub(super) fn coordinate<T>(&self, call: impl FnOnce(&mut Coordinator<'_, LaneHost<'_>>) -> T) -> T {
-        let mut in_flight = self.in_flight.lock();
+        self.coordinate_locked(&mut self.in_flight.lock(), call)
+    }
+
+    fn coordinate_locked<T>(
+        &self,
+        in_flight: &mut InFlight<NodeCallers>,
+        call: impl FnOnce(&mut Coordinator<'_, LaneHost<'_>>) -> T,
+    ) -> T {
         let (was_idle, CounterTurns(counters, partitions)) = (in_flight.is_idle(), &self.shared.counters);
         let result =
-            self.with_node(|node| call(&mut Coordinator { node, in_flight: &mut in_flight, counters, partitions }));
+            self.with_node(|node| call(&mut Coordinator { node, in_flight: &mut *in_flight, counters, partitions }));
         if was_idle && !in_flight.is_idle() {
             self.busy.notify_one();
         }
@@ -97,6 +109,17 @@ impl Lane {
 
     /// Handles results from the node's own replica.
     pub fn complete(self: &Arc<Self>, completions: Vec<Completion>) {
+        self.complete_locked(&mut self.in_flight.lock(), completions.into_iter());
+    }
+
+    /// Lets the thread that inserts a few of this lane's writes complete them too, until the result is dropped.
+    pub(crate) fn complete_directly(self: &Arc<Self>, runtime: Handle) -> Arc<dyn Completer> {
+        let completer: Arc<dyn Completer> = Arc::new(LaneCompleter(self.clone(), runtime));
+        self.shared.replica.set_completer(self.number, &completer);
+        completer
+    }
+
+    fn complete_locked(&self, in_flight: &mut InFlight<NodeCallers>, completions: impl Iterator<Item = Completion>) {
         clock::tick();
         let reply = |Completion { id, outcome }: Completion| match outcome {
             Outcome::Written => (id, Reply::Acknowledged),
@@ -111,7 +134,7 @@ impl Lane {
             }
         };
         let own = self.shared.identity.node;
-        self.coordinate(|coordinator| coordinator.on_replies(own, completions.into_iter().map(reply)));
+        self.coordinate_locked(in_flight, |coordinator| coordinator.on_replies(own, completions.map(reply)));
     }
 
     /// Handles deadlines, retries and requests that wait for the schema or in the queue, until the future is dropped.
@@ -204,6 +227,19 @@ impl Lane {
     /// Sends a replication report. Returns whether the peer is connected.
     pub fn report(&self, node: NodeId, report: Bytes) -> bool {
         self.links.read().get(&node).is_some_and(|link| link.report(report))
+    }
+}
+
+impl Completer for LaneCompleter {
+    fn try_complete(&self, completions: &mut Vec<Completion>) {
+        let LaneCompleter(lane, runtime) = self;
+        // Tasks that the operations start belong on the lane.
+        let _entered = runtime.enter();
+        eager::gather(|| {
+            if let Some(mut in_flight) = lane.in_flight.try_lock() {
+                lane.complete_locked(&mut in_flight, completions.drain(..));
+            }
+        });
     }
 }
 

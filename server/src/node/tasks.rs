@@ -28,8 +28,9 @@ pub(super) fn run_lane(
     runtime: &ThreadRuntime,
     mut completions: mpsc::UnboundedReceiver<Vec<crate::replica::Completion>>,
 ) -> [JoinHandle<()>; 2] {
-    let completing = lane.clone();
+    let (completing, completer) = (lane.clone(), lane.complete_directly(runtime.handle().clone()));
     let complete = runtime.handle().spawn(async move {
+        let _ends_with_this_task = completer;
         while let Some(done) = completions.recv().await {
             completing.complete(done);
         }

@@ -19,6 +19,7 @@ use trefoil_proto::v1::PeerMessage;
 
 use super::queue::Outgoing;
 use crate::net::connections::Io;
+use crate::runtime::eager;
 
 /// The usual size of the read buffer, in bytes. A record that is kept keeps its buffer in memory.
 const BUFFER_BYTES: usize = 16 << 10;
@@ -56,9 +57,9 @@ pub(super) fn split(connection: Box<dyn Io>) -> (FrameReader, FrameWriter) {
 }
 
 impl FrameReader {
-    /// Starts the task that runs [`FrameWriter::send`].
+    /// Starts the task that runs [`FrameWriter::send`]. A thread within [`eager::gather`] may run it too.
     pub(super) fn spawn_writer(&mut self, sending: impl Future<Output = ()> + Send + 'static) {
-        self.writer.spawn(sending);
+        self.writer.spawn(eager::run(Box::pin(sending)));
     }
 
     /// Reads the preamble and the first message.

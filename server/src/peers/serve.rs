@@ -23,6 +23,7 @@ use super::{PROTOCOL_MAX, PROTOCOL_MIN, epoch_from_proto, expulsion, frames, lev
 use crate::clock;
 use crate::net::connections::Io;
 use crate::net::remote::Remote;
+use crate::runtime::eager;
 
 /// How long a stopping node waits for a peer to end its link. Older builds never do.
 const CLOSE_PATIENCE: Duration = Duration::from_secs(2);
@@ -242,7 +243,8 @@ async fn serve<E: PeerEvents>(
     replies: ReplyQueue,
     stop: watch::Receiver<bool>,
 ) {
-    serve_operations(events, theirs, &mut messages, replies, stop).await;
+    // Replies that are ready at once are written by this task, after all the messages that have arrived.
+    eager::gathering(serve_operations(events, theirs, &mut messages, replies, stop)).await;
     messages.finish().await;
 }
 

@@ -1,24 +1,36 @@
 //! Inserts logged records into the memtables, and acknowledges them.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock, Weak};
 
 use trefoil::Error;
 use trefoil::store::Store;
 
 use super::background::Background;
+use super::log_thread::SMALL_RECORDS_MAX;
 use super::log_writer::Group;
-use super::{Completions, Outbox, Outcome, refusal};
+use super::{Completion, Completions, Outbox, Outcome, refusal};
+
+/// Handles a lane's completions on the thread that has inserted their records, which saves waking the lane.
+pub(crate) trait Completer: Send + Sync {
+    /// Takes all of `completions`, or none if the lane is busy.
+    fn try_complete(&self, completions: &mut Vec<Completion>);
+}
+
+/// The completer of each lane that has one.
+pub(super) type Completers = Arc<[OnceLock<Weak<dyn Completer>>]>;
 
 /// The inserting end of a replica. One thread uses it at a time, in log order: what is flushed is known by position.
 pub(super) struct Inserter {
     store: Arc<Store>,
     flushing: Arc<Background>,
     outbox: Outbox,
+    pub(super) completers: Completers,
 }
 
 impl Inserter {
     pub(super) fn new(store: Arc<Store>, flushing: Arc<Background>, lanes: Vec<Completions>) -> Inserter {
-        Inserter { store, flushing, outbox: Outbox::new(lanes) }
+        let completers = lanes.iter().map(|_| OnceLock::new()).collect();
+        Inserter { store, flushing, outbox: Outbox::new(lanes), completers }
     }
 
     /// The group must be as durable as its tables require.
@@ -34,9 +46,23 @@ impl Inserter {
             };
             self.outbox.push(job.ticket, outcome);
         }
+        // A larger group pays for the wake-ups, and would keep this thread from the next one.
+        if jobs.len() <= SMALL_RECORDS_MAX {
+            self.complete_directly();
+        }
         self.outbox.send();
         if self.store.wants_flush() {
             self.flushing.wake();
+        }
+    }
+
+    fn complete_directly(&mut self) {
+        for (completer, pending) in self.completers.iter().zip(&mut self.outbox.pending) {
+            if !pending.is_empty()
+                && let Some(completer) = completer.get().and_then(Weak::upgrade)
+            {
+                completer.try_complete(pending);
+            }
         }
     }
 

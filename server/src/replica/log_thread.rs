@@ -45,7 +45,7 @@ const STARTED_BYTES_MAX: usize = 16 << 20;
 const GROUP_BYTES: usize = 4 << 20;
 
 /// A small group has at most this many records and bytes. For larger ones, another thread pays for its wake-up.
-const SMALL_RECORDS_MAX: usize = 16;
+pub(super) const SMALL_RECORDS_MAX: usize = 16;
 const SMALL_BYTES_MAX: usize = 32 << 10;
 
 /// Room for so many records is kept in the empty queue.

@@ -51,7 +51,8 @@ pub use arrivals::{Arrivals, Judgement, NOT_WHOLE, TOO_LATE, judge};
 use background::Background;
 pub use compaction::CompactionSettings;
 use compaction::Pool;
-use inserter::Inserter;
+pub(crate) use inserter::Completer;
+use inserter::{Completers, Inserter};
 pub(crate) use log_thread::LOG_QUEUE_BYTES_MAX;
 use log_thread::LogQueue;
 use log_writer::LogWriter;
@@ -126,6 +127,7 @@ pub struct Replica {
     store: Arc<Store>,
     arrivals: Arc<dyn Arrivals>,
     log: Arc<LogQueue>,
+    completers: Completers,
     readers: Arc<ReaderQueue>,
     /// A pool of its own, so that a hung bucket delays no read of local data.
     bucket_readers: Arc<ReaderQueue>,
@@ -176,7 +178,9 @@ impl Replica {
         let compacting = Pool::new(compaction, store.clone(), clock.clone());
         let scrubbing = Scrubber::new(scrub, store.clone());
         let writer = LogWriter::new(store.clone(), flushing.clone(), lanes.clone(), arrivals.clone());
-        let log = LogQueue::new(writer, Inserter::new(store.clone(), flushing.clone(), lanes.clone()));
+        let inserter = Inserter::new(store.clone(), flushing.clone(), lanes.clone());
+        let completers = inserter.completers.clone();
+        let log = LogQueue::new(writer, inserter);
         let mut working = log.start(&store)?;
         working.push(readers::start(bucket_readers.clone(), store.clone(), lanes.clone())?);
         working.push(readers::start(readers.clone(), store.clone(), lanes)?);
@@ -200,6 +204,7 @@ impl Replica {
             store,
             arrivals,
             log,
+            completers,
             readers,
             bucket_readers,
             syncing,
@@ -237,6 +242,11 @@ impl Replica {
             return Err((FailureReason::Malformed, text));
         }
         self.log.push(job)
+    }
+
+    /// Offers the completions of small groups of writes for `lane` to `completer` first, for as long as that exists.
+    pub(crate) fn set_completer(&self, lane: usize, completer: &Arc<dyn Completer>) {
+        self.completers[lane].get_or_init(|| Arc::downgrade(completer));
     }
 
     /// Reads from memory at once, or queues the read for a reader thread (`None`): then its completion comes later.

@@ -160,6 +160,33 @@ async fn what_comes_before_its_table_is_served_once_the_table_is_there() {
     assert!(site.lane.serves_nobody());
 }
 
+/// The site's gate holds back every completion that is sent to the lane's task.
+#[tokio::test]
+async fn the_log_thread_acknowledges_a_lone_write_without_the_lane() {
+    let site = Site::new().await;
+    let mut asking =
+        Asking::new(&site.lane, trefoil::metadata::ClusterState::clone(&site.lane.shared().cluster.load()));
+    let completer = site.lane.complete_directly(tokio::runtime::Handle::current());
+    let gate = site.disk.lock().await;
+    // A write may find the lane busy with a sweep, and then waits at the gate.
+    let mut id = 0;
+    let reply = loop {
+        id += 1;
+        assert!(id <= 200, "no write was acknowledged directly");
+        asking.write(id, "t", id as i64, LONG);
+        if let Ok(reply) = tokio::time::timeout(Duration::from_millis(100), asking.reply()).await {
+            break reply;
+        }
+    };
+    assert!(matches!(reply.result, Some(PeerResult::Acknowledged(_))), "{reply:?}");
+    drop((completer, gate));
+    asking.write(0, "t", 0, LONG);
+    for _ in 0..id {
+        assert!(matches!(asking.reply().await.result, Some(PeerResult::Acknowledged(_))));
+    }
+    assert!(site.lane.serves_nobody());
+}
+
 /// They are held back in groups: the last of these may be full, or not.
 #[tokio::test]
 async fn each_read_of_a_long_message_is_answered() {

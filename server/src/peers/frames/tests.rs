@@ -108,6 +108,17 @@ async fn operations_that_are_ready_together_take_one_write_and_one_read() {
 }
 
 #[tokio::test]
+async fn a_thread_that_gathers_writes_while_the_lane_is_blocked() {
+    let mut pair = Pair::holding(1 << 20).await;
+    pair.take_calls();
+    let outbox = pair.outbox.clone();
+    let queue = move || (0..2).for_each(|id| outbox.operation(write(id, 10)).unwrap());
+    std::thread::spawn(move || eager::gather(queue)).join().unwrap();
+    assert_eq!(pair.take_calls(), [1, 0]);
+    assert_eq!(pair.receive(2).await, [write(0, 10), write(1, 10)]);
+}
+
+#[tokio::test]
 async fn messages_of_any_size_arrive_in_order_before_the_end() {
     for held in [7, 1_000, 1 << 20] {
         let mut pair = Pair::holding(held).await;
