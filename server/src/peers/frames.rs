@@ -19,7 +19,7 @@ use trefoil_proto::v1::PeerMessage;
 
 use super::queue::Outgoing;
 use crate::net::connections::Io;
-use crate::runtime::eager;
+use crate::runtime::{eager, is_lane};
 
 /// The usual size of the read buffer, in bytes. A record that is kept keeps its buffer in memory.
 const BUFFER_BYTES: usize = 16 << 10;
@@ -35,6 +35,9 @@ const HANDSHAKE_BYTES_MAX: usize = 64 << 10;
 
 /// A write takes no further message once it has this many bytes.
 const WRITE_BYTES: usize = 64 << 10;
+
+/// A thread that is not a lane leaves the writer to its task after this many bytes. A write counts as at least 1 KiB.
+const BORROWED_BYTES: usize = 256 << 10;
 
 /// How long the other side has to read the last frame and close the connection.
 const LINGER: Duration = Duration::from_secs(5);
@@ -140,7 +143,7 @@ impl FrameWriter {
     }
 
     async fn write_frames(&mut self, outgoing: &mut Outgoing) -> io::Result<()> {
-        let mut buffer = PREAMBLE.to_vec();
+        let (mut buffer, mut borrowed_bytes) = (PREAMBLE.to_vec(), 0);
         loop {
             let has_ended = poll_fn(|context| poll_frames(outgoing, &mut buffer, context)).await;
             self.0.write_all(&buffer).await?;
@@ -148,8 +151,14 @@ impl FrameWriter {
             if has_ended {
                 return Ok(());
             }
+            borrowed_bytes = if is_lane() { 0 } else { borrowed_bytes + buffer.len().max(1 << 10) };
             buffer.clear();
             buffer.shrink_to(2 * WRITE_BYTES);
+            // While the lane refills the queue, a log thread would go on writing here, and insert no records.
+            if borrowed_bytes >= BORROWED_BYTES {
+                borrowed_bytes = 0;
+                yield_now().await;
+            }
         }
     }
 }

@@ -119,6 +119,17 @@ async fn a_thread_that_gathers_writes_while_the_lane_is_blocked() {
 }
 
 #[tokio::test]
+async fn a_thread_that_gathers_leaves_a_long_queue_to_the_task() {
+    let mut pair = Pair::holding(4 << 20).await;
+    pair.take_calls();
+    let outbox = pair.outbox.clone();
+    let queue = move || (0..40).for_each(|id| outbox.operation(write(id, WRITE_BYTES)).unwrap());
+    std::thread::spawn(move || eager::gather(queue)).join().unwrap();
+    assert_eq!(pair.take_calls(), [BORROWED_BYTES / WRITE_BYTES, 0]);
+    assert!(pair.receive(40).await.iter().map(|operation| operation.id).eq(0..40));
+}
+
+#[tokio::test]
 async fn messages_of_any_size_arrive_in_order_before_the_end() {
     for held in [7, 1_000, 1 << 20] {
         let mut pair = Pair::holding(held).await;
