@@ -60,6 +60,7 @@ pub mod runtime;
 pub mod serve;
 mod settings;
 pub mod signal;
+mod sstable_file;
 
 pub use compat::{backup, birth, ceiling, http, peer_rpc, restore, service};
 

@@ -36,7 +36,7 @@ use crate::net::transport::Transport;
 use crate::node::{Node, NodeSettings, StartError};
 use crate::settings::{Catalog, on_log_level};
 use crate::signal::StopSignals;
-use crate::{huge_pages, recover};
+use crate::{huge_pages, recover, sstable_file};
 
 pub(crate) use input::Note;
 pub use options::ServeOptions;
@@ -213,7 +213,7 @@ fn limit_descriptors(config: &Config) -> CachedVfs {
     connections::CQL.limit_to(cql_connections);
     connections::PEER.limit_to(budget.peer_connections);
     connections::HTTP.limit_to(budget.http_connections);
-    CachedVfs::new(Arc::new(DiskVfs), budget.sstables as usize)
+    CachedVfs::with_opener(Arc::new(DiskVfs), budget.sstables as usize, sstable_file::open)
 }
 
 async fn start_http(

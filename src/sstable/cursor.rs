@@ -28,7 +28,7 @@ const CACHED_ROOT_BYTES_MAX: u64 = 4 << 20;
 /// Where a cursor gets roots and leaves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Fetch {
-    /// From the cache, and into it if the disk may be read.
+    /// From the cache, or else from the file into the cache.
     Cached(Access),
     /// From the cache only, without marking them as used.
     Peek,
@@ -55,8 +55,8 @@ impl IndexCursor {
     }
 
     /// Whether its user may wait for the disk.
-    pub(super) fn may_block(&self) -> bool {
-        matches!(self.fetch, Fetch::Cached(Access::Disk) | Fetch::Bypass)
+    pub(super) fn access(&self) -> Access {
+        self.fetch.access()
     }
 
     /// The last block that begins before `token`, or at it and satisfies `is_before`; `None` if there is none.
@@ -160,6 +160,14 @@ impl IndexCursor {
 }
 
 impl Fetch {
+    fn access(self) -> Access {
+        match self {
+            Fetch::Cached(access) => access,
+            Fetch::Peek => Access::CachedOnly,
+            Fetch::Bypass => Access::Disk,
+        }
+    }
+
     fn root(self, file: &Sstable, paged: &Paged) -> Result<Arc<Root>> {
         if let Some(root) = paged.large_root.get().filter(|_| self != Fetch::Bypass) {
             return Ok(Arc::clone(root));
@@ -167,7 +175,7 @@ impl Fetch {
         if let Some(Page::Root(root)) = self.look_up(file, ROOT_PAGE)? {
             return Ok(root);
         }
-        let root = Arc::new(file.read_root(paged)?);
+        let root = Arc::new(file.read_root(paged, self.access())?);
         if self != Fetch::Bypass && root.weight_bytes() > CACHED_ROOT_BYTES_MAX {
             return Ok(Arc::clone(paged.large_root.get_or_init(|| root)));
         }
@@ -179,7 +187,7 @@ impl Fetch {
         if let Some(Page::Leaf(leaf)) = self.look_up(file, number)? {
             return Ok(leaf);
         }
-        let leaf = Arc::new(file.read_leaf(root, number)?);
+        let leaf = Arc::new(file.read_leaf(root, number, self.access())?);
         self.keep(file, number, Page::Leaf(Arc::clone(&leaf)));
         Ok(leaf)
     }
@@ -188,8 +196,7 @@ impl Fetch {
     fn look_up(self, file: &Sstable, number: u32) -> Result<Option<Page>> {
         let id = (file.id, number);
         match self {
-            Fetch::Cached(Access::Disk) => Ok(file.cache.page(&id)),
-            Fetch::Cached(Access::CachedOnly) => file.cache.page(&id).map(Some).ok_or(Error::NotCached),
+            Fetch::Cached(_) => Ok(file.cache.page(&id)),
             Fetch::Peek => file.cache.peek_page(&id).map(Some).ok_or(Error::NotCached),
             Fetch::Bypass => Ok(None),
         }

@@ -41,6 +41,7 @@ mod held;
 mod index;
 mod interpolation;
 mod leaf;
+mod nonblocking;
 mod order;
 mod partitions;
 mod plain;
@@ -75,6 +76,8 @@ pub use self::filter::RowHash;
 pub(crate) use self::held::VnodeContents;
 #[doc(hidden)]
 pub use self::leaf::Paging;
+#[doc(hidden)]
+pub use self::nonblocking::with_nonblocking_reads;
 pub use self::partitions::PartitionWatch;
 pub use self::plain::{Plain, PlainRows, Progress, Reached, RowsAhead};
 pub use self::point::Point;

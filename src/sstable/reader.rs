@@ -13,8 +13,9 @@ use super::cursor::{Fetch, IndexCursor};
 use super::filter::{Filter, Granularity};
 use super::format::{self, BLOCK_CRC_BYTES, FOOTER_BYTES, HEADER_BYTES, Section};
 use super::held::HeldVnodes;
-use super::index::Index;
+use super::index::{Index, IndexEntry};
 use super::leaf::{Leaf, Root, Summary};
+use super::nonblocking;
 use super::sizes::SizeSample;
 use super::stats::Stats;
 use super::vnodes::VnodeDirectory;
@@ -230,18 +231,27 @@ impl Sstable {
     }
 
     /// Reads the root from the file.
-    pub(super) fn read_root(&self, paged: &Paged) -> Result<Root> {
-        self.read_section(paged.root, |bytes| Root::decode(bytes, &paged.summary, self.blocks_end))
+    pub(super) fn read_root(&self, paged: &Paged, access: Access) -> Result<Root> {
+        let bytes = self.read_page(paged.root.offset, section_len(&self.path, paged.root)?, access)?;
+        let decode = |bytes| Root::decode(bytes, &paged.summary, self.blocks_end);
+        decode_section(bytes, &self.path, self.id, paged.root, decode)
     }
 
     /// Reads a leaf from the file.
-    pub(super) fn read_leaf(&self, root: &Root, number: u32) -> Result<Leaf> {
+    pub(super) fn read_leaf(&self, root: &Root, number: u32, access: Access) -> Result<Leaf> {
         let entry = root.index.entry(number).map_err(|error| self.placed_in_index(error))?;
-        // Not `read_at`: a file in a bucket keeps separate read-ahead windows for the two.
-        let stored = self.file.map(entry.offset, entry.len as usize)?;
+        let stored = self.read_page(entry.offset, entry.len as usize, access)?;
         let body = self.checked("SSTable leaf", &stored, entry.offset);
         let leaf = body.and_then(|body| Leaf::decode(stored.slice_ref(body), root, number, self.blocks_end));
         leaf.map_err(|error| self.placed(error, entry.offset))
+    }
+
+    fn read_page(&self, offset: u64, len: usize, access: Access) -> Result<Bytes> {
+        match access {
+            // Not `read_at`: a file in a bucket keeps separate read-ahead windows for the two.
+            Access::Disk => self.file.map(offset, len),
+            Access::CachedOnly => nonblocking::read(&*self.file, offset, len),
+        }
     }
 
     fn read_section<T>(&self, place: Section, decode: impl FnOnce(Bytes) -> Result<T>) -> Result<T> {
@@ -260,26 +270,30 @@ impl Sstable {
             cost.blocks_cached += 1;
             return Ok(block);
         }
-        if !index.may_block() {
-            return Err(Error::NotCached);
-        }
-        let entry = index.entry(self, number)?;
-        let stored = read_at(&*self.file, entry.offset, entry.len as usize)?;
+        let access = index.access();
+        let IndexEntry { offset, len, .. } = index.entry(self, number)?;
+        let block = Arc::new(match access {
+            Access::Disk => self.decode_block(read_at(&*self.file, offset, len as usize)?, offset)?,
+            Access::CachedOnly => {
+                let stored = nonblocking::read(&*self.file, offset, len as usize)?;
+                // Too large or damaged: a thread that may block finds out which.
+                self.try_decode_block(stored, offset, nonblocking::BYTES_MAX).map_err(|_| Error::NotCached)?
+            }
+        });
         cost.blocks_read += 1;
-        cost.bytes_read += stored.len() as u64;
-        let block = Arc::new(self.decode_block(stored, entry.offset)?);
+        cost.bytes_read += u64::from(len);
         self.cache.insert(id, Arc::clone(&block));
         Ok(block)
     }
 
     /// Checks and decodes a block that stands at `offset`.
     pub(super) fn decode_block(&self, stored: Bytes, offset: u64) -> Result<Block> {
-        self.try_decode_block(stored, offset).map_err(|error| self.placed(error, offset))
+        self.try_decode_block(stored, offset, BLOCK_BYTES_MAX).map_err(|error| self.placed(error, offset))
     }
 
-    fn try_decode_block(&self, stored: Bytes, offset: u64) -> Result<Block> {
+    fn try_decode_block(&self, stored: Bytes, offset: u64, bytes_max: usize) -> Result<Block> {
         let body = stored.slice_ref(self.checked_block(&stored, offset)?);
-        Block::decode(read_block(body, BLOCK_BYTES_MAX)?)
+        Block::decode(read_block(body, bytes_max)?)
     }
 
     /// What stands before the checksum of a block that stands at `offset`, if that is right.
@@ -337,9 +351,21 @@ fn section<T>(
     section: Section,
     decode: impl FnOnce(Bytes) -> Result<T>,
 ) -> Result<T> {
+    decode_section(file.map(section.offset, section_len(path, section)?)?, path, id, section, decode)
+}
+
+fn section_len(path: &Path, section: Section) -> Result<usize> {
     let too_long = || Corrupt::new("SSTable footer", "a section is too large to load").at(path, section.offset);
-    let len = usize::try_from(section.len).map_err(|_| too_long())?;
-    let bytes = file.map(section.offset, len)?;
+    usize::try_from(section.len).map_err(|_| too_long().into())
+}
+
+fn decode_section<T>(
+    bytes: Bytes,
+    path: &Path,
+    id: Uuid,
+    section: Section,
+    decode: impl FnOnce(Bytes) -> Result<T>,
+) -> Result<T> {
     let mut hasher = format::section_hasher(id);
     hasher.update(&bytes);
     let computed = hasher.finalize();

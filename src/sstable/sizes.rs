@@ -8,10 +8,10 @@ use std::cmp::Reverse;
 
 use bytes::Bytes;
 
-use super::BLOCK_BYTES;
 use super::bloom::mix;
 use super::cursor::{Fetch, IndexCursor};
 use super::reader::{FileIndex, Sstable};
+use super::{Access, BLOCK_BYTES};
 use crate::model::{PartitionKey, Token};
 use crate::{Error, Result};
 
@@ -49,7 +49,7 @@ impl Sstable {
         let mut sampled: Vec<(Token, u64)> = Vec::new();
         match &self.index {
             FileIndex::Paged(paged) if paged.summary.leaves > LEAVES_READ_MAX => {
-                let root = self.read_root(paged)?;
+                let root = self.read_root(paged, Access::Disk)?;
                 for leaf in 0..root.index.count() {
                     sampled.push((root.index.entry(leaf)?.token, 0));
                 }

@@ -26,8 +26,11 @@ use crate::{Corrupt, Error, Result};
 /// Another [`Vfs`], with a cache of descriptors for the files of [`Vfs::open_immutable`].
 pub struct CachedVfs(Arc<Files>);
 
+type Opener = dyn Fn(&Path) -> Result<Arc<dyn File>> + Send + Sync;
+
 struct Files {
     inner: Arc<dyn Vfs>,
+    opener: Box<Opener>,
     /// By the number of the handle.
     open: Cache<u64, Arc<dyn File>>,
     next_handle: AtomicU64,
@@ -50,8 +53,19 @@ struct Handle {
 impl CachedVfs {
     /// Keeps about `open_files_max` immutable files open. A read in progress keeps its file open beyond that.
     pub fn new(inner: Arc<dyn Vfs>, open_files_max: usize) -> CachedVfs {
+        CachedVfs::with_opener(inner.clone(), open_files_max, move |path| inner.open_immutable(path))
+    }
+
+    /// The same, but `opener` opens the immutable files of `inner`.
+    #[doc(hidden)]
+    pub fn with_opener(
+        inner: Arc<dyn Vfs>,
+        open_files_max: usize,
+        opener: impl Fn(&Path) -> Result<Arc<dyn File>> + Send + Sync + 'static,
+    ) -> CachedVfs {
         let open = Cache::new(open_files_max.max(1));
-        CachedVfs(Arc::new(Files { inner, open, next_handle: AtomicU64::new(0), in_use: Mutex::default() }))
+        let opener: Box<Opener> = Box::new(opener);
+        CachedVfs(Arc::new(Files { inner, opener, open, next_handle: AtomicU64::new(0), in_use: Mutex::default() }))
     }
 }
 
@@ -63,7 +77,7 @@ impl Vfs for CachedVfs {
         files.in_use.lock().entry(path.to_owned()).or_default().handles += 1;
         let number = files.next_handle.fetch_add(1, Ordering::Relaxed);
         let handle = Handle { files: files.clone(), number, path: path.to_owned() };
-        files.open.insert(number, files.inner.open_immutable(path)?);
+        files.open.insert(number, (files.opener)(path)?);
         Ok(Arc::new(handle))
     }
 
@@ -127,7 +141,7 @@ impl Handle {
 
     /// A file that was opened once and is now missing is damage, like one that has become shorter.
     fn reopen(&self) -> Result<Arc<dyn File>> {
-        self.files.inner.open_immutable(&self.path).map_err(|error| match error {
+        (self.files.opener)(&self.path).map_err(|error| match error {
             Error::Io { source, .. } if source.kind() == io::ErrorKind::NotFound => {
                 let missing = Corrupt::new("file", "the file was removed while in use");
                 Corrupt { file: Some(self.path.clone()), ..missing }.into()
@@ -144,6 +158,11 @@ impl Handle {
 impl File for Handle {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> Result<()> {
         self.file()?.read_at(buffer, offset)
+    }
+
+    /// A closed file is not opened, because that may block.
+    fn try_read_at(&self, buffer: &mut [u8], offset: u64) -> bool {
+        self.files.open.get(&self.number).is_some_and(|file| file.try_read_at(buffer, offset))
     }
 
     fn map(&self, offset: u64, len: usize) -> Result<Bytes> {
@@ -237,6 +256,15 @@ mod tests {
         drop(handles);
         assert!(vfs.0.open.is_empty() && vfs.0.in_use.lock().is_empty());
         assert_eq!(vfs.list(Path::new("/")).unwrap().len(), usize::from(FILES));
+    }
+
+    #[test]
+    fn a_read_that_must_not_block_opens_no_file() {
+        let (inner, vfs, handles) = many_files();
+        vfs.0.open.clear();
+        let opens = inner.calls(Operation::Open);
+        assert!(!handles[0].try_read_at(&mut [0], 0));
+        assert_eq!(inner.calls(Operation::Open), opens);
     }
 
     /// A read that began before a compaction still needs the compaction's inputs.

@@ -22,7 +22,9 @@ pub struct DiskVfs;
 #[derive(Debug, Clone, Copy, Default)]
 pub struct ReadOnlyDiskVfs;
 
-struct DiskFile {
+/// An open file of the operating system.
+#[doc(hidden)]
+pub struct DiskFile {
     file: fs::File,
     path: PathBuf,
 }
@@ -135,7 +137,7 @@ impl Vfs for ReadOnlyDiskVfs {
     }
 
     fn open(&self, path: &Path) -> Result<Arc<dyn File>> {
-        fs::File::open(path).map(|file| handle(file, path)).map_err(|e| Error::io("open", path, e))
+        Ok(Arc::new(DiskFile::open_read_only(path)?))
     }
 
     fn exists(&self, path: &Path) -> Result<bool> {
@@ -176,6 +178,17 @@ impl Vfs for ReadOnlyDiskVfs {
 }
 
 impl DiskFile {
+    /// Opens an existing file. Writes to it fail.
+    pub fn open_read_only(path: &Path) -> Result<DiskFile> {
+        let file = fs::File::open(path).map_err(|e| Error::io("open", path, e))?;
+        Ok(DiskFile { file, path: path.to_owned() })
+    }
+
+    /// Its descriptor.
+    pub fn descriptor(&self) -> &fs::File {
+        &self.file
+    }
+
     fn failed(&self, operation: &'static str) -> impl FnOnce(io::Error) -> Error {
         move |source| Error::io(operation, &self.path, source)
     }

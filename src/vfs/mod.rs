@@ -104,6 +104,13 @@ pub trait File: Send + Sync {
     /// Fills `buffer` from `offset`; an error if the file ends before.
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> Result<()>;
 
+    /// Fills `buffer` from `offset` if that needs no wait for the disk, and returns whether it did. It reports no
+    /// errors: [`File::read_at`] finds them.
+    #[doc(hidden)]
+    fn try_read_at(&self, _buffer: &mut [u8], _offset: u64) -> bool {
+        false
+    }
+
     /// Writes all of `bytes` at `offset`, growing the file if needed. Durable only after [`File::sync`].
     fn write_at(&self, bytes: &[u8], offset: u64) -> Result<()>;
 

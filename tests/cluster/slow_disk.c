@@ -1,5 +1,6 @@
 /* Loaded into a node before the C library: each read, write and sync of a file takes as many milliseconds longer as the
- * first four bytes say of the file that TREFOIL_SLOW_DISK names. What is read through a map takes as long as ever. */
+ * first four bytes say of the file that TREFOIL_SLOW_DISK names. Reads from the page cache that do not wait
+ * (RWF_NOWAIT, or through a map) take as long as ever. */
 
 #define _GNU_SOURCE
 #include <dlfcn.h>

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use futures_util::future::try_join_all;
 use trefoil_proto::v1::Consistency::{All, Quorum};
 use trefoil_proto::v1::MutateRequest;
 
@@ -106,4 +107,42 @@ async fn a_node_with_a_hung_disk_answers_and_names_the_cause() {
     assert!(cluster.node(3).get("/metrics").await.unwrap().contains("\ntrefoil_log_bytes "));
     cluster.node(3).slow_disk().takes(Duration::ZERO);
     no_alarms(&cluster).await;
+}
+
+/// Whether the file system of the nodes' directories supports `RWF_NOWAIT`. ext4 and XFS do, and tmpfs does not.
+#[cfg(target_os = "linux")]
+fn reads_without_waiting() -> bool {
+    let (file, mut byte) = (tempfile::tempfile().unwrap(), [0]);
+    file.write_all_at(b"x", 0).unwrap();
+    rustix::io::preadv2(&file, &mut [std::io::IoSliceMut::new(&mut byte)], 0, rustix::io::ReadWriteFlags::NOWAIT)
+        .is_ok()
+}
+
+#[cfg(not(target_os = "linux"))]
+fn reads_without_waiting() -> bool {
+    false
+}
+
+/// A reader thread would hang. Without `RWF_NOWAIT` one must serve the reads, so the disk stays as it is.
+#[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs LD_PRELOAD")]
+async fn rows_in_the_page_cache_need_no_reader_thread() {
+    let mut cluster = Cluster::prepare(1, Settings::default());
+    cluster.node_mut(2).use_slow_disk();
+    cluster.begin().await;
+    let door = cluster.door(1);
+    for first in (0..2_000).step_by(100) {
+        try_join_all((first..first + 100).map(|key| door.write(key, key, All))).await.unwrap();
+    }
+    let check = async |node: u32, hangs: bool| {
+        door.flush(node).await;
+        if hangs {
+            cluster.node(node).slow_disk().hang();
+        }
+        for key in (0..2_000).step_by(50) {
+            assert_eq!(door.read(key, All).await.unwrap(), Some(key), "node {node}");
+        }
+        cluster.node(node).slow_disk().takes(Duration::ZERO);
+    };
+    check(2, reads_without_waiting()).await;
 }

@@ -38,6 +38,7 @@ const SERVER: Layers = &[
     (&["net"], "listen, dial, connection limits"),
     (&["memory"], "the memory of requests and connections"),
     (&["clients"], "what is known about each open connection"),
+    (&["sstable_file"], "reads of SSTables that do not wait for the disk"),
     (&["disk_space"], "the size and free space of a file system"),
     (&["foreground", "byte_rate", "runtime", "metrics", "priority", "signal", "allocator", "clock"], "the process"),
 ];

@@ -10,7 +10,7 @@ use crate::clock;
 /// Syncs of the commit log.
 pub(crate) static LOG_SYNCS: DiskTimer = DiskTimer::new();
 
-/// Partition reads that missed the cache.
+/// Partition reads that needed a reader thread.
 pub(crate) static DISK_READS: DiskTimer = DiskTimer::new();
 
 /// The times of one kind of operation since they were last taken.

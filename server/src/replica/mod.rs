@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   any runtime ──submit──► log queue ──► log threads: append ─ sync ─ insert ──► completions, one message per runtime
-//!   any runtime ──read────► from memory, at once │ cache miss: a reader thread ──► completion
+//!   any runtime ──read────► from memory, at once │ needs the disk: a reader thread ──► completion
 //!                                                │ not restored yet: a thread that reads the bucket
 //!                                                └ background threads: sync, flush, compaction, cleanup, indexes, scrub
 //! ```
@@ -39,8 +39,9 @@ use tokio::sync::mpsc;
 use trefoil::Error;
 use trefoil::codec::CheckedRecord;
 use trefoil::coordinator::FailureReason;
-use trefoil::model::{Durability, Instant, Page, ReadCommand, ReadCost, TableId};
+use trefoil::model::{Durability, Instant, Page, ReadCommand, ReadCost, TableId, Target};
 use trefoil::requests::SearchJob;
+use trefoil::sstable::with_nonblocking_reads;
 use trefoil::store::{Access, Backpressure, ScrubStatus, Store};
 
 use crate::clock::{self, TrustedClock};
@@ -273,7 +274,10 @@ impl Replica {
         if self.store.is_partial(command.table) {
             return Some(Err((FailureReason::Stale, NOT_LOADED.to_owned())));
         }
-        match self.store.read_with_cost(command, Access::CachedOnly) {
+        let read = || self.store.read_with_cost(command, Access::CachedOnly);
+        // A scan would outrun the allowance, and the reader threads keep scans from delaying other reads.
+        let result = if matches!(command.target, Target::Scan(_)) { read() } else { with_nonblocking_reads(read) };
+        match result {
             Ok(answer) => Some(Ok(answer)),
             Err(Error::NotCached) => {
                 let job = ReadJob { work: ReadWork::Plain(command.clone()), deadline, ticket };
@@ -298,7 +302,9 @@ impl Replica {
             return Some(Err((FailureReason::Stale, NOT_WHOLE.to_owned())));
         }
         let is_scan = job.is_scan() || job.awaits_index(&self.store);
-        match (job.is_lookup() && !is_scan).then(|| job.run(&self.store, Access::CachedOnly)) {
+        let look_up = || with_nonblocking_reads(|| job.run(&self.store, Access::CachedOnly));
+        let result = (job.is_lookup() && !is_scan).then(look_up);
+        match result {
             None | Some(Err(Error::NotCached)) => {
                 let readers = self.readers_for(job.reads().any(|read| self.store.needs_base(&read)));
                 readers.push(ReadJob { work: ReadWork::Search { job, is_scan }, deadline, ticket }).err().map(Err)

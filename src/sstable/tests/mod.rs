@@ -6,6 +6,7 @@ mod copy;
 mod damage;
 mod faults;
 mod law;
+mod nonblocking;
 mod paged;
 mod point;
 mod transfer;
