@@ -7,6 +7,9 @@
 //! Roots and leaves, together called *pages*, have a share of up to half the budget, from which blocks never evict
 //! them. Blocks use whatever part of that share pages have not needed yet. A file's pages are removed when it is
 //! closed.
+//!
+//! Once the cache is full, it takes only a sample of the blocks that lookups of one row get from the kernel's page
+//! cache. Reading such a block again costs little more than replacing another, and one that is in demand is soon drawn.
 
 use std::hash::{BuildHasherDefault, Hasher};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -35,6 +38,9 @@ const STEPS: u64 = 32;
 /// Pages have one shard for so many bytes, because a root that is larger than its shard is never cached.
 const PAGE_SHARD_BYTES: u64 = 16 << 20;
 const PAGE_SHARDS_MAX: u64 = 256;
+
+/// A full cache takes one in so many of the blocks that are cheap to read again.
+pub(super) const SAMPLED_ONE_IN: u64 = 8;
 
 /// A guess at the size of a block, only to size the cache's own tables.
 const BLOCK_BYTES_TYPICAL: u64 = 16 * 1024;
@@ -110,6 +116,8 @@ pub struct BlockCache {
     hits: AtomicU64,
     misses: AtomicU64,
     pages_read: AtomicU64,
+    /// The weight of all blocks ever inserted. Blocks leave only by eviction, so above `bytes` the cache is full.
+    inserted_bytes: AtomicU64,
 }
 
 impl BlockCache {
@@ -130,6 +138,7 @@ impl BlockCache {
             hits: AtomicU64::new(0),
             misses: AtomicU64::new(0),
             pages_read: AtomicU64::new(0),
+            inserted_bytes: AtomicU64::new(0),
         }
     }
 
@@ -157,7 +166,14 @@ impl BlockCache {
     }
 
     pub(super) fn insert(&self, id: BlockId, block: Arc<Block>) {
+        self.inserted_bytes.fetch_add(Bytes.weight(&id, &block), Ordering::Relaxed);
         self.blocks.insert(id, block);
+    }
+
+    /// Whether to insert the block that was just missed, given that it is cheap to read again.
+    pub(super) fn admits_cheap_block(&self) -> bool {
+        self.inserted_bytes.load(Ordering::Relaxed) < self.bytes
+            || mix(self.misses.load(Ordering::Relaxed)).is_multiple_of(SAMPLED_ONE_IN)
     }
 
     pub(super) fn page(&self, id: &PageId) -> Option<Page> {

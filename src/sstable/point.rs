@@ -48,7 +48,7 @@ impl Sstable {
             return Ok(Glance::Absent);
         };
         cost.sstables_read += 1;
-        let block = self.block(number, index, cost)?;
+        let block = self.block_for(number, index, cost, row.is_some())?;
         let Some(span) = block.span(key) else { return Ok(Glance::Absent) };
         let from = block.seek(span, |place| place <= slice.start.bytes().as_ref());
         if block.in_force_before(from, span).is_some() {

@@ -265,6 +265,17 @@ impl Sstable {
 
     /// A block, from the cache or into it; counted in `cost`.
     pub(super) fn block(&self, number: u32, index: &mut IndexCursor, cost: &mut ReadCost) -> Result<Arc<Block>> {
+        self.block_for(number, index, cost, false)
+    }
+
+    /// The same. A lookup of one row does not ask for the block again, so the cache may decline it.
+    pub(super) fn block_for(
+        &self,
+        number: u32,
+        index: &mut IndexCursor,
+        cost: &mut ReadCost,
+        is_one_row: bool,
+    ) -> Result<Arc<Block>> {
         let id = (self.id, number);
         if let Some(block) = self.cache.get(&id) {
             cost.blocks_cached += 1;
@@ -282,7 +293,9 @@ impl Sstable {
         });
         cost.blocks_read += 1;
         cost.bytes_read += u64::from(len);
-        self.cache.insert(id, Arc::clone(&block));
+        if !is_one_row || access == Access::Disk || self.cache.admits_cheap_block() {
+            self.cache.insert(id, Arc::clone(&block));
+        }
         Ok(block)
     }
 

@@ -3,9 +3,12 @@
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU32};
 
+use super::super::cache::SAMPLED_ONE_IN;
 use super::super::nonblocking::{BYTES_MAX, READS_MAX, with_nonblocking_reads};
 use super::*;
 use crate::Error;
+use crate::model::Glance;
+use crate::sstable::Point;
 use crate::vfs::File;
 use crate::vfs::cached::CachedVfs;
 
@@ -126,4 +129,26 @@ fn large_and_damaged_blocks_are_left_to_a_thread_that_may_block() {
             Err(error) => assert!(!is_intact && error.damage().is_some(), "row {b}: {error}"),
         }
     }
+}
+
+/// Looks the only row of a partition up twice, and returns whether the second lookup found its block in the cache.
+fn is_kept(file: &Sstable, key: u32, access: Access) -> bool {
+    let key = partition_key(key);
+    let point = Point { key: &key, slice: one(1), row: rows_sought(&key, &[one(1)]).pop() };
+    let found = with_nonblocking_reads(|| file.glance(&point, &Glance::Absent, access, &mut ReadCost::default()));
+    assert!(matches!(found, Ok(Glance::Lone(_))));
+    file.glance(&point, &Glance::Absent, Access::CachedOnly, &mut ReadCost::default()).is_ok()
+}
+
+#[test]
+fn a_full_cache_takes_a_sample_of_the_blocks_from_the_page_cache_and_all_from_the_disk() {
+    let mut data = Data::default();
+    (0..2_000).for_each(|key| data.at(key).put(1, 1, 900));
+    let (_, file) = in_memory(&data, 400_000);
+    let kept = |keys: Range<u32>, access| keys.filter(|key| is_kept(&file, *key, access)).count() as u64;
+    assert_eq!(kept(0..100, Access::CachedOnly), 100);
+    assert_eq!(kept(100..1_000, Access::Disk), 900);
+    let (sampled, expected) = (kept(1_000..1_800, Access::CachedOnly), 800 / SAMPLED_ONE_IN);
+    assert!((expected / 2..2 * expected).contains(&sampled), "{sampled} of 800");
+    assert!((0..200).any(|_| is_kept(&file, 1_999, Access::CachedOnly)), "a block in demand gets in");
 }
