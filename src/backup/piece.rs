@@ -20,7 +20,7 @@ use super::object::{HeadRead, Kind, damaged, open, read_head, seal_as};
 use super::part::{put_sets, read_sets};
 use crate::Result;
 use crate::codec::CheckedRecord;
-use crate::codec::compress::{put_block, read_block};
+use crate::codec::compress::{Compressor, read_block};
 use crate::codec::varint::{Reader, put_bytes, put_varint};
 use crate::commitlog::{Logged, Position};
 use crate::model::{NodeId, Stamp, VnodeBits};
@@ -29,6 +29,8 @@ use crate::received::gathered::Gathered;
 
 /// Records of one block, in bytes, unless a single one is larger.
 const BLOCK_BYTES: usize = 256 << 10;
+/// More than the end position and the length of a record usually take.
+const RECORD_OVERHEAD_BYTES: usize = 24;
 /// The first version in which records say where they end.
 const WITH_ENDS: u32 = 2;
 /// The version whose body begins with a [`BatchCheckpoint`]. Needs cluster level 3.
@@ -158,10 +160,13 @@ impl Piece {
     /// A piece of these records: of `head` only node, number, places and times are looked at.
     pub fn new(head: PieceHead, records: &[Logged], vnode_bits: VnodeBits) -> Piece {
         let mut names = Gathered::default();
-        let (mut body, mut block) = (Vec::new(), Vec::new());
-        let flush = |block: &mut Vec<u8>, body: &mut Vec<u8>| {
-            let mut packed = Vec::new();
-            put_block(&mut packed, block);
+        // Growing would copy megabytes; room that compression leaves unused is never touched.
+        let room: usize = records.iter().map(|logged| logged.record.bytes().len() + RECORD_OVERHEAD_BYTES).sum();
+        let (mut body, mut block) = (Vec::with_capacity(room), Vec::new());
+        let (mut compressor, mut packed) = (Compressor::default(), Vec::<u8>::new());
+        let mut flush = |block: &mut Vec<u8>, body: &mut Vec<u8>| {
+            packed.clear();
+            compressor.put(&mut packed, block);
             put_bytes(body, &packed);
             block.clear();
         };

@@ -16,21 +16,64 @@ use crate::Result;
 const STORED: u8 = 0;
 const LZ4: u8 = 1;
 
+/// A [`Compressor`] judges blocks from this size on, in bytes. Smaller ones say little about the data.
+const JUDGED_BYTES_MIN: usize = 4 << 10;
+
+/// Such a block is stored as it is unless lz4 saves this fraction of it. Readers then need no second buffer.
+const SAVING_MIN_DIVISOR: usize = 16;
+
+/// For every so many failures in a row, one more block is not tried after each, up to [`SKIPPED_MAX`].
+const FAILURES_PER_SKIP: u32 = 4;
+const SKIPPED_MAX: u32 = 7;
+
+/// Writes the consecutive blocks of a file, and spends little on data that does not compress.
+#[derive(Default)]
+pub(crate) struct Compressor {
+    failures: u32,
+    to_skip: u32,
+}
+
+impl Compressor {
+    /// Appends `body` as a block.
+    pub(crate) fn put(&mut self, out: &mut Vec<u8>, body: &[u8]) {
+        if body.len() < JUDGED_BYTES_MIN {
+            put_block(out, body);
+        } else if self.to_skip > 0 {
+            self.to_skip -= 1;
+            put_stored(out, body);
+        } else if put_compressed(out, body, body.len() - body.len() / SAVING_MIN_DIVISOR) {
+            self.failures = 0;
+        } else {
+            self.failures = (self.failures + 1).min(FAILURES_PER_SKIP * SKIPPED_MAX);
+            self.to_skip = self.failures / FAILURES_PER_SKIP;
+            put_stored(out, body);
+        }
+    }
+}
+
 /// Appends `body` as a block.
 pub fn put_block(out: &mut Vec<u8>, body: &[u8]) {
+    if !put_compressed(out, body, body.len()) {
+        put_stored(out, body);
+    }
+}
+
+fn put_stored(out: &mut Vec<u8>, body: &[u8]) {
+    out.push(STORED);
+    put_varint(out, body.len() as u64);
+    out.extend_from_slice(body);
+}
+
+/// Appends a compressed block if lz4 needs fewer than `below_bytes`, and returns whether it did.
+fn put_compressed(out: &mut Vec<u8>, body: &[u8], below_bytes: usize) -> bool {
     let kind = out.len();
     out.push(LZ4);
     put_varint(out, body.len() as u64);
     let start = out.len();
     out.resize(start + get_maximum_output_size(body.len()), 0);
-    match compress_into(body, &mut out[start..]) {
-        Ok(length) if length < body.len() => out.truncate(start + length),
-        _ => {
-            out[kind] = STORED;
-            out.truncate(start);
-            out.extend_from_slice(body);
-        }
-    }
+    let length = compress_into(body, &mut out[start..]).ok().filter(|length| *length < below_bytes);
+    out.truncate(length.map_or(kind, |length| start + length));
+    length.is_some()
 }
 
 /// The body of a block, of at most `max_bytes`; stored bodies share the block's memory.

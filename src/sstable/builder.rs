@@ -19,7 +19,7 @@ use super::stats::Stats;
 use super::vnodes::VnodeBuilder;
 use super::{BLOCK_BYTES_MAX, BuilderOptions, SstableMeta, file_name};
 use crate::codec::EncodedRow;
-use crate::codec::compress::put_block;
+use crate::codec::compress::Compressor;
 use crate::codec::entry::{put_change, put_header, row_len};
 use crate::codec::sha256::Sha256;
 use crate::codec::sink::Sink;
@@ -50,6 +50,7 @@ pub struct Builder {
     entry: Vec<u8>,
     /// The compressed block at hand.
     stored: Vec<u8>,
+    compressor: Compressor,
     indexer: Indexer,
     stats: Stats,
     vnodes: VnodeBuilder,
@@ -77,6 +78,7 @@ impl Builder {
             partition: None,
             entry: Vec::new(),
             stored: Vec::new(),
+            compressor: Compressor::default(),
             indexer: Indexer::new(&options, paging),
             stats: Stats::new(options.table, options.stamps, options.columns.clone()),
             vnodes: VnodeBuilder::new(options.vnode_bits),
@@ -185,7 +187,7 @@ impl Builder {
     fn cut_block(&mut self) -> Result<()> {
         let Some(first) = self.first.take() else { return Ok(()) };
         self.stored.clear();
-        put_block(&mut self.stored, self.block.bytes());
+        self.compressor.put(&mut self.stored, self.block.bytes());
         self.put_stored(first)
     }
 

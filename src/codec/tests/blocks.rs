@@ -5,7 +5,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 
 use super::refuses_damage;
-use crate::codec::compress::{put_block, read_block};
+use crate::codec::compress::{Compressor, put_block, read_block};
 use crate::codec::frame::{FRAME_HEADER_BYTES, Framed, put_frame, read_frame};
 
 fn frame(salt: u64, payload: &[u8]) -> Vec<u8> {
@@ -98,4 +98,46 @@ fn a_length_beyond_the_maximum_is_refused_before_it_is_allocated() {
         refusal.ends_with("uncompressed length 18446744073709551615 exceeds the limit of 1048576 bytes"),
         "{refusal}"
     );
+}
+
+/// 16 KiB, of which only the first `zeros` bytes compress.
+fn noise(zeros: usize) -> Vec<u8> {
+    let mut state = 1_u64;
+    let mut next = || {
+        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        (state >> 56) as u8
+    };
+    (0..16 << 10).map(|at| if at < zeros { 0 } else { next() }).collect()
+}
+
+/// Whether the compressor makes the block smaller. Either way it reads back.
+fn shrinks(compressor: &mut Compressor, body: &[u8]) -> bool {
+    let mut out = vec![0xff];
+    compressor.put(&mut out, body);
+    let block = Bytes::from(out).slice(1..);
+    assert!(read_block(block.clone(), body.len()).unwrap() == body);
+    block.len() < body.len()
+}
+
+#[test]
+fn a_block_of_a_file_is_compressed_only_for_a_real_saving() {
+    assert!(block(&noise(500)).len() < 16 << 10);
+    assert!(!shrinks(&mut Compressor::default(), &noise(500)));
+    assert!(shrinks(&mut Compressor::default(), &noise(2_000)));
+}
+
+#[test]
+fn compression_is_tried_less_often_while_it_fails_and_resumes_soon() {
+    let (bad, good) = (noise(0), noise(8_000));
+    let mut compressor = Compressor::default();
+    for _ in 0..10 {
+        assert!((0..3).all(|_| !shrinks(&mut compressor, &bad)) && shrinks(&mut compressor, &good));
+    }
+    let mut skipped: Vec<usize> = Vec::new();
+    for failures in 200..208 {
+        assert!((0..failures).all(|_| !shrinks(&mut compressor, &bad)));
+        skipped.extend((0..20).position(|_| shrinks(&mut compressor, &good)));
+    }
+    skipped.sort_unstable();
+    assert_eq!(skipped, [0, 1, 2, 3, 4, 5, 6, 7]);
 }
