@@ -1,17 +1,21 @@
 //! PUT of an in-memory object, with its condition, checksum and encryption.
 
+use std::sync::atomic::Ordering;
+
 use aws_sdk_s3::operation::put_object::builders::PutObjectFluentBuilder;
 use aws_sdk_s3::primitives::ByteStream;
 use aws_sdk_s3::types::ServerSideEncryption;
 use aws_smithy_types::base64;
 use bytes::Bytes;
 use md5::{Digest, Md5};
+use trefoil::codec::sha256::Sha256;
 
 use super::S3;
 use super::attempt::Request;
+use super::streamed::SignedAs;
 use crate::{Class, Encryption, Error, Result, Tag};
 
-/// Larger bodies are hashed on a blocking thread.
+/// Larger bodies are hashed on a blocking thread, and only once if the store accepts SHA-256 checksums.
 const HASHED_INLINE_BYTES_MAX: usize = 256 << 10;
 
 /// When the store is to accept a PUT.
@@ -24,16 +28,55 @@ pub(super) enum Condition<'a> {
     Matches(&'a str),
 }
 
+/// The checksum header of a body.
+#[derive(Clone, Copy)]
+enum Checksum<'a> {
+    Md5(&'a str),
+    /// The signature needs this hash anyway.
+    Sha256([u8; 32]),
+}
+
+/// Stores share no error code for an unsupported checksum. The status tells a rejection from a failed read.
+pub(super) fn may_reject_checksum(error: &Error) -> bool {
+    error.class == Class::Invalid && ["400", "501"].iter().any(|status| error.reason.starts_with(status))
+}
+
 impl S3 {
     /// Writes the object, with retries. A condition that does not hold is [`Class::Conflict`].
     pub(super) async fn put(&self, key: &str, body: &Bytes, condition: Condition<'_>) -> Result<Tag> {
         let ask = Request { call: "PUT", key, bytes: body.len() as u64 };
+        let mut rejection = None;
+        if body.len() > HASHED_INLINE_BYTES_MAX && !self.needs_md5.load(Ordering::Relaxed) {
+            let hashed = body.clone();
+            let sha256 = self.off_runtime(key, move || Ok(Sha256::of(hashed))).await?;
+            match self.attempts(ask, |_| self.put_once(key, body.clone(), Checksum::Sha256(sha256), condition)).await {
+                Err(error) if may_reject_checksum(&error) => rejection = Some(error),
+                done => return done,
+            }
+        }
         let md5 = self.content_md5(key, body).await?;
-        self.attempts(ask, |_| self.put_once(key, body.clone(), &md5, condition)).await
+        let tag = self.attempts(ask, |_| self.put_once(key, body.clone(), Checksum::Md5(&md5), condition)).await?;
+        if let Some(rejection) = rejection {
+            self.fall_back_to_md5(&rejection);
+        }
+        Ok(tag)
     }
 
-    async fn put_once(&self, key: &str, body: Bytes, md5: &str, condition: Condition<'_>) -> Result<Tag> {
-        let request = self.put_request(key, condition).content_md5(md5).body(ByteStream::from(body));
+    /// Remembers that the store has accepted with `Content-MD5` what it rejected with a SHA-256 checksum.
+    pub(super) fn fall_back_to_md5(&self, error: &Error) {
+        if !self.needs_md5.swap(true, Ordering::Relaxed) {
+            tracing::info!(%error, "the store rejected a SHA-256 checksum; uploads use Content-MD5 from now on");
+        }
+    }
+
+    async fn put_once(&self, key: &str, body: Bytes, checksum: Checksum<'_>, condition: Condition<'_>) -> Result<Tag> {
+        let request = self.put_request(key, condition).body(ByteStream::from(body));
+        let request = match checksum {
+            Checksum::Md5(md5) => request.content_md5(md5).customize(),
+            Checksum::Sha256(sha256) => {
+                request.checksum_sha256(base64::encode(sha256)).customize().interceptor(SignedAs(sha256))
+            }
+        };
         let answer = request.send().await.map_err(|failed| {
             let error = self.failed("PUT", key, &failed);
             // The object to be replaced was deleted, which is a conflict like any other change.

@@ -9,8 +9,8 @@
 //! Parts are read sequentially and sent concurrently. The last part is sent only if the hash of the whole matches.
 //!
 //! Every body carries a checksum header, as Object Lock requires. A streamed one carries its known SHA-256, because an
-//! MD5 would need a second read. If the store rejects that header, bodies are buffered and carry `Content-MD5` like all
-//! others.
+//! MD5 would need a second read. If the store rejects that header, bodies are buffered and carry `Content-MD5`, as
+//! parts and small bodies always do.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -24,7 +24,7 @@ use parking_lot::Mutex;
 use tokio::task::{JoinError, spawn_blocking};
 
 use super::attempt::Request;
-use super::put::Condition;
+use super::put::{Condition, may_reject_checksum};
 use super::streamed::{SignedAs, Streamed, while_it_moves};
 use super::{S3, created};
 use crate::store::{InOrder, unread};
@@ -42,13 +42,9 @@ impl S3 {
         };
         let ask = Request { call: "PUT", key, bytes };
         match self.attempts(ask, |_| self.stream_once(key, source.clone(), sha256)).await {
-            // Stores share no error code for an unsupported checksum. The status tells a rejection from a failed read.
-            Err(error)
-                if error.class == Class::Invalid && ["400", "501"].iter().any(|s| error.reason.starts_with(s)) =>
-            {
+            Err(error) if may_reject_checksum(&error) => {
                 let made = self.upload_buffered(key, source).await?;
-                self.needs_md5.store(true, Ordering::Relaxed);
-                tracing::info!(%error, "the store rejected a SHA-256 checksum; uploads use Content-MD5 from now on");
+                self.fall_back_to_md5(&error);
                 Ok(made)
             }
             sent => created(sent),

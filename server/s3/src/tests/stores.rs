@@ -83,6 +83,31 @@ async fn a_store_that_rejects_sha256_checksums_gets_md5() {
     }
 }
 
+/// The signature needs the SHA-256, so an MD5 would be a second pass over every log chunk.
+#[tokio::test]
+async fn a_large_body_gets_an_md5_only_if_the_store_rejects_sha256() {
+    for rejects in [false, true] {
+        let bucket = Emulated::serve(move |exchange| {
+            require_checksum(exchange);
+            if rejects && exchange.headers.contains_key("x-amz-checksum-sha256") {
+                exchange.refuse(400, "InvalidArgument");
+            }
+        })
+        .await;
+        let (store, body) = (bucket.store(), noise(300 << 10));
+        for key in ["large-a", "large-b"] {
+            assert_eq!(store.create(key, body.clone()).await.unwrap(), Creation::New);
+            assert!(store.get(key, None).await.unwrap().bytes == body, "{key}");
+        }
+        let with = |header: &str| {
+            bucket.seen(|exchange| exchange.request.path.contains("large-") && exchange.headers.contains_key(header))
+        };
+        let (sha256, md5) = (with("x-amz-checksum-sha256"), with("content-md5"));
+        assert_eq!((sha256.len(), md5.len()), if rejects { (1, 2) } else { (2, 0) });
+        assert_eq!(sha256[0].headers["x-amz-checksum-sha256"], base64::encode(Sha256::digest(&body)));
+    }
+}
+
 /// Ceph RGW compares `If-Match` with the ETag without its quotes.
 fn ceph(exchange: &mut Exchange) {
     match exchange.headers.get_mut("if-match") {
