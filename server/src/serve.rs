@@ -213,7 +213,8 @@ fn limit_descriptors(config: &Config) -> CachedVfs {
     connections::CQL.limit_to(cql_connections);
     connections::PEER.limit_to(budget.peer_connections);
     connections::HTTP.limit_to(budget.http_connections);
-    CachedVfs::with_opener(Arc::new(DiskVfs), budget.sstables as usize, sstable_file::open)
+    let mode = config.storage.disk_access_mode;
+    CachedVfs::with_opener(Arc::new(DiskVfs), budget.sstables as usize, move |path| sstable_file::open(path, mode))
 }
 
 async fn start_http(

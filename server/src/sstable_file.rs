@@ -1,5 +1,7 @@
 //! An SSTable on the node's disk, which a lane can read without waiting where the kernel has it in memory.
 
+mod mapping;
+
 use std::path::Path;
 use std::sync::Arc;
 
@@ -8,17 +10,42 @@ use trefoil::Result;
 use trefoil::vfs::File;
 use trefoil::vfs::disk::DiskFile;
 
+use self::mapping::Mapping;
+
+/// How request threads read the blocks and index pages that the block cache lacks. Other threads always use `pread`.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum DiskAccessMode {
+    /// With a system call that fails rather than wait for the disk.
+    #[default]
+    Standard,
+    /// From a memory mapping. That saves the system call, but may wait for the disk, and an I/O error is SIGBUS.
+    Mmap,
+}
+
+impl DiskAccessMode {
+    /// Its name in the settings.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            DiskAccessMode::Standard => "standard",
+            DiskAccessMode::Mmap => "mmap",
+        }
+    }
+}
+
 struct SstableFile {
     file: DiskFile,
+    mapping: Option<Mapping>,
 }
 
 /// Opens a file that never changes again.
-pub(crate) fn open(path: &Path) -> Result<Arc<dyn File>> {
+pub(crate) fn open(path: &Path, mode: DiskAccessMode) -> Result<Arc<dyn File>> {
     let file = DiskFile::open_read_only(path)?;
     // An update of the access time can wait for the file system's journal. Only the file's owner may turn it off.
     #[cfg(target_os = "linux")]
     let _ = rustix::fs::fcntl_setfl(file.descriptor(), rustix::fs::OFlags::NOATIME);
-    Ok(Arc::new(SstableFile { file }))
+    let mapping = if mode == DiskAccessMode::Mmap { Mapping::of(file.descriptor()) } else { None };
+    Ok(Arc::new(SstableFile { file, mapping }))
 }
 
 /// A short read means that only a part is in memory, or that the file has shrunk.
@@ -44,7 +71,10 @@ fn read_without_waiting(_file: &DiskFile, _buffer: &mut [u8], _offset: u64) -> b
 
 impl File for SstableFile {
     fn try_read_at(&self, buffer: &mut [u8], offset: u64) -> bool {
-        read_without_waiting(&self.file, buffer, offset)
+        match &self.mapping {
+            Some(mapping) => mapping.copy(buffer, offset),
+            None => read_without_waiting(&self.file, buffer, offset),
+        }
     }
 
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> Result<()> {
@@ -81,12 +111,29 @@ mod tests {
     fn a_truncated_file_is_an_error_and_never_a_short_read() {
         let named = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(named.path(), b"hello world").unwrap();
-        let (file, mut buffer) = (open(named.path()).unwrap(), [0; 5]);
+        let (file, mut buffer) = (open(named.path(), DiskAccessMode::default()).unwrap(), [0; 5]);
         file.read_at(&mut buffer, 6).unwrap();
         assert_eq!(&buffer, b"world");
         assert!(file.write_at(b"j", 0).is_err());
         named.as_file().set_len(8).unwrap();
         assert!(!file.try_read_at(&mut buffer, 6));
         assert!(file.read_at(&mut buffer, 6).is_err());
+    }
+
+    #[test]
+    fn only_the_setting_maps_a_file_and_only_while_it_is_open() {
+        let named = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(named.path(), b"hello world").unwrap();
+        let name = named.path().file_name().unwrap().to_str().unwrap();
+        let is_mapped = || std::fs::read_to_string("/proc/self/maps").is_ok_and(|maps| maps.contains(name));
+        let _standard = open(named.path(), DiskAccessMode::default()).unwrap();
+        assert!(!is_mapped());
+        let (file, mut buffer) = (open(named.path(), DiskAccessMode::Mmap).unwrap(), [0; 5]);
+        assert_eq!(is_mapped(), cfg!(target_os = "linux"));
+        assert!(file.try_read_at(&mut buffer, 6));
+        assert_eq!(&buffer, b"world");
+        assert!(!file.try_read_at(&mut buffer, 7) && !file.try_read_at(&mut buffer, u64::MAX));
+        drop(file);
+        assert!(!is_mapped());
     }
 }

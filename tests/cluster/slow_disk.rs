@@ -129,6 +129,8 @@ fn reads_without_waiting() -> bool {
 async fn rows_in_the_page_cache_need_no_reader_thread() {
     let mut cluster = Cluster::prepare(1, Settings::default());
     cluster.node_mut(2).use_slow_disk();
+    cluster.node_mut(3).use_slow_disk();
+    cluster.node_mut(3).set_variable("TREFOIL_STORAGE_DISK_ACCESS_MODE", "mmap");
     cluster.begin().await;
     let door = cluster.door(1);
     for first in (0..2_000).step_by(100) {
@@ -145,4 +147,5 @@ async fn rows_in_the_page_cache_need_no_reader_thread() {
         cluster.node(node).slow_disk().takes(Duration::ZERO);
     };
     check(2, reads_without_waiting()).await;
+    check(3, true).await;
 }

@@ -101,6 +101,7 @@ impl Config {
             ("log.slow_ms", self.log.slow_ms.to_string()),
             ("node.console", (!self.network.is_console_off).to_string()),
             ("node.cql_optional", self.network.cql.as_ref().is_some_and(|cql| cql.is_optional).to_string()),
+            ("storage.disk_access_mode", self.storage.disk_access_mode.name().to_owned()),
         ];
         values.extend(further.map(|(name, value)| (name.to_owned(), value)));
         if self.network.cql.is_none() {

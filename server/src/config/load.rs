@@ -22,8 +22,9 @@ use super::settings::{
 use super::sizing::{self, Sizing};
 use super::tls;
 use super::{
-    ClusterConfig, CompactionConfig, Config, ConfigError, GuardrailsConfig, HintsConfig, LimitsConfig, LogConfig,
-    LogFormat, MemberConfig, NodeConfig, Problem, ReplicationConfig, ScrubConfig, SnapshotsConfig, StorageConfig,
+    ClusterConfig, CompactionConfig, Config, ConfigError, DiskAccessMode, GuardrailsConfig, HintsConfig, LimitsConfig,
+    LogConfig, LogFormat, MemberConfig, NodeConfig, Problem, ReplicationConfig, ScrubConfig, SnapshotsConfig,
+    StorageConfig,
 };
 
 /// Longest name of a cluster, region or zone.
@@ -165,12 +166,14 @@ fn node(mut section: Section, base: &Path, network: &mut NetworkConfig) -> Resul
 
 fn storage(mut section: Section, memory_mib: &mut Option<u64>) -> Result<StorageConfig, Problem> {
     *memory_mib = Some(section.number(&settings::MEMORY_MIB)?).filter(|mib| *mib > 0);
+    let modes = [DiskAccessMode::Standard, DiskAccessMode::Mmap].map(|mode| (mode.name(), mode));
     let config = StorageConfig {
         segment_mib: section.number(&SEGMENT_MIB)?,
         log_kept_mib: section.number(&LOG_KEPT_MIB)?,
         memtable_mib: section.number(&MEMTABLE_MIB)?,
         cache_mib: section.number(&CACHE_MIB)?,
         huge_pages: section.flag("huge_pages", StorageConfig::default().huge_pages)?,
+        disk_access_mode: section.word("disk_access_mode", &modes, DiskAccessMode::default())?,
     };
     section.end()?;
     Ok(config)

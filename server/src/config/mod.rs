@@ -31,6 +31,7 @@ mod write;
 pub use crate::archive::{CheckpointSettings, DrillSettings, Upload};
 pub use crate::net::tls::{TlsConfig, TlsError};
 pub use crate::net::transport::{TransportError, TransportSettings};
+pub use crate::sstable_file::DiskAccessMode;
 pub use auth::AuthConfig;
 pub use backup::BackupConfig;
 pub(crate) use environment::{Environment, variables_of};
@@ -150,6 +151,8 @@ pub struct StorageConfig {
     pub cache_mib: u64,
     /// Whether the kernel may give this process transparent huge pages.
     pub huge_pages: bool,
+    /// How request threads read SSTables.
+    pub disk_access_mode: DiskAccessMode,
 }
 
 /// How files are compacted; what becomes of which is an option of each table.

@@ -5,8 +5,8 @@ use std::thread::available_parallelism;
 use tracing::Level;
 
 use super::{
-    ClusterConfig, CompactionConfig, Config, GuardrailsConfig, HintsConfig, LimitsConfig, LogConfig, LogFormat,
-    NetworkConfig, NodeConfig, ReplicationConfig, ScrubConfig, SnapshotsConfig, StorageConfig,
+    ClusterConfig, CompactionConfig, Config, DiskAccessMode, GuardrailsConfig, HintsConfig, LimitsConfig, LogConfig,
+    LogFormat, NetworkConfig, NodeConfig, ReplicationConfig, ScrubConfig, SnapshotsConfig, StorageConfig,
 };
 use crate::settings::SLOW_MS_DEFAULT;
 
@@ -235,6 +235,7 @@ impl Default for StorageConfig {
             memtable_mib: MEMTABLE_MIB.default,
             cache_mib: CACHE_MIB.default,
             huge_pages: false,
+            disk_access_mode: DiskAccessMode::default(),
         }
     }
 }

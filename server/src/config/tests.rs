@@ -66,8 +66,14 @@ fn what_is_written_reads_back() {
     let mut config = parse(LEAST).unwrap();
     config.node.data_dir = PathBuf::from("/a \"b\" \\ c");
     config.cluster.vnodes = VnodeBits::new(3).unwrap();
-    config.storage =
-        StorageConfig { segment_mib: 48, log_kept_mib: 7, memtable_mib: 33, cache_mib: 9, huge_pages: true };
+    config.storage = StorageConfig {
+        segment_mib: 48,
+        log_kept_mib: 7,
+        memtable_mib: 33,
+        cache_mib: 9,
+        huge_pages: true,
+        disk_access_mode: DiskAccessMode::Mmap,
+    };
     config.snapshots = SnapshotsConfig { before_drop: false, dropped_kept_days: 3, dropped_kept_most: 4 };
     config.compaction = CompactionConfig { threads: 3, mib_per_s: 5 };
     config.hints = HintsConfig { mib_per_node: 2, window_s: 3, kept_s: 4, mib_per_s: 5, queue_mib: 6 };
@@ -114,7 +120,12 @@ fn a_wrong_setting_is_named() {
             "storage",
             "memtables_mib = 64",
             "storage.memtables_mib is not a setting; storage accepts memory_mib, segment_mib, log_kept_mib, \
-             memtable_mib, cache_mib, huge_pages",
+             memtable_mib, cache_mib, huge_pages, disk_access_mode",
+        ),
+        (
+            "storage",
+            "disk_access_mode = \"auto\"",
+            "storage.disk_access_mode = \"auto\": must be one of standard, mmap",
         ),
         ("snapshots", "before_drop = 1", "snapshots.before_drop = 1: must be true or false"),
         (

@@ -11,8 +11,8 @@ use super::settings::{
 };
 use super::tls;
 use super::{
-    CompactionConfig, Config, GuardrailsConfig, HintsConfig, LimitsConfig, ReplicationConfig, ScrubConfig, Sizing,
-    SnapshotsConfig,
+    CompactionConfig, Config, DiskAccessMode, GuardrailsConfig, HintsConfig, LimitsConfig, ReplicationConfig,
+    ScrubConfig, Sizing, SnapshotsConfig,
 };
 use super::{backup, network};
 
@@ -109,6 +109,8 @@ impl Config {
             Some(mib) => line(&settings::MEMORY_MIB, mib),
             None => commented_line(&settings::MEMORY_MIB, EXAMPLE_MEMORY_MIB),
         };
+        // Earlier releases refuse this setting, so its default is only a comment.
+        let comment = if storage.disk_access_mode == DiskAccessMode::default() { "#" } else { "" };
         "[storage]\n".to_owned()
             + &budget
             + &line(&SEGMENT_MIB, storage.segment_mib)
@@ -117,6 +119,8 @@ impl Config {
             + &sizing.line(&CACHE_MIB, storage.cache_mib)
             + "# Allow transparent huge pages (default false).\n"
             + &format!("huge_pages = {}\n", storage.huge_pages)
+            + "# standard, or mmap to map SSTables; then a disk error ends the process (default standard).\n"
+            + &format!("{comment}disk_access_mode = \"{}\"\n", storage.disk_access_mode.name())
     }
 
     fn log_text(&self) -> String {

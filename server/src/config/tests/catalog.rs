@@ -26,6 +26,7 @@ fn each_value_has_its_source() {
         ("hints.window_s", "10800 default "),
         ("log.level", "info default "),
         ("node.console", "true default "),
+        ("storage.disk_access_mode", "standard default "),
         ("storage.cache_mib", cache.as_str()),
         ("auth.required", "false derived "),
         ("scrub.mib_per_s", "4 file "),
