@@ -27,8 +27,8 @@ const FIGURES: [&str; 10] =
 #[command(after_help = "\
 Prints each node over the whole time, and then all of them together step by step. Requests count on
 their coordinator. `cpu` is in percent of one core. `log sync` and `sync max` are the mean and the
-longest time of a commit log sync, and `disk read` and `read max` those of a partition read that missed
-the cache. `backlog` is that of compaction. A node's history outlives its restart or death, because
+longest time of a commit log sync, and `disk read` and `read max` those of a partition read that needed
+the disk. `backlog` is that of compaction. A node's history outlives its restart or death, because
 another node keeps a copy.
 
 Examples:
