@@ -8,6 +8,7 @@
 #                                            cassandra.yaml
 #   tools.sh serve-tuned DIR N PORT SYNC MIB the same for node N of a benchmark: on 127.0.1.N with CQL on PORT and peers
 #                                            on PORT+1, commitlog_sync SYNC (periodic or batch), and MIB of heap
+#   tools.sh nodetool N PORT ARGUMENT...     run nodetool against that node, whose JMX is on 127.0.0.1 at PORT+1+N
 #   tools.sh wait DIR                        wait until that node accepts clients
 #   tools.sh cqlsh ARGUMENT...               run cqlsh against it
 #   tools.sh dsbulk ARGUMENT...              run DSBulk against it, at its full speed
@@ -24,6 +25,17 @@ if [ "${CASSANDRA_SERIES:-}" = 4.1 ]; then
     tools+=/4.1
     java[0]=$tools/jdk/bin/java
 fi
+opens=()
+for package in java.{io,lang,lang.reflect,math,net,nio,util,util.concurrent,util.concurrent.atomic} \
+    jdk.internal.{misc,ref} sun.nio.ch; do
+    opens+=("--add-opens=java.base/$package=ALL-UNNAMED")
+done
+jmx_access=(
+    "--add-exports=java.management.rmi/com.sun.jmx.remote.internal.rmi=ALL-UNNAMED"
+    "--add-exports=java.rmi/sun.rmi."{registry,server}"=ALL-UNNAMED"
+    "--add-opens=java.rmi/sun.rmi.transport.tcp=ALL-UNNAMED"
+    "--add-opens=jdk.management/com.sun.management.internal=ALL-UNNAMED"
+)
 
 install() {
     [ ! -e "$tools/installed" ] || return 0
@@ -105,20 +117,20 @@ YAML
         -XX:+UseG1GC -XX:+ParallelRefProcEnabled -XX:MaxTenuringThreshold=2 -XX:G1HeapRegionSize=16m \
         -XX:+UnlockExperimentalVMOptions -XX:G1NewSizePercent=50 -XX:MaxGCPauseMillis=300 -XX:+PerfDisableSharedMem \
         -XX:+ExitOnOutOfMemoryError -Dio.netty.tryReflectionSetAccessible=true -Djava.net.preferIPv4Stack=true \
-        -Dcassandra.ring_delay_ms=1000
+        -Dcassandra.ring_delay_ms=1000 "${jmx_access[@]}" -Dcassandra.jmx.local.port=$((port + 1 + node))
+}
+
+nodetool() {
+    "${java[@]}" -Xmx256m -Duser.home="$scratch" "${jmx_access[@]}" "${opens[@]}" \
+        -classpath "$tools/server/*" org.apache.cassandra.tools.NodeTool -h 127.0.0.1 -p $(($2 + 1 + $1)) "${@:3}"
 }
 
 # run_node JAVA OPTION...: runs the node that cassandra.yaml in the working directory describes.
 run_node() {
-    local package opens=()
     mkdir triggers
     echo '<configuration><appender name="log" class="ch.qos.logback.core.ConsoleAppender">
         <encoder><pattern>%level %message%n</pattern></encoder></appender>
         <root level="INFO"><appender-ref ref="log"/></root></configuration>' >logback.xml
-    for package in java.{io,lang,lang.reflect,math,net,nio,util,util.concurrent,util.concurrent.atomic} \
-        jdk.internal.{misc,ref} sun.nio.ch; do
-        opens+=("--add-opens=java.base/$package=ALL-UNNAMED")
-    done
     echo $$ >pid
     exec "$@" "${opens[@]}" -javaagent:"$(echo "$tools"/server/jamm-*.jar)" \
         -classpath ".:$tools/server/*" -Dcassandra-foreground=yes -Dcassandra.storagedir=. \
@@ -155,6 +167,10 @@ install) install ;;
 serve) serve "${@:2}" ;;
 serve-tuned) serve_tuned "${@:2}" ;;
 wait) await "$2" ;;
+nodetool)
+    in_scratch
+    nodetool "${@:2}"
+    ;;
 cqlsh)
     in_scratch
     cqlsh "${@:2}"

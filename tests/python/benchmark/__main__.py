@@ -1,24 +1,25 @@
 """Benchmarks Trefoil beside Cassandra 5 through the same driver. docs/performance.md describes the method.
 
 Prints progress to stderr and the tables to stdout. Needs Linux, JDK 17, Maven and an otherwise idle machine.
+An operation of the scenario `scan` reads the whole table.
 """
 
 import argparse
 import contextlib
 import itertools
-import json
 import os
 import shutil
 import signal
 import subprocess
 import sys
 import tempfile
+import time
 from pathlib import Path
 
 from support import rust_driver
 from support.manual import ROOT, TARGET
 
-from . import clusters, measure, report
+from . import clusters, measure, report, results
 from .clients import Driver, Pipe
 from .scenarios import scenarios
 
@@ -37,27 +38,37 @@ def parse_options():
     add("--match", default="", metavar="TEXT", help="run only the scenarios whose name contains this")
     add("--nodes", type=int, choices=[1, 3], default=3, help="nodes, each with a copy of all data")
     for flag, default, meaning in [
-        ("--seconds", 15, "length of a run"),
+        ("--seconds", 15, "length of a measured run"),
         ("--runs", 3, "measured runs of each scenario"),
-        ("--warm-up-limit", 900, "seconds after which a scenario is measured, and marked, although it is not warm"),
+        ("--warm-up-seconds", 3, "length of a run of the warm-up"),
+        ("--warm-up-limit", 240, "seconds after which a scenario is measured, and marked, although it is not warm"),
         ("--in-flight", 256, "requests in flight at saturation"),
         ("--conditional-in-flight", 64, "conditional writes in flight"),
         ("--rate", 3000, "requests per second of the steady load; the slower workloads run at a third of it"),
         ("--keys", 100_000, "rows of 100 bytes in the table that fits in memory"),
-        ("--large-keys", 2_000_000, "rows of 1,000 bytes in the table that exceeds the caches"),
+        ("--large-keys", 2_200_000, "rows of 1,000 bytes in the table that is four times the caches"),
         ("--indexed-keys", 500_000, "rows of 100 bytes in the table with an index"),
         ("--vectors", 10_000, "vectors of 768 floats in the table of the vector search"),
+        ("--partitions", 2000, "partitions of 200 rows in the time series"),
+        ("--wide-keys", 20_000, "rows in the table of 100 columns"),
+        ("--memtable-mib", 256, "memtables of each Trefoil node"),
+        ("--cache-mib", 256, "block cache of each Trefoil node"),
         ("--heap-mib", 2048, "heap of each Cassandra node"),
     ]:
         add(flag, type=positive, default=default, metavar="N", help=meaning)
     add("--profile", choices=["dist", "release", "dev"], default="dist", help="cargo profile; dev only tests the setup")
     add("--binaries", type=Path, metavar="DIR", help="use this directory's trefoild and trefoil instead of building")
     add("--dir", type=Path, default=TARGET / "benchmark", help="for runs.jsonl and, during the run, the nodes' data")
+    earlier = parser.add_mutually_exclusive_group().add_argument
+    earlier("--resume", action="store_true", help="keep runs.jsonl, and measure only the scenarios that it lacks")
+    earlier("--report", type=Path, nargs="+", metavar="FILE", help="only print these runs; give their options again")
     options = parser.parse_args()
     options.systems = [options.only] if options.only else list(clusters.STARTERS)
     options.scenarios = [scenario for scenario in scenarios(options) if options.match in scenario.name]
     if not options.scenarios:
         parser.error("--match selects none of: " + "; ".join(scenario.name for scenario in scenarios(options)))
+    if options.report:
+        return options
     needed = ["java", "jcmd", "mvn"] if "Cassandra" in options.systems else []
     needed += [options.binaries.absolute() / name for name in ("trefoild", "trefoil")] if options.binaries else []
     if missing := [str(program) for program in needed if not shutil.which(program)]:
@@ -80,7 +91,7 @@ def build(options):
 
 
 def run_cluster(system, durability, chosen, generator, options):
-    """Yields the runs of the scenarios that share one cluster."""
+    """Yields each of the scenarios that share one cluster, with its runs."""
     measure.note(f"starting {system}, {durability}")
     with clusters.STARTERS[system](durability, options) as cluster, Driver(generator, cluster) as driver:
         driver.create_keyspace()
@@ -90,28 +101,40 @@ def run_cluster(system, durability, chosen, generator, options):
             for scenario in group:
                 has_pipe = scenario.compares_pipe and system == "Trefoil"
                 clients = [driver, Pipe(cluster.dev)] if has_pipe else [driver]
-                for run in measure.runs(scenario, cluster, clients, options):
-                    yield {"system": system, "scenario": scenario.name, **run}
+                yield scenario, list(measure.runs(scenario, cluster, clients, options))
 
 
-def main():
-    options = parse_options()
-    generator = build(options)
-    options.dir.mkdir(parents=True, exist_ok=True)
+def run_missing(log, options):
+    """Measures the selected scenarios that `log` lacks, and appends their runs to it."""
+    generator, done = build(options), results.load([log], options)
     # The nodes' data goes here, because /tmp is often in memory, where an fsync costs nothing.
     tempfile.tempdir = str(options.dir.absolute())
     # Stop the nodes also when this process is terminated.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))
-    runs, load_before = [], os.getloadavg()[0]
-    with (options.dir / "runs.jsonl").open("w") as log:
-        for durability, group in itertools.groupby(options.scenarios, lambda scenario: scenario.durability):
-            chosen = list(group)
-            for system in options.systems:
-                with contextlib.closing(run_cluster(system, durability, chosen, generator, options)) as results:
-                    for run in results:
-                        print(json.dumps(run), file=log, flush=True)
-                        runs.append(run)
-    print(report.render(runs, options, load_before))
+    setup, started = report.setup(options), time.monotonic()
+    for durability, group in itertools.groupby(options.scenarios, lambda scenario: scenario.durability):
+        group = list(group)
+        for system in options.systems:
+            if not (chosen := [scenario for scenario in group if (system, scenario.name) not in done]):
+                continue
+            with contextlib.closing(run_cluster(system, durability, chosen, generator, options)) as measured:
+                for scenario, runs in measured:
+                    about = {"setup": setup, "parameters": results.parameters(scenario, options)}
+                    results.append(log, [{"system": system, "scenario": scenario.name, **run, **about} for run in runs])
+                    measure.note(f"saved after {(time.monotonic() - started) / 60:.0f} min: {system}, {scenario.name}")
+
+
+def main():
+    options = parse_options()
+    log = options.dir / "runs.jsonl"
+    if not options.report:
+        options.dir.mkdir(parents=True, exist_ok=True)
+        if not options.resume and log.exists() and log.stat().st_size:
+            log.replace(options.dir / "runs.previous.jsonl")
+        log.touch()
+        run_missing(log, options)
+    found = results.load(options.report or [log], options)
+    print(report.render([run for runs in found.values() for run in runs], options))
 
 
 if __name__ == "__main__":

@@ -10,6 +10,7 @@ import sys
 from support.manual import until
 
 from .clusters import cpu_seconds
+from .scenarios import WIDE_COLUMNS, WIDE_LAYOUTS
 
 
 class Driver:
@@ -43,13 +44,20 @@ class Driver:
             "plain": ("value blob", None),
             "indexed": ("value blob, tag bigint", "tag"),
             "vectors": (f"value vector<float, {table.value_bytes // 4}>", "value"),
+            "series": ("time timestamp, reading double, status int, note text", None),
+            "columns": (", ".join(f"c{number:02} bigint" for number in range(1, WIDE_COLUMNS)), None),
         }[table.layout]
-        self.ask(execute=f"CREATE TABLE {table.name} (key bigint PRIMARY KEY, {columns}) {self.cluster.table_options}")
+        key, options = ("key, time", ["CLUSTERING ORDER BY (time DESC)"]) if table.layout == "series" else ("key", [])
+        options = " AND ".join([*options, *self.cluster.table_options])
+        definition = f"(key bigint, {columns}, PRIMARY KEY ({key})) {options and 'WITH'} {options}"
+        self.ask(execute=f"CREATE TABLE {table.name} {definition}")
         if indexed:
             self.ask(execute=f"CREATE INDEX ON {table.name} ({indexed}) USING 'sai'")
         filled = self.ask(fill={"table": table._asdict(), "in_flight": in_flight})
         if filled["ops"] != table.keys:
             sys.exit(f"{filled['errors']} writes to {table.name} failed, the last with: {filled['last_error']}")
+        if table.layout in WIDE_LAYOUTS:
+            self.cluster.flush(table.name)
 
     def run(self, scenario, seconds):
         pace = {"rate": scenario.rate} if scenario.rate else {"in_flight": scenario.in_flight}

@@ -21,7 +21,7 @@ def cpu_seconds(pid):
 
 
 class Cluster:
-    table_options = ""
+    table_options = ()
 
     def __init__(self, host, port, pids):
         self.host, self.port, self.pids = host, port, pids
@@ -41,10 +41,17 @@ class Cluster:
 class Trefoil(Cluster):
     def __init__(self, running, nodes, durability):
         super().__init__(HOST, running.cql_port, [running.pid(node + 1) for node in range(nodes)])
-        self.dev, self.table_options = running, f"WITH durability = '{durability}'"
+        self.dev, self.table_options = running, [f"durability = '{durability}'"]
+
+    def flush(self, table):
+        self.dev.trefoil("flush", table)
 
 
 class Cassandra(Cluster):
+    def flush(self, table):
+        for node in range(1, len(self.pids) + 1):
+            must([CASSANDRA_TOOLS, "nodetool", str(node), str(self.port), "flush", *table.split(".")])
+
     def methods_to_compile(self):
         """Those that the JIT compilers of all nodes are working on or have queued."""
         command = ["jcmd", "-J-XX:TieredStopAtLevel=1"]
@@ -55,14 +62,18 @@ class Cassandra(Cluster):
 
 @contextlib.contextmanager
 def trefoil(durability, options):
-    with dev("--zones", str(options.nodes), binaries=options.binaries.absolute()) as running:
+    sizes = {
+        "TREFOIL_STORAGE_MEMTABLE_MIB": str(options.memtable_mib),
+        "TREFOIL_STORAGE_CACHE_MIB": str(options.cache_mib),
+    }
+    with dev("--zones", str(options.nodes), binaries=options.binaries.absolute(), **sizes) as running:
         running.until_alive(options.nodes, among=range(1, options.nodes + 1))
         yield Trefoil(running, options.nodes, durability)
 
 
 @contextlib.contextmanager
 def cassandra(durability, options):
-    port, sync, pids = free_ports(2), "batch" if durability == "commit" else "periodic", []
+    port, sync, pids = free_ports(2 + options.nodes), "batch" if durability == "commit" else "periodic", []
     with contextlib.ExitStack() as stack:
         for node in range(1, options.nodes + 1):
             directory = stack.enter_context(tempfile.TemporaryDirectory())

@@ -8,7 +8,7 @@ import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-IDLE_CORES_PER_NODE = 0.1
+IDLE_CORES_PER_NODE, IDLE_LIMIT_S = 0.1, 300
 # The cost has stopped falling if none of the last FLAT_RUNS runs is FALL cheaper than the best before them.
 FLAT_RUNS, FALL = 3, 0.03
 FSYNC_INTERVAL_S, FSYNC_BYTES, FSYNC_BLOCKS = 0.01, 4096, 1024
@@ -20,7 +20,7 @@ def note(text):
 
 def runs(scenario, cluster, clients, options):
     """Yields every run, those of the warm-up too. The clients alternate, so that drift affects them alike."""
-    wait_until_idle(cluster, options.warm_up_limit)
+    wait_until_idle(cluster)
     is_warm = {}
     for client in clients:
         is_warm[client] = yield from warm_up(scenario, cluster, client, options)
@@ -29,25 +29,26 @@ def runs(scenario, cluster, clients, options):
             yield {**run_once("measured", scenario, cluster, client, options.seconds), "warm": is_warm[client]}
 
 
-def wait_until_idle(cluster, limit_s):
+def wait_until_idle(cluster):
     """Lets the flushes, compactions and hints of earlier scenarios end."""
-    for _ in range(limit_s):
+    for _ in range(IDLE_LIMIT_S):
         before = cluster.cpu_seconds()
         time.sleep(1)
         if cluster.cpu_seconds() - before <= IDLE_CORES_PER_NODE * len(cluster.pids):
             return
-    note(f"warning: the nodes are still busy after {limit_s} s without load")
+    note(f"warning: the nodes are still busy after {IDLE_LIMIT_S} s without load")
 
 
 def warm_up(scenario, cluster, client, options):
     """Yields runs until the cost is stable and no method awaits compilation. Returns False if time runs out first."""
     costs, deadline = [], time.monotonic() + options.warm_up_limit
     while time.monotonic() < deadline:
-        run = run_once("warm-up", scenario, cluster, client, options.seconds)
-        queued = cluster.methods_to_compile()
-        yield {**run, "methods_to_compile": queued}
+        run = run_once("warm-up", scenario, cluster, client, options.warm_up_seconds)
         costs.append(run["server_cpu_us_per_op"])
-        if has_stopped_falling(costs) and queued == 0:
+        # Asking a JVM takes a while.
+        queued = cluster.methods_to_compile() if has_stopped_falling(costs) else None
+        yield {**run, "methods_to_compile": queued}
+        if queued == 0:
             return True
     return False
 

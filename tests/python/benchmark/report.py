@@ -3,16 +3,18 @@
 import collections
 import os
 import platform
+import time
 from statistics import median
 
-from .scenarios import FSYNC_GOAL, HOT, PIPE_GOAL
+from .scenarios import FSYNC_GOAL, HOT, LARGE_ROW_BYTES, PIPE_GOAL
 
 CPU, P99 = "server_cpu_us_per_op", "p99_us"
 # A steady run that completes less than this share of its rate has not kept up.
 KEPT_UP = 0.95
+CPU_RATIO = "CPU, Cassandra ÷ Trefoil"
 
 
-def render(runs, options, load_before):
+def render(runs, options):
     measured = collections.defaultdict(list)
     for run in runs:
         if run["phase"] == "measured":
@@ -26,23 +28,45 @@ def render(runs, options, load_before):
         ratios += ratio_rows(scenario, series)
     return "\n\n".join(
         [
-            heading(options, load_before),
+            *dict.fromkeys(run["setup"] for run in runs),
+            heading(options),
             table("scenario|system|ops/s|servers' CPU, µs/op|p50, ms|p99, ms|MiB per node|flaws", figures),
             table("scenario|ratio|measured|goal", ratios),
+            extremes(ratios, options.scenarios),
         ]
     )
 
 
-def heading(options, load_before):
+def setup(options):
+    """Describes this invocation. It is kept with each run."""
     memory_gib = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") / 2**30
     return (
+        f"Started {time.strftime('%Y-%m-%d %H:%M:%S')}. "
         f"Machine: {len(os.sched_getaffinity(0))} cores for the nodes and the client, {memory_gib:.0f} GiB, "
-        f"Linux {platform.release()}. Load average at the start: {load_before:.1f}.\n"
-        f"Nodes: {options.nodes}, QUORUM. Rows: {options.keys:,}, or {options.large_keys:,} where large. "
+        f"Linux {platform.release()}. Load average at the start: {os.getloadavg()[0]:.1f}.\n"
+        f"Trefoil's binaries: {options.binaries or 'not run'}. Cargo profile: {options.profile}."
+    )
+
+
+def heading(options):
+    multiple = options.large_keys * LARGE_ROW_BYTES / 2**20 / (options.memtable_mib + options.cache_mib)
+    return (
+        f"Nodes: {options.nodes}, QUORUM. Rows: {options.keys:,}, or {options.large_keys:,} where large, which is "
+        f"{multiple:.1f} times Trefoil's memtables and cache ({options.memtable_mib} and {options.cache_mib} MiB). "
         f"Cassandra's heap: {options.heap_mib} MiB.\n"
-        f"Trefoil's binaries: {options.binaries or 'not run'}. Cargo profile: {options.profile}.\n"
         f"Runs: {options.runs} of {options.seconds} s. Figures are medians (min to max). Missed goals are bold."
     )
+
+
+def extremes(ratios, scenarios):
+    """The best and the weakest CPU ratio, and the scenarios without one, which may be weaker still."""
+    valid = {name: float(text) for name, ratio, text, _ in ratios if ratio == CPU_RATIO and "invalid" not in text}
+    if not valid:
+        return f"{CPU_RATIO}: no scenario has a valid ratio."
+    best, weakest = max(valid, key=valid.get), min(valid, key=valid.get)
+    summary = f"{CPU_RATIO}: best {valid[best]:.1f} ({best}), weakest {valid[weakest]:.1f} ({weakest})."
+    others = [scenario.name for scenario in scenarios if scenario.name not in valid]
+    return summary + (f"\nWithout a valid ratio: {'; '.join(others)}." if others else "")
 
 
 def figures_row(scenario, system, client, runs):
@@ -76,7 +100,7 @@ def ratio_rows(scenario, series):
         return [scenario.name, name, f"{ratio:.2f}", f"**{goal}**" if is_missed else goal]
 
     if trefoil and cassandra:
-        yield row("CPU, Cassandra ÷ Trefoil", cassandra, trefoil, CPU, at_least=scenario.cpu_goal)
+        yield row(CPU_RATIO, cassandra, trefoil, CPU, at_least=scenario.cpu_goal)
         if scenario.rate:
             yield row("p99, Cassandra ÷ Trefoil", cassandra, trefoil, P99, at_least=scenario.p99_goal)
         else:

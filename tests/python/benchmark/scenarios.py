@@ -7,11 +7,11 @@ class Table(NamedTuple):
     name: str
     keys: int
     value_bytes: int
-    layout: str = "plain"  # or indexed, with an index on a copy of the key; or vectors, whose values are floats
+    layout: str = "plain"  # See Layout in tests/drivers/rust/src/load/workload.rs.
 
 
 class Scenario(NamedTuple):
-    kind: str  # write, read, mixed, conditional, lookup, range or nearest
+    kind: str  # write, read, mixed, conditional, lookup, range, nearest, newest or scan
     durability: str  # periodic or commit
     table: Table
     in_flight: int | None = None
@@ -24,7 +24,9 @@ class Scenario(NamedTuple):
     def name(self):
         load = f"{self.rate}/s" if self.rate else f"{self.in_flight} in flight"
         data = {LARGE: "large, ", HOT: f"{self.table.keys} hot keys, "}.get(self.table.name, "")
-        if self.table.layout != "plain":
+        if self.table.layout in WIDE_LAYOUTS:
+            data = f"wide: {self.table.keys} {WIDE_LAYOUTS[self.table.layout]}, "
+        elif self.table.layout != "plain":
             data = f"{self.table.keys} {self.table.layout}, "
         return f"{self.kind}, {self.durability}, {data}{load}"
 
@@ -34,6 +36,10 @@ class Scenario(NamedTuple):
 
 
 LARGE, HOT = "bench.large", "bench.hot"
+# Tables of these layouts are flushed before they are read. The load generator has the same numbers.
+WIDE_LAYOUTS = {"series": "rows of a series", "columns": "rows of 100 columns"}
+PARTITION_ROWS, WIDE_COLUMNS = 200, 100
+LARGE_ROW_BYTES = 1000
 PIPE_GOAL = 1.2  # The servers' CPU per prepared statement ÷ per operation of the Pipe, at most
 FSYNC_GOAL = 5  # The p99 of steady, durable requests ÷ that of a bare fsync, at most
 
@@ -41,10 +47,12 @@ FSYNC_GOAL = 5  # The p99 of steady, durable requests ÷ that of a bare fsync, a
 def scenarios(options):
     # `trefoil bench` uses the tables with these two names.
     periodic, commit = Table("bench.kv_periodic", options.keys, 100), Table("bench.kv", options.keys, 100)
-    large = Table(LARGE, options.large_keys, 1000)
+    large = Table(LARGE, options.large_keys, LARGE_ROW_BYTES)
     hot = Table(HOT, 10, 100)
     indexed = Table("bench.indexed", options.indexed_keys, 100, "indexed")
     vectors = Table("bench.vectors", options.vectors, 4 * 768, "vectors")
+    series = Table("bench.series", options.partitions * PARTITION_ROWS, 0, "series")
+    columns = Table("bench.columns", options.wide_keys, 0, "columns")
     depth, rate, writers = options.in_flight, options.rate, options.conditional_in_flight
     # Latencies compare only at a rate that both systems sustain.
     low_rate = (rate + 2) // 3
@@ -54,12 +62,15 @@ def scenarios(options):
         Scenario("mixed", "periodic", periodic, depth, compares_pipe=True),
         Scenario("write", "periodic", periodic, rate=rate),
         Scenario("read", "periodic", periodic, rate=rate),
-        Scenario("mixed", "periodic", periodic, rate=rate, cpu_goal=3, p99_goal=10),
+        Scenario("mixed", "periodic", periodic, rate=rate, cpu_goal=4, p99_goal=10),
         Scenario("conditional", "periodic", periodic, writers, cpu_goal=10),
         Scenario("conditional", "periodic", hot, writers, cpu_goal=10),
-        Scenario("read", "periodic", large, depth),
+        Scenario("newest", "periodic", series, (depth + 3) // 4, cpu_goal=15),
+        Scenario("scan", "periodic", series, 2, cpu_goal=15),
+        Scenario("read", "periodic", columns, depth, cpu_goal=15),
+        Scenario("read", "periodic", large, depth, cpu_goal=10),
         Scenario("write", "periodic", large, depth),
-        Scenario("mixed", "periodic", large, depth),
+        Scenario("mixed", "periodic", large, depth, cpu_goal=10),
         Scenario("mixed", "periodic", large, rate=low_rate),
         Scenario("lookup", "periodic", indexed, depth, cpu_goal=10),
         Scenario("range", "periodic", indexed, (depth + 7) // 8, cpu_goal=5),

@@ -4,6 +4,7 @@
 
 mod pace;
 mod tally;
+mod wide;
 mod workload;
 
 use std::io;

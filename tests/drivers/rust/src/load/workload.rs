@@ -1,4 +1,4 @@
-//! The operations: prepared writes, conditional writes, reads of one row, and queries by an index.
+//! The operations: prepared writes, conditional writes, reads of one row, wide reads, and queries by an index.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -9,6 +9,7 @@ use scylla::statement::Consistency;
 use scylla::statement::prepared::PreparedStatement;
 use serde::Deserialize;
 
+use super::wide::{self, NEWEST_ROWS, Series};
 use crate::Result;
 
 /// Values are slices of this many random bytes, so that they hardly compress.
@@ -18,7 +19,7 @@ const POOL_BYTES: usize = 4 << 20;
 const RANGE_ROWS: i64 = 100;
 const NEAREST_ROWS: i64 = 10;
 
-/// A table of `key bigint PRIMARY KEY, value blob`, with the keys 0 to `keys - 1`.
+/// A table with the rows 0 to `keys - 1`. The plain layout is `key bigint PRIMARY KEY, value blob`.
 #[derive(Deserialize)]
 pub(super) struct Table {
     name: String,
@@ -35,6 +36,10 @@ enum Layout {
     Indexed,
     /// The value is an indexed vector of floats.
     Vectors,
+    /// A time series; see [`Series`].
+    Series,
+    /// Rows of many columns; see [`wide::wide_row`].
+    Columns,
 }
 
 #[derive(Clone, Copy, Deserialize)]
@@ -52,6 +57,10 @@ pub(super) enum Kind {
     Range,
     /// Vector searches. They run at ONE, as Cassandra's always do.
     Nearest,
+    /// Reads of the newest rows of a partition of a time series.
+    Newest,
+    /// Reads of a whole time series, in pages of the driver's default size.
+    Scan,
 }
 
 pub(super) struct Workload {
@@ -71,15 +80,26 @@ impl Workload {
             (Kind::Conditional, _) => format!("UPDATE {} SET value = ? WHERE key = ? IF EXISTS", table.name),
             (_, Layout::Indexed) => format!("INSERT INTO {} (key, value, tag) VALUES (?, ?, ?)", table.name),
             (_, Layout::Plain | Layout::Vectors) => format!("INSERT INTO {} (key, value) VALUES (?, ?)", table.name),
+            (_, Layout::Series) => {
+                format!("INSERT INTO {} (key, time, reading, status, note) VALUES (?, ?, ?, ?, ?)", table.name)
+            }
+            (_, Layout::Columns) => wide::wide_insert(&table.name),
         };
         let write = session.prepare(write).await?;
         let clause = match kind {
             Kind::Lookup => "WHERE tag = ?".to_owned(),
             Kind::Range => "WHERE tag >= ? AND tag < ?".to_owned(),
             Kind::Nearest => format!("ORDER BY value ANN OF ? LIMIT {NEAREST_ROWS}"),
+            Kind::Newest => format!("WHERE key = ? LIMIT {NEWEST_ROWS}"),
+            Kind::Scan => String::new(),
             Kind::Write | Kind::Read | Kind::Mixed | Kind::Conditional => "WHERE key = ?".to_owned(),
         };
-        let mut select = session.prepare(format!("SELECT key, value FROM {} {clause}", table.name)).await?;
+        let columns = match table.layout {
+            Layout::Plain | Layout::Indexed | Layout::Vectors => "key, value",
+            Layout::Series => "key, time, reading, status, note",
+            Layout::Columns => "*",
+        };
+        let mut select = session.prepare(format!("SELECT {columns} FROM {} {clause}", table.name)).await?;
         if let Kind::Nearest = kind {
             select.set_consistency(Consistency::One);
         }
@@ -113,6 +133,8 @@ impl Workload {
             }
             Kind::Nearest => self.read_rows((self.random_vector(),), NEAREST_ROWS).await,
             Kind::Conditional => self.write_if_exists(key).await,
+            Kind::Newest => Series(self.table.keys).read_newest(&self.session, &self.select, key).await,
+            Kind::Scan => Series(self.table.keys).scan(&self.session, &self.select).await,
         }
     }
 
@@ -129,6 +151,8 @@ impl Workload {
             Layout::Plain => self.session.execute_unpaged(&self.write, (key, self.random_value())).await?,
             Layout::Indexed => self.session.execute_unpaged(&self.write, (key, self.random_value(), key)).await?,
             Layout::Vectors => self.session.execute_unpaged(&self.write, (key, self.random_vector())).await?,
+            Layout::Series => self.session.execute_unpaged(&self.write, Series(self.table.keys).row(key)).await?,
+            Layout::Columns => self.session.execute_unpaged(&self.write, Vec::from_iter(wide::wide_row(key))).await?,
         };
         Ok(())
     }
@@ -153,6 +177,9 @@ impl Workload {
 
     /// A read that finds nothing is cheap, so it must not count as a success.
     async fn read(&self, key: i64) -> Result<()> {
+        if let Layout::Columns = self.table.layout {
+            return wide::read_wide_row(&self.session, &self.select, key).await;
+        }
         let rows = self.session.execute_unpaged(&self.select, (key,)).await?.into_rows_result()?;
         match rows.maybe_first_row::<(i64, &[u8])>()? {
             Some((found, value)) if found == key && value.len() == self.table.value_bytes => Ok(()),
