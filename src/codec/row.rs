@@ -23,6 +23,7 @@
 //! order. Times in seconds (expiry, ldt: local deletion time) are 0..=2^32-1, and a TTL is 1..=630,720,000. A timestamp
 //! difference may need all 64 bits. Kinds 5..7 are reserved.
 
+pub(crate) mod inserted;
 mod shards;
 pub mod view;
 

@@ -16,6 +16,7 @@ use crate::codec::EncodedRow;
 use crate::codec::entry::view::{EntryView, EntryViews};
 use crate::codec::entry::{Entries, Trust, put_entry};
 use crate::codec::position::put_position;
+use crate::codec::row::inserted;
 use crate::codec::row::view::{KindView, Part, RowView};
 use crate::model::purge::{is_below_bound, written_s};
 use crate::model::reconcile::expire_row;
@@ -61,7 +62,7 @@ fn is_normal(entries: &[u8], unseen: Unseen) -> Result<bool> {
                 let static_row = static_row.map_or(Ok(true), |row| unseen.is_normal_row(row))?;
                 static_row && !deletion.is_some_and(|deletion| unseen.hides(deletion.timestamp, deletion.ldt_s))
             }
-            EntryView::Row(_, row) => unseen.is_normal_row(row)?,
+            EntryView::Row(_, row) => inserted::matches(row) || unseen.is_normal_row(row)?,
             EntryView::Change(_, deletion) => {
                 !deletion.is_some_and(|deletion| unseen.hides(deletion.timestamp, deletion.ldt_s))
             }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use super::super::varint::Cursor;
 use super::{
     BASE, COMPLEX_HAS_DELETION, COUNTER, EXPIRED, EXPIRING, HAS_COMPLEX, HAS_DELETION, HAS_MARKER, LIVE, TOMBSTONE,
-    shards,
+    inserted, shards,
 };
 use crate::Result;
 use crate::model::time::{EXPIRY_MAX_S, TTL_MAX_S};
@@ -179,10 +179,8 @@ impl<'a> RowView<'a> {
     /// The row if it is what an INSERT leaves, as most are: a marker that never expires, as late as anything in the row.
     #[inline]
     fn inserted(bytes: &'a [u8]) -> Option<RowView<'a>> {
-        let ([HAS_MARKER, base @ .., LIVE, 0, left], cells) = bytes.split_first_chunk::<12>()? else { return None };
-        let base = Timestamp(i64::from_le_bytes(*base));
-        let left = usize::from(*left);
-        if base < Timestamp::MIN || left >= 0x80 || left * CELL_LEAST_BYTES > cells.len() {
+        let (base, left, cells) = inserted::split_head(bytes)?;
+        if left * CELL_LEAST_BYTES > cells.len() {
             return None;
         }
         let marker = Some(Liveness { timestamp: base, kind: LivenessKind::Live });
@@ -331,19 +329,13 @@ impl<'a> Parts<'a> {
     /// The next cell if it is of the usual kind: a value as late as anything in the row. `None`: it is not, or there is none.
     #[inline]
     fn usual_cell(&mut self) -> Option<CellView<'a>> {
-        const USUAL: u8 = LIVE | BASE;
-        let [step @ 1..0x80, USUAL, behind @ ..] = self.cursor.ahead() else { return None };
+        let (step, value, rest) = inserted::split_cell(self.cursor.ahead())?;
         if self.left == 0 || self.times.floor.is_some() || !matches!(self.stage, Stage::Cells { .. }) {
             return None;
         }
-        let column = self.column.unwrap_or(0).checked_add(u32::from(*step))?;
-        let (length_bytes, len) = match behind {
-            [len @ 0..0x80, ..] => (1, usize::from(*len)),
-            [low @ 0x80..=0xff, high @ 1..0x80, ..] => (2, usize::from(low & 0x7f) | usize::from(*high) << 7),
-            _ => return None,
-        };
-        let value = behind.get(length_bytes..length_bytes + len)?;
-        self.cursor.take(2 + length_bytes + len).ok()?;
+        let column = self.column.unwrap_or(0).checked_add(step)?;
+        let len = self.cursor.remaining() - rest.len();
+        self.cursor.take(len).ok()?;
         self.left -= 1;
         self.column = Some(column);
         self.times.base_borne = true;

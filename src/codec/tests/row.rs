@@ -8,7 +8,7 @@ use super::arbitrary::{deletion, row};
 use super::refuses_damage;
 use crate::Error;
 use crate::codec::EncodedRow;
-use crate::codec::row::{Merged, merged};
+use crate::codec::row::{Merged, inserted, merged};
 use crate::model::reconcile::{merge_rows, shadow_row};
 use crate::model::{Cell, CellKind, ColumnId, Deletion, Liveness, LivenessKind, Reconcile, Row, Timestamp};
 
@@ -47,6 +47,25 @@ fn small_row() -> impl Strategy<Value = Row> {
             Row { cells: cells.collect(), marker, deletion, ..Row::default() }
         })
         .prop_filter("a row that is not empty", |row| !row.is_empty())
+}
+
+/// The short parser accepts nothing that the general one refuses or reads differently.
+#[test]
+fn inserted_rows_are_parsed_like_all_others() {
+    let marker = Some(Liveness { timestamp: Timestamp(5), kind: LivenessKind::Live });
+    let row = Row { marker, ..cells(vec![live(1, 5, b""), live(2, 5, &[7; 130]), live(9, 5, b"v")]) };
+    let bytes = EncodedRow::encode(&row).bytes().to_vec();
+    assert!(inserted::matches(&bytes));
+    assert!((0..bytes.len()).all(|len| !inserted::matches(&bytes[..len])));
+    for (at, bit) in (0..bytes.len()).flat_map(|at| (0..8).map(move |bit| (at, bit))) {
+        let (mut damaged, mut values) = (bytes.clone(), Vec::new());
+        damaged[at] ^= 1 << bit;
+        if inserted::visit(&damaged, |column, value| values.push((column, Bytes::copy_from_slice(value)))) {
+            let decoded = EncodedRow::trusted(damaged.into()).decode().unwrap();
+            let expected = decoded.cells.iter().map(|(column, cell)| (*column, cell.bytes_at(i64::MAX).unwrap()));
+            assert_eq!(values, expected.collect::<Vec<_>>());
+        }
+    }
 }
 
 /// What is written over in whole is not unpacked.
