@@ -33,6 +33,10 @@ pub trait Reconcile: Sized {
     fn under(self, deletion: Deletion) -> Result<Option<Self>>;
 }
 
+/// Is offered a row as an encoded entry, and the encoded row within it. Returns whether it has taken the row.
+#[doc(hidden)]
+pub type TakeRow<'a> = dyn FnMut(&[u8], &[u8]) -> Result<bool> + 'a;
+
 /// A source of fragments with the invariants of [`super::fragment`].
 ///
 /// After `Err` or `Ok(None)` it yields nothing more; an error is never swallowed (tests `b112_*`).
@@ -48,6 +52,13 @@ pub trait Stream<R> {
         Ok(false)
     }
 
+    /// The last fragment was a row. Offers that row and those that directly follow it, up to but excluding `until`,
+    /// and may stop at any of them. Returns how many were taken; if any, the stream continues after the last one.
+    #[doc(hidden)]
+    fn offer_rows(&mut self, _until: Option<&[u8]>, _take: &mut TakeRow<'_>) -> Result<u64> {
+        Ok(0)
+    }
+
     /// What it has touched so far to yield what it has.
     fn cost(&self) -> ReadCost {
         ReadCost::default()
@@ -61,6 +72,10 @@ impl<R, S: Stream<R> + ?Sized> Stream<R> for Box<S> {
 
     fn pass(&mut self, place: &Bound, deletion: Deletion, seen: Option<Deletion>) -> Result<bool> {
         (**self).pass(place, deletion, seen)
+    }
+
+    fn offer_rows(&mut self, until: Option<&[u8]>, take: &mut TakeRow<'_>) -> Result<u64> {
+        (**self).offer_rows(until, take)
     }
 
     fn cost(&self) -> ReadCost {
@@ -80,6 +95,11 @@ pub(crate) trait Reserve<S> {
     /// a static row.
     fn due_at_position(&mut self, _position: Option<&[u8]>) -> Result<Option<S>> {
         Ok(None)
+    }
+
+    /// Whether that method may return a source.
+    fn joins_within_partitions(&self) -> bool {
+        true
     }
 }
 
@@ -177,6 +197,34 @@ impl<R: Reconcile, S: Stream<R>> Merge<R, S> {
         let answer = self.advance(reserve);
         self.failed = answer.as_ref().err().cloned();
         answer
+    }
+
+    /// After a step that returned a row, offers the next rows as they are stored, as far as they are in only one source
+    /// and under no deletion. The next step continues after those that were taken.
+    pub(crate) fn offer_next_rows(&mut self, reserve: &impl Reserve<S>, take: &mut TakeRow<'_>) -> Result<()> {
+        let (source, until) = match self.order[..] {
+            _ if reserve.joins_within_partitions() || self.deletion.is_some() || self.in_force.is_some() => {
+                return Ok(());
+            }
+            [] => return Ok(()),
+            [only] => (&mut self.sources[only], None),
+            [first, second, ..] => {
+                let Ok([source, other]) = self.sources.get_disjoint_mut([first, second]) else {
+                    unreachable!("the order has each source once");
+                };
+                (source, other.head.as_ref().and_then(position_of))
+            }
+        };
+        if !matches!(source.head, Some(Fragment::Row(..))) {
+            return Ok(());
+        }
+        let taken = source.stream.offer_rows(until, take)?;
+        if taken == 0 {
+            return Ok(());
+        }
+        source.head = source.stream.next()?;
+        self.rows += taken;
+        self.sort_in(1)
     }
 
     fn advance(&mut self, reserve: &mut impl Reserve<S>) -> Result<Step<R>> {

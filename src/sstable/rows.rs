@@ -18,6 +18,8 @@ use super::block::{Block, Span};
 use super::blocks::Blocks;
 use super::index::IndexEntry;
 use crate::codec::EncodedRow;
+use crate::codec::entry::row_behind_key;
+use crate::model::merge::TakeRow;
 use crate::model::{Bound, Deletion, Direction, Fragment, PartitionKey, Slice};
 use crate::{Error, Result};
 
@@ -155,6 +157,29 @@ impl Rows {
         self.pending = (spot.in_force != seen).then(|| Fragment::Change(place.clone(), spot.in_force));
         self.spot = Some(spot);
         Ok(true)
+    }
+
+    /// See [`crate::model::Stream::offer_rows`]. The partition's last entry in a block is never offered, so that the
+    /// merge still checks the order across blocks.
+    pub(super) fn offer(&mut self, blocks: &Blocks, until: Option<&[u8]>, take: &mut TakeRow<'_>) -> Result<u64> {
+        let (Some(spot), Some(slice)) = (&mut self.spot, self.selection.slice(self.slices_done)) else { return Ok(0) };
+        if self.selection.direction == Direction::Reverse || spot.block.has_changes(spot.span) {
+            return Ok(0);
+        }
+        let end: &[u8] = slice.end.bytes();
+        let (end, first) = (until.unwrap_or(end).min(end), spot.above - 1);
+        let mut at = first;
+        while at + 1 < spot.span.end && spot.block.key(at) < end {
+            let (entry, behind_key) = spot.block.entry(at);
+            if !take(entry, row_behind_key(behind_key).map_err(|error| blocks.placed(error, spot.number))?)? {
+                break;
+            }
+            at += 1;
+        }
+        if at > first {
+            spot.above = at;
+        }
+        Ok(u64::from(at - first))
     }
 
     fn leave_slice(&mut self) {

@@ -15,6 +15,7 @@ use super::sequential::Through;
 use super::{Access, FragmentStream};
 use crate::Result;
 use crate::codec::EncodedRow;
+use crate::model::merge::TakeRow;
 use crate::model::{
     Bound, Deletion, Direction, Fragment, PartitionHeader, PartitionKey, ReadCost, ScanRange, Slice, Stream, Token,
 };
@@ -119,6 +120,10 @@ impl<S: Stream<EncodedRow>> Stream<EncodedRow> for Ended<S> {
             Some(stream) => stream.pass(place, deletion, seen),
             None => Ok(false),
         }
+    }
+
+    fn offer_rows(&mut self, until: Option<&[u8]>, take: &mut TakeRow<'_>) -> Result<u64> {
+        self.stream.as_mut().map_or(Ok(0), |stream| stream.offer_rows(until, take))
     }
 
     fn cost(&self) -> ReadCost {
@@ -252,6 +257,13 @@ impl Stream<EncodedRow> for Scan {
         match &mut self.rows {
             Some(rows) if self.blocks.is_older_than(deletion) => rows.pass(&mut self.blocks, place, seen),
             _ => Ok(false),
+        }
+    }
+
+    fn offer_rows(&mut self, until: Option<&[u8]>, take: &mut TakeRow<'_>) -> Result<u64> {
+        match &mut self.rows {
+            Some(rows) => rows.offer(&self.blocks, until, take),
+            None => Ok(0),
         }
     }
 

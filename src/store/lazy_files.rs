@@ -166,6 +166,10 @@ impl<'a> ScanFiles<'a> {
 }
 
 impl Reserve<FragmentStream> for ScanFiles<'_> {
+    fn joins_within_partitions(&self) -> bool {
+        false
+    }
+
     fn due_at_partition(&mut self, key: Option<&PartitionKey>) -> Result<Option<FragmentStream>> {
         let is_due = |bounds: &Bounds| key.is_none_or(|key| bounds.tokens.0 <= key.token());
         while let Some(file) = self.unopened.next_if(is_due) {

@@ -93,7 +93,13 @@ impl<'a> PageBuilder<'a> {
         loop {
             let cut = match merged.step_with(reserve)? {
                 Step::Fragment(Fragment::Partition(header)) => self.begin_partition(header)?,
-                Step::Fragment(Fragment::Row(key, row)) => self.row(key, row)?,
+                Step::Fragment(Fragment::Row(key, row)) => {
+                    let cut = self.row(key, row)?;
+                    if cut.is_none() && self.takes_entries() {
+                        merged.offer_next_rows(&*reserve, &mut |entry: &[u8], row: &[u8]| self.copy(entry, row))?;
+                    }
+                    cut
+                }
                 Step::Fragment(Fragment::Change(bound, deletion)) => self.change(bound, deletion),
                 Step::Passed(bound) => self.pass(bound),
                 Step::PassedPartition(key) => self.pass_partition(key)?,
@@ -196,6 +202,21 @@ impl<'a> PageBuilder<'a> {
         self.visible_rows += u32::from(is_visible);
         put_row(&mut self.out, &key, &row);
         Ok(if self.is_full() { self.cut(RowPosition::After(key)) } else { None })
+    }
+
+    /// Appends the entry of a row that follows another, unless the page would be full then. Returns whether it has.
+    fn copy(&mut self, entry: &[u8], row: &[u8]) -> Result<bool> {
+        let ReadCommand { now_s, limit_rows, limit_bytes, .. } = *self.command;
+        let Some(open) = &mut self.partition else { return Ok(false) };
+        let is_visible = row::is_visible_at(row, now_s)?;
+        let visible_rows = self.visible_rows + u32::from(is_visible);
+        if visible_rows >= limit_rows.max(1) || self.out.len() + entry.len() >= limit_bytes as usize {
+            return Ok(false);
+        }
+        open.has_visible_row |= is_visible;
+        self.visible_rows = visible_rows;
+        self.out.extend_from_slice(entry);
+        Ok(true)
     }
 
     /// Whether [`PageBuilder::entries`] may be called: not where columns were dropped.

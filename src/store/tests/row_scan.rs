@@ -1,4 +1,4 @@
-//! Row-only scans (`row_scan.rs`, `kway_merge.rs`).
+//! Row-only scans (`row_scan.rs`, `kway_merge.rs`), and the rows that scans of token ranges copy from blocks.
 
 use std::collections::BTreeMap;
 
@@ -8,6 +8,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::model::naive::{any_direction, partition_key};
 use crate::model::{Cell, CellKind, ClusteringKey, Liveness, LivenessKind, Order, Timestamp};
+use crate::store::lazy_files::ScanFiles;
 
 /// Keys that differ in their first bytes, or not before the ninth, or in length alone.
 const WORDS: [&str; 12] =
@@ -53,7 +54,11 @@ proptest! {
         }
         let target = Target::Partition(partition_key(0));
         let read = ReadCommand { target, direction, limit_rows, limit_bytes, slices: vec![Slice::all()], ..scan() };
-        let pages = node.pages(read);
+        let pages = node.pages(read.clone());
+        // A scan may need one more page to find that no partition follows.
+        let mut scanned = node.pages(ReadCommand { target: Target::Scan(TokenRange::ALL), ..read });
+        prop_assert!(scanned.drain(pages.len()..).all(|page| page.is_empty()));
+        prop_assert_eq!(&scanned, &pages);
         for page in &pages {
             prop_assert!(page.iter().filter(|fragment| matches!(fragment, Fragment::Row(..))).count() <= limit_rows as usize);
         }
@@ -67,4 +72,34 @@ proptest! {
         }
         prop_assert_eq!(found.collect::<Vec<_>>(), expected);
     }
+}
+
+/// Only the first and the last row of the block become fragments.
+#[test]
+fn a_scan_offers_the_rows_of_a_block_as_they_are() {
+    let mut tables = vec![spec(TABLE)];
+    tables[0].clustering = vec![(Type::Text, Order::Ascending)];
+    let mut node = Node::opened(Arc::new(MemoryVfs::new()), tables, identity());
+    let mut mutation = Mutation::new(TABLE, partition_key(0));
+    mutation.rows.extend((0..WORDS.len()).map(|word| (key(word), row(3))));
+    node.write(&mutation);
+    node.flush();
+    let view = node.store.memory.tables.load()[&TABLE].view();
+    let (range, slices) = (crate::model::ScanRange::default(), [Slice::all()]);
+    let mut files = ScanFiles::new(&view.files, &range, &slices, Direction::Forward, Access::Disk);
+    let mut merge = crate::model::Merge::new(Vec::<crate::sstable::FragmentStream>::new(), Direction::Forward);
+    let (mut fragments, mut offered) = (0, 0);
+    loop {
+        match merge.step_with(&mut files).unwrap() {
+            crate::model::Step::End => break,
+            crate::model::Step::Fragment(Fragment::Row(..)) => fragments += 1,
+            _ => continue,
+        }
+        let mut take = |_: &[u8], _: &[u8]| -> crate::Result<bool> {
+            offered += 1;
+            Ok(true)
+        };
+        merge.offer_next_rows(&files, &mut take).unwrap();
+    }
+    assert_eq!((fragments, offered), (2, WORDS.len() - 2));
 }
