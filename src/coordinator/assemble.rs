@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use super::paging::Resume;
+use super::plain::PlainRows;
 use super::read::ReadAnswer;
 use crate::Result;
 use crate::codec::EncodedRow;
@@ -219,6 +220,24 @@ impl Assembler {
             }
         }
         Ok(self.after_answer(answer.end))
+    }
+
+    /// What [`Assembler::take`] would return for the first answer of a page, if the page would then consist of all
+    /// these rows and would be full or complete. There must be no limit per partition.
+    pub(crate) fn end_with(&self, rows: &PlainRows, end: &PageEnd) -> Option<Next> {
+        let fits = rows.count() <= self.limits.rows
+            && rows.bytes() < self.limits.bytes
+            && rows.totals.largest_row_bytes <= self.guards.row_bytes_warn.min(OWN_PAGE_ROW_BYTES)
+            && rows.totals.last_needed_column.is_none_or(|column| self.live.contains_all_up_to(column));
+        if !fits {
+            return None;
+        }
+        if rows.count() < self.limits.rows {
+            return (*end == PageEnd::Complete).then_some(Next::Complete);
+        }
+        let (position, count) = rows.end();
+        let before = self.resumed.as_ref().filter(|(key, _)| *key == position.partition).map_or(0, |(_, rows)| *rows);
+        Some(Next::PageFull(Resume { position, rows_in_partition: before.saturating_add(count) }))
     }
 
     fn skip(&mut self, tombstones: u64) {

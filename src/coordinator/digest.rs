@@ -42,12 +42,17 @@ pub struct Unseen {
 /// The digest of a page of this node's own, or of one whose entries were decoded without a fault.
 pub fn digest(page: &Page, unseen: Unseen) -> Result<Digest> {
     let normal = if is_normal(&page.entries, unseen)? { page.entries.clone() } else { normalised(page, unseen)? };
-    let mut whole = fingerprint(&normal).to_le_bytes().to_vec();
+    Ok(digest_of_normal(&normal, &page.end))
+}
+
+/// The digest of entries in which everything shows, as in a plain page.
+pub(super) fn digest_of_normal(normal: &[u8], end: &PageEnd) -> Digest {
+    let mut whole = fingerprint(normal).to_le_bytes().to_vec();
     whole.extend_from_slice(&(normal.len() as u64).to_le_bytes());
-    if let PageEnd::At(position) = &page.end {
+    if let PageEnd::At(position) = end {
         put_position(&mut whole, position);
     }
-    Ok(Digest(fingerprint(&whole).to_le_bytes()))
+    Digest(fingerprint(&whole).to_le_bytes())
 }
 
 /// Whether the entries are hashed as they stand.

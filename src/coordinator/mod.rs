@@ -15,6 +15,7 @@ pub mod choice;
 pub mod consistency;
 pub mod digest;
 pub mod paging;
+mod plain;
 pub mod plan;
 pub mod read;
 pub mod read_repair;
@@ -28,6 +29,8 @@ pub use choice::{Budget, Speed};
 pub use consistency::{Consistency, REPLICAS_MAX, ReplicaMask, Requirement, bit, indices};
 pub use digest::{Digest, Unseen, digest};
 pub use paging::{PagingState, Resume, Start};
+#[doc(hidden)]
+pub use plain::PlainRows;
 pub use plan::{Distance, Load, Order, best_first, nearest_first};
 pub use read::{ReadAction, ReadAnswer, ReadError, ReadOp, Waiting, Want};
 pub use write::{FailureReason, Unavailable, WriteError, WriteOp};

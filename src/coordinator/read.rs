@@ -24,7 +24,8 @@
 use std::sync::Arc;
 
 use super::consistency::{ReplicaMask, Requirement, bit, indices};
-use super::digest::{Digest, Unseen, digest};
+use super::digest::{Digest, Unseen, digest, digest_of_normal};
+use super::plain::PlainRows;
 use super::plan::Order;
 use super::read_repair::{self, Difference, Merged};
 use super::write::{FailureReason, Unavailable};
@@ -125,12 +126,23 @@ pub struct ReadOp {
     owe_repair: ReplicaMask,
     pages: Vec<(usize, Page)>,
     /// The first page decoded, and its digest, once it was compared with another answer.
-    decoded: Option<(Vec<Fragment<EncodedRow>>, Digest)>,
+    decoded: Option<(Contents, Digest)>,
+    /// Whether a plain page that needs no merging is left encoded. The answer then has no fragments.
+    pub(crate) keeps_plain_rows: bool,
+    /// The rows of such an answer.
+    pub(crate) plain_rows: Option<Box<PlainRows>>,
     digests: Vec<(usize, Digest)>,
     failures: Vec<(usize, FailureReason)>,
     /// Whether those that owe their page since answers differed have had time enough.
     settled: bool,
     phase: Phase,
+}
+
+/// A page that has been checked.
+#[derive(Debug)]
+enum Contents {
+    Fragments(Vec<Fragment<EncodedRow>>),
+    Plain(Box<PlainRows>),
 }
 
 #[derive(Debug)]
@@ -182,6 +194,8 @@ impl ReadOp {
             owe_repair: 0,
             pages: Vec::new(),
             decoded: None,
+            keeps_plain_rows: false,
+            plain_rows: None,
             digests: Vec::new(),
             failures: Vec::new(),
             settled: false,
@@ -429,9 +443,12 @@ impl ReadOp {
             Some((_, own)) => own,
             None => {
                 // It is looked at before it is compared: bytes that mean nothing have no digest.
-                let fragments = read_repair::decode(page, &self.command).map_err(|_| *first)?;
-                let own = digest(page, self.unseen).map_err(|_| *first)?;
-                self.decoded = Some((fragments, own));
+                let contents = self.check(page).map_err(|_| *first)?;
+                let own = match contents {
+                    Contents::Fragments(_) => digest(page, self.unseen).map_err(|_| *first)?,
+                    Contents::Plain(_) => digest_of_normal(&page.entries, &page.end),
+                };
+                self.decoded = Some((contents, own));
                 own
             }
         };
@@ -442,6 +459,15 @@ impl ReadOp {
             }
         }
         Ok(self.digests.iter().all(|(_, digest)| *digest == own))
+    }
+
+    fn check(&self, page: &Page) -> crate::Result<Contents> {
+        if self.keeps_plain_rows
+            && let Some(rows) = PlainRows::check(page, &self.command)
+        {
+            return Ok(Contents::Plain(Box::new(rows)));
+        }
+        read_repair::decode(page, &self.command).map(Contents::Fragments)
     }
 
     /// What a replica sent means nothing: it has failed.
@@ -468,9 +494,16 @@ impl ReadOp {
     /// All answers say the same: the first page is the answer.
     fn answer_equal(&mut self, out: &mut Vec<ReadAction>) {
         let (replica, page) = &self.pages[0];
-        let decoded = self.decoded.take().map(|(fragments, _)| Ok(fragments));
-        match decoded.unwrap_or_else(|| read_repair::decode(page, &self.command)) {
-            Ok(fragments) => {
+        let decoded = self.decoded.take().map(|(contents, _)| Ok(contents));
+        match decoded.unwrap_or_else(|| self.check(page)) {
+            Ok(contents) => {
+                let fragments = match contents {
+                    Contents::Fragments(fragments) => fragments,
+                    Contents::Plain(rows) => {
+                        self.plain_rows = Some(rows);
+                        Vec::new()
+                    }
+                };
                 let end = page.end.clone();
                 self.phase = Phase::Over;
                 out.push(ReadAction::Answer(Ok(ReadAnswer { fragments, end, repaired: false })));

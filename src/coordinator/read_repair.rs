@@ -102,7 +102,7 @@ pub fn decode(page: &Page, command: &ReadCommand) -> Result<Vec<Fragment<Encoded
     Ok(fragments)
 }
 
-fn is_asked(command: &ReadCommand, key: &PartitionKey) -> bool {
+pub(super) fn is_asked(command: &ReadCommand, key: &PartitionKey) -> bool {
     let targeted = match &command.target {
         Target::Partition(only) => only == key,
         Target::Scan(tokens) => tokens.contains(key.token()),
@@ -110,7 +110,7 @@ fn is_asked(command: &ReadCommand, key: &PartitionKey) -> bool {
     targeted && command.after.as_ref().is_none_or(|after| after.partition <= *key)
 }
 
-fn is_progress(command: &ReadCommand, end: &PageEnd) -> bool {
+pub(super) fn is_progress(command: &ReadCommand, end: &PageEnd) -> bool {
     let PageEnd::At(position) = end else { return true };
     let is_behind = |after: &PagePosition| PageEnd::At(after.clone()).compare(end, command.direction).is_lt();
     is_asked(command, &position.partition) && command.after.as_ref().is_none_or(is_behind)

@@ -181,16 +181,25 @@ impl ClusteringKey {
 
     /// The components, as CQL bytes in key order. Columns of text and bytes in ascending order share the key's memory.
     pub fn decode(&self, types: &[(Type, Order)]) -> Result<Vec<Bytes>> {
+        let mut components = Vec::with_capacity(types.len());
+        self.decode_into(types, &mut components)?;
+        Ok(components)
+    }
+
+    /// The same, but the components replace the contents of `components`.
+    #[doc(hidden)]
+    pub fn decode_into(&self, types: &[(Type, Order)], components: &mut Vec<Bytes>) -> Result<()> {
+        components.clear();
         let mut at = 0;
-        let take = |(ty, order): &(Type, Order)| {
+        for (ty, order) in types {
             let start = at;
-            ordered::take(&self.0, &mut at, ty, *order).map_err(|reason| corrupt("clustering key", reason, start))
-        };
-        let components = types.iter().map(take).collect::<Result<_>>()?;
+            let component = ordered::take(&self.0, &mut at, ty, *order);
+            components.push(component.map_err(|reason| corrupt("clustering key", reason, start))?);
+        }
         if self.0[at..] != [KEY_END] {
             return Err(corrupt("clustering key", "trailing bytes after the last component", at));
         }
-        Ok(components)
+        Ok(())
     }
 
     /// The ordered bytes.

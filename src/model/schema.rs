@@ -82,6 +82,11 @@ impl LiveColumns {
         let place = (id.0 as usize).checked_sub(1);
         place.and_then(|place| self.ids.get(place)) == Some(&id) || self.ids.binary_search(&id).is_ok()
     }
+
+    /// Whether the table has all columns from 1 to this one.
+    pub(crate) fn contains_all_up_to(&self, id: ColumnId) -> bool {
+        self.ids.first() == Some(&ColumnId(1)) && self.ids.get((id.0 as usize).wrapping_sub(1)) == Some(&id)
+    }
 }
 
 impl FromIterator<ColumnId> for LiveColumns {

@@ -15,7 +15,7 @@ use super::read::search::SearchJob;
 use super::serial::SerialResult;
 use super::trace::Trace;
 use crate::codec::CheckedRecord;
-use crate::coordinator::{FailureReason, ReadAnswer, ReplicaMask};
+use crate::coordinator::{FailureReason, PlainRows, ReadAnswer, ReplicaMask};
 use crate::hints::Place;
 use crate::hints::delivery::Outcome;
 use crate::model::{
@@ -238,6 +238,23 @@ pub trait Host {
         cost: ReadCost,
         result: Result<ResultPage, Failure>,
     );
+    /// Whether a read may be answered by [`Host::finish_plain_read`]. That skips [`Host::on_command_answered`].
+    #[doc(hidden)]
+    fn takes_plain_rows(&self, _reader: &Reader<Self>) -> bool {
+        false
+    }
+    /// Answers a read with a page that lacks its rows, and with those rows as a replica has encoded them.
+    #[doc(hidden)]
+    fn finish_plain_read(
+        &mut self,
+        _reader: Reader<Self>,
+        _request: &ReadRequest,
+        _cost: ReadCost,
+        _page: ResultPage,
+        _rows: &PlainRows,
+    ) {
+        unreachable!("the host takes no plain rows");
+    }
     /// Evaluates the program of a conditional write on the complete result of its read. Returns its changes, which have no
     /// timestamps, or `None` if a condition fails.
     fn decide(&self, table: &TableView, program: &Bytes, page: &ResultPage) -> Result<Option<Vec<Change>>, Invalid>;

@@ -18,7 +18,7 @@ use trefoil::codec::position::{put_position, read_position};
 use trefoil::codec::varint::Reader;
 use trefoil::codec::{CheckedRecord, EncodedRow, Record};
 use trefoil::commitlog::{CommitLog, LogOptions, Position, SEGMENT_BYTES_MIN};
-use trefoil::coordinator::{PagingState, read_repair};
+use trefoil::coordinator::{PagingState, PlainRows, read_repair};
 use trefoil::hints::HintLog;
 use trefoil::metadata::{self, ClusterState, Entry, Refusal};
 use trefoil::model::{
@@ -92,7 +92,7 @@ pub const TARGETS: &[Decoder] = &[
     ("row", &["src/codec/row.rs", "src/codec/row/view.rs", "src/codec/row/shards.rs"], row),
     ("mutation", &["src/codec/mutation.rs"], mutation),
     ("record", &["src/codec/record.rs", "src/codec/skim.rs"], record),
-    ("entry", &["src/codec/entry.rs", "src/coordinator/read_repair.rs"], entry),
+    ("entry", &["src/codec/entry.rs", "src/coordinator/read_repair.rs", "src/coordinator/plain.rs"], entry),
     ("position", &["src/codec/position.rs"], position),
     ("log_segment", &["src/commitlog/segment.rs", "src/commitlog/footer.rs", "src/commitlog/replay.rs"], log_segment),
     ("hint_segment", &["src/hints/segment.rs", "src/hints/progress.rs"], hint_segment),
@@ -341,7 +341,8 @@ pub fn entry(data: &[u8]) {
     for direction in [Direction::Forward, Direction::Reverse] {
         command.direction = direction;
         let page = Page { entries: bytes(data), end: PageEnd::Complete };
-        let _ = read_repair::decode(&page, &command);
+        let decoded = read_repair::decode(&page, &command);
+        assert!(decoded.is_ok() || PlainRows::check(&page, &command).is_none(), "an invalid page counts as plain");
     }
 }
 

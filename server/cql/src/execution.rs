@@ -126,6 +126,19 @@ pub struct Rows {
     pub warnings: Vec<String>,
 }
 
+/// One page of a result whose values are already in the native protocol's form.
+#[doc(hidden)]
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct EncodedRows {
+    /// The columns, the paging state and the warnings. It has no values.
+    pub head: Rows,
+    /// The number of rows.
+    pub count: u32,
+    /// The values, row after row, each as `[bytes]`.
+    pub values: Vec<u8>,
+}
+
 impl Rows {
     /// A complete result without warnings.
     pub fn new(columns: Arc<[ColumnSpec]>, values: Vec<Option<Bytes>>) -> Rows {

@@ -5,7 +5,7 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use tokio::runtime::Handle;
 use trefoil::codec::CheckedRecord;
-use trefoil::coordinator::{FailureReason, ReadAnswer, ReplicaMask, bit};
+use trefoil::coordinator::{FailureReason, PlainRows, ReadAnswer, ReplicaMask, bit};
 use trefoil::hints::Place;
 use trefoil::hints::delivery::Outcome;
 use trefoil::model::{Durability, Instant, Mutation, NodeId, Page, ReadCommand, ReadCost, Stamp, Table, TableId};
@@ -301,6 +301,22 @@ impl Host for LaneHost<'_> {
             Reader::Cql(reader) => reader.finish(self.0, request, cost, result),
             Reader::Blocking(receiver) => receiver.finish(result),
         }
+    }
+
+    fn takes_plain_rows(&self, reader: &Reader) -> bool {
+        matches!(reader, Reader::Cql(reader) if reader.takes_plain_rows())
+    }
+
+    fn finish_plain_read(
+        &mut self,
+        reader: Reader,
+        request: &ReadRequest,
+        cost: ReadCost,
+        page: ResultPage,
+        rows: &PlainRows,
+    ) {
+        let Reader::Cql(reader) = reader else { unreachable!("only a statement takes plain rows") };
+        reader.finish_plain(self.0, request, cost, page, rows);
     }
 
     fn on_command_answered(&mut self, reader: &Reader, _: &ReadCommand, answer: &ReadAnswer) {

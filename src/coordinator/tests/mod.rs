@@ -8,6 +8,7 @@ mod digest;
 mod guards;
 mod pages;
 mod paging;
+mod plain;
 mod read;
 mod repair;
 mod replica;

@@ -26,8 +26,10 @@ use super::operation::{ReadRequest, ReadTarget, ResultPage, TableView};
 use super::recipient::Caller;
 use super::serial::SerialResult;
 use super::trace;
-use crate::coordinator::{Consistency, Extent, FailureReason, Next, ReadAnswer, ReadError, ReadOp, Start};
-use crate::model::{ReadCommand, ReadCost, Slice, Target, Timestamp};
+use crate::coordinator::{
+    Consistency, Extent, FailureReason, Next, PlainRows, ReadAnswer, ReadError, ReadOp, Start, read_repair,
+};
+use crate::model::{Page, ReadCommand, ReadCost, Slice, Target, Timestamp};
 
 pub use memory::Allowance;
 pub(super) use round::Step;
@@ -150,7 +152,9 @@ impl<H: Host> Coordinator<'_, H> {
         let (requirement, mut actions) = (node.requirement(asked, &table.state, &route), Vec::new());
         let requirement = session.with_nominators(requirement, &route);
         match ReadOp::start(command, requirement, &order, purged_below, table.table.options.durability, &mut actions) {
-            Ok(op) => {
+            Ok(mut op) => {
+                op.keeps_plain_rows = session.may_be_plain()
+                    && matches!(&session.reader, Receiver::Host(reader) if node.host.takes_plain_rows(reader));
                 session.round = Some(Round::new(op, route, now, zone_wait_us.unwrap_or(0)));
                 Some(Step { session, id: self.in_flight.ops.reserve(), actions })
             }
@@ -171,7 +175,7 @@ impl<H: Host> Coordinator<'_, H> {
 
     /// Handles the end of a command. Returns the session if it needs another command.
     fn end_command(&mut self, mut session: Session<H>, result: Result<ReadAnswer, ReadError>) -> Option<Session<H>> {
-        let round = session.round.take()?;
+        let mut round = session.round.take()?;
         self.record_latencies(&round);
         let answer = match (result, session.asks_all.take()) {
             (Ok(answer), _) => answer,
@@ -198,16 +202,37 @@ impl<H: Host> Coordinator<'_, H> {
                 return None;
             }
         };
-        if let Receiver::Host(reader) = &session.reader {
-            self.node.host.on_command_answered(reader, round.command(), &answer);
+        let Some(rows) = round.take_plain_rows() else { return self.assemble(session, round.command(), Ok(answer)) };
+        let command = round.command();
+        match session.assembler.end_with(&rows, &answer.end) {
+            Some(Next::PageFull(resume)) => self.answer_plainly(session, &rows, Some(Start::Resume(resume))),
+            Some(Next::Complete) if session.ends_target(&command.target) => self.answer_plainly(session, &rows, None),
+            _ => {
+                let page = Page { entries: rows.entries().clone(), end: answer.end.clone() };
+                let answer = read_repair::decode(&page, command).map(|fragments| ReadAnswer { fragments, ..answer });
+                return self.assemble(session, command, answer);
+            }
         }
-        match session.assembler.take(answer) {
+        None
+    }
+
+    /// Adds the answer to a command to the page. Returns the session if it needs another command.
+    fn assemble(
+        &mut self,
+        mut session: Session<H>,
+        command: &ReadCommand,
+        answer: crate::Result<ReadAnswer>,
+    ) -> Option<Session<H>> {
+        if let (Receiver::Host(reader), Ok(answer)) = (&session.reader, &answer) {
+            self.node.host.on_command_answered(reader, command, answer);
+        }
+        match answer.and_then(|answer| session.assembler.take(answer)) {
             Ok(Next::ReadAfter(position)) => {
                 session.continue_after(position);
                 return Some(session);
             }
             Ok(Next::Complete) => {
-                session.advance(&round.command().target);
+                session.advance(&command.target);
                 return Some(session);
             }
             Ok(Next::PageFull(resume)) => self.answer_page(session, Some(Start::Resume(resume))),
@@ -264,6 +289,14 @@ impl<H: Host> Coordinator<'_, H> {
         let stamp = self.node.now_or_seen();
         let (request, reader, cost, page) = session.into_page(next, stamp);
         self.end_read(reader, &request, cost, Ok(page));
+    }
+
+    /// The same for a page that consists of `rows`.
+    fn answer_plainly(&mut self, mut session: Session<H>, rows: &PlainRows, next: Option<Start>) {
+        self.release_memory(&mut session);
+        let (request, reader, cost, page) = session.into_page(next, self.node.now_or_seen());
+        let Receiver::Host(reader) = reader else { unreachable!("only the host takes plain rows") };
+        self.node.host.finish_plain_read(reader, &request, cost, ResultPage { bytes: rows.bytes(), ..page }, rows);
     }
 
     #[expect(clippy::boxed_local, reason = "every caller has it boxed")]

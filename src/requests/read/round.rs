@@ -7,7 +7,8 @@ use super::Session;
 use super::session::ReadSession;
 use crate::codec::{CheckedRecord, RecordKind};
 use crate::coordinator::{
-    Digest, FailureReason, ReadAction, ReadAnswer, ReadError, ReadOp, ReplicaMask, Waiting, Want, bit, indices,
+    Digest, FailureReason, PlainRows, ReadAction, ReadAnswer, ReadError, ReadOp, ReplicaMask, Waiting, Want, bit,
+    indices,
 };
 use crate::model::{Instant, Mutation, NodeId, Page, ReadCommand, ReadCost, Stamp};
 use crate::requests::Coordinator;
@@ -118,6 +119,11 @@ impl Round {
 
     pub(super) fn command(&self) -> &ReadCommand {
         self.op.command()
+    }
+
+    /// The rows of the answer, if it has them instead of fragments.
+    pub(super) fn take_plain_rows(&mut self) -> Option<Box<PlainRows>> {
+        self.op.plain_rows.take()
     }
 
     fn node(&self, replica: usize) -> NodeId {

@@ -201,14 +201,23 @@ impl<C: Callers> ReadSession<C> {
     pub(super) fn advance(&mut self, covered: &Target) {
         self.after = None;
         match covered {
-            Target::Scan(run) if run.up_to.is_some() && run.up_to != self.remaining.up_to => {
-                self.remaining.after = run.up_to;
-            }
+            Target::Scan(run) if !self.ends_target(covered) => self.remaining.after = run.up_to,
             _ => {
                 self.target += 1;
                 self.remaining = tokens_of(self.request.targets.get(self.target));
             }
         }
+    }
+
+    /// Whether the current command is the first of a read whose only limit is the size of its page.
+    pub(super) fn may_be_plain(&self) -> bool {
+        let ReadRequest { targets, per_partition_limit, .. } = &self.request;
+        self.commands == 1 && targets.len() == 1 && per_partition_limit.is_none() && self.rows_left.is_none()
+    }
+
+    /// Whether a command that returns all of `covered` reaches the end of the current target.
+    pub(super) fn ends_target(&self, covered: &Target) -> bool {
+        !matches!(covered, Target::Scan(run) if run.up_to.is_some() && run.up_to != self.remaining.up_to)
     }
 
     /// Ends the session with the rows that it has.

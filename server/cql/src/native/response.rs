@@ -10,7 +10,7 @@ use super::event::{Event, put_schema_change};
 use super::metadata::{self, Metadata};
 use super::notation::{put_address, put_bytes, put_short_bytes, put_string, put_strings};
 use crate::error::{Error, ErrorKind, Replies, WriteType};
-use crate::execution::{ColumnSpec, Rows};
+use crate::execution::{ColumnSpec, EncodedRows, Rows};
 use crate::system::{CQL_VERSION, SchemaChange};
 
 const PROTOCOL_VERSIONS: [&str; 3] = ["3/v3", "4/v4", "5/v5"];
@@ -19,6 +19,7 @@ const PROTOCOL_VERSIONS: [&str; 3] = ["3/v3", "4/v4", "5/v5"];
 const AUTHENTICATOR: &str = "org.apache.cassandra.auth.PasswordAuthenticator";
 
 const ERROR: u8 = 0x00;
+const RESULT: u8 = 0x08;
 
 /// A response, or an event.
 #[derive(Debug, Clone, Copy)]
@@ -71,14 +72,7 @@ impl Response<'_> {
     /// Like [`Response::encode`], for a connection of any version. Version 3 cannot carry the warnings.
     #[doc(hidden)]
     pub fn encode_in(self, version: ProtocolVersion, stream: i16, warnings: &[String], out: &mut BytesMut) {
-        let warnings = if version == ProtocolVersion::V3 { &warnings[..0] } else { warnings };
-        let flags = if warnings.is_empty() { 0 } else { flag::WARNINGS };
-        put_response(out, version as u8, flags, stream, self.opcode(), |out| {
-            if !warnings.is_empty() {
-                put_strings(out, warnings);
-            }
-            self.put(out, version);
-        });
+        put_message(out, version, stream, self.opcode(), warnings, |out| self.put(out, version));
     }
 
     fn opcode(self) -> u8 {
@@ -91,7 +85,7 @@ impl Response<'_> {
             | Response::Rows(..)
             | Response::SetKeyspace(_)
             | Response::Prepared(_)
-            | Response::SchemaChange(_) => 0x08,
+            | Response::SchemaChange(_) => RESULT,
             Response::Event(_) => 0x0C,
             Response::AuthSuccess => 0x10,
         }
@@ -107,9 +101,7 @@ impl Response<'_> {
             Response::Event(event) => event.put(out),
             Response::Void => out.put_u32(1),
             Response::Rows(rows, metadata) => {
-                out.put_u32(2);
-                metadata::put_result(out, &rows.columns, metadata, rows.paging_state.as_deref(), version);
-                out.put_u32(rows.len() as u32);
+                put_rows_head(out, rows, rows.len() as u32, metadata, version);
                 out.reserve(rows.values.iter().map(|value| 4 + value.as_ref().map_or(0, Bytes::len)).sum());
                 rows.values.iter().for_each(|value| put_bytes(out, value.as_deref()));
             }
@@ -127,6 +119,48 @@ impl Response<'_> {
             }
         }
     }
+}
+
+impl EncodedRows {
+    /// Appends what [`Response::Rows`] would for the same rows.
+    pub fn encode_in(
+        &self,
+        metadata: Metadata,
+        version: ProtocolVersion,
+        stream: i16,
+        warnings: &[String],
+        out: &mut BytesMut,
+    ) {
+        put_message(out, version, stream, RESULT, warnings, |out| {
+            put_rows_head(out, &self.head, self.count, metadata, version);
+            out.extend_from_slice(&self.values);
+        });
+    }
+}
+
+fn put_message(
+    out: &mut BytesMut,
+    version: ProtocolVersion,
+    stream: i16,
+    opcode: u8,
+    warnings: &[String],
+    put_body: impl FnOnce(&mut BytesMut),
+) {
+    let warnings = if version == ProtocolVersion::V3 { &warnings[..0] } else { warnings };
+    let flags = if warnings.is_empty() { 0 } else { flag::WARNINGS };
+    put_response(out, version as u8, flags, stream, opcode, |out| {
+        if !warnings.is_empty() {
+            put_strings(out, warnings);
+        }
+        put_body(out);
+    });
+}
+
+/// Everything that precedes the values of `count` rows.
+fn put_rows_head(out: &mut BytesMut, rows: &Rows, count: u32, metadata: Metadata, version: ProtocolVersion) {
+    out.put_u32(2);
+    metadata::put_result(out, &rows.columns, metadata, rows.paging_state.as_deref(), version);
+    out.put_u32(count);
 }
 
 impl Prepared<'_> {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use trefoil::coordinator::Start;
+use trefoil::coordinator::{PlainRows, Start};
 use trefoil::metadata::ClusterState;
 use trefoil::model::Target;
 use trefoil::requests::{Filter, ReadRequest, ReadTarget, ResultPage, SerialLevel, TableView, ViewSource};
@@ -13,7 +13,7 @@ use super::pushdown::Pushdown;
 use super::read_size::ReadSize;
 use super::scan::Scan;
 use super::scope::Cursor;
-use crate::execution::{Options, Rows};
+use crate::execution::{EncodedRows, Options, Rows};
 use crate::{Error, Result};
 
 const SERIAL_SCAN: &str =
@@ -149,6 +149,23 @@ impl Execution {
     /// empty. That keeps a selective filter over a large table from timing out.
     pub fn hurry(&mut self) {
         self.is_late = true;
+    }
+
+    /// Whether its read may be answered with [`PlainRows`], if that is its only one.
+    #[doc(hidden)]
+    pub fn takes_plain_rows(&self) -> bool {
+        self.page.takes_plain_rows(&self.select)
+            && self.select.base.is_none()
+            && self.serial_target.is_none()
+            && !self.pushdown.as_ref().is_some_and(|it| it.is_used)
+    }
+
+    /// The complete page, given the result of the read and, separately, its rows. After `None` the caller decodes
+    /// the rows and calls [`Execution::resume`].
+    #[doc(hidden)]
+    pub fn finish_with(&mut self, read: &ResultPage, rows: &PlainRows) -> Result<Option<EncodedRows>> {
+        let are_last = read.next.is_none() && self.scan.after(0).is_none();
+        self.page.finish_with(&self.select, &self.options, rows, are_last)
     }
 
     /// Continues with the result of the read.

@@ -25,7 +25,7 @@ pub(crate) fn pad(columns: &[ColumnSpec], values: &mut [Option<Bytes>]) -> Resul
 }
 
 /// Vectors are left alone: they have another layout.
-fn needs_padding(ty: &Type) -> bool {
+pub(super) fn needs_padding(ty: &Type) -> bool {
     match ty {
         Type::User { .. } => true,
         Type::List { element, .. } | Type::Set { element, .. } => needs_padding(element),

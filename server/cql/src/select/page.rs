@@ -1,7 +1,7 @@
 //! Fills one page of a result from stored rows: filters, limits, groups, selectors and the paging state.
 
 use bytes::Bytes;
-use trefoil::coordinator::{PagingState, ResultRow, Resume, Start};
+use trefoil::coordinator::{PagingState, PlainRows, ResultRow, Resume, Start};
 use trefoil::model::{Bound, Direction, PagePosition, PartitionKey, RowPosition};
 
 use super::nearest::NearestRows;
@@ -10,7 +10,7 @@ use super::plan::{Grouping, Select};
 use super::row::{RowView, is_per_partition, memory};
 use super::scope::{Cursor, Scope};
 use super::selection::{RESULT_BYTES_MAX, Totals};
-use crate::execution::{Options, Rows};
+use crate::execution::{EncodedRows, Options, Rows};
 use crate::restrictions::Predicate;
 use crate::term::Context;
 use crate::{Error, Result, json};
@@ -378,6 +378,40 @@ impl Page {
             resume.rows_in_partition = current.map_or(0, |partition| partition.count);
         }
         Some(cursor)
+    }
+
+    /// Whether it is empty, and each stored row would become a row of the result without being looked at.
+    pub(super) fn takes_plain_rows(&self, select: &Select) -> bool {
+        select.encoder.is_some()
+            && self.rows == 0
+            && self.takes_every_row(select)
+            && self.per_partition.is_none()
+            && !select.needs_first_row_only()
+            && !self.is_sent_as_json
+    }
+
+    /// What [`Page::take_all`] and [`Page::finish`] would make of the rows. `None`, and nothing has changed, unless the
+    /// page would end with the last of them for a reason other than its size in bytes.
+    pub(super) fn finish_with(
+        &mut self,
+        select: &Select,
+        options: &Options,
+        rows: &PlainRows,
+        are_last: bool,
+    ) -> Result<Option<EncodedRows>> {
+        let (count, wanted) = (u64::from(rows.count()), self.wanted(select));
+        let ends_page = count == wanted || (count < wanted && are_last);
+        let Some(encoder) = select.encoder.as_ref().filter(|_| ends_page) else { return Ok(None) };
+        let memory_max = self.full_bytes.min(PAGE_BYTES_MAX);
+        let Some(values) = encoder.encode(&select.restrictions, rows, memory_max)? else { return Ok(None) };
+        let next = (count == wanted).then(|| {
+            let (position, in_partition) = rows.end();
+            let resumed = self.partition.as_ref().filter(|resumed| resumed.key == position.partition);
+            let rows_in_partition = resumed.map_or(0, |resumed| resumed.count).saturating_add(in_partition);
+            self.scope.cursor_at(Resume { position, rows_in_partition })
+        });
+        self.rows = count;
+        Ok(Some(EncodedRows { head: self.finish(select, options, next)?, count: rows.count(), values }))
     }
 
     /// The result. The next page starts at `next`.

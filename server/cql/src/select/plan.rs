@@ -6,6 +6,7 @@ use trefoil::codec::varint::{put_bytes, put_varint};
 use trefoil::metadata::{ClusterState, Level};
 use trefoil::model::{ColumnId, ColumnKind, Direction, IndexKind, Table, Token, Type};
 
+use super::encoder::RowEncoder;
 use super::grouping::GroupBy;
 use super::nearest::Nearest;
 use super::ordering::OrderBy;
@@ -27,6 +28,8 @@ pub struct Select {
     pub(super) base: Option<Base>,
     pub(super) restrictions: Restrictions,
     pub(super) selection: Selection,
+    /// Set if the selectors need no decoded rows.
+    pub(super) encoder: Option<RowEncoder>,
     pub(super) grouping: Grouping,
     pub(super) order: OrderBy,
     pub(super) nearest: Option<Nearest>,
@@ -94,6 +97,7 @@ impl Select {
             filters_rows: filters_rows || nearest.is_some(),
             fingerprint: fingerprint(keyspace, &restrictions, order.direction),
             is_distinct: tree.distinct,
+            encoder: RowEncoder::new(&selection, &restrictions),
             restrictions,
             selection,
             grouping,

@@ -105,6 +105,12 @@ impl Selection {
         self.inputs.iter().flat_map(Input::table_columns).collect()
     }
 
+    /// The same, if a row of the result consists of just their values.
+    pub(super) fn plain_columns(&self) -> Option<Vec<usize>> {
+        let column = |input: &Input| if let Input::Column(column) = input { Some(*column) } else { None };
+        if self.is_plain && self.sort_keys == 0 { self.inputs.iter().map(column).collect() } else { None }
+    }
+
     /// Appends the result of one row to `out`.
     pub(super) fn project(
         &self,

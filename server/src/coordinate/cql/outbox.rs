@@ -6,6 +6,7 @@ use bytes::BytesMut;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use trefoil_cql::Error;
+use trefoil_cql::execution::EncodedRows;
 use trefoil_cql::native::{Event, Metadata, ProtocolVersion, Response};
 
 use crate::coordinate::traces::Recording;
@@ -159,6 +160,15 @@ impl NativeReply {
     /// Answers the request.
     pub(crate) fn send(mut self, response: Response<'_>, warnings: &[String]) {
         self.put(response, warnings);
+    }
+
+    /// Answers a request that has no trace.
+    pub(super) fn send_encoded_rows(mut self, rows: &EncodedRows, warnings: &[String]) {
+        let Some(outbox) = self.outbox.take() else { return };
+        outbox.change(|state| {
+            state.open -= 1;
+            rows.encode_in(self.metadata, outbox.version, self.stream, warnings, &mut state.envelopes);
+        });
     }
 
     fn put(&mut self, response: Response<'_>, warnings: &[String]) {

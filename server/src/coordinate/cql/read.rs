@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use trefoil::coordinator::PlainRows;
 use trefoil::model::ReadCost;
 use trefoil::requests::{Allowance, Cause, Failure, Filter, ReadRequest, ResultPage, SerialLevel, ViewSource};
 use trefoil_cql::{Error, modify, select};
@@ -74,6 +75,42 @@ impl Reader {
         match &self.0 {
             Receiver::Single(request, _) => request.allowance(true),
             Receiver::Part(scan, _) => scan.lock().request.allowance(false),
+        }
+    }
+
+    /// Whether [`Reader::finish_plain`] may be called.
+    pub(in crate::coordinate) fn takes_plain_rows(&self) -> bool {
+        let Receiver::Single(request, Waiting::Select(execution)) = &self.0 else { return false };
+        request.reply.takes_encoded_rows() && execution.takes_plain_rows()
+    }
+
+    /// Answers without decoding `rows` if they are the whole page, and otherwise continues as [`Reader::finish`] does.
+    /// Plain rows cause no warning of a guardrail.
+    pub(in crate::coordinate) fn finish_plain(
+        self,
+        lane: &Lane,
+        read: &ReadRequest,
+        cost: ReadCost,
+        page: ResultPage,
+        rows: &PlainRows,
+    ) {
+        let Receiver::Single(mut request, Waiting::Select(mut execution)) = self.0 else {
+            unreachable!("only the single read of a SELECT takes plain rows");
+        };
+        let decoded = match execution.finish_with(&page, rows) {
+            Ok(Some(encoded)) => {
+                request.add_cost(cost);
+                return request.finish_encoded_rows(encoded);
+            }
+            Ok(None) => rows.to_rows().map_err(Error::from),
+            Err(error) => Err(error),
+        };
+        match decoded {
+            Ok(rows) => {
+                let page = ResultPage { rows, ..page };
+                Reader::single(request, Waiting::Select(execution)).finish(lane, read, cost, Ok(page));
+            }
+            Err(error) => request.fail(error.into()),
         }
     }
 

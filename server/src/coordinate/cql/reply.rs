@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use trefoil::model::{Stamp, Timestamp};
 use trefoil::requests::trace::{Trace, steps};
-use trefoil_cql::execution::Rows;
+use trefoil_cql::execution::{EncodedRows, Rows};
 use trefoil_cql::native::Response;
 use trefoil_cql::system::SchemaChange;
 use trefoil_proto::v1::RowForm;
@@ -88,6 +88,20 @@ impl Reply {
                 reply.send(response, &warnings);
             }
         }
+    }
+
+    /// Whether [`Reply::send_encoded_rows`] may be called: on the native port, and without a trace.
+    pub(super) fn takes_encoded_rows(&self) -> bool {
+        matches!(&self.destination, Destination::Native(reply) if reply.recording.is_none())
+    }
+
+    /// Answers with rows and the warnings.
+    pub(super) fn send_encoded_rows(self, mut rows: EncodedRows) {
+        let Reply { destination: Destination::Native(reply), mut warnings } = self else {
+            unreachable!("only the native port takes encoded rows");
+        };
+        warnings.append(&mut rows.head.warnings);
+        reply.send_encoded_rows(&rows, &warnings);
     }
 
     /// Answers with an error.

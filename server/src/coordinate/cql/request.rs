@@ -5,7 +5,7 @@ use tonic::Code;
 use trefoil::model::{Instant, ReadCost};
 use trefoil::overload::{Charge, SMALL_BYTES};
 use trefoil::requests::Allowance;
-use trefoil_cql::execution::Rows;
+use trefoil_cql::execution::{EncodedRows, Rows};
 use trefoil_cql::{Error, WriteType};
 use trefoil_proto::v1;
 
@@ -136,6 +136,16 @@ impl Request {
         }
         self.record(Code::Ok, None, rows.len());
         self.reply.send(StatementResult::Rows(rows));
+    }
+
+    /// The same for encoded rows.
+    pub(super) fn finish_encoded_rows(mut self, rows: EncodedRows) {
+        self.held = None;
+        if rows.values.len() >= SMALL_BYTES && self.account().is_some_and(|account| account.memory.is_exhausted()) {
+            return self.fail(Fault::out_of_memory());
+        }
+        self.record(Code::Ok, None, rows.count as usize);
+        self.reply.send_encoded_rows(rows);
     }
 
     pub(super) fn finish_write(self) {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use trefoil::codec::CheckedRecord;
-use trefoil::coordinator::{FailureReason, ReplicaMask};
+use trefoil::coordinator::{FailureReason, PlainRows, ReplicaMask};
 use trefoil::hints::Place;
 use trefoil::hints::delivery::Outcome;
 use trefoil::model::{Durability, Instant, Mutation, NodeId, Page, ReadCommand, ReadCost, Stamp, Table, TableId};
@@ -45,6 +45,9 @@ pub struct Output {
     pub read: Option<Result<ResultPage, Failure>>,
     pub serial: Option<Result<SerialResult, Failure>>,
     pub replica_rows: u64,
+    /// Whether the current read may be answered with plain rows, and those rows.
+    pub takes_plain_rows: bool,
+    pub plain_rows: Option<PlainRows>,
 }
 
 pub struct MemoryHost<'a> {
@@ -199,6 +202,15 @@ impl Host for MemoryHost<'_> {
     fn finish_read(&mut self, (): (), _: &ReadRequest, cost: ReadCost, result: Result<ResultPage, Failure>) {
         self.output.replica_rows += cost.rows;
         self.output.read = Some(result);
+    }
+
+    fn takes_plain_rows(&self, (): &()) -> bool {
+        self.output.takes_plain_rows
+    }
+
+    fn finish_plain_read(&mut self, (): (), read: &ReadRequest, cost: ReadCost, page: ResultPage, rows: &PlainRows) {
+        self.output.plain_rows = Some(rows.clone());
+        self.finish_read((), read, cost, Ok(page));
     }
 
     fn decide(&self, table: &TableView, program: &Bytes, page: &ResultPage) -> Result<Option<Vec<Change>>, Invalid> {

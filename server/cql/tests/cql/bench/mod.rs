@@ -5,11 +5,12 @@ mod node;
 
 use std::sync::Arc;
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes, BytesMut};
 use trefoil::model::Type;
 use trefoil::requests::{SerialLevel, SerialRequest};
-use trefoil_cql::execution::{BoundValue, Options, Rows};
+use trefoil_cql::execution::{BoundValue, EncodedRows, Options, Rows};
 use trefoil_cql::meter::CpuClock;
+use trefoil_cql::native::{Metadata, ProtocolVersion, Response};
 use trefoil_cql::statement::{self, Admin, Plan, Statement};
 use trefoil_cql::{Error, Result, json, modify, select};
 
@@ -109,9 +110,11 @@ impl Bench {
     pub fn select(&mut self, select: Arc<select::Select>, options: Options, is_late: bool) -> Result<Rows> {
         let state = self.node.pretended.as_ref().unwrap_or(&self.node.state);
         let start = if self.searches { select::Execution::start_searching } else { select::Execution::start };
+        // Plain rows are not metered.
+        let offers_plain_rows = self.node.offers_plain_rows && options.cpu_clock.is_none();
         let mut step = start(select, state, options)?;
         loop {
-            let (reads, mut execution) = match step {
+            let (mut reads, mut execution) = match step {
                 select::Step::Read(read, execution) => (vec![read], execution),
                 select::Step::Scan(reads, execution) => (reads, execution),
                 select::Step::Done(rows) => return Ok(rows),
@@ -119,6 +122,18 @@ impl Bench {
             self.waits += 1;
             if is_late {
                 execution.hurry();
+            }
+            if offers_plain_rows && reads.len() == 1 && execution.takes_plain_rows() {
+                let (mut page, rows) = self.node.read_plain(reads.remove(0))?;
+                if let Some(rows) = rows {
+                    if let Some(encoded) = execution.finish_with(&page, &rows)? {
+                        self.node.encoded_pages += 1;
+                        return Ok(decoded(&encoded));
+                    }
+                    page.rows = rows.to_rows()?;
+                }
+                step = execution.resume(page)?;
+                continue;
             }
             let pages = reads.into_iter().map(|read| match (execution.serial_level(), execution.source()) {
                 (Some(serial), _) => self.node.serial(SerialRequest { read, serial, program: None }).map(|it| it.page),
@@ -129,6 +144,19 @@ impl Bench {
             step = execution.resume_scan(pages.remove(0), pages)?;
         }
     }
+}
+
+/// The same page with separate values. Both must give the same message.
+fn decoded(encoded: &EncodedRows) -> Rows {
+    let (mut rows, mut bytes) = (encoded.head.clone(), Bytes::from(encoded.values.clone()));
+    while !bytes.is_empty() {
+        rows.values.push(usize::try_from(bytes.get_i32()).ok().map(|len| bytes.split_to(len)));
+    }
+    let (mut message, mut expected) = (BytesMut::new(), BytesMut::new());
+    encoded.encode_in(Metadata::Full, ProtocolVersion::V5, 7, &rows.warnings, &mut message);
+    Response::Rows(&rows, Metadata::Full).encode_in(ProtocolVersion::V5, 7, &rows.warnings, &mut expected);
+    assert_eq!(message, expected);
+    rows
 }
 
 /// Each row as its values in JSON, separated by commas.

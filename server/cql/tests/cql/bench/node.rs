@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use trefoil::coordinator::PlainRows;
 use trefoil::cql::{Script, Settings};
 use trefoil::ddl::{RegionMap, dry_run};
 use trefoil::metadata::{Birth, ClusterState, Level, Member, apply, birth_at, encode_table};
@@ -38,6 +39,9 @@ pub struct Node {
     pub reads: Vec<ReadRequest>,
     /// The rows that those reads returned.
     pub rows_read: usize,
+    /// Whether SELECT takes plain rows where it can, as on the native port, and the pages that it has made of them.
+    pub offers_plain_rows: bool,
+    pub encoded_pages: usize,
     /// The metadata by which SELECT plans its reads, if it differs from `state`: see [`Node::pretend_three_nodes`].
     pub pretended: Option<Arc<ClusterState>>,
     store: Store,
@@ -91,6 +95,8 @@ impl Node {
             replica_page_bytes: 1 << 20,
             reads: Vec::new(),
             rows_read: 0,
+            offers_plain_rows: true,
+            encoded_pages: 0,
             pretended: None,
             store: Store::open(Arc::new(MemoryVfs::new()), options, identity, &[]).unwrap(),
             stamper: Stamper::new(clock, Namer::new(NODE, Stamp(START_US)).unwrap()),
@@ -162,6 +168,16 @@ impl Node {
 
     pub fn read(&mut self, request: ReadRequest) -> Result<ResultPage> {
         self.search(request, None)
+    }
+
+    /// A read whose rows may come separately.
+    pub fn read_plain(&mut self, request: ReadRequest) -> Result<(ResultPage, Option<PlainRows>)> {
+        self.output.takes_plain_rows = true;
+        let page = self.read(request);
+        self.output.takes_plain_rows = false;
+        let rows = self.output.plain_rows.take();
+        self.rows_read += rows.as_ref().map_or(0, |rows| rows.count() as usize);
+        Ok((page?, rows))
     }
 
     /// Without a filter it is a plain read.

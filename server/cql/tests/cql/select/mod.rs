@@ -6,6 +6,7 @@ mod like;
 mod model;
 mod nearest;
 mod paging;
+mod plain;
 mod prepared;
 mod results;
 mod rules;
