@@ -1,5 +1,7 @@
 //! The descriptions of result columns and bind variables, with their types.
 
+use std::sync::Arc;
+
 use bytes::{BufMut, BytesMut};
 use sha2::{Digest, Sha256};
 use trefoil::model::Type;
@@ -80,7 +82,9 @@ pub(super) fn put_variables(
 
 fn table_flag(columns: &[ColumnSpec]) -> u32 {
     let Some((first, rest)) = columns.split_first() else { return 0 };
-    let is_shared = rest.iter().all(|column| column.table == first.table && column.keyspace == first.keyspace);
+    // The columns of a SELECT share their names' memory.
+    let same = |left: &Arc<str>, right: &Arc<str>| Arc::ptr_eq(left, right) || left == right;
+    let is_shared = rest.iter().all(|it| same(&it.table, &first.table) && same(&it.keyspace, &first.keyspace));
     if is_shared { GLOBAL_TABLE } else { 0 }
 }
 
