@@ -21,7 +21,7 @@ from support.manual import ROOT, TARGET
 
 from . import clusters, measure, report, results
 from .clients import Driver, Pipe
-from .scenarios import scenarios
+from .scenarios import WIDE_LAYOUTS, scenarios
 
 
 def positive(text):
@@ -98,6 +98,10 @@ def run_cluster(system, durability, chosen, generator, options):
         for table, group in itertools.groupby(chosen, lambda scenario: scenario.table):
             measure.note(f"writing {table.keys:,} rows to {table.name}")
             driver.fill(table, options.in_flight)
+            if table.layout in WIDE_LAYOUTS:
+                # The fill has waited for a quorum only. Rows that a replica gets after its flush would stay in memory.
+                measure.wait_until_idle(cluster)
+                cluster.flush(table.name)
             for scenario in group:
                 has_pipe = scenario.compares_pipe and system == "Trefoil"
                 clients = [driver, Pipe(cluster.dev)] if has_pipe else [driver]

@@ -10,7 +10,7 @@ import sys
 from support.manual import until
 
 from .clusters import cpu_seconds
-from .scenarios import WIDE_COLUMNS, WIDE_LAYOUTS
+from .scenarios import WIDE_COLUMNS
 
 
 class Driver:
@@ -56,8 +56,6 @@ class Driver:
         filled = self.ask(fill={"table": table._asdict(), "in_flight": in_flight})
         if filled["ops"] != table.keys:
             sys.exit(f"{filled['errors']} writes to {table.name} failed, the last with: {filled['last_error']}")
-        if table.layout in WIDE_LAYOUTS:
-            self.cluster.flush(table.name)
 
     def run(self, scenario, seconds):
         pace = {"rate": scenario.rate} if scenario.rate else {"in_flight": scenario.in_flight}

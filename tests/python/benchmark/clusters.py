@@ -12,12 +12,28 @@ from support.manual import ROOT
 from support.ports import free_ports
 
 CASSANDRA_TOOLS = ROOT / "tests/cassandra/tools.sh"
+# The value from which each metric means work to do. Less than a chunk of commit log waits for its next regular upload.
+TREFOIL_BACKLOGS = {
+    "memtables_frozen": 1,
+    "compaction_backlog_files": 1,
+    "hint_bytes": 1,
+    "backup_files_waiting": 1,
+    "log_unarchived_bytes": 16 << 20,
+}
+CASSANDRA_POOLS = ["MutationStage", "MemtableFlushWriter", "CompactionExecutor", "HintsDispatcher"]
 
 
 def cpu_seconds(pid):
     """The user and system time of a process."""
     fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
     return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+
+
+def numbers(pattern, text):
+    """The groups of the line that matches."""
+    found = re.search(pattern, text, re.MULTILINE)
+    assert found, f"no line matches {pattern} in: {text}"
+    return map(float, found.groups())
 
 
 class Cluster:
@@ -46,11 +62,27 @@ class Trefoil(Cluster):
     def flush(self, table):
         self.dev.trefoil("flush", table)
 
+    def backlog(self):
+        """Yields the kinds of background work that a node has not finished."""
+        for metrics in map(self.dev.metrics, range(1, len(self.pids) + 1)):
+            for name, least in TREFOIL_BACKLOGS.items():
+                if sum(numbers(rf"^trefoil_{name} (\S+)", metrics)) >= least:
+                    yield name
+
 
 class Cassandra(Cluster):
+    def nodetool(self, *arguments):
+        """Its output for each node."""
+        nodes = range(1, len(self.pids) + 1)
+        return [must([CASSANDRA_TOOLS, "nodetool", str(node), str(self.port), *arguments]) for node in nodes]
+
     def flush(self, table):
-        for node in range(1, len(self.pids) + 1):
-            must([CASSANDRA_TOOLS, "nodetool", str(node), str(self.port), "flush", *table.split(".")])
+        self.nodetool("flush", *table.split("."))
+
+    def backlog(self):
+        """Yields the thread pools that have active or pending tasks on a node."""
+        for pools in self.nodetool("tpstats"):
+            yield from (pool for pool in CASSANDRA_POOLS if any(numbers(rf"^{pool} +(\d+) +(\d+)", pools)))
 
     def methods_to_compile(self):
         """Those that the JIT compilers of all nodes are working on or have queued."""

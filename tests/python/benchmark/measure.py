@@ -8,7 +8,7 @@ import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-IDLE_CORES_PER_NODE, IDLE_LIMIT_S = 0.1, 300
+IDLE_CORES_PER_NODE, IDLE_LIMIT_S = 0.1, 900
 # The cost has stopped falling if none of the last FLAT_RUNS runs is FALL cheaper than the best before them.
 FLAT_RUNS, FALL = 3, 0.03
 FSYNC_INTERVAL_S, FSYNC_BYTES, FSYNC_BLOCKS = 0.01, 4096, 1024
@@ -20,23 +20,27 @@ def note(text):
 
 def runs(scenario, cluster, clients, options):
     """Yields every run, those of the warm-up too. The clients alternate, so that drift affects them alike."""
-    wait_until_idle(cluster)
-    is_warm = {}
+    is_drained, is_warm = wait_until_idle(cluster), {}
     for client in clients:
         is_warm[client] = yield from warm_up(scenario, cluster, client, options)
     for _ in range(options.runs):
         for client in clients:
-            yield {**run_once("measured", scenario, cluster, client, options.seconds), "warm": is_warm[client]}
+            run = run_once("measured", scenario, cluster, client, options.seconds)
+            yield {**run, "warm": is_warm[client], "drained": is_drained}
 
 
 def wait_until_idle(cluster):
-    """Lets the flushes, compactions and hints of earlier scenarios end."""
-    for _ in range(IDLE_LIMIT_S):
+    """Lets the flushes, compactions, hints and uploads of earlier writes end. Returns False if time runs out first."""
+    deadline = time.monotonic() + IDLE_LIMIT_S
+    while time.monotonic() < deadline:
         before = cluster.cpu_seconds()
         time.sleep(1)
-        if cluster.cpu_seconds() - before <= IDLE_CORES_PER_NODE * len(cluster.pids):
-            return
-    note(f"warning: the nodes are still busy after {IDLE_LIMIT_S} s without load")
+        is_busy = cluster.cpu_seconds() - before > IDLE_CORES_PER_NODE * len(cluster.pids)
+        # Work that is throttled, or waits for the disk or the bucket, takes little CPU time.
+        if not (left := ["CPU"] if is_busy else sorted(set(cluster.backlog()))):
+            return True
+    note(f"warning: the nodes are still busy after {IDLE_LIMIT_S} s without load: {', '.join(left)}")
+    return False
 
 
 def warm_up(scenario, cluster, client, options):

@@ -78,6 +78,8 @@ def figures_row(scenario, system, client, runs):
 def flaws(scenario, runs):
     """Why these runs cannot be compared with others."""
     found = [] if all(run["warm"] for run in runs) else ["not warm"]
+    if not all(run.get("drained") for run in runs):
+        found.append("earlier work not drained")
     if failed := sum(run["failed"] for run in runs):
         found.append(f"{failed:,} failed or shed")
     if scenario.rate and any(run["ops_per_s"] < KEPT_UP * scenario.rate for run in runs):

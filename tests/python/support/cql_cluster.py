@@ -43,12 +43,15 @@ class Dev:
     def kill(self, node):
         os.kill(self.pid(node), signal.SIGKILL)
 
+    def metrics(self, node):
+        with DIRECT.open(f"http://{HOST}:{self.port + 10 * (node - 1) + 2}/metrics", timeout=PATIENCE_S) as answer:
+            return answer.read().decode()
+
     def until_alive(self, count, among):
         """Waits until each of the nodes `among` sees `count` nodes alive."""
 
         def alive(node):
-            with DIRECT.open(f"http://{HOST}:{self.port + 10 * (node - 1) + 2}/metrics", timeout=PATIENCE_S) as answer:
-                return int(re.search(r"^trefoil_nodes_alive (\d+)", answer.read().decode(), re.MULTILINE)[1])
+            return int(re.search(r"^trefoil_nodes_alive (\d+)", self.metrics(node), re.MULTILINE)[1])
 
         until(f"{count} nodes are alive", lambda: all(alive(node) == count for node in among))
 
