@@ -135,6 +135,8 @@ pub struct ReadOp {
     failures: Vec<(usize, FailureReason)>,
     /// Whether those that owe their page since answers differed have had time enough.
     settled: bool,
+    /// If not, the read fails when answers differ.
+    may_repair: bool,
     phase: Phase,
 }
 
@@ -199,6 +201,7 @@ impl ReadOp {
             digests: Vec::new(),
             failures: Vec::new(),
             settled: false,
+            may_repair: true,
             phase: Phase::Asking,
         };
         op.ask_enough(out);
@@ -218,6 +221,11 @@ impl ReadOp {
     /// Takes note of a digest bound that a replica's watermark gives. A coordinator that is no replica has no other.
     pub(crate) fn repair_only_above(&mut self, below: Option<Timestamp>) {
         self.repair_below = self.repair_below.max(below);
+    }
+
+    /// Lets the read fail if answers differ, so that it writes nothing.
+    pub(crate) fn forbid_repair(&mut self) {
+        self.may_repair = false;
     }
 
     /// What the read waits for.
@@ -427,7 +435,8 @@ impl ReadOp {
         }
         match self.all_equal() {
             Err(broken) => self.drop_broken(broken, out),
-            Ok(false) => self.widen(out),
+            Ok(false) if self.may_repair => self.widen(out),
+            Ok(false) => self.give_up(out),
             Ok(true) if self.requirement.met_by(answered) => self.answer_equal(out),
             Ok(true) => {}
         }

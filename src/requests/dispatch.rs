@@ -165,11 +165,10 @@ impl<H: Host> Coordinator<'_, H> {
             DeferredWork::Step(id, result) => {
                 let next = match self.in_flight.ops.take(id) {
                     Some(Op::Batch(batch)) => self.on_batch_step(batch, *result),
-                    Some(Op::Serial(proposer)) => {
-                        self.on_serial_step(proposer, *result);
-                        None
-                    }
-                    _ => unreachable!("an operation outlives its steps"),
+                    Some(Op::Serial(proposer)) => self.on_serial_step(proposer, *result),
+                    Some(_) => unreachable!("no other operation has steps"),
+                    // A round has gone on without its early read.
+                    None => return,
                 };
                 self.in_flight.ops.settle(id, next);
             }

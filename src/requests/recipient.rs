@@ -21,7 +21,7 @@ pub(super) enum Recipient<T, C: Callers> {
 pub(super) enum Caller<C: Callers> {
     Host(C::Serial),
     Peer(C::Peer),
-    /// The operation with this id, which waits for nothing but its steps.
+    /// The operation with this id. It waits for the step, unless that is the early read of a round.
     Op(u64),
     Nobody,
 }

@@ -103,6 +103,8 @@ pub struct Lane {
 pub struct SimHost<'a> {
     node: &'a mut Node,
     sim: &'a mut Sim,
+    /// Whether this call has sent a prepare.
+    has_prepared: bool,
 }
 
 impl Lane {
@@ -135,7 +137,7 @@ impl Node {
         let (mut in_flight, counters, stamper) =
             (std::mem::take(&mut lane.in_flight), lane.counters.clone(), stamper.clone());
         let partitions = lane.partitions.clone();
-        let node = Context { host: SimHost { node: self, sim }, state: &state, stamper: &stamper };
+        let node = Context { host: SimHost { node: self, sim, has_prepared: false }, state: &state, stamper: &stamper };
         let result =
             call(&mut Coordinator { node, in_flight: &mut in_flight, counters: &counters, partitions: &partitions });
         sim.note_proposals(self.at);
@@ -279,6 +281,11 @@ impl Host for SimHost<'_> {
                 Work::Forward(Box::new(request.clone()))
             }
         };
+        match work {
+            Work::Serial(_) => self.has_prepared = self.sim.shape.is_serial && placement > 0,
+            Work::Read(..) if self.has_prepared => self.sim.count("reads beside a prepare"),
+            _ => {}
+        }
         self.sim.note(|| format!("n{} asks {node} under {placement}: {id:x} {}", self.node.at, work.name()));
         let (to, timeout_us) = (Return { run: self.node.run, id }, deadline.since_us(self.now()));
         self.node.send(self.sim, place_of(node), Message::Request { to, placement, timeout_us, work: work.clone() })?;

@@ -216,6 +216,7 @@ const REACHED_BY_SERIAL: &[&str] = &[
     "conditional writes applied",
     "conditional writes rejected",
     "conditional writes unknown",
+    "reads beside a prepare",
     "ballots failed",
     "proposals adopted",
     "hidden tables purged",

@@ -585,6 +585,35 @@ PLANTS = [
         "src/requests/serial/proposer.rs",
         "match proposer.has_written(at) {",
         "match proposer.has_written(at) && !crate::planted(157) {")]),
+    (290, "an early read is used after a rival's empty proposal", [(
+        "src/requests/serial/early_read.rs",
+        "ballot.is_reconciled(reconciled) ||",
+        "(crate::planted(290) && proposal.mutation.is_none()) || ballot.is_reconciled(reconciled) ||")]),
+    (291, "an early read repairs replicas", [(
+        "src/coordinator/read.rs",
+        "self.may_repair = false;",
+        "self.may_repair = crate::planted(291);")]),
+    (292, "an early read is used however late the promises are", [(
+        "src/requests/serial/early_read.rs",
+        "let is_timely = ",
+        "let is_timely = crate::planted(292) || ")]),
+    (293, "an early read is used although the highest proposal is unfinished", [(
+        "src/requests/serial/prepare.rs",
+        "        if is_settled {",
+        "        if is_settled || (crate::planted(293) && promises.early_read.is_some()) {"), (
+        "src/requests/serial/early_read.rs",
+        "let is_current = ",
+        "let is_current = crate::planted(293) || ")]),
+    (294, "an early read that has failed counts as one without rows", [(
+        "src/requests/serial/early_read.rs",
+        "Err(_) => self.read_again(",
+        "Err(_) if crate::planted(294) => self.propose(proposer, ResultPage::empty(Stamp(0))),\n"
+        "            Err(_) => self.read_again(")]),
+    (295, "an early read is answered by the first replica although another differs", [(
+        "src/coordinator/read.rs",
+        "Ok(false) => self.give_up(out),",
+        "Ok(false) if crate::planted(295) => self.answer_equal(out),\n"
+        "            Ok(false) => self.give_up(out),")]),
     (170, "a restore takes records after its point in time", [(
         "src/restore/copies.rs",
         "logged.record.stamp() <= point.at",
@@ -685,7 +714,7 @@ JOB_PLANTS = range(100, 120)
 # The faults that need a changing ring.
 MOVE_PLANTS = range(120, 140)
 # The faults in conditional writes and logged batches.
-SERIAL_PLANTS = range(140, 170)
+SERIAL_PLANTS = [*range(140, 170), *range(290, 296)]
 # The faults in backups and restores.
 BACKUP_PLANTS = range(170, 190)
 # The faults in backups from one zone.

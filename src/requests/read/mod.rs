@@ -48,6 +48,17 @@ const RUN_US_MAX: u64 = 2_000;
 
 type Session<H> = Box<ReadSession<<H as Host>::Callers>>;
 
+/// The read of a serial operation.
+pub(super) struct StepRead {
+    pub(super) request: ReadRequest,
+    /// It sees expiries as of this time.
+    pub(super) wall_us: i64,
+    /// Conditions need the static row.
+    pub(super) is_for_conditions: bool,
+    /// An early read runs beside the prepare. It fails instead of repairing replicas or repeating a command.
+    pub(super) is_early: bool,
+}
+
 impl<H: Host> Coordinator<'_, H> {
     /// Starts reads that arrived together.
     pub fn read(&mut self, reads: impl IntoIterator<Item = (ReadRequest, Reader<H>)>) {
@@ -61,16 +72,11 @@ impl<H: Host> Coordinator<'_, H> {
         self.run_reads(sessions);
     }
 
-    /// Starts the read of a serial operation, which sees expiries as of `wall_us`. Conditions need the static row.
-    pub(super) fn read_step(
-        &mut self,
-        request: ReadRequest,
-        caller: Caller<H::Callers>,
-        wall_us: i64,
-        is_for_conditions: bool,
-    ) {
+    /// Starts the read of a serial operation.
+    pub(super) fn read_step(&mut self, read: StepRead, caller: Caller<H::Callers>) {
+        let StepRead { request, wall_us, is_for_conditions, is_early } = read;
         let mut session = ReadSession::new(request, Receiver::Step(caller), self.node.host.recently(), wall_us);
-        session.needs_static_row = is_for_conditions;
+        (session.needs_static_row, session.is_early) = (is_for_conditions, is_early);
         self.run_reads(vec![session]);
     }
 
@@ -155,6 +161,9 @@ impl<H: Host> Coordinator<'_, H> {
             Ok(mut op) => {
                 op.keeps_plain_rows = session.may_be_plain()
                     && matches!(&session.reader, Receiver::Host(reader) if node.host.takes_plain_rows(reader));
+                if session.is_early {
+                    op.forbid_repair();
+                }
                 session.round = Some(Round::new(op, route, now, zone_wait_us.unwrap_or(0)));
                 Some(Step { session, id: self.in_flight.ops.reserve(), actions })
             }
@@ -179,6 +188,11 @@ impl<H: Host> Coordinator<'_, H> {
         self.record_latencies(&round);
         let answer = match (result, session.asks_all.take()) {
             (Ok(answer), _) => answer,
+            (Err(error), _) if session.is_early => {
+                let failure = failure_of(&session.request, error, &round);
+                self.fail_read(session, failure);
+                return None;
+            }
             (Err(_), Some(failure)) => {
                 self.retry_or_fail(session, failure, catching_up::RETRY_US);
                 return None;

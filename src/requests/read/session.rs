@@ -47,6 +47,8 @@ pub(in crate::requests) struct ReadSession<C: Callers> {
     pub(super) is_split: bool,
     /// Whether the static row is returned even if no row is in the requested ranges.
     pub(super) needs_static_row: bool,
+    /// See [`super::StepRead::is_early`].
+    pub(super) is_early: bool,
     /// Replicas that must be among those that answer, because they have nominated the rows for a view.
     pub(super) nominators: Option<Arc<[NodeId]>>,
     pub(super) commands: u32,
@@ -111,6 +113,7 @@ impl<C: Callers> ReadSession<C> {
             remaining,
             is_split: false,
             needs_static_row: false,
+            is_early: false,
             nominators: None,
             commands: 0,
             round: None,

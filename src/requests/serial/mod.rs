@@ -1,7 +1,7 @@
 //! Conditional writes and serial reads: Paxos per partition. `docs/conditional-writes.md` has the safety argument.
 //!
 //! ```text
-//!   request ─► the partition's leader ─► queue ─► prepare ─► read ─► decide ─► accept ─► commit ─► answer
+//!   request ─► the partition's leader ─► queue ─► prepare and read ─► decide ─► accept ─► commit ─► answer
 //!                                                  ▲   └─ an unfinished proposal ─► accept ─► commit ─┐
 //!                                                  └──────────────────────────────────────────────────┘
 //! ```
@@ -9,7 +9,8 @@
 //! The leader is the first live replica. It only avoids contention: any number of nodes may lead a partition at once.
 //! It runs one round per partition at a time, for all queued operations that need the same read.
 //! Accept and commit are ordinary writes, the first to the keyspace's table of proposals, so the proposals survive
-//! restarts, moves and rebuilds like any data.
+//! restarts, moves and rebuilds like any data. The read is repeated after the prepare unless `early_read.rs` allows its
+//! rows.
 //!
 //! **Invariants:** a replica acknowledges a proposal only if, after storing it, it has promised no later ballot · every
 //! answer rests on a chosen proposal, which is empty for a read or a failed condition (B005) · once a write was proposed,
@@ -18,6 +19,7 @@
 
 mod acceptor;
 mod combine;
+mod early_read;
 mod partitions;
 mod prepare;
 mod proposal;

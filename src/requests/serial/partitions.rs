@@ -48,7 +48,7 @@ struct Memory {
 #[derive(Debug, Clone, Copy)]
 struct Known {
     promised: Stamp,
-    /// The last proposal that this node has committed to a quorum.
+    /// The last proposal that this node has committed to a quorum, or had chosen if it is empty.
     finished: Option<ProposalId>,
 }
 

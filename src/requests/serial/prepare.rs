@@ -1,14 +1,16 @@
 //! The first phase of a ballot: collects promises, and decides what follows from the highest proposal among them.
 
+use super::early_read::EarlyRead;
 use super::proposal::{Ballot, Proposal, ProposalRows};
 use super::proposer::{Phase, Running};
 use crate::coordinator::{Consistency, FailureReason, ReplicaMask, Requirement, bit, indices};
-use crate::model::{COMMIT_WINDOW_US, NodeId, Stamp};
+use crate::model::{NodeId, Stamp};
 use crate::requests::Coordinator;
 use crate::requests::failure::{Cause, Failure};
 use crate::requests::host::{Host, SerialMetric};
 use crate::requests::in_flight::Op;
 use crate::requests::messages::{Reply, ToPeer};
+use crate::requests::recipient::Caller;
 use crate::requests::route::Route;
 use crate::requests::stamps::NoStamp;
 use crate::requests::wire::{Answer, Body, Message};
@@ -28,6 +30,7 @@ pub(super) struct Promises {
     highest: Option<(Ballot, Proposal)>,
     /// The highest reconciled watermark that a replica had before it answered.
     reconciled: Stamp,
+    pub(super) early_read: Option<EarlyRead>,
 }
 
 impl Promises {
@@ -77,6 +80,7 @@ impl<H: Host> Coordinator<'_, H> {
             is_preempted: false,
             highest: None,
             reconciled: Stamp::default(),
+            early_read: None,
         };
         self.node.host.trace_step(|| format!("Paxos prepare at {}", proposer.request.serial));
         let body = Body::Prepare { table, key: proposer.key.clone(), ballot: stamp };
@@ -96,8 +100,22 @@ impl<H: Host> Coordinator<'_, H> {
             }
         }
         proposer.ballot = Ballot { placement, stamp };
+        self.await_promises(id, proposer, promises);
+    }
+
+    /// Stores the round under the `id` of its prepare, and reads the partition meanwhile.
+    fn await_promises(&mut self, id: u64, mut proposer: Running<H>, mut promises: Promises) {
+        let is_open = !promises.requirement.met_by(promises.promised)
+            && promises.failure(proposer.request.serial.quorum()).is_none();
+        if is_open {
+            promises.early_read = self.plan_early_read(&proposer, promises.highest.as_ref(), promises.reconciled);
+        }
+        let read = promises.early_read.is_some().then(|| self.begin_read(&mut proposer, true));
         let next = self.after_promise(proposer, promises);
         self.in_flight.ops.settle(id, next);
+        if let Some(read) = read {
+            self.read_step(read, Caller::Op(id));
+        }
     }
 
     pub(in crate::requests) fn on_serial_reply(
@@ -163,46 +181,51 @@ impl<H: Host> Coordinator<'_, H> {
         Ok(())
     }
 
-    /// Returns the round if it waits for more answers. Later phases have other ids.
+    /// Returns the round if it waits for more answers or for its early read. Later phases have other ids.
     fn after_promise(&mut self, mut proposer: Running<H>, promises: Promises) -> Option<Op<H::Callers>> {
         let level = proposer.request.serial.quorum();
         if promises.requirement.met_by(promises.promised) {
-            self.look_back(proposer, promises);
-        } else if let Some(failure) = promises.failure(level) {
-            self.fail_ballot(proposer, failure);
-        } else {
-            proposer.phase = Phase::Preparing(promises);
-            return Some(Op::Serial(proposer));
+            return self.look_back(proposer, promises);
         }
-        None
+        if let Some(failure) = promises.failure(level) {
+            self.fail_ballot(proposer, failure);
+            return None;
+        }
+        proposer.phase = Phase::Preparing(promises);
+        Some(Op::Serial(proposer))
     }
 
-    /// Finishes the highest proposal if it may be chosen and not committed. Otherwise reads the partition.
-    fn look_back(&mut self, proposer: Running<H>, mut promises: Promises) {
+    /// Finishes the highest proposal if it may be chosen and not committed. Otherwise continues with the rows.
+    fn look_back(&mut self, proposer: Running<H>, mut promises: Promises) -> Option<Op<H::Callers>> {
+        let level = proposer.request.serial.quorum();
         if proposer.ballots.first().is_some_and(|first| proposer.ballot.stamp.0 - first.stamp.0 > DOUBT_US_MAX) {
-            let failure = promises.timeout(proposer.request.serial.quorum());
-            return self.abandon_round(proposer, &failure);
+            self.abandon_round(proposer, &promises.timeout(level));
+            return None;
         }
-        let Some((ballot, proposal)) = promises.highest.take() else { return self.read_partition(proposer) };
+        let Some((ballot, proposal)) = promises.highest.take() else {
+            return self.obtain_rows(proposer, promises.early_read, None);
+        };
         if ballot.placement > proposer.ballot.placement || ballot.stamp >= proposer.ballot.stamp {
-            let failure = promises.timeout(proposer.request.serial.quorum());
-            return self.fail_ballot(proposer, failure);
+            self.fail_ballot(proposer, promises.timeout(level));
+            return None;
         }
         if proposer.owns(proposal.id) {
-            return self.accept(proposer, proposal);
+            self.accept(proposer, proposal);
+            return None;
         }
         // The other proposer may have finished this round's writes before its own, or may never have seen them.
         if proposer.ballots.first().is_some_and(|first| ballot > *first) && !proposer.ballots.contains(&ballot) {
-            let failure = promises.timeout(proposer.request.serial.quorum());
-            return self.abandon_round(proposer, &failure);
+            self.abandon_round(proposer, &promises.timeout(level));
+            return None;
         }
         let is_settled = proposal.mutation.is_none()
-            || ballot.stamp.0.saturating_add(COMMIT_WINDOW_US) < promises.reconciled.0
+            || ballot.is_reconciled(promises.reconciled)
             || self.partitions.is_finished(&proposer.partition(), proposal.id);
         if is_settled {
-            return self.read_partition(proposer);
+            return self.obtain_rows(proposer, promises.early_read, Some(&(ballot, proposal)));
         }
         self.node.host.count_serial(SerialMetric::ProposalAdopted);
         self.accept(proposer, proposal);
+        None
     }
 }

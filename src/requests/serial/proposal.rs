@@ -17,8 +17,8 @@ use crate::codec::varint::Reader;
 use crate::codec::wire::{Wire, wire_struct};
 use crate::metadata::VALUE_COLUMN;
 use crate::model::{
-    Bound, Cell, CellKind, ClusteringKey, Direction, Fragment, MutationBuilder, NodeId, Page, PageEnd, PartitionKey,
-    ReadCommand, Row, Slice, Stamp, Table, TableId, Target,
+    Bound, COMMIT_WINDOW_US, Cell, CellKind, ClusteringKey, Direction, Fragment, MutationBuilder, NodeId, Page,
+    PageEnd, PartitionKey, ReadCommand, Row, Slice, Stamp, Table, TableId, Target,
 };
 use crate::{Error, Result};
 
@@ -30,6 +30,13 @@ pub(super) struct Ballot {
     /// The vnode's placement version. It ranks first, so promises need not move with the vnode.
     pub(super) placement: u64,
     pub(super) stamp: Stamp,
+}
+
+impl Ballot {
+    /// Whether the commit of this ballot is on all replicas or void, by a reconciled watermark.
+    pub(super) fn is_reconciled(self, reconciled: Stamp) -> bool {
+        self.stamp.0.saturating_add(COMMIT_WINDOW_US) < reconciled.0
+    }
 }
 
 /// Identifies a proposal under all its ballots.

@@ -44,7 +44,7 @@ pub(in crate::requests) struct Proposer<C: Callers> {
     pub(super) ballots: Vec<Ballot>,
     /// The one of its `attempts` that a quorum has accepted.
     pub(super) chosen: Option<ProposalId>,
-    failed_ballots: u32,
+    pub(super) failed_ballots: u32,
     started: Instant,
 }
 
@@ -59,6 +59,8 @@ pub(super) enum Phase {
     Idle,
     Backoff(Instant),
     Preparing(Promises),
+    /// The promises have arrived, and allow the rows of the read that started with the prepare.
+    ReadingEarly,
     Reading,
     Accepting(Proposal),
     Committing(ProposalId),
@@ -104,7 +106,7 @@ impl<C: Callers> Proposer<C> {
             Phase::Backoff(until) => until,
             Phase::Idle | Phase::Preparing(_) => self.deadline(),
             // Reads and writes end by the deadline themselves.
-            Phase::Reading | Phase::Accepting(_) | Phase::Committing(_) => NEVER,
+            Phase::ReadingEarly | Phase::Reading | Phase::Accepting(_) | Phase::Committing(_) => NEVER,
         }
     }
 

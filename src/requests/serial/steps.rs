@@ -12,6 +12,7 @@ use crate::requests::failure::{Cause, Failure};
 use crate::requests::host::Host;
 use crate::requests::in_flight::Op;
 use crate::requests::operation::{ReadRequest, ResultPage, TableView, WriteResult};
+use crate::requests::read::StepRead;
 use crate::requests::recipient::{Caller, Recipient};
 use crate::requests::route::Route;
 use crate::requests::routing::is_local;
@@ -51,23 +52,47 @@ impl<H: Host> Coordinator<'_, H> {
         WriteOp::start(asked.and(node.requirement(quorum, &table.state, route)), op.targets()).map_err(refuse)
     }
 
-    /// Reads the rows at a quorum. Every earlier proposal is committed to a quorum, or never will be.
-    pub(super) fn read_partition(&mut self, mut proposer: Running<H>) {
-        let read = ReadRequest { level: proposer.request.serial.quorum(), ..proposer.request.read.clone() };
-        // Ballots increase, so a row that one operation has seen expired stays expired.
-        let wall_us = self.node.host.catch_up().wall_us(proposer.ballot.stamp);
-        let is_for_conditions = proposer.request.program.is_some();
-        (proposer.phase, proposer.rows_charge) = (Phase::Reading, None);
-        let id = self.in_flight.ops.insert(Op::Serial(proposer));
-        self.read_step(read, Caller::Op(id), wall_us, is_for_conditions);
+    /// The read of the rows at a quorum. It replaces any earlier one.
+    pub(super) fn begin_read(&self, proposer: &mut Running<H>, is_early: bool) -> StepRead {
+        proposer.rows_charge = None;
+        StepRead {
+            request: ReadRequest { level: proposer.request.serial.quorum(), ..proposer.request.read.clone() },
+            // Ballots increase, so a row that one operation has seen expired stays expired.
+            wall_us: self.node.host.catch_up().wall_us(proposer.ballot.stamp),
+            is_for_conditions: proposer.request.program.is_some(),
+            is_early,
+        }
     }
 
-    /// Continues after a read, an accept or a commit.
+    /// Reads the rows. Every earlier proposal is committed to a quorum, or never will be.
+    pub(super) fn read_partition(&mut self, mut proposer: Running<H>) {
+        let read = self.begin_read(&mut proposer, false);
+        proposer.phase = Phase::Reading;
+        let id = self.in_flight.ops.insert(Op::Serial(proposer));
+        self.read_step(read, Caller::Op(id));
+    }
+
+    /// Takes the result of a step. Returns the round if it still waits for promises.
     pub(in crate::requests) fn on_serial_step(
         &mut self,
         mut proposer: Running<H>,
         step: Result<SerialResult, Failure>,
-    ) {
+    ) -> Option<Op<H::Callers>> {
+        match &mut proposer.phase {
+            Phase::Preparing(promises) => {
+                if let Some(early_read) = &mut promises.early_read {
+                    early_read.result = Some(step.map(|step| step.page));
+                }
+                return Some(Op::Serial(proposer));
+            }
+            Phase::ReadingEarly => self.on_early_rows(proposer, step.map(|step| step.page)),
+            _ => self.continue_ballot(proposer, step),
+        }
+        None
+    }
+
+    /// Continues after a read, an accept or a commit.
+    fn continue_ballot(&mut self, mut proposer: Running<H>, step: Result<SerialResult, Failure>) {
         let step = match step {
             Ok(step) => step,
             Err(failure) => return self.fail_ballot(proposer, failure),
@@ -81,13 +106,12 @@ impl<H: Host> Coordinator<'_, H> {
                 proposer.phase = Phase::Committing(id);
                 return self.send_record(proposer, PaxosTag::Commit, &mutation);
             }
-            Phase::Accepting(Proposal { id, .. }) => id,
-            Phase::Committing(id) => {
-                self.partitions.set_finished(proposer.partition(), id);
-                id
+            Phase::Accepting(Proposal { id, .. }) | Phase::Committing(id) => id,
+            Phase::Idle | Phase::Backoff(_) | Phase::Preparing(_) | Phase::ReadingEarly => {
+                unreachable!("no other phase ends here")
             }
-            Phase::Idle | Phase::Backoff(_) | Phase::Preparing(_) => unreachable!("only these phases have steps"),
         };
+        self.partitions.set_finished(proposer.partition(), chosen);
         let Some(own) = proposer.attempts.iter().position(|(id, _)| *id == chosen) else {
             return self.prepare(proposer);
         };
@@ -102,7 +126,7 @@ impl<H: Host> Coordinator<'_, H> {
     }
 
     /// Evaluates the conditions, and proposes the changes, or nothing.
-    fn propose(&mut self, mut proposer: Running<H>, page: ResultPage) {
+    pub(super) fn propose(&mut self, mut proposer: Running<H>, page: ResultPage) {
         // From here on, the outcome of a write counts as unknown.
         if self.node.state.is_dropped(proposer.partition().0) {
             return self.fail_round(proposer, &Failure::table_dropped());

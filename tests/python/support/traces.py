@@ -72,7 +72,8 @@ def writes(session):
         traces = [traced(session, statement, step, level=level, host=host) for host in hosts_of(session)]
         assert any(sources(it, "Forwarding") == {it.coordinator} != sources(it, step) for it in traces), statement
     unmet = "INSERT INTO traced.t (k, c) VALUES (1, 1) IF NOT EXISTS"
-    traced(session, unmet, "Paxos prepare at SERIAL", "for a promise", "proposing no change", "Paxos accept")
+    steps = ["Paxos prepare at SERIAL", "for a promise", "Reading traced.t at QUORUM", "proposing no change"]
+    traced(session, unmet, *steps, "Paxos accept")
     traced(session, "UPDATE traced.hits SET n = n + 1 WHERE k = 1", "counter shard", "Writing to traced.hits")
     batch, prepared = BatchStatement(consistency_level=ALL), session.prepare(query)
     batch.add(prepared, (3, 1, "pony")).add("DELETE FROM traced.t WHERE k = 1 AND c = 2")
