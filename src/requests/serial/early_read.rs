@@ -10,7 +10,7 @@ use super::proposal::{Ballot, Proposal};
 use super::proposer::{Phase, Running};
 use crate::model::{Instant, Stamp};
 use crate::requests::Coordinator;
-use crate::requests::failure::Failure;
+use crate::requests::failure::{Cause, Failure};
 use crate::requests::host::Host;
 use crate::requests::in_flight::Op;
 use crate::requests::operation::ResultPage;
@@ -82,7 +82,8 @@ impl<H: Host> Coordinator<'_, H> {
     pub(super) fn on_early_rows(&mut self, proposer: Running<H>, result: Result<ResultPage, Failure>) {
         match result {
             Ok(page) => self.propose(proposer, page),
-            Err(failure) if self.node.host.now() >= proposer.deadline() => self.fail_ballot(proposer, failure),
+            // No other failure may reach the client: replicas that differ look like overloaded ones.
+            Err(failure) if matches!(*failure.cause, Cause::Timeout { .. }) => self.fail_ballot(proposer, failure),
             Err(_) => self.read_again(proposer, "the replicas differed or failed"),
         }
     }
