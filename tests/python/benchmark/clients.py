@@ -18,8 +18,8 @@ class Driver:
 
     name = "CQL"
 
-    def __init__(self, generator, cluster):
-        self.cluster, self.command = cluster, [generator, "load", cluster.host, str(cluster.port)]
+    def __init__(self, generator, cluster, *from_address):
+        self.cluster, self.command = cluster, [generator, "load", cluster.host, str(cluster.port), *from_address]
 
     def __enter__(self):
         self.process = subprocess.Popen(self.command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
@@ -29,12 +29,19 @@ class Driver:
         self.process.kill()
         self.process.wait()
 
-    def ask(self, **job):
+    def ask(self, meanwhile=None, **job):
         print(json.dumps(job), file=self.process.stdin, flush=True)
+        if meanwhile:
+            meanwhile()
+            print(file=self.process.stdin, flush=True)
         return json.loads(self.process.stdout.readline() or sys.exit(f"the load generator failed on {job}"))
 
-    def create_keyspace(self):
-        nodes = len(self.cluster.pids)
+    def sustain(self, table, kind, rate, action):
+        """Times an open loop that lasts until `action` returns."""
+        return self.ask(action, sustain={"table": table._asdict(), "kind": kind, "rate": rate})
+
+    def create_keyspace(self, replicas=None):
+        nodes = replicas or len(self.cluster.pids)
         until(f"the driver is connected to {nodes} nodes", lambda: self.ask(count_nodes={}) == nodes)
         replication = {"class": "NetworkTopologyStrategy", "local": nodes}
         self.ask(execute=f"CREATE KEYSPACE bench WITH replication = {replication}")

@@ -76,10 +76,10 @@ class Dev:
 
 
 @contextlib.contextmanager
-def dev(*options, binaries=BINARIES, **variables):
-    """A cluster of up to four nodes. The ends of their logs are printed if the test fails."""
+def dev(*options, binaries=BINARIES, nodes=4, **variables):
+    """A cluster of up to `nodes` nodes. The ends of their logs are printed if the test fails."""
     with tempfile.TemporaryDirectory() as directory:
-        cluster = Dev(Path(directory), free_ports(40), binaries)
+        cluster = Dev(Path(directory), free_ports(10 * nodes), binaries)
         ports = ["--port", str(cluster.port), "--cql-port", str(cluster.cql_port)]
         command = [binaries / "trefoild", "dev", "--dir", cluster.directory / "dev", *ports, *options]
         with cluster.output.open("w") as output:

@@ -8,6 +8,7 @@ mod wide;
 mod workload;
 
 use std::io;
+use std::net::IpAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,9 +33,12 @@ enum Job {
     Fill { table: Table, in_flight: usize },
     /// Times operations of one kind.
     Measure { table: Table, kind: Kind, pace: Pace, seconds: f64 },
+    /// Times operations at a fixed rate until the next line of input, which is no job.
+    Sustain { table: Table, kind: Kind, rate: u32 },
 }
 
-pub(crate) async fn run(host: &str, port: &str) -> Result<()> {
+/// Connects from the address `from`. Without authentication, each address is a tenant.
+pub(crate) async fn run(host: &str, port: &str, from: Option<&str>) -> Result<()> {
     // Without retries, every failed request is counted.
     let no_retries = Arc::new(FallthroughRetryPolicy);
     let builder = session(host, port, |profile| {
@@ -43,7 +47,8 @@ pub(crate) async fn run(host: &str, port: &str) -> Result<()> {
             .serial_consistency(Some(SerialConsistency::Serial))
             .retry_policy(no_retries)
     });
-    let session = Rc::new(builder.build().await?);
+    let from = from.map(str::parse::<IpAddr>).transpose()?;
+    let session = Rc::new(builder.local_ip_address(from).build().await?);
     while let Some(line) = next_line().await? {
         let answer = match serde_json::from_str(&line)? {
             Job::CountNodes {} => {
@@ -62,6 +67,12 @@ pub(crate) async fn run(host: &str, port: &str) -> Result<()> {
                 let workload = Workload::prepare(session.clone(), table, kind).await?;
                 let duration = Duration::try_from_secs_f64(seconds)?;
                 LocalSet::new().run_until(pace.measure(workload, duration)).await?.into_json()
+            }
+            Job::Sustain { table, kind, rate } => {
+                let workload = Workload::prepare(session.clone(), table, kind).await?;
+                let line = tokio::task::spawn_blocking(|| io::stdin().lines().next());
+                let load = pace::open_loop(workload, rate, Duration::MAX, || line.is_finished());
+                LocalSet::new().run_until(load).await?.into_json()
             }
         };
         println!("{answer}");

@@ -19,8 +19,9 @@ async fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let result = match arguments.iter().map(String::as_str).collect::<Vec<_>>()[..] {
         ["check", host, port, name] => check::run(host, port, name).await,
-        ["load", host, port] => load::run(host, port).await,
-        _ => Err("usage: trefoil-drivers check HOST PORT NAME | trefoil-drivers load HOST PORT".into()),
+        ["load", host, port] => load::run(host, port, None).await,
+        ["load", host, port, from] => load::run(host, port, Some(from)).await,
+        _ => Err("usage: trefoil-drivers check HOST PORT NAME | trefoil-drivers load HOST PORT [FROM]".into()),
     };
     result.map_or_else(
         |error| {

@@ -29,7 +29,7 @@ pub(super) enum Pace {
 impl Pace {
     pub(super) async fn measure(self, workload: Rc<Workload>, duration: Duration) -> Result<Tally> {
         match self {
-            Pace::Rate(rate) => open_loop(workload, rate, duration).await,
+            Pace::Rate(rate) => open_loop(workload, rate, duration, || false).await,
             Pace::InFlight(in_flight) => {
                 let (end, source) = (Instant::now() + duration, workload.clone());
                 let keys = iter::from_fn(move || (Instant::now() < end).then(|| source.next_key()));
@@ -64,11 +64,16 @@ async fn closed_loop(
 }
 
 /// Latency counts from an operation's scheduled start, so that a stall is charged to every operation that it delays.
-async fn open_loop(workload: Rc<Workload>, rate: u32, duration: Duration) -> Result<Tally> {
+pub(super) async fn open_loop(
+    workload: Rc<Workload>,
+    rate: u32,
+    duration: Duration,
+    is_stopped: impl Fn() -> bool,
+) -> Result<Tally> {
     let tally = Rc::new(RefCell::new(Tally::new()));
     let mut schedule = schedule(rate, duration);
     let mut operations = JoinSet::new();
-    while let Some(due) = schedule.recv().await {
+    while let Some(due) = schedule.recv().await.filter(|_| !is_stopped()) {
         while let Some(finished) = operations.try_join_next() {
             finished?;
         }

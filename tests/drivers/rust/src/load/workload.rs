@@ -40,6 +40,8 @@ enum Layout {
     Series,
     /// Rows of many columns; see [`wide::wide_row`].
     Columns,
+    /// The table of `trefoil bench --columns N`, for reads. The values are not decoded, so a read costs little here.
+    Blobs,
 }
 
 #[derive(Clone, Copy, Deserialize)]
@@ -84,6 +86,7 @@ impl Workload {
                 format!("INSERT INTO {} (key, time, reading, status, note) VALUES (?, ?, ?, ?, ?)", table.name)
             }
             (_, Layout::Columns) => wide::wide_insert(&table.name),
+            (_, Layout::Blobs) => format!("INSERT INTO {} (key, c1) VALUES (?, ?)", table.name),
         };
         let write = session.prepare(write).await?;
         let clause = match kind {
@@ -97,11 +100,14 @@ impl Workload {
         let columns = match table.layout {
             Layout::Plain | Layout::Indexed | Layout::Vectors => "key, value",
             Layout::Series => "key, time, reading, status, note",
-            Layout::Columns => "*",
+            Layout::Columns | Layout::Blobs => "*",
         };
         let mut select = session.prepare(format!("SELECT {columns} FROM {} {clause}", table.name)).await?;
         if let Kind::Nearest = kind {
             select.set_consistency(Consistency::One);
+        }
+        if let Layout::Blobs = table.layout {
+            select.set_use_cached_result_metadata(true);
         }
         let mut pool = vec![0; POOL_BYTES + table.value_bytes];
         rand::fill(pool.as_mut_slice());
@@ -148,7 +154,9 @@ impl Workload {
 
     async fn write(&self, key: i64) -> Result<()> {
         match self.table.layout {
-            Layout::Plain => self.session.execute_unpaged(&self.write, (key, self.random_value())).await?,
+            Layout::Plain | Layout::Blobs => {
+                self.session.execute_unpaged(&self.write, (key, self.random_value())).await?
+            }
             Layout::Indexed => self.session.execute_unpaged(&self.write, (key, self.random_value(), key)).await?,
             Layout::Vectors => self.session.execute_unpaged(&self.write, (key, self.random_vector())).await?,
             Layout::Series => self.session.execute_unpaged(&self.write, Series(self.table.keys).row(key)).await?,
@@ -179,6 +187,9 @@ impl Workload {
     async fn read(&self, key: i64) -> Result<()> {
         if let Layout::Columns = self.table.layout {
             return wide::read_wide_row(&self.session, &self.select, key).await;
+        }
+        if let Layout::Blobs = self.table.layout {
+            return self.read_rows((key,), 1).await;
         }
         let rows = self.session.execute_unpaged(&self.select, (key,)).await?.into_rows_result()?;
         match rows.maybe_first_row::<(i64, &[u8])>()? {
