@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use futures_util::future::join_all;
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 use trefoil_proto::v1::Consistency;
 
 use crate::wait::PATIENCE;
@@ -99,8 +99,8 @@ impl Answer {
     }
 }
 
-/// Receives an answer and the time of its arrival.
-pub(super) type Reply = oneshot::Sender<(Answer, Instant)>;
+/// Receives an answer.
+pub(super) type Reply = oneshot::Sender<Answer>;
 
 /// The requests that a protocol's task has yet to send.
 pub(super) type Outgoing = mpsc::UnboundedReceiver<(Request, Reply)>;
@@ -109,7 +109,7 @@ pub(super) type Outgoing = mpsc::UnboundedReceiver<(Request, Reply)>;
 pub(super) struct Connection(mpsc::UnboundedSender<(Request, Reply)>);
 
 /// A request in flight.
-pub(super) struct Pending(oneshot::Receiver<(Answer, Instant)>);
+pub(super) struct Pending(oneshot::Receiver<Answer>);
 
 impl Connection {
     pub(super) fn new() -> (Connection, Outgoing) {
@@ -131,12 +131,8 @@ impl Connection {
 }
 
 impl Pending {
-    pub(super) async fn answer(self) -> Answer {
-        self.answer_and_time().await.0
-    }
-
     /// Panics if the node never answers.
-    pub(super) async fn answer_and_time(self) -> (Answer, Instant) {
+    pub(super) async fn answer(self) -> Answer {
         let answered = timeout(PATIENCE, self.0).await.expect("the node answers every request");
         answered.expect("the node keeps the connection open")
     }

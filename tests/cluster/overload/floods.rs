@@ -1,7 +1,5 @@
 //! A slowed node that gets more requests than it can serve: the adaptive limit, reserved room, scans and deadlines.
 
-use std::slice;
-
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
@@ -56,21 +54,21 @@ async fn flood_of_writes(protocol: Protocol) {
     nodes.set_adaptive_limit(Some(AdaptiveLimit::default())).await;
     let noisy = nodes.connect(1, protocol, Tenant::Host(2)).await;
     let quiet = nodes.connect(1, protocol, Tenant::Host(3)).await;
-    let flood = offer(slice::from_ref(&noisy), FLOOD_RATE, Request::write, async {
+    let flood = offer(&noisy, FLOOD_RATE, Request::write, async {
         nodes.until_metric(&refusals("queue"), |count| count > 0).await;
         nodes.until_metric("trefoil_requests_queued", |count| count > 0).await;
         reserved_traffic_passes(&nodes).await;
         point_reads_succeed(&quiet).await;
     });
-    let (samples, mut rows) = (flood.await.samples().await, Vec::new());
-    for (key, sample) in (0..).zip(&samples) {
-        match &sample.answer {
+    let (answers, mut rows) = (flood.await, Vec::new());
+    for (key, answer) in (0..).zip(&answers) {
+        match answer {
             Answer::Served => rows.push((key, key)),
             other => assert_eq!(*other, Answer::refused("queue")),
         }
     }
     assert!(!rows.is_empty(), "the flooding tenant was not served at all");
-    nodes.until_metric(&refusals("queue"), |count| count == samples.len() - rows.len()).await;
+    nodes.until_metric(&refusals("queue"), |count| count == answers.len() - rows.len()).await;
     nodes.until_metric("trefoil_requests_queued", |count| count == 0).await;
     nodes.until_metric("trefoil_requests_in_flight", |count| count == 0).await;
     point_reads_succeed(&noisy).await;
@@ -95,19 +93,19 @@ async fn flood_of_scans(nodes: &Nodes, limit: &str) {
     let mut refused = 0;
     for protocol in PROTOCOLS {
         let connection = nodes.connect(1, protocol, Tenant::Host(2)).await;
-        let flood = offer(slice::from_ref(&connection), FLOOD_RATE, Request::scan, async {
+        let flood = offer(&connection, FLOOD_RATE, Request::scan, async {
             nodes.until_metric(&refusals(limit), |count| count > refused).await;
             point_reads_succeed(&connection).await;
         });
-        let (samples, mut served) = (flood.await.samples().await, 0);
-        for sample in &samples {
-            match &sample.answer {
+        let (answers, mut served) = (flood.await, 0);
+        for answer in &answers {
+            match answer {
                 Answer::Served => served += 1,
                 other => assert_eq!(*other, Answer::refused(limit), "{protocol:?}"),
             }
         }
-        assert!(0 < served && served < samples.len(), "{protocol:?}: {served} of {} scans served", samples.len());
-        refused += samples.len() - served;
+        assert!(0 < served && served < answers.len(), "{protocol:?}: {served} of {} scans served", answers.len());
+        refused += answers.len() - served;
     }
 }
 

@@ -1,7 +1,6 @@
 //! Admission control, and requests that are interrupted. This file starts the nodes.
 //!
 //! ```text
-//!   benchmark.rs   goodput and latency under overload, measured and printed
 //!   connection.rs  many requests in flight over gRPC (pipe.rs) or CQL (native.rs), never retried
 //!   heavy.rs       expensive requests on all ports
 //!   open_loop.rs   requests at a fixed rate
@@ -9,7 +8,6 @@
 //!
 //! The other files are tests. Without authentication a tenant is a client address, so they connect from 127.0.0.x.
 
-mod benchmark;
 mod connection;
 mod fixed_limit;
 mod floods;

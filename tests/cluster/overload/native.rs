@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 use trefoil_proto::v1::Consistency;
 
 use super::connection::{Answer, Connection, Kind, Outgoing, PASSWORD, Reply, Request, Tenant};
@@ -104,7 +104,7 @@ async fn exchange(mut outgoing: Outgoing, mut socket: TcpStream, statements: Sta
                 while let Some(frame) = take_frame(&mut input) {
                     let reply = in_flight.remove(&frame.stream).expect("one answer per request");
                     free_streams.push(frame.stream);
-                    drop(reply.send((classify(frame), Instant::now())));
+                    drop(reply.send(classify(frame)));
                 }
             }
         }

@@ -7,7 +7,6 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use hyper_util::rt::TokioIo;
 use tokio::sync::mpsc;
-use tokio::time::Instant;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::transport::Endpoint;
 use tonic::{Code, Streaming};
@@ -63,7 +62,7 @@ async fn exchange(
                         pipe_answer::Result::Error(error) => classify(&error),
                         _ => Answer::Served,
                     };
-                    drop(reply.send((answer, Instant::now())));
+                    drop(reply.send(answer));
                 }
             }
         }
