@@ -37,6 +37,8 @@ const STALE_US: u64 = 10 * LOOK_US;
 pub struct Foreground {
     lanes: Vec<Handle>,
     seen: Mutex<Seen>,
+    /// The time of the steps since the last rest, in microseconds.
+    unrested_us: Mutex<u64>,
 }
 
 /// What was seen of the lanes.
@@ -52,7 +54,7 @@ impl Foreground {
     /// Lanes by their runtimes, of one thread each.
     pub fn new(lanes: Vec<Handle>) -> Foreground {
         let seen = Mutex::new(Seen { at: clock::now(), busy: Duration::ZERO, share: 0.0 });
-        Foreground { lanes, seen }
+        Foreground { lanes, seen, unrested_us: Mutex::new(0) }
     }
 
     /// Blocks for as long as somebody should rest who has worked since `since`, which is now afterwards.
@@ -63,6 +65,24 @@ impl Foreground {
         }
         std::thread::sleep(rest(Duration::from_micros(worked_us), self.share()));
         *since = clock::now();
+    }
+
+    /// Runs one blocking step of background work, and then rests. Short steps of all callers add up until they are
+    /// worth a rest.
+    pub(crate) fn step<T>(&self, work: impl FnOnce() -> T) -> T {
+        let began = clock::now();
+        let result = work();
+        if let Some(worked) = self.add_work(clock::now().since_us(began)) {
+            std::thread::sleep(rest(worked, self.share()));
+        }
+        result
+    }
+
+    /// Counts a step, and returns the work for which its caller must rest.
+    fn add_work(&self, worked_us: u64) -> Option<Duration> {
+        let mut unrested_us = self.unrested_us.lock();
+        *unrested_us += worked_us;
+        (*unrested_us >= TURN_US).then(|| Duration::from_micros(std::mem::take(&mut *unrested_us)))
     }
 
     /// Whether [`Foreground::give_way`] would rest now.
@@ -107,6 +127,13 @@ mod tests {
         let rests = [0.0, 0.25, 0.625, 1.0].map(|share| rest(worked, share).as_millis());
         assert_eq!(rests, [0, 0, 20, 40]);
         assert_eq!(rest(Duration::from_secs(9), 1.0), REST_MAX);
+    }
+
+    #[test]
+    fn short_steps_add_up_to_rests() {
+        let foreground = Foreground::new(Vec::new());
+        let rested: Vec<Duration> = (0..100).filter_map(|_| foreground.add_work(TURN_US / 4)).collect();
+        assert_eq!(rested, [Duration::from_micros(TURN_US); 25]);
     }
 
     #[test]

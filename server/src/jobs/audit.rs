@@ -11,7 +11,7 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, join_all};
 use tonic::Status;
-use trefoil::model::{Instant, Stamp};
+use trefoil::model::Stamp;
 use trefoil::received::Slice;
 use trefoil::repair::audit::{Action, Audit, Call, Input, Local, Replies, Serving, Sessions, Standing};
 use trefoil::repair::outcome::{AuditOutcome, AuditTask};
@@ -127,18 +127,15 @@ impl Auditor {
         const ABORTED: &str = "the task was aborted";
         let mut serving = off_runtime(move || Serving::new(body)).await.ok_or(ABORTED)??;
         let mut pins = Pins(&self.cluster.shared.replication, Vec::new());
-        let (mut input, mut unrested_us) = (Input::Continue, 0);
+        let mut input = Input::Continue;
         loop {
             let (cluster, sessions) = (self.cluster.clone(), self.sessions.clone());
             let stepped = off_runtime(move || {
-                // Short steps add up until they are worth a rest.
-                let mut since = Instant(clock::now().0.saturating_sub(unrested_us));
-                let action = step(&cluster, &sessions, &mut serving, input);
-                cluster.foreground.give_way(&mut since);
-                (serving, action, clock::now().since_us(since))
+                let action = cluster.foreground.step(|| step(&cluster, &sessions, &mut serving, input));
+                (serving, action)
             });
             let action;
-            (serving, action, unrested_us) = stepped.await.ok_or(ABORTED)?;
+            (serving, action) = stepped.await.ok_or(ABORTED)?;
             input = Input::Continue;
             match action? {
                 Action::Throttle(bytes) => self.disk.pass(bytes).await,

@@ -21,7 +21,6 @@ use trefoil_proto::convert::peer as convert;
 use trefoil_proto::v1;
 use trefoil_proto::v1::replication_call::Call;
 
-use crate::clock;
 use crate::cluster::Cluster;
 
 /// How long one page may take.
@@ -190,14 +189,12 @@ pub(crate) async fn serve_page(
         known.iter().take(REPLICAS_MAX).filter_map(|bytes| bytes[..].try_into().ok().map(Digest)).collect();
     let (store, foreground) = (cluster.shared.replica.store().clone(), cluster.foreground.clone());
     let throttle = cluster.shared.replication.throttle_of(&cluster.state(), Some(table));
-    let answer = throttle.read(move || {
-        let mut since = clock::now();
+    let read = move || -> trefoil::Result<_> {
         let (page, cost) = store.read_with_cost(&command, Access::Disk)?;
         store.sync()?;
-        let answer = PageAnswer::of(page, &known);
-        foreground.give_way(&mut since);
-        Ok((answer, cost))
-    });
+        Ok((PageAnswer::of(page, &known), cost))
+    };
+    let answer = throttle.read(move || foreground.step(read));
     let (answer, cost) = answer.await.unwrap_or(Err(trefoil::Error::Stopped))?;
     // After the read, because a suspension may have begun during it.
     check_suspension_count(cluster, table, suspension_count)?;

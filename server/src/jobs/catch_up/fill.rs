@@ -16,7 +16,6 @@ use trefoil_proto::v1;
 use super::compare::Pin;
 use super::copy::{count_import, log_all};
 use super::stream::{ABORTED, with_local};
-use crate::clock;
 use crate::cluster::Cluster;
 use crate::replication::wait_for_epoch;
 
@@ -33,9 +32,7 @@ pub(super) async fn fill_differences(cluster: &Arc<Cluster>, slice: Slice, sourc
         let (node, input) = (cluster.clone(), std::mem::take(&mut answer));
         let throttle = throttle_of(&fill);
         let stepped = throttle.read(move || {
-            let mut since = clock::now();
-            let action = with_local(&node, |local| fill.step(local, input));
-            node.foreground.give_way(&mut since);
+            let action = node.foreground.step(|| with_local(&node, |local| fill.step(local, input)));
             (fill, action)
         });
         let action;

@@ -34,21 +34,18 @@ pub(super) async fn receive(cluster: &Arc<Cluster>, task: Task) -> Result<(), St
     let (keyspace, replication) = (task.keyspace, &cluster.shared.replication);
     let vnodes: Vec<_> = task.vnodes.keys().copied().collect();
     let (mut receiver, (sender, mut replies)) = (Receiver::new(cluster.node(), task), mpsc::unbounded_channel());
-    let (mut result, mut unrested_us, started) = (Ok(()), 0, clock::now());
+    let (mut result, started) = (Ok(()), clock::now());
     loop {
         while let Ok((id, reply)) = replies.try_recv() {
             receiver.reply(id, reply);
         }
         let node = cluster.clone();
         let stepped = off_runtime(move || {
-            // Short steps add up until they are worth a pause.
-            let mut since = Instant(clock::now().0.saturating_sub(unrested_us));
-            let action = with_local(&node, |local| receiver.step(local));
-            node.foreground.give_way(&mut since);
-            (receiver, action, clock::now().since_us(since))
+            let action = node.foreground.step(|| with_local(&node, |local| receiver.step(local)));
+            (receiver, action)
         });
         let action;
-        (receiver, action, unrested_us) = stepped.await.ok_or(ABORTED)?;
+        (receiver, action) = stepped.await.ok_or(ABORTED)?;
         match action {
             Action::Call(calls) => {
                 for call in calls {
@@ -148,11 +145,8 @@ pub(crate) async fn serve_stream(cluster: &Arc<Cluster>, body: Bytes) -> Result<
     let (node, is_read, is_fill) = (cluster.clone(), request.is_read(), request.is_fill());
     let throttle = replication.throttle_of(&cluster.state(), request.table());
     let answer = move || {
-        let mut since = clock::now();
-        let reply =
-            with_local(&node, |local| stream::answer(local, &node.shared.replication.streaming().sessions, request));
-        node.foreground.give_way(&mut since);
-        reply
+        let sessions = &node.shared.replication.streaming().sessions;
+        node.foreground.step(|| with_local(&node, |local| stream::answer(local, sessions, request)))
     };
     let reply = if is_read { throttle.read(answer).await } else { off_runtime(answer).await };
     let reply = reply.ok_or(ABORTED)??;
