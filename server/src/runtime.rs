@@ -10,8 +10,9 @@ use std::io;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use tokio::runtime::Builder;
+use tokio::runtime::{Builder, Handle};
 use tokio::sync::{Semaphore, oneshot};
+use tokio::task::JoinSet;
 
 pub use crate::compat::runtime::{Sockets, accept};
 use crate::priority::{Behind, step_back};
@@ -42,9 +43,20 @@ pub(crate) async fn on_own_thread<T: Send + 'static>(
     receiver.await.ok()
 }
 
+/// Runs `task` on another runtime, whose priority its blocking work then has. Dropping the future cancels the task.
+/// `None` if it panicked, or that runtime has stopped.
+pub(crate) async fn run_on<T: Send + 'static>(
+    runtime: &Handle,
+    task: impl Future<Output = T> + Send + 'static,
+) -> Option<T> {
+    let mut tasks = JoinSet::new();
+    tasks.spawn_on(task, runtime);
+    tasks.join_next().await?.ok()
+}
+
 /// A thread with a runtime on which tasks can be started from anywhere.
 pub struct ThreadRuntime {
-    handle: tokio::runtime::Handle,
+    handle: Handle,
     stop: Option<oneshot::Sender<()>>,
     thread: Option<JoinHandle<()>>,
 }
@@ -81,7 +93,7 @@ impl ThreadRuntime {
     }
 
     /// Where tasks of this runtime are started.
-    pub fn handle(&self) -> &tokio::runtime::Handle {
+    pub fn handle(&self) -> &Handle {
         &self.handle
     }
 }
@@ -103,6 +115,7 @@ impl Drop for ThreadRuntime {
 #[cfg(target_os = "linux")]
 #[allow(clippy::unwrap_used, reason = "tests")]
 mod tests {
+    use futures_util::FutureExt;
     use rustix::process::getpriority_process;
 
     use super::*;
@@ -117,6 +130,21 @@ mod tests {
             assert_eq!(runtime.block_on(on_own_thread(&THREADS, || THREADS.available_permits())), Some(0));
         }
         drop(release);
+    }
+
+    #[tokio::test]
+    async fn a_task_on_another_runtime_blocks_at_its_priority_and_ends_with_its_caller() {
+        let priority = || getpriority_process(None).unwrap();
+        let behind = ThreadRuntime::start_behind("behind", Behind::Short).unwrap();
+        let blocking = run_on(behind.handle(), async move { tokio::task::spawn_blocking(priority).await.unwrap() });
+        assert_eq!(blocking.await, Some(priority() + 5));
+        let (held, released) = oneshot::channel::<()>();
+        let endless = run_on(behind.handle(), async move {
+            let _held = held;
+            std::future::pending::<()>().await;
+        });
+        assert_eq!(endless.now_or_never(), None);
+        assert!(tokio::time::timeout(Duration::from_secs(60), released).await.is_ok());
     }
 
     /// Tasks of a thread that steps back, and what they wait for off it, do not come before a lane.

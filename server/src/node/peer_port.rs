@@ -26,7 +26,7 @@ use crate::net::connections::Connection;
 use crate::net::listen;
 use crate::peers::{PeerEvents, PeerService, ReplyQueue};
 use crate::replication::{HeardClocks, handshake};
-use crate::runtime::ThreadRuntime;
+use crate::runtime::{ThreadRuntime, run_on};
 
 /// The part of a node that peers can reach from the first moment on.
 pub(super) struct PeerPort {
@@ -172,6 +172,12 @@ impl PeerEvents for LanePort {
                 || matches!(kind, K::Observe | K::TopologyProgress | K::Top);
         let own = if is_own { self.port.admin.get() } else { None };
         match own {
+            // A lane's blocking threads have the priority of requests.
+            Some(admin) if kind == K::Stream => {
+                let admin = admin.clone();
+                let answered = run_on(&self.port.replicating, async move { admin.answer(kind, body).await }).await;
+                answered.ok_or_else(|| Status::unavailable("the task was aborted"))?
+            }
             Some(admin) => admin.answer(kind, body).await,
             None if kind == K::Report => Ok(clock_check::report_while_starting()),
             None => self.port.bootstrap.handle(kind, body).await.map_err(Status::from),
