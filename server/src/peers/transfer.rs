@@ -3,8 +3,9 @@
 use std::pin::Pin;
 use std::time::Duration;
 
-use futures_util::{Stream, stream};
+use futures_util::{Stream, StreamExt, stream};
 use prost::Message;
+use tokio::task::yield_now;
 use tokio::time::timeout;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status, Streaming};
@@ -64,6 +65,17 @@ async fn receive(
     payload.ok_or_else(|| Status::aborted("a transfer between nodes ended before its last part"))
 }
 
+/// The parts of a response. The lane that sends them polls its sockets between any two, so that requests do not wait
+/// for the whole of it.
+fn response_parts(v1::CallResponse { body, node_id }: v1::CallResponse) -> impl Stream<Item = v1::MessagePart> + Send {
+    stream::iter(Parts::of(body).enumerate()).then(move |(number, part)| async move {
+        if number > 0 {
+            yield_now().await;
+        }
+        v1::MessagePart { node_id, ..part }
+    })
+}
+
 #[tonic::async_trait]
 impl<E: PeerEvents> PeerTransfer for PeerService<E> {
     type CallStream = Pin<Box<dyn Stream<Item = Result<v1::MessagePart, Status>> + Send>>;
@@ -74,8 +86,21 @@ impl<E: PeerEvents> PeerTransfer for PeerService<E> {
         let request =
             v1::CallRequest::decode(request.body).map_err(|error| Status::invalid_argument(error.to_string()))?;
         let response = Peer::call(self, Request::from_parts(metadata, extensions, request)).await?.into_inner();
-        let node_id = response.node_id;
-        let parts = Parts::of(response.body).map(move |part| v1::MessagePart { node_id, ..part });
-        Ok(Response::new(Box::pin(stream::iter(parts.map(Ok)))))
+        Ok(Response::new(Box::pin(response_parts(response).map(Ok))))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    #[test]
+    fn a_response_yields_between_its_parts() {
+        let response = v1::CallResponse { body: vec![0; 600 << 10].into(), node_id: 7 };
+        let mut parts = std::pin::pin!(response_parts(response));
+        let polled = [(); 5].map(|()| parts.next().now_or_never().flatten().map(|part| (part.node_id, part.last)));
+        assert_eq!(polled, [Some((7, false)), None, Some((7, false)), None, Some((7, true))]);
     }
 }
