@@ -77,13 +77,15 @@ struct Flow<T> {
     last_batch: u64,
     batch_max: u64,
     limit: QueueLimit,
-    window: Window,
+    /// For other requests, and for reads.
+    windows: [Window; 2],
     visited: Instant,
 }
 
 #[derive(Debug)]
 struct Waiting<T> {
     request: T,
+    is_read: bool,
     arrived: Instant,
     deadline: Instant,
 }
@@ -113,6 +115,17 @@ impl<T> FairQueue<T> {
 
     /// Adds a request.
     pub fn push(&mut self, key: FlowKey, request: T, deadline: Instant, now: Instant) {
+        self.add(key, Waiting { request, is_read: false, arrived: now, deadline });
+    }
+
+    /// Adds a request that only reads.
+    #[doc(hidden)]
+    pub fn push_read(&mut self, key: FlowKey, request: T, deadline: Instant, now: Instant) {
+        self.add(key, Waiting { request, is_read: true, arrived: now, deadline });
+    }
+
+    fn add(&mut self, key: FlowKey, waiting: Waiting<T>) {
+        let now = waiting.arrived;
         if now.since_us(self.swept) >= RECENT_US {
             self.swept = now;
             self.flows.retain(|_, flow| flow.is_in_use(now));
@@ -124,7 +137,7 @@ impl<T> FairQueue<T> {
             self.ready.insert((flow.virtual_us, key));
         }
         flow.visited = now;
-        flow.waiting.push_back(Waiting { request, arrived: now, deadline });
+        flow.waiting.push_back(waiting);
     }
 
     /// Takes the next requests.
@@ -179,31 +192,34 @@ impl<T> Flow<T> {
             last_batch: 0,
             batch_max: 1,
             limit: QueueLimit::new(now),
-            window: Window::default(),
+            windows: [Window::default(), Window::for_reads()],
             visited: now,
         }
     }
 
     fn is_in_use(&self, now: Instant) -> bool {
-        !self.waiting.is_empty() || !self.window.is_empty() || now.since_us(self.visited) < RECENT_US
+        !self.waiting.is_empty() || !self.windows.iter().all(Window::is_empty) || now.since_us(self.visited) < RECENT_US
     }
 
     /// `None` if all requests must keep waiting.
     fn take(&mut self, key: &FlowKey, settings: Option<AdaptiveLimit>, now: Instant) -> Option<Batch<T>> {
         let mut batch = Batch { flow: key.clone(), start: Vec::new(), shed: Vec::new(), expired: Vec::new() };
-        let mut room = self.batch_max;
+        let mut room = [u64::MAX; 2];
         if let Some(settings) = settings {
             self.shed(settings, now, &mut batch.shed);
             if !key.is_slow {
-                room = room.min(self.window.room(settings, now));
+                room = self.windows.each_mut().map(|window| window.room(settings, now));
             }
         }
-        while let Some(next) = self.waiting.pop_front_if(|next| room > 0 || next.deadline <= now) {
+        while let Some(next) = self.waiting.pop_front_if(|next| {
+            next.deadline <= now || (room[usize::from(next.is_read)] > 0 && (batch.start.len() as u64) < self.batch_max)
+        }) {
             if next.deadline <= now {
                 batch.expired.push(next.request);
             } else {
-                batch.start.push((next.request, self.window.start()));
-                room -= 1;
+                let class = usize::from(next.is_read);
+                batch.start.push((next.request, self.windows[class].start()));
+                room[class] -= 1;
             }
         }
         self.limit.on_start(batch.start.len());

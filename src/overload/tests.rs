@@ -4,7 +4,7 @@
 use std::num::NonZeroU32;
 
 use super::shares::RECENT_US;
-use super::window::WINDOW_MIN;
+use super::window::{READS_MIN, WINDOW_MIN};
 use super::*;
 use crate::metadata::{AdaptiveLimit, Quota, TrafficLimits};
 use crate::model::Instant;
@@ -202,4 +202,24 @@ fn a_full_window_holds_only_its_flow() {
     assert_eq!(running.iter().map(|(is_slow, _)| is_slow).sum::<u64>(), 100);
     drop(running);
     assert_eq!(next(&mut queue, 0, 1).start.len(), 1);
+}
+
+#[test]
+fn reads_have_a_smaller_window_of_their_own() {
+    let mut queue = FairQueue::default();
+    queue.set_limit(Some(AdaptiveLimit::default()));
+    let start_all = |queue: &mut FairQueue<u64>| {
+        let mut running = Vec::new();
+        while let Next::Batch(batch) = queue.next(Instant(0)) {
+            running.extend(batch.start);
+            queue.charge(batch.flow, Instant(0), Instant(1));
+        }
+        running
+    };
+    (0..WINDOW_MIN).for_each(|_| queue.push(flow("a"), 0, NEVER, Instant(0)));
+    (0..1_000).for_each(|_| queue.push_read(flow("a"), 1, NEVER, Instant(0)));
+    assert_eq!(start_all(&mut queue).len() as u64, WINDOW_MIN + READS_MIN);
+    // Within one period, the window of other requests would double in each round.
+    let rounds = [(); 5].map(|()| start_all(&mut queue).len() as u64);
+    assert!(rounds.is_sorted() && (READS_MIN + 1..2 * READS_MIN).contains(&rounds[4]), "{rounds:?}");
 }

@@ -3,6 +3,9 @@
 //! If a disk or a replica is the bottleneck, requests would start at once and wait there, unseen by the adaptive limit.
 //! The window is the number that finished during the last period, so by Little's law it is full when requests take
 //! longer than a period. Further requests then wait in the flow's queue.
+//!
+//! Reads have a smaller window of their own. They wait for no sync, and most of their work comes after their start: a
+//! thread could start far more than it can finish, and the requests of all other tenants would wait behind those.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -16,8 +19,13 @@ const PERIOD_TARGETS: u64 = 25;
 /// The window of a flow that has finished nothing recently, in requests.
 pub(super) const WINDOW_MIN: u64 = 32;
 
+/// The window of reads is this many requests, and those that finish in this many target delays.
+pub(super) const READS_MIN: u64 = 16;
+const READ_TARGETS: u64 = 2;
+
 #[derive(Debug, Default)]
 pub(super) struct Window {
+    is_for_reads: bool,
     started: u64,
     finished: Arc<AtomicU64>,
     /// When the current period began, and the value of `finished` then.
@@ -30,6 +38,10 @@ pub(super) struct Window {
 pub struct Running(Arc<AtomicU64>);
 
 impl Window {
+    pub(super) fn for_reads() -> Window {
+        Window { is_for_reads: true, ..Window::default() }
+    }
+
     /// How many more requests may start.
     pub(super) fn room(&mut self, settings: AdaptiveLimit, now: Instant) -> u64 {
         let (finished, period_us) = (self.finished(), PERIOD_TARGETS * u64::from(settings.target_us));
@@ -38,7 +50,11 @@ impl Window {
             self.finished_in_last_period = (finished - self.period.1) * period_us / elapsed_us;
             self.period = (now, finished);
         }
-        let size = WINDOW_MIN + self.finished_in_last_period.max(finished - self.period.1);
+        let recent = self.finished_in_last_period.max(finished - self.period.1);
+        let size = match self.is_for_reads {
+            true => READS_MIN + recent * READ_TARGETS / PERIOD_TARGETS,
+            false => WINDOW_MIN + recent,
+        };
         size.saturating_sub(self.started - finished)
     }
 

@@ -3,6 +3,7 @@
 //! With the fixed limit, a point request starts as soon as it is admitted. Scans, and all requests while the adaptive
 //! limit is on, wait in the queue.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
@@ -25,7 +26,7 @@ use crate::clock;
 use crate::memory::Account;
 use crate::metrics::labels::Kind;
 
-/// How long the queue waits when all its flows have a full window.
+/// How long the queue waits when all its flows have a full window, unless a request ends earlier.
 const HELD_PAUSE: Duration = Duration::from_millis(1);
 
 /// A group reserves room for at most this many requests in advance.
@@ -79,8 +80,19 @@ pub(super) enum Job {
 pub(super) struct JobQueue {
     jobs: Mutex<FairQueue<Job>>,
     filled: Notify,
+    /// Whether its jobs wait for running ones to end.
+    is_held: AtomicBool,
     /// Held by the one running scan that may take its next step.
     scan_turn: tokio::sync::Mutex<()>,
+}
+
+impl JobQueue {
+    /// Requests may have ended.
+    pub(super) fn wake_if_held(&self) {
+        if self.is_held.load(Ordering::Relaxed) {
+            self.filled.notify_one();
+        }
+    }
 }
 
 impl<'a> Entrance<'a> {
@@ -105,7 +117,8 @@ impl<'a> Entrance<'a> {
     }
 
     pub(super) fn enqueue(&self, flow: FlowKey, job: Job, deadline: Instant) {
-        self.lane.queue.jobs.lock().push(flow, job, deadline, self.now);
+        let push = if job.kind() == Kind::Read { FairQueue::push_read } else { FairQueue::push };
+        push(&mut self.lane.queue.jobs.lock(), flow, job, deadline, self.now);
         self.lane.queue.filled.notify_one();
     }
 
@@ -185,7 +198,12 @@ impl Lane {
                     yield_now().await;
                     yield_now().await;
                 }
-                Next::Held => drop(tokio::time::timeout(HELD_PAUSE, self.queue.filled.notified()).await),
+                Next::Held => {
+                    self.queue.is_held.store(true, Ordering::Relaxed);
+                    // Either outcome is a reason to look again.
+                    let _ = tokio::time::timeout(HELD_PAUSE, self.queue.filled.notified()).await;
+                    self.queue.is_held.store(false, Ordering::Relaxed);
+                }
                 Next::Empty => self.queue.filled.notified().await,
             }
             turn_began = clock::now();

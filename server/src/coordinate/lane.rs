@@ -88,6 +88,7 @@ impl Lane {
         if was_idle && !in_flight.is_idle() {
             self.busy.notify_one();
         }
+        self.queue.wake_if_held();
         result
     }
 

@@ -82,6 +82,19 @@ fn a_tenant_at_100_times_its_share_hardly_delays_another() {
     }
 }
 
+/// A thread can start 25 times as many of these reads as it can finish.
+#[test]
+fn a_flood_of_reads_leaves_little_started_work_ahead_of_another_tenant() {
+    let sources = [source("quiet", &[(10.0, 0.1)]), source("noisy", &[(10.0, 10.0)])];
+    let sources = sources.map(|source| Source { is_read: true, ..source });
+    for seed in SEEDS {
+        let run = run(seed, &adaptive(), 0, &sources);
+        let [quiet, noisy] = [0, 1].map(|source| run.figures(source, 0.0, 10.0));
+        println!("seed {seed}: {quiet:?}\n  {noisy:?}");
+        assert!(quiet.refused == 0 && quiet.p99_us < 25_000 && quiet.goodput + noisy.goodput >= 0.9);
+    }
+}
+
 #[test]
 fn greedy_tenants_get_equal_shares_of_the_thread_and_of_a_quota() {
     let table = with_rate(Subject::Table("shop".to_owned(), "carts".to_owned()), 0.5);

@@ -15,6 +15,8 @@ use crate::random::Random;
 const POINT_US: u64 = 250;
 const SCAN_US: u64 = 2_500;
 const ADMIT_US: u64 = 1;
+/// The part of a read's time that its start takes. The rest follows the replicas' replies.
+const READ_START_US: u64 = 10;
 /// The time from a request's start to its answer, without queues.
 const REPLICAS_US: u64 = 1_000;
 const TIMEOUT_US: u64 = 500_000;
@@ -29,6 +31,7 @@ pub const CAPACITY: f64 = 1e6 / (POINT_US + ADMIT_US) as f64;
 pub struct Source {
     pub role: &'static str,
     pub is_scan: bool,
+    pub is_read: bool,
     /// Requests that arrive together; 0 means 1.
     pub burst: usize,
     /// Durations in seconds, each with a rate as a multiple of [`CAPACITY`].
@@ -98,7 +101,12 @@ pub fn run(seed: u64, limits: &TrafficLimits, disk_us: u64, sources: &[Source]) 
     };
     node.queue.set_limit(limits.adaptive);
     while !arrivals.is_empty() || node.in_flight > 0 {
-        while let Some((done, request, _)) = node.running.pop_front_if(|(done, ..)| *done <= node.now) {
+        let polled = node.now;
+        while let Some((mut done, request, _)) = node.running.pop_front_if(|(done, ..)| *done <= polled) {
+            if sources[request.source].is_read {
+                node.now += POINT_US - READ_START_US;
+                done = node.now;
+            }
             let outcome = if done <= request.sent + TIMEOUT_US { Outcome::Served } else { Outcome::TimedOut };
             node.finish(&request, done, outcome);
         }
@@ -138,7 +146,7 @@ fn arrivals(seed: u64, sources: &[Source]) -> VecDeque<(u64, usize)> {
 impl Node<'_> {
     fn admit(&mut self, source: usize, sent: u64) {
         self.now += ADMIT_US;
-        let (Source { role, is_scan, .. }, now) = (&self.sources[source], Instant(self.now));
+        let (Source { role, is_scan, is_read, .. }, now) = (&self.sources[source], Instant(self.now));
         let caller = Caller { role: Some((*role).into()), address: None };
         let flow = FlowKey { tenant: caller.tenant(), is_scan: *is_scan, is_slow: false };
         let claim = Claim::of(self.limits, &caller, &[("shop", "carts")]);
@@ -148,7 +156,8 @@ impl Node<'_> {
         {
             self.in_flight += 1;
             self.run.in_flight_max = self.run.in_flight_max.max(self.in_flight);
-            self.queue.push(flow, Request { source, sent, claim }, Instant(sent + TIMEOUT_US), now);
+            let push = if *is_read { FairQueue::push_read } else { FairQueue::push };
+            push(&mut self.queue, flow, Request { source, sent, claim }, Instant(sent + TIMEOUT_US), now);
         } else {
             self.run.answers.push((source, sent, self.now - sent, Outcome::Refused));
         }
@@ -164,7 +173,8 @@ impl Node<'_> {
             batch.expired.iter().for_each(|request| self.finish(request, began, Outcome::TimedOut));
             for (request, running) in batch.start {
                 self.run.started_late += usize::from(began > request.sent + TIMEOUT_US);
-                self.now += if batch.flow.is_scan { SCAN_US } else { POINT_US };
+                let point_us = if self.sources[request.source].is_read { READ_START_US } else { POINT_US };
+                self.now += if batch.flow.is_scan { SCAN_US } else { point_us };
                 self.disk_free = self.disk_free.max(self.now) + self.disk_us;
                 self.running.push_back((self.disk_free + REPLICAS_US, request, running));
             }
