@@ -61,6 +61,7 @@ struct Node {
     client_address: SocketAddr,
     peer_address: SocketAddr,
     http_address: SocketAddr,
+    cql_address: Option<SocketAddr>,
 }
 
 /// What the settings of nodes say beside who they are.
@@ -68,6 +69,8 @@ struct Node {
 pub struct Settings {
     /// Memory of all memtables.
     pub memtable_mib: u64,
+    /// Whether they have a CQL port. Drivers need one port number for all, so node N then uses 127.0.0.N.
+    pub serves_cql: bool,
     /// Sections of their own.
     pub sections: String,
     /// What their environment has beside that of this process.
@@ -78,10 +81,11 @@ impl Node {
     fn settings(&self, members: &str, settings: &Settings) -> String {
         let Node { zone, name, client_address, peer_address, http_address, .. } = self;
         let Settings { memtable_mib, sections, .. } = settings;
+        let cql_address = self.cql_address.map_or("none".to_owned(), |address| address.to_string());
         format!(
             "[cluster]\nname = \"bench\"\ninitial_members = [{members}]\n[node]\ndata_dir = \"{name}\"\n\
              region = \"local\"\nzone = \"{zone}\"\nclient_address = \"{client_address}\"\n\
-             peer_address = \"{peer_address}\"\nhttp_address = \"{http_address}\"\n\
+             peer_address = \"{peer_address}\"\nhttp_address = \"{http_address}\"\ncql_address = \"{cql_address}\"\n\
              [storage]\nmemtable_mib = {memtable_mib}\ncache_mib = 256\n[log]\nlevel = \"warn\"\n{sections}"
         )
     }
@@ -91,16 +95,18 @@ impl Cluster {
     /// Starts the nodes in a new directory.
     pub fn start(binary: &Path, settings: &Settings) -> Result<Cluster> {
         let directory = tempfile::tempdir()?;
-        let addresses = free_addresses(3 * ZONES.len())?;
-        let node = |(zone, of_node): (&'static str, &[SocketAddr])| Node {
+        let addresses = free_addresses(3 * ZONES.len() + 1)?;
+        let cql_port = addresses[3 * ZONES.len()].port();
+        let node = |((zone, of_node), host): ((&'static str, &[SocketAddr]), u8)| Node {
             zone,
             name: format!("{zone}0"),
             process: None,
             client_address: of_node[0],
             peer_address: of_node[1],
             http_address: of_node[2],
+            cql_address: settings.serves_cql.then(|| SocketAddr::from(([127, 0, 0, host], cql_port))),
         };
-        let nodes: Vec<Node> = ZONES.into_iter().zip(addresses.chunks(3)).map(node).collect();
+        let nodes: Vec<Node> = ZONES.into_iter().zip(addresses.chunks(3)).zip(1..).map(node).collect();
         let member = |node: &Node| {
             format!("{{ address = \"{}\", region = \"local\", zone = \"{}\" }}", node.peer_address, node.zone)
         };
@@ -201,6 +207,11 @@ impl Cluster {
     /// Where clients connect.
     pub fn client_addresses(&self) -> impl Iterator<Item = SocketAddr> {
         self.nodes.iter().map(|node| node.client_address)
+    }
+
+    /// Where drivers connect.
+    pub fn cql_addresses(&self) -> impl Iterator<Item = SocketAddr> {
+        self.nodes.iter().filter_map(|node| node.cql_address)
     }
 
     /// Where they tell metrics.

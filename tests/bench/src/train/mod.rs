@@ -1,4 +1,8 @@
 //! The training workload of `server/packaging/build-pgo`: the requests that most clusters spend their time on.
+//!
+//! The compiler optimizes for size whatever does not run here.
+
+mod statements;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -8,6 +12,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use trefoil::cql;
 use trefoil_client::{Client, Consistency};
 
+use crate::backup::bucket::Bucket;
 use crate::cluster::load::{Load, LoopPlan};
 use crate::cluster::{self, Cluster, Settings};
 use crate::measure::{self, Plan};
@@ -16,8 +21,8 @@ use crate::{Result, data};
 const USUAL_IN_FLIGHT: usize = 256;
 const MANY_IN_FLIGHT: usize = 1024;
 
-/// Memtables that hold all rows, and memtables that are flushed all the time.
-const MEMTABLE_MIB: [u64; 2] = [4096, 32];
+/// The sizes of memtables and block cache: large enough for all rows, and much smaller.
+const MEMORY_MIB: [(u64, u64); 2] = [(4096, 256), (32, 16)];
 
 /// How long each load runs.
 const WINDOW: Duration = Duration::from_millis(2_500);
@@ -38,15 +43,18 @@ pub fn run() -> Result<()> {
     measure::run(&Plan::SHORT)?;
     let binary = cluster::binary()?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    for memtable_mib in MEMTABLE_MIB {
-        let mut cluster = Cluster::start(&binary, &Settings { memtable_mib, ..Settings::default() })?;
+    for (memtable_mib, cache_mib) in MEMORY_MIB {
+        let bucket = Bucket::start()?;
+        let mut settings = Settings { serves_cql: true, ..bucket.settings(memtable_mib) };
+        settings.variables.push(("TREFOIL_STORAGE_CACHE_MIB", cache_mib.to_string()));
+        let mut cluster = Cluster::start(&binary, &settings)?;
         runtime.block_on(requests(&mut cluster)).map_err(|error| format!("{error}\n{}", cluster.logs()))?;
         cluster.end()?;
     }
     Ok(())
 }
 
-/// Writes to both tables and reads, then flushes and reads from cached blocks.
+/// Writes to both tables and reads, then flushes and reads from cached blocks. Statements follow.
 async fn requests(cluster: &mut Cluster) -> Result<()> {
     let client = cluster.connect(MANY_IN_FLIGHT).await?;
     for statement in cql::parse(SCHEMA)? {
@@ -61,14 +69,20 @@ async fn requests(cluster: &mut Cluster) -> Result<()> {
         }
         read(&client, in_flight, rows()).await?;
     }
-    if let Some(failed) = client.flush(None).await?.nodes.iter().find(|node| !node.error.is_empty()) {
-        return Err(format!("node {} did not flush: {}", failed.node, failed.error).into());
-    }
+    flush(&client).await?;
     // Reads at ALL fill the cache of every node.
     let warming = stream::iter(0..rows()).map(|row| get(client.clone(), row, Consistency::All));
     warming.buffer_unordered(USUAL_IN_FLIGHT).try_collect::<()>().await?;
     read(&client, USUAL_IN_FLIGHT, rows()).await?;
+    statements::run(cluster, &client).await?;
     cluster.check()
+}
+
+async fn flush(client: &Client) -> Result<()> {
+    match client.flush(None).await?.nodes.iter().find(|node| !node.error.is_empty()) {
+        Some(failed) => Err(format!("node {} did not flush: {}", failed.node, failed.error).into()),
+        None => Ok(()),
+    }
 }
 
 fn plan(in_flight: usize) -> LoopPlan {
