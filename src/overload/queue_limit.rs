@@ -11,7 +11,7 @@ use crate::model::Instant;
 const INTERVAL_TARGETS: u64 = 50;
 
 /// A flow that is idle for more than this fraction of an interval has capacity to spare.
-const IDLE_DIVISOR: u64 = 16;
+const IDLE_DIVISOR: u64 = 64;
 
 /// The interval between adjustments, in microseconds.
 fn interval_us(settings: AdaptiveLimit) -> u64 {
