@@ -181,6 +181,8 @@ async fn strike(cluster: &mut Cluster, proxies: &Proxies, fault: Fault, node: u3
             proxies.mend();
         }
         Fault::DiskFull => {
+            // The node may be restarting after a kill, and cannot start on a full disk.
+            cluster.node_mut(3).ready().await;
             cluster.node(3).disk().fill();
             sleep(lasts).await;
             cluster.node(3).disk().make_room();
