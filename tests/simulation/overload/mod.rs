@@ -91,7 +91,7 @@ fn a_flood_of_reads_leaves_little_started_work_ahead_of_another_tenant() {
         let run = run(seed, &adaptive(), 0, &sources);
         let [quiet, noisy] = [0, 1].map(|source| run.figures(source, 0.0, 10.0));
         println!("seed {seed}: {quiet:?}\n  {noisy:?}");
-        assert!(quiet.refused == 0 && quiet.p99_us < 25_000 && quiet.goodput + noisy.goodput >= 0.9);
+        assert!(quiet.refused == 0 && quiet.p99_us < 12_000 && quiet.goodput + noisy.goodput >= 0.9);
     }
 }
 
