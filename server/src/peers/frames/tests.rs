@@ -139,6 +139,8 @@ async fn messages_of_any_size_arrive_in_order_before_the_end() {
             pair.outbox.operation(operation.clone()).unwrap();
             kept.extend(pair.receive(1).await);
             assert!(pair.receiver.buffer.capacity() < 2 * BUFFER_BYTES);
+            let Some(peer_operation::Op::Write(record)) = &kept.last().unwrap().op else { panic!("not a write") };
+            assert!(record.len() < BUFFER_BYTES || record.is_unique(), "the reader keeps a large message in memory");
         }
         sent.iter().for_each(|operation| pair.outbox.operation(operation.clone()).unwrap());
         pair.outbox.end();
