@@ -1,6 +1,7 @@
 """Benchmarks Trefoil beside Cassandra 5 through the same driver. docs/performance.md describes the method.
 
 Prints progress to stderr and the tables to stdout. Needs Linux, JDK 17, Maven and an otherwise idle machine.
+Allow 50 GB in --dir, where Trefoil's bucket keeps every write.
 An operation of the scenario `scan` reads the whole table.
 """
 
