@@ -21,8 +21,10 @@ impl Level {
     pub const TWO: Level = Level(2);
     /// Adds the entries and formats that `docs/formats.md` marks as level 3.
     pub const THREE: Level = Level(3);
+    /// Adds the entries and formats that `docs/formats.md` marks as level 4.
+    pub const FOUR: Level = Level(4);
     /// The highest level that this build supports.
-    pub const NEWEST: Level = Level::THREE;
+    pub const NEWEST: Level = Level::FOUR;
 
     /// The level in a protocol message. The first release sends none, which reads as 0.
     pub fn announced(number: u32) -> Level {
