@@ -25,6 +25,7 @@ pub(crate) mod checkpoints;
 mod complete;
 mod condemned;
 mod coverage;
+pub(crate) mod empty;
 mod followed;
 mod index;
 mod intent;

@@ -10,6 +10,7 @@ use std::ops::{Range, RangeInclusive};
 
 use uuid::Uuid;
 
+use super::empty::EMPTY_BACKUP;
 use super::layout::Key;
 use super::manifest::Manifest;
 use super::mark::{Facts, Kept, Retention, Seen};
@@ -44,6 +45,8 @@ pub struct Needed {
     /// Running backups, whose parts may appear at any time.
     under_way: BTreeSet<Uuid>,
     holds: BTreeSet<Uuid>,
+    /// Whether restores start from the empty backup: it is held, or there is no other.
+    needs_whole_logs: bool,
     /// The parts that kept manifests list.
     parts: BTreeSet<(Uuid, NodeId)>,
     /// The chunks that kept manifests list.
@@ -65,6 +68,7 @@ impl Needed {
     pub fn new(facts: &Facts, retention: &Retention, now: Stamp, grace_us: i64, files_max: usize) -> Needed {
         let running = facts.intents.iter().filter(|intent| intent.may_complete(now));
         let newest = facts.manifests.iter().map(|manifest| (manifest.cut, manifest.backup)).max();
+        let holds_empty = facts.holds.iter().any(|hold| hold.backup == EMPTY_BACKUP && hold.until > now);
         Needed {
             now,
             grace_us,
@@ -72,6 +76,7 @@ impl Needed {
             newest: newest.map(|(_, backup)| backup),
             under_way: running.map(|intent| intent.backup).collect(),
             holds: facts.holds.iter().filter(|hold| hold.until > now).map(|hold| hold.restore).collect(),
+            needs_whole_logs: holds_empty || facts.manifests.is_empty(),
             parts: BTreeSet::new(),
             chunks: BTreeMap::new(),
             logs: BTreeMap::new(),
@@ -99,7 +104,9 @@ impl Needed {
 
     /// Keeps a backup and the log chunks that a load has read. Call it before any manifest is added.
     pub fn keep_origin(&mut self, backup: Uuid, chunks: impl Iterator<Item = (NodeId, RangeInclusive<u64>)>) {
-        self.kept.entry(backup).or_insert(Kept::AtItsCut);
+        if backup != EMPTY_BACKUP {
+            self.kept.entry(backup).or_insert(Kept::AtItsCut);
+        }
         for (node, numbers) in chunks {
             self.chunks.entry(node).or_default().push(numbers);
         }
@@ -208,6 +215,7 @@ impl Needed {
             Key::Intent(backup) => self.kept.contains_key(&backup) || self.under_way.contains(&backup),
             Key::Hold(restore) => self.holds.contains(&restore),
             Key::Part(backup, node) => self.under_way.contains(&backup) || self.parts.contains(&(backup, node)),
+            Key::Piece(..) if self.needs_whole_logs => true,
             Key::Piece(node, number) => {
                 let first = self.logs.get(&node).or_else(|| self.logs_without_data.get(&node));
                 first.is_none_or(|first| number >= *first)

@@ -4,13 +4,17 @@
 //! begun: no vnode moves from then until the swap, and the undo ignores later metadata.
 
 use super::reached::Reached;
+use crate::backup::empty::EMPTY_BACKUP;
 use crate::backup::{KeyspaceReach, Scope};
-use crate::metadata::{ClusterState, Rewind, RewoundTable};
+use crate::metadata::{ClusterState, Level, Rewind, RewoundTable};
 use crate::model::{Stamp, TableId};
 
 impl Reached {
     /// Fails unless the backup has a quorum of the replicas that `begun` has for the keyspaces that an undo judges.
     pub fn check_undo_quorums(&self, rewind: &Rewind, begun: &ClusterState) -> Result<(), String> {
+        if self.manifest.backup == EMPTY_BACKUP && begun.level() < Level::FOUR {
+            return Err("no complete backup contains the tables; run `trefoil backup create`".to_owned());
+        }
         let (closed, mut coverage) = (self.closed(), self.coverage.clone());
         coverage.observe(begun);
         for keyspace in begun.keyspaces() {

@@ -13,6 +13,7 @@ use clap::{ArgGroup, Args, Subcommand};
 use serde_json::{Value as Json, json};
 use tokio::time::Instant;
 use trefoil::model::Stamp;
+use trefoil::unstable::archive::EMPTY_BACKUP;
 use trefoil_client::{Client, Schema};
 use trefoil_proto::v1::restore_request::{What, When};
 use trefoil_proto::v1::{
@@ -381,7 +382,11 @@ pub(super) async fn wait(restore: Uuid, mut look: impl AsyncFnMut() -> trefoil_c
 }
 
 fn show_plan(plan: &RestorePlan) -> Result<()> {
-    output::line(&format!("backup     {}, cut at {}", id(&plan.backup), Stamp(plan.cut_us)))?;
+    if plan.backup[..] == EMPTY_BACKUP.as_bytes()[..] {
+        output::line(&format!("backup     none; the commit logs since {}", Stamp(plan.cut_us)))?;
+    } else {
+        output::line(&format!("backup     {}, cut at {}", id(&plan.backup), Stamp(plan.cut_us)))?;
+    }
     output::line(&format!("as of      {}", Stamp(plan.at_us)))?;
     salvage::lines(plan).iter().try_for_each(|line| output::line(line))?;
     output::line(&format!("cluster    {}", id(&plan.cluster)))?;

@@ -49,7 +49,7 @@ impl Repository {
             return Ok(parts);
         }
         let manifest = match moment.manifest.parts.len() < logs.len() {
-            true => self.manifest(moment.manifest.backup).await?,
+            true => self.planned_manifest(moment.manifest.backup, logs).await?,
             false => moment.manifest.clone(),
         };
         let last = |listed: &ListedPart| logs.get(&listed.node).copied().unwrap_or(0);

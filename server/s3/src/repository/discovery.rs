@@ -51,7 +51,7 @@ pub struct Discovery {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Overview {
-    /// The cluster's name in its newest backup; `None` without a complete backup.
+    /// The cluster's name in its newest backup, or else at the start of its logs; `None` without either.
     pub name: Option<String>,
     /// Complete backups, the oldest cut first.
     pub backups: Vec<IndexEntry>,
@@ -185,11 +185,14 @@ impl Repository {
         Ok(self.store.list("", None).await?.objects.iter().any(|object| is_written_by_cluster(&object.key)))
     }
 
-    /// The cluster's name and complete backups, in two requests.
+    /// The cluster's name and complete backups, in two requests if it has any.
     pub async fn overview(&self) -> Result<Overview> {
         let backups = self.index().await?.entries;
-        let Some(newest) = backups.last() else { return Ok(Overview { name: None, backups }) };
-        let manifest = self.manifest(newest.backup).await?;
+        let manifest = match backups.last() {
+            Some(newest) => Some(self.manifest(newest.backup).await?),
+            None => self.empty_backup().await?,
+        };
+        let Some(manifest) = manifest else { return Ok(Overview { name: None, backups }) };
         let state = decoded(&manifest.key(), ClusterState::decode(manifest.state.clone()))?;
         Ok(Overview { name: Some(state.name().to_owned()), backups })
     }
@@ -198,6 +201,14 @@ impl Repository {
     /// full backup or checkpoint, and again for the newest later backup of each keyspace or of some regions.
     pub async fn latest_restorable(&self, overview: &Overview) -> Result<Restorable> {
         let backups = &overview.backups;
+        if backups.is_empty()
+            && let Some(empty) = self.empty_backup().await?
+        {
+            let reached = self.summarizing().follow_logs(empty, Stamp(i64::MAX), None).await?;
+            let keyspaces = reached.keyspaces(Scope::All);
+            return Ok(Restorable { latest: keyspaces.iter().map(KeyspaceReach::through).min().flatten(), keyspaces });
+        }
+
         let full = backups.iter().rposition(IndexEntry::is_full_or_checkpoint);
         let later = backups[full.map_or(0, |full| full + 1)..].iter();
         let newest: BTreeMap<Scope, &IndexEntry> = later.map(|entry| (entry.scope, entry)).collect();

@@ -11,6 +11,7 @@ use trefoil::backup::Manifest;
 use trefoil::backup::mark::Kept;
 use trefoil::metadata::ClusterState;
 use trefoil::model::Stamp;
+use trefoil::unstable::archive::EMPTY_BACKUP;
 use trefoil::unstable::origins::{HoldObject, LoadMarker};
 use trefoil::unstable::prune::Needed;
 use uuid::Uuid;
@@ -80,7 +81,8 @@ impl Repository {
         for marker in self.needed_markers(markers, backups).await? {
             needed.keep_marker(marker.id());
             for plan in OriginPlan::decode_all(marker.restore, &marker.plan)? {
-                if plan.cluster == self.cluster && manifests.iter().any(|it| it.backup == plan.backup) {
+                let exists = plan.backup == EMPTY_BACKUP || manifests.iter().any(|it| it.backup == plan.backup);
+                if plan.cluster == self.cluster && exists {
                     needed.keep_origin(plan.backup, plan.chunks().iter().map(|run| (run.node, run.first..=run.last)));
                 }
             }

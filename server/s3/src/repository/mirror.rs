@@ -22,6 +22,7 @@ use tokio::runtime::Handle;
 use trefoil::backup::{IndexEntry, Manifest};
 use trefoil::codec::sha256::Sha256;
 use trefoil::model::{NodeId, Stamp};
+use trefoil::unstable::archive::EMPTY_BACKUP;
 use trefoil::unstable::origins::LoadMarker;
 use uuid::Uuid;
 
@@ -123,15 +124,12 @@ impl Repository {
             let reason = "the target is the source itself; choose another bucket or prefix";
             return Err(Error::new(Class::Invalid, "mirror", format!("cluster {}", self.cluster), reason));
         }
-        let backups: Vec<Uuid> = match origin {
-            Some(plan) => vec![plan.backup],
-            None => self.index().await?.entries.iter().map(|entry| entry.backup).collect(),
+        let mut manifests = match origin {
+            Some(plan) => vec![self.planned_manifest(plan.backup, &plan.logs).await?],
+            None => self.mirrored_backups().await?,
         };
-        let mut manifests = Vec::new();
-        for backup in backups {
-            manifests.push(self.manifest(backup).await?);
-        }
         let wanted = self.wanted(&manifests, origin).await?;
+        manifests.retain(|manifest| manifest.backup != EMPTY_BACKUP);
         let there: BTreeMap<String, u64> =
             to.store.list_all("").await?.into_iter().map(|listed| (listed.key, listed.bytes)).collect();
         self.compare(to, &wanted, &there).await?;
@@ -169,6 +167,19 @@ impl Repository {
         right.check()?;
         to.change_index(|index| manifests.iter().for_each(|manifest| index.add(IndexEntry::of(manifest)))).await?;
         Ok(done)
+    }
+
+    /// The listed backups and, until one of them is a full one, the empty backup.
+    async fn mirrored_backups(&self) -> Result<Vec<Manifest>> {
+        let listed = self.index().await?.entries;
+        let mut manifests = Vec::new();
+        for entry in &listed {
+            manifests.push(self.manifest(entry.backup).await?);
+        }
+        if !listed.iter().any(IndexEntry::is_full) {
+            manifests.extend(self.empty_backup().await?);
+        }
+        Ok(manifests)
     }
 
     /// Refuses where the copy has other objects under the same keys.
@@ -218,7 +229,7 @@ impl Repository {
         for manifest in manifests {
             keys.extend(manifest.pieces.iter().map(|piece| layout::piece(piece.node, piece.number)));
             for part in self.parts(manifest).await? {
-                keys.insert(part.key());
+                keys.extend((part.backup != EMPTY_BACKUP).then(|| part.key()));
                 keys.extend(part.files.iter().map(|file| file.key()));
                 let number = first.entry(part.node).or_insert(part.first_piece);
                 *number = (*number).min(part.first_piece);

@@ -3,6 +3,7 @@
 //! ```text
 //!   Repository        fetches, decodes and validates the cluster's objects
 //!     selection       chooses the base backup
+//!     empty_backup    the base of times before the first backup
 //!     point_in_time   the backup, logs and replica copies that make up a point in time
 //!     log_tail        one node's commit log after its part of the backup
 //!     removal         the moment just before a TRUNCATE, a DROP or a rewind's swap
@@ -29,6 +30,7 @@
 
 mod batches;
 mod discovery;
+mod empty_backup;
 mod file_check;
 mod follow;
 mod lease;
@@ -60,7 +62,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use trefoil::backup::{Index, ListedPart, Manifest, Part, Piece, PieceHead, RequiredRegions, layout};
 use trefoil::model::NodeId;
-use trefoil::unstable::archive::PartSections;
+use trefoil::unstable::archive::{EMPTY_BACKUP, PartSections};
 use trefoil::unstable::events::Removed;
 pub use trefoil::unstable::restore::{CHOICE_VERSION, Extract, Source, Wanted};
 use uuid::Uuid;
@@ -171,6 +173,9 @@ impl Repository {
 
     /// A complete backup.
     pub async fn manifest(&self, backup: Uuid) -> Result<Manifest> {
+        if backup == EMPTY_BACKUP {
+            return self.empty_backup().await?.ok_or_else(|| empty_backup::begins_late(layout::LOGS));
+        }
         let key = layout::backup(backup);
         let manifest = decoded(&key, Manifest::decode(&key, &self.get(&key).await?))?;
         self.own(&key, manifest.cluster)?;
@@ -188,6 +193,9 @@ impl Repository {
     }
 
     async fn part_with_sections(&self, backup: Uuid, listed: &ListedPart) -> Result<(Part, PartSections)> {
+        if backup == EMPTY_BACKUP {
+            return Ok((self.empty_part(listed.node).await?, PartSections::default()));
+        }
         let key = layout::part(backup, listed.node);
         let bytes = self.get(&key).await?;
         if trefoil::backup::Listed::of(&bytes) != listed.object {

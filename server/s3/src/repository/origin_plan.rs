@@ -10,6 +10,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use prost::Message;
 use trefoil::model::{KeyspaceId, NodeId, Stamp, TableId};
+use trefoil::unstable::archive::EMPTY_BACKUP;
 use trefoil::unstable::events::Removed;
 use trefoil::unstable::extras::ChunkRun;
 use trefoil_proto::v1;
@@ -184,7 +185,11 @@ impl Repository {
     /// Whether the manifest and the last chunks of a plan are here. An outdated mirror lacks the chunks.
     pub(super) async fn has_origin(&self, plan: &OriginPlan) -> Result<bool> {
         let mut keys: Vec<String> = plan.chunks().iter().map(|run| layout::piece(run.node, run.last)).collect();
-        keys.push(layout::backup(plan.backup));
+        if plan.backup == EMPTY_BACKUP {
+            keys.extend(plan.logs.keys().map(|node| layout::piece(*node, 1)));
+        } else {
+            keys.push(layout::backup(plan.backup));
+        }
         let found = try_all(AT_ONCE, keys.into_iter().map(|key| self.has_object(key)));
         Ok(!found.await?.contains(&false))
     }

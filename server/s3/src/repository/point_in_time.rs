@@ -70,7 +70,7 @@ impl Repository {
         state_chunk: Option<(NodeId, u64)>,
         sources: impl FnOnce(&ClusterState) -> BTreeSet<NodeId>,
     ) -> Result<Moment> {
-        let mut manifest = self.manifest(backup).await?;
+        let mut manifest = self.planned_manifest(backup, logs).await?;
         let state = match state_chunk {
             Some((node, number)) => {
                 newest_state(&self.head(node, number).await?, at, self.removed).map_err(undecodable)?
@@ -117,7 +117,10 @@ impl Repository {
 
     /// The same by no other pieces than up to the `last` ones, if these are known.
     async fn reach_by(&self, backup: Uuid, at: Option<Stamp>, last: Option<&BTreeMap<NodeId, u64>>) -> Result<Reached> {
-        let manifest = self.manifest(backup).await?;
+        let manifest = match last {
+            Some(logs) => self.planned_manifest(backup, logs).await?,
+            None => self.manifest(backup).await?,
+        };
         let at = at.unwrap_or(manifest.cut);
         if manifest.cut > at {
             return Err(refused(

@@ -6,6 +6,8 @@
 //!
 //! A partial backup that lacks a region of the data is only a fallback. An older full backup also has that region's
 //! copy and logs, so it is preferred whenever its logs reach as far.
+//!
+//! The empty backup is the last resort.
 
 use trefoil::backup::{ArchivedWrites, IndexEntry, KeyspaceReach, Scope};
 use trefoil::metadata::ClusterState;
@@ -134,10 +136,30 @@ impl Repository {
                 Fit::RequiredRegions | Fit::None => {}
             }
         }
-        match outdated.into_iter().next() {
-            Some(newest) => Ok(better(newest, fallback, when)),
-            None => fallback.ok_or_else(|| none_holds(wanted, at, &index.entries)),
+        match (outdated.into_iter().next(), fallback) {
+            (Some(newest), fallback) => Ok(better(newest, fallback, when)),
+            (None, Some(partial)) => Ok(partial),
+            (None, None) => self.empty_base(wanted, at, &index.entries).await,
         }
+    }
+
+    /// The empty backup and the logs after it, when none of the `listed` backups fits.
+    async fn empty_base(&self, wanted: &Wanted, at: Option<Stamp>, listed: &[IndexEntry]) -> Result<Reached> {
+        // A partial backup shows an outage, for which the operator must choose regions.
+        if listed.iter().any(|entry| entry.is_partial() && at.is_none_or(|at| entry.cut <= at)) {
+            return Err(none_holds(wanted, at, listed));
+        }
+        let empty = self.empty_backup().await?.filter(|empty| at.is_none_or(|at| empty.cut <= at));
+        let empty = empty.ok_or_else(|| none_holds(wanted, at, listed))?;
+        let Some(at) = at else {
+            let reason = "no complete backup contains the requested data; to use the archived commit logs alone, pass \
+                          --latest or --at";
+            return Err(Error::new(Class::Invalid, "read", layout::INDEX, reason));
+        };
+
+        let mut reached = self.follow_logs(empty, at, None).await?;
+        reached.scope = scope_of(wanted, &reached.state).unwrap_or(reached.scope);
+        Ok(reached)
     }
 
     /// A backup and its logs, narrowed to `wanted`. If its scope does not cover that: what the name stood for.

@@ -10,6 +10,7 @@ use prost::Message;
 use tonic::Code;
 use trefoil::metadata::{ClusterState, Entry};
 use trefoil::model::{Instant, NodeId, Stamp, TableId};
+use trefoil::unstable::archive::EMPTY_BACKUP;
 use trefoil_proto::v1;
 use trefoil_s3::repository::{BadFile, Repository};
 use trefoil_s3::{Limits, S3};
@@ -58,7 +59,7 @@ pub(crate) async fn require_hold(context: &RestoreContext, restore: Uuid, plan: 
     let repository = hold(context, restore, &order).await.map_err(|error| refused(&error.message))?;
     // A prune unlists a backup a day before it deletes any of it, and every later run sees the hold.
     let (backup, index) = (id("backup", &order.backup)?, repository.index().await.map_err(failed)?);
-    if !index.entries.iter().any(|entry| entry.backup == backup) {
+    if backup != EMPTY_BACKUP && !index.entries.iter().any(|entry| entry.backup == backup) {
         return Err(refused(&format!("backup {backup} is marked for deletion; choose another")));
     }
     Ok(())

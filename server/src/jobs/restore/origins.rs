@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tonic::Code;
+use trefoil::metadata::{ClusterState, Level};
 use trefoil::model::TableId;
+use trefoil::unstable::archive::EMPTY_BACKUP;
 use trefoil::unstable::restore::Selection;
 use trefoil_proto::v1;
 use trefoil_s3::repository::{BadFile, FileCounts, Moment, Origin, Repository};
@@ -48,6 +50,23 @@ pub(super) async fn plan(
         planned.warnings.push(warning(&origin, &names));
     }
     Ok(planned)
+}
+
+impl PlannedOrigins {
+    /// Fails if some node of the cluster may be too old to load `moment` with these origins.
+    pub(super) fn check_level(&self, moment: &Moment, state: &ClusterState) -> Result<(), v1::Error> {
+        let mut orders = self.records.iter().filter_map(|record| record.order.as_ref());
+        let feature = if moment.manifest.backup == EMPTY_BACKUP
+            || orders.any(|order| order.backup[..] == EMPTY_BACKUP.as_bytes()[..])
+        {
+            "restoring a time before the first backup"
+        } else {
+            return Ok(());
+        };
+        let allowed = state.require_level(Level::FOUR, feature);
+        allowed
+            .map_err(|refusal| v1::Error::new(Code::FailedPrecondition, refusal.to_string(), v1::Outcome::NotApplied))
+    }
 }
 
 async fn check_files(origin: &Origin) -> Result<FileCounts, v1::Error> {

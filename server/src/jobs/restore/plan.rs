@@ -10,6 +10,7 @@ use tonic::Code;
 use trefoil::backup::RequiredRegions;
 use trefoil::metadata::{ClusterState, Entry, Level, RestoreBegun};
 use trefoil::model::{InertOptions, Keyspace, KeyspaceId, NodeId, Stamp, TableId, Vnode};
+use trefoil::unstable::archive::EMPTY_BACKUP;
 use trefoil::unstable::restore::{Forecast, Refusal, RegionMapping, Selection, Source, Wanted};
 use trefoil_proto::convert::schema as convert;
 use trefoil_proto::v1;
@@ -94,13 +95,11 @@ pub async fn plan(
     let repository =
         Repository::new(bucket, cluster).with_required_regions(required).summarizing().with_connect(connect);
     let source = format!("cluster {cluster}{}", if cluster == state.cluster() { " (this one)" } else { "" });
-    if request.backup.is_empty() && repository.index().await.map_err(failed)?.entries.is_empty() {
-        return Err(PlanError::Nothing(format!("{source} has no complete backup in its index")));
-    }
+    check_base(&repository, &request, &source).await?;
     extras::check_request(&request, &state)?;
     let (moment, left_out) = moment(&repository, &request, &what, state.level()).await?;
     if moment.state.keyspaces().next().is_none() {
-        return Err(PlanError::Nothing(format!("{source} had no keyspaces at {}", moment.at)));
+        return Err(no_keyspaces(&moment, &source));
     }
     check_level(&state, &moment)?;
     let wanted = select(&moment, &what, &request.table_as)?;
@@ -115,6 +114,7 @@ pub async fn plan(
     }
     let mut files = check_objects(&repository, &moment, &wanted).await?;
     let origins = origins::plan((&repository, &place), &moment, &wanted, &mut files).await?;
+    origins.check_level(&moment, &state)?;
     let restore = Uuid::new_v4();
     let order = order(place, cluster, &moment, &wanted, request.bytes_per_s);
     let keyspaces = wanted.keyspaces(&Vec::from_iter(request.regions.iter().map(region_mapping)));
@@ -127,6 +127,28 @@ pub async fn plan(
     let keyspace_options = options.collect();
     let begun = RestoreBegun { restore, plan: record.encode_to_vec().into(), keyspaces, types, tables: wanted.tables };
     Ok(Plan { begun, told, keyspace_options, lagging: moment.lagging(), source: moment.state })
+}
+
+/// Fails unless a restore has something to start from. `source` names the repository's cluster.
+async fn check_base(repository: &Repository, request: &v1::RestoreRequest, source: &str) -> Result<(), PlanError> {
+    if !request.backup.is_empty() || !repository.index().await.map_err(failed)?.entries.is_empty() {
+        return Ok(());
+    }
+    let is_cut =
+        matches!(request.when, None | Some(When::Cut(_))) && !request.salvage && request.before_removal.is_none();
+    let advice = match repository.empty_backup().await.map_err(failed)? {
+        Some(_) if is_cut => " (--latest or --salvage restores it from its archived commit logs)",
+        Some(_) => return Ok(()),
+        None => "",
+    };
+    Err(PlanError::Nothing(format!("{source} has no complete backup in its index{advice}")))
+}
+
+/// The refusal of a point in time without keyspaces.
+fn no_keyspaces(moment: &Moment, source: &str) -> PlanError {
+    let base = if moment.manifest.backup == EMPTY_BACKUP { "no complete backup and " } else { "" };
+    let advice = if moment.salvage().is_none() { " (--salvage restores any that it created later)" } else { "" };
+    PlanError::Nothing(format!("{source} had {base}no keyspaces at {}{advice}", moment.at))
 }
 
 /// Finds only the metadata of the point in time, for a restore of roles or settings alone.
@@ -163,6 +185,7 @@ pub(super) async fn plan_load(
 ) -> Result<(Bytes, v1::RestorePlan), v1::Error> {
     let mut files = check_objects(repository, moment, wanted).await?;
     let origins = origins::plan((repository, &place), moment, wanted, &mut files).await?;
+    origins.check_level(moment, state)?;
     let request = v1::RestoreRequest { bytes_per_s, ..v1::RestoreRequest::default() };
     let mut told = v1::RestorePlan { warnings: moment.missing(), ..told(moment, wanted, &files, state, &request, &[]) };
     told.warnings.extend(origins.warnings);

@@ -91,6 +91,12 @@ impl List {
         output::line(&output::table(&columns, rows.collect()))?;
         if index.entries.is_empty() {
             output::note(&format!("cluster {} has no complete backup in this bucket yet", index.cluster));
+            if let Ok(Some(empty)) = repository.empty_backup().await {
+                let id = empty.backup;
+                output::note(&format!(
+                    "its commit logs go back to its start; for its shape, run `trefoil backup show {id}`"
+                ));
+            }
         } else {
             let unknown = |error: trefoil_s3::Error| format!("warning: the size of the bucket is unknown: {error}");
             output::note(&repository.sizes().await.map_or_else(unknown, sizes_line));
