@@ -72,6 +72,7 @@ pub mod restore {
 pub mod extras {
     pub use crate::restore::batches::{BatchParts, BatchSearch};
     pub use crate::restore::extra_load::ExtraLoad;
+    pub use crate::restore::later_loads::{LaterLoad, SalvagedLoads};
     pub use crate::restore::salvage::{ChunkRun, Salvage, salvage_chunk, salvaged_mutations};
 }
 

@@ -30,6 +30,7 @@ pub(crate) mod extra_load;
 mod final_contents;
 mod forecast;
 mod hydration;
+pub(crate) mod later_loads;
 mod log_tail;
 mod open_files;
 pub(crate) mod origins;

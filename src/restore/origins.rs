@@ -115,11 +115,6 @@ impl Loads {
         !self.parts.is_empty() && self.parts.values().all(|part| part.level >= Level::THREE)
     }
 
-    /// The loads that are accounted for.
-    pub(super) fn tracked(&self) -> BTreeSet<Uuid> {
-        if self.are_tracked() { self.loads.keys().copied().collect() } else { BTreeSet::new() }
-    }
-
     /// Whether the copy of `node` is loaded; `None` if it has no part.
     fn is_loaded(&self, node: NodeId, restore: Uuid, load: &Load) -> Option<bool> {
         let part = self.parts.get(&node)?;

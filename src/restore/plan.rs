@@ -18,6 +18,20 @@ pub enum Wanted {
     Table(String, String),
 }
 
+impl Wanted {
+    /// Whether it includes a table of `state`.
+    #[doc(hidden)]
+    pub fn includes(&self, table: &Table, state: &ClusterState) -> bool {
+        let is_in = |name: &str| state.keyspace(table.keyspace).is_some_and(|keyspace| keyspace.name == name);
+        match self {
+            _ if table.is_staged() => false,
+            Wanted::All => true,
+            Wanted::Keyspace(keyspace) => is_in(keyspace),
+            Wanted::Table(keyspace, name) => is_in(keyspace) && *name == table.name,
+        }
+    }
+}
+
 /// Why nothing is selected.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Refusal {
@@ -100,6 +114,9 @@ impl Selection {
         let left_out = found.extract_if(.., is_part);
         let left_out = left_out.map(|(keyspace, table)| {
             let reason = match point.reaches(keyspace.id) {
+                true if point.findings.loads.are_tracked() => {
+                    "an undo into it was cancelled after the backup was made (--salvage restores its other rows)"
+                }
                 true => "a restore loaded it after the backup was made",
                 false => "the backup has no copy of it",
             };

@@ -11,23 +11,25 @@
 //! - Parts of logged batches. They are loaded from their entry instead, so that a batch is whole or absent.
 //! - Repair data. It copies other writes, and so perhaps one part of a batch.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+use bytes::Bytes;
 use uuid::Uuid;
 
 use super::batches::Version;
 use super::extra_load::ExtraLoad;
-use super::log_tail::{Undecodable, decoded, under_restore};
+use super::later_loads::{LaterLoad, SalvagedLoads};
+use super::log_tail::{Undecodable, decoded};
 use super::point_in_time::PointInTime;
 use crate::Result;
-use crate::backup::origin::running_loads;
+use crate::backup::origin::{LoadMarker, running_loads};
 use crate::backup::{Piece, PieceHead};
 use crate::codec::mutation::view::MutationView;
 use crate::codec::{CheckedRecord, Record, RecordKind};
 use crate::commitlog::Position;
 use crate::metadata::ClusterState;
-use crate::model::{KeyspaceId, NodeId, Stamp, TableId};
+use crate::model::{KeyspaceId, NodeId, Stamp};
 use crate::received::ReceivedSets;
 use crate::requests::archived_parts;
 
@@ -51,16 +53,16 @@ pub struct Salvage {
     pub consistent_state: ClusterState,
     /// The newest metadata in any chunk.
     pub newest_state: ClusterState,
-    /// Tables that a restore was loading after the consistent time. Their data is in no log.
-    pub loading: BTreeSet<TableId>,
+    /// The loads that began after the consistent time. Their data is in no log.
+    pub later_loads: BTreeMap<Uuid, LaterLoad>,
+    /// What is restored of them, once the caller has looked for their origins.
+    pub loads: SalvagedLoads,
     /// The chunks to read.
     pub runs: Vec<ChunkRun>,
     /// No archived write is later than this.
     pub through: Stamp,
     /// The nodes whose logs have a gap among these chunks.
     pub gaps: BTreeSet<NodeId>,
-    /// The loads whose origins are known at the consistent time.
-    tracked: BTreeSet<Uuid>,
     /// The mutation IDs in these chunks.
     names: ReceivedSets,
     /// Where the chunk begins that was added last.
@@ -73,11 +75,11 @@ impl Salvage {
         Salvage {
             consistent_state: point.state.clone(),
             newest_state: point.state.clone(),
-            loading: BTreeSet::new(),
+            later_loads: BTreeMap::new(),
+            loads: SalvagedLoads::default(),
             runs: Vec::new(),
             through: point.at,
             gaps: BTreeSet::new(),
-            tracked: point.findings.loads.tracked(),
             names: ReceivedSets::new(),
             next_from: None,
         }
@@ -102,16 +104,30 @@ impl Salvage {
         head.names.iter().for_each(|(slice, set)| self.names.entry(*slice).or_default().union(set));
         for known in &head.states {
             let state = decoded(&head.key(), ClusterState::decode(known.state.clone()))?;
-            if state.epoch() > self.consistent_state.epoch() {
-                let later = running_loads(&state).filter(|(restore, ..)| !self.tracked.contains(restore));
-                let later: BTreeSet<TableId> = later.flat_map(|(_, _, tables)| tables).copied().collect();
-                self.loading.extend(&under_restore(&state) & &later);
+            for (restore, plan, _) in running_loads(&state) {
+                // A slice would keep the whole header in memory.
+                let plan = Bytes::copy_from_slice(plan);
+                let marker = LoadMarker { cluster: head.cluster, restore, epoch: state.epoch(), plan };
+                self.add_load(marker, state.is_undo_cancelled(restore));
             }
             if state.epoch() > self.newest_state.epoch() {
                 self.newest_state = state;
             }
         }
         Ok(())
+    }
+
+    /// Adds a marker from the bucket, after all chunks. It shows a load even if those that record it are missing.
+    pub fn add_marker(&mut self, marker: LoadMarker) {
+        let is_cancelled = self.later_loads.get(&marker.restore).is_some_and(|known| known.is_cancelled);
+        self.add_load(marker, is_cancelled);
+    }
+
+    fn add_load(&mut self, marker: LoadMarker, is_cancelled: bool) {
+        let is_newest = self.later_loads.get(&marker.restore).is_none_or(|known| known.epoch < marker.epoch);
+        if is_newest && marker.is_after(&self.consistent_state) {
+            self.later_loads.insert(marker.restore, LaterLoad { epoch: marker.epoch, plan: marker.plan, is_cancelled });
+        }
     }
 
     /// Records a gap if the chunk that was added last is of `node`, and begins after `end`.

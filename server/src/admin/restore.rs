@@ -198,6 +198,7 @@ impl Admin {
     ) -> Result<v1::RestoreBegan, Status> {
         let service = ServiceRestore::new(self, caller, &request).map_err(v1::Error::into_status)?.for_result();
         let mut planned = self.plan(caller, request).await.map_err(v1::Error::into_status)?;
+        planned.check_complete("pass --accept-incomplete to restore the rest").map_err(v1::Error::into_status)?;
         require_hold(&self.restores, planned.begun.restore, &planned.begun.plan)
             .await
             .map_err(v1::Error::into_status)?;

@@ -109,6 +109,9 @@ pub struct RestoreOptions {
     /// Restore the latest consistent time and every later write that any node archived, without a consistent cut
     #[arg(long, group = "when")]
     salvage: bool,
+    /// Restore the rest even if the plan lists tables that are left out or incomplete
+    #[arg(long)]
+    accept_incomplete: bool,
     /// Require only these regions of the backup to reach that time; writes acknowledged elsewhere may be missing
     #[arg(long, value_name = "REGION,...", value_delimiter = ',')]
     from_regions: Vec<String>,
@@ -232,6 +235,7 @@ impl RestoreOptions {
             regions: self.region.clone(),
             from_regions: self.from_regions.clone(),
             salvage: self.salvage,
+            accept_incomplete: self.accept_incomplete,
             bytes_per_s: u64::from(self.rate.unwrap_or(0)) << 20,
             before_event: self.before_event.clone().unwrap_or_default(),
             before_removal: None,
@@ -265,7 +269,10 @@ impl Run {
         let restore = Uuid::from_slice(&began.restore).unwrap_or_default();
         let plan = began.plan.unwrap_or_default();
         if self.yes {
-            plan.warnings.iter().for_each(|warning| output::note(&format!("warning: {warning}")));
+            plan.warnings
+                .iter()
+                .chain(&plan.incomplete)
+                .for_each(|warning| output::note(&format!("warning: {warning}")));
         }
         let service = service::report(&plan, self.options.with_roles || self.options.with_settings, global)?;
         if began.restore.is_empty() {
@@ -289,10 +296,13 @@ impl Run {
             json!({
                 "salvage": salvage::to_json(&plan),
                 "restore": restore.to_string(), "state": "done", "tables": tables, "catching_up": pending,
-                "instant": plan.instant,
+                "instant": plan.instant, "incomplete": plan.incomplete,
                 "at_us": plan.at_us, "warnings": plan.warnings, "service": service,
             })
             .to_string()
+        } else if !plan.incomplete.is_empty() {
+            let lacking = count(plan.incomplete.len(), "table");
+            format!("restore {restore} has opened {}; data is missing for {lacking}", count(tables, "table"))
         } else if plan.instant {
             format!("restore {restore} has opened {}", count(tables, "table"))
         } else {
@@ -392,7 +402,7 @@ fn show_plan(plan: &RestorePlan) -> Result<()> {
     output::line(&format!("cluster    {}", id(&plan.cluster)))?;
     let made = if plan.keyspaces.is_empty() { "none".to_owned() } else { plan.keyspaces.join(", ") };
     output::line(&format!("keyspaces  to create: {made}"))?;
-    for absent in &plan.absent {
+    for absent in plan.absent.iter().chain(plan.incomplete.iter().filter(|line| !plan.absent.contains(line))) {
         output::line(&format!("left out   {absent}"))?;
     }
     for warning in &plan.warnings {
@@ -436,7 +446,7 @@ pub(super) fn plan_json(plan: &RestorePlan) -> Json {
     });
     json!({
         "backup": id(&plan.backup), "cut_us": plan.cut_us, "at_us": plan.at_us, "cluster": id(&plan.cluster),
-        "salvage": salvage::to_json(plan),
+        "salvage": salvage::to_json(plan), "incomplete": plan.incomplete,
         "tables": tables.collect::<Vec<_>>(), "keyspaces": plan.keyspaces, "absent": plan.absent,
         "fetched_bytes": plan.fetched_bytes, "requests": plan.requests, "objects": plan.objects,
         "vnodes": plan.vnodes, "vnodes_by_one_copy": plan.vnodes_by_one_copy,

@@ -53,14 +53,20 @@ impl Repository {
         origin.hold(id, plan.backup, Stamp(now.0.saturating_add(HOLD_US))).await
     }
 
-    /// The markers that the backups in the index need.
-    pub(super) async fn listed_markers(&self) -> Result<Vec<LoadMarker>> {
+    /// All markers.
+    pub(super) async fn markers(&self) -> Result<Vec<LoadMarker>> {
         let mut markers = Vec::new();
         for object in self.read_all(layout::HOLDS, HoldObject::decode).await? {
             if let HoldObject::Marker(marker) = object {
                 markers.push(marker);
             }
         }
+        Ok(markers)
+    }
+
+    /// The markers that the backups in the index need.
+    pub(super) async fn listed_markers(&self) -> Result<Vec<LoadMarker>> {
+        let markers = self.markers().await?;
         if markers.is_empty() {
             return Ok(markers);
         }

@@ -119,10 +119,13 @@ impl Repository {
     async fn read_plan(&self, plan: &OriginPlan) -> Result<(Repository, Option<Location>, Moment)> {
         let (repository, location) = self.locate(plan).await?;
         let repository = repository.before(plan.removed);
-        let moment = match plan.logs.is_empty() {
+        let mut moment = match plan.logs.is_empty() {
             true => repository.moment(plan.at, plan.backup).await?,
             false => repository.moment_again(plan.at, plan.backup, &plan.logs).await?,
         };
+        if let Some(salvage) = &plan.record.salvage {
+            moment.add_salvaged_loads(&salvage.loads)?;
+        }
         Ok((repository, location, moment))
     }
 

@@ -1,17 +1,20 @@
-//! Finds all log chunks beyond the latest consistent time, for a restore that salvages them.
+//! Finds all log chunks and loads beyond the latest consistent time, for a restore that salvages them.
 
 use std::collections::BTreeSet;
 
+use bytes::Bytes;
 use futures_util::future::join_all;
 use trefoil::metadata::ClusterState;
-use trefoil::model::{NodeId, Stamp};
-use trefoil::unstable::extras::Salvage;
-use trefoil::unstable::restore::Wanted;
+use trefoil::model::{NodeId, Stamp, TableId};
+use trefoil::unstable::extras::{Salvage, SalvagedLoads};
+use trefoil::unstable::restore::{Findings, Wanted};
+use trefoil_proto::v1;
 use uuid::Uuid;
 
 use super::log_tail::undecodable;
+use super::origin_plan::OriginPlan;
 use super::{AT_ONCE, Moment, Repository, When};
-use crate::Result;
+use crate::{Class, Result};
 
 impl Repository {
     /// The latest consistent time of `wanted`, however much is stranded after it, with its [`Moment::salvage`]. The
@@ -45,11 +48,53 @@ impl Repository {
             self.survey(&mut salvage, node, 1, Some(moment.manifest.cut)).await?;
             surveyed.insert(node);
         }
+        for marker in self.markers().await? {
+            salvage.add_marker(marker);
+        }
+
+        salvage.loads = repository.find_later_origins(&salvage, wanted, &mut moment.findings).await?;
         moment.state = salvage.newest_state.clone();
-        moment.findings.loading.extend(salvage.loading.iter().copied());
-        moment.findings.loads.recoverable.retain(|table| !salvage.loading.contains(table));
         moment.salvage = Some(Box::new(salvage));
         Ok(moment)
+    }
+
+    /// Adds to `findings` the later loads into the `wanted` tables whose origins can be read.
+    async fn find_later_origins(
+        &self,
+        salvage: &Salvage,
+        wanted: &Wanted,
+        findings: &mut Findings,
+    ) -> Result<SalvagedLoads> {
+        let state = &salvage.newest_state;
+        let is_wanted = |id: &TableId| state.table(*id).is_some_and(|table| wanted.includes(table, state));
+        let mut loads = SalvagedLoads { cancelled: findings.accept_cancelled_undos(), ..SalvagedLoads::default() };
+        loads.cancelled.retain(is_wanted);
+
+        // Each origin is tried by itself, so that one that is lost does not cost the others.
+        let mut readable = std::mem::take(&mut findings.loads.origins);
+        for (restore, load) in &salvage.later_loads {
+            let mut tables = loaded_tables(*restore, &load.plan)?;
+            tables.retain(is_wanted);
+            if load.is_cancelled || tables.is_empty() {
+                loads.cancelled.extend(tables);
+                continue;
+            }
+
+            findings.add_later_load(*restore, load.plan.clone(), &tables);
+            match self.origins(findings, &tables).await {
+                Ok(_) => {
+                    loads.followed.insert(*restore, load.plan.clone());
+                    readable.append(&mut findings.loads.origins);
+                }
+                Err(error) if error.class == Class::Retry => return Err(error),
+                Err(error) => {
+                    loads.unreadable.extend(tables.into_iter().map(|table| (table, error.to_string())));
+                    findings.loads.origins.clear();
+                }
+            }
+        }
+        findings.loads.origins = readable;
+        Ok(loads)
     }
 
     /// Adds a node's chunks from the last one back to `first`, or to the last one before `cut`.
@@ -72,11 +117,26 @@ impl Repository {
     }
 }
 
+fn loaded_tables(restore: Uuid, plan: &Bytes) -> Result<BTreeSet<TableId>> {
+    Ok(OriginPlan::decode(restore, plan)?.sources.into_keys().collect())
+}
+
 fn unsurveyed(state: &ClusterState, surveyed: &BTreeSet<NodeId>) -> Option<NodeId> {
     state.ring().nodes().map(|node| node.id).find(|node| !surveyed.contains(node))
 }
 
 impl Moment {
+    /// Gives the consistent time of a salvage, read again, the origins that its plan has found.
+    #[doc(hidden)]
+    pub fn add_salvaged_loads(&mut self, loads: &[v1::SalvagedLoad]) -> Result<()> {
+        self.findings.accept_cancelled_undos();
+        for load in loads {
+            let restore = Uuid::from_slice(&load.restore).unwrap_or_default();
+            self.findings.add_later_load(restore, load.plan.clone(), &loaded_tables(restore, &load.plan)?);
+        }
+        Ok(())
+    }
+
     /// What lies beyond the time, in the result of [`Repository::salvage`].
     #[doc(hidden)]
     pub fn salvage(&self) -> Option<&Salvage> {

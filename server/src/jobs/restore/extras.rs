@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::Bytes;
 use tonic::Code;
 use trefoil::backup::KeyspaceReach;
 use trefoil::metadata::{ClusterState, Level};
 use trefoil::model::{Keyspace, NodeId, Stamp, Table};
-use trefoil::unstable::extras::Salvage;
+use trefoil::unstable::extras::{Salvage, SalvagedLoads};
 use trefoil::unstable::restore::{Selection, Wanted};
 use trefoil_proto::v1;
 use trefoil_proto::v1::restore_request::When;
@@ -31,7 +32,11 @@ pub(super) fn check_request(request: &v1::RestoreRequest, state: &ClusterState) 
 /// What the metadata log stores of a salvage.
 pub(super) fn salvaged_logs(salvage: &Salvage) -> v1::SalvagedLogs {
     let runs = salvage.runs.iter().map(|run| v1::SalvagedRun { node: run.node.0, first: run.first, last: run.last });
-    v1::SalvagedLogs { runs: runs.collect() }
+    let loads = salvage.loads.followed.iter().map(|(restore, plan)| v1::SalvagedLoad {
+        restore: Bytes::copy_from_slice(restore.as_bytes()),
+        plan: plan.clone(),
+    });
+    v1::SalvagedLogs { runs: runs.collect(), loads: loads.collect() }
 }
 
 /// Searches for open batches as every task will, and adds the findings and the salvage to a plan.
@@ -54,11 +59,26 @@ pub(super) async fn describe(
             moment.at, summary.writes, salvage.through
         ));
         plan.warnings.extend(removed_tables(moment, salvage, asked));
+        describe_loads(&salvage.loads, selection, plan);
         plan.objects += summary.chunks;
         plan.requests += summary.chunks * u64::from(plan.nodes);
         plan.salvage = Some(summary);
     }
     Ok(())
+}
+
+/// Names the tables that a salvage restores without some of the data that was loaded into them.
+fn describe_loads(loads: &SalvagedLoads, selection: &Selection, plan: &mut v1::RestorePlan) {
+    for (table, keyspace, name) in &selection.sources {
+        let name = format!("{}.{name}", keyspace.name);
+        if loads.cancelled.contains(table) {
+            plan.warnings.push(format!("table {name} may lack the old rows that a cancelled undo had merged"));
+        }
+        if let Some(reason) = loads.unreadable.get(table) {
+            plan.incomplete
+                .push(format!("table {name} lacks the rows that a restore, rewind or undo loaded: {reason}"));
+        }
+    }
 }
 
 /// A warning if the entries of some open batches cannot be found.
@@ -104,14 +124,9 @@ fn removed_tables(moment: &Moment, salvage: &Salvage, asked: &Wanted) -> Vec<Str
     let before = &salvage.consistent_state;
     let warning = |table: &Table| {
         let keyspace = &before.keyspace(table.keyspace)?.name;
-        let is_asked = match asked {
-            Wanted::All => true,
-            Wanted::Keyspace(name) => name == keyspace,
-            Wanted::Table(of, name) => of == keyspace && *name == table.name,
-        };
-        (is_asked && salvage.newest_state.table(table.id).is_none()).then(|| {
+        (asked.includes(table, before) && salvage.newest_state.table(table.id).is_none()).then(|| {
             format!(
-                "table {keyspace}.{} was dropped or truncated after {}; restore its earlier rows with --at {}",
+                "table {keyspace}.{} was rewound, dropped or truncated after {}; restore its earlier rows with --at {}",
                 table.name, moment.at, moment.at.0
             )
         })

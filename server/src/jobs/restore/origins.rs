@@ -46,6 +46,10 @@ pub(super) async fn plan(
             order.place = Some(origin.location.as_ref().map_or_else(|| own.clone(), place));
             order.tables.clear();
         }
+        for load in record.salvage.iter_mut().flat_map(|salvage| &mut salvage.loads) {
+            // It is among the origins itself.
+            load.plan.clear();
+        }
         planned.records.push(record);
         planned.warnings.push(warning(&origin, &names));
     }
@@ -56,10 +60,16 @@ impl PlannedOrigins {
     /// Fails if some node of the cluster may be too old to load `moment` with these origins.
     pub(super) fn check_level(&self, moment: &Moment, state: &ClusterState) -> Result<(), v1::Error> {
         let mut orders = self.records.iter().filter_map(|record| record.order.as_ref());
+        let mut salvages = self.records.iter().filter_map(|record| record.salvage.as_ref());
+        let loads = moment.salvage().map(|salvage| &salvage.loads);
         let feature = if moment.manifest.backup == EMPTY_BACKUP
             || orders.any(|order| order.backup[..] == EMPTY_BACKUP.as_bytes()[..])
         {
             "restoring a time before the first backup"
+        } else if loads.is_some_and(|loads| !loads.followed.is_empty() || !loads.cancelled.is_empty())
+            || salvages.any(|salvage| !salvage.loads.is_empty())
+        {
+            "salvaging a table past a restore, rewind or undo (which --latest stops before)"
         } else {
             return Ok(());
         };

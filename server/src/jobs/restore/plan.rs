@@ -38,12 +38,24 @@ pub struct Plan {
     pub source: ClusterState,
     /// In a restore of final contents: the nodes whose archived logs have yet to pass the removal.
     pub lagging: Vec<NodeId>,
+    /// Whether the request accepts all that `told` lists as incomplete.
+    is_loss_accepted: bool,
 }
 
 impl Plan {
     /// False if only roles or settings are restored. The plan's entry must then not be proposed.
     pub fn has_data(&self) -> bool {
         !self.begun.restore.is_nil()
+    }
+
+    /// Fails if tables would be missing or incomplete without the operator's consent. `advice` says how to give it.
+    pub(crate) fn check_complete(&self, advice: &str) -> Result<(), v1::Error> {
+        let Some((first, others)) = self.told.incomplete.split_first().filter(|_| !self.is_loss_accepted) else {
+            return Ok(());
+        };
+        let more = if others.is_empty() { String::new() } else { format!("; the plan lists {} more", others.len()) };
+        let text = format!("the result would be incomplete: {first}{more}; {advice}");
+        Err(v1::Error::new(Code::FailedPrecondition, text, v1::Outcome::NotApplied))
     }
 
     /// The metadata entry to propose.
@@ -126,7 +138,8 @@ pub async fn plan(
     let options = created.filter_map(|it| Some((it.name.clone(), moment.state.keyspace_options(it.id)?.clone())));
     let keyspace_options = options.collect();
     let begun = RestoreBegun { restore, plan: record.encode_to_vec().into(), keyspaces, types, tables: wanted.tables };
-    Ok(Plan { begun, told, keyspace_options, lagging: moment.lagging(), source: moment.state })
+    let is_loss_accepted = request.accept_incomplete || told.incomplete.len() == unreached_tables(&moment, &what);
+    Ok(Plan { begun, told, keyspace_options, is_loss_accepted, lagging: moment.lagging(), source: moment.state })
 }
 
 /// Fails unless a restore has something to start from. `source` names the repository's cluster.
@@ -171,7 +184,14 @@ async fn plan_without_data(
     };
     let (keyspaces, types, tables) = (Vec::new(), Vec::new(), Vec::new());
     let begun = RestoreBegun { restore: Uuid::nil(), plan: Bytes::new(), keyspaces, types, tables };
-    Ok(Plan { begun, told, keyspace_options: BTreeMap::new(), lagging: Vec::new(), source: moment.state })
+    Ok(Plan {
+        begun,
+        told,
+        keyspace_options: BTreeMap::new(),
+        lagging: Vec::new(),
+        is_loss_accepted: false,
+        source: moment.state,
+    })
 }
 
 /// Plans to load tables of this cluster's own backup. Returns the plan for the metadata log, and for people.
@@ -268,6 +288,12 @@ fn select(moment: &Moment, what: &What, table_as: &str) -> Result<Selection, v1:
     })
 }
 
+/// How many of the requested tables exist only in regions that the operator has chosen to do without.
+fn unreached_tables(moment: &Moment, what: &What) -> usize {
+    let (asked, state) = (asked(what), &moment.state);
+    state.tables().filter(|table| asked.includes(table, state) && !moment.reaches(table.keyspace)).count()
+}
+
 fn region_mapping(region: &v1::RestoreRegion) -> RegionMapping {
     RegionMapping { old: region.old.clone(), new: region.new.clone(), copies: region.copies }
 }
@@ -353,6 +379,7 @@ fn told(
     plan.keyspaces = keyspaces.iter().map(|(name, _)| name).filter(is_new).cloned().collect();
     plan.absent = moment.manifest.absent.iter().map(|absent| format!("{}: {}", absent.node, absent.reason)).collect();
     plan.absent.extend(wanted.left_out.iter().cloned());
+    plan.incomplete.clone_from(&wanted.left_out);
     for ((source, keyspace, name), restored) in wanted.sources.iter().zip(&wanted.tables) {
         let (count, bytes) = files.get(source).copied().unwrap_or_default();
         plan.tables.push(v1::PlannedTable {

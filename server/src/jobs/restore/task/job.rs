@@ -115,7 +115,11 @@ impl Job {
             Some(PlannedLogs { ends, .. }) => runtime.block_on(repository.moment_again(*through, *backup, ends)),
             None => runtime.block_on(repository.moment(*through, *backup)),
         };
-        let moment = Arc::new(moment?);
+        let mut moment = moment?;
+        if let Some(logs) = self.logs.as_ref().filter(|logs| logs.salvage.is_some()) {
+            moment.add_salvaged_loads(&logs.salvaged_loads)?;
+        }
+        let moment = Arc::new(moment);
         // An instant restore has loaded its origins before its logs.
         let has_origins = self.is_instant() && instant::has_loaded_logs(self);
         let origins = if has_origins { Origins::none(self) } else { Origins::find(self, &repository, &moment)? };

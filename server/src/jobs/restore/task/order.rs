@@ -92,6 +92,8 @@ pub(super) struct PlannedLogs {
     pub(super) before_removal: Option<Stamp>,
     /// The chunks that are salvaged after the point in time, if the restore salvages.
     pub(super) salvage: Option<Vec<ChunkRun>>,
+    /// The loads after the point in time that a salvage follows.
+    pub(super) salvaged_loads: Vec<v1::SalvagedLoad>,
     /// Whether the tables open before their SSTables are loaded.
     pub(super) is_instant: bool,
     /// Where each origin of the tables is.
@@ -123,6 +125,7 @@ impl PlannedLogs {
             before_removal: record.before_removal_us.map(Stamp),
             removed: record.removed.as_ref().map(removed_from_proto).transpose()?,
             salvage: record.salvage.as_ref().map(|salvage| salvage.runs.iter().map(run).collect()),
+            salvaged_loads: record.salvage.as_ref().map(|salvage| salvage.loads.clone()).unwrap_or_default(),
             origins: places.map(location).collect(),
             only: BTreeMap::new(),
             is_instant: record.instant,

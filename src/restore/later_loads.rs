@@ -1,0 +1,54 @@
+//! The restores, rewinds and undos that began after the consistent time of a salvage.
+//!
+//! No copy in the backup has loaded them, so their origins are read for all tokens. The plan records them, because
+//! later chunks may still arrive.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use uuid::Uuid;
+
+use super::origins::NeededOrigin;
+use super::point_in_time::Findings;
+use crate::metadata::Epoch;
+use crate::model::{TableId, TokenRange};
+
+/// One such load.
+#[derive(Debug, Clone)]
+pub struct LaterLoad {
+    /// The newest known metadata in which it was running. The other fields are from there.
+    pub epoch: Epoch,
+    /// Its plan.
+    pub plan: Bytes,
+    /// A cancelled undo has loaded an unknown part of its origin, so that is not read.
+    pub is_cancelled: bool,
+}
+
+/// What a salvage restores of the loads into its tables.
+#[derive(Debug, Clone, Default)]
+pub struct SalvagedLoads {
+    /// The plans of the later loads whose origins are read.
+    pub followed: BTreeMap<Uuid, Bytes>,
+    /// The tables that are restored without the rows of a cancelled undo.
+    pub cancelled: BTreeSet<TableId>,
+    /// The tables with a later origin that cannot be read, and why.
+    pub unreadable: BTreeMap<TableId, String>,
+}
+
+impl Findings {
+    /// Adds the origin of a later load into `tables`.
+    pub fn add_later_load(&mut self, restore: Uuid, plan: Bytes, tables: &BTreeSet<TableId>) {
+        let tables = tables.iter().map(|table| (*table, vec![TokenRange::ALL])).collect();
+        self.loads.origins.push(NeededOrigin { restore, plan, tables });
+    }
+
+    /// Makes the tables restorable that lack only what a cancelled undo had merged, and returns them.
+    pub fn accept_cancelled_undos(&mut self) -> BTreeSet<TableId> {
+        if !self.loads.are_tracked() {
+            return BTreeSet::new();
+        }
+        let cancelled = &self.loading - &self.loads.recoverable;
+        self.loads.recoverable.extend(&cancelled);
+        cancelled
+    }
+}
