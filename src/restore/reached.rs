@@ -12,6 +12,9 @@ use crate::backup::{
 use crate::metadata::ClusterState;
 use crate::model::{NodeId, Stamp, TableId};
 
+/// A time that is further ahead than this is not worth waiting for, in microseconds.
+const SOON_US: i64 = 60_000_000;
+
 /// A backup and the logs behind it, as far as they are needed for a time: whether they suffice is not said yet.
 pub struct Reached {
     at: Stamp,
@@ -188,6 +191,18 @@ impl Reached {
             format!("the archive {reach} {at}: {}; choose an earlier time or another backup", causes.join("; "))
         };
         Err(reason)
+    }
+
+    /// Fails if the point in time is well after `now`. The logs of a cluster whose clocks ran ahead count as the present.
+    pub fn check_not_future(&self, now: Stamp) -> Result<(), String> {
+        let present = self.logs.iter().filter_map(LogTail::closed).fold(now, Ord::max);
+        if self.at.0.saturating_sub(present.0) <= SOON_US || self.check_complete().is_ok() {
+            return Ok(());
+        }
+        let (at, latest) = (self.at, self.latest());
+        Err(format!(
+            "{at} is in the future (it is {now} now); check its date and time zone; the archive reaches {latest}"
+        ))
     }
 
     fn check_quorum(&self, present: &BTreeMap<NodeId, Chain>) -> Result<(), Incomplete> {

@@ -462,7 +462,7 @@ fn show(report: &RestoreStatusResponse, global: &Global) -> Result<()> {
     if global.json {
         return restores.try_for_each(|(restore, state)| output::line(&progress_json(restore, state).to_string()));
     }
-    if report.restores.is_empty() {
+    if report.restores.is_empty() && report.catching_up.is_empty() {
         output::line("no restore is in progress")?;
     }
     if report.catching_up.iter().any(|restore| !restore.instant) {

@@ -9,6 +9,8 @@
 //!
 //! The empty backup is the last resort.
 
+use std::time::{SystemTime, UNIX_EPOCH};
+
 use trefoil::backup::{ArchivedWrites, IndexEntry, KeyspaceReach, Scope};
 use trefoil::metadata::ClusterState;
 use trefoil::model::{NodeId, Stamp};
@@ -57,7 +59,10 @@ impl Repository {
     /// exist at that time, the state of the result lacks it. [`When::Latest`] fails as [`Moment::left_out`] does.
     pub async fn moment_of(&self, wanted: &Wanted, when: When, backup: Option<Uuid>) -> Result<Moment> {
         if when != When::Latest {
-            return self.complete_moment(self.base(wanted, when, backup).await?).await;
+            let base = self.base(wanted, when, backup).await?;
+            let now = Stamp(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_micros() as i64);
+            base.check_not_future(now).map_err(|reason| refused(base.manifest.backup, reason))?;
+            return self.complete_moment(base).await;
         }
         let base = self.summarizing().base(wanted, when, backup).await?;
         let keyspaces = base.keyspaces(base.scope);
