@@ -11,6 +11,7 @@ pub mod archive {
         CHECKPOINT_TAG, CheckpointSchedule, LogGrowth, checkpoint_id, is_checkpoint_id,
     };
     pub use crate::backup::empty::{EMPTY_BACKUP, empty_manifest, empty_part};
+    pub use crate::backup::gap::{GAP_TAG, LogGap};
     pub use crate::backup::sections::PartSections;
     pub use crate::backup::sharing::{Sharing, Watermarks};
 }

@@ -27,6 +27,7 @@ mod condemned;
 mod coverage;
 pub(crate) mod empty;
 mod followed;
+pub(crate) mod gap;
 mod index;
 mod intent;
 pub mod layout;

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 
+use super::gap::GAP_TAG;
 use super::index::IndexEntry;
 use super::manifest::{Manifest, Scope};
 use super::origin::ORIGIN_TAG;
@@ -56,7 +57,7 @@ pub fn completes_partially(state: &ClusterState, (scope, tag): (Scope, &str), pr
     let closed: BTreeMap<NodeId, Stamp> = present.iter().map(|node| (*node, Stamp::default())).collect();
     let has_copy = || state.keyspaces().any(|keyspace| KeyspaceReach::of(state, keyspace, &closed).has_copy());
     let is_automatic =
-        [SCHEDULED_TAG, RESTORED_TAG].contains(&tag) || (tag == ORIGIN_TAG && state.level() >= Level::THREE);
+        [SCHEDULED_TAG, RESTORED_TAG, GAP_TAG].contains(&tag) || (tag == ORIGIN_TAG && state.level() >= Level::THREE);
     state.level() >= Level::TWO && scope == Scope::All && is_automatic && has_copy()
 }
 

@@ -256,6 +256,7 @@ impl Archive {
     pub(crate) fn saw(&self, index: &Index) {
         let whole = index.entries.iter().rev().find(|entry| entry.is_full());
         *self.newest.lock() = whole.map(|entry| entry.cut);
+        self.open_gap().close_if(|gap| whole.is_some_and(|entry| entry.began_at > gap.found_at));
     }
 
     /// Changes the index, however often others change it meanwhile.

@@ -89,7 +89,12 @@ impl Archive {
         let chunk = self.next_chunk(store, end).await?;
         let NextChunk { end: next, is_after_gap, has_more, .. } = chunk;
         if is_after_gap {
-            *self.gap_at.lock() = Some(Stamp(clock::stamp_us()));
+            let states = self.states.clone();
+            off_runtime(move || {
+                states.open_gap.record(next.number);
+                Ok(())
+            })
+            .await?;
         }
         // Once, however often the piece behind it is tried.
         if is_after_gap && self.gap_before.swap(end.number + 1, Ordering::Relaxed) != end.number + 1 {

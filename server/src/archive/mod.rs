@@ -24,6 +24,7 @@ mod drills;
 pub(crate) mod files;
 mod intents;
 pub(crate) mod log;
+mod open_gap;
 mod part;
 mod rates;
 mod settings;
@@ -113,8 +114,6 @@ pub struct Archive {
     single_upload: tokio::sync::Mutex<()>,
     /// The number of the piece behind the last gap that was told.
     gap_before: AtomicU64,
-    /// When a gap was last found.
-    gap_at: Mutex<Option<Stamp>>,
     /// Up to where some backup waits for the log.
     wanted: AtomicI64,
     /// The drained watermark: every coordinator has finished all writes up to it.
@@ -186,7 +185,6 @@ impl Archive {
             has_log_backlog: AtomicBool::default(),
             single_upload: tokio::sync::Mutex::default(),
             gap_before: AtomicU64::default(),
-            gap_at: Mutex::default(),
             wanted: AtomicI64::default(),
             drained: AtomicI64::default(),
             checkpoint_due: Mutex::default(),
@@ -243,6 +241,11 @@ impl Archive {
     /// Whether SSTables are uploaded only for backups, and from one zone.
     pub(crate) fn is_one_zone(&self) -> bool {
         self.is_one_zone.load(Ordering::Relaxed)
+    }
+
+    /// The gap in this node's log that awaits a backup.
+    pub(crate) fn open_gap(&self) -> &open_gap::OpenGap {
+        &self.states.open_gap
     }
 
     /// The restored tables that await a backup.

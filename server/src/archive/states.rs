@@ -1,5 +1,5 @@
-//! The local files that track metadata for the archive: versions that await a log chunk, and restored tables that await
-//! a backup.
+//! The local files that track metadata for the archive: versions that await a log chunk, and restored tables and gaps
+//! that await a backup.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -10,6 +10,7 @@ use trefoil::model::{Identity, Stamp};
 use trefoil::unstable::archive::PendingStates;
 use trefoil::vfs::Vfs;
 
+use super::open_gap::OpenGap;
 use super::unprotected::Unprotected;
 use crate::clock;
 
@@ -17,6 +18,7 @@ use crate::clock;
 pub struct States {
     pub(crate) pending: PendingStates,
     pub(super) unprotected: Unprotected,
+    pub(super) open_gap: OpenGap,
 }
 
 impl States {
@@ -24,7 +26,8 @@ impl States {
     /// other nodes archive the same versions. Blocks.
     pub fn open(vfs: Arc<dyn Vfs>, data_directory: &Path, identity: Identity) -> Result<States> {
         let pending = PendingStates::open(vfs.clone(), data_directory, identity)?;
-        Ok(States { pending, unprotected: Unprotected::open(vfs, data_directory)? })
+        let open_gap = OpenGap::open(vfs.clone(), data_directory)?;
+        Ok(States { pending, open_gap, unprotected: Unprotected::open(vfs, data_directory)? })
     }
 
     /// Persists a version before the node serves by it. All that it coordinates then is stamped after `applied_at`.

@@ -113,9 +113,9 @@ impl Archive {
         self.files_waiting.load(Ordering::Relaxed)
     }
 
-    /// Whether this run has left a gap in the log since the newest full backup.
+    /// Whether the log has a gap after the newest full backup.
     pub(crate) fn has_open_gap(&self) -> bool {
-        *self.gap_at.lock() > *self.newest.lock()
+        self.open_gap().get().is_some()
     }
 
     pub(crate) fn set_restorable(&self, keyspaces: Vec<KeyspaceReach>) {

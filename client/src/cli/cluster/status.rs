@@ -240,7 +240,7 @@ fn archive_troubles(id: u32, archive: &ArchiveStanding) -> Vec<String> {
     if archive.gaps > 0 && !archive.gaps_covered {
         let gaps = count(archive.gaps, "new gap");
         lines.push(format!(
-            "node {id}: the archived commit log has {gaps}, which restores cannot cross; run `trefoil backup create`"
+            "node {id}: the archived commit log has {gaps}, which restores cannot cross; a full backup follows"
         ));
     }
     lines.extend(archive.troubles.iter().map(|trouble| format!("node {id}: backup upload pending: {trouble}")));

@@ -26,7 +26,7 @@ pub(crate) fn archive_behind(shared: &Shared) -> Option<String> {
         let advice = "check the bucket and backup.mib_per_s; `trefoil status` shows the errors";
         return Some(format!("the commit log archive misses the recovery point objective; {advice}"));
     }
-    let gap = "the commit log archive has a gap after the newest backup; run `trefoil backup create`";
+    let gap = "the commit log archive has a gap after the newest backup; another follows, see `trefoil backup status`";
     archive.has_open_gap().then(|| gap.to_owned())
 }
 

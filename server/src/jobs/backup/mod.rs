@@ -10,6 +10,7 @@
 //!   sharing         every node   delays its snapshot, so that it can supply or borrow SSTables
 //!   moves           every node   starts the backups that a change of the ring needs
 //!   after_restore   every node   starts backups until one holds the restored tables
+//!   after_gap       every node   starts backups until one covers a gap in its archived log
 //!   origins         every node   starts a first backup when a load begins; renews the holds on what was loaded
 //!   drain           one node     advances the drained watermark, which log chunks may claim
 //!   recovery_point  every node   the restorable time of each keyspace; one node reads the bucket for all
@@ -20,6 +21,7 @@
 //!
 //! **Invariants:** a part is written only after all its files. The manifest is written last (B035).
 
+mod after_gap;
 mod after_restore;
 pub(crate) mod alarms;
 mod backoff;
@@ -48,6 +50,7 @@ use tokio::time::Instant;
 use trefoil::backup::{Intent, RESTORED_TAG, SCHEDULED_TAG};
 use trefoil::events::Topic;
 use trefoil::model::NodeId;
+use trefoil::unstable::archive::GAP_TAG;
 use trefoil::unstable::origins::ORIGIN_TAG;
 use uuid::Uuid;
 
@@ -94,6 +97,7 @@ pub(crate) fn run_uploading_on(context: &Arc<BackupContext>, files: &Handle, log
     drop(entered);
     archive.start(scheduler::run(context.clone()));
     archive.start(after_restore::run(context.clone()));
+    archive.start(after_gap::run(context.clone()));
     archive.start(origins::ensure_base(context.clone()));
     archive.start(origins::renew_holds(context.clone()));
     archive.start(moves::run(context.clone()));
@@ -137,6 +141,7 @@ impl BackupContext {
         let cause = match intent.tag.as_str() {
             SCHEDULED_TAG => "the backup schedule",
             RESTORED_TAG => "a completed restore",
+            GAP_TAG => "a gap in the archived commit log",
             ORIGIN_TAG => "a running restore",
             _ => "a command",
         };

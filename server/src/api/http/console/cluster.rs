@@ -68,8 +68,8 @@ fn alarms(report: &v1::NodeReport) -> Vec<Value> {
         if archive.rpo_ms.is_some_and(|rpo_ms| rpo_ms > archive.rpo_max_ms) {
             all.push(("backup_late", "the restorable time has missed the recovery point objective".to_owned()));
         }
-        if archive.gaps > 0 {
-            all.push(("backup_gap", "commit log was removed before it was archived; take a backup".to_owned()));
+        if archive.gaps > 0 && !archive.gaps_covered {
+            all.push(("backup_gap", "commit log was removed before it was archived; a backup follows".to_owned()));
         }
     }
     all.retain(|(_, message)| !message.is_empty());
