@@ -459,7 +459,7 @@ fn decide(config: &BootstrapConfig, witness: Option<NodeId>, hellos: &[Hello]) -
         Some(witness) => birth_with_witness(&birth, witness),
         None => birth_at(&birth, Level::NEWEST),
     };
-    state.map(ClusterState::with_one_zone_backups)
+    state.map(|state| state.with_one_zone_backups().with_frequent_archiving())
 }
 
 /// Has it written in the log that this node has started, before it does anything that it could be missed for.

@@ -264,6 +264,7 @@ impl Node {
         let ceiling = Arc::new(CeilingFile::new(vfs.clone(), &settings.data_directory));
         handshake::learn_metadata(&*rpc, &*log, &heard, ceiling.read()?, settings.replication.without_others).await?;
         let state = log.state();
+        let settings = backups::with_cluster_defaults(settings, &state);
         let identity = Identity { cluster: state.cluster(), node: log.me(), vnode_bits: state.ring().vnode_bits() };
         let store = open_store(vfs.clone(), &settings, identity, &state).await?;
         let timekeeper = clock_check::start_clock(&*rpc, state.ring(), identity.node, &ceiling).await?;

@@ -52,6 +52,7 @@ pub fn birth_at(birth: &Birth, level: Level) -> Result<ClusterState, Refusal> {
         name: birth.name.clone(),
         level,
         has_one_zone_backups: false,
+        has_frequent_archiving: false,
         voters: Voters::founding(&ring),
         recoveries: Default::default(),
         ring: Arc::new(ring),

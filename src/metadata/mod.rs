@@ -130,6 +130,7 @@ pub struct ClusterState {
     name: String,
     level: Level,
     has_one_zone_backups: bool,
+    has_frequent_archiving: bool,
     ring: Arc<Ring>,
     keyspaces: BTreeMap<KeyspaceId, Arc<Keyspace>>,
     /// Only of keyspaces that have any.

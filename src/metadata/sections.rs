@@ -44,6 +44,7 @@ const SECTIONS: &[Section] = &[
     Section { tag: 33, put: roles::put_additions, read: roles::read_additions },
     Section { tag: 34, put: revocations::put_section, read: revocations::read_section },
     Section { tag: 35, put: dropped_columns::put_section, read: dropped_columns::read_section },
+    Section { tag: 44, put: uploads::put_archiving, read: uploads::read_archiving },
 ];
 
 pub(super) fn put(out: &mut Vec<u8>, state: &ClusterState) {

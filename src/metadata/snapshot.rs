@@ -121,6 +121,7 @@ impl ClusterState {
             started: set(&mut reader, |reader| Ok(NodeId(reader.varint_u32()?)))?,
             dropped_columns: Arc::default(),
             has_one_zone_backups: false,
+            has_frequent_archiving: false,
             address_versions: BTreeMap::new(),
             types: UserTypes::new(),
             voters: Voters::default(),

@@ -1,8 +1,8 @@
-//! Whether the cluster's backups take SSTables from one zone by default. That is decided when the cluster is founded,
-//! so raising the level of an older cluster does not change what it uploads.
+//! The defaults of backups: whether SSTables come from one zone, and whether logs are archived every few seconds. Both
+//! are decided when the cluster is founded, so raising the level of an older cluster does not change what it uploads.
 //!
 //! ```text
-//!  section   01
+//!  either section   01
 //! ```
 
 use super::{ClusterState, Level};
@@ -22,6 +22,19 @@ impl ClusterState {
     pub fn has_one_zone_backups(&self) -> bool {
         self.has_one_zone_backups
     }
+
+    /// The first state of a cluster that archives its logs every few seconds by default. That needs level 4.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_frequent_archiving(self) -> ClusterState {
+        ClusterState { has_frequent_archiving: self.level >= Level::FOUR, ..self }
+    }
+
+    /// Whether the cluster was founded so.
+    #[doc(hidden)]
+    pub fn has_frequent_archiving(&self) -> bool {
+        self.has_frequent_archiving
+    }
 }
 
 pub(super) fn put_section(out: &mut Vec<u8>, state: &ClusterState) {
@@ -33,5 +46,17 @@ pub(super) fn read_section(reader: &mut Reader, state: &mut ClusterState) -> Res
         return Err(reader.corrupt("the default for backup uploads is invalid").into());
     }
     state.has_one_zone_backups = true;
+    Ok(())
+}
+
+pub(super) fn put_archiving(out: &mut Vec<u8>, state: &ClusterState) {
+    out.extend(state.has_frequent_archiving.then_some(1_u8));
+}
+
+pub(super) fn read_archiving(reader: &mut Reader, state: &mut ClusterState) -> Result<()> {
+    if reader.u8()? != 1 || state.level < Level::FOUR {
+        return Err(reader.corrupt("the default for log archiving is invalid").into());
+    }
+    state.has_frequent_archiving = true;
     Ok(())
 }

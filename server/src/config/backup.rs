@@ -10,7 +10,7 @@ use trefoil_s3::{Encryption, Limits, Location};
 use super::Problem;
 use super::section::Section;
 use super::settings::{Number, number};
-use super::write::{line, quoted};
+use super::write::{commented_line, line, quoted};
 use crate::archive::{BackupSettings, Bucket, CheckpointSettings, DrillSettings, Upload};
 
 const LOG_EVERY_S: Number = number(
@@ -19,7 +19,8 @@ const LOG_EVERY_S: Number = number(
     3_600,
     60,
     "Interval between commit log uploads. The recovery point objective is this plus replication.closed_behind_s, or \
-     about three times this if it is the lower of the two and all nodes are up",
+     about three times this if it is the lower of the two and all nodes are up. The default is 5, or 60 in a cluster \
+     that was founded below level 4",
 );
 const EVERY_H: Number =
     number("every_h", 0, 8_760, 24, "Interval between scheduled backups of the whole cluster; 0 disables them");
@@ -119,6 +120,8 @@ pub struct BackupConfig {
     pub path_style: bool,
     /// From one piece of the log to the next.
     pub log_every_s: u64,
+    /// Whether `log_every_s` was given. If not, and unless it is changed, the cluster's own default replaces it.
+    pub is_log_every_set: bool,
     /// From one backup to the next; 0: only when asked for.
     pub every_h: u64,
     /// Younger backups are not pruned.
@@ -146,6 +149,9 @@ pub struct BackupConfig {
 }
 
 impl BackupConfig {
+    /// The default of `log_every_s` in a cluster that was founded at level 4 or later.
+    pub(crate) const FREQUENT_LOG_EVERY_S: u64 = 5;
+
     /// Backups to this place, otherwise with the defaults.
     pub fn to(location: Location) -> BackupConfig {
         let Location { endpoint, region, bucket, prefix, path_style } = location;
@@ -156,6 +162,7 @@ impl BackupConfig {
             prefix,
             path_style,
             log_every_s: LOG_EVERY_S.default,
+            is_log_every_set: false,
             every_h: EVERY_H.default,
             keep_days: KEEP_DAYS.default,
             keep_count: KEEP_COUNT.default,
@@ -180,6 +187,11 @@ impl BackupConfig {
             prefix: self.prefix.clone(),
             path_style: self.path_style,
         }
+    }
+
+    /// Whether `log_every_s` is left to the cluster's default.
+    pub(super) fn derives_log_every(&self) -> bool {
+        !self.is_log_every_set && self.log_every_s == LOG_EVERY_S.default
     }
 
     fn limits(&self) -> Limits {
@@ -220,6 +232,7 @@ pub(super) fn load(mut section: Section) -> Result<BackupConfig, Problem> {
         bucket: section.text("bucket", BUCKET, |text| !text.is_empty())?,
         prefix: section.text_or_none("prefix", PREFIX, |_| true)?.unwrap_or_default(),
         path_style: section.flag("path_style", false)?,
+        is_log_every_set: section.is_set(LOG_EVERY_S.key),
         log_every_s: section.number(&LOG_EVERY_S)?,
         every_h: section.number(&EVERY_H)?,
         keep_days: section.number(&KEEP_DAYS)?,
@@ -251,6 +264,15 @@ pub(super) fn load(mut section: Section) -> Result<BackupConfig, Problem> {
 fn upload(section: &mut Section) -> Result<Upload, Problem> {
     let name = section.text_or_none("upload", UPLOAD, |name| Upload::parse(name).is_some())?;
     Ok(name.as_deref().and_then(Upload::parse).unwrap_or_default())
+}
+
+/// Only a comment unless it is set, so that a file or a joining node does not fix the default.
+fn log_every_text(config: &BackupConfig) -> String {
+    let number = Number { default: 0, ..LOG_EVERY_S };
+    match config.derives_log_every() {
+        true => commented_line(&number, BackupConfig::FREQUENT_LOG_EVERY_S),
+        false => line(&number, config.log_every_s),
+    }
 }
 
 fn upload_text(upload: Upload) -> String {
@@ -299,7 +321,7 @@ pub(super) fn text(config: &BackupConfig) -> String {
         quoted(&config.bucket),
         quoted(&config.prefix),
         config.path_style
-    ) + &line(&LOG_EVERY_S, config.log_every_s)
+    ) + &log_every_text(config)
         + &line(&EVERY_H, config.every_h)
         + &line(&CHECKPOINT_EVERY_MIN, config.checkpoints.every.as_secs() / 60)
         + &line(&CHECKPOINT_LOG_MIB, config.checkpoints.log_bytes >> 20)

@@ -56,6 +56,11 @@ impl Section {
         found
     }
 
+    /// Whether the file or a variable gives a setting. It is not taken.
+    pub(super) fn is_set(&self, key: &str) -> bool {
+        self.table.contains_key(key) || self.variable(key).is_some()
+    }
+
     /// Whether a setting has this text as its value. It is not taken.
     pub(super) fn is(&self, key: &str, text: &str) -> bool {
         match self.variable(key) {

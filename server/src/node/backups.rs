@@ -1,15 +1,33 @@
-//! The handles of a node's backup jobs.
+//! The defaults and the handles of a node's backup jobs.
 
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
+use trefoil::metadata::ClusterState;
 use trefoil::vfs::Vfs;
 
 use super::{AddressBook, NodeSettings};
+use crate::config::BackupConfig;
 use crate::coordinate::{Lane, Shared};
 use crate::jobs::backup::{BackupContext, EarlyClose, run_uploading_on};
 use crate::priority::Behind;
 use crate::runtime::ThreadRuntime;
+use crate::settings::Source;
+
+/// Gives `backup.log_every_s` the default that the cluster was founded with, unless the operator has set it.
+pub(super) fn with_cluster_defaults(mut settings: NodeSettings, state: &ClusterState) -> NodeSettings {
+    let derived = |seconds: u64| Source::Derived.gives(seconds.to_string(), String::new());
+    if let Some(shown) = settings.catalog.values.get_mut("backup.log_every_s")
+        && let Some(backup) = &mut settings.backup
+        && *shown == derived(backup.log_every.as_secs())
+        && state.has_frequent_archiving()
+    {
+        backup.log_every = Duration::from_secs(BackupConfig::FREQUENT_LOG_EVERY_S);
+        *shown = derived(BackupConfig::FREQUENT_LOG_EVERY_S);
+    }
+    settings
+}
 
 /// `None` if the node makes no backups. Must be called before the node accepts writes, with or without backups: a cut that an
 /// earlier run closed stays closed.
