@@ -45,6 +45,7 @@ mod backup_jobs;
 mod bad_requests;
 mod bad_starts;
 mod basics;
+mod before_backup;
 mod below_level_3;
 mod bucket;
 mod bucket_size;

@@ -57,7 +57,7 @@ fn chunks(bucket: &Bucket) -> Vec<(PathBuf, Piece)> {
 }
 
 /// Writes a row, and returns its HLC timestamp and the files of the chunks in which nodes 1 and 2 archive it.
-async fn write_archived(past: &mut Past, key: i64, value: i64) -> (i64, Vec<PathBuf>) {
+pub async fn write_archived(past: &mut Past, key: i64, value: i64) -> (i64, Vec<PathBuf>) {
     let door = past.cluster.door(1);
     let write = async || door.write(key, value, Quorum).await.map_err(text);
     let stamp = until("the write is acknowledged", write).await.stamp;
@@ -102,7 +102,7 @@ async fn the_recovery_point_is_recent_no_batch_is_split_and_a_salvage_gets_the_r
 }
 
 /// Prints the highest age of the latest restorable time, until that has passed `start_us` by [`SAMPLED_US`].
-async fn measure_recovery_point(past: &Past, start_us: i64) {
+pub async fn measure_recovery_point(past: &Past, start_us: i64) {
     past.archived(start_us).await;
     let (client, mut oldest_us) = (past.cluster.client().await, 0);
     let latest = past.request(What::Table(app_kv()), When::Latest(true));

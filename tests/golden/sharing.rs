@@ -37,13 +37,28 @@ fn a_part_that_shares_sstables() {
     }
 }
 
-#[test]
-fn only_a_cluster_founded_at_level_3_backs_up_from_one_zone_by_default() {
+fn born_at(level: Level) -> ClusterState {
     let zone = Zone { region: "eu".into(), name: "a".into() };
     let members = vec![Member { zone, peer_address: "a:1".into(), client_address: "a:2".into() }];
     let vnode_bits = VnodeBits::new(2).expect("few");
     let birth = Birth { cluster: Uuid::from_u128(7), name: "c".into(), vnode_bits, members };
-    let founded = |level| birth_at(&birth, level).expect("valid").with_one_zone_backups();
+    birth_at(&birth, level).expect("valid")
+}
+
+#[test]
+fn only_a_cluster_founded_at_level_4_archives_frequently_by_default() {
+    let founded = |level| born_at(level).with_frequent_archiving();
+    let file = golden("v4/cluster-state-frequent-archiving", &founded(Level::FOUR).encode());
+    assert!(ClusterState::decode(file).expect("a state").has_frequent_archiving());
+
+    let (raised, _) =
+        apply(&founded(Level::THREE), Epoch { generation: 0, index: 1 }, &Entry::LevelRaised(Level::FOUR));
+    assert!(raised.level() == Level::FOUR && !raised.has_frequent_archiving());
+}
+
+#[test]
+fn only_a_cluster_founded_at_level_3_backs_up_from_one_zone_by_default() {
+    let founded = |level| born_at(level).with_one_zone_backups();
     let file = golden("v3/cluster-state-one-zone", &founded(Level::THREE).encode());
     assert!(ClusterState::decode(file.clone()).expect("a state").has_one_zone_backups());
     let mut other = file.to_vec();

@@ -6,6 +6,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 
 use super::*;
+use crate::backup::empty::EMPTY_BACKUP;
 use crate::backup::{Hold, LASTS_MAX_US, Listed, ListedPart, ListedPiece, Phase, Scope, StoredFile};
 use crate::commitlog::Position;
 use crate::metadata::{Birth, Entry, Epoch, Level, Member, TopologyChange, apply, birth_at};
@@ -222,6 +223,15 @@ fn b080_what_a_restore_under_way_reads_stays() {
     facts.holds[0].until = NOW;
     let gone = unneeded(&facts, &days(30));
     assert!(gone.contains(&hold.key()) && gone.contains(&facts.manifests[0].key()) && gone.contains(&file(1).key()));
+}
+
+#[test]
+fn a_hold_on_the_empty_backup_keeps_all_logs() {
+    let mut facts = two();
+    for (until, is_pruned) in [(Stamp(NOW.0 + 1), false), (NOW, true)] {
+        facts.holds = vec![Hold { cluster: CLUSTER, restore: Uuid::from_u128(5), backup: EMPTY_BACKUP, until }];
+        assert_eq!(unneeded(&facts, &days(30)).iter().any(|key| key.starts_with(layout::LOGS)), is_pruned);
+    }
 }
 
 proptest! {

@@ -190,3 +190,14 @@ fn the_upload_setting_is_checked_and_reaches_joining_nodes_only_if_it_is_set() {
     }
     assert!(file("upload = \"some\"").unwrap_err().to_string().contains("must be one of \"auto\""));
 }
+
+#[test]
+fn the_archive_interval_is_left_to_the_cluster_unless_it_is_set() {
+    for (line, source) in [("", "derived"), ("log_every_s = 60", "file")] {
+        let config = parse(&format!("{LEAST}[backup]\nregion = 'r'\nbucket = 'backups'\n{line}\n")).unwrap();
+        assert_eq!(parse(&config.to_toml()).unwrap(), config);
+        assert_eq!(config.shared_settings().contains("log_every_s"), !line.is_empty());
+        let shown = config.catalog().values["backup.log_every_s"].clone();
+        assert_eq!((shown.value.as_str(), shown.source.as_str()), ("60", source));
+    }
+}
