@@ -17,6 +17,7 @@ use crate::ring::Zone;
 use crate::snapshot::{TableInfo, TableLabel};
 use crate::sstable::SstableMeta;
 
+mod log_starts;
 mod moving;
 mod outages;
 
