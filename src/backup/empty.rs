@@ -1,8 +1,8 @@
 //! The *empty backup*: the base of restores to times before a cluster's first backup.
 //!
 //! A log that was archived from before the cluster had tables needs no snapshot. Readers derive a part without files
-//! from the first chunk of each such log, and a manifest from those parts. Neither is stored, so nothing has to complete
-//! before the cluster is protected. Quorums, gaps, moves and origins are judged as after any other backup.
+//! from the first chunk of each such log, and a manifest from those parts. Neither is stored, so nothing has to
+//! complete first. Quorums, gaps, moves and origins are judged as after any other backup.
 
 use uuid::Uuid;
 

@@ -193,7 +193,7 @@ impl Reached {
         Err(reason)
     }
 
-    /// Fails if the point in time is well after `now`. The logs of a cluster whose clocks ran ahead count as the present.
+    /// Fails if the point in time is well after `now`. If the cluster's clocks ran ahead, its logs say what now is.
     pub fn check_not_future(&self, now: Stamp) -> Result<(), String> {
         let present = self.logs.iter().filter_map(LogTail::closed).fold(now, Ord::max);
         if self.at.0.saturating_sub(present.0) <= SOON_US || self.check_complete().is_ok() {

@@ -50,7 +50,7 @@ impl OpenGap {
     pub(super) fn record(&self, chunk: u64) {
         *self.gap.lock() = Some(LogGap { chunk, found_at: Stamp(clock::wall_us()) });
         if let Err(error) = self.save() {
-            tracing::warn!(%error, "cannot record the archive's gap on disk; after a restart, run `trefoil backup create`");
+            tracing::warn!(%error, "cannot save the archive's gap; after a restart, run `trefoil backup create`");
         }
     }
 
