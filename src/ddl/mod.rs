@@ -9,6 +9,7 @@
 //! the two cannot disagree.
 
 mod dry_run;
+mod fence;
 mod plan;
 mod replication;
 #[cfg(test)]
@@ -16,5 +17,7 @@ mod tests;
 mod views;
 
 pub use dry_run::{DryRun, dry_run};
+#[doc(hidden)]
+pub use fence::RemovalFence;
 pub use plan::{Plan, RingPlan, entry, plan};
 pub use replication::RegionMap;

@@ -1,9 +1,11 @@
 //! Rewind operations: plan and start a rewind of tables or its undo, and list rewinds.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use tonic::Code;
+use trefoil::ddl::RemovalFence;
 use trefoil::metadata::{Entry, Object, Rewind, RewindPhase};
 use trefoil::model::Stamp;
 use trefoil_proto::v1;
@@ -13,6 +15,7 @@ use uuid::Uuid;
 
 use super::instant_restore::InstantOptions;
 use super::load_plan::on_own_thread;
+use super::removals::gap_at;
 use super::restore::plan_limits;
 use super::schema::APPLY_TIMEOUT;
 use super::{Admin, access};
@@ -44,9 +47,21 @@ impl Rewinds {
         let state = self.0.state();
         // A caller that sees a rewind complete finds it so on every live node.
         self.0.applied_everywhere(state.epoch(), APPLY_TIMEOUT).await;
-        v1::ListRewindsResponse {
-            rewinds: state.rewinds().iter().map(|(rewind, phase)| info(rewind, *phase)).collect(),
+
+        let (mut rewinds, mut gaps) = (Vec::new(), BTreeMap::new());
+        for (rewind, phase) in state.rewinds() {
+            let mut unconfirmed = BTreeSet::new();
+            for table in rewind.tables.iter().filter(|_| *phase == RewindPhase::Complete) {
+                let gap = gaps.entry(table.keyspace).or_insert_with(|| {
+                    let mut fence = RemovalFence::default();
+                    fence.cover(&state, table.keyspace);
+                    gap_at(&self.0.cluster, &fence, state.epoch())
+                });
+                unconfirmed.extend(gap.iter().map(|node| node.0));
+            }
+            rewinds.push(info(rewind, *phase, unconfirmed));
         }
+        v1::ListRewindsResponse { rewinds }
     }
 
     fn archive(&self) -> Result<&Arc<Archive>, v1::Error> {
@@ -110,7 +125,7 @@ fn plan_of(PlannedRewind { rewind, load, .. }: PlannedRewind) -> v1::RewindPlan 
     v1::RewindPlan { load: Some(load), undoes: bytes_of(rewind.undoes), undo_backup: bytes_of(rewind.undo_backup) }
 }
 
-fn info(rewind: &Rewind, phase: RewindPhase) -> v1::RewindInfo {
+fn info(rewind: &Rewind, phase: RewindPhase, unconfirmed: BTreeSet<u32>) -> v1::RewindInfo {
     let state = match phase {
         RewindPhase::Loading => v1::RewindState::Loading,
         RewindPhase::Complete => v1::RewindState::Complete,
@@ -121,6 +136,7 @@ fn info(rewind: &Rewind, phase: RewindPhase) -> v1::RewindInfo {
         rewind: bytes_of(Some(rewind.id)),
         state: state.into(),
         tables: rewind.names(),
+        unconfirmed_nodes: unconfirmed.into_iter().collect(),
         began_us: rewind.began_at.0,
         at_us: rewind.at.0,
         undoes: bytes_of(rewind.undoes),

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use tonic::Code;
+use trefoil::cql::Statement;
 use trefoil::metadata::{Applied, ClusterState, Entry, Epoch, Reason, Refusal};
 use trefoil::model::ddl::DdlStatement;
 use trefoil::model::{NodeId, TableId};
@@ -12,6 +13,7 @@ use trefoil_proto::convert::types::user_type;
 use trefoil_proto::v1;
 use uuid::Uuid;
 
+use super::removals::Removals;
 use super::{Admin, access};
 use crate::auth::Call;
 use crate::clock;
@@ -19,7 +21,7 @@ use crate::metadata_log::ProposeError;
 use crate::peers::epoch_to_proto;
 
 /// How often a node looks whether it has itself applied what it waits for; of others it is told.
-const LOOK: Duration = Duration::from_millis(10);
+pub(super) const LOOK: Duration = Duration::from_millis(10);
 
 /// How long the metadata log may take to decide.
 pub(super) const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -42,9 +44,11 @@ impl Admin {
         call.require_part(access::part_for(&statement), object)?;
         let allowed = self.shared().guardrails().check_schema(&statement, &self.state());
         allowed.map_err(v1::Error::invalid)?;
+        let removals = Removals::checked(&self.cluster, &[&Statement::Plain(statement.clone())], timeout).await?;
         // What was handed to the log goes on even if the caller is gone; it is to be waited for all the same.
         let proposed = self.log().propose(self.dated(entry(statement)), timeout).await;
         let proposed = proposed.map_err(|error| failure(error, names, &self.log().state()))?;
+        removals.confirm(proposed.epoch).await?;
         let behind = self.applied_everywhere(proposed.epoch, APPLY_TIMEOUT).await;
         Ok(v1::ApplyResponse {
             applied: proposed.applied == Applied::Changed,

@@ -5,12 +5,13 @@ use std::sync::Arc;
 use tokio::task::spawn_blocking;
 use tonic::Code;
 use trefoil::cql::{Item, Problem, Script, Statement};
-use trefoil::ddl::{self, DryRun, RegionMap, RingPlan};
+use trefoil::ddl::{self, DryRun, RegionMap, RemovalFence, RingPlan};
 use trefoil::metadata::{Applied, ClusterState, Entry, Object, Permission};
 use trefoil::model::{DdlStatement, TableId};
 use trefoil_proto::v1;
 use uuid::Uuid;
 
+use super::removals::Removals;
 use super::ring::sign;
 use super::schema::{APPLY_TIMEOUT, PROPOSE_TIMEOUT, failure};
 use super::{Admin, access};
@@ -22,6 +23,14 @@ use crate::peers::epoch_to_proto;
 pub(super) const FOLLOW_PLAN: &str =
     "the new replication applies once the running plan ends; follow it with `trefoil ring status --wait`";
 
+/// How a script is applied.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct ScriptOptions {
+    pub(crate) is_dry_run: bool,
+    /// Remove data even if a quorum of its replicas does not learn of that.
+    pub(crate) accepts_loss: bool,
+}
+
 impl Admin {
     /// Checks all statements and, unless one has a problem or this is a dry run, applies them in order.
     pub(crate) async fn apply_script(
@@ -29,7 +38,7 @@ impl Admin {
         call: &Call,
         script: Script,
         regions: RegionMap,
-        is_dry_run: bool,
+        ScriptOptions { is_dry_run, accepts_loss }: ScriptOptions,
     ) -> Result<v1::ApplySchemaResponse, v1::Error> {
         script.items.iter().try_for_each(|item| authorize(call, &item.statement, &self.log().state()))?;
         call.about(if is_dry_run { "dry run of a script" } else { "script" });
@@ -53,6 +62,12 @@ impl Admin {
             let problems = problems.into_iter().map(problem).collect();
             return Ok(v1::ApplySchemaResponse { problems, ..v1::ApplySchemaResponse::default() });
         }
+
+        let statements: Vec<&Statement> = script.items.iter().map(|item| &item.statement).collect();
+        let removals = match is_dry_run || accepts_loss {
+            true => Removals::among(&self.cluster, &statements),
+            false => Removals::checked(&self.cluster, &statements, PROPOSE_TIMEOUT).await?,
+        };
         let mut response = v1::ApplySchemaResponse { notices, ..v1::ApplySchemaResponse::default() };
         for (item, would_change) in script.items.iter().zip(changes) {
             let applied = if is_dry_run { Ok(would_change) } else { self.run(call, &item.statement, &regions).await };
@@ -75,6 +90,10 @@ impl Admin {
         if !is_dry_run && !response.results.is_empty() {
             let behind = self.applied_everywhere(epoch, APPLY_TIMEOUT).await;
             response.nodes_behind = behind.into_iter().map(|node| node.0).collect();
+            match accepts_loss || response.failure.is_some() {
+                true => response.notices.extend(removals.warning(epoch)),
+                false => removals.confirm(epoch).await?,
+            }
         }
         Ok(response)
     }
@@ -142,7 +161,13 @@ impl Admin {
                 proposed = self.log().propose(self.dated(second), PROPOSE_TIMEOUT).await;
             }
         }
-        Ok(proposed?.applied == Applied::Changed)
+        let proposed = proposed?;
+        // Callers wait until the other nodes have this node's metadata, so that must include a removal.
+        if RemovalFence::is_needed_by(statement) && self.log().state().epoch() < proposed.epoch {
+            let leader = self.log().locate_leader().await.unwrap_or(self.cluster.node());
+            return Err(ProposeError::Unknown { leader, reason: "this node has not received the change".to_owned() });
+        }
+        Ok(proposed.applied == Applied::Changed)
     }
 
     /// Starts the ring plan of an ALTER KEYSPACE; returns whether the statement needs one.

@@ -8,6 +8,7 @@ mod latency;
 mod levels;
 mod links;
 mod local_region;
+mod removals;
 mod repair;
 mod scale;
 mod traffic;

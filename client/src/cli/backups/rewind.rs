@@ -124,7 +124,8 @@ impl RunOptions {
         let (state, text) = if self.load.no_wait {
             ("loading", format!("started; follow it with `trefoil restore status {rewind}`"))
         } else {
-            wait(rewind, async || look(&client, rewind).await).await?;
+            let mut awaited = Vec::new();
+            wait(rewind, async || look(&client, rewind, &mut awaited).await).await?;
             catching_up(&client, rewind).await;
             let undo = if self.no_undo { String::new() } else { format!("; to undo: `trefoil rewind undo {rewind}`") };
             ("complete", format!("is complete: {} switched{undo}", count(load.tables.len(), "table")))
@@ -141,8 +142,18 @@ impl RunOptions {
     }
 }
 
-async fn look(client: &Client, rewind: Uuid) -> trefoil_client::Result<Found> {
+/// `awaited` has the unconfirmed nodes that were last reported.
+async fn look(client: &Client, rewind: Uuid, awaited: &mut Vec<u32>) -> trefoil_client::Result<Found> {
     let listed = client.rewinds().await?.into_iter().find(|info| uuid(&info.rewind) == Some(rewind));
+    if let Some(nodes) = listed.as_ref().map(|info| &info.unconfirmed_nodes).filter(|nodes| !nodes.is_empty()) {
+        if nodes != awaited {
+            awaited.clone_from(nodes);
+            let nodes = output::nodes(nodes);
+            output::note(&format!("waiting for {nodes} to confirm the switch; writes there are discarded until then"));
+        }
+        return Ok(Found::UnderWay(Default::default()));
+    }
+
     Ok(match listed.map(|info| info.state()) {
         Some(RewindState::Complete) => Found::Made,
         Some(RewindState::Loading) => Found::UnderWay(client.restores(Some(rewind)).await?.pop().unwrap_or_default()),
@@ -209,6 +220,7 @@ fn info_json(info: &RewindInfo) -> Json {
     json!({
         "rewind": id_json(uuid(&info.rewind)), "state": state(info), "tables": info.tables, "began_us": info.began_us,
         "at_us": info.at_us, "undoes": id_json(uuid(&info.undoes)), "undo_until_us": info.undo_until_us,
+        "unconfirmed_nodes": info.unconfirmed_nodes,
     })
 }
 

@@ -10,7 +10,8 @@ use trefoil_cql::{Error, Result, ddl};
 use super::{Executed, StatementResult, off_lane};
 use crate::admin::Admin;
 use crate::admin::access::hide_plan;
-use crate::admin::schema::{APPLY_TIMEOUT, refused};
+use crate::admin::removals::Removals;
+use crate::admin::schema::{APPLY_TIMEOUT, PROPOSE_TIMEOUT, refused};
 use crate::admin::script::{FOLLOW_PLAN, authorize, new_id};
 use crate::auth::Call;
 use crate::metadata_log::ProposeError;
@@ -39,6 +40,8 @@ impl Admin {
             self.guard(entry, &before).map_err(Error::invalid)?;
         }
         let mut warnings = self.cost_of_move(&item, &plan).await?;
+        let removals = Removals::checked(&self.cluster, &[statement], PROPOSE_TIMEOUT).await;
+        let removals = removals.map_err(|error| self.cql_error(error))?;
         let committed = match self.commit_with_ring_plan(call, statement, &regions).await {
             Ok(is_changed) => Ok(is_changed),
             Err(ProposeError::Refused(refusal)) => Err(ddl::error(statement, &refusal)),
@@ -50,6 +53,7 @@ impl Admin {
         if !committed? {
             return Ok(StatementResult::Void.into());
         }
+        removals.confirm(after.epoch()).await.map_err(|error| self.cql_error(error))?;
         warnings.extend(ddl::warnings(&item, &plan, &after));
         warnings.extend(behind.iter().map(|node| format!("node {} has not applied the change yet", node.0)));
         let result = ddl::change(statement, &before).map_or(StatementResult::Void, StatementResult::SchemaChange);

@@ -17,6 +17,7 @@ use super::execute::Executor;
 use super::service::{apply, service};
 use super::{deadline, guard};
 use crate::admin::Admin;
+use crate::admin::script::ScriptOptions;
 use crate::api::statements::{Dispatcher, PreparedCache};
 use crate::auth::Call;
 use crate::coordinate::{Lane, Reply};
@@ -62,7 +63,8 @@ impl Cql for CqlService {
     ) -> Result<Response<v1::ApplySchemaResponse>, Status> {
         let (call, request) = guard::open(request)?;
         call.require_somewhere(Right::Schema)?;
-        let v1::ApplySchemaRequest { text, keyspace, regions, any_timestamps, dry_run, drop_masks } = request;
+        let v1::ApplySchemaRequest { text, keyspace, regions, any_timestamps, dry_run, drop_masks, accept_loss } =
+            request;
         let mut settings = Settings::default();
         settings.keyspace = Some(keyspace).filter(|name| !name.is_empty());
         settings.any_timestamps = any_timestamps;
@@ -70,7 +72,7 @@ impl Cql for CqlService {
         let script = spawn_blocking(move || Script::parse(&text, &settings)).await;
         let script = script.map_err(|error| Status::internal(error.to_string()))?;
         self.admin
-            .apply_script(&call, script, regions, dry_run)
+            .apply_script(&call, script, regions, ScriptOptions { is_dry_run: dry_run, accepts_loss: accept_loss })
             .await
             .map(Response::new)
             .map_err(v1::Error::into_status)

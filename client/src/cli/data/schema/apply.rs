@@ -46,6 +46,9 @@ pub struct Apply {
     /// Create masked columns without their masks: everyone who may read the table sees their values
     #[arg(long)]
     drop_masks: bool,
+    /// Truncate and drop although a quorum of some region is unreachable: writes that it acknowledges meanwhile are lost
+    #[arg(long)]
+    accept_loss: bool,
 }
 
 /// Parses `DATACENTER=REGION`.
@@ -77,6 +80,7 @@ impl Apply {
             regions,
             any_timestamps: self.any_timestamps,
             drop_masks: self.drop_masks,
+            accept_loss: self.accept_loss,
             dry_run: self.dry_run || !is_valid,
         };
         if !is_valid {
