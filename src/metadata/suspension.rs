@@ -14,7 +14,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Applied, ClusterState, Entry, Verdict, parts};
+use super::{Applied, ClusterState, Entry, Level, Verdict, parts};
 use crate::Result;
 use crate::codec::varint::{Reader, put_varint, put_zigzag};
 use crate::model::{Stamp, TableId, Timestamps, Vnode};
@@ -124,7 +124,11 @@ impl ClusterState {
     }
 
     pub(super) fn suspend_purging(&mut self, table: TableId, until: Stamp) -> Verdict {
-        let takes_any = self.table(table).is_some_and(|table| table.options.timestamps == Timestamps::Any);
+        // From level 4 on, the late replay of a logged batch is a backdated write in any table.
+        let takes_any = self
+            .tables
+            .get(&table)
+            .is_some_and(|known| self.level >= Level::FOUR || known.table.options.timestamps == Timestamps::Any);
         if !(takes_any || self.rule_changes.contains_key(&table)) || self.knows_backdated(table, until) {
             return Ok(Applied::AlreadySo);
         }

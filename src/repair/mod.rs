@@ -32,6 +32,8 @@ use crate::received::told::Told;
 use crate::ring::Replicas;
 
 #[doc(hidden)]
+pub use batch_hold::BatchHold;
+#[doc(hidden)]
 pub use confirmation::Confirmation;
 pub use fetcher::{COPIES_MAX, FetchOutcome, FetchTask, FetchTiming, Fetcher};
 pub use lacking::Lacking;
@@ -41,6 +43,7 @@ pub use pages::{PageAnswer, PageRound};
 pub use sources::{Found, Sources, to_renumber};
 
 pub mod audit;
+mod batch_hold;
 mod confirmation;
 mod fetcher;
 mod importers;

@@ -13,6 +13,7 @@ use bytes::Bytes;
 
 use super::Context;
 use super::backdated::may_be_suspended;
+use super::dropped_columns::writes_dropped_column;
 use super::host::{Host, Refusal};
 use super::messages::Reply;
 use super::schema_wait::placement_deadline;
@@ -150,7 +151,7 @@ fn named_stamp(record: &CheckedRecord) -> Option<Stamp> {
     matches!(record.kind(), RecordKind::Named(_)).then(|| record.stamp())
 }
 
-/// How to treat a record whose table was dropped.
+/// How to treat a record whose table, or one of whose columns, was dropped.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum DroppedTable {
     /// Log it without effect, so that its ID is received.
@@ -232,7 +233,6 @@ impl<H: Host> Context<'_, H> {
         let state = self.state;
         let own = state.ring().placement(state.ring().vnode_bits().vnode(record.token()));
         self.check_version(record.table(), version, own)?;
-        // Values of dropped columns are logged with the rest and have no effect.
         let is_known = |column: ColumnId| state.next_column(record.table()).is_some_and(|next| column < next);
         let durability = match (state.table(record.table()), dropped) {
             (Some(table), _) if last_column.is_none_or(is_known) => table.options.durability,
@@ -240,6 +240,9 @@ impl<H: Host> Context<'_, H> {
             (None, DroppedTable::Refuse) if state.is_dropped(record.table()) => return Err(Obstacle::stale(own)),
             _ => return Err(Obstacle::SchemaBehind),
         };
+        if matches!(dropped, DroppedTable::Refuse) && writes_dropped_column(state, record) {
+            return Err(Obstacle::stale(own));
+        }
         if let Err(ahead) = self.observe(record.stamp()) {
             let text = format!("the timestamp is {} ms ahead of this node's clock", ahead.0 / 1_000);
             return Err(Obstacle::failed((FailureReason::Clock, text)));

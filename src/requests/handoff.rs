@@ -208,6 +208,14 @@ impl<H: Host> Coordinator<'_, H> {
                 Ok(part) => return self.write_part_here(part.after_entry(observed, true), caller),
                 Err(error) => invalid(error),
             },
+            Body::ReplayedPart { mutation, level, observed, logged_at } => {
+                match Part::check(mutation, level, observed, deadline) {
+                    Ok(part) => {
+                        return self.write_part_here(part.after_entry(observed, true).replayed(logged_at), caller);
+                    }
+                    Err(error) => invalid(error),
+                }
+            }
             Body::Prepare { .. } | Body::Search { .. } => unreachable!("prepares and searches are not handed off"),
         };
         self.node.conclude(caller, Err(failure));

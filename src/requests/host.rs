@@ -155,6 +155,11 @@ pub trait Host {
     fn holds_writes(&self, _table: TableId) -> bool {
         false
     }
+    /// Whether the store has closed a table. It does so before requests get the metadata that removes the table.
+    #[doc(hidden)]
+    fn has_closed(&self, _table: TableId) -> bool {
+        false
+    }
     /// Reads from the node's own replica. `None` means that a reply with `id` follows.
     fn read(
         &mut self,
@@ -200,6 +205,11 @@ pub trait Host {
     fn withdrawals(&self, slice: Slice) -> u64;
     /// The reconciled watermark as it stood before any read in flight started.
     fn reconciled(&self, slice: Slice) -> Stamp;
+    /// The purge watermark, if the host knows it. Not for the common path.
+    #[doc(hidden)]
+    fn purged_through(&self, _slice: Slice) -> Option<Stamp> {
+        None
+    }
     /// Applies [`super::admission::judge`] to a record.
     fn judge(&mut self, record: &CheckedRecord) -> Judgement;
     /// Which replicas have reported a record that `node` missed.

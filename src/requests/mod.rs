@@ -23,6 +23,7 @@ pub mod changes;
 mod counters;
 mod delegation;
 mod dispatch;
+mod dropped_columns;
 mod failure;
 mod forward;
 mod handoff;

@@ -10,6 +10,7 @@ use super::handoff::Subject;
 use super::host::{Callers, Host};
 use super::operation::{TableView, WriteResult};
 use super::recipient::{Caller, Recipient};
+use super::serial::SerialResult;
 use super::stamps::NoStamp;
 use super::wire::Body;
 use super::write::{Waiting, Write};
@@ -34,6 +35,8 @@ pub(super) struct Part {
     pub(super) deadline: Instant,
     /// Whether its record is tagged as a part of a logged batch.
     is_tagged: bool,
+    /// When its batch began, if that is being replayed.
+    logged_at: Option<Stamp>,
 }
 
 /// A part that waits for a timestamp or for a suspension of purging.
@@ -47,12 +50,29 @@ impl Part {
     pub(super) fn check(mutation: Bytes, level: Consistency, observed: Stamp, deadline: Instant) -> Result<Part> {
         let view = MutationView::new(&mutation)?;
         let (table, token, last_column, oldest) = (view.table, view.token(), view.check()?, view.oldest()?);
-        Ok(Part { mutation, table, token, last_column, oldest, level, observed, deadline, is_tagged: false })
+        Ok(Part {
+            mutation,
+            table,
+            token,
+            last_column,
+            oldest,
+            level,
+            observed,
+            deadline,
+            is_tagged: false,
+            logged_at: None,
+        })
     }
 
     /// The same write as a part of a batch whose entry was acknowledged with the HLC timestamp `logged`.
     pub(super) fn after_entry(self, logged: Stamp, is_tagged: bool) -> Part {
         Part { observed: logged, is_tagged, ..self }
+    }
+
+    /// The same write in the replay of a batch from `logged_at`. Its age then counts from its replica's purge watermark
+    /// instead of the clock. Needs cluster level 4.
+    pub(super) fn replayed(self, logged_at: Stamp) -> Part {
+        Part { logged_at: Some(logged_at), ..self }
     }
 
     /// Makes this a write to another table with the same columns.
@@ -104,16 +124,17 @@ impl<H: Host> Coordinator<'_, H> {
         if self.node.may_coordinate(table.keyspace.id, &route) && self.node.can_stamp() {
             return self.write_part_here(part, caller);
         }
-        let Part { mutation, level, observed, deadline, is_tagged, .. } = part;
+        let Part { mutation, level, observed, deadline, is_tagged, logged_at, .. } = part;
         let candidates = self.candidates(level, &table, &route).into_iter().rev().collect::<Vec<_>>();
         if candidates.is_empty() {
             let required = self.node.requirement(level, &table.state, &route).required();
             let failure = self.node.too_few_alive(level, &table, &route, Unavailable { required, alive: 0 });
             return self.node.conclude(caller, Err(failure));
         }
-        let body = match is_tagged {
-            true => Body::BatchPart { mutation, level, observed },
-            false => Body::Write { mutation, level, observed },
+        let body = match logged_at {
+            Some(logged_at) => Body::ReplayedPart { mutation, level, observed, logged_at },
+            None if is_tagged => Body::BatchPart { mutation, level, observed },
+            None => Body::Write { mutation, level, observed },
         };
         self.hand_off((body, Subject::Part(table.table.id)), candidates, deadline, caller);
     }
@@ -139,6 +160,8 @@ impl<H: Host> Coordinator<'_, H> {
             Ok(op) => op,
             Err(failure) => return node.conclude(caller, Err(failure)),
         };
+        // Before the clock is locked.
+        let purged = part.logged_at.and_then(|_| node.host.purged_through((table.keyspace.id, route.replicas.vnode)));
         let mut guard = match node.next_stamp(part.observed) {
             Ok(guard) => guard,
             Err(NoStamp::Soon) => return self.wait_with_part(part, caller, NoStamp::Soon.into()),
@@ -146,7 +169,14 @@ impl<H: Host> Coordinator<'_, H> {
         };
         let stamp = guard.stamp;
         let oldest = part.oldest.unwrap_or(stamp.timestamp());
-        if options.timestamps == Timestamps::Bounded && oldest < lateness_limit(&table.table, stamp) {
+        let result = WriteResult { stamp, timestamp: stamp.timestamp(), warnings: Vec::new() };
+        if let Some(logged_at) = part.logged_at {
+            if part.is_too_late(&table, logged_at, purged.unwrap_or(stamp)) {
+                // No client waits for a replay, which must end without this part.
+                node.report_dropped_part(&table, logged_at);
+                return node.conclude(caller, Ok(SerialResult::of_write(result)));
+            }
+        } else if options.timestamps == Timestamps::Bounded && oldest < lateness_limit(&table.table, stamp) {
             let reason = "a part of the batch is older than the table's lateness, and might undo a purged deletion";
             return node.conclude(caller, Err(table.refuse(Invalid::new(reason))));
         }
@@ -167,7 +197,6 @@ impl<H: Host> Coordinator<'_, H> {
         };
         node.host.on_stamped(&record, None);
         let mut write = Write::new(op, route, record, part.level, part.deadline);
-        let result = WriteResult { stamp, timestamp: stamp.timestamp(), warnings: Vec::new() };
         write.caller = Some((Recipient::Step(caller), result));
         self.replicate(write, Some(options.durability));
         drop(guard);
@@ -245,6 +274,7 @@ mod tests {
                 observed: logged_at,
                 deadline: Instant(0),
                 is_tagged: false,
+                logged_at: None,
             };
             assert_eq!(part.is_too_late(&table, logged_at, Stamp(20_000 * SECOND)), is_too_late);
         }

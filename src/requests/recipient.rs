@@ -2,7 +2,7 @@
 
 use super::Context;
 use super::dispatch::{Deferred, DeferredWork};
-use super::failure::Failure;
+use super::failure::{Cause, Failure};
 use super::host::{Callers, Host};
 use super::messages::Reply;
 use super::operation::{ResultPage, WriteResult};
@@ -23,6 +23,8 @@ pub(super) enum Caller<C: Callers> {
     Peer(C::Peer),
     /// The operation with this id. It waits for the step, unless that is the early read of a round.
     Op(u64),
+    /// The caller of a conditional write that starts again on its table's successor. The old table may have the write.
+    Restarted(Box<Caller<C>>),
     Nobody,
 }
 
@@ -45,6 +47,12 @@ impl<H: Host> Context<'_, H> {
             (Caller::Peer(peer), Err(failure)) => self.host.reply(peer, Reply::Forwarded(Err(failure))),
             (Caller::Op(id), result) => {
                 self.host.defer(self.host.lane(), Deferred(DeferredWork::Step(id, Box::new(result))));
+            }
+            (Caller::Restarted(caller), result) => {
+                let message = "the table was truncated or rewound before the write was committed; its former \
+                               contents may include the write";
+                let applied = result.ok().filter(|result| result.written.is_some());
+                self.conclude(*caller, applied.ok_or_else(|| Failure::unknown(Cause::Unavailable(message.to_owned()))));
             }
             (Caller::Nobody, _) => {}
         }

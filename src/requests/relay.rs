@@ -17,7 +17,7 @@ use super::serial::Proposed;
 use crate::codec::CheckedRecord;
 use crate::coordinator::FailureReason;
 use crate::metadata::ClusterState;
-use crate::model::{ColumnId, Instant, NodeId, Vnode};
+use crate::model::{ColumnId, Instant, NodeId, TableId, Vnode};
 
 /// How long an answer is held for further ones while a caller may wait for it, in microseconds.
 const AWAITED_HOLD_US: u64 = 10_000;
@@ -41,6 +41,7 @@ pub(super) struct Relay<C: Callers> {
     /// The vnode, and the placement version under which this node's own copy was admitted.
     placed: (Vnode, u64),
     proposed: Option<Proposed>,
+    table: TableId,
 }
 
 /// The delegate's own copy of a relayed write.
@@ -80,8 +81,18 @@ impl<H: Host> Coordinator<'_, H> {
         let (pending, held) = (PerReplica::from_slice(&[self.node.host.id()]), Vec::with_capacity(others.len() + 1));
         let placed = (self.node.placed(&record).0, ClusterState::placement_of_version(placement));
         let (due, proposed) = (deadline, Proposed::of(&record));
-        let mut relay =
-            Box::new(Relay { coordinator, deadline, pending, held, due, hold_us, majority_lacks, placed, proposed });
+        let mut relay = Box::new(Relay {
+            coordinator,
+            deadline,
+            pending,
+            held,
+            due,
+            hold_us,
+            majority_lacks,
+            placed,
+            proposed,
+            table: record.table(),
+        });
         for node in others {
             if relay.waits_for(node) {
                 continue;
@@ -127,7 +138,9 @@ impl<H: Host> Coordinator<'_, H> {
         let answer = match reply {
             Reply::Acknowledged
                 if from == self.node.host.id()
-                    && (self.node.has_moved(vnode, placement) || self.is_preempted(relay.proposed)) =>
+                    && (self.node.has_moved(vnode, placement)
+                        || self.node.has_removed(relay.table)
+                        || self.is_preempted(relay.proposed)) =>
             {
                 Err(FailureReason::Stale)
             }

@@ -13,6 +13,7 @@
 //! resending a record assigns no ID, so a node may do that after the vnode has left it.
 
 use super::Coordinator;
+use super::dropped_columns::writes_dropped_column;
 use super::host::Host;
 use super::operation::{TableView, WriteRequest};
 use super::recipient::Recipient;
@@ -88,7 +89,7 @@ impl<'a, H: Host> Coordinator<'a, H> {
     /// Resets the write for its next attempt under the current metadata. Leaves it unchanged if there can be none.
     fn prepare_retry(&mut self, write: &mut Write<H::Callers>) -> Option<(Durability, Option<StampGuard<'a>>)> {
         let was_too_late = write.retry.as_ref()?.needs_new_id;
-        if self.node.host.now() >= write.deadline {
+        if self.node.host.now() >= write.deadline || writes_dropped_column(self.node.state, &write.record) {
             return None;
         }
         let table = TableView::of(self.node.state, write.record.table()).or_else(|| match &write.source {

@@ -9,7 +9,7 @@ use super::schema_wait::{Waiter, placement_deadline};
 use super::serial::Proposed;
 use super::wire::Message;
 use crate::coordinator::{FailureReason, Unseen, digest};
-use crate::model::{Durability, Instant, ReadCommand, Vnode};
+use crate::model::{Durability, Instant, ReadCommand, TableId, Vnode};
 
 /// A page up to this size is sent in place of its digest: comparing its bytes is cheaper than hashing on both sides.
 const PAGE_FOR_DIGEST_BYTES_MAX: usize = 512;
@@ -26,12 +26,14 @@ pub(super) struct Served<C: Callers> {
     /// For a record: its vnode, and the placement version under which it was admitted.
     placed: Option<(Vnode, u64)>,
     proposed: Option<Proposed>,
+    /// For a write that counts for a consistency level: its table.
+    written: Option<TableId>,
 }
 
 impl<C: Callers> Served<C> {
     /// A read whose page is wanted in full.
     pub(super) fn read(peer: C::Peer, read: AdmittedRead) -> Served<C> {
-        Served { peer, digest: None, read, placed: None, proposed: None }
+        Served { peer, digest: None, read, placed: None, proposed: None, written: None }
     }
 }
 
@@ -134,6 +136,7 @@ impl<H: Host> Coordinator<'_, H> {
             }
             _ => (None, None),
         };
+        let written = if let PeerWork::Write(record, _) = &work { Some(record.table()) } else { None };
         let (host, ops) = (&mut self.node.host, &mut self.in_flight.ops);
         let (id, digest, done) = match work {
             PeerWork::Forward(forwarded, _) => return self.coordinate_forwarded(forwarded, peer, placement, deadline),
@@ -165,7 +168,7 @@ impl<H: Host> Coordinator<'_, H> {
             Ok((page, cost)) => Reply::Page(page, cost, None),
             Err((reason, text)) => Reply::Failed(reason, text),
         });
-        self.await_own_reply(id, Served { peer, digest, read, placed, proposed }, reply);
+        self.await_own_reply(id, Served { peer, digest, read, placed, proposed, written }, reply);
     }
 
     /// Passes on the reply of the node's own replica, or waits for it under the reserved `id`.
@@ -196,6 +199,7 @@ impl<H: Host> Coordinator<'_, H> {
             Reply::Acknowledged if served.placed.is_some_and(|(vnode, at)| self.node.has_moved(vnode, at)) => {
                 Reply::Stale(0)
             }
+            Reply::Acknowledged if served.written.is_some_and(|table| self.node.has_removed(table)) => Reply::Stale(0),
             Reply::Acknowledged if self.is_preempted(served.proposed) => Reply::Stale(0),
             Reply::Page(page, cost, _) => {
                 let unseen = served.digest.filter(|_| page.entries.len() > PAGE_FOR_DIGEST_BYTES_MAX);

@@ -6,21 +6,23 @@
 //! | read | from the position that it has reached |
 //! | write | with the same changes and timestamps, under a new mutation ID |
 //! | increment | from the start, because its record holds a sum over the old table |
-//! | conditional write, serial read | from the start, unless it has proposed a write; a chosen proposal is the answer |
+//! | conditional write, serial read | from the start; if it had proposed a write and now fails, its outcome is unknown |
 //! | logged batch | with a new entry and all its parts, so that the successor does not get only some of them |
 //!
 //! Only a node that knew the old table can find the successor. Any other answers [`Reply::TABLE_DROPPED`], and the
 //! sender waits for the metadata.
 //!
-//! **Invariant:** no write is acknowledged merely because its table is gone. Its coordinator may have learned of the
-//! TRUNCATE late, and the client may have sent the write after that returned.
+//! **Invariant:** a replica acknowledges a write only if it still has the table after the insert. The write is then in
+//! the table's snapshot and final contents, and a [`crate::ddl::RemovalFence`] holds.
 
 use std::sync::Arc;
 
+use super::Context;
+use super::host::Host;
 use super::messages::Reply;
 use super::operation::{TableView, WriteBody, WriteRequest};
 use crate::metadata::ClusterState;
-use crate::model::Table;
+use crate::model::{Table, TableId};
 
 /// A placement version that no vnode has.
 pub(super) const DROPPED: u64 = u64::MAX;
@@ -29,6 +31,13 @@ impl Reply {
     /// Refuses a forwarded request whose table was dropped or truncated. To earlier releases it is just stale.
     #[doc(hidden)]
     pub const TABLE_DROPPED: Reply = Reply::Stale(DROPPED);
+}
+
+impl<H: Host> Context<'_, H> {
+    /// Whether a record that this replica has just logged may have come too late for its table.
+    pub(super) fn has_removed(&self, table: TableId) -> bool {
+        self.host.has_closed(table) || self.state.is_dropped(table)
+    }
 }
 
 impl TableView {

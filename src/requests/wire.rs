@@ -34,6 +34,8 @@ pub(super) enum Body {
     Write { mutation: Bytes, level: Consistency, observed: Stamp },
     /// The same, and tag its record as a part of a logged batch. Needs cluster level 3.
     BatchPart { mutation: Bytes, level: Consistency, observed: Stamp },
+    /// The same for the replay of a batch from `logged_at`, unless later tombstones may be purged. Needs level 4.
+    ReplayedPart { mutation: Bytes, level: Consistency, observed: Stamp, logged_at: Stamp },
     /// Search this replica, and return what is found as a page. Needs cluster level 3.
     Search { command: Box<SearchCommand> },
 }
@@ -86,6 +88,7 @@ wire_enum!(Body {
     3 => Write { mutation, level, observed },
     4 => Search { command },
     5 => BatchPart { mutation, level, observed },
+    6 => ReplayedPart { mutation, level, observed, logged_at },
 });
 wire_struct!(SentRead {
     table,
@@ -253,6 +256,15 @@ mod tests {
             (
                 Body::BatchPart { mutation: "m".into(), level: Consistency::LocalQuorum, observed: Stamp(1) },
                 "010205016d0702".to_owned(),
+            ),
+            (
+                Body::ReplayedPart {
+                    mutation: "m".into(),
+                    level: Consistency::LocalQuorum,
+                    observed: Stamp(2),
+                    logged_at: Stamp(1),
+                },
+                "010206016d070402".to_owned(),
             ),
         ];
         for (body, expected) in samples {

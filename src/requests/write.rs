@@ -360,10 +360,11 @@ impl<H: Host> Context<'_, H> {
         reply: Result<(), FailureReason>,
     ) {
         let Some(replica) = write.index_of(from) else { return };
+        let is_outdated = from == self.host.id()
+            && (self.has_moved(write.replicas.vnode, write.replicas.placement)
+                || self.has_removed(write.record.table()));
         let outcome = match reply {
-            Ok(()) if from == self.host.id() && self.has_moved(write.replicas.vnode, write.replicas.placement) => {
-                write.op.fail(replica, FailureReason::Stale)
-            }
+            Ok(()) if is_outdated => write.op.fail(replica, FailureReason::Stale),
             Ok(()) => write.op.acknowledge(replica),
             Err(reason) => write.op.fail(replica, reason),
         };

@@ -10,20 +10,29 @@
 //! ```
 //!
 //! The last line makes sure that every replica has a tombstone, whatever clock its deletion time came from.
+//!
+//! An interrupted conditional write is committed later with its first timestamps, whatever the lateness. Its proposal is
+//! stored until `purged_through` has passed that commit. So while the keyspace has proposals, the horizon also stays below
+//! the ballots that can still be adopted, and below all timestamps of a file that has a record after `purged_through`.
 
 use std::collections::BTreeMap;
 
 use super::table::Table;
 use super::view::LiveFile;
 use super::{Content, Store};
-use crate::model::{PurgeBy, Stamp, TableId, Timestamp, Type, Vnode};
+use crate::model::{COMMIT_WINDOW_US, InternalTable, KeyspaceId, PurgeBy, Stamp, TableId, Timestamp, Type, Vnode};
 
 const MICROS_PER_SECOND: i64 = 1_000_000;
+
+/// The lowest lateness while there are proposals, in microseconds: the commit window, and as much again for replicas
+/// whose watermarks differ.
+const PROPOSAL_LATENESS_US: i64 = 2 * COMMIT_WINDOW_US;
 
 /// The horizons of one table at one moment.
 pub(super) struct Horizon {
     purged_through: BTreeMap<Vnode, Stamp>,
     lateness_us: i64,
+    awaits_commits: bool,
     pub(super) purge_by: PurgeBy,
     pub(super) gate: Stamp,
 }
@@ -41,6 +50,11 @@ impl Store {
             table.set_purge_by(purge_by);
         }
     }
+
+    /// Whether a conditional write to a table may be open, or committed on only some replicas.
+    pub(crate) fn awaits_commits(&self, keyspace: KeyspaceId, table: TableId) -> bool {
+        !table.is_internal() && self.has_rows(TableId::internal(keyspace, InternalTable::Proposals))
+    }
 }
 
 impl Horizon {
@@ -53,21 +67,44 @@ impl Horizon {
         // Without the log nothing can be relied on until the next start; files become fewer all the same.
         let may_purge = !counts && spec.content == Content::Whole && store.log_failure().is_none();
         let purged_through = if may_purge { store.purged_through(spec.keyspace) } else { BTreeMap::new() };
+        let awaits_commits = store.awaits_commits(spec.keyspace, spec.id);
         let lateness_us = i64::from(spec.lateness_s) * MICROS_PER_SECOND;
-        Horizon { purged_through, lateness_us, purge_by, gate }
+        let lateness_us = if awaits_commits { lateness_us.max(PROPOSAL_LATENESS_US) } else { lateness_us };
+        Horizon { purged_through, lateness_us, awaits_commits, purge_by, gate }
     }
 
     /// The horizon of a vnode, for data whose latest record has the HLC timestamp `newest`.
-    pub(super) fn of_vnode(&self, vnode: Vnode, newest: Stamp) -> Option<Timestamp> {
+    fn of_vnode(&self, vnode: Vnode, newest: Stamp) -> Option<Timestamp> {
         let through =
             self.purged_through.get(&vnode).filter(|through| self.gate == Stamp::default() || **through > self.gate)?;
         let is_everywhere = self.purge_by == PurgeBy::Timestamp || newest <= *through;
         is_everywhere.then(|| Timestamp(through.0.saturating_sub(self.lateness_us)))
     }
 
+    /// The same for the data of `files`.
+    pub(super) fn of_files<'f>(
+        &self,
+        vnode: Vnode,
+        newest: Stamp,
+        files: impl IntoIterator<Item = &'f LiveFile>,
+    ) -> Option<Timestamp> {
+        let horizon = self.of_vnode(vnode, newest)?;
+        if !self.awaits_commits {
+            return Some(horizon);
+        }
+
+        let through = *self.purged_through.get(&vnode)?;
+        let recent = files.into_iter().filter(|file| file.meta.stamps.1 > through);
+        Some(
+            recent
+                .filter_map(|file| file.sstable.stats().timestamps)
+                .fold(horizon, |lowest, (least, _)| lowest.min(least)),
+        )
+    }
+
     /// The lowest horizon of a file's vnodes.
     pub(super) fn of_file(&self, file: &LiveFile) -> Option<Timestamp> {
-        let horizons = file.sstable.held_vnodes().iter().map(|vnode| self.of_vnode(vnode, file.meta.stamps.1));
+        let horizons = file.sstable.held_vnodes().iter().map(|vnode| self.of_files(vnode, file.meta.stamps.1, [file]));
         horizons.min().flatten()
     }
 

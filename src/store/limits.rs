@@ -128,7 +128,11 @@ impl<'a> Limits<'a> {
 
     /// The horizon of a partition of the inputs.
     pub(super) fn horizon_of(&self, key: &PartitionKey) -> Option<Timestamp> {
-        self.horizon.of_vnode(self.store.identity.vnode_bits.vnode(key.token()), self.newest)
+        self.horizon_in(self.store.identity.vnode_bits.vnode(key.token()))
+    }
+
+    fn horizon_in(&self, vnode: Vnode) -> Option<Timestamp> {
+        self.horizon.of_files(vnode, self.newest, self.inputs.iter().map(|file| &**file))
     }
 
     fn of_times(&self, file: &LiveFile) -> Option<Timestamp> {
@@ -136,7 +140,7 @@ impl<'a> Limits<'a> {
     }
 
     fn of_time(&self, vnode: Vnode) -> Option<Timestamp> {
-        self.horizon.of_vnode(vnode, self.newest).map(|horizon| self.horizon.timestamp_limit(horizon))
+        self.horizon_in(vnode).map(|horizon| self.horizon.timestamp_limit(horizon))
     }
 
     /// Whether everything that was logged before is in a memtable or a file.

@@ -50,6 +50,12 @@ impl Store {
         Ok(())
     }
 
+    /// Whether records of a table are inserted. If so, every record that was inserted before is in the table.
+    #[doc(hidden)]
+    pub fn is_open(&self, table: TableId) -> bool {
+        self.memory.tables.load().contains_key(&table)
+    }
+
     /// Whether there are tables whose data is to go.
     pub fn has_leaving(&self) -> bool {
         !self.memory.leaving.lock().is_empty()

@@ -125,7 +125,7 @@ impl Cluster {
 
     /// After a merge, every replica has all old data and tombstones that any has.
     fn audit_merged(&mut self, merged: &ReplicasMerged, vnode: Vnode) {
-        let table = self.sim.shape.schema.table_of(merged.table).unwrap();
+        let Some(table) = self.sim.shape.schema.table_of(merged.table) else { return };
         let (held, old_us) =
             (self.held(table, vnode), merged.until.0 - self.sim.shape.schema.tables[table].lateness_us);
         for (place, (newest, _)) in held.iter().flat_map(|(_, held)| held).filter(|(_, (newest, _))| *newest < old_us) {

@@ -368,6 +368,10 @@ impl Host for SimHost<'_> {
         self.process().watermarks.through(slice)
     }
 
+    fn purged_through(&self, slice: Slice) -> Option<Stamp> {
+        Some(self.process().exchange.purged(slice))
+    }
+
     fn judge(&mut self, record: &CheckedRecord) -> Judgement {
         let judgement = admission::judge(self.process(), record);
         if judgement == Judgement::TooLate {

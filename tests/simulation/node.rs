@@ -18,7 +18,7 @@ use trefoil::model::{Identity, Instant, NodeId, Stamp, VnodeBits};
 use trefoil::received::Slice;
 use trefoil::received::exchange::Exchange;
 use trefoil::received::lagged::LaggedWatermarks;
-use trefoil::repair::{Confirmation, FetchOutcome};
+use trefoil::repair::{BatchHold, Confirmation, FetchOutcome};
 use trefoil::requests::Stamper;
 use trefoil::store::Store;
 use trefoil::vfs::Vfs;
@@ -87,6 +87,7 @@ pub struct Process {
     pub stamper: Rc<Stamper>,
     pub watermarks: LaggedWatermarks,
     pub exchange: Exchange,
+    pub batch_hold: BatchHold,
     pub hints: BTreeMap<NodeId, HintsFor>,
     pub liveness: Liveness,
     pub log: Log,

@@ -234,6 +234,7 @@ impl Node {
             incarnation: namer.incarnation(),
             stamper: Rc::new(Stamper::new(clock, namer)),
             exchange,
+            batch_hold: Default::default(),
             hints: hints::open_all(&vfs, identity)?,
             liveness: Liveness::default(),
             log: Log::default(),

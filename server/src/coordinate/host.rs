@@ -170,6 +170,10 @@ impl Host for LaneHost<'_> {
         self.0.shared.replica.backpressure().holds(table)
     }
 
+    fn has_closed(&self, table: TableId) -> bool {
+        !self.0.shared.replica.store().is_open(table)
+    }
+
     fn queued_writes(&self) -> usize {
         self.0.shared.replica.queued_writes()
     }
@@ -231,6 +235,10 @@ impl Host for LaneHost<'_> {
 
     fn reconciled(&self, slice: Slice) -> Stamp {
         self.0.shared.replication.known_through(slice)
+    }
+
+    fn purged_through(&self, slice: Slice) -> Option<Stamp> {
+        Some(self.0.shared.replication.exchange.lock().purged(slice))
     }
 
     fn judge(&mut self, record: &CheckedRecord) -> Judgement {

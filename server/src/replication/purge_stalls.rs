@@ -107,7 +107,7 @@ impl Cause {
                 node.0
             ),
             Cause::Watermark => "a replica is down, lacks writes or awaits an audit; find it with `trefoil status \
-                                 --replication`, and start or replace it"
+                                 --replication`, also among other keyspaces, and start or replace it"
                 .to_owned(),
             Cause::Backdated => "writes older than its lateness have suspended purging; wait if an import is ending, \
                                  raise `lateness` if writes are often that late, or set purge_by = 'deletion_time' if \

@@ -1,15 +1,20 @@
 //! Persists the reconciled and purge watermarks, and releases commit log that no replica needs any more.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use trefoil::model::{Instant, NodeId, Stamp};
+use trefoil::model::{Instant, KeyspaceId, NodeId, Stamp};
 use trefoil::received::Slice;
 
 use super::Replication;
 
 impl Replication {
     /// Answers what may be purged from the next call on: by then nothing is under way that was judged before.
-    pub(crate) fn save(&self, raising: &[(Slice, Stamp)], now: Instant) -> Vec<(Slice, Stamp)> {
+    pub(crate) fn save(
+        &self,
+        raising: &[(Slice, Stamp)],
+        held: &BTreeSet<KeyspaceId>,
+        now: Instant,
+    ) -> Vec<(Slice, Stamp)> {
         let raising: Vec<_> = raising.iter().map(|((keyspace, vnode), stamp)| (*keyspace, *vnode, *stamp)).collect();
         if !raising.is_empty()
             && let Err(error) = self.store.raise_purged_through(&raising)
@@ -29,7 +34,7 @@ impl Replication {
         }
         self.release_log();
         self.keep_clocks();
-        self.exchange.lock().purgeable(now)
+        self.exchange.lock().purgeable_except(held, now)
     }
 
     /// What other nodes' clocks had come to, for when they start again.

@@ -26,7 +26,9 @@ impl Source<'_> {
         // After the IDs, so that the metadata have every table and every suspension of their mutations.
         let (purged, state) = (self.intact(vnode, placement, incarnation)?.purged, (local.state)());
         let filter = |(table, floor): (TableId, Timestamp)| {
-            let purgeable_us = purgeable_below(&state, table, purged);
+            // The receiver may lack the late commit of a conditional deletion, however old its timestamp is.
+            let purgeable_us =
+                purgeable_below(&state, table, purged).filter(|_| !local.store.awaits_commits(slice.0, table));
             (table, Filter { floor_us: floor.0, purgeable_us, now_s: local.wall.seconds() })
         };
         Ok(Survey { epoch: state.epoch(), incarnation, told, tables: tables.into_iter().map(filter).collect() })

@@ -19,6 +19,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::changes::WriteContext;
+use super::dropped_columns::without_dropped_columns;
 use super::failure::{Cause, Effect, Failure, Invalid};
 use super::forward::timestamp_after;
 use super::host::{Callers, Host, SerialMetric};
@@ -240,24 +241,31 @@ impl<H: Host> Context<'_, H> {
         let trusted = Stamp(self.host.catch_up().stamp_us(self.host.trusted_wall_us()));
         let mut parts = Vec::new();
         for mutation in mutations {
+            let mutation = without_dropped_columns(self.state, &mutation).unwrap_or(mutation);
             let Ok(mut part) = Part::check(mutation, Consistency::Quorum, logged_at, deadline) else { continue };
             if self.state.is_dropped(part.table) {
                 continue;
             }
             let table = TableView::of(self.state, part.table)?;
-            if part.is_too_late(&table, logged_at, trusted) {
-                tracing::error!(
-                    table = table.name(),
-                    %logged_at,
-                    "dropped a part of a logged batch: it is older than the table's lateness, and might undo a deletion"
-                );
-                self.host.count_serial(SerialMetric::BatchPartDropped);
+            if self.state.level() >= Level::FOUR {
+                part = part.replayed(logged_at);
+            } else if part.is_too_late(&table, logged_at, trusted) {
+                self.report_dropped_part(&table, logged_at);
                 continue;
             }
             part.level = self.durable_level(&table, part.token);
             parts.push(part);
         }
         Some(parts)
+    }
+
+    pub(super) fn report_dropped_part(&mut self, table: &TableView, logged_at: Stamp) {
+        tracing::error!(
+            table = table.name(),
+            %logged_at,
+            "dropped a part of a logged batch: it is older than the table's lateness, and might undo a deletion"
+        );
+        self.host.count_serial(SerialMetric::BatchPartDropped);
     }
 
     /// The lowest level that survives the loss of a node: a quorum of this region, or of all if it has no replica.

@@ -15,7 +15,7 @@
 //! **Invariants:** a replica acknowledges a proposal only if, after storing it, it has promised no later ballot · every
 //! answer rests on a chosen proposal, which is empty for a read or a failed condition (B005) · once a write was proposed,
 //! its failure has an unknown outcome (B022, B059) · a commit gets its mutation ID under the placement version of its
-//! ballot, and within the commit window.
+//! ballot, and within the commit window · a write is reported as applied only after its commit.
 
 mod acceptor;
 mod combine;

@@ -14,6 +14,7 @@ use crate::requests::failure::{Cause, Effect, Failure};
 use crate::requests::host::{Callers, Host, SerialMetric};
 use crate::requests::in_flight::{NEVER, Op};
 use crate::requests::operation::TableView;
+use crate::requests::recipient::Caller;
 
 /// The longest first backoff, in microseconds. It doubles with each failed ballot.
 const BACKOFF_US: u64 = 10_000;
@@ -42,8 +43,6 @@ pub(in crate::requests) struct Proposer<C: Callers> {
     pub(super) attempts: Vec<(ProposalId, Vec<Outcome>)>,
     /// The ballots under which it has proposed anything, from its first write on.
     pub(super) ballots: Vec<Ballot>,
-    /// The one of its `attempts` that a quorum has accepted.
-    pub(super) chosen: Option<ProposalId>,
     pub(super) failed_ballots: u32,
     started: Instant,
 }
@@ -82,7 +81,6 @@ impl<C: Callers> Proposer<C> {
             ballot: Ballot::default(),
             attempts: Vec::new(),
             ballots: Vec::new(),
-            chosen: None,
             failed_ballots: 0,
             started,
         }))
@@ -213,14 +211,11 @@ impl<H: Host> Coordinator<'_, H> {
     /// Fails all operations, except those that can continue after a TRUNCATE.
     pub(super) fn fail_round(&mut self, mut proposer: Running<H>, failure: &Failure) {
         if TableView::successor(self.node.state, &proposer.request.read.table.table).is_some() {
-            // A quorum still had the table when the proposal was made, so the write precedes the TRUNCATE.
-            if let Some(own) = proposer.attempts.iter().position(|(id, _)| Some(*id) == proposer.chosen) {
-                let (_, outcomes) = proposer.attempts.swap_remove(own);
-                return self.end_round(proposer, outcomes);
-            }
             self.restart_unwritten(&mut proposer);
-            let message = "the table was truncated before the replicas had agreed on the write".to_owned();
-            return self.abandon_round(proposer, &Failure::unknown(Cause::Unavailable(message)));
+            // Even a chosen proposal is no answer: without its commit, no backup or snapshot has the write.
+            for Operation { request, origin, caller, .. } in proposer.operations.iter_mut().filter_map(Option::take) {
+                self.route_serial(request, origin, Caller::Restarted(Box::new(caller)));
+            }
         }
         let outcome = |at: usize| Outcome::Answer(Err(proposer.failure_of(at, failure)));
         let outcomes = (0..proposer.operations.len()).map(outcome).collect();

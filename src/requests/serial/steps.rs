@@ -1,13 +1,16 @@
 //! The phases of a ballot after its prepare. Each is an ordinary read or write whose result returns to the round.
 
+use bytes::Bytes;
+
 use super::SerialResult;
 use super::combine::Outcome;
-use super::proposal::{Proposal, ProposalRows};
+use super::proposal::{Proposal, ProposalId, ProposalRows};
 use super::proposer::{Phase, Running};
 use crate::codec::{CheckedRecord, PaxosTag};
 use crate::coordinator::WriteOp;
 use crate::model::{COMMIT_WINDOW_US, Durability, InternalTable, TableId};
 use crate::requests::Coordinator;
+use crate::requests::dropped_columns::without_dropped_columns;
 use crate::requests::failure::{Cause, Failure};
 use crate::requests::host::Host;
 use crate::requests::in_flight::Op;
@@ -99,13 +102,7 @@ impl<H: Host> Coordinator<'_, H> {
         };
         let chosen = match std::mem::replace(&mut proposer.phase, Phase::Idle) {
             Phase::Reading => return self.propose(proposer, step.page),
-            Phase::Accepting(Proposal { id, mutation: Some(mutation) }) => {
-                if proposer.owns(id) {
-                    proposer.chosen = Some(id);
-                }
-                proposer.phase = Phase::Committing(id);
-                return self.send_record(proposer, PaxosTag::Commit, &mutation);
-            }
+            Phase::Accepting(Proposal { id, mutation: Some(mutation) }) => return self.commit(proposer, id, mutation),
             Phase::Accepting(Proposal { id, .. }) | Phase::Committing(id) => id,
             Phase::Idle | Phase::Backoff(_) | Phase::Preparing(_) | Phase::ReadingEarly => {
                 unreachable!("no other phase ends here")
@@ -158,6 +155,17 @@ impl<H: Host> Coordinator<'_, H> {
             Ok(mutation) => self.send_record(proposer, PaxosTag::Proposal(table, ballot.stamp), &mutation),
             Err(error) => self.fail_round(proposer, &proposals.refuse(error.into())),
         }
+    }
+
+    /// Writes a chosen proposal to its table. If a column of it was dropped, a later round commits the rest.
+    fn commit(&mut self, mut proposer: Running<H>, id: ProposalId, mutation: Bytes) {
+        let rest = without_dropped_columns(self.node.state, &mutation);
+        if rest.is_some() && proposer.owns(id) {
+            return self.abandon_round(proposer, &Failure::schema_behind());
+        }
+
+        proposer.phase = Phase::Committing(id);
+        self.send_record(proposer, PaxosTag::Commit, &rest.unwrap_or(mutation));
     }
 
     /// Writes a proposal or a commit, if the ballot is still valid.

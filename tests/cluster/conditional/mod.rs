@@ -7,6 +7,7 @@ mod history;
 #[allow(dead_code, reason = "shared with the simulation")]
 mod linearizability;
 mod resets;
+mod undone;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;

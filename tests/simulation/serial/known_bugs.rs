@@ -154,7 +154,7 @@ fn purging_proposals_at_different_times_changes_no_read() {
     });
 }
 
-fn compact(script: &mut Script, at: usize) {
+pub(super) fn compact(script: &mut Script, at: usize) {
     let (sim, node) = (&mut script.cluster.sim, &script.cluster.nodes[at]);
     let store = &node.process.as_ref().unwrap().store;
     store.flush(None).unwrap();

@@ -20,6 +20,8 @@ pub mod calls;
 mod checker;
 mod early_read;
 mod known_bugs;
+mod purging;
+mod removals;
 mod rounds;
 pub mod script;
 pub mod tables;

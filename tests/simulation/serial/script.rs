@@ -2,8 +2,10 @@
 
 use std::sync::Arc;
 
-use trefoil::coordinator::Consistency;
-use trefoil::metadata::{ClusterState, Plan};
+use trefoil::coordinator::{Consistency, read_repair};
+use trefoil::metadata::{ClusterState, Entry, Level, Plan};
+use trefoil::model::{self, Direction, Fragment, ReadCommand, Slice, Target};
+use trefoil::store::Access;
 use trefoil::topology::{Goal, Limits, Observations, plan};
 use uuid::Uuid;
 
@@ -13,6 +15,7 @@ use crate::cluster::Cluster;
 use crate::event::Event;
 use crate::faults::Fault;
 use crate::linearizability::{Change, Condition, Row, Write};
+use crate::metadata::applied;
 use crate::random::Random;
 use crate::shape::{HASTY, Shape, node_id};
 
@@ -36,6 +39,13 @@ pub fn each_timing(timings: u64, has_spares: bool, test: impl Fn(&mut Script)) {
         test(&mut script);
         script.cluster.check_histories().unwrap_or_else(|fault| script.cluster.sim.fail(fault));
         script.expect_no_failure();
+    }
+}
+
+/// For [`Script::start_with`].
+pub fn raise_to_level_4(state: &mut ClusterState) {
+    for level in [Level::THREE, Level::FOUR] {
+        *state = applied(state, &Entry::LevelRaised(level)).0;
     }
 }
 
@@ -137,6 +147,26 @@ impl Script {
     pub fn read(&mut self, node: usize) -> Row {
         let number = self.retry(|script| script.send(node, Request::Read(0)));
         tables::row_of(&self.finish(number).result().unwrap().page)
+    }
+
+    /// The row of partition 0 as one replica stores it, with its tombstones.
+    pub fn stored(&mut self, node: usize) -> Option<model::Row> {
+        let node = &mut self.cluster.nodes[node];
+        let command = ReadCommand {
+            table: tables::id(&node.state, 0),
+            target: Target::Partition(tables::key(0)),
+            slices: vec![Slice::all()],
+            direction: Direction::Forward,
+            after: None,
+            now_s: 0,
+            limit_rows: u32::MAX,
+            limit_bytes: u32::MAX,
+        };
+        let page = node.running().store.read(&command, Access::Disk).unwrap();
+        read_repair::decode(&page, &command).unwrap().into_iter().find_map(|fragment| match fragment {
+            Fragment::Row(_, row) => Some(row.decode().unwrap()),
+            _ => None,
+        })
     }
 
     /// Starts a plan that moves all data to the three spare nodes.

@@ -30,6 +30,7 @@ use tokio::time::MissedTickBehavior;
 use trefoil::metadata::Epoch;
 use trefoil::model::{NodeId, Stamp};
 use trefoil::received::Slice;
+use trefoil::repair::BatchHold;
 
 use crate::clock;
 use crate::cluster::Cluster;
@@ -57,6 +58,7 @@ pub async fn run(cluster: Arc<Cluster>) {
         cluster,
         released: None,
         raising: Vec::new(),
+        batch_hold: BatchHold::default(),
         rebuilding: Rebuilding::default(),
     };
     // More often where what is purged is looked at sooner.
@@ -86,6 +88,7 @@ struct Rounds {
     released: Option<Epoch>,
     /// What may be purged from the next look on.
     raising: Vec<(Slice, Stamp)>,
+    batch_hold: BatchHold,
     fetching: Fetching,
     rebuilding: Rebuilding,
 }
@@ -160,13 +163,15 @@ impl Rounds {
     async fn save(&mut self) {
         let (replication, state) = (self.replication().clone(), self.cluster.shared.cluster.load_full());
         let raising = std::mem::take(&mut self.raising);
+        let peers = &self.cluster.shared.peers;
+        let held = self.batch_hold.held(&state, |node| peers.alive().contains(&node), clock::now());
         let saved = off_runtime(move || {
             replication.streaming().sessions.expire(clock::now());
             replication.forget_dropped(&state);
             if let Err(error) = replication.store.forget_keyspaces(|id| state.is_keyspace_dropped(id)) {
                 tracing::warn!(%error, "cannot remove dropped keyspaces from the manifest; retrying");
             }
-            replication.save(&raising, clock::now())
+            replication.save(&raising, &held, clock::now())
         });
         self.raising = saved.await.unwrap_or_default();
     }

@@ -1,0 +1,60 @@
+//! Writes to a column that was dropped. Replicas refuse them: the coordinator lacks the change, and its client may mean
+//! a new column of the same name. Hints, fetched mutations and repairs pass, because no client counts on them.
+
+use bytes::Bytes;
+
+use crate::Result;
+use crate::codec::mutation::view::MutationView;
+use crate::codec::mutation::{decode_mutation, encode_mutation};
+use crate::codec::row::view::{CellView, Part, RowView};
+use crate::codec::{CheckedRecord, EncodedRow, RecordKind};
+use crate::metadata::{ClusterState, Level};
+use crate::model::{LiveColumns, Mutation, Row};
+
+/// Whether replicas with this metadata refuse a coordinator's record.
+pub(super) fn writes_dropped_column(state: &ClusterState, record: &CheckedRecord) -> bool {
+    let Some(live) = state.live_columns(record.table()) else { return false };
+    // An earlier release would repeat a refused commit or part forever. Below level 3, parts have no tag.
+    let is_plain = record.paxos_tag().is_none() && !record.is_batch_part();
+
+    state.level() >= (if is_plain { Level::THREE } else { Level::FOUR })
+        && matches!(record.kind(), RecordKind::Named(_))
+        && record.mutation().is_ok_and(|mutation| has_other_column(mutation, &live))
+}
+
+/// The rest of a checked mutation, if it writes to a dropped column. That completes an open proposal or batch.
+pub(super) fn without_dropped_columns(state: &ClusterState, mutation: &Bytes) -> Option<Bytes> {
+    let view = MutationView::new(mutation).ok()?;
+    let live = state.live_columns(view.table)?;
+    // A column that this node does not know yet is not dropped.
+    let knows_all = view.check().ok()? < state.next_column(view.table);
+
+    (knows_all && has_other_column(view, &live)).then(|| retain(mutation, &live).ok()).flatten()
+}
+
+fn has_other_column(mutation: MutationView<'_>, live: &LiveColumns) -> bool {
+    let rows = mutation.static_row.into_iter().chain(mutation.rows.flatten().map(|(_, row)| row));
+    rows.flat_map(RowView::new).flat_map(|row| row.parts.flatten()).any(|part| match part {
+        Part::Cell(CellView { column, .. }) | Part::Complex { column, .. } => !live.contains(column),
+        Part::Element(..) => false,
+    })
+}
+
+fn retain(mutation: &Bytes, live: &LiveColumns) -> Result<Bytes> {
+    let rest_of = |row: EncodedRow| -> Result<Option<Row>> {
+        let mut row = row.decode()?;
+        row.retain_columns(live);
+        Ok(Some(row).filter(|row| !row.is_empty()))
+    };
+
+    let parts = decode_mutation(mutation.clone())?;
+    let mut rest = Mutation { deletion: parts.deletion, ranges: parts.ranges, ..Mutation::new(parts.table, parts.key) };
+    rest.static_row = parts.static_row.map(rest_of).transpose()?.flatten();
+    for (key, row) in parts.rows {
+        rest.rows.extend(rest_of(row)?.map(|row| (key, row)));
+    }
+
+    let mut out = Vec::new();
+    encode_mutation(&rest, &mut out);
+    Ok(out.into())
+}

@@ -1,0 +1,93 @@
+//! Conditional writes and logged batches that meet the removal of their table, or of its columns.
+
+use trefoil::ddl::RemovalFence;
+use trefoil::metadata::Entry;
+use trefoil::model::{AlterTable, DropTable, TableId, TruncateTable};
+use uuid::Uuid;
+
+use super::calls::Request;
+use super::script::{SECOND_US, Script, raise_to_level_4};
+use super::tables::{self, BATCHES, TABLES};
+use crate::linearizability::Condition;
+use crate::shape::node_id;
+
+fn truncation(table: usize) -> Entry {
+    let table = TruncateTable { keyspace: TABLES[table].0.to_owned(), name: TABLES[table].1.to_owned() };
+    Entry::TruncateTable { id: TableId(Uuid::from_u128(200)), table }
+}
+
+fn table_drop(table: usize) -> Entry {
+    let (keyspace, name, ..) = TABLES[table];
+    Entry::DropTable(DropTable { keyspace: keyspace.to_owned(), name: name.to_owned(), if_exists: false })
+}
+
+/// Leaves nothing of a [`Script::write`], and two cells of a batch's part.
+fn column_drop(table: usize) -> Entry {
+    let (keyspace, name) = (TABLES[table].0.to_owned(), TABLES[table].1.to_owned());
+    Entry::AlterTable(AlterTable { keyspace, name, drop: vec!["v0".into(), "vs".into()], ..AlterTable::default() })
+}
+
+/// Every node that is not deaf applies the entry at once.
+fn commit(script: &mut Script, entry: &Entry) {
+    let cluster = &mut script.cluster;
+    cluster.sim.propose(entry);
+    cluster.nodes.iter_mut().for_each(|node| node.learn(&mut cluster.sim));
+}
+
+#[test]
+fn an_applied_write_was_in_a_quorum_of_the_removed_table() {
+    for (seed, removal) in (1..=16).zip([truncation(0), table_drop(0)].iter().cycle()) {
+        let mut script = Script::start_with(seed, false, |_| {});
+        let number = script.propose();
+        script.run_briefly();
+        let has_it = |node: &usize| tables::values(&script.stored(*node).unwrap(), 0).list.contains(&(number as u64));
+        let copies = (0..3).filter(has_it).count();
+        commit(&mut script, removal);
+
+        // The condition fails on the emptied table, but "not applied" would be wrong after an undo.
+        let call = script.finish(number);
+        let is_applied = call.result().is_some_and(|result| result.written.is_some());
+        assert!(call.is_unknown() || (is_applied && copies >= 2), "{copies} copies: {call:?}");
+    }
+}
+
+#[test]
+fn a_stale_coordinator_acknowledges_nothing_once_the_fence_holds() {
+    for (seed, removal) in (1..).zip([truncation, table_drop, column_drop]) {
+        for table in [0, BATCHES] {
+            let mut script = Script::start_with(seed, false, raise_to_level_4);
+            let (stale, mut fence) = (script.leader, RemovalFence::default());
+            let view = tables::view(&script.cluster.nodes[stale], table);
+            fence.cover(&view.state, view.keyspace.id);
+            assert!(fence.gap(|node| node != node_id(stale)).is_empty());
+            assert_eq!(fence.gap(|node| node == node_id(stale)), script.others.map(node_id).into());
+
+            script.cluster.nodes[stale].deaf_until_us = script.cluster.sim.now_us + 60 * SECOND_US;
+            commit(&mut script, &removal(table));
+            let number = match table {
+                BATCHES => script.send(stale, Request::Batch(vec![(BATCHES, 0), (BATCHES, 1)])),
+                _ => script.write(stale, Condition::Exists),
+            };
+            let call = script.finish(number);
+            assert!(call.result().is_none(), "after {:?}: {call:?}", removal(table));
+        }
+    }
+}
+
+#[test]
+fn open_proposals_and_batches_are_completed_without_their_dropped_columns() {
+    let mut script = Script::start_with(1, false, raise_to_level_4);
+    let write = script.propose();
+    let batch = script.send(script.leader, Request::Batch(vec![(BATCHES, 0), (BATCHES, 1)]));
+    commit(&mut script, &column_drop(0));
+    commit(&mut script, &column_drop(BATCHES));
+    assert!(script.finish(write).is_unknown() && script.finish(batch).is_unknown());
+
+    let read = script.send(script.leader, Request::Read(0));
+    assert!(script.finish(read).result().is_some(), "the proposal blocks its partition");
+    script.run_for(40 * SECOND_US);
+    assert_eq!(script.cluster.rows(BATCHES).unwrap().len(), 2);
+    let replays = script.cluster.sim.tally["batches replayed"];
+    script.run_for(40 * SECOND_US);
+    assert_eq!(script.cluster.sim.tally["batches replayed"], replays, "the batch stays open");
+}
