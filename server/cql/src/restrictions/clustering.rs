@@ -51,7 +51,7 @@ impl Span {
 impl Restrictions {
     /// Which rows of a partition the statement addresses.
     pub fn clustering_shape(&self) -> ClusteringShape {
-        let listed = self.clustering.iter().filter(|restriction| restriction.lists_values());
+        let listed = self.clustering[..self.sliced].iter().filter(|restriction| restriction.lists_values());
         if listed.map(|restriction| restriction.columns.len()).sum::<usize>() == self.clustering_types.len() {
             ClusteringShape::Rows
         } else if self.clustering.is_empty() {

@@ -3,6 +3,7 @@
 //! [`Restrictions::prepare`] accepts the same clauses as Cassandra 5. The other methods evaluate the clause with the
 //! values of one execution.
 
+mod analyzed;
 mod clustering;
 mod filter;
 mod index;
@@ -108,8 +109,7 @@ impl Restrictions {
             }
             this.add(restriction)?;
         }
-        this.names_keys =
-            this.partition.len() == this.partition_len && this.partition.iter().all(Restriction::lists_values);
+        this.names_keys = this.lists_partition_keys();
         this.sliced = this.count_sliced();
         if only_static && !this.clustering.is_empty() {
             return Err(Error::invalid(
@@ -117,7 +117,10 @@ impl Restrictions {
             ));
         }
         match purpose {
-            Purpose::Select { allow_filtering } => this.uses_index = this.check_select(allow_filtering)?,
+            Purpose::Select { allow_filtering } => {
+                this.uses_index = this.check_select(allow_filtering)?;
+                this.filter_analyzed_keys();
+            }
             Purpose::Update => this.check_update(only_static)?,
             Purpose::Delete => this.check_modification("DELETE")?,
         }
@@ -144,6 +147,10 @@ impl Restrictions {
             None => list.insert(list.partition_point(|old| old.columns.start < new.columns.start), new),
         }
         Ok(())
+    }
+
+    fn lists_partition_keys(&self) -> bool {
+        self.partition.len() == self.partition_len && self.partition.iter().all(Restriction::lists_values)
     }
 
     /// Rows are contiguous for values of the first clustering columns, followed by at most one range.
@@ -209,6 +216,7 @@ impl Restrictions {
     /// Whether the column at this index of the table is restricted to one value.
     pub(crate) fn is_equal(&self, column: usize) -> bool {
         self.all().any(|restriction| restriction.columns.contains(&column) && restriction.is_equality())
+            && !self.is_analyzed(column)
     }
 
     /// The indexes of the restricted columns, ascending.

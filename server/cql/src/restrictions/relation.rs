@@ -38,7 +38,8 @@ pub(super) fn bind(table: &Table, relation: &Relation, binder: &mut Binder<'_>) 
             return Err(Error::invalid(format!("the field {name}.{field} cannot be restricted in a WHERE clause")));
         }
     };
-    Ok(Restriction { columns, is_tuple: matches!(relation.subject, Subject::Tuple(_)), condition })
+    let is_tuple = matches!(relation.subject, Subject::Tuple(_));
+    Ok(Restriction { columns, is_tuple, is_in: matches!(test, Test::In(_)), condition })
 }
 
 fn bind_column(column: &Column, test: &Test, binder: &mut Binder<'_>) -> Result<Condition> {
@@ -167,7 +168,7 @@ fn comparison(operator: Operator, operand: impl FnOnce() -> Result<Operand>) -> 
     }
 }
 
-/// IN with one value is `=` in every respect.
+/// IN with one value is `=`, except on [analyzed keys](super::analyzed).
 fn one_of(operands: Vec<Operand>) -> Condition {
     match <[Operand; 1]>::try_from(operands) {
         Ok([operand]) => Condition::Equal(operand),

@@ -22,6 +22,8 @@ pub(super) struct Restriction {
     pub(super) columns: Range<usize>,
     /// Whether it was written with a tuple of columns.
     pub(super) is_tuple: bool,
+    /// Whether it was written as IN with a list, even of one value.
+    pub(super) is_in: bool,
     pub(super) condition: Condition,
 }
 

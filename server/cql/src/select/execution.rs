@@ -19,6 +19,8 @@ use crate::{Error, Result};
 const SERIAL_SCAN: &str =
     "a scan is not linearizable; it runs at QUORUM for SERIAL, and at LOCAL_QUORUM for LOCAL_SERIAL";
 const SERIAL_IN: &str = "each partition is a separate serial read; together they are not a snapshot";
+const SERIAL_ANALYZED: &str =
+    "a serial read takes the partition key exactly as written; the analyzer of its index does not apply";
 
 /// What to do next.
 pub enum Step {
@@ -83,6 +85,9 @@ impl Execution {
                 page.caveat = Some(SERIAL_IN);
             }
             _ => {}
+        }
+        if options.serial_read.is_some() && select.restrictions.has_analyzed_partition_key() {
+            page.caveat = Some(SERIAL_ANALYZED);
         }
         let may_search = may_search && select.base.is_none();
         let pushdown = if may_search { Pushdown::plan(&select, &page, state, &options)? } else { None };

@@ -41,7 +41,8 @@ impl GroupBy {
             let column = column_index(table, name)?;
             if !(next..key_len).contains(&column) || !(next..column).all(|skipped| restrictions.is_equal(skipped)) {
                 return Err(Error::invalid(format!(
-                    "cannot GROUP BY {name}: groups follow the primary key, and skip only columns restricted by ="
+                    "cannot GROUP BY {name}: groups follow the primary key, and skip only columns restricted by = \
+                     without an analyzer"
                 )));
             }
             if !matches!(expr, Expr::Column(_)) {

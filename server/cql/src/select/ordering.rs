@@ -21,6 +21,12 @@ impl OrderBy {
         if orderings.is_empty() {
             return Ok(OrderBy::default());
         }
+        if restrictions.has_analyzed_partition_key() {
+            return Err(Error::invalid(
+                "ORDER BY needs exact partition keys, but = on a column whose index has an analyzer also matches other \
+                 spellings; use IN for that column",
+            ));
+        }
         if restrictions.is_scan() {
             return Err(Error::invalid(
                 "ORDER BY is only supported when the partition key is restricted; use = or IN on every partition key \
@@ -47,7 +53,8 @@ impl OrderBy {
                 }
                 None => {
                     return Err(Error::invalid(format!(
-                        "cannot ORDER BY {name}: follow the clustering key, and skip only columns restricted by ="
+                        "cannot ORDER BY {name}: follow the clustering key, and skip only columns restricted by = \
+                         without an analyzer"
                     )));
                 }
             }

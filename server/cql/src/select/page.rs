@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use trefoil::coordinator::{PagingState, PlainRows, ResultRow, Resume, Start};
-use trefoil::model::{Bound, Direction, PagePosition, PartitionKey, RowPosition};
+use trefoil::model::{Bound, Direction, PagePosition, PartitionKey, RowPosition, Target};
 
 use super::nearest::NearestRows;
 use super::padding::pad;
@@ -104,7 +104,7 @@ impl Page {
         let meter = options.meter();
         let context = &options.context(&meter);
         let (limit, mut per_partition) = (select.limit(context)?, select.per_partition_limit(context)?);
-        let scope = Scope::evaluate(select, context)?;
+        let scope = Scope::evaluate(select, context, options.serial_read.is_some())?;
         // Drivers turn paging off with the largest int, or with 0.
         let page_size = options.page_size.filter(|size| (1..i32::MAX as u32).contains(size));
         if select.order.sorts() {
@@ -437,7 +437,7 @@ impl Page {
         let next = next.filter(|_| rows_left != Some(0)).and_then(|next| self.scope.settle(next));
         let mut warnings = Vec::new();
         if options.paging_state.is_none() {
-            warnings = select.warnings(self.is_looked_up);
+            warnings = select.warnings(self.is_looked_up, matches!(self.scope.targets[..], [Target::Partition(_), ..]));
             warnings.extend(self.caveat.map(|it| format!("{}.{}: {it}", select.keyspace(), select.table().name)));
         }
         Ok(Rows {

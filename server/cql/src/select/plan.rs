@@ -213,7 +213,7 @@ impl Select {
     }
 
     /// Warnings about the cost of the statement.
-    pub(super) fn warnings(&self, is_looked_up: bool) -> Vec<String> {
+    pub(super) fn warnings(&self, is_looked_up: bool, names_partitions: bool) -> Vec<String> {
         let (restrictions, is_grouped) = (&self.restrictions, !matches!(self.grouping, Grouping::None));
         let is_for_ann = |column: usize| {
             let (table, column) = (self.table(), &self.table().columns[column]);
@@ -225,7 +225,7 @@ impl Select {
             "the index on a vector serves only ANN OF; this condition on it is tested on every row"
         } else if self.system.is_some() || is_looked_up {
             return Vec::new();
-        } else if restrictions.uses_index() && restrictions.is_scan() {
+        } else if restrictions.uses_index() && restrictions.is_scan() && !names_partitions {
             "this query scans the table, because an index needs cluster level 3 and a value of at most 64 KiB"
         } else if is_grouped && !restrictions.restricts_partition() {
             "an aggregation without a partition key reads the whole table"

@@ -1,8 +1,10 @@
 //! LIKE, SASI indexes and analyzers.
 
+use trefoil::requests::SerialLevel;
 use trefoil_cql::ErrorKind;
+use trefoil_cql::execution::Options;
 
-use crate::bench::Bench;
+use crate::bench::{Bench, lines};
 
 const TABLE: &str = "CREATE TABLE t (k int, c text, v text, n bigint, tags set<text>, PRIMARY KEY (k, c))";
 const TEXTS: [&str; 6] = ["apple", "Apricot", "pineapple", "a%b", "redXapple", "Éclair"];
@@ -89,4 +91,78 @@ fn analyzers_fold_and_split_text() {
     let sai = |option: &str| format!("CREATE INDEX ON t (v) USING 'sai' WITH OPTIONS = {{'{option}': 'true'}}");
     check(&sai("normalize"), &[("v = 'E\u{301}clair'", Some("5")), ("v = 'Eclair'", Some(""))]);
     check(&sai("ascii"), &[("v = 'Eclair'", Some("5")), ("v = 'eclair'", Some("")), ("v LIKE 'E%'", None)]);
+}
+
+/// A table with `key` as its primary key, and a row with each of the two spellings in the indexed column `name`.
+fn with_spellings(key: &str, index: &str, spellings: [&str; 2]) -> Bench {
+    let mut bench =
+        Bench::new(&format!("CREATE TABLE t (k int, name text, c int, n int, PRIMARY KEY ({key})); {index}"));
+    bench.node.store_indexes();
+    for (n, name) in spellings.into_iter().chain(["bob"]).enumerate() {
+        bench.node.flush();
+        bench.run(&format!("INSERT INTO t (k, name, c, n) VALUES (0, '{name}', {n}, {n})"));
+    }
+    bench
+}
+
+fn sai_on_name(option: &str) -> String {
+    format!("CREATE INDEX ON t (name) USING 'sai' WITH OPTIONS = {{{option}}}")
+}
+
+fn numbers(bench: &mut Bench, condition: &str) -> String {
+    let mut found = bench.pages(&format!("SELECT n FROM t WHERE {condition}"), 1, None).concat();
+    found.sort();
+    found.concat()
+}
+
+#[test]
+fn analyzers_apply_to_columns_that_would_name_keys() {
+    let sasi_folding = sasi("name", &format!("{FOLDS}, 'case_sensitive': 'false'"));
+    let mut cases = vec![("k, name, c", sasi_folding, ["ann", "Ann"])];
+    for key in ["k, name", "k, name, c", "(k, name), c"] {
+        cases.push((key, sai_on_name("'case_sensitive': 'false'"), ["ann", "Ann"]));
+        cases.push((key, sai_on_name("'normalize': 'true'"), ["\u{e9}", "e\u{301}"]));
+        cases.push((key, sai_on_name("'ascii': 'true'"), ["e", "\u{e9}"]));
+    }
+
+    for (key, index, spellings) in cases {
+        let bench = &mut with_spellings(key, &index, spellings);
+        let name = spellings[0];
+        for searches in [false, true] {
+            bench.searches = searches;
+            for (condition, expected) in [
+                (format!("name = '{name}'"), "01"),
+                (format!("k = 0 AND name = '{name}'"), "01"),
+                (format!("k IN (0, 1) AND name = '{name}'"), "01"),
+                (format!("k = 1 AND name = '{name}'"), ""),
+                (format!("k = 0 AND name = '{name}' AND c > 0 ALLOW FILTERING"), "1"),
+                (format!("k = 0 AND name IN ('{name}')"), "0"),
+            ] {
+                assert_eq!(numbers(bench, &condition), expected, "{key}; {index}: {condition}");
+            }
+        }
+
+        bench.run(&format!("DELETE FROM t WHERE k = 0 AND name = '{name}'"));
+        assert_eq!(numbers(bench, &format!("k = 0 AND name = '{name}'")), "1", "a write takes the exact key");
+    }
+}
+
+#[test]
+fn an_analyzed_key_does_not_count_as_one_value() {
+    let index = sai_on_name("'case_sensitive': 'false'");
+    let select = "SELECT n FROM t WHERE k = 0 AND name = 'ann'";
+    let bench = &mut with_spellings("k, name, c", &index, ["ann", "Ann"]);
+    assert_eq!(bench.rows(&format!("{select} ORDER BY name DESC")), ["0", "1"]);
+    assert_eq!(numbers(bench, "k = 0 AND (name, c) = ('ANN', 1)"), "1");
+    for clause in ["ORDER BY c", "GROUP BY c"] {
+        assert_eq!(bench.error(&format!("{select} {clause}")).kind, ErrorKind::Invalid, "{clause}");
+    }
+
+    let bench = &mut with_spellings("(k, name), c", &index, ["ann", "Ann"]);
+    assert_eq!(bench.error(&format!("{select} ORDER BY c")).kind, ErrorKind::Invalid);
+    assert_eq!(bench.rows("SELECT n FROM t WHERE k = 0 AND name IN ('ann') ORDER BY c"), ["0"]);
+    let serial = Options { serial_read: Some(SerialLevel::Serial), ..bench.options(Vec::new()) };
+    let rows = bench.execute(select, serial).unwrap().unwrap();
+    assert_eq!(lines(&rows), ["0"]);
+    assert!(matches!(&rows.warnings[..], [only] if only.contains("exactly as written")), "{:?}", rows.warnings);
 }
