@@ -104,6 +104,11 @@ impl ViewKeys {
         ViewKeys { hash: fingerprint(&hashed) as u64, base, own, sources, added, ends_in_partition }
     }
 
+    /// The regular column that the view adds to the key.
+    pub(crate) fn added_column(&self) -> Option<ColumnId> {
+        self.added.as_ref().map(|column| column.id)
+    }
+
     /// The term of an entry of one memtable or SSTable, even if the entry has expired.
     pub(crate) fn term_of_entry(&self, at: KeyRef<'_>, row: Option<&[u8]>) -> Result<Option<Vec<u8>>> {
         let Some(bytes) = row.filter(|_| at.row != HEADER) else { return Ok(None) };

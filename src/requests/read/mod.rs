@@ -156,7 +156,7 @@ impl<H: Host> Coordinator<'_, H> {
             .filter(|wait_us| latency.prefer_zone(&mut order, replicas, &distances, *wait_us));
         let asked = if session.asks_all.is_some() { Consistency::All } else { *level };
         let (requirement, mut actions) = (node.requirement(asked, &table.state, &route), Vec::new());
-        let requirement = session.with_nominators(requirement, &route);
+        let requirement = session.reader.with_nominators(requirement, &route);
         match ReadOp::start(command, requirement, &order, purged_below, table.table.options.durability, &mut actions) {
             Ok(mut op) => {
                 op.keeps_plain_rows = session.may_be_plain()

@@ -419,7 +419,7 @@ impl<H: Host> Coordinator<'_, H> {
         }
         round.wake_at = match waiting {
             // No other replica can stand in for a nominator.
-            Waiting::Answers if session.nominators.is_none() && round.op.can_speculate() => {
+            Waiting::Answers if session.reader.nominators().is_none() && round.op.can_speculate() => {
                 let asked = indices(round.op.outstanding()).map(|replica| round.node(replica));
                 Some(round.began.plus_us(self.in_flight.latency.speculation_delay_us(asked).max(round.delay_min_us)))
             }

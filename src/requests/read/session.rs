@@ -27,6 +27,20 @@ pub(super) enum Receiver<C: Callers> {
     Search(Box<Part>),
 }
 
+impl<C: Callers> Receiver<C> {
+    /// See [`Part::nominators`].
+    pub(super) fn nominators(&self) -> Option<&Arc<[NodeId]>> {
+        if let Receiver::Search(part) = self { part.nominators.as_ref() } else { None }
+    }
+
+    /// Adds the nominators to what the level demands. If one is no replica any more, that cannot be met.
+    pub(super) fn with_nominators(&self, requirement: Requirement, route: &Route) -> Requirement {
+        let Some(nodes) = self.nominators() else { return requirement };
+        let found = route.replicas.nodes.iter().enumerate().filter(|(_, replica)| nodes.contains(&replica.node));
+        requirement.including(found.fold(0, |mask, (at, _)| mask | bit(at)), nodes.len() as u32)
+    }
+}
+
 /// A read in flight.
 pub(in crate::requests) struct ReadSession<C: Callers> {
     pub(super) request: ReadRequest,
@@ -49,8 +63,6 @@ pub(in crate::requests) struct ReadSession<C: Callers> {
     pub(super) needs_static_row: bool,
     /// See [`super::StepRead::is_early`].
     pub(super) is_early: bool,
-    /// Replicas that must be among those that answer, because they have nominated the rows for a view.
-    pub(super) nominators: Option<Arc<[NodeId]>>,
     pub(super) commands: u32,
     /// The current command.
     pub(super) round: Option<Round>,
@@ -114,7 +126,6 @@ impl<C: Callers> ReadSession<C> {
             is_split: false,
             needs_static_row: false,
             is_early: false,
-            nominators: None,
             commands: 0,
             round: None,
             stale: None,
@@ -184,13 +195,6 @@ impl<C: Callers> ReadSession<C> {
         let run = TokenRange { after: self.remaining.after, up_to };
         route.replicas.placement = ring.placement_in(run);
         (Target::Scan(run), route)
-    }
-
-    /// Adds the nominators to what the level demands. If one is no replica any more, that cannot be met.
-    pub(super) fn with_nominators(&self, requirement: Requirement, route: &Route) -> Requirement {
-        let Some(nodes) = &self.nominators else { return requirement };
-        let found = route.replicas.nodes.iter().enumerate().filter(|(_, replica)| nodes.contains(&replica.node));
-        requirement.including(found.fold(0, |mask, (at, _)| mask | bit(at)), nodes.len() as u32)
     }
 
     /// Moves past a command that ended at `position`. The next run of a scan starts there, because it may be shorter than

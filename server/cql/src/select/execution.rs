@@ -185,6 +185,7 @@ impl Execution {
         let (meter, mut usage) = (options.meter(), Usage::default());
         let context = options.context(&meter);
         let (mut reached, mut completed) = (None, 0);
+        let is_filled = (page.is_looked_up || select.base.is_some()) && first.bytes >= u64::from(options.page_bytes);
         for read in std::iter::once(first).chain(further) {
             let is_complete = read.next.is_none();
             reached = read.next.map(Cursor::from).or(scan.after(completed).map(|start| Cursor { target: 0, start }));
@@ -206,6 +207,9 @@ impl Execution {
         let Some(reached) = reached else { return page.finish(select, options, None).map(Step::Done) };
         let cursor = page.skip(select, reached.clone())?;
         size.adapt(&usage, cursor.start != reached.start);
+        if is_filled {
+            size.fill_at(usage.rows);
+        }
         scan.complete(completed);
         let Some(cursor) = page.scope.settle(cursor) else { return page.finish(select, options, None).map(Step::Done) };
         if self.is_late

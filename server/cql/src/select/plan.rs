@@ -89,6 +89,7 @@ impl Select {
             expr.as_ref().map(|expr| binder.term(expr, &Receiver::new(name.to_owned(), Type::Int))).transpose()
         };
         let filters_rows = restrictions.filtered_columns().any(|column| !is_per_partition(&table.columns[column]));
+        let base = base.map(|it| it.bind(table, restrictions.filtered_columns().chain(selection.table_columns())));
         let select = Select {
             system,
             base,

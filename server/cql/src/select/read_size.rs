@@ -25,7 +25,7 @@ const LIMITED_READ_ROWS: u32 = 128;
 pub(super) struct ReadSize {
     /// The rows to read if not every row becomes a row of the result.
     batch: u32,
-    /// The rows that one step has the CPU time for.
+    /// The rows that one step has the CPU time or the bytes for.
     most: u32,
     /// The stored rows that the page has taken.
     taken: u64,
@@ -58,6 +58,11 @@ impl ReadSize {
         } else if !may_be_wide && rows >= self.batch / 2 {
             self.batch = (self.batch * 2).min(READ_ROWS_MAX);
         }
+    }
+
+    /// Learns that so many rows of an index or a view have filled a read. Further candidates would be found in vain.
+    pub(super) fn fill_at(&mut self, rows: u32) {
+        self.most = self.most.min(rows.max(1));
     }
 
     /// The rows to ask of a search whose rows all become rows of the result.

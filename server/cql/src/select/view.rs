@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use trefoil::metadata::ClusterState;
-use trefoil::model::Table;
+use trefoil::model::{ColumnId, Table};
 use trefoil::requests::ViewSource;
 
 use crate::restrictions::view_source;
@@ -16,13 +16,27 @@ pub(super) struct Base {
     pub(super) source: Arc<ViewSource>,
 }
 
+/// The same before the statement's columns are known.
+pub(super) struct UnboundBase {
+    table: Arc<Table>,
+    source: ViewSource,
+}
+
+impl UnboundBase {
+    /// For a statement that selects or filters the columns at these indexes of the `view`.
+    pub(super) fn bind(self, view: &Table, used: impl Iterator<Item = usize>) -> Base {
+        let used: Vec<ColumnId> = used.map(|at| view.columns[at].id).collect();
+        Base { source: Arc::new(self.source.selecting(&self.table, &used)), table: self.table }
+    }
+}
+
 /// The table or the view with this name, and the base of the latter.
-pub(super) fn resolve(state: &ClusterState, keyspace: &str, name: &str) -> Result<(Arc<Table>, Option<Base>)> {
+pub(super) fn resolve(state: &ClusterState, keyspace: &str, name: &str) -> Result<(Arc<Table>, Option<UnboundBase>)> {
     let missing = match lookup::table(state, keyspace, name) {
         Ok(table) => return Ok((table.clone(), None)),
         Err(error) => error,
     };
     let (base, view) = state.view_named(keyspace, name).ok_or(missing)?;
-    let source = Arc::new(view_source(state, keyspace, base, view)?);
-    Ok((Arc::new(view.as_table(base)), Some(Base { table: base.clone(), source })))
+    let source = view_source(state, keyspace, base, view)?;
+    Ok((Arc::new(view.as_table(base)), Some(UnboundBase { table: base.clone(), source })))
 }

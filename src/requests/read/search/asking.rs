@@ -73,7 +73,7 @@ impl<H: Host> Coordinator<'_, H> {
     fn start_inquiry(&mut self, search: &mut Search<H::Callers>, at: usize) {
         let (ReadRequest { table, level, guards, .. }, stream) = (&search.request, &search.streams[at]);
         let (node, route, scope) = (&self.node, &stream.copyset.route, stream.scope(&search.target().target));
-        let requirement = node.requirement(*level, &table.state, route);
+        let requirement = search.reader.with_nominators(node.requirement(*level, &table.state, route), route);
         let (mut predicates, streams) = (search.filter.predicates.clone(), search.streams.len());
         let (method, rows_max) = if search.filter.is_indexed && !stream.is_dense {
             predicates.truncate(1);
@@ -107,7 +107,11 @@ impl<H: Host> Coordinator<'_, H> {
         search.inquiries += 1;
         search.results.commands += 1;
         let spread = (search.wall_us as usize).wrapping_add(at);
-        let inquiry = self.new_inquiry(&search.request, route, (search.inquiries, spread), command);
+        let mut inquiry = self.new_inquiry(&search.request, route, (search.inquiries, spread), command);
+        if search.reader.nominators().is_some() {
+            // No other replica can stand in for a nominator.
+            (inquiry.requirement, inquiry.late_at) = (requirement, None);
+        }
         (search.streams[at].inquiry, search.streams[at].limit_rows) = (Some(inquiry), limit_rows);
     }
 

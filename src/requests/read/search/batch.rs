@@ -5,10 +5,11 @@
 use std::sync::Arc;
 
 use super::position::Position;
+use super::row_sizes::RowSizes;
 use super::streams::Item;
 use super::{Filter, Search, allowance_of};
 use crate::coordinator::{PagingState, ReadGuards, ResultRow, Resume, Start};
-use crate::model::{ColumnKind, PagePosition, ReadCost, Target, Type};
+use crate::model::{ColumnId, NodeId, PagePosition, ReadCost, Target};
 use crate::requests::Coordinator;
 use crate::requests::failure::{Cause, Failure};
 use crate::requests::host::{Callers, Host};
@@ -16,19 +17,12 @@ use crate::requests::operation::{ReadRequest, ReadTarget, ResultPage};
 use crate::requests::read::memory::Allowance;
 use crate::requests::read::session::{ReadSession, Receiver};
 
-/// Most reads of one search at a time, and most of them whose number of rows is unknown.
-pub(super) const READS_MAX: usize = 128;
+/// Most reads of one search at a time whose number of rows is unknown.
 const RANGES_MAX: usize = 16;
-
-/// So many reads may run at a time although their rows are large, or of unknown size.
-const READS_MIN: usize = 16;
 
 /// The rows of the first batch, at least, and of any batch, at most.
 const REACH_ROWS_MIN: u32 = 8;
 const REACH_ROWS_MAX: u32 = 5_000;
-
-/// Rows of more bytes than this are worth a filter that leaves out their unneeded columns.
-const LARGE_ROW_BYTES: u64 = 4 << 10;
 
 /// The items that are being read.
 pub(super) struct Batch {
@@ -39,10 +33,9 @@ pub(super) struct Batch {
     pub(super) reach: u32,
     /// The ranges to read at once. It grows while they fit into their reads.
     ranges: usize,
-    /// The reads that have finished in all batches, and the size of their rows.
-    finished: u64,
-    finished_bytes: u64,
-    has_large_rows: bool,
+    sizes: RowSizes,
+    /// The columns that a lookup selects or tests, if the table has others.
+    needed: Option<Vec<ColumnId>>,
 }
 
 #[allow(clippy::large_enum_variant, reason = "most slots hold the page of a read")]
@@ -57,6 +50,8 @@ pub(in crate::requests) struct Part {
     search: u64,
     slot: usize,
     pub(in crate::requests) allowance: Option<Allowance>,
+    /// Replicas that must be among those that answer, because they have nominated the rows for a view.
+    pub(in crate::requests) nominators: Option<Arc<[NodeId]>>,
 }
 
 /// The result of such a read.
@@ -67,15 +62,16 @@ pub(in crate::requests) struct PartResult {
 }
 
 impl Batch {
-    pub(super) fn new(page_rows: u32) -> Batch {
+    pub(super) fn new(page_rows: u32, filter: &Filter) -> Batch {
         let reach = page_rows.clamp(REACH_ROWS_MIN, REACH_ROWS_MAX);
-        Batch { slots: Vec::new(), pending: 0, reach, ranges: 1, finished: 0, finished_bytes: 0, has_large_rows: false }
-    }
-
-    /// The reads to run at once. Those beyond the end of the page would take memory and be discarded.
-    fn reads_max(&self, page_bytes: u32) -> usize {
-        let fitting = u64::from(page_bytes) * self.finished / self.finished_bytes.max(1);
-        fitting.clamp(READS_MIN as u64, READS_MAX as u64) as usize
+        let tested = filter.predicates.iter().map(|predicate| predicate.column);
+        let selected = filter.columns.as_ref().filter(|_| filter.is_indexed);
+        let needed = selected.map(|selected| {
+            let mut needed = selected.clone();
+            needed.extend(tested.filter(|column| !selected.contains(column)));
+            needed
+        });
+        Batch { slots: Vec::new(), pending: 0, reach, ranges: 1, sizes: RowSizes::default(), needed }
     }
 }
 
@@ -112,20 +108,6 @@ impl<C: Callers> Search<C> {
         Ok(true)
     }
 
-    /// The filter that reads only the needed columns of candidates; `None` where an ordinary read is cheaper.
-    fn projection(&self) -> Option<Arc<Filter>> {
-        let needed = self.filter.columns.as_ref().filter(|_| self.filter.is_indexed)?;
-        let may_be_large = self.request.table.table.columns.iter().any(|column| {
-            matches!(column.ty, Type::Blob | Type::Vector { .. })
-                && matches!(column.kind, ColumnKind::Static | ColumnKind::Regular)
-                && !needed.contains(&column.id)
-        });
-        (may_be_large || self.batch.has_large_rows).then(|| {
-            let tested = self.filter.predicates.iter().map(|predicate| predicate.column);
-            Arc::new(Filter { columns: Some(needed.iter().copied().chain(tested).collect()), ..Filter::default() })
-        })
-    }
-
     /// The read of one item.
     fn read_of(&self, target: ReadTarget, after: Option<PagePosition>, page_rows: u32) -> ReadRequest {
         let start = after.map(|position| Start::Resume(Resume { position, rows_in_partition: 0 }));
@@ -154,8 +136,9 @@ impl<H: Host> Coordinator<'_, H> {
     pub(super) fn start_batch(&mut self, id: u64, search: &mut Search<H::Callers>, horizon: &Position) {
         let (mut sessions, mut rows, mut ranges) = (Vec::new(), 0, 0);
         let range_rows = if search.results.matcher.is_empty() { search.results.wanted() } else { search.batch.reach };
-        let reads_max = search.batch.reads_max(search.request.page_bytes);
-        let (projection, mut projected) = (search.projection(), Vec::new());
+        let reads_max = search.batch.sizes.reads_max(search.request.page_bytes);
+        let projection = search.batch.sizes.projection(&search.request.table.table, search.batch.needed.as_deref());
+        let mut projected = Vec::new();
         while rows < search.batch.reach as usize
             && ranges < search.batch.ranges
             && sessions.len() + projected.len() < reads_max
@@ -179,7 +162,8 @@ impl<H: Host> Coordinator<'_, H> {
                     search.read_of(ReadTarget { target, slices: search.target().slices.clone() }, after, range_rows)
                 }
             };
-            let part = part(id, search.batch.slots.len(), allowance_of(&search.reader, &self.node.host));
+            let allowance = allowance_of(&search.reader, &self.node.host);
+            let part = part(id, search.batch.slots.len(), allowance, search.reader.nominators().cloned());
             match &projection {
                 Some(filter) if !read.is_scan() => projected.push((read, filter.clone(), part)),
                 _ => sessions.push(ReadSession::new(read, part, self.node.host.recently(), search.wall_us)),
@@ -199,7 +183,7 @@ impl<H: Host> Coordinator<'_, H> {
     }
 
     /// Handles the result of one read of a batch, unless its search has ended.
-    pub(in crate::requests) fn on_part_read(&mut self, PartResult { part, cost, result }: PartResult) {
+    pub(in crate::requests) fn on_part_read(&mut self, PartResult { part, cost, mut result }: PartResult) {
         if self.in_flight.ops.is_view(part.search) {
             return self.on_verified((part.search, part.slot), cost, result);
         }
@@ -207,20 +191,24 @@ impl<H: Host> Coordinator<'_, H> {
         search.results.cost += cost;
         search.results.commands += result.as_ref().map_or(0, |page| page.commands);
         let bytes = result.as_ref().map_or(0, |page| page.bytes as usize);
-        search.batch.has_large_rows |=
-            result.as_ref().is_ok_and(|page| page.bytes > LARGE_ROW_BYTES * page.rows.len().max(1) as u64);
+        if let Ok(page) = &mut result {
+            search.batch.sizes.record(page, search.batch.needed.as_deref());
+        }
         search.batch.slots[part.slot].1 = Slot::Read(result);
         search.batch.pending -= 1;
-        search.batch.finished += 1;
-        search.batch.finished_bytes += bytes as u64;
         let next = self.continue_search(part.search, search, bytes);
         self.in_flight.ops.settle(part.search, next);
     }
 }
 
 /// The receiver of one of the reads that a search or a read of a view runs side by side.
-pub(super) fn part<C: Callers>(search: u64, slot: usize, allowance: Option<Allowance>) -> Receiver<C> {
+pub(super) fn part<C: Callers>(
+    search: u64,
+    slot: usize,
+    allowance: Option<Allowance>,
+    nominators: Option<Arc<[NodeId]>>,
+) -> Receiver<C> {
     // They must not wait for memory that the others hold.
     let allowance = allowance.map(|it| Allowance { held: Some(it.held.unwrap_or(0)), ..it });
-    Receiver::Search(Box::new(Part { search, slot, allowance }))
+    Receiver::Search(Box::new(Part { search, slot, allowance, nominators }))
 }

@@ -21,6 +21,7 @@ mod matcher;
 mod position;
 mod replica;
 mod results;
+mod row_sizes;
 mod streams;
 #[cfg(test)]
 mod tests;
@@ -160,7 +161,7 @@ impl<H: Host> Coordinator<'_, H> {
         };
         let mut search = Box::new(Search {
             results: Results::new(&request, matcher, start),
-            batch: Batch::new(request.page_rows),
+            batch: Batch::new(request.page_rows, &filter),
             request,
             reader,
             filter,

@@ -173,3 +173,40 @@ fn a_lookup_costs_the_same_in_ten_times_the_rows_and_paging_is_linear() {
     });
     assert!(large[0] <= small[0] && large[1].max(large[2]) <= 12 * small[1], "{small:?} and {large:?}");
 }
+
+#[test]
+fn a_view_over_large_rows_reads_about_as_many_rows_as_an_index() {
+    const ROWS: u64 = 400;
+    // As many fit into a read as rows of 80 kB do by default.
+    const PAGE_BYTES: u32 = 64 << 10;
+    let values = [("text", format!("'{}'", "w".repeat(5_000))), ("blob", format!("0x{}", "77".repeat(5_000)))];
+
+    for ((ty, value), partitions) in values.iter().flat_map(|value| [(value, ROWS), (value, 4)]) {
+        let bench = &mut Bench::new(&format!("{}; {BY_V}; CREATE INDEX ON t (v)", TABLE.replace("text", ty)));
+        bench.searches = true;
+        bench.node.store_indexes();
+        for c in 0..ROWS {
+            let k = c % partitions;
+            bench.run(&format!("UPDATE t SET v = 1, w = {value} WHERE k = {k} AND c = {}", 3 * c));
+            // Most rows do not match, so that the index is used.
+            bench.run(&format!("UPDATE t SET v = 0 WHERE k = {k} AND c IN ({}, {})", 3 * c + 1, 3 * c + 2));
+            if c % 100 == 99 {
+                bench.node.flush();
+            }
+        }
+
+        for (columns, reads_per_row) in [("k, c", 4), ("k, c, w", 8)] {
+            let [(of_view, view_rows), (of_index, index_rows)] = ["mv", "t"].map(|table| {
+                let before = bench.node.replica_rows();
+                let query = format!("SELECT {columns} FROM {table} WHERE v = 1");
+                let mut found = pages(bench, &query, Some(5_000), PAGE_BYTES, false).concat();
+                found.sort();
+                (found, bench.node.replica_rows() - before)
+            });
+            let case = format!("{columns} of {ty} in {partitions} partitions: view {view_rows}, index {index_rows}");
+            println!("{case}");
+            assert!(of_view.len() as u64 == ROWS && of_view == of_index, "{case}");
+            assert!(view_rows <= 2 * index_rows && view_rows.max(index_rows) <= reads_per_row * ROWS, "{case}");
+        }
+    }
+}

@@ -23,6 +23,9 @@ use crate::requests::read::search::streams::{Copyset, is_in};
 const SPARE_TERMS: u32 = 8;
 const TERMS_MAX: u32 = 1_024;
 
+/// The first commands of a page share at most this many terms, because a few large rows may fill it.
+const FIRST_TERMS_MAX: u32 = 128;
+
 /// The part of a read that one copyset serves.
 pub(super) struct ViewStream {
     copyset: Arc<Copyset>,
@@ -145,7 +148,8 @@ impl<H: Host> Coordinator<'_, H> {
         let (streams, horizon) = (read.streams.len(), read.horizon());
         let mut buffered = vec![0_u32; streams];
         read.candidates.values().for_each(|candidate| buffered[candidate.stream] += 1);
-        let share = (read.wanted() / streams.max(1) as u32).saturating_add(SPARE_TERMS);
+        let wanted = if read.inquiries == 0 { read.wanted().min(FIRST_TERMS_MAX) } else { read.wanted() };
+        let share = (wanted / streams.max(1) as u32).saturating_add(SPARE_TERMS);
         read.limit_terms = share.max(read.limit_terms * 2).min(TERMS_MAX);
         for (at, buffered) in buffered.into_iter().enumerate() {
             let stream = &read.streams[at];

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use crate::Result;
 use crate::index::{Predicate, RowKey, ViewKeys};
-use crate::model::{ClusteringKey, PartitionKey, Slice, Table, Target, Type, View};
+use crate::model::{ClusteringKey, ColumnId, ColumnKind, PartitionKey, Slice, Table, Target, Type, View};
 use crate::requests::read::search::streams::is_in;
 
 /// See the module. It is built once for a prepared statement.
@@ -17,6 +17,8 @@ pub struct ViewSource {
     /// Each with the position and the type of its column in the table's key.
     tests: Vec<(usize, Type, Predicate)>,
     slices: Vec<Slice>,
+    /// The static and regular columns of the table that reads need; `None` if they need all.
+    pub(super) needed: Option<Vec<ColumnId>>,
 }
 
 impl ViewSource {
@@ -27,7 +29,17 @@ impl ViewSource {
             Some((at, table.columns[at].ty.clone(), predicate))
         };
         let tests = predicates.into_iter().filter_map(test).collect();
-        ViewSource { name: view.name.clone(), keys: ViewKeys::of(table, view), tests, slices }
+        ViewSource { name: view.name.clone(), keys: ViewKeys::of(table, view), tests, slices, needed: None }
+    }
+
+    /// Lets reads leave out the columns of `table` that are neither `used` nor in the view's key.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn selecting(self, table: &Table, used: &[ColumnId]) -> ViewSource {
+        let stored = table.columns.iter().filter(|it| matches!(it.kind, ColumnKind::Static | ColumnKind::Regular));
+        let is_needed = |id: &ColumnId| used.contains(id) || self.keys.added_column() == Some(*id);
+        let (needed, others): (Vec<_>, Vec<_>) = stored.map(|column| column.id).partition(is_needed);
+        ViewSource { needed: (!others.is_empty()).then_some(needed), ..self }
     }
 
     /// The values of the view's clustering columns in a row of a page.

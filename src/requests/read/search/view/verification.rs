@@ -14,7 +14,8 @@ use crate::requests::Coordinator;
 use crate::requests::failure::Failure;
 use crate::requests::host::{Callers, Host};
 use crate::requests::operation::{ReadRequest, ReadTarget, ResultPage};
-use crate::requests::read::search::batch::{READS_MAX, part};
+use crate::requests::read::search::batch::part;
+use crate::requests::read::search::row_sizes::RowSizes;
 use crate::requests::read::session::ReadSession;
 
 /// Most candidates that are read at once.
@@ -31,11 +32,19 @@ pub(super) struct Verification {
     is_cut: bool,
     /// Most candidates to read at once. It shrinks while reads end early.
     reach: usize,
+    sizes: RowSizes,
 }
 
 impl Verification {
     pub(super) fn new() -> Verification {
-        Verification { reads: Vec::new(), pending: 0, rows: BTreeMap::new(), is_cut: false, reach: REACH_MAX }
+        Verification {
+            reads: Vec::new(),
+            pending: 0,
+            rows: BTreeMap::new(),
+            is_cut: false,
+            reach: REACH_MAX,
+            sizes: RowSizes::default(),
+        }
     }
 
     /// Drops the rows. Later candidates have other nominators, which may have newer data.
@@ -120,23 +129,28 @@ impl<H: Host> Coordinator<'_, H> {
         let wanted = (read.wanted() as usize).saturating_add(read.page.skipped_tombstones as usize);
         let mut groups = BTreeMap::<(PartitionKey, Arc<[NodeId]>), BTreeSet<ClusteringKey>>::new();
         let horizon = read.horizon();
+        let reads_max = read.verification.sizes.reads_max(read.request.page_bytes);
         for (_, candidate) in read.terms_up_to(horizon.as_ref()).take(wanted.min(read.verification.reach)) {
             let RowKey { partition, clustering } = candidate.base.clone();
             groups.entry((partition, candidate.nominators.clone())).or_default().insert(clustering);
-            if groups.len() == READS_MAX {
+            if groups.len() == reads_max {
                 break;
             }
         }
-        let (mut sessions, mut reads) = (Vec::new(), Vec::new());
-        for ((partition, nominators), keys) in groups {
+
+        let projection = read.verification.sizes.projection(&read.request.table.table, read.source.needed.as_deref());
+        let mut sessions = Vec::new();
+        read.verification.reads.clear();
+        read.verification.pending = groups.len();
+        for (slot, ((partition, nominators), keys)) in groups.into_iter().enumerate() {
             let request = read.read_of(partition.clone(), &keys);
-            let part = part(id, reads.len(), self.node.host.allowance(Some(&read.reader)));
-            let mut session = ReadSession::new(request, part, self.node.host.recently(), read.wall_us);
-            session.nominators = Some(nominators);
-            sessions.push(session);
-            reads.push((partition, keys));
+            let part = part(id, slot, self.node.host.allowance(Some(&read.reader)), Some(nominators));
+            read.verification.reads.push((partition, keys));
+            match &projection {
+                Some(filter) => self.search_for(request, filter.clone(), part, read.wall_us),
+                None => sessions.push(ReadSession::new(request, part, self.node.host.recently(), read.wall_us)),
+            }
         }
-        (read.verification.reads, read.verification.pending) = (reads, sessions.len());
         self.run_reads(sessions);
     }
 
@@ -155,6 +169,7 @@ impl<H: Host> Coordinator<'_, H> {
             Ok(mut page) => {
                 read.page.commands += page.commands;
                 read.page.large_row = read.page.large_row.take().or(page.large_row.take());
+                read.verification.sizes.record(&mut page, read.source.needed.as_deref());
                 read.verification.add(slot, page);
             }
             Err(failure) => read.failure = Some(failure),
