@@ -67,6 +67,12 @@ impl Foreground {
         *since = clock::now();
     }
 
+    /// A function that gives way whenever long work, which starts now, calls it.
+    pub(crate) fn throttle(&self) -> impl Fn() {
+        let since = Mutex::new(clock::now());
+        move || self.give_way(&mut since.lock())
+    }
+
     /// Runs one blocking step of background work, and then rests. Short steps of all callers add up until they are
     /// worth a rest.
     pub(crate) fn step<T>(&self, work: impl FnOnce() -> T) -> T {

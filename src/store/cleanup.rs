@@ -148,6 +148,8 @@ impl Store {
         let copy = Loader::of(self, table).copy(&file.sstable, &tokens, |ranges| Ok(ranges.into_iter().map(read)))?;
         let Some(meta) = copy else { return Ok((new, Vec::new())) };
         new.adopt([meta.id]);
-        Ok((new, self.files.open_new([meta])?))
+        let outputs = self.files.open_new([meta])?;
+        self.index_new(table, &outputs, pace)?;
+        Ok((new, outputs))
     }
 }

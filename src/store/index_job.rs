@@ -1,5 +1,4 @@
-//! The background job that completes the indexes: after CREATE INDEX, an upgrade, streaming, cleanup, a restore or
-//! damage.
+//! The background job that completes the indexes: after CREATE INDEX, an upgrade, a failed build or damage.
 //!
 //! ```text
 //! flush the memtables that lack an index ─► remove outdated index files ─► open the others, and build the missing ones

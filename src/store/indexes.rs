@@ -1,7 +1,7 @@
 //! The indexes of a store's tables: their definitions, the building of their files, and their status.
 //!
 //! An index is attached to each memtable and SSTable separately, and a source without it is scanned. It is therefore
-//! correct from its creation, and a failure to build a file fails nothing else.
+//! correct from its creation. A view cannot scan much, so every new SSTable is indexed before it is published.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -159,10 +159,11 @@ impl Store {
         }
     }
 
-    /// Indexes the outputs of a flush or a compaction before they are published. Failures are left to the index job.
+    /// Indexes the outputs of a flush, compaction or cleanup before they are published. Other failures than these are
+    /// left to the index job.
     ///
     /// # Errors
-    /// Only if an output itself is damaged: it must not replace the intact data that it was written from.
+    /// An output itself is damaged, or the work is stopped: it must not replace the data that it was written from.
     pub(super) fn index_new(&self, table: &Table, files: &[Arc<LiveFile>], pace: &dyn Pace) -> Result<()> {
         let Some(indexes) = table.indexes.load_full() else { return Ok(()) };
         if indexes.definitions.is_empty() || !self.files.stores_indexes() {
@@ -171,6 +172,8 @@ impl Store {
         // The data has been charged to the rate already. One byte makes a compaction check the free space.
         let go_on = |_: u64| if pace.spend(1) == Proceed::On { Ok(()) } else { Err(Error::Stopped) };
         match files.iter().try_for_each(|file| self.build_index_files(file, &indexes.definitions, &go_on)) {
+            Err(Error::Stopped) if pace.spend(0) == Proceed::Stop => return Err(Error::Stopped),
+            // Only space is short, and replacing the inputs frees some.
             Ok(()) | Err(Error::Stopped) => {}
             Err(error) => {
                 let damaged = error.damage().and_then(|damage| damage.file);
@@ -182,6 +185,34 @@ impl Store {
             }
         }
         Ok(())
+    }
+
+    /// Builds the index files that SSTables from a peer or a bucket lack, before they are published.
+    ///
+    /// # Errors
+    /// Those of `go_on` and of the disk, after which the caller retries. A row that cannot be indexed would fail every
+    /// retry, so that is left to the index job and its alarm.
+    pub(super) fn index_incoming(
+        &self,
+        table: &Table,
+        files: &[Arc<LiveFile>],
+        go_on: &dyn Fn() -> Result<()>,
+    ) -> Result<()> {
+        let Some(indexes) = table.indexes.load_full() else { return Ok(()) };
+        if indexes.definitions.is_empty() || !self.files.stores_indexes() {
+            return Ok(());
+        }
+
+        for file in files {
+            let mut missing = indexes.definitions.clone();
+            missing.retain(|definition| self.files.index_file(file.meta.id, definition.hash).is_none());
+            match self.build_index_files(file, &missing, &|_| go_on()) {
+                Ok(()) => {}
+                Err(error @ (Error::Stopped | Error::Io { .. })) => return Err(error),
+                Err(error) => tracing::warn!(table = %indexes.schema.name, %error, "cannot index a loaded SSTable"),
+            }
+        }
+        self.files.sync_index_names()
     }
 
     /// Builds and attaches index files. `go_on` gets the bytes that were read since its last call; its error ends the

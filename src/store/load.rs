@@ -1,7 +1,7 @@
 //! Bulk loading: adds SSTables that come from neither a flush nor a compaction, atomically.
 //!
 //! ```text
-//! loader ─► write(stream): SSTables, split as in compaction, synced ─► load: one manifest edit ─► swap the view
+//! loader ─► write(stream): SSTables, split as in compaction, synced ─► load: index files ─► one manifest edit
 //!        └► copy(file, tokens): one SSTable, copied block by block  ─┘
 //!              not in the manifest yet: garbage if the node stops here
 //! ```
@@ -61,11 +61,18 @@ impl Store {
     /// [`Error::UnknownTable`]; [`Error::Invalid`] if the table is not being loaded, or a file belongs to another table
     /// or is already live; I/O errors.
     pub fn load(&self, id: TableId, files: Vec<SstableMeta>) -> Result<()> {
+        self.load_throttled(id, files, &|| Ok(()))
+    }
+
+    /// The same. `go_on` is called repeatedly while the files are indexed; it may pause, and its error ends the load.
+    #[doc(hidden)]
+    pub fn load_throttled(&self, id: TableId, files: Vec<SstableMeta>, go_on: &dyn Fn() -> Result<()>) -> Result<()> {
         let table = self.loading(id)?;
         if files.is_empty() {
             return Ok(());
         }
         let opened = self.open_loaded(&table, &files);
+        let opened = opened.and_then(|opened| self.index_incoming(&table, &opened, go_on).map(|()| opened));
         let opened = opened.inspect_err(|_| self.discard_loaded(&files))?;
         let mut manifest = self.manifest.lock();
         let refused = if self.is_live(&table) {

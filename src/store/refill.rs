@@ -6,8 +6,8 @@
 //!                                      in no manifest yet: removed when the Refill is dropped, or at the next start
 //! ```
 //!
-//! **Invariant:** after a crash or an error, either the vnodes are in service with all files and IDs, or they still
-//! await a rebuild and none of the files is live.
+//! **Invariant:** after a crash or an error, either the vnodes are in service with all files, their index files
+//! and the IDs, or they still await a rebuild and none of the files is live.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -69,6 +69,17 @@ impl Refill {
         }
     }
 
+    /// Builds the index files of the finished files, which [`Store::finish_refill`] would otherwise do. That reads all
+    /// of them, so a caller that commits under a lock calls this first. `pause` is called repeatedly.
+    #[doc(hidden)]
+    pub fn build_indexes(&self, store: &Store, pause: &dyn Fn()) -> Result<()> {
+        let go_on = || {
+            pause();
+            Ok(())
+        };
+        store.open_refilled(self, &go_on).map(drop)
+    }
+
     /// Writes piece `number` of a peer's file. Pieces must come in order; the first abandons an unfinished file.
     pub(crate) fn add_piece(&mut self, store: &Store, file: &StreamedFile, number: u32, piece: Bytes) -> Result<()> {
         if number == 0 {
@@ -116,7 +127,7 @@ impl Store {
         if let Some(other) = adoptions.iter().find(|adoption| !refill.marks.contains_key(&adoption.slice)) {
             return Err(not_awaited(other.slice.1));
         }
-        let mut opened = self.open_refilled(&refill)?;
+        let mut opened = self.open_refilled(&refill, &|| Ok(()))?;
         self.sync()?;
         let mut manifest = self.manifest.lock();
         let withdrawn = self.withdrawn();
@@ -133,8 +144,8 @@ impl Store {
         Ok(())
     }
 
-    /// Opens the finished files of the tables that still exist.
-    fn open_refilled(&self, refill: &Refill) -> Result<Vec<TableFiles>> {
+    /// Opens and indexes the finished files of the tables that still exist.
+    fn open_refilled(&self, refill: &Refill, go_on: &dyn Fn() -> Result<()>) -> Result<Vec<TableFiles>> {
         let mut by_table: BTreeMap<TableId, TableFiles> = BTreeMap::new();
         let tables = self.memory.tables.load_full();
         let wanted = refill.finished.iter().filter(|meta| tables.contains_key(&meta.table));
@@ -147,6 +158,8 @@ impl Store {
             }
             by_table.entry(file.meta.table).or_insert_with(|| (table.clone(), Vec::new())).1.push(file);
         }
+
+        by_table.values().try_for_each(|(table, files)| self.index_incoming(table, files, go_on))?;
         Ok(by_table.into_values().collect())
     }
 }

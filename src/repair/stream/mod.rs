@@ -179,6 +179,12 @@ pub struct Copied {
 }
 
 impl Copied {
+    /// See [`Refill::build_indexes`].
+    #[doc(hidden)]
+    pub fn build_indexes(&self, store: &Store, pause: &dyn Fn()) -> Result<()> {
+        self.refill.build_indexes(store, pause)
+    }
+
     /// Makes the files live, and returns the arguments for [`Exchange::rebuilt`]. Blocks.
     pub fn commit(self, store: &Store) -> Result<Vec<Adoption>> {
         store.finish_refill(self.refill, &self.adoptions).map(|()| self.adoptions)

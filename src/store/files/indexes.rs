@@ -157,6 +157,11 @@ impl Files {
         Ok((new, TermWriter::new(builder, layout.index_segment_bytes)?))
     }
 
+    /// Makes the names of the attached files durable.
+    pub(in crate::store) fn sync_index_names(&self) -> Result<()> {
+        self.data.sync()
+    }
+
     /// An SSTable's file of the index with this hash.
     pub(in crate::store) fn index_file(&self, sstable: Uuid, hash: u64) -> Option<Arc<IndexFile>> {
         self.indexes.attached.read().get(&sstable)?.iter().find(|file| file.name.hash == hash).cloned()

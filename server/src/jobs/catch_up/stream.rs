@@ -107,7 +107,12 @@ async fn commit(cluster: &Cluster, keyspace: KeyspaceId, copied: Copied, started
     let (replication, name) = (&cluster.shared.replication, cluster.keyspace_name(keyspace));
     let (source, bytes, is_learner) = (copied.source.map(|node| node.0), copied.bytes, copied.is_learner);
     let shared = replication.clone();
-    let adopted = off_runtime(move || shared.refilled(|store| copied.commit(store))).await.ok_or(ABORTED)?;
+    let foreground = cluster.foreground.clone();
+    let adopted = off_runtime(move || {
+        copied.build_indexes(&shared.store, &foreground.throttle())?;
+        shared.refilled(|store| copied.commit(store))
+    });
+    let adopted = adopted.await.ok_or(ABORTED)?;
     let slices = adopted.map_err(|error| format!("cannot add the copied files: {error}"))?;
     let (vnodes, mut losses) = (slices.len(), replication.losses.lock());
     let from_less = slices.iter().filter(|slice| losses.rebuilt(**slice) == Demand::WhatIsLeft).count();

@@ -1,7 +1,9 @@
 //! The life of index files: upgrades, restarts, damage, failures, power loss and removal.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::{
     Indexed, NUMBER, TEXT, between, candidate, equals, index, int, partition, query, row, row_key, schema, sorted,
@@ -9,10 +11,10 @@ use super::{
 use crate::Error;
 use crate::compaction::{Pace, Proceed, Unpaced};
 use crate::model::naive::TABLE;
-use crate::model::{Direction, Merge, Mutation, ScanRange, Slice, Stamp, Table};
-use crate::sstable::FragmentStream;
-use crate::store::tests::OTHER;
-use crate::store::{CheckReport, Content, Expected, Stopped, TableSpec};
+use crate::model::{Direction, Merge, Mutation, ScanRange, Slice, Stamp, Table, Vnode};
+use crate::sstable::{FragmentStream, SstableMeta};
+use crate::store::tests::{KEYSPACE, OTHER};
+use crate::store::{CheckReport, Content, Expected, Loader, Stopped, TableSpec};
 use crate::vfs::Vfs;
 use crate::vfs::faulty::{Fault, FaultyVfs, Operation};
 use crate::vfs::memory::MemoryVfs;
@@ -238,24 +240,74 @@ fn the_job_builds_the_smallest_table_first() {
     }
 }
 
-#[test]
-fn loaded_sstables_are_scanned_until_the_job_has_indexed_them() {
+/// Writes the partitions from 5 to 19 to files that are not live yet.
+fn incoming(loader: &Loader<'_>) -> Vec<SstableMeta> {
     let mut source = Indexed::new(Vec::new());
     source.fill(5..20);
     let view = source.node.store.memory.tables.load()[&TABLE].view();
     let rows: FragmentStream = view.active.scan(ScanRange::default(), &[Slice::all()], Direction::Forward);
-    let mut indexed = flushed(Arc::new(MemoryVfs::new()), 5);
-    // The job has found nothing to do before, and no schema change follows.
-    indexed.run_job();
+    let expected = Expected { stamps: (Stamp(1), Stamp(20)), density_bytes: 1.0, partitions: 20, rows: 20 };
+    loader.write(&mut Merge::new(vec![rows], Direction::Forward), &expected).unwrap()
+}
+
+#[test]
+fn loaded_sstables_become_live_with_their_index_files_or_not_at_all() {
+    let vfs = FaultyVfs::new(Arc::new(MemoryVfs::new()));
+    let indexed = flushed(Arc::new(vfs.clone()), 5);
     let (store, tables) = (&indexed.node.store, &indexed.node.tables);
     store.set_tables(&[TableSpec { content: Content::Loading, ..tables[0].clone() }]).unwrap();
-    let expected = Expected { stamps: (Stamp(1), Stamp(20)), density_bytes: 1.0, partitions: 20, rows: 20 };
-    let files = store.loader(TABLE).unwrap().write(&mut Merge::new(vec![rows], Direction::Forward), &expected).unwrap();
-    store.load(TABLE, files).unwrap();
+    let loader = store.loader(TABLE).unwrap();
+
+    let files = incoming(&loader);
+    vfs.fail(Operation::Rename, 1, Fault::Full);
+    assert!(store.load(TABLE, files).unwrap_err().is_disk_full());
+    assert!(matches!(store.load_throttled(TABLE, incoming(&loader), &|| Err(Error::Stopped)), Err(Error::Stopped)));
+    assert_eq!((indexed.files("sst").len(), indexed.files("idx").len()), (1, 1));
+
+    store.load(TABLE, incoming(&loader)).unwrap();
     store.set_tables(tables).unwrap();
-    assert!(indexed.unindexed_bytes() > 0);
-    assert_finds(&indexed, 20);
-    indexed.run_job();
     assert_finds(&indexed, 20);
     assert_eq!((indexed.unindexed_bytes(), indexed.pages(equals(NUMBER, int(7))).1.rows), (0, 1));
+}
+
+#[test]
+fn streamed_sstables_become_live_with_their_index_files() {
+    let indexed = Indexed::new(vec![index(NUMBER)]);
+    let store = &indexed.node.store;
+    let vnodes: BTreeSet<Vnode> = (0..store.identity.vnode_bits.count()).map(Vnode).collect();
+    store.withdraw(&vnodes.iter().map(|vnode| ((KEYSPACE, *vnode), 1)).collect()).unwrap();
+    let refill = || {
+        let mut refill = store.begin_refill(KEYSPACE, &vnodes, &store.withdrawn());
+        refill.add_files(incoming(&refill.loader(store, TABLE).unwrap()));
+        refill
+    };
+
+    let abandoned = refill();
+    abandoned.build_indexes(store, &|| ()).unwrap();
+    assert_eq!(indexed.files("idx").len(), 1);
+    drop(abandoned);
+    assert!(indexed.files("idx").is_empty());
+
+    store.finish_refill(refill(), &[]).unwrap();
+    let status = store.index_status().remove(0);
+    assert!(status.indexed_bytes > 0 && status.unindexed_bytes == 0, "{status:?}");
+}
+
+/// Stops a compaction once it indexes its outputs.
+#[derive(Default)]
+struct Shutdown(AtomicBool);
+
+impl Pace for Shutdown {
+    fn spend(&self, bytes: u64) -> Proceed {
+        if self.0.fetch_or(bytes == 1, Ordering::Relaxed) || bytes == 1 { Proceed::Stop } else { Proceed::On }
+    }
+}
+
+#[test]
+fn a_shutdown_does_not_replace_indexed_sstables_with_an_unindexed_one() {
+    let mut indexed = flushed(Arc::new(MemoryVfs::new()), 5);
+    indexed.fill(5..10);
+    indexed.node.flush();
+    assert!(matches!(indexed.node.store.compact_table(TABLE, 0, &Shutdown::default()), Err(Error::Stopped)));
+    assert_eq!((indexed.unindexed_bytes(), indexed.files("sst").len()), (0, 2));
 }

@@ -144,11 +144,9 @@ fn a_vnode_that_moves_away_between_pages_is_refused_and_never_nominated() {
     let kept = (0..80).map(|number| candidate(number, 0)).filter(|row| bits.vnode(row.partition.token()) != Vnode(2));
     let kept = sorted(kept);
     assert_eq!([first.candidates, indexed.find(command.clone())].concat(), kept);
-    // Cleanup copies blocks, which leaves the index to the job.
+    // Cleanup copies blocks, and indexes the copies before they replace the files.
     store.set_moving(false);
     while store.compact_next(0, &crate::compaction::Unpaced).unwrap() {}
-    assert!(indexed.unindexed_bytes() > 0);
-    indexed.run_job();
     assert_eq!((indexed.unindexed_bytes(), indexed.find(NominateCommand { after: None, ..command })), (0, kept));
 }
 

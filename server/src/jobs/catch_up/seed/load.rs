@@ -97,6 +97,7 @@ impl Load {
             self.copy_files(&mut refill, table.id)?;
         }
         self.copy.sources.values().try_for_each(|source| self.replay(&mut refill, source))?;
+        refill.build_indexes(&self.store, &self.foreground.throttle())?;
         Ok(refill)
     }
 

@@ -92,7 +92,8 @@ impl<'a> Files<'a> {
     fn commit(&self, step: &Step, files: Vec<SstableMeta>) -> Result<()> {
         let Files { job, load, .. } = self;
         let bytes: u64 = files.iter().map(|file| file.bytes).sum();
-        job.context.store.load(load.table, files)?;
+        let since = Mutex::new(clock::now());
+        job.context.store.load_throttled(load.table, files, &|| job.proceed(&mut since.lock()))?;
         job.note(|checkpoint| load.record(step, checkpoint))?;
         job.task.progress.bytes_loaded.fetch_add(bytes, Ordering::Relaxed);
         Ok(())
