@@ -40,6 +40,7 @@ pub mod events {
 /// Predicates, and the commands that carry them to replicas.
 pub mod index {
     pub use crate::index::{Analyzer, Like, Limit, NominateCommand, Predicate, Ranking, Similarity, Test};
+    pub use crate::restore::index_coverage::{IndexCoverage, loaded_index_bytes};
 }
 
 /// The encoding of the lists in index files.

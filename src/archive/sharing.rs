@@ -149,6 +149,13 @@ impl Mark {
                         highest = highest.max(stamps.1);
                     }
                 }
+                for (index, sstable) in &offered.index_files {
+                    if sharing.suppliers.get(sstable) == Some(&part.node) {
+                        sharing.suppliers.insert(*index, part.node);
+                        sections.index_files.insert(*index, *sstable);
+                        borrowed.extend(part.file(*index).cloned());
+                    }
+                }
             }
             omit(&mut own, state, &sharing, sections);
             sharing.snapshot_position = snapshot.position;

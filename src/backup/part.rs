@@ -48,7 +48,7 @@ pub struct Part {
     pub highest: Stamp,
     /// The tables, ascending by id.
     pub tables: Vec<TableInfo>,
-    /// The files, ascending by id.
+    /// The files, ascending by id. From cluster level 4 they include index files, whose `table` is none of `tables`.
     pub files: Vec<StoredFile>,
     /// What the node had received of the tables' keyspaces: all of it is in the files, as far as it concerns the tables.
     pub received: ReceivedSets,
@@ -138,11 +138,11 @@ impl Part {
         let has_sections = version >= VERSION_WITH_SECTIONS;
         let sections = if has_sections { PartSections::read(reader)? } else { PartSections::default() };
         reader.end()?;
-        part.check(key)?;
+        part.check(key, &sections)?;
         Ok((part, sections))
     }
 
-    fn check(&self, key: &str) -> Result<()> {
+    fn check(&self, key: &str, sections: &PartSections) -> Result<()> {
         let refuse = |reason: &str| Err(damaged(Kind::Part, key, reason));
         let knows = |file: &StoredFile| self.tables.binary_search_by_key(&file.meta.table, |table| table.id).is_ok();
         if key != self.key() {
@@ -152,10 +152,19 @@ impl Part {
         if !tables_ascend || !self.files.is_sorted_by(|one, next| one.meta.id < next.meta.id) {
             return refuse("tables or files are not in ascending order");
         }
-        if !self.files.iter().all(knows) {
+        if !self.files.iter().all(|file| knows(file) || sections.index_files.contains_key(&file.meta.id)) {
             return refuse("a listed file belongs to an unlisted table");
         }
+        let is_sstable = |id: &Uuid| self.file(*id).map(knows);
+        let is_pair = |(index, sstable)| is_sstable(index) == Some(false) && is_sstable(sstable) == Some(true);
+        if !sections.index_files.iter().all(is_pair) {
+            return refuse("an index file or its SSTable is not listed");
+        }
         Ok(())
+    }
+
+    pub(crate) fn file(&self, id: Uuid) -> Option<&StoredFile> {
+        self.files.binary_search_by_key(&id, |file| file.meta.id).ok().map(|at| &self.files[at])
     }
 
     /// The bytes of its files.

@@ -4,6 +4,7 @@
 //! sections  (tag u8 | contents bytes) ...        ascending by tag, to the end of the head; an empty one is omitted
 //! 1         (file 16 | first token i64 | last token i64) ...      ascending by file
 //! 2         sharing (sharing.rs)
+//! 3         (index file 16 | its SSTable 16) ...                  ascending by index file; level 4
 //! ```
 //!
 //! A reader refuses an unknown tag: a section may change which objects a backup needs.
@@ -19,6 +20,7 @@ use crate::model::{Token, TokenRange};
 
 const TOKEN_BOUNDS: u8 = 1;
 const SHARING: u8 = 2;
+const INDEX_FILES: u8 = 3;
 
 /// What a part records besides the fields of [`Part`](super::Part).
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -28,6 +30,8 @@ pub struct PartSections {
     pub token_bounds: BTreeMap<Uuid, (Token, Token)>,
     /// The SSTables that other replicas may borrow, and those that are borrowed from them.
     pub sharing: Sharing,
+    /// Those of the part's files that are index files, each with its SSTable. They belong to none of its tables.
+    pub index_files: BTreeMap<Uuid, Uuid>,
 }
 
 impl PartSections {
@@ -41,6 +45,8 @@ impl PartSections {
     pub(super) fn put(&self, out: &mut Vec<u8>) {
         put_section(out, TOKEN_BOUNDS, &encode_bounds(&self.token_bounds));
         put_section(out, SHARING, &self.sharing.encode());
+        let ids = self.index_files.iter().flat_map(|(index, sstable)| [index, sstable]);
+        put_section(out, INDEX_FILES, &Vec::from_iter(ids.flat_map(|id| id.into_bytes())));
     }
 
     /// Reads to the end.
@@ -56,6 +62,7 @@ impl PartSections {
             match tag {
                 TOKEN_BOUNDS => sections.token_bounds = read_bounds(&mut contents)?,
                 SHARING => sections.sharing = Sharing::read(&mut contents)?,
+                INDEX_FILES => sections.index_files = read_index_files(&mut contents)?,
                 _ => return Err(reader.corrupt(format!("unknown section {tag}; use a newer release")).into()),
             }
             contents.end()?;
@@ -91,4 +98,16 @@ fn read_bounds(reader: &mut Reader) -> Result<BTreeMap<Uuid, (Token, Token)>> {
         bounds.insert(file, (first, last));
     }
     Ok(bounds)
+}
+
+fn read_index_files(reader: &mut Reader) -> Result<BTreeMap<Uuid, Uuid>> {
+    let mut files = BTreeMap::new();
+    while reader.remaining() > 0 {
+        let index = Uuid::from_bytes(reader.array()?);
+        if files.last_key_value().is_some_and(|(previous, _)| *previous >= index) {
+            return Err(reader.corrupt("index files are not in ascending order").into());
+        }
+        files.insert(index, Uuid::from_bytes(reader.array()?));
+    }
+    Ok(files)
 }

@@ -119,15 +119,18 @@ impl Hydration {
         };
         let recorded = point.findings.sections.values().flat_map(|sections| &sections.token_bounds);
         let recorded = recorded.map(|(file, (first, last))| (*file, Some(tokens_between(*first, *last))));
-        Hydration::of(loads.iter().map(remainder).collect(), recorded.collect(), bucket)
+        let is_of_table = |file: &&StoredFile| point.state.table(file.meta.table).is_some();
+        let index_files = point.files().map(|(_, file)| file).filter(|file| !is_of_table(file));
+        let open = OpenFiles::new(bucket, index_files.cloned());
+        Hydration::of(loads.iter().map(remainder).collect(), recorded.collect(), open)
     }
 
     fn of(
         tables: Vec<Remainder>,
         mut bounds: BTreeMap<Uuid, Option<TokenRange>>,
-        bucket: Arc<dyn BaseBucket>,
+        open: OpenFiles,
     ) -> Result<Hydration> {
-        let open = Arc::new(OpenFiles::new(bucket));
+        let open = Arc::new(open);
         let files = tables.iter().flat_map(|table| &table.extracts).map(|extract| &extract.file);
         let unknown: Vec<&StoredFile> = files.filter(|file| !bounds.contains_key(&file.meta.id)).collect();
         bounds.extend(open.read_bounds(&unknown)?);
@@ -288,6 +291,19 @@ impl BaseFiles for Snapshot {
         let (extract, reads) = &self.source.files[extent.index];
         reads.fetch_add(1, Ordering::Relaxed);
         self.source.open.open(&extract.file)
+    }
+
+    fn has_index(&self, extent: &Extent, hash: u64) -> bool {
+        self.source.open.index_file(&extent.meta, hash).is_some()
+    }
+
+    fn open_index(&self, extent: &Extent, hash: u64) -> Result<Option<Arc<Sstable>>> {
+        let open = &self.source.open;
+        open.index_file(&extent.meta, hash).map(|file| open.open(&file)).transpose()
+    }
+
+    fn discard_index(&self, extent: &Extent, hash: u64) {
+        self.source.open.discard_index_file(&extent.meta, hash);
     }
 
     fn in_parallel(&self, count: usize, work: &(dyn Fn(usize) + Sync)) {

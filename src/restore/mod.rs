@@ -30,6 +30,7 @@ pub(crate) mod extra_load;
 mod final_contents;
 mod forecast;
 mod hydration;
+pub(crate) mod index_coverage;
 pub(crate) mod later_loads;
 mod log_tail;
 mod open_files;

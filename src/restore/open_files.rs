@@ -8,17 +8,20 @@ use parking_lot::Mutex;
 use uuid::Uuid;
 
 use crate::backup::StoredFile;
-use crate::model::TokenRange;
-use crate::sstable::{BlockCache, Sstable};
-use crate::store::tokens_between;
+use crate::model::{TableId, TokenRange};
+use crate::sstable::{BlockCache, Sstable, SstableMeta};
+use crate::store::{index_binding, tokens_between};
 use crate::vfs::Vfs;
 use crate::{Corrupt, Error, Result};
 
 /// The most bytes that an open file of a [`BaseBucket`] may hold in each of its two read-ahead windows.
 pub const BASE_WINDOW_BYTES: u64 = 128 << 10;
 
-/// The memory of all open files of one restore, in bytes: about 500 paged files.
+/// The memory of all open files of one restore, in bytes.
 const OPEN_BYTES_MAX: u64 = 128 << 20;
+
+/// About so many paged files fit into that.
+pub(super) const OPEN_FILES_MAX: u64 = OPEN_BYTES_MAX / (2 * BASE_WINDOW_BYTES);
 
 /// The memory of their blocks and index pages, in bytes.
 const CACHE_BYTES: u64 = 64 << 20;
@@ -37,6 +40,8 @@ pub(super) struct OpenFiles {
     pub(super) bucket: Arc<dyn BaseBucket>,
     cache: Arc<BlockCache>,
     recent: Mutex<Recent>,
+    /// The index files that are not known to be damaged, by their [`index_binding`].
+    index_files: Mutex<BTreeMap<TableId, StoredFile>>,
 }
 
 #[derive(Default)]
@@ -47,8 +52,18 @@ struct Recent {
 }
 
 impl OpenFiles {
-    pub(super) fn new(bucket: Arc<dyn BaseBucket>) -> OpenFiles {
-        OpenFiles { bucket, cache: Arc::new(BlockCache::new(CACHE_BYTES)), recent: Mutex::default() }
+    pub(super) fn new(bucket: Arc<dyn BaseBucket>, index_files: impl Iterator<Item = StoredFile>) -> OpenFiles {
+        let index_files = Mutex::new(index_files.map(|file| (file.meta.table, file)).collect());
+        OpenFiles { bucket, cache: Arc::new(BlockCache::new(CACHE_BYTES)), recent: Mutex::default(), index_files }
+    }
+
+    /// An SSTable's file of the index with this hash.
+    pub(super) fn index_file(&self, sstable: &SstableMeta, hash: u64) -> Option<StoredFile> {
+        self.index_files.lock().get(&index_binding(sstable, hash)).cloned()
+    }
+
+    pub(super) fn discard_index_file(&self, sstable: &SstableMeta, hash: u64) {
+        self.index_files.lock().remove(&index_binding(sstable, hash));
     }
 
     /// No lock is held while the bucket is read.

@@ -70,6 +70,11 @@ impl<'a> EntryReader<'a> {
         EntryReader { file, index, ahead, held: None, static_row: None, cost: ReadCost::default() }
     }
 
+    /// The number of the block that has an address.
+    pub(crate) fn block_number(address: u64) -> u32 {
+        (address >> ENTRY_BITS) as u32
+    }
+
     /// The first entry at or after an address.
     pub(crate) fn at(&mut self, from: u64, wanted: Entries) -> Result<Option<Entry<'_>>> {
         let Some(entry) = self.find(from, wanted)? else { return Ok(None) };

@@ -263,6 +263,11 @@ impl Sstable {
         read_at(&*self.file, range.start, (range.end - range.start) as usize)
     }
 
+    /// The file as plain bytes.
+    pub(crate) fn raw(&self) -> Arc<dyn File> {
+        self.file.clone()
+    }
+
     /// A block, from the cache or into it; counted in `cost`.
     pub(super) fn block(&self, number: u32, index: &mut IndexCursor, cost: &mut ReadCost) -> Result<Arc<Block>> {
         self.block_for(number, index, cost, false)

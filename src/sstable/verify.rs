@@ -35,7 +35,15 @@ impl Sstable {
 
     /// Compares every byte with `hash`, the one recorded when the file was written. `go_on` is told of each piece that was
     /// read, in bytes; its error ends it.
-    pub fn verify_hash(&self, hash: &[u8; 32], mut go_on: impl FnMut(u64) -> Result<()>) -> Result<()> {
+    pub fn verify_hash(&self, hash: &[u8; 32], go_on: impl FnMut(u64) -> Result<()>) -> Result<()> {
+        if self.sha256(go_on)? != *hash {
+            return Err(self.corrupt("the SHA-256 differs from the one recorded when the file was written"));
+        }
+        Ok(())
+    }
+
+    /// Hashes the whole file. `go_on` is that of [`Sstable::verify_hash`].
+    pub(crate) fn sha256(&self, mut go_on: impl FnMut(u64) -> Result<()>) -> Result<[u8; 32]> {
         let mut hasher = Sha256::new();
         let piece = |at: u64| usize::try_from(self.bytes - at).unwrap_or(usize::MAX).min(READ_AHEAD_BYTES);
         // One buffer for the whole file, as in `Blocks::ahead`.
@@ -47,10 +55,7 @@ impl Sstable {
             at += len as u64;
             go_on(len as u64)?;
         }
-        if hasher.finish()[..] != hash[..] {
-            return Err(self.corrupt("the SHA-256 differs from the one recorded when the file was written"));
-        }
-        Ok(())
+        Ok(hasher.finish())
     }
 
     fn verify_index(self: &Arc<Self>) -> Result<()> {

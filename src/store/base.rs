@@ -40,16 +40,39 @@ pub(crate) trait BaseFiles: Send + Sync {
     /// Opens the file of an extent.
     fn open(&self, extent: &Extent) -> Result<Arc<Sstable>>;
 
+    /// Whether the backup has a file of the index with this hash for the extent's file, not known to be damaged.
+    fn has_index(&self, extent: &Extent, hash: u64) -> bool;
+
+    /// Opens that index file, if so.
+    fn open_index(&self, extent: &Extent, hash: u64) -> Result<Option<Arc<Sstable>>>;
+
+    /// Stops using that index file, because it is damaged.
+    fn discard_index(&self, extent: &Extent, hash: u64);
+
     /// Calls `work` with each number below `count`, possibly on several threads.
     fn in_parallel(&self, count: usize, work: &(dyn Fn(usize) + Sync));
 }
 
 /// A token range of one file. The file's other tokens must not be read: they may be a former owner's leftovers.
+#[derive(Clone)]
 pub(crate) struct Extent {
     /// Identifies the file to its [`BaseFiles`].
     pub(crate) index: usize,
     pub(crate) meta: SstableMeta,
     pub(crate) tokens: TokenRange,
+}
+
+impl Extent {
+    pub(super) fn first_token(&self) -> Token {
+        Token(self.tokens.after.map_or(i64::MIN, |after| after.0.saturating_add(1)))
+    }
+}
+
+/// Keeps the first extent of each file.
+pub(super) fn one_per_file(mut extents: Vec<Extent>) -> Vec<Extent> {
+    let mut seen = BTreeSet::new();
+    extents.retain(|extent| seen.insert(extent.index));
+    extents
 }
 
 /// How a read treats vnodes that are not local.

@@ -51,7 +51,7 @@ struct Posting {
 
 /// An open index file.
 pub(super) struct Segments {
-    sstable: Sstable,
+    pub(super) sstable: Arc<Sstable>,
     ends: Vec<u64>,
 }
 
@@ -88,14 +88,14 @@ impl TermWriter {
         if is_full { self.write_segment(address) } else { Ok(()) }
     }
 
-    /// Makes the file durable. `end` is the address after the SSTable's entries.
-    pub(super) fn finish(mut self, end: u64) -> Result<()> {
+    /// Makes the file durable, and returns its SHA-256. `end` is the address after the SSTable's entries.
+    pub(super) fn finish(mut self, end: u64) -> Result<[u8; 32]> {
         self.write_segment(end)?;
         let (mut key, mut row) = (Vec::new(), Vec::new());
         put_key(&mut key, DIRECTORY, &[]);
         put_row(&mut row, &self.ends);
         self.builder.row(&key, &row)?;
-        self.builder.finish().map(drop)
+        self.builder.finish().map(|meta| meta.hash)
     }
 
     fn write_segment(&mut self, end: u64) -> Result<()> {
@@ -131,6 +131,15 @@ impl Posting {
 impl Segments {
     /// Reads the list of segments, and checks that they cover `indexed`.
     pub(super) fn open(sstable: Sstable, indexed: &Arc<Sstable>) -> Result<Segments> {
+        let segments = Segments::read(Arc::new(sstable))?;
+        if segments.ends.last() != Some(&indexed.end_address()) {
+            return Err(Corrupt::new(WHAT, "the segments do not cover the SSTable").into());
+        }
+        Ok(segments)
+    }
+
+    /// Reads the list of segments of a file that has been opened with its SSTable before, on any node.
+    pub(super) fn read(sstable: Arc<Sstable>) -> Result<Segments> {
         let mut ends = Vec::new();
         let mut reader = TermReader { entries: EntryReader::cached(&sstable, Access::Disk), ends: &[] };
         reader.walk(DIRECTORY, &TermSpan::single(Vec::new()), |_, list| {
@@ -141,8 +150,8 @@ impl Segments {
             read_addresses(list, 0, keep).map(|()| false)
         })?;
         drop(reader);
-        if ends.last() != Some(&indexed.end_address()) {
-            return Err(Corrupt::new(WHAT, "the segments do not cover the SSTable").into());
+        if ends.is_empty() {
+            return Err(Corrupt::new(WHAT, "the list of segments is missing").into());
         }
         Ok(Segments { sstable, ends })
     }

@@ -9,11 +9,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use parking_lot::Mutex;
 
 use super::Store;
+use super::base::one_per_file;
 use super::table::Table;
 use super::view::{LiveFile, View};
 use crate::compaction::{Pace, Proceed};
 use crate::index::{Definition, KeyRef};
-use crate::model::{self, ColumnId, TableId};
+use crate::model::{self, ColumnId, TableId, TokenRange};
 use crate::sstable::{Entries, EntryReader};
 use crate::{Error, Result};
 
@@ -50,7 +51,7 @@ pub struct IndexStatus {
     pub name: String,
     /// The size of its files. Files that it shares with an equivalent index count for the first name only.
     pub bytes: u64,
-    /// The size of the SSTables that have a file of the index.
+    /// The size of the SSTables that have a file of the index, locally or in the base of an instant restore.
     pub indexed_bytes: u64,
     /// The size of the SSTables and memtables that lookups still have to scan. 0 once the index is built.
     pub unindexed_bytes: u64,
@@ -157,6 +158,14 @@ impl Store {
                 None => status.unindexed_bytes += file.meta.bytes,
             }
         }
+
+        let Some(base) = view.base.as_ref().and_then(|base| base.files.as_ref()) else { return };
+        for extent in one_per_file(base.extents(TokenRange::ALL)) {
+            match base.has_index(&extent, definition.hash) {
+                true => status.indexed_bytes += extent.meta.bytes,
+                false => status.unindexed_bytes += extent.meta.bytes,
+            }
+        }
     }
 
     /// Indexes the outputs of a flush, compaction or cleanup before they are published. Other failures than these are
@@ -257,8 +266,8 @@ impl Store {
             }
         }
         for (_, (new, writer)) in outputs {
-            writer.finish(file.sstable.end_address())?;
-            new.attach(file)?;
+            let sha256 = writer.finish(file.sstable.end_address())?;
+            new.attach(file, sha256)?;
         }
         Ok(())
     }
@@ -268,6 +277,11 @@ impl Store {
 fn declared(schema: &model::Table) -> impl Iterator<Item = (&String, Option<Definition>)> {
     let indexes = schema.options.indexes.iter().map(move |index| (&index.name, Definition::of(schema, index)));
     indexes.chain(schema.options.views.iter().map(move |view| (&view.name, Some(Definition::of_view(schema, view)))))
+}
+
+/// The name and the hash of each of them that has files.
+pub(crate) fn index_hashes(schema: &model::Table) -> impl Iterator<Item = (&String, u64)> {
+    declared(schema).filter_map(|(name, definition)| Some((name, definition?.hash)))
 }
 
 /// The size of the memtables that lack the terms of an index.

@@ -29,15 +29,19 @@ pub use census::{PartitionSize, TableCensus, TableEstimate};
 pub use check::CheckReport;
 use compacting::Compacting;
 use files::Files;
+pub(crate) use files::index_binding;
+#[doc(hidden)]
+pub use files::{PinnedIndex, PinnedIndexes};
 #[doc(hidden)]
 pub use index_job::IndexJob;
 #[doc(hidden)]
 pub use indexes::IndexStatus;
+pub(crate) use indexes::index_hashes;
 pub use load::{Expected, Loader};
 use log_status::LogStatus;
 use manifest::Manifest;
 use memory::Memory;
-pub(crate) use nominate::ViewCommand;
+pub(crate) use nominate::{VIEW_SCANNED_BYTES_MAX, ViewCommand};
 pub use ownership::{Marks, VnodeEstimate};
 pub use quarantine::QuarantinedFile;
 pub(crate) use rebuild_snapshot::Redundant;

@@ -7,9 +7,9 @@ use std::fs;
 use std::path::PathBuf;
 
 use trefoil_proto::v1::Consistency::{All, One};
-use trefoil_proto::v1::StatusRequest;
 use trefoil_proto::v1::cluster_client::ClusterClient;
 use trefoil_proto::v1::value::Kind;
+use trefoil_proto::v1::{IndexReport, StatusRequest};
 
 use crate::cluster::Cluster;
 use crate::door::{answer, statement, timed};
@@ -44,7 +44,7 @@ pub async fn check_lookups(cluster: &Cluster, table: &str, column: &str, rows: &
 }
 
 /// The sorted keys of all pages of a query.
-async fn keys(cluster: &Cluster, id: u32, query: &str) -> Result<Vec<i64>, String> {
+pub async fn keys(cluster: &Cluster, id: u32, query: &str) -> Result<Vec<i64>, String> {
     let (door, mut request, mut keys) = (cluster.door(id), statement(query, One), Vec::new());
     loop {
         let page = door.execute(request.clone()).await.map_err(text)?;
@@ -61,14 +61,19 @@ async fn keys(cluster: &Cluster, id: u32, query: &str) -> Result<Vec<i64>, Strin
     }
 }
 
+/// The indexes and views of all nodes that answer.
+pub async fn reports(cluster: &Cluster) -> Result<Vec<IndexReport>, String> {
+    let door = cluster.door(*cluster.running().first().unwrap());
+    let status = ClusterClient::new(door.channel()).status(timed(StatusRequest::default())).await;
+    let nodes = answer(status).map_err(text)?.nodes;
+    Ok(nodes.into_iter().flat_map(|node| node.report.unwrap_or_default().indexes).collect())
+}
+
 /// Waits until every running node reports that `by_v` has files and covers all its data.
 pub async fn built(cluster: &Cluster) {
     let running = cluster.running();
-    let door = cluster.door(*running.first().unwrap());
     until("the index is built", async || {
-        let status = ClusterClient::new(door.channel()).status(timed(StatusRequest::default())).await;
-        let nodes = answer(status).map_err(|error| format!("{error:?}"))?.nodes;
-        let reports: Vec<_> = nodes.into_iter().flat_map(|node| node.report.unwrap_or_default().indexes).collect();
+        let reports = reports(cluster).await?;
         let complete = reports.iter().filter(|it| it.name == "by_v" && it.bytes > 0 && it.unindexed_bytes == 0);
         if complete.count() == running.len() { Ok(()) } else { Err(format!("{reports:?}")) }
     })

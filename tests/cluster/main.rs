@@ -80,6 +80,7 @@ mod hints;
 mod host_limits;
 mod identity;
 mod index_builds;
+mod index_readiness;
 mod indexed_queries;
 mod joining;
 mod kills;

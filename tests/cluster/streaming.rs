@@ -36,7 +36,7 @@ const WRITERS: usize = 64;
 const RECEIVED: &str = "replication_stream_received_bytes_total";
 
 /// Writes and flushes `mib` of values that do not compress, and returns the size of one node's SSTables.
-async fn load(cluster: &Cluster, mib: u64, value_bytes: u64) -> f64 {
+pub async fn load(cluster: &Cluster, mib: u64, value_bytes: u64) -> f64 {
     cluster.door(1).apply("CREATE TABLE app.blobs (k bigint PRIMARY KEY, v blob, n bigint)").await.unwrap();
     let client = Client::builder(cluster.endpoints()).consistency(All).connect().await.unwrap();
     let write = async |key: i64| {
@@ -57,7 +57,7 @@ fn sstables(cluster: &Cluster) -> impl Iterator<Item = std::fs::DirEntry> + use<
 }
 
 /// Kills the node, removes its SSTables and starts it again.
-async fn lose_files(cluster: &mut Cluster) {
+pub async fn lose_files(cluster: &mut Cluster) {
     cluster.kill(LOST);
     sstables(cluster).for_each(|file| std::fs::remove_file(file.path()).unwrap());
     cluster.node_mut(LOST).start();
@@ -68,7 +68,7 @@ async fn is_rebuilt(cluster: &Cluster) -> bool {
     metric(cluster, LOST, "replication_vnodes_rebuilt_total").await >= f64::from(cluster.settings().vnodes)
 }
 
-async fn until_rebuilt(cluster: &Cluster) {
+pub async fn until_rebuilt(cluster: &Cluster) {
     let mut ticks = tokio::time::interval(Duration::from_millis(200));
     until_within(SOAK_PATIENCE, "the node is rebuilt", async || {
         // Rendering the metrics of many vnodes takes time from the node.

@@ -1,10 +1,11 @@
-//! An index file: its name, its bytes, and the terms of each kind of value.
+//! An index file: its name, its bytes, the terms of each kind of value, and its place in a backup.
 
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use trefoil::backup::Part;
 use trefoil::codec::{CheckedRecord, RecordKind};
 use trefoil::model::{
     Cell, CellKind, ClusteringKey, Column, ColumnId, ColumnKind, CompactionOptions, Durability, Identity, Index,
@@ -12,6 +13,7 @@ use trefoil::model::{
     TableOptions, Target, Timestamp, TokenRange, Type, Value, VnodeBits,
 };
 use trefoil::store::{Access, Store, StoreOptions, TableSpec};
+use trefoil::unstable::archive::PartSections;
 use trefoil::unstable::index::{Analyzer, NominateCommand, Predicate, Test};
 use trefoil::vfs::memory::MemoryVfs;
 use trefoil::vfs::{Vfs, read_if_present};
@@ -110,4 +112,28 @@ fn an_index_file_is_written_and_read_as_it_always_was() {
     let mut keys: Vec<u8> = found.candidates.iter().map(|candidate| candidate.partition.bytes()[0]).collect();
     keys.sort_unstable();
     assert_eq!((keys, cost.rows), (vec![1, 3, 5], 3));
+}
+
+#[test]
+fn a_part_that_lists_an_index_file() {
+    let (mut part, mut sections) = (crate::backup::part(), PartSections::default());
+    let mut index = part.files[0].clone();
+    (index.meta.id, index.meta.table) = (Uuid::from_u128(0xf0), TableId(Uuid::from_u128(0xb1)));
+    let (key, id) = (part.key(), index.meta.id);
+    part.files.push(index);
+    assert!(Part::decode(&key, &part.encode_with(&sections)).is_err(), "the file belongs to no table");
+    for no_sstable in [id, Uuid::from_u128(0xee)] {
+        sections.index_files.insert(id, no_sstable);
+        assert!(Part::decode(&key, &part.encode_with(&sections)).is_err());
+    }
+
+    sections.index_files.insert(id, part.files[0].meta.id);
+    let file = golden("v4/backup-part-index-files", &part.encode_with(&sections));
+    assert_eq!(Part::decode_with(&key, &file).expect("a part"), (part, sections));
+    for at in 0..file.len() {
+        let mut flipped = file.to_vec();
+        flipped[at] ^= 1;
+        assert!(Part::decode(&key, &Bytes::from(flipped)).is_err(), "flipped at {at}");
+        assert!(Part::decode(&key, &file.slice(..at)).is_err(), "cut at {at}");
+    }
 }

@@ -97,7 +97,7 @@ pub struct Archive {
     log_bucket: Arc<dyn ObjectStore>,
     pub(crate) identity: Identity,
     /// What uploads give way to.
-    foreground: Arc<Foreground>,
+    pub(crate) foreground: Arc<Foreground>,
     pub(crate) counts: Counts,
     /// The last piece, once the bucket has told.
     end: Mutex<Option<End>>,

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use proptest::prelude::{ProptestConfig, prop, proptest};
 use uuid::Uuid;
 
-use super::{Hydration, Remainder, attach_local};
+use super::{Hydration, OpenFiles, Remainder, attach_local};
 use crate::backup::StoredFile;
 use crate::codec::vnode_set::VnodeSet;
 use crate::codec::{CheckedRecord, EncodedRow, RecordKind};
@@ -168,7 +168,8 @@ impl Restoring {
             steps: self.extracts.iter().cloned().map(Step::Copy).collect(),
             bytes: 400,
         };
-        let hydration = Hydration::of(vec![table], bounds, self.bucket.clone()).unwrap();
+        let open = OpenFiles::new(self.bucket.clone(), std::iter::empty());
+        let hydration = Hydration::of(vec![table], bounds, open).unwrap();
         hydration.attach(&self.store).unwrap();
         hydration
     }

@@ -5,7 +5,7 @@
 //!   └─ a crash leaves an unlisted SSTable, which the next start removes                        └─► removed with it
 //! ```
 //!
-//! Index files are derived data. No manifest, snapshot or backup lists them, and removing one is always safe: its
+//! Index files are derived data. No manifest or snapshot lists them, and removing one is always safe: its
 //! SSTable is scanned until the file is rebuilt. The number keeps a rebuilt file from taking the name, or the cached
 //! blocks, of one that a reader still has open.
 //!
@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 
 use parking_lot::{Mutex, RwLock};
 use uuid::Uuid;
@@ -42,6 +42,8 @@ pub(super) struct Registry {
     attached: RwLock<BTreeMap<Uuid, Vec<Arc<IndexFile>>>>,
     /// `None` until the directory has been searched. Locked before the manifest.
     next_number: Mutex<Option<u64>>,
+    /// The files that backups have pinned, by their own IDs.
+    pub(super) pinned: Mutex<BTreeMap<Uuid, Weak<Sstable>>>,
     version: AtomicU64,
     damaged: AtomicU64,
 }
@@ -51,6 +53,8 @@ pub(in crate::store) struct IndexFile {
     name: Name,
     pub(in crate::store) table: TableId,
     opened: OnceLock<Segments>,
+    /// Known from its build, or once a backup has read it.
+    pub(super) sha256: OnceLock<[u8; 32]>,
 }
 
 /// An index file that is being written. Dropping it removes what is unfinished.
@@ -79,9 +83,8 @@ impl Name {
         Some(Name { sstable, hash: number()?, number: number()? }).filter(|name| name.text() == text)
     }
 
-    /// What the file's statistics have in place of a table's ID.
     fn binding(self, meta: &SstableMeta) -> TableId {
-        TableId(derived_id(&meta.hash, self.hash))
+        index_binding(meta, self.hash)
     }
 }
 
@@ -115,7 +118,7 @@ impl Files {
         let manifest = manifest.lock();
         for name in &names {
             match manifest.state().files.get(&name.sstable) {
-                Some(meta) => drop(self.attach(*name, meta.table)),
+                Some(meta) => drop(self.attach(*name, meta.table, None)),
                 None => orphans.push(*name),
             }
         }
@@ -230,9 +233,14 @@ impl Files {
     }
 
     /// Replaces an older file of the same index, whose removal a crash has undone.
-    fn attach(&self, name: Name, table: TableId) -> Arc<IndexFile> {
+    fn attach(&self, name: Name, table: TableId, sha256: Option<[u8; 32]>) -> Arc<IndexFile> {
         self.detach(name.sstable, |other| other.name.hash == name.hash);
-        let file = Arc::new(IndexFile { name, table, opened: OnceLock::new() });
+        let file = Arc::new(IndexFile {
+            name,
+            table,
+            opened: OnceLock::new(),
+            sha256: sha256.map_or_else(OnceLock::new, OnceLock::from),
+        });
         self.indexes.attached.write().entry(name.sstable).or_default().push(file.clone());
         self.note_index_change();
         file
@@ -259,10 +267,10 @@ impl Files {
 
 impl NewIndexFile<'_> {
     /// Names the finished file, attaches it to its SSTable and opens it. The name need not be durable.
-    pub(in crate::store) fn attach(self, indexed: &LiveFile) -> Result<()> {
+    pub(in crate::store) fn attach(self, indexed: &LiveFile, sha256: [u8; 32]) -> Result<()> {
         let files = self.files;
         files.data.vfs.rename(&files.path(self.id), &files.data.index_path(self.name))?;
-        let file = files.attach(self.name, indexed.meta.table);
+        let file = files.attach(self.name, indexed.meta.table, Some(sha256));
         files.open_index_file(&file, indexed, Access::Disk).map(drop).inspect_err(|error| {
             files.discard_index_file(&file, error);
         })
@@ -309,6 +317,11 @@ impl SstableDirectory {
         }
         Ok(sstable)
     }
+}
+
+/// What the statistics of an SSTable's file of the index with this hash have in place of a table's ID.
+pub(crate) fn index_binding(sstable: &SstableMeta, hash: u64) -> TableId {
+    TableId(derived_id(&sstable.hash, hash))
 }
 
 fn derived_id(bytes: &[u8], number: u64) -> Uuid {

@@ -24,8 +24,10 @@ use crate::vfs::{File, Vfs};
 pub(super) use create::NewFiles;
 pub(super) use directory::{SSTABLE_SUFFIX, SstableDirectory};
 use indexes::Registry;
+pub(crate) use indexes::index_binding;
 pub(super) use indexes::{INDEX_SUFFIX, IndexFile};
 use layout::Layout;
+pub use pinned_indexes::{PinnedIndex, PinnedIndexes};
 pub(super) use publish::Edit;
 pub(super) use recovery::Opened;
 
@@ -33,6 +35,7 @@ mod create;
 mod directory;
 mod indexes;
 mod layout;
+mod pinned_indexes;
 mod publish;
 mod recovery;
 
@@ -91,7 +94,11 @@ impl Files {
     }
 
     /// Opens an SSTable as plain bytes, from the store's directory or else from one of these snapshot directories.
+    /// Also finds pinned index files.
     pub(super) fn open_raw(&self, id: Uuid, snapshots: impl Iterator<Item = PathBuf>) -> Result<Option<Arc<dyn File>>> {
+        if let Some(index) = self.pinned_index(id) {
+            return Ok(Some(index));
+        }
         let directories = std::iter::once(self.data.clone()).chain(snapshots.map(|path| self.data.at(path)));
         directories.filter_map(|directory| directory.open_raw(id).transpose()).next().transpose()
     }

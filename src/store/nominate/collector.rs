@@ -41,6 +41,8 @@ pub(super) struct Collector<'a> {
     horizon: Option<Key>,
     found: BTreeSet<Key>,
     found_bytes: usize,
+    /// The answer ends after this many candidates. It may be lowered at any time.
+    pub(super) keys_max: usize,
     /// The entries and terms that were tested in the present source.
     pub(super) work: u64,
     pub(super) cost: ReadCost,
@@ -84,6 +86,7 @@ impl<'a> Collector<'a> {
             horizon: None,
             found: BTreeSet::new(),
             found_bytes: 0,
+            keys_max: command.limit_keys as usize,
             work: 0,
             cost: ReadCost::default(),
         };
@@ -187,8 +190,7 @@ impl<'a> Collector<'a> {
         if self.found.insert(at.to_key()) {
             self.found_bytes += at.bytes();
         }
-        let keys_max = self.command.limit_keys as usize;
-        while self.found.len() > 1 && (self.found.len() > keys_max || self.found_bytes > ANSWER_BYTES_MAX) {
+        while self.found.len() > 1 && (self.found.len() > self.keys_max || self.found_bytes > ANSWER_BYTES_MAX) {
             self.drop_last();
             self.horizon = self.found.last().cloned();
         }

@@ -7,23 +7,23 @@
 //! up `limit_work`. Every source is examined up to the horizon. It is always the position of an entry after the
 //! command's `after`, so paging advances even if nothing matches.
 
-use std::collections::BTreeSet;
 use std::iter::once_with;
 use std::sync::Arc;
 
-use super::base::{BaseFiles, IfMissing, tokens_between};
+use super::base::IfMissing;
 use super::file_tree::{Query, SearchOrder};
-use super::view::{LiveFile, View};
+use super::view::View;
 use super::{Content, Store, vnode_runs};
 use crate::index::{ColumnReader, Definition, HEADER, KeyRef, Lookup, NominateCommand, Nominations};
-use crate::model::{PageEnd, ReadCost, Slice, Token, Type};
+use crate::model::{PageEnd, ReadCost, Slice, Type};
 use crate::sstable::Access;
 use crate::{Error, Result};
 use collector::Collector;
-pub(crate) use views::ViewCommand;
+pub(crate) use views::{VIEW_SCANNED_BYTES_MAX, ViewCommand};
 
 mod collector;
 mod memtables;
+mod remote;
 mod sstables;
 mod views;
 
@@ -82,28 +82,11 @@ impl Store {
         let base = self.admit_vnodes((spec.keyspace, command.table), &view, runs, IfMissing::Merge(access))?;
         let plan = Plan::choose(&indexes.definitions, command);
         let searched = self.search_sources(&view, plan.as_ref(), &mut collector);
-        match searched.and_then(|()| base.map_or(Ok(()), |base| self.search_base(base.as_ref(), &mut collector))) {
+        let search_base = |()| base.map_or(Ok(()), |base| remote::search(base.as_ref(), plan.as_ref(), &mut collector));
+        match searched.and_then(search_base) {
             Ok(()) => collector.finish(),
             Err(error) => Err(self.on_failed_read(table, error, access)),
         }
-    }
-
-    /// The files of a base have no index files, so they are scanned. A candidate outside an extent does no harm.
-    fn search_base(&self, base: &dyn BaseFiles, collector: &mut Collector<'_>) -> Result<()> {
-        let mut searched = BTreeSet::new();
-        for extent in base.extents(tokens_between(collector.tokens.0, collector.tokens.1)) {
-            let first = Token(extent.tokens.after.map_or(i64::MIN, |after| after.0.saturating_add(1)));
-            if collector.is_past(KeyRef::before(first)) {
-                break;
-            }
-            let is_wanted = collector.next_token(first).is_some_and(|token| extent.tokens.contains(token));
-            if is_wanted && searched.insert(extent.index) {
-                let file = LiveFile { sstable: base.open(&extent)?, meta: extent.meta };
-                collector.work = 0;
-                sstables::search(&self.files, &file, None, collector)?;
-            }
-        }
-        Ok(())
     }
 
     fn search_sources(&self, view: &View, plan: Option<&Plan<'_>>, collector: &mut Collector<'_>) -> Result<()> {

@@ -3,12 +3,14 @@
 //! The file is read in batches, each within one segment of the index. If the index file fails, the rest is scanned.
 
 use super::collector::{Collector, Step};
+use super::remote::try_in_parallel;
 use super::{CACHED_TERMS_MAX, MATCHES_MAX, Plan, TERM_KEYS_MAX};
 use crate::index::{HEADER, Key, KeyRef, Lookup, WHOLE, read_addresses};
 use crate::model::Token;
 use crate::sstable::{Access, Entries, EntryReader};
+use crate::store::base::BaseFiles;
 use crate::store::files::{Files, IndexFile};
-use crate::store::index_file::TermReader;
+use crate::store::index_file::{Segments, TermReader};
 use crate::store::view::LiveFile;
 use crate::{Error, Result};
 
@@ -22,7 +24,10 @@ struct Batch {
 }
 
 /// The entries of an SSTable that have not been offered yet.
-struct Remaining<'a> {
+pub(super) struct Remaining<'a> {
+    file: &'a LiveFile,
+    /// Set if the file is in a bucket.
+    base: Option<&'a dyn BaseFiles>,
     reader: EntryReader<'a>,
     from: u64,
     end: u64,
@@ -36,34 +41,35 @@ pub(super) fn search(
     plan: Option<&Plan<'_>>,
     collector: &mut Collector<'_>,
 ) -> Result<()> {
-    let mut remaining = Remaining::new(file, collector)?;
+    let mut remaining = Remaining::new(file, None, collector)?;
     if let Some(plan) = plan
         && let Some(index) = files.index_file(file.meta.id, plan.definition.hash)
     {
-        match files.open_index_file(&index, file, collector.access) {
-            Ok(segments) => {
-                let mut terms = segments.reader(collector.access);
-                // Without work left, the scan below stops at its first wanted entry, which ends the answer.
-                while remaining.from < remaining.end && !collector.is_exhausted() {
-                    match list(&mut terms, &plan.lookup, remaining.from, collector.access) {
-                        Ok(batch) => remaining.offer(&batch, collector)?,
-                        Err(error) => {
-                            give_up(files, &index, &error, collector.access)?;
-                            break;
-                        }
-                    }
-                }
-                collector.cost += terms.cost();
-            }
-            Err(error) => give_up(files, &index, &error, collector.access)?,
+        let access = collector.access;
+        let on_error = |error: Error| give_up(files, &index, &error, access);
+        match files.open_index_file(&index, file, access) {
+            Ok(segments) => remaining.offer_listed(segments, &plan.lookup, collector, on_error)?,
+            Err(error) => on_error(error)?,
         }
     }
-    remaining.offer(&Batch { listed: None, until: remaining.end, work: 0 }, collector)?;
-    let mut cost = remaining.reader.cost;
-    cost.sstables_read = u64::from(cost.blocks_cached + cost.blocks_read > 0);
-    cost.sstables_skipped = 1 - cost.sstables_read;
-    collector.cost += cost;
-    Ok(())
+    remaining.finish(collector)
+}
+
+/// Whether an index file lists any entry for a lookup.
+pub(super) fn has_match(segments: &Segments, lookup: &Lookup) -> Result<bool> {
+    let (mut terms, mut is_found) = (segments.reader(Access::Disk), false);
+    for segment in 0..segments.count() {
+        for span in &lookup.spans {
+            terms.walk(segment, span, |term, _| {
+                is_found = lookup.passes(term);
+                Ok(!is_found)
+            })?;
+            if is_found {
+                return Ok(true);
+            }
+        }
+    }
+    Ok(false)
 }
 
 /// After an error of an index file, lets the search go on without it. Only a thread that may block can remove it.
@@ -119,7 +125,11 @@ impl Batch {
 
 impl<'a> Remaining<'a> {
     /// Starts at the block in which the last answer ended. A first answer does not need the file's own index.
-    fn new(file: &'a LiveFile, collector: &Collector<'_>) -> Result<Remaining<'a>> {
+    pub(super) fn new(
+        file: &'a LiveFile,
+        base: Option<&'a dyn BaseFiles>,
+        collector: &Collector<'_>,
+    ) -> Result<Remaining<'a>> {
         let mut reader = EntryReader::cached(&file.sstable, collector.access);
         let from = match collector.after.as_ref().map(Key::view) {
             // The header of this partition has not been passed.
@@ -129,7 +139,55 @@ impl<'a> Remaining<'a> {
             Some(after) => reader.block_of(after.token, after.partition, after.row)?,
             None => 0,
         };
-        Ok(Remaining { reader, from, end: file.sstable.end_address(), sought: None })
+        Ok(Remaining { file, base, reader, from, end: file.sstable.end_address(), sought: None })
+    }
+
+    /// Offers the entries that an index file lists. If that file fails, `on_error` decides whether the search goes on.
+    pub(super) fn offer_listed(
+        &mut self,
+        segments: &Segments,
+        lookup: &Lookup,
+        collector: &mut Collector<'_>,
+        on_error: impl FnOnce(Error) -> Result<()>,
+    ) -> Result<()> {
+        let mut terms = segments.reader(collector.access);
+        // Without work left, the final scan stops at its first wanted entry, which ends the answer.
+        while self.from < self.end && !collector.is_exhausted() {
+            match list(&mut terms, lookup, self.from, collector.access) {
+                Ok(batch) => {
+                    self.prefetch(&batch, collector.keys_max);
+                    self.offer(&batch, collector)?;
+                }
+                Err(error) => {
+                    on_error(error)?;
+                    break;
+                }
+            }
+        }
+        collector.cost += terms.cost();
+        Ok(())
+    }
+
+    /// Scans what is left, and counts the cost.
+    pub(super) fn finish(mut self, collector: &mut Collector<'_>) -> Result<()> {
+        self.offer(&Batch { listed: None, until: self.end, work: 0 }, collector)?;
+        let mut cost = self.reader.cost;
+        cost.sstables_read = u64::from(cost.blocks_cached + cost.blocks_read > 0);
+        cost.sstables_skipped = 1 - cost.sstables_read;
+        collector.cost += cost;
+        Ok(())
+    }
+
+    /// Fetches the blocks of a batch's first entries from the bucket into the cache, side by side.
+    fn prefetch(&self, batch: &Batch, entries_max: usize) {
+        let (Some(base), Some(listed)) = (self.base, &batch.listed) else { return };
+        let mut addresses = listed[..listed.len().min(entries_max)].to_vec();
+        addresses.dedup_by_key(|address| EntryReader::block_number(*address));
+        let sstable = &self.file.sstable;
+        // A failure counts only if the search reaches that block.
+        let _ = try_in_parallel(base, &addresses, |address| {
+            EntryReader::cached(sstable, Access::Disk).at(*address, Entries::All).map(|_| ())
+        });
     }
 
     /// Offers a batch. If the collector wants no more, nothing remains.

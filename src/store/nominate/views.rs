@@ -11,13 +11,16 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::CACHED_TERMS_MAX;
+use super::remote::{GROUP_FILES, RemoteIndex, try_in_parallel};
 use super::sstables::give_up;
 use crate::codec::vnode_set::VnodeSet;
 use crate::index::{Definition, KeyRef, ViewKeys, ViewRange, ViewTerms, base_token};
 use crate::memtable::Memtable;
-use crate::model::{Direction, Fragment, PartitionKey, ReadCost, ScanRange, Slice, Stream, TableId, Token, VnodeBits};
+use crate::model::{
+    Direction, Fragment, PartitionKey, ReadCost, ScanRange, Slice, Stream, TableId, Token, TokenRange, VnodeBits,
+};
 use crate::sstable::{Access, FragmentStream};
-use crate::store::base::{BaseFiles, Extent, IfMissing, tokens_between};
+use crate::store::base::{BaseFiles, Extent, IfMissing, one_per_file, tokens_between};
 use crate::store::file_tree::{Query, SearchOrder};
 use crate::store::files::Files;
 use crate::store::index_file::Segments;
@@ -29,7 +32,7 @@ use crate::{Error, Result};
 const WALKED_TERMS_MAX: u32 = if cfg!(test) { 20 } else { 8_192 };
 
 /// The most that one answer scans of sources without the index: SSTables of so many bytes, and so many rows.
-const SCANNED_BYTES_MAX: u64 = 64 << 20;
+pub(crate) const VIEW_SCANNED_BYTES_MAX: u64 = 64 << 20;
 const SCANNED_ROWS_MAX: u64 = 1_000_000;
 
 /// Asks a replica for the terms of a view.
@@ -122,15 +125,10 @@ impl Walk<'_> {
             }
         }
         let tokens = tokens_between(tokens.0, tokens.1);
-        // The files of an instant restore's base have no index files.
-        let mut extents = base.map_or_else(Vec::new, |base| base.extents(tokens));
-        extents.retain(|Extent { tokens, .. }| {
-            let first = Token(tokens.after.map_or(i64::MIN, |after| after.0.saturating_add(1)));
-            self.wants(first, tokens.up_to.unwrap_or(Token(i64::MAX)))
-        });
+        let extents = base.map_or(Ok(Vec::new()), |base| self.walk_base(base, tokens))?;
         let remote: BTreeMap<usize, u64> = extents.iter().map(|extent| (extent.index, extent.meta.bytes)).collect();
         let bytes: u64 = unindexed.iter().map(|file| file.meta.bytes).chain(remote.into_values()).sum();
-        if self.command.token.is_none() && bytes > SCANNED_BYTES_MAX {
+        if self.command.token.is_none() && bytes > VIEW_SCANNED_BYTES_MAX {
             return Ok(false);
         }
         let (range, all) = (ScanRange { after: None, tokens }, [Slice::all()]);
@@ -154,6 +152,55 @@ impl Walk<'_> {
             }
         }
         Ok(true)
+    }
+
+    /// Walks the index files of an instant restore's base. Returns the extents that have none.
+    fn walk_base(&mut self, base: &dyn BaseFiles, tokens: TokenRange) -> Result<Vec<Extent>> {
+        let mut extents = base.extents(tokens);
+        extents.retain(|extent| self.wants(extent.first_token(), extent.tokens.up_to.unwrap_or(Token(i64::MAX))));
+        let index = RemoteIndex { base, hash: self.command.hash };
+
+        let mut indexed = BTreeSet::new();
+        for group in one_per_file(extents.clone()).chunks(GROUP_FILES) {
+            let walks = try_in_parallel(base, group, |extent| {
+                let mut walk = self.fork();
+                index.read(extent, |segments| walk.walk_segments(&segments).map(|()| (extent.index, walk)))
+            })?;
+            for (file, walk) in walks.into_iter().flatten() {
+                indexed.insert(file);
+                self.join(walk);
+            }
+        }
+        extents.retain(|extent| !indexed.contains(&extent.index));
+        Ok(extents)
+    }
+
+    /// An empty walk up to the same horizon, for a source that is walked beside others.
+    fn fork(&self) -> Self {
+        let horizon = self.horizon.clone();
+        Walk { found: BTreeSet::new(), found_bytes: 0, horizon, cost: ReadCost::default(), ..*self }
+    }
+
+    fn join(&mut self, other: Walk<'_>) {
+        self.cost += other.cost;
+        if let Some(horizon) = &other.horizon {
+            self.end_at(horizon);
+        }
+        for term in other.found {
+            if !self.is_past(&term) {
+                self.add(&term);
+            }
+        }
+    }
+
+    /// Moves the horizon back to a term, unless it is earlier.
+    fn end_at(&mut self, term: &[u8]) {
+        if !self.is_past(term) {
+            self.horizon = Some(Bytes::copy_from_slice(term));
+            while self.last().is_some_and(|last| self.is_past(last)) {
+                self.drop_last();
+            }
+        }
     }
 
     /// Whether some token from `first` to `last` is in the command's vnodes.
@@ -248,11 +295,8 @@ impl Walk<'_> {
         }
         self.add(term);
         (self.walked, self.cost.rows) = (self.walked + 1, self.cost.rows + 1);
-        if self.walked >= WALKED_TERMS_MAX && !self.is_past(term) {
-            self.horizon = Some(Bytes::copy_from_slice(term));
-            while self.last().is_some_and(|last| self.is_past(last)) {
-                self.drop_last();
-            }
+        if self.walked >= WALKED_TERMS_MAX {
+            self.end_at(term);
         }
         self.walked < WALKED_TERMS_MAX
     }

@@ -20,6 +20,7 @@ use crate::vfs::memory::MemoryVfs;
 
 mod files;
 mod history;
+mod remote;
 mod traps;
 mod views;
 

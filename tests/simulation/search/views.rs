@@ -35,6 +35,8 @@ struct Read {
     direction: Direction,
     level: Consistency,
     page_rows: u32,
+    /// Whether replicas leave out the vector and the other unused columns.
+    is_projected: bool,
 }
 
 const WHOLE: Read = Read {
@@ -44,6 +46,7 @@ const WHOLE: Read = Read {
     direction: Direction::Forward,
     level: Consistency::Quorum,
     page_rows: 1_000,
+    is_projected: false,
 };
 
 fn view(key: &[&str]) -> View {
@@ -72,10 +75,12 @@ fn page(world: &mut World, read: Read, paging: Option<&PagingState>) -> ResultPa
     let start = Bound::before(&[number(read.from)], &[(Type::BigInt, Order::Ascending)]).unwrap();
     let target = partition.map_or(Target::Scan(TokenRange::ALL), Target::Partition);
     let target = ReadTarget { target, slices: vec![Slice { start, end: Bound::top() }] };
+    let used = [world.column("y")];
     for _ in 0..60 {
         let (node, sim) = (&mut world.script.cluster.nodes[0], &mut world.script.cluster.sim);
         let table = TableView::of(&node.state, TABLE).unwrap();
-        let source = Arc::new(ViewSource::new(&table.table, &view(read.key), Vec::new(), vec![Slice::all()]));
+        let source = ViewSource::new(&table.table, &view(read.key), Vec::new(), vec![Slice::all()]);
+        let source = Arc::new(if read.is_projected { source.selecting(&table.table, &used) } else { source });
         let request = ReadRequest {
             table,
             targets: vec![target.clone()],
@@ -174,10 +179,12 @@ fn a_row_is_verified_on_the_replica_that_nominated_it() {
     // For half of the rows, the coordinator now has two equally near replicas, and each gives the row another key.
     world.script.stop(3);
     world.script.run_for(10 * SECOND_US);
-    let mut keys: Vec<i64> =
-        rows(world, Read { level: Consistency::One, ..WHOLE }).iter().map(|row| row.1[1]).collect();
-    keys.sort_unstable();
-    assert_eq!(keys, Vec::from_iter(0..24));
+    for is_projected in [false, true] {
+        let mut keys: Vec<i64> =
+            rows(world, Read { level: Consistency::One, is_projected, ..WHOLE }).iter().map(|row| row.1[1]).collect();
+        keys.sort_unstable();
+        assert_eq!(keys, Vec::from_iter(0..24));
+    }
 }
 
 #[test]
@@ -199,7 +206,18 @@ fn compare_randomly(world: &mut World, random: &mut Random, levels: &[Consistenc
     let direction = if partition.is_some() && random.one_in(2) { Direction::Reverse } else { Direction::Forward };
     let (key, from, page_rows) = (*random.pick(&VIEWS), *random.pick(&[0, 0, 2]), *random.pick(&[1, 3, 1_000]));
     world.script.cluster.sim.shape.page_bytes_max = *random.pick(&[200, 100_000]);
-    compare(world, Read { key, partition, from, direction, level: *random.pick(levels), page_rows })
+    compare(
+        world,
+        Read {
+            key,
+            partition,
+            from,
+            direction,
+            level: *random.pick(levels),
+            page_rows,
+            is_projected: page_rows == 3 || from > 0,
+        },
+    )
 }
 
 #[test]

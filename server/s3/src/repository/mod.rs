@@ -33,6 +33,7 @@ mod discovery;
 mod empty_backup;
 mod file_check;
 mod follow;
+mod index_files;
 mod lease;
 mod log_tail;
 mod markers;

@@ -30,6 +30,7 @@ mod checkpoints;
 mod drain;
 mod driver;
 mod early_close;
+mod index_files;
 mod moves;
 mod origins;
 pub(crate) mod part;

@@ -9,13 +9,13 @@ use trefoil::backup::{Holding, Part, Scope, has_moved, layout};
 use trefoil::metadata::{ClusterState, Level};
 use trefoil::model::Stamp;
 use trefoil::snapshot::Snapshot;
-use trefoil::store::{SnapshotScope, Store, backup_snapshot_name};
+use trefoil::store::{PinnedIndexes, SnapshotScope, Store, backup_snapshot_name};
 use trefoil::unstable::archive::{Mark, PartSections, Share, is_checkpoint_id};
 use trefoil::unstable::origins::running_loads;
 use uuid::Uuid;
 
 use super::backoff::Backoff;
-use super::sharing;
+use super::{index_files, sharing};
 use crate::archive::files::{AT_ONCE, CondemnedKeys, Presence};
 use crate::archive::{Archive, PartProgress, Peers, Stage, StepError, off_runtime};
 use crate::clock;
@@ -69,8 +69,9 @@ fn remove_snapshot(store: &Store, backup: Uuid) -> trefoil::Result<()> {
     if is_there { store.remove_snapshot(&name).map(drop) } else { Ok(()) }
 }
 
-/// A snapshot, the metadata from before it, which says of which vnodes it is a copy, and its part's sections.
-type Taken = (Arc<Snapshot>, Arc<ClusterState>, PartSections);
+/// A snapshot, the metadata from before it, which says of which vnodes it is a copy, its part's sections, and the
+/// index files of its SSTables.
+type Taken = (Arc<Snapshot>, Arc<ClusterState>, PartSections, PinnedIndexes);
 
 fn take_snapshot(shared: &Shared, backup: Uuid, scope: Scope) -> trefoil::Result<Taken> {
     let (store, now_us, state) = (shared.replica.store(), clock::wall_us(), shared.cluster.load_full());
@@ -80,7 +81,17 @@ fn take_snapshot(shared: &Shared, backup: Uuid, scope: Scope) -> trefoil::Result
     }
     let required = Holding::of(shared.identity.node, &state).slices().collect();
     let contents = (snapshot_scope(scope), state.level() >= Level::THREE);
+    // Before and after the snapshot, because it flushes new SSTables while compactions retire others.
+    let mut indexes = PinnedIndexes::default();
+    let mut pin_indexes = || {
+        if state.level() >= Level::FOUR {
+            indexes.add_live(store);
+        }
+    };
+    pin_indexes();
     let snapshot = store.create_part_snapshot_with(backup, contents, now_us, Some(required))?;
+    pin_indexes();
+    indexes.retain(|sstable| snapshot.holds(sstable));
     if state.level() >= Level::THREE && has_finished_a_load(shared, &state) {
         return Err(trefoil::Error::invalid("snapshot", "a restore ended while it was taken; it will be taken again"));
     }
@@ -88,7 +99,7 @@ fn take_snapshot(shared: &Shared, backup: Uuid, scope: Scope) -> trefoil::Result
     let mut sections = PartSections::default();
     sections.token_bounds = store.token_bounds();
     sections.token_bounds.retain(|id, _| snapshot.holds(*id));
-    Ok((snapshot, state, sections))
+    Ok((snapshot, state, sections, indexes))
 }
 
 /// Takes a snapshot that supplies other replicas, and borrows from the suppliers' `parts`.
@@ -102,10 +113,11 @@ fn take_share(
     remove_snapshot(shared.replica.store(), backup)?;
     let exchange = &shared.replication.exchange;
     let before = mark.before_snapshot(|slice| exchange.lock().reconciled(slice));
-    let (snapshot, state, mut sections) = take_snapshot(shared, backup, scope)?;
+    let (snapshot, state, mut sections, mut indexes) = take_snapshot(shared, backup, scope)?;
     let purged = |slice| exchange.lock().purged(slice);
     let share = mark.share((&*snapshot, &*state), (before, purged), parts, &mut sections)?;
-    Ok(((share.snapshot.clone(), state, sections), Some(share)))
+    indexes.retain(|sstable| share.snapshot.holds(sstable));
+    Ok(((share.snapshot.clone(), state, sections, indexes), Some(share)))
 }
 
 /// Whether a load that this node had not finished in `state` has ended since. A restore would add the load's origin to
@@ -134,7 +146,7 @@ async fn make_once(
         Part::decode(&key, &found.bytes)?;
         return Ok(());
     }
-    let ((snapshot, state, sections), share) = match (taken.clone(), mark) {
+    let ((snapshot, state, mut sections, indexes), share) = match (taken.clone(), mark) {
         (Some(taken), _) => taken,
         (None, None) => {
             let shared = shared.clone();
@@ -152,12 +164,14 @@ async fn make_once(
     });
     let condemned = archive.condemned(&snapshot.files).await?;
     upload(archive, shared, backup, &snapshot, &condemned).await?;
+    let index_files = index_files::upload(archive, shared.replica.store(), backup, &indexes).await?;
     // A stamp like those of mutations: no earlier than the one since which the state is in force.
     let now = shared.naming.turn(Stamp::default()).map(|turn| turn.stamp).unwrap_or(Stamp(clock::stamp_us()));
     let mut part = archive.part_of(backup, &snapshot, &condemned, &state, now).await?;
     if let Some(share) = share {
         share.complete(&mut part);
     }
+    index_files.add_to(&mut part, &mut sections);
     let object = if state.level() >= Level::THREE { part.encode_with(&sections) } else { part.encode() };
     archive.bucket.create(&key, object).await?;
     Ok(())

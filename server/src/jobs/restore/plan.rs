@@ -133,6 +133,9 @@ pub async fn plan(
     let mut told = told(&moment, &wanted, &files, &state, &request, &keyspaces);
     told.warnings = moment.missing().into_iter().chain(left_out).chain(origins.warnings).collect();
     extras::describe(&repository, &moment, (&asked(&what), &wanted), &mut told).await.map_err(failed)?;
+    if request.instant {
+        told.warnings.extend(repository.index_warnings(&moment.manifest, &wanted).await.map_err(failed)?);
+    }
     let record = record(order, &moment, &told, state.level(), origins.records);
     let created = wanted.keyspaces.iter().filter(|keyspace| !exists(keyspace));
     let options = created.filter_map(|it| Some((it.name.clone(), moment.state.keyspace_options(it.id)?.clone())));

@@ -29,6 +29,7 @@ pub(crate) struct RewindGoal {
     pub(crate) names: Vec<(String, String)>,
     contents: Contents,
     no_undo: bool,
+    is_instant: bool,
     bytes_per_s: u64,
 }
 
@@ -94,7 +95,13 @@ impl RewindGoal {
             names = rewind.tables.iter().map(|it| (it.keyspace_name.clone(), it.name.clone())).collect();
             Contents::ReplacedBy(rewind, backup)
         };
-        Ok(RewindGoal { names, contents, no_undo: request.no_undo, bytes_per_s: request.bytes_per_s })
+        Ok(RewindGoal {
+            names,
+            contents,
+            no_undo: request.no_undo,
+            is_instant: request.instant,
+            bytes_per_s: request.bytes_per_s,
+        })
     }
 
     /// The table ID that is known to have continued the columns of `source`. An undo may load only replaced tables.
@@ -190,6 +197,9 @@ impl RewindPlanner {
         let (record, mut load) =
             plan_load(&self.repository, self.place.clone(), &moment, &selection, state, goal.bytes_per_s).await?;
         load.warnings.extend(warnings);
+        if goal.is_instant {
+            load.warnings.extend(self.repository.index_warnings(&moment.manifest, &selection).await.map_err(failed)?);
+        }
         // Read last, so that it includes the backups that a running plan has waited for meanwhile.
         let undo_base = match goal.no_undo {
             true => None,

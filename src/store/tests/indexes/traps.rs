@@ -15,12 +15,10 @@ use crate::index::{Candidate, Limit, NominateCommand, Test};
 use crate::model::naive::TABLE;
 use crate::model::{
     Cell, CellKind, Complex, IndexTarget, Mutation, PageEnd, PagePosition, PartitionKey, Row, RowPosition, Table,
-    Timestamp, TokenRange, Type, Vnode,
+    Timestamp, Type, Vnode,
 };
-use crate::sstable::Sstable;
 use crate::store::tests::{KEYSPACE, identity};
-use crate::store::view::LiveFile;
-use crate::store::{Access, Base, BaseFiles, Content, Extent, Store};
+use crate::store::{Access, Content, Store};
 
 /// Runs a check on the memtable, then on an SSTable.
 fn before_and_after_a_flush(indexed: &Indexed, check: impl Fn()) {
@@ -233,41 +231,4 @@ fn a_lookup_in_many_sstables_is_left_to_a_thread_that_may_block() {
         assert_eq!(store.nominate(&command, Access::Disk).unwrap().0.candidates, [candidate(0, 0)]);
         assert_eq!(store.nominate(&command, Access::CachedOnly).is_ok(), is_answered, "{files} SSTables");
     }
-}
-
-/// Another store's files as a base.
-struct Remote(Vec<Arc<LiveFile>>);
-
-impl BaseFiles for Remote {
-    fn extents(&self, tokens: TokenRange) -> Vec<Extent> {
-        self.0.iter().enumerate().map(|(index, file)| Extent { index, meta: file.meta.clone(), tokens }).collect()
-    }
-
-    fn open(&self, extent: &Extent) -> crate::Result<Arc<Sstable>> {
-        Ok(self.0[extent.index].sstable.clone())
-    }
-
-    fn in_parallel(&self, count: usize, work: &(dyn Fn(usize) + Sync)) {
-        (0..count).for_each(work);
-    }
-}
-
-#[test]
-fn an_instant_restore_nominates_the_rows_of_its_base() {
-    let (mut source, target) = (Indexed::new(vec![index(NUMBER)]), Indexed::new(vec![index(NUMBER)]));
-    source.fill(0..1);
-    source.node.flush();
-    let (store, command) = (&target.node.store, equals(NUMBER, int(0)));
-    let mut loading = target.node.tables.clone();
-    loading[0].content = Content::Loading;
-    store.set_tables(&loading).unwrap();
-    store.follow_bases(|_| true);
-    assert!(matches!(store.nominate(&command, Access::Disk), Err(Error::NotLoaded { .. })));
-    let remote = Remote(source.node.store.memory.tables.load()[&command.table].view().files.to_vec());
-    let missing = (0..store.identity.vnode_bits.count()).map(Vnode).collect();
-    store.attach_base(command.table, Base { missing, files: Some(Arc::new(remote)) }).unwrap();
-    assert!(matches!(store.nominate(&command, Access::CachedOnly), Err(Error::NotCached)));
-    let expected = source.find(command.clone());
-    assert!(!expected.is_empty());
-    assert_eq!(target.find(command), expected);
 }

@@ -20,7 +20,7 @@ fn view(key: [&str; 4]) -> View {
     View { name: key[0].to_owned(), partition_key: vec![key[0].to_owned()], clustering, ..View::default() }
 }
 
-fn declare(indexed: &mut Indexed) {
+pub(super) fn declare(indexed: &mut Indexed) {
     let options = TableOptions { views: vec![view(BY_PARITY), view(BY_NUMBER)], ..TableOptions::default() };
     indexed.schema = Arc::new(Table { options, ..Table::clone(&indexed.schema) });
     indexed.node.store.set_indexes([&indexed.schema]);
@@ -59,7 +59,7 @@ fn even(indexed: &Indexed, direction: Direction, vnodes: &VnodeSet) -> (Vec<i32>
     (keys.iter().map(number).collect(), work)
 }
 
-fn assert_finds(indexed: &Indexed, rows: i32) {
+pub(super) fn assert_finds(indexed: &Indexed, rows: i32) {
     let last_vnode = Vnode(identity().vnode_bits.count() - 1);
     for vnodes in [all_vnodes(), VnodeSet::from_iter([last_vnode])] {
         let is_own = |number: &i32| vnodes.contains(identity().vnode_bits.vnode(super::partition(*number).token()));

@@ -14,6 +14,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use trefoil::Error;
 use trefoil::backup::StoredFile;
+use trefoil::unstable::index::loaded_index_bytes;
 use trefoil::unstable::restore::{BASE_WINDOW_BYTES, BaseBucket, Hydration, HydrationStep, TableLoad, attach_local};
 use trefoil::vfs::Vfs;
 use trefoil_proto::v1;
@@ -70,7 +71,8 @@ pub(super) fn load(job: &Job, logs: &Logs<'_>, extras: &Extras<'_>, files: &[Fil
     let (store, progress) = (&job.context.store, &job.task.progress);
     if !has_loaded_logs(job) {
         let free_bytes = DiskSpace::of(store.directory()).map(|space| space.free_bytes);
-        check_space(logs.loads.iter().map(TableLoad::own_bytes).sum(), free_bytes)?;
+        let sstable_bytes: u64 = logs.loads.iter().map(TableLoad::own_bytes).sum();
+        check_space(sstable_bytes.saturating_add(loaded_index_bytes(logs.point, logs.loads)), free_bytes)?;
         progress.steps.fetch_add(logs.wanted.len() as u64 + extras.steps(), Ordering::Relaxed);
         logs.load()?;
         extras.load()?;

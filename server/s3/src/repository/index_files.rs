@@ -1,0 +1,27 @@
+//! Compares the index files of a backup with the indexes and views of an instant restore.
+
+use futures_util::StreamExt;
+use trefoil::backup::Manifest;
+use trefoil::unstable::index::IndexCoverage;
+use trefoil::unstable::restore::Selection;
+
+use super::Repository;
+use crate::Result;
+use crate::concurrent::concurrently;
+
+/// Parts that are in memory at a time.
+const PARTS_AT_ONCE: usize = 8;
+
+impl Repository {
+    /// A warning for each index or view that will be slow or fail until its table is loaded.
+    #[doc(hidden)]
+    pub async fn index_warnings(&self, manifest: &Manifest, selection: &Selection) -> Result<Vec<String>> {
+        let Some(mut coverage) = IndexCoverage::of(selection) else { return Ok(Vec::new()) };
+        let reads = manifest.parts.iter().map(|listed| self.unshared_files(manifest, listed));
+        let mut reads = concurrently(PARTS_AT_ONCE, reads);
+        while let Some(files) = reads.next().await {
+            coverage.add(&files?);
+        }
+        Ok(coverage.warnings())
+    }
+}
