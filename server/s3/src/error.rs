@@ -8,6 +8,9 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 /// How the reason begins when an object is archived.
 const ARCHIVED: &str = "the object is archived";
 
+/// The call of an error that passes once the nodes have archived more of their logs.
+pub(crate) const AWAIT: &str = "waiting for the logs after";
+
 /// What to do about an [`Error`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Class {
@@ -73,6 +76,8 @@ impl Error {
 
     fn advice(&self) -> &'static str {
         match self.class {
+            // The store has answered, and the archive is only behind.
+            Class::Retry if self.call == AWAIT => "",
             Class::Retry => "; if this persists, check the endpoint and the network path to it",
             Class::Denied => "; check the credentials and the role's policy",
             Class::NotFound | Class::Conflict | Class::Damaged | Class::Invalid => "",

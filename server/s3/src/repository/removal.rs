@@ -7,6 +7,7 @@ use trefoil::unstable::restore::{Reached, RemovalTimes, Wanted};
 use uuid::Uuid;
 
 use super::{Moment, Repository, When, decoded, layout};
+use crate::error::AWAIT;
 use crate::{Class, Error, Result};
 
 impl Repository {
@@ -29,7 +30,7 @@ impl Repository {
         let moment = self.moment_of(wanted, When::At(times.before), backup).await?;
         if removed.is_gone(&moment.state) {
             let reason = "a log that was archived just now has an earlier time for the TRUNCATE or DROP; try again";
-            return Err(Error::new(Class::Retry, "read", layout::backup(moment.manifest.backup), reason));
+            return Err(Error::new(Class::Retry, AWAIT, layout::backup(moment.manifest.backup), reason));
         }
         Ok(moment)
     }
@@ -72,8 +73,8 @@ impl Repository {
     ) -> Result<(Reached, RemovalTimes)> {
         let found = self.before(Some(removed)).summarizing().base(wanted, When::Latest, backup).await?;
         let times = found.removal_times(removed).map_err(|(reason, may_pass)| {
-            let class = if may_pass { Class::Retry } else { Class::Invalid };
-            Error::new(class, "read", layout::backup(found.manifest.backup), reason)
+            let (class, call) = if may_pass { (Class::Retry, AWAIT) } else { (Class::Invalid, "read") };
+            Error::new(class, call, layout::backup(found.manifest.backup), reason)
         })?;
         Ok((found, times))
     }
