@@ -24,6 +24,14 @@ pub mod partitions {
     };
 }
 
+/// What a load changes in old data, and how an undo decides that.
+pub mod adapt {
+    pub use crate::restore::adapter::{Adaptation, Adapter};
+    pub use crate::restore::overlap::{
+        Claims, ListedRow, LiveBatch, LivePartition, Overlap, PartitionOverlap, Verdict, WITHHELD_BYTES_MAX,
+    };
+}
+
 /// The decisions of a restore drill.
 pub mod drill {
     pub use crate::drill::{

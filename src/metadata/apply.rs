@@ -65,6 +65,7 @@ pub fn birth_at(birth: &Birth, level: Level) -> Result<ClusterState, Refusal> {
         restores: BTreeMap::new(),
         catch_ups: BTreeMap::new(),
         undos: BTreeMap::new(),
+        undo_notices: BTreeMap::new(),
         instants: BTreeSet::new(),
         rewinds: Arc::default(),
         started: BTreeSet::new(),
@@ -112,6 +113,7 @@ pub fn apply(state: &ClusterState, epoch: Epoch, entry: &Entry) -> (ClusterState
         Entry::DropIndex(ask) => next.drop_index(ask),
         Entry::RestoreBegunWith { begun, keyspace_options } => next.begin_restore_with(begun, keyspace_options),
         Entry::UndoBegun(undo) => next.begin_undo(undo),
+        Entry::UndoAnnounced(notices) => Ok(super::undo_notice::announce(&mut next, notices)),
         Entry::RewindBegun { rewind, plan } => next.begin_rewind(rewind, plan),
         Entry::RestoreOpened(restore) => next.open_restore(*restore),
         Entry::RestoreSwitched { restore, plan } => next.switch_restore(*restore, plan),
@@ -144,6 +146,7 @@ pub fn apply(state: &ClusterState, epoch: Epoch, entry: &Entry) -> (ClusterState
         next.index_changed_roles(state);
         next.forget_orphaned_quotas();
         next.forget_dropped_suspensions();
+        super::undo_notice::forget_dropped(&mut next);
         next.update_rule_changes();
         next.forget_dropped_verifications();
         next.forget_dropped_moves();

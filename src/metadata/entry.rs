@@ -35,6 +35,7 @@ use super::settings;
 use super::suspension::{self, ReplicasMerged};
 use super::topology::{self, TopologyChange};
 use super::undo::{self, UndoBegun};
+use super::undo_notice::{self, UndoNotice};
 use super::voters::{self, Voters};
 use super::{Epoch, Level, alter, indexes, inert, instant, parts, purge_rule, sections, service, types, views};
 use crate::Result;
@@ -201,6 +202,8 @@ pub enum Entry {
     },
     /// CREATE, ALTER or DROP MATERIALIZED VIEW
     View(Box<ViewChange>),
+    /// An undo is about to compare these live tables with their old rows.
+    UndoAnnounced(BTreeMap<TableId, UndoNotice>),
 }
 
 /// How a cluster begins. Not an entry: whoever decides it hands the first state itself to the others.
@@ -265,6 +268,7 @@ impl Entry {
                 inert::put_restore(&mut out, begun, keyspace_options)
             }
             Entry::UndoBegun(begun) => undo::put_begun(&mut out, begun),
+            Entry::UndoAnnounced(notices) => undo_notice::put_entry(&mut out, notices),
             Entry::RewindBegun { rewind, plan } => rewind::put_begun(&mut out, rewind, plan),
             Entry::RestoreOpened(restore) => instant::put_opened(&mut out, *restore),
             Entry::RestoreSwitched { restore, plan } => instant::put_switched(&mut out, *restore, plan),
@@ -336,6 +340,7 @@ impl Entry {
             views::KIND => Entry::View(views::read_change(&mut reader)?),
             kind if instant::KINDS.contains(&kind) => instant::read_entry(kind, &mut reader)?,
             undo::KIND => undo::begun(&mut reader)?,
+            undo_notice::KIND => undo_notice::read_entry(&mut reader)?,
             16 => Entry::NodeStarted(NodeId(reader.varint_u32()?)),
             kind if join::KINDS.contains(&kind) => Entry::Join(join::read_change(kind, &mut reader)?),
             17 => Entry::NodeAddressed(addresses::read_entry(&mut reader)?),

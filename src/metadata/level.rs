@@ -78,6 +78,7 @@ impl Entry {
             | Entry::RestoreSwitched { .. }
             | Entry::ServiceRestored(_)
             | Entry::View(_) => Level::THREE,
+            Entry::UndoAnnounced(_) => Level::FOUR,
             Entry::RestoreBegun(begun) => of_restore(begun),
             Entry::RestoreBegunWith { begun, .. } => of_restore(begun).max(Level::TWO),
             Entry::CreateKeyspaceWith { .. }

@@ -66,6 +66,7 @@ mod tests;
 mod topology;
 mod types;
 mod undo;
+mod undo_notice;
 mod uploads;
 mod validate;
 mod views;
@@ -101,6 +102,8 @@ pub use suspension::{ReplicasMerged, SuspendedTable};
 pub use topology::{EndedPlan, Heir, Plan, PlanOutcome, PlanStart, Target, TopologyChange};
 #[doc(hidden)]
 pub use undo::UndoBegun;
+#[doc(hidden)]
+pub use undo_notice::UndoNotice;
 pub use validate::{COLUMNS_MAX, KEYSPACES_MAX, NAME_MAX_CHARS, TABLES_MAX};
 pub use voters::{RaftMembers, VoterStep, Voters, founding_voters};
 pub use witness::birth_with_witness;
@@ -145,6 +148,8 @@ pub struct ClusterState {
     catch_ups: BTreeMap<Uuid, CatchUp>,
     /// The catch-ups that are undos, each with whether it was cancelled.
     undos: BTreeMap<Uuid, bool>,
+    /// The latest announcement of an undo for each table.
+    undo_notices: BTreeMap<TableId, UndoNotice>,
     /// The catch-ups that are instant restores.
     instants: BTreeSet<Uuid>,
     rewinds: Arc<Vec<(Rewind, RewindPhase)>>,

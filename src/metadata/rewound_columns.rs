@@ -1,77 +1,50 @@
-//! Whether a table's earlier data keeps its meaning under the columns that the table has now.
-//!
-//! Cells refer to columns by ID. One table never reuses an ID, but a table that was dropped and created again numbers
-//! its columns anew, and the metadata does not say whether a table ID changed by that or by TRUNCATE.
+//! Whether a table's earlier data fits the columns and types that the table has now.
 
 use std::collections::BTreeSet;
 
-use super::ClusterState;
 use super::refusal::{Reason, Refusal};
-use crate::model::{Column, ColumnKind, Table, Type, UserType};
+use super::{ClusterState, Level};
+use crate::model::column_match::ColumnMatch;
+use crate::model::{Column, Table, Type, UserType};
 
 impl ClusterState {
     /// Compares `source`, whose next column had the ID `next_column`, with the `live` table that is to get its data.
-    /// `is_ancestor` says that only ALTER lies between them. Returns a note for each difference that shows in the rows.
+    /// `is_ancestor` says that only ALTER lies between them. Returns a note for each difference that shows in the rows,
+    /// and the match if the data must be renumbered.
     ///
     /// # Errors
-    /// The data would be misread.
+    /// The data does not fit.
     #[doc(hidden)]
     pub fn check_rewound_columns(
         &self,
         (source, next_column): (&Table, u32),
         live: &Table,
         is_ancestor: bool,
-    ) -> Result<Vec<String>, Refusal> {
+    ) -> Result<(Vec<String>, Option<ColumnMatch>), Refusal> {
         let keyspace = self.keyspace(live.keyspace).map_or("", |keyspace| keyspace.name.as_str());
         let subject = format!("table {keyspace}.{}", live.name);
-        let (kept, dropped): (Vec<&Column>, Vec<&Column>) =
-            source.columns.iter().partition(|column| live.column_by_id(column.id).is_some());
-        let mut notes = Vec::new();
-        if !is_ancestor {
-            if let Some(difference) = self.column_difference(source, next_column, live) {
-                let explanation = format!(
-                    "{difference}, so its earlier data would be misread; restore it under another name with `trefoil \
-                     restore run --as`"
-                );
-                return Err(Refusal::new(Reason::BadType, subject, explanation));
-            }
-            notes = self.check_restored_types(&user_types(&kept))?;
+        let source = Table { id: if is_ancestor { live.id } else { source.id }, ..source.clone() };
+        let matched = ColumnMatch::of(&source, live).map_err(|reason| {
+            let explanation = format!("{reason}; restore it under another name with `trefoil restore run --as`");
+            Refusal::new(Reason::BadType, subject.as_str(), explanation)
+        })?;
+
+        let kept: Vec<&Column> = source.columns.iter().filter(|it| matched.ids.contains_key(&it.id)).collect();
+        let mut notes = if is_ancestor { Vec::new() } else { self.check_restored_types(&user_types(&kept))? };
+        notes
+            .extend(matched.added.iter().map(|it| format!("{subject}: column {it} was added since, and will be null")));
+        notes.extend(matched.dropped.iter().map(|it| format!("{subject}: column {it} was dropped, and stays dropped")));
+        if matched.keeps_ids(next_column) {
+            return Ok((notes, None));
         }
-        let added = live.columns.iter().filter(|column| source.column_by_id(column.id).is_none());
-        notes.extend(added.map(|it| format!("{subject}: column {} was added since, and will be null", it.name)));
-        notes.extend(dropped.iter().map(|it| format!("{subject}: column {} was dropped, and stays dropped", it.name)));
-        Ok(notes)
+
+        self.require_level(Level::FOUR, &format!("rewinding {subject}, whose columns have another order now,"))?;
+        notes.push(format!(
+            "{subject}: its columns have another order now, so all rows are rewritten before the switch, even with \
+             --instant"
+        ));
+        Ok((notes, Some(matched)))
     }
-
-    fn column_difference(&self, source: &Table, next_column: u32, live: &Table) -> Option<String> {
-        let keys = |table: &Table| Vec::from_iter(table.columns.iter().filter(|it| is_key(it)).map(|it| it.id));
-        let counts = |table: &Table| table.columns.iter().any(|column| column.ty == Type::Counter);
-        if keys(source) != keys(live) {
-            return Some("it had another primary key".to_owned());
-        }
-        if counts(source) != counts(live) {
-            return Some(format!("it had {}", if counts(source) { "counters" } else { "no counters" }));
-        }
-        live.columns.iter().filter(|column| column.id.0 < next_column).find_map(|column| {
-            let Some(old) = source.column_by_id(column.id) else {
-                return Some(format!("column {} takes the place of a dropped column", column.name));
-            };
-            // A user-defined type may have gained fields, except in the partition key.
-            let has_type = old.ty == column.ty
-                || (column.kind != ColumnKind::PartitionKey
-                    && old.ty.resolved(&self.types).is_ok_and(|ty| ty == column.ty));
-            let is_same = has_type && old.name == column.name && old.kind == column.kind;
-            (!is_same).then(|| format!("column {} takes the place of {}", describe(column), describe(old)))
-        })
-    }
-}
-
-fn is_key(column: &Column) -> bool {
-    matches!(column.kind, ColumnKind::PartitionKey | ColumnKind::Clustering(_))
-}
-
-fn describe(column: &Column) -> String {
-    format!("`{} {}` ({:?})", column.name, column.ty, column.kind)
 }
 
 /// The user-defined types in these columns, nested ones included.

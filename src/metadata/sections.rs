@@ -8,7 +8,7 @@
 
 use super::{
     ClusterState, Level, addresses, dropped_columns, inert, instant, join, limits, purge_rule, repairs, revocations,
-    rewind, roles, settings, suspension, topology, undo, uploads, voters, witness,
+    rewind, roles, settings, suspension, topology, undo, undo_notice, uploads, voters, witness,
 };
 use crate::Result;
 use crate::codec::varint::{Reader, put_bytes, put_varint};
@@ -44,6 +44,7 @@ const SECTIONS: &[Section] = &[
     Section { tag: 33, put: roles::put_additions, read: roles::read_additions },
     Section { tag: 34, put: revocations::put_section, read: revocations::read_section },
     Section { tag: 35, put: dropped_columns::put_section, read: dropped_columns::read_section },
+    Section { tag: 42, put: undo_notice::put_section, read: undo_notice::read_section },
     Section { tag: 44, put: uploads::put_archiving, read: uploads::read_archiving },
 ];
 

@@ -135,6 +135,7 @@ impl ClusterState {
             restores: BTreeMap::new(),
             catch_ups: BTreeMap::new(),
             undos: BTreeMap::new(),
+            undo_notices: BTreeMap::new(),
             instants: BTreeSet::new(),
             rewinds: Arc::default(),
             compared: BTreeSet::new(),

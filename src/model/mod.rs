@@ -16,6 +16,7 @@
 pub(crate) mod arbitrary;
 pub mod cell;
 pub mod collection;
+pub(crate) mod column_match;
 pub mod compaction;
 pub mod complex;
 pub mod cost;

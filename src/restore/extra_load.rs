@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use super::adapter::Adapter;
 use super::copies::holds_token;
 use super::replay::{MEMORY_BYTES, expected_of, load_memtable};
 use super::task::Owned;
@@ -27,6 +28,7 @@ pub struct ExtraLoad<'a> {
 struct Table<'a> {
     id: TableId,
     vnodes: &'a [Vnode],
+    adapter: Adapter,
     memtable: Arc<Memtable>,
     stamps: Option<(Stamp, Stamp)>,
 }
@@ -35,7 +37,8 @@ impl<'a> ExtraLoad<'a> {
     /// `tables` has each table's ID in the backup and here, in the order of `owned`.
     pub fn new(store: &'a Store, tables: &[(TableId, TableId)], owned: &'a Owned) -> ExtraLoad<'a> {
         let tables = tables.iter().zip(&owned.vnodes).map(|(&(source, id), vnodes)| {
-            (source, Table { id, vnodes: vnodes.as_slice(), memtable: Arc::default(), stamps: None })
+            let (adapter, memtable) = (Adapter::default(), Arc::default());
+            (source, Table { id, vnodes: vnodes.as_slice(), adapter, memtable, stamps: None })
         });
         ExtraLoad { store, bits: owned.bits, tables: tables.collect(), only: None, buffered_bytes: 0, loaded_bytes: 0 }
     }
@@ -44,6 +47,15 @@ impl<'a> ExtraLoad<'a> {
     #[must_use]
     pub fn within(self, only: &'a BTreeMap<TableId, Vec<TokenRange>>) -> ExtraLoad<'a> {
         ExtraLoad { only: Some(only), ..self }
+    }
+
+    /// Adapts some tables, by their IDs in the backup.
+    #[must_use]
+    pub fn adapting(mut self, adapters: &BTreeMap<TableId, Adapter>) -> ExtraLoad<'a> {
+        for (source, table) in &mut self.tables {
+            table.adapter = adapters.get(source).cloned().unwrap_or_default();
+        }
+        self
     }
 
     /// Takes a mutation, unless its table is not restored or its vnode is not this node's. May flush.
@@ -67,7 +79,8 @@ impl<'a> ExtraLoad<'a> {
         for table in self.tables.values_mut() {
             let Some(stamps) = table.stamps.take() else { continue };
             let memtable = std::mem::take(&mut table.memtable);
-            self.loaded_bytes += load_memtable(self.store, table.id, &memtable, &expected_of(&memtable, stamps))?;
+            self.loaded_bytes +=
+                load_memtable(self.store, table.id, &memtable, &table.adapter, &expected_of(&memtable, stamps))?;
         }
         self.buffered_bytes = 0;
         Ok(())

@@ -15,11 +15,13 @@
 //!   hydration           an instant restore: the base under each table, and the order of the steps ─► open_files
 //!   catch_up            a node that was down loads the open tables
 //!   undo                merges what a TRUNCATE or DROP removed into the live tables ─► UndoBegun in the metadata
+//!   overlap             the live rows that an undo must not change ─► adapter, which also renumbers columns
 //! ```
 //!
 //! **Invariant:** a restored table holds the merge of the chosen copies and of their log records up to the point in
 //! time, tombstones included, however often its tasks are interrupted.
 
+pub(crate) mod adapter;
 pub(crate) mod batches;
 mod borrowed;
 mod catch_up;
@@ -35,6 +37,7 @@ pub(crate) mod later_loads;
 mod log_tail;
 mod open_files;
 pub(crate) mod origins;
+pub(crate) mod overlap;
 pub(crate) mod partitions;
 mod plan;
 mod point_in_time;

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
+use super::adapter::Adapter;
 use super::checkpoint::Checkpoint;
 use super::point_in_time::PointInTime;
 use super::task::TableLoad;
@@ -111,7 +112,7 @@ impl<'a> Replay<'a> {
     pub fn flush(&mut self, store: &Store, mut on_loaded: impl FnMut(u64)) -> Result<()> {
         for table in self.tables.values_mut() {
             let Some((memtable, expected)) = table.take_memtable() else { continue };
-            on_loaded(load_memtable(store, table.load.table, &memtable, &expected)?);
+            on_loaded(load_memtable(store, table.load.table, &memtable, &table.load.adapter, &expected)?);
         }
         Ok(())
     }
@@ -120,7 +121,8 @@ impl<'a> Replay<'a> {
     pub fn stage(&mut self, staged: &mut Staged<'_>) -> Result<()> {
         for table in self.tables.values_mut() {
             let Some((memtable, expected)) = table.take_memtable() else { continue };
-            let mut all = memtable.scan(ScanRange::default(), &[Slice::all()], Direction::Forward);
+            let mut all =
+                table.load.adapter.apply(memtable.scan(ScanRange::default(), &[Slice::all()], Direction::Forward));
             staged.write(table.load.table, &mut all, &expected)?;
         }
         Ok(())
@@ -147,9 +149,10 @@ pub(super) fn load_memtable(
     store: &Store,
     table: TableId,
     memtable: &Arc<Memtable>,
+    adapter: &Adapter,
     expected: &Expected,
 ) -> Result<u64> {
-    let mut all = memtable.scan(ScanRange::default(), &[Slice::all()], Direction::Forward);
+    let mut all = adapter.apply(memtable.scan(ScanRange::default(), &[Slice::all()], Direction::Forward));
     let files = store.loader(table)?.write(&mut all, expected)?;
     let bytes = files.iter().map(|file| file.bytes).sum();
     store.load(table, files)?;

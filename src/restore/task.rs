@@ -10,6 +10,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::adapter::Adapter;
 use super::checkpoint::{Checkpoint, runs};
 use super::copies::{Extract, TableCopies, clipped, holds_token, vnodes_in};
 use super::point_in_time::{CHOICE_VERSION, PointInTime};
@@ -137,6 +138,8 @@ pub struct TableLoad {
     pub table: TableId,
     /// The copies that are read.
     pub copies: TableCopies,
+    /// Applies to everything that is loaded.
+    pub adapter: Adapter,
     pub(super) bits: VnodeBits,
     pub(super) vnodes: Vec<Vnode>,
     /// `None` if there are no files.
@@ -163,6 +166,7 @@ impl TableLoad {
                 keyspace,
                 table,
                 copies,
+                adapter: Adapter::default(),
                 bits: owned.bits,
                 vnodes: vnodes.clone(),
                 facts: Facts::of(point, source),
@@ -189,8 +193,9 @@ impl TableLoad {
         let bits = self.bits;
         let is_merged = |vnode: &Vnode| checkpoint.vnodes.get(&self.table).is_some_and(|merged| merged.contains(vnode));
         let left: Vec<Vnode> = self.vnodes.iter().filter(|vnode| !is_merged(vnode)).copied().collect();
-        let (alone, together): (Vec<Vnode>, Vec<Vnode>) =
-            left.into_iter().partition(|vnode| self.copies.needs_no_merge(bits.range(*vnode)));
+        let (alone, together): (Vec<Vnode>, Vec<Vnode>) = left
+            .into_iter()
+            .partition(|vnode| self.adapter.is_identity() && self.copies.needs_no_merge(bits.range(*vnode)));
         let mut extracts = self.copies.extracts(point, &self.ranges(&alone));
         extracts.retain(|extract| !checkpoint.copies.contains(&(self.table, extract.id())));
         extracts.sort_by_key(|extract| std::cmp::Reverse(extract.file.meta.bytes));

@@ -1,14 +1,18 @@
 //! Plans an undo: turns the restore of what a TRUNCATE or DROP removed into a merge with the tables that exist now.
 //!
-//! Cells keep their timestamps, so every later update or deletion wins, provided that its tombstone still exists.
+//! Cells keep their timestamps. [`super::overlap`] finds the rows in which a later write would then lose.
 
 use std::collections::BTreeMap;
 
+use uuid::Uuid;
+
+use super::adapter::Adaptation;
 use crate::events::removal::{ListedEvent, Removal};
 use crate::metadata::{
-    ClusterState, Permit, RestoreBegun, RestoredTable, RoleAction, RoleChange, Scope, Subject, UndoBegun,
+    ClusterState, Level, Permit, RestoreBegun, RestoredTable, RoleAction, RoleChange, Scope, Subject, UndoBegun,
 };
-use crate::model::{Column, ColumnKind, InertOptions, PurgeBy, Stamp, Table, TableId, Timestamps, Type};
+use crate::model::column_match::{ColumnMatch, definition};
+use crate::model::{InertOptions, PurgeBy, Stamp, Table, TableId, Timestamps, Type};
 
 /// Covers clock differences and the time until the nodes stop purging, in microseconds.
 const PURGE_SLACK_US: i64 = 15_000_000;
@@ -20,6 +24,8 @@ pub struct UndoPlan {
     pub begun: UndoBegun,
     /// The live table that takes the place of each table that the restore would have created.
     pub targets: BTreeMap<TableId, TableId>,
+    /// The live tables whose old rows need other column IDs.
+    pub renumbered: BTreeMap<TableId, Adaptation>,
     /// What does not come back.
     pub warnings: Vec<String>,
 }
@@ -32,28 +38,50 @@ impl UndoPlan {
         here: &ClusterState,
         until: Stamp,
     ) -> Result<UndoPlan, String> {
-        let live = |old: &RestoredTable| here.table_named(&old.keyspace, &old.table.name);
-        let is_merge = restore.tables.iter().any(|old| live(old).is_some());
-        let (mut merges, mut targets, mut warnings) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
-        for old in &restore.tables {
+        let (mut merges, mut targets, mut renumbered) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+        let (mut warnings, mut counter_tables) = (Vec::new(), Vec::new());
+        for old in std::mem::take(&mut restore.tables) {
             let name = format!("{}.{}", old.keyspace, old.table.name);
+            let Some(live) = here.table_named(&old.keyspace, &old.table.name) else {
+                restore.tables.push(old);
+                continue;
+            };
             // A node's shard starts from zero in the new table, so one of its two sums would replace the other.
-            if is_merge && old.table.columns.iter().any(|column| column.ty == Type::Counter) {
-                return Err(format!("table {name} has counters, which cannot be merged with later increments"));
+            if has_counters(&old) {
+                counter_tables.push(format!("table {name} has counters, which cannot be merged with later increments"));
+                continue;
             }
-            let Some(live) = live(old) else { continue };
-            let next_column = here.next_column(live.id).map_or(0, |column| column.0);
-            if let Some(difference) = difference(old, live, next_column) {
-                return Err(format!("table {name} has other columns than the removed one: {difference}"));
-            }
-            let dropped = old.table.columns.iter().filter(|column| live.columns.iter().all(|it| it.id != column.id));
-            warnings.extend(dropped.map(|it| format!("table {name}: column {} was dropped, and stays so", it.name)));
+
+            let (matched, adaptation) = match_columns(&old, live, here).map_err(|it| format!("table {name}: {it}"))?;
+            warnings.extend(
+                matched.dropped.iter().map(|it| format!("table {name}: column {it} was dropped, and stays so")),
+            );
+            renumbered.extend(adaptation.map(|adaptation| (live.id, adaptation)));
             merges.insert(live.id, live.version);
             targets.insert(old.table.id, live.id);
         }
-        restore.tables.retain(|old| !targets.contains_key(&old.table.id));
+
+        if merges.is_empty() && restore.tables.is_empty() && !counter_tables.is_empty() {
+            return Err(counter_tables.swap_remove(0));
+        }
+        warnings.extend(counter_tables.iter().map(|reason| {
+            format!("{reason}, and is left as it is; `trefoil rewind table --before-event` replaces its counts with the old ones")
+        }));
         let begun = UndoBegun { restore, keyspace_options, merges, until, grants: Vec::new(), quotas: BTreeMap::new() };
-        Ok(UndoPlan { begun, targets, warnings })
+        Ok(UndoPlan { begun, targets, renumbered, warnings })
+    }
+
+    /// Moves the counter tables that a merge would create into a restore of their own, which must begin first. The
+    /// tables of a merge are open while they load, and an increment would replace a shard that is not loaded yet.
+    pub fn take_counter_tables(&mut self, restore: Uuid) -> Option<RestoreBegun> {
+        if self.begun.merges.is_empty() {
+            return None;
+        }
+
+        let all = &mut self.begun.restore;
+        let (tables, others): (Vec<_>, Vec<_>) = std::mem::take(&mut all.tables).into_iter().partition(has_counters);
+        all.tables = others;
+        (!tables.is_empty()).then(|| RestoreBegun { restore, tables, ..all.clone() })
     }
 
     /// Adds the grants and quotas that a DROP took from the state `before` it, unless they exist `here`. Returns the
@@ -160,32 +188,30 @@ impl UndoPlan {
     }
 }
 
-/// Why the data of `old` would be misread in `live`. Data refers to columns by number, and a table that is created
-/// again numbers them anew.
-fn difference(old: &RestoredTable, live: &Table, next_column: u32) -> Option<String> {
-    let clustering = |table: &Table| -> Vec<_> {
-        table.clustering().map(|(it, order)| (it.id, it.name.clone(), it.ty.to_string(), order)).collect()
-    };
-    if !old.table.partition_key().eq(live.partition_key()) || clustering(&old.table) != clustering(live) {
-        return Some("their primary keys differ".to_owned());
+fn has_counters(old: &RestoredTable) -> bool {
+    old.table.columns.iter().any(|column| column.ty == Type::Counter)
+}
+
+/// Relates the columns of `old` to those of `live`, with an adaptation if the data must be renumbered.
+fn match_columns(
+    old: &RestoredTable,
+    live: &Table,
+    here: &ClusterState,
+) -> Result<(ColumnMatch, Option<Adaptation>), String> {
+    let matched = ColumnMatch::of(&old.table, live)?;
+    let next_column = here.next_column(live.id).map_or(0, |column| column.0);
+    // The live table never had this ID, so nobody has dropped the column on purpose.
+    if let Some(lost) = old.table.columns.iter().find(|it| it.id.0 >= next_column && live.column(&it.name).is_none()) {
+        return Err(format!("it lacks column {} (ALTER TABLE can add it)", definition(lost)));
     }
-    // This shows a user-defined type by its name. It may have gained fields, and the caller checks the others.
-    let shown = |column: &Column| {
-        format!("{} {}{}", column.name, column.ty, if column.kind == ColumnKind::Static { " static" } else { "" })
-    };
-    let old_column = |number: u32| {
-        let found = old.table.columns.iter().find(|column| column.id.0 == number);
-        found.map_or_else(|| "(dropped)".to_owned(), shown)
-    };
-    for column in live.columns.iter().filter(|column| column.id.0 < old.next_column) {
-        let (was, is) = (old_column(column.id.0), shown(column));
-        if was != is {
-            return Some(format!("column number {} was {was}, and is {is}", column.id.0));
-        }
+
+    // A column that is added later must not get an ID that old cells have.
+    if matched.keeps_ids(old.next_column) && next_column >= old.next_column {
+        return Ok((matched, None));
     }
-    // A column that is added later would show the old values with its number.
-    (next_column < old.next_column)
-        .then(|| format!("column number {next_column} was {}, and does not exist now", old_column(next_column)))
+    here.require_level(Level::FOUR, "merging columns that have another order now").map_err(|it| it.to_string())?;
+    let adaptation = Adaptation::renumbering(&matched);
+    Ok((matched, Some(adaptation)))
 }
 
 #[cfg(test)]

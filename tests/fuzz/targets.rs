@@ -128,7 +128,11 @@ pub const TARGETS: &[Decoder] = &[
     ),
     ("received_set", &["src/received/mod.rs"], received_set),
     ("report", &["src/received/report.rs", "src/received/told.rs"], report),
-    ("metadata_entry", &["src/metadata/entry.rs", "src/metadata/parts.rs", "src/codec/types.rs"], metadata_entry),
+    (
+        "metadata_entry",
+        &["src/metadata/entry.rs", "src/metadata/parts.rs", "src/codec/types.rs", "src/restore/adapter.rs"],
+        metadata_entry,
+    ),
     ("cluster_state", &["src/metadata/snapshot.rs", "src/metadata/sections.rs"], cluster_state),
     ("join_token", &["src/metadata/join/token.rs"], join_token),
     ("repair_job", &["src/repair/job/messages.rs", "src/repair/job/ledger.rs"], repair_job),
@@ -489,6 +493,8 @@ pub fn report(data: &[u8]) {
 }
 
 pub fn metadata_entry(data: &[u8]) {
+    // A part of the plans in entries.
+    let _ = trefoil::unstable::adapt::Adaptation::decode_all(&bytes(data));
     if let Ok(entry) = Entry::decode(bytes(data)) {
         assert_eq!(entry.encode(), data, "accepted, and not as it is written");
     }

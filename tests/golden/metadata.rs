@@ -160,6 +160,7 @@ fn there_is_an_entry_of_every_kind() {
     kept.insert(crate::service::kept_entry().encode()[1]);
     kept.extend(crate::access::entries().iter().map(|(_, entry)| entry.encode()[1]));
     kept.insert(crate::undo::kept_undo().encode()[1]);
+    kept.insert(Entry::UndoAnnounced(Default::default()).encode()[1]);
     kept.insert(crate::kept::kept("v3/metadata-view-create", &[])[1]);
     kept.insert(crate::kept::kept("v3/metadata-settings", &[])[1]);
     // Whoever knows a kind complains of what it lacks.

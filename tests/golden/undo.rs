@@ -6,9 +6,10 @@ use std::num::NonZeroU32;
 use bytes::Bytes;
 use trefoil::metadata::{
     Applied, ClusterState, Entry, Epoch, Grant, Level, Quota, RestoreBegun, Right, RoleAction, RoleChange, Scope,
-    Subject, UndoBegun, apply,
+    Subject, UndoBegun, UndoNotice, apply,
 };
 use trefoil::model::{ColumnDefinition, ColumnKind, CreateTable, Stamp, TableId, TableOptions, Type};
+use trefoil::unstable::adapt::Adaptation;
 use uuid::Uuid;
 
 use crate::kept::{golden, kept};
@@ -59,4 +60,29 @@ fn an_undo_is_kept_and_no_prefix_of_its_entry_is_one() {
     });
     assert!(state.is_undo_cancelled(UNDO));
     assert_eq!(ClusterState::decode(golden("v3/cluster-state-undo", &state.encode())).expect("a state"), state);
+}
+
+#[test]
+fn an_announcement_is_kept() {
+    let notice = UndoNotice { old_through: Stamp(1_700_000_000_000_000), until: Stamp(1_700_000_120_000_000) };
+    let entry = Entry::UndoAnnounced(BTreeMap::from([(TABLE, notice)]));
+    assert_eq!(Entry::decode(golden("v4/metadata-undo-announced", &entry.encode())).expect("an entry"), entry);
+
+    let mut state = ClusterState::decode(kept("v3/cluster-state-undo", &[])).expect("a state");
+    assert!(state.admit(&entry).is_err());
+    for entry in [Entry::LevelRaised(Level::FOUR), entry] {
+        state = apply(&state, Epoch { generation: 0, index: state.epoch().index + 1 }, &entry).0;
+    }
+    let bytes = golden("v4/cluster-state-undo-announced", &state.encode());
+    assert_eq!(ClusterState::decode(bytes).expect("a state"), state);
+}
+
+/// The sample swaps two columns, and withholds the static row and the deletion of one partition.
+#[test]
+fn the_adaptations_of_a_plan_are_kept() {
+    let bytes = kept("v4/metadata-plan-adaptations", &[]);
+    let all = Adaptation::decode_all(&bytes).expect("adaptations");
+    assert!(all.contains_key(&TABLE));
+    assert_eq!(Adaptation::encode_all(all), bytes);
+    assert!((1..bytes.len()).all(|length| Adaptation::decode_all(&bytes.slice(..length)).is_err()));
 }

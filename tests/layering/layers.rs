@@ -19,6 +19,7 @@ const SERVER: Layers = &[
     (&["auth"], "identities, rights and the audit log"),
     (&["jobs::topology"], "moves vnodes"),
     (&["jobs::partition_rewind"], "rewinds single partitions"),
+    (&["jobs::undo_comparison"], "compares live tables with their old rows"),
     (&["jobs::drill"], "restores samples of the newest backup, and compares them"),
     (&["jobs::repair"], "runs the audit in batches"),
     (
@@ -76,6 +77,7 @@ const COMMAND_LINE: Layers = &[
     (&["completions", "help"], "describe the commands"),
     (&["testing::demo", "testing::chaos", "testing::bench"], "commands that load and disturb a cluster"),
     (&["backups::undo", "backups::rewind"], "commands that return live data to an earlier time"),
+    (&["backups::overlaps"], "the rows that an undo finds on both sides"),
     (&["backups::live_load"], "the options and waits that these share"),
     (&["backups::restore", "backups::backup", "backups::snapshot"], "commands for backups"),
     (&["security::role", "security::token", "security::certs", "security::revoke"], "commands for access control"),

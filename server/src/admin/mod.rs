@@ -59,7 +59,7 @@ mod tests;
 mod top;
 mod topology;
 pub(crate) mod traces;
-mod undo;
+pub(crate) mod undo;
 mod upgrade;
 mod verify;
 pub(crate) mod workload;

@@ -1,93 +1,237 @@
 //! Plans and starts the undo of a TRUNCATE or DROP. The nodes load it as they catch up on a restore.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message;
-use tonic::{Code, Status};
-use trefoil::metadata::{ClusterState, Entry, Level, Object, Refusal, Right};
+use tonic::Code;
+use trefoil::metadata::{ClusterState, Entry, Level, Object, Refusal, RestoreBegun, Right, UndoNotice};
 use trefoil::model::{Stamp, TableId};
+use trefoil::requests::TableView;
+use trefoil::unstable::adapt::Adaptation;
 use trefoil::unstable::events::{Before, Removal};
 use trefoil::unstable::restore::UndoPlan;
 use trefoil_proto::convert::schema as convert;
 use trefoil_proto::v1;
 use trefoil_proto::v1::restore_request::What;
+use uuid::Uuid;
 
 use super::{Admin, schema};
 use crate::auth::Call;
 use crate::clock;
+use crate::coordinate::BlockingLane;
+use crate::jobs::restore::instant::record_in;
 use crate::jobs::restore::{Plan, invalid, removed_to_proto};
+use crate::jobs::undo_comparison::{Order, compare};
 
-impl Admin {
-    pub(crate) async fn plan_undo(&self, caller: &Call, request: v1::UndoRequest) -> Result<v1::UndoPlan, Status> {
-        let (_, told) = self.undo_entry(caller, &request).await.map_err(v1::Error::into_status)?;
-        Ok(told)
+const FEATURE: &str = "an undo";
+
+/// How long an announcement lasts, in microseconds, and how often it is renewed during the comparison.
+const NOTICE_US: i64 = 120_000_000;
+const NOTICE_RENEWAL: Duration = Duration::from_secs(30);
+
+/// The time for conditional writes from before the announcement to commit, so that the comparison finds them.
+const COMMITS_AWAITED: Duration = Duration::from_secs(2);
+
+/// One call that plans or runs an undo.
+pub(crate) struct Undoing<'a> {
+    pub(crate) admin: &'a Admin,
+    pub(crate) caller: &'a Call,
+    pub(crate) request: v1::UndoRequest,
+}
+
+/// An undo that the metadata log would accept.
+struct Planned {
+    removal: Removal,
+    plan: UndoPlan,
+    /// The restore of the counter tables, if they need their own.
+    counters: Option<RestoreBegun>,
+    /// For people.
+    told: v1::UndoPlan,
+}
+
+impl Undoing<'_> {
+    pub(crate) async fn plan(&self, lane: BlockingLane) -> Result<v1::UndoPlan, v1::Error> {
+        let mut planned = self.prepare().await?;
+        self.compare(&mut planned, lane).await?;
+        planned.told.purged_tables = self.purged_tables(&planned);
+        Ok(planned.told)
     }
 
-    pub(crate) async fn run_undo(&self, caller: &Call, request: v1::UndoRequest) -> Result<v1::UndoBegan, Status> {
-        let (plan, told) = self.undo_entry(caller, &request).await.map_err(v1::Error::into_status)?;
-        if !told.purged_tables.is_empty() && !request.accept_purged_deletes {
-            let text = format!(
-                "{} may have purged tombstones since the event, so old rows that were deleted since may return; pass \
-                 --accept-purged-deletes to undo anyway",
-                told.purged_tables.join(", ")
-            );
-            return Err(precondition(text).into_status());
+    pub(crate) async fn run(&self, lane: BlockingLane) -> Result<v1::UndoBegan, v1::Error> {
+        let mut planned = self.prepare().await?;
+        self.check_purged(&mut planned)?;
+        self.announce_and_compare(&mut planned, lane).await?;
+        // The comparison may have taken long.
+        self.check_purged(&mut planned)?;
+        if let Some(reason) = self.level_obstacle(&planned.told) {
+            return Err(precondition(reason));
         }
-        let restore = Bytes::copy_from_slice(plan.begun.restore.restore.as_bytes());
-        let entry = Entry::UndoBegun(Box::new(plan.begun));
-        self.commit_everywhere(entry, "an undo").await.map_err(v1::Error::into_status)?;
-        Ok(v1::UndoBegan { restore, plan: Some(told) })
+        self.try_entries(&planned)?;
+
+        let id = |begun: &RestoreBegun| Bytes::copy_from_slice(begun.restore.as_bytes());
+        let restore = id(&planned.plan.begun.restore);
+        let counter_restore = planned.counters.as_ref().map(id).unwrap_or_default();
+        if let Some(counters) = planned.counters {
+            self.admin.commit_everywhere(Entry::RestoreBegun(counters), FEATURE).await?;
+        }
+        self.admin.commit_everywhere(Entry::UndoBegun(Box::new(planned.plan.begun)), FEATURE).await?;
+        Ok(v1::UndoBegan { restore, plan: Some(planned.told), counter_restore })
     }
 
-    async fn undo_entry(
-        &self,
-        caller: &Call,
-        request: &v1::UndoRequest,
-    ) -> Result<(UndoPlan, v1::UndoPlan), v1::Error> {
-        let refused = |refusal: Refusal| schema::refused(refusal.into(), &self.state());
-        self.state().require_level(Level::THREE, "an undo").map_err(refused)?;
-        let (events, Before::Removal(removal)) = self.find_event(&request.event).await? else {
+    /// Plans all that does not depend on the live rows.
+    async fn prepare(&self) -> Result<Planned, v1::Error> {
+        let Undoing { admin, caller, request } = self;
+        let refused = |refusal: Refusal| schema::refused(refusal.into(), &admin.state());
+        admin.state().require_level(Level::THREE, FEATURE).map_err(refused)?;
+        v1::UndoMerge::try_from(request.merge).map_err(|_| invalid("the request has an unknown value of `merge`"))?;
+        let (events, Before::Removal(removal)) = admin.find_event(&request.event).await? else {
             let id = &request.event;
             return Err(invalid(&format!(
                 "event {id} is not a TRUNCATE or DROP; see `trefoil events --topic command`"
             )));
         };
         caller.about(format_args!("event {} ({removal})", removal.event));
-        let planned = self.plan_from_bucket(caller, restore_request(&removal, request)).await?;
-        self.check_archived(&removal.to_string(), removal.at, &planned.lagging)?;
+        let planned = admin.plan_from_bucket(caller, restore_request(&removal, request)).await?;
+        admin.check_archived(&removal.to_string(), removal.at, &planned.lagging)?;
         let Plan { begun, told: mut restore, keyspace_options, source, .. } = planned;
 
         // Planning can take minutes, in which the schema may have changed.
-        let (state, now) = (self.state(), Stamp(clock::stamp_us()));
+        let (state, now) = (admin.state(), Stamp(clock::stamp_us()));
         restore.warnings.extend(state.check_restored_types(&begun.types).map_err(refused)?);
-        let purge_after_us = i64::try_from(self.shared().replication.settings.purge_after.as_micros());
-        let purge_after_us = purge_after_us.unwrap_or(i64::MAX);
-        let until = Stamp(now.0.saturating_add(purge_after_us));
+        let until = Stamp(now.0.saturating_add(self.purge_after_us()));
         let mut plan = UndoPlan::new(begun, keyspace_options, &state, until).map_err(|reason| {
             let restore = format!("trefoil restore run --table KS.TABLE --as NAME --before-event {}", removal.event);
             precondition(format!("{reason}; restore it beside the live table with `{restore}`"))
         })?;
-        plan.begun.restore.plan = retarget(&plan.begun.restore.plan, &plan.targets)?;
         plan.warn_of_later_removals(&removal, &events);
-        plan.warn_of_early_timestamps(&removal, &state, now, purge_after_us);
+        plan.warn_of_early_timestamps(&removal, &state, now, self.purge_after_us());
         add_rights(caller, &mut plan, &removal, (&source, &state));
 
-        let entry = Entry::UndoBegun(Box::new(plan.begun.clone()));
-        let (_, warnings) = self.try_entry(&state, &entry, (plan.begun.restore.restore, restore.tables.len()))?;
+        let mut counters = plan.take_counter_tables(Uuid::new_v4());
+        counters.iter_mut().for_each(|counters| retarget(counters, &BTreeMap::new()));
+        retarget(&mut plan.begun.restore, &plan.targets);
+        adapt(&mut plan.begun.restore, plan.renumbered.clone());
+
+        let merges = &plan.begun.merges;
+        restore
+            .tables
+            .retain(|it| state.table_named(&it.keyspace, &it.name).is_none_or(|it| merges.contains_key(&it.id)));
         restore.warnings.append(&mut plan.warnings);
-        restore.warnings.extend(warnings);
-        let merged = plan.begun.merges.keys().filter_map(|id| state.table(*id));
+        let merged = merges.keys().filter_map(|id| state.table(*id));
         let told = v1::UndoPlan {
             event: removal.event.clone(),
             statement: removal.to_string(),
             event_us: removal.at.0,
             restore: Some(restore),
             merged_tables: merged.map(|table| format!("{}.{}", removal.keyspace, table.name)).collect(),
-            purged_tables: plan.purged_tables(&removal, &state, now, purge_after_us),
             rights: plan.rights(),
+            ..v1::UndoPlan::default()
         };
-        Ok((plan, told))
+        let mut planned = Planned { removal, plan, counters, told };
+        let warnings = self.try_entries(&planned)?;
+        planned.told.restore.get_or_insert_default().warnings.extend(warnings);
+        Ok(planned)
+    }
+
+    /// Fails if the metadata log would refuse the undo now, and otherwise returns warnings.
+    fn try_entries(&self, Planned { plan, counters, .. }: &Planned) -> Result<Vec<String>, v1::Error> {
+        let mut state = self.admin.state();
+        if let Some(counters) = counters {
+            let entry = Entry::RestoreBegun(counters.clone());
+            state = self.admin.try_entry(&state, &entry, (counters.restore, counters.tables.len()))?.0.into();
+        }
+
+        let (begun, entry) = (&plan.begun.restore, Entry::UndoBegun(Box::new(plan.begun.clone())));
+        Ok(self.admin.try_entry(&state, &entry, (begun.restore, begun.tables.len() + plan.targets.len()))?.1)
+    }
+
+    /// Makes the conditional writes that the comparison cannot find protect themselves.
+    async fn announce_and_compare(&self, planned: &mut Planned, lane: BlockingLane) -> Result<(), v1::Error> {
+        let tables: Vec<TableId> = planned.plan.begun.merges.keys().copied().collect();
+        let keeps_claims = matches!(self.request.merge(), v1::UndoMerge::Plain | v1::UndoMerge::None);
+        if tables.is_empty() || !keeps_claims || self.admin.state().level() < Level::FOUR {
+            return self.compare(planned, lane).await;
+        }
+
+        let old_through = Stamp(planned.told.restore.as_ref().map_or(0, |restore| restore.at_us));
+        let announce = || {
+            let notice = UndoNotice { old_through, until: Stamp(clock::stamp_us() + NOTICE_US) };
+            self.admin.commit_everywhere(Entry::UndoAnnounced(tables.iter().map(|id| (*id, notice)).collect()), FEATURE)
+        };
+        announce().await?;
+        tokio::time::sleep(COMMITS_AWAITED).await;
+
+        let mut comparison = Box::pin(self.compare(planned, lane));
+        loop {
+            if let Ok(result) = tokio::time::timeout(NOTICE_RENEWAL, &mut comparison).await {
+                return result;
+            }
+            announce().await?;
+        }
+    }
+
+    /// Adds the rows that stay as they are to the plan.
+    async fn compare(&self, Planned { plan, told, .. }: &mut Planned, lane: BlockingLane) -> Result<(), v1::Error> {
+        if self.request.merge() == v1::UndoMerge::All || plan.begun.merges.is_empty() {
+            return Ok(());
+        }
+
+        let state = self.admin.state();
+        let location = self.admin.backups.as_ref().and_then(|backups| backups.archive().location()).cloned();
+        let order = Order {
+            undo: (plan.begun.restore.restore, plan.begun.restore.plan.clone()),
+            request: self.request.clone(),
+            tables: plan.begun.merges.keys().filter_map(|id| TableView::of(&state, *id)).collect(),
+            renumbered: plan.renumbered.clone(),
+            claims_through: lane.now(),
+            location: location.ok_or_else(|| invalid("this node has no [backup] settings"))?,
+            connect: self.admin.connect_for(self.caller),
+        };
+        let report = compare(order, lane).await?;
+
+        adapt(&mut plan.begun.restore, report.adaptations);
+        told.compared = true;
+        told.overlaps = report.overlaps;
+        for overlap in &mut told.overlaps {
+            if !self.caller.may(Right::Read, Object::Table(&overlap.keyspace, &overlap.table)) {
+                overlap.listed.clear();
+            }
+        }
+        let obstacle = self.level_obstacle(told);
+        told.restore.get_or_insert_default().warnings.extend(obstacle);
+        Ok(())
+    }
+
+    /// Why the nodes could not leave the conflicting rows alone.
+    fn level_obstacle(&self, told: &v1::UndoPlan) -> Option<String> {
+        let v1::UndoOverlap { keyspace, table, rows_kept, .. } = told.overlaps.iter().find(|it| it.rows_kept > 0)?;
+        let refusal = self.admin.state().require_level(Level::FOUR, "keeping them").err()?;
+        Some(format!(
+            "live rows of {keyspace}.{table} conflict with old ones ({rows_kept}; --plan lists them); {refusal}; or \
+             pass `--merge all` to let old values and deletions change those rows"
+        ))
+    }
+
+    fn check_purged(&self, planned: &mut Planned) -> Result<(), v1::Error> {
+        planned.told.purged_tables = self.purged_tables(planned);
+        if planned.told.purged_tables.is_empty() || self.request.accept_purged_deletes {
+            return Ok(());
+        }
+        Err(precondition(format!(
+            "{} may have purged tombstones since the event, so old rows that were deleted since may return; pass \
+             --accept-purged-deletes to undo anyway",
+            planned.told.purged_tables.join(", ")
+        )))
+    }
+
+    fn purged_tables(&self, Planned { removal, plan, .. }: &Planned) -> Vec<String> {
+        plan.purged_tables(removal, &self.admin.state(), Stamp(clock::stamp_us()), self.purge_after_us())
+    }
+
+    fn purge_after_us(&self) -> i64 {
+        i64::try_from(self.admin.shared().replication.settings.purge_after.as_micros()).unwrap_or(i64::MAX)
     }
 }
 
@@ -107,17 +251,31 @@ fn restore_request(removal: &Removal, request: &v1::UndoRequest) -> v1::RestoreR
     }
 }
 
-/// The plan of a restore, with live tables in place of those that it would have created.
-fn retarget(plan: &Bytes, targets: &BTreeMap<TableId, TableId>) -> Result<Bytes, v1::Error> {
-    let mut record = v1::RestoreRecord::decode(plan.clone())
-        .map_err(|error| v1::Error::new(Code::Internal, error.to_string(), v1::Outcome::NotApplied))?;
-    let targets: BTreeMap<_, _> = targets.iter().map(|(new, live)| (convert::table_id(*new), *live)).collect();
-    for table in record.order.iter_mut().flat_map(|order| &mut order.tables) {
-        if let Some(live) = targets.get(&table.table) {
-            table.table = convert::table_id(*live);
-        }
+/// Restricts the plan to the tables that `begun` creates, and the live `targets` that take the place of others.
+fn retarget(begun: &mut RestoreBegun, targets: &BTreeMap<TableId, TableId>) {
+    let mut loaded = targets.clone();
+    loaded.extend(begun.tables.iter().map(|it| (it.table.id, it.table.id)));
+
+    let mut record = record_in(&begun.plan);
+    record.order.get_or_insert_default().tables.retain_mut(|table| {
+        loaded.get(&table_id(&table.table)).inspect(|target| table.table = convert::table_id(**target)).is_some()
+    });
+    begun.plan = record.encode_to_vec().into();
+}
+
+/// Sets the adaptations in the plan, given by live table.
+fn adapt(begun: &mut RestoreBegun, mut adaptations: BTreeMap<TableId, Adaptation>) {
+    let (mut record, mut by_source) = (record_in(&begun.plan), BTreeMap::new());
+    for table in record.order.iter().flat_map(|order| &order.tables) {
+        by_source.extend(adaptations.remove(&table_id(&table.table)).map(|it| (table_id(&table.source), it)));
     }
-    Ok(record.encode_to_vec().into())
+    record.adaptations = Adaptation::encode_all(by_source);
+    begun.plan = record.encode_to_vec().into();
+}
+
+/// An ID in a plan that this node has just made.
+fn table_id(bytes: &Bytes) -> TableId {
+    TableId(Uuid::from_slice(bytes).unwrap_or_default())
 }
 
 /// Only an administrator may grant rights, or see those of other roles.

@@ -7,10 +7,12 @@ use std::sync::mpsc::{Sender, channel};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tonic::Code;
+use trefoil::codec::EncodedRow;
 use trefoil::coordinator::{Consistency, PagingState, ReadAnswer, ReadGuards};
-use trefoil::model::{Direction, PartitionKey, Slice, Stamp, Target, Timestamp};
+use trefoil::model::{Direction, Fragment, PartitionKey, Slice, Stamp, Target, Timestamp, TokenRange};
 use trefoil::requests::{Failure, ReadRequest, ReadTarget, ResultPage, TableView};
 use trefoil::unstable::partitions::newest_timestamp;
 use trefoil_proto::v1;
@@ -35,16 +37,20 @@ pub(crate) struct BlockingLane {
     runtime: Handle,
 }
 
-/// A page of one partition.
+/// A page of one partition, or of a scan.
 pub(crate) struct PartitionPage {
     pub(crate) page: ResultPage,
     /// No cell or deletion that the read has passed is later.
     pub(crate) newest: Timestamp,
+    /// In a scan: the merged answers of the replicas, tombstones included. The next page may repeat some.
+    pub(crate) fragments: Vec<Fragment<EncodedRow>>,
 }
 
 /// Waits for a read of a [`BlockingLane`].
 pub(super) struct PageReceiver {
     newest: AtomicI64,
+    /// `None` unless it is a scan.
+    fragments: Option<Mutex<Vec<Fragment<EncodedRow>>>>,
     sender: Sender<Answer<PartitionPage>>,
 }
 
@@ -71,10 +77,31 @@ impl BlockingLane {
         paging: Option<PagingState>,
         level: Consistency,
     ) -> Answer<PartitionPage> {
+        self.read_page(table, Target::Partition(key.clone()), paging, level)
+    }
+
+    /// Reads a page of a whole table.
+    pub(crate) fn scan(
+        &self,
+        table: &TableView,
+        paging: Option<PagingState>,
+        level: Consistency,
+    ) -> Answer<PartitionPage> {
+        self.read_page(table, Target::Scan(TokenRange::ALL), paging, level)
+    }
+
+    fn read_page(
+        &self,
+        table: &TableView,
+        target: Target,
+        paging: Option<PagingState>,
+        level: Consistency,
+    ) -> Answer<PartitionPage> {
+        let fragments = matches!(target, Target::Scan(_)).then(Mutex::default);
         let limits = &self.shared().limits;
         let request = ReadRequest {
             table: table.clone(),
-            targets: vec![ReadTarget { target: Target::Partition(key.clone()), slices: vec![Slice::all()] }],
+            targets: vec![ReadTarget { target, slices: vec![Slice::all()] }],
             direction: Direction::Forward,
             limit: None,
             per_partition_limit: None,
@@ -87,7 +114,7 @@ impl BlockingLane {
             observed: Stamp::default(),
         };
         self.call(move |lane, sender| {
-            let reader = Reader::Blocking(PageReceiver { newest: AtomicI64::new(i64::MIN), sender });
+            let reader = Reader::Blocking(PageReceiver { newest: AtomicI64::new(i64::MIN), fragments, sender });
             lane.coordinate(|coordinator| coordinator.read([(request, reader)]));
         })
     }
@@ -120,6 +147,9 @@ impl BlockingLane {
 impl PageReceiver {
     /// Notes the timestamps of the replicas' merged answer. The page will have only its visible rows.
     pub(super) fn observe(&self, answer: &ReadAnswer) {
+        if let Some(fragments) = &self.fragments {
+            fragments.lock().extend_from_slice(&answer.fragments);
+        }
         // A row that cannot be decoded fails the page.
         let newest = answer.fragments.iter().filter_map(|fragment| newest_timestamp(fragment).ok().flatten()).max();
         self.newest.fetch_max(newest.map_or(i64::MIN, |newest| newest.0), Ordering::Relaxed);
@@ -127,7 +157,8 @@ impl PageReceiver {
 
     pub(super) fn finish(self, result: Result<ResultPage, Failure>) {
         let newest = Timestamp(self.newest.into_inner());
+        let fragments = self.fragments.map(Mutex::into_inner).unwrap_or_default();
         // The job may have stopped waiting.
-        drop(self.sender.send(result.map(|page| PartitionPage { page, newest }).map_err(encode_failure)));
+        drop(self.sender.send(result.map(|page| PartitionPage { page, newest, fragments }).map_err(encode_failure)));
     }
 }

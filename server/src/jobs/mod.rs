@@ -14,4 +14,5 @@ pub(crate) mod repair;
 pub(crate) mod restore;
 pub(crate) mod timekeeping;
 pub(crate) mod topology;
+pub(crate) mod undo_comparison;
 pub(crate) mod verify;

@@ -191,10 +191,11 @@ fn damaged_rewinds_are_refused_or_harmless() {
 fn compare(then: &ClusterState, now: &ClusterState) -> std::result::Result<Vec<String>, Refusal> {
     let (source, live) = (then.table_named("ks", "a").unwrap(), now.table_named("ks", "a").unwrap());
     now.check_rewound_columns((&**source, then.next_column(source.id).unwrap().0), live, source.id == live.id)
+        .map(|(notes, _)| notes)
 }
 
 #[test]
-fn columns_of_another_table_id_must_match_in_number_name_and_type() {
+fn columns_of_another_table_id_must_match_in_name_and_type() {
     let then = cluster();
     let altered = run(then.clone(), &[alter("a", &["owner"], vec![column("more", Type::Int, ColumnKind::Regular)])]);
     let truncate = TruncateTable { keyspace: "ks".into(), name: "a".into() };
@@ -209,10 +210,9 @@ fn columns_of_another_table_id_must_match_in_number_name_and_type() {
         compare(from, &run(from.clone(), &[drop_table("a"), create_table(9, table)]))
     };
     assert_eq!(recreated(&then, |_| {}), Ok(Vec::new()));
-    let edits: [fn(&mut Vec<ColumnDefinition>); 5] = [
+    let edits: [fn(&mut Vec<ColumnDefinition>); 4] = [
         |columns| columns[3].name = "other".into(),
         |columns| columns[3].ty = Type::BigInt,
-        |columns| columns.swap(2, 3),
         |columns| columns[1].kind = ColumnKind::Clustering(Order::Ascending),
         |columns| columns.truncate(1),
     ];
@@ -220,7 +220,12 @@ fn columns_of_another_table_id_must_match_in_number_name_and_type() {
         assert_eq!(recreated(&then, edit).unwrap_err().reason, Reason::BadType, "edit {number}");
     }
     // The files of `altered` may still have cells of its dropped third column.
-    assert!(recreated(&altered, |_| {}).unwrap_err().to_string().contains("a dropped column"));
+    let more: fn(&mut Vec<ColumnDefinition>) = |columns| columns.push(column("more", Type::Int, ColumnKind::Regular));
+    for (from, edit) in [(&altered, more), (&then, |columns| columns.swap(2, 3))] {
+        assert_eq!(recreated(from, edit).unwrap_err().reason, Reason::Level);
+        let notes = recreated(&run(from.clone(), &[Entry::LevelRaised(Level::FOUR)]), edit).unwrap();
+        assert!(notes.concat().contains("all rows are rewritten"), "{notes:?}");
+    }
     // A key column with an ID that the earlier table never used is not an added column.
     let (mut keys_only, mut moved) = (simple_table("ks", "a"), simple_table("ks", "a"));
     keys_only.columns.truncate(2);

@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use super::claims::replacing_old_rows;
 use super::proposal::{Proposal, ProposalId};
 use super::proposer::Proposer;
 use super::{SerialRequest, SerialResult};
@@ -150,6 +151,7 @@ impl<H: Host> Context<'_, H> {
         let request_id = &request_id(self.host.id(), stamp);
         let context = WriteContext { table: &table.table, stamp, default_timestamp: None, request_id };
         let (mutation, warnings) = self.build_mutation(&context, key.clone(), deletions_first(changes, stamp)?)?;
+        let mutation = replacing_old_rows(self.state, (&request.read, page), mutation, stamp);
         let mut encoded = Vec::new();
         encode_mutation(&mutation, &mut encoded);
         // The proposal repeats the key.

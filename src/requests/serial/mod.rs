@@ -18,6 +18,7 @@
 //! ballot, and within the commit window · a write is reported as applied only after its commit.
 
 mod acceptor;
+mod claims;
 mod combine;
 mod early_read;
 mod partitions;

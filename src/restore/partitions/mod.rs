@@ -1,7 +1,7 @@
 //! The decisions of a rewind of single partitions, and the comparison of a partition at two times.
 //!
 //! ```text
-//!   columns    which columns of the old table are columns of the present one
+//!   columns    the tables whose partitions can be rewound
 //!   rows       a partition's visible rows, and the differences between two such sequences
 //!   rewrite    the mutations that replace a partition by its old rows
 //! ```
@@ -13,8 +13,10 @@ mod columns;
 mod rewrite;
 mod rows;
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;
 
-pub use columns::{ColumnMatch, check_rewindable};
+pub use crate::model::column_match::ColumnMatch;
+pub use columns::check_rewindable;
 pub use rewrite::{Rewrite, RewriteSize, newest_timestamp};
+pub(super) use rows::with_timestamp;
 pub use rows::{KeyedRow, RowChange, VisibleRows, compare, visible};

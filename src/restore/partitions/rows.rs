@@ -23,7 +23,7 @@ pub fn visible(row: Row, columns: &LiveColumns, now_s: i64) -> Option<Row> {
 }
 
 /// Sets the timestamp of the marker and of every cell.
-pub(super) fn with_timestamp(mut row: Row, timestamp: Timestamp) -> Row {
+pub(crate) fn with_timestamp(mut row: Row, timestamp: Timestamp) -> Row {
     if let Some(marker) = &mut row.marker {
         marker.timestamp = timestamp;
     }

@@ -20,7 +20,7 @@ use crate::model::{
 /// Some generated cells have expired by then, and others have not.
 const NOW_S: i64 = 100;
 
-struct Fragments(std::vec::IntoIter<Fragment<EncodedRow>>);
+pub(crate) struct Fragments(pub(crate) std::vec::IntoIter<Fragment<EncodedRow>>);
 
 impl Stream<EncodedRow> for Fragments {
     fn next(&mut self) -> crate::Result<Option<Fragment<EncodedRow>>> {
@@ -28,7 +28,7 @@ impl Stream<EncodedRow> for Fragments {
     }
 }
 
-fn fragments(model: &Naive) -> Vec<Fragment<EncodedRow>> {
+pub(crate) fn fragments(model: &Naive) -> Vec<Fragment<EncodedRow>> {
     let encode = |fragment: Fragment<Row>| match fragment {
         Fragment::Partition(PartitionHeader { key, deletion, static_row }) => {
             let static_row = static_row.as_ref().map(EncodedRow::encode);
@@ -165,15 +165,19 @@ fn table(id: u128, others: &[(u32, &str, Type)]) -> Table {
 }
 
 #[test]
-fn another_table_id_needs_the_same_numbers_names_and_types() {
+fn another_table_id_needs_the_same_names_and_types() {
     // Column 2 was dropped earlier, and its cells may still be in old files.
     let old = table(1, &[(3, "a", Type::Int), (4, "b", Type::Int)]);
     let matched = ColumnMatch::of(&old, &table(2, &[(2, "new", Type::Text), (3, "a", Type::Int)])).unwrap();
     assert_eq!(matched.shared, LiveColumns::from_iter([ColumnId(1), ColumnId(3)]));
     assert_eq!((matched.added, matched.dropped), (vec!["new".to_owned()], vec!["b".to_owned()]));
-    for other in [(3, "b", Type::Int), (3, "a", Type::Text), (2, "a", Type::Int)] {
+    for other in [(3, "b", Type::Int), (3, "a", Type::Text)] {
         assert!(ColumnMatch::of(&old, &table(2, &[other])).unwrap_err().contains("column a"));
     }
+    let swapped = ColumnMatch::of(&old, &table(2, &[(2, "b", Type::Int), (3, "a", Type::Int)])).unwrap();
+    assert_eq!((swapped.ids[&ColumnId(4)], swapped.keeps_ids(5)), (ColumnId(2), false));
+    let truncated = ColumnMatch::of(&old, &table(2, &[(4, "b", Type::Int), (5, "a", Type::Int)])).unwrap();
+    assert!(truncated.keeps_ids(5) && truncated.dropped == ["a"], "it was dropped and added again");
     let mut rekeyed = table(2, &[]);
     rekeyed.columns[0].ty = Type::Text;
     assert!(ColumnMatch::of(&old, &rekeyed).unwrap_err().contains("primary key"));

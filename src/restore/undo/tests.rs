@@ -14,8 +14,8 @@ use crate::metadata::{
     RewoundTable, Right, TopologyChange, Verdict, apply, birth_at,
 };
 use crate::model::{
-    ColumnDefinition, CreateKeyspace, CreateTable, DropKeyspace, DropTable, NodeId, TableOptions, TruncateTable, Vnode,
-    VnodeBits,
+    ColumnDefinition, ColumnKind, CreateKeyspace, CreateTable, DropKeyspace, DropTable, NodeId, TableOptions,
+    TruncateTable, Vnode, VnodeBits,
 };
 use crate::ring::Zone;
 
@@ -164,16 +164,18 @@ fn an_undo_is_conditional_and_ends_only_when_its_tasks_or_its_table_do() {
 }
 
 #[test]
-fn a_table_that_numbers_its_columns_otherwise_or_counts_is_refused() {
+fn columns_must_match_in_name_and_type_and_counters_are_not_merged() {
     let (a, b) = (("a", Type::Int), ("b", Type::Int));
     let before = with_table(&[a.clone(), b.clone()]);
     let refusal =
         |regular: &[(&str, Type)]| planned(&before, &after(&before, &[drop_table(), create(LIVE, regular)])).err();
     assert_eq!(refusal(&[a.clone(), b.clone()]), None);
     assert_eq!(refusal(&[a.clone(), b.clone(), ("c", Type::Text)]), None);
-    assert!(refusal(&[b, a.clone()]).unwrap().ends_with("column number 2 was a int, and is b int"));
-    assert!(refusal(&[a.clone(), ("b", Type::Text)]).unwrap().ends_with("column number 3 was b int, and is b text"));
-    assert!(refusal(&[a]).unwrap().ends_with("column number 3 was b int, and does not exist now"));
+    assert!(refusal(&[b.clone(), a.clone()]).unwrap().contains("level 4"));
+    let swapped = after(&before, &[Entry::LevelRaised(Level::FOUR), drop_table(), create(LIVE, &[b, a.clone()])]);
+    assert!(planned(&before, &swapped).unwrap().renumbered.contains_key(&LIVE));
+    assert!(refusal(&[a.clone(), ("b", Type::Text)]).unwrap().ends_with("column b int has become b text"));
+    assert!(refusal(&[a]).unwrap().contains("lacks column b int"));
 
     let counters = with_table(&[("n", Type::Counter)]);
     assert!(planned(&counters, &after(&counters, &[truncate(LIVE)])).unwrap_err().contains("has counters"));

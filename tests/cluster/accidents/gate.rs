@@ -3,6 +3,8 @@
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, copy_bidirectional};
@@ -10,7 +12,10 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use crate::wait::until;
+use crate::wait::{until, until_within};
+
+/// For a command whose requests each wait for a check.
+const BEGIN_PATIENCE: Duration = Duration::from_secs(300);
 
 /// A method, and a part of the path.
 pub type Requests = (&'static str, &'static str);
@@ -26,6 +31,9 @@ struct State {
     held: watch::Sender<Option<Requests>>,
     /// The kind of the last request that had to wait.
     waiting: Mutex<Option<Requests>>,
+    /// The number of requests so far, and how many of the first ones are never held.
+    arrived: AtomicU64,
+    exempt: AtomicU64,
 }
 
 impl Gate {
@@ -33,7 +41,13 @@ impl Gate {
         assert!(server.ip().is_loopback(), "the S3 server {server} is not on loopback");
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
         let endpoint = format!("http://{}", listener.local_addr().unwrap());
-        let state = Arc::new(State { server, held: watch::Sender::new(None), waiting: Mutex::new(None) });
+        let state = Arc::new(State {
+            server,
+            held: watch::Sender::new(None),
+            waiting: Mutex::new(None),
+            arrived: 0.into(),
+            exempt: 0.into(),
+        });
         let shared = state.clone();
         let task = tokio::spawn(async move {
             loop {
@@ -56,6 +70,21 @@ impl Gate {
         .await;
     }
 
+    /// Holds back these requests from when `has_begun` is true. Each earlier one passes after a check.
+    pub async fn hold_from(&self, requests: Requests, what: &str, has_begun: impl AsyncFn() -> bool) {
+        self.state.held.send_replace(Some(requests));
+        until_within(BEGIN_PATIENCE, what, async || {
+            let arrived = self.state.arrived.load(Ordering::SeqCst);
+            if has_begun().await {
+                return Ok(());
+            }
+            self.state.exempt.store(arrived, Ordering::SeqCst);
+            self.state.held.send_replace(Some(requests));
+            Err("it has not begun")
+        })
+        .await;
+    }
+
     pub fn release(&self) {
         self.state.held.send_replace(None);
     }
@@ -74,8 +103,10 @@ async fn relay(client: TcpStream, state: Arc<State>) -> io::Result<()> {
     if client.read_line(&mut line).await? == 0 {
         return Ok(());
     }
+    let number = state.arrived.fetch_add(1, Ordering::SeqCst);
     let may_pass = |held: &Option<Requests>| {
-        let is_held = held.is_some_and(|(method, path)| line.starts_with(method) && line.contains(path));
+        let is_held = held.is_some_and(|(method, path)| line.starts_with(method) && line.contains(path))
+            && number >= state.exempt.load(Ordering::SeqCst);
         if is_held {
             *state.waiting.lock() = *held;
         }

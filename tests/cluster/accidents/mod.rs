@@ -9,6 +9,7 @@
 //! The other files are tests. Those named `*_at_each_step` kill a node at a few steps. `.ci/run soak accidents` kills
 //! each node at each step, and `.ci/run soak accidents-moto` does so with an independent S3 server.
 
+mod conflicts;
 mod disaster;
 mod gate;
 pub mod ledger;
@@ -17,6 +18,7 @@ mod operator;
 mod partition_contents;
 mod partitions;
 mod reader;
+mod recreated;
 mod removals;
 mod scene;
 mod tables;

@@ -30,8 +30,18 @@ async fn event(scene: &Scene, part: &str) -> String {
 async fn undo(scene: &mut Scene, event: &str, planning_victim: Option<u32>, kills_all: bool) -> i64 {
     scene.command = format!("undo {event} --yes");
     let (operator, command) = (scene.operator.clone(), scene.command.clone());
+    let start_us = now_us();
     let steps = async {
         scene.interrupt(PLANNING, planning_victim).await;
+        // The plan reads SSTables too, to compare the rows.
+        let client = scene.site.cluster.client().await;
+        let is_loading = async || {
+            client
+                .restore_report(None)
+                .await
+                .is_ok_and(|report| report.catching_up.iter().any(|it| it.began_us > start_us))
+        };
+        scene.gate.hold_from(LOADING.1, "the undo has begun", is_loading).await;
         scene.interrupt(LOADING, None).await;
         let loading_us = now_us();
         if kills_all {
@@ -68,7 +78,7 @@ fn check_coverage(application: &Application, (from_us, to_us): (i64, i64)) {
 
 async fn check_side_tables(scene: &Scene) {
     let (cluster, other) = (&scene.site.cluster, event(scene, "shop.other was dropped").await);
-    expect(cluster, &format!("undo {other} --yes"), 1, &["column number 2 was a bigint, and is b text"]).await;
+    expect(cluster, &format!("undo {other} --yes"), 1, &["lacks column a bigint"]).await;
     expect(cluster, "undo 0 --plan", 1, &["there is no event"]).await;
     let gone = event(scene, "shop.gone was dropped").await;
     expect(cluster, &format!("undo {gone} --yes"), 0, &["is complete"]).await;

@@ -26,7 +26,7 @@ const INDEX_PROBES: usize = 4;
 
 /// A step of a command, and the requests to the bucket without which it cannot end.
 #[derive(Clone, Copy)]
-pub struct Step(&'static str, Requests);
+pub struct Step(&'static str, pub Requests);
 
 pub const PLANNING: Step = Step("planning", ("GET", "/part/"));
 /// A rewind is planned, and about to enter the metadata log.

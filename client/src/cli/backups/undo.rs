@@ -1,13 +1,14 @@
 //! `trefoil undo`: brings back what a TRUNCATE or DROP removed, and keeps the writes made since.
 
-use clap::Args;
+use clap::{Args, ValueEnum};
 use serde_json::{Value as Json, json};
 use trefoil::model::Stamp;
 use trefoil_client::Client;
-use trefoil_proto::v1::{ListEventsRequest, UndoPlan, UndoRequest};
+use trefoil_proto::v1::{ListEventsRequest, UndoBegan, UndoMerge, UndoPlan, UndoRequest};
 use uuid::Uuid;
 
 use super::live_load::{LoadOptions, once_archived, show_download};
+use super::overlaps::Overlaps;
 use super::restore::{Found, POLL_INTERVAL, POLLS_WITHOUT_RESTORE, catching_up, plan_json, wait};
 use crate::cli::connection::global::Global;
 use crate::cli::terminal::error::Result;
@@ -17,8 +18,9 @@ use crate::cli::terminal::output::{self, Align, bytes, count};
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Takes the ID of a TRUNCATE, DROP TABLE or DROP KEYSPACE from the event log. The old rows are merged
-into the table of the same name, which stays open; later updates and deletions win. A table that
-does not exist is restored. The nodes continue if this command is interrupted. See docs/restore.md.
+into the table of the same name, which stays open; later updates and deletions win. Live rows that
+conflict with old ones stay as they are, and are listed. A table that does not exist is restored.
+The nodes continue if this command is interrupted. See docs/restore.md.
 
 Examples (find the event, and follow an undo):
   trefoil events --topic command
@@ -30,6 +32,9 @@ pub struct Undo {
     /// Undo even if tombstones written since the event may have been purged, so that deleted rows may return
     #[arg(long)]
     accept_purged_deletes: bool,
+    /// Which live rows may gain old values; the others stay as they are
+    #[arg(long, value_enum, value_name = "ROWS", default_value = "plain")]
+    merge: Merge,
     /// Require only these regions to have archived the event; writes acknowledged elsewhere may be missing
     #[arg(long, value_name = "REGION,...", value_delimiter = ',')]
     from_regions: Vec<String>,
@@ -37,22 +42,46 @@ pub struct Undo {
     load: LoadOptions,
 }
 
+#[derive(Debug, Clone, Copy, ValueEnum)]
+enum Merge {
+    /// No live row
+    None,
+    /// Rows without conditional writes, if the timestamps let the later writes win
+    Plain,
+    /// Rows with conditional writes too, which can mix two claims of one key
+    Conditional,
+    /// All rows, by their timestamps and without comparing them; later writes can be lost
+    All,
+}
+
 impl Undo {
     /// Runs the command.
     pub async fn run(self, global: &Global) -> Result<()> {
         let client = global.connect().await?;
+        let merge = match self.merge {
+            Merge::None => UndoMerge::None,
+            Merge::Plain => UndoMerge::Plain,
+            Merge::Conditional => UndoMerge::Conditional,
+            Merge::All => UndoMerge::All,
+        };
         let mut request = UndoRequest {
             event: self.event.clone(),
             accept_purged_deletes: self.accept_purged_deletes,
             bytes_per_s: self.load.bytes_per_s(),
             from_regions: self.from_regions.clone(),
+            merge: merge.into(),
         };
         if !self.load.yes {
             let plan = once_archived(|| client.plan_undo(request.clone())).await?;
-            if self.load.plan {
-                return if global.json { output::line(&undo_json(&plan).to_string()) } else { show_plan(&plan) };
+            let overlaps = Overlaps::of(&client, &plan.overlaps).await?;
+            if self.load.plan && global.json {
+                return output::line(&undo_json(&plan, &overlaps).to_string());
             }
             show_plan(&plan)?;
+            overlaps.print()?;
+            if self.load.plan {
+                return Ok(());
+            }
             let preview = format!("trefoil undo {} --plan", self.event);
             output::confirm("Undo?", &preview)?;
             if !plan.purged_tables.is_empty() && !request.accept_purged_deletes {
@@ -61,20 +90,34 @@ impl Undo {
             }
         }
         let began = once_archived(|| client.run_undo(request.clone())).await?;
+        self.follow(&client, began, global).await
+    }
+
+    /// Reports an undo that has begun, and waits for it.
+    async fn follow(&self, client: &Client, began: UndoBegan, global: &Global) -> Result<()> {
+        let counters = Uuid::from_slice(&began.counter_restore).ok();
         let (restore, plan) = (Uuid::from_slice(&began.restore).unwrap_or_default(), began.plan.unwrap_or_default());
         self.load.warn(&warnings(&plan));
+        let overlaps = Overlaps::of(client, &plan.overlaps).await?;
+        if !global.json {
+            overlaps.print()?;
+        }
+
         let mut pending = Vec::new();
         if !self.load.no_wait {
             let since_us = plan.event_us;
-            wait(restore, async || look(&client, restore, since_us).await).await?;
-            pending = catching_up(&client, restore).await;
+            for load in counters.into_iter().chain([restore]) {
+                wait(load, async || look(client, load, since_us).await).await?;
+            }
+            pending = catching_up(client, restore).await;
         }
         let tables = plan.restore.as_ref().map_or(0, |restore| restore.tables.len());
         output::line(&match (global.json, self.load.no_wait) {
             (true, _) => json!({
                 "restore": restore.to_string(), "state": if self.load.no_wait { "running" } else { "done" },
                 "event": plan.event, "tables": tables, "catching_up": pending, "rights": plan.rights,
-                "warnings": warnings(&plan),
+                "warnings": warnings(&plan), "overlaps": overlaps.json(),
+                "counter_restore": counters.map(|id| id.to_string()),
             })
             .to_string(),
             (false, true) => format!("undo {restore} started; follow it with `trefoil restore status {restore}`"),
@@ -109,7 +152,10 @@ fn warnings(plan: &UndoPlan) -> Vec<String> {
         )
     });
     let others = plan.restore.iter().flat_map(|restore| restore.warnings.iter().chain(&restore.absent));
-    purged.chain(others.cloned()).collect()
+    let unchecked = (!plan.compared && !plan.merged_tables.is_empty()).then(|| {
+        "the rows were not compared: old values and deletions with higher timestamps override later writes".to_owned()
+    });
+    purged.chain(unchecked).chain(others.cloned()).collect()
 }
 
 fn show_plan(plan: &UndoPlan) -> Result<()> {
@@ -130,7 +176,7 @@ fn show_plan(plan: &UndoPlan) -> Result<()> {
     show_download(&restore)
 }
 
-fn undo_json(plan: &UndoPlan) -> Json {
+fn undo_json(plan: &UndoPlan, overlaps: &Overlaps<'_>) -> Json {
     let mut all = plan_json(&plan.restore.clone().unwrap_or_default());
     all["event"] = json!(plan.event);
     all["statement"] = json!(plan.statement);
@@ -138,5 +184,6 @@ fn undo_json(plan: &UndoPlan) -> Json {
     all["merged_tables"] = json!(plan.merged_tables);
     all["purged_tables"] = json!(plan.purged_tables);
     all["rights"] = json!(plan.rights);
+    all["overlaps"] = overlaps.json();
     all
 }

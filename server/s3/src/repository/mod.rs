@@ -15,6 +15,7 @@
 //!     partitions      a list of its partitions
 //!     origins         the earlier loads whose data a backup lacks; origin_plan finds their objects
 //!     markers         which origins must be kept, and the holds on them
+//!     undo            the old tables of a planned undo, and the conditional writes since
 //!     seed            one replica's copy, for loading a new region
 //!     sizes           what the SSTables and logs in the bucket take
 //!     verify          checks that a backup is intact
@@ -54,6 +55,7 @@ mod sizes;
 mod sweep;
 #[cfg(test)]
 mod tests;
+mod undo;
 mod verify;
 
 use std::path::PathBuf;
@@ -84,6 +86,8 @@ pub use self::read::{Contents, TableAt};
 pub use self::selection::When;
 #[doc(hidden)]
 pub use self::sizes::Sizes;
+#[doc(hidden)]
+pub use self::undo::UndoSource;
 pub use self::verify::{Thoroughness, Verified};
 use crate::{Below, Class, Error, ObjectStore, Result};
 

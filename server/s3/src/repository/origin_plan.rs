@@ -10,6 +10,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use prost::Message;
 use trefoil::model::{KeyspaceId, NodeId, Stamp, TableId};
+use trefoil::unstable::adapt::Adapter;
 use trefoil::unstable::archive::EMPTY_BACKUP;
 use trefoil::unstable::events::Removed;
 use trefoil::unstable::extras::ChunkRun;
@@ -80,6 +81,8 @@ pub(super) struct OriginPlan {
     pub(super) salvage: Vec<ChunkRun>,
     /// For each table that was loaded, its ID in the origin.
     pub(super) sources: BTreeMap<TableId, TableId>,
+    /// By those IDs in the origin.
+    pub(super) adapters: BTreeMap<TableId, Adapter>,
 }
 
 impl OriginPlan {
@@ -109,6 +112,7 @@ impl OriginPlan {
         let source = |table: &v1::RestoreTable| Some((TableId(id(&table.table)?), TableId(id(&table.source)?)));
         let logs = record.logs.iter().map(|log| (NodeId(log.node), log.last_piece)).collect();
         Some(OriginPlan {
+            adapters: Adapter::all_in(&record.adaptations).ok()?,
             location: Location { endpoint, region, bucket, prefix, path_style },
             cluster: id(&order.cluster)?,
             backup: id(&order.backup)?,

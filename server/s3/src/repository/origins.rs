@@ -16,6 +16,7 @@ use trefoil::codec::EncodedRow;
 use trefoil::codec::mutation::table_of;
 use trefoil::model::{Direction, Fragment, KeyspaceId, Merge, Stamp, Stream, TableId, Token, TokenRange};
 use trefoil::sstable::FragmentStream;
+use trefoil::unstable::adapt::Adapter;
 use trefoil::unstable::extras::{ChunkRun, salvaged_mutations};
 use trefoil::unstable::origins::{holds_token, overlap};
 use trefoil::unstable::restore::Findings;
@@ -57,13 +58,20 @@ pub struct OriginTable {
     pub source: TableId,
     /// The tokens that are read, ascending.
     pub tokens: Vec<TokenRange>,
+    /// What the loads between the two tables have changed.
+    pub adapter: Adapter,
 }
 
 impl Repository {
     /// The origins of `tables` at a moment of this repository, which was resolved from all logs.
     #[doc(hidden)]
     pub async fn origins(&self, findings: &Findings, tables: &BTreeSet<TableId>) -> Result<Vec<Origin>> {
-        let all = |table: &TableId| OriginTable { table: *table, source: *table, tokens: vec![TokenRange::ALL] };
+        let all = |table: &TableId| OriginTable {
+            table: *table,
+            source: *table,
+            tokens: vec![TokenRange::ALL],
+            adapter: Adapter::default(),
+        };
         let wanted: Vec<OriginTable> = tables.iter().map(all).collect();
         let mut origins = self.direct_origins(findings, &wanted, None, ORIGINS_MAX).await?;
         let mut next = 0;
@@ -108,6 +116,7 @@ impl Repository {
                     return Err(damaged(&format!("restore {}", needed.restore), reason));
                 };
                 table.source = *source;
+                table.adapter = plan.adapters.get(source).cloned().unwrap_or_default().then(&table.adapter);
             }
             let (repository, elsewhere, moment) = self.read_plan(&plan).await.map_err(|error| plan.explain(error))?;
             let location = elsewhere.or_else(|| location.cloned());
@@ -142,7 +151,8 @@ impl Repository {
 
 /// The tokens of `wanted` that are `needed`.
 fn clip(wanted: &[OriginTable], needed: &BTreeMap<TableId, Vec<TokenRange>>) -> Vec<OriginTable> {
-    let clip = |it: &OriginTable| Some(OriginTable { tokens: overlap(&it.tokens, needed.get(&it.source)?), ..*it });
+    let clip =
+        |it: &OriginTable| Some(OriginTable { tokens: overlap(&it.tokens, needed.get(&it.source)?), ..it.clone() });
     wanted.iter().filter_map(clip).filter(|it| !it.tokens.is_empty()).collect()
 }
 
@@ -163,11 +173,11 @@ impl Origin {
         let batches = self.repository.batch_parts_with(&self.moment, &self.moment.logs(), before_removal).await?;
         let mut salvaged = self.salvaged().await?;
         let mut readers = Vec::new();
-        for OriginTable { source, tokens, .. } in &self.tables {
+        for OriginTable { source, tokens, adapter, .. } in &self.tables {
             // A salvage can restore a table that did not exist at its point in time.
             let keyspace = self.moment.state.table(*source).map_or(KeyspaceId(0), |table| table.keyspace);
             let reader = TableAt::new(&self.repository, &self.moment, (keyspace, *source), runtime.clone());
-            let mut reader = reader.completing(&batches);
+            let mut reader = reader.completing(&batches).adapted(adapter.clone());
             reader.batch_parts.extend(salvaged.remove(source).unwrap_or_default());
             reader.copies = reader.copies.within(tokens);
             reader.only = Some(tokens.clone());
@@ -219,6 +229,14 @@ impl TableAt {
     #[must_use]
     pub fn with_origins(mut self, origins: Vec<TableAt>) -> TableAt {
         self.origins = origins.into_iter().map(Arc::new).collect();
+        self
+    }
+
+    /// Makes [`TableAt::rows`] and a reader of partitions adapt the table and its origins.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn adapted(mut self, adapter: Adapter) -> TableAt {
+        self.adapter = adapter;
         self
     }
 

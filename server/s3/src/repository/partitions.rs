@@ -13,6 +13,7 @@ use trefoil::codec::{CheckedRecord, EncodedRow};
 use trefoil::memtable::Memtable;
 use trefoil::model::{Direction, Merge, NodeId, PartitionKey, ReadCost, Slice, Token, TokenRange};
 use trefoil::sstable::{Access, FragmentStream, Sstable};
+use trefoil::unstable::adapt::Adapter;
 
 use super::TableAt;
 use super::runs::Run;
@@ -60,6 +61,7 @@ pub struct PartitionAt {
     files: Vec<Arc<Sstable>>,
     logs: Arc<Memtable>,
     origins: Vec<PartitionAt>,
+    adapter: Adapter,
 }
 
 impl PartitionReader {
@@ -105,7 +107,13 @@ impl PartitionReader {
         self.next += keys.len();
         let partition = |key: PartitionKey| -> Result<PartitionAt> {
             let files = self.files_of(key.token()).map(|file| self.table.sstable(file)).collect::<Result<_>>()?;
-            Ok(PartitionAt { key, files, logs: self.logs.clone(), origins: Vec::new() })
+            Ok(PartitionAt {
+                key,
+                files,
+                logs: self.logs.clone(),
+                origins: Vec::new(),
+                adapter: self.table.adapter.clone(),
+            })
         };
         let mut group: Vec<PartitionAt> = keys.into_iter().map(partition).collect::<Result<_>>()?;
         for (reader, ahead) in &mut self.origins {
@@ -207,6 +215,6 @@ impl PartitionAt {
         for origin in &self.origins {
             sources.push(Box::new(origin.read()?));
         }
-        Ok(Merge::new(sources, Direction::Forward))
+        Ok(Merge::new(sources.into_iter().map(|rows| self.adapter.apply(rows)).collect(), Direction::Forward))
     }
 }

@@ -24,6 +24,7 @@ use trefoil::model::{
     Direction, Fragment, KeyspaceId, Merge, NodeId, ScanRange, Slice, Stream, TableId, TokenRange, Vnode, VnodeBits,
 };
 use trefoil::sstable::{Access, BlockCache, FragmentStream, Sstable};
+use trefoil::unstable::adapt::Adapter;
 use trefoil::unstable::extras::BatchParts;
 use trefoil::unstable::restore::{Extract, TableCopies, both, has_records_through, vnodes_in};
 use trefoil::{Corrupt, Error, Result};
@@ -61,6 +62,7 @@ pub struct TableAt {
     pub(super) origins: Vec<Arc<TableAt>>,
     /// If it is such an origin: the tokens that are read.
     pub(super) only: Option<Vec<TokenRange>>,
+    pub(super) adapter: Adapter,
 }
 
 /// How much files have of some tokens. The files stay open for as long as this is held.
@@ -100,6 +102,7 @@ impl TableAt {
             batch_parts: Vec::new(),
             origins: Vec::new(),
             only: None,
+            adapter: Adapter::default(),
         }
     }
 

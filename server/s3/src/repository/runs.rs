@@ -40,7 +40,7 @@ impl TableAt {
     /// The same, in runs of about `run_bytes`.
     pub(super) fn rows_in_runs(self: &Arc<Self>, range: TokenRange, run_bytes: u64) -> FragmentStream {
         let own = InRuns { table: self.clone(), run_bytes, left: Some(range), present: None, failed: None };
-        self.finish_rows(range, Box::new(own))
+        self.adapter.apply(self.finish_rows(range, Box::new(own)))
     }
 }
 

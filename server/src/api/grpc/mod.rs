@@ -141,6 +141,7 @@ pub(crate) fn routes(
     let memory = lane.shared().admission.memory().clone();
     let cql = cql::CqlService { lane: lane.clone(), admin: admin.clone(), prepared };
     let partitions = partition_rewind::PartitionRewindService(admin.clone(), lane.clone());
+    let undo = undo::UndoService(admin.clone(), lane.clone());
     let mut routes = RoutesBuilder::default();
     routes
         .add_service(limited!(DataServer::new(data::DataService::new(lane, cql.clone()))))
@@ -163,7 +164,7 @@ pub(crate) fn routes(
         .add_service(limited!(DrillsServer::new(drill::DrillsService(admin.clone()))))
         .add_service(limited!(SettingsServer::new(settings::SettingsService(admin.clone()))))
         .add_service(limited!(BundleServer::new(settings::BundleService(admin.clone()))))
-        .add_service(limited!(UndoServer::new(undo::UndoService(admin.clone()))))
+        .add_service(limited!(UndoServer::new(undo)))
         .add_service(limited!(RingServer::new(ring::RingService(admin.clone()))))
         .add_service(limited!(ClockServer::new(clock::ClockService(admin.clone()))))
         .add_service(limited!(UpgradeServer::new(upgrade::UpgradeService(admin.clone()))))

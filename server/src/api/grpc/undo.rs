@@ -9,18 +9,22 @@ use trefoil_proto::v1::undo_server::Undo;
 use super::guard;
 use super::service::{apply, service};
 use crate::admin::Admin;
+use crate::admin::undo::Undoing;
+use crate::coordinate::{BlockingLane, Lane};
 
-pub(super) struct UndoService(pub(super) Arc<Admin>);
+pub(super) struct UndoService(pub(super) Arc<Admin>, pub(super) Arc<Lane>);
 
 #[apply(service!)]
 impl Undo for UndoService {
     async fn plan_undo(&self, request: Request<v1::UndoRequest>) -> Result<Response<v1::UndoPlan>, Status> {
         let (call, request) = guard::open(request)?;
-        self.0.plan_undo(&call, request).await.map(Response::new)
+        let undoing = Undoing { admin: &self.0, caller: &call, request };
+        undoing.plan(BlockingLane::new(self.1.clone())).await.map(Response::new).map_err(v1::Error::into_status)
     }
 
     async fn run_undo(&self, request: Request<v1::UndoRequest>) -> Result<Response<v1::UndoBegan>, Status> {
         let (call, request) = guard::open(request)?;
-        self.0.run_undo(&call, request).await.map(Response::new)
+        let undoing = Undoing { admin: &self.0, caller: &call, request };
+        undoing.run(BlockingLane::new(self.1.clone())).await.map(Response::new).map_err(v1::Error::into_status)
     }
 }

@@ -37,7 +37,7 @@ impl<'a> LiveRows<'a> {
 
     fn read_page(&mut self) -> Result<(), v1::Error> {
         let read = || self.session.lane.read(self.table, self.key, self.paging.clone(), self.level);
-        let PartitionPage { page, newest } = self.session.retrying(RETRY_MAX, read)?;
+        let PartitionPage { page, newest, .. } = self.session.retrying(RETRY_MAX, read)?;
         let (columns, now_s) = (LiveColumns::of(&self.table.table), page.now_s);
         let mut rows: Vec<KeyedRow> = Vec::with_capacity(page.rows.len() + 1);
         for result in page.rows {

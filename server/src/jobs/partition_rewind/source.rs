@@ -9,6 +9,7 @@ use trefoil::backup::{Coverage, RequiredRegions};
 use trefoil::metadata::ClusterState;
 use trefoil::model::{KeyspaceId, LiveColumns, NodeId, PartitionKey, Stamp, Vnode};
 use trefoil::requests::TableView;
+use trefoil::unstable::adapt::Adaptation;
 use trefoil::unstable::partitions::ColumnMatch;
 use trefoil_proto::convert::key::partition_key;
 use trefoil_proto::v1;
@@ -82,7 +83,7 @@ impl Source {
         let moment = repository.moment_again_of((at, backup), &logs, state_chunk, sources).await.map_err(failed)?;
         let table = TableAt::new(&repository, &Arc::new(moment), (old.keyspace, old.id), Handle::current());
         let origins = repository.origins_at(&plan, old.id, Handle::current()).await.map_err(failed)?;
-        let table = table.completing(&batches).with_origins(origins);
+        let table = table.completing(&batches).with_origins(origins).adapted(Adaptation::renumbering(&matched).into());
         Ok(Source {
             reader: PartitionReader::new(Arc::new(table), keys),
             columns: matched.shared,

@@ -42,6 +42,7 @@ pub(super) async fn plan(
             *total = (total.0 + count, total.1.saturating_add(bytes));
         }
         let mut record = v1::RestoreRecord { origins: Vec::new(), ..origin.record().clone() };
+        record.adaptations.clear();
         if let Some(order) = &mut record.order {
             order.place = Some(origin.location.as_ref().map_or_else(|| own.clone(), place));
             order.tables.clear();

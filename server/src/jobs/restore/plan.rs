@@ -336,6 +336,7 @@ fn record(
         salvage: moment.salvage().map(extras::salvaged_logs),
         instant: false,
         no_hold: false,
+        adaptations: Bytes::new(),
         origins,
     }
 }

@@ -1,17 +1,21 @@
 //! Plans a rewind of live tables, or its undo. From its first metadata entry on it runs as a restore.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use prost::Message;
 use tonic::Code;
 use trefoil::metadata::{ClusterState, Level, Refusal, RestoredTable, Rewind, RewindPhase, RewoundTable};
 use trefoil::model::{Stamp, Table, TableId};
+use trefoil::unstable::adapt::Adaptation;
 use trefoil::unstable::restore::{Reached, RemovalTimes, Selection, Wanted};
 use trefoil_proto::v1;
 use trefoil_s3::repository::{Moment, Repository};
 use uuid::Uuid;
 
+use super::instant::record_in;
 use super::plan::{failed, id, invalid, plan_load};
 use super::target::RewindTarget;
 use crate::archive::Archive;
@@ -162,7 +166,7 @@ impl RewindPlanner {
         live.iter().try_for_each(|table| state.not_loading(table.id)).map_err(refused)?;
         let moment = self.moment(&goal).await?;
         let mut warnings = self.target.warnings(&goal.names, Some(&moment.state));
-        let (mut rewound, mut loads) = (Vec::new(), Vec::new());
+        let (mut rewound, mut loads, mut adaptations) = (Vec::new(), Vec::new(), BTreeMap::new());
         for (named, live) in goal.names.iter().zip(&live) {
             let (keyspace, name) = named;
             let table = find(&moment.state, named, "there was no such table at that time").map_err(|mut error| {
@@ -174,8 +178,10 @@ impl RewindPlanner {
             let Some(of) = moment.state.keyspace(table.keyspace) else {
                 return Err(precondition(format!("there was no keyspace {keyspace} at that time")));
             };
-            let notes = state.check_rewound_columns((&*table, next_column), live, goal.successor(table.id)? == live.id);
-            warnings.extend(notes.map_err(refused)?);
+            let fit = state.check_rewound_columns((&*table, next_column), live, goal.successor(table.id)? == live.id);
+            let (notes, renumbered) = fit.map_err(refused)?;
+            warnings.extend(notes);
+            adaptations.extend(renumbered.map(|matched| (table.id, Adaptation::renumbering(&matched))));
             let new = TableId(Uuid::new_v4());
             rewound.push(RewoundTable {
                 keyspace: live.keyspace,
@@ -196,6 +202,7 @@ impl RewindPlanner {
         let selection = Selection::of_sources(loads);
         let (record, mut load) =
             plan_load(&self.repository, self.place.clone(), &moment, &selection, state, goal.bytes_per_s).await?;
+        let record = with_adaptations(&record, adaptations);
         load.warnings.extend(warnings);
         if goal.is_instant {
             load.warnings.extend(self.repository.index_warnings(&moment.manifest, &selection).await.map_err(failed)?);
@@ -233,6 +240,10 @@ pub(crate) async fn hold_for_undo(archive: &Archive, rewind: &Rewind) -> Result<
     // The rewind's own ID names the hold on the backup that it loads.
     let hold = Uuid::from_u128(!rewind.id.as_u128());
     archive.repository.hold(hold, backup, until).await.map_err(|error| no_undo(error.to_string()))
+}
+
+fn with_adaptations(plan: &Bytes, adaptations: BTreeMap<TableId, Adaptation>) -> Bytes {
+    v1::RestoreRecord { adaptations: Adaptation::encode_all(adaptations), ..record_in(plan) }.encode_to_vec().into()
 }
 
 fn find(state: &ClusterState, (keyspace, name): &(String, String), missing: &str) -> Result<Arc<Table>, v1::Error> {

@@ -52,7 +52,9 @@ impl Extras<'_> {
         let job = self.job;
         // Only a plan that fixes the logs gives all replicas the same batches.
         let Some(logs) = &job.logs else { return Ok(()) };
-        let mut load = ExtraLoad::new(&job.context.store, &job.order.tables, &job.owned).within(&logs.only);
+        let mut load = ExtraLoad::new(&job.context.store, &job.order.tables, &job.owned)
+            .within(&logs.only)
+            .adapting(&logs.adapters);
         job.proceed(&mut clock::now())?;
         self.batch_parts(logs)?.load(&mut load)?;
         for run in self.salvage().unwrap_or_default() {

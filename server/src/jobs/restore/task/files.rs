@@ -82,9 +82,10 @@ impl<'a> Files<'a> {
 
     /// All that a merge reads of a range.
     fn stream(&self, range: TokenRange) -> Result<FragmentStream> {
+        let files = self.load.adapter.apply(self.at.files(range));
         match self.staged {
-            Some(staged) => staged.merged_with(self.load.table, range, self.at.files(range)),
-            None => Ok(self.at.files(range)),
+            Some(staged) => staged.merged_with(self.load.table, range, files),
+            None => Ok(files),
         }
     }
 

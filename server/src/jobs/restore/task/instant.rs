@@ -24,7 +24,7 @@ use trefoil_s3::{Limits, ObjectFiles, Whereabouts};
 use super::budget::LARGE_STEPS;
 use super::extras::Extras;
 use super::files::Files;
-use super::job::{Failure, Job};
+use super::job::{Failure, Job, Work};
 use super::logs::Logs;
 use crate::disk_space::DiskSpace;
 
@@ -77,6 +77,7 @@ pub(super) fn load(job: &Job, logs: &Logs<'_>, extras: &Extras<'_>, files: &[Fil
         logs.load()?;
         extras.load()?;
     }
+    load_adapted(job, logs.loads, files)?;
     let checkpoint = job.notes.lock().clone();
     let hydration =
         Hydration::new(logs.point, logs.loads, &checkpoint, Arc::new(Objects::connect(job, extras.moment)?))?;
@@ -96,6 +97,16 @@ pub(super) fn load(job: &Job, logs: &Logs<'_>, extras: &Extras<'_>, files: &[Fil
     on_threads(LARGE_STEPS, &|| steps.work());
     let failure = steps.failure.into_inner().or_else(|| progress.instant.damage.lock().clone());
     failure.map_or_else(|| job.note(|checkpoint| checkpoint.is_done = true).map_err(Failure::from), Err)
+}
+
+/// A base serves the backup's files as they are, so tables that need an adapter are loaded before they open.
+fn load_adapted(job: &Job, loads: &[TableLoad], files: &[Files<'_>]) -> Result<(), Failure> {
+    let mut work = Vec::new();
+    for (_, files) in loads.iter().zip(files).filter(|(load, _)| !load.adapter.is_identity()) {
+        work.extend(files.steps().into_iter().map(|step| Work::Files(files, step)));
+    }
+    job.task.progress.steps.fetch_add(work.len() as u64, Ordering::Relaxed);
+    job.all(&work)
 }
 
 /// Once the tables have taken writes, a restore that does not fit could no longer be cancelled.

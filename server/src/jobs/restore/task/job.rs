@@ -17,8 +17,9 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use parking_lot::Mutex;
 use trefoil::Error;
 use trefoil::metadata::ClusterState;
-use trefoil::model::Instant;
+use trefoil::model::{Instant, TableId};
 use trefoil::store::Staged;
+use trefoil::unstable::adapt::Adapter;
 use trefoil::unstable::restore::{Checkpoint, CheckpointFile, Owned, Step, TableLoad, chunks_to_replay};
 use trefoil_s3::repository::{Moment, Repository};
 use trefoil_s3::{Class, Limits};
@@ -140,10 +141,11 @@ impl Job {
         let (point, Order { backup, through, .. }) = (moment.point(), &self.order);
         let extras = Extras { job: self, repository, moment };
         let (tables, owned) = extras.tables_at_time();
-        let loads = TableLoad::all(point, &tables, &owned).map_err(|source| Failure {
+        let mut loads = TableLoad::all(point, &tables, &owned).map_err(|source| Failure {
             reason: format!("backup {backup} has no table with ID {source} at {through}"),
             retry: false,
         })?;
+        loads.iter_mut().for_each(|load| load.adapter = self.adapter(load.source));
         if self.is_undo {
             return self.load_undo(repository, moment, &loads, origins);
         }
@@ -164,6 +166,11 @@ impl Job {
         extras.load()?;
         self.note(|notes| notes.is_done = true)?;
         Ok(())
+    }
+
+    /// The adapter of a table, by its ID in the backup.
+    pub(super) fn adapter(&self, source: TableId) -> Adapter {
+        self.logs.as_ref().and_then(|logs| logs.adapters.get(&source)).cloned().unwrap_or_default()
     }
 
     fn clipped(&self, load: TableLoad) -> TableLoad {

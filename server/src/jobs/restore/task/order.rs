@@ -7,6 +7,7 @@ use bytes::Bytes;
 use prost::Message;
 use trefoil::metadata::ClusterState;
 use trefoil::model::{NodeId, Stamp, TableId, TokenRange};
+use trefoil::unstable::adapt::Adapter;
 use trefoil::unstable::events::Removed;
 use trefoil::unstable::extras::ChunkRun;
 use trefoil::unstable::restore::Owned;
@@ -100,6 +101,8 @@ pub(super) struct PlannedLogs {
     pub(super) origins: Vec<Location>,
     /// In the task of an origin: the tokens that are loaded of each table, by its ID in the backup.
     pub(super) only: BTreeMap<TableId, Vec<TokenRange>>,
+    /// The tables whose data is changed while it is loaded, by their IDs in the backup.
+    pub(super) adapters: BTreeMap<TableId, Adapter>,
 }
 
 /// `None`: an earlier build has planned the restore, which fixed nothing.
@@ -128,6 +131,7 @@ impl PlannedLogs {
             salvaged_loads: record.salvage.as_ref().map(|salvage| salvage.loads.clone()).unwrap_or_default(),
             origins: places.map(location).collect(),
             only: BTreeMap::new(),
+            adapters: Adapter::all_in(&record.adaptations).map_err(|error| error.to_string())?,
             is_instant: record.instant,
         })
     }

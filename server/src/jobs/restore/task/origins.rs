@@ -81,11 +81,13 @@ impl<'a> Origins<'a> {
     fn job_of(&self, number: usize, origin: &Origin) -> Result<Job, Failure> {
         let outer = self.job;
         let (mut tables, mut vnodes, mut only) = (Vec::new(), Vec::new(), BTreeMap::new());
+        let mut adapters = BTreeMap::new();
         for ((source, target), owned) in outer.order.tables.iter().zip(&outer.owned.vnodes) {
             if let Some(table) = origin.tables.iter().find(|table| table.table == *source) {
                 tables.push((table.source, *target));
                 vnodes.push(owned.clone());
                 only.insert(table.source, table.tokens.clone());
+                adapters.insert(table.source, table.adapter.then(&outer.adapter(*source)));
             }
         }
         let (manifest, owned) = (&origin.moment.manifest, Owned { bits: outer.owned.bits, vnodes });
@@ -95,7 +97,7 @@ impl<'a> Origins<'a> {
         let (salvage, before_removal_us) = (origin.record().salvage.clone(), origin.record().before_removal_us);
         let record = v1::RestoreRecord { salvage, before_removal_us, ..v1::RestoreRecord::default() };
         let planned = PlannedLogs::of(&record).map_err(|reason| Failure { reason, retry: false })?;
-        let logs = PlannedLogs { ends: origin.moment.logs(), only, ..planned };
+        let logs = PlannedLogs { ends: origin.moment.logs(), only, adapters, ..planned };
         let file = checkpoint_file(&outer.context, outer.task.restore, number);
         let notes = Mutex::new(resume(file.read()?, order.digest(&owned, Some(&logs.ends)), true));
         Ok(Job {
@@ -119,7 +121,8 @@ impl<'a> Origins<'a> {
             let (mut tables, mut targets) = (Vec::new(), Vec::new());
             for (load, vnodes) in loads.iter().zip(&job.owned.vnodes) {
                 if let Some(table) = origin.tables.iter().find(|table| table.table == load.source) {
-                    tables.push(OriginTable { tokens: overlap(&table.tokens, &load.ranges(vnodes)), ..*table });
+                    let tokens = overlap(&table.tokens, &load.ranges(vnodes));
+                    tables.push(OriginTable { tokens, adapter: table.adapter.then(&load.adapter), ..*table });
                     targets.push(load.table);
                 }
             }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use trefoil::backup::RequiredRegions;
 use trefoil::model::{LiveColumns, Stamp};
+use trefoil::unstable::adapt::{Adaptation, Adapter};
 use trefoil::unstable::partitions::{ColumnMatch, RowChange, VisibleRows, compare};
 use trefoil_proto::convert::row_change;
 use trefoil_s3::repository::{Wanted, When};
@@ -42,7 +43,8 @@ impl GetBackup {
         let is_json = global.json;
         let count = blocking(move || {
             let (table, columns, mut count) = (&*later.table, LiveColumns::of(&later.table), 0_u64);
-            let before = VisibleRows::new(rows.of(&earlier.data), &matched.shared, since.seconds());
+            let before = Adapter::from(Adaptation::renumbering(&matched)).apply(Box::new(rows.of(&earlier.data)));
+            let before = VisibleRows::new(before, &matched.shared, since.seconds());
             let after = VisibleRows::new(rows.of(&later.data), &columns, at.seconds());
             let print = |change: RowChange| -> Result<()> {
                 count += 1;

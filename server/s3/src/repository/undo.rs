@@ -1,0 +1,88 @@
+//! Reads what the comparison before an undo needs: the old tables of its plan, and the conditional writes since.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use tokio::runtime::Handle;
+use trefoil::backup::{PieceHead, Scope};
+use trefoil::model::{KeyspaceId, Stamp, TableId};
+use trefoil::unstable::adapt::Claims;
+use trefoil::unstable::extras::BatchParts;
+use uuid::Uuid;
+
+use super::origin_plan::OriginPlan;
+use super::point_in_time::refused;
+use super::{Moment, Repository, TableAt, decoded, layout};
+use crate::error::AWAIT;
+use crate::{Class, Error, Result};
+
+/// Log chunks that are fetched concurrently.
+const CHUNKS_AT_ONCE: usize = 8;
+
+/// No write to a new table is dated this much before the first log that records the removal, in microseconds.
+const CLOCK_SLACK_US: i64 = 60_000_000;
+
+/// The objects that a planned undo would load.
+#[doc(hidden)]
+pub struct UndoSource {
+    repository: Repository,
+    plan: OriginPlan,
+    moment: Arc<Moment>,
+    batches: BatchParts,
+}
+
+impl UndoSource {
+    /// Resolves the plan of the undo `id` as its tasks will.
+    pub async fn open(repository: Repository, id: Uuid, plan: &Bytes) -> Result<UndoSource> {
+        let plan = OriginPlan::decode(id, plan)?;
+        let before = repository.before(plan.removed);
+        let moment = before.moment_again(plan.at, plan.backup, &plan.logs).await?;
+        let batches = before.batch_parts_with(&moment, &plan.logs, plan.record.before_removal_us.map(Stamp)).await?;
+        Ok(UndoSource { repository, plan, moment: Arc::new(moment), batches })
+    }
+
+    /// The old data of the table `live`, not adapted. Its requests run on the current runtime.
+    pub async fn table(&self, live: TableId) -> Result<TableAt> {
+        let old = self.plan.sources.get(&live).and_then(|source| self.moment.state.table(*source));
+        let old = old.ok_or_else(|| refused(self.plan.backup, format!("it has no old data of table {live}")))?;
+        let before = self.repository.before(self.plan.removed);
+        let origins = before.origins_at(&self.moment, old.id, Handle::current()).await?;
+        let table = TableAt::new(&before, &self.moment, (old.keyspace, old.id), Handle::current());
+        Ok(table.completing(&self.batches).with_origins(origins))
+    }
+
+    /// The rows that conditional writes have changed in `keyspace` from the removal up to `through`. `heirs` gives the
+    /// live tables that may hold the rows of a table. Fails with [`Class::Retry`] until the archive reaches that time.
+    pub async fn claims(
+        &self,
+        keyspace: KeyspaceId,
+        through: Stamp,
+        heirs: impl Fn(TableId) -> Vec<TableId>,
+    ) -> Result<Claims> {
+        let mut reached = self.repository.reach(self.plan.backup, Some(through)).await?;
+        // The logs have all tables, whatever the backup's scope.
+        reached.scope = Scope::Keyspace(keyspace);
+        let complete = match reached.state.keyspace(keyspace) {
+            Some(_) => reached.check_complete(),
+            None => Err("the archive does not have the keyspace yet".to_owned()),
+        };
+        complete.map_err(|reason| Error::new(Class::Retry, AWAIT, layout::backup(self.plan.backup), reason))?;
+
+        let since = Stamp(self.plan.record.before_removal_us.unwrap_or(0).saturating_sub(CLOCK_SLACK_US));
+        let is_recent = |head: &&PieceHead| head.stamps.is_some_and(|(_, highest)| highest > since);
+        let heads = reached.logs.iter().flat_map(|log| &log.pieces).filter(is_recent);
+        let fetches = heads.map(|head| self.repository.piece(head.node, head.number));
+        let mut pieces = stream::iter(fetches).buffer_unordered(CHUNKS_AT_ONCE);
+
+        let mut claims = Claims::default();
+        while let Some(piece) = pieces.try_next().await? {
+            let read = piece.for_each(|logged| match self.moment.state.table(logged.record.table()) {
+                Some(_) => Ok(()),
+                None => heirs(logged.record.table()).into_iter().try_for_each(|live| claims.add(live, &logged.record)),
+            });
+            decoded(&piece.head.key(), read)?;
+        }
+        Ok(claims)
+    }
+}

@@ -1,0 +1,154 @@
+//! Reads the live rows, the old rows and the claims, each only when it is needed. All methods block.
+
+use std::cell::OnceCell;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tonic::Code;
+use trefoil::backup::RequiredRegions;
+use trefoil::coordinator::{Consistency, PagingState};
+use trefoil::model::TableId;
+use trefoil::requests::TableView;
+use trefoil::unstable::adapt::{Adapter, Claims, LiveBatch};
+use trefoil_proto::v1;
+use trefoil_s3::repository::{Repository, TableAt, UndoSource};
+use trefoil_s3::{Limits, S3};
+
+use super::{Order, no_thread, unreadable};
+use crate::clock;
+use crate::coordinate::BlockingLane;
+use crate::jobs::restore::failed;
+use crate::priority::Behind;
+use crate::runtime::ThreadRuntime;
+
+/// How long a page of the live table is retried.
+const PAGE_PATIENCE: Duration = Duration::from_secs(30);
+
+/// How long the archive may take to reach the start of the comparison.
+const ARCHIVE_PATIENCE: Duration = Duration::from_secs(300);
+
+/// The pause before a retry.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+pub(super) struct Inputs<'a> {
+    order: &'a Order,
+    lane: &'a BlockingLane,
+    is_abandoned: &'a dyn Fn() -> bool,
+    source: OnceCell<UndoSource>,
+    claims: OnceCell<Claims>,
+    /// Runs the connections to the bucket.
+    runtime: ThreadRuntime,
+}
+
+impl<'a> Inputs<'a> {
+    pub(super) fn new(
+        order: &'a Order,
+        lane: &'a BlockingLane,
+        is_abandoned: &'a dyn Fn() -> bool,
+    ) -> Result<Inputs<'a>, v1::Error> {
+        let runtime = ThreadRuntime::start_behind("undo-bucket", Behind::Short).map_err(no_thread)?;
+        Ok(Inputs { order, lane, is_abandoned, source: OnceCell::new(), claims: OnceCell::new(), runtime })
+    }
+
+    /// Fails once the caller has left.
+    pub(super) fn proceed(&self) -> trefoil::Result<()> {
+        if (self.is_abandoned)() { Err(trefoil::Error::Stopped) } else { Ok(()) }
+    }
+
+    /// The next partitions of a live table, and where the scan continues.
+    pub(super) fn live_batch(
+        &self,
+        view: &TableView,
+        mut paging: Option<PagingState>,
+    ) -> Result<(LiveBatch, Option<PagingState>), v1::Error> {
+        let is_regional = !self.order.request.from_regions.is_empty();
+        let quorum = if is_regional { Consistency::LocalQuorum } else { Consistency::EachQuorum };
+        // A write at ONE may be on any replica, but one that is down must not stop the undo.
+        let mut level = Consistency::All;
+        let mut batch = LiveBatch::default();
+        loop {
+            let mut scan = || self.lane.scan(view, paging.clone(), level).inspect_err(|_| level = quorum);
+            let page = self.retrying(PAGE_PATIENCE, || scan().or_else(|_| scan())).map_err(|error| {
+                let text = format!("cannot compare {} with its old rows: {}", view.name(), error.message);
+                v1::Error::new(error.status_code(), text, v1::Outcome::NotApplied)
+            })?;
+
+            batch.add(page.fragments);
+            paging = page.page.next;
+            if paging.is_none() || batch.is_full() {
+                return Ok((batch, paging));
+            }
+        }
+    }
+
+    /// The old rows of a live table, with its column IDs.
+    pub(super) fn old_table(&self, live: TableId) -> Result<TableAt, v1::Error> {
+        let table = self.block_on(self.source()?.table(live))?;
+        Ok(table.adapted(self.order.renumbered.get(&live).cloned().map(Adapter::from).unwrap_or_default()))
+    }
+
+    /// The claims in all tables of the undo, of which `view` is the first to need them.
+    pub(super) fn claims(&self, view: &TableView) -> Result<&Claims, v1::Error> {
+        if let Some(claims) = self.claims.get() {
+            return Ok(claims);
+        }
+
+        // An earlier undo or rewind may have carried over the rows of a table that is gone.
+        let heirs = |written: TableId| -> Vec<TableId> {
+            let is_gone = view.state.is_dropped(written);
+            self.order.tables.iter().map(|it| it.table.id).filter(|live| is_gone || *live == written).collect()
+        };
+        let source = self.source()?;
+        let read = || self.block_on(source.claims(view.keyspace.id, self.order.claims_through, heirs));
+        let claims = self.retrying(ARCHIVE_PATIENCE, read).map_err(|error| {
+            let text = format!(
+                "cannot find the rows of {} that conditional writes have changed: {}; pass `--merge none` to leave all \
+                 live rows as they are, or `--merge conditional` to merge those rows too",
+                view.name(),
+                error.message
+            );
+            v1::Error::new(Code::FailedPrecondition, text, v1::Outcome::NotApplied)
+        })?;
+        Ok(self.claims.get_or_init(|| claims))
+    }
+
+    fn source(&self) -> Result<&UndoSource, v1::Error> {
+        if let Some(source) = self.source.get() {
+            return Ok(source);
+        }
+
+        let Order { undo: (id, plan), request, location, connect, .. } = self.order;
+        let bucket = self.block_on(S3::connect(location.clone(), Limits::default()))?;
+        let repository = Repository::new(Arc::new(bucket), self.lane.shared().identity.cluster)
+            .with_required_regions(RequiredRegions::only(request.from_regions.iter().cloned()))
+            .with_connect(Some(connect.clone()));
+        let source = self.block_on(UndoSource::open(repository, *id, plan))?;
+        Ok(self.source.get_or_init(|| source))
+    }
+
+    /// Runs requests to the bucket until they end or the caller leaves.
+    fn block_on<T>(&self, work: impl Future<Output = trefoil_s3::Result<T>>) -> Result<T, v1::Error> {
+        let mut work = Box::pin(work);
+        loop {
+            self.proceed().map_err(unreadable)?;
+            let step = async { tokio::time::timeout(RETRY_PAUSE, &mut work).await };
+            if let Ok(result) = self.runtime.handle().block_on(step) {
+                return result.map_err(failed);
+            }
+        }
+    }
+
+    fn retrying<T>(&self, patience: Duration, mut read: impl FnMut() -> Result<T, v1::Error>) -> Result<T, v1::Error> {
+        let give_up = clock::after(patience);
+        let may_pass = |code| matches!(code, Code::Unavailable | Code::DeadlineExceeded | Code::ResourceExhausted);
+        loop {
+            self.proceed().map_err(unreadable)?;
+            match read() {
+                Err(error) if may_pass(error.status_code()) && clock::now() < give_up => {
+                    std::thread::sleep(RETRY_PAUSE)
+                }
+                result => return result,
+            }
+        }
+    }
+}

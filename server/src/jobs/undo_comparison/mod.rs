@@ -1,0 +1,170 @@
+//! Compares the live tables of an undo with their old rows, before it begins. The node that got the call does the work,
+//! and keeps no state beyond the call. The decisions are in the core (`src/restore/overlap`).
+//!
+//! ```text
+//!   scan the live table in batches ─► read the same partitions from the bucket ─► compare ─► report
+//!                                     if a row would combine values: read the logs for claims ─┘
+//! ```
+//!
+//! The cost follows what was written since the removal, not the size of the old table.
+
+mod inputs;
+mod report;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tokio::sync::{Semaphore, oneshot};
+use tonic::Code;
+use trefoil::model::{ClusteringKey, LiveColumns, PartitionKey, Stamp, TableId};
+use trefoil::requests::TableView;
+use trefoil::unstable::adapt::{Adaptation, LiveBatch, Overlap, PartitionOverlap, Verdict};
+use trefoil_proto::v1;
+use trefoil_s3::Location;
+use trefoil_s3::repository::{Connect, PartitionAt, PartitionReader, TableAt};
+use uuid::Uuid;
+
+use crate::clock;
+use crate::coordinate::BlockingLane;
+use crate::priority::{Behind, step_back};
+use inputs::Inputs;
+pub(crate) use report::Report;
+
+/// Comparisons that run at once; others wait. Each holds a batch, log records and open SSTables.
+static RUNNING: Semaphore = Semaphore::const_new(1);
+
+/// The partitions of a group that one thread reads from the bucket.
+const PARTITIONS_PER_THREAD: usize = 2;
+
+/// What is compared.
+pub(crate) struct Order {
+    /// The ID and the plan of the undo.
+    pub(crate) undo: (Uuid, Bytes),
+    pub(crate) request: v1::UndoRequest,
+    /// The live tables, which are in one keyspace.
+    pub(crate) tables: Vec<TableView>,
+    /// Those whose old rows need other column IDs.
+    pub(crate) renumbered: BTreeMap<TableId, Adaptation>,
+    /// The conditional writes up to this time are found.
+    pub(crate) claims_through: Stamp,
+    /// The node's backup bucket.
+    pub(crate) location: Location,
+    /// Opens the locations of origins that the caller may read.
+    pub(crate) connect: Connect,
+}
+
+/// Compares on a thread of its own, which ends soon after this future is dropped.
+pub(crate) async fn compare(order: Order, lane: BlockingLane) -> Result<Report, v1::Error> {
+    let permit = RUNNING.acquire().await.map_err(no_thread)?;
+    let (sender, receiver) = oneshot::channel();
+    let work = move || {
+        step_back(Behind::Short);
+        let report = run(&order, &lane, &|| sender.is_closed());
+        drop((sender.send(report), permit));
+    };
+    std::thread::Builder::new().name("undo".to_owned()).spawn(work).map_err(no_thread)?;
+    receiver.await.map_err(no_thread)?
+}
+
+fn run(order: &Order, lane: &BlockingLane, is_abandoned: &dyn Fn() -> bool) -> Result<Report, v1::Error> {
+    let inputs = Inputs::new(order, lane, is_abandoned)?;
+    let mut report = Report::default();
+    for view in &order.tables {
+        let adaptation = order.renumbered.get(&view.table.id).cloned().unwrap_or_default();
+        let overlap = Overlap { adaptation, ..Overlap::default() };
+        TableComparison { order, inputs: &inputs, view, overlap, report: &mut report }.run()?;
+    }
+    Ok(report)
+}
+
+struct TableComparison<'a> {
+    order: &'a Order,
+    inputs: &'a Inputs<'a>,
+    view: &'a TableView,
+    overlap: Overlap,
+    report: &'a mut Report,
+}
+
+impl TableComparison<'_> {
+    fn run(mut self) -> Result<(), v1::Error> {
+        let (mut batch, mut next) = self.inputs.live_batch(self.view, None)?;
+        if !batch.partitions.is_empty() {
+            let old = Arc::new(self.inputs.old_table(self.view.table.id)?);
+            self.compare_batch(batch, &old)?;
+            while next.is_some() {
+                (batch, next) = self.inputs.live_batch(self.view, next)?;
+                self.compare_batch(batch, &old)?;
+            }
+        }
+        self.report.finish_table(self.view, self.overlap);
+        Ok(())
+    }
+
+    fn compare_batch(&mut self, batch: LiveBatch, old: &Arc<TableAt>) -> Result<(), v1::Error> {
+        let mut reader = PartitionReader::new(old.clone(), batch.partitions.keys().cloned().collect());
+        let columns = LiveColumns::of(&self.view.table);
+        loop {
+            self.inputs.proceed().map_err(unreadable)?;
+            let group = reader.next_group(&|| self.inputs.proceed()).map_err(unreadable)?;
+            if group.is_empty() {
+                return Ok(());
+            }
+            for (old, found) in group.iter().zip(compare_group(&group, &batch, &columns)?) {
+                self.add(old.key(), found)?;
+            }
+        }
+    }
+
+    fn add(&mut self, key: &PartitionKey, found: PartitionOverlap) -> Result<(), v1::Error> {
+        let (table, merge) = (self.view.table.id, self.order.request.merge());
+        let needs_claims = merge == v1::UndoMerge::Plain && found.combines_values();
+        let claims = needs_claims.then(|| self.inputs.claims(self.view)).transpose()?;
+        let judge = |row: Option<&ClusteringKey>| match claims {
+            Some(claims) if claims.contains(table, key, row) => Verdict::Claimed,
+            _ if merge == v1::UndoMerge::None => Verdict::Requested,
+            _ => Verdict::Merged,
+        };
+
+        for row in self.overlap.add(key, found, judge).map_err(unreadable)? {
+            self.report.list(&self.view.table, key, &row).map_err(unreadable)?;
+        }
+        self.report.check_size(self.view, &self.overlap)
+    }
+}
+
+/// Side by side, because each partition may wait for the bucket.
+fn compare_group(
+    group: &[PartitionAt],
+    batch: &LiveBatch,
+    columns: &LiveColumns,
+) -> Result<Vec<PartitionOverlap>, v1::Error> {
+    let now_s = Stamp(clock::wall_us()).seconds();
+    let compare = |old: &PartitionAt| PartitionOverlap::of(&batch.partitions[old.key()], old.read()?, columns, now_s);
+    std::thread::scope(|scope| {
+        let mut threads = Vec::new();
+        for part in group.chunks(PARTITIONS_PER_THREAD) {
+            let work = move || part.iter().map(compare).collect::<trefoil::Result<Vec<_>>>();
+            threads.push(std::thread::Builder::new().spawn_scoped(scope, work).map_err(no_thread)?);
+        }
+
+        let mut all = Vec::new();
+        for thread in threads {
+            all.extend(thread.join().map_err(|_| no_thread("it panicked"))?.map_err(unreadable)?);
+        }
+        Ok(all)
+    })
+}
+
+fn no_thread(error: impl std::fmt::Display) -> v1::Error {
+    v1::Error::new(Code::Internal, format!("a thread of the undo's plan failed: {error}"), v1::Outcome::NotApplied)
+}
+
+fn unreadable(error: trefoil::Error) -> v1::Error {
+    let code = match error {
+        trefoil::Error::Io { .. } | trefoil::Error::Stopped => Code::Unavailable,
+        trefoil::Error::Corrupt(_) => Code::DataLoss,
+        _ => Code::FailedPrecondition,
+    };
+    v1::Error::new(code, format!("cannot compare the old rows with the live ones: {error}"), v1::Outcome::NotApplied)
+}

@@ -1,0 +1,163 @@
+//! `trefoil undo` where keys were written both before and after the TRUNCATE.
+
+use serde_json::{Value as Json, json};
+use trefoil_proto::v1::Consistency::All;
+use uuid::Uuid;
+
+use super::gate::Gate;
+use super::ledger::now_us;
+use super::operator::{Operator, persist};
+use crate::bucket::Bucket;
+use crate::cluster::Cluster;
+use crate::door::statement;
+use crate::process::Settings;
+use crate::restore::{Past, text};
+use crate::verify::become_equal;
+use crate::wait::until;
+
+/// A cluster whose bucket is behind a gate.
+pub struct Stage {
+    pub past: Past,
+    pub operator: Operator,
+    gate: Gate,
+}
+
+impl Stage {
+    pub async fn begin() -> Stage {
+        let bucket = Bucket::serve().await;
+        let endpoint = bucket.place().endpoint;
+        let gate = Gate::open(endpoint.trim_start_matches("http://").parse().unwrap()).await;
+        let replication = "report_ms = 200\nclosed_behind_s = 2\n".to_owned();
+        let backup = bucket.settings().backup.replace(&endpoint, &gate.endpoint);
+        let cluster = Cluster::start_with(1, Settings { vnodes: 16, replication, backup, ..bucket.settings() }).await;
+        Stage { operator: Operator::new(&cluster), past: Past::of(bucket, cluster).await, gate }
+    }
+
+    /// Runs statements that are separated by semicolons.
+    pub async fn execute(&self, script: &str) {
+        for cql in script.split(';').filter(|cql| !cql.trim().is_empty()) {
+            self.past.cluster.door(1).execute(statement(cql, All)).await.expect(cql);
+        }
+    }
+
+    /// Returns the backup's ID.
+    pub async fn back_up(&self) -> Uuid {
+        Uuid::from_slice(&self.past.back_up().await.backup).unwrap()
+    }
+
+    /// The ID of the last event whose text has `part`.
+    pub async fn event(&self, part: &str) -> String {
+        persist(&format!("the event \"{part}\" is listed"), async || {
+            let listed = self.operator.run("events --topic command --limit 0").await?.remove(0);
+            let found = listed["events"].as_array().unwrap().iter().rfind(|it| it["text"].to_string().contains(part));
+            found.map(|event| event["id"].as_str().unwrap().to_owned()).ok_or_else(|| listed.to_string())
+        })
+        .await
+    }
+
+    /// The rows of a table by `k` and `c`, without nulls.
+    pub async fn rows(&self, table: &str) -> Json {
+        let scan = format!("scan {table} --consistency all");
+        let mut rows = persist("the table can be read", async || self.operator.run(&scan).await).await;
+        rows.iter_mut().for_each(|row| row.as_object_mut().unwrap().retain(|_, value| !value.is_null()));
+        rows.sort_by_key(|row| (row["k"].as_i64(), row["c"].as_i64()));
+        rows.into()
+    }
+
+    /// The present rows of `app.t`, as a restore gives them from a backup that is older than the last load.
+    pub async fn through_origins(&self, backup: Uuid, name: &str) -> Json {
+        let at = now_us();
+        self.operator.repeat(&format!("restore run --table app.t --as {name} --backup {backup} --at {at} --yes")).await;
+        self.rows(&format!("app.{name}")).await
+    }
+}
+
+const IN_FILES: &str = "
+    CREATE TABLE app.t (k int, c int, a int, b int, m set<int>, s int STATIC, z int STATIC, PRIMARY KEY (k, c));
+    INSERT INTO app.t (k, c, a, b) VALUES (1, 1, 1, 1) IF NOT EXISTS;
+    INSERT INTO app.t (k, c, a, b) VALUES (1, 2, 1, 1);
+    INSERT INTO app.t (k, c, a, b, m, s, z) VALUES (2, 1, 1, 1, {1}, 1, 1);
+    INSERT INTO app.t (k, c, a) VALUES (3, 1, 1) AHEAD;
+    INSERT INTO app.t (k, c, a) VALUES (4, 2, 1);
+    INSERT INTO app.t (k, c, a) VALUES (5, 2, 1);
+    INSERT INTO app.t (k, c, a) VALUES (5, 9, 1);
+    INSERT INTO app.t (k, s, z) VALUES (10, 1, 1) IF NOT EXISTS;
+    INSERT INTO app.t (k, c, a, b) VALUES (12, 1, 1, 1);
+    INSERT INTO app.t (k, s, z) VALUES (13, 1, 1)";
+
+const IN_LOGS: &str = "
+    DELETE FROM app.t AHEAD WHERE k = 4;
+    DELETE FROM app.t AHEAD WHERE k = 5 AND c < 5;
+    DELETE FROM app.t AHEAD WHERE k = 6 AND c = 1;
+    DELETE a FROM app.t AHEAD WHERE k = 7 AND c = 1;
+    UPDATE app.t AHEAD SET m = {1} WHERE k = 8 AND c = 1;
+    UPDATE app.t AHEAD SET s = 1 WHERE k = 9;
+    INSERT INTO app.t (k, c, a) VALUES (11, 1, 1) AHEAD";
+
+const SINCE: &str = "
+    TRUNCATE app.t;
+    INSERT INTO app.t (k, c, a) VALUES (1, 1, 2) IF NOT EXISTS;
+    INSERT INTO app.t (k, c, a, s) VALUES (2, 1, 2, 2);
+    UPDATE app.t SET m = m + {2} WHERE k IN (2, 8) AND c = 1;
+    UPDATE app.t SET a = 2 WHERE k IN (3, 4, 5, 6, 7) AND c = 1;
+    UPDATE app.t SET s = 2 WHERE k = 9;
+    INSERT INTO app.t (k, s) VALUES (10, 2) IF NOT EXISTS;
+    DELETE FROM app.t WHERE k = 11";
+
+/// After the comparison, and before the old rows are loaded.
+const DURING: &str = "
+    INSERT INTO app.t (k, c, a) VALUES (12, 1, 2) IF NOT EXISTS;
+    INSERT INTO app.t (k, s) VALUES (13, 2) IF NOT EXISTS";
+
+/// The partitions of the rows that a result lists with this reason.
+fn listed(result: &Json, reason: Option<&str>) -> Vec<i64> {
+    let rows = result["overlaps"][0]["listed"].as_array().unwrap().iter();
+    let rows = rows.filter(|row| row["reason"].as_str() == reason);
+    let mut keys: Vec<i64> = rows.map(|row| row["key"]["k"].as_i64().unwrap()).collect();
+    keys.sort_unstable();
+    keys
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn claims_and_later_writes_stay_and_are_listed_while_plain_updates_merge() {
+    let stage = Stage::begin().await;
+    let Stage { past, operator, gate } = &stage;
+    let ahead = format!("USING TIMESTAMP {}", now_us() + 3_600_000_000);
+    stage.execute(&IN_FILES.replace("AHEAD", &ahead)).await;
+    let backup = stage.back_up().await;
+    stage.execute(&IN_LOGS.replace("AHEAD", &ahead)).await;
+    stage.execute(SINCE).await;
+
+    let undo = format!("undo {}", stage.event("app.t was truncated").await);
+    let (client, run) = (past.cluster.client().await, format!("{undo} --yes"));
+    let is_loading = async || client.restore_report(None).await.is_ok_and(|report| !report.catching_up.is_empty());
+    let claim = async {
+        gate.hold_from(("GET", "/obj/"), "the undo has begun", is_loading).await;
+        stage.execute(DURING).await;
+        gate.release();
+    };
+    let ((), result) = tokio::join!(claim, operator.repeat(&run));
+    until("all nodes have loaded", async || {
+        let report = client.restore_report(None).await.map_err(text)?;
+        if report.catching_up.is_empty() { Ok(()) } else { Err(text(report)) }
+    })
+    .await;
+    become_equal(&past.cluster.door(1), None).await;
+
+    let updated = |k: i64| json!({"k": k, "c": 1, "a": 2});
+    let expected = json!([
+        updated(1), {"k": 1, "c": 2, "a": 1, "b": 1}, {"k": 2, "c": 1, "a": 2, "b": 1, "m": [1, 2], "s": 2, "z": 1},
+        updated(3), updated(4), updated(5), {"k": 5, "c": 9, "a": 1}, updated(6), updated(7),
+        {"k": 8, "c": 1, "m": [2]}, {"k": 9, "s": 2}, {"k": 10, "s": 2}, updated(12), {"k": 13, "s": 2},
+    ]);
+    assert_eq!(stage.rows("app.t").await, expected);
+    assert_eq!(listed(&result, Some("timestamps")), [3, 4, 5, 6, 7, 8, 9, 11]);
+    assert_eq!(listed(&result, Some("conditional")), [1, 10]);
+    assert_eq!(listed(&result, None), [2, 2]);
+    assert_eq!(stage.through_origins(backup, "again").await, expected);
+
+    assert_eq!(listed(&operator.repeat(&format!("{undo} --plan --merge none")).await, Some("requested")), [1, 10]);
+    assert_eq!(listed(&operator.repeat(&format!("{undo} --plan --merge conditional")).await, None), [1, 10]);
+    operator.repeat(&format!("{run} --merge all")).await;
+    assert_eq!(stage.rows("app.t").await[3], json!({"k": 3, "c": 1, "a": 1}));
+}
