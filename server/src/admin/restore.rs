@@ -58,7 +58,7 @@ impl Admin {
         self.resolve_event(&mut request).await?;
         let asked = request.clone();
         let bucket: Arc<dyn ObjectStore> =
-            Arc::new(S3::connect(location(&place), plan_limits()).await.map_err(failed)?);
+            Arc::new(S3::connect(location(&place), plan_limits()).await.map_err(failed)?.patient());
         let (state, from, connect) = (self.state(), place.clone(), Some(self.connect_for(caller)));
         let mut planned = match on_own_thread(move || plan((bucket, connect), from, request, state)).await? {
             Ok(planned) => planned,

@@ -77,7 +77,7 @@ impl Rewinds {
         let location = archive.location().ok_or_else(no_bucket)?.clone();
         let target = self.0.rewind_target(&request.before_event, request.at_us).await?;
         let (place, state) = (place(&location), self.0.state());
-        let bucket = Arc::new(S3::connect(location, plan_limits()).await.map_err(failed)?);
+        let bucket = Arc::new(S3::connect(location, plan_limits()).await.map_err(failed)?.patient());
         let repository = Repository::new(bucket, state.cluster()).summarizing();
         let repository = repository.with_connect(Some(self.0.connect_for(caller)));
         let planner = RewindPlanner { repository, place, state, target };

@@ -33,6 +33,7 @@ mod status;
 mod unprotected;
 
 use std::collections::BTreeMap;
+use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
@@ -46,7 +47,7 @@ use trefoil::model::{Identity, Stamp};
 use trefoil::unstable::archive::LogGrowth;
 use trefoil::unstable::drill::DrillLedger;
 use trefoil_s3::repository::Repository;
-use trefoil_s3::{Location, ObjectStore, S3, Traffic};
+use trefoil_s3::{Limits, Location, ObjectStore, S3, Traffic};
 use uuid::Uuid;
 
 use crate::foreground::Foreground;
@@ -210,6 +211,16 @@ impl Archive {
             Bucket::At(location, _) | Bucket::Encrypted(location, ..) => Some(location),
             Bucket::Given(_) => None,
         }
+    }
+
+    /// A new client of the bucket that retries for minutes, with a rate limit of its own.
+    pub(crate) async fn patient_repository(&self, bytes_per_s: Option<NonZeroU64>) -> trefoil_s3::Result<Repository> {
+        let (Bucket::At(location, limits) | Bucket::Encrypted(location, limits, _)) = &self.settings.bucket else {
+            return Ok(self.repository.clone());
+        };
+        let client = S3::connect(location.clone(), Limits { bytes_per_s, ..limits.clone() }).await?;
+        let client = client.patient().with_encryption(self.settings.bucket.encryption());
+        Ok(Repository::new(Arc::new(client), self.identity.cluster))
     }
 
     /// The settings.

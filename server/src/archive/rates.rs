@@ -31,6 +31,13 @@ impl Rates {
         self.drill.lock().0
     }
 
+    /// Keeps the running drill from waiting for a bucket that fails.
+    pub(crate) fn stop_drill(&self) {
+        if let Some(client) = self.drill.lock().1.upgrade() {
+            client.end_patience();
+        }
+    }
+
     /// Holds a new drill's client to the limit of drills.
     pub(super) fn limit_drill(&self, client: &Arc<S3>) {
         let mut drill = self.drill.lock();

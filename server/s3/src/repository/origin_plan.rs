@@ -65,7 +65,7 @@ async fn open_s3(
 ) -> Result<Arc<dyn ObjectStore>> {
     let own = own.filter(|(own, _)| own.endpoint == location.endpoint && own.bucket == location.bucket);
     let encryption = own.map(|(_, encryption)| encryption).unwrap_or_default();
-    Ok(Arc::new(S3::connect(location, limits).await?.with_encryption(encryption)))
+    Ok(Arc::new(S3::connect(location, limits).await?.patient().with_encryption(encryption)))
 }
 
 /// A decoded plan.

@@ -6,9 +6,10 @@ use std::time::Duration;
 use aws_sdk_s3::error::{ProvideErrorMetadata, SdkError};
 use aws_sdk_s3::operation::RequestId;
 use aws_smithy_runtime_api::client::orchestrator::HttpResponse;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::S3;
+use super::patience::BACKOFF_MAX;
 use crate::{Class, Error, Result};
 
 /// Longest delay that is granted to a store that asks for one.
@@ -47,26 +48,33 @@ impl S3 {
         F: Future<Output = Result<T>>,
     {
         let (mut attempt, mut first) = (0, None);
+        let mut failing_since: Option<Instant> = None;
         self.budget.earn();
         loop {
             let done = self.attempt(deadline, ask, once(attempt)).await;
             self.traffic.note(ask, attempt, done.as_ref().err());
+            self.patience.observe(done.as_ref().err(), self.limits.pause);
             let error = match done {
                 Ok(done) => return Ok(done),
                 Err(error) => error,
             };
+
             attempt += 1;
-            if error.class != Class::Retry || attempt >= self.limits.attempts {
+            let is_patient = self.patience.allows(&error, failing_since.get_or_insert_with(Instant::now).elapsed());
+            if !is_patient && (error.class != Class::Retry || attempt >= self.limits.attempts) {
                 return Err(with_first(error, first));
             }
-            if !self.budget.spend() {
+            if !is_patient && !self.budget.spend() {
                 let error = with_first(error, first);
                 let reason = format!("{}; not retried, because too many requests are failing", error.reason);
                 return Err(Error { reason, ..error });
             }
+
             tracing::debug!(%error, attempt, "retrying a request to the object store");
             first.get_or_insert_with(|| error.reason.clone());
-            let pause = self.limits.pause_before(attempt, rand::random::<f64>());
+            let chance = rand::random::<f64>();
+            let pause = self.limits.pause_before(attempt, chance);
+            let pause = if is_patient { pause.min(BACKOFF_MAX.mul_f64(0.5 + chance / 2.0)) } else { pause };
             sleep(error.retry_after.map_or(pause, |asked| pause.max(asked.min(RETRY_AFTER_MAX)))).await;
         }
     }
@@ -78,6 +86,7 @@ impl S3 {
         once: impl Future<Output = Result<T>>,
     ) -> Result<T> {
         let _permit = self.gate.enter(ask.bytes).await;
+        self.patience.pace().await;
         timeout(deadline, once).await.unwrap_or_else(|_| {
             let reason = format!("no response within {} s", deadline.as_secs_f64());
             Err(Error::new(Class::Retry, ask.call, self.place(ask.key), reason))

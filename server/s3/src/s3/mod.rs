@@ -8,7 +8,7 @@
 //!
 //! This module owns retries, backoff and deadlines. The SDK's retries are disabled, so each attempt is counted once and
 //! a delay requested by the store is honoured (tests `b083_*`). All requests share a retry budget, which limits retries
-//! when many fail.
+//! when many fail. Long jobs slow down instead (`patience`).
 
 mod attempt;
 mod call;
@@ -17,6 +17,7 @@ mod credentials;
 mod delete;
 mod environment;
 mod list;
+mod patience;
 mod put;
 mod streamed;
 mod traffic;
@@ -42,6 +43,7 @@ use self::call::Head;
 use self::conditional::Probe;
 use self::credentials::CachedCredentials;
 use self::environment::{Environment, direct_client, proxied_client};
+use self::patience::Patience;
 use self::put::Condition;
 use self::traffic::Budget;
 pub use self::traffic::{Asked, Traffic};
@@ -59,6 +61,7 @@ pub struct S3 {
     gate: Gate,
     credentials: CachedCredentials,
     budget: Budget,
+    patience: Patience,
     traffic: Arc<Traffic>,
     encryption: Encryption,
     /// None: conditional writes are not probed.
@@ -151,6 +154,7 @@ impl S3 {
             gate,
             credentials,
             budget,
+            patience: Patience::default(),
             traffic: Arc::default(),
             encryption: Encryption::default(),
             probe: None,

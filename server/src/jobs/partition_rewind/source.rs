@@ -51,7 +51,7 @@ impl Source {
         let Order { request, target, table: view, location, .. } = order;
         let (name, named) = (view.name(), (view.keyspace.name.clone(), view.table.name.clone()));
         let backup = if request.backup.is_empty() { None } else { Some(id("backup", &request.backup)?) };
-        let bucket = S3::connect(location.clone(), Limits::default()).await.map_err(failed)?;
+        let bucket = S3::connect(location.clone(), Limits::default()).await.map_err(failed)?.patient();
         let required = RequiredRegions::only(request.from_regions.iter().cloned());
         let repository = Repository::new(Arc::new(bucket), view.state.cluster()).with_required_regions(required);
         let repository = repository.with_connect(Some(order.connect.clone()));

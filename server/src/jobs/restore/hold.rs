@@ -82,6 +82,17 @@ pub(super) async fn hold(
     restore: Uuid,
     order: &v1::RestoreOrder,
 ) -> Result<Repository, v1::Error> {
+    let repository = open_for_writing(context, order).await?;
+    let until = Stamp(clock::wall_us() + LASTS.as_micros() as i64);
+    repository.hold(restore, id("backup", &order.backup)?, until).await.map_err(failed)?;
+    Ok(repository)
+}
+
+/// The objects that a restore reads.
+pub(super) async fn open_for_writing(
+    context: &RestoreContext,
+    order: &v1::RestoreOrder,
+) -> Result<Repository, v1::Error> {
     let place = order.place.clone().unwrap_or_default();
     let bucket = S3::connect(location(&place), Limits::default()).await.map_err(failed)?;
     // The policy of this node's own bucket may refuse objects without its encryption.
@@ -92,8 +103,5 @@ pub(super) async fn hold(
         .map(|backups| backups.archive())
         .filter(|archive| archive.location().is_some_and(is_same));
     let bucket = bucket.with_encryption(own.map(|archive| archive.settings().bucket.encryption()).unwrap_or_default());
-    let repository = Repository::new(Arc::new(bucket), id("cluster", &order.cluster)?);
-    let until = Stamp(clock::wall_us() + LASTS.as_micros() as i64);
-    repository.hold(restore, id("backup", &order.backup)?, until).await.map_err(failed)?;
-    Ok(repository)
+    Ok(Repository::new(Arc::new(bucket.patient()), id("cluster", &order.cluster)?))
 }

@@ -69,7 +69,7 @@ pub(crate) async fn require_hold(context: &RestoreContext, restore: Uuid, plan: 
 pub(crate) async fn check_source(record: v1::RestoreRecord, limits: Limits) -> Result<(), v1::Error> {
     let order = record.order.unwrap_or_default();
     let removed = record.removed.as_ref().map(removed_from_proto).transpose().map_err(|reason| invalid(&reason))?;
-    let bucket = S3::connect(location(&order.place.unwrap_or_default()), limits).await.map_err(failed)?;
+    let bucket = S3::connect(location(&order.place.unwrap_or_default()), limits).await.map_err(failed)?.patient();
     let repository = Repository::new(Arc::new(bucket), id("cluster", &order.cluster)?).summarizing().before(removed);
     let ends: BTreeMap<NodeId, u64> = record.logs.iter().map(|log| (NodeId(log.node), log.last_piece)).collect();
     let incomplete = |reason: String| {

@@ -239,7 +239,8 @@ pub(crate) async fn hold_for_undo(archive: &Archive, rewind: &Rewind) -> Result<
     let until = Stamp(clock::wall_us() + (UNDO_WINDOW + HOLD_MARGIN).as_micros() as i64);
     // The rewind's own ID names the hold on the backup that it loads.
     let hold = Uuid::from_u128(!rewind.id.as_u128());
-    archive.repository.hold(hold, backup, until).await.map_err(|error| no_undo(error.to_string()))
+    let repository = archive.patient_repository(None).await.map_err(failed)?;
+    repository.hold(hold, backup, until).await.map_err(|error| no_undo(error.to_string()))
 }
 
 fn with_adaptations(plan: &Bytes, adaptations: BTreeMap<TableId, Adaptation>) -> Bytes {

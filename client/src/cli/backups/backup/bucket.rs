@@ -41,12 +41,26 @@ impl Bucket {
         Ok(self.open_with_settings(global, None).await?.0)
     }
 
-    /// The same, what the cluster says of its backups if it was asked, and their location. Writes request
+    /// The same for a command that should answer soon, and so does not retry for minutes.
+    pub async fn open_briefly(&self, global: &Global) -> Result<Repository> {
+        Ok(self.open_as(global, None, S3::briefly_patient).await?.0)
+    }
+
+    /// The backups, what the cluster says of its backups if it was asked, and their location. Writes request
     /// `encryption`, or else the cluster's.
     pub async fn open_with_settings(
         &self,
         global: &Global,
         encryption: Option<Encryption>,
+    ) -> Result<(Repository, Option<BackupLocation>, Location)> {
+        self.open_as(global, encryption, S3::patient).await
+    }
+
+    async fn open_as(
+        &self,
+        global: &Global,
+        encryption: Option<Encryption>,
+        with_retries: fn(S3) -> S3,
     ) -> Result<(Repository, Option<BackupLocation>, Location)> {
         let (location, cluster, settings) = self.place(global).await?;
         let encryption = match (encryption, &settings) {
@@ -56,7 +70,7 @@ impl Bucket {
             (encryption, _) => encryption.unwrap_or_default(),
         };
         let connect = Connect::s3(limits(), Some((location.clone(), encryption.clone())));
-        let store = S3::connect(location.clone(), limits()).await?.with_encryption(encryption);
+        let store = with_retries(S3::connect(location.clone(), limits()).await?).with_encryption(encryption);
         let repository = Repository::new(Arc::new(store), cluster).with_clock_check().with_connect(Some(connect));
         // A running cluster may not have uploaded anything yet.
         let is_running = settings.as_ref().is_some_and(|settings| settings.cluster_id[..] == cluster.as_bytes()[..]);
@@ -117,7 +131,7 @@ fn limits() -> Limits {
 
 /// A bucket.
 async fn connect(location: Location) -> Result<Arc<dyn ObjectStore>> {
-    Ok(Arc::new(S3::connect(location, limits()).await?))
+    Ok(Arc::new(S3::connect(location, limits()).await?.briefly_patient()))
 }
 
 /// The whole bucket of `location`, without its prefix.

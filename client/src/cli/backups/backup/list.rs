@@ -54,7 +54,7 @@ impl List {
         if let Some(location) = self.bucket.without_cluster().filter(|_| !self.sizes) {
             return clusters::list(&location, global).await;
         }
-        let repository = self.bucket.open(global).await?;
+        let repository = self.bucket.open_briefly(global).await?;
         if self.sizes {
             let sizes = repository.sizes().await?;
             return output::line(&if global.json { sizes_json(sizes).to_string() } else { sizes_line(sizes) });
@@ -120,7 +120,7 @@ impl List {
 impl Show {
     /// Runs the command.
     pub async fn run(self, global: &Global) -> Result<()> {
-        let repository = self.bucket.open(global).await?;
+        let repository = self.bucket.open_briefly(global).await?;
         let manifest = repository.manifest(self.backup).await?;
         let state = ClusterState::decode(manifest.state.clone())?;
         let tables: Vec<String> = state

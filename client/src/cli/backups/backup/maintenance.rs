@@ -267,7 +267,8 @@ impl MirrorBackups {
             path_style: self.to_path_style,
         };
         let target = S3::connect_with_profile(location.clone(), Limits::default(), self.to_profile.as_deref()).await?;
-        let to = Repository::new(Arc::new(target.with_encryption(encryption)), from.cluster()).with_clock_check();
+        let target = target.patient().with_encryption(encryption);
+        let to = Repository::new(Arc::new(target), from.cluster()).with_clock_check();
         // An empty target is fine; a missing bucket is not.
         to.exists().await.map_err(|error| explain(error, &location))?;
         let progress = Progress::objects();

@@ -66,7 +66,12 @@ pub struct S3Buckets;
 
 impl Buckets for S3Buckets {
     fn open(&self, location: Location, limits: Limits) -> BoxFuture<'_, trefoil_s3::Result<Arc<dyn ObjectStore>>> {
-        Box::pin(async move { Ok(Arc::new(S3::connect(location, limits).await?) as Arc<dyn ObjectStore>) })
+        Box::pin(async move {
+            // The reads of an instant restore ask for few attempts, because a client is waiting.
+            let is_urgent = limits.attempts < Limits::default().attempts;
+            let bucket = S3::connect(location, limits).await?;
+            Ok(Arc::new(if is_urgent { bucket } else { bucket.briefly_patient() }) as Arc<dyn ObjectStore>)
+        })
     }
 }
 
