@@ -2,9 +2,11 @@
 
 use bytes::Bytes;
 use trefoil_proto::v1::backup_client::BackupClient;
+use trefoil_proto::v1::backup_damage_client::BackupDamageClient;
 use trefoil_proto::v1::{
     BackupJob, BackupLocation, BackupStatusRequest, BackupStatusResponse, CancelBackupRequest, CompleteBackup,
-    CreateBackupRequest, GetBackupLocationRequest, ListBackupsRequest, PauseBackupRequest, ResumeBackupRequest,
+    CreateBackupRequest, GetBackupLocationRequest, ListBackupsRequest, PauseBackupRequest, ReportDamageRequest,
+    ResumeBackupRequest,
 };
 use uuid::Uuid;
 
@@ -41,6 +43,12 @@ impl Client {
     pub async fn backup_report(&self, backup: Option<Uuid>) -> Result<BackupStatusResponse> {
         let asked = BackupStatusRequest { backup: backup.map(id).unwrap_or_default() };
         answer(self.backups().await?.backup_status(request(asked)).await)
+    }
+
+    /// Reports up to 64 damaged or missing objects of the backup bucket by their keys, so that the nodes repair them.
+    pub async fn report_backup_damage(&self, objects: Vec<String>) -> Result<()> {
+        let mut client = BackupDamageClient::new(self.any_channel().await?);
+        answer(client.report_damage(request(ReportDamageRequest { objects })).await).map(drop)
     }
 
     /// Pauses a running backup.

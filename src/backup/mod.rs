@@ -15,7 +15,7 @@
 //!
 //! **Invariants:**
 //!
-//! - Objects are immutable, except for the index and intents.
+//! - Objects are immutable, except for the index, intents and damage records. A repair restores the same bytes.
 //! - Every object in our own format carries its kind, version, cluster ID and hash.
 //! - Keys consist only of IDs and numbers.
 //! - A backup is defined by its manifest alone, and a manifest lists only objects that exist (tests `b035_*`).
@@ -25,6 +25,7 @@ pub(crate) mod checkpoints;
 mod complete;
 mod condemned;
 mod coverage;
+pub(crate) mod damage;
 pub(crate) mod empty;
 mod followed;
 pub(crate) mod gap;

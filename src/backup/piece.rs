@@ -193,6 +193,12 @@ impl Piece {
         }
     }
 
+    /// Stands in for a chunk whose records are damaged.
+    #[doc(hidden)]
+    pub fn without_records(head: PieceHead) -> Piece {
+        Piece { head: PieceHead { records: 0, ..head }, version: WITH_ENDS, body: Bytes::new() }
+    }
+
     /// Adds a checkpoint to the result of [`Piece::new`].
     #[doc(hidden)]
     #[must_use]

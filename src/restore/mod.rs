@@ -41,6 +41,7 @@ pub(crate) mod overlap;
 pub(crate) mod partitions;
 mod plan;
 mod point_in_time;
+pub(crate) mod precheck;
 mod reached;
 mod replay;
 pub(crate) mod salvage;

@@ -37,6 +37,7 @@ pub struct Findings {
     /// The origins that have that data.
     pub loads: Loads,
     /// Keyspaces in which some node had yet to load an undo at such a moment. Its copy lacks the loaded data.
+    /// Also those whose copies may lack skipped blocks. All of their copies are read.
     pub undone: BTreeSet<KeyspaceId>,
     /// The reach of the keyspaces that were asked for.
     pub wanted: Vec<KeyspaceReach>,

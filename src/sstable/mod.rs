@@ -39,6 +39,7 @@ mod filter;
 mod format;
 mod held;
 mod index;
+mod intact;
 mod interpolation;
 mod leaf;
 mod nonblocking;

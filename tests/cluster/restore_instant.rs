@@ -96,6 +96,8 @@ async fn backed_up() -> (Past, i64) {
     let bucket = Bucket::serve().await;
     let mut settings = bucket.settings();
     settings.replication = "report_ms = 200\nclosed_behind_s = 2\n".to_owned();
+    // The nodes would repair the backup from the snapshots of the dropped tables.
+    settings.backup.push_str("[snapshots]\nbefore_drop = false\n");
     let mut past = Past::of(bucket, Cluster::start_with(1, settings).await).await;
     let door = past.cluster.door(1);
     door.apply("CREATE TABLE app.docs (k bigint PRIMARY KEY, v bigint, pad text)").await.unwrap();

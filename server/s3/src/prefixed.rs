@@ -51,6 +51,10 @@ impl ObjectStore for Below {
         Box::pin(async move { self.store.upload(&self.key(key), source).await })
     }
 
+    fn overwrite<'a>(&'a self, key: &'a str, source: Arc<dyn Source>) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move { self.store.overwrite(&self.key(key), source).await })
+    }
+
     fn replace<'a>(&'a self, key: &'a str, body: Bytes, expected: Option<&'a Tag>) -> BoxFuture<'a, Result<Tag>> {
         Box::pin(async move { self.store.replace(&self.key(key), body, expected).await })
     }

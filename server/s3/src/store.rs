@@ -47,6 +47,17 @@ pub trait ObjectStore: Send + Sync + 'static {
     /// As [`ObjectStore::create`], for what need not be in memory at once.
     fn upload<'a>(&'a self, key: &'a str, source: Arc<dyn Source>) -> BoxFuture<'a, Result<Creation>>;
 
+    /// As [`ObjectStore::upload`], but replaces an existing object. Only a repair uses it, and checks the result.
+    #[doc(hidden)]
+    fn overwrite<'a>(&'a self, key: &'a str, source: Arc<dyn Source>) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let read = tokio::task::spawn_blocking(move || InOrder::new(source).next(u64::MAX)).await;
+            let body = read.unwrap_or(Err(trefoil::Error::Stopped)).map_err(|failed| unread(key, &failed))?;
+            let tag = self.head(key).await?.map(|meta| meta.tag);
+            self.replace(key, body, tag.as_ref()).await.map(drop)
+        })
+    }
+
     /// Puts `body` in place of the object tagged `expected`, or makes it if none is expected. If another one is there:
     /// [`crate::Class::Conflict`].
     fn replace<'a>(&'a self, key: &'a str, body: Bytes, expected: Option<&'a Tag>) -> BoxFuture<'a, Result<Tag>>;

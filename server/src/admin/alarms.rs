@@ -40,6 +40,7 @@ const ALARMS: &[(&str, Check)] = &[
     ("repair_overdue", repair::overdue_alarm),
     ("archive_behind", backup::alarms::archive_behind),
     ("backup_stalled", backup::alarms::backup_stalled),
+    ("backup_damaged", |shared| shared.archive.as_ref()?.damage.alarm.lock().clone()),
     ("drill_different", drill::results::different_alarm),
     ("drill_overdue", drill::results::overdue_alarm),
     ("restore_unprotected", backup::alarms::restore_unprotected),

@@ -11,6 +11,7 @@ use trefoil::backup::{IndexEntry, Intent, PARTIAL_TAG, Phase, Scope};
 use trefoil::metadata::{ClusterState, Level};
 use trefoil::model::Stamp;
 use trefoil::unstable::archive::is_checkpoint_id;
+use trefoil::unstable::damage::is_backup_object;
 use trefoil_proto::v1;
 use uuid::Uuid;
 
@@ -18,13 +19,16 @@ use super::Admin;
 use crate::archive::{JobError, NewJob};
 use crate::clock;
 use crate::jobs::backup::{BackupContext, is_all_restoring, phase_to_proto};
-use crate::jobs::restore::place;
+use crate::jobs::restore::{failed, place};
 
 /// Longest name and tag, in bytes.
 const NAME_BYTES_MAX: usize = 255;
 
 /// How long `status` and `cancel` wait for the bucket before they do without it.
 const BUCKET_PATIENCE: Duration = Duration::from_secs(10);
+
+/// The most objects in one report of damage.
+const REPORTED_OBJECTS_MAX: usize = 64;
 
 const DAY_US: i64 = 86_400 * 1_000_000;
 
@@ -56,6 +60,21 @@ impl Admin {
         all.sort_by_key(|job| (job.phase() == v1::BackupPhase::Complete, is_over(job), job.driven_at_us));
         let newest: BTreeMap<Bytes, v1::BackupJob> = all.into_iter().map(|job| (job.backup.clone(), job)).collect();
         newest.into_values().collect()
+    }
+
+    pub(crate) async fn report_damage(&self, objects: &[String]) -> Result<(), Status> {
+        let archive = self.backups()?.archive();
+        if objects.len() > REPORTED_OBJECTS_MAX || !objects.iter().all(|key| is_backup_object(key)) {
+            let reason =
+                format!("report at most {REPORTED_OBJECTS_MAX} keys of SSTables, log chunks, parts or manifests");
+            return Err(v1::Error::invalid(v1::InvalidDetail::new(reason)).into_status());
+        }
+        for key in objects {
+            let recorded = archive.repository.damage().record(key, "reported by a client").await;
+            recorded.map_err(|error| failed(error).into_status())?;
+        }
+        archive.damage.recorded.notify_one();
+        Ok(())
     }
 
     pub(crate) async fn create_backup(&self, request: v1::CreateBackupRequest) -> Result<v1::BackupJob, Status> {

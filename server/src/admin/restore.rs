@@ -22,7 +22,7 @@ use super::restore_service::ServiceRestore;
 use super::{Admin, access, schema};
 use crate::auth::Call;
 use crate::jobs::restore::instant::require_hold;
-use crate::jobs::restore::{Plan, PlanError, call, failed, id, invalid, location, place, plan};
+use crate::jobs::restore::{Plan, PlanError, call, failed, id, invalid, location, place, plan, report_refusal};
 use crate::metadata_log::ENTRY_BYTES_MAX;
 
 /// How long the metadata log may take to decide.
@@ -67,6 +67,7 @@ impl Admin {
                 return Err(nothing_to_restore(&reason, &place, may_search_bucket).await);
             }
             Err(PlanError::Failed(mut error)) => {
+                report_refusal(&self.restores, place, &asked.cluster, &error).await;
                 if error.status_code() == Code::NotFound {
                     let warnings = self.removal_warnings(&asked, None).await;
                     error.message.extend(warnings.iter().map(|warning| format!("; {warning}")));

@@ -1,7 +1,9 @@
 //! Rewind operations: plan and start a rewind of tables or its undo, and list rewinds.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::mem::take;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use tonic::Code;
@@ -22,8 +24,15 @@ use super::{Admin, access};
 use crate::archive::Archive;
 use crate::auth::Call;
 use crate::jobs::restore::instant::require_hold;
+use crate::jobs::restore::precheck::Precheck;
 use crate::jobs::restore::rewind::{PlannedRewind, RewindGoal, RewindPlanner, UNDO_WINDOW, hold_for_undo};
-use crate::jobs::restore::{failed, place};
+use crate::jobs::restore::{failed, place, report_refusal};
+
+/// How often one rewind is planned and checked.
+const PLANS_MAX: usize = 4;
+
+/// A rewind whose first check takes longer is planned again, because the ring and the archive may have changed.
+const PLAN_AGE_MAX: Duration = Duration::from_secs(30);
 
 /// The rewind operations of a node.
 pub(crate) struct Rewinds(pub(crate) Arc<Admin>);
@@ -34,7 +43,14 @@ impl Rewinds {
     }
 
     pub(crate) async fn run(&self, caller: &Call, request: v1::RewindRequest) -> Result<v1::RewindBegan, v1::Error> {
-        let mut planned = self.checked_plan(caller, request).await?;
+        let first = self.checked_plan(caller, request.clone()).await?;
+        let precheck = Precheck::new(&self.0.restores, request.bytes_per_s);
+        let planned = self.with_intact_objects(caller, &request, &precheck, first).await;
+        if planned.is_err() {
+            precheck.unpin().await;
+        }
+
+        let mut planned = planned?;
         require_hold(&self.0.restores, planned.rewind.id, &planned.record).await?;
         hold_for_undo(self.archive()?, &planned.rewind).await?;
         self.0.commit_everywhere(entry(&planned), "rewinding a table").await?;
@@ -68,6 +84,27 @@ impl Rewinds {
         self.0.backups.as_ref().map(|backups| backups.archive()).ok_or_else(no_bucket)
     }
 
+    /// Has the nodes check the objects of a plan. After damage it plans again, which refuses or avoids the object.
+    async fn with_intact_objects(
+        &self,
+        caller: &Call,
+        request: &v1::RewindRequest,
+        precheck: &Precheck<'_>,
+        mut planned: PlannedRewind,
+    ) -> Result<PlannedRewind, v1::Error> {
+        for attempt in 0..PLANS_MAX {
+            let began = Instant::now();
+            let has_damage = precheck.finds_damage(&planned.rewind, take(&mut planned.objects)).await?;
+            if !has_damage && (attempt > 0 || began.elapsed() < PLAN_AGE_MAX) {
+                planned.rewind.id = precheck.rewind;
+                return Ok(planned);
+            }
+            planned = self.checked_plan(caller, request.clone()).await?;
+        }
+        let text = "the nodes keep finding damaged objects in the bucket; see `trefoil backup list`";
+        Err(v1::Error::new(Code::DataLoss, text, v1::Outcome::NotApplied))
+    }
+
     /// A plan that the caller may run and that the metadata log would accept.
     async fn checked_plan(&self, caller: &Call, request: v1::RewindRequest) -> Result<PlannedRewind, v1::Error> {
         let goal = RewindGoal::of(&request, &self.0.state())?;
@@ -80,8 +117,12 @@ impl Rewinds {
         let bucket = Arc::new(S3::connect(location, plan_limits()).await.map_err(failed)?.patient());
         let repository = Repository::new(bucket, state.cluster()).summarizing();
         let repository = repository.with_connect(Some(self.0.connect_for(caller)));
-        let planner = RewindPlanner { repository, place, state, target };
-        let mut planned = on_own_thread(move || planner.plan(goal)).await??;
+        let planner = RewindPlanner { repository, place: place.clone(), state, target };
+        let planned = on_own_thread(move || planner.plan(goal)).await?;
+        if let Err(error) = &planned {
+            report_refusal(&self.0.restores, place, &[], error).await;
+        }
+        let mut planned = planned?;
         if let Some(removal) = &planned.removal {
             self.0.check_archived("the TRUNCATE, DROP or rewind", removal.before, &removal.lagging)?;
         }

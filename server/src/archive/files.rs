@@ -17,6 +17,7 @@ use trefoil::backup::{Condemned, layout};
 use trefoil::model::Instant;
 use trefoil::sstable::SstableMeta;
 use trefoil::store::Store;
+use trefoil::unstable::damage::replacement_id;
 use trefoil::unstable::prune::{ListId, Partition};
 use trefoil::vfs::File;
 use trefoil_s3::{Class, Creation, Source};
@@ -109,10 +110,7 @@ impl Archive {
         }
         let has_log_backlog = self.has_log_backlog.load(Ordering::Relaxed);
         let _alone = if has_log_backlog { Some(self.single_upload.lock().await) } else { None };
-        let (opened, id) = (store.clone(), meta.id);
-        let file = off_runtime(move || opened.open_sealed(id)).await?.ok_or(StepError::FileGone(id))?;
-        let (foreground, since) = (self.foreground.clone(), Mutex::new(clock::now()));
-        let source = Arc::new(FileSource { file, bytes: meta.bytes, hash: meta.hash, foreground, since });
+        let (source, id) = (self.source_of(store, meta).await?, meta.id);
         let uploaded = self.bulk.store().upload(&key, source).await;
         if uploaded.as_ref().is_err_and(|error| error.class == Class::Damaged) && self.is_damaged(store, id).await? {
             return Err(StepError::Damaged(id));
@@ -129,6 +127,14 @@ impl Archive {
         }
     }
 
+    /// Opens a file for its upload.
+    pub(super) async fn source_of(&self, store: &Arc<Store>, meta: &SstableMeta) -> Result<Arc<dyn Source>, StepError> {
+        let (opened, id) = (store.clone(), meta.id);
+        let file = off_runtime(move || opened.open_sealed(id)).await?.ok_or(StepError::FileGone(id))?;
+        let (foreground, since) = (self.foreground.clone(), Mutex::new(clock::now()));
+        Ok(Arc::new(FileSource { file, bytes: meta.bytes, hash: meta.hash, foreground, since }))
+    }
+
     /// Whether the file reads damaged a second time too. One that is in use is quarantined then.
     async fn is_damaged(&self, store: &Arc<Store>, id: Uuid) -> Result<bool, StepError> {
         let store = store.clone();
@@ -141,17 +147,20 @@ impl Archive {
         match self.bucket.head_readable(key).await? {
             None => Ok(false),
             Some(found) if found.bytes == bytes => Ok(true),
-            Some(found) => Err(StepError::OtherLength(key.to_owned(), found.bytes, bytes)),
+            Some(found) => {
+                self.report_damage(key).await;
+                Err(StepError::OtherLength(key.to_owned(), found.bytes, bytes))
+            }
         }
     }
 }
 
-/// What prunes are about to delete, and which prune is.
+/// The keys that a backup must not reuse, each with the ID that determines the suffix of its replacement.
 #[derive(Default)]
 pub(crate) struct CondemnedKeys(BTreeMap<String, Uuid>);
 
 impl CondemnedKeys {
-    /// The suffix under which a file may be relied on: none, unless its plain key is about to be deleted.
+    /// The suffix under which a file may be relied on: none, unless its plain key is damaged or about to be deleted.
     pub(crate) fn suffix(&self, hash: &[u8; 32]) -> Option<u32> {
         let mut suffix = None;
         // Each prune condemns a key once, so that each round is about another one.
@@ -165,7 +174,7 @@ impl CondemnedKeys {
 }
 
 impl Archive {
-    /// The keys of `files` that are marked for deletion now.
+    /// The keys of `files` that are marked for deletion now, and those of damaged objects.
     pub(crate) async fn condemned(&self, files: &[SstableMeta]) -> Result<CondemnedKeys, StepError> {
         let own: Arc<BTreeSet<String>> = Arc::new(files.iter().map(|meta| layout::file(&meta.hash, None)).collect());
         let mut keys = BTreeMap::new();
@@ -179,6 +188,9 @@ impl Archive {
             let own = own.clone();
             let marked = off_runtime(move || Ok(marks_of(&own, Condemned::decode(&listed.key, &found.bytes)?))).await?;
             keys.extend(marked);
+        }
+        for key in self.repository.damage().known().await? {
+            keys.entry(key).or_insert_with_key(|key| replacement_id(key));
         }
         Ok(CondemnedKeys(keys))
     }

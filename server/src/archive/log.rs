@@ -14,7 +14,7 @@ use trefoil::model::{NodeId, Stamp};
 use trefoil::store::Store;
 pub use trefoil::unstable::archive::End;
 use trefoil::unstable::archive::{CHUNK_BYTES, NextChunk};
-use trefoil_s3::Creation;
+use trefoil_s3::{Class, Creation};
 
 use super::{Archive, StepError, off_runtime};
 use crate::clock;
@@ -58,15 +58,29 @@ impl Archive {
         }
     }
 
+    /// The header of one of this node's chunks; `None` if it is missing or damaged. Damage is recorded.
+    pub(super) async fn own_head(&self, number: u64) -> Result<Option<PieceHead>, StepError> {
+        let head = self.piece_head(self.identity.node, number).await;
+        let is_suspect = matches!(&head, Err(StepError::Bucket(error)) if error.class == Class::Damaged);
+        if is_suspect && self.repository.damage().update(&layout::piece(self.identity.node, number)).await? {
+            return Ok(None);
+        }
+        head
+    }
+
     /// Finds out where to go on.
     pub(crate) async fn resume(&self, store: &Arc<Store>) -> Result<End, StepError> {
         let node = self.identity.node;
         let end = match self.last_piece(node).await? {
             None => End { number: 0, to: store.log_first(), told: Stamp::default() },
-            Some(number) => {
-                let head = self.piece_head(node, number).await?.ok_or(StepError::PieceGone(number))?;
-                End { number, to: head.to, told: head.told }
-            }
+            Some(number) => match self.own_head(number).await? {
+                Some(head) => End { number, to: head.to, told: head.told },
+                // Its end is unknown, so archiving continues as after a gap.
+                None if self.bucket.head(&layout::piece(node, number)).await?.is_some() => {
+                    End { number, to: store.log_first(), told: Stamp::default() }
+                }
+                None => return Err(StepError::PieceGone(number)),
+            },
         };
         self.advance(store, end).await?;
         Ok(end)

@@ -16,10 +16,11 @@
 //! from the bucket's contents (B082).
 //!
 //! **Invariants:** a log chunk carries a closed timestamp only if it reaches the end that the log had when that
-//! timestamp was closed or drained. No object is deleted, and only intents and the index are overwritten, by
-//! conditional writes.
+//! timestamp was closed or drained. No object is deleted, and only intents, the index and damage records
+//! change, by conditional writes. A damaged SSTable is overwritten only with bytes that match its key.
 
 mod checkpoints;
+pub(crate) mod damage;
 mod drills;
 pub(crate) mod files;
 mod intents;
@@ -134,6 +135,7 @@ pub struct Archive {
     pub(crate) seeded_bytes: AtomicU64,
     /// The results of this node's restore drills.
     pub(crate) drills: Mutex<DrillLedger>,
+    pub(crate) damage: damage::DamageState,
     opened: Instant,
     pub(crate) parts: Mutex<BTreeMap<Uuid, PartProgress>>,
     /// Intents as they were last read or written. Those that are over do not change any more.
@@ -196,6 +198,7 @@ impl Archive {
             backed_up: Mutex::default(),
             seeded_bytes: AtomicU64::default(),
             drills: Mutex::default(),
+            damage: damage::DamageState::default(),
             opened: Instant::now(),
             parts: Mutex::default(),
             known: Mutex::default(),

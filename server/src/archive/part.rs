@@ -95,8 +95,8 @@ impl Archive {
     pub(crate) async fn first_piece(&self, end: End, position: Position, made_at: Stamp) -> Result<u64, StepError> {
         let mut number = end.number + 1;
         while number > 1 {
-            // What is missing was pruned: nothing needs it.
-            let Some(head) = self.piece_head(self.identity.node, number - 1).await? else { break };
+            // What is missing was pruned. If a damaged chunk is needed after all, the driver finds the gap.
+            let Some(head) = self.own_head(number - 1).await? else { break };
             if precedes(&head, position, made_at) {
                 break;
             }

@@ -5,6 +5,7 @@ mod cache;
 mod copy;
 mod damage;
 mod faults;
+mod intact;
 mod law;
 mod nonblocking;
 mod paged;

@@ -84,7 +84,7 @@ fn cells() -> Vec<(&'static str, Vec<u8>, &'static str)> {
         ("Drills/PlanDrill Drills/DrillStatus", MONITORS),
         ("Settings/GetSettings Bundle/GetMetricsText", MONITORS),
         ("Settings/ChangeSettings", ""),
-        ("Drills/StartDrill", "backup"),
+        ("Drills/StartDrill BackupDamage/ReportDamage", "backup"),
         ("Traces/ListTraces Traces/GetTrace", ANY),
         ("History/Fetch Tables/Statistics", MONITORS),
         ("Cluster/Flush Cluster/Compact Cluster/Verify", "repair"),

@@ -1,6 +1,7 @@
 //! `trefoil restore`: restores tables from a backup.
 
 pub(super) mod instant;
+pub(super) mod lost_ranges;
 mod place;
 mod service;
 
@@ -127,6 +128,9 @@ pub struct RestoreOptions {
     /// Download limit per node
     #[arg(long, value_name = "MIB_PER_SECOND", value_parser = clap::value_parser!(u32).range(1..))]
     rate: Option<u32>,
+    /// Last resort: skip the unreadable blocks of damaged objects, and report the token ranges that lose data
+    #[arg(long, conflicts_with = "instant")]
+    skip_damaged: bool,
     #[command(flatten)]
     opening: InstantOptions,
     #[command(flatten)]
@@ -236,6 +240,7 @@ impl RestoreOptions {
             from_regions: self.from_regions.clone(),
             salvage: self.salvage,
             accept_incomplete: self.accept_incomplete,
+            skip_damaged: self.skip_damaged,
             bytes_per_s: u64::from(self.rate.unwrap_or(0)) << 20,
             before_event: self.before_event.clone().unwrap_or_default(),
             before_removal: None,
@@ -296,7 +301,7 @@ impl Run {
             json!({
                 "salvage": salvage::to_json(&plan),
                 "restore": restore.to_string(), "state": "done", "tables": tables, "catching_up": pending,
-                "instant": plan.instant, "incomplete": plan.incomplete,
+                "instant": plan.instant, "incomplete": plan.incomplete, "lost_ranges": lost_ranges::to_json(&plan),
                 "at_us": plan.at_us, "warnings": plan.warnings, "service": service,
             })
             .to_string()
@@ -452,7 +457,7 @@ pub(super) fn plan_json(plan: &RestorePlan) -> Json {
         "vnodes": plan.vnodes, "vnodes_by_one_copy": plan.vnodes_by_one_copy,
         "nodes": plan.nodes, "estimated_s": plan.estimated_s, "warnings": plan.warnings,
         "estimated_open_s": forecast::known(plan.estimated_open_s), "log_tail_bytes": plan.log_tail_bytes,
-        "service": service::to_json(plan), "instant": plan.instant,
+        "service": service::to_json(plan), "instant": plan.instant, "lost_ranges": lost_ranges::to_json(plan),
     })
 }
 

@@ -12,7 +12,7 @@ use uuid::Uuid;
 
 use super::live_load::{LoadOptions, once_archived, show_download};
 use super::restore::instant::{self, InstantOptions};
-use super::restore::{Found, catching_up, parse_time, plan_json, wait};
+use super::restore::{Found, catching_up, lost_ranges, parse_time, plan_json, wait};
 use crate::cli::args::table_name::TableName;
 use crate::cli::connection::global::Global;
 use crate::cli::terminal::error::Result;
@@ -75,6 +75,9 @@ struct RunOptions {
     /// Run even if the archive lacks the present contents; this cannot be undone
     #[arg(long)]
     no_undo: bool,
+    /// Last resort: skip the unreadable blocks of damaged objects, and report the token ranges that lose data
+    #[arg(long, conflicts_with = "instant")]
+    skip_damaged: bool,
     #[command(flatten)]
     opening: InstantOptions,
 }
@@ -107,8 +110,14 @@ impl RewindCommand {
 impl RunOptions {
     async fn run(self, request: RewindRequest, preview: &str, global: &Global) -> Result<()> {
         let InstantOptions { instant, no_hold } = self.opening;
-        let request =
-            RewindRequest { no_undo: self.no_undo, bytes_per_s: self.load.bytes_per_s(), instant, no_hold, ..request };
+        let request = RewindRequest {
+            no_undo: self.no_undo,
+            skip_damaged: self.skip_damaged,
+            bytes_per_s: self.load.bytes_per_s(),
+            instant,
+            no_hold,
+            ..request
+        };
         let client = global.connect().await?;
         if !self.load.yes {
             show_plan(once_archived(|| client.plan_rewind(request.clone())).await?, &request.before_event, global)?;
@@ -133,7 +142,7 @@ impl RunOptions {
         output::line(&if global.json {
             json!({
                 "rewind": rewind.to_string(), "state": state, "at_us": load.at_us, "warnings": load.warnings,
-                "instant": load.instant,
+                "instant": load.instant, "lost_ranges": lost_ranges::to_json(&load),
             })
             .to_string()
         } else {

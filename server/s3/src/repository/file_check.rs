@@ -135,6 +135,9 @@ impl Repository {
     }
 
     async fn check_file(&self, key: String, expected: u64) -> Result<Option<BadFile>> {
+        if self.skipped().contains(&key) {
+            return Ok(None);
+        }
         let found = self.store.head_readable(&key).await?.map(|meta| meta.bytes);
         Ok((found != Some(expected)).then_some(BadFile { key, expected, found }))
     }

@@ -11,6 +11,7 @@ use trefoil::backup::{FollowedBackup, IndexEntry, LogCursor, Scope};
 use trefoil::metadata::ClusterState;
 use trefoil::model::{Keyspace, NodeId};
 
+use super::damage::is_damage;
 use super::{AT_ONCE, Repository};
 use crate::Result;
 
@@ -68,7 +69,7 @@ impl Repository {
     async fn follow_log(&self, node: NodeId, mut cursors: Vec<&mut LogCursor>) -> Result<bool> {
         let (mut read, mut absent) = (0, None);
         while read < HEADS_MAX {
-            // A cursor that waits for a missing chunk must not hold up those of later backups.
+            // A cursor that waits for a missing or damaged chunk must not hold up those of later backups.
             let waiting = cursors.iter().filter_map(|cursor| cursor.next).filter(|next| Some(*next) > absent);
             let Some(first) = waiting.min() else { return Ok(true) };
             let numbers = first..=first.saturating_add(read.clamp(1, BATCH_MAX) - 1);
@@ -77,7 +78,7 @@ impl Repository {
                 read += 1;
                 match head {
                     Ok(head) => cursors.iter_mut().for_each(|cursor| cursor.advance(&head)),
-                    Err(error) if error.is_not_found() => {
+                    Err(error) if is_damage(&error) => {
                         absent = Some(number);
                         break;
                     }

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use futures_util::StreamExt;
 use futures_util::future::join_all;
-use trefoil::backup::{ListedPart, Manifest};
+use trefoil::backup::{Incomplete, ListedPart, Manifest};
 use trefoil::model::{NodeId, Stamp};
 use trefoil::unstable::restore::{LogTail, Span, Undecodable};
 use uuid::Uuid;
@@ -87,7 +87,7 @@ impl Repository {
     }
 
     /// A part and the chunks after it, without a gap, up to the one that closes the time, if one does.
-    async fn log_tail(&self, backup: Uuid, listed: &ListedPart, span: Span, end: End) -> Result<LogTail> {
+    async fn log_tail(&self, backup: Uuid, listed: &ListedPart, span: Span, mut end: End) -> Result<LogTail> {
         let (part, sections) = self.part_with_sections(backup, listed).await?;
         let mut tail = LogTail::new(part).map_err(undecodable)?;
         tail.sections = sections;
@@ -95,6 +95,9 @@ impl Repository {
             tail.summarize();
         }
         let (node, mut batch, mut bytes) = (listed.node, FIRST_HEADS, HEAD_BYTES_MIN);
+        let avoided = self.bypass.avoided.range((node, tail.next())..).next();
+        let avoided = avoided.filter(|(of, number)| *of == node && *number <= end.number && !end.is_planned);
+        end.number = avoided.map_or(end.number, |(_, number)| number.saturating_sub(1));
         while tail.is_open() && tail.next() <= end.number {
             let numbers = tail.next()..=end.number.min(tail.next().saturating_add(batch - 1));
             let reads: Vec<_> = numbers.map(|number| self.head_within(node, number, bytes)).collect();
@@ -126,6 +129,9 @@ impl Repository {
             let Some(number) = next.filter(|number| *number <= end.number) else { break };
             let head = self.head(node, number).await?;
             tail.take(vec![head], span).map_err(undecodable)?;
+        }
+        if avoided.is_some() && tail.is_open() {
+            tail.chain = Err(Incomplete::Gap { node, piece: tail.next() });
         }
         Ok(tail)
     }

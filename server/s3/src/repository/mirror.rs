@@ -12,6 +12,7 @@
 //! A run holds the target's prune lease, so the objects that it saw there still exist when it lists them in a manifest.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::mem::take;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -20,22 +21,23 @@ use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use trefoil::backup::{IndexEntry, Manifest};
-use trefoil::codec::sha256::Sha256;
 use trefoil::model::{NodeId, Stamp};
 use trefoil::unstable::archive::EMPTY_BACKUP;
+use trefoil::unstable::damage::check_object;
 use trefoil::unstable::origins::LoadMarker;
 use uuid::Uuid;
 
 use super::layout::{self, Key};
 use super::lease::LeaseGuard;
+use super::mirror_damage::{Losses, repair_each_other, suspects};
 use super::origin_plan::OriginPlan;
-use super::{AT_ONCE, Repository, core_error, damaged};
+use super::{AT_ONCE, Repository, core_error, decoded};
 use crate::{Class, Creation, Error, ObjectStore, Result, Source};
 
 /// The hash at the end of each of our own objects.
 const HASH_BYTES: u64 = 32;
 
-/// Objects up to this size are copied in one piece.
+/// SSTables up to this size, and all other objects, are copied in one piece.
 const WHOLE_BYTES: u64 = 8 << 20;
 
 /// What is fetched of a larger one at once, however little is asked for.
@@ -65,11 +67,11 @@ pub struct Mirror<'a> {
 impl Repository {
     /// Copies all complete backups, the logs after them and their origins to `to`, which is of the same cluster.
     pub async fn mirror(&self, to: &Repository, run: &Mirror<'_>) -> Result<Mirrored> {
-        let mut done = self.copy_with_lease(to, run, None).await?;
+        let (mut done, failure) = self.copy_with_lease(to, run, None).await?;
         for marker in self.listed_markers().await? {
             self.copy_origins(to, run, &marker, &mut done).await?;
         }
-        Ok(done)
+        failure.map_or(Ok(done), Err)
     }
 
     async fn copy_origins(
@@ -84,6 +86,7 @@ impl Repository {
             if !is_copied {
                 let (origin, _) = self.locate(&plan).await.map_err(|error| plan.explain(error))?;
                 let copied = origin.copy_with_lease(&to.beside(plan.cluster), run, Some(&plan)).await;
+                let copied = copied.and_then(|(copied, failure)| failure.map_or(Ok(copied), Err));
                 let Mirrored { copied, there, .. } = copied.map_err(|error| plan.explain(error))?;
                 done.copied = (done.copied.0 + copied.0, done.copied.1.saturating_add(copied.1));
                 done.there = (done.there.0 + there.0, done.there.1.saturating_add(there.1));
@@ -93,13 +96,13 @@ impl Repository {
         to.store.create(&marker.key(), marker.encode()).await.map(drop)
     }
 
-    /// Copies all backups, or only what the load of an `origin` has read.
+    /// Copies all backups, or only what the load of an `origin` has read. Also returns the damage that was left out.
     async fn copy_with_lease(
         &self,
         to: &Repository,
         run: &Mirror<'_>,
         origin: Option<&OriginPlan>,
-    ) -> Result<Mirrored> {
+    ) -> Result<(Mirrored, Option<Error>)> {
         let right = to.right_to_prune(run.id, run.clock).await?;
         let outcome = tokio::select! {
             outcome = self.copy_all(to, &right, run.progress, origin) => outcome,
@@ -115,45 +118,47 @@ impl Repository {
         right: &LeaseGuard<'_>,
         progress: &(dyn Fn(u64, u64) + Sync),
         origin: Option<&OriginPlan>,
-    ) -> Result<Mirrored> {
+    ) -> Result<(Mirrored, Option<Error>)> {
         // The lease identifies the place, whichever host name or path style leads to it.
         if self.is_leased_by(right.run).await {
             if origin.is_some() {
-                return Ok(Mirrored::default()); // The table was restored from this mirror.
+                return Ok((Mirrored::default(), None)); // The table was restored from this mirror.
             }
             let reason = "the target is the source itself; choose another bucket or prefix";
             return Err(Error::new(Class::Invalid, "mirror", format!("cluster {}", self.cluster), reason));
         }
+        let mut losses = Losses::default();
+        let listed = if origin.is_some() { Vec::new() } else { self.index().await?.entries };
+        let backups: Vec<Uuid> = listed.iter().map(|entry| entry.backup).collect();
         let mut manifests = match origin {
             Some(plan) => vec![self.planned_manifest(plan.backup, &plan.logs).await?],
-            None => self.mirrored_backups().await?,
+            None => self.mirrored_backups(&listed, &mut losses).await?,
         };
-        let wanted = self.wanted(&manifests, origin).await?;
+        let wanted = self.wanted(&mut manifests, origin, &mut losses).await?;
         manifests.retain(|manifest| manifest.backup != EMPTY_BACKUP);
         let there: BTreeMap<String, u64> =
             to.store.list_all("").await?.into_iter().map(|listed| (listed.key, listed.bytes)).collect();
-        self.compare(to, &wanted, &there).await?;
+        let suspects = suspects(self, to, &backups, &wanted, &there).await?;
+        self.compare(to, &wanted, &there, &suspects).await?;
+        repair_each_other(self, to, &suspects, &mut losses).await?;
+
         let mut done = Mirrored::default();
         let all = (wanted.len() + manifests.len()) as u64;
         let copies = wanted.iter().map(|(key, bytes)| async {
-            if there.contains_key(key) {
-                return Ok::<_, Error>((*bytes, false));
-            }
-            self.copy(to, key, *bytes).await?;
-            if *bytes > WHOLE_BYTES {
-                // It may have come there meanwhile, as with the small ones.
-                self.is_same(to, key, *bytes).await?;
-            }
-            Ok((*bytes, true))
+            let is_new = !there.contains_key(key);
+            let copied = if is_new { self.copy(to, key, *bytes).await } else { Ok(()) };
+            (key.clone(), copied.map(|()| (*bytes, is_new)))
         });
         let mut copies = stream::iter(copies).buffer_unordered(AT_ONCE);
-        while let Some(outcome) = copies.next().await {
-            let (bytes, is_new) = outcome?;
+        while let Some((key, outcome)) = copies.next().await {
+            let Some((bytes, is_new)) = losses.unless_damaged(key, outcome)? else { continue };
             let count = if is_new { &mut done.copied } else { &mut done.there };
             *count = (count.0 + 1, count.1.saturating_add(bytes));
             progress(done.copied.0 + done.there.0, all);
         }
         drop(copies);
+
+        let failure = losses.leave_out(self, &mut manifests).await?;
         for manifest in &manifests {
             let (key, body) = (manifest.key(), manifest.encode());
             let bytes = body.len() as u64;
@@ -166,15 +171,14 @@ impl Repository {
         }
         right.check()?;
         to.change_index(|index| manifests.iter().for_each(|manifest| index.add(IndexEntry::of(manifest)))).await?;
-        Ok(done)
+        Ok((done, failure))
     }
 
     /// The listed backups and, until one of them is a full one, the empty backup.
-    async fn mirrored_backups(&self) -> Result<Vec<Manifest>> {
-        let listed = self.index().await?.entries;
+    async fn mirrored_backups(&self, listed: &[IndexEntry], losses: &mut Losses) -> Result<Vec<Manifest>> {
         let mut manifests = Vec::new();
-        for entry in &listed {
-            manifests.push(self.manifest(entry.backup).await?);
+        for entry in listed {
+            manifests.extend(losses.unless_damaged(layout::backup(entry.backup), self.manifest(entry.backup).await)?);
         }
         if !listed.iter().any(IndexEntry::is_full) {
             manifests.extend(self.empty_backup().await?);
@@ -188,10 +192,11 @@ impl Repository {
         to: &Repository,
         wanted: &BTreeMap<String, u64>,
         there: &BTreeMap<String, u64>,
+        suspects: &BTreeSet<String>,
     ) -> Result<()> {
         let mut last: BTreeMap<NodeId, (&String, u64)> = BTreeMap::new();
         let mut both = Vec::new();
-        for (key, bytes) in wanted.iter().filter(|(key, _)| there.contains_key(*key)) {
+        for (key, bytes) in wanted.iter().filter(|(key, _)| there.contains_key(*key) && !suspects.contains(*key)) {
             match Key::parse(key) {
                 _ if there.get(key) != Some(bytes) => return Err(another(key)),
                 // In ascending order.
@@ -220,20 +225,28 @@ impl Repository {
         if is_same { Ok(()) } else { Err(another(key)) }
     }
 
-    /// Every object that the manifests need, and the logs behind them, with their lengths.
-    async fn wanted(&self, manifests: &[Manifest], origin: Option<&OriginPlan>) -> Result<BTreeMap<String, u64>> {
+    /// Every object that the manifests need and the logs after them, with their lengths, or 0 if they are missing.
+    /// Removes the manifests whose parts are damaged.
+    async fn wanted(
+        &self,
+        manifests: &mut Vec<Manifest>,
+        origin: Option<&OriginPlan>,
+        losses: &mut Losses,
+    ) -> Result<BTreeMap<String, u64>> {
         let listed: BTreeMap<String, u64> =
             self.store.list_all("").await?.into_iter().map(|listed| (listed.key, listed.bytes)).collect();
         let mut keys = BTreeSet::new();
         let mut first: BTreeMap<_, u64> = BTreeMap::new();
-        for manifest in manifests {
+        for manifest in take(manifests) {
+            let Some(parts) = losses.unless_damaged(manifest.key(), self.parts(&manifest).await)? else { continue };
             keys.extend(manifest.pieces.iter().map(|piece| layout::piece(piece.node, piece.number)));
-            for part in self.parts(manifest).await? {
+            for part in parts {
                 keys.extend((part.backup != EMPTY_BACKUP).then(|| part.key()));
                 keys.extend(part.files.iter().map(|file| file.key()));
                 let number = first.entry(part.node).or_insert(part.first_piece);
                 *number = (*number).min(part.first_piece);
             }
+            manifests.push(manifest);
         }
         let is_read = |node: NodeId, number: u64| match origin {
             Some(plan) => plan.reads(node, number, first.get(&node).copied()),
@@ -243,33 +256,36 @@ impl Repository {
             Some(Key::Piece(node, number)) if is_read(node, number) => Some(key.clone()),
             _ => None,
         }));
-        let with_length = keys.into_iter().map(|key| match listed.get(&key) {
-            Some(bytes) => Ok((key, *bytes)),
-            None => Err(Error::new(Class::NotFound, "read", key, "the object is missing, although a backup lists it")),
+        let with_length = keys.into_iter().map(|key| {
+            let bytes = listed.get(&key).copied().unwrap_or(0);
+            (key, bytes)
         });
-        with_length.collect()
+        Ok(with_length.collect())
     }
 
     async fn copy(&self, to: &Repository, key: &str, bytes: u64) -> Result<()> {
-        let hash = match Key::parse(key) {
-            Some(Key::File(hash, _)) => Some(hash),
-            _ => None,
+        let creation = match self.large_file(key, bytes) {
+            Some(source) => to.store.upload(key, source).await?,
+            None => to.store.create(key, self.checked(key).await?).await?,
         };
-        if bytes > WHOLE_BYTES {
-            let runtime = Handle::current();
-            let (store, key_there, part) = (self.store.clone(), key.to_owned(), Mutex::default());
-            let source = Copied { store, runtime, key: key_there, bytes, hash, part };
-            return to.store.upload(key, Arc::new(source)).await.map(drop);
-        }
-        let object = self.get(key).await?;
-        if object.len() as u64 != bytes || hash.is_some_and(|hash| Sha256::of(&object)[..] != hash[..]) {
-            return Err(damaged(key, "the content does not match the key; the object was not copied"));
-        }
-        match to.store.create(key, object).await? {
+        match creation {
             Creation::New => Ok(()),
             // An attempt whose answer was lost, or somebody else's.
             Creation::AlreadyThere => self.is_same(to, key, bytes).await,
         }
+    }
+
+    /// An SSTable that is too large to be copied in one piece. Its upload checks its hash.
+    pub(super) fn large_file(&self, key: &str, bytes: u64) -> Option<Arc<dyn Source>> {
+        let Key::File(hash, _) = Key::parse(key).filter(|_| bytes > WHOLE_BYTES)? else { return None };
+        let (store, runtime) = (self.store.clone(), Handle::current());
+        Some(Arc::new(Copied { store, runtime, key: key.to_owned(), bytes, hash, part: Mutex::default() }))
+    }
+
+    /// A whole object, if it is intact.
+    pub(super) async fn checked(&self, key: &str) -> Result<Bytes> {
+        let object = self.get(key).await?;
+        decoded(key, check_object(key, &object)).map(|()| object)
     }
 }
 
@@ -285,7 +301,7 @@ struct Copied {
     runtime: Handle,
     key: String,
     bytes: u64,
-    hash: Option<[u8; 32]>,
+    hash: [u8; 32],
     /// Where the part begins that was fetched last, and its bytes.
     part: Mutex<(u64, Bytes)>,
 }
@@ -307,6 +323,6 @@ impl Source for Copied {
     }
 
     fn sha256(&self) -> Option<[u8; 32]> {
-        self.hash
+        Some(self.hash)
     }
 }

@@ -19,9 +19,11 @@
 //!     seed            one replica's copy, for loading a new region
 //!     sizes           what the SSTables and logs in the bucket take
 //!     verify          checks that a backup is intact
+//!     damage          records and repairs damaged objects; bypass reads around them
+//!     inventory       the objects that a restore of some tables may read
 //!     prune           deletes objects that no retained backup needs
 //!     sweep           its walk over the listing; prune_report collects the result
-//!     mirror          copies all backups to another bucket
+//!     mirror          copies all backups to another bucket; mirror_damage repairs each from the other
 //!     lease           allows one prune or mirror run at a time
 //!     discovery       finds the clusters that have backups in a bucket
 //! ```
@@ -30,15 +32,19 @@
 //! error names it.
 
 mod batches;
+mod bypass;
+mod damage;
 mod discovery;
 mod empty_backup;
 mod file_check;
 mod follow;
 mod index_files;
+mod inventory;
 mod lease;
 mod log_tail;
 mod markers;
 mod mirror;
+mod mirror_damage;
 mod origin_plan;
 mod origins;
 mod partitions;
@@ -70,8 +76,13 @@ use trefoil::unstable::events::Removed;
 pub use trefoil::unstable::restore::{CHOICE_VERSION, Extract, Source, Wanted};
 use uuid::Uuid;
 
+use self::bypass::Bypass;
+#[doc(hidden)]
+pub use self::damage::DamageRecords;
 pub use self::discovery::{Discovery, FoundCluster, Overview, Restorable, describe_clusters, discover};
 pub use self::file_check::{BadFile, FileCounts};
+#[doc(hidden)]
+pub use self::inventory::BackupFile;
 pub use self::mirror::{Mirror, Mirrored};
 #[doc(hidden)]
 pub use self::origin_plan::Connect;
@@ -110,6 +121,7 @@ pub struct Repository {
     bucket: Arc<dyn ObjectStore>,
     connect: Option<Connect>,
     cluster: Uuid,
+    bypass: Arc<Bypass>,
     checks_clock: bool,
     summarizes: bool,
     required: RequiredRegions,
@@ -125,6 +137,7 @@ impl Repository {
             bucket,
             connect: None,
             cluster,
+            bypass: Arc::default(),
             checks_clock: false,
             summarizes: false,
             required: RequiredRegions::default(),
@@ -220,7 +233,7 @@ impl Repository {
             let page = self.store.list(&prefix, after.as_deref()).await?;
             after = page.objects.last().map(|object| object.key.clone());
             let keys = page.objects.iter().filter_map(|object| layout::parse_piece(&object.key));
-            numbers.extend(keys.map(|(_, number)| number));
+            numbers.extend(keys.filter(|chunk| !self.bypass.avoided.contains(chunk)).map(|(_, number)| number));
             if !page.more {
                 return Ok(numbers);
             }
@@ -271,6 +284,9 @@ impl Repository {
     /// A whole piece.
     pub async fn piece(&self, node: NodeId, number: u64) -> Result<Piece> {
         let key = layout::piece(node, number);
+        if self.skipped().contains(&key) {
+            return Ok(Piece::without_records(self.head(node, number).await?));
+        }
         let piece = decoded(&key, Piece::decode(&key, &self.get(&key).await?))?;
         self.own(&key, piece.head.cluster)?;
         Ok(piece)
@@ -309,6 +325,11 @@ impl Repository {
         }
         Err(damaged(key, format!("the object belongs to cluster {cluster}, not to {}", self.cluster)))
     }
+}
+
+/// Runs work on the object at `key` that would hold up a node's runtime.
+async fn off_runtime<T: Send + 'static>(key: &str, work: impl FnOnce() -> T + Send + 'static) -> Result<T> {
+    tokio::task::spawn_blocking(work).await.map_err(|error| Error::new(Class::Retry, "read", key, error.to_string()))
 }
 
 /// The outcome of decoding the object at `key`.

@@ -166,6 +166,7 @@ impl Repository {
             checks_clock: self.checks_clock,
             summarizes: self.summarizes,
             connect: self.connect.clone(),
+            bypass: self.bypass.for_origin(),
             ..Repository::new(bucket, cluster)
         }
     }

@@ -127,7 +127,7 @@ impl Repository {
 
     async fn read_plan(&self, plan: &OriginPlan) -> Result<(Repository, Option<Location>, Moment)> {
         let (repository, location) = self.locate(plan).await?;
-        let repository = repository.before(plan.removed);
+        let repository = repository.before(plan.removed).skipping(plan.record.skipped_objects.clone());
         let mut moment = match plan.logs.is_empty() {
             true => repository.moment(plan.at, plan.backup).await?,
             false => repository.moment_again(plan.at, plan.backup, &plan.logs).await?,

@@ -30,6 +30,7 @@ pub struct Moment {
     /// What there is of each node.
     pub sources: BTreeMap<NodeId, Source>,
     pub(super) findings: Findings,
+    pub(super) damage_warnings: Vec<String>,
     /// If the latest time was asked for: how far the archive goes.
     pub(super) ends: Option<ArchiveEnds>,
     /// If it has the final contents of something removed: that, and where the logs record it.
@@ -155,7 +156,19 @@ impl Repository {
         let at = reached.at();
         self.add_straddling(&mut reached.logs, at).await?;
         let Resolved { at, manifest, state, sources, findings } = reached.resolve();
-        Ok(Moment { at, manifest, state, sources, findings, ends: None, removal: None, salvage: None })
+        let damage_warnings = Vec::new();
+        let moment = Moment {
+            at,
+            manifest,
+            state,
+            sources,
+            findings,
+            damage_warnings,
+            ends: None,
+            removal: None,
+            salvage: None,
+        };
+        Ok(self.bypass.apply(moment))
     }
 }
 
@@ -190,7 +203,8 @@ impl Moment {
 
     /// A warning for each keyspace and region whose archive ends before the time.
     pub fn missing(&self) -> Vec<String> {
-        self.findings.wanted.iter().flat_map(|keyspace| keyspace.missing(self.at)).chain(self.unconfirmed()).collect()
+        let regions = self.findings.wanted.iter().flat_map(|keyspace| keyspace.missing(self.at));
+        regions.chain(self.unconfirmed()).chain(self.damage_warnings.clone()).collect()
     }
 
     /// If the latest time was asked for: a warning about archived writes that are later than `at`. Fails if they are

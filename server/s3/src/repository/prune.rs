@@ -18,6 +18,7 @@ use futures_util::StreamExt;
 use trefoil::backup::mark::{Facts, Marks, Retention, Seen};
 use trefoil::backup::{Hold, IndexEntry, Intent, LASTS_MAX_US, Manifest, Part};
 use trefoil::model::Stamp;
+use trefoil::unstable::damage::object_of;
 use trefoil::unstable::origins::{HoldObject, LoadMarker};
 use trefoil::unstable::prune::Needed;
 use uuid::Uuid;
@@ -181,6 +182,7 @@ impl Repository {
                 match (swept_directory(&listed.key), Key::parse(&listed.key)) {
                     (Some(_), _) => {}
                     (None, Some(_)) => objects.push(seen(listed)),
+                    (None, None) if object_of(&listed.key).is_some() => {}
                     (None, None) => report.add_stranger(&listed.key),
                 }
             }

@@ -159,7 +159,7 @@ impl TableAt {
         let open = self.open_all(files.iter().map(|(_, file)| *file).collect())?;
         let (mut partitions, mut rows) = (0, 0);
         for (node, file) in files {
-            let sstable = self.sstable(file)?;
+            let Some(sstable) = self.unless_lost(file)? else { continue };
             let spans = sstable.vnodes().spans.iter();
             for span in spans.filter(|span| wanted.contains(&span.vnode) && is_read(&node, &span.vnode)) {
                 (partitions, rows) = (partitions + span.partitions, rows + span.rows);
@@ -181,8 +181,8 @@ impl TableAt {
         let failure: Mutex<Option<Error>> = Mutex::default();
         let work = || {
             while let Some(file) = files.get(next.fetch_add(1, Ordering::Relaxed)) {
-                match self.sstable(file) {
-                    Ok(sstable) => opened.lock().push(sstable),
+                match self.unless_lost(file) {
+                    Ok(sstable) => opened.lock().extend(sstable),
                     Err(error) => {
                         next.store(files.len(), Ordering::Relaxed);
                         *failure.lock() = Some(error);
@@ -272,14 +272,31 @@ impl TableAt {
         let tokens = both(self.bits().range(vnode), range);
         let mut sources = Vec::new();
         for file in self.copies.files_in(self.moment.point(), vnode, range) {
-            let sstable = self.sstable(file)?;
+            let Some(sstable) = self.unless_lost(file)? else { continue };
             let scan = ScanRange { after: None, tokens };
-            if sstable.may_matter_to_scan(&scan, &[Slice::all()]) {
+            if self.skips_damage_in(file) {
+                sources.push(sstable.scan_intact(vec![tokens])?);
+            } else if sstable.may_matter_to_scan(&scan, &[Slice::all()]) {
                 sources.push(sstable.scan(scan, &[Slice::all()], Direction::Forward, Access::Disk)?);
             }
             open.insert(file.meta.id, sstable);
         }
         Ok(Merge::new(sources, Direction::Forward))
+    }
+
+    /// Whether only the intact blocks of a file are read.
+    #[doc(hidden)]
+    pub fn skips_damage_in(&self, file: &StoredFile) -> bool {
+        !self.repository.skipped().is_empty() && self.repository.skipped().contains(&file.key())
+    }
+
+    /// Opens a file. `None` if its damage is skipped, and leaves nothing to read.
+    #[doc(hidden)]
+    pub fn unless_lost(&self, file: &StoredFile) -> Result<Option<Arc<Sstable>>> {
+        match self.sstable(file) {
+            Err(Error::Corrupt(_)) if self.skips_damage_in(file) => Ok(None),
+            opened => opened.map(Some),
+        }
     }
 
     /// A file, if somebody reads it.

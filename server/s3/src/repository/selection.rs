@@ -94,7 +94,9 @@ impl Repository {
             region.is_some_and(|region| keyspaces.iter().any(|keyspace| keyspace.regions.contains_key(region)))
         });
         for (node, first) in unread {
-            if let Some(last) = self.last_piece(node, first.saturating_sub(1)).await? {
+            if let Some(last) = self.last_piece(node, first.saturating_sub(1)).await?
+                && !self.bypass.avoided.contains(&(node, last))
+            {
                 writes.add_after_gap(&self.head(node, last).await?);
             }
         }

@@ -11,7 +11,7 @@ use trefoil::unstable::restore::Resolved;
 use uuid::Uuid;
 
 use super::point_in_time::refused;
-use super::{AT_ONCE, Origin, Repository, decoded, layout};
+use super::{AT_ONCE, Origin, Repository, decoded, layout, off_runtime};
 use crate::concurrent::concurrently;
 use crate::{Class, Result};
 
@@ -184,7 +184,13 @@ impl Repository {
     }
 
     /// What is wrong with a file, if anything is.
-    async fn verify_file(&self, key: &str, bytes: u64, hash: &[u8; 32], how: Thoroughness) -> Result<Option<String>> {
+    pub(super) async fn verify_file(
+        &self,
+        key: &str,
+        bytes: u64,
+        hash: &[u8; 32],
+        how: Thoroughness,
+    ) -> Result<Option<String>> {
         let meta = match self.store.head_readable(key).await {
             Err(error) if error.is_archived() => return Ok(Some(error.reason)),
             meta => meta?,
@@ -201,7 +207,12 @@ impl Repository {
         while at < bytes {
             let window = at..(at + WINDOW_BYTES).min(bytes);
             at = window.end;
-            hasher.update(&self.store.get(key, Some(window)).await?.bytes);
+            let read = self.store.get(key, Some(window)).await?.bytes;
+            let update = move || {
+                hasher.update(&read);
+                hasher
+            };
+            hasher = off_runtime(key, update).await?;
         }
         let fits = hasher.finish()[..] == hash[..];
         Ok((!fits).then(|| "SHA-256 mismatch: the object is damaged".to_owned()))

@@ -234,8 +234,12 @@ impl ObjectStore for S3 {
     fn upload<'a>(&'a self, key: &'a str, source: Arc<dyn Source>) -> BoxFuture<'a, Result<Creation>> {
         Box::pin(async move {
             self.check_conditional_writes(key).await?;
-            self.upload_source(key, source).await
+            self.upload_source(key, source, Condition::Absent).await
         })
+    }
+
+    fn overwrite<'a>(&'a self, key: &'a str, source: Arc<dyn Source>) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move { self.upload_source(key, source, Condition::Always).await.map(drop) })
     }
 
     fn replace<'a>(&'a self, key: &'a str, body: Bytes, expected: Option<&'a Tag>) -> BoxFuture<'a, Result<Tag>> {

@@ -34,16 +34,21 @@ use crate::{Class, Creation, Error, Result, Source};
 const PARTS_AT_ONCE: usize = 4;
 
 impl S3 {
-    pub(super) async fn upload_source(&self, key: &str, source: Arc<dyn Source>) -> Result<Creation> {
+    pub(super) async fn upload_source(
+        &self,
+        key: &str,
+        source: Arc<dyn Source>,
+        condition: Condition<'_>,
+    ) -> Result<Creation> {
         let bytes = source.bytes();
         let is_streamed = bytes <= self.limits.streamed_bytes && !self.needs_md5.load(Ordering::Relaxed);
         let Some(sha256) = source.sha256().filter(|_| is_streamed) else {
-            return self.upload_buffered(key, source).await;
+            return self.upload_buffered(key, source, condition).await;
         };
         let ask = Request { call: "PUT", key, bytes };
-        match self.attempts(ask, |_| self.stream_once(key, source.clone(), sha256)).await {
+        match self.attempts(ask, |_| self.stream_once(key, source.clone(), sha256, condition)).await {
             Err(error) if may_reject_checksum(&error) => {
-                let made = self.upload_buffered(key, source).await?;
+                let made = self.upload_buffered(key, source, condition).await?;
                 self.fall_back_to_md5(&error);
                 Ok(made)
             }
@@ -51,18 +56,18 @@ impl S3 {
         }
     }
 
-    async fn upload_buffered(&self, key: &str, source: Arc<dyn Source>) -> Result<Creation> {
+    async fn upload_buffered(&self, key: &str, source: Arc<dyn Source>, condition: Condition<'_>) -> Result<Creation> {
         let bytes = source.bytes();
         if bytes <= self.limits.part_bytes(bytes) {
             let body = self.off_runtime(key, move || InOrder::new(source).next(bytes)).await?;
-            return created(self.put(key, &body, Condition::Absent).await.map(drop));
+            return created(self.put(key, &body, condition).await.map(drop));
         }
         let ask = Request { call: "PUT", key, bytes: 0 };
         let id = self.attempts(ask, |_| self.begin_once(key)).await?;
         let done = self.send_parts(key, &id, source).await;
         let made = match done {
             Ok(parts) => {
-                let complete = |before| self.complete_once(key, &id, parts.clone(), before);
+                let complete = |before| self.complete_once(key, &id, parts.clone(), condition, before);
                 created(self.attempts_within(self.limits.completion_deadline(), ask, complete).await)
             }
             Err(error) => Err(error),
@@ -77,9 +82,15 @@ impl S3 {
         made
     }
 
-    async fn stream_once(&self, key: &str, source: Arc<dyn Source>, sha256: [u8; 32]) -> Result<()> {
+    async fn stream_once(
+        &self,
+        key: &str,
+        source: Arc<dyn Source>,
+        sha256: [u8; 32],
+        condition: Condition<'_>,
+    ) -> Result<()> {
         let (body, left, unread) = Streamed::begin(source, self.place(key));
-        let request = self.put_request(key, Condition::Absent).checksum_sha256(base64::encode(sha256));
+        let request = self.put_request(key, condition).checksum_sha256(base64::encode(sha256));
         let request = request.body(ByteStream::from_body_1_x(body));
         let sent = request.customize().interceptor(SignedAs(sha256)).send();
         // The time that an attempt may take grows with its bytes; a transfer that has stopped is not waited for so long.
@@ -131,10 +142,18 @@ impl S3 {
         Ok(answer.e_tag.unwrap_or_default())
     }
 
-    async fn complete_once(&self, key: &str, id: &str, parts: Vec<CompletedPart>, attempts_before: u32) -> Result<()> {
+    async fn complete_once(
+        &self,
+        key: &str,
+        id: &str,
+        parts: Vec<CompletedPart>,
+        condition: Condition<'_>,
+        attempts_before: u32,
+    ) -> Result<()> {
         let parts = CompletedMultipartUpload::builder().set_parts(Some(parts)).build();
         let request = self.client.complete_multipart_upload().bucket(&self.location.bucket);
-        let request = request.key(self.location.key(key)).upload_id(id).multipart_upload(parts).if_none_match("*");
+        let request = request.key(self.location.key(key)).upload_id(id).multipart_upload(parts);
+        let request = request.set_if_none_match(matches!(condition, Condition::Absent).then(|| "*".to_owned()));
         let error = match request.send().await.map_err(|failed| self.failed("PUT", key, &failed)) {
             Ok(_) => return Ok(()),
             Err(error) => error,

@@ -1,9 +1,10 @@
-//! The gRPC service `Backup`.
+//! The gRPC services `Backup` and `BackupDamage`.
 
 use std::sync::Arc;
 
 use tonic::{Request, Response, Status};
 use trefoil_proto::v1;
+use trefoil_proto::v1::backup_damage_server::BackupDamage;
 use trefoil_proto::v1::backup_server::Backup;
 use uuid::Uuid;
 
@@ -12,6 +13,17 @@ use super::service::{apply, service};
 use crate::admin::{Admin, access};
 
 pub(super) struct BackupService(pub(super) Arc<Admin>);
+
+#[apply(service!)]
+impl BackupDamage for BackupService {
+    async fn report_damage(
+        &self,
+        request: Request<v1::ReportDamageRequest>,
+    ) -> Result<Response<v1::ReportDamageResponse>, Status> {
+        self.0.report_damage(&request.into_inner().objects).await?;
+        Ok(Response::new(v1::ReportDamageResponse {}))
+    }
+}
 
 #[apply(service!)]
 impl Backup for BackupService {

@@ -48,6 +48,7 @@ use std::sync::Arc;
 use tonic::codec::CompressionEncoding;
 use tonic::service::{Routes, RoutesBuilder};
 use tonic_health::pb::health_server::HealthServer;
+use trefoil_proto::v1::backup_damage_server::BackupDamageServer;
 use trefoil_proto::v1::backup_server::BackupServer;
 use trefoil_proto::v1::bundle_server::BundleServer;
 use trefoil_proto::v1::certificates_server::CertificatesServer;
@@ -109,6 +110,7 @@ const SERVICES: &[&str] = &[
     "trefoil.v1.InstantRestore",
     "trefoil.v1.Rewind",
     "trefoil.v1.Backup",
+    "trefoil.v1.BackupDamage",
     "trefoil.v1.Clock",
     "trefoil.v1.Drills",
     "trefoil.v1.Events",
@@ -171,6 +173,7 @@ pub(crate) fn routes(
         .add_service(limited!(RewindServer::new(rewind::RewindService(Rewinds(admin.clone())))))
         .add_service(limited!(InstantRestoreServer::new(instant_restore::InstantRestoreService(admin.clone()))))
         .add_service(limited!(RepairServer::new(repair::RepairService(admin.clone()))))
+        .add_service(limited!(BackupDamageServer::new(backup::BackupService(admin.clone()))))
         .add_service(limited!(BackupServer::new(backup::BackupService(admin.clone()))))
         .add_service(limited!(RestoreServer::new(restore::RestoreService(admin))))
         .add_service(HealthServer::new(health));

@@ -105,6 +105,7 @@ const RULES: &[Rule] = &[
     admin("trefoil.v1.Backup/ResumeBackup", Backup),
     admin("trefoil.v1.Backup/CancelBackup", Backup),
     admin("trefoil.v1.Backup/GetBackupLocation", Monitor),
+    admin("trefoil.v1.BackupDamage/ReportDamage", Backup),
     admin("trefoil.v1.Restore/RestoreStatus", Monitor),
     // Also `schema` and `write` on the target, and `restore` on a source other than the node's own.
     admin("trefoil.v1.Restore/PlanRestore", Restore),

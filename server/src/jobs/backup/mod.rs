@@ -12,6 +12,7 @@
 //!   after_restore   every node   starts backups until one holds the restored tables
 //!   after_gap       every node   starts backups until one covers a gap in its archived log
 //!   origins         every node   starts a first backup when a load begins; renews the holds on what was loaded
+//!   damage          every node   uploads damaged SSTables again, or starts a backup that does without them
 //!   drain           one node     advances the drained watermark, which log chunks may claim
 //!   recovery_point  every node   the restorable time of each keyspace; one node reads the bucket for all
 //! ```
@@ -27,6 +28,7 @@ pub(crate) mod alarms;
 mod backoff;
 mod calls;
 mod checkpoints;
+mod damage;
 mod drain;
 mod driver;
 mod early_close;
@@ -52,6 +54,7 @@ use trefoil::backup::{Intent, RESTORED_TAG, SCHEDULED_TAG};
 use trefoil::events::Topic;
 use trefoil::model::NodeId;
 use trefoil::unstable::archive::GAP_TAG;
+use trefoil::unstable::damage::DAMAGE_TAG;
 use trefoil::unstable::origins::ORIGIN_TAG;
 use uuid::Uuid;
 
@@ -102,6 +105,7 @@ pub(crate) fn run_uploading_on(context: &Arc<BackupContext>, files: &Handle, log
     archive.start(origins::ensure_base(context.clone()));
     archive.start(origins::renew_holds(context.clone()));
     archive.start(moves::run(context.clone()));
+    archive.start(damage::run(context.clone()));
     archive.start(drain::run(context.clone()));
     archive.start(recovery_point::run(context.clone()));
 }
@@ -140,6 +144,7 @@ impl BackupContext {
         self.wait_out_restore().await;
         let intent = self.archive.announce(job).await?;
         let cause = match intent.tag.as_str() {
+            DAMAGE_TAG => "a damaged backup",
             SCHEDULED_TAG => "the backup schedule",
             RESTORED_TAG => "a completed restore",
             GAP_TAG => "a gap in the archived commit log",

@@ -7,8 +7,8 @@
 //!   results   the ledger as alarms and as messages
 //! ```
 //!
-//! **Invariants:** a drill writes nothing to the bucket, the metadata or the node's store. Its scratch directory is
-//! removed when it ends, and at every start of the node.
+//! **Invariants:** a drill changes neither the metadata nor the node's store, and in the bucket only damage records.
+//! Its scratch directory is removed when it ends, and at every start of the node.
 
 mod budget;
 pub(crate) mod results;

@@ -6,6 +6,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures_util::FutureExt;
 use tokio::runtime::Handle;
 use trefoil::metadata::ClusterState;
 use trefoil::model::{KeyspaceId, NodeId, Stamp, TableId, VnodeBits};
@@ -78,6 +79,10 @@ pub(super) fn drill(drills: &Drills, archive: &Archive, plan: &Plan, directory: 
     let budget = Budget::new(&drills.cluster.foreground, &drills.is_stopping, directory, plan.disk_bytes);
     let mut run = Run { drills, archive, plan, runtime, budget, outcome: Outcome { summary, ..Outcome::default() } };
     let ended = if plan.samples.is_empty() { Ok(()) } else { run.in_scratch(directory) };
+    if let Err(Abort::Damage(reason)) = &ended {
+        // This fails only if the drill is stopped.
+        drop(run.request(archive.report_damage(reason).map(Ok)));
+    }
     let Run { mut outcome, budget, .. } = run;
     outcome.summary.failure = match ended {
         Ok(()) => None,

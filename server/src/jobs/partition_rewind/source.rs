@@ -55,6 +55,7 @@ impl Source {
         let required = RequiredRegions::only(request.from_regions.iter().cloned());
         let repository = Repository::new(Arc::new(bucket), view.state.cluster()).with_required_regions(required);
         let repository = repository.with_connect(Some(order.connect.clone()));
+        let repository = repository.avoiding_known_damage().await.map_err(failed)?;
         let wanted = Wanted::Table(named.0.clone(), named.1.clone());
         let plan = target.moment(&repository.summarizing(), &wanted, backup).await?;
         // The second reading must ignore the same metadata as the first.

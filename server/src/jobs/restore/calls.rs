@@ -10,8 +10,8 @@ use trefoil::unstable::restore::{TaskProgress, TaskState};
 use trefoil_proto::v1;
 use uuid::Uuid;
 
-use super::RestoreContext;
 use super::task::Order;
+use super::{RestoreContext, precheck};
 
 /// How long a node may take to begin, to tell or to stop: no data is moved meanwhile.
 const SHARE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -19,6 +19,16 @@ const SHARE_TIMEOUT: Duration = Duration::from_secs(30);
 impl RestoreContext {
     /// Starts, queries or ends the restore task of a node, which may be this one.
     pub(crate) async fn call_task(&self, node: NodeId, call: v1::RestoreCall) -> Result<v1::RestoreShare, String> {
+        self.call_within(SHARE_TIMEOUT, node, call).await
+    }
+
+    /// The same with another timeout.
+    pub(super) async fn call_within(
+        &self,
+        timeout: Duration,
+        node: NodeId,
+        call: v1::RestoreCall,
+    ) -> Result<v1::RestoreShare, String> {
         if node == self.cluster.node() {
             return self.own_task(call).await;
         }
@@ -26,7 +36,7 @@ impl RestoreContext {
             return Err("it is down or unreachable".to_owned());
         }
         let body = Bytes::from(call.encode_to_vec());
-        let answer = self.cluster.rpc.call(node, v1::CallKind::Restore, body, SHARE_TIMEOUT).await;
+        let answer = self.cluster.rpc.call(node, v1::CallKind::Restore, body, timeout).await;
         let body = answer.map_err(|error| error.to_string())?;
         v1::RestoreShare::decode(body).map_err(|error| error.to_string())
     }
@@ -39,6 +49,10 @@ impl RestoreContext {
 
     async fn own_task(&self, call: v1::RestoreCall) -> Result<v1::RestoreShare, String> {
         let restore = Uuid::from_slice(&call.restore).map_err(|error| error.to_string())?;
+        if let Some(check) = call.check {
+            let checked = precheck::answer(self, restore, check).await.map_err(|error| error.message)?;
+            return Ok(v1::RestoreShare { checked: Some(checked), ..v1::RestoreShare::default() });
+        }
         let (shares, state) = (self.tasks.clone(), self.cluster.state());
         let action = call.action();
         let answered = tokio::task::spawn_blocking(move || match action {
@@ -67,5 +81,5 @@ pub(super) fn progress(share: v1::RestoreShare) -> TaskProgress {
 
 /// What a node is asked about its task.
 pub(crate) fn call(restore: Uuid, action: v1::RestoreAction, order: Option<v1::RestoreOrder>) -> v1::RestoreCall {
-    v1::RestoreCall { restore: Bytes::copy_from_slice(restore.as_bytes()), action: action.into(), order }
+    v1::RestoreCall { restore: Bytes::copy_from_slice(restore.as_bytes()), action: action.into(), order, check: None }
 }

@@ -4,6 +4,7 @@
 //! ```text
 //!   plan       the node that got the request   picks the point in time, checks the objects ─► RestoreBegun
 //!   rewind     the node that got the request   the same for tables that replace live ones ─► RewindBegun
+//!   precheck   every node                      before that entry, reads the objects that the rewind and its undo need
 //!   driver     the lowest live node            starts a task on every node; once enough are done ─► Restored
 //!   task       every node                      loads its own vnodes from the bucket
 //!   catch_up   a node that was down            runs its task after the tables have opened; every node, in an undo
@@ -13,12 +14,15 @@
 
 mod calls;
 mod catch_up;
+mod damage_plan;
+mod damage_reports;
 mod driver;
 mod extras;
 mod hold;
 pub(crate) mod instant;
 mod origins;
 mod plan;
+pub(crate) mod precheck;
 mod removed;
 pub(crate) mod rewind;
 mod target;
@@ -32,6 +36,7 @@ use task::RestoreTasks;
 
 pub(crate) use calls::call;
 pub(crate) use catch_up::alarm as catch_up_alarm;
+pub(crate) use damage_reports::report_refusal;
 pub(crate) use plan::{Plan, PlanError, failed, id, invalid, location, place, plan};
 pub(crate) use removed::removed_to_proto;
 pub(crate) use target::RewindTarget;
@@ -46,5 +51,11 @@ pub(crate) struct RestoreContext {
 
 /// Runs the restore jobs until the node stops.
 pub(crate) async fn run(context: Arc<RestoreContext>) {
-    tokio::join!(driver::run(context.clone()), catch_up::run(context.clone()), hold::run(context));
+    tokio::join!(
+        driver::run(context.clone()),
+        catch_up::run(context.clone()),
+        damage_reports::run(context.clone()),
+        precheck::expire_pins(context.clone()),
+        hold::run(context)
+    );
 }

@@ -20,7 +20,7 @@ use trefoil_s3::{Class, Location, ObjectStore};
 use uuid::Uuid;
 
 use super::removed::{removed_from_proto, removed_to_proto};
-use super::{extras, origins};
+use super::{damage_plan, extras, origins};
 use crate::clock;
 
 /// About how many bytes one request for a part of a file gets.
@@ -109,6 +109,7 @@ pub async fn plan(
     let source = format!("cluster {cluster}{}", if cluster == state.cluster() { " (this one)" } else { "" });
     check_base(&repository, &request, &source).await?;
     extras::check_request(&request, &state)?;
+    let repository = around_damage(repository, &request, &what, &state).await?;
     let (moment, left_out) = moment(&repository, &request, &what, state.level()).await?;
     if moment.state.keyspaces().next().is_none() {
         return Err(no_keyspaces(&moment, &source));
@@ -136,7 +137,8 @@ pub async fn plan(
     if request.instant {
         told.warnings.extend(repository.index_warnings(&moment.manifest, &wanted).await.map_err(failed)?);
     }
-    let record = record(order, &moment, &told, state.level(), origins.records);
+    damage_plan::review(&repository, &moment, &wanted, &mut told).await?;
+    let record = record(order, (&repository, &moment), &told, state.level(), origins.records);
     let created = wanted.keyspaces.iter().filter(|keyspace| !exists(keyspace));
     let options = created.filter_map(|it| Some((it.name.clone(), moment.state.keyspace_options(it.id)?.clone())));
     let keyspace_options = options.collect();
@@ -165,6 +167,25 @@ fn no_keyspaces(moment: &Moment, source: &str) -> PlanError {
     let base = if moment.manifest.backup == EMPTY_BACKUP { "no complete backup and " } else { "" };
     let advice = if moment.salvage().is_none() { " (--salvage restores any that it created later)" } else { "" };
     PlanError::Nothing(format!("{source} had {base}no keyspaces at {}{advice}", moment.at))
+}
+
+/// The repository, reading around damage as far as the request allows.
+async fn around_damage(
+    repository: Repository,
+    request: &v1::RestoreRequest,
+    what: &What,
+    state: &ClusterState,
+) -> Result<Repository, v1::Error> {
+    if !request.skip_damaged {
+        return repository.avoiding_known_damage().await.map_err(failed);
+    }
+    damage_plan::check_skipping(request.instant, state)?;
+    let resolve = async |repository: &Repository| {
+        let (moment, _) = moment(repository, request, what, state.level()).await?;
+        let tables = select(&moment, what, &request.table_as)?.sources.iter().map(|(table, ..)| *table).collect();
+        Ok((moment, tables))
+    };
+    damage_plan::skip_damage(repository, resolve).await
 }
 
 /// Finds only the metadata of the point in time, for a restore of roles or settings alone.
@@ -214,7 +235,8 @@ pub(super) async fn plan_load(
     told.warnings.extend(origins.warnings);
     extras::describe(repository, moment, (&Wanted::All, wanted), &mut told).await.map_err(failed)?;
     let order = order(place, state.cluster(), moment, wanted, bytes_per_s);
-    let record = record(order, moment, &told, state.level(), origins.records);
+    damage_plan::review(repository, moment, wanted, &mut told).await?;
+    let record = record(order, (repository, moment), &told, state.level(), origins.records);
     Ok((record.encode_to_vec().into(), told))
 }
 
@@ -305,19 +327,21 @@ fn region_mapping(region: &v1::RestoreRegion) -> RegionMapping {
 async fn check_objects(repository: &Repository, moment: &Moment, wanted: &Selection) -> Result<FileCounts, v1::Error> {
     let tables: BTreeSet<TableId> = wanted.sources.iter().map(|(table, ..)| *table).collect();
     let checked = repository.sample_files(&moment.manifest, &tables).await.map_err(failed)?;
-    checked.map_err(|BadFile { key, expected, found }| {
-        let text = match found {
-            Some(bytes) => format!("object {key} is damaged: it has {bytes} bytes; expected {expected}"),
-            None => format!("object {key} is missing, though the backup lists it"),
-        };
-        v1::Error::new(Code::DataLoss, text, v1::Outcome::NotApplied)
-    })
+    let BadFile { key, expected, found } = match checked {
+        Ok(counts) => return Ok(counts),
+        Err(bad) => bad,
+    };
+    let text = match found {
+        Some(bytes) => format!("object {key} is damaged: it has {bytes} bytes; expected {expected}"),
+        None => format!("object {key} is missing, though the backup lists it"),
+    };
+    Err(damage_plan::refusal(repository, &key, &text).await)
 }
 
 /// What the metadata log of a cluster at `level` stores of the plan.
 fn record(
     order: v1::RestoreOrder,
-    moment: &Moment,
+    (repository, moment): (&Repository, &Moment),
     plan: &v1::RestorePlan,
     level: Level,
     origins: Vec<v1::RestoreRecord>,
@@ -334,6 +358,7 @@ fn record(
         before_removal_us: moment.removal_times().map(|times| times.before.0),
         removed: moment.removed().map(removed_to_proto),
         salvage: moment.salvage().map(extras::salvaged_logs),
+        skipped_objects: repository.skipped().iter().cloned().collect(),
         instant: false,
         no_hold: false,
         adaptations: Bytes::new(),

@@ -1,6 +1,6 @@
 //! Plans a rewind of live tables, or its undo. From its first metadata entry on it runs as a restore.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,8 +15,10 @@ use trefoil_proto::v1;
 use trefoil_s3::repository::{Moment, Repository};
 use uuid::Uuid;
 
+use super::damage_plan::{check_skipping, skip_damage};
 use super::instant::record_in;
 use super::plan::{failed, id, invalid, plan_load};
+use super::precheck::RewindObjects;
 use super::target::RewindTarget;
 use crate::archive::Archive;
 use crate::clock;
@@ -27,6 +29,9 @@ pub(crate) const UNDO_WINDOW: Duration = Duration::from_secs(7 * 24 * 3_600);
 /// Added to each hold, so that the window counts from the swap although the hold is renewed only every few hours.
 const HOLD_MARGIN: Duration = Duration::from_secs(24 * 3_600);
 
+/// The chunks of each log that may be checked beforehand. The load reads them all before the switch.
+const PRECHECKED_CHUNKS_MAX: u64 = 256;
+
 /// A request that is well-formed.
 pub(crate) struct RewindGoal {
     /// The tables, by keyspace and name.
@@ -34,6 +39,7 @@ pub(crate) struct RewindGoal {
     contents: Contents,
     no_undo: bool,
     is_instant: bool,
+    skips_damage: bool,
     bytes_per_s: u64,
 }
 
@@ -56,6 +62,8 @@ pub(crate) struct PlannedRewind {
     pub(crate) removal: Option<RemovalTimes>,
     /// The backup from which it would be undone.
     undo_base: Option<Reached>,
+    /// What it and its undo read.
+    pub(crate) objects: RewindObjects,
 }
 
 impl PlannedRewind {
@@ -99,11 +107,15 @@ impl RewindGoal {
             names = rewind.tables.iter().map(|it| (it.keyspace_name.clone(), it.name.clone())).collect();
             Contents::ReplacedBy(rewind, backup)
         };
+        if request.skip_damaged {
+            check_skipping(request.instant, state)?;
+        }
         Ok(RewindGoal {
             names,
             contents,
             no_undo: request.no_undo,
             is_instant: request.instant,
+            skips_damage: request.skip_damaged,
             bytes_per_s: request.bytes_per_s,
         })
     }
@@ -114,6 +126,11 @@ impl RewindGoal {
         let replaced = rewind.tables.iter().find(|table| table.old == source);
         let missing = || precondition(format!("the archived logs lack the start of rewind {}", rewind.id));
         replaced.map(|table| table.new).ok_or_else(missing)
+    }
+
+    /// The IDs that the tables have in `state`.
+    fn tables_in(&self, state: &ClusterState) -> BTreeSet<TableId> {
+        self.names.iter().filter_map(|(keyspace, name)| Some(state.table_named(keyspace, name)?.id)).collect()
     }
 
     /// The smallest part of a backup that holds all tables.
@@ -155,7 +172,7 @@ pub(crate) struct RewindPlanner {
 
 impl RewindPlanner {
     /// Checks the archive and the columns, and changes nothing. See also [`PlannedRewind::check_undoable`].
-    pub(crate) async fn plan(self, goal: RewindGoal) -> Result<PlannedRewind, v1::Error> {
+    pub(crate) async fn plan(mut self, goal: RewindGoal) -> Result<PlannedRewind, v1::Error> {
         let state = &*self.state;
         state.require_level(Level::THREE, "rewinding a table").map_err(refused)?;
         let live = goal
@@ -164,7 +181,8 @@ impl RewindPlanner {
             .map(|name| find(state, name, "there is no such table; for a dropped one, see `trefoil undo`"));
         let live: Vec<Arc<Table>> = live.collect::<Result<_, _>>()?;
         live.iter().try_for_each(|table| state.not_loading(table.id)).map_err(refused)?;
-        let moment = self.moment(&goal).await?;
+        self.repository = self.around_damage(&goal).await?;
+        let moment = self.moment(&self.repository, &goal).await?;
         let mut warnings = self.target.warnings(&goal.names, Some(&moment.state));
         let (mut rewound, mut loads, mut adaptations) = (Vec::new(), Vec::new(), BTreeMap::new());
         for (named, live) in goal.names.iter().zip(&live) {
@@ -208,26 +226,74 @@ impl RewindPlanner {
             load.warnings.extend(self.repository.index_warnings(&moment.manifest, &selection).await.map_err(failed)?);
         }
         // Read last, so that it includes the backups that a running plan has waited for meanwhile.
-        let undo_base = match goal.no_undo {
-            true => None,
-            false => {
-                Some(self.repository.newest_base(&goal.wanted()).await.map_err(|error| no_undo(error.to_string()))?)
-            }
-        };
+        let mut objects = RewindObjects::default();
+        let undo_base = if goal.no_undo { None } else { Some(self.undo_base(&goal, &mut objects).await?) };
+        self.add_loaded(&goal, &moment, &mut objects).await?;
         let undo_backup = undo_base.as_ref().map(|base| base.manifest.backup);
         let undoes = if let Contents::ReplacedBy(undone, _) = &goal.contents { Some(undone.id) } else { None };
         let (id, began_at) = (Uuid::new_v4(), Stamp(clock::wall_us()));
         let rewind = Rewind { id, began_at, at: moment.at, undoes, undo_backup, tables: rewound };
-        Ok(PlannedRewind { rewind, record, load, removal: moment.removal_times().cloned(), undo_base })
+        Ok(PlannedRewind { rewind, record, load, removal: moment.removal_times().cloned(), undo_base, objects })
     }
 
-    async fn moment(&self, goal: &RewindGoal) -> Result<Moment, v1::Error> {
+    /// The repository, reading around damage as far as the goal allows.
+    async fn around_damage(&self, goal: &RewindGoal) -> Result<Repository, v1::Error> {
+        if !goal.skips_damage {
+            return self.repository.clone().avoiding_known_damage().await.map_err(failed);
+        }
+        let resolve = async |repository: &Repository| {
+            let moment = self.moment(repository, goal).await?;
+            let tables = goal.tables_in(&moment.state);
+            Ok((moment, tables))
+        };
+        skip_damage(self.repository.clone(), resolve).await
+    }
+
+    /// The backup from which the rewind would be undone. Fills the empty `objects` with its own, and fails if one of
+    /// them is known to be damaged.
+    async fn undo_base(&self, goal: &RewindGoal, objects: &mut RewindObjects) -> Result<Reached, v1::Error> {
+        let repository = &self.repository;
+        let base = repository.newest_base(&goal.wanted()).await.map_err(|error| no_undo(error.to_string()))?;
+        objects.add_files(repository, (&base.manifest, &goal.tables_in(&self.state)), true).await?;
+        for log in &base.logs {
+            objects.add_chunks(repository, (log.part.node, log.part.first_piece..=log.next()), true).await?;
+        }
+
+        for key in repository.damage().known().await.map_err(failed)? {
+            if objects.contains(&key) && repository.damage().check(&key).await.map_err(failed)?.is_some() {
+                let backup = base.manifest.backup;
+                return Err(no_undo(format!(
+                    "object {key} of backup {backup} is damaged; run `trefoil backup create --wait` first"
+                )));
+            }
+        }
+        Ok(base)
+    }
+
+    /// Adds the objects that the rewind loads. Only an instant one reads any after its switch.
+    async fn add_loaded(
+        &self,
+        goal: &RewindGoal,
+        moment: &Moment,
+        objects: &mut RewindObjects,
+    ) -> Result<(), v1::Error> {
+        let tables = goal.tables_in(&moment.state);
+        objects.add_files(&self.repository, (&moment.manifest, &tables), goal.is_instant).await?;
+        for (node, last) in moment.logs() {
+            let first = moment.sources[&node].part.first_piece;
+            let numbers = first..=last.min(first.saturating_add(PRECHECKED_CHUNKS_MAX));
+            objects.add_chunks(&self.repository, (node, numbers), false).await?;
+        }
+        Ok(())
+    }
+
+    async fn moment(&self, repository: &Repository, goal: &RewindGoal) -> Result<Moment, v1::Error> {
         let wanted = goal.wanted();
         match &goal.contents {
-            Contents::AsOf(backup) => self.target.moment(&self.repository, &wanted, *backup).await,
+            Contents::AsOf(backup) => self.target.moment(repository, &wanted, *backup).await,
             Contents::ReplacedBy(rewind, backup) => {
                 let first = rewind.tables.first().ok_or_else(|| invalid("the rewind has no tables"))?;
-                self.repository.moment_before_swap(&wanted, first.old, *backup).await.map_err(failed)
+                repository.moment_before_swap(&wanted, first.old, *backup).await.map_err(failed)
             }
         }
     }

@@ -118,10 +118,11 @@ impl<'a> Inputs<'a> {
         }
 
         let Order { undo: (id, plan), request, location, connect, .. } = self.order;
-        let bucket = self.block_on(S3::connect(location.clone(), Limits::default()))?;
+        let bucket = self.block_on(S3::connect(location.clone(), Limits::default()))?.patient();
         let repository = Repository::new(Arc::new(bucket), self.lane.shared().identity.cluster)
             .with_required_regions(RequiredRegions::only(request.from_regions.iter().cloned()))
             .with_connect(Some(connect.clone()));
+        let repository = self.block_on(repository.avoiding_known_damage())?;
         let source = self.block_on(UndoSource::open(repository, *id, plan))?;
         Ok(self.source.get_or_init(|| source))
     }

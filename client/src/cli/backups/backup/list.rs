@@ -11,6 +11,7 @@ use uuid::Uuid;
 
 use super::bucket::Bucket;
 use super::clusters;
+use super::damage::Affected;
 use crate::cli::args::point_in_time;
 use crate::cli::connection::global::Global;
 use crate::cli::terminal::error::Result;
@@ -63,8 +64,13 @@ impl List {
         let (hidden, listed): (Vec<IndexEntry>, Vec<IndexEntry>) =
             index.entries.into_iter().partition(|entry| entry.is_checkpoint() && !self.checkpoints);
         index.entries = listed;
+        let affected = Affected::find(&repository, &index.entries).await;
         if global.json {
-            return index.entries.iter().try_for_each(|entry| output::line(&entry_json(entry).to_string()));
+            return index.entries.iter().try_for_each(|entry| {
+                let mut listed = entry_json(entry);
+                listed["damaged_objects"] = json!(affected.of(entry.backup));
+                output::line(&listed.to_string())
+            });
         }
         let columns = [
             ("cut", Align::Left),
@@ -89,6 +95,7 @@ impl List {
             ]
         });
         output::line(&output::table(&columns, rows.collect()))?;
+        affected.print()?;
         if index.entries.is_empty() {
             output::note(&format!("cluster {} has no complete backup in this bucket yet", index.cluster));
             if let Ok(Some(empty)) = repository.empty_backup().await {

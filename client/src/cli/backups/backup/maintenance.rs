@@ -11,6 +11,7 @@ use trefoil_s3::{Encryption, Limits, Location, S3};
 use uuid::Uuid;
 
 use super::bucket::{Bucket, explain, now};
+use super::damage;
 use super::other_clusters::OtherClusters;
 use crate::cli::connection::global::Global;
 use crate::cli::terminal::error::{Error, Result};
@@ -137,6 +138,13 @@ impl VerifyBackup {
         if !global.json && found.faults.is_empty() && repository.manifest(self.backup).await?.is_partial() {
             output::note("warning: this backup is partial; `trefoil backup show` lists the absent nodes");
         }
+        match damage::record(&repository, &found, &self.bucket, global).await {
+            Ok(recorded) if recorded > 0 && !global.json => output::note(
+                "the damage is recorded for repair by the nodes or the next mirror run; see `trefoil backup list`",
+            ),
+            Ok(_) => {}
+            Err(error) => output::note(&format!("warning: cannot record damage, so no node will repair it: {error}")),
+        }
         let problems = count(found.faults.len(), "problem");
         let text = format!("{}, {}: {problems}", count(found.objects, "object"), bytes(found.bytes));
         let summary = json!({ "objects": found.objects, "bytes": found.bytes, "faults": found.faults.len() });
@@ -157,6 +165,7 @@ impl PruneBackups {
             false => repository.look_counting(&prune, now()).await?,
         };
         if self.run {
+            repository.damage().remove_obsolete().await?;
             for error in repository.hold_origins(now()).await? {
                 output::note(&format!("warning: cannot protect the origin of a restored table from pruning: {error}"));
             }

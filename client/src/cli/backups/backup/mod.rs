@@ -8,6 +8,8 @@
 mod bucket;
 #[cfg(feature = "backup")]
 mod clusters;
+#[cfg(feature = "backup")]
+mod damage;
 mod drill;
 #[cfg(feature = "backup")]
 mod events;

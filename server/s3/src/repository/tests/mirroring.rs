@@ -104,3 +104,47 @@ fn a_mirror_onto_its_own_source_is_refused() {
     let error = mirror(&world, &Repository::new(world.bucket.clone(), CLUSTER)).unwrap_err();
     assert!(error.reason.contains("the target is the source itself"), "{error}");
 }
+
+fn flip_middle(mut bytes: Vec<u8>) -> Option<Vec<u8>> {
+    let middle = bytes.len() / 2;
+    bytes[middle] ^= 1;
+    Some(bytes)
+}
+
+#[test]
+fn a_mirror_leaves_out_and_records_any_damaged_object() {
+    for key in listed_keys(&world(15, 40)) {
+        let world = world(15, 40);
+        world.spoil(&key, flip_middle);
+        let copy = Repository::new(Arc::new(Memory::default()), CLUSTER);
+        assert_eq!(mirror(&world, &copy).unwrap_err().place, key);
+        world.runtime.block_on(async {
+            assert!(copy.store().head(&key).await.unwrap().is_none() && copy.index().await.unwrap().entries.is_empty());
+            let known = world.repository.damage().known().await.unwrap();
+            let affected = world.repository.damage().affected_in_index(&known).await.unwrap();
+            assert_eq!(affected, BTreeMap::from([(world.manifest.backup, BTreeSet::from([key]))]));
+        });
+    }
+}
+
+#[test]
+fn a_mirror_and_its_source_repair_each_other() {
+    let mut world = world(16, 40);
+    let (source, copy) = (world.repository.clone(), Repository::new(Arc::new(Memory::default()), CLUSTER));
+    mirror(&world, &copy).unwrap();
+    for key in listed_keys(&world) {
+        for broken in [&source, &copy] {
+            world.repository = broken.clone();
+            world.spoil(&key, flip_middle);
+            world.repository = source.clone();
+            assert!(world.runtime.block_on(broken.damage().update(&key)).unwrap());
+
+            mirror(&world, &copy).unwrap();
+            world.runtime.block_on(async {
+                assert_eq!(broken.damage().check(&key).await.unwrap(), None, "{key}");
+                broken.damage().remove_obsolete().await.unwrap();
+                assert_eq!(broken.store().list_all("damage/").await.unwrap(), []);
+            });
+        }
+    }
+}

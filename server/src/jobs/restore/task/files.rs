@@ -49,6 +49,7 @@ impl<'a> Files<'a> {
     pub(super) fn load(&self, step: &Step) -> Result<()> {
         self.job.proceed(&mut clock::now())?;
         let written = match step {
+            Step::Copy(extract) if self.at.skips_damage_in(&extract.file) => self.copy_intact(extract),
             Step::Copy(extract) => self.copy(extract),
             Step::Merge(group) => self.merge(group),
         };
@@ -65,6 +66,18 @@ impl<'a> Files<'a> {
             Ok(fetched.map(move |part| job.proceed(&mut since).and(part)))
         })?;
         Ok(copied.into_iter().collect())
+    }
+
+    /// Rewrites the intact blocks of a damaged file.
+    fn copy_intact(&self, extract: &Extract) -> Result<Vec<SstableMeta>> {
+        let Files { job, at, load, .. } = self;
+        let Some(source) = at.unless_lost(&extract.file)? else { return Ok(Vec::new()) };
+        let Some(expected) = load.expected(source.stats().partitions, source.stats().rows) else {
+            return Ok(Vec::new());
+        };
+        let present = Some(source.scan_intact(extract.tokens.clone())?);
+        let mut stream = InTurn { files: self, since: clock::now(), ranges: Vec::new().into_iter(), present };
+        job.context.store.loader(load.table)?.write(&mut stream, &expected)
     }
 
     fn merge(&self, group: &[Vnode]) -> Result<Vec<SstableMeta>> {

@@ -47,7 +47,7 @@ pub(super) struct InstantProgress {
     is_attached: AtomicBool,
     /// See [`Hydration::bytes`].
     bytes: Mutex<(u64, u64)>,
-    /// The first damaged object.
+    /// The damaged object that was met last, so that each one gets reported and repaired.
     damage: Mutex<Option<Failure>>,
 }
 
@@ -148,7 +148,7 @@ impl Steps<'_> {
                 Ok(()) => {}
                 Err(error @ (Error::Corrupt(_) | Error::Version { .. })) => {
                     tracing::error!(restore = %self.job.task.restore, %error, "cannot load a damaged object of a restore");
-                    self.job.task.progress.instant.damage.lock().get_or_insert(error.into());
+                    *self.job.task.progress.instant.damage.lock() = Some(error.into());
                 }
                 Err(error) => {
                     self.failure.lock().get_or_insert(error.into());

@@ -20,6 +20,7 @@ use trefoil::metadata::ClusterState;
 use trefoil::model::{Instant, TableId};
 use trefoil::store::Staged;
 use trefoil::unstable::adapt::Adapter;
+use trefoil::unstable::damage::object_named_in;
 use trefoil::unstable::restore::{Checkpoint, CheckpointFile, Owned, Step, TableLoad, chunks_to_replay};
 use trefoil_s3::repository::{Moment, Repository};
 use trefoil_s3::{Class, Limits};
@@ -34,6 +35,9 @@ use super::{Standing, Task, TaskContext, instant};
 
 /// Concurrent requests of a task without a rate limit: all that its steps and its log replay fetch ahead.
 const REQUESTS_AT_ONCE: usize = 48;
+
+const DAMAGE_ADVICE: &str = "; unless a node repairs the object within minutes, cancel and repeat the command, as a \
+    last resort with --skip-damaged";
 
 /// Why a task has stopped.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -91,7 +95,10 @@ impl Job {
                 tracing::info!(%restore, "this node's restore task is complete");
                 Standing::Done
             }
-            Err(failure) => {
+            Err(mut failure) => {
+                if !failure.retry && !self.is_instant() && object_named_in(&failure.reason).is_some() {
+                    failure.reason.push_str(DAMAGE_ADVICE);
+                }
                 tracing::error!(%restore, reason = failure.reason, "this node's restore task stopped");
                 Standing::Stopped(failure)
             }
@@ -108,6 +115,7 @@ impl Job {
         };
         let bucket = runtime.block_on(self.context.buckets.open(location.clone(), limits))?;
         let repository = Repository::new(bucket, *cluster).before(self.logs.as_ref().and_then(|logs| logs.removed));
+        let repository = repository.skipping(self.logs.iter().flat_map(|logs| logs.skipped.clone()));
         let moment = match &self.logs {
             Some(PlannedLogs { ends, knows_state: true, state_chunk, .. }) => {
                 let sources = |state: &ClusterState| self.owned.sources(&self.order.tables, state);

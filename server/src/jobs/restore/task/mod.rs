@@ -16,7 +16,7 @@
 //! **Invariants:** data is live before the checkpoint lists it. Loading twice changes nothing. All nodes read the same
 //! objects, also after a restart. The result is the merge of all copies and logs at the point in time, tombstones
 //! included, and nothing is purged meanwhile. A damaged object stops the task, is named in the error, and is not
-//! loaded.
+//! loaded, unless the plan skips its damage.
 
 mod budget;
 mod extras;

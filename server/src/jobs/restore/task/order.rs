@@ -97,6 +97,8 @@ pub(super) struct PlannedLogs {
     pub(super) salvaged_loads: Vec<v1::SalvagedLoad>,
     /// Whether the tables open before their SSTables are loaded.
     pub(super) is_instant: bool,
+    /// The keys of the objects whose damage is skipped.
+    pub(super) skipped: Vec<String>,
     /// Where each origin of the tables is.
     pub(super) origins: Vec<Location>,
     /// In the task of an origin: the tokens that are loaded of each table, by its ID in the backup.
@@ -130,6 +132,7 @@ impl PlannedLogs {
             salvage: record.salvage.as_ref().map(|salvage| salvage.runs.iter().map(run).collect()),
             salvaged_loads: record.salvage.as_ref().map(|salvage| salvage.loads.clone()).unwrap_or_default(),
             origins: places.map(location).collect(),
+            skipped: record.skipped_objects.clone(),
             only: BTreeMap::new(),
             adapters: Adapter::all_in(&record.adaptations).map_err(|error| error.to_string())?,
             is_instant: record.instant,

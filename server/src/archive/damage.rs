@@ -1,0 +1,71 @@
+//! Repairs damaged SSTables in the bucket from this node's files.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use trefoil::backup::layout::Key;
+use trefoil::sstable::SstableMeta;
+use trefoil::store::Store;
+use trefoil::unstable::damage::object_named_in;
+use trefoil_s3::repository::Repository;
+
+use super::{Archive, StepError};
+
+/// What the repair job shares with the rest of the node.
+#[derive(Default)]
+pub(crate) struct DamageState {
+    /// Notified when this node has recorded damage.
+    pub(crate) recorded: Notify,
+    /// The message of the alarm `backup_damaged`.
+    pub(crate) alarm: Mutex<Option<String>>,
+}
+
+/// The SSTables on this node, live or in snapshots, by hash.
+pub(crate) struct LocalFiles<'a> {
+    store: &'a Arc<Store>,
+    files: BTreeMap<[u8; 32], SstableMeta>,
+}
+
+impl<'a> LocalFiles<'a> {
+    pub(crate) fn of(store: &'a Arc<Store>) -> LocalFiles<'a> {
+        let mut files = BTreeMap::new();
+        files.extend(store.live_files().into_iter().map(|(meta, _)| (meta.hash, meta)));
+        for snapshot in store.snapshots().whole.values() {
+            files.extend(snapshot.files.iter().map(|meta| (meta.hash, meta.clone())));
+        }
+        LocalFiles { store, files }
+    }
+
+    /// The original of an object.
+    pub(crate) fn get(&self, key: &str) -> Option<&SstableMeta> {
+        let Key::File(hash, _) = Key::parse(key)? else { return None };
+        self.files.get(&hash)
+    }
+
+    /// Uploads a damaged object again, if this node has its original. Returns whether it is intact now.
+    pub(crate) async fn repair(&self, archive: &Archive, repository: &Repository, key: &str) -> bool {
+        let Some(meta) = self.get(key) else { return false };
+        let repaired = match archive.source_of(self.store, meta).await {
+            Ok(original) => repository.damage().repair(key, original).await.map_err(StepError::from),
+            Err(error) => Err(error),
+        };
+        match &repaired {
+            Ok(()) => tracing::warn!(key, "a damaged object in the backup bucket was uploaded again"),
+            Err(error) => tracing::error!(key, %error, "cannot repair a damaged object in the backup bucket"),
+        }
+        repaired.is_ok()
+    }
+}
+
+impl Archive {
+    /// Records the object that an error message names, if it is damaged.
+    pub(crate) async fn report_damage(&self, message: &str) {
+        let Some(key) = object_named_in(message) else { return };
+        match self.repository.damage().update(key).await {
+            Ok(_) => self.damage.recorded.notify_one(),
+            Err(error) => tracing::warn!(key, %error, "cannot record a damaged object in the backup bucket"),
+        }
+    }
+}

@@ -1,0 +1,40 @@
+//! Long jobs outlast a bucket that answers SlowDown more often than an ordinary request is attempted.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicU32;
+use std::sync::atomic::Ordering::Relaxed;
+
+use trefoil_s3::local::HttpFault;
+
+use crate::backup_damage::{back_up, quick_cluster};
+use crate::restore_refusals::expect;
+
+/// The attempts of an ordinary request.
+const REFUSALS: u32 = 5;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn plans_mirrors_and_other_long_jobs_outlast_slow_down() {
+    let mut past = quick_cluster().await;
+    past.live(20).await;
+    let backup = back_up(&past).await;
+    let (manifest, endpoint) = (format!("/backup/{backup}"), past.bucket.place().endpoint);
+    let mirror = format!("backup mirror --to backups --to-prefix copy --to-endpoint {endpoint} --to-path-style");
+    let jobs = [
+        (mirror, "PUT", "/lease"),
+        ("restore plan --table app.kv --as copy".to_owned(), "GET", &manifest),
+        (format!("backup verify {backup}"), "GET", &manifest),
+        ("backup prune --run".to_owned(), "PUT", "/lease"),
+        ("backup export app.kv".to_owned(), "GET", &manifest),
+        (format!("rewind table app.kv --backup {backup} --no-undo --instant --yes --no-wait"), "PUT", "/hold/"),
+    ];
+    for (words, method, path) in jobs {
+        let (requests, path) = (Arc::new(AtomicU32::new(0)), path.to_owned());
+        let counted = requests.clone();
+        past.bucket.fail(move |request| {
+            let matches = request.method == method && request.path.contains(&path);
+            (matches && counted.fetch_add(1, Relaxed) < REFUSALS).then_some(HttpFault::Answers(503, "SlowDown"))
+        });
+        expect(&past.cluster, &words, 0, &[]).await;
+        assert!(requests.load(Relaxed) > REFUSALS, "{words} was not throttled");
+    }
+}
