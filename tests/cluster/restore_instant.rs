@@ -167,7 +167,7 @@ async fn cold_rows_are_served_until_a_mirror_replaces_a_damaged_backup() {
     })
     .await;
     expect(&past.cluster, "restore status", 0, &["hydrating", "app.docs"]).await;
-    assert!(!crate::restore_refusals::trefoil(&past.cluster, "restore status").await.1.contains("no restore"));
+    assert!(!trefoil(&past.cluster, "restore status").await.1.contains("no restore"));
     assert!(trefoil(&past.cluster, "snapshot create partial").await.1.contains("has not loaded restored table"));
     hang_the_bucket(&mut past).await;
 

@@ -95,6 +95,8 @@ impl Undoing<'_> {
         caller.about(format_args!("event {} ({removal})", removal.event));
         let planned = admin.plan_from_bucket(caller, restore_request(&removal, request)).await?;
         admin.check_archived(&removal.to_string(), removal.at, &planned.lagging)?;
+        let rest = format!("trefoil restore run --keyspace {} --before-event {}", removal.keyspace, removal.event);
+        planned.check_complete(&format!("restore the rest with `{rest} --accept-incomplete`"))?;
         let Plan { begun, told: mut restore, keyspace_options, source, .. } = planned;
 
         // Planning can take minutes, in which the schema may have changed.
