@@ -72,6 +72,44 @@ async fn backed_up_cluster() -> Past {
     past
 }
 
+/// One node with a row in a backup, and these further settings of its storage.
+async fn backed_up_node(storage: &str) -> Past {
+    let bucket = Bucket::serve().await;
+    let mut settings = bucket.settings();
+    settings.storage.push_str(storage);
+    let mut cluster = Cluster::prepare_in(&["a"], settings);
+    cluster.begin().await;
+    let mut past = Past::of(bucket, cluster).await;
+    write(&mut past, 0).await;
+    past.back_up().await;
+    past
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_salvage_finds_a_restore_that_a_gap_hides_and_asks_if_its_origin_is_lost() {
+    let mut past = backed_up_node("").await;
+    deny(&past.bucket, "PUT", "/part/");
+    let kept = past.bucket.objects("/log/").len();
+    let (at, _) = past.moment();
+    expect(&past.cluster, "restore run --table app.kv --as hidden --yes", 0, &[]).await;
+    past.archived(at).await;
+    expect(&past.cluster, &format!("restore run --table app.kv --as lost --at {at} --yes"), 0, &[]).await;
+    past.archived(past.moment().0).await;
+
+    // The gap has all records of both restores, and chunks that the second has read.
+    let gap = past.bucket.objects("/log/").split_off(kept);
+    apply(&past.cluster, "CREATE TABLE IF NOT EXISTS app.late (k bigint PRIMARY KEY)").await;
+    eventually(&past.cluster, "restore plan --table app.late --as x --salvage", "").await;
+    past.cluster.kill_all();
+    gap.iter().for_each(|file| std::fs::remove_file(file).unwrap());
+
+    let fresh = empty(&past, &["a"], Settings::default()).await;
+    let run = format!("restore run --all --salvage --yes --cluster {}", past.id);
+    expect(&fresh, &run, 1, &["app.lost lacks the rows", "--accept-incomplete"]).await;
+    expect(&fresh, &format!("{run} --accept-incomplete"), 0, &["4 tables; data is missing for 1 table"]).await;
+    assert_eq!((count(&fresh, "app.hidden").await, count(&fresh, "app.lost").await), (1, 0));
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_salvage_follows_the_undo_rewind_and_restore_that_ran_with_a_node_down() {
     let mut past = backed_up_cluster().await;
@@ -110,7 +148,6 @@ async fn a_table_is_left_out_only_with_consent_and_a_salvage_has_it_despite_a_ca
     let mut past = backed_up_cluster().await;
     let event = truncate(&past.cluster).await;
     past.model.clear();
-    write(&mut past, 1_000).await;
 
     // The undo cannot read the files that it has planned with, and no backup follows it.
     past.bucket.fail(|request| {
@@ -120,6 +157,7 @@ async fn a_table_is_left_out_only_with_consent_and_a_salvage_has_it_despite_a_ca
     let began = eventually(&past.cluster, &format!("undo {event} --yes --no-wait --json"), "running").await;
     let began: Json = serde_json::from_str(&began).unwrap();
     expect(&past.cluster, &format!("restore cancel {}", began["restore"].as_str().unwrap()), 0, &[]).await;
+    write(&mut past, 1_000).await;
     eventually(&past.cluster, &format!("restore plan --table app.other --as x --at {}", past.moment().0), "").await;
     past.cluster.kill_all();
 
@@ -176,13 +214,7 @@ async fn a_new_cluster_and_then_its_replacement_come_back_without_any_backup_and
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_full_backup_follows_a_gap_despite_a_restart() {
-    let bucket = Bucket::serve().await;
-    let mut settings = bucket.settings();
-    settings.storage.push_str("log_kept_mib = 0\n");
-    let mut cluster = Cluster::prepare_in(&["a"], settings);
-    cluster.begin().await;
-    let mut past = Past::of(bucket, cluster).await;
-    past.back_up().await;
+    let mut past = backed_up_node("log_kept_mib = 0\n").await;
 
     // A restart seals the segment, and a flush then removes it.
     deny(&past.bucket, "PUT", "/");
@@ -203,7 +235,7 @@ async fn a_full_backup_follows_a_gap_despite_a_restart() {
     past.cluster.start_one(1).await;
 
     eventually(&past.cluster, "backup list", "archive-gap").await;
-    expect(&past.cluster, "backup export app.kv --latest", 0, &["2 rows as of"]).await;
+    expect(&past.cluster, "backup export app.kv --latest", 0, &["3 rows as of"]).await;
     until("the alarm ends", async || match past.cluster.node(1).get("/healthz").await.map_err(text)? {
         page if page.contains("archive_behind") => Err(page),
         _ => Ok(()),
@@ -213,12 +245,7 @@ async fn a_full_backup_follows_a_gap_despite_a_restart() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_command_says_that_a_time_is_in_the_future() {
-    let bucket = Bucket::serve().await;
-    let mut cluster = Cluster::prepare_in(&["a"], bucket.settings());
-    cluster.begin().await;
-    let past = Past::of(bucket, cluster).await;
-    past.back_up().await;
-
+    let past = backed_up_node("").await;
     let at = past.moment().0 + 2 * 3_600_000_000;
     for command in [
         "restore plan --table app.kv --as x",
