@@ -225,6 +225,8 @@ async fn damage_beyond_repair_is_named_refused_replaced_and_skipped_on_request()
     let (code, printed) = once_archived(&past, &format!("{rewind} --instant")).await;
     assert!(code != 0 && printed.contains(&named) && printed.contains("--skip-damaged"), "{printed}");
     expect(cluster, &format!("{rewind} --skip-damaged"), 1, &["could not be undone", "is damaged", "--no-undo"]).await;
+    let partition = format!("rewind partitions app.kv {{\"k\":1}} --at {} --yes", plan["at_us"]);
+    expect(cluster, &partition, 1, &["could not be undone", "is damaged"]).await;
     assert!(rows(cluster).await == past.model);
     expect(cluster, &format!("restore plan {restore}"), 1, &[&named, "obj/"]).await;
     assert!(json(&past, "backup list").await["damaged_objects"][0].is_string());

@@ -24,7 +24,7 @@ async fn plans_mirrors_and_other_long_jobs_outlast_slow_down() {
         ("restore plan --table app.kv --as copy".to_owned(), "GET", &manifest),
         (format!("backup verify {backup}"), "GET", &manifest),
         ("backup prune --run".to_owned(), "PUT", "/lease"),
-        ("backup export app.kv".to_owned(), "GET", &manifest),
+        (format!("backup export app.kv --backup {backup}"), "GET", &manifest),
         (format!("rewind table app.kv --backup {backup} --no-undo --instant --yes --no-wait"), "PUT", "/hold/"),
     ];
     for (words, method, path) in jobs {

@@ -40,6 +40,12 @@ where
 }
 
 impl Admin {
+    /// Records the damage that an error of a command names, so that it is repaired before the command is repeated.
+    pub(super) fn damage_reporter(&self) -> impl Fn(&v1::Error) + use<> {
+        let archive = self.shared().archive.clone();
+        move |error: &v1::Error| archive.iter().for_each(|archive| archive.report_failure(error))
+    }
+
     /// Opens the locations of origins, as far as the caller may restore from them.
     pub(super) fn connect_for(&self, caller: &Call) -> Connect {
         let own = self.backups.as_ref().and_then(|backups| backups.archive().location()).map(place);

@@ -18,7 +18,7 @@ use crate::clock;
 use crate::coordinate::{BlockingLane, Shared};
 use crate::jobs::backup::alarms::archive_behind;
 use crate::jobs::partition_rewind::{Order, start};
-use crate::jobs::restore::invalid;
+use crate::jobs::restore::{failed, invalid};
 
 const NEW_TIMESTAMPS: &str = "rewound rows get the present as their write time, so writes with older timestamps lose";
 
@@ -44,11 +44,13 @@ impl Admin {
             event => format!("before event {event:.40}"),
         };
         let about = format!("partitions of {object} to {to} (keys: {})", request.keys.len());
+        let report = self.damage_reporter();
         let started = async {
             let order = self.partition_order(caller, request, &named, is_plan).await?;
-            let mut updates = start(order, lane, confirmations).await.map_err(v1::Error::into_status)?;
+            let mut updates =
+                start(order, lane, confirmations).await.inspect_err(&report).map_err(v1::Error::into_status)?;
             let first = updates.recv().await.ok_or_else(|| Status::internal("the rewind ended without a result"))?;
-            Ok::<_, Status>((first.map_err(v1::Error::into_status)?, updates))
+            Ok::<_, Status>((first.inspect_err(&report).map_err(v1::Error::into_status)?, updates))
         };
         let (first, updates) = started.await.inspect_err(|_| caller.about(&about))?;
         match first.start.as_ref().filter(|_| !is_plan) {
@@ -58,7 +60,7 @@ impl Admin {
             None => caller.about(&about),
         }
         let updates = stream::iter([Ok(first)]).chain(ReceiverStream::new(updates));
-        Ok(updates.map(|update| update.map_err(v1::Error::into_status)).boxed())
+        Ok(updates.map(move |update| update.inspect_err(&report).map_err(v1::Error::into_status)).boxed())
     }
 
     async fn partition_order(
@@ -85,7 +87,9 @@ impl Admin {
         let location = self.backups.as_ref().and_then(|backups| backups.archive().location()).cloned();
         let location = location.ok_or_else(|| cannot("this node has no [backup] settings"))?;
         let mut warnings = vec![NEW_TIMESTAMPS.to_owned(), BYPASSES_PAXOS.to_owned()];
-        if let Some(reason) = undo_obstacle(self.shared(), &table) {
+        let damage =
+            self.backups()?.archive().damage_to(table.table.id).await.map_err(|error| failed(error).into_status())?;
+        if let Some(reason) = damage.or_else(|| undo_obstacle(self.shared(), &table)) {
             let reason = format!("the rewind could not be undone: {reason}");
             if !is_plan && !request.no_undo {
                 return Err(cannot(&format!("{reason}; wait, or pass --no-undo")));

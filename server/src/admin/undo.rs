@@ -191,7 +191,7 @@ impl Undoing<'_> {
             location: location.ok_or_else(|| invalid("this node has no [backup] settings"))?,
             connect: self.admin.connect_for(self.caller),
         };
-        let report = compare(order, lane).await?;
+        let report = compare(order, lane).await.inspect_err(self.admin.damage_reporter())?;
 
         adapt(&mut plan.begun.restore, report.adaptations);
         told.compared = true;

@@ -1,14 +1,17 @@
-//! Repairs damaged SSTables in the bucket from this node's files.
+//! Records damage in the bucket, and repairs SSTables from this node's files.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
+use tonic::Code;
 use trefoil::backup::layout::Key;
+use trefoil::model::TableId;
 use trefoil::sstable::SstableMeta;
 use trefoil::store::Store;
-use trefoil::unstable::damage::object_named_in;
+use trefoil::unstable::damage::{newest_bases, object_named_in};
+use trefoil_proto::v1;
 use trefoil_s3::repository::Repository;
 
 use super::{Archive, StepError};
@@ -60,6 +63,33 @@ impl<'a> LocalFiles<'a> {
 }
 
 impl Archive {
+    /// Records the damage at which a command has failed, if any, in the background.
+    pub(crate) fn report_failure(self: &Arc<Self>, error: &v1::Error) {
+        if error.status_code() == Code::DataLoss {
+            let (archive, message) = (self.clone(), error.message.clone());
+            self.start(async move { archive.report_damage(&message).await });
+        }
+    }
+
+    /// Describes known damage to a table's SSTables in the newest full backup or checkpoint.
+    pub(crate) async fn damage_to(&self, table: TableId) -> trefoil_s3::Result<Option<String>> {
+        let repository = self.patient_repository(None).await?;
+        let known = repository.damage().known().await?;
+        if known.is_empty() {
+            return Ok(None);
+        }
+
+        let Some(backup) = newest_bases(&repository.index().await?.entries).pop() else { return Ok(None) };
+        let manifest = repository.manifest(backup).await?;
+        let files = repository.files_of_tables(&manifest, &BTreeSet::from([table])).await?;
+        for file in files {
+            if known.contains(&file.key) && repository.damage().check(&file.key).await?.is_some() {
+                return Ok(Some(format!("object {} of backup {backup} is damaged", file.key)));
+            }
+        }
+        Ok(None)
+    }
+
     /// Records the object that an error message names, if it is damaged.
     pub(crate) async fn report_damage(&self, message: &str) {
         let Some(key) = object_named_in(message) else { return };
